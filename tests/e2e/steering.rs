@@ -93,3 +93,42 @@ fn a_job_is_released_signalled_and_measured() {
     );
     dev.stop();
 }
+
+#[test]
+fn children_are_cancelled_before_their_parents() {
+    let _alone = alone();
+    let folder = tempfile::tempdir().unwrap();
+    let dev = Dev::start(&folder.path().join("dev"), 2);
+    for by_name in [false, true] {
+        let parent = dev.submit(0, &["--hold", "--", "true"]);
+        let [any, ok] = ["any", "ok"]
+            .map(|word| dev.submit(0, &["--after", &format!("{word}:{parent}"), "--", "true"]));
+        if by_name {
+            dev.done(&["cancel", &parent, &any, &ok]);
+        } else {
+            dev.done(&["cancel", "--me"]);
+        }
+        for child in [any, ok] {
+            let job = dev.wait_state(&child, "cancelled");
+            assert!(job["attempt"] == 0 && job["why"]["code"] == "cancelled", "{job}");
+        }
+    }
+    dev.stop();
+}
+
+#[test]
+fn the_queued_tasks_of_a_running_array_are_chosen_by_their_state() {
+    let _alone = alone();
+    let folder = tempfile::tempdir().unwrap();
+    let dev = Dev::start(&folder.path().join("dev"), 2);
+    let id = dev.submit(0, &["--array", "1-5%1", "--", "sleep", "600"]);
+    dev.wait_state(&format!("{id}_1"), "running");
+    dev.done(&["cancel", &format!("{id}_3")]);
+    let queued = || printed(&dev, &["queue", "--state", "queued", "--columns", "id", "-o", "csv"]);
+    assert_eq!(queued(), format!("id\n{id}"));
+    let said = [5, 4, 2].map(|index| format!("Cancelling job {id}_{index}.")).join("\n");
+    assert_eq!(printed(&dev, &["cancel", "--state", "queued"]), said);
+    assert_eq!(dev.json(&["job", "show", &id])["reason"], "tasks: 1 running, 4 cancelled");
+    assert_eq!(queued(), "id");
+    dev.stop();
+}

@@ -6,7 +6,7 @@ use rowen_api::v1::{
 };
 use rowen_client::jobs;
 
-use super::choice::{ChoiceArgs, JobIdsArgs, id_of};
+use super::choice::{ChoiceArgs, JobIdsArgs, QueuedTasks, id_of};
 use super::session::Session;
 use crate::exit::{Outcome, UsageError};
 use crate::files;
@@ -102,6 +102,10 @@ async fn change(session: &mut Session, args: JobIdsArgs, change: Change, done: &
         let index = session.client.call(request, send).await?.index;
         session.changed("job", id, index, &format!("Job {id} {done}."))
     };
-    let ids = args.choice.live(&mut session.client, args.ids).await?;
-    session.each(&ids, one).await
+    let queued = match change {
+        Change::Hold(_) => QueuedTasks::AsArray,
+        _ => QueuedTasks::OneByOne,
+    };
+    let meant = args.choice.live(&mut session.client, args.ids, queued).await?;
+    meant.each(session, one).await
 }

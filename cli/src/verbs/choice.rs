@@ -1,12 +1,17 @@
 //! Choosing jobs by whose they are, their names and their states, wherever several can be meant.
 
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::process::ExitCode;
+
 use clap::Args;
 use rowen_api::v1::{GetJobRequest, Job, JobChoice, JobState, ListJobsRequest};
 use rowen_client::{CallError, Client, job_state, jobs, list_jobs, note};
 use rowen_topology::hostlist;
 use tonic::Status;
 
-use crate::exit::UsageError;
+use super::session::Session;
+use crate::exit::{DONE, Outcome, UsageError};
 use crate::output::words::has_ended;
 
 const ALL: [JobState; 8] = [
@@ -88,56 +93,149 @@ impl ChoiceArgs {
         self.state.iter().any(|state| has_ended(*state))
     }
 
-    /// The ids of the live jobs that are meant by id or by choice. Jobs of others are meant only where their user is named.
+    /// The live jobs that are meant by id or by choice. Jobs of others are meant only where their user is named.
     pub(super) async fn live(
         mut self,
         client: &mut Client,
         ids: Vec<String>,
-    ) -> anyhow::Result<Vec<String>> {
+        queued: QueuedTasks,
+    ) -> anyhow::Result<Meant> {
         match (ids.is_empty(), self.is_empty()) {
-            (false, true) => return Ok(ids.into_iter().flat_map(tasks).collect()),
-            (true, false) => {}
-            (true, true) => {
-                return Err(usage("name a job, or choose some: --me, or --name 'sweep-*'"));
+            (false, true) => {
+                return Ok(Meant {
+                    ids: ids.into_iter().flat_map(tasks).collect(),
+                    are_chosen: false,
+                });
             }
+            (true, false) => {}
+            (true, true) => return Err(usage("name a job, or choose some by a flag like --me")),
             (false, false) => return Err(usage("name jobs or choose them by flags, not both")),
         }
         self.me = self.user.is_empty();
-        let (tenant, queue) = (self.tenant.clone(), self.queue.clone());
-        // States are compared here, because the tasks of one array may be in several.
-        let (choice, tasks) =
-            (Some(JobChoice { states: Vec::new(), ..self.choice() }), !self.state.is_empty());
-        let request = ListJobsRequest { all: false, tenant, queue, choice, brief: true, tasks };
+        let request = ListJobsRequest {
+            tenant: self.tenant.clone(),
+            queue: self.queue.clone(),
+            // States are compared here, because the tasks of one array may be in several.
+            choice: Some(JobChoice { states: Vec::new(), ..self.choice() }),
+            brief: true,
+            tasks: !self.state.is_empty(),
+            queued_indexes: self.state.contains(&JobState::Queued),
+            ..ListJobsRequest::default()
+        };
         let answer = client.call(request, list_jobs).await?;
         self.check(answer.cluster_version)?;
-        let ids: Vec<String> = answer
-            .jobs
-            .iter()
-            .filter(|job| self.has_state_of(job))
-            .map(|job| job.id.to_string())
-            .collect();
-        if ids.is_empty() {
+        let mut chosen: Vec<_> =
+            answer.jobs.iter().flat_map(|job| self.parts_of(job, queued)).collect();
+        if chosen.is_empty() {
             note("no such job waits or runs; jobs of others are meant only with --user");
         }
-        Ok(ids)
+        chosen.sort_unstable();
+        let ids = chosen.into_iter().map(|(id, index)| match index {
+            Some(index) => format!("{id}_{index}"),
+            None => id.to_string(),
+        });
+        Ok(Meant { ids: ids.collect(), are_chosen: true })
     }
 
-    /// Whether a job is in a chosen state. An array that waits is meant whole, and of one that runs the tasks that do.
-    fn has_state_of(&self, job: &Job) -> bool {
+    /// The parts of a job that are in a chosen state, each as an id and the index of a task. An array that waits is meant
+    /// whole.
+    fn parts_of(&self, job: &Job, queued: QueuedTasks) -> Vec<(u64, Option<u32>)> {
         let waits = matches!(job.state(), JobState::Queued | JobState::Holding);
-        match job.array {
-            _ if self.state.is_empty() => true,
-            Some(counts) if !waits => {
-                if counts.queued > 0 && self.state.contains(&JobState::Queued) {
-                    note(&format!(
-                        "array {0} runs; name it, or its queued tasks: '{0}_[7-9]'",
-                        job.id
-                    ));
-                }
-                false
-            }
-            _ => self.state.contains(&job.state()) && !(waits && job.task_of.is_some()),
+        let whole = vec![(job.id, None)];
+        match job.task_of {
+            _ if self.state.is_empty() => whole,
+            None if job.array.is_some() && !waits => match queued {
+                QueuedTasks::AsArray if !job.queued_indexes.is_empty() => whole,
+                _ => job.queued_indexes.iter().map(|index| (job.id, Some(*index))).collect(),
+            },
+            _ if !self.state.contains(&job.state()) => Vec::new(),
+            None => whole,
+            // The array stands for its waiting tasks, because most of them are not listed.
+            Some(_) if waits => Vec::new(),
+            Some(task) => vec![(task.array, Some(task.index))],
         }
+    }
+}
+
+/// How the queued tasks of a running array are named when they are chosen by their state.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum QueuedTasks {
+    /// Each has its own id.
+    OneByOne,
+    /// The array stands for them. That suits a change which does nothing to running tasks.
+    AsArray,
+}
+
+/// The jobs that a verb is about.
+pub(super) struct Meant {
+    /// They are in the order in which they were named, or else the oldest comes first.
+    ids: Vec<String>,
+    /// Whether flags chose them.
+    are_chosen: bool,
+}
+
+impl Meant {
+    /// Puts jobs before those that they depend on, so that the end of a parent neither starts nor ends one of them. A
+    /// child is always newer than its parents. Named jobs without dependencies keep their order, on which scripts may rely.
+    pub(super) async fn put_children_first(
+        &mut self,
+        client: &mut Client,
+    ) -> Result<(), CallError> {
+        if self.are_chosen {
+            self.ids.reverse();
+            return Ok(());
+        }
+        let names: BTreeSet<String> =
+            self.ids.iter().map(|id| without_index(id).to_owned()).collect();
+        if names.len() < 2 {
+            return Ok(());
+        }
+        let mut children = BTreeMap::new();
+        for name in names {
+            let get = |ch, r| async move { jobs(ch).get_job(r).await };
+            match client.call(GetJobRequest { id: name.clone(), at_leader: false }, get).await {
+                Ok(job) if job.spec.as_ref().is_some_and(|spec| !spec.after.is_empty()) => {
+                    children.insert(name, job.id);
+                }
+                // The verb itself reports a job that does not exist.
+                Ok(_) | Err(CallError::Refused { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        self.ids.sort_by_key(|id| Reverse(children.get(without_index(id)).copied()));
+        Ok(())
+    }
+
+    /// Does `act` to each job. It is no error if one that flags chose has ended meanwhile.
+    pub(super) async fn each(
+        &self,
+        session: &mut Session,
+        mut act: impl AsyncFnMut(&mut Session, &String) -> Outcome,
+    ) -> Outcome {
+        let one = async |session: &mut Session, id: &String| -> Outcome {
+            match act(session, id).await {
+                Err(error) if self.are_chosen && says_ended(&error) => Ok(ExitCode::from(DONE)),
+                outcome => outcome,
+            }
+        };
+        session.each(&self.ids, one).await
+    }
+}
+
+/// Whether a request was refused because its job has ended.
+fn says_ended(error: &anyhow::Error) -> bool {
+    let Some(CallError::Refused { status }) = error.downcast_ref::<CallError>() else {
+        return false;
+    };
+    let code = status.metadata().get(rowen_api::REASON_KEY);
+    code.and_then(|code| code.to_str().ok()) == Some("job_ended")
+}
+
+/// The array of a task like `12_3`. Any other id stays as it is.
+fn without_index(id: &str) -> &str {
+    match id.split_once('_') {
+        Some((array, _)) if array.parse::<u64>().is_ok() => array,
+        _ => id,
     }
 }
 

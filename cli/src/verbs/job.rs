@@ -12,7 +12,7 @@ use rowen_api::v1::{
 use rowen_client::{CallError, Client, jobs, list_jobs, note, now_ms};
 
 use super::change::{self, SetArgs, SignalArgs};
-use super::choice::{ChoiceArgs, JobIdsArgs, cluster_version};
+use super::choice::{ChoiceArgs, JobIdsArgs, QueuedTasks, cluster_version};
 use super::file::ValidateArgs;
 use super::logs::{self, LogsArgs};
 use super::schema;
@@ -154,6 +154,7 @@ pub(super) async fn list(session: &mut Session, args: JobListArgs) -> Outcome {
         queue: choice.queue.clone(),
         choice: Some(choice.choice()),
         brief: !session.out.is_whole(),
+        ..ListJobsRequest::default()
     };
     let fetch = async |client: &mut Client| {
         let answer = client.call(request.clone(), list_jobs).await?;
@@ -255,8 +256,9 @@ pub(super) async fn cancel(session: &mut Session, args: JobIdsArgs) -> Outcome {
         let index = session.client.call(request, send).await?.index;
         session.changed("job", id, index, &format!("Cancelling job {id}."))
     };
-    let ids = args.choice.live(&mut session.client, args.ids).await?;
-    session.each(&ids, cancel).await
+    let mut meant = args.choice.live(&mut session.client, args.ids, QueuedTasks::OneByOne).await?;
+    meant.put_children_first(&mut session.client).await?;
+    meant.each(session, cancel).await
 }
 
 /// `job requeue`.
@@ -267,6 +269,6 @@ pub(super) async fn requeue(session: &mut Session, args: JobIdsArgs) -> Outcome 
         let index = session.client.call(request, send).await?.index;
         session.changed("job", id, index, &format!("Requeueing job {id}."))
     };
-    let ids = args.choice.live(&mut session.client, args.ids).await?;
-    session.each(&ids, requeue).await
+    let meant = args.choice.live(&mut session.client, args.ids, QueuedTasks::OneByOne).await?;
+    meant.each(session, requeue).await
 }

@@ -291,7 +291,14 @@ async fn list(
     };
     let (index, cluster_version) = (seen.index(view.applied()), view.meta().version);
     let (mut jobs, mut bytes) = (Vec::new(), 0);
-    let told = view.jobs().values().filter(wanted).map(|job| seen.job(job));
+    let tell = |job: &Job| {
+        let mut told = seen.job(job);
+        if asked.queued_indexes {
+            told.queued_indexes = choice::queued_indexes(view, job);
+        }
+        told
+    };
+    let told = view.jobs().values().filter(wanted).map(tell);
     for mut job in told.filter(|job| choice.has_user(job)) {
         if let Some(spec) = job.spec.as_mut().filter(|_| asked.brief) {
             (spec.command, spec.env, spec.working_dir) = Default::default();

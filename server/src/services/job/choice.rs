@@ -1,7 +1,7 @@
 //! Which jobs a caller means: its own, or those of a user, with a name or in a state.
 
 use rowen_api::v1;
-use rowen_state::Job;
+use rowen_state::{Cluster, Job};
 use wildmatch::WildMatch;
 
 use super::tenant::Seen;
@@ -21,7 +21,12 @@ impl Choice {
     /// Whether a job is meant, as far as that is known before [`Self::has_user`].
     pub(super) fn has(&self, seen: &Seen<'_>, job: &Job) -> bool {
         let state = || convert::job_state_to_proto(seen.view.shown_state(job)).into();
-        (self.asked.states.is_empty() || self.asked.states.contains(&state()))
+        // An array that runs is also queued as long as one of its tasks is.
+        let has_queued_tasks = || {
+            self.asked.states.contains(&i32::from(v1::JobState::Queued))
+                && seen.view.task_counts(job).is_some_and(|counts| counts.queued > 0)
+        };
+        (self.asked.states.is_empty() || self.asked.states.contains(&state()) || has_queued_tasks())
             && (self.asked.name.is_empty() || self.name.matches(&job.spec.name))
             && (!self.asked.mine || seen.is_own(job))
     }
@@ -31,4 +36,14 @@ impl Choice {
         let user = &self.asked.user;
         user.is_empty() || *user == told.user || *user == told.person
     }
+}
+
+/// The indexes of the tasks of an array that wait. Any other job has none.
+pub(super) fn queued_indexes(view: &Cluster, job: &Job) -> Vec<u32> {
+    let Some(array) = &job.array else { return Vec::new() };
+    let waits = |index: &u32| {
+        array.outcome(*index).is_none()
+            && view.task_of(job.id, *index).is_none_or(|task| !task.state.has_gpus())
+    };
+    array.spec.indexes().filter(waits).collect()
 }
