@@ -6,7 +6,7 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use rowen_api::v1::{Job, JobState, WatchJobRequest};
+use rowen_api::v1::{Job, JobState, Reason, WatchJobRequest, reason_field::Value};
 use rowen_client::{CallError, jobs, may_pass, note};
 use tokio::time::timeout;
 use tonic::Streaming;
@@ -218,7 +218,7 @@ pub(super) fn is_undecided(job: &Job) -> bool {
     job.why.as_ref().is_some_and(|why| why.code == "next_plan")
 }
 
-/// Whether a job cannot start on the fabric as it is, or waits for what its parent can no longer do.
+/// Whether a job cannot start on the fabric and within the limits as they are, or waits for what its parent can no longer do.
 pub(super) fn never_starts(job: &Job) -> bool {
     const CODES: [&str; 6] = [
         "too_large",
@@ -228,7 +228,17 @@ pub(super) fn never_starts(job: &Job) -> bool {
         "no_such_host",
         "dependency_never_satisfied",
     ];
-    job.why.as_ref().is_some_and(|why| CODES.contains(&why.code.as_str()))
+    job.why.as_ref().is_some_and(|why| CODES.contains(&why.code.as_str()) || is_above_limit(why))
+}
+
+/// Whether a job alone needs more GPUs than its queue or its user may have, so that no end of another job helps it.
+fn is_above_limit(why: &Reason) -> bool {
+    let number = |name: &str| match why.fields.iter().find(|field| field.name == name)?.value {
+        Some(Value::Number(number)) => Some(number),
+        _ => None,
+    };
+    matches!(why.code.as_str(), "over_limit" | "over_user_limit")
+        && number("more_gpus").zip(number("limit_gpus")).is_some_and(|(more, limit)| more > limit)
 }
 
 #[cfg(test)]
@@ -249,5 +259,27 @@ mod tests {
         assert_eq!(code(JobState::Failed, 0), 125);
         assert_eq!(code(JobState::Cancelled, 143), 143);
         assert_eq!(code(JobState::Cancelled, 0), 125);
+    }
+
+    #[test]
+    fn only_a_job_that_alone_is_above_a_limit_never_starts() {
+        let check = |code: &str, numbers: &[(&str, i64)], expect: bool| {
+            let fields = numbers.iter().map(|&(name, number)| rowen_api::v1::ReasonField {
+                name: name.to_owned(),
+                value: Some(Value::Number(number)),
+            });
+            let why =
+                Reason { code: code.to_owned(), fields: fields.collect(), event: String::new() };
+            assert_eq!(
+                never_starts(&Job { why: Some(why), ..Job::default() }),
+                expect,
+                "{code} {numbers:?}"
+            );
+        };
+        for code in ["over_limit", "over_user_limit"] {
+            check(code, &[("limit_gpus", 4), ("more_gpus", 5)], true);
+            check(code, &[("limit_gpus", 4), ("more_gpus", 4)], false);
+            check(code, &[], false);
+        }
     }
 }
