@@ -132,3 +132,14 @@ fn the_queued_tasks_of_a_running_array_are_chosen_by_their_state() {
     assert_eq!(queued(), "id");
     dev.stop();
 }
+
+#[test]
+fn the_output_of_every_short_attempt_is_followed() {
+    let _alone = alone();
+    let folder = tempfile::tempdir().unwrap();
+    let dev = Dev::start(&folder.path().join("dev"), 2);
+    let script = "echo attempt $ROWEN_ATTEMPT; exit 1";
+    let output = dev.rowen(&["submit", "-f", "--set", "restarts=1", "--", "sh", "-c", script]);
+    assert_eq!(text(&output.stdout), "attempt 1\nattempt 2");
+    dev.stop();
+}

@@ -123,7 +123,7 @@ fn started(job: &Job) -> bool {
     matches!(job.state(), JobState::Running | JobState::Stopping)
 }
 
-/// Follows the log of the job's current attempt; the one before is read to its end first.
+/// Follows the log of the job's current attempt. Those of all earlier attempts are read to their ends first.
 async fn turn_to_attempt(
     session: &mut Session,
     job: &Job,
@@ -132,8 +132,18 @@ async fn turn_to_attempt(
     if tail.as_ref().is_some_and(|tail| tail.attempt() == job.attempt) {
         return Ok(());
     }
+    let unseen = tail.as_ref().map_or(0, LogTail::attempt) + 1..job.attempt;
     drain(session, tail).await?;
     let workers = job.spec.as_ref().map_or(1, |spec| spec.workers);
+    // A short attempt may begin and end between two messages of the watch.
+    for attempt in unseen {
+        let sink = Sink::new(session.out, workers > 1);
+        match LogTail::open(&mut session.client, job.id, attempt, sink).await {
+            Ok(open) => *tail = Some(open),
+            Err(error) => note(&format!("the log of attempt {attempt} cannot be read: {error}")),
+        }
+        drain(session, tail).await?;
+    }
     let sink = Sink::new(session.out, workers > 1);
     *tail = Some(LogTail::open(&mut session.client, job.id, job.attempt, sink).await?);
     Ok(())
