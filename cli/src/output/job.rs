@@ -353,7 +353,12 @@ impl JobView {
     pub(super) fn workers(&self) -> String {
         let (all, now) = (self.spec.workers as usize, self.tasks.len());
         let runs = matches!(self.state, "starting" | "running" | "stopping");
-        if runs && now < all { format!("{now}/{all}") } else { all.to_string() }
+        // An array has no workers of its own: its tasks have them.
+        if runs && now < all && self.array.is_none() {
+            format!("{now}/{all}")
+        } else {
+            all.to_string()
+        }
     }
 
     /// `node[1-8]`, or `(why it has none)`.

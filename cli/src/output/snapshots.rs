@@ -70,6 +70,15 @@ fn one_job() {
 }
 
 #[test]
+fn a_running_array_has_the_gang_of_one_task() {
+    let mut job = samples::running_job();
+    job.tasks.clear();
+    job.array = Some(rowen_api::v1::ArrayCounts { running: 3, ..Default::default() });
+    let text = job_columns::csv(&[JobView::new(&job)], &[job_columns::Column::Gang], 0);
+    assert_eq!(text.lines().nth(1), Some("2×4"));
+}
+
+#[test]
 fn many_tasks_are_cut() {
     let mut job = samples::running_job();
     let task = job.tasks[0].clone();
