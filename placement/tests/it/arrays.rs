@@ -71,3 +71,21 @@ fn an_ended_task_costs_two_bits() {
     };
     assert!(bytes("1-64064") - bytes("1-64") <= 64_000 / 4);
 }
+
+#[test]
+fn an_array_says_how_many_of_its_tasks_are_on_hold() {
+    let mut world = World::new("block a: n1 x8");
+    let id = world.submit(array("1-3%1"));
+    world.run();
+    let held = "2 on hold until `rowen job release`";
+    world.change(id, None, JobChange::Hold).unwrap();
+    assert_eq!(world.said(id), format!("tasks: 1 running, 2 queued; {held}"));
+    world.change(id, None, JobChange::Release).unwrap();
+    assert_eq!(world.said(id), "tasks: 1 running, 2 queued");
+    for index in [2, 3] {
+        world.change(id, Some(index), JobChange::Hold).unwrap();
+    }
+    world.finish_task(id, 1, 0);
+    world.run();
+    assert_eq!(world.said(id), format!("tasks: 2 queued, 1 completed; {held}"));
+}

@@ -1,22 +1,36 @@
 //! The sentences about arrays, dependencies and jobs without GPUs.
 
 use super::{Asks, Field, Name, Reader, Told, Words, say};
-use crate::{Condition, Job, JobState, Lack, Parent, TaskCounts};
+use crate::{Condition, Job, JobState, Lack, Parent, TaskCounts, Why};
 
 impl Words<'_> {
     /// The reason of an array that has not ended. While no task runs, it is that of the next task.
     pub(super) fn array(&self, job: &Job) -> Option<Told> {
         let counts = self.view.task_counts(job).filter(|_| job.state == JobState::Queued)?;
         Some(match self.view.next_task(job) {
-            _ if counts.running > 0 => tasks(counts),
+            _ if counts.running > 0 => self.tasks_and_holds(job, counts),
             Some(next) => self.reason(next),
             None if job.blocked => return None,
             None => {
                 let first = job.array.as_ref().and_then(|array| array.spec.index_at(array.next));
                 let task = first.and_then(|index| self.view.task_without_row(job, index));
-                task.map_or_else(|| tasks(counts), |task| self.reason(&task))
+                task.map_or_else(|| self.tasks_and_holds(job, counts), |task| self.reason(&task))
             }
         })
+    }
+
+    /// The counts of an array's tasks, and how many of the queued ones are on hold.
+    fn tasks_and_holds(&self, job: &Job, counts: TaskCounts) -> Told {
+        let waiting = self.view.tasks_of(job.id).filter(|task| task.state.waits());
+        let alone: Vec<_> = waiting.filter_map(|task| task.on_hold).collect();
+        let held = if job.on_hold.is_some() { counts.queued } else { alone.len() as u32 };
+        let mut told = tasks(counts);
+        if let Some(by) = alone.into_iter().chain(job.on_hold).max().filter(|_| held > 0) {
+            let hold = self.why(&Why::OnHold(by), Asks::Job(&job.spec));
+            told.sentence += &format!("; {held} {}", hold.sentence);
+            told.fields.push(("held", Field::number(held.into())));
+        }
+        told
     }
 
     /// The number by which the reader knows a parent. `None`: the reader may not know it.
