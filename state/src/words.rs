@@ -189,7 +189,8 @@ impl<'a> Words<'a> {
 
     /// The job's reason: why it waits, or how it ended.
     pub fn reason(&self, job: &Job) -> Told {
-        self.array(job).unwrap_or_else(|| self.note(&job.reason, Some(job), false))
+        let of_array = self.array(job).or_else(|| self.skipped_tasks(job));
+        of_array.unwrap_or_else(|| self.note(&job.reason, Some(job), false))
     }
 
     /// A line of a job's story. `None`: the job itself is no longer known.

@@ -47,6 +47,11 @@ fn tasks_follow_the_same_tasks_of_another_array() {
     let late = after(&mut world, Condition::Same, parent, array("2-3"));
     world.run();
     assert_eq!(world.running_tasks(late), [3]);
+    let why = "can never start: it depends on job 1_2, which did not complete";
+    world.finish_task(late, 3, 0);
+    assert_eq!(world.said(late), format!("tasks: 1 completed, 1 cancelled; task 2 {why}"));
+    let hopeless = after(&mut world, Condition::Same, parent, array("2"));
+    assert_eq!(world.said(hopeless), why);
 }
 
 #[test]

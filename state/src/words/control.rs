@@ -1,7 +1,7 @@
 //! The sentences about arrays, dependencies and jobs without GPUs.
 
 use super::{Asks, Field, Name, Reader, Told, Words, say};
-use crate::{Condition, Job, JobState, Lack, Parent, TaskCounts, Why};
+use crate::{Condition, Job, JobState, Lack, Note, Parent, TaskCounts, Why};
 
 impl Words<'_> {
     /// The reason of an array that has not ended. While no task runs, it is that of the next task.
@@ -31,6 +31,26 @@ impl Words<'_> {
             told.fields.push(("held", Field::number(held.into())));
         }
         told
+    }
+
+    /// The reason of an array that has ended without a task that waited in vain for the same task of another array. It
+    /// names the first such task, as long as the state knows that other array.
+    pub(super) fn skipped_tasks(&self, job: &Job) -> Option<Told> {
+        let Note::Ended(Why::Tasks(counts)) = &job.reason else { return None };
+        let is_paired = job.spec.control.after.iter().any(|one| self.view.paired(one).is_some());
+        let array = job.array.as_ref().filter(|_| is_paired && counts.cancelled > 0)?;
+        let (index, why) = array.spec.indexes().find_map(|index| {
+            match self.view.awaited_by_task(&job.spec, index)? {
+                Why::NeverSatisfied(parent) => Some((index, self.parent(&parent, true))),
+                _ => None,
+            }
+        })?;
+        let told = if counts.cancelled == array.spec.count() {
+            why
+        } else {
+            tasks(*counts).with(|all| format!("{all}; task {index} {}", why.sentence))
+        };
+        Some(Told { event: job.reason.event(), ..told })
     }
 
     /// The number by which the reader knows a parent. `None`: the reader may not know it.
