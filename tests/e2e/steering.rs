@@ -143,3 +143,19 @@ fn the_output_of_every_short_attempt_is_followed() {
     assert_eq!(text(&output.stdout), "attempt 1\nattempt 2");
     dev.stop();
 }
+
+#[test]
+fn the_jobs_to_change_are_chosen_by_flags() {
+    let _alone = alone();
+    let folder = tempfile::tempdir().unwrap();
+    let dev = Dev::start(&folder.path().join("dev"), 2);
+    for name in ["one", "two"] {
+        dev.submit(0, &["--hold", "--name", name, "--", "true"]);
+    }
+    dev.done(&["job", "set", "--me", "-p", "3"]);
+    dev.done(&["job", "set", "--named", "t*", "--in-queue", "default", "--name", "three"]);
+    let listed = printed(&dev, &["queue", "--columns", "name,priority", "-o", "csv"]);
+    assert_eq!(listed, "name,priority\none,3\nthree,3");
+    assert_eq!(dev.rowen(&["job", "set", "-p", "4"]).status.code(), Some(2), "it names no job");
+    dev.stop();
+}

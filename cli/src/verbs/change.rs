@@ -6,7 +6,7 @@ use rowen_api::v1::{
 };
 use rowen_client::jobs;
 
-use super::choice::{ChoiceArgs, JobIdsArgs, QueuedTasks, id_of};
+use super::choice::{JobIdsArgs, QueuedTasks, SetChoiceArgs, id_of};
 use super::session::Session;
 use crate::exit::{Outcome, UsageError};
 use crate::files;
@@ -16,7 +16,7 @@ use crate::files;
 #[command(group(ArgGroup::new("settings").required(true).multiple(true)))]
 pub(crate) struct SetArgs {
     /// Job ids, tasks of arrays like 12_3, or names that only one live job has.
-    #[arg(required = true, value_name = "JOB")]
+    #[arg(value_name = "JOB")]
     ids: Vec<String>,
     /// 0 to 1000, higher goes first.
     #[arg(short = 'p', long, value_name = "N", group = "settings")]
@@ -30,6 +30,9 @@ pub(crate) struct SetArgs {
     /// The new name.
     #[arg(long, value_name = "NAME", group = "settings")]
     name: Option<String>,
+    /// Instead of ids: all live jobs of which this is true. Without --user they are your own.
+    #[command(flatten)]
+    choice: SetChoiceArgs,
 }
 
 /// `job signal`.
@@ -67,9 +70,9 @@ pub(super) async fn release(session: &mut Session, args: JobIdsArgs) -> Outcome 
 
 /// `job set`.
 pub(super) async fn set(session: &mut Session, args: SetArgs) -> Outcome {
-    let SetArgs { ids, priority, time_limit, queue, name } = args;
+    let SetArgs { ids, priority, time_limit, queue, name, choice } = args;
     let settings = Change::Set(JobSettings { name, queue, priority, time_limit });
-    change(session, JobIdsArgs { ids, choice: ChoiceArgs::default() }, settings, "is changed").await
+    change(session, JobIdsArgs { ids, choice: choice.into() }, settings, "is changed").await
 }
 
 /// `job signal`.

@@ -49,6 +49,37 @@ pub(super) struct ChoiceArgs {
     pub(super) queue: String,
 }
 
+/// Which jobs `job set` changes. It has --name and --queue for the new values, so these two have other words here.
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Which jobs")]
+pub(super) struct SetChoiceArgs {
+    /// Only my own.
+    #[arg(long, conflicts_with = "user")]
+    me: bool,
+    /// Only this user's, as `rowen whoami` prints it.
+    #[arg(long, value_name = "USER", default_value = "", hide_default_value = true)]
+    user: String,
+    /// Only those with this name; * stands for any characters, ? for one: 'sweep-*'.
+    #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
+    named: String,
+    /// Only those in one of these states: queued,holding.
+    #[arg(long, value_name = "STATE", value_delimiter = ',', value_parser = state)]
+    state: Vec<JobState>,
+    /// Only this tenant's.
+    #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
+    tenant: String,
+    /// Only this queue's.
+    #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
+    in_queue: String,
+}
+
+impl From<SetChoiceArgs> for ChoiceArgs {
+    fn from(args: SetChoiceArgs) -> ChoiceArgs {
+        let SetChoiceArgs { me, user, named, state, tenant, in_queue } = args;
+        ChoiceArgs { me, user, name: named, state, tenant, queue: in_queue }
+    }
+}
+
 fn state(text: &str) -> Result<JobState, String> {
     let meant = match text.to_ascii_lowercase().as_str() {
         "pending" | "pd" => "queued".to_owned(),
