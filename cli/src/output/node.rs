@@ -1,6 +1,6 @@
 //! Nodes on the screen: the list, grouped as sinfo does, the page of one, and their JSON.
 
-use rowen_api::v1::{Gpu, GpuShare, GpuSlot, Node};
+use rowen_api::v1::{Gpu, GpuShare, GpuSlot, Node, Owner};
 use serde::Serialize;
 
 use super::plan::OwnerView;
@@ -43,6 +43,11 @@ pub(crate) struct NodeView {
     boot_id: Option<String>,
     agent_version: Option<String>,
     gpus: Vec<GpuView>,
+    /// The job of each task that runs here without GPUs.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    cpu_tasks: Vec<OwnerView>,
+    #[serde(skip)]
+    cpu_label: String,
 }
 
 /// One GPU of a node.
@@ -105,6 +110,8 @@ impl NodeView {
             boot_id: words::some_text(&node.boot_id),
             agent_version: words::some_text(&node.agent_version),
             gpus: node.gpus.iter().map(|slot| GpuView::new(slot, hardware(slot))).collect(),
+            cpu_tasks: node.cpu_tasks.iter().map(OwnerView::new).collect(),
+            cpu_label: cpu_jobs(&node.cpu_tasks),
         }
     }
 
@@ -123,12 +130,21 @@ impl NodeView {
             ("up", "cordoned" | "draining" | "drained") => &self.duty,
             ("up", _) => match self.idle() {
                 0 if !self.gpus.is_empty() => "allocated",
-                idle if idle == self.gpus.len() => "idle",
+                idle if idle == self.gpus.len() && self.cpu_tasks.is_empty() => "idle",
                 _ => "mixed",
             },
             (other, _) => other,
         }
     }
+}
+
+/// Names the jobs that these tasks belong to: `job 7 prep (2 tasks), job 9 index`.
+fn cpu_jobs(tasks: &[Owner]) -> String {
+    let one = |tasks: &[Owner]| match tasks.len() {
+        1 => words::owner(&tasks[0]),
+        many => format!("{} ({many} tasks)", words::owner(&tasks[0])),
+    };
+    tasks.chunk_by(|a, b| a.id == b.id).map(one).collect::<Vec<_>>().join(", ")
 }
 
 impl GpuView {
@@ -268,6 +284,7 @@ pub(crate) fn show(node: &NodeView, colour: bool) -> String {
         ),
         ("CPUs", count(node.cpus.into(), "CPU")),
         ("Memory", words::memory(node.memory_mib)),
+        ("CPU jobs", node.cpu_label.clone()),
         ("Limits", node.unlimited.as_deref().map_or(String::new(), limits)),
         ("Agent", node.agent_version.clone().unwrap_or_default()),
         ("Boot", node.boot_id.clone().unwrap_or_default()),
@@ -336,5 +353,17 @@ mod tests {
         assert_eq!(limits("--no-cgroup"), cores);
         assert_eq!(limits("GPUs: it is not root"), gpus);
         assert_eq!(limits("--no-cgroup; GPUs: it is not root"), format!("{cores}; {gpus}"));
+    }
+
+    #[test]
+    fn jobs_without_gpus_are_seen_on_their_node() {
+        let mut node = Node { state: "up".into(), ..Node::default() };
+        assert_eq!(NodeView::new(&node).summary(), "idle");
+        node.cpu_tasks =
+            [7, 7, 9].map(|id| Owner { id, name: "prep".into(), ..Owner::default() }).to_vec();
+        let view = NodeView::new(&node);
+        assert_eq!(view.summary(), "mixed");
+        assert!(show(&view, false).contains("job 7 prep (2 tasks), job 9 prep"));
+        assert_eq!(serde_json::to_value(&view).unwrap()["cpu_tasks"][2]["id"], 9);
     }
 }

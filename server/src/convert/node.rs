@@ -43,6 +43,12 @@ pub(crate) fn node_to_proto(cluster: &Cluster, node: &Node) -> v1::Node {
         cpus: on_wire(node.cpus),
         memory_mib: on_wire(node.memory_mib),
         spare_of: cluster.spare_of(node.id).map_or(0, |job| job.0),
+        cpu_tasks: node
+            .cpu_tasks
+            .iter()
+            .filter_map(|id| cluster.allocations().get(*id))
+            .map(|allocation| owner_to_proto(cluster, allocation))
+            .collect(),
     }
 }
 
