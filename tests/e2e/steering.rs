@@ -159,3 +159,27 @@ fn the_jobs_to_change_are_chosen_by_flags() {
     assert_eq!(dev.rowen(&["job", "set", "-p", "4"]).status.code(), Some(2), "it names no job");
     dev.stop();
 }
+
+#[test]
+fn a_running_array_is_measured_in_lists_and_on_its_page() {
+    let _alone = alone();
+    let folder = tempfile::tempdir().unwrap();
+    let dev = Dev::start(&folder.path().join("dev"), 2);
+    let id = dev.submit(
+        0,
+        &[
+            "--array",
+            "1-2",
+            "--",
+            "sh",
+            "-c",
+            "big=$(head -c 9000000 /dev/zero | tr '\\0' x); sleep 600; true",
+        ],
+    );
+    wait("a measurement", 30, || {
+        dev.json(&["job", "show", &id])["usage"]["peak_memory_mib"].as_u64().filter(|mib| *mib > 0)
+    });
+    let listed = printed(&dev, &["queue", "--columns", "memory", "-o", "csv"]);
+    assert!(listed.lines().nth(1).is_some_and(|mib| mib.parse::<u64>().is_ok()), "{listed}");
+    dev.stop();
+}

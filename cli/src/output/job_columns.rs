@@ -99,6 +99,11 @@ fn table(
 }
 
 impl Column {
+    /// Whether it shows what was measured on the nodes.
+    pub(crate) fn is_usage(self) -> bool {
+        matches!(self, Cpu | Memory | GpuLoad | GpuMemory)
+    }
+
     fn name(self) -> String {
         self.to_possible_value().expect("no column is hidden").get_name().to_owned()
     }

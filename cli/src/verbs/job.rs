@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use rowen_api::v1::{
-    CancelJobRequest, GetJobRequest, Job, ListEndedJobsRequest, ListJobsRequest, RequeueJobRequest,
-    WhyJobRequest,
+    CancelJobRequest, GetJobRequest, Job, ListEndedJobsRequest, ListJobsRequest, ListJobsResponse,
+    RequeueJobRequest, WhyJobRequest,
 };
 use rowen_client::{CallError, Client, jobs, list_jobs, note, now_ms};
 
@@ -28,6 +28,8 @@ use crate::output::plan::{self, WhyView};
 
 /// Only the leader knows what running tasks use. `job show` does without that if no leader answers in this time.
 const LEADER_LIMIT: Duration = Duration::from_millis(500);
+/// A list waits longer for the leader, because it may be long.
+const LEADER_LIST_LIMIT: Duration = Duration::from_secs(5);
 
 /// Verbs of jobs.
 #[derive(Debug, Subcommand)]
@@ -156,8 +158,10 @@ pub(super) async fn list(session: &mut Session, args: JobListArgs) -> Outcome {
         brief: !session.out.is_whole(),
         ..ListJobsRequest::default()
     };
+    let shows_usage = !out.is_whole()
+        && (columns.iter().any(|column| column.is_usage()) || (out.is_csv() && columns.is_empty()));
     let fetch = async |client: &mut Client| {
-        let answer = client.call(request.clone(), list_jobs).await?;
+        let answer = listed(client, &request, shows_usage).await?;
         choice.check(answer.cluster_version)?;
         let jobs = answer.jobs.iter().map(JobView::new).collect();
         Ok(JobListView { jobs, index: answer.index })
@@ -167,6 +171,21 @@ pub(super) async fn list(session: &mut Session, args: JobListArgs) -> Outcome {
         false => job_columns::list(&view.jobs, &columns, now_ms(), out.style()),
     };
     session.list(args.watch.watch, fetch, text).await
+}
+
+/// Asks for a list of jobs. If it `shows_usage`, the leader is asked first.
+async fn listed(
+    client: &mut Client,
+    request: &ListJobsRequest,
+    shows_usage: bool,
+) -> Result<ListJobsResponse, CallError> {
+    if shows_usage {
+        let measured = client.call(ListJobsRequest { usage: true, ..request.clone() }, list_jobs);
+        if let Ok(answer) = tokio::time::timeout(LEADER_LIST_LIMIT, measured).await {
+            return answer;
+        }
+    }
+    client.call(request.clone(), list_jobs).await
 }
 
 /// `job history`.
@@ -209,7 +228,8 @@ pub(super) async fn history(session: &mut Session, args: HistoryArgs) -> Outcome
 pub(super) async fn show(session: &mut Session, args: JobIdArgs) -> Outcome {
     let mut job = get(session, &args, false).await?;
     let is_unmeasured =
-        job.tasks.iter().any(|task| task.phase == "running" && task.usage.is_none());
+        job.tasks.iter().any(|task| task.phase == "running" && task.usage.is_none())
+            || job.array.is_some_and(|counts| counts.running > 0);
     if is_unmeasured
         && let Ok(Ok(measured)) =
             tokio::time::timeout(LEADER_LIMIT, get(session, &args, true)).await

@@ -119,10 +119,14 @@ impl v1::job_service_server::JobService for JobApi {
         let permit = self.0.limits.take(Limited::Questions, &principal)?;
         let view = self.0.read_for(&request).await?;
         let (listed, asked) = (view.clone(), request.into_inner());
+        if asked.usage && self.0.clock.now_ms().is_none() {
+            return Err(self.0.not_leading());
+        }
+        let server = self.0.clone();
         let (sender, receiver) = mpsc::channel(1);
         task::spawn(async move {
             let _permit = permit;
-            if list(&listed, &principal, &asked, &sender).await.is_none() {
+            if list(&server, &listed, &principal, &asked, &sender).await.is_none() {
                 drop(listed); // the client may never read the error, and the state is large
                 let late =
                     Status::deadline_exceeded("the client read the list too slowly; ask again");
@@ -152,15 +156,7 @@ impl v1::job_service_server::JobService for JobApi {
             // Lists do without scripts, which may be long.
             spec.script = view.text(id).map(ToString::to_string).unwrap_or_default();
         }
-        if let Some(own) = job.allocation.and_then(|own| view.allocations().get(own)) {
-            let used = self.0.sessions.usage_of(own);
-            answer
-                .tasks
-                .iter_mut()
-                .zip(&used)
-                .for_each(|(task, one)| task.usage = convert::usage_to_proto(*one));
-            answer.usage = convert::usage_to_proto(used.into_iter().fold(job.used, Usage::and));
-        }
+        add_usage(&self.0, seen.view, &job, &mut answer);
         let story = lookup::story(self.0.replica.archive(), job.id)?;
         answer.events = story.iter().map(|event| seen.event(&job, event)).collect();
         Ok(view.answer(answer))
@@ -274,6 +270,7 @@ impl v1::job_service_server::JobService for JobApi {
 /// Sends the jobs page by page, so that only one page waits for a slow client. `None`: the client was too slow, or has
 /// gone.
 async fn list(
+    server: &Server,
     view: &Cluster,
     principal: &Principal,
     asked: &v1::ListJobsRequest,
@@ -293,6 +290,9 @@ async fn list(
     let (mut jobs, mut bytes) = (Vec::new(), 0);
     let tell = |job: &Job| {
         let mut told = seen.job(job);
+        if asked.usage {
+            add_usage(server, view, job, &mut told);
+        }
         if asked.queued_indexes {
             told.queued_indexes = choice::queued_indexes(view, job);
         }
@@ -315,6 +315,23 @@ async fn list(
         .send_timeout(Ok(v1::ListJobsResponse { jobs, index, cluster_version }), PAGE_PATIENCE)
         .await
         .ok()
+}
+
+/// Adds what running tasks have used so far, which only the leader has heard. An array stands for its tasks.
+fn add_usage(server: &Server, view: &Cluster, job: &Job, told: &mut v1::Job) {
+    let measured = |job: &Job| {
+        let own = job.allocation.and_then(|own| view.allocations().get(own));
+        own.map(|own| server.sessions.usage_of(own)).unwrap_or_default()
+    };
+    let mut used = measured(job);
+    for (task, one) in told.tasks.iter_mut().zip(&used) {
+        task.usage = convert::usage_to_proto(*one);
+    }
+    for task in job.array.iter().flat_map(|_| view.tasks_of(job.id)) {
+        used.push(task.used);
+        used.extend(measured(task));
+    }
+    told.usage = convert::usage_to_proto(used.into_iter().fold(job.used, Usage::and));
 }
 
 /// Sends a job whenever its state or its reason has changed, until it has ended or the client has gone. `asked`: what
