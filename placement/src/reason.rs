@@ -3,7 +3,7 @@
 //! A reason is written to the log whenever it changes. So it contains nothing that changes all the time: no times, and GPUs of
 //! fillers and those that are coming free count as free.
 
-use rowen_state::{DomainOf, JobId, Why, level_word};
+use rowen_state::{AllocationId, Cluster, DomainOf, JobId, Owner, Why, level_word};
 use rowen_topology::{DomainId, FlatIndex, Level, NodePos};
 
 use crate::{
@@ -82,6 +82,18 @@ pub(crate) fn no_such_node(draft: &mut Draft<'_>, claim: &Claim) -> Option<Why> 
 pub(crate) fn loss_cents(fillers: usize, loss_micros: u128) -> u64 {
     let loss_micros = loss_micros.saturating_sub(EVICTION_MICROS * fillers as u128);
     u64::try_from(loss_micros.div_ceil(10_000)).unwrap_or(u64::MAX)
+}
+
+/// Preemptible jobs are evicted as fillers are. If some are among the victims, the reason names them instead of counting
+/// fillers.
+pub(crate) fn naming_jobs(view: &Cluster, victims: &[AllocationId], why: Why) -> Why {
+    let Why::FillersLeave { at, within_ms, .. } = why else { return why };
+    let victims = victims.iter().filter_map(|id| view.allocations().get(*id));
+    let (jobs, more) = first_named(victims.filter_map(|one| match one.owner {
+        Owner::Gang { job, .. } if one.resources.preemptible => Some(job),
+        _ => None,
+    }));
+    if jobs.is_empty() { why } else { Why::JobsEvicted { at, jobs, more, within_ms } }
 }
 
 /// A domain as reasons name it.

@@ -279,6 +279,7 @@ impl LaidOut {
             within_ms: notice_ms,
             others: 0,
         };
+        let why = reason::naming_jobs(draft.view, &victims, why);
         Some(Placement { places: by_rank, on, victims, notice_ms, why })
     }
 }

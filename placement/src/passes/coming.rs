@@ -187,6 +187,7 @@ pub(crate) fn awaiting(
     match &mut placement.why {
         _ if leave_anyway == 0 => {}
         Why::FillersLeave { others, .. } if evicted > 0 => *others = leave_anyway,
+        Why::JobsEvicted { .. } if evicted > 0 => {}
         why => {
             let at = reason::span(draft, placement.on.iter().map(|grant| grant.pos));
             *why = Why::AllLeave { at, within_ms: placement.notice_ms };

@@ -192,6 +192,7 @@ fn try_on(
         within_ms: notice_ms,
         others: 0,
     };
+    let why = reason::naming_jobs(draft.view, &victims, why);
     Some(Placement { places: by_rank, on, victims, notice_ms, why })
 }
 

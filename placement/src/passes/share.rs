@@ -82,6 +82,7 @@ pub(crate) fn evict(draft: &mut Draft<'_>, ask: &Ask) -> Option<Placement> {
         within_ms: notice_ms,
         others: 0,
     };
+    let why = reason::naming_jobs(draft.view, &victims, why);
     Some(placement(draft, (pos, gpu), victims, notice_ms, why))
 }
 

@@ -74,3 +74,14 @@ fn small_jobs_do_not_starve_a_large_one() {
     world.run();
     assert_eq!([large, small].map(|id| world.job(id).state), [JobState::Running, JobState::Queued]);
 }
+
+#[test]
+fn a_gang_names_the_preemptible_job_that_leaves_for_it() {
+    let mut world = World::new("block a: n1 x2");
+    world.submit(job(0, 24, true));
+    world.run();
+    let gang = world.submit(job(1, 9, false));
+    world.settle();
+    let said = world.said(gang);
+    assert!(said.contains("job 1 (queue") && !said.contains("filler"), "{said}");
+}
