@@ -46,6 +46,8 @@ fn a_sweep_is_one_line_and_each_task_has_its_log() {
     dev.wait_state(&format!("{id}_6"), "running");
     let why = printed(&dev, &["why", &format!("{id}_6")]);
     assert!(why.starts_with(&format!("Job {id}_6 ")), "{why}");
+    let early = text(&dev.rowen(&["logs", &format!("{id}_900")]).stderr);
+    assert!(early.contains(&format!("job {id}_900 has not started")), "{early}");
     let listed = printed(&dev, &["queue", "--me", "--columns", "state,reason", "-o", "csv"]);
     assert_eq!(listed, "state,reason\nrunning,\"tasks: 3 running, 994 queued, 3 cancelled\"");
     assert_eq!(dev.rowen(&["cancel"]).status.code(), Some(2), "it names no job");

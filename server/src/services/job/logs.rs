@@ -23,14 +23,14 @@ pub(super) fn sources(
     let view = seen.view;
     check_stream(&request.stream)?;
     if let Some(index) = job.array.as_ref().and_then(|array| array.spec.indexes().next()) {
-        let number = seen.number(job);
+        let number = seen.label(job);
         let why = format!("job {number} is an array; name one of its tasks, like {number}_{index}");
         return Err(Status::failed_precondition(why));
     }
     if job.attempt == 0 {
         return Err(Status::failed_precondition(format!(
             "job {} has not started; `rowen why` says why",
-            seen.number(job)
+            seen.label(job)
         )));
     }
     let attempt = if request.attempt == 0 { job.attempt } else { request.attempt };
@@ -39,7 +39,7 @@ pub(super) fn sources(
         let workers = nodes.len();
         return Err(Status::not_found(format!(
             "rank: attempt {attempt} of job {} had {workers} workers; they count from 0",
-            seen.number(job)
+            seen.label(job)
         )));
     }
     let wanted = (0..).zip(nodes).filter(|(rank, _)| request.rank.is_none_or(|only| only == *rank));
@@ -68,7 +68,7 @@ pub(super) fn sources(
 /// The node on which each worker of an attempt runs or ran, by rank.
 fn nodes(server: &Server, seen: &Seen<'_>, job: &Job, attempt: u32) -> Result<Vec<NodeId>, Status> {
     if attempt > job.attempt {
-        let what = format!("attempt: job {} has had {} attempts", seen.number(job), job.attempt);
+        let what = format!("attempt: job {} has had {} attempts", seen.label(job), job.attempt);
         return Err(Status::not_found(what));
     }
     if attempt < job.attempt {
@@ -78,7 +78,7 @@ fn nodes(server: &Server, seen: &Seen<'_>, job: &Job, attempt: u32) -> Result<Ve
             Status::failed_precondition(format!(
                 "attempt: this replica's archive does not say where attempt {attempt} of job {} \
                  ran; ask another replica",
-                seen.number(job)
+                seen.label(job)
             ))
         })?;
         let AttemptNodes(nodes) = codec::decode(&bytes).map_err(archive_status)?;

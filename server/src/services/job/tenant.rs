@@ -53,6 +53,17 @@ impl Seen<'_> {
         if self.principal.tenant().is_some() { job.number } else { job.id.0 }
     }
 
+    /// What the caller calls a job: its number, or `12_3` for a task of an array.
+    pub(super) fn label(&self, job: &Job) -> String {
+        match job.task_of {
+            Some(task) if self.principal.tenant().is_some() => {
+                format!("{}_{}", task.number, task.index)
+            }
+            Some(task) => format!("{}_{}", task.array.0, task.index),
+            None => self.number(job).to_string(),
+        }
+    }
+
     /// A log index, or 0 for a tenant.
     pub(super) fn index(&self, index: u64) -> u64 {
         if self.principal.tenant().is_some() { 0 } else { index }
