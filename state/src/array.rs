@@ -78,6 +78,43 @@ impl ArraySpec {
     }
 
     pub(crate) fn check(&self) -> Result<(), FieldError> {
+        self.check_bounds()?;
+        if self.overlaps() {
+            let fix = "begin each after the end of the last";
+            return Err(FieldError::new("array", "has ranges that overlap", fix));
+        }
+        Ok(())
+    }
+
+    fn overlaps(&self) -> bool {
+        self.ranges.windows(2).any(|pair| pair[0].last >= pair[1].first)
+    }
+
+    /// The same indexes in ranges that follow each other: `1-9:2,2-10:2` is `1-10`.
+    fn untangled(&self) -> Result<Vec<Range>, FieldError> {
+        let mut indexes: Vec<u32> = self.indexes().collect();
+        indexes.sort_unstable();
+        let mut ranges: Vec<Range> = Vec::new();
+        for index in indexes {
+            match ranges.last_mut() {
+                Some(one) if one.last == index => {
+                    let problem = format!("has index {index} twice");
+                    return Err(FieldError::new("array", problem, "name each index once"));
+                }
+                Some(one) if one.first == one.last || index - one.last == one.step => {
+                    (one.step, one.last) = (index - one.last, index);
+                }
+                _ => ranges.push(Range { first: index, last: index, step: 1, before: 0 }),
+            }
+        }
+        if ranges.len() > MAX_RANGES {
+            let problem = format!("has ranges that interleave in over {MAX_RANGES} pieces");
+            return Err(FieldError::new("array", problem, "submit an array for each range"));
+        }
+        Ok(ranges)
+    }
+
+    fn check_bounds(&self) -> Result<(), FieldError> {
         let fail = |problem: &str, fix: String| Err(FieldError::new("array", problem, fix));
         if !(1..=MAX_RANGES).contains(&self.ranges.len()) {
             return fail("has too many commas", format!("write {MAX_RANGES} ranges at most"));
@@ -87,9 +124,6 @@ impl ArraySpec {
         }
         if self.ranges.iter().any(|one| one.last > MAX_INDEX) {
             return fail("has too high an index", format!("stay within 0 to {MAX_INDEX}"));
-        }
-        if self.ranges.windows(2).any(|pair| pair[0].last >= pair[1].first) {
-            return fail("has ranges that overlap", "begin each after the end of the last".into());
         }
         let count: u32 = self.ranges.iter().map(Range::count).sum();
         if count > MAX_TASKS {
@@ -117,7 +151,10 @@ impl FromStr for ArraySpec {
         ranges.sort_unstable();
         // Slurm takes %0 for no limit.
         let mut spec = ArraySpec { ranges, at_once: (at_once > 0).then_some(at_once) };
-        spec.check()?;
+        spec.check_bounds()?;
+        if spec.overlaps() {
+            spec.ranges = spec.untangled()?;
+        }
         let mut before = 0;
         for range in &mut spec.ranges {
             (range.before, before) = (before, before + range.count());
@@ -329,6 +366,8 @@ mod tests {
             ("0-3", &[0, 1, 2, 3][..], "0-3"),
             ("5,1, 3%2", &[1, 3, 5], "1,3,5%2"),
             ("[1-8:3,9]%0", &[1, 4, 7, 9], "1-8:3,9"),
+            ("1-6:2,2-6:2", &[1, 2, 3, 4, 5, 6], "1-6"),
+            ("1-6:4,6", &[1, 5, 6], "1-5:4,6"),
         ] {
             let spec: ArraySpec = text.parse().unwrap();
             assert_eq!(spec.indexes().collect::<Vec<_>>(), indexes);
