@@ -3,6 +3,7 @@
 use nix::sys::signal::Signal;
 use rowen_api::v1;
 use rowen_server::convert::condition_from_proto;
+use rowen_topology::hostlist;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -41,17 +42,23 @@ impl Commas {
     }
 }
 
-/// Reads `ok:12,any:13:14`. A job without a condition has the condition `usual`.
+/// Reads `ok:12,any:13:14_[1,3]`. A job without a condition has the condition `usual`.
 pub(super) fn dependencies(text: &str, usual: &str) -> Result<Vec<v1::Dependency>, String> {
     if text.contains('?') {
         return Err("a job waits for all of its dependencies; write commas, not ?".to_owned());
     }
     let mut all = Vec::new();
-    for part in text.split(',').map(str::trim) {
+    let mut in_brackets = false;
+    let parts = text.split(|c: char| {
+        in_brackets = c == '[' || (in_brackets && c != ']');
+        c == ',' && !in_brackets
+    });
+    for part in parts.map(str::trim) {
         let (word, jobs) = part.split_once(':').unwrap_or((usual, part));
         let condition = condition_from_proto(word)
             .map_err(|error| format!("{}; {}", error.wrong.problem(), error.wrong.fix()))?;
-        let are_ids = jobs.chars().all(|c| c.is_ascii_digit() || "_:+".contains(c));
+        let marks = if jobs.contains("_[") { "_:+[,-]" } else { "_:+" };
+        let are_ids = jobs.chars().all(|c| c.is_ascii_digit() || marks.contains(c));
         if part == "singleton" || are_ids && jobs.contains('+') {
             return Err(format!("Rowen has no {part}; name a job, like any:12"));
         }
@@ -60,10 +67,17 @@ pub(super) fn dependencies(text: &str, usual: &str) -> Result<Vec<v1::Dependency
             if job.is_empty() {
                 return Err(format!("{part:?} names no job; write it like ok:12"));
             }
-            all.push(v1::Dependency {
-                condition: condition.as_str().to_owned(),
-                job: job.to_owned(),
-            });
+            let names = if are_ids && job.contains("_[") {
+                hostlist::expand(job)
+                    .map_err(|_| format!("{job:?} is no list of tasks; write it like 12_[1,3-5]"))?
+            } else {
+                vec![job.to_owned()]
+            };
+            all.extend(
+                names
+                    .into_iter()
+                    .map(|job| v1::Dependency { condition: condition.as_str().to_owned(), job }),
+            );
         }
     }
     Ok(all)
@@ -112,6 +126,13 @@ mod tests {
         for wrong in ["", "ok:", "okay:1", "ok:1?ok:2", "after:1+5", "singleton"] {
             assert!(dependencies(wrong, "ok").is_err(), "{wrong}");
         }
+    }
+
+    #[test]
+    fn tasks_in_brackets_are_one_dependency_each() {
+        let read = slurm_dependency("ok:4_[1,3-4]:5,6").unwrap();
+        assert_eq!(read, "ok:4_1,ok:4_3,ok:4_4,ok:5,any:6");
+        assert!(dependencies("ok:4_[1,3", "ok").is_err());
     }
 
     #[test]
