@@ -11,11 +11,13 @@ fn openb(nodes: &str, pods: &str) -> Openb {
 }
 
 fn unallocated(report: &Report, policy: FragPolicy, arrived: u32) -> f64 {
+    figure(report, "unallocated_pct", policy, arrived)
+}
+
+fn figure(report: &Report, name: &str, policy: FragPolicy, arrived: u32) -> f64 {
     let case = format!("policy={policy} arrived={arrived} ");
-    let figure = report
-        .figures
-        .iter()
-        .find(|figure| figure.name == "unallocated_pct" && figure.case.starts_with(&case));
+    let figure =
+        report.figures.iter().find(|figure| figure.name == name && figure.case.starts_with(&case));
     figure.expect("every policy has its figures").value
 }
 
@@ -40,6 +42,19 @@ fn models_are_kept() {
     let report = run_frag(&openb, &[FragPolicy::Rowen, FragPolicy::Random], 3, &|_| {});
     for policy in [FragPolicy::Rowen, FragPolicy::Random] {
         assert!(unallocated(&report, policy, 100) > 0.0, "{policy}: no node has an H100");
+    }
+}
+
+/// The only node has room for one job without GPUs. Rowen drops those that arrive while it keeps all cores for the idle GPU,
+/// and places one that arrives after the GPU has its job.
+#[test]
+fn a_job_without_gpus_is_tried_once_by_every_policy() {
+    let pods = "1000,1,1,1000,\n".to_owned() + &"3000,1,0,0,\n".repeat(199);
+    let report = run_frag(&openb("a,4000,100,1,T4\n", &pods), &FragPolicy::ALL, 1, &|_| {});
+    for policy in FragPolicy::ALL {
+        let placed = [100, 130].map(|arrived| figure(&report, "cpu_pods_placed", policy, arrived));
+        let early = if policy == FragPolicy::Rowen { 0.0 } else { 1.0 };
+        assert_eq!(placed, [early, 1.0], "{policy}");
     }
 }
 

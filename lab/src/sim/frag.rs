@@ -2,20 +2,14 @@
 //!
 //! It follows section 6 of "Beware of Fragmentation" (Weng et al., USENIX ATC 2023): jobs of one worker are drawn at
 //! random from a workload until all of them together ask for 100 % and then for 130 % of the GPUs. No job ends, and
-//! one that does not fit is dropped. Each policy gets the same jobs on the same nodes, and what is free is counted
-//! here.
+//! one that gets no place when it arrives is dropped, with or without GPUs. Each policy gets the same jobs on the same
+//! nodes, and what is free is counted here.
 
 mod books;
 mod place;
 mod rowen;
 
-use std::{
-    collections::{BTreeMap, VecDeque},
-    fmt,
-    num::NonZeroUsize,
-    str::FromStr,
-    thread,
-};
+use std::{collections::BTreeMap, fmt, num::NonZeroUsize, str::FromStr, thread};
 
 use rowen_experiment::{Report, ReportMaker, side_by_side};
 
@@ -187,7 +181,7 @@ fn run(openb: &Openb, policy: FragPolicy, seed: u64) -> Outcome {
     let all_milli: u64 = nodes.iter().map(Node::free_milli).sum();
     let (mut arrived_milli, mut allocated_milli) = (0, 0);
     let mut refused = vec![false; shapes.len()];
-    let (mut cpu_pods, mut waiting) = (0, VecDeque::new());
+    let mut cpu_pods = 0;
     let at = ARRIVED.map(|percent| {
         while arrived_milli * 100 < all_milli * percent {
             let number = *draws.one_of(&jobs).expect("the workload asks for GPUs");
@@ -197,21 +191,12 @@ fn run(openb: &Openb, policy: FragPolicy, seed: u64) -> Outcome {
             if refused[number] {
                 continue;
             }
-            match job.gpus {
-                0 => waiting.push_back(number),
-                _ if place(&mut *policy, &mut nodes, job, number) => {
-                    allocated_milli += job.demand_milli()
-                }
-                _ => refused[number] = true,
-            }
-            // A job without GPUs waits as long as some node has room for it. Only Rowen makes one wait: it keeps cores for GPUs
-            // that are still free.
-            if let Some(number) = waiting.pop_front() {
-                if place(&mut *policy, &mut nodes, &shapes[number], number) {
-                    cpu_pods += 1;
-                } else if nodes.iter().any(|node| node.holds(&shapes[number])) {
-                    waiting.push_back(number);
-                }
+            match (place(&mut *policy, &mut nodes, job, number), job.gpus) {
+                (true, 0) => cpu_pods += 1,
+                (true, _) => allocated_milli += job.demand_milli(),
+                // The next equal job is still tried, because Rowen keeps cores for GPUs only until these have their jobs.
+                (false, 0) => {}
+                (false, _) => refused[number] = true,
             }
         }
         Filled {
