@@ -5,7 +5,9 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
 use lzma_rust2::XzReader;
+use rowen_client::note;
 
+use super::trace::assumed_unit;
 use crate::sim::{Published, TraceJob, Unit, read_jobs, read_published};
 
 /// A file's name without its endings.
@@ -19,7 +21,18 @@ const MOST_BYTES: u64 = 4 << 30;
 
 /// The jobs of a trace.
 pub(super) fn trace(path: &Path, unit: Option<Unit>) -> Result<Vec<TraceJob>> {
-    read_jobs(&text(path)?, unit).with_context(|| path.display().to_string())
+    jobs_in(path, &text(path)?, unit)
+}
+
+/// The same for a file whose text has been read. Where the user names no unit, the one that was taken is said.
+pub(super) fn jobs_in(path: &Path, text: &str, unit: Option<Unit>) -> Result<Vec<TraceJob>> {
+    let jobs = read_jobs(text, unit).with_context(|| path.display().to_string())?;
+    if unit.is_none()
+        && let Some(assumed) = assumed_unit(text, &jobs)
+    {
+        note(&format!("{}: {assumed}", path.display()));
+    }
+    Ok(jobs)
 }
 
 /// A trace as text, unpacked where its name ends in `.xz`.

@@ -41,7 +41,7 @@ impl FromStr for Unit {
 
 /// The jobs of a trace in the order of their submission. `unit`: what its times count, if the user says so.
 pub fn read_jobs(text: &str, unit: Option<Unit>) -> Result<Vec<TraceJob>, TraceError> {
-    let table = match Table::find(text, &[&IN_SECONDS[..], &UNSURE[1..2]].concat()) {
+    let table = match header(text) {
         Err(TableError::NoHeader(_)) if gavel::is_one(text) => return gavel::read(text),
         table => table?,
     };
@@ -50,13 +50,43 @@ pub fn read_jobs(text: &str, unit: Option<Unit>) -> Result<Vec<TraceJob>, TraceE
     table.need(&columns)?;
     let in_ms = unit.map_or(is_unsure, |unit| unit == Unit::Millis);
     let mut jobs = table.read(|row| job(row, columns, in_ms))?;
-    let all_ms: u128 = jobs.iter().map(|job| u128::from(job.duration_ms)).sum();
-    let mean_ms = (all_ms / jobs.len() as u128) as u64;
+    let mean_ms = mean_duration_ms(&jobs);
     if unit.is_none() && is_unsure && mean_ms < SHORT_MS {
         return Err(TraceError::Unit { mean_ms });
     }
     jobs.sort_by_key(|job: &TraceJob| job.submitted_ms); // stable: ties keep the file's order
     Ok(jobs)
+}
+
+/// Which unit [`read_jobs`] takes when it is given none, and what follows for the `jobs` that it has read from `text`. No limit tells long
+/// jobs in seconds from short ones in milliseconds, but the owner of the trace sees it from these figures. `None`: the format fixes the unit.
+pub(super) fn assumed_unit(text: &str, jobs: &[TraceJob]) -> Option<String> {
+    let (taken, other, flag) = match header(text).ok()?.has(UNSURE[1]) {
+        true => ("milliseconds", "seconds", "s"),
+        false => ("seconds", "milliseconds", "ms"),
+    };
+    let span = rounded(jobs.last()?.submitted_ms - jobs.first()?.submitted_ms);
+    let mean = rounded(mean_duration_ms(jobs));
+    Some(format!(
+        "times are taken as {taken}, so jobs arrive over {span} and run for {mean} on average; if they are {other}, add --times {flag}"
+    ))
+}
+
+fn header(text: &str) -> Result<Table<'_>, TableError> {
+    Table::find(text, &[&IN_SECONDS[..], &UNSURE[1..2]].concat())
+}
+
+fn mean_duration_ms(jobs: &[TraceJob]) -> u64 {
+    let all_ms: u128 = jobs.iter().map(|job| u128::from(job.duration_ms)).sum();
+    (all_ms / jobs.len().max(1) as u128) as u64
+}
+
+/// A time in the largest unit of which it has two.
+fn rounded(ms: u64) -> String {
+    let units = [(86_400_000_u64, "days"), (3_600_000, "h"), (60_000, "min")];
+    let (unit_ms, unit) =
+        units.into_iter().find(|(unit_ms, _)| ms >= 2 * unit_ms).unwrap_or((1_000, "s"));
+    format!("{:.1} {unit}", ms as f64 / unit_ms as f64)
 }
 
 /// The same jobs with the time between them scaled, so that on average they ask for `percent` of `gpus`.
@@ -146,5 +176,19 @@ mod tests {
         let error = |text| read_jobs(text, None).unwrap_err().to_string();
         assert!(error("job_id,duration\n").starts_with("line 1: no column submission_time; "));
         assert!(error("").starts_with("there is no header; "));
+    }
+
+    #[test]
+    fn an_assumed_unit_is_said_with_what_follows_from_it() {
+        let said = |column: &str| {
+            let text = format!(
+                "job_id,{column},duration,num_gpu\na,0,86400,1\nb,600,172800,1\nc,7200,43200,1\n"
+            );
+            assumed_unit(&text, &read_jobs(&text, None).unwrap()).unwrap()
+        };
+        let wanted = "times are taken as milliseconds, so jobs arrive over 7.2 s and run for 100.8 s on average; if they are seconds, add --times s";
+        assert_eq!(said("submit_time"), wanted);
+        let wanted = "times are taken as seconds, so jobs arrive over 2.0 h and run for 28.0 h on average; if they are milliseconds, add --times ms";
+        assert_eq!(said("submission_time"), wanted);
     }
 }

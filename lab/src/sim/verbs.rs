@@ -12,11 +12,11 @@ use rowen_experiment::{Figure, Report};
 use rowen_state::usual_settle_ms;
 use rowen_topology::FabricRecord;
 
-use super::read::{published, stem, text, trace};
+use super::read::{jobs_in, published, stem, text, trace};
 use crate::bench::{self, KueueArgs};
 use crate::sim::{
     Demand, FragPolicy, Kind as FillerKind, Options, Policy, Progress, QueueChange, Stage, Story,
-    TraceJob, Unit, VirtualCluster, compare, filler, is_demand, page::page, read_demand, read_jobs,
+    TraceJob, Unit, VirtualCluster, compare, filler, is_demand, page::page, read_demand,
     read_openb, read_requests, run_back_test, run_frag, run_guarantees, run_harvest, run_jobs,
     run_spans, run_story,
 };
@@ -55,7 +55,8 @@ pub enum Verb {
 /// How traces are read.
 #[derive(Debug, Args)]
 struct TraceArgs {
-    /// What the times of a trace count, s or ms. Left out: its header tells.
+    /// What the times of a trace count, s or ms. Left out: seconds with the column `submission_time`,
+    /// milliseconds with `submit_time`; standard error says which was taken.
     #[arg(long, value_name = "UNIT")]
     times: Option<Unit>,
 }
@@ -75,7 +76,8 @@ struct ShowArgs {
 #[derive(Debug, Args)]
 pub struct JobsArgs {
     /// CSV with the columns `job_id, submission_time, duration, num_gpu`, times in seconds; or with
-    /// `submit_time` in the place of the second, times in milliseconds; or a trace of Gavel's.
+    /// `submit_time` in the place of the second, times in milliseconds unless --times says otherwise; or a
+    /// trace of Gavel's.
     trace: PathBuf,
     /// Nodes of the simulated cluster, in blocks of 16.
     #[arg(long, default_value_t = 8)]
@@ -306,7 +308,7 @@ fn harvest(args: &HarvestArgs) -> Result<Report> {
         if is_demand(&text) {
             return Ok(vec![read_demand(name, &text).with_context(said)?]);
         }
-        let jobs = read_jobs(&text, args.read.times).with_context(said)?;
+        let jobs = jobs_in(path, &text, args.read.times)?;
         Ok(args.size.iter().map(|percent| Demand::of_jobs(name, &jobs, *percent)).collect())
     };
     let demands = args.demands.iter().map(demand).collect::<Result<Vec<_>>>()?.concat();
