@@ -5,6 +5,7 @@
 mod decimal;
 mod decode;
 mod lookalike;
+mod quotes;
 mod table;
 
 pub use decode::{TextError, decode, read};

@@ -3,7 +3,7 @@
 
 use csv::{ReaderBuilder, StringRecord};
 
-use crate::decimal;
+use crate::{decimal, quotes::QuotesFirst};
 
 /// The separators that are in use. Where several would do, the first does.
 const SEPARATORS: [u8; 4] = [b',', b';', b'\t', b'|'];
@@ -64,6 +64,10 @@ pub struct Table<'t> {
     skipped: usize,
     /// Whether numbers have a decimal comma.
     commas: bool,
+    /// How many cells the header has.
+    width: usize,
+    /// Whether each row begins with a name for which the header has no cell.
+    row_names: bool,
 }
 
 /// One row of the data.
@@ -87,13 +91,26 @@ impl<'t> Table<'t> {
                 let found = columns.len();
                 if found > best.as_ref().map_or(0, |(most, _)| *most) {
                     let wanted = wanted.clone();
-                    let table =
-                        Table { text, separator, columns, wanted, line, skipped, commas: false };
+                    let table = Table {
+                        text,
+                        separator,
+                        columns,
+                        wanted,
+                        line,
+                        skipped,
+                        commas: false,
+                        width: cells.len(),
+                        row_names: false,
+                    };
                     best = Some((found, table));
                 }
             }
         }
         let Some((_, mut table)) = best else { return Err(TableError::NoHeader(wanted)) };
+        if table.has_row_names() {
+            table.row_names = true;
+            table.columns.iter_mut().for_each(|(_, at)| *at += 1);
+        }
         // Where commas separate cells, a number with a comma is an accident. Elsewhere one such number tells how all are written.
         table.commas = table.separator != b',' && table.has_decimal_comma();
         Ok(table)
@@ -111,6 +128,20 @@ impl<'t> Table<'t> {
             let (column, wanted) = ((*column).to_owned(), self.wanted.clone());
             Err(TableError::NoColumn { line: self.line, column, wanted })
         })
+    }
+
+    /// What the user should know if rows are longer than the header. That is no error, because the cells that are too many may be the last.
+    pub fn doubt(&self) -> Option<String> {
+        if self.row_names {
+            let text = "each row has one cell more than the header; the first is taken as its name, as R writes it";
+            return Some(text.to_owned());
+        }
+        let Record { line, cells, .. } = self.data().find(|record| self.is_long(record))?;
+        Some(format!(
+            "line {line}: {} cells, but the header has {}, so columns may be shifted; put a text with a separator in quotes, and give each column a name, also that of R's row names",
+            cells.len(),
+            self.width
+        ))
     }
 
     /// The rows below the header that are not empty.
@@ -139,6 +170,20 @@ impl<'t> Table<'t> {
     fn data(&self) -> impl Iterator<Item = Record> + '_ {
         let below = records(self.text, self.separator).skip(self.skipped + 1);
         below.filter(|record| record.cells.iter().any(|cell| !cell.is_empty()))
+    }
+
+    fn is_long(&self, record: &Record) -> bool {
+        record.cells.iter().skip(self.width).any(|cell| !cell.is_empty())
+    }
+
+    /// R's `write.table` puts the header and the names of rows in quotes, and gives these names no cell in the header. Without the quotes, the
+    /// cell that is too many may as well be the last.
+    fn has_row_names(&self) -> bool {
+        let is_quoted = |record: &Record| self.text[record.begin..].starts_with('"');
+        let header = records(self.text, self.separator).nth(self.skipped);
+        header.is_some_and(|header| is_quoted(&header))
+            && self.data().all(|row| is_quoted(&row) && row.cells.len() == self.width + 1)
+            && self.data().any(|row| self.is_long(&row))
     }
 
     fn has_decimal_comma(&self) -> bool {
@@ -212,7 +257,7 @@ fn records(text: &str, separator: u8) -> impl Iterator<Item = Record> + '_ {
         .has_headers(false)
         .flexible(true)
         .trim(csv::Trim::All)
-        .from_reader(text.as_bytes());
+        .from_reader(QuotesFirst::new(text, separator));
     let mut cells = StringRecord::new();
     // A text is UTF-8, and rows may have any length, so nothing can fail.
     std::iter::from_fn(move || {
@@ -272,6 +317,8 @@ mod tests {
             "job_id;duration;num_gpu\na, b;3600,5;8\nc;60;1\n",
             "job_id\tduration\tnum_gpu\na, b\t3600.5\t8\nc\t60\t1\n",
             "Job Id, Duration, Num GPU\n\"a, b\", 3.6005E+03, 8\nc, 60, 1.0\n",
+            "num_gpu, \"job_id\", duration\n8, \"a, b\" , 3600.5\n1, c, 60\n",
+            "\"job_id\",\"duration\",\"num_gpu\"\n\"1\",\"a, b\",3600.5,8\n\"2\",\"c\",60,1\n",
             "sep=;\njob_id;duration;num_gpu;vc\na, b;3600.5;8;x\n;;;\nc;60;1;y\n",
             "Report,,\n,,\njob_id,duration,num_gpu\n\"a, b\",3600.5,8\n\nc,60,1,\n,,\n",
         ] {
@@ -304,5 +351,15 @@ mod tests {
         ] {
             assert_eq!(rows(text), Err(wanted.to_owned()), "{text}");
         }
+    }
+
+    #[test]
+    fn rows_that_are_longer_than_the_header_are_pointed_out() {
+        let doubt = |text: &str| Table::find(text, &KNOWN).unwrap().doubt().unwrap_or_default();
+        assert_eq!(doubt("job_id,duration\na,1\nb,2,\n"), "");
+        let said = doubt("job_id,duration\na,1\nbert, large,2\n");
+        assert!(said.starts_with("line 3: 3 cells, but the header has 2, "), "{said}");
+        assert!(doubt("job_id,duration\n1,a,1\n2,b,2\n").ends_with("R's row names"));
+        assert!(doubt("\"job_id\",\"duration\"\n\"1\",\"a\",1\n").ends_with("as R writes it"));
     }
 }

@@ -6,6 +6,7 @@ use std::path::Path;
 use anyhow::{Context as _, Result, ensure};
 use lzma_rust2::XzReader;
 use rowen_client::note;
+use rowen_text::Table;
 
 use super::trace::assumed_unit;
 use crate::sim::{Published, TraceJob, Unit, read_jobs, read_published};
@@ -35,8 +36,31 @@ pub(super) fn jobs_in(path: &Path, text: &str, unit: Option<Unit>) -> Result<Vec
     Ok(jobs)
 }
 
-/// A trace as text, unpacked where its name ends in `.xz`.
+/// Columns by which the header is found, two for each kind of table: jobs, demand, nodes and pods, requests, published results.
+const HEADERS: [&str; 10] = [
+    "job_id",
+    "num_gpu",
+    "total_gpu_num",
+    "running_gpu_num",
+    "cpu_milli",
+    "memory_mib",
+    "ContextTokens",
+    "GeneratedTokens",
+    "policy",
+    "metric",
+];
+
+/// A trace as text. If it is a table with rows that are longer than its header, that is said first, since it may explain an error.
 pub(super) fn text(path: &Path) -> Result<String> {
+    let text = unpacked(path)?;
+    if let Some(doubt) = Table::find(&text, &HEADERS).ok().and_then(|table| table.doubt()) {
+        note(&format!("{}: {doubt}", path.display()));
+    }
+    Ok(text)
+}
+
+/// The text of a file, unpacked where its name ends in `.xz`.
+fn unpacked(path: &Path) -> Result<String> {
     let cannot = || path.display().to_string();
     if path.extension().is_none_or(|extension| extension != "xz") {
         return rowen_text::read(&path.to_string_lossy(), MOST_BYTES).with_context(cannot);
