@@ -40,10 +40,10 @@ fn good(file: &Path) -> datatest_stable::Result<()> {
     let plain = rowen(file, &[verbs(name).0, &[name]].concat());
     let json = rowen(file, &[verbs(name).0, &[name, "-o", "json"]].concat());
     assert_eq!(plain.status.code(), Some(0), "{}", text(&plain.stderr));
-    // What differs from Slurm is said beside the result.
+    // What differs from Slurm, or may be a slip, is said beside the result.
     let notes = text(&plain.stderr);
     assert_eq!(text(&json.stderr), notes);
-    assert!(notes.is_empty() || name.ends_with(".sbatch"), "{notes}");
+    assert!(notes.is_empty() || name.ends_with(".sbatch") || name.contains("-slip"), "{notes}");
     let folder = folder_of(file);
     let said = notes + &text(&plain.stdout) + &text(&json.stdout);
     let said = said.replace(folder.to_str().ok_or("a folder in UTF-8")?, "CWD");

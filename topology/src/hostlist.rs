@@ -1,6 +1,7 @@
 //! Slurm's host list syntax: `node[1101-1118,1200]`, several brackets in a name, several names
 //! with commas between, leading zeros kept. Knows nothing of what the names name.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
 /// No list may stand for more names than this.
@@ -67,6 +68,42 @@ pub fn compress(names: &[String]) -> String {
         rest = &rest[write_group(&mut out, rest)..];
     }
     out
+}
+
+/// Those of `names` that look like a range without its brackets, each with the list that was probably meant: `node01-04` with `node[01-04]`.
+///
+/// Machines are also named by rack and slot, `r01-04`. Then other names have the same rack or the same slot, and none of them is returned.
+pub fn bare_ranges<'a>(names: impl Iterator<Item = &'a String>) -> Vec<(&'a str, String)> {
+    let names: BTreeSet<&str> = names.map(String::as_str).collect();
+    let pairs: Vec<_> =
+        names.into_iter().filter_map(|name| Some((name, two_numbers(name)?))).collect();
+    let mut lows = BTreeMap::<(&str, u64), usize>::new();
+    let mut highs = BTreeMap::<(&str, u64), usize>::new();
+    for (_, (low, high)) in &pairs {
+        *lows.entry((low.prefix, low.value)).or_default() += 1;
+        *highs.entry((low.prefix, high.value)).or_default() += 1;
+    }
+    let mut found = Vec::new();
+    for (name, (low, high)) in &pairs {
+        let is_alone = lows[&(low.prefix, low.value)] == 1 && highs[&(low.prefix, high.value)] == 1;
+        let is_padded_alike =
+            !high.digits.starts_with('0') || high.digits.len() == low.digits.len();
+        if is_alone && is_padded_alike && low.value < high.value {
+            let meant = format!("{}[{}-{}]{}", low.prefix, low.digits, high.digits, high.suffix);
+            found.push((*name, meant));
+        }
+    }
+    found
+}
+
+/// The two numbers of `node1-4` or of `node1-node4`. A longer chain, as in `ip-10-0-1-23`, is no range.
+fn two_numbers(name: &str) -> Option<(Numbered<'_>, Numbered<'_>)> {
+    let high = Numbered::split(name)?;
+    let low = Numbered::split(high.prefix)?;
+    let between = low.suffix.strip_prefix('-')?;
+    let is_chain = Numbered::split(low.prefix).is_some_and(|before| before.suffix == "-");
+    let is_range = between == low.prefix || (between.is_empty() && !is_chain);
+    is_range.then_some((low, high))
 }
 
 /// Splits at the commas that stand outside brackets.
@@ -262,6 +299,21 @@ mod tests {
         assert_eq!(problem("n[1-300][1-300]"), many);
         assert_eq!(problem("n[1-65536],m"), many);
         assert_eq!(expand("n[1-65536]").unwrap().len(), MAX_NAMES);
+    }
+
+    #[test]
+    fn ranges_without_brackets() {
+        let meant = |list: &str| {
+            let names = expand(list).unwrap();
+            let found = bare_ranges(names.iter());
+            found.into_iter().map(|(_, meant)| meant).collect::<Vec<_>>().join(" ")
+        };
+        assert_eq!(meant("node101-104"), "node[101-104]");
+        assert_eq!(meant("n01-04,n05-08,n9"), "n[01-04] n[05-08]");
+        assert_eq!(meant("gpu-1-gpu-8,a1-4-ib"), "a[1-4]-ib gpu-[1-8]");
+        for fine in ["node[1-4]", "r01-[01-18]", "r[1-2]-10", "ip-10-0-1-23", "n8-1", "h100-01"] {
+            assert_eq!(meant(fine), "", "{fine}");
+        }
     }
 
     proptest! {

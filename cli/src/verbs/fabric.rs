@@ -12,7 +12,7 @@ use super::import::ImportArgs;
 use super::session::{Session, WatchArgs, client};
 use super::{health, import, schema};
 use crate::exit::Outcome;
-use crate::files::{Kind, Problem, Source, read_fabric, read_inventory};
+use crate::files::{Kind, Problem, Source, read_fabric, read_inventory, say_bare_ranges};
 use crate::global::GlobalArgs;
 use crate::output::fabric::{FoundView, OccupancyView, show as drawn};
 use crate::output::{Output, words};
@@ -81,6 +81,9 @@ fn check(out: Output, args: &ValidateArgs) -> Outcome {
         let inventory = read_inventory(&source)?;
         let found = FoundView::new(&inventory)
             .map_err(|e| source.error(vec![Problem::new("", e.to_string())]))?;
+        if let Ok(record) = inventory.expand() {
+            say_bare_ranges(file, &record);
+        }
         Ok(out.emit(&found, |found| found.checked(file, out.style().wide)))
     })
 }
@@ -95,6 +98,7 @@ struct SetView {
 
 async fn set(session: &mut Session, args: FileArgs) -> Outcome {
     let record = read_fabric(&Source::read(&args.file, args.format)?)?;
+    say_bare_ranges(&args.file, &record);
     let request = SetFabricRequest {
         request: session.client.request_id(),
         fabric: Some(rowen_server::convert::fabric_to_proto(&record)),

@@ -15,7 +15,7 @@ use rowen_topology::import::{self, Hardware, Imported, Options, import};
 use serde::Serialize;
 
 use crate::exit::{DONE, Outcome, UsageError};
-use crate::files::{FileError, Problem, read_text};
+use crate::files::{FileError, Problem, read_text, say_bare_ranges};
 use crate::output::Output;
 use crate::output::fabric::FoundView;
 
@@ -111,6 +111,9 @@ pub(super) fn run(out: Output, args: &ImportArgs) -> Outcome {
                 note(text);
             }
         }
+    }
+    if let Ok(record) = inventory.expand() {
+        say_bare_ranges(&args.file, &record);
     }
     Ok(ExitCode::from(DONE))
 }

@@ -15,7 +15,9 @@ use crate::files::{self, Source};
 pub(super) const READERS: Readers = Readers { fabric: read_fabric, queues: read_policy };
 
 fn read_fabric(path: &str) -> Result<FabricRecord> {
-    Ok(files::read_fabric(&Source::read(path, None)?)?)
+    let record = files::read_fabric(&Source::read(path, None)?)?;
+    files::say_bare_ranges(path, &record);
+    Ok(record)
 }
 
 /// The file of `sim replay --policy`: a line for each queue, as it would stand after `rowen queue set`.
