@@ -9,5 +9,5 @@ mod quotes;
 mod table;
 
 pub use decode::{TextError, decode, read};
-pub use lookalike::{about_line, lookalike};
+pub use lookalike::{about_line, lookalike, stray_lookalike};
 pub use table::{Row, Table, TableError};

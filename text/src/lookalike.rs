@@ -22,6 +22,21 @@ pub fn lookalike(text: &str) -> Option<String> {
     })
 }
 
+/// The same for a text that is valid. What only prose has is passed over: an apostrophe within a word, and a dash between blanks.
+pub fn stray_lookalike(text: &str) -> Option<String> {
+    text.char_indices().filter(|(_, c)| !c.is_ascii()).find_map(|(at, c)| {
+        let end = at + c.len_utf8();
+        let is_between =
+            |is: fn(char) -> bool| text[..at].ends_with(is) && text[end..].starts_with(is);
+        let is_prose = match c {
+            '\u{2019}' => is_between(char::is_alphabetic),
+            '\u{2013}' | '\u{2014}' => is_between(char::is_whitespace),
+            _ => false,
+        };
+        if is_prose { None } else { lookalike(&text[at..end]) }
+    })
+}
+
 /// A message about a line of a file (from 1), with what looks right on that line and is not.
 pub fn about_line(message: &str, file: &str, line: Option<u64>) -> String {
     let before = line.and_then(|line| usize::try_from(line.checked_sub(1)?).ok());
@@ -47,5 +62,12 @@ mod tests {
         assert_eq!(lookalike("n[01\u{2013}03]").unwrap(), "it has a long dash; type -");
         assert!(lookalike("workers:\u{a0}4").unwrap().contains("no-break space"));
         assert_eq!(lookalike("n[01-03]"), None);
+    }
+
+    #[test]
+    fn prose_has_no_stray_characters() {
+        assert_eq!(stray_lookalike("it\u{2019}s a café \u{2013} really"), None);
+        assert_eq!(stray_lookalike("t.py \u{2013}lr").unwrap(), "it has a long dash; type -");
+        assert_eq!(stray_lookalike("\u{2018}a\u{2019}").unwrap(), "it has a curly quote; type '");
     }
 }

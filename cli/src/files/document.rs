@@ -16,10 +16,12 @@ use rowen_text::about_line;
 use super::format::{format_of, of_ending};
 use super::sbatch::{self, Flags, Script};
 use super::schema::Schema;
-use super::{FileError, Format, Kind, Problem, explain, lines, typed};
+use super::{FileError, Format, Kind, Problem, doubts, explain, lines, typed};
 
 /// No file may be larger. A fabric of 65,536 nodes listed one by one is about half of it.
 const MAX_BYTES: u64 = 32 << 20;
+/// No more warnings are given for one file, since it is parsed again for the line of each.
+const MAX_WARNINGS: usize = 10;
 
 /// A parsed file, not yet checked against any schema.
 #[derive(Debug)]
@@ -154,18 +156,49 @@ impl Source {
     /// The error of this file for `problems`.
     pub(crate) fn error(&self, mut problems: Vec<Problem>) -> FileError {
         for problem in &mut problems {
-            let field = &problem.field;
-            if self.set.iter().any(|set| field.starts_with(set) || set.starts_with(field)) {
-                continue;
-            }
-            if let Some(script) = &self.script {
-                script.locate(problem);
-            } else if let Some((text, format)) = &self.text {
-                problem.line = lines::line_of(text, *format, field);
+            if let Some(text) = self.locate(problem) {
                 problem.text = about_line(&problem.text, text, problem.line);
             }
         }
         FileError { file: self.name.clone(), problems }
+    }
+
+    /// What the user of a valid job should know, a line each.
+    pub(crate) fn job_notes(&self) -> Vec<String> {
+        let mut found = Vec::new();
+        doubts::lookalikes(&self.tree, "", &mut found);
+        let mut notes = self.warnings(found);
+        if let Some(script) = &self.script {
+            let slip = doubts::in_script(&script.text).map(|problem| problem.to_string());
+            let texts = script.notes.iter().chain(&slip);
+            notes.extend(texts.map(|text| format!("{}: {text}", self.name)));
+        }
+        notes
+    }
+
+    /// The first of `problems` as warnings, in the order of their lines.
+    pub(crate) fn warnings(&self, mut problems: Vec<Problem>) -> Vec<String> {
+        problems.truncate(MAX_WARNINGS);
+        for problem in &mut problems {
+            self.locate(problem);
+        }
+        problems.sort_by_key(|problem| problem.line);
+        problems.iter().map(|problem| format!("{}: {problem}", self.name)).collect()
+    }
+
+    /// Gives a problem its line, unless a flag has set the field. Returns the text of the file if the line was looked for in it.
+    fn locate(&self, problem: &mut Problem) -> Option<&str> {
+        let field = &problem.field;
+        if self.set.iter().any(|set| field.starts_with(set) || set.starts_with(field)) {
+            return None;
+        }
+        if let Some(script) = &self.script {
+            script.locate(problem);
+            return None;
+        }
+        let (text, format) = self.text.as_ref()?;
+        problem.line = lines::line_of(text, *format, &problem.field);
+        Some(text.as_str())
     }
 
     /// What the file describes, unless it breaks a rule. `own` are problems of the file itself, `rules` those that

@@ -5,6 +5,7 @@
 
 mod control;
 mod document;
+mod doubts;
 mod environment;
 mod explain;
 mod fabric;

@@ -176,9 +176,7 @@ pub(super) fn spec(args: &JobSource) -> anyhow::Result<JobSpec> {
         source.set("command", Value::from(words))?;
     }
     let mut spec = JobFile::spec(&source, &std::env::current_dir()?)?;
-    if let Some(file) = &args.file {
-        say_notes(file, &source);
-    }
+    say_notes(&source);
     spec.environment = environment(args, &source);
     Ok(spec)
 }
@@ -251,9 +249,9 @@ fn overrides(args: &JobSource) -> Vec<(&'static str, Value)> {
     set
 }
 
-/// Says what the user of a script should know.
-pub(super) fn say_notes(file: &str, source: &Source) {
-    for text in source.script().iter().flat_map(|script| &script.notes) {
-        note(&format!("{file}: {text}"));
+/// Says what the user of a valid job should know.
+pub(super) fn say_notes(source: &Source) {
+    for text in source.job_notes() {
+        note(&text);
     }
 }

@@ -235,7 +235,7 @@ pub(super) fn validate(out: Output, args: &ValidateArgs) -> Outcome {
     check_each(&args.files, |file| {
         let source = Source::of_job(file, args.format, Flags::default())?;
         let spec = JobSpecView::new(&JobFile::spec(&source, &cwd)?);
-        say_notes(file, &source);
+        say_notes(&source);
         Ok(out.emit(&spec, |spec| format!("{file}: ok: {}", spec.gang())))
     })
 }

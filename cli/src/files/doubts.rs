@@ -1,0 +1,36 @@
+//! What is valid in a file, and probably not what was meant. It is taken as it stands, and the user is warned.
+
+use rowen_text::stray_lookalike;
+use serde_json::Value;
+
+use super::Problem;
+
+/// Adds the texts at and below `path` that have curly quotes, long dashes and the like.
+pub(super) fn lookalikes(at: &Value, path: &str, found: &mut Vec<Problem>) {
+    match at {
+        Value::Object(table) => {
+            let dot = if path.is_empty() { "" } else { "." };
+            for (key, value) in table {
+                lookalikes(value, &format!("{path}{dot}{key}"), found);
+            }
+        }
+        Value::Array(list) => {
+            for (index, value) in list.iter().enumerate() {
+                lookalikes(value, &format!("{path}[{index}]"), found);
+            }
+        }
+        Value::String(text) => found.extend(lookalike_in(path, text)),
+        _ => {}
+    }
+}
+
+/// The first line of a script that has such a character and is no comment.
+pub(super) fn in_script(script: &str) -> Option<Problem> {
+    let mut lines =
+        (1..).zip(script.lines()).filter(|(_, text)| !text.trim_start().starts_with('#'));
+    lines.find_map(|(line, text)| Some(Problem { line: Some(line), ..lookalike_in("", text)? }))
+}
+
+fn lookalike_in(path: &str, text: &str) -> Option<Problem> {
+    stray_lookalike(text).map(|hint| Problem::new(path, format!("taken as it stands, but {hint}")))
+}
