@@ -165,7 +165,11 @@ impl Source {
 
     /// What the user of a valid job should know, a line each.
     pub(crate) fn job_notes(&self) -> Vec<String> {
-        let mut found = Vec::new();
+        // The notes of a script tell of variables in its lines already.
+        let mut found = match self.script {
+            Some(_) => Vec::new(),
+            None => self.unexpanded(&["working_dir", "output", "error"]),
+        };
         doubts::lookalikes(&self.tree, "", &mut found);
         let mut notes = self.warnings(found);
         if let Some(script) = &self.script {
@@ -174,6 +178,11 @@ impl Source {
             notes.extend(texts.map(|text| format!("{}: {text}", self.name)));
         }
         notes
+    }
+
+    /// Those of `keys` whose paths hold something that only a shell would fill in, such as `$HOME`.
+    pub(crate) fn unexpanded(&self, keys: &[&str]) -> Vec<Problem> {
+        doubts::unexpanded(&self.tree, keys)
     }
 
     /// The first of `problems` as warnings, in the order of their lines.

@@ -28,6 +28,7 @@ use std::fmt;
 
 pub(crate) use control::{signal_number, slurm_dependency};
 pub(crate) use document::{Source, read_text};
+pub(crate) use doubts::begins_with_home;
 pub(crate) use environment::{brought, variable};
 pub(crate) use fabric::{read_fabric, read_inventory, say_bare_ranges};
 pub(crate) use filler::FillerFile;

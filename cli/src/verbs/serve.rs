@@ -1,14 +1,18 @@
 //! `serve`: one replica of the control plane, until it is told to stop.
 
 use clap::Args;
+use rowen_client::note;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use super::runtime::{interrupted, on_all_cores};
 use crate::exit::{DONE, Outcome};
-use crate::files::{FileError, Format, Source};
+use crate::files::{FileError, Format, Problem, Source, begins_with_home};
 use crate::logging;
+
+/// The keys of a replica's file that are paths. Its commands are not among them, because a shell fills in their variables.
+const PATHS: [&str; 4] = ["data", "tls", "backups", "secret_key"];
 
 /// `serve`.
 #[derive(Debug, Args)]
@@ -46,5 +50,43 @@ pub(super) fn config(args: &ServeArgs) -> Result<rowen_server::Config, FileError
     let path = args.config.to_string_lossy();
     let mut source = Source::read(&path, Some(Format::Toml))?;
     source.expand_home()?;
-    source.decode()
+    let config: rowen_server::Config = source.decode()?;
+    if let Some(text) = unusable(&config.data) {
+        return Err(source.error(vec![Problem::new("data", text)]));
+    }
+    for text in source.warnings(source.unexpanded(&PATHS)) {
+        note(&text);
+    }
+    Ok(config)
+}
+
+/// Why a data folder cannot be meant. One below a folder called `$HOME` is opened if it exists, because it may hold a cluster.
+fn unusable(data: &Path) -> Option<&'static str> {
+    if data.as_os_str().is_empty() {
+        return Some("is empty; name the folder for the replica's data");
+    }
+    let is_slip = begins_with_home(&data.to_string_lossy()) && !data.exists();
+    is_slip
+        .then_some("variables have no value here, and there is no such folder; write ~ for $HOME")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn check(data: &str, listen: &str, expect: &str) {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), format!("data = {data:?}\nlisten = {listen:?}\n")).unwrap();
+        let read = config(&ServeArgs { config: file.path().to_owned() });
+        let said = read.map_or_else(|error| error.problems[0].to_string(), |_| "ok".to_owned());
+        assert!(said.starts_with(expect), "{said}");
+    }
+
+    #[test]
+    fn a_data_folder_that_cannot_be_meant_is_refused() {
+        check("", "127.0.0.1:7077", "line 1: data: is empty; ");
+        check("$HOME/d2", "127.0.0.1:7077", "line 1: data: variables have no value here");
+        check("${HOME}", "127.0.0.1:7077", "line 1: data: variables have no value here");
+        check("/srv/$USER", "127.0.0.1:7077", "ok");
+    }
 }
