@@ -7,9 +7,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use jiff::{civil::DateTime, tz::TimeZone};
+use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
 use rowen_text::{Row, Table, TableError};
 use serde::Deserialize;
+use serde_json::Value;
 
 const MINUTE_MS: u64 = 60_000;
 /// A trace is no longer than a year, in minutes.
@@ -29,14 +30,11 @@ pub struct Requests {
 /// What is wrong with a trace of requests, and where.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RequestsError {
-    /// The table cannot be read.
+    /// The table cannot be read, or a value cannot be used.
     #[error(transparent)]
     Table(#[from] TableError),
-    /// A line cannot be used.
-    #[error(
-        "line {line}: {text:?} is no request of the year that the first one begins; wanted a time, tokens \
-         read and tokens written, as in Azure's CSV files or in Mooncake's JSON lines"
-    )]
+    /// A line among JSON lines is no object.
+    #[error("line {line}: {text:?} is no JSON object; write one request on each line")]
     Line {
         /// From 1.
         line: u64,
@@ -50,24 +48,25 @@ pub enum RequestsError {
 
 /// The columns of Azure's files. That of 2025 has others between them.
 const COLUMNS: [&str; 3] = ["TIMESTAMP", "ContextTokens", "GeneratedTokens"];
+const TOKENS: &str = "a whole number of tokens";
 
 /// A table with these columns, or JSON lines with `timestamp` in milliseconds, `input_length` and `output_length`; earlier requests first.
 pub fn read_requests(name: &str, text: &str) -> Result<Requests, RequestsError> {
     let mut minutes = Minutes::default();
     if text.starts_with('{') {
         for (line, text) in (1..).zip(text.lines()).filter(|(_, text)| !text.trim().is_empty()) {
-            let added = of_json(text).and_then(|(at_ms, more)| minutes.add(at_ms, more));
-            added.ok_or_else(|| bad(line, text))?;
+            let (at_ms, more) = of_json(line, text)?;
+            minutes
+                .add(at_ms, more)
+                .map_err(|wanted| bad(line, "timestamp", at_ms.to_string(), wanted))?;
         }
     } else {
         let table = Table::find(text, &COLUMNS)?;
         table.need(&COLUMNS)?;
         for row in table.rows() {
             let row = row?;
-            let added = of_row(&row).and_then(|(at_ms, more)| minutes.add(at_ms, more));
-            added.ok_or_else(|| {
-                bad(row.line(), &COLUMNS.map(|column| row.text(column)).join(","))
-            })?;
+            let (at_ms, more) = of_row(&row)?;
+            minutes.add(at_ms, more).map_err(|wanted| row.bad(COLUMNS[0], wanted))?;
         }
     }
     let requests = Requests { name: name.to_owned(), tokens: minutes.tokens };
@@ -77,8 +76,8 @@ pub fn read_requests(name: &str, text: &str) -> Result<Requests, RequestsError> 
     Ok(requests)
 }
 
-fn bad(line: u64, text: &str) -> RequestsError {
-    RequestsError::Line { line, text: text.chars().take(80).collect() }
+fn bad(line: u64, key: &str, value: String, wanted: &'static str) -> TableError {
+    TableError::Value { line, column: key.to_owned(), value, wanted }
 }
 
 /// The tokens of each minute so far.
@@ -89,32 +88,55 @@ struct Minutes {
 }
 
 impl Minutes {
-    /// `None`: the request is older than the first one, or more than a year younger.
-    fn add(&mut self, at_ms: u64, more: u32) -> Option<()> {
-        let since_ms = at_ms.checked_sub(*self.first_ms.get_or_insert(at_ms))?;
-        let minute = Some(since_ms / MINUTE_MS).filter(|minute| *minute < MINUTES)? as usize;
+    /// The error says what the time of the request should be.
+    fn add(&mut self, at_ms: u64, more: u64) -> Result<(), &'static str> {
+        let since_ms = at_ms.checked_sub(*self.first_ms.get_or_insert(at_ms));
+        let minute =
+            since_ms.ok_or("at or after the first request; sort them by time")? / MINUTE_MS;
+        if minute >= MINUTES {
+            return Err("within a year of the first request; split the file");
+        }
+        let minute = minute as usize;
         self.tokens.resize(self.tokens.len().max(minute + 1), 0);
-        self.tokens[minute] += u64::from(more);
-        Some(())
+        self.tokens[minute] += more;
+        Ok(())
     }
 }
 
-fn of_row(row: &Row<'_, '_>) -> Option<(u64, u32)> {
-    let at: DateTime = row.text(COLUMNS[0]).parse().ok()?;
-    let at_ms = TimeZone::UTC.to_timestamp(at).ok()?.as_millisecond();
-    let tokens = |column: &str| row.text(column).parse::<u32>().ok();
-    Some((at_ms.try_into().ok()?, tokens(COLUMNS[1])?.checked_add(tokens(COLUMNS[2])?)?))
+fn of_row(row: &Row<'_, '_>) -> Result<(u64, u64), TableError> {
+    let at_ms = unix_ms(row.text(COLUMNS[0]));
+    let at_ms = at_ms.ok_or_else(|| row.bad(COLUMNS[0], "a time like 2024-10-15 12:00:00"))?;
+    let tokens = |column: &str| row.whole(column, TOKENS, |tokens| tokens <= u64::from(u32::MAX));
+    Ok((at_ms, tokens(COLUMNS[1])? + tokens(COLUMNS[2])?))
 }
 
-fn of_json(line: &str) -> Option<(u64, u32)> {
-    #[derive(Deserialize)]
+/// A time without `Z` or an offset is UTC.
+fn unix_ms(text: &str) -> Option<u64> {
+    let in_utc = || TimeZone::UTC.to_timestamp(text.parse::<DateTime>().ok()?).ok();
+    let at = text.parse::<Timestamp>().ok().or_else(in_utc)?;
+    at.as_millisecond().try_into().ok()
+}
+
+fn of_json(line: u64, text: &str) -> Result<(u64, u64), RequestsError> {
+    #[derive(Default, Deserialize)]
+    #[serde(default)]
     struct Request {
-        timestamp: u64,
-        input_length: u32,
-        output_length: u32,
+        timestamp: Value,
+        input_length: Value,
+        output_length: Value,
     }
-    let request: Request = serde_json::from_str(line).ok()?;
-    Some((request.timestamp, request.input_length.checked_add(request.output_length)?))
+    let request: Request = serde_json::from_str(text)
+        .map_err(|_| RequestsError::Line { line, text: text.chars().take(80).collect() })?;
+    let number = |key: &str, value: &Value, wanted: &'static str, will_do: fn(f64) -> bool| {
+        let found = value.as_f64().filter(|found| *found >= 0.0 && will_do(*found));
+        found.map(|found| found as u64).ok_or_else(|| bad(line, key, value.to_string(), wanted))
+    };
+    let is_count: fn(f64) -> bool = |count| count.fract() == 0.0 && count <= f64::from(u32::MAX);
+    let at_ms =
+        number("timestamp", &request.timestamp, "a number of milliseconds", f64::is_finite)?;
+    let read = number("input_length", &request.input_length, TOKENS, is_count)?;
+    let written = number("output_length", &request.output_length, TOKENS, is_count)?;
+    Ok((at_ms, read + written))
 }
 
 impl Requests {
@@ -185,13 +207,39 @@ mod tests {
     #[test]
     fn a_bad_line_is_shown_with_its_number() {
         let bad = |text: &str| read_requests("r", text).unwrap_err().to_string();
-        let late = bad(&format!("{CSV}2023-11-16 00:00:00,1,1\n"));
-        assert!(late.starts_with("line 5: \"2023-11-16 00:00:00,1,1\" is no request"), "{late}");
-        assert!(bad(&format!("{JSON}{{}}")).starts_with("line 3: \"{}\" is no request"));
+        for (before, line, wanted) in [
+            (
+                CSV,
+                "2023-11-16 00:00:00,1,1",
+                "line 5: TIMESTAMP: \"2023-11-16 00:00:00\" is not at or",
+            ),
+            (
+                CSV,
+                "2025-11-16 00:00:00,1,1",
+                "line 5: TIMESTAMP: \"2025-11-16 00:00:00\" is not within",
+            ),
+            (CSV, "noon,1,1", "line 5: TIMESTAMP: \"noon\" is not a time like"),
+            (CSV, "2023-11-18 00:00:00,1.5,1", "line 5: ContextTokens: \"1.5\" is not a whole"),
+            (JSON, "{}", "line 3: timestamp: \"null\" is not a number"),
+            (JSON, "{", "line 3: \"{\" is no JSON object"),
+        ] {
+            let said = bad(&format!("{before}{line}\n"));
+            assert!(said.starts_with(wanted), "{said}");
+        }
         assert!(bad("TIMESTAMP,ContextTokens,GeneratedTokens\n").starts_with("no request"));
         let images =
             "TIMESTAMP,NumImages,ContextTokens,GeneratedTokens\n2025-01-01 00:00:00,7,300,10\n";
         assert_eq!(read_requests("r", images).unwrap().tokens, [310], "images are no tokens");
+    }
+
+    #[test]
+    fn times_and_numbers_are_read_as_programs_write_them() {
+        let tokens = |text| read_requests("r", text).unwrap().tokens;
+        let csv = "TIMESTAMP,ContextTokens,GeneratedTokens\n2024-10-15T12:00:00.269Z,4808.0,2\n\
+                   2024-10-15 14:01:30+02:00,4.808E+03,0\n";
+        assert_eq!(tokens(csv), [4_810, 4_808]);
+        let json = r#"{"timestamp": 0.5, "input_length": 4808.0, "output_length": 2}"#;
+        assert_eq!(tokens(json), [4_810]);
     }
 
     /// All of the work comes in every second minute.
