@@ -79,14 +79,15 @@ fn ibnetdiscover_with_warnings_and_options() {
     let plain = read(Format::Ibnetdiscover, &dump(["mlx5_0", "mlx5_1"], ""));
     assert_eq!(plain.0.leafs.iter().map(|leaf| leaf.rail).collect::<Vec<_>>(), [Some(0), Some(1)]);
     let noisy = format!(
-        "[root@sm ~]# ibnetdiscover -f 2>&1\nibwarn: [101] mad_rpc: _do_madrpc failed; dport\n{}",
+        "[root@sm ~]# ibnetdiscover -f 2>&1\nibwarn: [101] mad_rpc: _do_madrpc failed; dport\n\
+         src/query_smp.c:199; umad (DR path slid 0; dlid 0; 0,1,7 Attr 0x11:0) bad status 110; Connection timed out\n{}",
         dump(["mlx5_0", "mlx5_1"], " s=4 w=2 v=4")
     );
     let (record, imported) = read(Format::Ibnetdiscover, &noisy);
     assert_eq!(record, plain.0);
     assert_eq!(imported.inventory.links, plain.1.inventory.links, "speeds are kept");
     assert!(imported.inventory.links.iter().all(|link| link.gbps == Some(400)));
-    assert!(imported.remarks[0].to_string().contains("printed 1 warnings"));
+    assert!(imported.remarks[0].to_string().contains("printed 2 warnings"));
     let ports = "SW     1     1 0x0000000000000001 4x NDR - CA     2     1 0x0000000000000002 ( 'leaf-1' - 'gpu01 mlx5_0' )\n";
     let error = import(Format::Ibnetdiscover, ports, &Options::default()).unwrap_err();
     assert!(error.to_string().contains("run ibnetdiscover without -p"), "{error}");

@@ -92,6 +92,7 @@ impl<'a> Reader<'a> {
             "Chassis" | "Spine" | "Line" | "Non-Chassis" => {}
             // What it writes on standard error, and the line with which it was started.
             "ibwarn:" => self.dump.warnings += 1,
+            _ if is_place_in_source(first) => self.dump.warnings += 1,
             _ if text.contains("ibnetdiscover") => {}
             "SW" | "CA" | "RT" => {
                 let problem = "this is its report of ports";
@@ -199,6 +200,12 @@ impl<'a> Reader<'a> {
         self.dump.devices.push(Device { kind, id, description, devid: None });
         Ok(at)
     }
+}
+
+/// The library of ibnetdiscover begins a warning with the place in its own source, such as `src/query_smp.c:199;`.
+fn is_place_in_source(word: &str) -> bool {
+    let line = word.rsplit_once(".c:").map_or("", |(_, line)| line.trim_end_matches([';', ':']));
+    line.parse::<u32>().is_ok()
 }
 
 /// Splits at the first `#`. Names come after it, and may hold further ones.
