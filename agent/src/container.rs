@@ -54,9 +54,17 @@ pub struct Container {
 impl Runtime {
     /// One that comes with Rowen, by its name, or one that a file describes.
     pub fn open(name: &str) -> anyhow::Result<Runtime> {
+        Runtime::open_with(name, |file| Ok(fs::read_to_string(file)?))
+    }
+
+    /// The same, where `read` gives the text of a file. The command line knows more encodings than the agent.
+    pub fn open_with(
+        name: &str,
+        read: impl FnOnce(&Path) -> anyhow::Result<String>,
+    ) -> anyhow::Result<Runtime> {
         let text = match KNOWN.iter().find(|(known, _)| *known == name) {
             Some((_, text)) => (*text).to_owned(),
-            None => fs::read_to_string(name).with_context(|| {
+            None => read(Path::new(name)).with_context(|| {
                 format!(
                     "{name} is neither enroot, apptainer nor podman, nor a file that can be read"
                 )

@@ -40,6 +40,13 @@ use rowen_state::FieldError;
 pub(crate) use sbatch::{Flags, label};
 pub(crate) use schemas::schema;
 
+/// The text of a file for which no limit is stated, such as an exported audit.
+pub(crate) fn plain_text(path: &std::path::Path) -> anyhow::Result<String> {
+    const MAX_BYTES: u64 = 1 << 40;
+    rowen_text::read(&path.to_string_lossy(), MAX_BYTES)
+        .map_err(|error| anyhow::anyhow!("{}: {error}", path.display()))
+}
+
 /// A duration as files have it, for flags.
 pub(crate) fn duration(text: &str) -> Result<std::time::Duration, String> {
     values::Millis::parse(text).map(|ms| std::time::Duration::from_millis(ms.0))

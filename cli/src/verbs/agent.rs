@@ -11,6 +11,7 @@ use rowen_tls::Connector;
 
 use super::runtime::{interrupted, on_all_cores};
 use crate::exit::{DONE, Outcome};
+use crate::files::plain_text;
 use crate::logging;
 
 /// `agent`.
@@ -85,14 +86,9 @@ fn config(args: AgentArgs, tls: Option<&Path>) -> anyhow::Result<Config> {
         Some(addr) => addr,
         None => host_name()?,
     };
-    if let Some(file) = &args.xids {
-        let text = std::fs::read_to_string(file);
-        let text = text.with_context(|| format!("--xids: cannot read {}", file.display()))?;
-        if let Err(error) = Catalogue::parse(&text) {
-            bail!("--xids: {}, {error}", file.display());
-        }
-    }
-    let runtime = args.container_runtime.as_deref().map(Runtime::open).transpose();
+    let xids = args.xids.map(|file| catalogue(file, &args.dir)).transpose().context("--xids")?;
+    let runtime =
+        args.container_runtime.map(|name| Runtime::open_with(&name, plain_text)).transpose();
     let container_runtime = runtime.context("--container-runtime")?;
     let shim = std::env::current_exe().context("cannot find my own executable")?;
     let cgroup = !args.no_cgroup;
@@ -106,7 +102,7 @@ fn config(args: AgentArgs, tls: Option<&Path>) -> anyhow::Result<Config> {
         simulate,
         task_user: args.task_user,
         gpu_services: args.gpu_services,
-        xids: args.xids,
+        xids,
         container_runtime,
         shim,
         cgroup,
@@ -114,8 +110,46 @@ fn config(args: AgentArgs, tls: Option<&Path>) -> anyhow::Result<Config> {
     })
 }
 
+/// Checks a catalogue of XIDs, and returns the file that the agent is to read. The agent knows only UTF-8 and would pass over anything else, so
+/// it gets a copy in its own folder `dir` where the file was saved in another way.
+fn catalogue(file: PathBuf, dir: &Path) -> anyhow::Result<PathBuf> {
+    let text = plain_text(&file)?;
+    if let Err(error) = Catalogue::parse(&text) {
+        bail!("{}, {error}", file.display());
+    }
+    if std::fs::read_to_string(&file).is_ok_and(|saved| saved == text) {
+        return Ok(file);
+    }
+    let copy = dir.join("xids.utf8");
+    let written = std::fs::create_dir_all(dir).and_then(|()| std::fs::write(&copy, text));
+    written.with_context(|| format!("cannot write {}", copy.display()))?;
+    Ok(copy)
+}
+
 /// Where other nodes reach this one, unless told otherwise.
 fn host_name() -> anyhow::Result<String> {
     let name = nix::unistd::gethostname().context("cannot read the host's name; add --addr")?;
     name.into_string().ok().context("the host's name is not UTF-8; add --addr")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_of_the_agent_may_be_utf16() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("saved");
+        let save = |text: &str| {
+            let marked = format!("\u{feff}{text}");
+            let bytes: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
+            std::fs::write(&file, bytes).unwrap();
+        };
+        save("run {image} {command}\r\n");
+        let runtime = Runtime::open_with(file.to_str().unwrap(), plain_text).unwrap();
+        assert_eq!(runtime.lines, ["run {image} {command}"]);
+        save("79 RESTART_BM gone\r\n");
+        let copy = catalogue(file.clone(), &folder.path().join("agent")).unwrap();
+        assert_eq!(std::fs::read_to_string(copy).unwrap(), "79 RESTART_BM gone\n");
+    }
 }

@@ -1,6 +1,6 @@
 //! `audit …`: who had what done, and who was denied.
 
-use std::io::{Read as _, Write as _};
+use std::io::Write as _;
 use std::path::Path;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -13,6 +13,7 @@ use rowen_state::{AuditLine, check_audit};
 
 use super::session::{Session, client};
 use crate::exit::{DONE, Outcome};
+use crate::files::plain_text;
 use crate::global::GlobalArgs;
 use crate::output::Output;
 
@@ -77,12 +78,7 @@ fn say_what_is_gone(first: &str, after: u64) {
 }
 
 fn verify(out: Output, file: &Path, anchor: Option<&str>) -> Outcome {
-    let mut text = String::new();
-    let read = match file.to_str() {
-        Some("-") => std::io::stdin().read_to_string(&mut text),
-        _ => std::fs::File::open(file).and_then(|mut file| file.read_to_string(&mut text)),
-    };
-    read.with_context(|| format!("cannot read {}", file.display()))?;
+    let text = plain_text(file)?;
     let head = check_audit(text.lines(), anchor).with_context(|| file.display().to_string())?;
     let lines = text.lines().count();
     let view = serde_json::json!({ "lines": lines, "number": head.number, "hash": head.hex() });

@@ -22,8 +22,7 @@ fn read_fabric(path: &str) -> Result<FabricRecord> {
 
 /// The file of `sim replay --policy`: a line for each queue, as it would stand after `rowen queue set`.
 fn read_policy(path: &Path) -> Result<Vec<QueueChange>> {
-    let text = std::fs::read_to_string(path);
-    let text = text.with_context(|| format!("cannot read {}", path.display()))?;
+    let text = files::plain_text(path)?;
     let lines =
         (1..).zip(text.lines().map(|line| line.split('#').next().unwrap_or_default().trim()));
     let changes = lines.filter(|(_, line)| !line.is_empty()).map(|(number, line)| {
@@ -74,5 +73,12 @@ mod tests {
         let error = super::change("research --weight x").err().unwrap().to_string();
         let wanted = "invalid value 'x' for '--weight <N>': invalid digit found in string";
         assert_eq!(error, wanted);
+    }
+
+    #[test]
+    fn a_policy_may_begin_with_a_byte_order_mark() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), "\u{feff}research --weight 3\r\n").unwrap();
+        assert_eq!(read_policy(file.path()).unwrap()[0].queue, "research");
     }
 }

@@ -183,8 +183,7 @@ struct Due {
 
 pub(crate) async fn measure(args: &Args, folder: &Path) -> Result<Report> {
     let name = args.generator.display().to_string();
-    let text =
-        std::fs::read_to_string(&args.generator).with_context(|| format!("cannot read {name}"))?;
+    let text = rowen_text::read(&name, 32 << 20).with_context(|| name.clone())?;
     let generator: Generator = serde_saphyr::from_str(&text).with_context(|| name.clone())?;
     let exchange = Exchange::of(&generator)?;
     let (parents, feeds) = feeds(&generator, &exchange, args.speed)?;
