@@ -67,6 +67,10 @@ pub(super) fn problem(path: &str, message: &str, schema: Option<&Schema>) -> Pro
         };
         return Problem::new(path, text);
     }
+    if message == "invalid socket address syntax" {
+        let text = "not an IP address with a port; write one like 127.0.0.1:7077 or [::1]:7077, not the name of a host";
+        return Problem::new(path, text);
+    }
     Problem::new(path, message)
 }
 

@@ -89,4 +89,9 @@ mod tests {
         check("${HOME}", "127.0.0.1:7077", "line 1: data: variables have no value here");
         check("/srv/$USER", "127.0.0.1:7077", "ok");
     }
+
+    #[test]
+    fn the_name_of_a_host_is_no_address_to_listen_on() {
+        check("d", "localhost:7077", "line 2: listen: not an IP address with a port; ");
+    }
 }

@@ -7,7 +7,8 @@ use std::process::ExitCode;
 use anyhow::anyhow;
 use clap::Args;
 use rowen_api::v1::{Change, WhatIfRequest, WhatIfResponse, change::Kind};
-use rowen_client::{ClusterArgs, jobs};
+use rowen_client::{ClusterArgs, jobs, note};
+use rowen_text::lookalike;
 
 use super::session::{Session, client};
 use super::submit;
@@ -58,6 +59,11 @@ pub(super) fn run(global: &GlobalArgs, args: WhatIfArgs) -> Outcome {
 }
 
 fn request(args: &WhatIfArgs) -> anyhow::Result<WhatIfRequest> {
+    for name in args.drain.iter().chain(&args.undrain).chain(&args.cancel) {
+        if let Some(hint) = lookalike(name) {
+            note(&format!("{name}: {hint}"));
+        }
+    }
     let mut changes: Vec<Kind> = Vec::new();
     changes.extend(args.drain.iter().cloned().map(Kind::Drain));
     changes.extend(args.undrain.iter().cloned().map(Kind::Undrain));

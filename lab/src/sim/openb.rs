@@ -59,6 +59,8 @@ pub struct Openb {
     pub machines: Vec<Machine>,
     /// As the file has them.
     pub jobs: Vec<Single>,
+    /// How many machines of the file were left out, because they have no GPUs.
+    pub left_out: usize,
 }
 
 /// What is wrong with one of the files, and where.
@@ -91,6 +93,7 @@ pub fn read_openb(nodes: &str, pods: &str) -> Result<Openb, OpenbError> {
     let table = Table::find(nodes, &OF_NODES).map_err(in_nodes)?;
     table.need(&OF_NODES).map_err(in_nodes)?;
     let machines = table.read(|row| machine(row, &mut openb.models)).map_err(in_nodes)?;
+    openb.left_out = machines.iter().filter(|machine| machine.is_none()).count();
     openb.machines = machines.into_iter().flatten().collect();
     let table = Table::find(pods, &OF_PODS).map_err(in_pods)?;
     table.need(&OF_PODS[..4]).map_err(in_pods)?; // not every workload wants certain models
@@ -191,7 +194,8 @@ mod tests {
     fn machines_without_gpus_are_left_out() {
         let nodes = format!("{NODES}c,32000,262144,0,\n");
         let jobs = "cpu_milli,memory_mib,num_gpu,gpu_milli\n100,10,1,1000\n";
-        assert_eq!(read_openb(&nodes, jobs).unwrap().machines.len(), 2);
+        let openb = read_openb(&nodes, jobs).unwrap();
+        assert_eq!((openb.machines.len(), openb.left_out), (2, 1));
         for bad in ["d,0,1,8,T4", "d,1,0,8,T4", "d,1,1,8,"] {
             assert!(read_openb(&format!("{NODES}{bad}\n"), jobs).is_err(), "{bad}");
         }

@@ -274,6 +274,11 @@ fn jobs(args: &JobsArgs, readers: Readers) -> Result<Report> {
 
 fn frag(args: &FragArgs) -> Result<Report> {
     let openb = read_openb(&text(&args.nodes)?, &text(&args.pods)?)?;
+    if openb.left_out > 0 {
+        let (file, left_out) = (args.nodes.display(), openb.left_out);
+        let all = left_out + openb.machines.len();
+        note(&format!("{file}: nodes without GPUs are left out: {left_out} of {all}"));
+    }
     let runs = args.policies.len() * args.seeds as usize;
     Ok(with_bar(runs, |progress| run_frag(&openb, &args.policies, args.seeds, progress)))
 }
