@@ -1,8 +1,8 @@
 //! Sends spans by OTLP, as the variables of OpenTelemetry say: over gRPC, or as protobuf over HTTP.
 
-use std::{env, time::Duration};
+use std::{env, fs, sync::Arc, time::Duration};
 
-use anyhow::bail;
+use anyhow::{anyhow, bail};
 use async_trait::async_trait;
 use bytes::Bytes;
 use http::{Request, Response};
@@ -11,8 +11,12 @@ use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::{Client, connect::HttpConnector};
 use hyper_util::rt::TokioExecutor;
 use opentelemetry_http::{HttpClient, HttpError};
-use opentelemetry_otlp::{SpanExporter, WithHttpConfig as _};
+use opentelemetry_otlp::{SpanExporter, WithHttpConfig as _, WithTonicConfig as _};
+use opentelemetry_sdk::{Resource, error::OTelSdkResult, trace::SpanData};
+use rustls::pki_types::{CertificateDer, pem::PemObject as _};
+use rustls::{ClientConfig, RootCertStore};
 use tokio::{runtime::Handle, time::timeout};
+use tonic::transport::ClientTlsConfig;
 
 /// A collector has this long to answer.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -20,26 +24,68 @@ const PATIENCE: Duration = Duration::from_secs(10);
 const ANSWER_BYTES: usize = 1 << 20;
 
 /// The exporter that the environment asks for. `None`: no collector is named. It needs the runtime.
-pub(crate) fn exporter() -> anyhow::Result<Option<SpanExporter>> {
-    let first = |names: [&str; 2]| {
-        let mut set = names.into_iter().filter_map(|name| env::var(name).ok());
-        set.find(|value| !value.is_empty())
-    };
-    let Some(endpoint) =
-        first(["OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "OTEL_EXPORTER_OTLP_ENDPOINT"])
-    else {
-        return Ok(None);
-    };
-    let protocol = first(["OTEL_EXPORTER_OTLP_TRACES_PROTOCOL", "OTEL_EXPORTER_OTLP_PROTOCOL"]);
-    Ok(Some(match protocol.as_deref().unwrap_or_else(|| usual(&endpoint)) {
+pub(crate) fn exporter() -> anyhow::Result<Option<Exporter>> {
+    let Some(endpoint) = setting("ENDPOINT") else { return Ok(None) };
+    let roots = setting("CERTIFICATE").map(|file| authorities(&file)).transpose()?;
+    let protocol = setting("PROTOCOL");
+    let exporter = match protocol.as_deref().unwrap_or_else(|| usual(&endpoint)) {
+        "grpc" if has_tls(&endpoint, setting("INSECURE").as_deref()) => {
+            let tls = match roots {
+                Some(roots) => ClientTlsConfig::new().trust_anchors(roots.roots),
+                None => ClientTlsConfig::new().with_native_roots(),
+            };
+            SpanExporter::builder().with_tonic().with_tls_config(tls).build()?
+        }
         "grpc" => SpanExporter::builder().with_tonic().build()?,
         "http/protobuf" => {
-            SpanExporter::builder().with_http().with_http_client(Http::new()?).build()?
+            SpanExporter::builder().with_http().with_http_client(Http::new(roots)?).build()?
         }
         other => bail!(
             "OTEL_EXPORTER_OTLP_PROTOCOL: {other} is not supported; write grpc or http/protobuf"
         ),
-    }))
+    };
+    Ok(Some(Exporter(exporter)))
+}
+
+/// Sends spans, and logs why when they do not arrive. The library drops that error.
+#[derive(Debug)]
+pub(crate) struct Exporter(SpanExporter);
+
+impl opentelemetry_sdk::trace::SpanExporter for Exporter {
+    async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
+        let sent = self.0.export(batch).await;
+        sent.inspect_err(|error| tracing::warn!(%error, "cannot send spans to the collector"))
+    }
+
+    fn set_resource(&mut self, resource: &Resource) {
+        self.0.set_resource(resource);
+    }
+}
+
+/// The value of a variable of the exporter. The one for traces wins over the one for all signals.
+fn setting(name: &str) -> Option<String> {
+    let names = [format!("OTEL_EXPORTER_OTLP_TRACES_{name}"), format!("OTEL_EXPORTER_OTLP_{name}")];
+    names.iter().filter_map(|name| env::var(name).ok()).find(|value| !value.is_empty())
+}
+
+/// The authorities in a PEM file. They are trusted instead of those of the machine.
+fn authorities(file: &str) -> anyhow::Result<RootCertStore> {
+    let wrong = |why: String| anyhow!("OTEL_EXPORTER_OTLP_CERTIFICATE: {file}: {why}");
+    let pem = fs::read(file).map_err(|error| wrong(error.to_string()))?;
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&pem).map_while(Result::ok));
+    if roots.is_empty() {
+        return Err(wrong("it has no certificate; name a PEM file".to_owned()));
+    }
+    Ok(roots)
+}
+
+/// Whether gRPC goes over TLS. An address without a scheme does, unless OTEL_EXPORTER_OTLP_INSECURE is true.
+fn has_tls(endpoint: &str, insecure: Option<&str>) -> bool {
+    match endpoint.split_once("://") {
+        Some((scheme, _)) => scheme.eq_ignore_ascii_case("https"),
+        None => !insecure.is_some_and(|value| value.eq_ignore_ascii_case("true")),
+    }
 }
 
 /// The protocol that collectors speak on this port.
@@ -57,12 +103,18 @@ struct Http {
 }
 
 impl Http {
-    fn new() -> anyhow::Result<Self> {
-        let connector = HttpsConnectorBuilder::new()
-            .with_provider_and_native_roots(rustls::crypto::aws_lc_rs::default_provider())?
-            .https_or_http()
-            .enable_http1()
-            .build();
+    fn new(roots: Option<RootCertStore>) -> anyhow::Result<Self> {
+        let provider = rustls::crypto::aws_lc_rs::default_provider();
+        let builder = match roots {
+            Some(roots) => HttpsConnectorBuilder::new().with_tls_config(
+                ClientConfig::builder_with_provider(Arc::new(provider))
+                    .with_safe_default_protocol_versions()?
+                    .with_root_certificates(roots)
+                    .with_no_client_auth(),
+            ),
+            None => HttpsConnectorBuilder::new().with_provider_and_native_roots(provider)?,
+        };
+        let connector = builder.https_or_http().enable_http1().build();
         let client = Client::builder(TokioExecutor::new()).build(connector);
         Ok(Http { runtime: Handle::current(), client })
     }
@@ -85,7 +137,7 @@ impl HttpClient for Http {
 
 #[cfg(test)]
 mod tests {
-    use super::usual;
+    use super::{authorities, has_tls, usual};
 
     #[test]
     fn the_port_tells_the_protocol() {
@@ -93,5 +145,19 @@ mod tests {
         assert_eq!(usual("https://collector:4318/otlp"), "http/protobuf");
         assert_eq!(usual("http://collector:4317"), "grpc");
         assert_eq!(usual("https://collector"), "grpc");
+    }
+
+    #[test]
+    fn the_scheme_tells_whether_there_is_tls() {
+        assert!(has_tls("https://collector:4317", Some("true")));
+        assert!(has_tls("collector:4317", None));
+        assert!(!has_tls("collector:4317", Some("true")));
+        assert!(!has_tls("http://collector:4317", None));
+    }
+
+    #[test]
+    fn a_file_without_authorities_is_refused() {
+        let error = authorities("/dev/null").unwrap_err().to_string();
+        assert!(error.contains("CERTIFICATE: /dev/null: it has no certificate"), "{error}");
     }
 }

@@ -1,6 +1,7 @@
 //! Spans go where OTEL_EXPORTER_OTLP_ENDPOINT says.
 
 use std::net::TcpListener;
+use std::path::Path;
 use std::process::{Child, Command};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
@@ -11,6 +12,7 @@ use opentelemetry_proto::tonic::collector::trace::v1::{
     trace_service_server::{TraceService, TraceServiceServer},
 };
 use prost::Message as _;
+use tonic::transport::{Identity, ServerTlsConfig};
 use tonic::{Request, Response, Status};
 
 use crate::rig::{ROWEN, alone, wait};
@@ -67,6 +69,21 @@ fn collector_by_http(runtime: &tokio::runtime::Runtime) -> (String, Receiver<Str
     (format!("http://{addr}"), received)
 }
 
+/// The same for gRPC over TLS. The collector's certificate is written to `file`.
+fn collector_by_tls(runtime: &tokio::runtime::Runtime, file: &Path) -> (String, Receiver<String>) {
+    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+    let own = rcgen::generate_simple_self_signed(vec!["127.0.0.1".to_owned()]).unwrap();
+    std::fs::write(file, own.cert.pem()).unwrap();
+    let identity = Identity::from_pem(own.cert.pem(), own.signing_key.serialize_pem());
+    let tls = ServerTlsConfig::new().identity(identity);
+    let (names, received) = channel();
+    let addr = free_addr();
+    let mut server = tonic::transport::Server::builder().tls_config(tls).unwrap();
+    let serving = server.add_service(TraceServiceServer::new(Collector(names)));
+    runtime.spawn(serving.serve(addr.parse().unwrap()));
+    (format!("https://{addr}"), received)
+}
+
 fn free_addr() -> String {
     TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string()
 }
@@ -75,28 +92,59 @@ fn free_addr() -> String {
 fn a_request_leaves_spans() {
     let _alone = alone();
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    check(collector(&runtime), "grpc");
-    check(collector_by_http(&runtime), "http/protobuf");
+    check(collector(&runtime), ("OTEL_EXPORTER_OTLP_PROTOCOL", "grpc"));
+    check(collector_by_http(&runtime), ("OTEL_EXPORTER_OTLP_PROTOCOL", "http/protobuf"));
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("collector.crt");
+    for variable in ["OTEL_EXPORTER_OTLP_CERTIFICATE", "SSL_CERT_FILE"] {
+        check(collector_by_tls(&runtime, &file), (variable, file.to_str().unwrap()));
+    }
 }
 
-fn check((endpoint, names): (String, Receiver<String>), protocol: &str) {
-    let (folder, addr) = (tempfile::tempdir().unwrap(), free_addr());
-    let config = folder.path().join("serve.toml");
-    let data = folder.path().join("data");
+#[test]
+fn spans_that_do_not_arrive_are_logged() {
+    let _alone = alone();
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let folder = tempfile::tempdir().unwrap();
+    let (endpoint, _names) = collector_by_tls(&runtime, &folder.path().join("collector.crt"));
+    let other = folder.path().join("other");
+    rowen_tls::Authority::create(&other).unwrap();
+    let file = other.join("ca.crt");
+    let variable = ("OTEL_EXPORTER_OTLP_CERTIFICATE", file.to_str().unwrap());
+    let _serve = asked_replica(folder.path(), &endpoint, variable);
+    wait("a warning", 60, || {
+        let log = std::fs::read_to_string(folder.path().join("log")).unwrap();
+        log.contains("cannot send spans to the collector").then_some(())
+    });
+}
+
+/// A replica that sends spans to `endpoint` and has answered a request. Its log is the file `log` in the folder.
+fn asked_replica(folder: &Path, endpoint: &str, (variable, value): (&str, &str)) -> Killed {
+    let addr = free_addr();
+    let config = folder.join("serve.toml");
+    let data = folder.join("data");
     std::fs::write(&config, format!("data = {data:?}\nlisten = {addr:?}\nbootstrap = true\n"))
         .unwrap();
     let serve = Command::new(ROWEN)
         .args(["serve", "--config"])
         .arg(config)
         .env("OTEL_EXPORTER_OTLP_ENDPOINT", endpoint)
-        .env("OTEL_EXPORTER_OTLP_PROTOCOL", protocol)
+        .env(variable, value)
         .env("OTEL_BSP_SCHEDULE_DELAY", "50")
+        .env_remove("RUST_LOG")
+        .stderr(std::fs::File::create(folder.join("log")).unwrap())
         .spawn();
-    let _serve = Killed(serve.unwrap());
+    let serve = Killed(serve.unwrap());
     wait("a queue", 30, || {
         let asked = Command::new(ROWEN).args(["queue", "set", "q", "--addr", &addr]).output();
         asked.unwrap().status.success().then_some(())
     });
+    serve
+}
+
+fn check((endpoint, names): (String, Receiver<String>), variable: (&str, &str)) {
+    let folder = tempfile::tempdir().unwrap();
+    let _serve = asked_replica(folder.path(), &endpoint, variable);
     let mut wanted = vec!["/rowen.v1.QueueService/SetQueue", "commit"];
     while !wanted.is_empty() {
         let name = names
