@@ -255,7 +255,7 @@ mod tests {
             "rowen node drain",
             "rowen calendar reserve night --shape 2xblock:32",
             "rowen calendar reserve night --shape 2xblock --nodes n1 --for 8h",
-            "rowen calendar reserve night --shape 2xblock --for 8h --start tomorrow",
+            "rowen calendar reserve night --shape 2xblock --for 8h --start soon",
             "rowen sim harvest",
             "rowen sim harvest --story demand.csv",
             "rowen cluster",

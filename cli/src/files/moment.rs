@@ -1,6 +1,6 @@
 //! Times as people type them. The cluster has UTC alone: rules of time zones are applied here, and never enter its log.
 
-use jiff::{Timestamp, civil, tz::TimeZone};
+use jiff::{Timestamp, civil, fmt::temporal::DateTimeParser, tz::TimeZone};
 
 use super::values::Millis;
 
@@ -21,6 +21,9 @@ impl Moment {
             let unix_ms = now_ms + Millis::parse(later)?.0;
             return Ok(Moment { unix_ms, zone: None });
         }
+        if let Some(seconds) = seconds_from_now(text) {
+            return Ok(Moment { unix_ms: now_ms + seconds * 1_000, zone: None });
+        }
         let (time, zone) = match text.split_once('[') {
             Some((time, rest)) => (time.trim_end(), Some(zone(rest)?)),
             None => (text, None),
@@ -30,6 +33,24 @@ impl Moment {
         let unix_ms = unix_ms.ok_or_else(|| format!("{text:?} is not a time; {FIX}"))?;
         Ok(Moment { unix_ms, zone })
     }
+}
+
+/// Reads Slurm's `now`, `now+90` and `now+2hours`.
+pub(super) fn seconds_from_now(text: &str) -> Option<u64> {
+    let later = text.strip_prefix("now")?;
+    let count = later.trim_end_matches(char::is_alphabetic);
+    let units = [
+        ("", 1),
+        ("second", 1),
+        ("minute", 60),
+        ("hour", 3_600),
+        ("day", 86_400),
+        ("week", 604_800),
+    ];
+    let unit = later[count.len()..].trim_end_matches('s');
+    let (_, each) = units.into_iter().find(|(name, _)| *name == unit)?;
+    let count = if later.is_empty() { 0 } else { count.parse::<u32>().ok()? };
+    Some(u64::from(count) * each)
 }
 
 /// `Europe/Berlin]`, as in the times of RFC 9557.
@@ -42,16 +63,32 @@ fn zone(text: &str) -> Result<TimeZone, String> {
 }
 
 fn in_zone(text: &str, zone: &TimeZone, now_ms: u64) -> Option<Timestamp> {
-    let at = |time: civil::DateTime| Some(time.to_zoned_datetime(zone.clone()).ok()?.timestamp());
-    let now = Timestamp::from_millisecond(now_ms.try_into().ok()?).ok()?;
-    let today = now.to_zoned_datetime(zone.clone()).date();
-    let next = |time: civil::Time| {
-        let of_today = at(today.to_datetime(time))?;
-        match of_today > now {
-            true => Some(of_today),
-            false => at(today.tomorrow().ok()?.to_datetime(time)),
-        }
+    let text = match text {
+        "midnight" | "tomorrow" => "00:00",
+        "noon" => "12:00",
+        text => text,
     };
     let time: Option<Timestamp> = text.parse().ok(); // it says how far from UTC it is
-    time.or_else(|| at(text.parse().ok()?)).or_else(|| next(text.parse().ok()?))
+    time.or_else(|| at(text.parse().ok()?, zone)).or_else(|| next(text, zone, now_ms))
+}
+
+fn at(time: civil::DateTime, zone: &TimeZone) -> Option<Timestamp> {
+    Some(time.to_zoned_datetime(zone.clone()).ok()?.timestamp())
+}
+
+/// When clocks next show a time of day. An offset behind it, as in `22:00-08:00`, wins over the zone.
+fn next(text: &str, zone: &TimeZone, now_ms: u64) -> Option<Timestamp> {
+    // This parser accepts an offset and drops it.
+    let time: civil::Time = text.parse().ok()?;
+    let zone = match text.find(['+', '-']) {
+        Some(sign) => DateTimeParser::new().parse_time_zone(&text[sign..]).ok()?,
+        None => zone.clone(),
+    };
+    let now = Timestamp::from_millisecond(now_ms.try_into().ok()?).ok()?;
+    let today = now.to_zoned_datetime(zone.clone()).date();
+    let of_today = at(today.to_datetime(time), &zone)?;
+    match of_today > now {
+        true => Some(of_today),
+        false => at(today.tomorrow().ok()?.to_datetime(time), &zone),
+    }
 }

@@ -65,7 +65,7 @@ pub(crate) struct JobSource {
     /// Stay in the queue if --after can no longer be met; otherwise the job is cancelled then.
     #[arg(long)]
     keep_waiting: bool,
-    /// Start no earlier: 22:00 (UTC), 22:00[Europe/Berlin], +2h.
+    /// Start no earlier: 22:00 or tomorrow (both UTC), 22:00[Europe/Berlin], 22:00-08:00, +2h, now+2hours.
     #[arg(short = 'b', long, value_name = "TIME")]
     begin: Option<String>,
     /// Start only after `rowen job release`.

@@ -5,7 +5,7 @@
 use jiff::tz::TimeZone;
 use nix::sys::signal::Signal;
 
-use crate::files::control;
+use crate::files::{control, moment::seconds_from_now};
 
 use serde_json::Value;
 
@@ -135,27 +135,10 @@ pub(super) fn signal(text: &str) -> Result<(&'static str, String), String> {
 
 /// What `--begin` is in a job file. Slurm takes a time of day in the zone of the machine.
 pub(super) fn begin(text: &str) -> Result<String, String> {
-    let Some(later) = text.strip_prefix("now") else {
-        let time = match text {
-            "midnight" | "tomorrow" => "00:00",
-            "noon" => "12:00",
-            time => time,
-        };
-        return Ok(format!("{time}[{}]", TimeZone::system().iana_name().unwrap_or("UTC")));
-    };
-    let count = later.trim_end_matches(char::is_alphabetic);
-    let units = [
-        ("", 1),
-        ("second", 1),
-        ("minute", 60),
-        ("hour", 3_600),
-        ("day", 86_400),
-        ("week", 604_800),
-    ];
-    let unit = units.iter().find(|(unit, _)| *unit == later[count.len()..].trim_end_matches('s'));
-    let count = if later.is_empty() { Some(0) } else { count.parse::<u32>().ok() };
-    let seconds =
-        count.zip(unit).map(|(count, (_, each))| format!("+{}s", u64::from(count) * each));
+    if !text.starts_with("now") {
+        return Ok(format!("{text}[{}]", TimeZone::system().iana_name().unwrap_or("UTC")));
+    }
+    let seconds = seconds_from_now(text).map(|seconds| format!("+{seconds}s"));
     seconds.ok_or_else(|| wrong(text, "a time", "now+2hours"))
 }
 
