@@ -1,19 +1,53 @@
 //! Points in time as people read them: in UTC and in their own zone.
 
-use jiff::tz::TimeZone;
+use jiff::{civil, tz::TimeZone};
 
 use crate::output::words;
 
 /// A time in UTC, and what clocks say then in the zone: `Wed 2027-02-03 13:00 UTC (08:00 in America/New_York)`.
 pub(crate) fn said(unix_ms: u64, zone: &TimeZone) -> String {
-    let (utc, there) =
-        (words::minute(unix_ms), words::time(unix_ms).to_zoned_datetime(zone.clone()));
+    format!("{} UTC{}", words::minute(unix_ms), beside(unix_ms, zone))
+}
+
+/// The zone of the user. Pictures in unit tests must not depend on the machine, so there it is UTC.
+pub(crate) fn own_zone() -> TimeZone {
+    if cfg!(test) { TimeZone::UTC } else { TimeZone::system() }
+}
+
+/// A time to the second, in UTC and in the user's zone: `2027-02-03T13:00:00Z (08:00 in America/New_York)`.
+pub(crate) fn both(unix_ms: u64) -> String {
+    format!("{}{}", words::utc(unix_ms), beside(unix_ms, &own_zone()))
+}
+
+/// What follows a time in UTC: ` (08:00 in America/New_York)`. It is empty where clocks in the zone show UTC.
+pub(crate) fn beside(unix_ms: u64, zone: &TimeZone) -> String {
+    let there = words::time(unix_ms).to_zoned_datetime(zone.clone());
     if there.offset().is_zero() {
-        return format!("{utc} UTC");
+        return String::new();
     }
     let is_same_day = there.date() == words::time(unix_ms).to_zoned_datetime(TimeZone::UTC).date();
     let clock = there.strftime(if is_same_day { "%H:%M" } else { "%a %H:%M" });
-    format!("{utc} UTC ({clock} {})", place(zone))
+    format!(" ({clock} {})", place(zone))
+}
+
+/// Adds the clock of the zone to each time in a sentence. Replicas write reasons, and they know UTC alone.
+pub(crate) fn in_sentence(text: &str, zone: &TimeZone) -> String {
+    const LENGTH: usize = "2026-11-22 14:05:00".len();
+    let time_at_end = |part: &str| {
+        let part = part.strip_suffix(" UTC").or_else(|| part.strip_suffix('Z'))?;
+        let time: civil::DateTime = part.get(part.len().checked_sub(LENGTH)?..)?.parse().ok()?;
+        let time = time.to_zoned_datetime(TimeZone::UTC).ok()?.timestamp();
+        u64::try_from(time.as_millisecond()).ok()
+    };
+    let mut said = String::new();
+    // A time ends with "UTC" or with "Z".
+    for part in text.split_inclusive(['C', 'Z']) {
+        said.push_str(part);
+        if let Some(unix_ms) = time_at_end(part) {
+            said.push_str(&beside(unix_ms, zone));
+        }
+    }
+    said
 }
 
 /// When within a year the clocks of the zone change, so that something that is repeated in UTC comes at another hour there.
@@ -85,5 +119,23 @@ mod tests {
         let wanted = "from Sun 2027-03-28 on that is 01:30 in Europe/Berlin";
         assert_eq!(shift(at, &berlin).as_deref(), Some(wanted));
         assert_eq!(shift(at, &TimeZone::UTC), None);
+    }
+
+    #[test]
+    fn times_in_sentences_get_the_clock_of_the_zone() {
+        let berlin = TimeZone::get("Europe/Berlin").unwrap();
+        let check = |text: &str, expect: &str| {
+            assert_eq!(in_sentence(text, &berlin), expect);
+            assert_eq!(in_sentence(text, &TimeZone::UTC), text);
+        };
+        check(
+            "starts by 2026-12-24 23:30:00 UTC at the latest",
+            "starts by 2026-12-24 23:30:00 UTC (Fri 00:30 in Europe/Berlin) at the latest",
+        );
+        check(
+            "2027-07-03T06:00:00Z by Zoë",
+            "2027-07-03T06:00:00Z (08:00 in Europe/Berlin) by Zoë",
+        );
+        check("CPUs of the queue über-long-name UTC", "CPUs of the queue über-long-name UTC");
     }
 }

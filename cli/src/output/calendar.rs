@@ -119,12 +119,13 @@ pub(crate) fn show(view: &CalendarView, Style { wide, colour }: Style) -> String
     if wide {
         header.extend(["WINDOWS", "BREACHES", "MISSING"]);
     }
+    let zone = moment::own_zone();
     let row = |one: &ReservationView| {
         let mut row = vec![
             word(&one.name),
             word(one.queue.as_deref().unwrap_or("maintenance")),
             state(&one.phase),
-            word(words::minute(one.start_unix_ms)),
+            word(words::minute(one.start_unix_ms) + &moment::beside(one.start_unix_ms, &zone)),
             number(duration_text(one.end_unix_ms - one.start_unix_ms)),
             number(one.every_ms.map_or_else(|| "once".to_owned(), duration_text)),
             number(one.gpus),

@@ -8,6 +8,7 @@ use super::job_control::UsageView;
 use super::style::Style;
 use super::table::{Value, columns, number, state, word};
 use super::words::{self, count, span};
+use crate::moment;
 use Column::*;
 
 /// A column of `queue` or `job history`.
@@ -144,8 +145,8 @@ impl Column {
             Gpus => number(words::gpus(u64::from(spec.workers) * spec.resources.milli())),
             Level => word(spec.required_level.as_deref().unwrap_or("-")),
             Attempt => number(job.attempt),
-            Submitted => word(words::utc(job.submitted_unix_ms)),
-            Ended => word(job.ended_unix_ms.map_or_else(|| "-".to_owned(), words::utc)),
+            Submitted => word(moment::both(job.submitted_unix_ms)),
+            Ended => word(job.ended_unix_ms.map_or_else(|| "-".to_owned(), moment::both)),
             Time => number(span(job.time_ms(now_ms))),
             Used => number(words::gpu_time(job.gpu_ms)),
             Cpu => used(0),

@@ -3,6 +3,11 @@
 use anstyle::{AnsiColor, Style};
 use comfy_table::{Cell, CellAlignment, Color, Table, presets};
 
+use crate::moment;
+
+/// The lines of a page that have times in UTC. Others may have a user's own text, which must stay as it is.
+const WITH_TIMES: [&str; 5] = ["Begin", "Bound by", "Clock", "Reason", "Submitted"];
+
 /// What the colour of a word says of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Tint {
@@ -119,14 +124,18 @@ fn cell(value: Value) -> Cell {
     }
 }
 
-/// A page: a title and a line each for the pairs whose value is not empty.
+/// A page: a title and a line each for the pairs whose value is not empty. Times are given in the user's zone, too.
 pub(super) fn page(title: &str, pairs: &[(&str, String)], colour: bool) -> String {
     let shown: Vec<_> = pairs.iter().filter(|(_, value)| !value.is_empty()).collect();
     let width = shown.iter().map(|(key, _)| key.len()).max().unwrap_or(0);
     let bold = if colour { Style::new().bold() } else { Style::new() };
     let faint = if colour { Style::new().dimmed() } else { Style::new() };
+    let zone = moment::own_zone();
+    let title = moment::in_sentence(title, &zone);
     let mut text = format!("{bold}{title}{bold:#}");
     for (key, value) in shown {
+        let has_times = WITH_TIMES.contains(key);
+        let value = if has_times { moment::in_sentence(value, &zone) } else { value.clone() };
         text += &format!("\n  {faint}{key:width$}{faint:#}  {value}");
     }
     text

@@ -3,7 +3,7 @@
 use rowen_api::v1::Token;
 
 use super::table::{columns, word};
-use super::words;
+use crate::moment;
 
 /// One line a token.
 pub(crate) fn list(tokens: &[Token], colour: bool) -> String {
@@ -14,7 +14,7 @@ pub(crate) fn list(tokens: &[Token], colour: bool) -> String {
             word(&token.role),
             word(tenant),
             word(if token.user.is_empty() { "-" } else { &token.user }),
-            word(words::utc(token.expires_unix_ms)),
+            word(moment::both(token.expires_unix_ms)),
         ]
     };
     columns(

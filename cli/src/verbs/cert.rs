@@ -13,6 +13,7 @@ use serde::Serialize;
 use super::session::client;
 use crate::exit::{DONE, Outcome, UsageError};
 use crate::global::GlobalArgs;
+use crate::moment;
 use crate::output::{Output, words};
 
 /// Verbs of certificates.
@@ -90,7 +91,7 @@ pub(super) fn run(global: &GlobalArgs, verb: CertVerb) -> Outcome {
         CertVerb::Issue(args) => issue(out, &args)?,
         CertVerb::Show { dir } => {
             let view = view(&dir)?;
-            let until = words::utc(view.expires_unix_ms);
+            let until = moment::both(view.expires_unix_ms);
             out.emit(&view, |view| format!("{}, until {until}", view.identity))?;
         }
         CertVerb::Revoke { identity, except } => return revoke(global, &identity, except),
@@ -104,7 +105,7 @@ fn issue(out: Output, args: &IssueArgs) -> anyhow::Result<()> {
     Authority::open(&args.ca)?.issue(&identity, args.days, &args.out)?;
     let view = view(&args.out)?;
     out.emit(&view, |view| {
-        let until = words::utc(view.expires_unix_ms);
+        let until = moment::both(view.expires_unix_ms);
         format!("Issued {} in {}, until {until}.", view.identity, args.out.display())
     })
 }
@@ -135,7 +136,7 @@ fn revoke(global: &GlobalArgs, identity: &Identity, except: Option<PathBuf>) -> 
             from_ms => from_ms,
         };
         if kept.is_some_and(|kept| kept.issued_unix_ms < from_ms) {
-            let from = words::utc(from_ms);
+            let from = moment::both(from_ms);
             anyhow::bail!(
                 "the certificate to keep was revoked earlier; issue a new one after {from}"
             );
@@ -148,7 +149,7 @@ fn revoke(global: &GlobalArgs, identity: &Identity, except: Option<PathBuf>) -> 
                 "Revoked the certificates of {identity}. New ones are valid only if they are \
                  issued after {}, and this machine's clock is {} behind the cluster's: set it \
                  first.",
-                words::utc(from_ms),
+                moment::both(from_ms),
                 words::span(behind_ms)
             ),
         };

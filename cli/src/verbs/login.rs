@@ -11,7 +11,7 @@ use sha2::{Digest, Sha256};
 
 use super::session::Session;
 use crate::exit::Outcome;
-use crate::output::words;
+use crate::moment;
 
 /// `login`: a code for the browser, then a token for this account.
 pub(super) async fn login(session: &mut Session) -> Outcome {
@@ -50,7 +50,7 @@ pub(super) async fn login(session: &mut Session) -> Outcome {
         "" => String::new(),
         tenant => format!(" for tenant {tenant}"),
     };
-    let until = words::utc(answer.expires_unix_ms);
+    let until = moment::both(answer.expires_unix_ms);
     let said = format!("Signed in as {}: {}{tenant}, until {until}.", answer.name, answer.role);
     session.done(&answer, &said)
 }

@@ -11,7 +11,8 @@ use sha2::{Digest, Sha256};
 use super::session::Session;
 use crate::exit::Outcome;
 use crate::files;
-use crate::output::{token as output, words};
+use crate::moment;
+use crate::output::token as output;
 
 /// Verbs of tokens.
 #[derive(Debug, Subcommand)]
@@ -90,7 +91,7 @@ async fn create(session: &mut Session, args: TokenArgs) -> Outcome {
     let answer = session.client.call(request, send).await?;
     let view = CreatedView { token, expires_unix_ms: answer.expires_unix_ms, index: answer.index };
     if session.out.is_text() {
-        let until = words::utc(view.expires_unix_ms);
+        let until = moment::both(view.expires_unix_ms);
         note(&format!("good until {until}; it is shown this once"));
     }
     session.print(&view, |view| view.token.clone())
