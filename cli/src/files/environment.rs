@@ -70,6 +70,22 @@ const OWN_BEGIN: [&str; 24] = [
     "XDG_",
 ];
 
+/// These begin like the ones above, but users set them on purpose.
+const CHOSEN: [&str; 9] = [
+    "OMPI_ALLOW_RUN_AS_ROOT",
+    "OMPI_ALLOW_RUN_AS_ROOT_CONFIRM",
+    "OMPI_CC",
+    "OMPI_CXX",
+    "OMPI_FC",
+    "XDG_CACHE_HOME",
+    "XDG_CONFIG_HOME",
+    "XDG_DATA_HOME",
+    "XDG_STATE_HOME",
+];
+
+/// Users tune Open MPI with variables that begin so. In a process that `mpirun` started, they also describe that run.
+const MPI_BEGIN: [&str; 3] = ["OMPI_MCA_", "PMIX_MCA_", "PRTE_MCA_"];
+
 /// The variables that a job takes along.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Brought {
@@ -85,10 +101,12 @@ pub(crate) fn brought() -> Brought {
 }
 
 fn of(variables: impl Iterator<Item = (OsString, OsString)>) -> Brought {
+    let variables: Vec<_> = variables.collect();
+    let in_mpirun = variables.iter().any(|(name, _)| name == "OMPI_COMM_WORLD_RANK");
     let mut brought = Brought::default();
     for (name, value) in variables {
         match (name.into_string(), value.into_string()) {
-            (Ok(name), _) if is_own(&name) => {}
+            (Ok(name), _) if is_own(&name) && !is_chosen(&name, in_mpirun) => {}
             (Ok(name), Ok(value)) => {
                 brought.variables.insert(name, value);
             }
@@ -101,6 +119,10 @@ fn of(variables: impl Iterator<Item = (OsString, OsString)>) -> Brought {
 
 fn is_own(name: &str) -> bool {
     OWN.contains(&name) || OWN_BEGIN.iter().any(|begin| name.starts_with(begin))
+}
+
+fn is_chosen(name: &str, in_mpirun: bool) -> bool {
+    CHOSEN.contains(&name) || (!in_mpirun && MPI_BEGIN.iter().any(|begin| name.starts_with(begin)))
 }
 
 /// One variable; the error says why a job cannot have it.
@@ -135,5 +157,16 @@ mod tests {
         let kept: Vec<_> = brought.variables.keys().map(String::as_str).collect();
         assert_eq!(kept, ["BASH_FUNC_module%%", "CONDA_PREFIX", "PATH"]);
         assert_eq!(brought.left_out, ["NAME"]);
+    }
+
+    #[test]
+    fn what_users_set_on_purpose_goes_along() {
+        let check = |names: &[&str], expect: &[&str]| {
+            let here = names.iter().map(|name| (OsString::from(*name), OsString::from("x")));
+            assert_eq!(of(here).variables.into_keys().collect::<Vec<_>>(), expect);
+        };
+        let chosen = ["OMPI_MCA_btl", "PMIX_MCA_gds", "XDG_CACHE_HOME"];
+        check(&chosen, &chosen);
+        check(&["OMPI_COMM_WORLD_RANK", "OMPI_MCA_ess", "XDG_CACHE_HOME"], &["XDG_CACHE_HOME"]);
     }
 }
