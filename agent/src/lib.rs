@@ -51,6 +51,7 @@ use std::path::PathBuf;
 
 use rowen_tls::Connector;
 
+pub use outputs::{is_of_one_job, unfilled_letters};
 pub use process::power_off;
 pub use shell::run;
 

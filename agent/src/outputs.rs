@@ -32,6 +32,31 @@ pub(crate) fn of(task: &DesiredTask, node: &str) -> BTreeMap<String, PathBuf> {
     files
 }
 
+/// The letters after a `%` in the name of an output file that stand for nothing, and so stay as they are.
+pub fn unfilled_letters(pattern: &str) -> Vec<char> {
+    let task = DesiredTask::default();
+    let place = Place { task: &task, node: "", worker: 0, local: 0 };
+    let is_unfilled =
+        |letter: &char| letter.is_ascii_alphabetic() && place.value(*letter).is_none();
+    letters_of(pattern).into_iter().filter(is_unfilled).collect()
+}
+
+/// Whether the name of an output file is another one for each job, and for each task of an array.
+pub fn is_of_one_job(pattern: &str, is_array: bool) -> bool {
+    let letters = letters_of(pattern);
+    let has = |letter: char| letters.contains(&letter);
+    has('j') || has('J') || (has('A') && (has('a') || !is_array))
+}
+
+fn letters_of(pattern: &str) -> Vec<char> {
+    let mut letters = Vec::new();
+    expand(pattern, |letter| {
+        letters.push(letter);
+        Some(Value::Text(""))
+    });
+    letters
+}
+
 /// A process of the job.
 struct Place<'a> {
     task: &'a DesiredTask,
@@ -204,5 +229,14 @@ mod tests {
         check("", "e%t", &each(["e4", "e5", "", ""])[..2]);
         let first = DesiredTask { output: "o".into(), rank: 0, processes_per_worker: 1, ..task() };
         assert_eq!(of(&first, "n1.lab")["stderr"], PathBuf::from("o"));
+    }
+
+    #[test]
+    fn names_are_judged_before_a_job_is_submitted() {
+        assert_eq!(unfilled_letters("%x-%S-%5q-%%z-100%.out"), ['S', 'q']);
+        assert!(unfilled_letters(r"\%S").is_empty());
+        assert!(is_of_one_job("%8j.out", true) && is_of_one_job("%A_%a", true));
+        assert!(is_of_one_job("%A", false) && !is_of_one_job("%A", true));
+        assert!(!is_of_one_job("%x-%%j.out", false));
     }
 }

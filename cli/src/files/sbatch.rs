@@ -12,6 +12,7 @@ mod words;
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use rowen_api::v1::JobSpec;
 use rowen_text::TextError;
 use serde_json::{Map, Value};
 
@@ -32,11 +33,30 @@ pub(crate) struct Script {
     pub(crate) export: Export,
     /// What its user should know, a line each.
     pub(crate) notes: Vec<String>,
+    /// The line of `--open-mode=append`.
+    appends: Option<u64>,
     /// Which option became a key of the job, and where it stands.
     places: BTreeMap<&'static str, (&'static str, u64)>,
 }
 
 impl Script {
+    /// Refuses `--open-mode=append` where the job would empty a file that another job has written.
+    pub(crate) fn check_open_mode(&self, spec: &JobSpec) -> Result<(), Problem> {
+        let Some(line) = self.appends else { return Ok(()) };
+        let is_shared = |file: &&String| {
+            !file.is_empty()
+                && !file.starts_with("/dev/")
+                && !rowen_agent::is_of_one_job(file, !spec.array.is_empty())
+        };
+        let Some(file) = [&spec.output, &spec.error].into_iter().find(is_shared) else {
+            return Ok(());
+        };
+        let text = format!(
+            "Rowen cannot append to what other jobs wrote, and would empty {file}; put %j into its name, or append with >> in the script"
+        );
+        Err(problem("open-mode", line, text))
+    }
+
     /// Names the line and the option where a key of the job is wrong.
     pub(super) fn locate(&self, problem: &mut Problem) {
         let key = problem.field.split('[').next().unwrap_or_default();
@@ -74,7 +94,10 @@ pub(super) fn read(path: &str, flags: Flags) -> Result<(Map<String, Value>, Scri
     let mut keys = asked.keys;
     keys.entry("name").or_insert_with(|| Value::from(label(path)));
     keys.insert("command".to_owned(), Value::Array(Vec::new())); // its arguments, which flags set
-    Ok((keys, Script { text, export: asked.export, notes, places: asked.places }))
+    Ok((
+        keys,
+        Script { text, export: asked.export, notes, appends: asked.appends, places: asked.places },
+    ))
 }
 
 fn text_of(path: &str) -> Result<String, Problem> {

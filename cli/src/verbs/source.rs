@@ -8,7 +8,7 @@ use rowen_client::note;
 use serde_json::Value;
 
 use crate::exit::UsageError;
-use crate::files::{self, Flags, JobFile, Source};
+use crate::files::{self, FileError, Flags, JobFile, Source};
 use crate::output::OutputFormat;
 
 /// A job as a file, as flags, or as a file changed by flags.
@@ -176,7 +176,7 @@ pub(super) fn spec(args: &JobSource) -> anyhow::Result<JobSpec> {
         source.set("command", Value::from(words))?;
     }
     let mut spec = JobFile::spec(&source, &std::env::current_dir()?)?;
-    say_notes(&source);
+    review(args.file.as_deref().unwrap_or("command line"), &source, &spec)?;
     spec.environment = environment(args, &source);
     Ok(spec)
 }
@@ -249,9 +249,21 @@ fn overrides(args: &JobSource) -> Vec<(&'static str, Value)> {
     set
 }
 
-/// Says what the user of a valid job should know.
-pub(super) fn say_notes(source: &Source) {
+/// Refuses a job that would lose earlier output, and says what its user should know.
+pub(super) fn review(file: &str, source: &Source, spec: &JobSpec) -> Result<(), FileError> {
+    if let Some(script) = source.script() {
+        let refused = |problem| FileError { file: file.to_owned(), problems: vec![problem] };
+        script.check_open_mode(spec).map_err(refused)?;
+    }
     for text in source.job_notes() {
         note(&text);
     }
+    for (field, pattern) in [("output", &spec.output), ("error", &spec.error)] {
+        for letter in rowen_agent::unfilled_letters(pattern) {
+            note(&format!(
+                "{file}: {field}: %{letter} has no value here and stays in the name; %j is the number of the job"
+            ));
+        }
+    }
+    Ok(())
 }

@@ -14,7 +14,7 @@ use super::choice::{cluster_version, id_of};
 use super::file::{ValidateArgs, check_each};
 use super::follow::{self, is_undecided};
 use super::session::Session;
-use super::source::{JobSource, say_notes, spec};
+use super::source::{JobSource, review, spec};
 use crate::exit::{DONE, Outcome, ROWEN_FAILED, UsageError, WAITS, code_of};
 use crate::files::{self, Flags, JobFile, Source};
 use crate::moment;
@@ -234,8 +234,9 @@ pub(super) fn validate(out: Output, args: &ValidateArgs) -> Outcome {
     let cwd = std::env::current_dir()?;
     check_each(&args.files, |file| {
         let source = Source::of_job(file, args.format, Flags::default())?;
-        let spec = JobSpecView::new(&JobFile::spec(&source, &cwd)?);
-        say_notes(&source);
+        let spec = JobFile::spec(&source, &cwd)?;
+        review(file, &source, &spec)?;
+        let spec = JobSpecView::new(&spec);
         Ok(out.emit(&spec, |spec| format!("{file}: ok: {}", spec.gang())))
     })
 }

@@ -30,6 +30,8 @@ pub(super) struct Asked {
     pub(super) places: BTreeMap<&'static str, (&'static str, u64)>,
     /// What of the caller's environment goes along.
     pub(super) export: Export,
+    /// The line that asks to append to output files, if there is one.
+    pub(super) appends: Option<u64>,
     /// What is wrong.
     pub(super) problems: Vec<Problem>,
     /// What the user should know.
@@ -48,6 +50,7 @@ pub(super) fn asked(options: &Options, flags: Flags) -> Asked {
     }
     reader.cpus_and_memory(gpus, tasks);
     reader.times();
+    reader.open_mode();
     reader.rest();
     reader.asked
 }
@@ -252,6 +255,21 @@ impl Reader<'_> {
         }
     }
 
+    /// Whether it can be honoured depends on the names of the files, which flags may still change.
+    fn open_mode(&mut self) {
+        let appends = |text: &str| match text.chars().next() {
+            Some('a' | 'A') => Ok(true),
+            Some('t' | 'T') => Ok(false),
+            _ => Err(format!("{text:?} is unknown; write append or truncate")),
+        };
+        let Some(appends) = self.read("open-mode", appends) else { return };
+        let line = self.given["open-mode"].line;
+        self.asked.appends = appends.then_some(line);
+        let text =
+            "the first attempt of a job empties its files, and later attempts append to them";
+        self.asked.notes.push(problem("open-mode", line, text).to_string());
+    }
+
     fn rest(&mut self) {
         let alone = |text: &str| match text {
             "" => Ok(()),
@@ -370,6 +388,7 @@ mod tests {
         check("-N 2-4 -G 4", "--gpus: does not say how many each node has");
         check("--gpus-per-node=x", "--gpus-per-node: \"x\" is not a number of GPUs");
         check("-G x", "--gpus: \"x\" is not a number of GPUs");
+        check("-G 1 --open-mode=keep", "write append or truncate");
         check("-G 1 --exclusive=user", "write --exclusive alone");
     }
 

@@ -119,7 +119,7 @@ pub(super) const OPTIONS: &[Known] = &[
     known("ntasks-per-socket", ' ', Value, Noted),
     known("ntasks-per-tres", ' ', Value, Refused(PER_NODE)),
     known("oom-kill-step", ' ', Perhaps, Noted),
-    known("open-mode", ' ', Value, Noted),
+    known("open-mode", ' ', Value, Read),
     known("output", 'o', Value, Read),
     known("overcommit", 'O', Nothing, Noted),
     known("oversubscribe", 's', Nothing, Noted),
