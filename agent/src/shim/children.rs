@@ -129,7 +129,7 @@ impl Children {
     ) -> Result<(), String> {
         let Program { file, words, env, dir } = program::find(spec, local)?;
         let name = words[0].as_str();
-        let mut command = Command::new(file);
+        let mut command = Command::new(&file);
         command.arg0(name).args(&words[1..]).env_clear().envs(env);
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         command.process_group(self.group.unwrap_or(0));
@@ -140,7 +140,8 @@ impl Children {
         end_with_shim(&mut command);
         let failed = |error: io::Error| format!("logs: {error}");
         let joined = output_file::join(&mut command, spec, local).map_err(failed)?;
-        let mut child = command.spawn().map_err(|error| program::cannot_start(name, &error))?;
+        let mut child =
+            command.spawn().map_err(|error| program::cannot_start(spec, name, &file, &error))?;
         self.note(&child, local);
         let out = joined.map(OwnedFd::from).or(child.stdout.take().map(OwnedFd::from));
         let err = child.stderr.take().map(OwnedFd::from);

@@ -4,7 +4,8 @@
 
 use std::{
     collections::BTreeMap,
-    fs, io,
+    fs,
+    io::{self, Read as _},
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
 };
@@ -143,7 +144,19 @@ fn executable(program: &Path) -> bool {
     program.metadata().is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0)
 }
 
-pub(super) fn cannot_start(name: &str, error: &io::Error) -> String {
+/// Why the program `name`, which was found at `file`, did not start.
+pub(super) fn cannot_start(spec: &Spec, name: &str, file: &Path, error: &io::Error) -> String {
+    // The kernel gives the same error for a missing interpreter as for a missing program.
+    if error.kind() == io::ErrorKind::NotFound {
+        let look = || missing_interpreter(file);
+        let missing = match &spec.user {
+            Some(user) => user.sees(look).ok().flatten(),
+            None => look(),
+        };
+        if let Some(missing) = missing {
+            return format!("command: {name} {missing}");
+        }
+    }
     match error.raw_os_error() {
         Some(code) if code == Errno::ENOEXEC as i32 => {
             format!("command: {name} is no program; a script needs a #! line")
@@ -155,5 +168,50 @@ pub(super) fn cannot_start(name: &str, error: &io::Error) -> String {
             format!("command: arguments and environment of {name} are too long")
         }
         _ => format!("command: {name} could not be started: {error}"),
+    }
+}
+
+/// What a file that exists lacks in order to run, as the rest of a sentence about it.
+fn missing_interpreter(file: &Path) -> Option<String> {
+    /// The kernel reads no more of a first line.
+    const HEAD_BYTES: u64 = 256;
+    let mut head = Vec::new();
+    fs::File::open(file).ok()?.take(HEAD_BYTES).read_to_end(&mut head).ok()?;
+    if head.starts_with(b"\x7fELF") {
+        return Some(
+            "needs a loader that is not on this node; build it for this system".to_owned(),
+        );
+    }
+    let head = String::from_utf8_lossy(&head);
+    let line = head.strip_prefix("#!")?.split('\n').next()?;
+    let interpreter = line.split([' ', '\t']).find(|word| !word.is_empty())?;
+    Some(match interpreter.ends_with('\r') {
+        true => format!(
+            "has line ends of Windows, so it asks for the interpreter {interpreter:?}; convert it with dos2unix"
+        ),
+        false => format!(
+            "asks for the interpreter {interpreter:?}, which is missing or cannot run on this node; correct its #! line"
+        ),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_interpreter_is_named() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("t.sh");
+        let check = |text: &str, expect: &str| {
+            fs::write(&file, text).unwrap();
+            let said = missing_interpreter(&file).unwrap();
+            assert!(said.contains(expect), "{said}");
+        };
+        check("#!/bin/bassh\necho\n", r#"the interpreter "/bin/bassh", which is missing"#);
+        check("#! /bin/bassh -e\r\n", r#"the interpreter "/bin/bassh", which is missing"#);
+        check("#!/bin/sh\r\necho\r\n", r#"Windows, so it asks for the interpreter "/bin/sh\r""#);
+        check("\x7fELF", "needs a loader");
+        assert_eq!(missing_interpreter(&folder.path().join("gone")), None);
     }
 }
