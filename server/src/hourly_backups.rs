@@ -22,6 +22,10 @@ const KEPT: usize = 24;
 /// After a failure, the next try comes after this time.
 const AGAIN: Duration = Duration::from_secs(60);
 
+/// A replica that has just started knows no leader yet. So it asks this often, with a pause between, before it warns.
+const TRIES: u32 = 20;
+const PAUSE: Duration = Duration::from_secs(1);
+
 /// Runs as long as the replica does.
 pub(crate) async fn run(server: Arc<Server>) {
     let Some(folder) = server.config.backups.clone() else { return };
@@ -33,7 +37,7 @@ pub(crate) async fn run(server: Arc<Server>) {
     server.backup_s.store(newest_s.unwrap_or_else(unix_s), Relaxed);
     loop {
         sleep(Duration::from_secs((last_s + EVERY_S).saturating_sub(unix_s()))).await;
-        let written = match server.linear().await {
+        let written = match patiently(PAUSE, || server.linear()).await {
             Err(status) => Err(anyhow::anyhow!("{}", status.message())),
             Ok(()) => {
                 let (view, replica) = (server.view(), server.replica.clone());
@@ -56,6 +60,20 @@ pub(crate) async fn run(server: Arc<Server>) {
             }
         }
     }
+}
+
+/// Asks until the answer is good, [`TRIES`] times at most.
+async fn patiently<E, F>(pause: Duration, mut ask: impl FnMut() -> F) -> Result<(), E>
+where
+    F: Future<Output = Result<(), E>>,
+{
+    for _ in 1..TRIES {
+        if ask().await.is_ok() {
+            return Ok(());
+        }
+        sleep(pause).await;
+    }
+    ask().await
 }
 
 /// Writes a backup of `view`, which gets its name when it is whole, and removes the oldest ones.
@@ -124,5 +142,14 @@ mod tests {
         assert!(unix_s() - written_s(&newest).unwrap() < 60);
         assert!(write(&newest, "rowen-1-", &replica.view(), &replica.raft).is_err(), "no folder");
         replica.raft.shutdown().await;
+    }
+
+    #[tokio::test]
+    async fn an_election_is_waited_for_and_a_longer_lack_of_a_leader_is_not() {
+        for (failures, expect) in [(0, Ok(())), (TRIES - 1, Ok(())), (TRIES, Err("no leader"))] {
+            let mut answers = (0..failures).map(|_| Err("no leader"));
+            let ask = || std::future::ready(answers.next().unwrap_or(Ok(())));
+            assert_eq!(patiently(Duration::ZERO, ask).await, expect);
+        }
     }
 }
