@@ -31,7 +31,7 @@ cases = [
     ("Transformers' Trainer in a filler", SameInFiller("python trainer.py")),
     ("Transformers' Trainer by torchrun", Same(
         "torchrun trainer.py", by_hand="torchrun --nproc-per-node 2 trainer.py", job=TWO_BY_ONE)),
-    ("Lightning starts its processes", Same("python lit.py 2 1", job=WHOLE_NODE)),
+    ("Lightning starts its processes", Same("python lit.py 8 1", job=WHOLE_NODE)),
     ("Lightning, a worker a process", Same(
         "python lit.py 1 2", by_hand="python lit.py 2 1", job=TWO_BY_ONE)),
     ("deepspeed --num_gpus", Same(
