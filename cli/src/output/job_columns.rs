@@ -154,7 +154,9 @@ impl Column {
             GpuLoad => used(2),
             GpuMemory => used(3),
             Nodes => word(job.where_or_why(wide)),
-            Reason => word(job.reason.as_deref().unwrap_or("-")),
+            Reason => {
+                word(moment::in_sentence(job.reason.as_deref().unwrap_or("-"), &moment::own_zone()))
+            }
         }
     }
 
