@@ -4,12 +4,19 @@ groups:
   - name: rowen
     rules:
       - alert: RowenStandsStill # a leader with a majority writes an entry each second
-        expr: max(changes(rowen_raft_applied_index[5m])) == 0 or absent(rowen_raft_applied_index)
+        expr: max(changes(rowen_raft_applied_index[5m])) == 0 and count(rowen_raft_applied_index) > 0
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: No majority of the replicas answers. Nothing is placed, and tasks end when their node leases run out.
           fix: Start the replicas that are down; `rowen cluster status --read stale` lists all of them.
+      - alert: RowenNoMetrics
+        expr: absent(rowen_raft_applied_index)
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: Prometheus gets no metrics from any replica. Its token has expired or was removed, or no replica can be reached.
+          fix: "If `rowen status` answers, read the error of the targets in Prometheus. `rowen token create` makes a new token."
       - alert: RowenReplicaMissing
         expr: count(rowen_raft_term) < max(rowen_raft_members)
         for: 5m
@@ -46,8 +53,11 @@ groups:
           summary: The clock of the cluster is {{ $value | humanizeDuration }} behind. Reservations begin late.
           fix: "`rowen cluster set-clock` sets it. Running jobs count the difference towards their time limits."
       - alert: RowenCertificateExpires
-        expr: min by (role) (rowen_certificate_expires_timestamp_seconds) - time() < 14 * 86400
-        for: 1h
+        # Renewal is due 30 days before the end, or in the last third of a shorter certificate, and begins within an hour.
+        expr: >-
+          min by (role) (rowen_certificate_expires_timestamp_seconds) - time() < 30 * 86400
+          unless max by (role) (rowen_certificates_ending) == 0
+        for: 3h
         labels: {severity: warning}
         annotations:
           summary: "The certificate of a {{ $labels.role }} expires in {{ $value | humanizeDuration }}. After that, the cluster refuses it."

@@ -218,6 +218,10 @@ impl Metrics {
             "When the first certificate expires, of this replica and of the agents connected to it",
             ends,
         );
+        let ending = own.upkeep.ending().into_iter();
+        let ending = ending
+            .map(|(role, count)| (vec![("role", role.as_str().to_owned())], f64::from(count)));
+        self.gauge("certificates_ending", "Certificates that should be renewed now, of this replica and of the agents connected to it", ending);
         let version = vec![("version", env!("CARGO_PKG_VERSION").to_owned())];
         self.gauge("build_info", "The version of Rowen that this replica runs", [(version, 1.0)]);
     }

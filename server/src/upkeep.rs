@@ -63,6 +63,15 @@ impl Upkeep {
         ends.rev().collect() // they are in the order of their ends, and the last one that is put in stays
     }
 
+    /// How many certificates of each role should be renewed now.
+    pub(crate) fn ending(&self) -> BTreeMap<Role, u32> {
+        let mut counts = BTreeMap::new();
+        for one in &self.certificates {
+            *counts.entry(one.identity.role).or_insert(0) += u32::from(one.is_ending(self.now_s));
+        }
+        counts
+    }
+
     /// What there is to do about the clock, as a sentence.
     pub(crate) fn clock(&self) -> Option<String> {
         let is_late = self.clock_behind_s > CLOCK_BEHIND_S;
@@ -128,6 +137,7 @@ mod tests {
         };
         let ends = upkeep.first_ends();
         assert_eq!((ends[&Role::Agent], ends[&Role::Replica]), (1_001 * DAY_S, 1_100 * DAY_S));
+        assert_eq!(upkeep.ending(), BTreeMap::from([(Role::Agent, 4), (Role::Replica, 0)]));
         let tasks = upkeep.tasks();
         assert_eq!(tasks[0], "the certificate of agent/n1 expires in 24 hours");
         assert_eq!(tasks[3..], ["1 more certificates expire soon"]);
