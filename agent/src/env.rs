@@ -17,6 +17,9 @@ pub const INHERITED: [&str; 9] =
 
 /// The variable with the address at which a task asks for its notice.
 pub const NOTICE_URL: &str = "ROWEN_NOTICE_URL";
+/// The variables that no job can set, because they keep a task on its GPUs and in its folder.
+pub(crate) const FENCING: [&str; 5] =
+    ["ROWEN_EPOCH", "ROWEN_TASK_DIR", "ROWEN_NOTICE_FILE", NOTICE_URL, "CUDA_VISIBLE_DEVICES"];
 
 /// What the node adds to a task.
 #[derive(Debug)]
@@ -54,6 +57,9 @@ pub fn build(task: &DesiredTask, node: &Node<'_>, dir: &Path, port: u16, local: 
     slurm(&mut env, task, node, &place);
     rowen(&mut env, task, node, port);
     share(&mut env, task.gpu_milli);
+    if !task.cache.is_empty() {
+        set(&mut env, "ROWEN_CACHE", dir.join(crate::cache::FOLDER).display());
+    }
     env.extend(task.hints.clone());
     env.extend(task.env.clone());
     fencing(&mut env, task, node, dir);

@@ -31,6 +31,8 @@ pub(crate) enum Event {
     Link(Link),
     /// A task has come so far.
     Task(TaskKey, Phase),
+    /// The readiness probe of an instance passes, or fails and has got this.
+    Probed(TaskKey, Result<(), String>),
     /// A task says that it has saved the work of its gang.
     WorkSaved(TaskKey),
     /// The driver says which GPUs are in trouble.

@@ -27,6 +27,7 @@ mod gpu_handover;
 mod gpus;
 
 mod askers;
+mod cache;
 pub mod container;
 pub mod env;
 mod notice;
@@ -86,6 +87,8 @@ pub struct Config {
     pub cgroup: bool,
     /// Where the logs of ended tasks are copied to.
     pub copy_logs: Option<PathBuf>,
+    /// How many bytes the files of fillers may have on this node. `None`: half of the disk.
+    pub cache_bytes: Option<u64>,
 }
 
 /// Simulated GPUs.

@@ -1,6 +1,6 @@
 //! Whether an instance is ready to serve.
 //!
-//! Owns asking it again and again until it is. Never decides what follows from that.
+//! Owns asking it again and again, for as long as it runs. Never decides what follows from that.
 
 use std::{collections::BTreeMap, net::Ipv6Addr, path::PathBuf, process::Stdio, time::Duration};
 
@@ -16,13 +16,20 @@ use nix::{
 };
 use tokio::{
     net::TcpStream,
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 
-use crate::{shim, spec::ProbeSpec, user::TaskUser};
+use crate::{cache::cause, shim, spec::ProbeSpec, user::TaskUser};
 
-/// A try that hangs is given up after this.
+/// A try that hangs is given up after this, unless the probe says otherwise.
 const TRY: Duration = Duration::from_secs(5);
+/// So many failed tries in a row are told, unless the probe says otherwise.
+const FAILURES: u32 = 3;
+/// What a failing probe gets is told at most this often, because each time is an entry of the log.
+const RETELL: Duration = Duration::from_secs(5);
+/// A probe that passes is asked at most this often. A short period is meant to find the end of the warm-up soon, and would
+/// keep a node with many instances busy.
+const WHILE_PASSING: Duration = Duration::from_secs(1);
 
 /// The instance, and how to ask it.
 pub(crate) struct Target {
@@ -37,34 +44,72 @@ pub(crate) struct Target {
     pub(crate) hidden: Vec<PathBuf>,
 }
 
-/// Returns once a try has passed.
-pub(crate) async fn until_ready(target: Target) {
+/// Asks an instance for ever. `tell` hears when it passes, and when it has failed often enough, with what the probe got.
+pub(crate) async fn watch<F: Future<Output = ()>>(
+    target: Target,
+    tell: impl Fn(Result<(), String>) -> F,
+) {
     let period = Duration::from_millis(target.probe.period_ms.max(10));
+    let most = if target.probe.failures == 0 { FAILURES } else { target.probe.failures };
+    let (mut failures, mut told, mut told_at) = (0_u32, None, Instant::now());
     loop {
-        if passes(&target).await {
-            return;
+        let begun = Instant::now();
+        let got = ask(&target).await;
+        // Unless the file names a number, a try that hangs counts as all those that would have been made meanwhile.
+        let tries = match target.probe.failures {
+            0 => {
+                u32::try_from(begun.elapsed().as_millis() / period.as_millis()).unwrap_or(u32::MAX)
+            }
+            _ => 1,
+        };
+        failures = if got.is_ok() { 0 } else { failures.saturating_add(tries.max(1)) };
+        let is_news = match (&told, &got) {
+            (Some(Err(before)), Err(now)) => before != now && told_at.elapsed() >= RETELL,
+            (_, Err(_)) => failures >= most,
+            (told, Ok(())) => *told != Some(Ok(())),
+        };
+        let pause = if got.is_ok() { period.max(WHILE_PASSING) } else { period };
+        if is_news {
+            tell(got.clone()).await;
+            (told, told_at) = (Some(got), Instant::now());
         }
-        sleep(period).await;
+        sleep(pause).await;
     }
 }
 
-async fn passes(target: &Target) -> bool {
-    match target.probe.exec.is_empty() {
-        true => timeout(TRY, serves(target)).await.unwrap_or(false),
-        false => runs(target).await,
+/// One try. The error says what was asked, and what came.
+async fn ask(target: &Target) -> Result<(), String> {
+    let probe = &target.probe;
+    let limit = if probe.timeout_ms == 0 { TRY } else { Duration::from_millis(probe.timeout_ms) };
+    if !probe.exec.is_empty() {
+        return runs(target, limit).await.map_err(|got| format!("its command {got}"));
     }
+    let (host, port) =
+        (target.host.as_str(), if probe.port == 0 { target.port } else { probe.port });
+    let tried = async {
+        match probe.path.is_empty() {
+            true => Ok(TcpStream::connect((host, port)).await.map(drop)?),
+            false => answers(target, port).await,
+        }
+    };
+    let got = match timeout(limit, tried).await {
+        Ok(Ok(())) => return Ok(()),
+        Ok(Err(error)) => cause(&*error).to_string(),
+        Err(_) => format!("no answer within {limit:?}"),
+    };
+    let got = match got.starts_with("Connection refused") {
+        true if probe.port == 0 => {
+            "connection refused (the instance should listen on $ROWEN_PORT)".to_owned()
+        }
+        true => "connection refused".to_owned(),
+        false => got,
+    };
+    let verb = if probe.path.is_empty() { "connect to" } else { "GET" };
+    Err(format!("{verb} {host}:{port}{}: {got}", probe.path))
 }
 
-async fn serves(target: &Target) -> bool {
-    let port = if target.probe.port == 0 { target.port } else { target.probe.port };
-    match target.probe.path.is_empty() {
-        true => TcpStream::connect((target.host.as_str(), port)).await.is_ok(),
-        false => answers(target, port).await.unwrap_or(false),
-    }
-}
-
-/// Whether it answers a GET with a status of 2xx. Redirections are not followed.
-async fn answers(target: &Target, port: u16) -> anyhow::Result<bool> {
+/// It has to answer a GET with a status of 2xx. Redirections are not followed.
+async fn answers(target: &Target, port: u16) -> anyhow::Result<()> {
     let host = match target.host.parse::<Ipv6Addr>() {
         Ok(addr) => format!("[{addr}]"),
         Err(_) => target.host.clone(),
@@ -80,7 +125,9 @@ async fn answers(target: &Target, port: u16) -> anyhow::Result<bool> {
     // Small servers may look for `Host` and not for `host`, and may answer with headers of any form.
     client.http1_title_case_headers(true).http1_ignore_invalid_headers_in_responses(true);
     client.pool_max_idle_per_host(0);
-    Ok(client.build_http().request(request).await?.status().is_success())
+    let status = client.build_http().request(request).await?.status();
+    anyhow::ensure!(status.is_success(), "{status}");
+    Ok(())
 }
 
 /// The path as a request may carry it. People write characters like `"` and spaces in it that a URL must escape.
@@ -93,7 +140,8 @@ fn escaped(path: &str) -> String {
     path.bytes().map(escape).collect()
 }
 
-async fn runs(target: &Target) -> bool {
+async fn runs(target: &Target, limit: Duration) -> Result<(), String> {
+    let cannot_start = |error| format!("cannot be started: {error}");
     let exec = &target.probe.exec;
     let mut command = tokio::process::Command::new(&exec[0]);
     command.args(&exec[1..]).env_clear().envs(&target.env);
@@ -104,19 +152,19 @@ async fn runs(target: &Target) -> bool {
         command.pre_exec(move || shim::hide(&hidden)); // before the user is changed, who may not mount
     }
     match &target.user {
-        Some(user) if user.runs(command.as_std_mut(), &target.dir).is_err() => return false,
-        Some(_) => {}
+        Some(user) => user.runs(command.as_std_mut(), &target.dir).map_err(cannot_start)?,
         None => drop(command.current_dir(&target.dir)),
     }
-    let Ok(mut child) = command.process_group(0).kill_on_drop(true).spawn() else { return false };
+    let mut child = command.process_group(0).kill_on_drop(true).spawn().map_err(cannot_start)?;
     let group = child.id().map(Group);
-    if let Ok(ended) = timeout(TRY, child.wait()).await {
-        return ended.is_ok_and(|status| status.success());
+    if let Ok(ended) = timeout(limit, child.wait()).await {
+        let status = ended.map_err(cannot_start)?;
+        return if status.success() { Ok(()) } else { Err(format!("ended with {status}")) };
     }
     drop(group);
-    // A process that hangs in the driver survives SIGKILL. The next try waits until it is gone.
-    let _ = child.wait().await;
-    false
+    // A process that hangs in the driver survives SIGKILL. It is waited for, but the instance must leave the ready list.
+    let _ = timeout(limit, child.wait()).await;
+    Err(format!("did not end within {limit:?}"))
 }
 
 /// The process group of a command. It can use the instance's GPUs, and no shim ends it, so all of it is killed when
@@ -141,7 +189,7 @@ mod tests {
 
     fn http(listener: &TcpListener, path: &str) -> Target {
         let addr = listener.local_addr().unwrap();
-        let probe = ProbeSpec { path: path.into(), port: 0, exec: Vec::new(), period_ms: 0 };
+        let probe = ProbeSpec { path: path.into(), port: 0, ..ProbeSpec::default() };
         let (env, dir, hidden) = (BTreeMap::new(), PathBuf::new(), Vec::new());
         let host = addr.ip().to_string();
         Target { probe, host, port: addr.port(), env, user: None, dir, hidden }
@@ -168,8 +216,8 @@ mod tests {
                 assert!(request.contains(&format!("\r\nHost: 127.0.0.1:{}\r\n", target.port)));
                 stream.write_all(answer.as_bytes()).await.unwrap();
             };
-            let (passed, ()) = tokio::join!(passes(&target), serve);
-            assert_eq!(passed, expect, "{answer}");
+            let (passed, ()) = tokio::join!(ask(&target), serve);
+            assert_eq!(passed.is_ok(), expect, "{answer}");
         };
         check("HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\n", true).await;
         check("HTTP/1.0 204 No Content\r\nno header\r\n\r\n", true).await;
@@ -177,6 +225,30 @@ mod tests {
         check("HTTP/1.1 503 Service Unavailable\r\n\r\n", false).await;
         check("SSH-2.0-OpenSSH_9.6\r\n\r\n", false).await;
         check("", false).await;
+    }
+
+    /// The server fails once, which is forgiven, then three times, and then answers again.
+    #[tokio::test]
+    async fn an_instance_is_asked_for_as_long_as_it_runs() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut target = http(&listener, "/health");
+        target.probe.period_ms = 200;
+        let (port, (sender, mut told)) = (target.port, tokio::sync::mpsc::unbounded_channel());
+        tokio::spawn(watch(target, move |got| {
+            sender.send(got).unwrap();
+            std::future::ready(())
+        }));
+        for status in [200, 503, 200, 503, 503, 503, 200] {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            request(&mut stream).await;
+            stream.write_all(format!("HTTP/1.1 {status} X\r\n\r\n").as_bytes()).await.unwrap();
+        }
+        let failed = Err(format!("GET 127.0.0.1:{port}/health: 503 Service Unavailable"));
+        for expect in [Ok(()), failed, Ok(())] {
+            assert_eq!(told.recv().await, Some(expect));
+        }
+        drop(listener);
+        assert!(told.recv().await.unwrap().unwrap_err().ends_with("should listen on $ROWEN_PORT)"));
     }
 
     #[test]
@@ -195,7 +267,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let target = http(&listener, "/");
         let mut stream = tokio::select! {
-            _ = passes(&target) => panic!("there was no answer"),
+            _ = ask(&target) => panic!("there was no answer"),
             stream = async {
                 let (mut stream, _) = listener.accept().await.unwrap();
                 request(&mut stream).await;
@@ -215,7 +287,7 @@ mod tests {
                 path: String::new(),
                 port: 0,
                 exec: ["sh", "-c", script].map(str::to_owned).into(),
-                period_ms: 0,
+                ..ProbeSpec::default()
             },
             host: String::new(),
             port: 0,
@@ -224,7 +296,7 @@ mod tests {
             dir: dir.path().to_owned(),
             hidden: Vec::new(),
         };
-        let hangs = timeout(Duration::from_millis(500), passes(&target)).await;
+        let hangs = timeout(Duration::from_millis(500), ask(&target)).await;
         assert!(hangs.is_err());
         while !process::strays(dir.path(), &[]).is_empty() {
             sleep(Duration::from_millis(5)).await; // for ever, if one is left

@@ -177,6 +177,13 @@ impl Shell {
                 done => done?,
             },
             Event::Task(key, phase) => self.on_task(key, phase),
+            Event::Probed(key, got) => {
+                if got.is_ok() {
+                    self.core.observe(key, Phase::Ready);
+                }
+                self.tasks.probed(key, got.err());
+                self.core.report_again(key);
+            }
             Event::WorkSaved(key) => self.on_work_saved(key),
             Event::GpuHealth(health) => {
                 if self.gpus.hear(health) {

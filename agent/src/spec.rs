@@ -45,8 +45,12 @@ pub enum OwnerKind {
     Filler,
 }
 
+/// A shim gets each secret of its task in a variable of its own environment, with this before the name. So no secret is
+/// written to the node's disk.
+pub(crate) const SECRET_PREFIX: &str = "ROWEN_SECRET_";
+
 /// How to find out that an instance is ready.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProbeSpec {
     /// HTTP path to get; empty: connecting is enough.
     pub path: String,
@@ -56,6 +60,12 @@ pub struct ProbeSpec {
     pub period_ms: u64,
     /// Command to run instead of connecting.
     pub exec: Vec<String>,
+    /// So many failed tries in a row take the instance off the ready list; 0: the default.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub failures: u32,
+    /// A try has failed after so long; 0: the default.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub timeout_ms: u64,
 }
 
 /// One task, as the shim has to run it and the agent to find it again.
@@ -218,8 +228,8 @@ pub struct Status {
     pub peak_memory_mib: u64,
 }
 
-fn is_zero(value: &u64) -> bool {
-    *value == 0
+fn is_zero<N: Default + PartialEq>(value: &N) -> bool {
+    *value == N::default()
 }
 
 /// A line to a shim. Shims of the first release know only the first kind, and pass over the other.
@@ -293,7 +303,7 @@ mod tests {
     fn golden_files_are_written_and_read() {
         let owner = OwnerSpec { kind: OwnerKind::Filler, id: 3, name: "chat".into(), part: 9 };
         let probe =
-            ProbeSpec { path: "/health".into(), port: 0, period_ms: 1_000, exec: Vec::new() };
+            ProbeSpec { path: "/health".into(), port: 0, period_ms: 1_000, ..ProbeSpec::default() };
         let first = Spec {
             boot_id: "boot".into(),
             allocation: 5,

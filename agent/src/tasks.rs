@@ -31,6 +31,7 @@ pub(crate) use self::{
 use crate::{
     Config,
     agent_dir::AgentDir,
+    cache::{self, Cache},
     clock, container,
     core::{Core, Phase, StopAt, Task, TaskKey},
     env,
@@ -68,6 +69,7 @@ pub(crate) struct Tasks {
     wanted: BTreeMap<TaskKey, v1::DesiredTask>,
     /// Their scripts, and what they brought along.
     texts: Texts,
+    cache: Cache,
     handles: BTreeMap<TaskKey, Handle>,
     failures: Failures,
     /// Deletes old folders, which may take long.
@@ -84,8 +86,10 @@ struct Handle {
     stops: Option<Stops>,
     /// Ports to take back when it has ended.
     ports: Vec<u16>,
-    /// Asks it whether it is ready, until it is.
+    /// Asks it whether it is ready.
     prober: Option<Prober>,
+    /// What its probe got, while that fails.
+    probe_got: Option<String>,
     /// In which state its GPUs were found. The leader is told that with its start.
     found: String,
 }
@@ -117,6 +121,7 @@ impl Tasks {
             ports: ports.context("addr: cannot reserve ports")?,
             inherited: inherited(),
             cgroups: cgroups(&config, &dir),
+            cache: Cache::new(&dir.path, config.cache_bytes),
             config,
             dir,
             events,
@@ -148,9 +153,11 @@ impl Tasks {
         self.meters.begin(key, &found.dir, &found.spec.gpus, clock::boottime_ms());
         if stops.is_none() {
             self.meters.end(key);
+            cache::release(&found.dir);
         }
         let (dir, clean) = (found.dir, found.spec.found);
-        self.handles.insert(key, Handle { dir, stops, ports, prober: None, found: clean });
+        self.handles
+            .insert(key, Handle { dir, stops, ports, prober: None, probe_got: None, found: clean });
         if found.task.phase == Phase::Running {
             self.start_prober(key);
         }
@@ -195,11 +202,12 @@ impl Tasks {
         let url = notice_url(&spec).unwrap_or_default().to_owned();
         self.meters.begin(key, &dir, &spec.gpus, clock::boottime_ms());
         let (port, found) = (spec.port, spec.found.clone());
-        let (shim, user) = (self.config.shim.clone(), self.user_of(key));
+        let (shim, needs) = (self.config.shim.clone(), self.needs(key));
         let (failures, events) = (self.failures.clone(), self.events.clone());
-        let stops = shims::launch(shim, dir.clone(), spec, user, failures, events);
+        let stops = shims::launch(shim, dir.clone(), spec, needs, failures, events);
         self.notices.serve(&url, key, &dir, &stops);
-        let handle = Handle { dir, stops: Some(stops), ports, prober: None, found };
+        let handle =
+            Handle { dir, stops: Some(stops), ports, prober: None, probe_got: None, found };
         self.handles.insert(key, handle);
         port
     }
@@ -282,10 +290,15 @@ impl Tasks {
         Ok((dir, spec, ports))
     }
 
-    /// The user that a task runs as. `None`: it runs as the agent does.
-    fn user_of(&self, key: TaskKey) -> Option<user::Name> {
-        let task = self.wanted.get(&key)?;
-        user::Name::of(&self.config.task_user, &task.tenant, &task.user)
+    /// What a task that was just prepared needs beside its specification.
+    fn needs(&self, key: TaskKey) -> shims::Needs {
+        let task = &self.wanted[&key];
+        shims::Needs {
+            user: user::Name::of(&self.config.task_user, &task.tenant, &task.user),
+            secrets: task.secrets.clone(),
+            files: task.cache.clone(),
+            cache: self.cache.clone(),
+        }
     }
 
     /// In which state a task that starts now finds its GPUs. Empty if other tasks use them: then the driver cannot
@@ -320,6 +333,7 @@ impl Tasks {
         self.meters.end(key);
         let Some(handle) = self.handles.get_mut(&key) else { return };
         (handle.stops, handle.prober) = (None, None);
+        cache::release(&handle.dir);
         handle.ports.drain(..).for_each(|port| self.ports.take_back(port));
     }
 
@@ -339,11 +353,18 @@ impl Tasks {
         let host = self.config.addr.clone();
         let target = readiness::Target { probe, host, port, env, user, dir, hidden };
         let events = self.events.clone();
-        let prober = tokio::spawn(async move {
-            readiness::until_ready(target).await;
-            let _ = events.send(Event::Task(key, Phase::Ready)).await;
-        });
+        let prober = tokio::spawn(readiness::watch(target, move |got| {
+            let events = events.clone();
+            async move { drop(events.send(Event::Probed(key, got)).await) }
+        }));
         handle.prober = Some(Prober(prober.abort_handle()));
+    }
+
+    /// The probe of an instance fails and has got this, or it passes.
+    pub(crate) fn probed(&mut self, key: TaskKey, got: Option<String>) {
+        if let Some(handle) = self.handles.get_mut(&key) {
+            handle.probe_got = got;
+        }
     }
 
     /// What the leader is told of a task.
@@ -353,6 +374,10 @@ impl Tasks {
         if let (Phase::Running | Phase::Ready, Some(handle)) = (&task.phase, self.handles.get(key))
         {
             report.message.clone_from(&handle.found);
+            report.probe_got = handle.probe_got.clone().unwrap_or_default();
+            if self.wanted.get(key).is_some_and(|task| !task.cache.is_empty()) {
+                report.cached = Some(v1::CachedKeys { keys: self.cache.keys() });
+            }
         }
         report
     }

@@ -54,6 +54,8 @@ pub(crate) fn probe(task: &v1::DesiredTask) -> Option<ProbeSpec> {
             period_ms => period_ms,
         },
         exec: task.probe_exec.clone(),
+        failures: task.probe_failures,
+        timeout_ms: task.probe_timeout_ms,
     })
 }
 
@@ -88,6 +90,6 @@ pub fn report(key: &TaskKey, task: &Task) -> v1::TaskReport {
         exit_code,
         message,
         port: u32::from(task.port),
-        usage: None,
+        ..Default::default()
     }
 }

@@ -262,8 +262,10 @@ fn asked_again(log: &[(u64, Entry)], mut whole: Core, mut restored: Core) -> Opt
 
 /// Whether a queued job starts without any further request. `course.rs` checks that a blocked job has a cause.
 fn will_start(cluster: &Cluster, job: &Job) -> bool {
+    // The fabric never gets empty while the minimum of a filler stands on a guarantee.
+    let gets_empty = cluster.allocations().values().all(|one| one.service.guaranteed.is_none());
     matches!(job.reason.why(), Some(Why::Begins { .. }))
-        || !job.blocked && job.array.is_none() && fits(cluster, &job.spec)
+        || gets_empty && !job.blocked && job.array.is_none() && fits(cluster, &job.spec)
 }
 
 /// Whether the gang would fit if the fabric were empty and all nodes in service, and whether its queues allow it.
@@ -342,15 +344,26 @@ fn unfilled(cluster: &Cluster) -> Option<String> {
     let mut lacking = active.filter(|filler| {
         filler.instances.len() < filler.may_have(now_ms) as usize
             && filler.backoff_until_ms <= now_ms
+            && !filler.is_on_trial()
     });
-    lacking.find_map(|filler| {
+    let beside_free_gpus = lacking.find_map(|filler| {
         let wanted = &filler.spec.resources;
         let node = cluster.nodes().values().find(|node| {
             let has_room = |milli| node.shared().any(|(_, room_milli)| room_milli >= milli);
             let beside = wanted.gpu_milli.is_some_and(has_room);
-            (node.free().count() >= wanted.place_gpus() || beside)
+            let labels = cluster
+                .fabric()
+                .nodes
+                .iter()
+                .find(|one| one.name == node.name)
+                .map(|one| &one.labels);
+            labels.is_some_and(|labels| {
+                filler.spec.serving.labels.iter().all(|rule| rule.admits(labels))
+            }) && !filler.rollout.backoff.pauses(node.id, now_ms)
+                && (node.free().count() >= wanted.place_gpus() || beside)
                 && wanted.gpu_model.as_ref().is_none_or(|model| *model == node.gpu_model)
         })?;
         Some(format!("{} could have an instance on {}", filler.spec.name, node.name))
-    })
+    });
+    beside_free_gpus.or_else(|| crate::served::outbid_in_vain(cluster))
 }

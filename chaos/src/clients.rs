@@ -429,7 +429,7 @@ impl World {
             58..=60 => Command::RequeueJob(rng.pick(&live)?),
             61..=63 => queues::draw(cluster, rng)?,
             64..=65 => calendar::draw(cluster, rng)?,
-            66..=75 => Command::DeployFiller(setup::filler(rng, cluster.meta().version)),
+            66..=75 => crate::deploys::draw(cluster, rng),
             76..=78 => Command::DrainFiller(rng.pick(&fillers)?),
             79..=80 => Command::RemoveFiller(rng.pick(&fillers)?),
             81..=84 => Command::CordonNode { node: rng.pick(&nodes)?, reason },

@@ -17,6 +17,7 @@ use crate::{
     course::Course,
     group::WALL_MS,
     invariant::Invariant,
+    served::Served,
     spared,
     truth::{Fresh, News},
     turns,
@@ -186,6 +187,10 @@ impl World {
         let found =
             Course { before, after, kept }.check((is_done && is_new).then_some(&entry.command));
         self.context.check(Invariant::AsAsked, found);
+        if is_done && is_new {
+            let found = Served { before, after, kept, done: &entry.command }.check();
+            self.context.check(Invariant::StaysServed, found);
+        }
     }
 
     fn check_audit(&mut self, entry: &Entry, step: &Step) {

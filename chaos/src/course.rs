@@ -76,7 +76,9 @@ impl Course<'_> {
                     .map(|one| here(one) * one.resources.cpus)
                     .sum();
                 let free = node.mask(|slot| slot.is_unowned()).count();
-                node.cpus.is_some_and(|cpus| claimed + cpus / node.gpus.len() as u32 * free > cpus)
+                node.cpus.is_some_and(|cpus| {
+                    claimed + cpus / node.gpus.len().max(1) as u32 * free > cpus
+                })
             })
     }
 
@@ -226,6 +228,6 @@ impl Course<'_> {
     }
 }
 
-fn first<const N: usize>(findings: [(bool, &'static str); N]) -> Option<&'static str> {
+pub(crate) fn first<const N: usize>(findings: [(bool, &'static str); N]) -> Option<&'static str> {
     findings.into_iter().find_map(|(is_wrong, what)| is_wrong.then_some(what))
 }

@@ -309,6 +309,8 @@ pub(crate) fn server_config(id: u64, addr: &str, timing: &Timing) -> Config {
             tick_ms: timing.tick_ms,
         },
         on_job_end: None,
+        secret_key: None,
+        public_endpoints: false,
     }
 }
 

@@ -53,11 +53,12 @@ pub(crate) enum Invariant {
     PlansFit = 26,
     AsAsked = 27,
     InTurn = 28,
+    StaysServed = 29,
 }
 
 impl Invariant {
     /// All invariants, in the order of their numbers.
-    pub(crate) const ALL: [Invariant; 29] = [
+    pub(crate) const ALL: [Invariant; 30] = [
         Invariant::Assertion,
         Invariant::OneAllocation,
         Invariant::OneOwner,
@@ -87,6 +88,7 @@ impl Invariant {
         Invariant::PlansFit,
         Invariant::AsAsked,
         Invariant::InTurn,
+        Invariant::StaysServed,
     ];
 
     /// The number by which reports and findings name the invariant.
@@ -149,6 +151,9 @@ impl Invariant {
             }
             Invariant::InTurn => {
                 "jobs and fillers get GPUs in the order that queues, priorities and values say"
+            }
+            Invariant::StaysServed => {
+                "an instance leaves only for a successor or a cause, and is listed only while it answers"
             }
         }
     }
@@ -290,7 +295,7 @@ mod tests {
     fn the_list_is_in_order_and_whole() {
         let numbers: Vec<u8> = Invariant::ALL.iter().map(|invariant| invariant.number()).collect();
         assert!(numbers.windows(2).all(|pair| pair[0] < pair[1]), "{numbers:?}");
-        assert_eq!(numbers, (0..=Invariant::InTurn.number()).collect::<Vec<u8>>());
+        assert_eq!(numbers, (0..=Invariant::StaysServed.number()).collect::<Vec<u8>>());
     }
 
     #[test]

@@ -1,6 +1,8 @@
 //! One machine: its clock, its disk, the shims beside its tasks, and an agent that decides with the production
 //! `rowen_agent::core`. A machine knows only what it was told, never what the log says.
 
+mod reports;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_agent::{
@@ -9,11 +11,13 @@ use rowen_agent::{
     },
     stream::patience_ms,
 };
-use rowen_state::{AllocationId, Epoch, GpuMask, NodeId, Owner, TaskPhase, TaskReport};
+use rowen_state::{GpuMask, NodeId, Owner};
 
+use self::reports::report;
 use crate::{
     context::Context,
     control::LEASE_RAN_OUT,
+    deploys::{Answers, TYPO},
     invariant::Invariant,
     logs::{Logs, Writer},
     message::{DesiredTask, Event, Killed, MachineAt, ToAgent, ToLeader},
@@ -77,6 +81,8 @@ struct Disk {
     fence: Fence,
     lease_ms: u64,
     acked: BTreeSet<TaskKey>,
+    /// The keys of the files that the node keeps.
+    cached: BTreeSet<u128>,
 }
 
 /// A running agent.
@@ -99,6 +105,8 @@ pub(crate) struct Agent {
     heartbeat_at_ms: u64,
     /// The leader's last word on each task. It has more than `core` looks at.
     told: BTreeMap<TaskKey, DesiredTask>,
+    /// Whether each instance has passed its last probe.
+    probed: BTreeMap<TaskKey, bool>,
 }
 
 /// A task's processes and the shim beside them.
@@ -112,6 +120,8 @@ struct Shim {
     /// When its processes will be up. `life` says how they end by themselves.
     up_at_ms: u64,
     life: Life,
+    /// `None`: it has no probe.
+    answers: Option<Answers>,
     dies_at_ms: u64,
     code: i32,
     /// The processes hang in the driver until this time, and not even SIGKILL ends them.
@@ -265,6 +275,7 @@ impl Machine {
             patience_ms: 0,
             heartbeat_at_ms: 0,
             told: BTreeMap::new(),
+            probed: BTreeMap::new(),
         });
         context.later(1, Event::Connect { machine: self.at, life: self.lives });
         context.later(TURN_MS, Event::Turn { machine: self.at, life: self.lives });
@@ -284,7 +295,11 @@ impl Machine {
             boot: self.boot,
             said_ms,
             healthy,
-            tasks: tasks.map(|(key, task)| report(node, *key, &task.at_hello())).collect(),
+            tasks: tasks
+                .map(|(key, task)| {
+                    agent.with_probe(report(node, *key, &task.at_hello()), *key, &self.disk)
+                })
+                .collect(),
         };
         self.send(session, hello, context);
     }
@@ -398,6 +413,7 @@ impl Machine {
     pub(crate) fn turn(&mut self, timing: &Timing, context: &mut Context) {
         let local_ms = self.local_ms(context.now_ms);
         let Some(agent) = &mut self.agent else { return };
+        agent.probe(&self.shims, context.now_ms);
         let actions = agent.core.reconcile(local_ms);
         // The fence is on disk before any launch, as `Action::Persist` demands. That holds for a new term as well.
         self.disk.fence = agent.core.fence();
@@ -442,7 +458,13 @@ impl Machine {
                 context.finding(Invariant::LastOwnerGone, what);
             }
         }
-        let life = Life::draw(told.owner, key.rank, &mut context.rng);
+        let mut life = Life::draw(told.owner, key.rank, &mut context.rng);
+        if told.program == TYPO {
+            (life.runs_ms, life.code) = (200, 127);
+        }
+        let answers =
+            told.has_probe.then(|| Answers::draw(&told.program, context.now_ms, &mut context.rng));
+        self.disk.cached.extend(&told.files);
         let up_at_ms = context.now_ms + context.rng.between(10, 400);
         self.shims.insert(
             key,
@@ -454,6 +476,7 @@ impl Machine {
                 phase: Phase::Starting,
                 up_at_ms,
                 life,
+                answers,
                 dies_at_ms: u64::MAX,
                 code: life.code,
                 stuck_until_ms: 0,
@@ -615,9 +638,13 @@ impl Machine {
         }
         let agent = self.agent.as_mut().expect("it was here");
         if let Some((seq, keys)) = agent.core.report(local_ms, RESEND_MS) {
-            let tasks = keys
-                .into_iter()
-                .filter_map(|key| Some(report(self.node, key, agent.core.task(&key)?)));
+            let tasks = keys.into_iter().filter_map(|key| {
+                Some(agent.with_probe(
+                    report(self.node, key, agent.core.task(&key)?),
+                    key,
+                    &self.disk,
+                ))
+            });
             let tasks = tasks.collect();
             self.send(session, ToLeader::Report { seq, tasks }, context);
         }
@@ -706,27 +733,6 @@ fn order(shim: &mut Shim, stop: StopAt, decided_ms: u64) {
             reason: known.reason,
         },
     });
-}
-
-/// What the leader is told of a task.
-fn report(node: NodeId, key: TaskKey, task: &Task) -> TaskReport {
-    let (phase, message) = match &task.phase {
-        Phase::Starting => (TaskPhase::Bound, String::new()),
-        Phase::Running => (TaskPhase::Running, String::new()),
-        Phase::Ready => (TaskPhase::Ready, String::new()),
-        Phase::Exited { code, message } => (TaskPhase::Exited { code: *code }, message.clone()),
-        Phase::Lost { message } => (TaskPhase::Lost, message.clone()),
-    };
-    TaskReport {
-        node,
-        allocation: AllocationId(key.allocation),
-        rank: key.rank,
-        epoch: Epoch { incarnation: key.epoch.incarnation, index: key.epoch.index },
-        phase,
-        port: task.port,
-        message,
-        usage: None,
-    }
 }
 
 fn found(shim: &Shim) -> Task {

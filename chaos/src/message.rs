@@ -93,6 +93,11 @@ pub(crate) struct DesiredTask {
     pub(crate) notice_ms: u64,
     /// Milliseconds until SIGTERM and until SIGKILL, from the moment the message was sent. `None`: the task goes on.
     pub(crate) stop: Option<(u64, u64)>,
+    /// The first word of its command.
+    pub(crate) program: String,
+    pub(crate) has_probe: bool,
+    /// The keys of the files that it needs.
+    pub(crate) files: Vec<u128>,
 }
 
 /// A task was sent SIGKILL.

@@ -49,7 +49,7 @@ fn breaks(bug: Bug) -> &'static [Invariant] {
         Bug::WatchSkips => &[I::StreamsOrdered],
         Bug::CorruptionTruncated | Bug::SnapshotNameNotSynced => &[I::NothingTruncated],
         Bug::AckBeforeSync | Bug::VoteNotSynced => &[I::OnQuorum],
-        Bug::LostReportsDropped => &[I::Converges],
+        Bug::LostReportsDropped | Bug::DearWaits => &[I::Converges],
         Bug::TenantSeesAll | Bug::UserEndsOthers | Bug::EnvShown | Bug::ValuesArchived => {
             &[I::OwnAlone]
         }
@@ -79,8 +79,26 @@ fn breaks(bug: Bug) -> &'static [Invariant] {
         | Bug::LongerIntoWindow
         | Bug::ChainBreaks
         | Bug::WarningLost
+        | Bug::SignalLost
         | Bug::ExcludeIgnored
         | Bug::GpuShareTaken => &[I::AsAsked],
+        Bug::TrialUnlimited
+        | Bug::StartIsProof
+        | Bug::CanaryGoesOn
+        | Bug::LeavesForWarming
+        | Bug::DrainBreaksFirst
+        | Bug::ScaleKeepsUnready
+        | Bug::HungStaysListed
+        | Bug::HungKept
+        | Bug::SilentStaysListed
+        | Bug::FailedNodeAgain
+        | Bug::BackoffOfAll
+        | Bug::CheapOutbids
+        | Bug::MinimumEvicted
+        | Bug::SpreadIgnored
+        | Bug::CacheIgnored
+        | Bug::LabelsIgnored
+        | Bug::EndUntold => &[I::StaysServed],
         Bug::ScriptLost => &[I::AsAsked, I::CountersAgree],
         Bug::PriorityIgnored
         | Bug::GuaranteeIgnored

@@ -57,7 +57,7 @@ fn spec(rng: &mut Rng) -> QueueSpec {
     spec
 }
 
-fn in_the_east() -> LabelRule {
+pub(crate) fn in_the_east() -> LabelRule {
     LabelRule { key: "hall".into(), test: LabelTest::In(vec!["east".into()]) }
 }
 

@@ -249,6 +249,7 @@ pub(crate) fn filler(rng: &mut Rng, version: u32) -> FillerSpec {
         working_dir: None,
         ranks: false,
         container: None,
+        serving: Box::default(),
     };
     spec.validate().expect("a drawn filler is valid");
     spec

@@ -268,7 +268,13 @@ fn report(task: TaskReport) -> v1::TaskReport {
         TaskPhase::Lost => (v1::TaskPhase::Lost, 0),
         TaskPhase::Exited { code } => (v1::TaskPhase::Exited, code),
     };
+    let more = task.instance.unwrap_or_default();
+    let keys = |keys: Vec<u128>| v1::CachedKeys {
+        keys: keys.iter().map(|key| format!("{key:x}")).collect(),
+    };
     v1::TaskReport {
+        probe_got: more.probe_got.unwrap_or_default(),
+        cached: more.cached.map(keys),
         allocation: task.allocation.0,
         rank: task.rank,
         epoch: Some(v1::Epoch { incarnation: task.epoch.incarnation, index: task.epoch.index }),
@@ -328,6 +334,13 @@ fn desired_task(task: v1::DesiredTask) -> DesiredTask {
         owner,
         gpus: task.gpus.into_iter().collect::<GpuMask>(),
         share_milli: task.gpu_milli,
+        program: task.command.into_iter().next().unwrap_or_default(),
+        has_probe: task.has_probe,
+        files: task
+            .cache
+            .iter()
+            .filter_map(|file| u128::from_str_radix(&file.key, 16).ok())
+            .collect(),
         notice_ms: task.notice_ms,
         stop: task.stop.map(|stop| (stop.withdraw_ms.min(stop.remaining_ms), stop.remaining_ms)),
     }

@@ -252,8 +252,17 @@ fn ends_by(limit_ms: Option<u64>, other_ms: Option<u64>) -> bool {
 /// No filler gets more than its minimum while another lacks its own, and none gets an instance that another would earn more with.
 fn fillers(cluster: &Cluster, plan: &Plan) -> (u64, Vec<String>) {
     let (mut checked, mut found) = (0, Vec::new());
-    let victims: BTreeSet<AllocationId> =
-        plan.decisions.iter().flat_map(|one| victims(one).iter().copied()).collect();
+    let victims: BTreeSet<AllocationId> = plan
+        .decisions
+        .iter()
+        .flat_map(|one| match one {
+            Decision::MakeRoom { victims, .. } => victims,
+            one => victims(one),
+        })
+        .copied()
+        .collect();
+    // A filler whose instances are being replaced may have more for a while, and gets back first what they leave.
+    let is_plain = |filler: &Filler| filler.is_steady() && filler.rollout.owed == 0;
     let stay = |filler: &Filler| {
         let live = filler.instances.iter().filter_map(|id| cluster.allocations().get(*id));
         live.filter(|one| one.stop.is_none() && !victims.contains(&one.id)).count() as u32
@@ -275,7 +284,7 @@ fn fillers(cluster: &Cluster, plan: &Plan) -> (u64, Vec<String>) {
         *after.entry(*filler).or_default() += 1;
     }
     for (id, place) in started {
-        let Some(filler) = cluster.fillers().get(id) else { continue };
+        let Some(filler) = cluster.fillers().get(id).filter(|one| is_plain(one)) else { continue };
         let had = have.insert(id, have[&id] + 1).unwrap_or(0);
         checked += 1;
         if had >= filler.spec.max_instances {
@@ -288,6 +297,9 @@ fn fillers(cluster: &Cluster, plan: &Plan) -> (u64, Vec<String>) {
             let earns_more = other.spec.value_micros > filler.spec.value_micros;
             let waits_less = other.spec.settle_ms <= filler.spec.settle_ms || lacks;
             other.id != id
+                && is_plain(other)
+                && other.spec.serving.labels.is_empty()
+                && !other.rollout.backoff.pauses(place.node, cluster.now_ms())
                 && other.state == FillerState::Active
                 && other.backoff_until_ms <= cluster.now_ms()
                 && asks_no_more(&other.spec.resources, &filler.spec.resources)

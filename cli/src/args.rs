@@ -23,6 +23,7 @@ use crate::verbs::{
     queue::QueueArgs,
     replay::ReplayArgs,
     schema::SchemaArgs,
+    secret::SecretVerb,
     serve::RunArgs,
     session::WatchArgs,
     submit::{PlanArgs, SubmitArgs},
@@ -97,6 +98,9 @@ pub(crate) enum Verb {
     /// Tokens, which scripts use instead of certificates.
     #[command(subcommand, arg_required_else_help = true)]
     Token(TokenVerb),
+    /// Secrets: values of variables that only tasks can read.
+    #[command(subcommand, arg_required_else_help = true)]
+    Secret(SecretVerb),
     /// Sign in with your browser, if the cluster has a login provider.
     Login,
     /// Sign out.

@@ -56,6 +56,13 @@ pub enum CallError {
     },
 }
 
+impl CallError {
+    /// Whether the cluster has no such thing as was asked for.
+    pub fn is_not_found(&self) -> bool {
+        matches!(self, CallError::Refused { status } if status.code() == Code::NotFound)
+    }
+}
+
 impl From<Status> for CallError {
     fn from(status: Status) -> CallError {
         CallError::Refused { status: Box::new(status) }

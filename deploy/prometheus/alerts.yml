@@ -74,6 +74,17 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Jobs of several users failed on a node and then ran elsewhere. `rowen status` names it.
+      - alert: RowenFillerServesNothing
+        # A filler without a minimum may be left without GPUs. It counts only while its instances run or fail.
+        expr: >
+          max by (filler) (rowen_filler_ready_instances) == 0 and (
+            max by (filler) (rowen_filler_min_instances + rowen_filler_unready_instances) > 0
+            or max by (filler) (increase(rowen_filler_restarts_total[10m])) > 0)
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: "No instance of filler {{ $labels.filler }} is ready."
+          fix: "`rowen filler show {{ $labels.filler }}` says why. `rowen filler rollback` goes back to the last file that worked."
       - alert: RowenReservationBreached
         expr: max by (reservation) (increase(rowen_reservation_breaches_total[1h])) > 0
         labels: {severity: warning}

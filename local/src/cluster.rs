@@ -76,7 +76,14 @@ impl Cluster {
         let exe = std::env::current_exe().context("cannot find my own executable")?;
         let guard = guard::Guard::start(&exe, &data)?;
         let state = data.join("state");
-        let config = ServeFile { data: state, listen, tls: None, bootstrap: true, timing };
+        let config = ServeFile {
+            data: state,
+            listen,
+            tls: None,
+            bootstrap: true,
+            secret_key: data.join("secret.key"),
+            timing,
+        };
         config.write(data.join("serve.toml"))?;
         Ok(Cluster {
             data,

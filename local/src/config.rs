@@ -1,10 +1,13 @@
 //! The configuration of a replica on this machine, as `rowen serve` reads it.
 
 use std::fs;
+use std::io::Write as _;
 use std::net::SocketAddr;
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
+use rowen_client::random_id;
 use serde::Serialize;
 
 /// The times that bound failures. They are shorter than on a real cluster, since loopback loses nothing.
@@ -31,11 +34,21 @@ pub(crate) struct ServeFile<'a> {
     pub(crate) listen: SocketAddr,
     pub(crate) tls: Option<&'a Path>,
     pub(crate) bootstrap: bool,
+    pub(crate) secret_key: PathBuf,
     pub(crate) timing: Timing,
 }
 
 impl ServeFile<'_> {
+    /// Also makes the key of the secrets, if there is none yet.
     pub(crate) fn write(&self, path: impl AsRef<Path>) -> Result<()> {
+        if !self.secret_key.exists() {
+            let mut file = fs::File::options()
+                .write(true)
+                .create_new(true)
+                .mode(0o600)
+                .open(&self.secret_key)?;
+            file.write_all((random_id() + &random_id()).as_bytes())?;
+        }
         Ok(fs::write(path, toml::to_string(self)?)?)
     }
 }

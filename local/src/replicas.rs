@@ -273,6 +273,7 @@ impl Group {
             listen: self.replicas[at].addr,
             tls: self.tls.as_deref(),
             bootstrap: false,
+            secret_key: self.folder(at).with_file_name("secret.key"),
             timing: self.timing,
         };
         config.write(self.config(at))

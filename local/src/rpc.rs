@@ -229,8 +229,11 @@ impl Rpc {
     /// Creates a filler, or changes the one of that name; its id.
     pub async fn deploy(&self, spec: v1::FillerSpec) -> Result<u64, Status> {
         let mut client = FillerServiceClient::new(self.channel.clone());
-        let request =
-            v1::DeployFillerRequest { request: Some(self.request_id()), spec: Some(spec) };
+        let request = v1::DeployFillerRequest {
+            request: Some(self.request_id()),
+            spec: Some(spec),
+            canary: false,
+        };
         Ok(client.deploy_filler(request).await?.into_inner().id)
     }
 

@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 
 use rowen_planted::{Bug, planted};
 use rowen_state::{
-    Group, Job, JobId, JobSpec, LabelRule, LabelTest, NodeFilter, Packing, Resources, Retry, Spread,
+    FillerSpec, Group, Job, JobId, JobSpec, LabelRule, LabelTest, NodeFilter, Packing, Resources,
+    Retry, Spread,
 };
 use rowen_topology::{FlatIndex, Level, ModelId, NodePos};
 
@@ -309,6 +310,14 @@ impl Catalogue {
             ask.prefers = self.filter(&shape.nodes, [&labels[..], preferred].concat(), index);
         }
         ask
+    }
+
+    /// What an instance of a filler needs.
+    pub(crate) fn claim(&mut self, spec: &FillerSpec, index: &FlatIndex) -> Claim {
+        let labels =
+            if planted(Bug::LabelsIgnored) { Vec::new() } else { spec.serving.labels.clone() };
+        let filter = self.filter(&NodeFilter::default(), labels, index);
+        Claim { filter, ..Claim::new(&spec.resources, index) }
     }
 
     fn form(&mut self, form: Form) -> u32 {

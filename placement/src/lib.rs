@@ -40,7 +40,7 @@
 //!   keep their turn.
 //! - Jobs without GPUs come after all gangs, and evict nothing ([`passes::cpu`]).
 //! - Fillers come last. Anything that a gang could use now, with or without evictions, was given to it before. So no gang ever waits for a
-//!   filler longer than that filler's notice.
+//!   filler longer than that filler's notice, unless the filler's minimum stands on the guarantee of a queue.
 
 mod answers;
 mod ask;

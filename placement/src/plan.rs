@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use rowen_state::{Cluster, JobId, Plan, PlannedStart, Start, Wait};
+use rowen_state::{Cluster, Decision, JobId, Plan, PlannedStart, Start, Wait};
 
 use crate::{
     cycle::{Cycle, Verdict},
@@ -19,13 +19,25 @@ pub fn plan(view: &Cluster) -> Plan {
 pub fn plan_new(view: &Cluster, waiting: Option<&Waiting>) -> (Plan, Option<Waiting>) {
     let (decisions, kept_for) = Cycle::new(view, waiting).run();
     if let (Some(waiting), Some(kept_for)) = (waiting, &kept_for)
-        && waiting.gives_back(kept_for)
+        && (waiting.gives_back(kept_for) || evicts_minimum(view, &decisions))
     {
         return plan_new(view, None);
     }
     let plan = view.plan_in_words(Plan { based_on: view.applied(), decisions });
     let waiting = kept_for.and_then(|kept_for| Waiting::after(view, &plan, kept_for));
     (plan, waiting)
+}
+
+/// Whether a gang evicts an instance of a filler that has a minimum. Its successor has to start in the same plan, or the instance
+/// cannot serve on until that is ready.
+fn evicts_minimum(view: &Cluster, decisions: &[Decision]) -> bool {
+    let victims = decisions.iter().flat_map(|decision| match decision {
+        Decision::Hold { victims, .. } => &victims[..],
+        _ => &[],
+    });
+    let mut fillers =
+        victims.filter_map(|id| view.fillers().get(view.allocations().get(*id)?.owner.filler()?));
+    fillers.any(|filler| filler.spec.min_instances > 0)
 }
 
 /// The planned starts of gangs that wait, for the first ones of each queue and as far as time limits tell them.

@@ -36,6 +36,7 @@ impl Waiting {
                 Decision::Start { .. }
                     | Decision::Wait { .. }
                     | Decision::StartInstance { .. }
+                    | Decision::StartFallback { .. }
                     | Decision::Unfilled { .. }
             )
         };

@@ -190,10 +190,48 @@ bugs! {
     ChainBreaks "chain_breaks",
     /// The signal before the time limit is not sent.
     WarningLost "warning_lost",
+    /// A signal that a user sends to a job is acknowledged, and does not reach it.
+    SignalLost "signal_lost",
     /// A job runs on a node that it has excluded.
     ExcludeIgnored "exclude_ignored",
     /// A job without GPUs takes cores that are kept for GPUs.
     GpuShareTaken "gpu_share_taken",
+    /// A new file of a filler starts many instances before one of them has served.
+    TrialUnlimited "trial_unlimited",
+    /// A new file of a filler is trusted as soon as an instance of it was started.
+    StartIsProof "start_is_proof",
+    /// A canary replaces the other instances without being promoted.
+    CanaryGoesOn "canary_goes_on",
+    /// An old instance is told to end while its successor still warms up.
+    LeavesForWarming "leaves_for_warming",
+    /// An instance on a drained node is told to end before it has a successor.
+    DrainBreaksFirst "drain_breaks_first",
+    /// Of too many instances, those are ended that are ready.
+    ScaleKeepsUnready "scale_keeps_unready",
+    /// An instance whose probe fails stays on the ready list.
+    HungStaysListed "hung_stays_listed",
+    /// An instance whose probe fails is never replaced.
+    HungKept "hung_kept",
+    /// Instances of a silent node stay on the ready list.
+    SilentStaysListed "silent_stays_listed",
+    /// An instance starts at once on the node on which the last one has failed.
+    FailedNodeAgain "failed_node_again",
+    /// A failure on one node keeps a filler from all nodes.
+    BackoffOfAll "backoff_of_all",
+    /// A filler takes GPUs from one that earns more.
+    CheapOutbids "cheap_outbids",
+    /// A filler takes no GPUs from one that earns less.
+    DearWaits "dear_waits",
+    /// The minimum of a filler is not protected by the guarantee of its queue.
+    MinimumEvicted "minimum_evicted",
+    /// The minimum of a filler is packed although it asks to be spread.
+    SpreadIgnored "spread_ignored",
+    /// An instance starts on a node without its files although one that has them is free.
+    CacheIgnored "cache_ignored",
+    /// An instance starts on a node whose labels its filler rules out.
+    LabelsIgnored "labels_ignored",
+    /// The story of a filler lacks that an instance was told to end.
+    EndUntold "end_untold",
 }
 
 #[cfg(rowen_planted)]

@@ -18,7 +18,7 @@ use tracing::{Instrument as _, instrument::Instrumented};
 use crate::{
     accept::Caller,
     connection_limits::{Limited, Permit},
-    outside,
+    endpoints, outside,
     principal::{
         Principal,
         Right::{
@@ -48,12 +48,15 @@ const RULES: &[(&str, &str, Right)] = &[
     ("rowen.raft.v1.RaftTransport", "Vote", Replicate),
     ("rowen.v1.AccessService", "AddToken", Operate),
     ("rowen.v1.AccessService", "GetLogin", Ask),
+    ("rowen.v1.AccessService", "ListSecrets", SubmitJobs),
     ("rowen.v1.AccessService", "ListTokens", Operate),
     ("rowen.v1.AccessService", "Login", Ask),
     ("rowen.v1.AccessService", "Logout", Ask),
     ("rowen.v1.AccessService", "ReadAudit", ReadAudit),
+    ("rowen.v1.AccessService", "RemoveSecret", SubmitJobs),
     ("rowen.v1.AccessService", "RemoveToken", Operate),
     ("rowen.v1.AccessService", "RevokeCertificates", Operate),
+    ("rowen.v1.AccessService", "SetSecret", SubmitJobs),
     ("rowen.v1.AccessService", "WhoAmI", Ask),
     ("rowen.v1.AgentService", "Attach", Report),
     ("rowen.v1.AgentService", "SendLog", Report),
@@ -73,10 +76,13 @@ const RULES: &[(&str, &str, Right)] = &[
     ("rowen.v1.FabricService", "ListHealth", ReadCluster),
     ("rowen.v1.FabricService", "SetFabric", Operate),
     ("rowen.v1.FabricService", "SetHealth", Operate),
+    ("rowen.v1.FillerService", "ChangeFiller", Operate),
     ("rowen.v1.FillerService", "DeployFiller", Operate),
     ("rowen.v1.FillerService", "DrainFiller", Operate),
+    ("rowen.v1.FillerService", "GetEndpoints", ReadJobs),
     ("rowen.v1.FillerService", "GetFiller", ReadCluster),
     ("rowen.v1.FillerService", "ListFillers", ReadCluster),
+    ("rowen.v1.FillerService", "ReadFillerStory", ReadCluster),
     ("rowen.v1.FillerService", "ReadInstanceLogs", ReadJobs),
     ("rowen.v1.FillerService", "RemoveFiller", Operate),
     ("rowen.v1.JobService", "CancelJob", SubmitJobs),
@@ -106,13 +112,16 @@ const RULES: &[(&str, &str, Right)] = &[
     ("rowen.v1.ReplicaService", "Witness", Replicate),
 ];
 
-/// All paths of plain HTTP. There are few on purpose: any web page can make a browser on this machine send such
+/// The paths of plain HTTP, beside those of the endpoints of fillers. There are few on purpose: any web page can make a browser on this machine send such
 /// requests.
 const PATHS: &[(&str, Right)] = &[("/healthz", Ask), ("/metrics", ReadUsage), ("/readyz", Ask)];
 
 /// The right that a request needs. `None`: there is no such RPC or path, and the request is denied. `is_plain`: the
 /// request came by HTTP/1, which gRPC never uses.
 fn rule(path: &str, is_plain: bool) -> Option<Right> {
+    if endpoints::is_path(path) {
+        return Some(ReadJobs);
+    }
     let call = path.strip_prefix('/').and_then(|call| call.split_once('/'));
     let (service, method) = match call {
         Some(call) if !is_plain => call,
@@ -132,14 +141,18 @@ struct Denied {
     status: Status,
 }
 
-/// Decides whether a request may go on to its service.
+/// Decides whether a request may go on to its service. `public_endpoints`: see [`crate::Config::public_endpoints`].
 fn authorize(
     view: &Cluster,
+    public_endpoints: bool,
     caller: Option<&Caller>,
     request: &http::Request<Body>,
 ) -> Result<Principal, Denied> {
     let path = request.uri().path();
     let needs = rule(path, request.version() < http::Version::HTTP_2);
+    let needs = if public_endpoints && endpoints::is_path(path) { Some(Ask) } else { needs };
+    // A caller could fill the audit with invented names of fillers.
+    let path = if endpoints::is_path(path) { "/v1/fillers/NAME/endpoints" } else { path };
     let found = authenticate(view, caller, request.headers());
     let nobody =
         || Principal { from: caller.map(|caller| caller.addr.ip()), ..Principal::own("nobody") };
@@ -217,7 +230,12 @@ where
         let caller = request.extensions().get::<Caller>().cloned();
         let is_grpc = is_grpc(request.headers());
         let refuse = |status| Either::Right(Box::pin(ready(Ok(refusal(status, is_grpc)))) as _);
-        let principal = match authorize(&self.server.view(), caller.as_ref(), &request) {
+        let principal = match authorize(
+            &self.server.view(),
+            self.server.config.public_endpoints,
+            caller.as_ref(),
+            &request,
+        ) {
             Ok(principal) => principal,
             Err(Denied { who, what, status }) => {
                 tracing::debug!(who, what, "denied"); // the audit has it too

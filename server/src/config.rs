@@ -29,6 +29,11 @@ pub struct Config {
     /// A command that the leader runs in `sh` when a job has ended, with the job as JSON on standard input. It should be
     /// the same on all replicas.
     pub on_job_end: Option<String>,
+    /// A file with the key that encrypts secrets. It has to be the same on all replicas. Left out: no secret can be set.
+    pub secret_key: Option<PathBuf>,
+    /// Whether `GET /v1/fillers/NAME/endpoints` is answered without a token or a certificate.
+    #[serde(default)]
+    pub public_endpoints: bool,
     /// Whether `rowen serve` may begin a new cluster if the data folder is empty.
     #[serde(default)]
     pub bootstrap: bool,

@@ -22,7 +22,7 @@ pub use job::{job_spec_from_proto, job_state_to_proto};
 pub use queue::{queue_spec_from_proto, queue_spec_to_proto};
 
 pub(crate) use access::{token_to_proto, witness_request, witnessed_from_proto};
-pub(crate) use agent::{Wishes, checkpoint, node_report, task_report};
+pub(crate) use agent::{Wishes, checkpoint, node_report, secrets_of, task_report};
 pub(crate) use calendar::{
     check_inventory_request, reservation_spec_from_proto, reservation_to_proto, surplus_to_proto,
 };
@@ -32,7 +32,7 @@ pub(crate) use cluster::{
 pub use control::condition_from_proto;
 pub(crate) use control::{change_from_proto, usage_to_proto};
 pub(crate) use fabric::fabric_from_proto;
-pub(crate) use filler::filler_to_proto;
+pub(crate) use filler::{filler_to_proto, instance_state};
 pub(crate) use health::{gpu_reports, health_to_proto, part_reports};
 pub(crate) use job::job_to_proto;
 pub(crate) use node::{node_to_proto, occupancy};

@@ -1,4 +1,4 @@
-//! Plain HTTP on the port of the gRPC services: metrics for Prometheus, and whether this replica is alive and ready.
+//! Plain HTTP on the port of the gRPC services: metrics for Prometheus, the endpoints of fillers, and whether this replica is alive and ready.
 //! Also keeps `grpc.health.v1` up to date, which says the same over gRPC.
 
 use std::{
@@ -16,7 +16,7 @@ use rowen_raft::task;
 use tonic::service::Routes;
 use tonic_health::{ServingStatus, server::HealthReporter};
 
-use crate::{metrics, outside, server::Server, upkeep::Upkeep};
+use crate::{endpoints, metrics, outside, server::Server, upkeep::Upkeep};
 
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 /// How often the replica checks whether it is ready.
@@ -29,6 +29,7 @@ pub(crate) fn add(mut routes: Routes, server: &Arc<Server>) -> Routes {
         .route("/healthz", get(async || "ok\n"))
         .route("/readyz", get(readyz))
         .route("/metrics", get(scraped))
+        .route("/v1/fillers/{name}/endpoints", get(endpoints::get))
         .with_state(server.clone());
     router.merge(own).into()
 }

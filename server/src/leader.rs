@@ -344,6 +344,6 @@ pub(crate) fn push(
     let now_ms = server.clock.now_ms().unwrap_or(view.now_ms());
     let mut wishes = convert::Wishes::new(view, fence, now_ms);
     for node in nodes {
-        server.sessions.desire(view, node, wishes.of(node));
+        server.sessions.desire(&server.config, view, node, wishes.of(node));
     }
 }

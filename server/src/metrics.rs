@@ -11,9 +11,9 @@ use prometheus_client::{
     registry::{Metric, Registry},
 };
 use rowen_raft::ReplicaMetrics;
-use rowen_state::{Class, Cluster, Duty, Liveness, Node};
+use rowen_state::{Class, Cluster, Duty, Filler, FillerState, Liveness, Node};
 
-use crate::upkeep::Upkeep;
+use crate::{convert, upkeep::Upkeep};
 
 type Labels = Vec<(&'static str, String)>;
 
@@ -136,10 +136,60 @@ impl Metrics {
     }
 
     fn fillers(&mut self, view: &Cluster) {
-        let rows = view.fillers().values().map(|filler| {
-            (vec![("filler", filler.spec.name.clone())], filler.instances.len() as f64)
-        });
-        self.gauge("filler_instances", "Instances of a filler", rows);
+        let each = |value: &dyn Fn(&Filler) -> u64| {
+            let row = |filler: &Filler| {
+                (vec![("filler", filler.spec.name.clone())], value(filler) as f64)
+            };
+            view.fillers().values().map(row).collect::<Vec<_>>()
+        };
+        self.gauge(
+            "filler_instances",
+            "Instances of a filler",
+            each(&|one| one.instances.len() as u64),
+        );
+        for (name, help, states) in [
+            ("filler_ready_instances", "Instances on the ready list", &["ready"][..]),
+            (
+                "filler_warming_instances",
+                "Instances that have not been ready yet",
+                &["pending", "warming"],
+            ),
+            (
+                "filler_unready_instances",
+                "Instances that were ready, and whose probes fail",
+                &["unready"],
+            ),
+        ] {
+            let count = |filler: &Filler| {
+                let all =
+                    view.instances_of(filler).map(|one| convert::instance_state(view, filler, one));
+                all.filter(|state| states.contains(state)).count() as u64
+            };
+            self.gauge(name, help, each(&count));
+        }
+        let asked = |filler: &Filler, count: u32| {
+            if filler.state == FillerState::Active { count.into() } else { 0 }
+        };
+        let (least, most) = (
+            each(&|one| asked(one, one.spec.min_instances)),
+            each(&|one| asked(one, one.spec.max_instances)),
+        );
+        self.gauge("filler_min_instances", "The minimum of a filler; 0 while it is drained", least);
+        self.gauge(
+            "filler_wanted_instances",
+            "The maximum of a filler; 0 while it is drained",
+            most,
+        );
+        self.counter(
+            "filler_evictions",
+            "Instances that gangs have evicted",
+            each(&|one| one.evictions),
+        );
+        self.counter(
+            "filler_restarts",
+            "Instances that failed or hung",
+            each(&|one| one.rollout.restarts),
+        );
         let evictions = [(Labels::new(), view.meta().evictions as f64)];
         self.counter(
             "evictions",
@@ -247,7 +297,6 @@ mod tests {
     use rowen_topology::drawing;
 
     use super::*;
-    use crate::convert;
 
     /// The metrics of a cluster with a job, a filler, a queue and a reservation.
     fn scraped() -> String {
@@ -301,6 +350,9 @@ mod tests {
             "rowen_nodes{state=\"never_came\"} 2.0",
             "rowen_gpus{class=\"down\",gpu_model=\"H100\"} 4.0",
             "rowen_filler_instances{filler=\"chat\"} 0.0",
+            "rowen_filler_ready_instances{filler=\"chat\"} 0.0",
+            "rowen_filler_wanted_instances{filler=\"chat\"} 1.0",
+            "rowen_filler_restarts_total{filler=\"chat\"} 0.0",
             "rowen_evictions_total 0.0",
             "rowen_planner_disagreements_total 0.0",
             "rowen_pending_jobs{queue=\"lab\"} 1.0",

@@ -151,6 +151,11 @@ impl Principal {
         }
     }
 
+    /// A log index as this principal is told it. A tenant gets 0, because the index would show how much the others do.
+    pub(crate) fn shown_index(&self, index: u64) -> u64 {
+        if self.tenant().is_some() { 0 } else { index }
+    }
+
     /// Whose names a sentence for this principal may contain.
     pub(crate) fn reader(&self) -> Reader<'_> {
         self.tenant().map_or(Reader::Everything, Reader::Tenant)

@@ -107,6 +107,7 @@ mod tests {
             port: 0,
             message: String::new(),
             usage: None,
+            instance: None,
         };
         apply(core, Command::Report(vec![report]));
     }

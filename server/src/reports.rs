@@ -36,7 +36,13 @@ pub(crate) struct Report {
 
 impl Report {
     fn bytes(&self) -> usize {
-        self.tasks.iter().map(|task| TASK_BYTES + task.message.len()).sum()
+        let more = |said: &rowen_state::InstanceReport| {
+            said.probe_got.as_ref().map_or(0, String::len)
+                + said.cached.as_ref().map_or(0, |keys| 20 * keys.len())
+        };
+        let bytes =
+            |task: &TaskReport| task.message.len() + task.instance.as_deref().map_or(0, more);
+        self.tasks.iter().map(|task| TASK_BYTES + bytes(task)).sum()
     }
 }
 
@@ -112,6 +118,7 @@ mod tests {
             port: 0,
             message: "m".repeat(message),
             usage: None,
+            instance: None,
         };
         let permit = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
         Report {

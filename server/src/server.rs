@@ -81,7 +81,8 @@ impl Server {
         if let (..3, Command::Report(tasks) | Command::NodeUp(NodeReport { tasks, .. })) =
             (version, &mut command)
         {
-            tasks.iter_mut().for_each(|task| task.usage = None); // older versions have no place for it
+            // Older versions have no place for these.
+            tasks.iter_mut().for_each(|task| (task.usage, task.instance) = (None, None));
         }
         // Two tenants may choose the same id for their requests, and one must not get the other's answer.
         let request = request.map(|RequestId { client, seq }| match principal.tenant() {

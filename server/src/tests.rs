@@ -68,6 +68,8 @@ async fn group<M: StateMachine>(
             timing: Timing { tick_ms: 1, ..Timing::default() },
             accept_torn_tail: false,
             on_job_end: None,
+            secret_key: None,
+            public_endpoints: false,
         };
         let replica = Replica::open(raft.clone(), machine(raft.id.0, own)).await.unwrap();
         let peers = Peers::Grpc(ClusterId::default(), Connector::default());

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    AllocationId, Epoch, FillerId, GpuMask, JobId, NodeId, Resources, Usage, ledger::Class,
+    AllocationId, Epoch, FillerId, GpuMask, JobId, NodeId, QueueId, Resources, Usage, ledger::Class,
 };
 
 /// The owner of an allocation.
@@ -30,6 +30,14 @@ impl Owner {
     pub fn number(self) -> Option<u64> {
         match self {
             Owner::Instance { number, .. } => Some(number),
+            Owner::Gang { .. } => None,
+        }
+    }
+
+    /// The filler of an instance. `None`: it is a gang.
+    pub fn filler(self) -> Option<FillerId> {
+        match self {
+            Owner::Instance { filler, .. } => Some(filler),
             Owner::Gang { .. } => None,
         }
     }
@@ -133,9 +141,23 @@ pub enum StopReason {
     GpuDown,
     /// A window of the calendar begins on its nodes.
     Reserved,
+    /// A filler that earns more needs the GPUs of the instance.
+    Outbid {
+        /// That filler.
+        by: FillerId,
+    },
+    /// The instance had been ready, and its probe has failed for too long since.
+    Hung,
+    /// The instance did not get ready within its limit.
+    NeverReady,
 }
 
 impl StopReason {
+    /// Whether an instance was given up because of its probe.
+    pub(crate) fn is_failed_probe(self) -> bool {
+        matches!(self, StopReason::Hung | StopReason::NeverReady)
+    }
+
     /// Whether the job goes on, so that its next attempt may keep places of this one.
     pub(crate) fn may_keep_places(self) -> bool {
         use StopReason::{GpuDown, NodeDrained, NodeLost, Resized, TaskFailed};
@@ -187,9 +209,36 @@ pub struct Allocation {
     pub port: Option<u16>,
     /// This is set when it was told to end.
     pub stop: Option<Stop>,
+    /// How an instance serves. From version 3 on.
+    pub service: Service,
+}
+
+/// How an instance of a filler serves. Nothing of it is set for a gang.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Service {
+    /// Its readiness probe fails.
+    pub failing: Option<Box<Failing>>,
+    /// Since then its node is drained, and it waits for its successor.
+    pub drained_ms: Option<u64>,
+    /// It stands on the guarantee of this queue, and no gang evicts it.
+    pub guaranteed: Option<QueueId>,
+}
+
+/// A readiness probe that fails.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Failing {
+    /// When its agent first said so.
+    pub since_ms: u64,
+    /// What the probe got.
+    pub got: String,
 }
 
 impl Allocation {
+    /// Whether it is an instance of a filler that leaves for any gang.
+    pub fn is_evictable(&self) -> bool {
+        matches!(self.owner, Owner::Instance { .. }) && self.service.guaranteed.is_none()
+    }
+
     /// Whether any process of it may live.
     pub fn live(&self) -> bool {
         self.tasks.iter().any(|task| task.phase.live())

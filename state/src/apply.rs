@@ -12,20 +12,28 @@ mod fabric;
 mod fillers;
 mod gangs;
 mod grow;
+mod guarantees;
 mod health;
+mod instances;
 mod jobs;
 mod liveness;
 mod nodes;
+mod old_rollout;
 mod places;
 mod plans;
+mod probes;
 mod queues;
 mod replicas;
 mod reports;
+mod rollout;
+mod secrets;
 mod shapes;
 mod swap;
 mod tick;
 mod timing;
 mod version;
+
+pub use probes::CACHED_FILES;
 
 use crate::{
     Cluster, Command, Entry, JobId, Meta, Outcome, Refusal, Replan, Reply, Standing,
@@ -51,6 +59,7 @@ impl Cluster {
         let answer = self.answer(entry, &mut outcome);
         outcome.answer = Some(answer);
         self.review_due(&mut outcome);
+        self.tend_fillers(&mut outcome);
         self.forget_ended();
         self.settle(&mut outcome);
         outcome
@@ -71,6 +80,12 @@ impl Cluster {
         let answer = answer.map_err(|refusal| self.refusal_in_words(refusal));
         if answer.is_err() {
             outcome.replan = Replan::No;
+        } else if let Command::Tick
+        | Command::SetQueue(_)
+        | Command::Reserve(_)
+        | Command::SetFabric(_) = entry.command
+        {
+            self.tend_all_soon();
         }
         self.audit(entry, &answer, outcome);
         if let Some(request) = &entry.request {
@@ -110,6 +125,8 @@ impl Cluster {
             | Command::RemoveToken(_)
             | Command::RevokeCertificates { .. }
             | Command::EndsTold(_)
+            | Command::SetSecret { .. }
+            | Command::RemoveSecret(_)
             | Command::Witness(_) => Replan::No,
             _ => Replan::All,
         };
@@ -123,9 +140,14 @@ impl Cluster {
                 self.change_job((*job, *index), change, &entry.principal, outcome)
             }
             Command::EndsTold(number) => self.ends_told(*number),
-            Command::DeployFiller(spec) => self.deploy_filler(spec, outcome),
-            Command::DrainFiller(id) => self.drain_filler(*id, false, outcome),
-            Command::RemoveFiller(id) => self.drain_filler(*id, true, outcome),
+            Command::DeployFiller(spec) => self.deploy_filler(spec, &entry.principal, outcome),
+            Command::ChangeFiller { filler, edit } => {
+                self.change_filler(*filler, edit, &entry.principal, outcome)
+            }
+            Command::SetSecret { name, sealed } => self.set_secret(name, sealed, &entry.principal),
+            Command::RemoveSecret(name) => self.remove_secret(name, &entry.principal),
+            Command::DrainFiller(id) => self.drain_filler(*id, false, &entry.principal, outcome),
+            Command::RemoveFiller(id) => self.drain_filler(*id, true, &entry.principal, outcome),
             Command::CordonNode { node, reason } => self.cordon_node(*node, reason, outcome),
             Command::DrainNode { node, reason } => self.drain_node(*node, reason, outcome),
             Command::UndrainNode(node) => self.undrain_node(*node),

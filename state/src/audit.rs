@@ -8,7 +8,9 @@ use rowen_planted::{Bug, planted};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::{Cluster, Command, Entry, Outcome, Refusal, Reply, Witnessed, cluster::clip};
+use crate::{
+    Cluster, Command, Entry, FillerEdit, Outcome, Refusal, Reply, Witnessed, cluster::clip,
+};
 
 /// The end of the audit so far: the number and the hash of its last line.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -229,6 +231,14 @@ impl Command {
                 let task = index.map_or_else(String::new, |index| format!("_{index}"));
                 format!("change job {job}{task}: {}", change.words())
             }
+            Command::ChangeFiller { filler, edit } => match edit {
+                FillerEdit::Canary(_) => format!("deploy a canary of filler {filler}"),
+                FillerEdit::Promote => format!("promote filler {filler}"),
+                FillerEdit::Rollback => format!("roll back filler {filler}"),
+                FillerEdit::Scale { max, .. } => format!("scale filler {filler} to {max}"),
+            },
+            Command::SetSecret { name, .. } => format!("set secret {name}"),
+            Command::RemoveSecret(name) => format!("remove secret {name}"),
             Command::EndsTold(number) => format!("ends of jobs are told up to {number}"),
             Command::Witness(all) => format!("witness {} requests", all.len()),
         }

@@ -10,9 +10,9 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::{
     Access, Allocation, AllocationId, AuditHead, Blame, Effect, Epoch, Filler, FillerId, GpuMask,
-    GpuSlot, InForce, Job, JobId, JobState, Load, Mix, Node, NodeId, Note, Outcome, Owner, Queue,
-    QueueId, Replan, Replica, ReplicaId, Reservation, ReservationId, Share, SharedText, StopReason,
-    Table, TextId, WHOLE_MILLI,
+    GpuSlot, Happened, InForce, Job, JobId, JobState, Load, Mix, Node, NodeId, Note, Outcome,
+    Owner, Queue, QueueId, Replan, Replica, ReplicaId, Reservation, ReservationId, Secret,
+    SecretId, Share, SharedText, StopReason, Table, TextId, WHOLE_MILLI,
     codec::{self, READS_VERSION, Row},
     derived::{Derived, usage_hash},
     health::{self, Health, Part, Parts},
@@ -125,6 +125,8 @@ pub struct Cluster {
     pub(crate) tenants: OrdMap<String, Tenant>,
     /// What jobs that wait or run have in common. From version 3 on; empty before.
     pub(crate) texts: Table<TextId, SharedText>,
+    /// From version 3 on; empty before.
+    pub(crate) secrets: OrdMap<SecretId, Secret>,
     pub(crate) derived: Derived,
 }
 
@@ -174,6 +176,7 @@ impl Cluster {
             access: Arc::default(),
             tenants: OrdMap::new(),
             texts: Table::new(11),
+            secrets: OrdMap::new(),
             derived: Derived::empty(&fabric, FIRST_VERSION),
             fabric: Arc::new(fabric),
         }
@@ -407,6 +410,7 @@ impl Cluster {
         }
         if self.meta.version >= 3 {
             codec::canonical(&self.texts.digest(), &mut bytes);
+            codec::canonical(&self.derived.secrets_digest, &mut bytes);
         }
         xxh3_128(&bytes)
     }
@@ -446,11 +450,11 @@ impl Cluster {
         })
     }
 
-    /// Whether an allocation is a filler instance that was not told to end yet.
+    /// Whether an allocation is a filler instance that can be evicted, and was not told to end yet.
     fn may_go(&self, id: AllocationId) -> bool {
-        self.allocations.get(id).is_some_and(|allocation| {
-            allocation.stop.is_none() && matches!(allocation.owner, Owner::Instance { .. })
-        })
+        self.allocations
+            .get(id)
+            .is_some_and(|allocation| allocation.stop.is_none() && allocation.is_evictable())
     }
 
     /// Cores and memory (MiB) of a node that are claimed by the allocations on it, and by the jobs for which its GPUs
@@ -659,6 +663,10 @@ impl Cluster {
             return;
         }
         let withdraw_ms = self.withdraw_ms(allocation, reason);
+        if !planted(Bug::EndUntold) {
+            self.tell_instance(allocation, Happened::Told(reason), outcome);
+        }
+        self.end_guarantee(id);
         self.derived.stopping.insert(id);
         let allocation = self.allocations.get_mut(id).expect("looked up above");
         let evicted = matches!(reason, StopReason::Evicted { .. });
@@ -673,19 +681,21 @@ impl Cluster {
         let owner = allocation.owner;
         let nodes: Vec<_> = allocation.tasks.iter().map(|task| task.node).collect();
         outcome.effects.extend(nodes.iter().copied().map(Effect::Push));
-        if let Owner::Gang { job, .. } = owner {
-            self.touch_around(job, nodes); // what the planner expects to come free there has changed
+        match owner {
+            // What the planner expects to come free there has changed.
+            Owner::Gang { job, .. } => self.touch_around(job, nodes),
+            Owner::Instance { filler, .. } => self.tend_soon(filler),
         }
     }
 
-    /// How long an allocation stays without SIGTERM after it was told to end, in milliseconds. An instance that leaves
-    /// for a drained node or a new deployment may serve on first: no gang waits for its GPUs, and another instance
+    /// How long an allocation stays without SIGTERM after it was told to end, in milliseconds. In version 2 an instance
+    /// that leaves for a drained node or a new deployment may serve on first: no gang waits for its GPUs, and another instance
     /// replaces it.
     fn withdraw_ms(&self, allocation: &Allocation, reason: StopReason) -> u64 {
         let Owner::Instance { filler, .. } = allocation.owner else { return 0 };
         let Some(filler) = self.fillers.get(filler) else { return 0 };
         let replaced = matches!(reason, StopReason::NodeDrained | StopReason::Redeployed);
-        let serves_on = replaced && self.meta.version >= 2;
+        let serves_on = replaced && self.meta.version == 2;
         let first_ms = if serves_on { filler.serves_on_ms(allocation) } else { 0 };
         first_ms + filler.spec_of(allocation).withdraw_ms
     }
@@ -693,6 +703,7 @@ impl Cluster {
     /// Removes an allocation from the state, after its last task has ended.
     pub(crate) fn forget_allocation(&mut self, id: AllocationId) -> Option<Allocation> {
         self.derived.stopping.remove(&id);
+        self.derived.failing.remove(&id);
         let allocation = self.allocations.remove(id)?;
         self.derived.mix.count(&allocation, -1);
         Some(allocation)

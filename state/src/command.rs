@@ -4,9 +4,9 @@ use rowen_topology::FabricRecord;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    AllocationId, Epoch, FillerId, FillerSpec, JobChange, JobId, JobSpec, NodeId, PartReport, Plan,
-    Principal, QueueSpec, Refusal, Rejected, ReplicaId, ReservationSpec, SecretHash, TaskPhase,
-    Timing, Token, Usage,
+    AllocationId, Epoch, FillerEdit, FillerId, FillerSpec, JobChange, JobId, JobSpec, NodeId,
+    PartReport, Plan, Principal, QueueSpec, Refusal, Rejected, ReplicaId, ReservationSpec,
+    SecretHash, TaskPhase, Timing, Token, Usage,
 };
 
 /// One entry of the log. Variants are only ever appended to the enums in it, because the encoding numbers them.
@@ -172,6 +172,22 @@ pub enum Command {
     },
     /// The operator's program has been run for the ends of jobs up to this number: see [`crate::Ends`].
     EndsTold(u64),
+    /// Changes a filler.
+    ChangeFiller {
+        /// The filler.
+        filler: FillerId,
+        /// What changes.
+        edit: FillerEdit,
+    },
+    /// Adds a secret of the principal, or gives one another value.
+    SetSecret {
+        /// Its name.
+        name: String,
+        /// Its encrypted value.
+        sealed: Vec<u8>,
+    },
+    /// Removes the principal's secret with this name.
+    RemoveSecret(String),
 }
 
 /// A request that only the audit has to know about.
@@ -195,9 +211,19 @@ impl Command {
             // The rise itself is allowed one version earlier: all replicas have said that they can read the new
             // version.
             Command::RaiseVersion { to, .. } => to.saturating_sub(1),
-            Command::ChangeJob { .. } | Command::EndsTold(_) => 3,
+            Command::ChangeJob { .. }
+            | Command::EndsTold(_)
+            | Command::ChangeFiller { .. }
+            | Command::SetSecret { .. }
+            | Command::RemoveSecret(_) => 3,
             Command::SubmitJob(spec) if spec.is_new() => 3,
-            Command::DeployFiller(spec) if spec.ranks || spec.container.is_some() => 3,
+            Command::DeployFiller(spec)
+                if spec.ranks
+                    || spec.container.is_some()
+                    || *spec.serving != Default::default() =>
+            {
+                3
+            }
             Command::SetFabric(fabric)
                 if fabric
                     .nodes
@@ -276,6 +302,17 @@ pub struct TaskReport {
     pub message: String,
     /// What the task has used. From version 3 on.
     pub usage: Option<Box<Usage>>,
+    /// What else there is to say of an instance. From version 3 on.
+    pub instance: Option<Box<InstanceReport>>,
+}
+
+/// What an agent reports of an instance beside its phase.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InstanceReport {
+    /// What its readiness probe got, if that fails.
+    pub probe_got: Option<String>,
+    /// The keys of all files that the node keeps, if the instance needs any: see [`crate::CachedFile::key`].
+    pub cached: Option<Vec<u128>>,
 }
 
 /// What applying an entry gives.

@@ -79,14 +79,19 @@ pub(crate) struct Derived {
     pub(crate) exclusive: OrdSet<(Level, JobId)>,
     /// Allocations that were told to end.
     pub(crate) stopping: OrdSet<AllocationId>,
+    /// Instances whose readiness probes fail.
+    pub(crate) failing: OrdSet<AllocationId>,
+    /// Fillers of which the present entry may have made instances superfluous. It is empty between entries.
+    pub(crate) due_fillers: BTreeSet<FillerId>,
     /// What jobs of one worker take of nodes, all together.
     pub(crate) mix: Mix,
-    /// This hash and the next three values go into the state hash. They change together with the fabric, the tokens,
-    /// the usage and the tenants.
+    /// This hash and the next four values go into the state hash. They change together with the fabric, the tokens,
+    /// the usage, the tenants and the secrets.
     pub(crate) fabric_hash: u128,
     pub(crate) access_hash: u128,
     pub(crate) usage_digest: u128,
     pub(crate) tenants_digest: u128,
+    pub(crate) secrets_digest: u128,
     /// Nodes that faulty links slow down, by position.
     pub(crate) impaired: Arc<Vec<Impaired>>,
 }
@@ -186,6 +191,8 @@ impl Cluster {
         self.derived.usage_digest = usage.fold(0, u128::wrapping_add);
         let tenants = self.tenants.iter().map(|(name, tenant)| tenant.hash(version, name));
         self.derived.tenants_digest = tenants.fold(0, u128::wrapping_add);
+        self.derived.secrets_digest =
+            self.secrets.values().map(crate::Secret::hash).fold(0, u128::wrapping_add);
     }
 
     /// Derives everything anew, after a change of the fabric or a restore.
@@ -211,6 +218,9 @@ impl Cluster {
         derived.spares = spares.collect();
         let stopping = self.allocations.iter().filter(|(_, allocation)| allocation.stop.is_some());
         derived.stopping = stopping.map(|(id, _)| id).collect();
+        let failing = self.allocations.values().filter(|one| one.service.failing.is_some());
+        derived.failing = failing.map(|one| one.id).collect();
+        derived.due_fillers = std::mem::take(&mut self.derived.due_fillers);
         derived.mix = Mix::of(self.allocations.values());
         derived.due = std::mem::take(&mut self.derived.due);
         derived.ended_tasks = std::mem::take(&mut self.derived.ended_tasks);
@@ -262,6 +272,9 @@ impl Derived {
             sparing: OrdSet::new(),
             exclusive: OrdSet::new(),
             stopping: OrdSet::new(),
+            failing: OrdSet::new(),
+            due_fillers: BTreeSet::new(),
+            secrets_digest: 0,
             mix: Mix::default(),
             fabric_hash: fabric_hash(fabric, version),
             access_hash: Access::default().hash(version),

@@ -2,9 +2,13 @@
 
 use std::sync::Arc;
 
+use rowen_planted::{Bug, planted};
 use serde::{Deserialize, Serialize};
 
-use crate::{Allocation, AllocationId, FillerId, FillerSpec, NodeId, Owner, TaskPhase, Why};
+use crate::{
+    Allocation, AllocationId, Backoff, FillerId, FillerSpec, NodeId, Owner, Revision, Rollout,
+    TaskPhase, Why,
+};
 
 const HOUR_MS: u64 = 3_600_000;
 
@@ -38,7 +42,7 @@ pub struct Filler {
     pub evictions: u64,
     /// How many instances in a row have ended by themselves. One that ran for a minute or longer begins a new count.
     pub failures: u32,
-    /// No instance starts before this time. With each failure the pause is longer.
+    /// No instance of the present specification starts before this time, on any node.
     pub backoff_until_ms: u64,
     /// Why there are fewer instances than were asked for. `None`: it has all that it may have, or was not looked at
     /// yet.
@@ -50,6 +54,26 @@ pub struct Filler {
     pub former: Vec<Former>,
     /// The last instance that ended by itself since it was deployed.
     pub failure: Option<Failure>,
+    /// What is known of its specifications. From version 3 on.
+    pub rollout: Box<Rollout>,
+}
+
+/// A change of a filler that exists. From version 3 on.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FillerEdit {
+    /// Deploys a specification of which one instance runs until it is promoted.
+    Canary(Box<FillerSpec>),
+    /// Lets the specification of a canary replace all instances.
+    Promote,
+    /// Deploys the last specification that worked, with the present numbers of instances.
+    Rollback,
+    /// Changes the numbers of instances.
+    Scale {
+        /// The new maximum.
+        max: u32,
+        /// The new minimum. `None`: it stays, as far as the maximum allows.
+        min: Option<u32>,
+    },
 }
 
 /// An instance that ended by itself.
@@ -93,7 +117,57 @@ impl Filler {
             calm_ms: 0,
             former: Vec::new(),
             failure: None,
+            rollout: Box::default(),
         }
+    }
+
+    /// Writes down that the newest instances, of which `former` says nothing yet, run `spec`.
+    pub(crate) fn close_range(&mut self, spec: Arc<FillerSpec>) {
+        let last_number = self.last_number;
+        match self.former.last_mut() {
+            _ if self.instances.is_empty() => {}
+            Some(last) if last.last_number == last_number => {}
+            Some(last) if last.spec == spec => last.last_number = last_number,
+            _ => self.former.push(Former { spec, last_number }),
+        }
+    }
+
+    /// Where a specification has failed, and until when none of its instances starts.
+    pub(crate) fn backoff_mut(
+        &mut self,
+        revision: Option<Revision>,
+    ) -> Option<(&mut Backoff, &mut u64)> {
+        match revision? {
+            Revision::Present => Some((&mut self.rollout.backoff, &mut self.backoff_until_ms)),
+            Revision::Fallback => self
+                .rollout
+                .worked
+                .as_mut()
+                .map(|worked| (&mut worked.backoff, &mut worked.until_ms)),
+        }
+    }
+
+    /// Whether it earns more with a GPU than another filler.
+    pub fn outbids(&self, other: &Filler) -> bool {
+        match planted(Bug::CheapOutbids) {
+            false => self.spec.value_micros > other.spec.value_micros,
+            true => self.spec.value_micros < other.spec.value_micros,
+        }
+    }
+
+    /// How long an instance on a drained node waits for its successor at most.
+    pub fn drain_limit_ms(&self) -> u64 {
+        (3 * self.warm_up_ms()).max(600_000)
+    }
+
+    /// When an instance is replaced if its probe goes on failing. `None`: its probe does not fail.
+    pub fn gives_up_at_ms(&self, instance: &Allocation) -> Option<u64> {
+        let (failing, task) = (instance.service.failing.as_ref()?, &instance.tasks[0]);
+        let patience = self.spec.serving.patience;
+        Some(match task.phase {
+            TaskPhase::Ready => failing.since_ms + patience.hung_after_ms(),
+            _ => task.since_ms + patience.never_ready_after_ms(self.spec_of(instance).warm_up_ms),
+        })
     }
 
     /// Counts an instance that was evicted for a gang.
@@ -146,11 +220,11 @@ impl Filler {
         self.former_of(instance).map_or(&self.spec, |former| &former.spec)
     }
 
-    /// Whether an instance of it is up, and has passed its probe where it has one.
+    /// Whether an instance of it is up, and passes its probe where it has one.
     pub fn is_ready(&self, instance: &Allocation) -> bool {
         match instance.tasks[0].phase {
             TaskPhase::Running => self.spec_of(instance).readiness.is_none(),
-            phase => phase == TaskPhase::Ready,
+            phase => phase == TaskPhase::Ready && instance.service.failing.is_none(),
         }
     }
 
@@ -166,7 +240,7 @@ impl Filler {
     /// withdraw time; the other half is for its end. 0: it is not ready, or no other instance could be warm by then.
     pub(crate) fn serves_on_ms(&self, instance: &Allocation) -> u64 {
         let half_ms = instance.notice_ms.saturating_sub(self.spec_of(instance).withdraw_ms) / 2;
-        let pays = self.is_ready(instance) && self.spec.warm_up_ms < half_ms;
+        let pays = self.is_ready(instance) && self.warm_up_ms() < half_ms;
         if pays { half_ms } else { 0 }
     }
 }

@@ -25,6 +25,7 @@ mod dependency;
 mod derived;
 mod explained;
 mod filler;
+mod filler_story;
 mod frozen;
 #[doc(hidden)]
 pub mod fuzz;
@@ -49,7 +50,10 @@ mod replica;
 mod requests;
 mod reservation;
 mod retry;
+mod rollout;
 mod rules;
+mod secret;
+mod serving;
 mod shape;
 mod snapshot;
 mod spec;
@@ -66,15 +70,16 @@ mod why;
 mod words;
 
 pub use access::{Access, Role, SecretHash, Token};
-pub use allocation::{Allocation, Owner, Stop, StopReason, Task, TaskPhase};
+pub use allocation::{Allocation, Failing, Owner, Service, Stop, StopReason, Task, TaskPhase};
+pub use apply::CACHED_FILES;
 pub use array::{Array, ArraySpec, TaskCounts, TaskOf};
 pub use audit::{AuditError, AuditHead, AuditLine, check_audit};
 pub use breach::{Barred, Missing};
 pub use cell::{Cell, GuaranteedShape};
 pub use cluster::{Cluster, Ends, Meta, gpu_ms, record_digest};
 pub use command::{
-    Command, Effect, Entry, NodeReport, Outcome, Record, Replan, Reply, RequestId, TaskReport,
-    Witnessed,
+    Command, Effect, Entry, InstanceReport, NodeReport, Outcome, Record, Replan, Reply, RequestId,
+    TaskReport, Witnessed,
 };
 pub use control::{
     Control, HeldBy, JobChange, MAX_PARENTS, NewLimit, Settings, Signal, Signals, Warning,
@@ -83,7 +88,8 @@ pub use counts::{Columns, Count};
 pub use cpu_room::CpuRoom;
 pub use dependency::{Condition, Dependency, Parent, ParentEnd};
 pub use explained::{Change, Constraint, Summary};
-pub use filler::{Failure, Filler, FillerState, Former};
+pub use filler::{Failure, Filler, FillerEdit, FillerState, Former};
+pub use filler_story::{FillerEvent, Happened};
 pub use gpu_hours::HOUR_MS;
 pub(crate) use gpu_hours::Load;
 pub use health::{Health, Part, PartReport, Seer, WHOLE_MILLI};
@@ -103,7 +109,10 @@ pub use refusal::{Absent, Code, Counted, Refusal};
 pub use replica::Replica;
 pub use reservation::{Phase, Reservation, ReservationSpec};
 pub use retry::{Blame, Retry};
+pub use rollout::{Backoff, Headcount, Revision, Rollout, Stage, Worked};
 pub use rules::{FieldError, Unit, Wrong};
+pub use secret::{SECRET_BYTES, Secret, SecretId, SecretRefs, check_secret_name};
+pub use serving::{CachedFile, Patience, Serving};
 pub use shape::{Group, LabelRule, LabelTest, NodeFilter, Packing, Shape, Spread};
 pub use snapshot::SnapshotError;
 pub use spec::{FillerSpec, JobSpec, Probe, Resources, RunOptions, usual_settle_ms};

@@ -129,6 +129,8 @@ pub struct Node {
     pub gpus: Vec<GpuSlot>,
     /// The allocation of each task here that has no GPU. From version 3 on.
     pub cpu_tasks: Vec<AllocationId>,
+    /// The files of fillers that its agent keeps: see [`crate::CachedFile::key`]. From version 3 on.
+    pub cached: std::collections::BTreeSet<u128>,
 }
 
 /// Cores and memory (MiB) of a node in the fabric. `None`: the fabric does not say, and has a 0 there.
@@ -167,6 +169,7 @@ impl Node {
             came: 0,
             generation: 0,
             cpu_tasks: Vec::new(),
+            cached: Default::default(),
             gpus: vec![slot; record.gpu_count.into()],
         }
     }

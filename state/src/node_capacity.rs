@@ -338,7 +338,7 @@ fn evictable_on(cluster: &Cluster, node: &Node) -> Evictable {
             Owner::Gang { .. } if allocation.resources.preemptible => None,
             Owner::Gang { .. } => continue,
         };
-        if allocation.stop.is_some() {
+        if allocation.stop.is_some() || allocation.service.guaranteed.is_some() {
             continue;
         }
         let tasks = cluster.tasks_on(node, allocation);
@@ -351,7 +351,7 @@ fn evictable_on(cluster: &Cluster, node: &Node) -> Evictable {
         let spec = filler.map(|filler| &filler.spec);
         let value = spec.map_or(0, |spec| allocation.resources.earned_micros(spec.value_micros));
         value_micros = value_micros.min(value);
-        warm_up_ms = warm_up_ms.min(spec.map_or(0, |spec| spec.warm_up_ms));
+        warm_up_ms = warm_up_ms.min(filler.map_or(0, crate::Filler::warm_up_ms));
     }
     if sum.largest > 0 {
         (sum.value_micros, sum.warm_up_ms, sum.notice_ms) = (value_micros, warm_up_ms, notice_ms);

@@ -126,6 +126,8 @@ impl Cluster {
                 *why = Why::Said(bounded(text, REASON_BYTES));
             }
             Decision::Unfilled { reason: None, .. }
+            | Decision::StartFallback { .. }
+            | Decision::MakeRoom { .. }
             | Decision::StartInstance { .. }
             | Decision::Spare { .. } => {}
         }

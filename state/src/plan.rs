@@ -109,6 +109,22 @@ pub enum Decision {
         /// Why the hold is released.
         why: Why,
     },
+    /// Start one instance of a filler with the last specification that worked. From version 3 on.
+    StartFallback {
+        /// The filler, whose present specification is on trial.
+        filler: FillerId,
+        /// The place of the instance.
+        place: Place,
+    },
+    /// Tell instances to end, so that a filler gets their GPUs. From version 3 on.
+    MakeRoom {
+        /// The filler.
+        filler: FillerId,
+        /// Instances of fillers that earn less, or its own that run an earlier specification.
+        victims: Vec<AllocationId>,
+        /// How many of its instances will have room then.
+        starts: u32,
+    },
 }
 
 impl Decision {
@@ -120,6 +136,7 @@ impl Decision {
             | Decision::Spare { .. }
             | Decision::Move { .. }
             | Decision::Yield { .. } => 2,
+            Decision::StartFallback { .. } | Decision::MakeRoom { .. } => 3,
             _ => 1,
         }
     }

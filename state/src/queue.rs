@@ -213,8 +213,8 @@ pub struct Queue {
     pub id: QueueId,
     /// Its settings.
     pub spec: QueueSpec,
-    /// GPUs that its gangs have, that are held for them, or that are on their spare nodes. Those of the queues below it
-    /// are included.
+    /// GPUs that its gangs have, that are held for them, or that are on their spare nodes, and those of instances that
+    /// stand on its guarantee. Those of the queues below it are included.
     pub used: ModelGpus,
     /// Whether it may have more than its limits for now. That is so after a limit was lowered, and while a gang has the
     /// GPUs of its next attempt but has not given back the old ones. It ends when the queue is within its limits again.
@@ -581,6 +581,18 @@ impl Cluster {
         }
     }
 
+    /// Charges the GPUs of a filler's instance to a queue and to the queues above it, or gives them back. The instance
+    /// runs already, so a queue may pass its limit by this.
+    pub(crate) fn queue_keeps(&mut self, id: QueueId, gpus: &ModelGpus, charge: Charge) {
+        let line = self.queues.get(id).map(|queue| self.queue_line(&queue.spec.name));
+        let line: Vec<QueueId> = line.iter().flatten().map(|queue| queue.id).collect();
+        for id in line {
+            let queue = self.queues.get_mut(id).expect("it is in the line");
+            queue.change(gpus, charge, self.meta.now_ms);
+            queue.over |= charge == Charge::Taken && queue.is_over();
+        }
+    }
+
     /// Allows the queues of a job to have more than their limits for now: the job has the GPUs of its next attempt, but
     /// has not given back the old ones.
     pub(crate) fn may_be_over(&mut self, job: JobId) {
@@ -621,6 +633,17 @@ impl Cluster {
             }
             if !job.spares.is_empty() {
                 add(job, self.gpus_on(&job.spares));
+            }
+        }
+        for instance in self.allocations.values() {
+            let Some(own) = instance.service.guaranteed.and_then(|id| self.queues.get(id)) else {
+                continue;
+            };
+            for queue in self.queue_line(&own.spec.name) {
+                let (sums, _) = uses.get_mut(&queue.id).expect("every queue is listed");
+                for (model, gpus) in self.instance_gpus(instance) {
+                    *sums.entry(model).or_default() += gpus;
+                }
             }
         }
         uses

@@ -162,6 +162,21 @@ pub enum Refusal {
     },
     /// With more time the job would run past the planned start of a waiting job.
     TimePromised(JobId),
+
+    // These are about changes of fillers, given by their names.
+    /// A canary was asked for, but nothing serves beside which it could be tried, or nothing is new.
+    NothingToTry(String),
+    /// The filler has no canary.
+    NoCanary(String),
+    /// No earlier specification of the filler has worked.
+    NoEarlierFile(String),
+    /// The minimum of a filler stands on the queue.
+    QueueHasFiller {
+        /// The queue.
+        queue: String,
+        /// The filler.
+        filler: String,
+    },
 }
 
 /// Something that a command names, but that does not exist.
@@ -197,6 +212,8 @@ pub enum Absent {
     Token(String),
     /// A replica.
     Replica(ReplicaId),
+    /// A secret.
+    Secret(String),
 }
 
 /// Things of which there may only be so many.
@@ -218,6 +235,8 @@ pub enum Counted {
     Revoked,
     /// Replicas.
     Replicas,
+    /// Secrets.
+    Secrets,
 }
 
 /// Kinds of refusal.

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Access, Allocation, Cluster, Filler, Health, Job, Load, Node, Part, Queue, Replica,
-    Reservation, SharedText, Table,
+    Reservation, Secret, SharedText, Table,
     cluster::Meta,
     codec::{self, CodecError, Row},
     health::Parts,
@@ -37,6 +37,7 @@ pub(crate) struct Snapshot {
     pub(crate) access: Access,
     pub(crate) tenants: Vec<(String, Tenant)>,
     pub(crate) texts: Vec<SharedText>,
+    pub(crate) secrets: Vec<Secret>,
 }
 
 /// Why bytes cannot be used as a snapshot.
@@ -88,6 +89,7 @@ impl Cluster {
             access: (*self.access).clone(),
             tenants: self.tenants.iter().map(|(name, tenant)| (name.clone(), *tenant)).collect(),
             texts: self.texts.values().cloned().collect(),
+            secrets: self.secrets.values().cloned().collect(),
         };
         Ok(codec::encode(self.meta.version, snapshot)?)
     }
@@ -112,6 +114,7 @@ impl Cluster {
         fill(&mut cluster.reservations, snapshot.reservations, version, |one| one.id);
         fill(&mut cluster.loads, snapshot.loads, version, |load| load.hour);
         fill(&mut cluster.texts, snapshot.texts, version, SharedText::id);
+        cluster.secrets = snapshot.secrets.into_iter().map(|one| (one.id.clone(), one)).collect();
         cluster.usage = snapshot.usage.into_iter().collect();
         let (digest, clients) = snapshot.requests;
         cluster.requests = Requests::from_parts(digest, clients);

@@ -6,7 +6,7 @@ use rowen_topology::Level;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Control, FieldError, LabelRule, NodeFilter, Shape, Text, WHOLE_MILLI,
+    Control, FieldError, LabelRule, NodeFilter, SecretRefs, Serving, Shape, Text, WHOLE_MILLI,
     rules::{Problems, Unit, bounds, first, label, length, name, process, range, text_bytes, time},
     texts::TEXT_BYTES,
 };
@@ -17,14 +17,14 @@ const MAX_PROCESSES: u32 = 64;
 pub(crate) const MAX_PRIORITY: u32 = 1_000;
 const MAX_INSTANCES: u32 = 131_072;
 pub(crate) const MAX_NOTICE_MS: u64 = 3_600_000;
-const DAY_MS: u64 = 86_400_000;
+pub(crate) const DAY_MS: u64 = 86_400_000;
 pub(crate) const MAX_DURATION_MS: u64 = 366 * DAY_MS;
 /// This is a million dollars for a GPU-hour, more than any GPU earns.
 const MAX_VALUE_MICROS: u64 = 1_000_000_000_000;
 /// The text of a usual job is not longer than this: see [`JobSpec::weight`].
 const USUAL_BYTES: usize = 4 << 10;
 pub(crate) const MAX_MODEL_BYTES: usize = 128;
-const MAX_PATH_BYTES: usize = 4_096;
+pub(crate) const MAX_PATH_BYTES: usize = 4_096;
 
 /// What a worker of a gang, or an instance of a filler, needs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -117,6 +117,8 @@ pub struct RunOptions {
     pub script: Option<Text>,
     /// The environment from which the job was submitted: NAME=VALUE, each ended by a NUL byte.
     pub environment: Option<Text>,
+    /// Variables whose values are secrets.
+    pub secrets: SecretRefs,
 }
 
 impl RunOptions {
@@ -236,6 +238,7 @@ impl JobSpec {
         let program = self.run.script.is_none().then_some(&self.command[..]);
         process(program, &self.env, self.working_dir.as_deref(), version, &mut found);
         self.run.check(&mut found);
+        self.run.secrets.check(&self.env, &mut found);
         found.check(time("time_limit", self.time_limit_ms.unwrap_or(0), 0, MAX_DURATION_MS));
         found.check(time("notice", self.notice_ms, 0, MAX_NOTICE_MS));
         found.check(range("restarts", self.restarts.into(), 0, 1_000));
@@ -399,6 +402,8 @@ pub struct FillerSpec {
     pub ranks: bool,
     /// The image of the container in which the instances run. From version 3 on.
     pub container: Option<String>,
+    /// Where its instances stand, and what else they need. From version 3 on.
+    pub serving: Box<Serving>,
 }
 
 /// The settle time of a filler that does not say one. Most pauses between gangs are short. `rowen sim harvest` shows
@@ -425,6 +430,11 @@ impl FillerSpec {
             || self.model != other.model
             || self.ranks != other.ranks
             || self.container != other.container
+            || self.serving.labels != other.serving.labels
+            || self.serving.cache != other.serving.cache
+            || self.serving.secrets != other.serving.secrets
+            || self.serving.patience.failures != other.serving.patience.failures
+            || self.serving.patience.timeout_ms != other.serving.patience.timeout_ms
     }
 
     /// The first rule for fillers that it breaks.
@@ -471,6 +481,8 @@ impl FillerSpec {
             let words = probe.exec.iter().chain(&probe.http_path);
             found.check(length("readiness", words.map(String::len).sum(), MAX_PATH_BYTES));
         }
+        self.serving.check(&mut found);
+        self.serving.secrets.check(&self.env, &mut found);
         process(Some(&self.command), &self.env, self.working_dir.as_deref(), version, &mut found);
         found.all()
     }

@@ -6,8 +6,9 @@ use rowen_topology::FabricRecord;
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
-    Access, Allocation, AttemptNodes, Entry, Filler, Health, Job, JobEvent, JobId, Load, Meta,
-    Node, Part, Queue, Refusal, Replica, Reply, RequestId, Reservation, Tenant, UsageKey,
+    Access, Allocation, AttemptNodes, Entry, Filler, FillerEvent, Health, Job, JobEvent, JobId,
+    Load, Meta, Node, Part, Queue, Refusal, Replica, Reply, RequestId, Reservation, Tenant,
+    UsageKey,
     codec::{self, Body, CodecError, Kind, Row, Stored},
     command::Command,
     frozen::Frozen,
@@ -194,5 +195,5 @@ macro_rules! unchanged {
 }
 
 // A line of the audit is stored as text, because the next line contains its hash.
-unchanged! { AttemptNodes, JobId, String }
-lines! { AttemptNodes, Job, JobEvent, JobId, String }
+unchanged! { AttemptNodes, FillerEvent, JobId, String }
+lines! { AttemptNodes, FillerEvent, Job, JobEvent, JobId, String }

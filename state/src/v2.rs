@@ -59,7 +59,7 @@ frozen! {
         RemoveToken(String),
         RevokeCertificates { identity: String, until_s: u64 },
         Witness(Vec<Witnessed>),
-    } later { ChangeJob, EndsTold }
+    } later { ChangeJob, EndsTold, ChangeFiller, SetSecret, RemoveSecret }
     struct NodeReport {
         node: NodeId, boot_id: String, addr: String, ports: Vec<u16>, healthy: GpuMask,
         simulated: bool, version: String, folder: String, said_ms: u64, tasks: Vec<TaskReport>,
@@ -67,7 +67,7 @@ frozen! {
     struct TaskReport {
         node: NodeId, allocation: AllocationId, rank: u32, epoch: Epoch, phase: TaskPhase,
         port: u16, message: String,
-    } later { usage: None }
+    } later { usage: None, instance: None }
     struct PartReport { part: Part, left_milli: u16, mended: bool, seer: Seer, reason: String }
     struct Witnessed { who: String, what: String, outcome: String, times: u64 }
 
@@ -83,7 +83,7 @@ frozen! {
         Spare { job: JobId, nodes: Vec<NodeId> },
         Move { job: JobId, places: Vec<Place>, victims: Vec<AllocationId>, why: String },
         Yield { job: JobId, to: JobId, why: String },
-    }
+    } later { StartFallback, MakeRoom }
     struct Place { node: NodeId, gpus: GpuMask }
 }
 
@@ -97,7 +97,7 @@ frozen! {
         usage: Vec<(UsageKey, u128)>, requests: (u128, Vec<(String, ClientRow)>),
         health: Vec<(Part, Health)>, queues: Vec<Queue>, reservations: Vec<Reservation>,
         loads: Vec<Load>, access: Access, tenants: Vec<(String, Tenant)>,
-    } later { texts: Vec::new() }
+    } later { texts: Vec::new(), secrets: Vec::new() }
     struct Meta {
         incarnation: u64, applied: u64, now_ms: u64, version: u32, evictions: u64,
         retired_us: [u128; 4], archive_digest: u128, last_job: u64, last_filler: u64,
@@ -265,7 +265,7 @@ frozen! {
         liveness: Liveness, duty: Duty, reason: String, boot_id: String, addr: String,
         ports: Vec<u16>, simulated: bool, version: String, folder: String, said_ms: u64, came: u64,
         generation: u64, gpus: Vec<GpuSlot>,
-    } later { set_aside: None, cpu_tasks: Vec::new() }
+    } later { set_aside: None, cpu_tasks: Vec::new(), cached: BTreeSet::new() }
     enum Liveness { Unknown, Up, Silent, Lost }
     enum Duty { InService, Cordoned, Draining }
     struct GpuSlot {
@@ -342,13 +342,13 @@ frozen! {
         max_instances: u32, value_micros: u64, warm_up_ms: u64, notice_ms: u64, withdraw_ms: u64,
         readiness: Option<Probe>, command: Vec<String>, env: BTreeMap<String, String>,
         working_dir: String, settle_ms: u64, evictions_per_h: u32,
-    } later { ranks: false, container: None }
+    } later { ranks: false, container: None, serving: Box::default() }
     struct Probe { http_path: String, port: u16, period_ms: u64, exec: Vec<String> }
     struct Filler {
         id: FillerId, spec: Arc<FillerSpec>, state: FillerState, instances: Vec<AllocationId>,
         last_number: u64, gpu_us: u128, evictions: u64, failures: u32, backoff_until_ms: u64,
         reason: String, calm_ms: u64, former: Vec<Former>, failure: Option<Failure>,
-    }
+    } later { rollout: Box::default() }
     enum FillerState { Active, Draining, Removing }
     struct Former { spec: Arc<FillerSpec>, last_number: u64 }
     struct Failure { number: u64, node: NodeId, exit_code: i32, message: String, at_ms: u64 }
@@ -356,7 +356,7 @@ frozen! {
     struct Allocation {
         id: AllocationId, owner: Owner, tenant: String, epoch: Epoch, bound_ms: u64,
         resources: Resources, notice_ms: u64, tasks: Vec<Task>, port: u16, stop: Option<Stop>,
-    }
+    } later { service: now::Service::default() }
     enum Owner { Gang { job: JobId, attempt: u32 }, Instance { filler: FillerId, number: u64 } }
     struct Epoch { incarnation: u64, index: u64 }
     struct Task {
@@ -368,7 +368,7 @@ frozen! {
     enum StopReason {
         Evicted { by: JobId }, Cancelled, Requeued, TaskFailed, NodeLost, NodeDrained, TimeLimit,
         Withdrawn, Redeployed, Resized, GpuDown, Reserved,
-    }
+    } later { Outbid, Hung, NeverReady }
 }
 
 // Queues and the calendar.

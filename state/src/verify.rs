@@ -534,6 +534,7 @@ impl Cluster {
             && self.texts.fresh_digest(version) == self.texts.digest()
             && fresh.derived.fabric_hash == self.derived.fabric_hash
             && fresh.derived.access_hash == self.derived.access_hash
+            && fresh.derived.secrets_digest == self.derived.secrets_digest
             && fresh.derived.tenants_digest == self.derived.tenants_digest
             && fresh.derived.usage_digest == self.derived.usage_digest;
         findings.check(digests, Check::DigestsFresh, String::new);
@@ -565,7 +566,8 @@ impl Cluster {
         findings.check(movable, Check::MovableDerived, String::new);
         let exclusive = fresh.derived.exclusive == self.derived.exclusive;
         findings.check(exclusive, Check::ExclusiveDerived, String::new);
-        let stopping = fresh.derived.stopping == self.derived.stopping;
+        let stopping = fresh.derived.stopping == self.derived.stopping
+            && fresh.derived.failing == self.derived.failing;
         findings.check(stopping, Check::StoppingDerived, String::new);
         let mix = fresh.derived.mix == self.derived.mix;
         findings.check(mix, Check::MixDerived, String::new);

@@ -395,6 +395,14 @@ pub enum Why {
     Tasks(TaskCounts),
     /// A task of an array never started, because the task of the parent array did not complete.
     Skipped,
+
+    // These are more causes why a filler has no more instances.
+    /// Instances that were told to end make room for it.
+    MakesRoom,
+    /// The GPUs that it could use are those of other fillers, which may keep them.
+    OtherFillers,
+    /// No GPU is free for another instance to try its new specification, and no more old instances leave for that.
+    TrialWaits,
 }
 
 /// Why a job without GPUs finds no cores or memory.

@@ -3,6 +3,7 @@
 
 mod control;
 mod explained;
+mod filler;
 mod needs;
 mod refusal;
 mod reservation;

@@ -131,6 +131,7 @@ fn filler_spec() -> FillerSpec {
         evictions_per_h: None,
         ranks: false,
         container: None,
+        serving: Box::default(),
         readiness: Some(Probe {
             http_path: Some("/health".into()),
             port: Some(8080),
@@ -160,6 +161,7 @@ fn small_filler() -> Command {
         evictions_per_h: Some(4),
         ranks: false,
         container: None,
+        serving: Box::default(),
         ..filler_spec()
     })
 }
@@ -174,6 +176,7 @@ fn task_report(phase: TaskPhase) -> TaskReport {
         port: 8081,
         message: "out of memory".into(),
         usage: None,
+        instance: None,
     }
 }
 
@@ -383,6 +386,9 @@ fn commands() -> Vec<(&'static str, Command)> {
         Command::Witness(_) => "witness",
         Command::ChangeJob { .. } => "change_job",
         Command::EndsTold(_) => "ends_told",
+        Command::ChangeFiller { .. } => "change-filler",
+        Command::SetSecret { .. } => "set-secret",
+        Command::RemoveSecret(_) => "remove-secret",
     };
     commands.into_iter().map(|command| (name(&command), command)).collect()
 }

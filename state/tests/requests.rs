@@ -140,6 +140,7 @@ fn no_more_fillers_than_the_bound() {
             evictions_per_h: None,
             ranks: false,
             container: None,
+            serving: Box::default(),
             readiness: None,
             command: vec!["serve".into()],
             env: Default::default(),

@@ -205,6 +205,7 @@ impl World {
                 port: 0,
                 message: String::new(),
                 usage: None,
+                instance: None,
             })
             .collect()
     }
@@ -308,6 +309,7 @@ fn filler_spec(name: &str, options: &Options<'_>) -> FillerSpec {
         evictions_per_h: None,
         ranks: false,
         container: None,
+        serving: Box::default(),
         readiness: None,
         command: vec![options.text("command").unwrap_or("serve").into()],
         env: BTreeMap::new(),

@@ -89,6 +89,9 @@ fn causes() -> Vec<Why> {
         Changed;
         Tasks(TaskCounts { completed: 7, failed: 1, ..TaskCounts::default() });
         Skipped;
+        MakesRoom;
+        OtherFillers;
+        TrialWaits;
     }
 }
 
@@ -129,9 +132,10 @@ fn refusals() -> Vec<Refusal> {
         Reservation("night".into());
         Token("ci".into());
         Replica(ReplicaId(7));
+        Secret("hf".into());
     };
     let counted = every! { Counted:
-        Jobs; Fillers; Queues; Reservations; Faults; Tokens; Revoked; Replicas;
+        Jobs; Fillers; Queues; Reservations; Faults; Tokens; Revoked; Replicas; Secrets;
     };
     let refusals = every! { Refusal:
         OldText { kind: Code::Conflict, text: "filler chat is being removed".into() };
@@ -173,6 +177,10 @@ fn refusals() -> Vec<Refusal> {
         TaskEnded { array: OWN, index: 3 };
         TimeReserved { job: OWN, more_s: 600 };
         TimePromised(OWN);
+        NothingToTry("chat".into());
+        NoCanary("chat".into());
+        NoEarlierFile("chat".into());
+        QueueHasFiller { queue: "lab".into(), filler: "chat".into() };
     };
     // The first of these are in the list above.
     let absent = absent.into_iter().skip(1).map(Refusal::Absent);
@@ -299,6 +307,7 @@ fn filler() -> FillerSpec {
         evictions_per_h: Some(4),
         ranks: false,
         container: None,
+        serving: Box::default(),
     }
 }
 

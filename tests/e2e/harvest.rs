@@ -62,8 +62,8 @@ fn a_filler_that_fails_shows_why() {
     deploy(&dev, folder.path(), "mended");
     wait("an instance", 60, || only(&dev));
     assert!(dev.json(&["filler", "show", "web"])["failure"].is_null());
-    let gone = dev.rowen(&["filler", "logs", "web", "--instance", &number]);
-    assert!(text(&gone.stderr).contains("neither runs nor is the last that failed"));
+    let kept = dev.rowen(&["filler", "logs", "web", "--instance", &number]);
+    assert_eq!(text(&kept.stderr), "no weights");
     dev.stop();
 }
 

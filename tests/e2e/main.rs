@@ -18,6 +18,7 @@ mod logs;
 mod queues;
 mod resume;
 mod rig;
+mod serving;
 mod shapes;
 mod steering;
 mod traces;

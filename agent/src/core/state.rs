@@ -236,6 +236,13 @@ impl Core {
         self.unacknowledged.insert(key, 0);
     }
 
+    /// Something has changed that reports say of a live task beside its phase.
+    pub fn report_again(&mut self, key: TaskKey) {
+        if self.task(&key).is_some_and(Task::lives) {
+            self.unacknowledged.insert(key, 0);
+        }
+    }
+
     /// An earlier task may have left something on these GPUs. No task starts there until [`Core::clean`] is called.
     /// Only for GPUs that the caller can ask the driver about.
     pub fn suspect(&mut self, gpus: impl IntoIterator<Item = Ordinal>) {

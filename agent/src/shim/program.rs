@@ -14,7 +14,7 @@ use nix::errno::Errno;
 
 use crate::{
     container::{Container, Place},
-    spec::Spec,
+    spec::{SECRET_PREFIX, Spec},
     user,
 };
 
@@ -48,7 +48,11 @@ pub(super) fn prepare(spec: &Spec) -> io::Result<()> {
 
 /// The program of process number `local`. It is looked for with the rights of the task's user.
 pub(super) fn find(spec: &Spec, local: usize) -> Result<Program, String> {
-    let env = &spec.processes[local];
+    let secrets = std::env::vars()
+        .filter_map(|(name, value)| Some((name.strip_prefix(SECRET_PREFIX)?.to_owned(), value)));
+    let mut env = spec.processes[local].clone();
+    env.extend(secrets.filter(|(name, _)| !crate::env::FENCING.contains(&name.as_str())));
+    let env = &env;
     let here = std::env::current_dir().map_err(|error| format!("task folder: {error}"))?;
     let dir = match spec.working_dir.as_str() {
         "" if spec.user.is_some() => user::folder(&here),

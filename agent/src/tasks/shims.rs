@@ -3,6 +3,7 @@
 //! What a shim does not do in time, the agent does. Never decides when a task starts or ends: `core` does.
 
 use std::{
+    collections::BTreeMap,
     fs::{self, File},
     io,
     os::{
@@ -23,6 +24,7 @@ use tokio::{
 
 use super::{failures::Failures, task_dir};
 use crate::{
+    cache::Cache,
     clock,
     core::{LAUNCH_FAILED, Phase, TaskKey},
     events::Event,
@@ -51,19 +53,37 @@ const LOOK: Duration = Duration::from_millis(250);
 /// orders in the life of a task.
 pub(crate) type Stops = mpsc::UnboundedSender<Order>;
 
-/// Starts a task in `dir` and follows it to its end. The task runs as `user`, or as the agent does.
+/// What a task needs beside its specification.
+pub(super) struct Needs {
+    /// The user that it runs as. `None`: it runs as the agent does.
+    pub(super) user: Option<user::Name>,
+    /// Its secrets, by variable.
+    pub(super) secrets: BTreeMap<String, String>,
+    /// Its files, and where the node keeps them.
+    pub(super) files: Vec<rowen_api::v1::KeyedFile>,
+    pub(super) cache: Cache,
+}
+
+/// Starts a task in `dir` and follows it to its end.
 pub(super) fn launch(
     shim: PathBuf,
     dir: PathBuf,
     spec: Spec,
-    user: Option<user::Name>,
+    needs: Needs,
     failures: Failures,
     events: mpsc::Sender<Event>,
 ) -> Stops {
-    let (stops, orders) = mpsc::unbounded_channel();
+    let (stops, mut orders) = mpsc::unbounded_channel();
     tokio::spawn(async move {
         let key = wire::key_of(&spec);
-        match start(shim, dir.clone(), spec, user, &events).await {
+        if let Err(end) = fetch(&needs, &dir, &mut orders).await {
+            if !events.is_closed() {
+                let _ = fs::remove_dir_all(&dir);
+                let _ = events.send(Event::Task(key, end)).await;
+            }
+            return;
+        }
+        match start(shim, dir.clone(), spec, needs, &events).await {
             Ok(stream) => follow(key, dir, stream, orders, events, START_LIMIT).await,
             // The folder may belong to the next agent by now.
             Err(_) if events.is_closed() => {}
@@ -80,11 +100,31 @@ pub(super) fn launch(
     stops
 }
 
+/// Puts the files of an instance into its folder. The error says how the instance has ended before it began. A file that
+/// cannot be had is a failure of the instance, so that it is tried on another node.
+async fn fetch(
+    needs: &Needs,
+    dir: &Path,
+    orders: &mut mpsc::UnboundedReceiver<Order>,
+) -> Result<(), Phase> {
+    if needs.files.is_empty() {
+        return Ok(());
+    }
+    let message = tokio::select! {
+        done = needs.cache.provide(&needs.files, dir) => match done {
+            Ok(()) => return Ok(()),
+            Err(error) => format!("{error:#}"),
+        },
+        _ = orders.recv() => "it was told to end while its files were fetched".to_owned(),
+    };
+    Err(Phase::Exited { code: LAUNCH_FAILED, message })
+}
+
 async fn start(
     shim: PathBuf,
     dir: PathBuf,
     mut spec: Spec,
-    user: Option<user::Name>,
+    Needs { user, secrets, .. }: Needs,
     events: &mpsc::Sender<Event>,
 ) -> anyhow::Result<UnixStream> {
     let mut found = None;
@@ -98,19 +138,27 @@ async fn start(
         if let Some(user) = found {
             spec.user = Some(user::prepare(&user, &dir, &mut spec.processes)?);
         }
-        start_shim(&shim, &dir, &spec).context("its shim could not be started")
+        start_shim(&shim, &dir, &spec, &secrets).context("its shim could not be started")
     };
     tokio::task::spawn_blocking(start).await?
 }
 
 /// Binds the task's socket, connects to it, and gives it to the new shim as its standard input. So the agent does not
 /// have to wait until the shim listens.
-fn start_shim(shim: &Path, dir: &Path, spec: &Spec) -> io::Result<UnixStream> {
+fn start_shim(
+    shim: &Path,
+    dir: &Path,
+    spec: &Spec,
+    secrets: &BTreeMap<String, String>,
+) -> io::Result<UnixStream> {
     json_file::write(&dir.join(spec::SPEC_FILE), spec)?;
     let listener = at_socket(dir, UnixListener::bind)?;
     let stream = at_socket(dir, UnixStream::connect)?;
     let mut command = tokio::process::Command::new(shim);
     command.arg("shim").arg(dir).env_clear().env("ROWEN_TASK_DIR", dir);
+    command.envs(
+        secrets.iter().map(|(name, value)| (format!("{}{name}", spec::SECRET_PREFIX), value)),
+    );
     command.stdin(Stdio::from(OwnedFd::from(listener))).stdout(Stdio::null());
     // It gets no process group of its own: the leader of a group may not start the session that the shim makes for
     // itself.
@@ -254,7 +302,7 @@ mod tests {
         let owner = OwnerSpec { kind: OwnerKind::Job, id: 17, name: String::new(), part: 1 };
         let task = task_dir::create(dir.path(), &owner, 0).unwrap();
         let spec = Spec::sample(owner);
-        let stream = start_shim(&program, &task, &spec).unwrap();
+        let stream = start_shim(&program, &task, &spec, &BTreeMap::new()).unwrap();
         let (events, mut queue) = events::queue();
         let (_stops, orders) = mpsc::unbounded_channel();
         let limit = Duration::from_millis(300);

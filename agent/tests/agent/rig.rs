@@ -277,6 +277,7 @@ pub(crate) fn config(dir: &Path, server: &str) -> Config {
         shim: PathBuf::from(env!("CARGO_BIN_EXE_rowen-agent-shim")),
         cgroup: true,
         copy_logs: None,
+        cache_bytes: None,
     }
 }
 

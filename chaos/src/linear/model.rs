@@ -217,6 +217,8 @@ fn step_filler(filler: Filler, op: &Op, result: Option<&Answer>) -> Option<Fille
             };
             fits.then_some(Present { id: known(*new), stage: Stage::Active })
         }
+        // The queue that a filler names may not guarantee enough. Queues are not in this model.
+        (Op::Deploy { .. }, Some(Answer::Refused(Code::Invalid)), _) => Some(filler),
         (Op::Deploy { .. }, Some(Answer::Refused(Code::Conflict)), Present { stage, .. }) => {
             (stage == Stage::Removing).then_some(filler)
         }

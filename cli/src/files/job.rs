@@ -13,7 +13,8 @@ use super::control::{self, Commas, OnTimeLimit};
 use super::moment::Moment;
 use super::resources::ResourcesFile;
 use super::shape::{NodesFile, TopologyFile, fill_in};
-use super::values::{Command, EnvValue, LABEL_PATTERN, Millis, NAME_PATTERN};
+use super::values::{Command, LABEL_PATTERN, Millis, NAME_PATTERN};
+use super::variables::{self, EnvValue};
 use super::{FileError, Kind, Problem, Source, empty, zeros};
 
 /// A training job: a gang of equal workers that start together or not at all.
@@ -196,6 +197,7 @@ impl JobFile {
         let warning =
             self.signal.as_deref().map(control::warning).transpose().map_err(of("signal"))?;
         let begin = self.begin.map(|begin| Moment::parse(&begin, now_ms()));
+        let [env, secrets] = variables::split(self.env);
         let mut spec = JobSpec {
             resources: Some(self.resources.message()),
             name: self.name,
@@ -205,7 +207,8 @@ impl JobFile {
             workers: self.workers,
             processes_per_worker: self.processes_per_worker,
             command: self.command.0,
-            env: self.env.into_iter().map(|(key, value)| (key, value.0)).collect(),
+            env,
+            secrets,
             working_dir: absolute(self.working_dir.as_deref(), cwd)?,
             time_limit_ms: self.time_limit.map_or(0, |limit| limit.0),
             notice_ms: Some(self.notice.0),

@@ -3,6 +3,7 @@
 //! A file is read, checked against every rule that can be checked without a cluster, and converted to the message
 //! that is sent to the server.
 
+mod cache;
 mod control;
 mod document;
 mod doubts;
@@ -23,6 +24,7 @@ mod script;
 mod shape;
 mod typed;
 mod values;
+mod variables;
 
 use std::fmt;
 
@@ -50,6 +52,11 @@ pub(crate) fn plain_text(path: &std::path::Path) -> anyhow::Result<String> {
 /// A duration as files have it, for flags.
 pub(crate) fn duration(text: &str) -> Result<std::time::Duration, String> {
     values::Millis::parse(text).map(|ms| std::time::Duration::from_millis(ms.0))
+}
+
+/// Parses a size as files write one of memory.
+pub(crate) fn size_bytes(text: &str) -> Result<u64, String> {
+    values::Mib::parse(text).map(|size| size.0.saturating_mul(1 << 20))
 }
 
 /// A duration as a file would have it.

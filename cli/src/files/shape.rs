@@ -106,7 +106,7 @@ pub(super) struct NodesFile {
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "LabelRule")]
-struct LabelFile {
+pub(super) struct LabelFile {
     /// Of which label.
     key: String,
     /// It has one of these values.
@@ -123,25 +123,26 @@ struct LabelFile {
 impl NodesFile {
     /// Rules that say nothing, or two things at once.
     pub(super) fn problems(&self) -> Vec<Problem> {
-        let mut problems = Vec::new();
-        for (name, rules) in [("labels", &self.labels), ("preferred", &self.preferred)] {
-            let unclear = rules.iter().enumerate().filter(|(_, rule)| !rule.is_clear());
-            problems.extend(unclear.map(|(at, _)| {
-                let text = "write exactly one of in, not_in and exists";
-                Problem::new(format!("nodes.{name}[{at}]"), text)
-            }));
-        }
+        let mut problems = LabelFile::problems("labels", &self.labels);
+        problems.extend(LabelFile::problems("preferred", &self.preferred));
         problems
     }
 }
 
 impl LabelFile {
+    /// What is wrong with the rules under a key of `nodes`.
+    pub(super) fn problems(key: &str, rules: &[LabelFile]) -> Vec<Problem> {
+        let unclear = rules.iter().enumerate().filter(|(_, rule)| !rule.is_clear());
+        let text = "write exactly one of in, not_in and exists";
+        unclear.map(|(at, _)| Problem::new(format!("nodes.{key}[{at}]"), text)).collect()
+    }
+
     fn is_clear(&self) -> bool {
         let tests = [self.any_of.is_some(), self.not_in.is_some(), self.exists.is_some()];
         tests.into_iter().filter(|test| *test).count() == 1
     }
 
-    fn message(&self) -> v1::LabelRule {
+    pub(super) fn message(&self) -> v1::LabelRule {
         let (test, values) = match (&self.any_of, &self.not_in, self.exists) {
             (Some(values), ..) => ("in", values.clone()),
             (_, Some(values), _) => ("not-in", values.clone()),

@@ -1,46 +1,77 @@
 //! Values of `env` exactly as they stand in a file. YAML and TOML would make `true` of `True`, and 493 of `0o755`.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeSet, fmt};
 
-use serde::Deserialize;
+use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, Visitor};
 use serde_json::Value;
 use toml::de::{DeTable, DeValue};
 
 use super::{Format, Problem};
 
-/// The part of a file that is looked at.
-#[derive(Deserialize)]
-struct File {
-    #[serde(default)]
-    env: BTreeMap<String, Option<String>>,
+/// Reads the texts of `env` in a YAML file, of those variables that are in `wanted`.
+#[derive(Clone, Copy)]
+struct Texts<'a> {
+    wanted: &'a BTreeSet<String>,
+    is_in_env: bool,
+}
+
+impl<'de> DeserializeSeed<'de> for Texts<'_> {
+    type Value = Vec<(String, String)>;
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
+        deserializer.deserialize_map(self)
+    }
+}
+
+impl<'de> Visitor<'de> for Texts<'_> {
+    type Value = Vec<(String, String)>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a map")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
+        let mut texts = Vec::new();
+        while let Some(key) = map.next_key::<String>()? {
+            if self.is_in_env && self.wanted.contains(&key) {
+                texts.push((key, map.next_value()?));
+            } else if !self.is_in_env && key == "env" {
+                texts = map.next_value_seed(Texts { is_in_env: true, ..self })?;
+            } else {
+                map.next_value::<IgnoredAny>()?;
+            }
+        }
+        Ok(texts)
+    }
 }
 
 /// Puts the text of each value of `env` in the place of what the parser made of it.
 pub(super) fn restore(text: &str, format: Format, tree: &mut Value) -> Result<(), Problem> {
     let Some(env) = tree.get_mut("env").and_then(Value::as_object_mut) else { return Ok(()) };
-    let is_text = |value: &Value| value.is_string() || value.is_null();
-    let is_word = |value: &Value| !value.is_object() && !value.is_array();
-    // Where a value is a table or a list, what follows refuses it with better words.
-    if env.values().all(is_text) || !env.values().all(is_word) {
+    let is_word = |value: &Value| value.is_number() || value.is_boolean();
+    let wanted: BTreeSet<String> =
+        env.iter().filter(|(_, value)| is_word(value)).map(|(key, _)| key.clone()).collect();
+    if wanted.is_empty() {
         return Ok(());
     }
     let typed = match format {
         Format::Toml => of_toml(text),
         // JSON is YAML, too.
-        Format::Yaml | Format::Json => of_yaml(text)?,
+        Format::Yaml | Format::Json => of_yaml(text, &wanted)?,
     };
     for (key, value) in typed {
-        if let Some(place) = env.get_mut(&key) {
+        if let Some(place) = env.get_mut(&key).filter(|_| wanted.contains(&key)) {
             *place = Value::String(value);
         }
     }
     Ok(())
 }
 
-fn of_yaml(text: &str) -> Result<Vec<(String, String)>, Problem> {
-    let file: File = serde_saphyr::from_str(text)
-        .map_err(|_| Problem::new("env", "a value is no text; put it in quotes"))?;
-    Ok(file.env.into_iter().filter_map(|(key, value)| Some((key, value?))).collect())
+fn of_yaml(text: &str, wanted: &BTreeSet<String>) -> Result<Vec<(String, String)>, Problem> {
+    serde_saphyr::with_deserializer_from_str(text, |file| {
+        Texts { wanted, is_in_env: false }.deserialize(file)
+    })
+    .map_err(|_| Problem::new("env", "a value is no text; put it in quotes"))
 }
 
 fn of_toml(text: &str) -> Vec<(String, String)> {
@@ -66,7 +97,7 @@ mod tests {
             ["NO", "y", "on", "True", "1_000", "0o755", "0xff", "+5", "0.10", "1e-3", "007"];
         let yaml: String =
             words.iter().enumerate().map(|(at, word)| format!("  V{at}: {word}\n")).collect();
-        let text = format!("name: a\nenv:\n{yaml}  Q: \"0.10\"\n");
+        let text = format!("name: a\nenv:\n{yaml}  Q: \"0.10\"\n  S: {{secret: hf}}\n");
         let mut tree = serde_saphyr::from_str::<Value>(&text).unwrap();
         restore(&text, Format::Yaml, &mut tree).unwrap();
         for (at, word) in words.iter().enumerate() {

@@ -1,4 +1,4 @@
-//! Values with units, as people write them: durations, memory, money, commands, variables.
+//! Values with units, as people write them: durations, memory, money, commands.
 //!
 //! Each parses to an integer of the smallest unit; nothing here passes through a float.
 
@@ -42,10 +42,6 @@ pub(crate) struct Mib(pub(crate) u64);
 /// Money: `1.25` dollars is 1,250,000 of these.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct MicroDollars(pub(crate) u64);
-
-/// The value of an environment variable; it is taken as it is written.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct EnvValue(pub(crate) String);
 
 /// What to run: a list of words, or one line for `sh -c`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -265,13 +261,6 @@ impl<'de> Deserialize<'de> for MicroDollars {
     }
 }
 
-// The file's own text stands in the place of numbers and booleans already: see `typed`.
-impl<'de> Deserialize<'de> for EnvValue {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<EnvValue, D::Error> {
-        String::deserialize(deserializer).map(EnvValue)
-    }
-}
-
 impl<'de> Deserialize<'de> for Command {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Command, D::Error> {
         deserializer.deserialize_any(Scalar {
@@ -361,7 +350,6 @@ schema_of!(Exclusive, "Exclusive", {
     "type": ["boolean", "string"],
     "enum": [false, true, "node", "nvlink"]
 });
-schema_of!(EnvValue, "EnvValue", { "type": ["string", "integer", "number", "boolean"] });
 schema_of!(Command, "Command", {
     "type": ["array", "string"],
     "items": { "type": "string" },

@@ -1,6 +1,6 @@
 //! Fillers on the screen: the list, the page of one, and their JSON.
 
-use rowen_api::v1::{Filler, FillerSpec, Instance};
+use rowen_api::v1::{CachedFile, Filler, FillerSpec, FillerStory, Instance, LabelRule};
 use rowen_state::usual_settle_ms;
 use serde::Serialize;
 
@@ -35,6 +35,11 @@ pub(crate) struct FillerView {
     gpu_ms: u64,
     evictions: u64,
     failure: Option<FailureView>,
+    /// Of its file: proven, fresh, trial or canary.
+    stage: String,
+    measured_warm_up_ms: Option<u64>,
+    /// Instances that failed or hung.
+    restarts: u64,
 }
 
 /// The last instance that ended by itself since the filler was deployed.
@@ -76,6 +81,17 @@ pub(crate) struct FillerSpecView {
     /// It has RANK and the like, too.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     ranks: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    queue: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    spread: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    node_labels: Vec<LabelRule>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    cache: Vec<CachedFile>,
+    /// Names of secrets, by variable.
+    #[serde(skip_serializing_if = "std::collections::BTreeMap::is_empty")]
+    secrets: std::collections::BTreeMap<String, String>,
 }
 
 /// How an instance says that it serves.
@@ -86,6 +102,14 @@ struct ProbeView {
     port: Option<u64>,
     period_ms: u64,
     exec: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    failures: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    timeout_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    replace_after_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    start_limit_ms: Option<u64>,
 }
 
 /// One instance.
@@ -95,7 +119,7 @@ struct InstanceView {
     node: Option<String>,
     /// Ordinals.
     gpus: Vec<u32>,
-    /// pending, warming, ready or draining.
+    /// pending, warming, ready, unready or draining.
     state: String,
     since_unix_ms: u64,
     /// When a draining one is killed.
@@ -103,6 +127,8 @@ struct InstanceView {
     reason: Option<String>,
     /// host:port of a ready one.
     address: Option<String>,
+    /// No gang evicts it.
+    guaranteed: bool,
 }
 
 impl FillerSpecView {
@@ -125,12 +151,21 @@ impl FillerSpecView {
                 port: words::some(probe.port.into()),
                 period_ms: probe.period_ms,
                 exec: probe.exec.clone(),
+                failures: words::some(probe.failures.into()),
+                timeout_ms: words::some(probe.timeout_ms),
+                replace_after_ms: words::some(probe.replace_after_ms),
+                start_limit_ms: words::some(probe.start_limit_ms),
             }),
             command: spec.command.clone(),
             env: spec.env.clone(),
             working_dir: words::some_text(&spec.working_dir),
             container: words::some_text(&spec.container),
             ranks: spec.ranks,
+            queue: words::some_text(&spec.queue),
+            spread: words::some_text(&spec.spread),
+            node_labels: spec.node_labels.clone(),
+            cache: spec.cache.clone(),
+            secrets: spec.secrets.clone(),
         }
     }
 
@@ -160,6 +195,9 @@ impl FillerView {
             instances: filler.instances.iter().map(InstanceView::new).collect(),
             gpu_ms: filler.gpu_ms,
             evictions: filler.evictions,
+            stage: filler.stage.clone(),
+            measured_warm_up_ms: filler.measured_warm_up_ms,
+            restarts: filler.restarts,
             failure: filler.failure.as_ref().map(|failure| FailureView {
                 instance: failure.instance,
                 node: failure.node.clone(),
@@ -211,6 +249,7 @@ impl InstanceView {
             deadline_unix_ms: words::some(instance.deadline_ms),
             reason: words::some_text(&instance.reason),
             address: words::some_text(&instance.address),
+            guaranteed: instance.guaranteed,
         }
     }
 }
@@ -268,9 +307,31 @@ pub(crate) fn show(filler: &FillerView, now_ms: u64, colour: bool) -> String {
         None => String::new(),
         Some(most) => format!("; after {most} within an hour, only its minimum is started"),
     };
+    let name = &spec.name;
+    let rollout = match filler.stage.as_str() {
+        "trial" => {
+            format!("the new file has not served yet; `rowen filler rollback {name}` gives it up")
+        }
+        "canary" => format!("the new file waits for `rowen filler promote {name}` or `rollback`"),
+        _ => String::new(),
+    };
+    let guaranteed = filler.instances.iter().filter(|one| one.guaranteed).count() as u64;
+    let guarantee = spec.queue.as_ref().map(|queue| {
+        format!("{} on the guarantee of queue {queue}", words::count(guaranteed, "instance"))
+    });
+    let warm_up = match (filler.measured_warm_up_ms, duration_text(spec.warm_up_ms)) {
+        (Some(ms), said) => format!("{} measured, {said} in its file", span(ms)),
+        (None, said) => said,
+    };
+    let files: Vec<&str> = spec
+        .cache
+        .iter()
+        .map(|file| if file.name.is_empty() { &*file.from } else { &file.name })
+        .collect();
     let pairs = [
         ("State", Tint::of_state(&filler.state).paint(&filler.state, colour)),
         ("Reason", filler.reason.clone().unwrap_or_default()),
+        ("Rollout", rollout),
         ("Failed", filler.failure.as_ref().map_or_else(String::new, |one| one.text(now_ms))),
         ("Model", spec.model.clone().unwrap_or_default()),
         ("Asks for", format!("{}{settle}", spec.shape())),
@@ -291,7 +352,10 @@ pub(crate) fn show(filler: &FillerView, now_ms: u64, colour: bool) -> String {
                 spec.tenant
             ),
         ),
-        ("Warm-up", duration_text(spec.warm_up_ms)),
+        ("Keeps", guarantee.unwrap_or_default()),
+        ("Spread", spec.spread.clone().unwrap_or_default()),
+        ("Files", words::shortened(&files.join(", "), 200)),
+        ("Warm-up", warm_up),
         ("Notice", format!("{}{withdraw}", duration_text(spec.notice_ms))),
         ("Command", words::command(&spec.command)),
         ("Folder", spec.working_dir.clone().unwrap_or_default()),
@@ -327,4 +391,29 @@ fn instances(filler: &FillerView, now_ms: u64, colour: bool) -> String {
     };
     let header = ["ID", "NODE", "GPUS", "STATE", "FOR", "ADDRESS", "NOTE"];
     columns(&header, filler.instances.iter().map(row).collect(), colour)
+}
+
+/// `filler story`.
+pub(crate) fn story(story: &FillerStory, colour: bool) -> String {
+    if story.events.is_empty() {
+        return "Nothing has happened that this replica knows of.".to_owned();
+    }
+    let row = |event: &rowen_api::v1::FillerEvent| {
+        vec![
+            word(words::utc(event.at_unix_ms)),
+            word(event.instance.map_or("-".to_owned(), |number| number.to_string())),
+            word(event.node.as_deref().unwrap_or("-")),
+            word(&event.what),
+        ]
+    };
+    let table = columns(
+        &["TIME", "INSTANCE", "NODE", "WHAT"],
+        story.events.iter().map(row).collect(),
+        colour,
+    );
+    if story.is_cut {
+        format!("Older lines are left out; ask for more with -n.\n{table}")
+    } else {
+        table
+    }
 }

@@ -103,6 +103,9 @@ pub(crate) struct JobSpecView {
     #[serde(skip_serializing_if = "Option::is_none")]
     script: Option<String>,
     env: BTreeMap<String, String>,
+    /// Names of secrets, by variable.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    secrets: BTreeMap<String, String>,
     working_dir: Option<String>,
     time_limit_ms: Option<u64>,
     notice_ms: Option<u64>,
@@ -206,6 +209,7 @@ impl JobSpecView {
             command: spec.command.clone(),
             script: words::some_text(&spec.script),
             env: spec.env.clone(),
+            secrets: spec.secrets.clone(),
             working_dir: words::some_text(&spec.working_dir),
             time_limit_ms: words::some(spec.time_limit_ms),
             notice_ms: spec.notice_ms,

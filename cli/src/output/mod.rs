@@ -8,6 +8,7 @@ pub(crate) mod calendar;
 pub(crate) mod cells;
 pub(crate) mod cluster;
 mod csv;
+pub(crate) mod endpoints;
 pub(crate) mod fabric;
 pub(crate) mod filler;
 pub(crate) mod health;

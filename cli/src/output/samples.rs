@@ -357,6 +357,9 @@ pub(crate) fn filler() -> Filler {
         instances: vec![leaving, instance(2, "node4", "ready", "10.0.0.4:30001")],
         gpu_ms: 45_000_000,
         evictions: 5,
+        restarts: 3,
+        stage: "proven".into(),
+        measured_warm_up_ms: Some(24_000),
         reason: "every other GPU is taken".into(),
         failure: Some(Failure {
             instance: 1,

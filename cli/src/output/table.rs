@@ -32,7 +32,7 @@ impl Tint {
             }
             "holding" | "starting" | "stopping" | "pending" | "warming" | "draining" | "held"
             | "bound" | "removing" | "cordoned" | "silent" => Tint::Busy,
-            "failed" | "down" | "lost" => Tint::Bad,
+            "failed" | "down" | "lost" | "unready" => Tint::Bad,
             "cancelled" | "drained" | "unknown" | "exited" => Tint::Faint,
             _ => Tint::Plain,
         }

@@ -1,6 +1,6 @@
-//! Tokens on the screen.
+//! Tokens and secrets on the screen.
 
-use rowen_api::v1::Token;
+use rowen_api::v1::{Secret, Token};
 
 use super::table::{columns, word};
 use crate::moment;
@@ -22,4 +22,13 @@ pub(crate) fn list(tokens: &[Token], colour: bool) -> String {
         tokens.iter().map(row).collect(),
         colour,
     )
+}
+
+/// One line a secret.
+pub(crate) fn secrets(secrets: &[Secret], colour: bool) -> String {
+    if secrets.is_empty() {
+        return "No secrets: set one with `rowen secret set NAME`.".to_owned();
+    }
+    let row = |secret: &Secret| vec![word(&secret.name), word(moment::both(secret.set_unix_ms))];
+    columns(&["NAME", "SET"], secrets.iter().map(row).collect(), colour)
 }

@@ -64,6 +64,9 @@ pub(crate) struct AgentArgs {
     /// `17`, and only the user of its tasks can read them.
     #[arg(long, value_name = "DIR")]
     copy_logs: Option<PathBuf>,
+    /// How much disk the files of fillers may take in `--dir`: 500GiB. Left out: half of that disk.
+    #[arg(long, value_name = "SIZE", value_parser = crate::files::size_bytes)]
+    cache_size: Option<u64>,
 }
 
 /// Runs the agent.
@@ -107,6 +110,7 @@ fn config(args: AgentArgs, tls: Option<&Path>) -> anyhow::Result<Config> {
         shim,
         cgroup,
         copy_logs: args.copy_logs,
+        cache_bytes: args.cache_size,
     })
 }
 

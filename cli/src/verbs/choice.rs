@@ -290,6 +290,15 @@ pub(super) async fn cluster_version(client: &mut Client) -> Result<u32, CallErro
     Ok(client.call(request, list_jobs).await?.cluster_version)
 }
 
+/// Refuses a request with new fields until all replicas are upgraded. Until then the leader may be one that drops them.
+pub(super) async fn needs_version_3(client: &mut Client, what: &str) -> anyhow::Result<()> {
+    anyhow::ensure!(
+        cluster_version(client).await? >= 3,
+        "the cluster runs an older build, which would ignore a part of {what}; upgrade it first"
+    );
+    Ok(())
+}
+
 /// Several jobs.
 #[derive(Debug, Args)]
 pub(crate) struct JobIdsArgs {

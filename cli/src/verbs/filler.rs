@@ -1,12 +1,16 @@
-//! `filler deploy`, `validate`, `list`, `show`, `logs`, `drain`, `remove`.
+//! `filler deploy`, `promote`, `rollback`, `scale`, `validate`, `list`, `show`, `story`, `logs`, `drain`, `remove`.
 
 use clap::{Args, Subcommand};
 use rowen_api::v1::{
-    DeployFillerRequest, DrainFillerRequest, GetFillerRequest, ListFillersRequest,
-    ReadInstanceLogsRequest, RemoveFillerRequest,
+    ChangeFillerRequest, DeployFillerRequest, DrainFillerRequest, FillerSpec, GetFillerRequest,
+    ListFillersRequest, Probe, ReadFillerStoryRequest, ReadInstanceLogsRequest,
+    RemoveFillerRequest,
+    change_filler_request::{Change, Promote, Rollback, Scale},
 };
 use rowen_client::{Client, fillers, now_ms};
 
+use super::choice::needs_version_3;
+use super::endpoints::{self, EndpointsArgs};
 use super::file::{FileArgs, ValidateArgs, check_each};
 use super::log_sink::Sink;
 use super::logs::{self, Log, LogPart};
@@ -23,6 +27,16 @@ use crate::output::filler::{self, FillerListView, FillerSpecView, FillerView};
 pub(crate) enum FillerVerb {
     /// Create the filler of a file, or change the one of that name.
     Deploy(DeployArgs),
+    /// Let the file of a canary replace all instances.
+    Promote(FillerNameArgs),
+    /// Go back to the last file that served. The numbers of instances stay.
+    Rollback(FillerNameArgs),
+    /// Change how many instances a filler may have. None starts anew for that.
+    Scale(ScaleArgs),
+    /// Print the instances that clients may call, or keep a file of them for nginx, Envoy or llm-d.
+    Endpoints(EndpointsArgs),
+    /// Print what happened to a filler and to its instances, and who asked for it.
+    Story(StoryArgs),
     /// Check a filler file without a cluster.
     Validate(ValidateArgs),
     /// List fillers.
@@ -30,7 +44,7 @@ pub(crate) enum FillerVerb {
     List(WatchArgs),
     /// Show one filler and its instances.
     Show(FillerNameArgs),
-    /// Print what a filler's instances wrote: those that run, or the last that failed.
+    /// Print what a filler's instances wrote: those that run, or one that has ended.
     Logs(InstanceLogsArgs),
     /// End a filler's instances, with their notice, and start no more until it is deployed again.
     Drain(FillerNameArgs),
@@ -50,6 +64,40 @@ pub(crate) struct DeployArgs {
     /// Change a key of the file: --set instances.max=4.
     #[arg(long, value_name = "KEY=VALUE")]
     set: Vec<String>,
+    /// Start one instance of the new file beside the others, and wait for `filler promote` or `filler rollback`.
+    #[arg(long)]
+    canary: bool,
+}
+
+/// `filler scale`.
+#[derive(Debug, Args)]
+pub(crate) struct ScaleArgs {
+    /// Name of the filler.
+    #[arg(value_name = "FILLER")]
+    name: String,
+    /// The most instances that it may have. To end all of them, use `filler drain`.
+    #[arg(value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    max: u32,
+    /// Its new minimum. Left out: it stays, but is N at most.
+    #[arg(long, value_name = "N")]
+    min: Option<u32>,
+}
+
+/// `filler story`.
+#[derive(Debug, Args)]
+pub(crate) struct StoryArgs {
+    /// Name of the filler.
+    #[arg(value_name = "FILLER")]
+    name: String,
+    /// Only what happened to this instance.
+    #[arg(short = 'i', long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    instance: Option<u64>,
+    /// Only what happened within this time.
+    #[arg(long, value_name = "DURATION", value_parser = crate::files::duration)]
+    since: Option<std::time::Duration>,
+    /// Print the newest N lines.
+    #[arg(short = 'n', long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    limit: u32,
 }
 
 /// `filler logs`.
@@ -80,6 +128,18 @@ pub(crate) struct FillerNameArgs {
 pub(super) fn run(global: &GlobalArgs, verb: FillerVerb) -> Outcome {
     match verb {
         FillerVerb::Deploy(args) => client(global, async |s| deploy(s, args).await),
+        FillerVerb::Promote(args) => client(global, async |s| {
+            change(s, &args.name, Change::Promote(Promote {}), "Promoted").await
+        }),
+        FillerVerb::Rollback(args) => client(global, async |s| {
+            change(s, &args.name, Change::Rollback(Rollback {}), "Rolled back").await
+        }),
+        FillerVerb::Scale(ScaleArgs { name, max, min }) => {
+            let scale = Change::Scale(Scale { max_instances: max, min_instances: min });
+            client(global, async |s| change(s, &name, scale, "Scaled").await)
+        }
+        FillerVerb::Endpoints(args) => client(global, async |s| endpoints::run(s, args).await),
+        FillerVerb::Story(args) => client(global, async |s| story(s, args).await),
         FillerVerb::Validate(args) => validate(Output::new(global.output), &args),
         FillerVerb::List(args) => client(global, async |s| list(s, args).await),
         FillerVerb::Show(args) => client(global, async |s| show(s, args.name).await),
@@ -107,10 +167,57 @@ async fn deploy(session: &mut Session, args: DeployArgs) -> Outcome {
     }
     let spec = FillerFile::spec(&source, &std::env::current_dir()?)?;
     let name = spec.name.clone();
-    let request = DeployFillerRequest { request: session.client.request_id(), spec: Some(spec) };
+    if args.canary || is_new(&spec) {
+        needs_version_3(&mut session.client, "this deployment").await?;
+    }
+    let request = DeployFillerRequest {
+        request: session.client.request_id(),
+        spec: Some(spec),
+        canary: args.canary,
+    };
     let send = |ch, r| async move { fillers(ch).deploy_filler(r).await };
     let index = session.client.call(request, send).await?.index;
-    session.changed("filler", &name, index, &format!("Deployed filler {name}."))
+    let text = match args.canary {
+        true => format!(
+            "Deployed a canary of filler {name}. `rowen filler promote {name}` lets it replace the others."
+        ),
+        false => format!("Deployed filler {name}."),
+    };
+    session.changed("filler", &name, index, &text)
+}
+
+/// Whether a filler has fields that replicas of the first release drop without a word.
+fn is_new(spec: &FillerSpec) -> bool {
+    let is_patient = |probe: &Probe| {
+        [probe.failures.into(), probe.timeout_ms, probe.replace_after_ms, probe.start_limit_ms]
+            != [0; 4]
+    };
+    [&spec.queue, &spec.spread, &spec.container].iter().any(|text| !text.is_empty())
+        || !(spec.node_labels.is_empty() && spec.cache.is_empty() && spec.secrets.is_empty())
+        || spec.readiness.as_ref().is_some_and(is_patient)
+}
+
+async fn change(session: &mut Session, name: &str, change: Change, done: &str) -> Outcome {
+    let request = ChangeFillerRequest {
+        request: session.client.request_id(),
+        name: name.to_owned(),
+        change: Some(change),
+    };
+    let send = |ch, r| async move { fillers(ch).change_filler(r).await };
+    let index = session.client.call(request, send).await?.index;
+    session.changed("filler", name, index, &format!("{done} filler {name}."))
+}
+
+async fn story(session: &mut Session, args: StoryArgs) -> Outcome {
+    let request = ReadFillerStoryRequest {
+        name: args.name,
+        instance: args.instance.unwrap_or(0),
+        lines: args.limit,
+        since_ms: args.since.map_or(0, |since| now_ms().saturating_sub(since.as_millis() as u64)),
+    };
+    let read = |ch, r| async move { fillers(ch).read_filler_story(r).await };
+    let story = session.client.call(request, read).await?;
+    session.print(&story, |story| filler::story(story, session.out.colour))
 }
 
 async fn list(session: &mut Session, args: WatchArgs) -> Outcome {

@@ -14,6 +14,7 @@ pub(crate) mod choice;
 pub(crate) mod cluster;
 pub(crate) mod completion;
 pub(crate) mod debug;
+mod endpoints;
 pub(crate) mod fabric;
 mod file;
 pub(crate) mod filler;
@@ -30,6 +31,7 @@ pub(crate) mod queue;
 pub(crate) mod replay;
 mod runtime;
 pub(crate) mod schema;
+pub(crate) mod secret;
 pub(crate) mod serve;
 pub(crate) mod session;
 mod sim;
@@ -76,6 +78,7 @@ pub(crate) fn run(args: RowenArgs) -> Outcome {
         Verb::Cluster(verb) => cluster::run(global, verb),
         Verb::Cert(verb) => cert::run(global, verb),
         Verb::Token(verb) => client(global, async |s| token::run(s, verb).await),
+        Verb::Secret(verb) => client(global, async |s| secret::run(s, verb).await),
         Verb::Login => client(global, async |s| login::login(s).await),
         Verb::Logout => client(global, async |s| login::logout(s).await),
         Verb::WhoAmI => client(global, async |s| token::whoami(s).await),

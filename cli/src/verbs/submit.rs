@@ -10,7 +10,7 @@ use rowen_api::v1::{Job, JobSpec, JobState, PlanJobRequest, SubmitJobRequest, Su
 use rowen_client::{jobs, line, note};
 use serde::Serialize;
 
-use super::choice::{cluster_version, id_of};
+use super::choice::{id_of, needs_version_3};
 use super::file::{ValidateArgs, check_each};
 use super::follow::{self, is_undecided};
 use super::session::Session;
@@ -107,10 +107,8 @@ fn blame(error: anyhow::Error) -> Outcome {
 }
 
 async fn send(session: &mut Session, mut spec: JobSpec) -> anyhow::Result<SubmitJobResponse> {
-    if is_new(&spec) && cluster_version(&mut session.client).await? == 0 {
-        anyhow::bail!(
-            "the cluster runs an older build, which would ignore a part of this job; upgrade it first"
-        );
+    if is_new(&spec) {
+        needs_version_3(&mut session.client, "this job").await?;
     }
     for parent in spec.after.iter_mut().filter(|parent| parent.job == spec.name) {
         parent.job = id_of(&mut session.client, &parent.job).await?;
@@ -133,6 +131,7 @@ fn is_new(spec: &JobSpec) -> bool {
     ];
     texts.iter().any(|text| !text.is_empty())
         || !spec.environment.is_empty()
+        || !spec.secrets.is_empty()
         || spec.signal.is_some()
         || spec.requeue_at_limit
         || is_put_off(spec)

@@ -145,6 +145,7 @@ pub fn filler(notice_ms: u64) -> FillerSpec {
         evictions_per_h: None,
         ranks: false,
         container: None,
+        serving: Box::default(),
         readiness: None,
         command: vec!["serve".into()],
         env: Default::default(),

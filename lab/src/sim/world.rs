@@ -534,6 +534,7 @@ fn report((allocation, rank): TaskKey, task: &Task, phase: TaskPhase) -> TaskRep
         port: 0,
         message: String::new(),
         usage: None,
+        instance: None,
     }
 }
 

@@ -168,6 +168,7 @@ impl World {
                     port: 0,
                     message: String::new(),
                     usage: None,
+                    instance: None,
                 });
             }
         }

@@ -480,6 +480,7 @@ pub(crate) mod tests {
             evictions_per_h: None,
             ranks: false,
             container: None,
+            serving: Box::default(),
             readiness: None,
             command: vec!["true".into()],
             env: Default::default(),

@@ -20,7 +20,8 @@ pub(crate) enum Fate {
     Evictable,
     /// It is being stopped already, and what it leaves behind is not promised to a gang.
     Leaving,
-    /// It stays for all that planning can tell: a gang, an instance some of whose GPUs were promised to a gang, or what should
+    /// It stays for all that planning can tell: a gang, an instance on a guarantee or some of whose GPUs were promised to a gang,
+    /// or what should
     /// have ended long ago.
     Staying,
 }
@@ -95,6 +96,7 @@ pub(crate) fn fate(view: &Cluster, allocation: &Allocation) -> Fate {
     match allocation.owner {
         _ if leaving == Some(true) => Fate::Leaving,
         _ if leaving == Some(false) => Fate::Staying,
+        _ if allocation.service.guaranteed.is_some() => Fate::Staying,
         // This holds even where all its GPUs are faulty: it may have the cores that a gang lacks.
         Owner::Instance { .. } => Fate::Evictable,
         Owner::Gang { .. } if allocation.resources.preemptible => Fate::Evictable,
@@ -110,7 +112,7 @@ fn loss_micros(view: &Cluster, allocation: &Allocation) -> u128 {
     };
     let Some(filler) = view.fillers().get(filler) else { return EVICTION_MICROS };
     let age_ms = view.now_ms().saturating_sub(allocation.bound_ms);
-    let lost_ms = u128::from(filler.spec.warm_up_ms.min(age_ms) + allocation.notice_ms);
+    let lost_ms = u128::from(filler.warm_up_ms().min(age_ms) + allocation.notice_ms);
     let gpus = u128::from(allocation.resources.place_gpus());
     let value_micros = allocation.resources.earned_micros(filler.spec.value_micros);
     EVICTION_MICROS + gpus * (u128::from(value_micros) * lost_ms / HOUR_MS)

@@ -132,6 +132,11 @@ impl<'a> Overlay<'a> {
         ask
     }
 
+    /// What an instance of a filler needs.
+    pub(crate) fn claim_of(&mut self, spec: &rowen_state::FillerSpec) -> Claim {
+        self.catalogue.claim(spec, self.view.index())
+    }
+
     /// Nodes that get gangs last.
     pub(crate) fn suspects(&self) -> &[NodePos] {
         &self.suspects

@@ -1,11 +1,14 @@
 //! Fill: instances of fillers start on GPUs that no gang could use.
 //!
-//! Every filler gets its minimum first, then the one that earns most for each GPU-hour gets what it may have. An instance goes to
-//! the node with the fewest free GPUs that holds it, of equal ones to the one in the fullest block. So whole nodes and whole blocks
-//! are filled last.
+//! Every filler gets its minimum first, then the one that earns most for each GPU-hour gets what it may have. Where no GPU is
+//! free, instances of fillers that earn less are told to end ([`room`]). An instance goes to the node with the fewest free GPUs
+//! that holds it, of equal ones to the one in the fullest block. So whole nodes and whole blocks are filled last.
 
+mod census;
 mod nodes;
+mod room;
 mod shares;
+mod spread;
 
 use std::{
     cmp::Reverse,
@@ -13,15 +16,17 @@ use std::{
 };
 
 use rowen_planted::{Bug, planted};
-use rowen_state::{
-    AllocationId, Cluster, Decision, Filler, FillerId, FillerState, Owner, Place, Why,
-};
-use rowen_topology::Level;
+use rowen_state::{Decision, Filler, FillerId, FillerState, Place, Revision, Stage, Why};
+use rowen_topology::{Level, NodePos};
 
-use self::nodes::{Stay, candidates};
+use self::{
+    census::Census,
+    nodes::{Stay, Tier, Victims, Wish, candidates},
+    spread::Spread,
+};
 use crate::{
     ask::Claim,
-    capacity::{domains::domains, draft::Draft},
+    capacity::{counts::Pool, domains::domains, draft::Draft},
     ledger::Ledger,
     reason,
     trial::Trial,
@@ -35,25 +40,27 @@ pub(crate) fn fill<'a>(ledger: &Ledger<'a>, trial: &mut Trial<'a>, most: usize) 
     }
     let mut filling = Filling::new(ledger, &mut trial.draft, most);
     let mut order: Vec<&Filler> =
-        view.fillers().values().filter(|filler| starts(view, filler)).collect();
+        view.fillers().values().filter(|filler| filler.state == FillerState::Active).collect();
     order.sort_by_key(|filler| (Reverse(filler.spec.value_micros), filler.id));
     if planted(Bug::ValueIgnored) {
         order.sort_by_key(|filler| filler.id);
     }
-    for filler in &order {
-        filling.start(filler, filler.spec.min_instances, Stay::of(filler, 0));
+    for filler in order.iter().filter(|filler| filler.rollout.owed > 0) {
+        filling.grow(filler, Revision::Present, Tier::Owed, filling.census.may_have(filler));
     }
-    order.retain(|filler| !filling.worn.contains(&filler.id));
     for filler in &order {
-        filling.start(filler, filler.spec.max_instances, Stay::of(filler, filler.spec.settle_ms));
+        filling.grow(filler, main(filler), Tier::Minimum, filler.spec.min_instances);
+    }
+    for filler in &order {
+        filling.beyond_minimum(filler);
     }
     filling.give_reasons();
     filling.decisions
 }
 
-/// Whether the filler may start instances now.
-fn starts(view: &Cluster, filler: &Filler) -> bool {
-    filler.state == FillerState::Active && filler.backoff_until_ms <= view.now_ms()
+/// The specification with which most instances of a filler start.
+fn main(filler: &Filler) -> Revision {
+    if filler.is_on_trial() { Revision::Fallback } else { Revision::Present }
 }
 
 struct Filling<'f, 'a> {
@@ -63,79 +70,132 @@ struct Filling<'f, 'a> {
     most: usize,
     /// Free GPUs of each block before anything was filled.
     block_free: Vec<u32>,
-    /// Instances that stay, with those of this plan.
-    instances: BTreeMap<FillerId, u32>,
-    /// Fillers that are evicted as often as they accept, evictions of this plan included.
-    worn: BTreeSet<FillerId>,
+    census: Census<'a>,
     /// Claims for which no node has room any more.
     used_up: BTreeSet<(Claim, Stay)>,
+    /// The nodes of the instances that this plan starts for fillers that spread.
+    spread_on: BTreeMap<FillerId, Vec<NodePos>>,
 }
 
 impl<'f, 'a> Filling<'f, 'a> {
     fn new(ledger: &Ledger<'a>, draft: &'f mut Draft<'a>, most: usize) -> Self {
-        let view = ledger.view;
-        let fillers = view.fillers().iter();
-        let mut instances: BTreeMap<FillerId, u32> =
-            fillers.map(|(id, filler)| (id, filler.instances.len() as u32)).collect();
-        // An instance that leaves is replaced before it has gone, where there is room.
         let evicted = ledger.given.iter().flat_map(|given| &given.victims).copied();
-        let leaving: BTreeSet<AllocationId> =
-            view.stopping().map(|allocation| allocation.id).chain(evicted).collect();
-        let mut evictions: BTreeMap<FillerId, u64> = BTreeMap::new();
-        for allocation in leaving.into_iter().filter_map(|id| view.allocations().get(id)) {
-            if let Owner::Instance { filler, .. } = allocation.owner {
-                *instances.get_mut(&filler).expect("its filler exists") -= 1;
-                *evictions.entry(filler).or_default() += u64::from(allocation.stop.is_none());
-            }
-        }
-        let is_worn = |filler: &&Filler| {
-            let more = evictions.get(&filler.id).copied().unwrap_or(0);
-            let more = if planted(Bug::ForgetsOwnEvictions) { 0 } else { more };
-            filler.is_worn_after(more, view.now_ms())
-        };
-        let worn = view.fillers().values().filter(is_worn).map(|filler| filler.id).collect();
+        let census = Census::new(ledger.view, evicted.collect());
         let blocks = domains(draft.index(), Level::Block);
         let block_free = blocks.map(|block| draft.free_in(block)).collect();
-        let (decisions, used_up) = (Vec::new(), BTreeSet::new());
-        Filling { draft, decisions, most, block_free, instances, worn, used_up }
+        let (decisions, used_up, spread_on) = Default::default();
+        Filling { draft, decisions, most, block_free, census, used_up, spread_on }
     }
 
     fn is_full(&self) -> bool {
         self.decisions.len() >= self.most
     }
 
-    /// Starts instances of a filler until there are `up_to`, or there is no room, or the plan is full.
-    fn start(&mut self, filler: &Filler, up_to: u32, stay: Stay) {
-        let claim = Claim::new(&filler.spec.resources, self.draft.index());
-        let have = self.instances[&filler.id];
-        if have >= up_to || self.used_up.contains(&(claim, stay)) {
+    /// Gives a filler all that it may have. A specification on trial gets its one instance as soon as the one that worked
+    /// has one, but last once it has failed.
+    fn beyond_minimum(&mut self, filler: &'a Filler) {
+        let most = self.census.may_have(filler);
+        if filler.is_on_trial() {
+            let first = if filler.rollout.backoff.streak == 0 { most.min(1) } else { most };
+            self.grow(filler, Revision::Fallback, Tier::Beyond, first);
+            self.grow(filler, Revision::Present, Tier::Beyond, most);
+        }
+        self.grow(filler, main(filler), Tier::Beyond, most);
+        self.replace_in_place(filler, most);
+    }
+
+    /// Starts instances until the filler has `wanted`, or there is no room, or the plan is full. Then it makes room.
+    fn grow(&mut self, filler: &'a Filler, revision: Revision, tier: Tier, wanted: u32) {
+        let now_ms = self.draft.view.now_ms();
+        let room = |census: &Census<'_>, wanted| {
+            filler.room_for(revision, census.has(filler), wanted, now_ms)
+        };
+        let owed = if tier == Tier::Owed { filler.rollout.owed } else { u32::MAX };
+        let count = room(&self.census, wanted).min(owed);
+        if count == 0 || self.is_full() {
             return;
         }
-        let places = self.places(&claim, (up_to - have) as usize, stay);
-        let now = have + places.len() as u32;
-        self.instances.insert(filler.id, now);
-        let start = |place| Decision::StartInstance { filler: filler.id, place };
-        self.decisions.extend(places.into_iter().map(start));
-        if now < up_to && !self.is_full() {
-            self.used_up.insert((claim, stay));
+        let Some(wish) = Wish::of(self.draft, filler, revision, tier) else { return };
+        let lacks = count - self.start(&wish, count);
+        if lacks == 0 || self.draft.view.meta().version < 3 {
+            return;
+        }
+        let takes = tier != Tier::Owed && may_outbid(filler, revision);
+        let takes = takes && self.census.has_cheaper(filler) && !planted(Bug::DearWaits);
+        if !takes && !self.census.awaits(filler) {
+            return;
+        }
+        let mut lacks = lacks.saturating_sub(self.await_leavers(&wish, lacks));
+        if filler.rollout.stage == Stage::Fresh {
+            // Few instances leave for a specification that has never served.
+            lacks = lacks.min(room(&self.census, filler.spec.min_instances.max(1)));
+        }
+        // Beyond its minimum a filler waits for its last victims before it names more. Each cycle may share out the GPUs
+        // that are coming free in another way, and would find that one more instance has to leave.
+        if takes && (tier == Tier::Minimum || !self.census.awaits(filler)) {
+            self.evict(&wish, lacks, Victims::Cheaper);
         }
     }
 
-    /// Places for so many instances, if there are as many, no more than there may be decisions.
-    fn places(&mut self, claim: &Claim, wanted: usize, stay: Stay) -> Vec<Place> {
-        let wanted = wanted.min(self.most - self.decisions.len());
+    /// Starts up to `count` instances on free GPUs. Returns how many.
+    fn start(&mut self, wish: &Wish<'a>, count: u32) -> u32 {
+        if self.used_up.contains(&(wish.claim, wish.stay)) {
+            return 0;
+        }
+        let (filler, wanted) =
+            (wish.filler.id, (count as usize).min(self.most - self.decisions.len()));
+        let mut places = Vec::new();
+        let mut spread =
+            Spread::of(self.draft.view, wish, &self.census, self.spread_on.get(&filler));
+        if let Some(spread) = &mut spread {
+            while spread.widen(wanted - places.len()) {
+                let mut admits = |pos| spread.admits(pos);
+                places.extend(self.places(wish, wanted - places.len(), &mut admits));
+            }
+        }
+        if places.len() < wanted {
+            places.extend(self.places(wish, wanted - places.len(), &mut |_| true));
+        }
+        let started = places.len() as u32;
+        for place in places {
+            self.census.starts(wish.filler, wish.revision);
+            if wish.filler.spec.serving.spread.is_some() {
+                self.spread_on
+                    .entry(filler)
+                    .or_default()
+                    .extend(self.draft.view.pos_of(place.node));
+            }
+            self.decisions.push(match wish.revision {
+                Revision::Present => Decision::StartInstance { filler, place },
+                Revision::Fallback => Decision::StartFallback { filler, place },
+            });
+        }
+        if started < count && !self.is_full() && wish.paused(self.draft.view).next().is_none() {
+            self.used_up.insert((wish.claim, wish.stay));
+        }
+        started
+    }
+
+    /// Places for so many instances, if there are as many. `admits` is asked before each one is taken.
+    fn places(
+        &mut self,
+        wish: &Wish<'_>,
+        wanted: usize,
+        admits: &mut dyn FnMut(NodePos) -> bool,
+    ) -> Vec<Place> {
+        let claim = &wish.claim;
         if claim.is_share() {
-            return shares::fill(self.draft, claim, &self.block_free, wanted, stay);
+            return shares::fill(self.draft, wish, &self.block_free, wanted, admits);
         }
         let mut places = Vec::new();
-        for (pos, instances) in candidates(self.draft, claim, &self.block_free) {
-            let will_do = stay.gpus(self.draft, pos);
+        for (pos, instances) in candidates(self.draft, wish, &self.block_free) {
+            let will_do = wish.gpus(self.draft, pos);
             for _ in 0..instances {
                 if places.len() >= wanted {
                     return places;
                 }
                 let free = self.draft.room(pos).free.and(will_do);
-                let Some(gpus) = free.lowest(claim.gpus) else { break };
+                let Some(gpus) = free.lowest(claim.gpus).filter(|_| admits(pos)) else { break };
                 places.push(Place { node: self.draft.rooms().node(pos), gpus });
                 self.draft.take_free(pos, gpus, claim, 1);
             }
@@ -143,41 +203,132 @@ impl<'f, 'a> Filling<'f, 'a> {
         places
     }
 
+    /// Where no GPU is free for the successors of old instances, some of these leave first: a quarter at a time, and only
+    /// one at a time where the filler would fall below its minimum.
+    fn replace_in_place(&mut self, filler: &'a Filler, most: u32) {
+        let (view, has) = (self.draft.view, self.census.has(filler));
+        if has.earlier == 0 || has.present >= most.max(1) || !may_take(filler, view.now_ms()) {
+            return;
+        }
+        if has.all() > most && self.census.is_worn(filler) && !filler.is_on_trial() {
+            return; // no successor could start
+        }
+        let Some(wish) = Wish::of(self.draft, filler, Revision::Present, Tier::Owed) else {
+            return;
+        };
+        let under_way = self.census.under_way(filler);
+        let at_a_time = if filler.is_on_trial() { 1 } else { filler.batch(has) };
+        let left = if filler.is_on_trial() { 1 } else { most }.saturating_sub(has.present);
+        let wanted = at_a_time.saturating_sub(under_way).min(left);
+        // GPUs that have not settled are free all the same, and no instance leaves while there are some.
+        let wanted = wanted
+            - self.start(
+                &wish,
+                wanted.min(filler.room_for(Revision::Present, has, most, view.now_ms())),
+            );
+        self.evict(&wish, wanted, Victims::Own);
+        if self.census.under_way(filler) == 0 {
+            self.evict(&wish, wanted.min(1), Victims::OwnMinimum);
+        }
+        let serves = has.present >= filler.spec.min_instances.max(1) && !filler.is_on_trial();
+        if serves
+            && self.census.under_way(filler) == 0
+            && !self.census.awaits(filler)
+            && !self.is_full()
+        {
+            // No successor can ever stand where the old instances are, and enough new ones serve elsewhere.
+            let old = self.census.staying(filler).filter(|one| filler.is_former(one));
+            let victims = old.take(at_a_time as usize).map(|one| one.id).collect();
+            self.make_room(filler, victims, 0);
+        }
+    }
+
     fn give_reasons(&mut self) {
         let view = self.draft.view;
         for filler in view.fillers().values() {
-            let Some(reason) = self.reason(filler) else { continue };
-            if !view.is_told_of(filler, reason.as_ref()) && !self.is_full() {
+            if self.is_full() {
+                return; // some fillers may not have had their turn
+            }
+            let reason = self.reason(filler);
+            if !view.is_told_of(filler, reason.as_ref()) {
                 self.decisions.push(Decision::Unfilled { filler: filler.id, reason });
             }
         }
     }
 
-    /// Why a filler has no more instances, which is nothing where it has all that it may have. `None`: the plan was full before its
-    /// turn.
-    fn reason(&mut self, filler: &Filler) -> Option<Option<Why>> {
-        let claim = Claim::new(&filler.spec.resources, self.draft.index());
+    /// Why a filler has no more instances. `None`: it has all that it may have.
+    fn reason(&mut self, filler: &'a Filler) -> Option<Why> {
+        let (view, has) = (self.draft.view, self.census.has(filler));
         if filler.state != FillerState::Active {
-            return Some(Some(Why::Drained));
+            return Some(Why::Drained);
         }
-        if self.instances[&filler.id] >= filler.spec.max_instances {
-            return Some(None);
+        if self.census.is_promised_room(filler) {
+            return Some(Why::MakesRoom);
         }
-        if !starts(self.draft.view, filler) {
-            return Some(Some(Why::Pauses));
+        let tries = filler.is_on_trial() && has.present == 0;
+        let counted = if filler.is_on_trial() { has.earlier } else { has.all() };
+        let is_stuck =
+            has.earlier > 0 && !filler.is_on_trial() && self.census.under_way(filler) == 0;
+        if counted >= filler.spec.max_instances && !tries && !is_stuck {
+            return None;
         }
+        let revision = if tries { Revision::Present } else { main(filler) };
+        let Some(wish) = Wish::of(self.draft, filler, revision, Tier::Beyond) else {
+            return Some(Why::Pauses);
+        };
         if let Some(times) = filler.spec.evictions_per_h
-            && self.worn.contains(&filler.id)
+            && self.census.is_worn(filler)
         {
-            return Some(Some(Why::OftenEvicted { times }));
+            return Some(Why::OftenEvicted { times });
         }
-        let stay = Stay::of(filler, filler.spec.settle_ms);
-        self.used_up.contains(&(claim, stay)).then(|| Some(self.no_room(&claim, stay)))
+        let paused: Vec<NodePos> = wish.paused(view).collect();
+        let has_room = |pos| self.draft.count(&wish.claim, Pool::Free).at(pos) > 0;
+        if paused.into_iter().any(has_room) || (is_stuck && !may_take(filler, view.now_ms())) {
+            return Some(Why::Pauses);
+        }
+        Some(
+            reason::no_such_node(self.draft, &wish.claim)
+                .unwrap_or_else(|| self.no_room(&wish, tries)),
+        )
     }
 
-    fn no_room(&mut self, claim: &Claim, stay: Stay) -> Why {
-        let reserved = stay.is_kept_from_some(self.draft.view);
-        let never = reason::no_such_node(self.draft, claim);
-        never.unwrap_or(Why::NoNodeFree { some_reserved: reserved })
+    fn no_room(&mut self, wish: &Wish<'_>, tries: bool) -> Why {
+        let (view, has) = (self.draft.view, self.census.has(wish.filler).all());
+        if tries && wish.filler.rollout.tried {
+            return Why::TrialWaits;
+        }
+        if has < wish.filler.spec.min_instances.max(1) && view.meta().version >= 3 {
+            let mut fit = |pool| {
+                self.draft
+                    .count(&wish.claim, pool)
+                    .nodes()
+                    .iter()
+                    .map(|fit| u32::from(*fit))
+                    .sum::<u32>()
+            };
+            if fit(Pool::Free) == 0 && fit(Pool::Evicted) > has {
+                return Why::OtherFillers;
+            }
+        }
+        Why::NoNodeFree { some_reserved: wish.stay.is_kept_from_some(view) }
+    }
+}
+
+/// Whether instances of other fillers may be told to end for a specification. One that has served keeps that right after a
+/// crash, because a cheaper filler takes the GPU while the node pauses.
+fn may_outbid(filler: &Filler, revision: Revision) -> bool {
+    match (revision, filler.rollout.stage) {
+        (Revision::Fallback, _) | (_, Stage::Proven) => true,
+        (_, Stage::Fresh) => filler.rollout.backoff.streak < 2,
+        (_, Stage::Trial | Stage::Canary) => !filler.rollout.tried,
+    }
+}
+
+/// Whether old instances of a filler may be told to end for its present specification. One bad node does not forbid that. A
+/// trial gets one chance.
+fn may_take(filler: &Filler, now_ms: u64) -> bool {
+    match filler.is_on_trial() {
+        true => !filler.rollout.tried,
+        false => filler.rollout.backoff.streak < 2 && !filler.is_halted(now_ms),
     }
 }

@@ -1,4 +1,4 @@
-//! Instances that are replaced by new ones, and fillers that are evicted too often.
+//! Instances that gangs evict, fillers that are evicted too often, and how clusters of version 2 replace instances.
 
 use rowen_state::{
     AllocationId, Command, Decision, Filler, FillerSpec, GpuMask, Place, Plan, TaskPhase, Why,
@@ -13,12 +13,12 @@ fn web(min_instances: u32, max: u32) -> FillerSpec {
     FillerSpec { min_instances, warm_up_ms, notice_ms, withdraw_ms, ..filler("web", 1, max) }
 }
 
-fn deployed(world: &World) -> &Filler {
+pub(crate) fn deployed(world: &World) -> &Filler {
     world.cluster.filler_named("web").unwrap()
 }
 
 /// The instances to which clients are sent. `!` marks one that is leaving.
-fn listed(world: &World) -> String {
+pub(crate) fn listed(world: &World) -> String {
     let (filler, now_ms) = (deployed(world), world.cluster.now_ms());
     let all = filler.instances.iter().map(|id| world.cluster.allocations().get(*id).unwrap());
     let listed = all.filter(|one| filler.lists(one, now_ms));
@@ -28,16 +28,16 @@ fn listed(world: &World) -> String {
 }
 
 /// All bound tasks come up.
-fn up(world: &mut World) {
+pub(crate) fn up(world: &mut World) {
     let reports = world.task_reports(|allocation, rank| {
         (allocation.tasks[rank].phase == TaskPhase::Bound).then_some(TaskPhase::Running)
     });
     world.apply(Command::Report(reports));
 }
 
-/// A fabric on which a filler has as many instances as it can.
+/// A cluster of version 2 on which a filler has as many instances as it can.
 fn serving(fabric: &str, filler: FillerSpec) -> World {
-    let mut world = World::new(fabric);
+    let mut world = World::released(fabric);
     world.deploy(filler);
     world.settle();
     up(&mut world);
@@ -55,13 +55,13 @@ fn fail(world: &mut World) {
 }
 
 /// All tasks that were told to end do so.
-fn down(world: &mut World) {
+pub(crate) fn down(world: &mut World) {
     let reports = world
         .task_reports(|allocation, _| allocation.stop.map(|_| TaskPhase::Exited { code: 143 }));
     world.apply(Command::Report(reports));
 }
 
-fn drain(world: &mut World, name: &str) {
+pub(crate) fn drain(world: &mut World, name: &str) {
     let node = world.node(name);
     world.apply(Command::DrainNode { node, reason: "by a test".into() });
     world.settle();

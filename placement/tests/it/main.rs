@@ -22,6 +22,8 @@ mod properties;
 mod queues;
 mod restores;
 mod retries;
+mod rollouts;
+mod serving;
 mod shapes;
 mod shifts;
 mod singles;

@@ -396,14 +396,19 @@ fn nothing_is_left_idle(cluster: &Cluster) {
     {
         return;
     }
+    if cluster.fillers().values().any(|filler| filler.reason == Some(Why::MakesRoom)) {
+        return;
+    }
     for filler in cluster.fillers().values() {
         let may = filler.state == FillerState::Active
             && filler.backoff_until_ms <= cluster.now_ms()
+            && !filler.is_on_trial()
             && filler.instances.len() < filler.spec.max_instances as usize;
         let fits = may
             && cluster
                 .nodes()
                 .values()
+                .filter(|node| !filler.rollout.backoff.pauses(node.id, cluster.now_ms()))
                 .any(|node| workers_on(cluster, node, &filler.spec.resources, Gone::Nobody) > 0);
         assert!(!fits, "{} could start: {:?}", filler.spec.name, filler.reason);
     }

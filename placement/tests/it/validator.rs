@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_state::{
     AllocationId, Cluster, Decision, FillerId, FillerState, GpuMask, GpuSlot, JobId, JobState,
-    NodeId, Owner, Place, Plan, Resources,
+    NodeId, Owner, Place, Plan, Resources, Revision,
 };
 use rowen_topology::Level;
 
@@ -72,7 +72,13 @@ impl<'a> Seen<'a> {
             Decision::Grow { job, places, victims, .. } => self.growth(*job, places, victims),
             Decision::Move { job, places, victims, .. } => self.moves(*job, places, victims),
             Decision::Yield { job, to, .. } => self.yields(*job, *to),
-            Decision::StartInstance { filler, place } => self.instance(*filler, *place),
+            Decision::StartInstance { filler, place } => {
+                self.instance(*filler, Revision::Present, *place)
+            }
+            Decision::StartFallback { filler, place } => {
+                self.instance(*filler, Revision::Fallback, *place)
+            }
+            Decision::MakeRoom { filler, victims, .. } => self.room(*filler, victims),
             Decision::Swap { job, places, victims, .. } => self.swap(*job, places, victims),
             Decision::Spare { job, nodes } => nodes.iter().for_each(|node| self.spare(*job, *node)),
             Decision::Wait { job, .. } => {
@@ -267,19 +273,34 @@ impl<'a> Seen<'a> {
         }
     }
 
-    fn instance(&mut self, filler: FillerId, place: Place) {
+    fn room(&mut self, id: FillerId, victims: &[AllocationId]) {
+        let fillers = self.cluster.fillers();
+        for victim in victims {
+            let one = self.cluster.allocations().get(*victim).unwrap();
+            let (own, theirs) =
+                (fillers.get(id).unwrap(), fillers.get(one.owner.filler().unwrap()).unwrap());
+            let is_cheaper = theirs.spec.value_micros < own.spec.value_micros && one.is_evictable();
+            assert!(is_cheaper || theirs.id == id && own.is_former(one), "{victim} may stay");
+            assert!(one.stop.is_none() && self.victims.insert(*victim), "{victim} leaves already");
+        }
+    }
+
+    fn instance(&mut self, filler: FillerId, revision: Revision, place: Place) {
         let known = self.cluster.fillers().get(filler).expect("the filler exists");
         assert_eq!(known.state, FillerState::Active, "{filler} may not start");
-        assert!(known.backoff_until_ms <= self.cluster.now_ms(), "{filler} pauses");
-        let stays = |id: &&AllocationId| {
-            let stop = self.cluster.allocations().get(**id).unwrap().stop;
-            stop.is_none() && !self.victims.contains(id)
-        };
-        let running = known.instances.iter().filter(stays).count() as u32;
-        let instances = self.instances.entry(filler).or_insert(running);
-        *instances += 1;
-        assert!(*instances <= known.spec.max_instances, "{filler} has {instances} instances");
-        let resources = known.spec.resources.clone();
+        let (spec, backoff) =
+            known.startable(revision, self.cluster.now_ms()).expect("it does not pause");
+        assert!(!backoff.pauses(place.node, self.cluster.now_ms()), "{filler} pauses there");
+        let staying = self
+            .cluster
+            .instances_of(known)
+            .filter(|one| one.stays() && !self.victims.contains(&one.id));
+        let started = self.instances.entry(filler).or_default();
+        *started += 1;
+        let (instances, most) = (*started + staying.count() as u32, known.spec.max_instances);
+        let beside = if known.is_steady() { 0 } else { most.div_ceil(4) };
+        assert!(instances <= most + beside, "{filler} has {instances} instances");
+        let resources = spec.resources.clone();
         let alone = self.alone.get(&place.node).is_some_and(|(_, whole)| *whole);
         assert!(!alone, "{filler} beside a gang that wants to be alone");
         self.place(place, &resources, &[], None);

@@ -21,8 +21,18 @@ pub(crate) struct World {
 impl World {
     /// The drawn fabric, every node up.
     pub(crate) fn new(text: &str) -> World {
-        let (cluster, principal) = (Cluster::newest(), "operator");
-        let mut world = World { cluster, index: 0, now_ms: 1_000_000, principal };
+        World::of(Cluster::newest(), text)
+    }
+
+    /// The same in a cluster of version 2.
+    pub(crate) fn released(text: &str) -> World {
+        let mut world = World::of(Cluster::new(1), text);
+        world.apply(Command::RaiseVersion { to: 2, asked: Vec::new() });
+        world
+    }
+
+    fn of(cluster: Cluster, text: &str) -> World {
+        let mut world = World { cluster, index: 0, now_ms: 1_000_000, principal: "operator" };
         world.apply(Command::SetFabric(drawing::parse(text).unwrap()));
         let nodes: Vec<NodeId> = world.cluster.nodes().iter().map(|(id, _)| id).collect();
         for node in nodes {
@@ -162,6 +172,7 @@ impl World {
                         port: 0,
                         message: String::new(),
                         usage: None,
+                        instance: None,
                     });
                 }
             }
@@ -289,6 +300,13 @@ fn line(cluster: &Cluster, decision: &Decision) -> String {
         Decision::StartInstance { filler, place } => {
             format!("instance of {filler} on {}", on(&[*place]))
         }
+        Decision::StartFallback { filler, place } => {
+            format!("fallback of {filler} on {}", on(&[*place]))
+        }
+        Decision::MakeRoom { filler, victims, starts } => {
+            let victims: Vec<u64> = victims.iter().map(|id| id.0).collect();
+            format!("room for {starts} of {filler}, evicting {victims:?}")
+        }
         Decision::Move { job, places, victims, why } => {
             let victims: Vec<u64> = victims.iter().map(|id| id.0).collect();
             format!("move {job} to {}, evicting {victims:?} ({})", on(places), said(job, why))
@@ -355,6 +373,7 @@ pub(crate) fn filler(name: &str, gpus: u32, max: u32) -> FillerSpec {
         evictions_per_h: None,
         ranks: false,
         container: None,
+        serving: Box::default(),
         readiness: None,
         command: vec!["serve".into()],
         env: Default::default(),

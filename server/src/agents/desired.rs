@@ -3,23 +3,33 @@
 use std::collections::BTreeSet;
 
 use rowen_api::v1::{Desired, DesiredTask, ServerMessage, Text, server_message::Kind};
-use rowen_state::{Cluster, NodeId, TextId};
+use rowen_state::{AllocationId, Cluster, NodeId, TaskPhase, TextId};
 
 use super::Sessions;
+use crate::{config::Config, convert, secrets};
 
-/// What a task runs if its agent is too old for it.
-const TOO_OLD: &str = "echo 'rowen: the agent of this node is older than the control plane, and knows no scripts, \
-                       containers and output files yet; update it' >&2; exit 125";
+/// Why a task fails whose agent is too old for it.
+const TOO_OLD: &str = "the agent of this node is older than the control plane, and knows no scripts, containers, \
+                       output files, cached files and secrets yet; update it";
 
 impl Sessions {
     /// Sends `desired` to the agent of a node, if that is connected.
-    pub(crate) fn desire(&self, view: &Cluster, node: NodeId, mut desired: Desired) {
+    pub(crate) fn desire(
+        &self,
+        config: &Config,
+        view: &Cluster,
+        node: NodeId,
+        mut desired: Desired,
+    ) {
+        desired.tasks.iter_mut().for_each(|task| add_secrets(config, view, task));
         let mut attached = self.attached();
         let Some(session) = attached.nodes.get_mut(&node) else { return };
         if !session.machine.takes_texts {
-            desired.tasks.iter_mut().filter(|task| is_new(task)).for_each(|task| {
-                task.command = ["sh", "-c", TOO_OLD].map(str::to_owned).to_vec();
-            });
+            desired
+                .tasks
+                .iter_mut()
+                .filter(|task| is_new(task))
+                .for_each(|task| fail(task, TOO_OLD));
         }
         let keys = desired.tasks.iter().flat_map(|task| [&task.script, &task.environment]);
         let named: BTreeSet<Vec<u8>> = keys.filter(|key| !key.is_empty()).cloned().collect();
@@ -38,9 +48,30 @@ impl Sessions {
     }
 }
 
+/// Gives a task that is still to be launched the values of its secrets.
+fn add_secrets(config: &Config, view: &Cluster, task: &mut DesiredTask) {
+    let own = view.allocations().get(AllocationId(task.allocation));
+    let own = own.filter(|own| own.tasks[task.rank as usize].phase == TaskPhase::Bound);
+    let Some(refs) = own.and_then(|own| convert::secrets_of(view, own)) else { return };
+    match secrets::values(config, view, refs) {
+        Ok(values) => task.secrets = values,
+        Err(why) => fail(task, &why),
+    }
+}
+
+/// Makes a task say in its log why it cannot run, and end as one does that could not be launched.
+fn fail(task: &mut DesiredTask, why: &str) {
+    task.command =
+        ["sh", "-c", r#"echo "rowen: $0" >&2; exit 125"#, why].map(str::to_owned).to_vec();
+    (task.script, task.container, task.cache, task.secrets) = Default::default();
+}
+
 /// Whether the first release's agent would run something else than was asked for.
 fn is_new(task: &DesiredTask) -> bool {
     let names = [&task.container, &task.output, &task.error];
     let keys = [&task.script, &task.environment];
-    names.iter().any(|name| !name.is_empty()) || keys.iter().any(|key| !key.is_empty())
+    names.iter().any(|name| !name.is_empty())
+        || keys.iter().any(|key| !key.is_empty())
+        || !task.cache.is_empty()
+        || !task.secrets.is_empty()
 }

@@ -43,6 +43,7 @@ const SEE_JOBS: &[&str] = &[
     "JobService/WatchJob",
     "JobService/ReadLogs",
     "FillerService/ReadInstanceLogs",
+    "FillerService/GetEndpoints",
 ];
 const SUBMIT_JOBS: &[&str] = &[
     "JobService/PlanJob",
@@ -51,6 +52,9 @@ const SUBMIT_JOBS: &[&str] = &[
     "JobService/CancelJob",
     "JobService/RequeueJob",
     "JobService/ChangeJob",
+    "AccessService/SetSecret",
+    "AccessService/ListSecrets",
+    "AccessService/RemoveSecret",
 ];
 /// Shows how much of the cluster is used and reserved, and by whom, but no jobs.
 const SEE_USAGE: &[&str] = &[
@@ -68,6 +72,7 @@ const SEE_ALL: &[&str] = &[
     "FabricService/ListHealth",
     "FillerService/ListFillers",
     "FillerService/GetFiller",
+    "FillerService/ReadFillerStory",
     "ClusterService/WatchOccupancy",
     "ServerReflection/*",
 ];
@@ -157,7 +162,7 @@ fn may(view: &Cluster, who: &str, path: &str, version: http::Version) -> bool {
     if let Some(token) = token {
         request = request.header("authorization", token);
     }
-    authorize(view, Some(&caller), &request.body(Body::empty()).unwrap()).is_ok()
+    authorize(view, false, Some(&caller), &request.body(Body::empty()).unwrap()).is_ok()
 }
 
 /// Every RPC of every service that is compiled in.
@@ -279,7 +284,7 @@ fn the_log_says_who_and_from_where() {
     let (caller, _) = caller("tenant/lab");
     let request = http::Request::builder().uri("/rowen.v1.JobService/SubmitJob");
     let request = request.version(http::Version::HTTP_2).body(Body::empty()).unwrap();
-    let principal = authorize(&view(), Some(&caller), &request).ok().unwrap();
+    let principal = authorize(&view(), false, Some(&caller), &request).ok().unwrap();
     assert_eq!(principal.to_string(), "tenant/lab@192.0.2.7");
     assert_eq!(principal.tenant(), Some("lab"));
     assert_eq!(Principal::own("planner").to_string(), "planner");

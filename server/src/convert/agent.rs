@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use rowen_api::v1;
 use rowen_state::{
-    Allocation, AllocationId, Cluster, Command, FieldError, GpuMask, Group, Job, NodeId,
-    NodeReport, Owner, Probe, Reader, RunOptions, TaskPhase, TaskReport, Text, TextId, Words,
+    Allocation, AllocationId, Cluster, Command, FieldError, GpuMask, Group, InstanceReport, Job,
+    NodeId, NodeReport, Owner, Probe, Reader, RunOptions, SecretRefs, Serving, TaskPhase,
+    TaskReport, Text, TextId, Words,
 };
 
 use super::{
@@ -90,6 +91,7 @@ struct Program<'a> {
     working_dir: Option<&'a str>,
     processes: u32,
     probe: Option<&'a Probe>,
+    serving: Option<&'a Serving>,
     job_number: u64,
     user: &'a str,
     run: RunOptions,
@@ -104,6 +106,7 @@ fn program<'a>(cluster: &'a Cluster, allocation: &Allocation) -> Option<Program<
             working_dir: job.spec.working_dir.as_deref(),
             processes: job.spec.processes_per_worker,
             probe: None,
+            serving: None,
             job_number: job.own_id,
             user: crate::rights::user(job),
             run: RunOptions {
@@ -121,6 +124,7 @@ fn program<'a>(cluster: &'a Cluster, allocation: &Allocation) -> Option<Program<
                 working_dir: spec.working_dir.as_deref(),
                 processes: 1,
                 probe: spec.readiness.as_ref(),
+                serving: Some(&spec.serving),
                 job_number: 0,
                 user: "",
                 run: RunOptions {
@@ -136,6 +140,12 @@ fn program<'a>(cluster: &'a Cluster, allocation: &Allocation) -> Option<Program<
 fn task(cluster: &Cluster, allocation: &Allocation, rank: usize, now_ms: u64) -> v1::DesiredTask {
     let program = program(cluster, allocation).expect("an owner outlives its allocation");
     let probe = program.probe.cloned().unwrap_or_default();
+    let patience = program.serving.map(|serving| serving.patience).unwrap_or_default();
+    let files = program.serving.into_iter().flat_map(|serving| &serving.cache);
+    let keyed = |file: &rowen_state::CachedFile| v1::KeyedFile {
+        key: format!("{:032x}", file.key()),
+        file: Some(super::filler::file_to_proto(file)),
+    };
     v1::DesiredTask {
         allocation: allocation.id.0,
         rank: rank as u32,
@@ -156,16 +166,23 @@ fn task(cluster: &Cluster, allocation: &Allocation, rank: usize, now_ms: u64) ->
             withdraw_ms: (stop.since_ms + stop.withdraw_ms).saturating_sub(now_ms),
             deadline_ms: stop.deadline_ms,
             reason: match allocation.owner {
-                Owner::Gang { .. } => Words::new(cluster, Reader::Tenant(&allocation.tenant)),
-                Owner::Instance { .. } => Words::new(cluster, Reader::Everything),
-            }
-            .stop(stop.reason),
+                Owner::Gang { .. } => {
+                    Words::new(cluster, Reader::Tenant(&allocation.tenant)).stop(stop.reason)
+                }
+                Owner::Instance { .. } => {
+                    Words::new(cluster, Reader::Everything).instance_stop(stop.reason)
+                }
+            },
         }),
         has_probe: program.probe.is_some(),
         probe_path: on_wire(probe.http_path),
         probe_port: on_wire(probe.port).into(),
         probe_period_ms: probe.period_ms,
         probe_exec: probe.exec,
+        probe_failures: on_wire(patience.failures),
+        probe_timeout_ms: on_wire(patience.timeout_ms),
+        cache: files.map(keyed).collect(),
+        secrets: BTreeMap::new(), // filled in when it is sent
         cpus: allocation.resources.cpus,
         memory_mib: allocation.resources.memory_mib,
         gpu_milli: on_wire(allocation.resources.gpu_milli),
@@ -180,6 +197,20 @@ fn task(cluster: &Cluster, allocation: &Allocation, rank: usize, now_ms: u64) ->
         script: key(program.run.script),
         environment: key(program.run.environment),
     }
+}
+
+/// The secrets of an allocation's tasks. `None`: they have none.
+pub(crate) fn secrets_of<'a>(
+    cluster: &'a Cluster,
+    allocation: &Allocation,
+) -> Option<&'a SecretRefs> {
+    let secrets = match allocation.owner {
+        Owner::Gang { job, .. } => &cluster.jobs().get(job)?.spec.run.secrets,
+        Owner::Instance { filler, .. } => {
+            &cluster.fillers().get(filler)?.spec_of(allocation).serving.secrets
+        }
+    };
+    (!secrets.names.is_empty()).then_some(secrets)
 }
 
 /// The key by which the agent finds a text. It is empty if there is none.
@@ -294,6 +325,14 @@ pub(crate) fn task_report(node: NodeId, report: &v1::TaskReport) -> TaskReport {
         port: u16::try_from(report.port).unwrap_or(0),
         message: report.message.chars().take(500).collect(),
         usage: report.usage.as_ref().map(|usage| Box::new(usage_from_proto(usage))),
+        instance: (!report.probe_got.is_empty() || report.cached.is_some()).then(|| {
+            let keys = |cached: &v1::CachedKeys| {
+                let keys = cached.keys.iter().take(rowen_state::CACHED_FILES);
+                keys.filter_map(|key| u128::from_str_radix(key, 16).ok()).collect()
+            };
+            let probe_got = given(report.probe_got.chars().take(500).collect::<String>());
+            Box::new(InstanceReport { probe_got, cached: report.cached.as_ref().map(keys) })
+        }),
     }
 }
 

@@ -2,12 +2,14 @@
 
 use rowen_api::v1;
 use rowen_state::{
-    Allocation, Cluster, FieldError, Filler, FillerSpec, FillerState, Probe, Reader, TaskPhase,
-    Words, gpu_ms, usual_settle_ms,
+    Allocation, CachedFile, Cluster, FieldError, Filler, FillerSpec, FillerState, Patience, Probe,
+    Reader, SecretRefs, Serving, Stage, TaskPhase, Words, gpu_ms, usual_settle_ms,
 };
 
 use super::{
-    given, node_name, on_wire, or_default, ordinals, reason_to_proto, resources_from_proto,
+    given,
+    job::{rule_to_proto, rules_from_proto},
+    node_name, on_wire, or_default, ordinals, reason_to_proto, resources_from_proto,
     resources_to_proto,
 };
 
@@ -15,7 +17,21 @@ const DEFAULT_PERIOD_MS: u64 = 1_000;
 
 /// Fills in the defaults. The caller still has to check the limits, with [`FillerSpec::validate`].
 pub fn filler_spec_from_proto(spec: v1::FillerSpec) -> Result<FillerSpec, FieldError> {
+    let patience = spec.readiness.as_ref().map(|probe| Patience {
+        failures: given(probe.failures),
+        timeout_ms: given(probe.timeout_ms),
+        replace_after_ms: given(probe.replace_after_ms),
+        start_limit_ms: given(probe.start_limit_ms),
+    });
     Ok(FillerSpec {
+        serving: Box::new(Serving {
+            labels: rules_from_proto("nodes.labels", spec.node_labels)?,
+            spread: given(spec.spread),
+            queue: given(spec.queue),
+            patience: patience.unwrap_or_default(),
+            cache: spec.cache.into_iter().map(file_from_proto).collect(),
+            secrets: SecretRefs { owner: String::new(), names: spec.secrets },
+        }),
         name: spec.name,
         tenant: or_default(spec.tenant, "default"),
         model: spec.model,
@@ -45,8 +61,42 @@ fn probe_from_proto(probe: v1::Probe) -> Result<Probe, FieldError> {
     Ok(Probe { http_path: given(probe.http_path), port: given(port), period_ms, exec: probe.exec })
 }
 
+/// A file without a name is called as the last part of its source is.
+fn file_from_proto(file: v1::CachedFile) -> CachedFile {
+    let is_path = file.from.starts_with('/');
+    let path = file.from.split(|c| !is_path && matches!(c, '?' | '#')).next().unwrap_or_default();
+    let name = or_default(file.name, path.rsplit('/').next().unwrap_or_default());
+    let sha256 = given(file.sha256.to_ascii_lowercase());
+    CachedFile { from: file.from, name, size_bytes: file.size_bytes, sha256 }
+}
+
+pub(super) fn file_to_proto(file: &CachedFile) -> v1::CachedFile {
+    let CachedFile { from, name, size_bytes, sha256 } = file.clone();
+    v1::CachedFile { from, name, size_bytes, sha256: on_wire(sha256) }
+}
+
+/// A file as users see it. Only agents get the password or the signature of its URL.
+fn shown_file(file: &CachedFile) -> v1::CachedFile {
+    v1::CachedFile { from: without_credentials(&file.from), ..file_to_proto(file) }
+}
+
+fn without_credentials(from: &str) -> String {
+    let Some((scheme, rest)) = from.split_once("://").filter(|_| !from.starts_with('/')) else {
+        return from.to_owned();
+    };
+    let (place, query) = rest.split_once('?').map_or((rest, ""), |(place, _)| (place, "?(hidden)"));
+    let (host, path) = place.split_at(place.find('/').unwrap_or(place.len()));
+    format!("{scheme}://{}{path}{query}", host.rsplit('@').next().unwrap_or(host))
+}
+
 fn filler_spec_to_proto(spec: &FillerSpec) -> v1::FillerSpec {
+    let (serving, patience) = (&spec.serving, spec.serving.patience);
     v1::FillerSpec {
+        node_labels: serving.labels.iter().map(rule_to_proto).collect(),
+        spread: on_wire(serving.spread.clone()),
+        queue: on_wire(serving.queue.clone()),
+        cache: serving.cache.iter().map(shown_file).collect(),
+        secrets: serving.secrets.names.clone(),
         name: spec.name.clone(),
         tenant: spec.tenant.clone(),
         model: spec.model.clone(),
@@ -64,6 +114,10 @@ fn filler_spec_to_proto(spec: &FillerSpec) -> v1::FillerSpec {
             port: on_wire(probe.port).into(),
             period_ms: probe.period_ms,
             exec: probe.exec.clone(),
+            failures: on_wire(patience.failures),
+            timeout_ms: on_wire(patience.timeout_ms),
+            replace_after_ms: on_wire(patience.replace_after_ms),
+            start_limit_ms: on_wire(patience.start_limit_ms),
         }),
         command: spec.command.clone(),
         env: spec.env.clone(),
@@ -76,8 +130,7 @@ fn filler_spec_to_proto(spec: &FillerSpec) -> v1::FillerSpec {
 /// A filler with its instances.
 pub(crate) fn filler_to_proto(cluster: &Cluster, filler: &Filler) -> v1::Filler {
     let words = Words::new(cluster, Reader::Everything);
-    let allocations: Vec<_> =
-        filler.instances.iter().filter_map(|id| cluster.allocations().get(*id)).collect();
+    let allocations: Vec<_> = cluster.instances_of(filler).collect();
     let now_ms = cluster.now_ms();
     let reason = words.unfilled(filler);
     let running = allocations.iter().map(|one| one.task_us(&one.tasks[0], now_ms));
@@ -94,6 +147,15 @@ pub(crate) fn filler_to_proto(cluster: &Cluster, filler: &Filler) -> v1::Filler 
         instances: allocations.iter().map(|a| instance_to_proto(cluster, filler, a)).collect(),
         gpu_ms: gpu_ms(gpu_us),
         evictions: filler.evictions,
+        restarts: filler.rollout.restarts,
+        measured_warm_up_ms: filler.rollout.measured.map(|(warm_up_ms, _)| warm_up_ms),
+        stage: match filler.rollout.stage {
+            Stage::Proven => "proven",
+            Stage::Fresh => "fresh",
+            Stage::Trial => "trial",
+            Stage::Canary => "canary",
+        }
+        .into(),
         why: reason_to_proto(&reason),
         reason: reason.sentence,
         failure: filler.failure.as_ref().map(|failure| v1::Failure {
@@ -111,12 +173,7 @@ pub(crate) fn filler_to_proto(cluster: &Cluster, filler: &Filler) -> v1::Filler 
 fn instance_to_proto(cluster: &Cluster, filler: &Filler, allocation: &Allocation) -> v1::Instance {
     let task = &allocation.tasks[0];
     let node = cluster.nodes().get(task.node);
-    let state = match (allocation.stop.is_some(), task.phase) {
-        _ if filler.lists(allocation, cluster.now_ms()) => "ready",
-        (true, _) => "draining",
-        (false, TaskPhase::Bound) => "pending",
-        (false, _) => "warming",
-    };
+    let state = instance_state(cluster, filler, allocation);
     let address = match (node, task.port) {
         (Some(node), Some(port)) if state == "ready" => format!("{}:{port}", node.addr),
         _ => String::new(),
@@ -126,13 +183,61 @@ fn instance_to_proto(cluster: &Cluster, filler: &Filler, allocation: &Allocation
         node: node_name(cluster, task.node),
         gpus: ordinals(task.gpus),
         state: state.into(),
-        since_ms: allocation.stop.map_or(task.since_ms, |stop| stop.since_ms),
-        deadline_ms: allocation.stop.map_or(0, |stop| stop.deadline_ms),
-        reason: match allocation.stop {
-            Some(stop) => Words::new(cluster, Reader::Everything).stop(stop.reason),
-            None if filler.is_former(allocation) => "runs an earlier file".into(),
-            None => String::new(),
+        since_ms: match (allocation.stop, &allocation.service.failing) {
+            (Some(stop), _) => stop.since_ms,
+            (None, Some(failing)) if state == "unready" => failing.since_ms,
+            _ => task.since_ms,
         },
+        guaranteed: allocation.service.guaranteed.is_some(),
+        deadline_ms: allocation.stop.map_or(0, |stop| stop.deadline_ms),
+        reason: instance_note(cluster, filler, allocation),
         address,
+    }
+}
+
+/// The word for how far an instance is.
+pub(crate) fn instance_state(
+    cluster: &Cluster,
+    filler: &Filler,
+    instance: &Allocation,
+) -> &'static str {
+    match (instance.stop.is_some(), instance.tasks[0].phase) {
+        _ if filler.lists(instance, cluster.now_ms()) => "ready",
+        (true, _) => "draining",
+        (false, TaskPhase::Bound) => "pending",
+        (false, TaskPhase::Ready) => "unready",
+        (false, _) => "warming",
+    }
+}
+
+/// Why an instance leaves or is not ready, or what else sets it apart.
+fn instance_note(cluster: &Cluster, filler: &Filler, instance: &Allocation) -> String {
+    if let Some(stop) = instance.stop {
+        return Words::new(cluster, Reader::Everything).instance_stop(stop.reason);
+    }
+    if let (Some(failing), Some(at_ms)) =
+        (&instance.service.failing, filler.gives_up_at_ms(instance))
+    {
+        let minutes = at_ms.saturating_sub(cluster.now_ms()).div_ceil(60_000);
+        return format!("its probe: {}; replaced within {minutes} min", failing.got);
+    }
+    let is_bound = instance.tasks[0].phase == TaskPhase::Bound;
+    let note = match () {
+        () if !instance.stays() => "its node is drained; it serves until its successor does",
+        () if is_bound && !filler.spec_of(instance).serving.cache.is_empty() => "fetches its files",
+        () if filler.is_former(instance) => "runs an earlier file",
+        () if filler.is_on_trial() => "tries the new file",
+        () => "",
+    };
+    note.to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn users_see_no_signature_of_a_url() {
+        let shown = super::without_credentials("https://ann:pw@hub.example/a@1/m.gguf?sig=1");
+        assert_eq!(shown, "https://hub.example/a@1/m.gguf?(hidden)");
+        assert_eq!(super::without_credentials("/models/what?.gguf"), "/models/what?.gguf");
     }
 }

@@ -60,6 +60,51 @@ impl v1::access_service_server::AccessService for AccessApi {
         Ok(Response::new(v1::AddTokenResponse { index: done.index, expires_unix_ms }))
     }
 
+    async fn set_secret(
+        &self,
+        request: Request<v1::SetSecretRequest>,
+    ) -> Result<Response<v1::SetSecretResponse>, Status> {
+        let principal = principal(&request)?;
+        let v1::SetSecretRequest { request, name, value } = request.into_inner();
+        let request = convert::request_id(request).map_err(invalid)?;
+        rowen_state::check_secret_name("name", &name).map_err(invalid)?;
+        let most = rowen_state::SECRET_BYTES;
+        if value.is_empty() || value.len() > most || value.contains('\0') {
+            let why = format!("value: must have 1 to {most} bytes, and no NUL among them");
+            return Err(Status::invalid_argument(why));
+        }
+        self.0.read().await?; // the key of the leader counts, because the leader decrypts
+        let key = crate::secrets::Key::read(&self.0.config).map_err(Status::failed_precondition)?;
+        let id = rowen_state::SecretId { owner: principal.in_log().secret_owner(), name };
+        let command = Command::SetSecret { sealed: key.seal(&id, &value), name: id.name };
+        let done = self.0.propose(&principal, request, command).await?;
+        Ok(Response::new(v1::SetSecretResponse { index: principal.shown_index(done.index) }))
+    }
+
+    async fn list_secrets(
+        &self,
+        request: Request<v1::ListSecretsRequest>,
+    ) -> Result<Response<v1::ListSecretsResponse>, Status> {
+        let owner = principal(&request)?.in_log().secret_owner();
+        let view = self.0.read_for(&request).await?;
+        let secrets = view.secrets_of(&owner);
+        let secrets =
+            secrets.map(|one| v1::Secret { name: one.id.name.clone(), set_unix_ms: one.set_ms });
+        Ok(view.answer(v1::ListSecretsResponse { secrets: secrets.collect() }))
+    }
+
+    async fn remove_secret(
+        &self,
+        request: Request<v1::RemoveSecretRequest>,
+    ) -> Result<Response<v1::RemoveSecretResponse>, Status> {
+        let principal = principal(&request)?;
+        let request = request.into_inner();
+        let id = convert::request_id(request.request).map_err(invalid)?;
+        rowen_state::check_secret_name("name", &request.name).map_err(invalid)?;
+        let done = self.0.propose(&principal, id, Command::RemoveSecret(request.name)).await?;
+        Ok(Response::new(v1::RemoveSecretResponse { index: principal.shown_index(done.index) }))
+    }
+
     async fn list_tokens(
         &self,
         request: Request<v1::ListTokensRequest>,

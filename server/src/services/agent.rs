@@ -339,7 +339,9 @@ impl Session {
                 .as_ref()
                 .is_some_and(|usage| usage.idle_gpus.and(task.gpus) != task.idle_gpus())
             {
-                changed.push(report.clone());
+                // A measurement says nothing of the probe. With the phase Ready it would say that the probe passes.
+                let phase = rowen_state::TaskPhase::Running;
+                changed.push(rowen_state::TaskReport { phase, instance: None, ..report.clone() });
             }
             known.push(report);
         }

@@ -1,17 +1,22 @@
 //! `FillerService`: deploys fillers (inference services on idle GPUs), lists them, and reads their logs.
 
+mod story;
+
 use std::sync::Arc;
 
 use rowen_api::v1;
-use rowen_state::{Allocation, Cluster, Command, Filler, FillerId, NodeId, Reply};
+use rowen_state::{
+    Allocation, AttemptNodes, Cluster, Command, Filler, FillerEdit, FillerId, NodeId, Reply, codec,
+};
 use tonic::{Request, Response, Status};
 
 use super::{
     logs::{self, Source, check_stream},
-    shared::{Answers, invalid, sent},
+    shared::{Answers, archive_status, invalid, sent},
 };
 use crate::{
     convert,
+    endpoints::{self, no_filler},
     principal::{Principal, principal},
     server::{Done, Server},
 };
@@ -35,8 +40,14 @@ impl v1::filler_service_server::FillerService for FillerApi {
             spec.settle_ms = 0; // entries of version 1 have no such field, and the client did not ask for it
         }
         spec.validate().map_err(invalid)?;
-        let Done { index, reply } =
-            self.0.propose(&principal, id, Command::DeployFiller(spec)).await?;
+        let command = match request.canary {
+            false => Command::DeployFiller(spec),
+            true => {
+                let filler = self.named(&spec.name).await?;
+                Command::ChangeFiller { filler, edit: FillerEdit::Canary(Box::new(spec)) }
+            }
+        };
+        let Done { index, reply } = self.0.propose(&principal, id, command).await?;
         let Reply::Filler(id) = reply else {
             return Err(Status::internal("deploy answered otherwise"));
         };
@@ -87,6 +98,46 @@ impl v1::filler_service_server::FillerService for FillerApi {
         Ok(Response::new(v1::RemoveFillerResponse { index: done.index }))
     }
 
+    async fn change_filler(
+        &self,
+        request: Request<v1::ChangeFillerRequest>,
+    ) -> Result<Response<v1::ChangeFillerResponse>, Status> {
+        use v1::change_filler_request::Change;
+        let principal = principal(&request)?;
+        let request = request.into_inner();
+        let id = convert::request_id(request.request).map_err(invalid)?;
+        let edit = match sent("change", request.change)? {
+            Change::Promote(_) => FillerEdit::Promote,
+            Change::Rollback(_) => FillerEdit::Rollback,
+            Change::Scale(to) => FillerEdit::Scale { max: to.max_instances, min: to.min_instances },
+        };
+        let filler = self.named(&request.name).await?;
+        let done = self.0.propose(&principal, id, Command::ChangeFiller { filler, edit }).await?;
+        Ok(Response::new(v1::ChangeFillerResponse { index: done.index }))
+    }
+
+    async fn get_endpoints(
+        &self,
+        request: Request<v1::GetEndpointsRequest>,
+    ) -> Result<Response<v1::Endpoints>, Status> {
+        self.0.read_for(&request).await?;
+        let found = endpoints::next(&self.0, &principal(&request)?, request.get_ref()).await?;
+        Ok(Response::new(found))
+    }
+
+    async fn read_filler_story(
+        &self,
+        request: Request<v1::ReadFillerStoryRequest>,
+    ) -> Result<Response<v1::FillerStory>, Status> {
+        let view = self.0.read_for(&request).await?;
+        let asked = request.into_inner();
+        let filler = view.filler_named(&asked.name).ok_or_else(|| no_filler(&asked.name))?.id;
+        let _turn = self.0.histories.acquire().await;
+        let (server, state) = (self.0.clone(), Arc::clone(&view));
+        let read = rowen_raft::task::blocking(move || story::read(&server, &state, filler, &asked));
+        Ok(view.answer(read.await.map_err(archive_status)??))
+    }
+
     type ReadInstanceLogsStream = Answers<v1::LogLine>;
 
     /// A tenant can read the logs of its own fillers.
@@ -104,38 +155,47 @@ impl v1::filler_service_server::FillerService for FillerApi {
         Ok(Response::new(logs::read(
             &self.0,
             &principal,
-            sources(&view, filler, &principal, &asked)?,
+            sources(&self.0, &view, filler, &principal, &asked)?,
         )?))
     }
 }
 
-/// The logs that are `asked` for: of the instances that run, or of the one that failed last.
+/// The logs that are `asked` for: of one instance, of those that run, or else of the one that failed or ended last.
 fn sources(
+    server: &Server,
     view: &Cluster,
     filler: &Filler,
     principal: &Principal,
     asked: &v1::ReadInstanceLogsRequest,
 ) -> Result<Vec<Source>, Status> {
     check_stream(&asked.stream)?;
-    let live = filler.instances.iter().filter_map(|id| view.allocations().get(*id));
+    let live = view.instances_of(filler);
     // The filler may have had another tenant when an instance was started.
     let is_own = |one: &&Allocation| principal.tenant().is_none_or(|own| own == one.tenant);
     let mut known: Vec<(u64, NodeId)> = live
         .filter(is_own)
         .filter_map(|one| Some((one.owner.number()?, one.tasks[0].node)))
         .collect();
-    let failed = filler.failure.as_ref().map(|failure| (failure.number, failure.node));
-    if asked.instance > 0 || known.is_empty() {
-        known.extend(failed);
-    }
     known.retain(|(number, _)| [0, *number].contains(&asked.instance));
+    let have_ended = known.is_empty();
+    if have_ended {
+        let failed = filler.failure.as_ref().map(|failure| (failure.number, failure.node));
+        known.extend(failed.filter(|(number, _)| [0, *number].contains(&asked.instance)));
+    }
+    if known.is_empty() {
+        let number = if asked.instance > 0 { asked.instance } else { filler.last_number };
+        let key = Cluster::instance_key(filler.id, number);
+        if let Some(bytes) = server.replica.archive().get(&key).map_err(archive_status)? {
+            let AttemptNodes(nodes) = codec::decode(&bytes).map_err(archive_status)?;
+            known.extend(nodes.into_iter().map(|node| (number, node)));
+        }
+    }
     if known.is_empty() {
         let name = &filler.spec.name;
         return Err(Status::not_found(match asked.instance {
-            0 => format!("no instance of {name} runs, and none has failed since it was deployed"),
+            0 => format!("no instance of {name} has run"),
             number => format!(
-                "instance: {number} of {name} neither runs nor is the last that failed, so it has \
-                 no log; see `rowen filler show {name}`"
+                "instance: {number} of {name} is not known; `rowen filler story {name}` lists them"
             ),
         }));
     }
@@ -151,7 +211,7 @@ fn sources(
             rank: 0,
             tenant: principal.tenant().unwrap_or_default().to_owned(),
             stream: asked.stream.clone(),
-            follow: asked.follow && Some((number, node)) != failed,
+            follow: asked.follow && !have_ended,
             tail_lines: asked.tail_lines,
             pieces: asked.pieces,
             gaps: asked.gaps,
@@ -166,8 +226,4 @@ impl FillerApi {
         let view = self.0.read().await?;
         view.filler_named(name).map(|filler| filler.id).ok_or_else(|| no_filler(name))
     }
-}
-
-fn no_filler(name: &str) -> Status {
-    Status::not_found(format!("there is no filler {name}; `rowen filler list` shows them"))
 }

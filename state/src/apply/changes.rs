@@ -184,6 +184,7 @@ impl Cluster {
                 job.on_hold = job.on_hold.max(Some(held));
             }
             JobChange::Release => self.jobs.get_mut(id).expect("it was checked").on_hold = None,
+            JobChange::Signal(_) if planted(Bug::SignalLost) => {}
             JobChange::Signal(signal) => self.signal(id, *signal, outcome),
             JobChange::Set(_) if planted(Bug::ChangeForgotten) => {}
             JobChange::Set(settings) => self.set(id, settings, outcome),

@@ -47,6 +47,7 @@ impl Cluster {
             },
             port: port.filter(|_| spec.needs_port()),
             stop: None,
+            service: Default::default(),
         };
         // GPUs that were held for the job have been charged to its queue already.
         if !held && !self.queues.is_empty() {

@@ -28,6 +28,7 @@ impl Cluster {
         }
         self.check_priority(spec, principal)?;
         let mut pooled = self.in_its_pool(spec);
+        pooled.run.secrets = self.own_secrets(&spec.run.secrets, principal)?;
         pooled.user = match self.meta.version {
             ..3 => String::new(),
             _ => clip(principal.user.clone()),

@@ -119,7 +119,8 @@ impl Cluster {
     }
 
     /// Nothing new is placed on a silent node. Its gangs are told to end on their other nodes too, because their tasks
-    /// here are ended by the shims when the node lease runs out. The GPUs of the node stay with their owners.
+    /// here are ended by the shims when the node lease runs out. Its instances leave the ready list, and their successors
+    /// may start at once. The GPUs of the node stay with their owners.
     pub(super) fn node_silent(&mut self, id: NodeId, outcome: &mut Outcome) -> Answer {
         let now_ms = self.meta.now_ms;
         let node = self.nodes.get_mut(id).ok_or(Absent::Node(id))?;
@@ -134,8 +135,15 @@ impl Cluster {
         }
         self.release_holds_on(id, Out::Silent, outcome);
         for owner in owners {
-            if let Some(Owner::Gang { job, .. }) = self.allocations.get(owner).map(|a| a.owner) {
-                self.stop_gang(job, StopReason::NodeLost, &Why::NodeLost(id), outcome);
+            match self.allocations.get(owner).map(|a| a.owner) {
+                Some(Owner::Gang { job, .. }) => {
+                    self.stop_gang(job, StopReason::NodeLost, &Why::NodeLost(id), outcome);
+                }
+                Some(_) if self.meta.version >= 3 && !planted(Bug::SilentStaysListed) => {
+                    self.stop(owner, StopReason::NodeLost, outcome);
+                    self.withdraw(owner, outcome);
+                }
+                _ => {}
             }
         }
         Ok(Reply::Done)

@@ -28,7 +28,7 @@ impl Cluster {
                     let why = Why::NodeOut { node: id, how: Out::Drained };
                     self.stop_gang(job, StopReason::NodeDrained, &why, outcome);
                 }
-                Some(Owner::Instance { .. }) => self.stop(owner, StopReason::NodeDrained, outcome),
+                Some(Owner::Instance { .. }) => self.drain_instance(owner, outcome),
                 None => {}
             }
         }
@@ -38,6 +38,7 @@ impl Cluster {
     pub(super) fn undrain_node(&mut self, id: NodeId) -> Answer {
         self.set_duty(id, Duty::InService, "")?;
         self.clear_of_blame(id);
+        self.undrain_instances(id);
         Ok(Reply::Done)
     }
 

@@ -210,7 +210,8 @@ impl Cluster {
     ) -> Result<(), Misfit> {
         let victim = self.allocations.get(id).ok_or(Misfit::AllocationGone(id))?;
         let gang = matches!(victim.owner, Owner::Gang { .. });
-        if (gang || victim.stop.is_some()) && self.meta.version < 2 {
+        let is_new = (gang || victim.stop.is_some()) && self.meta.version < 2;
+        if is_new || victim.service.guaranteed.is_some() {
             return Err(Misfit::MayNotLeave(id));
         }
         if self.reach(victim).iter().any(|node| wanted.contains(node)) {

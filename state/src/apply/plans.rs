@@ -2,18 +2,19 @@
 
 use std::collections::BTreeMap;
 
-use super::{Answer, gangs::new_task};
+use super::Answer;
 use crate::{
-    Allocation, AllocationId, Cluster, Decision, FillerId, FillerState, Hold, JobId, JobState,
-    Misfit, NodeId, Note, Outcome, Owner, Place, Plan, Rejected, Reply, StopReason, Why,
+    AllocationId, Cluster, Decision, FillerId, Headcount, Hold, JobId, JobState, Misfit, NodeId,
+    Note, Outcome, Owner, Place, Plan, Rejected, Reply, Revision, StopReason, Why,
     old_words::begins_again, queue::Charge,
 };
 
 impl Cluster {
     pub(super) fn commit_plan(&mut self, plan: &Plan, outcome: &mut Outcome) -> Answer {
         let mut rejected = Vec::new();
+        let mut headcounts = BTreeMap::new();
         for (at, decision) in plan.decisions.iter().enumerate() {
-            if let Err(why) = self.decide(decision, outcome) {
+            if let Err(why) = self.decide(decision, &mut headcounts, outcome) {
                 rejected.push(Rejected { decision: at as u32, why });
             }
         }
@@ -24,7 +25,21 @@ impl Cluster {
         Ok(Reply::Planned { accepted, rejected })
     }
 
-    fn decide(&mut self, decision: &Decision, outcome: &mut Outcome) -> Result<(), Misfit> {
+    /// `headcounts` are those of the fillers that the decisions just before have started instances of.
+    fn decide(
+        &mut self,
+        decision: &Decision,
+        headcounts: &mut BTreeMap<FillerId, Headcount>,
+        outcome: &mut Outcome,
+    ) -> Result<(), Misfit> {
+        let revision = match decision {
+            Decision::StartInstance { .. } => Revision::Present,
+            Decision::StartFallback { .. } => Revision::Fallback,
+            _ => {
+                headcounts.clear();
+                Revision::Present
+            }
+        };
         match decision {
             Decision::Start { job, places, why } => {
                 self.queued(*job)?;
@@ -39,8 +54,14 @@ impl Cluster {
             Decision::Hold { job, places, victims, why } => {
                 self.hold_gang(*job, places, victims, why, outcome)?;
             }
-            Decision::StartInstance { filler, place } => {
-                self.start_instance(*filler, *place, outcome)?
+            Decision::StartInstance { filler, place }
+            | Decision::StartFallback { filler, place } => {
+                let row = self.fillers.get(*filler).ok_or(Misfit::FillerGone(*filler))?;
+                let has = headcounts.entry(*filler).or_insert_with(|| self.headcount(row));
+                self.start_instance((*filler, revision), *place, has, outcome)?;
+            }
+            Decision::MakeRoom { filler, victims, starts } => {
+                self.make_room(*filler, victims, *starts, outcome)?;
             }
             Decision::Wait { job, reason } => {
                 if self.gives_up(*job, &reason.why, outcome) {
@@ -64,8 +85,9 @@ impl Cluster {
             }
             Decision::Yield { job, to, why } => self.yield_hold(*job, *to, why, outcome)?,
             Decision::Unfilled { filler, reason } => {
-                let filler = self.fillers.get_mut(*filler).ok_or(Misfit::FillerGone(*filler))?;
-                filler.reason.clone_from(reason);
+                let row = self.fillers.get_mut(*filler).ok_or(Misfit::FillerGone(*filler))?;
+                row.reason.clone_from(reason);
+                self.tend_soon(*filler);
             }
         }
         Ok(())
@@ -222,54 +244,5 @@ impl Cluster {
             }
             _ => self.stop(id, reason, outcome),
         }
-    }
-
-    /// How many instances of a filler were told to end. Their successors may start before they have gone.
-    fn leaving_of(&self, id: FillerId) -> usize {
-        if self.meta.version < 2 { 0 } else { self.leavers_of(id).count() }
-    }
-
-    fn start_instance(
-        &mut self,
-        id: FillerId,
-        place: Place,
-        outcome: &mut Outcome,
-    ) -> Result<(), Misfit> {
-        let filler = self.fillers.get(id).ok_or(Misfit::FillerGone(id))?;
-        if filler.state != FillerState::Active || filler.backoff_until_ms > self.meta.now_ms {
-            return Err(Misfit::FillerRests(id));
-        }
-        let most = filler.may_have(self.meta.now_ms) as usize;
-        if filler.instances.len() >= most && filler.instances.len() - self.leaving_of(id) >= most {
-            return Err(Misfit::FillerFull(id));
-        }
-        let spec = filler.spec.clone();
-        self.check_places(&spec.resources, &[place], &[], None)?;
-        if let Some(one) = self.kept_empty(place.node, spec.notice_ms) {
-            return Err(Misfit::Reserved { node: place.node, by: one.id });
-        }
-        let now_ms = self.meta.now_ms;
-        let epoch = self.epoch();
-        self.meta.last_allocation += 1;
-        let allocation = AllocationId(self.meta.last_allocation);
-        let filler = self.fillers.get_mut(id).expect("looked up above");
-        filler.last_number += 1;
-        filler.instances.push(allocation);
-        let number = filler.last_number;
-        let bound = Allocation {
-            id: allocation,
-            owner: Owner::Instance { filler: id, number },
-            tenant: spec.tenant.clone(),
-            epoch,
-            bound_ms: now_ms,
-            resources: spec.resources.clone(),
-            notice_ms: spec.notice_ms,
-            tasks: vec![new_task(place, now_ms)],
-            port: None,
-            stop: None,
-        };
-        self.bind(bound, outcome);
-        self.serve_on(id);
-        Ok(())
     }
 }

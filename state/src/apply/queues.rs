@@ -84,6 +84,11 @@ impl Cluster {
             let reservation = one.spec.name.clone();
             return Err(Refusal::QueueHasReservation { queue: name.to_owned(), reservation });
         }
+        let names = |one: &&crate::Filler| one.spec.serving.queue.as_deref() == Some(name);
+        if let Some(filler) = self.fillers.values().find(names) {
+            let filler = filler.spec.name.clone();
+            return Err(Refusal::QueueHasFiller { queue: name.to_owned(), filler });
+        }
         let live = self.jobs.values().filter(|job| !job.state.ended() && job.spec.queue == name);
         if let Some(job) = live.map(|job| job.id).next()
             && self.queues.len() > 1

@@ -45,6 +45,9 @@ impl Cluster {
         if fits && report.usage.is_some() {
             self.measured(report, outcome);
         }
+        if fits && report.phase.up() && self.meta.version >= 3 {
+            self.instance_report(report, outcome);
+        }
         if fits && moved_on {
             let rank = report.rank as usize;
             if was_bound && report.phase.up() && !report.message.is_empty() {
@@ -105,7 +108,10 @@ impl Cluster {
         let now_ms = self.meta.now_ms;
         let allocation = self.allocations.get_mut(id).expect("the caller looked it up");
         let owner = allocation.owner;
+        let filler = owner.filler().and_then(|filler| self.fillers.get(filler));
+        let served = filler.is_some_and(|filler| filler.serves(allocation, now_ms));
         let task = &mut allocation.tasks[rank];
+        let before = (served, task.since_ms);
         (task.phase, task.since_ms) = (phase, now_ms);
         if port != 0 {
             task.port = Some(port);
@@ -113,7 +119,7 @@ impl Cluster {
         task.message = clip(message.to_owned());
         match owner {
             Owner::Gang { .. } => self.gang_changed(id, outcome),
-            Owner::Instance { .. } => self.instance_changed(id, outcome),
+            Owner::Instance { .. } => self.instance_changed(id, before, outcome),
         }
     }
 }

@@ -99,6 +99,23 @@ impl Cluster {
         shape.nodes.admits(&node.gpu_model, &record.labels) && shape.nodes.admits_name(&node.name)
     }
 
+    /// Whether the labels of a node keep a rule.
+    pub(super) fn has_label(&self, node: NodeId, rule: &crate::LabelRule) -> bool {
+        let record = self.pos_of(node).map(|pos| self.derived.index.node_record(pos));
+        record.is_some_and(|record| rule.admits(&self.fabric.nodes[record].labels))
+    }
+
+    /// The name of the domain that holds a node. `kind` is a level of the fabric, `rack`, or a kind of failure domain.
+    pub fn failure_domain(&self, node: NodeId, kind: &str) -> Option<&str> {
+        let (index, pos) = (&self.derived.index, self.pos_of(node)?);
+        let record = &self.fabric.nodes[index.node_record(pos)];
+        match Level::ALL.into_iter().find(|level| level.as_str() == kind) {
+            Some(level) => Some(&index.domain(index.domain_of(pos, level)).name),
+            None if kind == "rack" => Some(&record.rack),
+            None => record.failure_domains.get(kind).map(String::as_str),
+        }
+    }
+
     fn is_empty_but_for(&self, id: JobId, node: &Node, victims: &[AllocationId]) -> bool {
         let owners = node.owners();
         node.holders().is_empty()

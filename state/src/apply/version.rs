@@ -58,6 +58,7 @@ impl Cluster {
             self.adopt_set_aside();
             self.name_users();
             self.count_pool_rules();
+            self.adopt_rollouts();
         }
     }
 }

@@ -303,6 +303,7 @@ fn scene() -> Cluster {
         port: 0,
         message: String::new(),
         usage: None,
+        instance: None,
     };
     let reports = vec![report(1, 0), report(2, 1)];
     run(&mut c, Command::Report(reports));
@@ -435,6 +436,7 @@ fn filler() -> FillerSpec {
         evictions_per_h: None,
         ranks: false,
         container: None,
+        serving: Box::default(),
         readiness: None,
         command: vec!["serve".into()],
         env: Default::default(),

@@ -64,8 +64,24 @@ impl Words<'_> {
             StopReason::Resized => "the gang starts again with more workers, or elsewhere",
             StopReason::GpuDown => "a GPU of it is down",
             StopReason::Reserved => "the node is reserved from now on",
+            StopReason::Outbid { by } => match self.view.fillers().get(by) {
+                Some(by) if self.knows(Some(&by.spec.tenant)) => {
+                    return format!("filler {} earns more and needs the GPUs", by.spec.name);
+                }
+                _ => "a filler that earns more needs the GPUs",
+            },
+            StopReason::Hung => "its readiness probe has failed for too long",
+            StopReason::NeverReady => "it did not get ready in time",
         };
         text.to_owned()
+    }
+
+    /// What an instance of a filler is told when it has to end.
+    pub fn instance_stop(&self, reason: StopReason) -> String {
+        match reason {
+            StopReason::NodeLost => "its node is silent".to_owned(),
+            reason => self.stop(reason),
+        }
     }
 
     /// Why the attempt of a job is being ended.

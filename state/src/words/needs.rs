@@ -42,10 +42,11 @@ impl Asks<'_> {
     /// What one worker or instance needs: `8 H100 GPUs`.
     pub(super) fn for_one(&self) -> String {
         let asked = self.resources();
-        let any = NodeFilter::default();
         let nodes = match self {
             Asks::Job(spec) => &spec.shape.nodes,
-            Asks::Filler(_) => &any,
+            Asks::Filler(spec) => {
+                &NodeFilter { labels: spec.serving.labels.clone(), ..Default::default() }
+            }
             Asks::Forgotten => return "what it asked for".into(),
         };
         let model = match &asked.gpu_model {

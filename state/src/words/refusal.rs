@@ -86,6 +86,20 @@ fn told(refusal: &Refusal, job: impl Fn(JobId) -> String) -> (&'static str, Stri
             "filler_leaves",
             format!("filler {name} is being removed; deploy it again when it is gone"),
         ),
+        Refusal::NothingToTry(name) => (
+            "nothing_to_try",
+            format!("a canary needs a new file and ready instances of {name} to run beside; deploy without --canary"),
+        ),
+        Refusal::NoCanary(name) => {
+            ("no_canary", format!("filler {name} has no canary; deploy one with --canary"))
+        }
+        Refusal::NoEarlierFile(name) => {
+            ("no_earlier_file", format!("no earlier file of filler {name} has served; deploy one"))
+        }
+        Refusal::QueueHasFiller { queue, filler } => (
+            "queue_has_filler",
+            format!("filler {filler} stands on queue {queue}; deploy it without the queue first"),
+        ),
 
         Refusal::QueueHasQueue { queue, below } => (
             "queue_has_queue",
@@ -178,6 +192,7 @@ fn absent(what: &Absent) -> (&'static str, String) {
         Absent::Queue(name) => ("no_such_queue", format!("queue {name}")),
         Absent::Reservation(name) => ("no_such_reservation", format!("reservation {name}")),
         Absent::Token(name) => ("no_such_token", format!("token {name}")),
+        Absent::Secret(name) => ("no_such_secret", format!("secret {name}")),
         Absent::Replica(id) => ("no_such_replica", format!("replica {id}")),
     };
     (code, format!("there is no {name}"))
@@ -197,6 +212,7 @@ fn too_many(what: Counted, limit: u64) -> (&'static str, String) {
             format!("{limit} parts are faulty already; mend some, or take them out"),
         ),
         Counted::Tokens => ("many_tokens", there_are("tokens", "remove")),
+        Counted::Secrets => ("many_secrets", there_are("secrets", "remove")),
         Counted::Revoked => ("many_revoked", format!("{limit} are revoked already")),
         Counted::Replicas => {
             ("many_replicas", format!("the cluster has {limit} replicas already; remove one first"))

@@ -365,6 +365,17 @@ impl Words<'_> {
 
             Why::Drained => say!("drained", "is being drained"),
             Why::Pauses => say!("pauses", "pauses: its last instances failed"),
+            Why::MakesRoom => {
+                say!("makes_room", "waits for the GPUs of instances that are leaving")
+            }
+            Why::OtherFillers => say!(
+                "other_fillers",
+                "the GPUs that it could use are those of fillers that earn as much, or need them for their minimum"
+            ),
+            Why::TrialWaits => say!(
+                "trial_waits",
+                "no GPU is free to try the new file again; deploy it again to have an instance leave for it"
+            ),
             Why::OftenEvicted { times } => say!(
                 "often_evicted",
                 "was evicted {times} times within the hour: has its minimum for now",

@@ -698,8 +698,9 @@ impl Generator {
             }
             2 => {
                 // Two leaders planned the same: the second must find all of it taken.
-                let twice =
-                    plan.decisions.iter().filter(|d| !matches!(d, Decision::StartInstance { .. }));
+                let twice = plan.decisions.iter().filter(|d| {
+                    !matches!(d, Decision::StartInstance { .. } | Decision::StartFallback { .. })
+                });
                 let twice = twice.cloned().chain(plan.decisions.clone()).collect();
                 let plan = Plan { decisions: twice, ..plan };
                 ("plan made twice", Command::CommitPlan(plan), Expect::Any)

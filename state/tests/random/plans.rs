@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use rowen_state::{
     AllocationId, Cluster, Decision, FillerId, FillerState, GpuMask, GpuSlot, Job, JobId, JobState,
-    Node, NodeId, Owner, Place, Plan, Resources, Start, Wait, Why,
+    Node, NodeId, Owner, Place, Plan, Resources, Revision, Start, Wait, Why,
 };
 use rowen_topology::Level;
 
@@ -57,22 +57,31 @@ pub(crate) fn sensible(rng: &mut Rng, cluster: &Cluster) -> Plan {
     }
     if rng.chance(70) {
         for filler in cluster.fillers().values().filter(|f| f.state == FillerState::Active) {
-            if filler.backoff_until_ms > cluster.now_ms() {
-                continue;
+            let (now_ms, mut has) = (cluster.now_ms(), cluster.headcount(filler));
+            if cluster.meta().version < 2 {
+                has.present = filler.instances.len() as u32; // those that leave count, too
             }
-            let missing =
-                (filler.spec.max_instances as usize).saturating_sub(filler.instances.len());
-            let wanted = &filler.spec.resources;
+            let falls_back = filler.is_on_trial() && has.present > 0;
+            let revision = if falls_back { Revision::Fallback } else { Revision::Present };
+            let Some((spec, backoff)) = filler.startable(revision, now_ms) else { continue };
+            let missing = filler.room_for(revision, has, filler.may_have(now_ms), now_ms);
+            let start = |place| match revision {
+                Revision::Present => Decision::StartInstance { filler: filler.id, place },
+                Revision::Fallback => Decision::StartFallback { filler: filler.id, place },
+            };
+            let wanted = &spec.resources;
             for _ in 0..missing {
-                let fits =
-                    |node: &Node| wanted.gpu_model.as_ref().is_none_or(|m| *m == node.gpu_model);
+                let fits = |node: &Node| {
+                    wanted.gpu_model.as_ref().is_none_or(|m| *m == node.gpu_model)
+                        && !backoff.pauses(node.id, now_ms)
+                };
                 let mut nodes = cluster.nodes().values().filter(|node| fits(node));
                 if wanted.is_share() {
                     let Some(place) = nodes.find_map(|node| draft.beside(node, wanted)) else {
                         break;
                     };
                     draft.share(place, wanted);
-                    decisions.push(Decision::StartInstance { filler: filler.id, place });
+                    decisions.push(start(place));
                     continue;
                 }
                 let Some(place) = nodes.find_map(|node| {
@@ -82,7 +91,7 @@ pub(crate) fn sensible(rng: &mut Rng, cluster: &Cluster) -> Plan {
                     break;
                 };
                 draft.take(place);
-                decisions.push(Decision::StartInstance { filler: filler.id, place });
+                decisions.push(start(place));
             }
             decisions.push(Decision::Unfilled { filler: filler.id, reason: Some(said("no room")) });
         }
@@ -708,12 +717,9 @@ pub(crate) fn garbage(rng: &mut Rng, cluster: &Cluster) -> Option<(&'static str,
             ("a victim named twice", Decision::Hold { job: job.id, places, victims, why })
         }
         _ => {
-            let stays = |id: &&AllocationId| {
-                cluster.allocations().get(**id).expect("it is listed").stop.is_none()
-            };
             let filler = cluster.fillers().values().find(|filler| {
-                let stay = filler.instances.iter().filter(stays).count();
-                filler.state != FillerState::Active || stay >= filler.spec.max_instances as usize
+                let is_full = cluster.headcount(filler).present >= filler.spec.max_instances;
+                filler.state != FillerState::Active || is_full
             });
             let filler = filler.map_or(FillerId(9_999), |filler| filler.id);
             let place =

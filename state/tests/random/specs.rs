@@ -188,6 +188,7 @@ pub(crate) fn filler(rng: &mut Rng, host_claims: bool) -> FillerSpec {
         evictions_per_h: None,
         ranks: false,
         container: None,
+        serving: Box::default(),
         readiness: rng.chance(50).then(|| Probe { period_ms: 100, ..Probe::default() }),
         command: vec![if rng.chance(70) { "serve" } else { "serve2" }.into()],
         env: Default::default(),

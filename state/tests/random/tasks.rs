@@ -20,6 +20,7 @@ pub(crate) fn tasks_of(cluster: &Cluster, id: AllocationId) -> Vec<TaskReport> {
         port: 0,
         message: String::new(),
         usage: None,
+        instance: None,
     })
     .collect()
 }

@@ -34,8 +34,8 @@ tonic = { workspace = true }
 "#;
 
 /// What tests of the release expect, and what is right today: a file, its old text and its new text. New clusters begin at a
-/// newer cluster version. Everything else that a test expects must still be so.
-const NEWER: [(&str, &str, &str); 4] = [
+/// newer cluster version, and logs of ended instances are kept. Everything else that a test expects must still be so.
+const NEWER: [(&str, &str, &str); 5] = [
     (
         "tests/e2e/rig.rs",
         r#"["cluster_version"] == version"#,
@@ -44,6 +44,7 @@ const NEWER: [(&str, &str, &str); 4] = [
     ("tests/e2e/cluster/backup.rs", r#"["cluster_version"], 2"#, r#"["cluster_version"], 3"#),
     ("tests/e2e/cluster/version.rs", r#"["cluster_version"] == 2"#, r#"["cluster_version"] == 3"#),
     ("tests/e2e/cluster/version.rs", r#"["reads_version"], 2"#, r#"["reads_version"], 3"#),
+    ("tests/e2e/harvest.rs", "neither runs nor is the last that failed", "no weights"),
 ];
 
 /// `args` go to the test program, for example names of tests. The build is kept for the next time.

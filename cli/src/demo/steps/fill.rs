@@ -19,9 +19,10 @@ pub(super) async fn play(demo: &mut Demo<'_>) -> Result<()> {
     let gpus = demo.cluster.gpu_count();
     demo.screen.step("fillers take every idle GPU");
     let begun = Instant::now();
-    // Together they want more than there is: `chat` is worth more and goes first.
-    demo.rpc.deploy(filler(demo, "chat", 2, gpus as u32 / 4, 2_500_000)).await?;
-    demo.rpc.deploy(filler(demo, "embed", 1, gpus as u32, 1_200_000)).await?;
+    // Together they want more than there is: `chat` goes first. They earn the same, so `chat` takes no GPUs from `embed`
+    // when a gang evicts it, and every instance that leaves does so for a gang.
+    demo.rpc.deploy(filler(demo, "chat", 2, gpus as u32 / 4)).await?;
+    demo.rpc.deploy(filler(demo, "embed", 1, gpus as u32)).await?;
     filled(demo, "fillers take every idle GPU").await?;
     let seconds = begun.elapsed().as_secs_f64();
     demo.figure(Figure::new("fill_time", format!("gpus={gpus}"), seconds, "s"));
@@ -78,14 +79,14 @@ async fn get(address: &str, path: &str) -> Result<(u16, String)> {
     Ok((status, String::from_utf8(body.into())?))
 }
 
-fn filler(demo: &Demo<'_>, name: &str, gpus: u32, max: u32, value_micros: u64) -> FillerSpec {
+fn filler(demo: &Demo<'_>, name: &str, gpus: u32, max: u32) -> FillerSpec {
     let readiness = Probe { http_path: "/health".into(), period_ms: 300, ..Default::default() };
     FillerSpec {
         name: name.to_string(),
         model: format!("demo-{name}"),
         resources: Some(Resources { gpus, ..Default::default() }),
         max_instances: max,
-        value_micros,
+        value_micros: 1_800_000,
         warm_up_ms: 100,
         notice_ms: NOTICE_MS,
         withdraw_ms: WITHDRAW_MS,

@@ -163,6 +163,7 @@ impl Traffic {
                     port: 0,
                     message: String::new(),
                     usage: None,
+                    instance: None,
                 });
             }
         }

@@ -142,6 +142,7 @@ impl World {
             port: 0,
             message: String::new(),
             usage: None,
+            instance: None,
         };
         let reports = (0..).zip(&allocation.tasks).map(report).collect();
         self.apply(Command::Report(reports)).map(drop)
@@ -247,6 +248,7 @@ fn filler(name: &str, gpus: u32, value_micros: u64) -> FillerSpec {
         evictions_per_h: None,
         ranks: false,
         container: None,
+        serving: Box::default(),
         readiness: None,
         command: vec!["true".into()],
         env: Default::default(),

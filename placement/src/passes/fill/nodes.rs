@@ -1,6 +1,7 @@
 //! Which nodes and GPUs will do for instances of a filler, in the order in which they are filled.
 
-use rowen_state::{Cluster, Filler, GpuMask};
+use rowen_planted::{Bug, planted};
+use rowen_state::{Backoff, CachedFile, Cluster, Filler, GpuMask, Revision};
 use rowen_topology::{Level, NodePos};
 
 use crate::{
@@ -17,47 +18,119 @@ pub(super) struct Stay {
     least_ms: u64,
 }
 
+/// Which instances may be told to end.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Victims {
+    /// Those of fillers that earn less. These keep their minimum, unless the room is for a minimum too.
+    Cheaper,
+    /// The filler's own that run an earlier specification, as long as its minimum stays ready.
+    Own,
+    /// The filler's own that run an earlier specification, even if fewer than its minimum stay ready.
+    OwnMinimum,
+}
+
+/// In which round of a plan instances start.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Tier {
+    /// Old instances of the filler have left for them, or are about to.
+    Owed,
+    /// They belong to the filler's minimum.
+    Minimum,
+    /// They are more than its minimum, and wait until GPUs have settled.
+    Beyond,
+}
+
+/// What the next instances of a filler need.
+pub(super) struct Wish<'a> {
+    pub(super) filler: &'a Filler,
+    pub(super) revision: Revision,
+    pub(super) tier: Tier,
+    pub(super) claim: Claim,
+    pub(super) stay: Stay,
+    /// Where their specification has failed.
+    pub(super) backoff: &'a Backoff,
+    /// The keys of the files that they need.
+    files: Vec<u128>,
+}
+
+impl<'a> Wish<'a> {
+    /// `None`: no instance of that specification may start now.
+    pub(super) fn of(
+        draft: &mut Draft<'_>,
+        filler: &'a Filler,
+        revision: Revision,
+        tier: Tier,
+    ) -> Option<Self> {
+        let (spec, backoff) = filler.startable(revision, draft.view.now_ms())?;
+        let warm_up_ms =
+            if revision == Revision::Present { filler.warm_up_ms() } else { spec.warm_up_ms };
+        let settle_ms = if tier == Tier::Beyond { filler.spec.settle_ms } else { 0 };
+        let stay = Stay { settle_ms, least_ms: spec.notice_ms + 2 * warm_up_ms };
+        let files = spec.serving.cache.iter().filter(|_| !planted(Bug::CacheIgnored));
+        let files = files.map(CachedFile::key).collect();
+        Some(Wish { filler, revision, tier, claim: draft.claim_of(spec), stay, backoff, files })
+    }
+
+    /// The nodes on which no instance starts now, because the last ones have failed there.
+    pub(super) fn paused(&self, view: &Cluster) -> impl Iterator<Item = NodePos> {
+        let nodes =
+            self.backoff.nodes.keys().filter(|node| self.backoff.pauses(**node, view.now_ms()));
+        nodes.filter_map(|node| view.pos_of(*node))
+    }
+
+    /// Whether an instance may start on a node: it does not pause there, and no reservation wants the node too soon.
+    pub(super) fn may_begin(&self, draft: &Overlay<'_>, pos: NodePos) -> bool {
+        let node = draft.rooms().node(pos);
+        draft.view.kept_empty(node, self.stay.least_ms).is_none()
+            && !self.backoff.pauses(node, draft.view.now_ms())
+    }
+
+    /// GPUs of a node that will do as soon as they are free.
+    pub(super) fn gpus(&self, draft: &Overlay<'_>, pos: NodePos) -> GpuMask {
+        match self.may_begin(draft, pos) {
+            true => draft.settled(pos, self.stay.settle_ms),
+            false => GpuMask::NONE,
+        }
+    }
+
+    /// What speaks against a node, the worst first: how often instances have failed there, that a guarantee would not hold
+    /// there, and how many files it would have to fetch.
+    pub(super) fn dislike(&self, view: &Cluster, pos: NodePos) -> (u32, bool, usize) {
+        let node = view.rooms().node(pos);
+        let is_guaranteed = self.tier != Tier::Beyond && self.filler.spec.serving.queue.is_some();
+        let lacks = self.files.iter().filter(|key| !view.node_at(pos).cached.contains(key)).count();
+        (
+            self.backoff.failures_on(node, view.now_ms()),
+            is_guaranteed && view.is_promised(node),
+            lacks,
+        )
+    }
+}
+
 impl Stay {
-    pub(super) fn of(filler: &Filler, settle_ms: u64) -> Stay {
-        Stay { settle_ms, least_ms: filler.spec.notice_ms + 2 * filler.spec.warm_up_ms }
-    }
-
-    /// Whether no reservation wants the node too soon.
-    pub(super) fn may_begin(self, draft: &Overlay<'_>, pos: NodePos) -> bool {
-        draft.view.kept_empty(draft.rooms().node(pos), self.least_ms).is_none()
-    }
-
     /// Whether some reservation wants its nodes too soon.
     pub(super) fn is_kept_from_some(self, view: &Cluster) -> bool {
         let mut all = view.reservations().values();
         all.any(|one| one.keeps_empty(view.now_ms(), self.least_ms))
     }
-
-    /// GPUs of a node that will do as soon as they are free.
-    pub(super) fn gpus(self, draft: &Overlay<'_>, pos: NodePos) -> GpuMask {
-        match self.may_begin(draft, pos) {
-            true => draft.settled(pos, self.settle_ms),
-            false => GpuMask::NONE,
-        }
-    }
 }
 
-/// Nodes that hold instances, and how many each. The fullest comes first, and still is the fullest after it got an instance, so
+/// Nodes that hold instances, and how many each. Of those that are equally liked, the fullest comes first, and still is the fullest after it got an instance, so
 /// each node is filled up before the next.
 pub(super) fn candidates(
     draft: &mut Draft<'_>,
-    claim: &Claim,
+    wish: &Wish<'_>,
     block_free: &[u32],
 ) -> Vec<(NodePos, u32)> {
     let index = draft.index();
-    let instances = draft.count(claim, Pool::Free).nodes().iter().zip(0u32..);
+    let instances = draft.count(&wish.claim, Pool::Free).nodes().iter().zip(0u32..);
     let mut nodes: Vec<(NodePos, u32)> = instances
         .filter(|(instances, _)| **instances > 0)
         .map(|(instances, pos)| (NodePos(pos), u32::from(*instances)))
         .collect();
     nodes.sort_by_cached_key(|(pos, _)| {
         let block = index.domain_of(*pos, Level::Block).ordinal;
-        (draft.free_at(*pos), block_free[block as usize], *pos)
+        (wish.dislike(draft.view, *pos), draft.free_at(*pos), block_free[block as usize], *pos)
     });
     nodes
 }

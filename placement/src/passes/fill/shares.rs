@@ -4,7 +4,7 @@
 use rowen_state::{GpuMask, Place, WHOLE_MILLI};
 use rowen_topology::NodePos;
 
-use super::nodes::{Stay, candidates};
+use super::nodes::{Wish, candidates};
 use crate::{
     ask::Claim,
     capacity::{draft::Draft, overlay::Overlay},
@@ -23,42 +23,34 @@ fn shared_rooms(draft: &Overlay<'_>, claim: &Claim) -> Vec<(u32, NodePos, u32)> 
     rooms
 }
 
-/// Starts up to `most` instances on GPUs that will do for so long a `stay`. Gives their places.
-pub(crate) fn fill(
+/// Starts up to `most` instances, and gives their places. `admits` is asked before each one is taken.
+pub(super) fn fill(
     draft: &mut Draft<'_>,
-    claim: &Claim,
+    wish: &Wish<'_>,
     block_free: &[u32],
     most: usize,
-    stay: Stay,
+    admits: &mut dyn FnMut(NodePos) -> bool,
 ) -> Vec<Place> {
-    let mut places = Vec::new();
+    let (claim, mut places) = (&wish.claim, Vec::new());
+    let mut fill_gpu = |draft: &mut Draft<'_>, pos, gpu, room_milli| {
+        for _ in 0..claim.shares_in(room_milli) {
+            if places.len() >= most || !draft.node(pos).has_host(claim) || !admits(pos) {
+                return;
+            }
+            draft.take_share(pos, gpu, claim);
+            places.push(Place { node: draft.rooms().node(pos), gpus: GpuMask::one(gpu) });
+        }
+    };
     let mut rooms = shared_rooms(draft, claim);
-    rooms.retain(|(_, pos, _)| stay.may_begin(draft, *pos));
-    rooms.sort_unstable();
+    rooms.retain(|(_, pos, _)| wish.may_begin(draft, *pos));
+    rooms.sort_by_cached_key(|room| (wish.dislike(draft.view, room.1), *room));
     for (room_milli, pos, gpu) in rooms {
-        fill_gpu(draft, claim, (pos, gpu), room_milli, most, &mut places);
+        fill_gpu(draft, pos, gpu, room_milli);
     }
-    for (pos, _) in candidates(draft, claim, block_free) {
-        for gpu in draft.room(pos).free.and(stay.gpus(draft, pos)).iter() {
-            fill_gpu(draft, claim, (pos, gpu), WHOLE_MILLI.into(), most, &mut places);
+    for (pos, _) in candidates(draft, wish, block_free) {
+        for gpu in draft.room(pos).free.and(wish.gpus(draft, pos)).iter() {
+            fill_gpu(draft, pos, gpu, WHOLE_MILLI.into());
         }
     }
     places
-}
-
-fn fill_gpu(
-    draft: &mut Draft<'_>,
-    claim: &Claim,
-    (pos, gpu): (NodePos, u32),
-    room_milli: u32,
-    most: usize,
-    places: &mut Vec<Place>,
-) {
-    for _ in 0..claim.shares_in(room_milli) {
-        if places.len() >= most || !draft.node(pos).has_host(claim) {
-            return;
-        }
-        draft.take_share(pos, gpu, claim);
-        places.push(Place { node: draft.rooms().node(pos), gpus: GpuMask::one(gpu) });
-    }
 }

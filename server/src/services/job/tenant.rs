@@ -66,7 +66,7 @@ impl Seen<'_> {
 
     /// A log index, or 0 for a tenant.
     pub(super) fn index(&self, index: u64) -> u64 {
-        if self.principal.tenant().is_some() { 0 } else { index }
+        self.principal.shown_index(index)
     }
 
     /// Makes sentences of reasons, with only those names that the caller may read.

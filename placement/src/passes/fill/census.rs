@@ -1,0 +1,143 @@
+//! How many instances each filler has, with the starts and the evictions of the plan under way.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rowen_planted::{Bug, planted};
+use rowen_state::{
+    Allocation, AllocationId, Cluster, Filler, FillerId, Headcount, Revision, StopReason,
+};
+
+pub(super) struct Census<'a> {
+    view: &'a Cluster,
+    rows: BTreeMap<FillerId, Row>,
+    /// Allocations that this plan tells to end.
+    evicted: BTreeSet<AllocationId>,
+    /// The lowest value of a filler that has instances.
+    cheapest: Option<&'a Filler>,
+}
+
+#[derive(Default)]
+struct Row {
+    /// Instances that stay, with those that start and those for which GPUs are coming free.
+    has: Headcount,
+    /// How many of these are new in this plan, and run the present specification.
+    new: u32,
+    /// GPUs are coming free for some of them.
+    is_promised_room: bool,
+    /// Instances were told to end for it before this plan, and have not gone yet.
+    awaits: bool,
+    /// Evictions for gangs in this plan.
+    evictions: u64,
+    /// How many of those that stay are ready. It is counted when it is first needed.
+    ready: Option<u32>,
+}
+
+impl<'a> Census<'a> {
+    /// `evicted` are the victims of the gangs of this plan.
+    pub(super) fn new(view: &'a Cluster, evicted: BTreeSet<AllocationId>) -> Self {
+        let row = |(id, filler)| (id, Row { has: view.headcount(filler), ..Row::default() });
+        let rows = view.fillers().iter().map(row).collect();
+        let with_instances = view.fillers().values().filter(|filler| !filler.instances.is_empty());
+        let cheapest =
+            with_instances.reduce(|one, other| if one.outbids(other) { other } else { one });
+        let mut census = Census { view, rows, evicted: BTreeSet::new(), cheapest };
+        for victim in evicted.into_iter().filter_map(|id| view.allocations().get(id)) {
+            if let Some(filler) = victim.owner.filler().filter(|_| victim.stays()) {
+                census.leaves(victim);
+                census.row_mut(filler).evictions += u64::from(!planted(Bug::ForgetsOwnEvictions));
+            }
+        }
+        for leaver in view.stopping() {
+            let makes_room_for = match leaver.stop.map(|stop| stop.reason) {
+                Some(StopReason::Outbid { by }) => Some(by),
+                Some(StopReason::Redeployed) => leaver.owner.filler(),
+                _ => None,
+            };
+            if let Some(row) = makes_room_for.and_then(|id| census.rows.get_mut(&id)) {
+                row.awaits = true;
+            }
+        }
+        census
+    }
+
+    fn row_mut(&mut self, id: FillerId) -> &mut Row {
+        self.rows.get_mut(&id).expect("every filler has a row")
+    }
+
+    pub(super) fn has(&self, filler: &Filler) -> Headcount {
+        self.rows[&filler.id].has
+    }
+
+    /// Whether a filler is evicted as often as it accepts.
+    pub(super) fn is_worn(&self, filler: &Filler) -> bool {
+        filler.is_worn_after(self.rows[&filler.id].evictions, self.view.now_ms())
+    }
+
+    pub(super) fn may_have(&self, filler: &Filler) -> u32 {
+        if self.is_worn(filler) { filler.spec.min_instances } else { filler.spec.max_instances }
+    }
+
+    /// Whether a filler that earns less has instances.
+    pub(super) fn has_cheaper(&self, filler: &Filler) -> bool {
+        self.cheapest.is_some_and(|cheapest| filler.outbids(cheapest))
+    }
+
+    /// Whether instances are still there that were told to end for a filler.
+    pub(super) fn awaits(&self, filler: &Filler) -> bool {
+        self.rows[&filler.id].awaits
+    }
+
+    /// Whether GPUs that are coming free are kept for a filler.
+    pub(super) fn is_promised_room(&self, filler: &Filler) -> bool {
+        self.rows[&filler.id].is_promised_room
+    }
+
+    /// The instances of a filler that were there before this plan, and stay.
+    pub(super) fn staying(&self, filler: &'a Filler) -> impl Iterator<Item = &'a Allocation> {
+        self.view.instances_of(filler).filter(|one| one.stays() && !self.evicted.contains(&one.id))
+    }
+
+    /// How many instances of the present specification do not serve yet.
+    pub(super) fn under_way(&self, filler: &'a Filler) -> u32 {
+        let warms =
+            |one: &&Allocation| !filler.is_former(one) && !filler.serves(one, self.view.now_ms());
+        self.rows[&filler.id].new + self.staying(filler).filter(warms).count() as u32
+    }
+
+    /// How many instances may leave before a filler has only its minimum: of all, and of those that are ready.
+    pub(super) fn beyond_minimum(&mut self, filler: &'a Filler) -> (u32, u32) {
+        let (all, least) = (self.has(filler).all(), filler.spec.min_instances);
+        if least == 0 {
+            return (all, all);
+        }
+        let count = || self.staying(filler).filter(|one| filler.is_ready(one)).count() as u32;
+        let ready = self.rows[&filler.id].ready.unwrap_or_else(count);
+        self.row_mut(filler.id).ready = Some(ready);
+        // An instance that tries a specification is no part of the minimum.
+        let all = if filler.is_on_trial() { self.has(filler).earlier } else { all };
+        (all.saturating_sub(least), ready.saturating_sub(least))
+    }
+
+    /// Counts an instance that starts.
+    pub(super) fn starts(&mut self, filler: &Filler, revision: Revision) {
+        let row = self.row_mut(filler.id);
+        row.has.add(revision);
+        row.new += u32::from(revision == Revision::Present);
+    }
+
+    /// Counts instances that will start when others have left.
+    pub(super) fn will_start(&mut self, filler: &Filler, revision: Revision, count: u32) {
+        (0..count).for_each(|_| self.starts(filler, revision));
+        self.row_mut(filler.id).is_promised_room |= count > 0;
+    }
+
+    /// Stops counting an instance that this plan tells to end.
+    pub(super) fn leaves(&mut self, instance: &Allocation) {
+        let filler = instance.owner.filler().and_then(|id| self.view.fillers().get(id));
+        let filler = filler.expect("the caller saw that it is an instance");
+        self.evicted.insert(instance.id);
+        let row = self.row_mut(filler.id);
+        row.has.remove(filler, instance);
+        row.ready = row.ready.map(|ready| ready - u32::from(filler.is_ready(instance)));
+    }
+}

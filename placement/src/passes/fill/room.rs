@@ -1,0 +1,178 @@
+//! Makes room for instances of a filler where no GPU is free: instances of fillers that earn less leave, or old ones of its own.
+//!
+//! Nothing is held in the state meanwhile. Each cycle first counts the GPUs that are coming free, and keeps fillers that come
+//! later from them. So no instance is told to end for GPUs that come free anyway.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rowen_planted::{Bug, planted};
+use rowen_state::{AllocationId, Decision, Filler, GpuMask, Revision, Stage};
+use rowen_topology::NodePos;
+
+use super::{
+    Filling,
+    nodes::{Tier, Victims, Wish},
+};
+use crate::capacity::{
+    node::{DraftNode, pick},
+    occupant::Fate,
+};
+
+impl<'a> Filling<'_, 'a> {
+    /// Keeps GPUs for up to `wanted` instances where instances are leaving already. Returns for how many.
+    pub(super) fn await_leavers(&mut self, wish: &Wish<'a>, wanted: u32) -> u32 {
+        let view = self.draft.view;
+        let leavers = view.stopping().filter(|one| one.owner.filler().is_some());
+        let nodes: BTreeSet<NodePos> =
+            leavers.filter_map(|one| view.pos_of(one.tasks[0].node)).collect();
+        let mut kept = 0;
+        for pos in nodes {
+            while kept < wanted && self.draft.admits(&wish.claim, pos) {
+                let Some(more) = self.keep(wish, pos, &[]) else { break };
+                kept = wanted.min(kept + more);
+            }
+        }
+        self.census.will_start(wish.filler, wish.revision, kept);
+        kept
+    }
+
+    /// Tells instances to end until `wanted` more will have room, on those nodes first where that loses least.
+    pub(super) fn evict(&mut self, wish: &Wish<'a>, mut wanted: u32, who: Victims) {
+        if wanted == 0 || self.is_full() {
+            return;
+        }
+        let nodes = self.nodes_with(wish, who).into_iter();
+        let offers = nodes.filter_map(|pos| Some((self.offer(wish, pos, who)?.0, pos)));
+        let mut offers: Vec<(u128, NodePos)> = offers.collect();
+        offers.sort_by_cached_key(|(loss_micros, pos)| {
+            (wish.dislike(self.draft.view, *pos), *loss_micros, *pos)
+        });
+        for (_, pos) in offers {
+            while wanted > 0 && !self.is_full() {
+                let Some((_, victims)) = self.offer(wish, pos, who) else { break };
+                let Some(starts) = self.keep(wish, pos, &victims) else { break };
+                let starts = starts.min(wanted);
+                wanted -= starts;
+                self.census.will_start(wish.filler, wish.revision, starts);
+                self.make_room(wish.filler, victims, starts);
+            }
+        }
+    }
+
+    /// Writes down that instances leave for a filler.
+    pub(super) fn make_room(&mut self, filler: &Filler, victims: Vec<AllocationId>, starts: u32) {
+        if victims.is_empty() {
+            return;
+        }
+        for victim in &victims {
+            self.census
+                .leaves(self.draft.view.allocations().get(*victim).expect("it is on a node"));
+            self.draft.evict(*victim);
+        }
+        self.decisions.push(Decision::MakeRoom { filler: filler.id, victims, starts });
+    }
+
+    /// The nodes on which such instances may be. For other fillers the rows of the view rule out most nodes.
+    fn nodes_with(&self, wish: &Wish<'a>, who: Victims) -> BTreeSet<NodePos> {
+        let (draft, filler) = (&*self.draft, wish.filler);
+        let mut nodes: BTreeSet<NodePos> = match who {
+            Victims::Cheaper => {
+                let rows = draft.rooms().evictables().flatten().zip(draft.positions());
+                let may_do = rows.filter(|(row, pos)| {
+                    let is_cheaper =
+                        row.value_micros < filler.spec.value_micros || planted(Bug::CheapOutbids);
+                    let gpus = || {
+                        row.gpus.count() + draft.free_at(*pos) + draft.leaving_at(*pos).gpus.count()
+                    };
+                    row.largest > 0
+                        && is_cheaper
+                        && (wish.claim.is_share() || gpus() >= wish.claim.gpus)
+                });
+                may_do.map(|(_, pos)| pos).collect()
+            }
+            Victims::Own | Victims::OwnMinimum => {
+                let old = self.census.staying(filler).filter(|one| filler.is_former(one));
+                old.filter_map(|one| draft.view.pos_of(one.tasks[0].node)).collect()
+            }
+        };
+        // No instance leaves for a node on which the specification has failed. One that has served is forgiven one crash.
+        let has_served =
+            wish.revision == Revision::Fallback || filler.rollout.stage == Stage::Proven;
+        let forgiven = u32::from(has_served && who == Victims::Cheaper);
+        let has_failed =
+            |pos| wish.backoff.failures_on(draft.rooms().node(pos), draft.view.now_ms()) > forgiven;
+        nodes.retain(|pos| draft.admits(&wish.claim, *pos) && !has_failed(*pos));
+        nodes
+    }
+
+    /// The cheapest victims on a node that make room for one instance, and what their eviction loses.
+    fn offer(
+        &mut self,
+        wish: &Wish<'a>,
+        pos: NodePos,
+        who: Victims,
+    ) -> Option<(u128, Vec<AllocationId>)> {
+        let view = self.draft.view;
+        let (mut node, leavers) = self.usable(wish, pos);
+        leavers.into_iter().for_each(|leaver| node.vacate(leaver, None));
+        let mut spare = BTreeMap::new();
+        for occupant in node.occupants.iter_mut().filter(|one| one.fate != Fate::Leaving) {
+            let one = view.allocations().get(occupant.allocation).expect("it is on a node");
+            let theirs = one.owner.filler().and_then(|id| view.fillers().get(id));
+            let is_open = occupant.fate == Fate::Evictable;
+            let theirs = theirs.filter(|theirs| match who {
+                Victims::Cheaper => is_open && wish.filler.outbids(theirs),
+                _ => {
+                    let is_old = theirs.id == wish.filler.id && theirs.is_former(one);
+                    is_old && (is_open || one.service.guaranteed.is_some())
+                }
+            });
+            let may_leave = theirs.is_some_and(|theirs| {
+                if who == Victims::OwnMinimum || wish.tier == Tier::Minimum {
+                    return true;
+                }
+                let (all, ready) =
+                    spare.entry(theirs.id).or_insert_with(|| self.census.beyond_minimum(theirs));
+                let is_ready = u32::from(theirs.is_ready(one));
+                let may = *all > 0 && *ready >= is_ready;
+                if may {
+                    (*all, *ready) = (*all - 1, *ready - is_ready);
+                }
+                may
+            });
+            occupant.fate = if may_leave { Fate::Evictable } else { Fate::Staying };
+        }
+        let offer = node.offers(&wish.claim, 1..=1).pop()?;
+        Some((offer.loss_micros, offer.victims.iter().map(|one| one.allocation).collect()))
+    }
+
+    /// A node without the GPUs on which an instance may not start, and the instances that are leaving it already.
+    fn usable(&self, wish: &Wish<'_>, pos: NodePos) -> (DraftNode, Vec<AllocationId>) {
+        let mut node = self.draft.node(pos).clone();
+        node.promise(GpuMask(u64::MAX).without(wish.gpus(self.draft, pos)));
+        let is_instance = |id: &AllocationId| {
+            self.draft.view.allocations().get(*id).is_some_and(|one| one.owner.filler().is_some())
+        };
+        let leavers = node.leavers().map(|(id, _)| id).filter(is_instance).collect();
+        (node, leavers)
+    }
+
+    /// Keeps room on a node for one instance, once `victims` and the instances that are leaving already have gone. Returns
+    /// how many instances that room holds: a GPU that is kept for a share holds several.
+    fn keep(&mut self, wish: &Wish<'_>, pos: NodePos, victims: &[AllocationId]) -> Option<u32> {
+        let (claim, (mut node, mut gone)) = (&wish.claim, self.usable(wish, pos));
+        gone.extend(victims);
+        let holds = node.holds_without(claim, &gone);
+        if holds == 0 || gone.is_empty() {
+            return None;
+        }
+        if claim.is_share() {
+            let gpu = GpuMask::one(node.spot_of_share(claim, &gone)?);
+            self.draft.hold_for_share(pos, gpu, claim, victims);
+            node.hold_for_share(gpu, claim);
+            return Some(holds.saturating_sub(node.holds_without(claim, &gone)).max(1));
+        }
+        let gpus = pick(claim.gpus, node.gpus_of_these(&gone), node.free)?;
+        self.draft.take(pos, gpus, claim, 1, &gone).then_some(1)
+    }
+}

@@ -1,0 +1,102 @@
+//! The minimum of a filler on the guarantee of a queue. From version 3 on.
+//!
+//! Such instances count among the GPUs that the queue uses, and no gang evicts them. They have that protection only on
+//! nodes that are not promised otherwise: as a guaranteed shape, to a reservation, or as a spare node.
+
+use rowen_planted::{Bug, planted};
+
+use crate::{
+    Allocation, AllocationId, Cluster, FieldError, FillerId, FillerSpec, ModelGpus, NodeId,
+    Outcome, Place, QueueId, Replan, ReservationId, queue::Charge,
+};
+
+impl Cluster {
+    /// Checks that the queue of a filler guarantees the minimums of all its fillers.
+    pub(super) fn check_guarantee(&self, spec: &FillerSpec) -> Result<(), FieldError> {
+        let Some(name) = &spec.serving.queue else { return Ok(()) };
+        self.check_queue(name, &spec.tenant)?;
+        let others = self.fillers.values().map(|filler| &*filler.spec);
+        let others = others
+            .filter(|other| other.name != spec.name && other.serving.queue == spec.serving.queue);
+        let needs: u64 = others.chain([spec]).map(least_gpus).sum();
+        let has = self.queue_named(name).map_or(0, |queue| queue.spec.quota.guarantee_gpus);
+        if needs <= has && self.queue_named(name).is_some() {
+            return Ok(());
+        }
+        Err(FieldError::new(
+            "queue",
+            format!(
+                "{name} is guaranteed {has} GPUs, and the minimums of its fillers need {needs}"
+            ),
+            format!("lower instances.min, or run `rowen queue set {name} --guarantee {needs}`"),
+        ))
+    }
+
+    /// Whether a node is promised to a queue, a reservation or a gang, which all go before any filler.
+    pub fn is_promised(&self, node: NodeId) -> bool {
+        let mut reservations = self.derived.reserved.range((node, ReservationId(0))..);
+        self.derived.cells.contains_key(&node)
+            || self.derived.spares.contains_key(&node)
+            || reservations.next().is_some_and(|(reserved, _)| *reserved == node)
+    }
+
+    /// Protects as many instances of a filler as its minimum says, those first that are ready.
+    pub(super) fn review_guarantee(&mut self, id: FillerId, outcome: &mut Outcome) {
+        let filler = self.fillers.get(id).expect("the caller looked it up");
+        let queue = filler.spec.serving.queue.as_ref().and_then(|name| self.queue_named(name));
+        // If the guarantee was lowered, fillers that were created earlier keep theirs.
+        let before = self.fillers.values().take_while(|other| queue.is_some() && other.id < id);
+        let before = before.filter(|other| other.spec.serving.queue == filler.spec.serving.queue);
+        let before: u64 = before.map(|other| least_gpus(&other.spec)).sum();
+        let mut left =
+            queue.map_or(0, |queue| queue.spec.quota.guarantee_gpus.saturating_sub(before));
+        let mut places = filler.spec.min_instances;
+        let mut all: Vec<&Allocation> = self.instances_of(filler).collect();
+        all.sort_by_key(|one| (!filler.is_ready(one), one.service.guaranteed.is_none()));
+        let mut changes = Vec::new();
+        for one in all {
+            let gpus = u64::from(one.resources.place_gpus());
+            let fits = places > 0 && gpus <= left && !planted(Bug::MinimumEvicted);
+            let gets = fits && one.stop.is_none() && !self.is_promised(one.tasks[0].node);
+            if gets {
+                (places, left) = (places - 1, left - gpus);
+            }
+            let guaranteed = queue.filter(|_| gets).map(|queue| queue.id);
+            if guaranteed != one.service.guaranteed {
+                changes.push((one.id, guaranteed));
+            }
+        }
+        changes.iter().for_each(|(instance, _)| self.end_guarantee(*instance));
+        for (instance, queue) in changes {
+            if let Some(queue) = queue {
+                self.set_guarantee(instance, queue, Charge::Taken);
+            }
+            outcome.replan = Replan::All;
+        }
+    }
+
+    /// Takes an allocation off the guarantee of its queue, if it is on one.
+    pub(crate) fn end_guarantee(&mut self, id: AllocationId) {
+        if let Some(queue) = self.allocations.get(id).and_then(|one| one.service.guaranteed) {
+            self.set_guarantee(id, queue, Charge::GivenBack);
+        }
+    }
+
+    fn set_guarantee(&mut self, id: AllocationId, queue: QueueId, charge: Charge) {
+        let gpus = self.instance_gpus(self.allocations.get(id).expect("the caller looked it up"));
+        self.queue_keeps(queue, &gpus, charge);
+        let service = &mut self.allocations.get_mut(id).expect("looked up above").service;
+        service.guaranteed = (charge == Charge::Taken).then_some(queue);
+        self.refresh_rooms_of(id);
+    }
+
+    /// The GPUs of an instance, by model.
+    pub(crate) fn instance_gpus(&self, instance: &Allocation) -> ModelGpus {
+        self.gpus_of(&[Place { node: instance.tasks[0].node, gpus: instance.tasks[0].gpus }])
+    }
+}
+
+/// The GPUs of a filler's minimum. A part of a GPU counts as a whole one, as it does for jobs.
+fn least_gpus(spec: &FillerSpec) -> u64 {
+    u64::from(spec.min_instances) * u64::from(spec.resources.place_gpus())
+}

@@ -1,0 +1,330 @@
+//! The life of a filler's instance: it starts, gets ready, is evicted for another filler, and ends.
+
+use rowen_planted::{Bug, planted};
+
+use super::gangs::new_task;
+use crate::{
+    Allocation, AllocationId, AttemptNodes, Cluster, Effect, Failure, FillerId, Happened,
+    Headcount, Misfit, Outcome, Owner, Place, Revision, StopReason, TaskPhase, retry::pause_ms,
+    rollout::FIRST_PAUSE_MS,
+};
+
+/// The end of an instance that ran at least so long does not count towards the back-off of its filler.
+const HEALTHY_RUN_MS: u64 = 60_000;
+/// The measured warm-up of a filler changes at most this often, because the rooms of all its nodes change with it.
+const MEASURE_MS: u64 = 60_000;
+
+fn is_eviction(reason: StopReason) -> bool {
+    matches!(reason, StopReason::Evicted { .. } | StopReason::Outbid { .. })
+}
+
+impl Cluster {
+    /// `has` is the headcount of the filler, and is kept up to date.
+    pub(super) fn start_instance(
+        &mut self,
+        (id, revision): (FillerId, Revision),
+        place: Place,
+        has: &mut Headcount,
+        outcome: &mut Outcome,
+    ) -> Result<(), Misfit> {
+        let (now_ms, version) = (self.meta.now_ms, self.meta.version);
+        let filler = self.fillers.get(id).ok_or(Misfit::FillerGone(id))?;
+        let startable = filler.startable(revision, now_ms);
+        let startable = startable.filter(|(_, backoff)| !backoff.pauses(place.node, now_ms));
+        let spec = startable.ok_or(Misfit::FillerRests(id))?.0.clone();
+        // In version 1 instances count until they have gone.
+        let counted = Headcount { present: filler.instances.len() as u32, earlier: 0 };
+        let counted = if version < 2 { counted } else { *has };
+        if filler.room_for(revision, counted, filler.may_have(now_ms), now_ms) == 0 {
+            return Err(Misfit::FillerFull(id));
+        }
+        self.check_places(&spec.resources, &[place], &[], None)?;
+        let is_labelled = spec.serving.labels.iter().all(|rule| self.has_label(place.node, rule));
+        if !is_labelled && !planted(Bug::LabelsIgnored) {
+            return Err(Misfit::NodeUnsuitable(place.node));
+        }
+        if let Some(one) = self.kept_empty(place.node, spec.notice_ms) {
+            return Err(Misfit::Reserved { node: place.node, by: one.id });
+        }
+        has.add(revision);
+        let epoch = self.epoch();
+        self.meta.last_allocation += 1;
+        let allocation = AllocationId(self.meta.last_allocation);
+        let filler = self.fillers.get_mut(id).expect("looked up above");
+        let fallback = revision == Revision::Fallback;
+        if fallback {
+            filler.close_range(filler.spec.clone());
+        }
+        filler.last_number += 1;
+        filler.instances.push(allocation);
+        if fallback {
+            filler.close_range(spec.clone());
+        } else if version >= 3 {
+            filler.rollout.tried = true;
+            filler.rollout.owed = filler.rollout.owed.saturating_sub(1);
+        }
+        let bound = Allocation {
+            id: allocation,
+            owner: Owner::Instance { filler: id, number: filler.last_number },
+            tenant: spec.tenant.clone(),
+            epoch,
+            bound_ms: now_ms,
+            resources: spec.resources.clone(),
+            notice_ms: spec.notice_ms,
+            tasks: vec![new_task(place, now_ms)],
+            port: None,
+            stop: None,
+            service: Default::default(),
+        };
+        self.tell_instance(&bound, Happened::Started { fallback }, outcome);
+        self.bind(bound, outcome);
+        self.serve_on(id);
+        self.tend_soon(id);
+        Ok(())
+    }
+
+    /// Tells instances to end so that `starts` instances of a filler get their GPUs. They must earn less, or be the
+    /// filler's own and run an earlier specification.
+    pub(super) fn make_room(
+        &mut self,
+        id: FillerId,
+        victims: &[AllocationId],
+        starts: u32,
+        outcome: &mut Outcome,
+    ) -> Result<(), Misfit> {
+        let filler = self.fillers.get(id).ok_or(Misfit::FillerGone(id))?;
+        let startable = |revision| filler.startable(revision, self.meta.now_ms);
+        startable(Revision::Present)
+            .or(startable(Revision::Fallback))
+            .ok_or(Misfit::FillerRests(id))?;
+        let mut reasons = Vec::new();
+        for victim in victims {
+            let one = self.allocations.get(*victim).ok_or(Misfit::AllocationGone(*victim))?;
+            let theirs = one.owner.filler().and_then(|theirs| self.fillers.get(theirs));
+            reasons.push(match theirs.filter(|_| one.stop.is_none()) {
+                Some(theirs) if theirs.id == id && filler.is_former(one) => StopReason::Redeployed,
+                Some(theirs) if filler.outbids(theirs) && one.is_evictable() => {
+                    StopReason::Outbid { by: id }
+                }
+                _ => return Err(Misfit::MayNotLeave(*victim)),
+            });
+        }
+        let rollout = &mut self.fillers.get_mut(id).expect("looked up above").rollout;
+        if reasons.contains(&StopReason::Redeployed) {
+            rollout.tried = true;
+            rollout.owed += starts;
+        }
+        for (victim, reason) in victims.iter().zip(reasons) {
+            self.stop(*victim, reason, outcome);
+        }
+        Ok(())
+    }
+
+    /// The instances of a filler that were told to end, oldest first.
+    pub(crate) fn leavers_of(&self, id: FillerId) -> impl Iterator<Item = &Allocation> {
+        let theirs = move |owner| matches!(owner, Owner::Instance { filler, .. } if filler == id);
+        self.stopping().filter(move |allocation| theirs(allocation.owner))
+    }
+
+    /// Called when an instance starts. If the filler has fewer ready instances than its minimum, an instance that was
+    /// evicted just now serves on until the new one is ready.
+    pub(super) fn serve_on(&mut self, id: FillerId) {
+        let now_ms = self.meta.now_ms;
+        let filler = self.fillers.get(id).expect("the caller knows it");
+        let least = filler.spec.min_instances as usize;
+        if self.meta.version < 2 || least == 0 || self.derived.stopping.is_empty() {
+            return; // nearly always; the search below would be slow, because a filler may have 100,000 instances
+        }
+        let listed = self.instances_of(filler).filter(|one| filler.lists(one, now_ms));
+        if listed.take(least).count() == least {
+            return;
+        }
+        let evicted = |one: &&Allocation| {
+            let now = |stop: crate::Stop| stop.since_ms == now_ms && is_eviction(stop.reason);
+            one.stop.is_some_and(now) && !filler.lists(one, now_ms)
+        };
+        let leavers = self.leavers_of(id).filter(evicted);
+        let leaver = leavers.map(|one| (one.id, filler.serves_on_ms(one))).find(|(_, ms)| *ms > 0);
+        if let Some((id, first_ms)) = leaver
+            && let Some(stop) = self.allocations.get_mut(id).and_then(|one| one.stop.as_mut())
+        {
+            stop.withdraw_ms += first_ms;
+        }
+    }
+
+    /// Takes an instance off the ready list that was told to end and has served on.
+    pub(super) fn withdraw(&mut self, id: AllocationId, outcome: &mut Outcome) {
+        let now_ms = self.meta.now_ms;
+        let Some(instance) = self.allocations.get(id) else { return };
+        let Owner::Instance { filler, .. } = instance.owner else { return };
+        let filler = self.fillers.get(filler).expect("its allocation names it");
+        if !filler.lists(instance, now_ms) {
+            return;
+        }
+        let withdraw_ms = filler.spec_of(instance).withdraw_ms;
+        let instance = self.allocations.get_mut(id).expect("looked up above");
+        if let Some(stop) = instance.stop.as_mut() {
+            stop.withdraw_ms = now_ms - stop.since_ms + withdraw_ms;
+            outcome.effects.push(Effect::Push(instance.tasks[0].node));
+        }
+    }
+
+    /// Updates a filler after the phase of one of its instances has changed. Of the phase before, `served` says whether
+    /// the instance served in it, and `since_ms` when it began.
+    pub(super) fn instance_changed(
+        &mut self,
+        id: AllocationId,
+        (served, since_ms): (bool, u64),
+        outcome: &mut Outcome,
+    ) {
+        let allocation = self.allocations.get(id).expect("a report was matched with it");
+        let Some(filler_id) = allocation.owner.filler() else { return };
+        let filler = self.fillers.get(filler_id).expect("its allocation names it");
+        if !allocation.tasks[0].phase.live() {
+            self.instance_ended(id, served, outcome);
+        } else if self.meta.version >= 2 && filler.is_ready(allocation) {
+            self.succeed(filler_id, id, outcome);
+            self.got_ready(filler_id, id, self.meta.now_ms - since_ms, outcome);
+        }
+        self.tend_soon(filler_id);
+    }
+
+    /// Called when an instance has become ready. An instance that served on until then stops serving. In version 2 the
+    /// next instance of an earlier specification is replaced, unless instances of the present one have failed.
+    fn succeed(&mut self, id: FillerId, successor: AllocationId, outcome: &mut Outcome) {
+        let now_ms = self.meta.now_ms;
+        let filler = self.fillers.get(id).expect("its allocation names it");
+        let successor = self.allocations.get(successor).filter(|one| one.stop.is_none());
+        let Some(successor) = successor else { return };
+        let proven = !filler.is_former(successor) && filler.failures == 0;
+        let leaver = self.leavers_of(id).find(|one| filler.lists(one, now_ms));
+        if let Some(leaver) = leaver.map(|one| one.id) {
+            self.withdraw(leaver, outcome);
+        }
+        if proven && self.meta.version < 3 {
+            self.roll(id, 1, outcome);
+        }
+    }
+
+    /// Writes down that an instance has passed its probe for the first time, `after_ms` after its processes came up.
+    fn got_ready(
+        &mut self,
+        id: FillerId,
+        instance: AllocationId,
+        after_ms: u64,
+        outcome: &mut Outcome,
+    ) {
+        let now_ms = self.meta.now_ms;
+        let instance = self.allocations.get(instance).expect("the caller looked it up");
+        let filler = self.fillers.get(id).expect("its allocation names it");
+        if self.meta.version < 3 || filler.spec_of(instance).readiness.is_none() {
+            return;
+        }
+        let revision = filler.revision_of(instance);
+        self.tell_instance(instance, Happened::Ready { after_ms }, outcome);
+        let filler = self.fillers.get_mut(id).expect("looked up above");
+        if let Some((backoff, _)) = filler.backoff_mut(revision) {
+            backoff.streak = 0;
+        }
+        let measured = filler.rollout.measured;
+        let is_due = measured.is_none_or(|(_, at_ms)| at_ms + MEASURE_MS <= now_ms);
+        if revision == Some(Revision::Present) && is_due {
+            let mean_ms = measured.map_or(after_ms, |(before_ms, _)| before_ms.midpoint(after_ms));
+            filler.rollout.measured = Some((mean_ms, now_ms));
+            self.refresh_rooms_of_filler(id);
+        }
+    }
+
+    /// Removes an instance of which no process lives. `served`: it had served until then.
+    fn instance_ended(&mut self, id: AllocationId, served: bool, outcome: &mut Outcome) {
+        let allocation = self.allocations.get(id).expect("the caller looked it up");
+        let Owner::Instance { filler: filler_id, number } = allocation.owner else { return };
+        let task = allocation.tasks[0].clone();
+        let (now_ms, node, message) = (self.meta.now_ms, task.node, task.message.clone());
+        let code = if let TaskPhase::Exited { code } = task.phase { Some(code) } else { None };
+        let failure = code.filter(|_| allocation.stop.is_none());
+        let failure =
+            failure.map(|exit_code| Failure { number, node, exit_code, message, at_ms: now_ms });
+        if self.meta.version >= 3 {
+            let what = match code {
+                Some(code) => Happened::Ended { code, message: task.message },
+                None => Happened::Lost(task.message),
+            };
+            self.tell_instance(allocation, what, outcome);
+            let key = Cluster::instance_key(filler_id, number);
+            outcome.records.push(self.record(key, AttemptNodes(vec![node])));
+        }
+        let is_given_up = allocation.stop.is_some_and(|stop| stop.reason.is_failed_probe());
+        let has_run_well = now_ms - allocation.bound_ms >= HEALTHY_RUN_MS && !is_given_up;
+        if failure.is_none() && !is_given_up {
+            self.try_again(id);
+        }
+        if has_run_well {
+            self.ran_well(id);
+        }
+        if let Some(failure) = failure {
+            self.instance_failed(id, failure, served);
+        }
+        self.end_guarantee(id);
+        self.release_task(id, 0, outcome);
+        self.forget_allocation(id);
+        let filler = self.fillers.get_mut(filler_id).expect("its allocation names it");
+        filler.instances.retain(|instance| *instance != id);
+        let oldest = filler.instances.first().and_then(|id| self.allocations.get(*id));
+        let oldest = oldest.and_then(|oldest| oldest.owner.number()).unwrap_or(u64::MAX);
+        filler.former.retain(|former| oldest <= former.last_number);
+        self.forget_if_gone(filler_id);
+        self.advance_holds(&[node], outcome);
+    }
+
+    /// Gives a specification on trial another chance, after its instance has ended through no fault of its own.
+    fn try_again(&mut self, id: AllocationId) {
+        let instance = self.allocations.get(id).expect("the caller looked it up");
+        let filler = instance.owner.filler().and_then(|id| self.fillers.get_mut(id));
+        let filler = filler.expect("its allocation names it");
+        if filler.is_on_trial() && !filler.is_former(instance) && filler.failures == 0 {
+            filler.rollout.tried = false;
+        }
+    }
+
+    /// Forgets the failures of a specification on the node of an instance that has run for long.
+    fn ran_well(&mut self, id: AllocationId) {
+        let instance = self.allocations.get(id).expect("the caller looked it up");
+        let filler = instance.owner.filler().and_then(|id| self.fillers.get_mut(id));
+        let filler = filler.expect("its allocation names it");
+        let revision = filler.revision_of(instance);
+        if revision == Some(Revision::Present) {
+            filler.failures = 0;
+        }
+        if let Some((backoff, _)) = filler.backoff_mut(revision) {
+            backoff.nodes.remove(&instance.tasks[0].node);
+            backoff.streak = 0;
+        }
+    }
+
+    /// Counts a failure against the specification that the instance runs, so that a server which cannot start does not
+    /// keep its node busy.
+    pub(super) fn instance_failed(&mut self, id: AllocationId, failure: Failure, served: bool) {
+        let (now_ms, version) = (self.meta.now_ms, self.meta.version);
+        let instance = self.allocations.get(id).expect("the caller looked it up");
+        let filler = instance.owner.filler().and_then(|id| self.fillers.get_mut(id));
+        let filler = filler.expect("its allocation names it");
+        let (revision, node) = (filler.revision_of(instance), failure.node);
+        if revision == Some(Revision::Present) {
+            filler.failures += 1;
+            filler.failure = (version >= 2).then_some(failure);
+            if version < 3 || planted(Bug::BackoffOfAll) {
+                filler.backoff_until_ms = now_ms + pause_ms(FIRST_PAUSE_MS, filler.failures);
+            }
+            if version >= 3 && served {
+                filler.rollout.crashed_ms = Some(now_ms);
+            }
+        }
+        if version >= 3 {
+            filler.rollout.restarts += 1;
+            if let Some((backoff, until_ms)) = filler.backoff_mut(revision) {
+                *until_ms = backoff.failed(node, now_ms).unwrap_or(*until_ms);
+            }
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! How clusters of versions 1 and 2 replace the instances of a filler. Their logs must give the same state for ever, so
+//! nothing here may change. `rollout.rs` does this work from version 3 on.
+
+use crate::{
+    AllocationId, Cluster, FillerId, FillerSpec, FillerState, Former, Outcome, StopReason,
+    rollout::ROLLED_OF,
+};
+
+impl Cluster {
+    /// Gives a filler another specification, and a quarter of its instances their notice at once.
+    pub(super) fn redeploy_as_before(
+        &mut self,
+        id: FillerId,
+        spec: &FillerSpec,
+        outcome: &mut Outcome,
+    ) {
+        self.forget_unused_files(id);
+        let filler = self.fillers.get_mut(id).expect("the index of names is derived");
+        let redeployed = filler.spec.runs_differently(spec);
+        // If instances leave one by one, their GPUs may never make room for an instance that needs more. So all leave
+        // at once when the resources change.
+        let rolls = redeployed && self.meta.version >= 2 && filler.spec.resources == spec.resources;
+        let last_number = filler.last_number;
+        let ran = filler.former.last().is_none_or(|former| former.last_number < last_number);
+        if rolls && ran && !filler.instances.is_empty() {
+            filler.former.push(Former { spec: filler.spec.clone(), last_number });
+        }
+        filler.spec = spec.clone().into();
+        for former in filler.former.iter_mut().filter(|one| !one.spec.runs_differently(spec)) {
+            former.spec = filler.spec.clone(); // its instances run what is asked for now
+        }
+        filler.state = FillerState::Active;
+        (filler.failures, filler.backoff_until_ms, filler.failure) = (0, 0, None);
+        let instances = filler.instances.clone();
+        let all = redeployed && !rolls;
+        let most = spec.max_instances as usize;
+        let reason = if all { StopReason::Redeployed } else { StopReason::Withdrawn };
+        let mut places = if all { 0 } else { most };
+        let mut keeps = |id: &AllocationId| {
+            let stop = self.allocations.get(*id).and_then(|one| one.stop);
+            let leaves = self.meta.version >= 2 && stop.is_some(); // another instance may have taken its place
+            let keeps = leaves || places > 0;
+            places -= usize::from(keeps && !leaves);
+            keeps
+        };
+        let (kept, stopped): (Vec<_>, Vec<_>) = instances.into_iter().partition(|id| keeps(id));
+        for instance in stopped {
+            self.stop(instance, reason, outcome);
+        }
+        for instance in &kept {
+            self.refresh_rooms_of(*instance); // the value of the GPUs that they have may have changed
+        }
+        let filler = self.fillers.get(id).expect("it was just changed");
+        if !filler.former.is_empty() {
+            let stays = self.instances_of(filler).filter(|one| one.stop.is_none());
+            let (ready, others): (Vec<_>, Vec<_>) = stays.partition(|one| filler.is_ready(one));
+            let serve_nobody = others.into_iter().filter(|one| filler.is_former(one));
+            let serve_nobody: Vec<AllocationId> = serve_nobody.map(|one| one.id).collect();
+            let count = kept.len().min(most);
+            let go = ready.len().saturating_sub(count - count.div_ceil(ROLLED_OF as usize));
+            for instance in serve_nobody {
+                self.stop(instance, StopReason::Redeployed, outcome);
+            }
+            self.roll(id, go, outcome);
+        }
+    }
+
+    /// Gives notice to the oldest `most` instances that run an earlier specification.
+    pub(super) fn roll(&mut self, id: FillerId, most: usize, outcome: &mut Outcome) {
+        let filler = self.fillers.get(id).expect("the caller knows it");
+        let number = |id: &AllocationId| self.allocations.get(*id)?.owner.number();
+        let (mut go, mut after) = (Vec::new(), 0);
+        for Former { spec, last_number } in &filler.former {
+            let first = filler.instances.partition_point(|one| number(one) <= Some(after));
+            after = *last_number;
+            if spec.runs_differently(&filler.spec) {
+                let own =
+                    filler.instances[first..].iter().take_while(|one| number(one) <= Some(after));
+                let stays = |id: &&AllocationId| {
+                    self.allocations.get(**id).is_some_and(|one| one.stop.is_none())
+                };
+                go.extend(own.filter(stays).take(most - go.len()));
+            }
+        }
+        for instance in go {
+            self.stop(instance, StopReason::Redeployed, outcome);
+        }
+    }
+}

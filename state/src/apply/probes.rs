@@ -1,0 +1,88 @@
+//! What agents report of instances beside their phases: whether the readiness probe fails, and which files the node has.
+//! An instance whose probe fails for too long is replaced. From version 3 on.
+
+use rowen_planted::{Bug, planted};
+
+use crate::{
+    Allocation, AllocationId, Cluster, Failing, Failure, Happened, Outcome, StopReason, TaskPhase,
+    TaskReport, cluster::clip,
+};
+
+/// The state knows of so many cached files of a node.
+pub const CACHED_FILES: usize = 1_024;
+/// An instance that is given up is recorded with the exit code that `timeout` has.
+const TIMED_OUT: i32 = 124;
+
+impl Cluster {
+    /// Takes in a report of a live task that fits its allocation. A task that is only said to run has not been asked yet,
+    /// after a restart of its agent for example, and stays as it is.
+    pub(super) fn instance_report(&mut self, report: &TaskReport, outcome: &mut Outcome) {
+        let instance = self.allocations.get(report.allocation).expect("the caller looked it up");
+        let Some(filler) = instance.owner.filler() else { return };
+        let said = report.instance.as_deref();
+        if let Some(cached) = said.and_then(|said| said.cached.as_ref()) {
+            let cached = cached.iter().take(CACHED_FILES).copied().collect();
+            if self.nodes.get(report.node).is_some_and(|node| node.cached != cached) {
+                self.nodes.get_mut(report.node).expect("just looked up").cached = cached;
+            }
+        }
+        let (before, was_ready) =
+            (instance.service.failing.as_deref(), instance.tasks[0].phase == TaskPhase::Ready);
+        let failing = match said.and_then(|said| said.probe_got.clone()).map(clip) {
+            Some(_) if was_ready && planted(Bug::HungStaysListed) => return,
+            Some(got) if before.is_some_and(|before| before.got == got) => return,
+            Some(got) => {
+                if was_ready && before.is_none() {
+                    self.tell_instance(instance, Happened::ProbeFails(got.clone()), outcome);
+                }
+                let since_ms = before.map_or(self.meta.now_ms, |before| before.since_ms);
+                self.derived.failing.insert(report.allocation);
+                Some(Box::new(Failing { since_ms, got }))
+            }
+            None if report.phase == TaskPhase::Ready && before.is_some() => {
+                if was_ready {
+                    self.tell_instance(instance, Happened::ProbePasses, outcome);
+                }
+                self.derived.failing.remove(&report.allocation);
+                None
+            }
+            None => return,
+        };
+        self.allocations.get_mut(report.allocation).expect("looked up above").service.failing =
+            failing;
+        self.tend_soon(filler);
+    }
+
+    /// Tells instances to end whose probes have failed for too long.
+    pub(super) fn give_up_instances(&mut self, outcome: &mut Outcome) {
+        let failing = self.derived.failing.iter().filter_map(|id| self.allocations.get(*id));
+        let overdue: Vec<(AllocationId, StopReason)> =
+            failing.filter_map(|one| Some((one.id, self.overdue(one)?))).collect();
+        for (id, reason) in overdue {
+            let instance = self.allocations.get(id).expect("just listed");
+            let got = &instance.service.failing.as_ref().expect("just listed").got;
+            let failure = Failure {
+                number: instance.owner.number().expect("only instances have probes"),
+                node: instance.tasks[0].node,
+                exit_code: TIMED_OUT,
+                message: got.clone(),
+                at_ms: self.meta.now_ms,
+            };
+            if reason == StopReason::NeverReady {
+                self.tell_instance(instance, Happened::ProbeFails(got.clone()), outcome);
+            }
+            self.instance_failed(id, failure, reason == StopReason::Hung);
+            self.stop(id, reason, outcome);
+        }
+    }
+
+    fn overdue(&self, instance: &Allocation) -> Option<StopReason> {
+        let filler = self.fillers.get(instance.owner.filler()?)?;
+        let is_due = filler.gives_up_at_ms(instance)? <= self.meta.now_ms;
+        let reason = match instance.tasks[0].phase {
+            TaskPhase::Ready => StopReason::Hung,
+            _ => StopReason::NeverReady,
+        };
+        (is_due && instance.stop.is_none() && !planted(Bug::HungKept)).then_some(reason)
+    }
+}

@@ -1,0 +1,151 @@
+//! Tells instances to end whose successors serve, and those of which a filler has too many. From version 3 on.
+//!
+//! The planner starts successors. This file only counts, at the end of each entry that has changed something of a filler.
+
+use rowen_planted::{Bug, planted};
+
+use crate::{
+    Allocation, AllocationId, Cluster, Filler, FillerId, FillerState, Happened, NodeId, Outcome,
+    Replan, Revision, Stage, StopReason, Why,
+};
+
+impl Cluster {
+    /// Has a filler looked at before the entry ends, unless nothing can be left to do for it.
+    pub(crate) fn tend_soon(&mut self, id: FillerId) {
+        if self.meta.version >= 3 && self.fillers.get(id).is_some_and(needs_tending) {
+            self.derived.due_fillers.insert(id);
+        }
+    }
+
+    /// Has all fillers looked at for which the time, the queues or the calendar may matter.
+    pub(super) fn tend_all_soon(&mut self) {
+        let due = self.fillers.values().filter(|one| self.meta.version >= 3 && needs_tending(one));
+        self.derived.due_fillers.extend(due.map(|filler| filler.id));
+    }
+
+    /// Lets an instance on a drained node wait for its successor. One that is not ready ends at once.
+    pub(super) fn drain_instance(&mut self, id: AllocationId, outcome: &mut Outcome) {
+        let instance = self.allocations.get(id).expect("it is on its node");
+        let filler = instance.owner.filler().expect("the caller saw that it is an instance");
+        if self.meta.version < 3 || planted(Bug::DrainBreaksFirst) {
+            return self.stop(id, StopReason::NodeDrained, outcome);
+        }
+        if instance.stays() {
+            let service = &mut self.allocations.get_mut(id).expect("looked up above").service;
+            service.drained_ms = Some(self.meta.now_ms);
+            let row = self.fillers.get_mut(filler).expect("its allocation names it");
+            // The next plan says anew whether there is room for a successor.
+            (row.rollout.drains, row.reason) = (true, None);
+            self.tend_soon(filler);
+        }
+    }
+
+    /// Lets the instances on a node stay that is back in service.
+    pub(super) fn undrain_instances(&mut self, node: NodeId) {
+        for id in self.nodes.get(node).expect("the caller looked it up").owners() {
+            let Some(instance) = self.allocations.get(id) else { continue };
+            if let (Some(filler), Some(_)) = (instance.owner.filler(), instance.service.drained_ms)
+            {
+                self.allocations.get_mut(id).expect("looked up above").service.drained_ms = None;
+                self.tend_soon(filler);
+            }
+        }
+    }
+
+    /// Looks at the fillers that the entry has changed.
+    pub(super) fn tend_fillers(&mut self, outcome: &mut Outcome) {
+        while let Some(id) = self.derived.due_fillers.first().copied() {
+            if self.fillers.get(id).is_some_and(|filler| filler.state == FillerState::Active) {
+                self.tend(id, outcome);
+            }
+            self.derived.due_fillers.remove(&id);
+        }
+    }
+
+    fn tend(&mut self, id: FillerId, outcome: &mut Outcome) {
+        let filler = self.fillers.get(id).expect("the caller looked it up");
+        let proves = |one: &Allocation| {
+            let serves = filler.serves(one, self.meta.now_ms) || planted(Bug::StartIsProof);
+            one.stop.is_none() && !filler.is_former(one) && serves
+        };
+        let waits = filler.rollout.stage == Stage::Canary && !planted(Bug::CanaryGoesOn);
+        if filler.rollout.stage != Stage::Proven && !waits && self.instances_of(filler).any(proves)
+        {
+            if filler.is_on_trial() {
+                self.tell_filler(id, Happened::Proven, outcome);
+                outcome.replan = Replan::All;
+            }
+            let rollout = &mut self.fillers.get_mut(id).expect("looked up above").rollout;
+            (rollout.stage, rollout.backoff.streak) = (Stage::Proven, 0);
+        }
+        let filler = self.fillers.get(id).expect("looked up above");
+        for (instance, reason) in self.superfluous(filler) {
+            self.stop(instance, reason, outcome);
+            outcome.replan = Replan::All;
+        }
+        self.tidy(id);
+        self.review_guarantee(id, outcome);
+    }
+
+    /// The instances that have to be told to end now, each with the reason.
+    fn superfluous(&self, filler: &Filler) -> Vec<(AllocationId, StopReason)> {
+        let (now_ms, most) = (self.meta.now_ms, filler.spec.max_instances as usize);
+        let mut go = Vec::new();
+        let (mut present, mut earlier, mut drained) = (Vec::new(), Vec::new(), Vec::new());
+        for one in self.instances_of(filler).filter(|one| one.stop.is_none()) {
+            let is_ready = filler.is_ready(one);
+            match (one.service.drained_ms, filler.revision_of(one)) {
+                (Some(since_ms), _) if is_ready && now_ms < since_ms + filler.drain_limit_ms() => {
+                    drained.push(one);
+                }
+                (Some(_), _) => go.push((one.id, StopReason::NodeDrained)),
+                (None, Some(Revision::Present)) => present.push(one),
+                (None, None) if !is_ready => go.push((one.id, StopReason::Redeployed)),
+                (None, _) => earlier.push(one),
+            }
+        }
+        // Of too many, those leave that are not ready, and then the newest.
+        let mut keep = |all: &mut Vec<&Allocation>, count: usize, reason| {
+            all.sort_by_key(|one| filler.is_ready(one) == planted(Bug::ScaleKeepsUnready));
+            go.extend(all.drain(count.min(all.len())..).map(|one| (one.id, reason)));
+        };
+        let serving =
+            |all: &[&Allocation]| all.iter().filter(|one| filler.serves(one, now_ms)).count();
+        keep(&mut present, most, StopReason::Withdrawn);
+        if filler.is_on_trial() {
+            present.clear(); // the instance that tries a specification replaces no other
+        }
+        let relieved =
+            if planted(Bug::LeavesForWarming) { present.len() } else { serving(&present) };
+        let reason = if relieved > 0 { StopReason::Redeployed } else { StopReason::Withdrawn };
+        keep(&mut earlier, most - relieved, reason);
+        let serving = serving(&present) + serving(&earlier);
+        let lacking = most.saturating_sub(serving);
+        let is_stuck = !matches!(filler.reason, None | Some(Why::Pauses | Why::MakesRoom));
+        let coming = if is_stuck { present.len() + earlier.len() - serving } else { lacking };
+        keep(&mut drained, lacking.min(coming), StopReason::NodeDrained);
+        go
+    }
+
+    /// Forgets what only mattered while instances were replaced.
+    fn tidy(&mut self, id: FillerId) {
+        let filler = self.fillers.get(id).expect("the caller looked it up");
+        let waits = |one: &Allocation| one.stop.is_none() && !one.stays();
+        let drains = filler.rollout.drains && self.instances_of(filler).any(waits);
+        let is_mixed =
+            !filler.former.is_empty() && self.instances_of(filler).any(|one| filler.is_former(one));
+        if drains != filler.rollout.drains || is_mixed == filler.former.is_empty() {
+            let filler = self.fillers.get_mut(id).expect("looked up above");
+            filler.rollout.drains = drains;
+            filler.former.retain(|_| is_mixed);
+        } else if filler.former.len() > 2 {
+            self.forget_unused_files(id);
+        }
+    }
+}
+
+fn needs_tending(filler: &Filler) -> bool {
+    !filler.is_steady()
+        || filler.rollout.stage == Stage::Fresh
+        || filler.spec.serving.queue.is_some()
+}

@@ -1,0 +1,59 @@
+//! Setting and removing secrets, and checking those that a job or a filler names.
+
+use super::Answer;
+use crate::{
+    Absent, Cluster, Counted, FieldError, Principal, Refusal, Reply, SECRET_BYTES, Secret,
+    SecretId, SecretRefs, check_secret_name, cluster::clip, rules::length, secret::SECRETS,
+};
+
+/// Encryption makes a value longer by less than this.
+const SEAL_BYTES: usize = 64;
+
+impl Cluster {
+    pub(super) fn set_secret(&mut self, name: &str, sealed: &[u8], by: &Principal) -> Answer {
+        check_secret_name("name", name)?;
+        length("value", sealed.len(), SECRET_BYTES + SEAL_BYTES)?;
+        let id = SecretId { owner: by.secret_owner(), name: name.to_owned() };
+        if self.secret(&id).is_none() {
+            let (own, all) = (self.secrets_of(&id.owner).count(), self.secrets.len());
+            for (count, limit) in [(own, SECRETS.0), (all, SECRETS.1)] {
+                if count >= limit {
+                    return Err(Refusal::too_many(Counted::Secrets, limit));
+                }
+            }
+        }
+        let secret = Secret { id: id.clone(), sealed: sealed.to_vec(), set_ms: self.meta.now_ms };
+        let new = secret.hash();
+        let old = self.secrets.insert(id, secret).map_or(0, |old| old.hash());
+        self.derived.secrets_digest =
+            self.derived.secrets_digest.wrapping_sub(old).wrapping_add(new);
+        Ok(Reply::Done)
+    }
+
+    pub(super) fn remove_secret(&mut self, name: &str, by: &Principal) -> Answer {
+        let id = SecretId { owner: by.secret_owner(), name: name.to_owned() };
+        let old = self.secrets.remove(&id).ok_or_else(|| Absent::Secret(clip(id.name)))?;
+        self.derived.secrets_digest = self.derived.secrets_digest.wrapping_sub(old.hash());
+        Ok(Reply::Done)
+    }
+
+    /// The secrets that a principal names, as the state keeps them. It is an error if the principal does not have one.
+    pub(super) fn own_secrets(
+        &self,
+        asked: &SecretRefs,
+        by: &Principal,
+    ) -> Result<SecretRefs, FieldError> {
+        if asked.names.is_empty() {
+            return Ok(SecretRefs::default());
+        }
+        let own = SecretRefs { owner: by.secret_owner(), names: asked.names.clone() };
+        if let Some((variable, id)) = own.ids().find(|(_, id)| self.secret(id).is_none()) {
+            return Err(FieldError::new(
+                &format!("env.{variable}"),
+                format!("you have no secret {}", id.name),
+                format!("set it with `rowen secret set {}`", id.name),
+            ));
+        }
+        Ok(own)
+    }
+}

@@ -1,0 +1,49 @@
+//! The story of a filler, in words.
+
+use super::{Told, Words, say};
+use crate::Happened;
+
+impl Words<'_> {
+    /// What happened to a filler or to one of its instances.
+    pub fn happened(&self, what: &Happened) -> Told {
+        let after = |said: &str| if said.is_empty() { String::new() } else { format!(": {said}") };
+        match what {
+            Happened::Deployed { by, canary: false } => say!("deployed", "deployed by {by}", by),
+            Happened::Deployed { by, canary: true } => {
+                say!("canary", "deployed as a canary by {by}", by)
+            }
+            Happened::Promoted { by } => say!("promoted", "promoted by {by}", by),
+            Happened::RolledBack { by } => say!("rolled_back", "rolled back by {by}", by),
+            Happened::Scaled { by, min, max } => {
+                say!(
+                    "scaled",
+                    "scaled to {min} to {max} instances by {by}",
+                    by,
+                    min = *min,
+                    max = *max
+                )
+            }
+            Happened::Drained { by } => say!("drained", "drained by {by}", by),
+            Happened::Proven => say!("proven", "the new file serves"),
+            Happened::Started { fallback: false } => say!("started", "started"),
+            Happened::Started { fallback: true } => {
+                say!("started_fallback", "started with the last file that worked")
+            }
+            Happened::Ready { after_ms } => {
+                say!("ready", "ready after {after_ms} ms", after_ms = *after_ms)
+            }
+            Happened::ProbeFails(got) => say!("probe_fails", "its probe fails: {got}", got),
+            Happened::ProbePasses => say!("probe_passes", "its probe passes again"),
+            Happened::Told(reason) => {
+                say!("told", "told to end: {why}", why = self.instance_stop(*reason))
+            }
+            Happened::Ended { code, message } => {
+                let ended = say!("ended", "ended with {exit_code}", exit_code = *code);
+                ended.with(|ended| format!("{ended}{}", after(message)))
+            }
+            Happened::Lost(how) => {
+                say!("lost", "lost").with(|lost| format!("{lost}{}", after(how)))
+            }
+        }
+    }
+}
