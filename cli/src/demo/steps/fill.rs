@@ -21,8 +21,9 @@ pub(super) async fn play(demo: &mut Demo<'_>) -> Result<()> {
     let begun = Instant::now();
     // Together they want more than there is: `chat` goes first. They earn the same, so `chat` takes no GPUs from `embed`
     // when a gang evicts it, and every instance that leaves does so for a gang.
-    demo.rpc.deploy(filler(demo, "chat", 2, gpus as u32 / 4)).await?;
-    demo.rpc.deploy(filler(demo, "embed", 1, gpus as u32)).await?;
+    // Smaller instances would be so many that their starts keep two slow cores from renewing the node leases.
+    demo.rpc.deploy(filler(demo, "chat", 4, gpus as u32 * 3 / 16)).await?;
+    demo.rpc.deploy(filler(demo, "embed", 2, gpus as u32)).await?;
     filled(demo, "fillers take every idle GPU").await?;
     let seconds = begun.elapsed().as_secs_f64();
     demo.figure(Figure::new("fill_time", format!("gpus={gpus}"), seconds, "s"));
