@@ -285,9 +285,10 @@ fn fits(cluster: &Cluster, spec: &JobSpec) -> bool {
         });
         let on_node = |pos| {
             let node = &cluster.fabric().nodes[index.node_record(pos)];
-            // On an empty node all cores are the shares of its GPUs.
-            let without =
-                if spec.resources.preemptible || spec.resources.cpus == 0 { node.cpus } else { 0 };
+            // On an empty node all cores are the shares of its GPUs, if it has any.
+            let may_have =
+                spec.resources.preemptible || spec.resources.cpus == 0 || node.gpu_count == 0;
+            let without = if may_have { node.cpus } else { 0 };
             let by_gpus = u32::from(index.gpu_count(pos)).checked_div(gpus).unwrap_or(without);
             let by_cpus = node.cpus.checked_div(spec.resources.cpus).unwrap_or(by_gpus);
             let by_memory = node.memory_mib.checked_div(spec.resources.memory_mib);

@@ -393,7 +393,7 @@ impl World {
             4 | 5 => Op::ReadFiller { name: rng.pick(&fillers)? },
             6 | 7 => Op::ReadNode { node: machine.node },
             _ => {
-                let gpu = rng.between(0, u64::from(machine.gpus) - 1) as u32;
+                let gpu = rng.between(0, machine.gpus.checked_sub(1)?.into()) as u32;
                 Op::ReadGpu { node: machine.node, gpu }
             }
         })

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use rowen_server::{Core, Step};
 use rowen_state::{
     AllocationId, Cluster, Command, Entry, Job, JobId, JobSpec, JobState, Owner, Refusal, Rejected,
-    Reply, RequestId,
+    Reply, RequestId, codec,
 };
 
 use crate::{
@@ -191,6 +191,22 @@ impl World {
             let found = Served { before, after, kept, done: &entry.command }.check();
             self.context.check(Invariant::StaysServed, found);
         }
+        let found = self.untold_end(before);
+        self.context.check(Invariant::AsAsked, found);
+    }
+
+    /// A job whose end counts as told since the last entry, although the operator's program has not heard of it. Ends
+    /// that an archive may have dropped by now are not judged.
+    fn untold_end(&self, before: &Cluster) -> Option<String> {
+        let Control { core, kept, .. } = &self.control;
+        let mut numbers = before.meta().ends?.told + 1..=core.cluster().meta().ends?.told;
+        numbers.find_map(|number| {
+            let (index, id) = kept.get(&Cluster::end_key(number))?;
+            let id: JobId = codec::decode(id).expect("apply wrote it");
+            let is_kept = index + self.timing.archive_period_entries > before.applied();
+            (is_kept && !self.truth.is_end_told(id.0))
+                .then(|| format!("the operator's program has not heard of the end of job {id}"))
+        })
     }
 
     fn check_audit(&mut self, entry: &Entry, step: &Step) {

@@ -90,11 +90,15 @@ impl World {
         }
     }
 
+    fn some_gpu(&self, machine: MachineAt, rng: &mut Rng) -> Option<u32> {
+        let last = self.machines[machine].gpus.checked_sub(1)?;
+        Some(rng.between(0, last.into()) as u32)
+    }
+
     fn sicken(&mut self, machine: MachineAt, rng: &mut Rng) {
+        let Some(gpu) = self.some_gpu(machine, rng) else { return };
         self.count("GPU lost", Some(machine));
-        let row = &mut self.machines[machine];
-        let gpu = rng.between(0, u64::from(row.gpus) - 1) as u32;
-        row.sick = GpuMask::one(gpu);
+        self.machines[machine].sick = GpuMask::one(gpu);
         self.context.note(format_args!("m{machine}: GPU {gpu} is lost"));
         let in_ms = rng.between(5_000, 60_000);
         self.context.later(in_ms, Event::Repaired { machine });
@@ -143,7 +147,7 @@ impl World {
         let node = self.names[machine].clone();
         let record = cluster.fabric().nodes.iter().find(|record| record.name == node);
         let Some(leaf) = record.and_then(|record| record.leafs.first().cloned()) else { return };
-        let gpu = rng.between(0, u64::from(self.machines[machine].gpus) - 1) as u16;
+        let Some(gpu) = self.some_gpu(machine, rng).map(|gpu| gpu as u16) else { return };
         let part = Part::Link(match nvlink {
             true => FaultyLink::NvLink { node, gpu },
             false => FaultyLink::Rail { node, leaf },

@@ -335,11 +335,15 @@ impl Opening {
     async fn run(self) {
         let Opening { replica, life, inbox, .. } = &self;
         let (replica, life, inbox) = (*replica, *life, inbox.clone());
+        let truth = self.truth.clone();
         match self.open().await {
             Ok(shell) => {
                 inbox.push(Arrived::Opened { replica, life, shell: Arc::clone(&shell) });
-                let why = shell.ended().await;
-                inbox.push(Arrived::Ended { replica, life, why });
+                let ends = async {
+                    let why = shell.ended().await;
+                    inbox.push(Arrived::Ended { replica, life, why });
+                };
+                futures::future::join(ends, shell.tell_ends(|job| truth.end_is_told(job))).await;
             }
             Err(why) => inbox.push(Arrived::Refused { replica, life, why }),
         }

@@ -224,6 +224,8 @@ pub(crate) enum Event {
     },
     /// The operator looks after the group.
     Tend,
+    /// The operator tries to give the cluster its fabric.
+    SetFabric(Box<rowen_topology::FabricRecord>),
     // The world outside
     /// The next client asks for something.
     Operate,

@@ -31,7 +31,9 @@ fn breaks(bug: Bug) -> &'static [Invariant] {
         Bug::DrainForgotten | Bug::RefusedButDone | Bug::StaleRead => &[I::Linearizable],
         // A command that is carried out twice also stands in the audit twice.
         Bug::DedupForgets => &[I::Once, I::Audited],
-        Bug::RestartForgetsExits | Bug::EndedRunsAgain | Bug::RebootIgnored => &[I::EndedStays],
+        Bug::RestartForgetsExits | Bug::EndedRunsAgain | Bug::RebootIgnored | Bug::CpuTaskAgain => {
+            &[I::EndedStays]
+        }
         Bug::EvictionWithoutNotice => &[I::Notice],
         Bug::ExitToldEarly => &[I::NotTooEarly, I::LastOwnerGone],
         Bug::UsageTwice | Bug::MeterGap => &[I::TimeAddsUp],
@@ -49,7 +51,8 @@ fn breaks(bug: Bug) -> &'static [Invariant] {
         Bug::WatchSkips => &[I::StreamsOrdered],
         Bug::CorruptionTruncated | Bug::SnapshotNameNotSynced => &[I::NothingTruncated],
         Bug::AckBeforeSync | Bug::VoteNotSynced => &[I::OnQuorum],
-        Bug::LostReportsDropped | Bug::DearWaits => &[I::Converges],
+        Bug::LostReportsDropped => &[I::Converges],
+        Bug::DearWaits => &[I::Converges, I::InTurn],
         Bug::TenantSeesAll | Bug::UserEndsOthers | Bug::EnvShown | Bug::ValuesArchived => {
             &[I::OwnAlone]
         }
@@ -81,6 +84,8 @@ fn breaks(bug: Bug) -> &'static [Invariant] {
         | Bug::WarningLost
         | Bug::SignalLost
         | Bug::ExcludeIgnored
+        | Bug::ParentForgotten
+        | Bug::EndsSkipped
         | Bug::GpuShareTaken => &[I::AsAsked],
         Bug::TrialUnlimited
         | Bug::StartIsProof
@@ -104,6 +109,7 @@ fn breaks(bug: Bug) -> &'static [Invariant] {
         | Bug::GuaranteeIgnored
         | Bug::MinimumRunIgnored
         | Bug::ReplacedAtOnce
+        | Bug::PreemptibleStays
         | Bug::ValueIgnored => &[I::InTurn],
     }
 }

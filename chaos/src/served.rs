@@ -128,6 +128,11 @@ impl<'a> Served<'a> {
         ])
     }
 
+    /// Whether the entry is a plan that was made for exactly the state before it.
+    fn is_current(&self) -> bool {
+        matches!(self.done, Command::CommitPlan(plan) if plan.based_on == self.before.applied())
+    }
+
     /// Whether a plan that knew the state has left such a node with room for an instance. Only plain cases are judged.
     fn had_room(&self, filler: &Filler, such: impl Fn(&Node) -> bool) -> bool {
         let (cluster, claim) = (self.after, &filler.spec.resources);
@@ -136,7 +141,7 @@ impl<'a> Served<'a> {
                 cluster.queue().any(|job| matches!(&job.reason, Note::Waits(wait) if wait.keeps()));
             waits || cluster.lacking().next().is_some() || cluster.stopping().next().is_some()
         };
-        let is_plain = matches!(self.done, Command::CommitPlan(plan) if plan.based_on == self.before.applied())
+        let is_plain = self.is_current()
             && filler.is_steady()
             && filler.rollout.backoff.nodes.is_empty()
             && filler.spec.serving.labels.is_empty()
@@ -174,6 +179,11 @@ impl<'a> Served<'a> {
             StopReason::Redeployed if served && !self.makes_room(old) && was.spec == now.spec => {
                 let left = self.staying(now).filter(|one| now.is_former(one) || now.is_ready(one));
                 (left.count() < most).then_some("leaves for a successor that does not serve")
+            }
+            StopReason::GivesWay => {
+                let earlier = self.staying(now).filter(|one| now.is_former(one)).count();
+                (served || earlier >= now.spec.min_instances as usize && self.is_current())
+                    .then_some("gives way to a minimum that does not need it")
             }
             StopReason::NodeDrained if served => {
                 let waiting =
@@ -259,6 +269,7 @@ pub(crate) fn outbid_in_vain(cluster: &Cluster) -> Option<String> {
         let (spec, rollout) = (&filler.spec, &filler.rollout);
         let has_not_failed = rollout.backoff.nodes.is_empty()
             && rollout.backoff.streak == 0
+            && filler.backoff_until_ms <= cluster.now_ms()
             && !filler.is_halted(cluster.now_ms());
         let is_plain =
             filler.is_steady() && spec.serving.labels.is_empty() && cluster.meta().version >= 3;

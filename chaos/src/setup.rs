@@ -134,8 +134,8 @@ pub(crate) fn fails(job: u64) -> bool {
     Rng::new(job).chance(8)
 }
 
-/// A fabric of one to three blocks with 2 to 3 nodes each. A node has 1 to 8 GPUs.
-pub(crate) fn fabric(rng: &mut Rng) -> FabricRecord {
+/// A fabric of one to three blocks with 2 to 3 nodes each. A node has 1 to 8 GPUs. With `cpu_node` there is one more node without any.
+pub(crate) fn fabric(rng: &mut Rng, cpu_node: bool) -> FabricRecord {
     let mut text = String::new();
     let mut name = 0;
     for block in 1..=rng.between(1, 3) {
@@ -151,6 +151,9 @@ pub(crate) fn fabric(rng: &mut Rng) -> FabricRecord {
         if block == 1 {
             text += &format!("label hall=east: n[1-{name}]\n"); // some queues may use only these nodes
         }
+    }
+    if cpu_node {
+        text += &format!("block cpu: n{} x0\n", name + 1);
     }
     drawing::parse(&text).expect("a drawn fabric is valid")
 }

@@ -2,7 +2,7 @@
 //! state hash follows. All other replicas are compared with that. The code under test never reads it.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     hash::Hasher,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
@@ -32,6 +32,8 @@ struct State {
     wrong: Vec<Finding>,
     compared: u64,
     restored: u64,
+    /// The jobs of whose ends the operator's program has heard.
+    told: BTreeSet<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,6 +74,15 @@ impl Truth {
             compared: std::mem::take(&mut state.compared),
             restored: std::mem::take(&mut state.restored),
         }
+    }
+
+    /// A leader has run the operator's program for the end of a job.
+    pub(crate) fn end_is_told(&self, job: u64) {
+        self.state().told.insert(job);
+    }
+
+    pub(crate) fn is_end_told(&self, job: u64) -> bool {
+        self.state().told.contains(&job)
     }
 
     /// The last entry that any replica applied.

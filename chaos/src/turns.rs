@@ -8,8 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_state::{
     Allocation, AllocationId, Cluster, Decision, Filler, FillerId, FillerState, Job, JobId,
-    JobOrder, JobState, Node, Note, Owner, Place, Plan, Queue, Resources, Shape,
+    JobOrder, JobState, Node, Note, Owner, Place, Plan, Queue, Resources, Shape, Why,
 };
+use rowen_topology::Level;
+
+use crate::served::outbid_in_vain;
 
 /// How many decisions were checked, and what is wrong with them. The leader made the plan at `now_ms`, which is later than the state's own
 /// time.
@@ -53,7 +56,57 @@ pub(crate) fn check(cluster: &Cluster, plan: &Plan, now_ms: u64) -> (u64, Vec<St
     }
     let (more, wrong) = if kept { (0, Vec::new()) } else { fillers(cluster, plan) };
     found.extend(wrong);
+    found.extend(wrong_waits(cluster, plan).filter(|_| !kept));
     (checked + more, found)
+}
+
+/// A gang or a filler that a plan leaves waiting, although it could evict what is in its way. Only plans that give nothing
+/// are judged, and only while no allocation is leaving.
+fn wrong_waits(cluster: &Cluster, plan: &Plan) -> Option<String> {
+    let only_says = |one: &Decision| match one {
+        Decision::Wait { reason, .. } => !reason.keeps(),
+        _ => matches!(one, Decision::Unfilled { .. }),
+    };
+    if !plan.decisions.iter().all(only_says) || cluster.stopping().next().is_some() {
+        return None;
+    }
+    plan.decisions.iter().find_map(|decision| match decision {
+        Decision::Wait { job, reason } if matches!(reason.why, Why::NoRoom { .. }) => {
+            let waits = fits_without_preemptible(cluster, cluster.jobs().get(*job)?);
+            waits.then(|| format!("job {job} waits for cores that preemptible jobs have"))
+        }
+        Decision::Unfilled { .. } => outbid_in_vain(cluster),
+        _ => None,
+    })
+}
+
+/// Whether a gang that asks for cores and may stand anywhere has room once the preemptible jobs have left.
+fn fits_without_preemptible(cluster: &Cluster, job: &Job) -> bool {
+    let (spec, claim) = (&job.spec, &job.spec.resources);
+    let is_plain = claim.gpus > 0
+        && claim.cpus > 0
+        && spec.required.is_none_or(|level| level == Level::Site)
+        && spec.shape.nodes == Default::default()
+        && spec.shape.groups.is_empty()
+        && spec.shape.spread.is_empty()
+        && spec.shape.spares == 0
+        && job.retry.is_none()
+        && !cluster.is_unsure_of(job.id);
+    let workers_on = |node: &Node| {
+        let all = node.owners().into_iter().filter_map(|id| cluster.allocations().get(id));
+        let staying = all.filter(|one| !one.resources.preemptible);
+        let cpus: u32 = staying.map(|one| one.resources.cpus * cluster.tasks_on(node, one)).sum();
+        let gpus = node.free().or(cluster.reclaimable(node)).count();
+        // Drawn jobs ask for memory in proportion to cores, and cores run out first.
+        (gpus / claim.gpus).min(node.cpus.unwrap_or(0).saturating_sub(cpus) / claim.cpus)
+    };
+    let will_do = |node: &&Node| {
+        node.schedulable()
+            && !cluster.is_taken_whole(node, &[])
+            && claim.gpu_model.as_ref().is_none_or(|model| *model == node.gpu_model)
+    };
+    is_plain
+        && cluster.nodes().values().filter(will_do).map(workers_on).sum::<u32>() >= spec.workers
 }
 
 /// Attempts that are replaced before they have run for as long as their jobs said, and gangs that leave for others before their queues

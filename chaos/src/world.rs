@@ -11,7 +11,8 @@ use std::{
     time::Duration,
 };
 
-use rowen_state::{Command, NodeId, Part};
+use rowen_state::{Command, NodeId, Part, codec::READS_VERSION};
+use rowen_topology::FabricRecord;
 use tokio::time::{Instant, sleep_until};
 
 use crate::{
@@ -171,7 +172,6 @@ impl World {
     fn new(options: &Options) -> World {
         let mut context = Context::new(options.seed, options.tail);
         let timing = Timing::draw(&mut context.rng);
-        let fabric = setup::fabric(&mut context.rng);
         let inbox = Inbox::default();
         let net = Net::new(Rng::new(context.rng.next()), inbox.clone());
         let truth = Truth::new(inbox.clone());
@@ -180,7 +180,7 @@ impl World {
             context,
             timing,
             machines: Vec::new(),
-            names: fabric.nodes.iter().map(|node| node.name.clone()).collect(),
+            names: Vec::new(),
             group,
             streams: Streams::default(),
             truth,
@@ -203,9 +203,22 @@ impl World {
             began: Instant::now(),
         };
         world.found();
-        world.begin(Command::SetFabric(fabric));
+        let is_new = world.group.seats.iter().all(|seat| seat.reads == READS_VERSION);
+        let cpu_node = is_new && world.context.rng.chance(40);
+        let fabric = setup::fabric(&mut world.context.rng, cpu_node);
+        world.names = fabric.nodes.iter().map(|node| node.name.clone()).collect();
+        world.set_fabric(Box::new(fabric));
         world.context.later(2_000, Event::Tend);
         world
+    }
+
+    /// Gives the cluster its fabric. One with a node without GPUs has to wait for cluster version 3.
+    fn set_fabric(&mut self, fabric: Box<FabricRecord>) {
+        let has_cpu_node = fabric.nodes.iter().any(|node| node.gpu_count == 0);
+        if has_cpu_node && self.control.core.cluster().meta().version < 3 {
+            return self.context.later(200, Event::SetFabric(fabric));
+        }
+        self.begin(Command::SetFabric(*fabric));
     }
 
     /// The state has its fabric, so machines, clients and faults begin.
@@ -417,6 +430,7 @@ impl World {
                     self.group.net().split(None);
                 }
             }
+            Event::SetFabric(fabric) => self.set_fabric(fabric),
             Event::Tend => self.tend(),
             Event::Operate => self.operate(),
             Event::Ask { operation, replica } => self.asked(operation, replica),

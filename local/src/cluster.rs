@@ -138,7 +138,7 @@ impl Cluster {
         let rpc = self.rpc();
         let deadline = Instant::now() + Duration::from_secs(30);
         loop {
-            let answer = rpc.status().await;
+            let answer = rpc.brief_status().await;
             let leads = |s: &v1::ClusterStatus| s.replicas.iter().any(|r| r.leader);
             match &answer {
                 Ok(status) if leads(status) => return Ok(()),

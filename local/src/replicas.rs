@@ -130,6 +130,11 @@ impl Group {
 
     /// The replica that leads, once one does.
     pub async fn leader(&mut self) -> Result<usize> {
+        Ok(self.leading().await?.0)
+    }
+
+    /// The replica that leads, and what it says.
+    async fn leading(&mut self) -> Result<(usize, v1::ClusterStatus)> {
         let deadline = Instant::now() + FORM;
         while Instant::now() < deadline {
             for at in 0..self.replicas.len() {
@@ -138,11 +143,11 @@ impl Group {
                 }
                 // Every replica answers, so an answer alone does not say that it leads.
                 let status = self.status(at).await;
-                let leads = |status: v1::ClusterStatus| {
+                let leads = |status: &v1::ClusterStatus| {
                     status.replicas.iter().any(|one| one.id == status.replica && one.leader)
                 };
-                if status.is_some_and(leads) {
-                    return Ok(at);
+                if let Some(status) = status.filter(leads) {
+                    return Ok((at, status));
                 }
             }
             self.ensure_alive()?;
@@ -184,20 +189,16 @@ impl Group {
     pub async fn wait_formed(&mut self) -> Result<()> {
         let deadline = Instant::now() + FORM;
         loop {
-            let leader = self.leader().await?;
-            let status = self.status(leader).await;
-            let count = self.replicas.len();
-            let formed = status.is_some_and(|status| {
-                let newest = status.replicas.iter().filter_map(|r| r.matched).max().unwrap_or(0);
-                let ready = |r: &&v1::ReplicaStatus| {
-                    r.voter && r.matched.is_some_and(|matched| matched + 200 >= newest)
-                };
-                status.replicas.iter().filter(ready).count() == count
-            });
-            if formed {
+            let replicas = self.leading().await?.1.replicas;
+            let newest = replicas.iter().filter_map(|one| one.matched).max().unwrap_or(0);
+            let ready = |one: &&v1::ReplicaStatus| {
+                one.voter && one.matched.is_some_and(|matched| matched + 200 >= newest)
+            };
+            if replicas.iter().filter(ready).count() == self.replicas.len() {
                 return Ok(());
             }
-            ensure!(Instant::now() < deadline, "the replicas do not all vote after 30 s");
+            self.ensure_alive()?;
+            ensure!(Instant::now() < deadline, "not all replicas vote after 30 s: {replicas:?}");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
@@ -235,7 +236,7 @@ impl Group {
     /// What the replica says, if it answers soon.
     async fn status(&self, at: usize) -> Option<v1::ClusterStatus> {
         let rpc = self.rpc(at);
-        let answer = tokio::time::timeout(Duration::from_millis(500), rpc.status()).await;
+        let answer = tokio::time::timeout(Duration::from_millis(500), rpc.brief_status()).await;
         answer.ok()?.ok()
     }
 

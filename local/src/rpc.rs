@@ -61,6 +61,12 @@ impl Rpc {
         Ok(client.get_status(v1::GetStatusRequest::default()).await?.into_inner())
     }
 
+    /// The same without checking the invariants, which takes longer the more jobs there are. This one can be polled.
+    pub async fn brief_status(&self) -> Result<v1::ClusterStatus, Status> {
+        let request = v1::GetStatusRequest { skip_invariants: true, ..Default::default() };
+        Ok(ClusterServiceClient::new(self.channel.clone()).get_status(request).await?.into_inner())
+    }
+
     /// Who has which GPU, again with each change.
     pub async fn watch_occupancy(&self) -> Result<tonic::Streaming<v1::Occupancy>, Status> {
         let mut client =

@@ -196,6 +196,14 @@ bugs! {
     ExcludeIgnored "exclude_ignored",
     /// A job without GPUs takes cores that are kept for GPUs.
     GpuShareTaken "gpu_share_taken",
+    /// An agent launches a task without GPUs that it has launched before.
+    CpuTaskAgain "cpu_task_again",
+    /// A preemptible job keeps cores that a gang needs.
+    PreemptibleStays "preemptible_stays",
+    /// An ended job may be forgotten while a job that depends on it still waits.
+    ParentForgotten "parent_forgotten",
+    /// Of several jobs that end together, the operator's program hears only of the last.
+    EndsSkipped "ends_skipped",
     /// A new file of a filler starts many instances before one of them has served.
     TrialUnlimited "trial_unlimited",
     /// A new file of a filler is trusted as soon as an instance of it was started.

@@ -14,7 +14,7 @@ use rowen_api::v1::{
 use rowen_raft::{Replica, ReplicaConfig, sim_disk::SimDisk, task};
 use rowen_state::{Cluster, Command, Reply, RequestId};
 use tokio::{
-    sync::{mpsc, watch},
+    sync::{Semaphore, mpsc, watch},
     task::JoinHandle,
 };
 use tonic::{Request, Status};
@@ -30,7 +30,7 @@ use crate::{
     peers::{PeerCalls, Peers},
     principal::{Principal, Right, Scope},
     server::Server,
-    services::{AgentApi, ClusterApi, JobApi, ReplicaApi},
+    services::{AgentApi, ClusterApi, JobApi, ReplicaApi, job::ends},
     state_machine::{ClusterStateMachine, Feed},
 };
 
@@ -60,7 +60,8 @@ impl RunningReplica {
             disagreements: AtomicU64::new(0),
             unready: watch::channel(Some("it has only just started".into())).0,
             changing_timing: tokio::sync::Mutex::default(),
-            histories: tokio::sync::Semaphore::new(HISTORIES),
+            histories: Arc::new(Semaphore::new(HISTORIES)),
+            verifying: Arc::new(Semaphore::new(1)),
             config,
             replica,
             feed,
@@ -203,6 +204,15 @@ impl RunningReplica {
             why = failure(&mut own) => why,
             why = failure(&mut failed) => why,
         }
+    }
+
+    /// Does what `on_job_end` does, with `tell` in the place of the operator's program.
+    pub async fn tell_ends(&self, tell: impl Fn(u64)) {
+        ends::tell_all(&self.server, |job| {
+            tell(job.id);
+            std::future::ready(())
+        })
+        .await;
     }
 
     /// The state as this replica last saw it.

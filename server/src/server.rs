@@ -42,7 +42,9 @@ pub(crate) struct Server {
     /// once, each would undo the other's.
     pub(crate) changing_timing: tokio::sync::Mutex<()>,
     /// Lets a few `job history` searches read the archive at once. The others wait for their turn.
-    pub(crate) histories: Semaphore,
+    pub(crate) histories: Arc<Semaphore>,
+    /// Lets one `status` at a time check the invariants of the whole state.
+    pub(crate) verifying: Arc<Semaphore>,
     /// Counts decisions of this replica's planner that were refused although the state was still the one they were made
     /// for. Each is a bug.
     pub(crate) disagreements: AtomicU64,

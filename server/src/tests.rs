@@ -99,14 +99,14 @@ async fn in_time<T>(what: &str, work: impl Future<Output = T>) -> T {
     done.unwrap_or_else(|_| panic!("not in time: {what}"))
 }
 
+async fn leads(server: &Server) {
+    server.replica.leadership().wait_for(|state| state.ready).await.unwrap();
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_stops_hands_over() {
     let dir = tempfile::tempdir().unwrap();
     let servers = group(configs(dir.path()).map(patient), |_, machine| machine).await;
-    let leads = |server: &Arc<Server>| {
-        let mut leadership = server.replica.leadership();
-        async move { drop(leadership.wait_for(|state| state.ready).await.unwrap()) }
-    };
     in_time("the first leads", leads(&servers[0])).await;
     hand_over(&servers[0].replica).await;
     let others = [leads(&servers[1]), leads(&servers[2])].map(Box::pin);
@@ -319,4 +319,30 @@ async fn a_member_without_a_right_certificate_is_not_asked_in_a_loop() {
         let (connections, beats) = connections_to(wrong).await;
         assert!((2..=beats + 20).contains(&connections), "{connections} in {beats} heartbeats");
     }
+}
+
+/// Checking the invariants takes longer the more jobs there are. A program that polls the status can leave it out, and
+/// calls that are given up start no checks beside the one under way.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_a_status_with_invariants_waits_for_the_check_under_way() {
+    let dir = tempfile::tempdir().unwrap();
+    let servers = group(configs(dir.path()).map(patient), |_, machine| machine).await;
+    in_time("the first leads", leads(&servers[0])).await;
+    let api = services::ClusterApi(servers[0].clone());
+    let status = |skip_invariants| {
+        let request = v1::GetStatusRequest { skip_invariants, ..Default::default() };
+        api.get_status(RunningReplica::authorized(request))
+    };
+    let under_way = servers[0].verifying.acquire().await;
+    let mut whole = status(false);
+    tokio::select! {
+        _ = &mut whole => panic!("two checks run at once"),
+        () = async {
+            for _ in 0..10 {
+                assert_eq!(status(true).await.unwrap().get_ref().replicas.len(), 3);
+            }
+        } => {}
+    }
+    drop(under_way);
+    assert_eq!(whole.await.unwrap().get_ref().violations, [""; 0]);
 }

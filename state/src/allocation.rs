@@ -150,6 +150,8 @@ pub enum StopReason {
     Hung,
     /// The instance did not get ready within its limit.
     NeverReady,
+    /// The instance tries a specification and is not ready, and the minimum of its filler needs the GPUs.
+    GivesWay,
 }
 
 impl StopReason {

@@ -12,7 +12,7 @@ use crate::{
     Access, Allocation, AllocationId, AuditHead, Blame, Effect, Epoch, Filler, FillerId, GpuMask,
     GpuSlot, Happened, InForce, Job, JobId, JobState, Load, Mix, Node, NodeId, Note, Outcome,
     Owner, Queue, QueueId, Replan, Replica, ReplicaId, Reservation, ReservationId, Secret,
-    SecretId, Share, SharedText, StopReason, Table, TextId, WHOLE_MILLI,
+    SecretId, Share, SharedText, StopReason, Table, TaskPhase, TextId, WHOLE_MILLI,
     codec::{self, READS_VERSION, Row},
     derived::{Derived, usage_hash},
     health::{self, Health, Part, Parts},
@@ -694,6 +694,9 @@ impl Cluster {
     fn withdraw_ms(&self, allocation: &Allocation, reason: StopReason) -> u64 {
         let Owner::Instance { filler, .. } = allocation.owner else { return 0 };
         let Some(filler) = self.fillers.get(filler) else { return 0 };
+        if reason == StopReason::GivesWay && allocation.tasks[0].phase != TaskPhase::Ready {
+            return 0; // it has never been on the ready list, so it has no requests to finish
+        }
         let replaced = matches!(reason, StopReason::NodeDrained | StopReason::Redeployed);
         let serves_on = replaced && self.meta.version == 2;
         let first_ms = if serves_on { filler.serves_on_ms(allocation) } else { 0 };

@@ -4,6 +4,7 @@
 use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
 
 use imbl::{OrdMap, OrdSet};
+use rowen_planted::{Bug, planted};
 use rowen_topology::{FabricRecord, FlatIndex, Impaired, Level, NodePos};
 
 use crate::{
@@ -166,6 +167,7 @@ impl Cluster {
     fn list_ended(&mut self, id: JobId) {
         let Some(job) = self.jobs.get(id).filter(|job| job.state.ended()) else { return };
         let may_go = self.derived.children.is_empty() || self.children(id).next().is_none();
+        let may_go = may_go || planted(Bug::ParentForgotten);
         let lists = &mut self.derived;
         match put(&mut lists.ended, (job.reason_index, id), may_go) {
             true if may_go => lists.ended_weight += job.spec.weight(),

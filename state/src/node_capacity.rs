@@ -6,6 +6,7 @@
 use std::{ops::Range, sync::Arc};
 
 use imbl::OrdMap;
+use rowen_planted::{Bug, planted};
 use rowen_topology::NodePos;
 
 use crate::{
@@ -335,7 +336,11 @@ fn evictable_on(cluster: &Cluster, node: &Node) -> Evictable {
         let Some(allocation) = cluster.allocations().get(id) else { continue };
         let filler = match allocation.owner {
             Owner::Instance { filler, .. } => cluster.fillers().get(filler),
-            Owner::Gang { .. } if allocation.resources.preemptible => None,
+            Owner::Gang { .. }
+                if allocation.resources.preemptible && !planted(Bug::PreemptibleStays) =>
+            {
+                None
+            }
             Owner::Gang { .. } => continue,
         };
         if allocation.stop.is_some() || allocation.service.guaranteed.is_some() {

@@ -120,7 +120,7 @@ pub enum Decision {
     MakeRoom {
         /// The filler.
         filler: FillerId,
-        /// Instances of fillers that earn less, or its own that run an earlier specification.
+        /// Instances of fillers that earn less, or its own that run an earlier specification or give way to its minimum.
         victims: Vec<AllocationId>,
         /// How many of its instances will have room then.
         starts: u32,

@@ -39,6 +39,8 @@ pub struct Rollout {
     pub backoff: Backoff,
     /// An instance of the present specification was started, or an old one has left for it.
     pub tried: bool,
+    /// So many earlier instances ran beside the one that tries the present specification, at most.
+    pub tried_beside: u32,
     /// So many instances may start before those of other fillers, because instances of this one left for them.
     pub owed: u32,
     /// When an instance of the present specification last failed after it had served.
@@ -215,6 +217,16 @@ impl Filler {
             Revision::Fallback if on_trial => wanted.saturating_sub(has.earlier),
             Revision::Fallback => 0,
         }
+    }
+
+    /// Whether the filler has lost instances of its minimum since the one started that tries a specification.
+    pub fn has_lost_minimum(&self, has: Headcount) -> bool {
+        self.is_on_trial() && has.earlier < self.spec.min_instances.min(self.rollout.tried_beside)
+    }
+
+    /// Whether an instance tries a specification and is not ready, so that it leaves its GPUs to the minimum.
+    pub fn gives_way(&self, instance: &Allocation) -> bool {
+        self.is_on_trial() && !self.is_former(instance) && !self.is_ready(instance)
     }
 
     /// How many instances are replaced at a time.

@@ -368,7 +368,7 @@ frozen! {
     enum StopReason {
         Evicted { by: JobId }, Cancelled, Requeued, TaskFailed, NodeLost, NodeDrained, TimeLimit,
         Withdrawn, Redeployed, Resized, GpuDown, Reserved,
-    } later { Outbid, Hung, NeverReady }
+    } later { Outbid, Hung, NeverReady, GivesWay }
 }
 
 // Queues and the calendar.

@@ -186,7 +186,7 @@ fn restore(out: Output, args: &RestoreArgs) -> Outcome {
 async fn status(session: &mut Session, args: WatchArgs) -> Outcome {
     let colour = session.out.colour;
     let fetch = async |client: &mut Client| {
-        let request = GetStatusRequest { ask_replicas: true };
+        let request = GetStatusRequest { ask_replicas: true, skip_invariants: true };
         let get = |ch, r| async move { cluster(ch).get_status(r).await };
         Ok(ClusterView::new(&client.call(request, get).await?))
     };

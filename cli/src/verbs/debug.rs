@@ -49,7 +49,7 @@ pub(super) async fn bundle(session: &mut Session, file: &Path) -> Outcome {
     let mut found = Map::new();
     let mut keep = |name: &str, said: Value| found.insert(name.to_owned(), said);
     keep("client", json!({ "version": env!("CARGO_PKG_VERSION") }));
-    let request = GetStatusRequest { ask_replicas: true };
+    let request = GetStatusRequest { ask_replicas: true, skip_invariants: false };
     keep("status", said(ask!(cluster, get_status, request)));
     keep("nodes", said(ask!(nodes, list_nodes, ListNodesRequest {})));
     keep("fabric", said(ask!(fabric, get_fabric, GetFabricRequest {})));

@@ -118,7 +118,7 @@ pub(super) async fn measure(args: &Args, folder: &Path) -> Result<Report> {
     bench.check().await?;
     let mut report = Report::new("bench jobs", 0, bench.figures, bench.checks);
     let leader = bench.group.leader().await?;
-    report.state_hash = Some(bench.group.rpc(leader).status().await?.state_hash);
+    report.state_hash = Some(bench.group.rpc(leader).brief_status().await?.state_hash);
     Ok(report)
 }
 
@@ -167,7 +167,7 @@ impl Bench {
         let (leader_pid, pids) = (pid(leader)?, [pid(0)?, pid(1)?, pid(2)?]);
         let all_s = pids.into_iter().map(proc::cpu_s).sum::<Result<f64>>()?;
         let leader_s = proc::cpu_s(leader_pid)?;
-        let status = self.group.rpc(leader).status().await.context("the leader changed")?;
+        let status = self.group.rpc(leader).brief_status().await.context("the leader changed")?;
         Ok(Used {
             at: Instant::now(),
             at_us: self.journal.now_us(),
@@ -314,7 +314,7 @@ impl Bench {
         for _ in 0..kills {
             tokio::time::sleep(WARM_UP).await;
             let leader = self.group.leader().await?;
-            let term = newest_term(&self.group.rpc(leader).status().await?);
+            let term = newest_term(&self.group.rpc(leader).brief_status().await?);
             let killed_us = self.journal.now_us();
             self.group.kill(leader);
             let leases = self.wait_attached(term + 1).await?;

@@ -112,7 +112,7 @@ async fn warm_up(group: &mut Group, entries: u64) -> Result<()> {
     loop {
         tokio::time::sleep(Duration::from_millis(500)).await;
         let leader = group.leader().await?;
-        let applied = group.rpc(leader).status().await?.applied;
+        let applied = group.rpc(leader).brief_status().await?.applied;
         if applied >= entries {
             note(&format!("warm after {applied} entries, {:.0} s", begun.elapsed().as_secs_f64()));
             break;
@@ -265,7 +265,7 @@ impl Sample {
             bail!("a replica has ended");
         }
         let leader = group.leader().await?;
-        let applied = group.rpc(leader).status().await?.applied;
+        let applied = group.rpc(leader).brief_status().await?.applied;
         Ok(Sample {
             memory,
             disk,

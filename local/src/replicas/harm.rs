@@ -30,7 +30,7 @@ impl Group {
         self.kill(at);
         fs::remove_dir_all(self.folder(at))?;
         let leader = self.leader().await?;
-        let status = self.rpc(leader).status().await?;
+        let status = self.rpc(leader).brief_status().await?;
         let addr = self.replicas[at].addr.to_string();
         let lost = status.replicas.iter().find(|replica| replica.addr == addr);
         let id = lost.context("the others do not know it")?.id.to_string();

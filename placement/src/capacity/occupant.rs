@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use rowen_planted::{Bug, planted};
 use rowen_state::{Allocation, AllocationId, Cluster, GpuMask, Node, Owner, Stop};
 use rowen_topology::{Level, NodePos};
 
@@ -99,7 +100,11 @@ pub(crate) fn fate(view: &Cluster, allocation: &Allocation) -> Fate {
         _ if allocation.service.guaranteed.is_some() => Fate::Staying,
         // This holds even where all its GPUs are faulty: it may have the cores that a gang lacks.
         Owner::Instance { .. } => Fate::Evictable,
-        Owner::Gang { .. } if allocation.resources.preemptible => Fate::Evictable,
+        Owner::Gang { .. }
+            if allocation.resources.preemptible && !planted(Bug::PreemptibleStays) =>
+        {
+            Fate::Evictable
+        }
         Owner::Gang { .. } => Fate::Staying,
     }
 }

@@ -122,7 +122,10 @@ impl<'f, 'a> Filling<'f, 'a> {
         }
         let takes = tier != Tier::Owed && may_outbid(filler, revision);
         let takes = takes && self.census.has_cheaper(filler) && !planted(Bug::DearWaits);
-        if !takes && !self.census.awaits(filler) {
+        let has_lost = |census: &Census<'_>| {
+            tier == Tier::Minimum && filler.has_lost_minimum(census.has(filler))
+        };
+        if !takes && !has_lost(&self.census) && !self.census.awaits(filler) {
             return;
         }
         let mut lacks = lacks.saturating_sub(self.await_leavers(&wish, lacks));
@@ -135,6 +138,18 @@ impl<'f, 'a> Filling<'f, 'a> {
         if takes && (tier == Tier::Minimum || !self.census.awaits(filler)) {
             self.evict(&wish, lacks, Victims::Cheaper);
         }
+        if has_lost(&self.census) && !self.has_room_soon(&wish) {
+            self.evict(&wish, room(&self.census, wanted), Victims::Trial);
+        }
+    }
+
+    /// Whether a node has room that only pauses for a moment, after a first failure there.
+    fn has_room_soon(&mut self, wish: &Wish<'a>) -> bool {
+        let view = self.draft.view;
+        wish.paused(view).any(|pos| {
+            wish.backoff.failures_on(view.rooms().node(pos), view.now_ms()) == 1
+                && self.draft.count(&wish.claim, Pool::Free).at(pos) > 0
+        })
     }
 
     /// Starts up to `count` instances on free GPUs. Returns how many.
@@ -227,7 +242,12 @@ impl<'f, 'a> Filling<'f, 'a> {
                 wanted.min(filler.room_for(Revision::Present, has, most, view.now_ms())),
             );
         self.evict(&wish, wanted, Victims::Own);
-        if self.census.under_way(filler) == 0 {
+        // A trial that a gang has evicted leaves the minimum no fewer instances than it did the first time.
+        let beside = filler.rollout.tried_beside;
+        let had_room = filler.is_on_trial()
+            && beside > 0
+            && (beside >= filler.spec.min_instances || beside >= has.earlier);
+        if self.census.under_way(filler) == 0 && !had_room {
             self.evict(&wish, wanted.min(1), Victims::OwnMinimum);
         }
         let serves = has.present >= filler.spec.min_instances.max(1) && !filler.is_on_trial();
@@ -294,7 +314,7 @@ impl<'f, 'a> Filling<'f, 'a> {
 
     fn no_room(&mut self, wish: &Wish<'_>, tries: bool) -> Why {
         let (view, has) = (self.draft.view, self.census.has(wish.filler).all());
-        if tries && wish.filler.rollout.tried {
+        if tries && (wish.filler.rollout.tried || wish.filler.rollout.tried_beside > 0) {
             return Why::TrialWaits;
         }
         if has < wish.filler.spec.min_instances.max(1) && view.meta().version >= 3 {

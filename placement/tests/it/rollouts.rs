@@ -1,7 +1,8 @@
 //! Instances that are replaced for a new file, a drained node or other numbers: none leaves for a successor that does not serve.
 
 use rowen_state::{
-    Allocation, Command, FillerEdit, FillerSpec, InstanceReport, Probe, Stage, TaskPhase,
+    Allocation, Command, FillerEdit, FillerSpec, InstanceReport, JobId, Probe, Stage, StopReason,
+    TaskPhase,
 };
 
 use crate::fillers::{deployed, down, drain, listed, up};
@@ -130,6 +131,60 @@ fn a_file_that_fails_takes_no_more_with_it_and_the_last_one_that_worked_comes_ba
     assert_eq!(edit(&mut world, FillerEdit::Rollback), Ok(()));
     assert_eq!((listed(&world).as_str(), deployed(&world).is_steady()), ("8 9 10 11", true));
     assert!(edit(&mut world, FillerEdit::Rollback).unwrap_err().starts_with("no earlier file"));
+}
+
+/// Two instances of a minimum of two serve, and a third one tries a file that never gets ready.
+fn on_trial(fabric: &str) -> World {
+    let patient = |program| FillerSpec { notice_ms: 60_000, ..web(program, 2, 2) };
+    let mut world = serving(fabric, patient("a"));
+    deploy(&mut world, patient("x"));
+    up(&mut world);
+    assert_eq!((programs(&world), listed(&world)), ("aax".into(), "1 2".into()));
+    world
+}
+
+fn gang_on(world: &mut World, node: &str, gpus: u32) -> JobId {
+    let mut spec = gang(1, gpus, None);
+    spec.shape.nodes.only.extend([node.to_owned()]);
+    let job = world.submit(spec);
+    world.settle();
+    job
+}
+
+#[test]
+fn a_trial_leaves_its_gpu_to_the_minimum_that_a_gang_has_evicted() {
+    let mut world = on_trial("block a: n1 x1 + n2 x2\n");
+    let same = FillerSpec::clone(&deployed(&world).spec);
+    deploy(&mut world, same);
+    let job = gang_on(&mut world, "n1", 1);
+    assert_eq!((programs(&world), listed(&world)), ("a".into(), "1! 2".into()));
+    let stops: Vec<_> = world.cluster.stopping().filter_map(|one| one.stop).collect();
+    assert_eq!((stops[1].reason, stops[1].withdraw_ms), (StopReason::GivesWay, 0));
+    down(&mut world);
+    (0..3).for_each(|_| world.run());
+    assert_eq!(programs(&world), "aa");
+    assert!(unfilled(&world.cluster, deployed(&world)).starts_with("no GPU is free to try"));
+    world.finish(job, 0);
+    world.settle();
+    assert_eq!(programs(&world), "aax");
+}
+
+#[test]
+fn a_trial_that_a_gang_has_evicted_takes_no_gpu_of_the_minimum() {
+    let mut world = on_trial("block a: n1 x2 + n2 x3\n");
+    gang_on(&mut world, "n2", 3);
+    (0..3).for_each(|_| world.run());
+    assert_eq!((programs(&world), listed(&world)), ("aa".into(), "1 2".into()));
+    assert!(unfilled(&world.cluster, deployed(&world)).starts_with("no GPU is free to try"));
+}
+
+#[test]
+fn a_trial_stays_while_a_crashed_instance_waits_for_its_own_gpu() {
+    let mut world = on_trial("block a: n1 x1 + n2 x2\n");
+    say(&mut world, &[1], FAILED, None);
+    assert_eq!(programs(&world), "ax");
+    after(&mut world, 1_000);
+    assert_eq!(programs(&world), "axa");
 }
 
 #[test]

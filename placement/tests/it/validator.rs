@@ -280,7 +280,8 @@ impl<'a> Seen<'a> {
             let (own, theirs) =
                 (fillers.get(id).unwrap(), fillers.get(one.owner.filler().unwrap()).unwrap());
             let is_cheaper = theirs.spec.value_micros < own.spec.value_micros && one.is_evictable();
-            assert!(is_cheaper || theirs.id == id && own.is_former(one), "{victim} may stay");
+            let is_own = theirs.id == id && (own.is_former(one) || own.gives_way(one));
+            assert!(is_cheaper || is_own, "{victim} may stay");
             assert!(one.stop.is_none() && self.victims.insert(*victim), "{victim} leaves already");
         }
     }

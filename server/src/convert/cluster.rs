@@ -35,7 +35,6 @@ pub(crate) fn cluster_to_proto(view: &Cluster) -> v1::ClusterStatus {
                 gpu_ms: gpu_ms(*gpu_us),
             })
             .collect(),
-        violations: view.verify().iter().map(ToString::to_string).collect(),
         version: env!("CARGO_PKG_VERSION").into(),
         simulated: view.nodes().values().any(|node| node.simulated),
         cluster_version: view.meta().version,

@@ -8,7 +8,7 @@ use rowen_state::{Cluster, Command, ReplicaId, Reply};
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status};
 
-use super::shared::{Answers, answers, invalid};
+use super::shared::{Answers, answers, in_turn, invalid};
 use crate::{
     backup::{self, BackupError},
     convert, members,
@@ -34,12 +34,18 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
             true => self.0.read_at_leader(&request).await?, // only the leader knows how much of the log the others have
             false => self.0.read_for(&request).await?,
         };
-        let (server, walked) = (self.0.clone(), view.clone());
-        // This walks the whole state, so it gets a thread of its own.
-        let status = task::blocking(move || status(&server, &walked));
-        let mut status =
-            status.await.map_err(|error| Status::internal(format!("verify: {error}")))?;
-        if request.into_inner().ask_replicas {
+        let (asked, walked) = (request.into_inner(), view.clone());
+        let server = self.0.clone();
+        let failed = |error| Status::internal(format!("status: {error}"));
+        // This counts all jobs, so it gets a thread of its own.
+        let mut status = task::blocking(move || status(&server, &walked)).await.map_err(failed)?;
+        if !asked.skip_invariants {
+            let walked = view.clone();
+            let found =
+                in_turn(&self.0.verifying, move || walked.verify()).await.map_err(failed)?;
+            status.violations = found.iter().map(ToString::to_string).collect();
+        }
+        if asked.ask_replicas {
             for (id, reads) in
                 self.0.peers.versions_read(self.0.replica.id(), &self.0.replica.members()).await
             {

@@ -12,7 +12,7 @@ use tonic::{Request, Response, Status};
 
 use super::{
     logs::{self, Source, check_stream},
-    shared::{Answers, archive_status, invalid, sent},
+    shared::{Answers, archive_status, in_turn, invalid, sent},
 };
 use crate::{
     convert,
@@ -132,9 +132,8 @@ impl v1::filler_service_server::FillerService for FillerApi {
         let view = self.0.read_for(&request).await?;
         let asked = request.into_inner();
         let filler = view.filler_named(&asked.name).ok_or_else(|| no_filler(&asked.name))?.id;
-        let _turn = self.0.histories.acquire().await;
         let (server, state) = (self.0.clone(), Arc::clone(&view));
-        let read = rowen_raft::task::blocking(move || story::read(&server, &state, filler, &asked));
+        let read = in_turn(&self.0.histories, move || story::read(&server, &state, filler, &asked));
         Ok(view.answer(read.await.map_err(archive_status)??))
     }
 

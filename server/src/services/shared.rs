@@ -6,6 +6,7 @@ use futures::Stream;
 use rowen_raft::task;
 use rowen_state::FieldError;
 use tokio::sync::mpsc;
+use tokio::{sync::Semaphore, task::JoinError};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
@@ -34,6 +35,20 @@ pub(super) async fn planned<T: Send + 'static>(
     });
     let said = said.await;
     said.map_err(|error| Status::internal(format!("the planner failed: {error}")))
+}
+
+/// Does long work on a thread of its own when one of `turns` is free. The turn is held until the work is done, so callers
+/// that give up and ask again cannot pile up threads.
+pub(super) async fn in_turn<T: Send + 'static>(
+    turns: &Arc<Semaphore>,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, JoinError> {
+    let turn = Arc::clone(turns).acquire_owned().await;
+    task::blocking(move || {
+        let _turn = turn;
+        work()
+    })
+    .await
 }
 
 /// A field that the request must have.

@@ -172,6 +172,7 @@ impl Cluster {
             gives_up && staying().any(|one| filler.is_former(one) && filler.is_ready(one));
         let tried = staying().filter(|one| is_relieved && !filler.is_former(one));
         let tried: Vec<_> = tried.map(|one| one.id).collect();
+        let still_tries = !is_new && staying().any(|one| !filler.is_former(one));
 
         let filler = self.fillers.get_mut(id).expect("looked up above");
         let old = std::mem::take(&mut *filler.rollout);
@@ -186,6 +187,9 @@ impl Cluster {
         let (drains, restarts, owed) = (old.drains, old.restarts, old.owed);
         *filler.rollout =
             Rollout { stage, worked, measured, drains, restarts, owed, ..Rollout::default() };
+        if still_tries {
+            (filler.rollout.tried, filler.rollout.tried_beside) = (true, old.tried_beside);
+        }
         if is_new {
             filler.close_range(filler.spec.clone());
         }

@@ -63,6 +63,10 @@ impl Cluster {
             filler.rollout.tried = true;
             filler.rollout.owed = filler.rollout.owed.saturating_sub(1);
         }
+        if filler.is_on_trial() && has.present > 0 {
+            let before = if fallback { filler.rollout.tried_beside } else { 0 };
+            filler.rollout.tried_beside = has.earlier.max(before);
+        }
         let bound = Allocation {
             id: allocation,
             owner: Owner::Instance { filler: id, number: filler.last_number },
@@ -84,7 +88,7 @@ impl Cluster {
     }
 
     /// Tells instances to end so that `starts` instances of a filler get their GPUs. They must earn less, or be the
-    /// filler's own and run an earlier specification.
+    /// filler's own and run an earlier specification or give way to its minimum.
     pub(super) fn make_room(
         &mut self,
         id: FillerId,
@@ -103,6 +107,7 @@ impl Cluster {
             let theirs = one.owner.filler().and_then(|theirs| self.fillers.get(theirs));
             reasons.push(match theirs.filter(|_| one.stop.is_none()) {
                 Some(theirs) if theirs.id == id && filler.is_former(one) => StopReason::Redeployed,
+                Some(theirs) if theirs.id == id && filler.gives_way(one) => StopReason::GivesWay,
                 Some(theirs) if filler.outbids(theirs) && one.is_evictable() => {
                     StopReason::Outbid { by: id }
                 }
@@ -113,10 +118,13 @@ impl Cluster {
         if reasons.contains(&StopReason::Redeployed) {
             rollout.tried = true;
             rollout.owed += starts;
+        } else if reasons.contains(&StopReason::GivesWay) {
+            rollout.owed = 0; // or the next trial would come before the minimum
         }
         for (victim, reason) in victims.iter().zip(reasons) {
             self.stop(*victim, reason, outcome);
         }
+        (0..starts).for_each(|_| self.serve_on(id));
         Ok(())
     }
 
@@ -126,8 +134,8 @@ impl Cluster {
         self.stopping().filter(move |allocation| theirs(allocation.owner))
     }
 
-    /// Called when an instance starts. If the filler has fewer ready instances than its minimum, an instance that was
-    /// evicted just now serves on until the new one is ready.
+    /// Called when an instance starts, or room is made for one. If the filler has fewer ready instances than its minimum,
+    /// an instance that was evicted just now serves on until the new one is ready.
     pub(super) fn serve_on(&mut self, id: FillerId) {
         let now_ms = self.meta.now_ms;
         let filler = self.fillers.get(id).expect("the caller knows it");
@@ -256,7 +264,8 @@ impl Cluster {
         }
         let is_given_up = allocation.stop.is_some_and(|stop| stop.reason.is_failed_probe());
         let has_run_well = now_ms - allocation.bound_ms >= HEALTHY_RUN_MS && !is_given_up;
-        if failure.is_none() && !is_given_up {
+        let gave_way = allocation.stop.is_some_and(|stop| stop.reason == StopReason::GivesWay);
+        if failure.is_none() && !is_given_up && !gave_way {
             self.try_again(id);
         }
         if has_run_well {

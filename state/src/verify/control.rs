@@ -11,9 +11,9 @@ impl Cluster {
             findings.check(self.fits_array(job), Check::TasksOfArray, name);
         }
         for (parent, child) in &self.derived.children {
-            findings.check(self.jobs.contains(*parent), Check::ParentKept, || {
-                format!("{parent} of {child}")
-            });
+            let may_go = |job: &Job| self.derived.ended.contains(&(job.reason_index, job.id));
+            let is_kept = self.jobs.get(*parent).is_some_and(|job| !may_go(job));
+            findings.check(is_kept, Check::ParentKept, || format!("{parent} of {child}"));
         }
         let tasks = self.allocations.iter().flat_map(|(id, one)| {
             let there = one.tasks.iter().filter(|task| !task.released && task.gpus.is_empty());

@@ -72,6 +72,7 @@ impl Words<'_> {
             },
             StopReason::Hung => "its readiness probe has failed for too long",
             StopReason::NeverReady => "it did not get ready in time",
+            StopReason::GivesWay => "it tries a new file, and the filler's minimum needs the GPUs",
         };
         text.to_owned()
     }

@@ -390,7 +390,7 @@ impl Bench {
         let leader = self.group.leader().await?;
         let deadline = Instant::now() + 5 * LIMIT;
         loop {
-            let status = self.group.rpc(leader).status().await?;
+            let status = self.group.rpc(leader).brief_status().await?;
             let left = status.jobs_queued + status.jobs_running;
             if left == 0 {
                 return Ok(());

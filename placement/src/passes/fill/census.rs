@@ -50,7 +50,7 @@ impl<'a> Census<'a> {
         for leaver in view.stopping() {
             let makes_room_for = match leaver.stop.map(|stop| stop.reason) {
                 Some(StopReason::Outbid { by }) => Some(by),
-                Some(StopReason::Redeployed) => leaver.owner.filler(),
+                Some(StopReason::Redeployed | StopReason::GivesWay) => leaver.owner.filler(),
                 _ => None,
             };
             if let Some(row) = makes_room_for.and_then(|id| census.rows.get_mut(&id)) {

@@ -1,7 +1,7 @@
 //! Which nodes and GPUs will do for instances of a filler, in the order in which they are filled.
 
 use rowen_planted::{Bug, planted};
-use rowen_state::{Backoff, CachedFile, Cluster, Filler, GpuMask, Revision};
+use rowen_state::{Allocation, Backoff, CachedFile, Cluster, Filler, GpuMask, Revision};
 use rowen_topology::{Level, NodePos};
 
 use crate::{
@@ -27,6 +27,19 @@ pub(super) enum Victims {
     Own,
     /// The filler's own that run an earlier specification, even if fewer than its minimum stay ready.
     OwnMinimum,
+    /// The filler's own that tries a specification, unless it is ready.
+    Trial,
+}
+
+impl Victims {
+    /// Whether an instance of the filler that needs the room is one of them.
+    pub(super) fn has_own(self, filler: &Filler, instance: &Allocation) -> bool {
+        match self {
+            Victims::Cheaper => false,
+            Victims::Own | Victims::OwnMinimum => filler.is_former(instance),
+            Victims::Trial => filler.gives_way(instance),
+        }
+    }
 }
 
 /// In which round of a plan instances start.

@@ -1,4 +1,4 @@
-//! Makes room for instances of a filler where no GPU is free: instances of fillers that earn less leave, or old ones of its own.
+//! Makes room for instances of a filler where no GPU is free: instances of fillers that earn less leave, or some of its own.
 //!
 //! Nothing is held in the state meanwhile. Each cycle first counts the GPUs that are coming free, and keeps fillers that come
 //! later from them. So no instance is told to end for GPUs that come free anyway.
@@ -90,9 +90,9 @@ impl<'a> Filling<'_, 'a> {
                 });
                 may_do.map(|(_, pos)| pos).collect()
             }
-            Victims::Own | Victims::OwnMinimum => {
-                let old = self.census.staying(filler).filter(|one| filler.is_former(one));
-                old.filter_map(|one| draft.view.pos_of(one.tasks[0].node)).collect()
+            _ => {
+                let own = self.census.staying(filler).filter(|one| who.has_own(filler, one));
+                own.filter_map(|one| draft.view.pos_of(one.tasks[0].node)).collect()
             }
         };
         // No instance leaves for a node on which the specification has failed. One that has served is forgiven one crash.
@@ -123,8 +123,8 @@ impl<'a> Filling<'_, 'a> {
             let theirs = theirs.filter(|theirs| match who {
                 Victims::Cheaper => is_open && wish.filler.outbids(theirs),
                 _ => {
-                    let is_old = theirs.id == wish.filler.id && theirs.is_former(one);
-                    is_old && (is_open || one.service.guaranteed.is_some())
+                    let is_own = theirs.id == wish.filler.id && who.has_own(theirs, one);
+                    is_own && (is_open || one.service.guaranteed.is_some())
                 }
             });
             let may_leave = theirs.is_some_and(|theirs| {

@@ -10,6 +10,7 @@ use nix::{
     unistd::Pid,
 };
 use rowen_api::v1;
+use rowen_planted::{Bug, planted};
 use rowen_state::{Cluster, Command, Ends, Job, Reader, Words};
 use tokio::{
     io::AsyncWriteExt,
@@ -36,7 +37,21 @@ pub type EndJson = fn(&str, &v1::Job) -> String;
 
 /// Runs as long as the replica does.
 pub(crate) async fn run(server: Arc<Server>, json: EndJson) {
-    let Some(program) = server.config.on_job_end.clone() else { return };
+    let Some(program) = &server.config.on_job_end else { return };
+    tell_all(&server, |job| async move {
+        // After a restore from a backup, the id of a job may be given again.
+        let input = json(&format!("{}-{}", job.id, job.ended_ms), &job);
+        for attempt in 1..=TRIES {
+            let Err(error) = call(program, &input).await else { break };
+            tracing::warn!(job = job.id, attempt, of = TRIES, "on_job_end failed: {error:#}");
+            sleep(PAUSE).await;
+        }
+    })
+    .await;
+}
+
+/// Calls `tell` with each job that ends while this replica leads, or that the last leader has left.
+pub(crate) async fn tell_all<F: Future<Output = ()>>(server: &Server, tell: impl Fn(v1::Job) -> F) {
     let mut views = server.feed.views.clone();
     loop {
         let view = views.borrow_and_update().clone();
@@ -44,34 +59,27 @@ pub(crate) async fn run(server: Arc<Server>, json: EndJson) {
             view.meta().version >= 3 && view.meta().ends.is_none_or(|ends| ends.told < ends.last);
         if !is_due || server.clock.now_ms().is_none() {
             let Ok(()) = views.changed().await else { return };
-        } else if let Err(status) = tell_some(&server, &view, &program, json).await {
+        } else if let Err(status) = tell_some(server, &view, &tell).await {
             tracing::warn!(why = status.message(), "on_job_end has to wait");
             sleep(PAUSE).await;
         }
     }
 }
 
-async fn tell_some(
+async fn tell_some<F: Future<Output = ()>>(
     server: &Server,
     view: &Cluster,
-    program: &str,
-    json: EndJson,
+    tell: &impl Fn(v1::Job) -> F,
 ) -> Result<(), Status> {
     let (Ends { last, mut told }, began) = (view.meta().ends.unwrap_or_default(), Instant::now());
     while told < last && began.elapsed() < PAUSE {
-        told += 1;
+        told = if planted(Bug::EndsSkipped) { last } else { told + 1 };
         let is_recent =
             |job: &Job| job.ended_ms.is_some_and(|at_ms| at_ms + OLDEST_MS > view.now_ms());
         let Some(job) = ended(server, view, told)?.filter(is_recent) else { continue };
         let mut answer = convert::job_to_proto(view, &job, Words::new(view, Reader::Everything));
         answer.person = rights::user(&job).to_owned();
-        // After a restore from a backup, the id of a job may be given again.
-        let input = json(&format!("{}-{}", job.id, answer.ended_ms), &answer);
-        for attempt in 1..=TRIES {
-            let Err(error) = call(program, &input).await else { break };
-            tracing::warn!(job = job.id.0, attempt, of = TRIES, "on_job_end failed: {error:#}");
-            sleep(PAUSE).await;
-        }
+        tell(answer).await;
     }
     server.propose(&Principal::own("leader"), None, Command::EndsTold(told)).await.map(drop)
 }

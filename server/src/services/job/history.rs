@@ -3,15 +3,16 @@
 use std::sync::Arc;
 
 use rowen_api::v1;
-use rowen_raft::task;
 use rowen_state::{Job, JobId};
 use tokio::sync::mpsc;
 use tonic::Status;
 
 use super::{choice::Choice, lookup, tenant::Seen};
 use crate::{
-    connection_limits::Permit, principal::Principal, server::Server,
-    services::shared::archive_status,
+    connection_limits::Permit,
+    principal::Principal,
+    server::Server,
+    services::shared::{archive_status, in_turn},
 };
 
 /// How many ids are looked up at once, before another search gets its turn.
@@ -35,14 +36,12 @@ impl History {
     /// Sends the jobs until there are no older ones, or the client has gone.
     pub(super) async fn tell(mut self, sender: mpsc::Sender<Result<v1::Job, Status>>) {
         while self.next > 0 && !sender.is_closed() {
-            let server = self.server.clone();
-            let turn = server.histories.acquire().await;
-            let looked = task::blocking(move || {
+            let turns = self.server.histories.clone();
+            let looked = in_turn(&turns, move || {
                 let found = self.look();
                 (self, found)
             });
             let Ok((next, found)) = looked.await else { return };
-            drop(turn);
             self = next;
             let answers = match found {
                 Ok(found) => found.into_iter().map(Ok).collect(),
