@@ -63,7 +63,8 @@ pub(crate) struct Control {
     pub(crate) kept: BTreeMap<Vec<u8>, (u64, Vec<u8>)>,
     /// When, in true time, the log first said that an allocation is to end.
     pub(crate) stopped_ms: BTreeMap<AllocationId, u64>,
-    /// Jobs that were refused rightly: their tenant had no queue of that name, or the queue does not allow their priority.
+    /// Jobs that were refused rightly: their tenant had no queue of that name, the queue does not allow their priority,
+    /// or a restore may have lost their parent.
     pub(crate) unwelcome: BTreeSet<String>,
     account: Account,
     audit: Audit,
@@ -386,6 +387,7 @@ fn is_welcome(cluster: &Cluster, spec: &JobSpec) -> bool {
     let most = line.filter_map(|queue| queue.spec.max_priority).min();
     cluster.check_queue(&spec.queue, &spec.tenant).is_ok()
         && most.is_none_or(|most| spec.priority <= most)
+        && (spec.control.after.is_empty() || cluster.meta().incarnation == 1)
 }
 
 /// A command in a word or two, for the trace.

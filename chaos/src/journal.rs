@@ -23,6 +23,8 @@ pub(crate) struct Journal {
     attempts: BTreeMap<JobId, Attempt>,
     /// Tasks whose processes have ended. None of them may begin again.
     ended: BTreeSet<(MachineAt, TaskKey)>,
+    /// Those of them that had no GPU. Their fence holds even against a restored cluster.
+    ended_without_gpus: BTreeSet<(MachineAt, TaskKey)>,
     /// Ranks of the workers that ran to their own end, for each attempt.
     done: BTreeMap<(JobId, u32), BTreeSet<u32>>,
     /// After a restore: the new incarnation, and the earlier tasks that the backup knows.
@@ -57,7 +59,8 @@ impl Journal {
         self.launches += 1;
         self.owners.insert((machine, key), owner);
         let mut wrong = Vec::new();
-        if self.ended.contains(&(machine, key)) {
+        if self.ended.contains(&(machine, key)) || self.ended_without_gpus.contains(&(machine, key))
+        {
             let what = format!("ended and began again: {key:?} on machine {machine}");
             wrong.push(Finding::new(Invariant::EndedStays, what));
         }
@@ -121,6 +124,7 @@ impl Journal {
         done: bool,
     ) {
         self.ended.insert((machine, key));
+        self.ended_without_gpus.extend(gpus.is_empty().then_some((machine, key)));
         self.owners.remove(&(machine, key));
         for gpu in gpus.iter() {
             if let Some(living) = self.living.get_mut(&(machine, gpu)) {

@@ -41,6 +41,7 @@ mod rng;
 mod served;
 mod setup;
 mod spared;
+mod squeezes;
 mod steering;
 mod streams;
 mod tenants;

@@ -57,6 +57,7 @@ impl World {
         }
         let restore_ms = self.context.rng.between(60_000, faults_ms * 9 / 10);
         let before_ms = self.context.rng.between(2_000, 40_000);
+        self.context.later(restore_ms - before_ms - 2_000, Event::CpuJobs);
         self.context.later(restore_ms - before_ms, Event::BackUp);
         self.context.later(restore_ms, Event::Restore);
     }
@@ -91,14 +92,28 @@ impl World {
 
     /// Submits a job that fits almost anywhere: for one GPU, or for `gpu_milli` thousandths of one.
     pub(crate) fn submit_small(&mut self, gpu_milli: u32) {
+        let gpus = u32::from(gpu_milli == 0);
+        let gpu_milli = (gpu_milli > 0).then_some(gpu_milli);
+        let spec = self.small_job(Resources { gpus, gpu_milli, ..Resources::default() });
+        self.begin(Command::SubmitJob(spec));
+    }
+
+    /// Submits jobs without GPUs. Some of them end between backup and restore, so the restored cluster wants them again.
+    pub(crate) fn submit_cpu_jobs(&mut self) {
+        let is_on = !self.healed && self.control.core.cluster().meta().version >= 3;
+        for _ in 0..if is_on { 8 } else { 0 } {
+            let spec = self.small_job(Resources::default());
+            self.begin(Command::SubmitJob(spec));
+        }
+    }
+
+    /// The next job, with one worker.
+    pub(crate) fn small_job(&mut self, resources: Resources) -> JobSpec {
         self.jobs += 1;
         let mut rng = self.own_rng();
         let drawn = setup::job(self.jobs, &mut rng, 1);
-        let gpus = u32::from(gpu_milli == 0);
-        let gpu_milli = (gpu_milli > 0).then_some(gpu_milli);
-        let resources = Resources { gpus, gpu_milli, ..Resources::default() };
         let queue = queues::of_job(self.control.core.cluster(), &mut rng);
-        self.begin(Command::SubmitJob(JobSpec { workers: 1, resources, queue, ..drawn }));
+        JobSpec { workers: 1, resources, queue, ..drawn }
     }
 
     /// There is a backup. It must hold exactly the state and the records of its index, or say that it lacks some.

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use rowen_state::{
     Allocation, AllocationId, Cluster, Command, Decision, Entry, GpuSlot, Job, Node, Note, Owner,
-    Place, Plan,
+    Place, Plan, Wait, Why,
 };
 use rowen_topology::{DomainId, Level, NodePos};
 
@@ -24,11 +24,18 @@ pub(crate) fn check(cluster: &Cluster, plan: &Plan) -> (u64, Vec<String>) {
                 cluster.jobs().get(*job).filter(|job| is_plain(&cluster, job, places))
         {
             checked += 1;
-            found.extend(in_vain(&cluster, job, places, victims));
+            let wrong = in_vain(&cluster, job, places, victims).into_iter();
+            found.extend(wrong.map(|what| format!("{what}, in {:?}", plan.decisions)));
         }
         carry_out(&mut cluster, decision.clone());
     }
     (checked, found)
+}
+
+/// Whether GPUs are kept for a job that waits. Version 2 has only words for a job that waits for GPUs which come free.
+pub(crate) fn keeps_gpus(wait: &Wait) -> bool {
+    let comes_free = |words: &str| words.ends_with("once what already ends there has ended");
+    wait.keeps() || matches!(&wait.why, Why::Said(words) if comes_free(words))
 }
 
 fn carry_out(cluster: &mut Cluster, decision: Decision) {
@@ -47,7 +54,7 @@ fn is_plain(cluster: &Cluster, job: &Job, places: &[Place]) -> bool {
         && shape.min_workers.is_none();
     let let_in = cluster.check_limits(spec, &cluster.gpus_of(places)).is_ok();
     let kept = |other: &Job| {
-        let waits = matches!(&other.reason, Note::Waits(wait) if wait.keeps());
+        let waits = matches!(&other.reason, Note::Waits(wait) if keeps_gpus(wait));
         other.id != job.id && waits
     };
     let none_kept = !cluster.has_cells()

@@ -12,7 +12,7 @@ use rowen_state::{
 };
 use rowen_topology::Level;
 
-use crate::served::outbid_in_vain;
+use crate::{served::outbid_in_vain, spared::keeps_gpus};
 
 /// How many decisions were checked, and what is wrong with them. The leader made the plan at `now_ms`, which is later than the state's own
 /// time.
@@ -21,7 +21,7 @@ pub(crate) fn check(cluster: &Cluster, plan: &Plan, now_ms: u64) -> (u64, Vec<St
     if cluster.has_cells() {
         return (checked, found); // guests and owners of a guaranteed shape do not have the same places
     }
-    let keeps = |job: &Job| matches!(&job.reason, Note::Waits(wait) if wait.keeps());
+    let keeps = |job: &Job| matches!(&job.reason, Note::Waits(wait) if keeps_gpus(wait));
     let kept = !cluster.reservations().is_empty()
         || !cluster.impaired().is_empty()
         || !cluster.suspects().is_empty()
@@ -64,7 +64,7 @@ pub(crate) fn check(cluster: &Cluster, plan: &Plan, now_ms: u64) -> (u64, Vec<St
 /// are judged, and only while no allocation is leaving.
 fn wrong_waits(cluster: &Cluster, plan: &Plan) -> Option<String> {
     let only_says = |one: &Decision| match one {
-        Decision::Wait { reason, .. } => !reason.keeps(),
+        Decision::Wait { reason, .. } => !keeps_gpus(reason),
         _ => matches!(one, Decision::Unfilled { .. }),
     };
     if !plan.decisions.iter().all(only_says) || cluster.stopping().next().is_some() {

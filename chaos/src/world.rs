@@ -161,6 +161,9 @@ async fn live(options: &Options) -> Outcome {
     world.context.later(faults_ms, Event::Heal);
     world.may_restore(faults_ms);
     world.until_rest(began_ms + faults_ms + REST_WITHIN_MS).await;
+    if world.context.findings.is_empty() && world.may_squeeze().await {
+        world.until_rest(world.context.now_ms + REST_WITHIN_MS).await;
+    }
     if world.context.findings.is_empty() {
         checks::at_end(&mut world);
         world.look_at_last();
@@ -262,6 +265,13 @@ impl World {
             self.check_archive(at);
         }
         self.check_gaps();
+    }
+
+    pub(crate) async fn go_on_for(&mut self, ms: u64) {
+        let until_ms = self.context.now_ms + ms;
+        while self.context.findings.is_empty() && self.context.now_ms < until_ms {
+            self.step().await;
+        }
     }
 
     async fn until_rest(&mut self, until_ms: u64) {
@@ -431,6 +441,7 @@ impl World {
                 }
             }
             Event::SetFabric(fabric) => self.set_fabric(fabric),
+            Event::CpuJobs => self.submit_cpu_jobs(),
             Event::Tend => self.tend(),
             Event::Operate => self.operate(),
             Event::Ask { operation, replica } => self.asked(operation, replica),
