@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use rowen_state::{
     Allocation, AllocationId, Cluster, Command, Decision, Entry, GpuSlot, Job, Node, Note, Owner,
-    Place, Plan, Wait, Why,
+    Place, Plan,
 };
 use rowen_topology::{DomainId, Level, NodePos};
 
@@ -32,10 +32,13 @@ pub(crate) fn check(cluster: &Cluster, plan: &Plan) -> (u64, Vec<String>) {
     (checked, found)
 }
 
-/// Whether GPUs are kept for a job that waits. Version 2 has only words for a job that waits for GPUs which come free.
-pub(crate) fn keeps_gpus(wait: &Wait) -> bool {
-    let comes_free = |words: &str| words.ends_with("once what already ends there has ended");
-    wait.keeps() || matches!(&wait.why, Why::Said(words) if comes_free(words))
+/// Whether GPUs are kept for a job that waits. Version 2 stores only a sentence, so that is searched.
+pub(crate) fn has_gpus_kept(job: &Job) -> bool {
+    match &job.reason {
+        Note::Waits(wait) => wait.keeps(),
+        Note::Said(words) => words.contains("once what already ends there has ended"),
+        _ => false,
+    }
 }
 
 fn carry_out(cluster: &mut Cluster, decision: Decision) {
@@ -53,10 +56,7 @@ fn is_plain(cluster: &Cluster, job: &Job, places: &[Place]) -> bool {
         && shape.nodes == Default::default()
         && shape.min_workers.is_none();
     let let_in = cluster.check_limits(spec, &cluster.gpus_of(places)).is_ok();
-    let kept = |other: &Job| {
-        let waits = matches!(&other.reason, Note::Waits(wait) if keeps_gpus(wait));
-        other.id != job.id && waits
-    };
+    let kept = |other: &Job| other.id != job.id && has_gpus_kept(other);
     let none_kept = !cluster.has_cells()
         && cluster.reservations().is_empty()
         && cluster.impaired().is_empty()

@@ -8,11 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_state::{
     Allocation, AllocationId, Cluster, Decision, Filler, FillerId, FillerState, Job, JobId,
-    JobOrder, JobState, Node, Note, Owner, Place, Plan, Queue, Resources, Shape, Why,
+    JobOrder, JobState, Node, Owner, Place, Plan, Queue, Resources, Shape, Why,
 };
 use rowen_topology::Level;
 
-use crate::{served::outbid_in_vain, spared::keeps_gpus};
+use crate::{served::outbid_in_vain, spared::has_gpus_kept};
 
 /// How many decisions were checked, and what is wrong with them. The leader made the plan at `now_ms`, which is later than the state's own
 /// time.
@@ -21,13 +21,12 @@ pub(crate) fn check(cluster: &Cluster, plan: &Plan, now_ms: u64) -> (u64, Vec<St
     if cluster.has_cells() {
         return (checked, found); // guests and owners of a guaranteed shape do not have the same places
     }
-    let keeps = |job: &Job| matches!(&job.reason, Note::Waits(wait) if keeps_gpus(wait));
     let kept = !cluster.reservations().is_empty()
         || !cluster.impaired().is_empty()
         || !cluster.suspects().is_empty()
         || cluster.spares().next().is_some()
         || cluster.lacking().next().is_some()
-        || cluster.queue().any(keeps);
+        || cluster.queue().any(has_gpus_kept);
     let turns = Turns::new(cluster, plan);
     for decision in &plan.decisions {
         match decision {
@@ -64,7 +63,7 @@ pub(crate) fn check(cluster: &Cluster, plan: &Plan, now_ms: u64) -> (u64, Vec<St
 /// are judged, and only while no allocation is leaving.
 fn wrong_waits(cluster: &Cluster, plan: &Plan) -> Option<String> {
     let only_says = |one: &Decision| match one {
-        Decision::Wait { reason, .. } => !keeps_gpus(reason),
+        Decision::Wait { reason, .. } => !reason.keeps(),
         _ => matches!(one, Decision::Unfilled { .. }),
     };
     if !plan.decisions.iter().all(only_says) || cluster.stopping().next().is_some() {
