@@ -387,15 +387,13 @@ impl World {
         let jobs = self.single_jobs();
         let fillers = cluster.fillers().values().map(|filler| filler.spec.name.clone());
         let fillers: Vec<String> = fillers.collect();
-        let machine = &self.machines[rng.between(0, self.machines.len() as u64 - 1) as usize];
+        let machine = rng.between(0, self.machines.len() as u64 - 1) as usize;
+        let node = self.machines[machine].node;
         Some(match rng.between(0, 9) {
             0..=3 => Op::ReadJob { job: rng.pick(&jobs)? },
             4 | 5 => Op::ReadFiller { name: rng.pick(&fillers)? },
-            6 | 7 => Op::ReadNode { node: machine.node },
-            _ => {
-                let gpu = rng.between(0, machine.gpus.checked_sub(1)?.into()) as u32;
-                Op::ReadGpu { node: machine.node, gpu }
-            }
+            6 | 7 => Op::ReadNode { node },
+            _ => Op::ReadGpu { node, gpu: self.some_gpu(machine, rng)? },
         })
     }
 

@@ -83,6 +83,17 @@ impl Control {
         self.looks.get(&job)?.first().map(|(index, _)| *index)
     }
 
+    /// Whether the queue that a job names takes it, and no restore has lost a parent of it.
+    fn is_welcome(&self, spec: &JobSpec) -> bool {
+        let (cluster, backup) = (self.core.cluster(), self.began.cluster().meta());
+        let line = cluster.queue_line(&spec.queue).into_iter();
+        let most = line.filter_map(|queue| queue.spec.max_priority).min();
+        let mut parents = spec.control.after.iter().map(|one| one.parent.job);
+        cluster.check_queue(&spec.queue, &spec.tenant).is_ok()
+            && most.is_none_or(|most| spec.priority <= most)
+            && (cluster.meta().incarnation == 1 || parents.all(|job| job.0 <= backup.last_job))
+    }
+
     /// What a job looked like after the entry at `index`.
     pub(crate) fn look(&self, job: JobId, index: u64) -> Option<&Look> {
         let looks = self.looks.get(&job)?;
@@ -162,7 +173,7 @@ impl World {
             }
             if let Command::SubmitJob(spec) = &entry.command
                 && step.answer.is_err()
-                && !is_welcome(self.control.core.cluster(), spec)
+                && !self.control.is_welcome(spec)
             {
                 self.control.unwelcome.insert(spec.name.clone());
             }
@@ -379,15 +390,6 @@ impl World {
             }
         }
     }
-}
-
-/// Whether the queue that a job names takes it.
-fn is_welcome(cluster: &Cluster, spec: &JobSpec) -> bool {
-    let line = cluster.queue_line(&spec.queue).into_iter();
-    let most = line.filter_map(|queue| queue.spec.max_priority).min();
-    cluster.check_queue(&spec.queue, &spec.tenant).is_ok()
-        && most.is_none_or(|most| spec.priority <= most)
-        && (spec.control.after.is_empty() || cluster.meta().incarnation == 1)
 }
 
 /// A command in a word or two, for the trace.

@@ -90,7 +90,7 @@ impl World {
         }
     }
 
-    fn some_gpu(&self, machine: MachineAt, rng: &mut Rng) -> Option<u32> {
+    pub(crate) fn some_gpu(&self, machine: MachineAt, rng: &mut Rng) -> Option<u32> {
         let last = self.machines[machine].gpus.checked_sub(1)?;
         Some(rng.between(0, last.into()) as u32)
     }

@@ -207,8 +207,6 @@ pub(crate) enum Event {
     },
     /// An operator takes a backup. `Restore` goes back to it later.
     BackUp,
-    /// Jobs without GPUs are submitted, shortly before the backup.
-    CpuJobs,
     /// All replicas are lost, and the cluster goes on from the backup.
     Restore,
     /// Many small jobs are submitted, each for a share of a GPU.

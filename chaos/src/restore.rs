@@ -57,7 +57,6 @@ impl World {
         }
         let restore_ms = self.context.rng.between(60_000, faults_ms * 9 / 10);
         let before_ms = self.context.rng.between(2_000, 40_000);
-        self.context.later(restore_ms - before_ms - 2_000, Event::CpuJobs);
         self.context.later(restore_ms - before_ms, Event::BackUp);
         self.context.later(restore_ms, Event::Restore);
     }
@@ -73,6 +72,7 @@ impl World {
         if !cluster.queue().any(is_new) {
             if self.restores.asked < MOST_ASKS && self.context.rng.chance(20) {
                 self.restores.asked += 1;
+                self.submit_cpu_jobs();
                 (0..6).for_each(|_| self.submit_small(0));
             }
             return self.context.later(100, Event::BackUp);
@@ -98,9 +98,10 @@ impl World {
         self.begin(Command::SubmitJob(spec));
     }
 
-    /// Submits jobs without GPUs. Some of them end between backup and restore, so the restored cluster wants them again.
-    pub(crate) fn submit_cpu_jobs(&mut self) {
-        let is_on = !self.healed && self.control.core.cluster().meta().version >= 3;
+    /// Submits jobs without GPUs. They start at once, and the backup has them as starting. Some of them end before the
+    /// restore, so the restored cluster wants them again.
+    fn submit_cpu_jobs(&mut self) {
+        let is_on = self.control.core.cluster().meta().version >= 3;
         for _ in 0..if is_on { 8 } else { 0 } {
             let spec = self.small_job(Resources::default());
             self.begin(Command::SubmitJob(spec));

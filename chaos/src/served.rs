@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_state::{
     Allocation, Cluster, Command, Decision, Filler, FillerEdit, FillerEvent, FillerState, Happened,
-    Liveness, Node, Note, Stage, StopReason, TaskPhase, codec,
+    Liveness, Node, Stage, StopReason, TaskPhase, codec,
 };
 
-use crate::course::first;
+use crate::{course::first, spared::has_gpus_kept};
 
 /// The state before and after an entry, and the archive after it.
 pub(crate) struct Served<'a> {
@@ -137,9 +137,9 @@ impl<'a> Served<'a> {
     fn had_room(&self, filler: &Filler, such: impl Fn(&Node) -> bool) -> bool {
         let (cluster, claim) = (self.after, &filler.spec.resources);
         let keeps = |cluster: &Cluster| {
-            let waits =
-                cluster.queue().any(|job| matches!(&job.reason, Note::Waits(wait) if wait.keeps()));
-            waits || cluster.lacking().next().is_some() || cluster.stopping().next().is_some()
+            cluster.queue().any(has_gpus_kept)
+                || cluster.lacking().next().is_some()
+                || cluster.stopping().next().is_some()
         };
         let is_plain = self.is_current()
             && filler.is_steady()

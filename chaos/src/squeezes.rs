@@ -1,14 +1,19 @@
-//! Two situations that random operations hardly ever bring about. They are played in a world that has come to rest:
-//! a filler finds all GPUs taken by one that earns less, and a gang finds all cores taken by preemptible jobs.
+//! Situations that random operations hardly ever bring about. They are played in a world that has come to rest:
+//! a filler finds all GPUs taken by one that earns less, a gang cuts the minimum of a filler during a bad deployment, and
+//! a gang finds all cores taken by preemptible jobs.
 
-use rowen_state::{Command, FillerSpec, JobSpec, Resources};
+use rowen_state::{Allocation, Cluster, Command, Filler, FillerSpec, JobSpec, Probe, Resources};
 
-use crate::{setup, world::World};
+use crate::{deploys::DEAF, invariant::Invariant, setup, turns::keeps_gpus, world::World};
 
 /// Percentage of worlds in which they are played.
 const PLAYED_PERCENT: u64 = 40;
 /// How long the first side gets to take everything.
 const HEAD_START_MS: u64 = 3_000;
+/// Within so many seconds a notice is over, or an instance is ready.
+const SLOW_S: u64 = 12;
+/// For so many seconds in a row a trial may be seen to keep a GPU. The planner needs far less than one.
+const KEPT_S: u32 = 4;
 
 impl World {
     /// Returns whether anything was played. If so, the world has to come to rest again.
@@ -20,10 +25,14 @@ impl World {
         let nodes = cluster.nodes().values();
         let nodes: Vec<_> = nodes.map(|node| (node.name.clone(), node.cpus.unwrap_or(1))).collect();
 
-        self.deploy_plain("cheap", 1, (0, 100));
+        let cheap = self.plain_filler("cheap", 1, (0, 100));
+        self.begin(Command::DeployFiller(cheap.clone()));
         self.go_on_for(HEAD_START_MS).await;
-        self.deploy_plain("dear", 9_000_000, (1, 1));
-        self.go_on_for(HEAD_START_MS).await;
+        let dear = self.plain_filler("dear", 9_000_000, (1, 1));
+        self.begin(Command::DeployFiller(dear));
+        self.go_on_for(SLOW_S * 1_000).await;
+        self.cut_minimum(FillerSpec { min_instances: 100, command: vec![DEAF.into()], ..cheap })
+            .await;
 
         for (name, cpus) in nodes {
             let mut spec =
@@ -37,15 +46,84 @@ impl World {
         true
     }
 
-    fn deploy_plain(&mut self, name: &str, value_micros: u64, (min, max): (u32, u32)) {
-        let spec = FillerSpec {
+    /// Deploys a file that never gets ready. Once an instance tries it, a gang asks for the node of an earlier instance.
+    async fn cut_minimum(&mut self, spec: FillerSpec) {
+        let name = spec.name.clone();
+        self.begin(Command::DeployFiller(spec));
+        self.go_on_for(SLOW_S * 1_000).await;
+        let cluster = self.control.core.cluster();
+        let Some((trial, earlier)) = Trial::of(cluster, &name) else { return };
+        let mut nodes = earlier.iter().map(|one| one.tasks[0].node);
+        let node = nodes.find(|node| *node != trial.instance.tasks[0].node);
+        let Some(node) = node.and_then(|node| cluster.nodes().get(node)) else { return };
+        let (node, id, had) = (node.name.clone(), trial.instance.id, earlier.len());
+        // Of a minimum that has grown since the trial began, nothing is promised.
+        let had = had.min(trial.filler.rollout.tried_beside as usize);
+        let mut gang = self.small_job(Resources { gpus: 1, ..Resources::default() });
+        gang.shape.nodes.only.extend([node]);
+        self.begin(Command::SubmitJob(gang));
+
+        let mut kept_s = 0;
+        for _ in 0..2 * SLOW_S {
+            self.go_on_for(1_000).await;
+            let cluster = self.control.core.cluster();
+            let keeps = Trial::of(cluster, &name).is_some_and(|(trial, earlier)| {
+                trial.instance.id == id && earlier.len() < had && trial.could_give_way(cluster)
+            });
+            kept_s = if keeps { kept_s + 1 } else { 0 };
+            let what =
+                || format!("{name} lacks its minimum, and allocation {id} keeps a GPU for a trial");
+            self.context.check(Invariant::StaysServed, (kept_s > KEPT_S).then(what));
+        }
+    }
+
+    fn plain_filler(
+        &mut self,
+        name: &str,
+        value_micros: u64,
+        (min, max): (u32, u32),
+    ) -> FillerSpec {
+        FillerSpec {
             name: name.into(),
             resources: Resources { gpus: 1, ..Resources::default() },
             min_instances: min,
             max_instances: max,
             value_micros,
+            readiness: Some(Probe { period_ms: 100, ..Probe::default() }),
             ..setup::filler(&mut self.own_rng(), 1)
-        };
-        self.begin(Command::DeployFiller(spec));
+        }
+    }
+}
+
+/// The instance that tries the new file of a filler.
+struct Trial<'a> {
+    filler: &'a Filler,
+    instance: &'a Allocation,
+}
+
+impl<'a> Trial<'a> {
+    /// The trial of the filler of this name, and the earlier instances that stay.
+    fn of(cluster: &'a Cluster, name: &str) -> Option<(Self, Vec<&'a Allocation>)> {
+        let filler =
+            cluster.fillers().values().find(|one| one.spec.name == name && one.is_on_trial())?;
+        let staying = cluster.instances_of(filler).filter(|one| one.stays());
+        let (earlier, new): (Vec<_>, Vec<_>) = staying.partition(|one| filler.is_former(one));
+        Some((Trial { filler, instance: new.first()? }, earlier))
+    }
+
+    /// Whether the earlier file could start on its GPU now, and has no other GPU to wait for.
+    fn could_give_way(&self, cluster: &Cluster) -> bool {
+        let (node, now_ms) = (self.instance.tasks[0].node, cluster.now_ms());
+        let may_start = self.filler.rollout.worked.as_ref().is_some_and(|worked| {
+            let failed = &worked.backoff.nodes;
+            worked.until_ms <= now_ms
+                && !failed.contains_key(&node)
+                && failed.values().all(|(_, until_ms)| *until_ms <= now_ms)
+        });
+        may_start
+            && !keeps_gpus(cluster)
+            && !cluster.has_cells()
+            && cluster.stopping().next().is_none()
+            && cluster.nodes().get(node).is_some_and(|node| node.schedulable())
     }
 }

@@ -21,12 +21,7 @@ pub(crate) fn check(cluster: &Cluster, plan: &Plan, now_ms: u64) -> (u64, Vec<St
     if cluster.has_cells() {
         return (checked, found); // guests and owners of a guaranteed shape do not have the same places
     }
-    let kept = !cluster.reservations().is_empty()
-        || !cluster.impaired().is_empty()
-        || !cluster.suspects().is_empty()
-        || cluster.spares().next().is_some()
-        || cluster.lacking().next().is_some()
-        || cluster.queue().any(has_gpus_kept);
+    let kept = keeps_gpus(cluster);
     let turns = Turns::new(cluster, plan);
     for decision in &plan.decisions {
         match decision {
@@ -53,10 +48,23 @@ pub(crate) fn check(cluster: &Cluster, plan: &Plan, now_ms: u64) -> (u64, Vec<St
             _ => {}
         }
     }
-    let (more, wrong) = if kept { (0, Vec::new()) } else { fillers(cluster, plan) };
+    if kept {
+        return (checked, found);
+    }
+    let (more, wrong) = fillers(cluster, plan);
     found.extend(wrong);
-    found.extend(wrong_waits(cluster, plan).filter(|_| !kept));
+    found.extend(wrong_waits(cluster, plan));
     (checked + more, found)
+}
+
+/// Whether some free GPUs may be kept from jobs and fillers that ask for them.
+pub(crate) fn keeps_gpus(cluster: &Cluster) -> bool {
+    !cluster.reservations().is_empty()
+        || !cluster.impaired().is_empty()
+        || !cluster.suspects().is_empty()
+        || cluster.spares().next().is_some()
+        || cluster.lacking().next().is_some()
+        || cluster.queue().any(has_gpus_kept)
 }
 
 /// A gang or a filler that a plan leaves waiting, although it could evict what is in its way. Only plans that give nothing
@@ -72,7 +80,7 @@ fn wrong_waits(cluster: &Cluster, plan: &Plan) -> Option<String> {
     plan.decisions.iter().find_map(|decision| match decision {
         Decision::Wait { job, reason } if matches!(reason.why, Why::NoRoom { .. }) => {
             let waits = fits_without_preemptible(cluster, cluster.jobs().get(*job)?);
-            waits.then(|| format!("job {job} waits for cores that preemptible jobs have"))
+            waits.then(|| format!("job {job} waits, although only what it may evict is in its way"))
         }
         Decision::Unfilled { .. } => outbid_in_vain(cluster),
         _ => None,

@@ -441,7 +441,6 @@ impl World {
                 }
             }
             Event::SetFabric(fabric) => self.set_fabric(fabric),
-            Event::CpuJobs => self.submit_cpu_jobs(),
             Event::Tend => self.tend(),
             Event::Operate => self.operate(),
             Event::Ask { operation, replica } => self.asked(operation, replica),

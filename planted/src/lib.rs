@@ -196,6 +196,8 @@ bugs! {
     ExcludeIgnored "exclude_ignored",
     /// A job without GPUs takes cores that are kept for GPUs.
     GpuShareTaken "gpu_share_taken",
+    /// An agent launches a task without GPUs that it has launched before.
+    CpuTaskAgain "cpu_task_again",
     /// A preemptible job keeps cores that a gang needs.
     PreemptibleStays "preemptible_stays",
     /// An ended job may be forgotten while a job that depends on it still waits.
@@ -228,6 +230,8 @@ bugs! {
     CheapOutbids "cheap_outbids",
     /// A filler takes no GPUs from one that earns less.
     DearWaits "dear_waits",
+    /// An instance that tries a new file and is not ready keeps a GPU that the minimum lacks.
+    TrialKeepsGpu "trial_keeps_gpu",
     /// The minimum of a filler is not protected by the guarantee of its queue.
     MinimumEvicted "minimum_evicted",
     /// The minimum of a filler is packed although it asks to be spread.

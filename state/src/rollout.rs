@@ -224,6 +224,18 @@ impl Filler {
         self.is_on_trial() && has.earlier < self.spec.min_instances.min(self.rollout.tried_beside)
     }
 
+    /// Whether no instance of the minimum may leave for a trial. A trial that a gang has evicted leaves the minimum no
+    /// fewer instances than it did the first time.
+    pub fn spares_minimum(&self, has: Headcount) -> bool {
+        let beside = self.rollout.tried_beside;
+        self.is_on_trial() && beside > 0 && beside >= self.spec.min_instances.min(has.earlier)
+    }
+
+    /// Whether the present specification has had a chance, even if it is to get another one.
+    pub fn was_ever_tried(&self) -> bool {
+        self.rollout.tried || self.rollout.tried_beside > 0
+    }
+
     /// Whether an instance tries a specification and is not ready, so that it leaves its GPUs to the minimum.
     pub fn gives_way(&self, instance: &Allocation) -> bool {
         self.is_on_trial() && !self.is_former(instance) && !self.is_ready(instance)

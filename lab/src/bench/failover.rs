@@ -223,6 +223,6 @@ impl Bench {
 
     async fn state_hash(&mut self) -> Option<String> {
         let leader = self.group.leader().await.ok()?;
-        Some(self.group.rpc(leader).status().await.ok()?.state_hash)
+        Some(self.group.rpc(leader).brief_status().await.ok()?.state_hash)
     }
 }

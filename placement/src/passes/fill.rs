@@ -138,7 +138,7 @@ impl<'f, 'a> Filling<'f, 'a> {
         if takes && (tier == Tier::Minimum || !self.census.awaits(filler)) {
             self.evict(&wish, lacks, Victims::Cheaper);
         }
-        if has_lost(&self.census) && !self.has_room_soon(&wish) {
+        if has_lost(&self.census) && !self.has_room_soon(&wish) && !planted(Bug::TrialKeepsGpu) {
             self.evict(&wish, room(&self.census, wanted), Victims::Trial);
         }
     }
@@ -242,12 +242,7 @@ impl<'f, 'a> Filling<'f, 'a> {
                 wanted.min(filler.room_for(Revision::Present, has, most, view.now_ms())),
             );
         self.evict(&wish, wanted, Victims::Own);
-        // A trial that a gang has evicted leaves the minimum no fewer instances than it did the first time.
-        let beside = filler.rollout.tried_beside;
-        let had_room = filler.is_on_trial()
-            && beside > 0
-            && (beside >= filler.spec.min_instances || beside >= has.earlier);
-        if self.census.under_way(filler) == 0 && !had_room {
+        if self.census.under_way(filler) == 0 && !filler.spares_minimum(has) {
             self.evict(&wish, wanted.min(1), Victims::OwnMinimum);
         }
         let serves = has.present >= filler.spec.min_instances.max(1) && !filler.is_on_trial();
@@ -314,7 +309,7 @@ impl<'f, 'a> Filling<'f, 'a> {
 
     fn no_room(&mut self, wish: &Wish<'_>, tries: bool) -> Why {
         let (view, has) = (self.draft.view, self.census.has(wish.filler).all());
-        if tries && (wish.filler.rollout.tried || wish.filler.rollout.tried_beside > 0) {
+        if tries && wish.filler.was_ever_tried() {
             return Why::TrialWaits;
         }
         if has < wish.filler.spec.min_instances.max(1) && view.meta().version >= 3 {

@@ -179,6 +179,22 @@ fn a_trial_that_a_gang_has_evicted_takes_no_gpu_of_the_minimum() {
 }
 
 #[test]
+fn a_trial_that_took_a_gpu_of_the_minimum_takes_no_second_one_after_a_gang() {
+    let patient = |program| FillerSpec { notice_ms: 60_000, ..web(program, 3, 3) };
+    let mut world = serving("block a: n1 x1 + n2 x1 + n3 x1\n", patient("a"));
+    deploy(&mut world, patient("x"));
+    down(&mut world);
+    world.settle();
+    up(&mut world);
+    assert_eq!(programs(&world), "aax");
+    let trial = world.cluster.instances_of(deployed(&world)).last().unwrap().tasks[0].node;
+    let node = world.cluster.nodes().get(trial).unwrap().name.clone();
+    gang_on(&mut world, &node, 1);
+    (0..3).for_each(|_| world.run());
+    assert_eq!(programs(&world), "aa");
+}
+
+#[test]
 fn a_trial_stays_while_a_crashed_instance_waits_for_its_own_gpu() {
     let mut world = on_trial("block a: n1 x1 + n2 x2\n");
     say(&mut world, &[1], FAILED, None);

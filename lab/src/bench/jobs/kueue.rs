@@ -226,7 +226,7 @@ pub(crate) async fn measure(args: &Args, folder: &Path) -> Result<Report> {
     ]);
     bench.admissions(&classes, count).await?;
     let mut report = Report::new("sim kueue", 0, bench.figures, bench.checks);
-    report.state_hash = Some(bench.group.rpc(leader).status().await?.state_hash);
+    report.state_hash = Some(bench.group.rpc(leader).brief_status().await?.state_hash);
     Ok(report)
 }
 
