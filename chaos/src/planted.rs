@@ -31,9 +31,7 @@ fn breaks(bug: Bug) -> &'static [Invariant] {
         Bug::DrainForgotten | Bug::RefusedButDone | Bug::StaleRead => &[I::Linearizable],
         // A command that is carried out twice also stands in the audit twice.
         Bug::DedupForgets => &[I::Once, I::Audited],
-        Bug::RestartForgetsExits | Bug::EndedRunsAgain | Bug::RebootIgnored | Bug::CpuTaskAgain => {
-            &[I::EndedStays]
-        }
+        Bug::RestartForgetsExits | Bug::EndedRunsAgain | Bug::RebootIgnored => &[I::EndedStays],
         Bug::EvictionWithoutNotice => &[I::Notice],
         Bug::ExitToldEarly => &[I::NotTooEarly, I::LastOwnerGone],
         Bug::UsageTwice | Bug::MeterGap => &[I::TimeAddsUp],

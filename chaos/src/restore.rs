@@ -99,7 +99,7 @@ impl World {
     }
 
     /// Submits jobs without GPUs. They start at once, and the backup has them as starting. Some of them end before the
-    /// restore, so the restored cluster wants them again.
+    /// restore, and must not run again.
     fn submit_cpu_jobs(&mut self) {
         let is_on = self.control.core.cluster().meta().version >= 3;
         for _ in 0..if is_on { 8 } else { 0 } {

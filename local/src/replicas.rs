@@ -212,13 +212,20 @@ impl Group {
         self.wait_nodes_up(FORM).await.map(drop)
     }
 
-    /// Waits until the leader says `up` of every node with an agent; how long that took.
+    /// Waits until the leader says `up` of every node with an agent, and each has renewed its node lease; how long that
+    /// took. A new leader says `up` before it has heard of a node, and two outages without a renewal between them add up.
     pub async fn wait_nodes_up(&mut self, limit: Duration) -> Result<Duration> {
         let begun = Instant::now();
+        let folder = self.data.join("nodes");
+        let lease = |node: &str| fs::read(folder.join(node).join("lease")).ok();
+        let before: BTreeMap<_, _> =
+            self.agents.keys().map(|node| (node.clone(), lease(node))).collect();
         loop {
             let leader = self.leader().await?;
             let nodes = self.rpc(leader).nodes().await.unwrap_or_default();
-            let up = nodes.iter().filter(|node| node.state == "up").count();
+            let has_renewed = |node: &str| before.get(node).is_some_and(|was| *was != lease(node));
+            let up =
+                nodes.iter().filter(|node| node.state == "up" && has_renewed(&node.name)).count();
             if up >= self.agents.len() {
                 return Ok(begun.elapsed());
             }

@@ -196,8 +196,6 @@ bugs! {
     ExcludeIgnored "exclude_ignored",
     /// A job without GPUs takes cores that are kept for GPUs.
     GpuShareTaken "gpu_share_taken",
-    /// An agent launches a task without GPUs that it has launched before.
-    CpuTaskAgain "cpu_task_again",
     /// A preemptible job keeps cores that a gang needs.
     PreemptibleStays "preemptible_stays",
     /// An ended job may be forgotten while a job that depends on it still waits.

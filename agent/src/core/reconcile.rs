@@ -129,8 +129,7 @@ fn start(
         let message = format!("GPU {} has a newer owner", gpu.0);
         return Some(Action::Refuse(*key, Phase::Lost { message }));
     }
-    let is_old = fence.get(&NO_GPU).is_some_and(|seen| seen.newest >= key.epoch);
-    if wanted.gpus.is_empty() && is_old && !planted(Bug::CpuTaskAgain) {
+    if wanted.gpus.is_empty() && fence.get(&NO_GPU).is_some_and(|seen| seen.newest >= key.epoch) {
         let message = "it was started on this node before".to_string();
         return Some(Action::Refuse(*key, Phase::Lost { message }));
     }

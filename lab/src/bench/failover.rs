@@ -157,7 +157,7 @@ impl Bench {
         Ok(times)
     }
 
-    /// How long it takes until a write is acknowledged, until a job is placed, and until every node is up.
+    /// How long it takes until a write is acknowledged, until a job is placed, and until every node has renewed its lease.
     async fn comes_back(&mut self, killed: Instant) -> Result<[f64; 3]> {
         self.probes += 1;
         let name = format!("probe-{}", self.probes);
