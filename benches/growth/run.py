@@ -3,9 +3,11 @@
 
     ROWEN=target/release/rowen benches/growth/run.py
 
-Fails when ten times the size takes more than 15 times the instructions, or a refusal more than a second or 200 MB.
+Fails when ten times the size takes more than 15 times the instructions, or a refusal more than a second or 200 MB,
+or when a log that is read over a slow link breaks off.
 """
 
+import contextlib
 import os
 import pathlib
 import resource
@@ -13,11 +15,13 @@ import socket
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 
 ROWEN = os.environ.get("ROWEN", str(pathlib.Path(__file__).parents[2] / "target/release/rowen"))
 MOST_GROWTH = 15.0
 MOST_SECONDS, MOST_MB = 1.0, 200
+SLOW_BYTES_A_SECOND = 125_000
 
 
 def table(path: pathlib.Path, rows: int) -> None:
@@ -56,11 +60,41 @@ def growth(kind: str, small: int, large: int) -> bool:
     return times <= MOST_GROWTH
 
 
+def forward(source: socket.socket, target: socket.socket) -> None:
+    """Passes bytes on as a slow link does."""
+    with contextlib.suppress(OSError):
+        while data := source.recv(4096):
+            target.sendall(data)
+            time.sleep(len(data) / SLOW_BYTES_A_SECOND)
+    target.close()
+
+
+def slow_link(port: int, name: str, lines: int) -> bool:
+    """Reads a log over a link of 1 Mbit/s. Each new connection would read it again from its first line."""
+    listener = socket.create_server(("127.0.0.1", 0))
+    connections = []
+
+    def accept() -> None:
+        while True:
+            near, far = listener.accept()[0], socket.create_connection(("127.0.0.1", port))
+            connections.append(near)
+            for ends in ((near, far), (far, near)):
+                threading.Thread(target=forward, args=ends, daemon=True).start()
+
+    threading.Thread(target=accept, daemon=True).start()
+    env = os.environ | {"ROWEN_ADDR": f"127.0.0.1:{listener.getsockname()[1]}"}
+    done = subprocess.run([ROWEN, "job", "logs", name], env=env, capture_output=True, check=False, timeout=600)
+    got = done.stdout.count(b"\n")
+    print(f"a log at 1 Mbit/s: {got} of {lines} lines, connections: {len(connections)}")
+    return got == lines and len(connections) == 1
+
+
 def logs(work: pathlib.Path) -> bool:
     """Reads logs of 20,000 and 200,000 lines from a cluster of its own."""
     with socket.socket() as free:
         free.bind(("127.0.0.1", 0))
-        addr = f"127.0.0.1:{free.getsockname()[1]}"
+        port = free.getsockname()[1]
+    addr = f"127.0.0.1:{port}"
     os.environ["ROWEN_ADDR"] = addr
     command = [ROWEN, "dev", "--data", str(work / "data"), "--nodes", "1", "--listen", addr]
     with (work / "dev.log").open("w") as log:
@@ -76,10 +110,11 @@ def logs(work: pathlib.Path) -> bool:
                     sys.exit((work / "dev.log").read_text())
                 time.sleep(0.2)
             counts.append(instructions(work, "job", "logs", name))
+        is_whole = slow_link(port, name, lines)
     finally:
         cluster.terminate()
         cluster.wait()
-    return growth("a log", *counts)
+    return growth("a log", *counts) and is_whole
 
 
 def refusal(path: pathlib.Path, *words: str) -> bool:

@@ -9,6 +9,9 @@ use crate::error::CallError;
 
 /// How long one address may take to accept a connection.
 const CONNECT: Duration = Duration::from_secs(2);
+/// Bytes of one answer that may be under way. The replica's keep-alive ping waits behind them, and the replica closes
+/// the connection if the ping has no answer after 10 s. So a long answer needs a link of 26 kB/s at least.
+const WINDOW_BYTES: u32 = 256 * 1024;
 
 /// The outer error is final; the inner one says why this address does not answer, where another one may.
 pub(crate) async fn connect(
@@ -23,6 +26,7 @@ pub(crate) async fn connect(
         .map_err(|_| bad())?
         .connect_timeout(CONNECT)
         .tcp_nodelay(true)
+        .initial_stream_window_size(WINDOW_BYTES)
         .http2_keep_alive_interval(Duration::from_secs(5))
         .keep_alive_timeout(Duration::from_secs(5))
         .keep_alive_while_idle(true);
