@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 
 use rowen_state::{
-    Allocation, AllocationId, Cluster, Command, Decision, Entry, GpuSlot, Job, Node, Note, Owner,
-    Place, Plan,
+    Allocation, AllocationId, Cluster, Command, Decision, Entry, GpuSlot, Job, JobId, Node, Note,
+    Owner, Place, Plan,
 };
 use rowen_topology::{DomainId, Level, NodePos};
 
@@ -41,6 +41,16 @@ pub(crate) fn has_gpus_kept(job: &Job) -> bool {
     }
 }
 
+/// Whether some free GPUs may be kept from jobs and fillers that ask for them. What is kept for the job `but` does not count.
+pub(crate) fn keeps_gpus(cluster: &Cluster, but: Option<JobId>) -> bool {
+    !cluster.reservations().is_empty()
+        || !cluster.impaired().is_empty()
+        || !cluster.suspects().is_empty()
+        || cluster.spares().next().is_some()
+        || cluster.lacking().next().is_some()
+        || cluster.queue().any(|job| Some(job.id) != but && has_gpus_kept(job))
+}
+
 fn carry_out(cluster: &mut Cluster, decision: Decision) {
     let (at_ms, based_on) = (cluster.now_ms(), cluster.applied());
     let command = Command::CommitPlan(Plan { based_on, decisions: vec![decision] });
@@ -56,14 +66,7 @@ fn is_plain(cluster: &Cluster, job: &Job, places: &[Place]) -> bool {
         && shape.nodes == Default::default()
         && shape.min_workers.is_none();
     let let_in = cluster.check_limits(spec, &cluster.gpus_of(places)).is_ok();
-    let kept = |other: &Job| other.id != job.id && has_gpus_kept(other);
-    let none_kept = !cluster.has_cells()
-        && cluster.reservations().is_empty()
-        && cluster.impaired().is_empty()
-        && cluster.spares().next().is_none()
-        && cluster.suspects().is_empty()
-        && cluster.lacking().next().is_none()
-        && !cluster.queue().any(kept);
+    let none_kept = !cluster.has_cells() && !keeps_gpus(cluster, Some(job.id));
     let claim = &spec.resources;
     let gpus_alone = claim.gpu_milli.is_none() && claim.cpus == 0 && claim.memory_mib == 0;
     // A gang that has failed keeps away from some nodes.

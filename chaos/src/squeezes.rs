@@ -1,10 +1,13 @@
 //! Situations that random operations hardly ever bring about. They are played in a world that has come to rest:
 //! a filler finds all GPUs taken by one that earns less, a gang cuts the minimum of a filler during a bad deployment, and
-//! a gang finds all cores taken by preemptible jobs.
+//! a gang finds all cores taken by preemptible jobs. In other worlds a filler needs a file that one node has already.
 
-use rowen_state::{Allocation, Cluster, Command, Filler, FillerSpec, JobSpec, Probe, Resources};
+use rowen_state::{
+    Allocation, CachedFile, Cluster, Command, Filler, FillerSpec, JobSpec, LabelRule, LabelTest,
+    Probe, Resources,
+};
 
-use crate::{deploys::DEAF, invariant::Invariant, setup, turns::keeps_gpus, world::World};
+use crate::{deploys::DEAF, invariant::Invariant, setup, spared::keeps_gpus, world::World};
 
 /// Percentage of worlds in which they are played.
 const PLAYED_PERCENT: u64 = 40;
@@ -19,8 +22,11 @@ impl World {
     /// Returns whether anything was played. If so, the world has to come to rest again.
     pub(crate) async fn may_squeeze(&mut self) -> bool {
         let cluster = self.control.core.cluster();
-        if cluster.meta().version < 3 || !self.context.rng.chance(PLAYED_PERCENT) {
+        if cluster.meta().version < 3 {
             return false;
+        }
+        if !self.context.rng.chance(PLAYED_PERCENT) {
+            return self.context.rng.chance(PLAYED_PERCENT) && self.leave_a_file().await;
         }
         let nodes = cluster.nodes().values();
         let nodes: Vec<_> = nodes.map(|node| (node.name.clone(), node.cpus.unwrap_or(1))).collect();
@@ -46,17 +52,42 @@ impl World {
         true
     }
 
+    /// A filler fetches a file to a node that the planner would not choose first, and is removed. The next filler needs
+    /// the same file. Returns whether the first one was deployed.
+    async fn leave_a_file(&mut self) -> bool {
+        let file = CachedFile {
+            from: "/models/left".into(),
+            name: "left".into(),
+            size_bytes: None,
+            sha256: None,
+        };
+        let mut next = self.plain_filler("next", 9_000_000, (1, 1));
+        (next.serving.cache, next.notice_ms, next.withdraw_ms, next.warm_up_ms) =
+            (vec![file], 0, 0, 0);
+        let mut first = FillerSpec { name: "first".into(), ..next.clone() };
+        first.serving.labels =
+            vec![LabelRule { key: "hall".into(), test: LabelTest::NotIn(vec!["east".into()]) }];
+        self.begin(Command::DeployFiller(first));
+        self.go_on_for(SLOW_S * 1_000).await;
+        let first = self.control.core.cluster().filler_named("first").map(|one| one.id);
+        let Some(first) = first else { return false };
+        self.begin(Command::RemoveFiller(first));
+        self.go_on_for(HEAD_START_MS).await;
+        self.begin(Command::DeployFiller(next));
+        true
+    }
+
     /// Deploys a file that never gets ready. Once an instance tries it, a gang asks for the node of an earlier instance.
     async fn cut_minimum(&mut self, spec: FillerSpec) {
         let name = spec.name.clone();
         self.begin(Command::DeployFiller(spec));
         self.go_on_for(SLOW_S * 1_000).await;
         let cluster = self.control.core.cluster();
-        let Some((trial, earlier)) = Trial::of(cluster, &name) else { return };
-        let mut nodes = earlier.iter().map(|one| one.tasks[0].node);
+        let Some(trial) = Trial::of(cluster, &name) else { return };
+        let mut nodes = trial.earlier.iter().map(|one| one.tasks[0].node);
         let node = nodes.find(|node| *node != trial.instance.tasks[0].node);
         let Some(node) = node.and_then(|node| cluster.nodes().get(node)) else { return };
-        let (node, id, had) = (node.name.clone(), trial.instance.id, earlier.len());
+        let (node, id, had) = (node.name.clone(), trial.instance.id, trial.earlier.len());
         // Of a minimum that has grown since the trial began, nothing is promised.
         let had = had.min(trial.filler.rollout.tried_beside as usize);
         let mut gang = self.small_job(Resources { gpus: 1, ..Resources::default() });
@@ -67,8 +98,10 @@ impl World {
         for _ in 0..2 * SLOW_S {
             self.go_on_for(1_000).await;
             let cluster = self.control.core.cluster();
-            let keeps = Trial::of(cluster, &name).is_some_and(|(trial, earlier)| {
-                trial.instance.id == id && earlier.len() < had && trial.could_give_way(cluster)
+            let keeps = Trial::of(cluster, &name).is_some_and(|trial| {
+                trial.instance.id == id
+                    && trial.earlier.len() < had
+                    && trial.could_give_way(cluster)
             });
             kept_s = if keeps { kept_s + 1 } else { 0 };
             let what =
@@ -99,16 +132,18 @@ impl World {
 struct Trial<'a> {
     filler: &'a Filler,
     instance: &'a Allocation,
+    /// The instances of earlier files that stay.
+    earlier: Vec<&'a Allocation>,
 }
 
 impl<'a> Trial<'a> {
-    /// The trial of the filler of this name, and the earlier instances that stay.
-    fn of(cluster: &'a Cluster, name: &str) -> Option<(Self, Vec<&'a Allocation>)> {
+    /// The trial of the filler of this name.
+    fn of(cluster: &'a Cluster, name: &str) -> Option<Self> {
         let filler =
             cluster.fillers().values().find(|one| one.spec.name == name && one.is_on_trial())?;
         let staying = cluster.instances_of(filler).filter(|one| one.stays());
         let (earlier, new): (Vec<_>, Vec<_>) = staying.partition(|one| filler.is_former(one));
-        Some((Trial { filler, instance: new.first()? }, earlier))
+        Some(Trial { filler, instance: new.first()?, earlier })
     }
 
     /// Whether the earlier file could start on its GPU now, and has no other GPU to wait for.
@@ -121,7 +156,7 @@ impl<'a> Trial<'a> {
                 && failed.values().all(|(_, until_ms)| *until_ms <= now_ms)
         });
         may_start
-            && !keeps_gpus(cluster)
+            && !keeps_gpus(cluster, None)
             && !cluster.has_cells()
             && cluster.stopping().next().is_none()
             && cluster.nodes().get(node).is_some_and(|node| node.schedulable())

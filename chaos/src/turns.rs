@@ -12,7 +12,7 @@ use rowen_state::{
 };
 use rowen_topology::Level;
 
-use crate::{served::outbid_in_vain, spared::has_gpus_kept};
+use crate::{served::outbid_in_vain, spared::keeps_gpus};
 
 /// How many decisions were checked, and what is wrong with them. The leader made the plan at `now_ms`, which is later than the state's own
 /// time.
@@ -21,7 +21,7 @@ pub(crate) fn check(cluster: &Cluster, plan: &Plan, now_ms: u64) -> (u64, Vec<St
     if cluster.has_cells() {
         return (checked, found); // guests and owners of a guaranteed shape do not have the same places
     }
-    let kept = keeps_gpus(cluster);
+    let kept = keeps_gpus(cluster, None);
     let turns = Turns::new(cluster, plan);
     for decision in &plan.decisions {
         match decision {
@@ -55,16 +55,6 @@ pub(crate) fn check(cluster: &Cluster, plan: &Plan, now_ms: u64) -> (u64, Vec<St
     found.extend(wrong);
     found.extend(wrong_waits(cluster, plan));
     (checked + more, found)
-}
-
-/// Whether some free GPUs may be kept from jobs and fillers that ask for them.
-pub(crate) fn keeps_gpus(cluster: &Cluster) -> bool {
-    !cluster.reservations().is_empty()
-        || !cluster.impaired().is_empty()
-        || !cluster.suspects().is_empty()
-        || cluster.spares().next().is_some()
-        || cluster.lacking().next().is_some()
-        || cluster.queue().any(has_gpus_kept)
 }
 
 /// A gang or a filler that a plan leaves waiting, although it could evict what is in its way. Only plans that give nothing
