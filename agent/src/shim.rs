@@ -286,7 +286,7 @@ impl Shim {
                 self.failure = Some((exit.code, message));
             }
             if exit.code != 0 || self.children.mains() == 0 {
-                self.fall_apart();
+                self.fall_apart(any_left);
             }
         }
         any_left
@@ -295,7 +295,7 @@ impl Shim {
     /// One of the first processes has failed, or all of them have ended. Then whatever else runs of the task is
     /// ended, too. If the task is being stopped already, it keeps the times of that stop: a wrapper that dies of
     /// SIGTERM must not cut short the checkpoint that its child is writing.
-    fn fall_apart(&mut self) {
+    fn fall_apart(&mut self, any_left: bool) {
         if self.end.as_ref().is_some_and(|end| end.terminated) {
             return;
         }
@@ -307,7 +307,10 @@ impl Shim {
         };
         let line = earlier(self.end.as_ref(), line);
         self.end = Some(End { line, notice: None, terminated: true });
-        self.children.terminate();
+        // Looking for the processes of a task reads all of /proc, and most tasks leave none behind.
+        if any_left {
+            self.children.terminate();
+        }
     }
 
     fn check_lease(&mut self) {

@@ -244,7 +244,7 @@ impl Children {
                 return; // see `clear_up`
             }
         }
-        self.signal_group(Signal::SIGTERM);
+        self.signal_group(&all, Signal::SIGTERM);
         for pid in all {
             if self.group.is_none() || process::group(pid) != self.group {
                 end(pid);
@@ -266,17 +266,17 @@ impl Children {
             return !left.is_empty();
         }
         self.cgroups.iter().for_each(Cgroups::kill);
-        self.signal_group(Signal::SIGKILL);
         let left = below();
+        self.signal_group(&left, Signal::SIGKILL);
         left.iter().copied().for_each(process::kill_now);
         !left.is_empty()
     }
 
     /// Sends a signal to the process group if a member of it lives. When the last one is gone, another group may get
     /// its number.
-    fn signal_group(&self, signal: Signal) {
+    fn signal_group(&self, all: &[i32], signal: Signal) {
         let Some(group) = self.group else { return };
-        if below().into_iter().any(|pid| process::group(pid) == Some(group)) {
+        if all.iter().any(|pid| process::group(*pid) == Some(group)) {
             let _ = killpg(Pid::from_raw(group), signal);
         }
     }
