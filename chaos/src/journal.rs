@@ -16,7 +16,7 @@ use crate::{
 pub(crate) struct Journal {
     /// The tasks on each GPU, with their shares in thousandths. 0: the task has the whole GPU.
     living: BTreeMap<(MachineAt, u32), Vec<(TaskKey, u32)>>,
-    /// The owners of the living tasks.
+    /// The owners of the living tasks, with or without GPUs.
     owners: BTreeMap<(MachineAt, TaskKey), Owner>,
     /// The highest epoch that each GPU has seen, and the highest of an owner of the whole GPU.
     last_epoch: BTreeMap<(MachineAt, u32), (Epoch, Epoch)>,
@@ -168,15 +168,9 @@ impl Journal {
         living.flatten().map(|(key, _)| *key).collect()
     }
 
-    fn everybody(&self) -> impl Iterator<Item = (MachineAt, TaskKey)> {
-        let living = self.living.iter();
-        living.flat_map(|((machine, _), keys)| keys.iter().map(|(key, _)| (*machine, *key)))
-    }
-
     /// All tasks whose processes live, with their machines, without the excused ones.
     pub(crate) fn all_living(&self) -> BTreeSet<(MachineAt, TaskKey)> {
-        let living = self.everybody();
-        living.filter(|task| !self.excused.contains(task)).collect()
+        self.owners.keys().copied().filter(|task| !self.excused.contains(task)).collect()
     }
 
     /// How many workers of an attempt ran to their own end.
@@ -197,8 +191,7 @@ impl Journal {
         // The numbers of lost attempts are given out again.
         self.done.retain(|attempt, _| attempts.contains(attempt));
         self.restored = Some((incarnation, known.clone()));
-        let mut living: Vec<(MachineAt, TaskKey)> = self.everybody().collect();
-        living.dedup();
+        let living: Vec<(MachineAt, TaskKey)> = self.owners.keys().copied().collect();
         for (machine, key) in living {
             if self.is_stray(&key) && self.excused.insert((machine, key)) {
                 let owner = self.owners.get(&(machine, key));

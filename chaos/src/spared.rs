@@ -36,7 +36,11 @@ pub(crate) fn check(cluster: &Cluster, plan: &Plan) -> (u64, Vec<String>) {
 pub(crate) fn has_gpus_kept(job: &Job) -> bool {
     match &job.reason {
         Note::Waits(wait) => wait.keeps(),
-        Note::Said(words) => words.contains("once what already ends there has ended"),
+        Note::Said(words) => {
+            ["once what already ends there has ended", "; starts by ", "are kept for it"]
+                .iter()
+                .any(|phrase| words.contains(phrase))
+        }
         _ => false,
     }
 }
