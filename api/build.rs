@@ -2,7 +2,7 @@
 
 use std::{env, error::Error, fs, path::PathBuf};
 
-const FILES: [&str; 8] = [
+const FILES: [&str; 9] = [
     "rowen/v1/access.proto",
     "rowen/v1/agent.proto",
     "rowen/v1/calendar.proto",
@@ -10,6 +10,7 @@ const FILES: [&str; 8] = [
     "rowen/v1/common.proto",
     "rowen/v1/filler.proto",
     "rowen/v1/job.proto",
+    "rowen/v1/market.proto",
     "rowen/v1/queue.proto",
 ];
 

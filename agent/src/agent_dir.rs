@@ -14,7 +14,12 @@ use std::{
 use anyhow::Context;
 use nix::fcntl::{Flock, FlockArg};
 
-use crate::{clock, json_file};
+use crate::{clock, json_file, lease::LeaseFile};
+
+/// The file that tasks on a sold node read in the place of the node lease.
+pub(crate) const ENDLESS_LEASE: &str = "endless-lease";
+/// What it says: a hundred years after the machine has started.
+const ENDLESS_MS: u64 = 100 * 365 * 86_400_000;
 
 /// The id that a system gets when it is installed. Where it is missing it is not checked.
 const MACHINE_ID: &str = "/etc/machine-id";
@@ -52,6 +57,13 @@ impl AgentDir {
     /// The file that tells the shims when the node lease runs out.
     pub(crate) fn lease_file(&self) -> PathBuf {
         self.path.join("lease")
+    }
+
+    /// The same for tasks on a sold node, whose lease never runs out. The file is written if it is missing.
+    pub(crate) fn endless_lease_file(&self) -> io::Result<PathBuf> {
+        let path = self.path.join(ENDLESS_LEASE);
+        LeaseFile::open(&path)?.write(ENDLESS_MS)?;
+        Ok(path)
     }
 }
 

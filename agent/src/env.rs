@@ -245,6 +245,9 @@ fn rowen(env: &mut Env, task: &DesiredTask, node: &Node<'_>, port: u16) {
     if owner.kind() == OwnerKind::Filler {
         set(env, "ROWEN_FILLER", &owner.name);
         set(env, "ROWEN_INSTANCE", owner.part);
+    } else if owner.kind() == OwnerKind::Lease {
+        set(env, "ROWEN_LEASE", owner.id);
+        set(env, "ROWEN_SSH_ADDR", node.addr);
     } else {
         set(env, "ROWEN_JOB_ID", job_number(task, owner));
         set(env, "ROWEN_JOB_NAME", &owner.name);

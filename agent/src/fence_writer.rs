@@ -97,7 +97,14 @@ mod tests {
         let mut writer = FenceWriter::new(file, fence.term, "boot".into(), events);
         let mut core = Core::new(Fence::default(), BTreeMap::new(), 60_000);
         let key = TaskKey { allocation: 1, rank: 0, epoch: Epoch { incarnation: 1, index: 5 } };
-        let wanted = Wanted { gpus: vec![Ordinal(0)], share_milli: 0, notice_ms: 0, stop: None };
+        let wanted = Wanted {
+            gpus: vec![Ordinal(0)],
+            share_milli: 0,
+            notice_ms: 0,
+            is_firm: false,
+            is_ssh: false,
+            stop: None,
+        };
         core.desire(Desired { generation: 1, term: 3, tasks: [(key, wanted)].into() }).unwrap();
 
         assert_eq!(writer.decide(&mut core, 10), []);

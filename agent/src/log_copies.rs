@@ -84,6 +84,7 @@ fn copy(dir: &Path, folder: &Path) -> io::Result<()> {
     let spec: Spec = json_file::read(&dir.join(spec::SPEC_FILE))?;
     let (of, part) = match spec.owner.kind {
         OwnerKind::Job => (spec.owner.id.to_string(), "attempt"),
+        OwnerKind::Lease => (format!("lease-{}", spec.owner.id), "ssh"),
         OwnerKind::Filler => (format!("filler-{}", spec.owner.name), "instance"),
     };
     let prefix = format!("{part}-{}-rank-{}", spec.owner.part, spec.rank);

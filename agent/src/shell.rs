@@ -262,7 +262,7 @@ impl Shell {
         }
         if has_ended {
             if let Some(task) = self.core.task(&key) {
-                let used = |gpu: &Ordinal| task.gpus.contains(gpu);
+                let used = |gpu: &Ordinal| task.is_ssh || task.gpus.contains(gpu);
                 let gpus: Vec<Ordinal> = self.gpus.handover.known().filter(used).collect();
                 self.core.suspect(gpus);
             }

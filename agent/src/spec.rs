@@ -43,6 +43,8 @@ pub enum OwnerKind {
     Job,
     /// An instance of a filler.
     Filler,
+    /// The SSH server of a lease.
+    Lease,
 }
 
 /// A shim gets each secret of its task in a variable of its own environment, with this before the name. So no secret is
@@ -123,7 +125,8 @@ pub struct Spec {
     pub port: u16,
     /// How to find out that an instance is ready.
     pub probe: Option<ProbeSpec>,
-    /// In which state its GPUs were found before it started, for the audit; empty: the driver could not tell.
+    /// In which state its GPUs were found before it started, for the audit; empty: the driver could not tell. For the SSH
+    /// server of a lease: the user to log in as.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub found: String,
     /// Device files that the task must not be able to open: GPUs that are not its own.

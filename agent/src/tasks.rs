@@ -227,7 +227,7 @@ impl Tasks {
         let notice_url = self.notices.new_url().context("an address for its notice")?;
         let mut ports = Vec::new();
         let mut port = 0;
-        if owner.kind == OwnerKind::Filler {
+        if owner.kind != OwnerKind::Job {
             port = self.ports.lend().context("port")?;
             ports.push(port);
         } else if let (0, Some(rendezvous)) = (task.rank, &task.rendezvous) {
@@ -235,11 +235,21 @@ impl Tasks {
         }
         let dir = task_dir::create(&self.dir.tasks, &owner, task.rank);
         let dir = dir.inspect_err(|_| self.ports.take_back(port)).context("task folder")?;
+        // The SSH server of a lease has no GPUs of its own, so that the buyer's jobs can have them. It sees all.
+        let is_ssh = owner.kind == OwnerKind::Lease;
+        let seeing = is_ssh.then(|| v1::DesiredTask {
+            gpus: gpus.uuids().keys().copied().collect(),
+            ..task.clone()
+        });
+        let seeing = seeing.as_ref().unwrap_or(task);
         let command = match self.texts.get(&task.script)? {
+            _ if is_ssh => {
+                script::command(include_str!("ssh.sh"), &[], &dir).context("its script")?
+            }
             Some(text) => script::command(text, &task.command, &dir).context("its script")?,
             None => task.command.clone(),
         };
-        let hidden = gpus.others(&task.gpus);
+        let hidden = gpus.others(&seeing.gpus);
         let node = env::Node {
             name: &self.config.node,
             addr: &self.config.addr,
@@ -268,16 +278,25 @@ impl Tasks {
             container: None,
             working_dir: task.working_dir.clone(),
             user: None,
-            processes: locals.map(|local| env::build(task, &node, &dir, port, local)).collect(),
+            processes: locals.map(|local| env::build(seeing, &node, &dir, port, local)).collect(),
             notice_ms: task.notice_ms,
-            lease_file: self.dir.lease_file(),
+            lease_file: if task.firm {
+                self.dir.endless_lease_file().context("its node lease")?
+            } else {
+                self.dir.lease_file()
+            },
             cgroup: cgroups.next(),
             more_cgroups: cgroups.collect(),
             cpus: task.cpus,
             memory_mib: task.memory_mib,
             port,
             probe: wire::probe(task),
-            found: self.found(&task.gpus, core, gpus),
+            found: match is_ssh {
+                true => {
+                    user::login(user::Name::of(&self.config.task_user, &task.tenant, &task.user))
+                }
+                false => self.found(&task.gpus, core, gpus),
+            },
             hidden: hidden.unwrap_or_default(),
             outputs: outputs::of(task, &self.config.node),
             log_max_bytes: LOG_MAX_BYTES,

@@ -71,6 +71,12 @@ impl Name {
     }
 }
 
+/// The name with which a buyer logs in, if his tasks run as this user. `None`: they run as the agent does.
+pub(crate) fn login(name: Option<Name>) -> String {
+    let own = || User::from_uid(Uid::effective()).ok().flatten().map(|user| user.name);
+    name.map(|name| name.name).or_else(own).unwrap_or_default()
+}
+
 /// A user that this node knows.
 #[derive(Debug)]
 pub struct Account {

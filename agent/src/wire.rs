@@ -33,13 +33,21 @@ fn wanted(task: &v1::DesiredTask, now: u64) -> Wanted {
         reason: stop.reason.clone(),
     });
     let gpus = task.gpus.iter().copied().map(Ordinal).collect();
-    Wanted { gpus, share_milli: task.gpu_milli, notice_ms: task.notice_ms, stop }
+    Wanted {
+        gpus,
+        share_milli: task.gpu_milli,
+        notice_ms: task.notice_ms,
+        is_firm: task.firm,
+        is_ssh: task.owner.as_ref().is_some_and(|owner| owner.kind() == v1::OwnerKind::Lease),
+        stop,
+    }
 }
 
 pub(crate) fn owner(owner: Option<&v1::Owner>) -> OwnerSpec {
     let owner = owner.cloned().unwrap_or_default();
     let kind = match owner.kind() {
         v1::OwnerKind::Filler => OwnerKind::Filler,
+        v1::OwnerKind::Lease => OwnerKind::Lease,
         _ => OwnerKind::Job,
     };
     OwnerSpec { kind, id: owner.id, name: owner.name, part: owner.part }

@@ -35,6 +35,7 @@ pub(crate) fn at_rest(world: &World) -> bool {
                 && !will_start(cluster, cluster.jobs().get(id).expect("listed"))
         })
         && !calendar::is_on(cluster)
+        && !crate::market::is_on(cluster)
         && unfilled(cluster).is_none()
 }
 

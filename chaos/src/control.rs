@@ -28,7 +28,7 @@ use crate::{
 /// The reason that a shim gives when it ends its task because the agent has heard of no leader for too long.
 pub(crate) const LEASE_RAN_OUT: &str = "the node lease ran out";
 /// The invariants that `verify_now` checks.
-const VERIFIED: [Invariant; 9] = [
+const VERIFIED: [Invariant; 10] = [
     Invariant::OneAllocation,
     Invariant::NotTooEarly,
     Invariant::AllOrNone,
@@ -38,6 +38,7 @@ const VERIFIED: [Invariant; 9] = [
     Invariant::CountersAgree,
     Invariant::SnapshotReplays,
     Invariant::AsAsked,
+    Invariant::SoldRightly,
 ];
 
 /// A state with fewer rows is verified after each entry. Each further `VERIFY_ROWS` rows let one more entry pass in

@@ -54,11 +54,12 @@ pub(crate) enum Invariant {
     AsAsked = 27,
     InTurn = 28,
     StaysServed = 29,
+    SoldRightly = 30,
 }
 
 impl Invariant {
     /// All invariants, in the order of their numbers.
-    pub(crate) const ALL: [Invariant; 30] = [
+    pub(crate) const ALL: [Invariant; 31] = [
         Invariant::Assertion,
         Invariant::OneAllocation,
         Invariant::OneOwner,
@@ -89,6 +90,7 @@ impl Invariant {
         Invariant::AsAsked,
         Invariant::InTurn,
         Invariant::StaysServed,
+        Invariant::SoldRightly,
     ];
 
     /// The number by which reports and findings name the invariant.
@@ -152,6 +154,9 @@ impl Invariant {
             Invariant::InTurn => {
                 "jobs and fillers get GPUs in the order that queues, priorities and values say"
             }
+            Invariant::SoldRightly => {
+                "a node is sold once at a time and billed once, and what a lease lacks is a breach"
+            }
             Invariant::StaysServed => {
                 "an instance leaves only for a successor or a cause, and is listed only while it answers"
             }
@@ -179,6 +184,12 @@ impl Invariant {
             | Check::LiveTask => Invariant::AllOrNone,
             Check::EndedTimed | Check::RemovedGoes => Invariant::EndedStays,
             Check::StoppingReasoned | Check::StoppingNoticed => Invariant::Notice,
+            Check::SoldOnce
+            | Check::BuyerAlone
+            | Check::TenuresCounted
+            | Check::BreachWritten
+            | Check::BilledOnce => Invariant::SoldRightly,
+            Check::MarketDerived => Invariant::SnapshotReplays,
             Check::IdsOnce => Invariant::Once,
             Check::PortOnce
             | Check::RestartsAsked
@@ -295,7 +306,7 @@ mod tests {
     fn the_list_is_in_order_and_whole() {
         let numbers: Vec<u8> = Invariant::ALL.iter().map(|invariant| invariant.number()).collect();
         assert!(numbers.windows(2).all(|pair| pair[0] < pair[1]), "{numbers:?}");
-        assert_eq!(numbers, (0..=Invariant::StaysServed.number()).collect::<Vec<u8>>());
+        assert_eq!(numbers, (0..=Invariant::SoldRightly.number()).collect::<Vec<u8>>());
     }
 
     #[test]

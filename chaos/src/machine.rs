@@ -740,6 +740,8 @@ fn found(shim: &Shim) -> Task {
         gpus: shim.gpus.iter().map(Ordinal).collect(),
         share_milli: shim.share_milli,
         notice_ms: shim.notice_ms,
+        is_firm: false,
+        is_ssh: false,
         phase: shim.phase.clone(),
         stopping: shim.stop.clone(),
         port: 0,
@@ -753,5 +755,12 @@ fn wanted(task: &DesiredTask, local_ms: u64) -> Wanted {
         reason: "the leader says so".to_owned(),
     });
     let gpus = task.gpus.iter().map(Ordinal).collect();
-    Wanted { gpus, share_milli: task.share_milli, notice_ms: task.notice_ms, stop }
+    Wanted {
+        gpus,
+        share_milli: task.share_milli,
+        notice_ms: task.notice_ms,
+        is_firm: false,
+        is_ssh: false,
+        stop,
+    }
 }

@@ -29,6 +29,7 @@ mod kept;
 mod linear;
 mod logs;
 mod machine;
+mod market;
 mod message;
 mod minimise;
 mod net;

@@ -103,6 +103,7 @@ fn breaks(bug: Bug) -> &'static [Invariant] {
         | Bug::CacheIgnored
         | Bug::LabelsIgnored
         | Bug::EndUntold => &[I::StaysServed],
+        Bug::SoldTwice | Bug::BreachForgotten | Bug::MinuteBilledTwice => &[I::SoldRightly],
         Bug::ScriptLost => &[I::AsAsked, I::CountersAgree],
         Bug::PriorityIgnored
         | Bug::GuaranteeIgnored

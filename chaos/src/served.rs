@@ -147,6 +147,7 @@ impl<'a> Served<'a> {
             && filler.spec.serving.labels.is_empty()
             && !claim.is_share()
             && cluster.reservations().is_empty()
+            && !crate::market::is_on(cluster)
             && !keeps(self.before)
             && !keeps(cluster);
         let has_room = |node: &&Node| {

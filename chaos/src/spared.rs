@@ -48,6 +48,7 @@ pub(crate) fn has_gpus_kept(job: &Job) -> bool {
 /// Whether some free GPUs may be kept from jobs and fillers that ask for them. What is kept for the job `but` does not count.
 pub(crate) fn keeps_gpus(cluster: &Cluster, but: Option<JobId>) -> bool {
     !cluster.reservations().is_empty()
+        || crate::market::is_on(cluster)
         || !cluster.impaired().is_empty()
         || !cluster.suspects().is_empty()
         || cluster.spares().next().is_some()

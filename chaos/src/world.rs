@@ -28,6 +28,7 @@ use crate::{
     invariant::{Checked, Finding},
     logs::Readers,
     machine::Machine,
+    market::Trader,
     message::{Event, MachineAt, ReplicaAt},
     net::Net,
     restore::Restores,
@@ -84,6 +85,7 @@ pub(crate) struct World {
     pub(crate) restores: Restores,
     pub(crate) watches: Watches,
     pub(crate) readers: Readers,
+    pub(crate) trader: Trader,
     healed_ms: u64,
     /// How often `look_around` has run.
     looks: u64,
@@ -201,6 +203,7 @@ impl World {
             restores: Restores::default(),
             watches: Watches::default(),
             readers: Readers::default(),
+            trader: Trader::new(options.seed),
             healed_ms: 0,
             looks: 0,
             began: Instant::now(),
@@ -251,6 +254,7 @@ impl World {
         self.context.later(LOOK_AROUND_MS, Event::LookAround);
         self.looks += 1;
         self.look_at_watches();
+        self.trade();
         if self.looks.is_multiple_of(ARCHIVE_LOOKS) {
             let at = (self.looks / ARCHIVE_LOOKS) as usize % self.group.seats.len();
             self.check_archive(at);

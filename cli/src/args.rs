@@ -8,6 +8,7 @@ use crate::global::GlobalArgs;
 use crate::verbs::{
     agent::AgentArgs,
     audit::AuditVerb,
+    buyer::BuyerVerb,
     calendar::CalendarArgs,
     cert::CertVerb,
     choice::JobIdsArgs,
@@ -17,10 +18,15 @@ use crate::verbs::{
     fabric::FabricVerb,
     filler::FillerVerb,
     inventory::InventoryArgs,
+    invoice::{InvoiceArgs, UsageVerb},
     job::{JobIdArgs, JobVerb},
+    lease::LeaseVerb,
     logs::LogsArgs,
+    market::MarketArgs,
     node::NodeVerb,
+    price::PriceVerb,
     queue::QueueArgs,
+    quote::QuoteArgs,
     replay::ReplayArgs,
     schema::SchemaArgs,
     secret::SecretVerb,
@@ -87,6 +93,26 @@ pub(crate) enum Verb {
     Calendar(CalendarArgs),
     /// Show GPUs that can be sold, because no training job uses or reserves them, and for how long.
     Inventory(InventoryArgs),
+    /// Show which nodes can be leased, now and later.
+    Offers(WatchArgs),
+    /// Say what a lease of whole nodes would cost, and when it could begin.
+    Quote(QuoteArgs),
+    /// Leases: whole nodes that a buyer has for a time.
+    #[command(subcommand, arg_required_else_help = true)]
+    Lease(LeaseVerb),
+    /// Show what a buyer is billed for a month.
+    Invoice(InvoiceArgs),
+    /// Billing records, for a billing system.
+    #[command(subcommand, arg_required_else_help = true)]
+    Usage(UsageVerb),
+    /// The price book for leases.
+    #[command(subcommand, arg_required_else_help = true)]
+    Price(PriceVerb),
+    /// Buyers: tenants that may lease nodes.
+    #[command(subcommand, arg_required_else_help = true)]
+    Buyer(BuyerVerb),
+    /// Show or set the rules of all sales.
+    Market(MarketArgs),
     /// Show the control plane, and what the GPUs were used for.
     Status(WatchArgs),
     /// The replicas of the control plane: set up, look after, back up.

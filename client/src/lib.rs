@@ -22,6 +22,6 @@ pub use error::{CallError, may_pass};
 pub use headers::{Channel, Headers};
 pub use print::{line, note, print};
 pub use services::{
-    access, calendar, cluster, fabric, fillers, jobs, list_jobs, nodes, queues, whole,
+    access, calendar, cluster, fabric, fillers, jobs, list_jobs, market, nodes, queues, whole,
 };
 pub use states::{has_ended, job_state};

@@ -6,6 +6,7 @@ use rowen_api::v1::cluster_service_client::ClusterServiceClient;
 use rowen_api::v1::fabric_service_client::FabricServiceClient;
 use rowen_api::v1::filler_service_client::FillerServiceClient;
 use rowen_api::v1::job_service_client::JobServiceClient;
+use rowen_api::v1::market_service_client::MarketServiceClient;
 use rowen_api::v1::node_service_client::NodeServiceClient;
 use rowen_api::v1::queue_service_client::QueueServiceClient;
 use rowen_api::v1::{ListJobsRequest, ListJobsResponse};
@@ -44,6 +45,11 @@ pub fn fillers(channel: Channel) -> FillerServiceClient<Channel> {
 /// Queues.
 pub fn queues(channel: Channel) -> QueueServiceClient<Channel> {
     QueueServiceClient::new(channel).max_decoding_message_size(MAX_ANSWER_BYTES)
+}
+
+/// Prices, leases and bills.
+pub fn market(channel: Channel) -> MarketServiceClient<Channel> {
+    MarketServiceClient::new(channel).max_decoding_message_size(MAX_ANSWER_BYTES)
 }
 
 /// Reservations and the inventory.

@@ -91,8 +91,28 @@ groups:
         annotations:
           summary: "Reservation {{ $labels.reservation }} did not get everything that it was promised."
           fix: "`rowen calendar` says what was missing."
+      - alert: RowenLeaseBreached
+        expr: max(sum without (kind) (rowen_lease_breach_gpus)) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: Buyers lack GPUs that they were promised. The time is credited to them.
+          fix: "`rowen lease list` shows which leases lack GPUs, and `rowen lease show ID` which nodes."
+      - alert: RowenHandOverFails
+        expr: sum(increase(rowen_lease_command_failures_total[10m])) > 2
+        labels: {severity: warning}
+        annotations:
+          summary: Hand-overs or hand-backs of leased nodes fail again and again.
+          fix: "The leader's log has the lease, and what the command printed on standard error. `rowen lease show ID` has the last failure."
+      - alert: RowenNodesNotHandedBack
+        expr: max(rowen_nodes_late) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Nodes are out of service, because their hand-back has not ended.
+          fix: "`rowen node list` names their leases. Mend the command `hand_back`. Without one, declare a dead node with `rowen node forget`."
       - alert: RowenJobsWaitBesideIdleGpus
-        expr: max(rowen_longest_pending_seconds) > 3600 and max(sum without (gpu_model) (rowen_gpus{class="idle"})) > 64
+        expr: max(rowen_longest_pending_seconds) > 3600 and max(sum without (gpu_model, class) (rowen_gpus{class="idle"}) - sum without (kind) (rowen_leased_gpus)) > 64
         for: 30m
         labels: {severity: info}
         annotations:

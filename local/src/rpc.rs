@@ -11,6 +11,7 @@ use rowen_api::v1::cluster_service_client::ClusterServiceClient;
 use rowen_api::v1::fabric_service_client::FabricServiceClient;
 use rowen_api::v1::filler_service_client::FillerServiceClient;
 use rowen_api::v1::job_service_client::JobServiceClient;
+use rowen_api::v1::market_service_client::MarketServiceClient;
 use rowen_api::v1::node_service_client::NodeServiceClient;
 use rowen_api::v1::queue_service_client::QueueServiceClient;
 use rowen_client::{has_ended, job_state, random_id, whole};
@@ -49,6 +50,11 @@ impl Rpc {
     pub fn request_id(&self) -> v1::RequestId {
         let seq = self.seq.fetch_add(1, Ordering::Relaxed) + 1;
         v1::RequestId { client: self.client.clone(), seq }
+    }
+
+    /// Prices, leases and bills.
+    pub fn market(&self) -> MarketServiceClient<Channel> {
+        MarketServiceClient::new(self.channel.clone())
     }
 
     fn job_service(&self) -> JobServiceClient<Channel> {

@@ -74,7 +74,7 @@ pub(crate) struct Placed {
     /// Nodes that are kept beside it.
     pub(crate) spares: Vec<NodeId>,
     /// Decisions that the plan must contain before the one on this gang.
-    before: Vec<Decision>,
+    pub(crate) before: Vec<Decision>,
 }
 
 impl Verdict {

@@ -16,6 +16,7 @@
 //! | [`ledger`], [`lifted`], [`trial`] | what a pass gets and gives back |
 //! | [`passes`] | one way each to find a place for a gang |
 //! | [`cycle`] | the order of all that, and the one place that writes down what passes found |
+//! | [`recall`], [`market`] | which spot leases a gang takes back, and what can be leased |
 //! | [`answers`] | what people ask: why a job waits, what would happen if |
 //!
 //! # Which gang waits for which
@@ -38,6 +39,8 @@
 //! - A gang that runs with fewer workers than it asked for may get a larger attempt, after every gang that waits.
 //! - An array has rows for few of its waiting tasks. A plan ends when it has placed all of these, so that the array's next tasks
 //!   keep their turn.
+//! - Leased nodes are closed to all but their buyer, whose jobs are planned as in a cluster of their own. A gang that finds no room takes spot
+//!   leases back before it evicts other gangs ([`recall`]).
 //! - Jobs without GPUs come after all gangs, and evict nothing ([`passes::cpu`]).
 //! - Fillers come last. Anything that a gang could use now, with or without evictions, was given to it before. So no gang ever waits for a
 //!   filler longer than that filler's notice, unless the filler's minimum stands on the guarantee of a queue.
@@ -50,10 +53,12 @@ mod fit;
 mod grant;
 mod ledger;
 mod lifted;
+mod market;
 mod passes;
 mod plan;
 mod queues;
 mod reason;
+mod recall;
 mod remaining;
 mod timeline;
 mod trial;
@@ -65,6 +70,10 @@ pub use answers::{
     forecast::Forecast,
     inventory::{Available, Offer, Surplus, inventory},
     what_if::{Becomes, FillerChange, JobChange, WhatIf, what_if},
+};
+pub use market::{
+    offers::{Offered, offers},
+    quote::{Begin, Differs, Inquiry, Quote, Quoted, delays_a_run, quote},
 };
 pub use plan::{plan, plan_new, planned_starts};
 pub use waiting::{MAX_DECISIONS, Waiting};

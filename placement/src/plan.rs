@@ -6,7 +6,8 @@ use rowen_state::{Cluster, Decision, JobId, Plan, PlannedStart, Start, Wait};
 
 use crate::{
     cycle::{Cycle, Verdict},
-    waiting::Waiting,
+    recall::recall,
+    waiting::{MAX_DECISIONS, Waiting},
 };
 
 /// Everything that one cycle proposes for the view as it is. The same view always gives the same plan.
@@ -17,11 +18,19 @@ pub fn plan(view: &Cluster) -> Plan {
 /// The plan for the jobs that were submitted since the cycle that left `waiting`, if nothing else has happened. Other jobs are not looked at.
 /// Also gives what this cycle leaves to the next.
 pub fn plan_new(view: &Cluster, waiting: Option<&Waiting>) -> (Plan, Option<Waiting>) {
-    let (decisions, kept_for) = Cycle::new(view, waiting).run();
+    let (mut decisions, kept_for) = Cycle::new(view, waiting).run();
     if let (Some(waiting), Some(kept_for)) = (waiting, &kept_for)
         && (waiting.gives_back(kept_for) || evicts_minimum(view, &decisions))
     {
         return plan_new(view, None);
+    }
+    if let Some(recall) = recall(view, &decisions) {
+        return (Plan { based_on: view.applied(), decisions: vec![recall] }, None);
+    }
+    for buyer in view.waiting_buyers() {
+        if decisions.len() < MAX_DECISIONS {
+            decisions.extend(Cycle::new(&view.of_buyer(buyer), None).run().0);
+        }
     }
     let plan = view.plan_in_words(Plan { based_on: view.applied(), decisions });
     let waiting = kept_for.and_then(|kept_for| Waiting::after(view, &plan, kept_for));

@@ -240,6 +240,12 @@ bugs! {
     LabelsIgnored "labels_ignored",
     /// The story of a filler lacks that an instance was told to end.
     EndUntold "end_untold",
+    /// A node is sold to a second lease for the same time.
+    SoldTwice "sold_twice",
+    /// GPUs of a lease are not in service, and no billing record says so.
+    BreachForgotten "breach_forgotten",
+    /// Each billing record of a lease has the last minute of the one before it again.
+    MinuteBilledTwice "minute_billed_twice",
 }
 
 #[cfg(rowen_planted)]

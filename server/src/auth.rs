@@ -17,13 +17,14 @@ use tracing::{Instrument as _, instrument::Instrumented};
 
 use crate::{
     accept::Caller,
+    config::Config,
     connection_limits::{Limited, Permit},
-    endpoints, outside,
+    endpoints, offers, outside,
     principal::{
         Principal,
         Right::{
-            self, Ask, Join, Operate, PlanJobs, ReadAudit, ReadCluster, ReadJobs, ReadUsage,
-            Replicate, Report, SubmitJobs,
+            self, Ask, Buy, Join, Operate, PlanJobs, ReadAudit, ReadCluster, ReadJobs, ReadMarket,
+            ReadUsage, Replicate, Report, SubmitJobs,
         },
     },
     server::Server,
@@ -98,6 +99,22 @@ const RULES: &[(&str, &str, Right)] = &[
     ("rowen.v1.JobService", "WatchJob", ReadJobs),
     ("rowen.v1.JobService", "WhatIf", ReadCluster),
     ("rowen.v1.JobService", "WhyJob", ReadJobs),
+    ("rowen.v1.MarketService", "Adjust", Operate),
+    ("rowen.v1.MarketService", "BuyLease", Buy),
+    ("rowen.v1.MarketService", "EndLease", Buy),
+    ("rowen.v1.MarketService", "ExtendLease", Buy),
+    ("rowen.v1.MarketService", "GetInvoice", ReadMarket),
+    ("rowen.v1.MarketService", "GetLease", ReadMarket),
+    ("rowen.v1.MarketService", "GetQuote", Buy),
+    ("rowen.v1.MarketService", "GetRules", Operate),
+    ("rowen.v1.MarketService", "ListBuyers", ReadMarket),
+    ("rowen.v1.MarketService", "ListLeases", ReadMarket),
+    ("rowen.v1.MarketService", "ListOffers", ReadMarket),
+    ("rowen.v1.MarketService", "ListPrices", ReadMarket),
+    ("rowen.v1.MarketService", "ReadBilling", ReadMarket),
+    ("rowen.v1.MarketService", "SetBuyer", Operate),
+    ("rowen.v1.MarketService", "SetPrice", Operate),
+    ("rowen.v1.MarketService", "SetRules", Operate),
     ("rowen.v1.NodeService", "CordonNode", Operate),
     ("rowen.v1.NodeService", "DrainNode", Operate),
     ("rowen.v1.NodeService", "ForgetNode", Operate),
@@ -114,7 +131,8 @@ const RULES: &[(&str, &str, Right)] = &[
 
 /// The paths of plain HTTP, beside those of the endpoints of fillers. There are few on purpose: any web page can make a browser on this machine send such
 /// requests.
-const PATHS: &[(&str, Right)] = &[("/healthz", Ask), ("/metrics", ReadUsage), ("/readyz", Ask)];
+const PATHS: &[(&str, Right)] =
+    &[("/healthz", Ask), ("/metrics", ReadUsage), (offers::PATH, ReadMarket), ("/readyz", Ask)];
 
 /// The right that a request needs. `None`: there is no such RPC or path, and the request is denied. `is_plain`: the
 /// request came by HTTP/1, which gRPC never uses.
@@ -141,16 +159,22 @@ struct Denied {
     status: Status,
 }
 
-/// Decides whether a request may go on to its service. `public_endpoints`: see [`crate::Config::public_endpoints`].
+/// Whether the operator has opened a path to all.
+fn is_public(config: &Config, path: &str) -> bool {
+    (config.public_endpoints && endpoints::is_path(path))
+        || (config.public_offers && path == offers::PATH)
+}
+
+/// Decides whether a request may go on to its service. `is_public`: its path needs no right.
 fn authorize(
     view: &Cluster,
-    public_endpoints: bool,
+    is_public: bool,
     caller: Option<&Caller>,
     request: &http::Request<Body>,
 ) -> Result<Principal, Denied> {
     let path = request.uri().path();
     let needs = rule(path, request.version() < http::Version::HTTP_2);
-    let needs = if public_endpoints && endpoints::is_path(path) { Some(Ask) } else { needs };
+    let needs = if is_public { Some(Ask) } else { needs };
     // A caller could fill the audit with invented names of fillers.
     let path = if endpoints::is_path(path) { "/v1/fillers/NAME/endpoints" } else { path };
     let found = authenticate(view, caller, request.headers());
@@ -232,7 +256,7 @@ where
         let refuse = |status| Either::Right(Box::pin(ready(Ok(refusal(status, is_grpc)))) as _);
         let principal = match authorize(
             &self.server.view(),
-            self.server.config.public_endpoints,
+            is_public(&self.server.config, request.uri().path()),
             caller.as_ref(),
             &request,
         ) {

@@ -29,6 +29,14 @@ pub struct Config {
     /// A command that the leader runs in `sh` when a job has ended, with the job as JSON on standard input. It should be
     /// the same on all replicas.
     pub on_job_end: Option<String>,
+    /// A command that the leader runs in `sh` before a buyer gets nodes, with the lease and the nodes as JSON on standard
+    /// input. It should be the same on all replicas.
+    pub hand_over: Option<String>,
+    /// The same after a buyer has had nodes. They get no other owner before it has succeeded.
+    pub hand_back: Option<String>,
+    /// Whether `GET /offers` is answered without a token or a certificate.
+    #[serde(default)]
+    pub public_offers: bool,
     /// A file with the key that encrypts secrets. It has to be the same on all replicas. Left out: no secret can be set.
     pub secret_key: Option<PathBuf>,
     /// Whether `GET /v1/fillers/NAME/endpoints` is answered without a token or a certificate.

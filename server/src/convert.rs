@@ -11,9 +11,11 @@ mod fabric;
 mod filler;
 mod health;
 mod job;
+mod market;
 mod node;
 mod plan;
 mod queue;
+mod quote;
 mod reason;
 
 pub use fabric::fabric_to_proto;
@@ -24,7 +26,7 @@ pub use queue::{queue_spec_from_proto, queue_spec_to_proto};
 pub(crate) use access::{token_to_proto, witness_request, witnessed_from_proto};
 pub(crate) use agent::{Wishes, checkpoint, node_report, secrets_of, task_report};
 pub(crate) use calendar::{
-    check_inventory_request, reservation_spec_from_proto, reservation_to_proto, surplus_to_proto,
+    check_inventory_request, inventory_to_proto, reservation_spec_from_proto, reservation_to_proto,
 };
 pub(crate) use cluster::{
     changed_timing, cluster_to_proto, replicas_to_proto, timing_from_proto, timing_to_proto,
@@ -35,9 +37,14 @@ pub(crate) use fabric::fabric_from_proto;
 pub(crate) use filler::{filler_to_proto, instance_state};
 pub(crate) use health::{gpu_reports, health_to_proto, part_reports};
 pub(crate) use job::job_to_proto;
+pub(crate) use market::{
+    buyer_to_proto, changed_rules, invoice_to_proto, lease_to_proto, leased_nodes,
+    price_from_proto, price_to_proto, rules_to_proto,
+};
 pub(crate) use node::{node_to_proto, occupancy};
 pub(crate) use plan::{dry_run_to_proto, explanation_to_proto, what_if_to_proto};
 pub(crate) use queue::queue_to_proto;
+pub(crate) use quote::{inquiry_from_proto, offers_to_proto, order_from_proto, quote_to_proto};
 pub(crate) use reason::reason_to_proto;
 
 use rowen_api::v1;

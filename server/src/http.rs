@@ -1,4 +1,4 @@
-//! Plain HTTP on the port of the gRPC services: metrics for Prometheus, the endpoints of fillers, and whether this replica is alive and ready.
+//! Plain HTTP on the port of the gRPC services: metrics for Prometheus, the endpoints of fillers, offers, and whether this replica is alive and ready.
 //! Also keeps `grpc.health.v1` up to date, which says the same over gRPC.
 
 use std::{
@@ -16,7 +16,7 @@ use rowen_raft::task;
 use tonic::service::Routes;
 use tonic_health::{ServingStatus, server::HealthReporter};
 
-use crate::{endpoints, metrics, outside, server::Server, upkeep::Upkeep};
+use crate::{endpoints, metrics, offers, outside, server::Server, upkeep::Upkeep};
 
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 /// How often the replica checks whether it is ready.
@@ -31,7 +31,8 @@ pub(crate) fn add(mut routes: Routes, server: &Arc<Server>) -> Routes {
         .route("/metrics", get(scraped))
         .route("/v1/fillers/{name}/endpoints", get(endpoints::get))
         .with_state(server.clone());
-    router.merge(own).into()
+    let offers = axum::Router::new().route(offers::PATH, get(offers::get));
+    router.merge(own).merge(offers.with_state((server.clone(), offers::Last::default()))).into()
 }
 
 /// Answers with the result of the last check. So a caller may ask often at no cost.
@@ -50,6 +51,7 @@ async fn scraped(State(server): State<Arc<Server>>) -> Response {
             is_leader: server.replica.leadership().borrow().is_leader,
             is_ready: server.unready.borrow().is_none(),
             disagreements: server.disagreements.load(Relaxed),
+            failed_commands: server.failed_commands.load(Relaxed),
             upkeep: Upkeep::of(&server, &view),
         };
         metrics::text(&view, &server.replica.metrics(), &own)

@@ -11,7 +11,9 @@ use prometheus_client::{
     registry::{Metric, Registry},
 };
 use rowen_raft::ReplicaMetrics;
-use rowen_state::{Class, Cluster, Duty, Filler, FillerState, Liveness, Node};
+use rowen_state::{
+    Billed, Class, Cluster, Duty, Filler, FillerState, Lease, LeaseKind, Liveness, Node,
+};
 
 use crate::{convert, upkeep::Upkeep};
 
@@ -24,6 +26,8 @@ pub(crate) struct Own {
     pub(crate) is_ready: bool,
     /// See [`crate::server::Server::disagreements`].
     pub(crate) disagreements: u64,
+    /// See [`crate::server::Server::failed_commands`].
+    pub(crate) failed_commands: u64,
     pub(crate) upkeep: Upkeep,
 }
 
@@ -33,6 +37,7 @@ pub(crate) fn text(view: &Cluster, replica: &ReplicaMetrics, own: &Own) -> Strin
     metrics.fleet(view);
     metrics.queues(view);
     metrics.fillers(view);
+    metrics.market(view);
     metrics.replica(view, replica, own);
     let mut out = String::new();
     text::encode(&mut out, &metrics.0).expect("a string takes everything");
@@ -207,6 +212,56 @@ impl Metrics {
         );
     }
 
+    fn market(&mut self, view: &Cluster) {
+        let by_kind = |value: &dyn Fn(&Lease) -> f64| {
+            let label = |kind: LeaseKind| vec![("kind", kind.as_str().to_owned())];
+            let each = view
+                .leases()
+                .values()
+                .filter(|lease| lease.phase.serves())
+                .map(|lease| (label(lease.kind), value(lease)));
+            LeaseKind::ALL
+                .map(|kind| (label(kind), 0.0))
+                .into_iter()
+                .chain(each)
+                .collect::<Vec<_>>()
+        };
+        self.gauge(
+            "leased_gpus",
+            "GPUs that buyers should have now",
+            by_kind(&|lease| lease.gpus.into()),
+        );
+        let help = "GPUs that buyers should have now and that are not in service";
+        self.gauge("lease_breach_gpus", help, by_kind(&|lease| lease.missing_gpus().into()));
+        let rate = |lease: &Lease| lease.micros_an_hour(view.now_ms()) as f64 / 1e6;
+        self.gauge(
+            "lease_dollars_per_hour",
+            "What leases earn now, before credits",
+            by_kind(&rate),
+        );
+        let billed = [Billed::Usage, Billed::Shortfall, Billed::Credit].map(|billed| {
+            let priced_ms =
+                view.buyers().values().map(|buyer| buyer.ledger.priced_ms[billed as usize]).sum();
+            (
+                vec![("charge", billed.as_str().to_owned())],
+                rowen_state::micros(priced_ms) as f64 / 1e6,
+            )
+        });
+        self.counter(
+            "billed_dollars",
+            "What is in billing records; credits are taken off invoices",
+            billed,
+        );
+        let late = view
+            .moving_nodes()
+            .filter(|node| node.sold.as_ref().is_some_and(|tenure| tenure.is_late));
+        self.gauge(
+            "nodes_late",
+            "Nodes whose hand-back takes longer than its limit",
+            [(Labels::new(), late.count() as f64)],
+        );
+    }
+
     fn replica(&mut self, view: &Cluster, replica: &ReplicaMetrics, own: &Own) {
         let mut one = |name: &str, help: &str, value: u64| {
             self.gauge(name, help, [(Labels::new(), value as f64)]);
@@ -249,6 +304,12 @@ impl Metrics {
         let help = "Decisions of the planner that were refused although the state had not \
                     changed: a fault of Rowen";
         self.counter("planner_disagreements", help, disagreements);
+        let failed = [(Labels::new(), own.failed_commands as f64)];
+        self.counter(
+            "lease_command_failures",
+            "Hand-overs and hand-backs that have failed",
+            failed,
+        );
         let syncs = [(Labels::new(), replica.sync_count as f64)];
         self.counter("raft_syncs", "How often the log was synced to disk", syncs);
         let behind = [(Labels::new(), own.upkeep.clock_behind_s as f64)];
@@ -280,6 +341,7 @@ impl Metrics {
 /// Only nodes that are `ready` get new tasks.
 fn node_state(node: &Node) -> &'static str {
     match (node.liveness, node.duty) {
+        _ if node.sold.is_some() => "leased",
         (Liveness::Unknown, _) => "never_came",
         (Liveness::Lost, _) => "lost",
         (Liveness::Silent, _) => "silent",
@@ -340,7 +402,11 @@ mod tests {
         }));
         let replica = ReplicaMetrics { term: 7, ..Default::default() };
         let upkeep = Upkeep::sample();
-        text(&cluster, &replica, &Own { is_leader: true, is_ready: true, disagreements: 0, upkeep })
+        text(
+            &cluster,
+            &replica,
+            &Own { is_leader: true, is_ready: true, disagreements: 0, failed_commands: 0, upkeep },
+        )
     }
 
     #[test]

@@ -33,6 +33,10 @@ pub(crate) enum Right {
     Operate,
     /// To read the audit.
     ReadAudit,
+    /// To see prices, offers, leases and bills.
+    ReadMarket,
+    /// To ask for quotes, and to buy, extend and end leases.
+    Buy,
 }
 
 impl Right {
@@ -50,6 +54,8 @@ impl Right {
             Right::ReadCluster => "read-cluster",
             Right::Operate => "operate",
             Right::ReadAudit => "read-audit",
+            Right::ReadMarket => "read-market",
+            Right::Buy => "buy",
         }
     }
 }

@@ -34,6 +34,7 @@ impl PushFilter {
             let acts = desired_tasks(view, node).into_iter();
             let acts: Vec<Act> = acts
                 .map(|(allocation, rank)| (allocation.id, rank, allocation.stop.is_some()))
+                .chain(ssh(view, node))
                 .collect();
             let before = self.nodes.entry(node).or_default();
             if acts.iter().all(|act| before.contains(act)) {
@@ -51,6 +52,11 @@ impl PushFilter {
     pub(crate) fn postponed(&mut self) -> BTreeSet<NodeId> {
         std::mem::take(&mut self.later)
     }
+}
+
+fn ssh(view: &Cluster, node: NodeId) -> Option<Act> {
+    let node = view.nodes().get(node).filter(|_| !view.leases().is_empty())?;
+    Some((node.sold.as_ref()?.live_ssh()?.allocation, 0, view.ssh_ends_ms(node).is_some()))
 }
 
 #[cfg(test)]

@@ -58,6 +58,7 @@ impl RunningReplica {
             outside: OnceLock::new(),
             stopped: watch::channel(None).0,
             disagreements: AtomicU64::new(0),
+            failed_commands: AtomicU64::new(0),
             unready: watch::channel(Some("it has only just started".into())).0,
             changing_timing: tokio::sync::Mutex::default(),
             histories: Arc::new(Semaphore::new(HISTORIES)),

@@ -14,7 +14,7 @@ use crate::{
     auth::Authorization,
     config::Config,
     data_folder::{self, Identity},
-    hourly_backups, http,
+    hand_over, hourly_backups, http,
     login::SignIn,
     members,
     peers::{self, Peers},
@@ -72,6 +72,7 @@ pub async fn serve(
     beside.spawn(async move { timing::compare(&compared).await });
     beside.spawn(audit_delivery::run(server.clone()));
     beside.spawn(services::job::ends::run(server.clone(), end_json));
+    beside.spawn(hand_over::run(server.clone()));
     beside.spawn(hourly_backups::run(server.clone()));
     beside.spawn(http::watch_health(server.clone(), reporter));
     if let Some(own) = connector.credentials() {

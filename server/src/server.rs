@@ -48,6 +48,8 @@ pub(crate) struct Server {
     /// Counts decisions of this replica's planner that were refused although the state was still the one they were made
     /// for. Each is a bug.
     pub(crate) disagreements: AtomicU64,
+    /// How many hand-overs and hand-backs of leased nodes have failed on this replica.
+    pub(crate) failed_commands: AtomicU64,
     /// When the newest hourly backup was written, in Unix time, or since when there is none. 0: none is to be written.
     pub(crate) backup_s: AtomicU64,
     /// Why this replica does not belong to the cluster that its callers mean: see `outside.rs`. Then it takes no requests.

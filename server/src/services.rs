@@ -8,6 +8,7 @@ mod fabric;
 mod filler;
 pub(crate) mod job;
 mod logs;
+mod market;
 mod node;
 mod queue;
 mod replica;
@@ -35,8 +36,8 @@ pub(crate) fn add(routes: Routes, server: &Arc<Server>, agents: AgentApi) -> Rou
         calendar_service_server::CalendarServiceServer,
         cluster_service_server::ClusterServiceServer, fabric_service_server::FabricServiceServer,
         filler_service_server::FillerServiceServer, job_service_server::JobServiceServer,
-        node_service_server::NodeServiceServer, queue_service_server::QueueServiceServer,
-        replica_service_server::ReplicaServiceServer,
+        market_service_server::MarketServiceServer, node_service_server::NodeServiceServer,
+        queue_service_server::QueueServiceServer, replica_service_server::ReplicaServiceServer,
     };
     let fabric = FabricServiceServer::new(fabric::FabricApi(server.clone()))
         .max_decoding_message_size(FABRIC_BYTES)
@@ -51,6 +52,7 @@ pub(crate) fn add(routes: Routes, server: &Arc<Server>, agents: AgentApi) -> Rou
         .add_service(fabric)
         .add_service(FillerServiceServer::new(filler::FillerApi(server.clone())))
         .add_service(JobServiceServer::new(job::JobApi(server.clone())))
+        .add_service(MarketServiceServer::new(market::MarketApi(server.clone())))
         .add_service(NodeServiceServer::new(node::NodeApi(server.clone())))
         .add_service(QueueServiceServer::new(queue::QueueApi(server.clone())))
         .add_service(ReplicaServiceServer::with_interceptor(

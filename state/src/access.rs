@@ -31,12 +31,14 @@ pub enum Role {
     Auditor,
     /// It may see what was used and by whom, but no jobs.
     Billing,
+    /// It may buy leases for its tenant, run jobs on them, and see its invoices.
+    Buyer,
 }
 
 impl Role {
     /// All roles.
-    pub const ALL: [Role; 5] =
-        [Role::Viewer, Role::Submitter, Role::Operator, Role::Auditor, Role::Billing];
+    pub const ALL: [Role; 6] =
+        [Role::Viewer, Role::Submitter, Role::Operator, Role::Auditor, Role::Billing, Role::Buyer];
 
     /// The word used on the command line and on screens.
     pub fn as_str(self) -> &'static str {
@@ -46,6 +48,7 @@ impl Role {
             Role::Operator => "operator",
             Role::Auditor => "auditor",
             Role::Billing => "billing",
+            Role::Buyer => "buyer",
         }
     }
 }
@@ -55,7 +58,7 @@ impl FromStr for Role {
 
     fn from_str(text: &str) -> Result<Role, FieldError> {
         let named = Role::ALL.into_iter().find(|role| role.as_str() == text);
-        let fix = "choose viewer, submitter, operator, billing or auditor";
+        let fix = "choose viewer, submitter, operator, billing, auditor or buyer";
         named.ok_or_else(|| FieldError::new("role", format!("{text:?} is none"), fix))
     }
 }
@@ -85,11 +88,18 @@ impl Token {
         }
         if let Some(tenant) = &self.tenant {
             rules::name("tenant", tenant)?;
-            if !matches!(self.role, Role::Viewer | Role::Submitter) {
+            if !matches!(self.role, Role::Viewer | Role::Submitter | Role::Buyer) {
                 let problem = format!("is given beside the role {}", self.role.as_str());
-                let fix = "leave it out, or choose viewer or submitter";
+                let fix = "leave it out, or choose viewer, submitter or buyer";
                 return Err(FieldError::new("tenant", problem, fix));
             }
+        }
+        if self.role == Role::Buyer && self.tenant.is_none() {
+            return Err(FieldError::new(
+                "tenant",
+                "is missing",
+                "say for which tenant the buyer buys",
+            ));
         }
         rules::time("expires", self.expires_ms.saturating_sub(now_ms), 1, MAX_TOKEN_MS)
     }

@@ -152,6 +152,10 @@ pub enum StopReason {
     NeverReady,
     /// The instance tries a specification and is not ready, and the minimum of its filler needs the GPUs.
     GivesWay,
+    /// A lease begins on its node.
+    Leased,
+    /// The lease of its node ends.
+    LeaseEnds,
 }
 
 impl StopReason {
@@ -211,11 +215,11 @@ pub struct Allocation {
     pub port: Option<u16>,
     /// This is set when it was told to end.
     pub stop: Option<Stop>,
-    /// How an instance serves. From version 3 on.
+    /// How an instance serves, or who pays for a gang. From version 3 on.
     pub service: Service,
 }
 
-/// How an instance of a filler serves. Nothing of it is set for a gang.
+/// How an instance of a filler serves, or who pays for a gang.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Service {
     /// Its readiness probe fails.
@@ -224,6 +228,8 @@ pub struct Service {
     pub drained_ms: Option<u64>,
     /// It stands on the guarantee of this queue, and no gang evicts it.
     pub guaranteed: Option<QueueId>,
+    /// It is a gang for which this buyer pays by the GPU-hour.
+    pub billed_to: Option<crate::BuyerId>,
 }
 
 /// A readiness probe that fails.

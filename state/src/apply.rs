@@ -17,6 +17,7 @@ mod health;
 mod instances;
 mod jobs;
 mod liveness;
+mod market;
 mod nodes;
 mod old_rollout;
 mod places;
@@ -58,6 +59,7 @@ impl Cluster {
         let mut outcome = Outcome::default();
         let answer = self.answer(entry, &mut outcome);
         outcome.answer = Some(answer);
+        self.tend_leases(&mut outcome);
         self.review_due(&mut outcome);
         self.tend_fillers(&mut outcome);
         self.forget_ended();
@@ -76,7 +78,11 @@ impl Cluster {
                 Seen::Full => return self.turned_away(entry, Refusal::ManyClients, outcome),
             }
         }
-        let answer = self.advance_clock(entry.at_ms).and_then(|()| self.dispatch(entry, outcome));
+        let moved = self.advance_clock(entry.at_ms);
+        // The command must find the leases as they are at its time.
+        self.tend_leases(outcome);
+        let replan = outcome.replan;
+        let answer = moved.and_then(|()| self.dispatch(entry, outcome));
         let answer = answer.map_err(|refusal| self.refusal_in_words(refusal));
         if answer.is_err() {
             outcome.replan = Replan::No;
@@ -87,6 +93,7 @@ impl Cluster {
         {
             self.tend_all_soon();
         }
+        outcome.replan = outcome.replan.max(replan);
         self.audit(entry, &answer, outcome);
         if let Some(request) = &entry.request {
             let Meta { version, applied, now_ms, .. } = self.meta;
@@ -139,6 +146,7 @@ impl Cluster {
             Command::ChangeJob { job, index, change } => {
                 self.change_job((*job, *index), change, &entry.principal, outcome)
             }
+            Command::Trade(trade) => self.trade(trade, &entry.principal, outcome),
             Command::EndsTold(number) => self.ends_told(*number),
             Command::DeployFiller(spec) => self.deploy_filler(spec, &entry.principal, outcome),
             Command::ChangeFiller { filler, edit } => {

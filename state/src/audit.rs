@@ -239,6 +239,7 @@ impl Command {
             },
             Command::SetSecret { name, .. } => format!("set secret {name}"),
             Command::RemoveSecret(name) => format!("remove secret {name}"),
+            Command::Trade(trade) => trade.summary(),
             Command::EndsTold(number) => format!("ends of jobs are told up to {number}"),
             Command::Witness(all) => format!("witness {} requests", all.len()),
         }

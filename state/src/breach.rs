@@ -83,4 +83,6 @@ pub enum Barred {
         /// Whether the job has a time limit, which ends too late.
         ends: bool,
     },
+    /// A lease has it at that time.
+    Leased(NodeId),
 }

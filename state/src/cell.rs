@@ -275,6 +275,11 @@ impl Cluster {
             let reserved = one.nodes().filter_map(|node| self.pos_of(node));
             reserved.for_each(|pos| taken[pos.0 as usize] = true);
         }
+        if !self.leases.is_empty() {
+            for (pos, taken) in (0..).map(NodePos).zip(&mut taken) {
+                *taken |= !self.promises(pos).is_empty();
+            }
+        }
         let closed: BTreeMap<QueueId, Vec<bool>> =
             guaranteed.keys().filter_map(|id| Some((*id, self.closed_to(*id)?))).collect();
         let mut cells: BTreeMap<QueueId, Vec<Cell>> = BTreeMap::new();

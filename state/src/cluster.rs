@@ -9,10 +9,11 @@ use serde::Serialize;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::{
-    Access, Allocation, AllocationId, AuditHead, Blame, Effect, Epoch, Filler, FillerId, GpuMask,
-    GpuSlot, Happened, InForce, Job, JobId, JobState, Load, Mix, Node, NodeId, Note, Outcome,
-    Owner, Queue, QueueId, Replan, Replica, ReplicaId, Reservation, ReservationId, Secret,
-    SecretId, Share, SharedText, StopReason, Table, TaskPhase, TextId, WHOLE_MILLI,
+    Access, Allocation, AllocationId, AuditHead, BillingRecord, Blame, Buyer, BuyerId, Effect,
+    Epoch, Filler, FillerId, GpuMask, GpuSlot, Happened, InForce, Job, JobId, JobState, Lease,
+    LeaseId, Load, Market, Mix, Node, NodeId, Note, Outcome, Owner, Queue, QueueId, Replan,
+    Replica, ReplicaId, Reservation, ReservationId, Secret, SecretId, Share, SharedText,
+    StopReason, Table, TaskPhase, TextId, WHOLE_MILLI,
     codec::{self, READS_VERSION, Row},
     derived::{Derived, usage_hash},
     health::{self, Health, Part, Parts},
@@ -77,6 +78,8 @@ pub struct Meta {
     pub blames: Vec<Blame>,
     /// `None`: no replica ever had a program for the ends of jobs. From version 3 on.
     pub ends: Option<Ends>,
+    pub(crate) last_lease: u64,
+    pub(crate) last_billing: u64,
 }
 
 /// The ends of jobs are numbered from 1, so that a new leader knows for which it still has to run the operator's program.
@@ -127,6 +130,11 @@ pub struct Cluster {
     pub(crate) texts: Table<TextId, SharedText>,
     /// From version 3 on; empty before.
     pub(crate) secrets: OrdMap<SecretId, Secret>,
+    /// This and the next three are empty before version 3.
+    pub(crate) market: Arc<Market>,
+    pub(crate) buyers: Table<BuyerId, Buyer>,
+    pub(crate) leases: Table<LeaseId, Lease>,
+    pub(crate) billing: Table<u64, BillingRecord>,
     pub(crate) derived: Derived,
 }
 
@@ -161,6 +169,8 @@ impl Cluster {
                 audit: AuditHead::default(),
                 blames: Vec::new(),
                 ends: None,
+                last_lease: 0,
+                last_billing: 0,
             },
             nodes: Table::new(1),
             jobs: Table::new(2),
@@ -177,6 +187,10 @@ impl Cluster {
             tenants: OrdMap::new(),
             texts: Table::new(11),
             secrets: OrdMap::new(),
+            market: Arc::default(),
+            buyers: Table::new(12),
+            leases: Table::new(13),
+            billing: Table::new(14),
             derived: Derived::empty(&fabric, FIRST_VERSION),
             fabric: Arc::new(fabric),
         }
@@ -411,6 +425,13 @@ impl Cluster {
         if self.meta.version >= 3 {
             codec::canonical(&self.texts.digest(), &mut bytes);
             codec::canonical(&self.derived.secrets_digest, &mut bytes);
+            let market = [
+                self.derived.market_hash,
+                self.buyers.digest(),
+                self.leases.digest(),
+                self.billing.digest(),
+            ];
+            codec::canonical(&market, &mut bytes);
         }
         xxh3_128(&bytes)
     }
@@ -570,6 +591,10 @@ impl Cluster {
                 slot.held = None;
                 slot.meter.give(now_ms, class, milli);
             }
+            if let Some(buyer) = allocation.service.billed_to {
+                let model = node.gpu_model.clone();
+                self.meter_hours(buyer, model, i64::from(milli) * i64::from(task.gpus.count()));
+            }
             outcome.effects.push(Effect::Push(task.node));
         }
         if let Owner::Gang { job, .. } = allocation.owner {
@@ -593,6 +618,7 @@ impl Cluster {
         let (owner, tenant) = (allocation.owner, allocation.tenant.clone());
         let milli = allocation.resources.taken_milli() as u16;
         let gpu_us = allocation.task_us(&allocation.tasks[rank], now_ms);
+        let billed_to = allocation.service.billed_to;
         let gang_left = matches!(owner, Owner::Gang { .. }) && self.meta.version >= 2;
         let node = self.nodes.get_mut(node_id).expect("a node with an owner stays");
         if let Some(at) = node.cpu_tasks.iter().position(|owner| *owner == id) {
@@ -618,6 +644,9 @@ impl Cluster {
         let times = if planted(Bug::UsageTwice) { 2 } else { 1 };
         let gpu_us = gpu_us * times;
         let model = node.gpu_model.clone();
+        if let Some(buyer) = billed_to {
+            self.meter_hours(buyer, model.clone(), -i64::from(milli) * i64::from(gpus.count()));
+        }
         let gpu_model =
             if planted(Bug::BilledWithoutModel) { String::new() } else { model.clone() };
         self.book(UsageKey { tenant, class: owner.class(), gpu_model }, gpu_us);
@@ -764,6 +793,9 @@ impl Cluster {
         self.reservations.settle(version);
         self.loads.settle(version);
         self.texts.settle(version);
+        self.buyers.settle(version);
+        self.leases.settle(version);
+        self.billing.settle(version);
     }
 }
 

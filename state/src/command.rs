@@ -4,9 +4,9 @@ use rowen_topology::FabricRecord;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    AllocationId, Epoch, FillerEdit, FillerId, FillerSpec, JobChange, JobId, JobSpec, NodeId,
-    PartReport, Plan, Principal, QueueSpec, Refusal, Rejected, ReplicaId, ReservationSpec,
-    SecretHash, TaskPhase, Timing, Token, Usage,
+    AllocationId, Epoch, FillerEdit, FillerId, FillerSpec, JobChange, JobId, JobSpec, LeaseId,
+    NodeId, PartReport, Plan, Principal, QueueSpec, Refusal, Rejected, ReplicaId, ReservationSpec,
+    Role, SecretHash, TaskPhase, Timing, Token, Trade, Usage,
 };
 
 /// One entry of the log. Variants are only ever appended to the enums in it, because the encoding numbers them.
@@ -188,6 +188,8 @@ pub enum Command {
     },
     /// Removes the principal's secret with this name.
     RemoveSecret(String),
+    /// Asks something of the market.
+    Trade(Box<Trade>),
 }
 
 /// A request that only the audit has to know about.
@@ -215,7 +217,8 @@ impl Command {
             | Command::EndsTold(_)
             | Command::ChangeFiller { .. }
             | Command::SetSecret { .. }
-            | Command::RemoveSecret(_) => 3,
+            | Command::RemoveSecret(_)
+            | Command::Trade(_) => 3,
             Command::SubmitJob(spec) if spec.is_new() => 3,
             Command::DeployFiller(spec)
                 if spec.ranks
@@ -233,7 +236,11 @@ impl Command {
                 3
             }
             Command::SetQueue(spec) if spec.is_new() => 3,
-            Command::AddToken { token, .. } if token.user.is_some() => 3,
+            Command::AddToken { token, .. }
+                if token.user.is_some() || token.role == Role::Buyer =>
+            {
+                3
+            }
             Command::SetTiming { .. }
             | Command::SettleTiming { .. }
             | Command::SetHealth(_)
@@ -358,6 +365,8 @@ pub enum Reply {
     },
     /// The id of the replica.
     Replica(ReplicaId),
+    /// The id of the new lease.
+    Lease(LeaseId),
 }
 
 impl Reply {

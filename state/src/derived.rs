@@ -13,7 +13,9 @@ use crate::{
     cluster::gpu_ms,
     codec,
     ledger::UsageKey,
+    market::Listed,
     node_capacity::{self, Rooms, Rows},
+    pages::Lists,
 };
 
 /// The place of a job in the queue: its priority, [`Job::turn`] and its id.
@@ -86,8 +88,10 @@ pub(crate) struct Derived {
     pub(crate) due_fillers: BTreeSet<FillerId>,
     /// What jobs of one worker take of nodes, all together.
     pub(crate) mix: Mix,
-    /// This hash and the next four values go into the state hash. They change together with the fabric, the tokens,
-    /// the usage, the tenants and the secrets.
+    pub(crate) market: Listed,
+    /// This hash and the next five values go into the state hash. They change together with the market, the fabric, the
+    /// tokens, the usage, the tenants and the secrets.
+    pub(crate) market_hash: u128,
     pub(crate) fabric_hash: u128,
     pub(crate) access_hash: u128,
     pub(crate) usage_digest: u128,
@@ -130,13 +134,24 @@ impl Cluster {
         let runs = job.state == JobState::Running;
         let is_timed = job.state == JobState::Holding || (runs && spec.time_limit_ms.is_some());
         let is_small = runs && self.is_small(job);
+        let waits = job.state == JobState::Queued && job.is_eligible();
+        let buyer = spec
+            .is_leased()
+            .then(|| self.buyer_named(&spec.tenant))
+            .flatten()
+            .map(|buyer| buyer.id);
         let lists = &mut self.derived;
-        let queue =
-            if spec.resources.is_cpu_only() { &mut lists.cpu_queue } else { &mut lists.queue };
-        put(queue, turn(job), job.state == JobState::Queued && job.is_eligible());
         put(&mut lists.timed, id, is_timed);
-        put(&mut lists.growing, id, is_small);
-        put(&mut lists.movable, id, runs && spec.shape.move_after_ms.is_some());
+        if let Some(buyer) = buyer {
+            put(&mut lists.market.jobs, (buyer, id), !ended);
+            put(&mut lists.market.waiting, (buyer, id), waits || is_small);
+        } else {
+            let queue =
+                if spec.resources.is_cpu_only() { &mut lists.cpu_queue } else { &mut lists.queue };
+            put(queue, turn(job), waits);
+            put(&mut lists.growing, id, is_small);
+            put(&mut lists.movable, id, runs && spec.shape.move_after_ms.is_some());
+        }
         put(&mut lists.lacking, id, job.hold.as_ref().is_some_and(|hold| hold.lacks > 0));
         put(&mut lists.sparing, id, job.lacks_spares());
         if let Some(level) = spec.shape.nodes.exclusive {
@@ -188,6 +203,7 @@ impl Cluster {
     pub(crate) fn rehash_derived(&mut self) {
         let version = self.meta.version;
         self.derived.fabric_hash = fabric_hash(&self.fabric, version);
+        self.derived.market_hash = self.market.hash();
         self.derived.access_hash = self.access.hash(version);
         let usage = self.usage.iter().map(|(key, gpu_us)| usage_hash(version, key, *gpu_us));
         self.derived.usage_digest = usage.fold(0, u128::wrapping_add);
@@ -227,6 +243,7 @@ impl Cluster {
         derived.due = std::mem::take(&mut self.derived.due);
         derived.ended_tasks = std::mem::take(&mut self.derived.ended_tasks);
         self.derived = derived;
+        self.derive_market();
         for id in self.jobs.iter().map(|(id, _)| id).collect::<Vec<_>>() {
             self.list_job(id);
         }
@@ -249,6 +266,11 @@ impl Derived {
             FlatIndex::build(fabric).expect("a fabric in the state was checked")
         };
         Derived {
+            market: Listed {
+                promises: Lists::new(index.node_count() as usize),
+                ..Listed::default()
+            },
+            market_hash: crate::Market::default().hash(),
             index,
             rooms: Rooms::new(Vec::new()),
             pos_of: OrdMap::new(),

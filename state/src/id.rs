@@ -46,6 +46,16 @@ id! {
 }
 
 id! {
+    /// The id of a lease.
+    LeaseId(u64)
+}
+
+id! {
+    /// The id of a buyer.
+    BuyerId(u32)
+}
+
+id! {
     /// The id of a reservation.
     ReservationId(u64)
 }

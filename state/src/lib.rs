@@ -35,6 +35,7 @@ mod holds;
 mod id;
 mod job;
 mod ledger;
+mod market;
 mod misfit;
 mod mix;
 mod node;
@@ -67,6 +68,7 @@ mod v1;
 mod v2;
 mod verify;
 mod why;
+mod windows;
 mod words;
 
 pub use access::{Access, Role, SecretHash, Token};
@@ -94,10 +96,16 @@ pub use gpu_hours::HOUR_MS;
 pub(crate) use gpu_hours::Load;
 pub use health::{Health, Part, PartReport, Seer, WHOLE_MILLI};
 pub use id::{
-    AllocationId, Epoch, FillerId, GpuMask, JobId, NodeId, QueueId, ReplicaId, ReservationId,
+    AllocationId, BuyerId, Epoch, FillerId, GpuMask, JobId, LeaseId, NodeId, QueueId, ReplicaId,
+    ReservationId,
 };
 pub use job::{AttemptNodes, Hold, Job, JobEvent, JobState};
 pub use ledger::{Class, Meter, UsageKey};
+pub use market::{
+    Adjustment, Billed, BillingRecord, Buyer, BuyerSpec, Discount, Fact, Invoice, InvoiceRow,
+    JobTime, LEASED_QUEUE, Labels, Lease, LeaseKind, LeasePhase, Ledger, Market, MarketRules,
+    Order, Price, Promise, QUOTE_MS, Ssh, Step, Tariff, Tenure, TenureStage, Trade, Wish, micros,
+};
 pub use misfit::{Misfit, Rejected};
 pub use mix::Mix;
 pub use node::{Duty, GpuSlot, Liveness, Node, Share};
@@ -105,7 +113,7 @@ pub use node_capacity::{Beside, End, Evictable, Host, Room, Rooms};
 pub use plan::{Decision, Place, Plan};
 pub use principal::{Principal, Standing, person, user_of};
 pub use queue::{HALF_LIFE_MS, JobOrder, ModelGpus, Queue, QueueSpec, Quota, of_model};
-pub use refusal::{Absent, Code, Counted, Refusal};
+pub use refusal::{Absent, Code, Counted, NoSale, Refusal};
 pub use replica::Replica;
 pub use reservation::{Phase, Reservation, ReservationSpec};
 pub use retry::{Blame, Retry};
@@ -125,4 +133,5 @@ pub use verify::{Check, Violation};
 pub use why::{
     Asker, Choice, DomainOf, Lack, Loss, Moment, Note, Out, PlannedStart, Start, Taken, Wait, Why,
 };
+pub use windows::Windows;
 pub use words::{Asks, Field, Reader, Told, Words, level_word};

@@ -75,6 +75,7 @@ pub enum Misfit {
     FillerGone(FillerId),
     FillerRests(FillerId),
     FillerFull(FillerId),
+    Leased(NodeId),
 }
 
 impl fmt::Display for Misfit {
@@ -118,6 +119,7 @@ impl fmt::Display for Misfit {
             Misfit::LacksCores(node) => write!(f, "node {node} lacks cores"),
             Misfit::LacksMemory(node) => write!(f, "node {node} lacks memory"),
             Misfit::Reserved { node, by } => write!(f, "node {node} is kept for reservation {by}"),
+            Misfit::Leased(node) => write!(f, "node {node} is kept for a lease"),
             Misfit::NamedTwice => write!(f, "an allocation or a node is named twice"),
             Misfit::NobodyLeaves => write!(f, "a hold for which nobody leaves is a start"),
             Misfit::AllocationGone(id) => write!(f, "allocation {id} is gone"),

@@ -5,7 +5,7 @@ use rowen_topology::NodeRecord;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    AllocationId, GpuMask, JobId, NodeId, ReservationId, WHOLE_MILLI,
+    AllocationId, GpuMask, JobId, NodeId, ReservationId, Tenure, WHOLE_MILLI,
     ledger::{Class, Meter},
 };
 
@@ -131,6 +131,8 @@ pub struct Node {
     pub cpu_tasks: Vec<AllocationId>,
     /// The files of fillers that its agent keeps: see [`crate::CachedFile::key`]. From version 3 on.
     pub cached: std::collections::BTreeSet<u128>,
+    /// It is closed to others for a lease. From version 3 on.
+    pub sold: Option<Box<Tenure>>,
 }
 
 /// Cores and memory (MiB) of a node in the fabric. `None`: the fabric does not say, and has a 0 there.
@@ -170,13 +172,31 @@ impl Node {
             generation: 0,
             cpu_tasks: Vec::new(),
             cached: Default::default(),
+            sold: None,
             gpus: vec![slot; record.gpu_count.into()],
         }
     }
 
-    /// Whether anything new may be placed on the node.
+    /// Whether anything new may be placed on the node. A leased node is closed to all but its buyer.
     pub fn schedulable(&self) -> bool {
+        self.in_service() && self.sold.is_none()
+    }
+
+    /// Whether its agent is heard, and the operator has not taken it out of service.
+    pub fn in_service(&self) -> bool {
         self.liveness == Liveness::Up && self.duty == Duty::InService
+    }
+
+    /// Whether it is in service with all its GPUs. `without_agent`: it need not be heard.
+    pub fn works(&self, without_agent: bool) -> bool {
+        let serves = self.in_service() || (without_agent && self.duty == Duty::InService);
+        serves && self.gpus.iter().all(|slot| slot.healthy)
+    }
+
+    /// Whether the tasks here go on when the node lease runs out: see [`Tenure::is_firm`].
+    pub fn is_firm(&self) -> bool {
+        let is_buyers = |tenure: &Tenure| tenure.stage != crate::TenureStage::Clearing;
+        self.sold.as_deref().is_some_and(|tenure| tenure.is_firm && is_buyers(tenure))
     }
 
     /// GPUs that can be given away now. They are healthy and not held, no allocation has them, and the node is

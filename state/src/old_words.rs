@@ -128,6 +128,7 @@ impl Cluster {
             Decision::Unfilled { reason: None, .. }
             | Decision::StartFallback { .. }
             | Decision::MakeRoom { .. }
+            | Decision::Recall { .. }
             | Decision::StartInstance { .. }
             | Decision::Spare { .. } => {}
         }

@@ -125,6 +125,16 @@ pub enum Decision {
         /// How many of its instances will have room then.
         starts: u32,
     },
+    /// Hold GPUs for a gang of which some are on leased nodes. Their spot leases are taken back, unless the nodes are on
+    /// their way back already. From version 3 on.
+    Recall {
+        /// The job of the gang.
+        job: JobId,
+        /// Its places, by rank.
+        places: Vec<Place>,
+        /// Instances of fillers that have to leave its other nodes.
+        victims: Vec<AllocationId>,
+    },
 }
 
 impl Decision {
@@ -136,7 +146,9 @@ impl Decision {
             | Decision::Spare { .. }
             | Decision::Move { .. }
             | Decision::Yield { .. } => 2,
-            Decision::StartFallback { .. } | Decision::MakeRoom { .. } => 3,
+            Decision::StartFallback { .. }
+            | Decision::MakeRoom { .. }
+            | Decision::Recall { .. } => 3,
             _ => 1,
         }
     }

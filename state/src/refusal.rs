@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{FieldError, FillerId, JobId, NodeId, ReplicaId};
+use crate::{FieldError, FillerId, JobId, LeaseId, LeaseKind, NodeId, ReplicaId};
 
 /// Why a command was refused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -177,6 +177,51 @@ pub enum Refusal {
         /// The filler.
         filler: String,
     },
+    /// A lease cannot be bought, extended or ended.
+    NoSale(NoSale),
+}
+
+/// Why a lease cannot be bought, extended or ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum NoSale {
+    /// The buyer may not buy leases of this kind.
+    Kind(LeaseKind),
+    /// The quote is too old, or its start is too near by now.
+    Expired,
+    /// A node is not free for that time.
+    Taken,
+    /// As many GPUs are sold as the operator allows.
+    SoldOut,
+    /// The price book has no price for some of the time, or one below the floor.
+    NoPrice,
+    /// The price is not the one that the buyer has agreed to.
+    OtherPrice,
+    /// The price is above what the buyer would pay.
+    AboveMax,
+    /// A spot lease would be no longer than its notice, in which nothing starts.
+    AllNotice,
+    /// The nodes could not be handed over until the start that was asked for.
+    TooSoon {
+        /// In so many seconds they could.
+        least_s: u64,
+    },
+    /// The buyer has too little credit.
+    Credit {
+        /// What is left of his credit.
+        left_micros: u64,
+        /// What the purchase costs.
+        amount_micros: u64,
+    },
+    /// The buyer has no credit left for jobs.
+    CreditUsed,
+    /// The lease has ended, or its notice runs.
+    Ended,
+}
+
+impl From<NoSale> for Refusal {
+    fn from(why: NoSale) -> Self {
+        Refusal::NoSale(why)
+    }
 }
 
 /// Something that a command names, but that does not exist.
@@ -214,6 +259,10 @@ pub enum Absent {
     Replica(ReplicaId),
     /// A secret.
     Secret(String),
+    /// A buyer.
+    Buyer(String),
+    /// A lease.
+    Lease(LeaseId),
 }
 
 /// Things of which there may only be so many.
@@ -237,6 +286,12 @@ pub enum Counted {
     Replicas,
     /// Secrets.
     Secrets,
+    /// Lines of the price book.
+    Prices,
+    /// Buyers.
+    Buyers,
+    /// Leases.
+    Leases,
 }
 
 /// Kinds of refusal.

@@ -10,14 +10,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Barred, Cell, Cluster, FieldError, GuaranteedShape, Missing, NodeId, Owner, Reader,
-    ReservationId, Words, cell::MAX_CELLS, rules,
+    ReservationId, Windows, Words, cell::MAX_CELLS, rules,
 };
 
 /// How many reservations there may be.
 pub(crate) const RESERVATIONS: usize = 1_024;
 /// Jobs and fillers are told to leave for a window so much earlier than their notice needs. This gives the agents time
 /// to report their end.
-const CLEAR_MS: u64 = 3_000;
+pub(crate) const CLEAR_MS: u64 = 3_000;
 /// In the last hour before a window opens, no gang is placed on its nodes that would still run then, even if it could
 /// be told to leave.
 const SOON_MS: u64 = 3_600_000;
@@ -121,40 +121,16 @@ impl ReservationSpec {
         self.start_ms.unwrap_or(0)
     }
 
-    /// When the first window opens that has not closed at `now_ms`. `None`: all windows have closed.
-    pub fn window_after(&self, now_ms: u64) -> Option<u64> {
-        let ends_ms = self.first_ms() + self.duration_ms;
-        match (now_ms.checked_sub(ends_ms), self.every_ms) {
-            (None, _) => Some(self.first_ms()),
-            (Some(_), None) => None,
-            (Some(late_ms), Some(every_ms)) => {
-                Some(self.first_ms() + (late_ms / every_ms + 1) * every_ms)
-            }
-        }
+    /// Its windows.
+    pub fn windows(&self) -> Windows {
+        let ReservationSpec { duration_ms, every_ms, .. } = *self;
+        Windows { first_ms: self.first_ms(), duration_ms, every_ms, times: None }
     }
 
     /// Whether windows of two reservations are ever open at the same time.
     pub(crate) fn meets(&self, other: &ReservationSpec) -> bool {
-        let (a, b) = if self.every_ms <= other.every_ms { (self, other) } else { (other, self) };
-        let b_end_ms = b.first_ms() + b.duration_ms;
-        match (a.every_ms, b.every_ms) {
-            (None, None) => a.first_ms() < b_end_ms && b.first_ms() < a.first_ms() + a.duration_ms,
-            // This is the first window of `b` that closes after the one of `a` has opened.
-            (None, _) | (_, None) => b
-                .window_after(a.first_ms())
-                .is_some_and(|start_ms| start_ms < a.first_ms() + a.duration_ms),
-            // The distance between a start of `a` and a start of `b` is always `ahead` plus a multiple of `common`.
-            (Some(every_ms), Some(other_ms)) => {
-                let common = gcd(every_ms, other_ms);
-                let ahead = (b.first_ms() % common + common - a.first_ms() % common) % common;
-                ahead < a.duration_ms || common - ahead < b.duration_ms
-            }
-        }
+        self.windows().meets(&other.windows())
     }
-}
-
-fn gcd(a: u64, b: u64) -> u64 {
-    if b == 0 { a } else { gcd(b, a % b) }
 }
 
 impl Reservation {
@@ -232,10 +208,15 @@ impl Cluster {
         self.reserved(node).find(|one| one.keeps_empty(self.meta.now_ms, stay_ms))
     }
 
-    /// Whether a node is in service with all its GPUs, or is out of service only for maintenance that ends.
+    /// Whether a node is in service with all its GPUs, or is out of service only for maintenance or a lease that ends.
     pub(crate) fn will_be_whole(&self, node: NodeId) -> bool {
         let aside = |one: &Reservation| one.is_open() && one.spec.queue.is_none();
-        self.is_whole(node) || self.reserved(node).any(aside)
+        let is_leased = self
+            .nodes
+            .get(node)
+            .and_then(|node| node.sold.as_ref())
+            .is_some_and(|tenure| !tenure.is_late);
+        self.is_whole(node) || is_leased || self.reserved(node).any(aside)
     }
 
     /// Whether a reservation is for a queue, or for one above it.
@@ -310,6 +291,9 @@ impl Cluster {
         if let Some(other) = self.reserved(node).find(meets) {
             return Some(Barred::Reserved { node, by: other.id });
         }
+        if self.promises_of(node).iter().any(|promise| promise.span.meets(&spec.windows())) {
+            return Some(Barred::Leased(node));
+        }
         let queue = self.queue_named(spec.queue.as_ref()?)?;
         if !self.is_in_pool(&queue.spec.name, node) {
             return Some(Barred::Closed { node, queue: queue.id });
@@ -318,7 +302,7 @@ impl Cluster {
         if let Some(queue) = self.cell_owner(node).filter(|_| !is_open()) {
             return Some(Barred::Guaranteed { node, queue: queue.id });
         }
-        if spec.evicts {
+        if spec.evicts || row.sold.is_some() {
             return None;
         }
         let owners = row.owners().into_iter().filter_map(|owner| self.allocations.get(owner));
@@ -359,62 +343,5 @@ impl Cluster {
         let on = self.reservations.iter().filter(|(_, one)| one.is_on());
         let nodes = on.flat_map(|(id, one)| one.nodes().map(move |node| (node, id)));
         self.derived.reserved = nodes.collect();
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const HOUR_MS: u64 = 60 * MINUTE_MS;
-
-    fn window(start: u64, hours: u64, every: u64) -> ReservationSpec {
-        ReservationSpec {
-            name: "night".into(),
-            queue: Some("lab".into()),
-            shape: None,
-            nodes: vec![NodeId(1)],
-            start_ms: Some(start * HOUR_MS),
-            duration_ms: hours * HOUR_MS,
-            every_ms: (every > 0).then_some(every * HOUR_MS),
-            keep_empty_ms: 0,
-            evicts: false,
-        }
-    }
-
-    #[test]
-    fn the_next_window_is_the_first_that_has_not_closed() {
-        let daily = window(100, 8, 24);
-        let at = |hour: u64| daily.window_after(hour * HOUR_MS).map(|ms| ms / HOUR_MS);
-        assert_eq!(
-            [0, 100, 107, 108, 124, 131, 132].map(at),
-            [100, 100, 100, 124, 124, 124, 148].map(Some)
-        );
-        assert_eq!(window(100, 8, 0).window_after(108 * HOUR_MS), None);
-    }
-
-    /// The result has to be that of a walk over every window of some weeks.
-    #[test]
-    fn windows_meet_where_a_walk_over_all_says_so() {
-        let windows = |spec: &ReservationSpec| -> Vec<(u64, u64)> {
-            let count = if spec.every_ms.is_some() { 400 } else { 1 };
-            let start = |at| spec.first_ms() + at * spec.every_ms.unwrap_or(0);
-            (0..count).map(|at| (start(at), start(at) + spec.duration_ms)).collect()
-        };
-        let all: Vec<ReservationSpec> = [0, 24, 36, 168]
-            .into_iter()
-            .flat_map(|every| [200, 207, 215, 260].map(|start| (start, every)))
-            .flat_map(|(start, every)| [1, 9, 20].map(|hours| window(start, hours, every)))
-            .collect();
-        let mut met = 0;
-        for (a, b) in all.iter().flat_map(|a| all.iter().map(move |b| (a, b))) {
-            let theirs = windows(b);
-            let walked = windows(a)
-                .iter()
-                .any(|(from, to)| theirs.iter().any(|(start, end)| start < to && from < end));
-            assert_eq!(a.meets(b), walked, "{a:?} {b:?}");
-            met += usize::from(walked);
-        }
-        assert!((100..all.len().pow(2) - 100).contains(&met), "both happen: {met}");
     }
 }

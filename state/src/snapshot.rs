@@ -7,8 +7,8 @@ use rowen_topology::FabricRecord;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Access, Allocation, Cluster, Filler, Health, Job, Load, Node, Part, Queue, Replica,
-    Reservation, Secret, SharedText, Table,
+    Access, Allocation, BillingRecord, Buyer, Cluster, Filler, Health, Job, Lease, Load, Market,
+    Node, Part, Queue, Replica, Reservation, Secret, SharedText, Table,
     cluster::Meta,
     codec::{self, CodecError, Row},
     health::Parts,
@@ -38,6 +38,10 @@ pub(crate) struct Snapshot {
     pub(crate) tenants: Vec<(String, Tenant)>,
     pub(crate) texts: Vec<SharedText>,
     pub(crate) secrets: Vec<Secret>,
+    pub(crate) market: Market,
+    pub(crate) buyers: Vec<Buyer>,
+    pub(crate) leases: Vec<Lease>,
+    pub(crate) billing: Vec<BillingRecord>,
 }
 
 /// Why bytes cannot be used as a snapshot.
@@ -90,6 +94,10 @@ impl Cluster {
             tenants: self.tenants.iter().map(|(name, tenant)| (name.clone(), *tenant)).collect(),
             texts: self.texts.values().cloned().collect(),
             secrets: self.secrets.values().cloned().collect(),
+            market: (*self.market).clone(),
+            buyers: self.buyers.values().cloned().collect(),
+            leases: self.leases.values().cloned().collect(),
+            billing: self.billing.values().cloned().collect(),
         };
         Ok(codec::encode(self.meta.version, snapshot)?)
     }
@@ -114,6 +122,10 @@ impl Cluster {
         fill(&mut cluster.reservations, snapshot.reservations, version, |one| one.id);
         fill(&mut cluster.loads, snapshot.loads, version, |load| load.hour);
         fill(&mut cluster.texts, snapshot.texts, version, SharedText::id);
+        fill(&mut cluster.buyers, snapshot.buyers, version, |buyer| buyer.id);
+        fill(&mut cluster.leases, snapshot.leases, version, |lease| lease.id);
+        fill(&mut cluster.billing, snapshot.billing, version, |record| record.number);
+        cluster.market = Arc::new(snapshot.market);
         cluster.secrets = snapshot.secrets.into_iter().map(|one| (one.id.clone(), one)).collect();
         cluster.usage = snapshot.usage.into_iter().collect();
         let (digest, clients) = snapshot.requests;

@@ -225,7 +225,14 @@ impl JobSpec {
         let mut found = Problems::default();
         found.check(label("name", &self.name, version));
         found.check(name("tenant", &self.tenant));
-        found.check(name("queue", &self.queue));
+        if !self.is_leased() {
+            found.check(name("queue", &self.queue));
+        } else if self.shape.spares > 0
+            || self.shape.nodes.exclusive.is_some_and(|level| level != Level::Node)
+        {
+            let problem = "has no spare nodes, and no NVLink domains for one job alone";
+            found.check(Err(FieldError::new("queue", problem, "leave these out on leased nodes")));
+        }
         found.check(range("priority", self.priority.into(), 0, MAX_PRIORITY.into()));
         found.check(range("workers", self.workers.into(), 1, MAX_WORKERS.into()));
         let processes = self.processes_per_worker.into();
@@ -281,10 +288,16 @@ impl JobSpec {
 
     /// Whether it has fields that version 2 cannot store.
     pub(crate) fn is_new(&self) -> bool {
-        *self.control != Control::default()
+        self.is_leased()
+            || *self.control != Control::default()
             || *self.run != RunOptions::default()
             || self.resources.preemptible
             || self.shape.nodes.names().next().is_some()
+    }
+
+    /// Whether it runs on the nodes that its tenant has leased.
+    pub fn is_leased(&self) -> bool {
+        self.queue == crate::LEASED_QUEUE
     }
 
     /// Jobs without GPUs are placed by a simple rule, which knows a required level and a limit for each node.

@@ -95,7 +95,7 @@ macro_rules! plain_rows {
     )*};
 }
 
-plain_rows! { u64, u128, &str }
+plain_rows! { u64, u128, &str, crate::Market, crate::Buyer, crate::Lease, crate::BillingRecord }
 
 impl Shaped for Result<Reply, Refusal> {
     type V1 = Result<v1::Reply, v1::Refusal>;

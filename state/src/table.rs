@@ -73,6 +73,11 @@ impl<K: Ord + Copy + Debug + Serialize, V: Clone + codec::Row> Table<K, V> {
         self.rows.iter().map(|(_, row)| &*row.value)
     }
 
+    /// Values in rising order of their keys, from this key on.
+    pub fn values_from(&self, key: K) -> impl Iterator<Item = &V> {
+        self.rows.range(key..).map(|(_, row)| &*row.value)
+    }
+
     /// How many rows.
     pub fn len(&self) -> usize {
         self.rows.len()

@@ -59,7 +59,7 @@ frozen! {
         RemoveToken(String),
         RevokeCertificates { identity: String, until_s: u64 },
         Witness(Vec<Witnessed>),
-    } later { ChangeJob, EndsTold, ChangeFiller, SetSecret, RemoveSecret }
+    } later { ChangeJob, EndsTold, ChangeFiller, SetSecret, RemoveSecret, Trade }
     struct NodeReport {
         node: NodeId, boot_id: String, addr: String, ports: Vec<u16>, healthy: GpuMask,
         simulated: bool, version: String, folder: String, said_ms: u64, tasks: Vec<TaskReport>,
@@ -83,7 +83,7 @@ frozen! {
         Spare { job: JobId, nodes: Vec<NodeId> },
         Move { job: JobId, places: Vec<Place>, victims: Vec<AllocationId>, why: String },
         Yield { job: JobId, to: JobId, why: String },
-    } later { StartFallback, MakeRoom }
+    } later { StartFallback, MakeRoom, Recall }
     struct Place { node: NodeId, gpus: GpuMask }
 }
 
@@ -97,20 +97,23 @@ frozen! {
         usage: Vec<(UsageKey, u128)>, requests: (u128, Vec<(String, ClientRow)>),
         health: Vec<(Part, Health)>, queues: Vec<Queue>, reservations: Vec<Reservation>,
         loads: Vec<Load>, access: Access, tenants: Vec<(String, Tenant)>,
-    } later { texts: Vec::new(), secrets: Vec::new() }
+    } later {
+        texts: Vec::new(), secrets: Vec::new(), market: now::Market::default(), buyers: Vec::new(),
+        leases: Vec::new(), billing: Vec::new()
+    }
     struct Meta {
         incarnation: u64, applied: u64, now_ms: u64, version: u32, evictions: u64,
         retired_us: [u128; 4], archive_digest: u128, last_job: u64, last_filler: u64,
         last_allocation: u64, last_node: u32, last_replica: u64, timing: Option<InForce>,
         last_queue: u64, last_reservation: u64, unsure_jobs: u64, audit: AuditHead,
-    } later { blames: Vec::new(), ends: None }
+    } later { blames: Vec::new(), ends: None, last_lease: 0, last_billing: 0 }
     struct Timing { node_lease_ms: u64, heartbeat_ms: u64, kill_ms: u64, drift_ppm: u64 }
     struct InForce { timing: Timing, since: u64, earlier: Option<Timing> }
     struct AuditHead { number: u64, hash: [u8; 32] }
     struct Replica { id: ReplicaId, addr: String, admitted_ms: u64 }
     struct Access { tokens: BTreeMap<[u8; 32], Token>, revoked: BTreeMap<String, u64> }
     struct Token { name: String, role: Role, tenant: String, expires_ms: u64 } later { user: None }
-    enum Role { Viewer, Submitter, Operator, Auditor, Billing }
+    enum Role { Viewer, Submitter, Operator, Auditor, Billing } later { Buyer }
     struct Tenant { last_number: u64, live_jobs: u64 } later { text_bytes: 0 }
 
     struct ClientRow {
@@ -122,7 +125,7 @@ frozen! {
         Filler(FillerId),
         Planned { accepted: u32, rejected: Count },
         Replica(ReplicaId),
-    }
+    } later { Lease }
     enum Code { Invalid, NotFound, Conflict, Exhausted, Expired }
 }
 
@@ -265,7 +268,7 @@ frozen! {
         liveness: Liveness, duty: Duty, reason: String, boot_id: String, addr: String,
         ports: Vec<u16>, simulated: bool, version: String, folder: String, said_ms: u64, came: u64,
         generation: u64, gpus: Vec<GpuSlot>,
-    } later { set_aside: None, cpu_tasks: Vec::new(), cached: BTreeSet::new() }
+    } later { set_aside: None, cpu_tasks: Vec::new(), cached: BTreeSet::new(), sold: None }
     enum Liveness { Unknown, Up, Silent, Lost }
     enum Duty { InService, Cordoned, Draining }
     struct GpuSlot {
@@ -368,7 +371,7 @@ frozen! {
     enum StopReason {
         Evicted { by: JobId }, Cancelled, Requeued, TaskFailed, NodeLost, NodeDrained, TimeLimit,
         Withdrawn, Redeployed, Resized, GpuDown, Reserved,
-    } later { Outbid, Hung, NeverReady, GivesWay }
+    } later { Outbid, Hung, NeverReady, GivesWay, Leased, LeaseEnds }
 }
 
 // Queues and the calendar.

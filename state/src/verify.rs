@@ -12,6 +12,7 @@ use crate::{
 
 mod check;
 mod control;
+mod market;
 #[cfg(test)]
 pub(crate) mod tests;
 
@@ -55,6 +56,7 @@ impl Cluster {
         self.verify_fillers(&mut findings);
         self.verify_queues(&mut findings);
         self.verify_calendar(&mut findings);
+        self.verify_market(&mut findings);
         self.verify_counters(&mut findings);
         self.verify_texts(&mut findings);
         self.verify_version(&mut findings);
@@ -170,8 +172,9 @@ impl Cluster {
             findings.check(known, Check::OwnerKnows, || format!("{id} of {:?}", allocation.owner));
             for task in allocation.tasks.iter().filter(|task| task.phase.live()) {
                 let node = self.nodes.get(task.node);
-                let may_run =
-                    node.is_some_and(|n| matches!(n.liveness, Liveness::Up | Liveness::Silent));
+                let may_run = node.is_some_and(|n| {
+                    n.is_firm() || matches!(n.liveness, Liveness::Up | Liveness::Silent)
+                });
                 findings.check(may_run && !task.released, Check::NothingOnLost, || {
                     format!("{id} on node {}, GPUs released: {}", task.node, task.released)
                 });
@@ -240,10 +243,19 @@ impl Cluster {
                 format!("job {id} is {:?}", job.state)
             });
             let victims = job.hold.iter().flat_map(|hold| &hold.victims);
-            let waits = victims.filter(|id| self.allocations.contains(**id)).count() > 0;
+            let mut waits = victims.filter(|id| self.allocations.contains(**id)).count() > 0;
             for place in job.hold.iter().flat_map(|hold| &hold.places) {
                 let node = self.nodes.get(place.node);
-                findings.check(node.is_some_and(Node::schedulable), Check::HoldSchedulable, || {
+                let returns = |node: &Node| {
+                    self.lease_on(node).zip(node.sold.as_ref()).is_some_and(|(lease, tenure)| {
+                        (tenure.returns() || lease.phase == crate::LeasePhase::Ending)
+                            && !tenure.is_late
+                    })
+                };
+                let is_awaited = node.is_some_and(returns) && !job.spec.is_leased();
+                waits |= is_awaited;
+                let is_open = node.is_some_and(|node| self.is_open_to(node, &job.spec));
+                findings.check(is_open || is_awaited, Check::HoldSchedulable, || {
                     format!("job {id} on node {}", place.node)
                 });
                 for ordinal in place.gpus.iter() {
@@ -532,6 +544,10 @@ impl Cluster {
             && self.reservations.fresh_digest(version) == self.reservations.digest()
             && self.loads.fresh_digest(version) == self.loads.digest()
             && self.texts.fresh_digest(version) == self.texts.digest()
+            && self.buyers.fresh_digest(version) == self.buyers.digest()
+            && self.leases.fresh_digest(version) == self.leases.digest()
+            && self.billing.fresh_digest(version) == self.billing.digest()
+            && fresh.derived.market_hash == self.derived.market_hash
             && fresh.derived.fabric_hash == self.derived.fabric_hash
             && fresh.derived.access_hash == self.derived.access_hash
             && fresh.derived.secrets_digest == self.derived.secrets_digest
@@ -581,6 +597,11 @@ impl Cluster {
         let homes = fresh.derived.cells == self.derived.cells
             && fresh.derived.reserved == self.derived.reserved;
         findings.check(homes, Check::HomesDerived, String::new);
+        findings.check(
+            fresh.derived.market == self.derived.market,
+            Check::MarketDerived,
+            String::new,
+        );
         let slow = fresh.derived.impaired == self.derived.impaired;
         findings.check(slow, Check::ImpairedDerived, String::new);
     }

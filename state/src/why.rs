@@ -403,6 +403,15 @@ pub enum Why {
     OtherFillers,
     /// No GPU is free for another instance to try its new specification, and no more old instances leave for that.
     TrialWaits,
+    /// The lease of this node ends, or the node is replaced.
+    LeaseEnds(NodeId),
+    /// Its buyer has no credit left, or its GPUs have no price any more.
+    NoCredit,
+    /// Leased nodes come back for it.
+    LeasesReturn {
+        /// The notice of the buyers and the time limit of the hand-back.
+        within_ms: u64,
+    },
 }
 
 /// Why a job without GPUs finds no cores or memory.
@@ -459,6 +468,8 @@ pub enum Taken {
     BesideGroups,
     /// Their links are too slow.
     BehindFaults,
+    /// Their node is leased.
+    Leased,
 }
 
 /// How a worker was lost.
@@ -485,6 +496,8 @@ pub enum Out {
     Drained,
     /// A window of the calendar takes it out of service.
     SetAside,
+    /// It is closed for a lease.
+    Leased,
 }
 
 /// What a job did when it was cancelled.

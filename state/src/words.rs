@@ -272,6 +272,10 @@ impl<'a> Words<'a> {
 
     /// Why a node is out of service, or gets gangs last. Empty: no reason is known, or it is in order.
     pub fn out_of_service(&self, node: &Node) -> String {
+        if let Some(tenure) = node.sold.as_ref().filter(|_| node.reason.is_empty()) {
+            let state = if tenure.is_late { ", whose hand-back is late" } else { "" };
+            return format!("lease {}{state}", tenure.lease);
+        }
         match node.set_aside {
             Some(window) => self.reservation(window).to_string(),
             None if node.schedulable() => match self.view.suspected_by(node.id) {

@@ -389,6 +389,7 @@ fn commands() -> Vec<(&'static str, Command)> {
         Command::ChangeFiller { .. } => "change-filler",
         Command::SetSecret { .. } => "set-secret",
         Command::RemoveSecret(_) => "remove-secret",
+        Command::Trade(_) => "trade",
     };
     commands.into_iter().map(|command| (name(&command), command)).collect()
 }

@@ -334,6 +334,7 @@ fn told(cluster: &Cluster, outcome: &Outcome) -> Vec<String> {
             lines.extend(reasons);
         }
         Ok(Reply::Job(id)) => lines.push(format!("answer: job {id}")),
+        Ok(Reply::Lease(id)) => lines.push(format!("answer: lease {id}")),
         Ok(Reply::Replica(id)) => lines.push(format!("answer: replica {id}")),
         Ok(Reply::Filler(id)) => lines.push(format!("answer: filler {id}")),
         Err(refusal) => lines.push(format!("refused, {:?}: {refusal}", refusal.kind())),

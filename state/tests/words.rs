@@ -4,9 +4,9 @@ use expect_test::expect_file;
 use rowen_state::{
     Absent, Asker, Asks, Barred, Choice, Cluster, Code, Command, Condition, Counted, DomainOf,
     Entry, FieldError, FillerId, FillerSpec, GpuMask, GuaranteedShape, HeldBy, JobChange, JobId,
-    JobSpec, Lack, Loss, Missing, Moment, NodeId, NodeReport, Note, Out, Parent, PlannedStart,
-    QueueId, QueueSpec, Reader, Refusal, ReplicaId, Reply, ReservationId, ReservationSpec,
-    Resources, Start, Taken, TaskCounts, Told, Wait, Why, Words,
+    JobSpec, Lack, LeaseId, LeaseKind, Loss, Missing, Moment, NoSale, NodeId, NodeReport, Note,
+    Out, Parent, PlannedStart, QueueId, QueueSpec, Reader, Refusal, ReplicaId, Reply,
+    ReservationId, ReservationSpec, Resources, Start, Taken, TaskCounts, Told, Wait, Why, Words,
 };
 use rowen_topology::{Level, drawing};
 
@@ -92,6 +92,9 @@ fn causes() -> Vec<Why> {
         MakesRoom;
         OtherFillers;
         TrialWaits;
+        LeaseEnds(N1);
+        NoCredit;
+        LeasesReturn { within_ms: 180_000 };
     }
 }
 
@@ -133,9 +136,16 @@ fn refusals() -> Vec<Refusal> {
         Token("ci".into());
         Replica(ReplicaId(7));
         Secret("hf".into());
+        Buyer("acme".into());
+        Lease(LeaseId(7));
     };
     let counted = every! { Counted:
-        Jobs; Fillers; Queues; Reservations; Faults; Tokens; Revoked; Replicas; Secrets;
+        Jobs; Fillers; Queues; Reservations; Faults; Tokens; Revoked; Replicas; Secrets; Prices;
+        Buyers; Leases;
+    };
+    let no_sale = every! { NoSale:
+        Kind(LeaseKind::Spot); Expired; Taken; SoldOut; NoPrice; OtherPrice; AboveMax; AllNotice; TooSoon { least_s: 120 };
+        Credit { left_micros: 20_000_000, amount_micros: 29_360_000 }; CreditUsed; Ended;
     };
     let refusals = every! { Refusal:
         OldText { kind: Code::Conflict, text: "filler chat is being removed".into() };
@@ -181,12 +191,18 @@ fn refusals() -> Vec<Refusal> {
         NoCanary("chat".into());
         NoEarlierFile("chat".into());
         QueueHasFiller { queue: "lab".into(), filler: "chat".into() };
+        NoSale(no_sale[0]);
     };
     // The first of these are in the list above.
     let absent = absent.into_iter().skip(1).map(Refusal::Absent);
     let counted = counted.into_iter().skip(1);
     let counted = counted.map(|what| Refusal::TooMany { what, limit: 4_096 });
-    refusals.into_iter().chain(absent).chain(counted).collect()
+    refusals
+        .into_iter()
+        .chain(absent)
+        .chain(counted)
+        .chain(no_sale.into_iter().skip(1).map(Refusal::NoSale))
+        .collect()
 }
 
 fn missing() -> Vec<Missing> {
@@ -196,6 +212,7 @@ fn missing() -> Vec<Missing> {
         Closed { node: N1, queue: QueueId(3) };
         Guaranteed { node: N1, queue: QueueId(3) };
         Busy { node: N1, job: OTHERS, ends: true };
+        Leased(N1);
     };
     let no_room = |barred| Missing::NoRoom {
         shape: GuaranteedShape { count: 2, level: Level::Block, nodes: None },

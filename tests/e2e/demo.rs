@@ -31,6 +31,7 @@ fn crash(seed: &str) -> Vec<String> {
         "harvested",
         "evictions",
         "violations",
+        "invoiced",
     ] {
         assert!(figures.iter().any(|have| have == name), "no figure {name} in {figures:?}");
     }

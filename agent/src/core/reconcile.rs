@@ -32,6 +32,13 @@ pub struct Observed {
     pub unclean: BTreeSet<Ordinal>,
 }
 
+impl Observed {
+    /// Whether a buyer can log in. Whatever is on the GPUs is then that buyer's own.
+    pub(super) fn has_ssh(&self) -> bool {
+        self.tasks.values().any(|task| task.is_ssh && task.lives())
+    }
+}
+
 /// What the shell has to do, in the order in which it is listed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
@@ -140,12 +147,14 @@ fn start(
     }
     let milli = used_milli(wanted.share_milli);
     let is_free = |gpu| match users.get(gpu).copied().unwrap_or(0) {
-        0 => !observed.unclean.contains(gpu),
+        0 => !observed.unclean.contains(gpu) || observed.has_ssh(),
         // While others use the GPU the driver cannot tell what an earlier owner left there.
         used_milli => used_milli + milli <= WHOLE_MILLI,
     };
     let free = planted(Bug::LaunchOnBusy) || wanted.gpus.iter().all(is_free);
-    if now >= observed.lease_expires_ms || !free {
+    let shows_leftovers =
+        wanted.is_ssh && observed.unclean.iter().any(|gpu| !users.contains_key(gpu));
+    if now >= observed.lease_expires_ms || !free || shows_leftovers {
         return None;
     }
     wanted.gpus.iter().for_each(|gpu| *users.entry(*gpu).or_default() += milli);
@@ -180,7 +189,7 @@ fn stop(
             add(on_notice(now, "its GPUs have a newer owner"));
         }
     }
-    if now >= observed.lease_expires_ms {
+    if now >= observed.lease_expires_ms && !task.is_firm {
         // The shim counts from the same moment, whether the agent is there or not.
         add(on_notice(observed.lease_expires_ms, "the node lease ran out"));
     }

@@ -205,6 +205,8 @@ impl Core {
             gpus: wanted.gpus.clone(),
             share_milli: wanted.share_milli,
             notice_ms: wanted.notice_ms,
+            is_firm: wanted.is_firm,
+            is_ssh: wanted.is_ssh,
             phase,
             stopping: None,
             port: 0,
@@ -256,7 +258,7 @@ impl Core {
 
     /// GPUs to ask the driver about: no task uses them any more, and something may be left there.
     pub fn suspected(&self) -> Vec<Ordinal> {
-        if self.observed.unclean.is_empty() {
+        if self.observed.unclean.is_empty() || self.observed.has_ssh() {
             return Vec::new();
         }
         let living = self.observed.tasks.values().filter(|task| task.lives());

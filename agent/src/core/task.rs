@@ -35,6 +35,10 @@ pub struct Wanted {
     pub share_milli: u32,
     /// The time between SIGTERM and SIGKILL if the agent itself has to end it.
     pub notice_ms: u64,
+    /// It goes on when the node lease runs out, because its node is sold and gets no other owner.
+    pub is_firm: bool,
+    /// It is the SSH server of a lease. It owns no GPU, and its user may use all.
+    pub is_ssh: bool,
     /// Set when it must end.
     pub stop: Option<StopAt>,
 }
@@ -105,6 +109,10 @@ pub struct Task {
     pub share_milli: u32,
     /// The time between SIGTERM and SIGKILL if the agent itself has to end it.
     pub notice_ms: u64,
+    /// See [`Wanted::is_firm`].
+    pub is_firm: bool,
+    /// See [`Wanted::is_ssh`].
+    pub is_ssh: bool,
     /// How far it is.
     pub phase: Phase,
     /// The stop that its shim was told, if any.

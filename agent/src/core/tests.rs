@@ -24,20 +24,21 @@ fn show(key: &TaskKey) -> String {
 }
 
 /// `a7@5[0,1]` or `a7@5[0,1]!100-200`: to be sent SIGTERM at 100, SIGKILL at 200. `a7@5[0=250]` is
-/// a share of 250.
+/// a share of 250, and `a7@5[ssh]` the SSH server of a lease.
 fn wanted(text: &str) -> (TaskKey, Wanted) {
     let (task, stop) = text.split_once('!').unwrap_or((text, ""));
     let (name, gpus) = task.trim_end_matches(']').split_once('[').unwrap();
     let (gpus, share_milli) = gpus.split_once('=').unwrap_or((gpus, "0"));
     let share_milli = share_milli.parse().unwrap();
-    let gpus = gpus.split(',').filter(|gpu| !gpu.is_empty());
+    let is_ssh = gpus == "ssh";
+    let gpus = gpus.split(',').filter(|gpu| !gpu.is_empty() && !is_ssh);
     let gpus = gpus.map(|gpu| Ordinal(gpu.parse().unwrap())).collect();
     let stop = stop.split_once('-').map(|(term, kill)| StopAt {
         term_at_ms: term.parse().unwrap(),
         kill_at_ms: kill.parse().unwrap(),
         reason: "told to".to_string(),
     });
-    (key(name), Wanted { gpus, share_milli, notice_ms: 50, stop })
+    (key(name), Wanted { gpus, share_milli, notice_ms: 50, is_firm: false, is_ssh, stop })
 }
 
 fn show_action(action: &Action) -> String {
@@ -249,6 +250,35 @@ fn waits_until_the_driver_was_asked() {
             at 30 → persist
             look → clean 0
             at 40 → launch a9.0@12
+        "#]],
+    );
+}
+
+#[test]
+fn gpus_are_checked_before_a_buyer_can_log_in_and_not_while_he_can() {
+    check_up(
+        "suspect 0
+         want 1 1 a7@5[ssh]
+         at 10
+         look
+         at 20
+         suspect 0
+         look
+         want 1 2 a7@5[ssh] a8@9[0]
+         at 30",
+        expect![[r#"
+            welcome 1 1000 → Ok(())
+            beat 0 → (1, 0)
+            ack 1 1 → Ok(Some(1000))
+            suspect 0 →
+            want 1 1 a7@5[ssh] → Ok(true)
+            at 10 →
+            look → clean 0
+            at 20 → persist; launch a7.0@5
+            suspect 0 →
+            look →
+            want 1 2 a7@5[ssh] a8@9[0] → Ok(true)
+            at 30 → persist; launch a8.0@9
         "#]],
     );
 }

@@ -43,6 +43,7 @@ pub(crate) fn create(tasks: &Path, owner: &OwnerSpec, rank: u32) -> io::Result<P
 pub(crate) fn name(owner: &OwnerSpec, rank: u32) -> String {
     match owner.kind {
         OwnerKind::Job => format!("j{}-a{}-r{rank}", owner.id, owner.part),
+        OwnerKind::Lease => format!("l{}-s{}-r{rank}", owner.id, owner.part),
         OwnerKind::Filler => format!("f{}-i{}-r{rank}", owner.id, owner.part),
     }
 }

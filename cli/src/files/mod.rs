@@ -54,6 +54,22 @@ pub(crate) fn duration(text: &str) -> Result<std::time::Duration, String> {
     values::Millis::parse(text).map(|ms| std::time::Duration::from_millis(ms.0))
 }
 
+/// Dollars as micro-dollars, for flags.
+pub(crate) fn dollars(text: &str) -> Result<u64, String> {
+    values::MicroDollars::parse(text).map(|amount| amount.0)
+}
+
+/// The same for a price that is above 0.
+pub(crate) fn price(text: &str) -> Result<u64, String> {
+    dollars(text)
+        .and_then(|micros| (micros > 0).then_some(micros).ok_or("nothing is sold for 0".into()))
+}
+
+/// A time on the command line.
+pub(crate) fn moment(text: &str) -> Result<Moment, String> {
+    Moment::parse(text, rowen_client::now_ms())
+}
+
 /// Parses a size as files write one of memory.
 pub(crate) fn size_bytes(text: &str) -> Result<u64, String> {
     values::Mib::parse(text).map(|size| size.0.saturating_mul(1 << 20))

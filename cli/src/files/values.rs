@@ -78,7 +78,8 @@ impl Millis {
 
 /// `2h30m`: descending units, each at most once.
 fn units_ms(text: &str) -> Option<u64> {
-    const UNITS: [(&str, u64); 6] = [
+    const UNITS: [(&str, u64); 7] = [
+        ("y", 31_536_000_000),
         ("w", 604_800_000),
         ("d", 86_400_000),
         ("h", 3_600_000),

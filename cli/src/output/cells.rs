@@ -124,7 +124,11 @@ fn racks(nodes: &[Node]) -> Vec<Rack<'_>> {
 fn draw_node(out: &mut String, node: &Node, colour: bool) {
     let mut current = Style::new();
     for slot in &node.gpus {
-        let (mark, style) = if colour { drawn(slot) } else { (plain(slot), Style::new()) };
+        let (mark, style) = match state(node, slot) {
+            "leased" => ('$', Style::new()),
+            _ if colour => drawn(slot),
+            _ => (plain(slot), Style::new()),
+        };
         if style != current {
             let _ = write!(out, "{}{style}", current.render_reset());
             current = style;
@@ -132,6 +136,11 @@ fn draw_node(out: &mut String, node: &Node, colour: bool) {
         out.push(mark);
     }
     let _ = write!(out, "{}", current.render_reset());
+}
+
+/// A GPU of a leased node is not idle, even if no job has it.
+fn state<'a>(node: &Node, slot: &'a GpuSlot) -> &'a str {
+    if node.lease != 0 && slot.state == "idle" { "leased" } else { &slot.state }
 }
 
 fn drawn(slot: &GpuSlot) -> (char, Style) {
@@ -194,13 +203,14 @@ fn legend_line(owner: &Owner, milli: u64, colour: bool) -> String {
 /// The marks that occur, each with how many there are.
 fn marks_line(nodes: &[Node], colour: bool) -> String {
     let marks = if colour {
-        [("idle", '·'), ("draining", '▾'), ("held", '□'), ("down", '×')]
+        [("idle", '·'), ("draining", '▾'), ("held", '□'), ("down", '×'), ("leased", '$')]
     } else {
-        [("idle", '.'), ("draining", '-'), ("held", '+'), ("down", '#')]
+        [("idle", '.'), ("draining", '-'), ("held", '+'), ("down", '#'), ("leased", '$')]
     };
-    let counted = marks.into_iter().map(|(state, mark)| {
-        let slots = nodes.iter().flat_map(|n| &n.gpus).filter(|slot| slot.state == state).count();
-        (state, mark, slots)
+    let counted = marks.into_iter().map(|(named, mark)| {
+        let count =
+            |node: &Node| node.gpus.iter().filter(|slot| state(node, slot) == named).count();
+        (named, mark, nodes.iter().map(count).sum::<usize>())
     });
     let mut shown: Vec<String> = counted
         .filter(|&(state, _, slots)| slots > 0 || state == "idle")

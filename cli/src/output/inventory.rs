@@ -1,6 +1,6 @@
 //! The inventory on the screen and as JSON.
 
-use rowen_api::v1::{Available, Forecast, GetInventoryResponse, Offer, Surplus};
+use rowen_api::v1::{Available, Forecast, GetInventoryResponse, Offer, Sale, Surplus};
 use serde::Serialize;
 
 use super::style::Style;
@@ -29,6 +29,8 @@ struct SurplusView {
     /// How many of them gangs have or are about to get.
     used: u32,
     offers: Vec<OfferView>,
+    /// How many of all its GPUs are sold, for sale and kept. Null: the price book is empty.
+    sale: Option<Sale>,
 }
 
 #[derive(Debug, Serialize)]
@@ -94,6 +96,7 @@ impl SurplusView {
             gpu_model: one.gpu_model.clone(),
             gpus: one.gpus,
             used: one.used,
+            sale: one.sale,
             offers: one.offers.iter().map(offer).collect(),
         }
     }
@@ -105,11 +108,14 @@ pub(crate) fn show(view: &InventoryView, style: Style) -> String {
         return "There are no nodes yet.".to_owned();
     }
     let tables = view.surplus.iter().map(|surplus| {
-        let SurplusView { gpu_model, gpus, used, offers } = surplus;
+        let SurplusView { gpu_model, gpus, used, offers, sale } = surplus;
         let left = gpus - used;
         let gpus = words::count((*gpus).into(), "GPU");
         let head = format!("{gpu_model}: {gpus}, {used} with runs, {left} left");
-        format!("{head}\n{}", table(offers, style))
+        let sale = sale.map_or(String::new(), |Sale { sold, for_sale, kept }| {
+            format!("\nLeases: {sold} sold, {for_sale} for sale, {kept} kept")
+        });
+        format!("{head}{sale}\n{}", table(offers, style))
     });
     let forecast =
         view.surplus.iter().flat_map(|one| &one.offers).any(|one| one.forecast.is_some());

@@ -27,6 +27,8 @@ pub(crate) struct NodeView {
     state: String,
     /// in service, cordoned, draining or drained.
     duty: String,
+    /// The lease for which it is closed to others.
+    lease: Option<u64>,
     /// The job for which it is kept from other gangs.
     #[serde(skip_serializing_if = "Option::is_none")]
     spare_of: Option<u64>,
@@ -100,6 +102,7 @@ impl NodeView {
             block: words::some_text(&node.block),
             state: node.state.clone(),
             duty: node.duty.clone(),
+            lease: words::some(node.lease),
             spare_of: words::some(node.spare_of),
             reason: words::some_text(&node.reason),
             gpu_model: node.gpu_model.clone(),
@@ -127,6 +130,7 @@ impl NodeView {
     /// One word, as sinfo has it: what keeps it from work, else how full it is.
     fn summary(&self) -> &str {
         match (self.state.as_str(), self.duty.as_str()) {
+            _ if self.lease.is_some() => "leased",
             ("up", "cordoned" | "draining" | "drained") => &self.duty,
             ("up", _) => match self.idle() {
                 0 if !self.gpus.is_empty() => "allocated",

@@ -159,7 +159,7 @@ impl CellView {
 }
 
 /// As it is typed.
-fn shape(GuaranteedShape { count, level, nodes }: &GuaranteedShape) -> String {
+pub(super) fn shape(GuaranteedShape { count, level, nodes }: &GuaranteedShape) -> String {
     let part = if *nodes > 0 { format!(":{nodes}") } else { String::new() };
     format!("{count}x{level}{part}")
 }

@@ -463,6 +463,7 @@ pub(crate) fn inventory() -> GetInventoryResponse {
     let surplus = |gpu_model: &str, offers| Surplus {
         gpu_model: gpu_model.into(),
         gpus: 128,
+        sale: None,
         used: 64,
         offers,
     };

@@ -18,6 +18,7 @@ pub(crate) fn owner_kind(kind: OwnerKind) -> &'static str {
     match kind {
         OwnerKind::Unspecified => "unknown",
         OwnerKind::Job => "job",
+        OwnerKind::Lease => "lease",
         OwnerKind::Filler => "filler",
     }
 }

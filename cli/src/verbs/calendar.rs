@@ -8,7 +8,7 @@ use rowen_api::v1::{
     CancelReservationRequest, GuaranteedShape, ListReservationsRequest, ReservationSpec,
     ReserveRequest,
 };
-use rowen_client::{CallError, Client, calendar, now_ms};
+use rowen_client::{CallError, Client, calendar};
 use rowen_topology::hostlist;
 
 use super::queue::ShapeArg;
@@ -62,7 +62,7 @@ pub(crate) struct ReserveArgs {
     nodes: Option<String>,
     /// When it begins: 22:00, 2026-12-24 08:00 (both UTC), 22:00[Europe/Berlin] or +2h.
     /// Otherwise as soon as all jobs and fillers there have had their notice.
-    #[arg(long, value_name = "TIME", value_parser = start)]
+    #[arg(long, value_name = "TIME", value_parser = files::moment)]
     start: Option<Moment>,
     /// For how long.
     #[arg(long = "for", value_name = "TIME", value_parser = files::duration)]
@@ -134,9 +134,4 @@ async fn cancel(session: &mut Session, name: &str) -> Outcome {
     let index = session.client.call(request, send).await?.index;
     let text = format!("Cancelled reservation {name}.");
     session.changed("reservation", name, index, &text)
-}
-
-/// A time on the command line.
-fn start(text: &str) -> Result<Moment, String> {
-    Moment::parse(text, now_ms())
 }

@@ -6,6 +6,7 @@
 
 pub(crate) mod agent;
 pub(crate) mod audit;
+pub(crate) mod buyer;
 pub(crate) mod calendar;
 pub(crate) mod cert;
 mod change;
@@ -22,12 +23,17 @@ mod follow;
 mod health;
 mod import;
 pub(crate) mod inventory;
+pub(crate) mod invoice;
 pub(crate) mod job;
+pub(crate) mod lease;
 mod log_sink;
 mod login;
 pub(crate) mod logs;
+pub(crate) mod market;
 pub(crate) mod node;
+pub(crate) mod price;
 pub(crate) mod queue;
+pub(crate) mod quote;
 pub(crate) mod replay;
 mod runtime;
 pub(crate) mod schema;
@@ -74,6 +80,14 @@ pub(crate) fn run(args: RowenArgs) -> Outcome {
         Verb::Filler(verb) => filler::run(global, verb),
         Verb::Calendar(args) => client(global, async |s| calendar::run(s, args).await),
         Verb::Inventory(args) => client(global, async |s| inventory::run(s, args).await),
+        Verb::Offers(args) => client(global, async |s| quote::offers(s, args).await),
+        Verb::Quote(args) => client(global, async |s| quote::quote(s, args).await),
+        Verb::Lease(verb) => client(global, async |s| lease::run(s, verb).await),
+        Verb::Invoice(args) => client(global, async |s| invoice::invoice(s, args).await),
+        Verb::Usage(verb) => client(global, async |s| invoice::usage(s, verb).await),
+        Verb::Price(verb) => client(global, async |s| price::run(s, verb).await),
+        Verb::Buyer(verb) => client(global, async |s| buyer::run(s, verb).await),
+        Verb::Market(args) => client(global, async |s| market::run(s, args).await),
         Verb::Status(args) => client(global, async |s| status::run(s, args).await),
         Verb::Cluster(verb) => cluster::run(global, verb),
         Verb::Cert(verb) => cert::run(global, verb),

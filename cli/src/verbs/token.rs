@@ -37,7 +37,7 @@ pub(crate) struct TokenArgs {
     /// Its name.
     #[arg(value_name = "NAME")]
     name: String,
-    /// What it allows: viewer, submitter, operator, billing or auditor.
+    /// What it allows: viewer, submitter, operator, billing, auditor or buyer.
     #[arg(long, value_name = "ROLE")]
     role: rowen_state::Role,
     /// Limit the token to the jobs of this tenant.

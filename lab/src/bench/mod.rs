@@ -12,6 +12,7 @@ mod faults;
 mod folder;
 mod hostile;
 mod jobs;
+mod leases;
 mod placement;
 mod proc;
 mod soak;
@@ -52,6 +53,8 @@ enum What {
     Apply(apply::Args),
     /// How long the planner takes for a decision, from 1,024 to 131,072 GPUs.
     Placement(placement::Args),
+    /// What quotes and purchases cost at 131,072 GPUs with 10,000 leases.
+    Leases(leases::Args),
     /// Jobs submitted, placed and running a second, with 1,000 simulated agents; then the leader is
     /// killed under them.
     Jobs(jobs::Args),
@@ -80,6 +83,7 @@ pub async fn run(args: Args) -> Result<ExitCode> {
         }
         What::Apply(args) => report(&args.common, async |_| apply::measure(&args)).await,
         What::Placement(args) => report(&args.common, async |_| placement::measure(&args)).await,
+        What::Leases(args) => report(&args.common, async |_| leases::measure(&args)).await,
         What::Hostile(args) => {
             report(&args.common, async |at| hostile::measure(&args, at).await).await
         }

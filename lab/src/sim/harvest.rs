@@ -9,6 +9,7 @@
 //!
 //! How many requests to models the fillers could serve is in [`requests`].
 
+mod buyer;
 mod demand;
 mod first_fit;
 mod requests;

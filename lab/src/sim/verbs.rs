@@ -304,7 +304,7 @@ const STORY: Story = Story { nodes: 2_048, weeks: 4 };
 
 fn harvest(args: &HarvestArgs) -> Result<Report> {
     if args.story {
-        let days = 2 * 7 * STORY.weeks as usize;
+        let days = 3 * 7 * STORY.weeks as usize;
         return Ok(with_bar(days, |progress| run_story(STORY, progress)));
     }
     let demand = |path: &PathBuf| {

@@ -8,8 +8,8 @@ use rowen_placement::{MAX_DECISIONS, planned_starts};
 use rowen_server::{Answer, Core, Planner, desired_tasks};
 use rowen_state::{
     AllocationId, Cluster, Command, Effect, Entry, Epoch, FillerSpec, GpuMask, Job, JobId, JobSpec,
-    Liveness, NodeId, NodeReport, Owner, Refusal, Replan, Reply, TaskPhase, TaskReport, Violation,
-    codec,
+    Lease, LeasePhase, Liveness, NodeId, NodeReport, Owner, Refusal, Replan, Reply, TaskPhase,
+    TaskReport, Trade, Violation, codec,
 };
 use rowen_topology::FabricRecord;
 
@@ -23,6 +23,8 @@ const STUCK_TICKS: u32 = 5;
 const VIOLATIONS: usize = 100;
 /// Exit code after SIGKILL.
 const KILLED: i32 = 137;
+/// How long the hand-over or the hand-back of a leased node takes.
+const HAND_MS: u64 = 20_000;
 
 /// How long things take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,6 +76,8 @@ pub struct World {
     /// What has changed since the last plan, so that the next one need not look at everything.
     replan: Replan,
     stuck_ticks: u32,
+    /// Whether an [`Event::Hand`] is to come.
+    hands: bool,
     violations: Vec<Violation>,
     /// Jobs, queues and reservations that the cluster refused, and jobs that never ended.
     wrong: Vec<String>,
@@ -93,6 +97,8 @@ enum Event {
     Submit(Box<JobSpec>, u64),
     Up(TaskKey),
     Exit(TaskKey, i32),
+    /// The hand-overs and hand-backs that are due succeed.
+    Hand,
     Plan,
     Tick,
 }
@@ -182,6 +188,7 @@ impl World {
             planner: Planner::default(),
             replan: Replan::No,
             stuck_ticks: 0,
+            hands: false,
             violations: Vec::new(),
             wrong: Vec::new(),
             planned: None,
@@ -337,6 +344,7 @@ impl World {
                 Event::Submit(spec, duration_ms) => self.submit_now(*spec, duration_ms),
                 Event::Up(key) => reports.extend(self.task_up(key)),
                 Event::Exit(key, code) => reports.extend(self.task_exit(key, code)),
+                Event::Hand => self.hand(),
                 Event::Plan => plan = true,
                 Event::Tick => self.tick(),
             }
@@ -362,7 +370,8 @@ impl World {
         }
     }
 
-    fn ask_now(&mut self, command: Command) {
+    /// Gives a command at once.
+    pub(crate) fn ask_now(&mut self, command: Command) {
         let heard = |node: NodeId| {
             let node = self.cluster().nodes().get(node);
             node.map_or((0, false), |node| (node.came, node.liveness == Liveness::Up))
@@ -378,7 +387,8 @@ impl World {
         if let Command::NodeLost { node, .. } = command {
             self.lose(node);
         }
-        let must_be = matches!(command, Command::SetQueue(_) | Command::Reserve(_));
+        let must_be =
+            matches!(command, Command::SetQueue(_) | Command::Reserve(_) | Command::Trade(_));
         if let Err(refusal) = self.answer("operator", command)
             && must_be
         {
@@ -399,6 +409,26 @@ impl World {
         for key in gone {
             self.task_exit(key, KILLED);
         }
+    }
+
+    fn hand(&mut self) {
+        let mut due: BTreeMap<_, Vec<NodeId>> = BTreeMap::new();
+        for node in self.cluster().moving_nodes() {
+            if let Some(key) =
+                node.sold.as_ref().and_then(|tenure| Some((tenure.lease, tenure.step()?)))
+            {
+                due.entry(key).or_default().push(node.id);
+            }
+        }
+        for ((lease, step), done) in due {
+            self.apply(
+                "leader",
+                Command::Trade(Box::new(Trade::Handed { lease, step, done, error: None })),
+            );
+        }
+        // The ticks of a simulation are too far apart to end a notice in time.
+        self.hands = false;
+        self.apply("leader", Command::Tick);
     }
 
     fn tick(&mut self) {
@@ -463,6 +493,14 @@ impl World {
             self.agent_hears(node);
         }
         self.wake_planner(step.replan);
+        let ends = |lease: &Lease| lease.phase == LeasePhase::Ending;
+        if !self.hands
+            && (self.cluster().moving_nodes().next().is_some()
+                || self.cluster().spot_leases().any(ends))
+        {
+            self.hands = true;
+            self.events.add(self.now_ms + HAND_MS, Event::Hand);
+        }
         if self.pace.verify_every > 0 && self.index.is_multiple_of(self.pace.verify_every) {
             self.verify();
         }

@@ -50,6 +50,12 @@ impl DryRun {
 /// A dry run of a submit: nothing changes. Jobs that are queued already go first where their
 /// priority is higher, or the same and they are no longer where short ones go first.
 pub fn dry_run(view: &Cluster, spec: &JobSpec) -> DryRun {
+    if let Some(buyer) = view.buyer_named(&spec.tenant).filter(|_| spec.is_leased()) {
+        return dry_run(
+            &view.of_buyer(buyer.id),
+            &JobSpec { queue: "default".into(), ..spec.clone() },
+        );
+    }
     let mut cycle = Cycle::new(view, None);
     let rest = cycle.ledger.remaining.of(JobId::default(), spec);
     cycle.gangs_before(|remaining, job| {

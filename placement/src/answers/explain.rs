@@ -55,6 +55,10 @@ pub struct LevelReason {
 
 /// Why a job waits (or where it is): for `rowen why`.
 pub fn explain(view: &Cluster, job: &Job) -> Explanation {
+    if let Some(buyer) = view.buyer_named(&job.spec.tenant).filter(|_| job.spec.is_leased()) {
+        let own = view.of_buyer(buyer.id);
+        return own.jobs().get(job.id).map_or_else(Explanation::default, |job| explain(&own, job));
+    }
     let base = Explanation { queue_length: view.queue_len() as u32, ..Explanation::default() };
     match job.state {
         JobState::Queued if !job.is_eligible() || job.spec.resources.is_cpu_only() => {

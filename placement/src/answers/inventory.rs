@@ -138,7 +138,12 @@ impl Stock<'_> {
         let (view, node) = (self.draft.view, self.draft.rooms().node(pos));
         match view.reserved(node).any(Reservation::is_open) {
             true => self.open[pos.0 as usize].count(),
-            false if view.kept_empty(node, stay_ms).is_some() => self.served[pos.0 as usize],
+            false
+                if view.kept_empty(node, stay_ms).is_some()
+                    || view.is_sold_within(node, stay_ms) =>
+            {
+                self.served[pos.0 as usize]
+            }
             false => 0,
         }
     }

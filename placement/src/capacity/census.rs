@@ -9,7 +9,7 @@ use super::{counts::Counts, overlay::Overlay};
 use crate::ask::Claim;
 
 /// In the order in which a reason names them.
-const CAUSES: [Taken; 10] = [
+const CAUSES: [Taken; 11] = [
     Taken::ByGangs,
     Taken::ByGuaranteed,
     Taken::Kept,
@@ -20,6 +20,7 @@ const CAUSES: [Taken; 10] = [
     Taken::BesideOthers,
     Taken::BesideGroups,
     Taken::BehindFaults,
+    Taken::Leased,
 ];
 
 /// GPUs that a claim cannot use, not even once everything has left that is leaving already. One number for each cause.
@@ -59,7 +60,9 @@ impl Census {
         let gpus = u32::from(draft.index().gpu_count(pos));
         let count = draft.rooms().count(pos);
         if !count.schedulable {
-            census.add(Taken::Down, gpus);
+            let is_leased =
+                !draft.view.leases().is_empty() && draft.view.node_at(pos).sold.is_some();
+            census.add(if is_leased { Taken::Leased } else { Taken::Down }, gpus);
             return census;
         }
         let (open, kept) = if moved {

@@ -326,10 +326,14 @@ pub(crate) fn is_ever_held(draft: &Overlay<'_>, claim: &Claim) -> bool {
     draft.positions().filter(holds).any(|pos| draft.admits(&claim, pos))
 }
 
-/// Whether nothing runs on a node and nothing may start there.
+/// Whether nothing runs on a node and nothing may start there, not even for a buyer.
 pub(crate) fn is_off(draft: &Overlay<'_>, pos: NodePos) -> bool {
     let node = draft.view.node_at(pos);
-    !node.schedulable() && node.owners().is_empty() && node.holders().is_empty()
+    !node.schedulable()
+        && node.owners().is_empty()
+        && node.holders().is_empty()
+        && node.sold.is_none()
+        && draft.view.promises(pos).is_empty()
 }
 
 /// Whether a node is empty once everything has left that the pool counts as free.

@@ -382,10 +382,11 @@ impl<'a> Overlay<'a> {
         all.filter(|pos| !own.contains(pos)).collect()
     }
 
-    /// Whether a reservation wants a node, now or later.
+    /// Whether a reservation or a lease wants a node, now or later.
     pub(crate) fn is_reserved(&self, pos: NodePos) -> bool {
         let mut windows = self.view.reserved(self.rooms().node(pos));
         windows.any(|one| one.gone_by_ms(self.view.now_ms()).is_some())
+            || !self.view.promises(pos).is_empty()
     }
 
     /// The nodes of an allocation, each once.

@@ -103,6 +103,7 @@ impl CpuRooms {
         let until_ms = End::of_new(spec, draft.view.now_ms()).unwrap_or(NEVER);
         self.rooms[pos.0 as usize]
             .filter(|_| draft.view.kept_from_gang(&spec.queue, node.id, until_ms).is_none())
+            .filter(|_| draft.view.sold_from_ms(node.id).is_none_or(|take_ms| take_ms >= until_ms))
     }
 
     /// Why a job does not fit. If it has waited long, nodes without GPUs are kept for it, so that a stream of small jobs

@@ -80,6 +80,7 @@ impl<'a> Seen<'a> {
             }
             Decision::MakeRoom { filler, victims, .. } => self.room(*filler, victims),
             Decision::Swap { job, places, victims, .. } => self.swap(*job, places, victims),
+            Decision::Recall { job, .. } => self.once(*job),
             Decision::Spare { job, nodes } => nodes.iter().for_each(|node| self.spare(*job, *node)),
             Decision::Wait { job, .. } => {
                 let known = self.cluster.jobs().get(*job).unwrap();

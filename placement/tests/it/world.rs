@@ -12,7 +12,7 @@ use crate::{told::words, validator};
 
 pub(crate) struct World {
     pub(crate) cluster: Cluster,
-    index: u64,
+    pub(crate) index: u64,
     pub(crate) now_ms: u64,
     /// Who gives the commands.
     pub(crate) principal: &'static str,
@@ -21,18 +21,23 @@ pub(crate) struct World {
 impl World {
     /// The drawn fabric, every node up.
     pub(crate) fn new(text: &str) -> World {
-        World::of(Cluster::newest(), text)
+        World::at(1_000_000, text)
+    }
+
+    /// The same at this time.
+    pub(crate) fn at(now_ms: u64, text: &str) -> World {
+        World::of(Cluster::newest(), now_ms, text)
     }
 
     /// The same in a cluster of version 2.
     pub(crate) fn released(text: &str) -> World {
-        let mut world = World::of(Cluster::new(1), text);
+        let mut world = World::of(Cluster::new(1), 1_000_000, text);
         world.apply(Command::RaiseVersion { to: 2, asked: Vec::new() });
         world
     }
 
-    fn of(cluster: Cluster, text: &str) -> World {
-        let mut world = World { cluster, index: 0, now_ms: 1_000_000, principal: "operator" };
+    fn of(cluster: Cluster, now_ms: u64, text: &str) -> World {
+        let mut world = World { cluster, index: 0, now_ms, principal: "operator" };
         world.apply(Command::SetFabric(drawing::parse(text).unwrap()));
         let nodes: Vec<NodeId> = world.cluster.nodes().iter().map(|(id, _)| id).collect();
         for node in nodes {
@@ -311,6 +316,7 @@ fn line(cluster: &Cluster, decision: &Decision) -> String {
             let victims: Vec<u64> = victims.iter().map(|id| id.0).collect();
             format!("move {job} to {}, evicting {victims:?} ({})", on(places), said(job, why))
         }
+        Decision::Recall { job, .. } => format!("recall for {job}"),
         Decision::Yield { job, to, why } => format!("yield {job} to {to} ({})", said(job, why)),
         Decision::Wait { job, reason } => {
             format!("wait {job}: {}", words(cluster).wait(reason, asks(job)).sentence)

@@ -12,16 +12,26 @@ use crate::{
     principal::{
         Principal, Proof,
         Right::{
-            self, Join, Operate, PlanJobs, ReadAudit, ReadCluster, ReadJobs, ReadUsage, Replicate,
-            Report, SubmitJobs,
+            self, Buy, Join, Operate, PlanJobs, ReadAudit, ReadCluster, ReadJobs, ReadMarket,
+            ReadUsage, Replicate, Report, SubmitJobs,
         },
         Scope, valid_token,
     },
     rights,
 };
 
-const OPERATOR: &[Right] =
-    &[Join, ReadJobs, PlanJobs, SubmitJobs, ReadUsage, ReadCluster, Operate, ReadAudit];
+const OPERATOR: &[Right] = &[
+    Join,
+    ReadJobs,
+    PlanJobs,
+    SubmitJobs,
+    ReadUsage,
+    ReadCluster,
+    Operate,
+    ReadAudit,
+    ReadMarket,
+    Buy,
+];
 /// A tenant reaches its own jobs alone.
 pub(super) const TENANT: &[Right] = &[ReadJobs, PlanJobs, SubmitJobs];
 /// For every caller on the machine of a replica that runs without certificates.
@@ -36,6 +46,8 @@ const LOCAL: &[Right] = &[
     ReadCluster,
     Operate,
     ReadAudit,
+    ReadMarket,
+    Buy,
 ];
 
 /// Who makes the request. The error says why that is unknown.
@@ -178,10 +190,13 @@ fn rights_of_token(role: rowen_state::Role, of_tenant: bool) -> &'static [Right]
         (rowen_state::Role::Submitter, false) => {
             &[ReadJobs, PlanJobs, SubmitJobs, ReadUsage, ReadCluster]
         }
+        (rowen_state::Role::Buyer, true) => &[ReadJobs, PlanJobs, SubmitJobs, ReadMarket, Buy],
         // The state refuses to store such a token.
-        (_, true) => &[],
+        (_, true) | (rowen_state::Role::Buyer, false) => &[],
         (rowen_state::Role::Operator, false) => OPERATOR,
-        (rowen_state::Role::Auditor, false) => &[ReadJobs, ReadUsage, ReadCluster, ReadAudit],
-        (rowen_state::Role::Billing, false) => &[ReadUsage],
+        (rowen_state::Role::Auditor, false) => {
+            &[ReadJobs, ReadUsage, ReadCluster, ReadAudit, ReadMarket]
+        }
+        (rowen_state::Role::Billing, false) => &[ReadUsage, ReadMarket],
     }
 }

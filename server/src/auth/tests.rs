@@ -24,8 +24,9 @@ const POLICY: &[(&str, &[&str])] = &[
     ("token viewer of lab", &["see jobs"]),
     ("token submitter", &["see jobs", "submit jobs", "see all"]),
     ("token submitter of lab", &["see jobs", "submit jobs"]),
-    ("token auditor", &["see jobs", "see all", "AccessService/ReadAudit"]),
-    ("token billing", &["see usage"]),
+    ("token auditor", &["see jobs", "see all", "AccessService/ReadAudit", "see market"]),
+    ("token billing", &["see usage", "see market"]),
+    ("token buyer of lab", &["see jobs", "submit jobs", "see market", "buy"]),
     ("token operator", &["operate"]),
     ("on this machine, without TLS", &["operate", "machines"]),
     ("nobody", &[]),
@@ -76,6 +77,21 @@ const SEE_ALL: &[&str] = &[
     "ClusterService/WatchOccupancy",
     "ServerReflection/*",
 ];
+const SEE_MARKET: &[&str] = &[
+    "MarketService/GetInvoice",
+    "MarketService/GetLease",
+    "MarketService/ListBuyers",
+    "MarketService/ListLeases",
+    "MarketService/ListOffers",
+    "MarketService/ListPrices",
+    "MarketService/ReadBilling",
+];
+const BUY: &[&str] = &[
+    "MarketService/BuyLease",
+    "MarketService/EndLease",
+    "MarketService/ExtendLease",
+    "MarketService/GetQuote",
+];
 const ANYBODY: &[&str] = &[
     "Health/*",
     "AccessService/WhoAmI",
@@ -101,6 +117,8 @@ fn allows(may: &[&str], service: &str, method: &str) -> bool {
             "submit jobs" => found(SUBMIT_JOBS),
             "see usage" => found(SEE_USAGE),
             "see all" => found(SEE_USAGE) || found(SEE_ALL),
+            "see market" => found(SEE_MARKET),
+            "buy" => found(BUY),
             "machines" => found(MACHINES),
             "operate" => !found(MACHINES),
             rpc => is_in(&[rpc], service, method),
@@ -127,7 +145,8 @@ fn view() -> Cluster {
         Command::AddToken { secret, token: Token { name, role, tenant, expires_ms, user: None } }
     };
     run(1_000, token("expired", Role::Operator, "", 2_000));
-    for role in Role::ALL {
+    run(1_000, token("buyer of lab", Role::Buyer, "lab", 90_000));
+    for role in Role::ALL.into_iter().filter(|role| *role != Role::Buyer) {
         run(1_000, token(role.as_str(), role, "", 90_000));
     }
     run(1_000, token("submitter of lab", Role::Submitter, "lab", 90_000));
@@ -257,6 +276,7 @@ fn instruments_have_their_paths() {
     let view = view();
     let may = |who, path| may(&view, who, path, http::Version::HTTP_11);
     assert!(may("nobody", "/healthz") && may("nobody", "/readyz") && !may("nobody", "/metrics"));
+    assert!(may("token buyer of lab", "/offers") && !may("nobody", "/offers"));
     assert!(may("token viewer", "/metrics") && !may("tenant/lab", "/metrics"));
     assert!(!may("operator/ann", "/readyz/") && !may("operator/ann", "/"));
 }

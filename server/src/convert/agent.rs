@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use rowen_api::v1;
 use rowen_state::{
     Allocation, AllocationId, Cluster, Command, FieldError, GpuMask, Group, InstanceReport, Job,
-    NodeId, NodeReport, Owner, Probe, Reader, RunOptions, SecretRefs, Serving, TaskPhase,
+    Node, NodeId, NodeReport, Owner, Probe, Reader, RunOptions, SecretRefs, Serving, TaskPhase,
     TaskReport, Text, TextId, Words,
 };
 
@@ -40,10 +40,11 @@ impl<'a> Wishes<'a> {
     pub(crate) fn of(&mut self, node: NodeId) -> v1::Desired {
         let generation = self.cluster.nodes().get(node).map_or(0, |node| node.generation);
         let tasks = desired_tasks(self.cluster, node).into_iter();
+        let ssh = ssh_task(self.cluster, node, self.now_ms);
         v1::Desired {
             generation,
             term: self.term,
-            tasks: tasks.map(|(allocation, rank)| self.task(allocation, rank)).collect(),
+            tasks: tasks.map(|(allocation, rank)| self.task(allocation, rank)).chain(ssh).collect(),
         }
     }
 
@@ -196,7 +197,42 @@ fn task(cluster: &Cluster, allocation: &Allocation, rank: usize, now_ms: u64) ->
         error: on_wire(program.run.error),
         script: key(program.run.script),
         environment: key(program.run.environment),
+        firm: cluster.nodes().get(allocation.tasks[rank].node).is_some_and(Node::is_firm),
     }
+}
+
+/// The SSH server of a leased node. It runs until the lease ends, and has the lease's notice in its notice file.
+fn ssh_task(cluster: &Cluster, id: NodeId, now_ms: u64) -> Option<v1::DesiredTask> {
+    const NOTICE_MS: u64 = 1_000;
+    let node = cluster.nodes().get(id).filter(|_| !cluster.leases().is_empty())?;
+    let (tenure, lease) = node.sold.as_deref().zip(cluster.lease_on(node))?;
+    let ssh = tenure.live_ssh()?;
+    let stop = cluster.ssh_ends_ms(node).map(|end_ms| v1::Stop {
+        remaining_ms: end_ms.saturating_sub(now_ms) + NOTICE_MS,
+        withdraw_ms: end_ms.saturating_sub(now_ms),
+        deadline_ms: end_ms + NOTICE_MS,
+        reason: "the lease of the node ends".into(),
+    });
+    Some(v1::DesiredTask {
+        allocation: ssh.allocation.0,
+        epoch: Some(epoch_to_proto(ssh.epoch)),
+        owner: Some(v1::Owner {
+            kind: v1::OwnerKind::Lease.into(),
+            id: lease.id.0,
+            name: String::new(),
+            part: ssh.allocation.0,
+        }),
+        tenant: lease.tenant.clone(),
+        user: lease.user.clone(),
+        // An agent that knows leases runs a script of its own instead.
+        command: vec!["false".into()],
+        env: [("ROWEN_SSH_KEYS".into(), lease.keys.join("\n"))].into(),
+        workers: 1,
+        notice_ms: NOTICE_MS,
+        stop,
+        firm: tenure.is_firm,
+        ..Default::default()
+    })
 }
 
 /// The secrets of an allocation's tasks. `None`: they have none.

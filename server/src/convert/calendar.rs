@@ -105,8 +105,26 @@ pub(crate) fn check_inventory_request(request: &v1::GetInventoryRequest) -> Resu
     }
 }
 
-/// How many GPUs of one model can be offered to others.
-pub(crate) fn surplus_to_proto(surplus: Surplus) -> v1::Surplus {
+/// How many GPUs of each model can be offered to others, and how many are sold and for sale.
+pub(crate) fn inventory_to_proto(
+    view: &Cluster,
+    asked: &v1::GetInventoryRequest,
+) -> Vec<v1::Surplus> {
+    let for_sale = (!view.market().prices.is_empty()).then(|| rowen_placement::offers(view).1);
+    let sale = |model: &str| {
+        let for_sale = for_sale.as_ref()?.get(model).copied().unwrap_or(0);
+        let nodes = || view.nodes().values().filter(|node| node.gpu_model == model);
+        let all: u64 = nodes().map(|node| node.gpus.len() as u64).sum();
+        let sold: u64 =
+            nodes().filter(|node| node.sold.is_some()).map(|node| node.gpus.len() as u64).sum();
+        Some(v1::Sale { sold, for_sale, kept: all.saturating_sub(sold + for_sale) })
+    };
+    let all = rowen_placement::inventory(view, &asked.for_ms, asked.notice_ms).into_iter();
+    all.map(|surplus| v1::Surplus { sale: sale(&surplus.gpu_model), ..surplus_to_proto(surplus) })
+        .collect()
+}
+
+fn surplus_to_proto(surplus: Surplus) -> v1::Surplus {
     let shape = |one: Available| v1::Available {
         shape: one.level.map_or("gpu", Level::as_str).to_owned(),
         open: one.open,
@@ -127,6 +145,7 @@ pub(crate) fn surplus_to_proto(surplus: Surplus) -> v1::Surplus {
         gpu_model: surplus.gpu_model,
         gpus: surplus.gpus,
         used: surplus.used,
+        sale: None,
         offers: surplus.offers.into_iter().map(offer).collect(),
     }
 }

@@ -42,6 +42,7 @@ pub(crate) fn node_to_proto(cluster: &Cluster, node: &Node) -> v1::Node {
         reason: Words::new(cluster, Reader::Everything).out_of_service(node),
         cpus: on_wire(node.cpus),
         memory_mib: on_wire(node.memory_mib),
+        lease: node.sold.as_ref().map_or(0, |tenure| tenure.lease.0),
         spare_of: cluster.spare_of(node.id).map_or(0, |job| job.0),
         cpu_tasks: node
             .cpu_tasks

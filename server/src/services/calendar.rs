@@ -62,10 +62,10 @@ impl v1::calendar_service_server::CalendarService for CalendarApi {
         let request = request.into_inner();
         convert::check_inventory_request(&request).map_err(invalid)?;
         let seen = view.clone();
-        let count = move || rowen_placement::inventory(&seen, &request.for_ms, request.notice_ms);
+        let count = move || convert::inventory_to_proto(&seen, &request);
         let found = planned(&self.0, &principal, count).await?;
         Ok(view.answer(v1::GetInventoryResponse {
-            surplus: found.into_iter().map(convert::surplus_to_proto).collect(),
+            surplus: found,
             unix_ms: view.now_ms(),
             index: view.applied(),
         }))

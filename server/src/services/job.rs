@@ -8,8 +8,8 @@ use rowen_placement as placement;
 use rowen_planted::{Bug, planted};
 use rowen_raft::task;
 use rowen_state::{
-    Cluster, Command, Dependency, Job, JobChange, JobId, JobSpec, MAX_PARENTS, Reply, Settings,
-    Text, Usage,
+    Cluster, Command, Dependency, Job, JobChange, JobId, JobSpec, LEASED_QUEUE, MAX_PARENTS, Reply,
+    Settings, Text, Usage,
 };
 use tokio::sync::mpsc;
 use tonic::{Code, Request, Response, Status};
@@ -18,7 +18,7 @@ use super::shared::{Answers, answers, invalid, planned, sent};
 use crate::{
     connection_limits::Limited,
     convert,
-    principal::{Principal, principal},
+    principal::{Principal, Right, principal},
     rights::{self, Deed},
     server::{Done, Server},
     what_if::what_if,
@@ -209,6 +209,15 @@ impl v1::job_service_server::JobService for JobApi {
         let change = convert::change_from_proto(sent("change", change)?);
         if let JobChange::Set(Settings { name: Some(name), .. }) = &change {
             check_name(name)?;
+        }
+        if let JobChange::Set(Settings { queue: Some(queue), .. }) = &change {
+            let view = self.0.view();
+            let is_own = view.tenant_of_queue(queue) == principal.tenant();
+            if is_buyer(&view, &principal) && !is_own {
+                return Err(Status::permission_denied(
+                    "queue: is not your tenant's; submit the job again instead",
+                ));
+            }
         }
         let index = self.change(&principal, (request, &id), change).await?;
         Ok(Response::new(v1::ChangeJobResponse { index }))
@@ -492,10 +501,38 @@ fn checked(
         server.audit.denied(principal.to_string(), "submit for another tenant".into());
     })?;
     convert::spell_models(&server.view(), spec.resources.as_mut(), &mut spec.gpu_models);
-    let spec = convert::job_spec_from_proto(spec).map_err(invalid)?;
+    let mut spec = convert::job_spec_from_proto(spec).map_err(invalid)?;
+    // A buyer gets no GPUs that he does not pay for, unless his tenant has a queue.
+    let view = server.view();
+    let is_paid = spec.is_leased() || view.pays_by_the_hour(&spec).is_some();
+    if is_buyer(&view, principal)
+        && !is_paid
+        && view.tenant_of_queue(&spec.queue) != Some(&spec.tenant)
+    {
+        if spec.queue != "default" {
+            let hours = view
+                .market()
+                .rules
+                .queue
+                .as_ref()
+                .map_or(String::new(), |queue| format!(", or {queue} to pay by the GPU-hour"));
+            let why = format!(
+                "queue: is not for buyers; write {LEASED_QUEUE} for your leased nodes{hours}"
+            );
+            return Err(Status::permission_denied(why));
+        }
+        spec.queue = LEASED_QUEUE.into();
+    }
     spec.validate().map_err(invalid)?;
     check_name(&spec.name)?;
     Ok(spec)
+}
+
+/// A token with the role `buyer` counts even before its tenant may buy anything.
+fn is_buyer(view: &Cluster, principal: &Principal) -> bool {
+    let buys =
+        |tenant| principal.rights.contains(&Right::Buy) || view.buyer_named(tenant).is_some();
+    principal.tenant().is_some_and(buys)
 }
 
 fn check_name(name: &str) -> Result<(), Status> {

@@ -212,7 +212,7 @@ impl Cluster {
 
     fn close_window(&mut self, id: ReservationId) {
         let one = self.reservations.get(id).expect("listed");
-        let next_ms = one.spec.window_after(self.meta.now_ms.max(one.end_ms()));
+        let next_ms = one.spec.windows().after(self.meta.now_ms.max(one.end_ms()));
         if one.spec.queue.is_none() {
             let aside = self.aside(id);
             for node in one.nodes().collect::<Vec<_>>() {

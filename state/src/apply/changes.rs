@@ -120,6 +120,12 @@ impl Cluster {
             if !job.state.waits() {
                 return Err(Refusal::JobStarted(job.id));
             }
+            let is_sold =
+                |spec: &JobSpec| spec.is_leased() || self.pays_by_the_hour(spec).is_some();
+            if is_sold(&spec) || is_sold(&job.spec) {
+                let problem = "cannot change to or from one that is paid for";
+                return Err(FieldError::new("queue", problem, "submit the job again").into());
+            }
             self.check_queue(&spec.queue, &spec.tenant)?;
         }
         if moves || spec.priority > job.spec.priority {
@@ -143,11 +149,19 @@ impl Cluster {
             None => End::of_new(spec, self.meta.now_ms),
         };
         let [old_ms, new_ms] = [&job.spec, spec].map(|spec| end_ms(spec).unwrap_or(u64::MAX));
+        if spec.is_leased() {
+            return Ok(()); // it ends with its lease at the latest
+        }
+        let sold = self
+            .nodes_of(job)
+            .into_iter()
+            .filter_map(|node| self.sold_from_ms(node))
+            .filter(|take_ms| *take_ms < new_ms);
         let windows = self
             .nodes_of(job)
             .into_iter()
             .filter_map(|node| self.kept_from_gang(&spec.queue, node, new_ms));
-        let first_ms = windows.filter_map(|one| one.gone_by_ms(self.meta.now_ms)).min();
+        let first_ms = windows.filter_map(|one| one.gone_by_ms(self.meta.now_ms)).chain(sold).min();
         if let Some(first_ms) = first_ms.filter(|_| !planted(Bug::LongerIntoWindow)) {
             return Err(Refusal::TimeReserved {
                 job: job.id,

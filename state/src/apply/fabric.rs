@@ -18,7 +18,10 @@ impl Cluster {
         for node in self.nodes.values() {
             let same = wanted.get(node.name.as_str()).is_some_and(|record| same_gpus(node, record));
             if !same {
-                if !node.owners().is_empty() || !node.holders().is_empty() {
+                // A node whose hand-back never ends may go, since it may be dead.
+                let is_sold = !self.promises_of(node.id).is_empty()
+                    || node.sold.as_ref().is_some_and(|tenure| !tenure.is_late);
+                if is_sold || !node.owners().is_empty() || !node.holders().is_empty() {
                     return Err(Refusal::NodeInUse(node.name.clone()));
                 }
                 gone.push(node.id);
@@ -58,6 +61,7 @@ impl Cluster {
 
     fn retire(&mut self, id: NodeId) {
         self.drop_spare(id);
+        self.drop_tenure(id);
         let node = self.nodes.remove(id).expect("the caller looked it up");
         for slot in node.gpus {
             let totals = slot.meter.totals_us(self.meta.now_ms);

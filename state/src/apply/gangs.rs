@@ -30,6 +30,13 @@ impl Cluster {
         (job.exit_code, job.stopping, job.signals) = (0, None, None);
         let spec = job.spec.clone();
         let attempt = job.attempt;
+        // A buyer's job must have ended when his notice is over.
+        let nodes = places
+            .iter()
+            .filter_map(|place| self.nodes.get(place.node).filter(|_| spec.is_leased()));
+        let notice_ms = nodes
+            .filter_map(|node| self.lease_on(node))
+            .fold(spec.notice_ms, |least_ms, lease| least_ms.min(lease.notice_ms));
         let task = |place: &Place| new_task(*place, now_ms);
         let bound = Allocation {
             id: allocation,
@@ -38,7 +45,7 @@ impl Cluster {
             epoch,
             bound_ms: now_ms,
             resources: spec.resources.clone(),
-            notice_ms: spec.notice_ms,
+            notice_ms,
             tasks: match places {
                 [most @ .., _] if !most.is_empty() && planted(Bug::PartialGang) => {
                     most.iter().map(task).collect()
@@ -47,7 +54,10 @@ impl Cluster {
             },
             port: port.filter(|_| spec.needs_port()),
             stop: None,
-            service: Default::default(),
+            service: crate::Service {
+                billed_to: self.pays_by_the_hour(&spec).map(|buyer| buyer.id),
+                ..Default::default()
+            },
         };
         // GPUs that were held for the job have been charged to its queue already.
         if !held && !self.queues.is_empty() {

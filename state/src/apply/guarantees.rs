@@ -32,11 +32,12 @@ impl Cluster {
         ))
     }
 
-    /// Whether a node is promised to a queue, a reservation or a gang, which all go before any filler.
+    /// Whether a node is promised to a queue, a reservation, a lease or a gang, which all go before any filler.
     pub fn is_promised(&self, node: NodeId) -> bool {
         let mut reservations = self.derived.reserved.range((node, ReservationId(0))..);
         self.derived.cells.contains_key(&node)
             || self.derived.spares.contains_key(&node)
+            || !self.promises_of(node).is_empty()
             || reservations.next().is_some_and(|(reserved, _)| *reserved == node)
     }
 

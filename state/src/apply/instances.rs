@@ -46,6 +46,9 @@ impl Cluster {
         if let Some(one) = self.kept_empty(place.node, spec.notice_ms) {
             return Err(Misfit::Reserved { node: place.node, by: one.id });
         }
+        if self.is_sold_within(place.node, spec.notice_ms) {
+            return Err(Misfit::Leased(place.node));
+        }
         has.add(revision);
         let epoch = self.epoch();
         self.meta.last_allocation += 1;

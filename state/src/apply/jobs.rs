@@ -21,6 +21,7 @@ impl Cluster {
     ) -> Answer {
         spec.validate_in(self.meta.version)?;
         self.check_queue(&spec.queue, &spec.tenant)?;
+        self.check_hours(spec)?;
         self.check_job_count()?;
         self.check_parents(spec)?;
         if let Some(name) = spec.shape.nodes.names().find(|name| self.node_named(name).is_none()) {

@@ -39,6 +39,7 @@ impl Cluster {
             self.gpus_seen(report.node, report.healthy, outcome);
         }
         outcome.effects.push(Effect::Push(report.node));
+        self.check_ssh_known(report, outcome);
 
         if planted(Bug::EndedRunsAgain) {
             self.restart_ended(report.node);
@@ -102,7 +103,7 @@ impl Cluster {
         Ok(())
     }
 
-    fn runs_something(&self, node: &Node) -> bool {
+    pub(super) fn runs_something(&self, node: &Node) -> bool {
         let owners = node.owners().into_iter().filter_map(|id| self.allocations.get(id));
         let mut tasks = owners.flat_map(|allocation| &allocation.tasks);
         tasks.any(|task| task.node == node.id && task.phase.live())
@@ -120,7 +121,7 @@ impl Cluster {
 
     /// Nothing new is placed on a silent node. Its gangs are told to end on their other nodes too, because their tasks
     /// here are ended by the shims when the node lease runs out. Its instances leave the ready list, and their successors
-    /// may start at once. The GPUs of the node stay with their owners.
+    /// may start at once. The GPUs of the node stay with their owners. The tasks of a reserved or on-demand lease go on.
     pub(super) fn node_silent(&mut self, id: NodeId, outcome: &mut Outcome) -> Answer {
         let now_ms = self.meta.now_ms;
         let node = self.nodes.get_mut(id).ok_or(Absent::Node(id))?;
@@ -129,11 +130,15 @@ impl Cluster {
         }
         node.liveness = Liveness::Silent;
         node.meter_unowned(now_ms);
-        let mut owners = node.owners();
+        let mut owners = if node.is_firm() { Vec::new() } else { node.owners() };
+        // A hand-back may restart the node. A gang waits for it until its time limit all the same.
+        let is_awaited = node.sold.as_ref().is_some_and(|tenure| tenure.returns());
         if planted(Bug::HashOrder) {
             hash_order(&mut owners);
         }
-        self.release_holds_on(id, Out::Silent, outcome);
+        if !is_awaited {
+            self.release_holds_on(id, Out::Silent, outcome);
+        }
         for owner in owners {
             match self.allocations.get(owner).map(|a| a.owner) {
                 Some(Owner::Gang { job, .. }) => {
@@ -154,8 +159,15 @@ impl Cluster {
         self.node_silent(id, outcome)?;
         let node = self.nodes.get_mut(id).expect("node_silent found it");
         node.liveness = Liveness::Lost;
-        self.lose_tasks(id, |_, _, _| true, &Loss::NodeLost, outcome);
+        if !node.is_firm() {
+            self.lose_all(id, outcome);
+        }
         Ok(Reply::Done)
+    }
+
+    fn lose_all(&mut self, id: NodeId, outcome: &mut Outcome) {
+        self.end_ssh(id, "the node is lost", outcome);
+        self.lose_tasks(id, |_, _, _| true, &Loss::NodeLost, outcome);
     }
 
     /// An operator says that the machine is switched off. That is refused if its agent is heard.
@@ -164,11 +176,16 @@ impl Cluster {
         if node.liveness == Liveness::Up {
             return Err(Refusal::NodeHeard(node.name.clone()));
         }
-        self.node_lost(id, outcome)
+        let is_firm = node.is_firm();
+        self.node_lost(id, outcome)?;
+        if is_firm {
+            self.lose_all(id, outcome);
+        }
+        Ok(Reply::Done)
     }
 
     /// Marks those live tasks of a node as lost for which `lost` returns true, and gives their GPUs back.
-    fn lose_tasks(
+    pub(super) fn lose_tasks(
         &mut self,
         id: NodeId,
         lost: impl Fn(AllocationId, usize, TaskPhase) -> bool,

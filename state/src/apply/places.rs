@@ -24,6 +24,7 @@ impl Cluster {
             return Err(Misfit::WrongSize { places: count, job: id });
         }
         self.check_places(&spec.resources, places, victims, Some(id))?;
+        self.check_sold(id, places)?;
         self.check_reserved(id, places)?;
         if let Some(level) = spec.required {
             self.check_level(level, places)?;
@@ -31,10 +32,27 @@ impl Cluster {
         if spec.shape.is_plain() { Ok(()) } else { self.check_shape(id, places, victims) }
     }
 
+    /// Whether the gang ends before a lease takes one of these nodes.
+    fn check_sold(&self, id: JobId, places: &[Place]) -> Result<(), Misfit> {
+        let spec = &self.jobs.get(id).expect("checked by the caller").spec;
+        if !self.has_promises() || spec.is_leased() {
+            return Ok(());
+        }
+        let until_ms = End::of_new(spec, self.meta.now_ms).unwrap_or(u64::MAX);
+        let is_sold =
+            |node: &NodeId| self.sold_from_ms(*node).is_some_and(|take_ms| take_ms < until_ms);
+        self.wanted(id, places)
+            .into_iter()
+            .find(is_sold)
+            .map_or(Ok(()), |node| Err(Misfit::Leased(node)))
+    }
+
     /// Whether the gang ends before a window opens on one of these nodes that is not for its queue. On nodes that the
     /// gang has already it may stay until it is told to leave.
     fn check_reserved(&self, id: JobId, places: &[Place]) -> Result<(), Misfit> {
-        if self.derived.reserved.is_empty() {
+        if self.derived.reserved.is_empty()
+            || self.jobs.get(id).is_some_and(|job| job.spec.is_leased())
+        {
             return Ok(());
         }
         let job = self.jobs.get(id).expect("checked by the caller");
@@ -77,9 +95,10 @@ impl Cluster {
             if let Some(other) = spare_of.filter(|job| Some(*job) != gang) {
                 return Err(Misfit::SpareNode { node: id, job: other });
             }
+            let job = gang.and_then(|id| self.jobs.get(id));
+            let is_open = job.map_or(node.schedulable(), |job| self.is_open_to(node, &job.spec));
             if claim.is_cpu_only()
-                && !(node.schedulable()
-                    && self.cpu_room(node).holds(claim) as usize >= on_node.len())
+                && !(is_open && self.cpu_room(node).holds(claim) as usize >= on_node.len())
             {
                 return Err(Misfit::LacksCores(id));
             }
@@ -91,8 +110,8 @@ impl Cluster {
                     && slot.held.is_none()
                     && slot.taken_milli(gone) + claim.taken_milli() <= WHOLE_MILLI.into()
             };
-            let room = if node.schedulable() { node.mask(has_room) } else { GpuMask::NONE };
-            let mut usable = node.free().or(room);
+            let room = node.mask(has_room);
+            let mut usable = if is_open { node.free().or(room) } else { GpuMask::NONE };
             for place in on_node {
                 let size = claim.place_gpus();
                 if place.gpus.count() != size || !place.gpus.without(usable).is_empty() {
@@ -161,7 +180,12 @@ impl Cluster {
             let Some(hold) = &job.hold else { continue };
             let gone = hold.victims.iter().all(|victim| !self.allocations.contains(*victim));
             let claim = &job.spec.resources;
+            let is_back =
+                |node: &NodeId| self.nodes.get(*node).is_some_and(|node| node.sold.is_none());
+            let are_back =
+                || self.leases.is_empty() || self.wanted(id, &hold.places).iter().all(is_back);
             let clear = hold.lacks == 0
+                && (job.spec.is_leased() || are_back())
                 && gone
                 && hold.places.iter().all(|place| self.has_room(claim, place));
             if clear {
@@ -185,7 +209,8 @@ impl Cluster {
         let unfit = hold.places.iter().find_map(|place| {
             let node = self.nodes.get(place.node)?;
             let sick = place.gpus.without(node.mask(|slot| slot.healthy));
-            (!node.schedulable() || !sick.is_empty()).then_some(Why::NodeUnfit(node.id))
+            (!self.is_open_to(node, &job.spec) || !sick.is_empty())
+                .then_some(Why::NodeUnfit(node.id))
         });
         let unsure = || self.is_unsure_of(id).then_some(Why::UnknownAttempt(id));
         let array = self.jobs.get(job.turn());

@@ -77,6 +77,9 @@ impl Cluster {
             Decision::Swap { job, places, victims, why } => {
                 self.swap_gang(*job, places, victims, why, outcome)?;
             }
+            Decision::Recall { job, places, victims } => {
+                self.recall(*job, places, victims, outcome)?
+            }
             Decision::Spare { job, nodes } => self.spare_nodes(*job, nodes)?,
             Decision::Move { job, places, victims, why } => {
                 self.may_move(*job, places)?;
@@ -93,7 +96,7 @@ impl Cluster {
         Ok(())
     }
 
-    fn queued(&self, id: JobId) -> Result<(), Misfit> {
+    pub(super) fn queued(&self, id: JobId) -> Result<(), Misfit> {
         match self.jobs.get(id) {
             Some(job) if job.state == JobState::Queued && job.is_eligible() => Ok(()),
             _ => Err(Misfit::NotQueued(id)),
@@ -230,7 +233,7 @@ impl Cluster {
     }
 
     /// Whether an allocation is a job that may stay. Fillers and preemptible jobs leave for any gang.
-    pub(crate) fn is_gang(&self, id: AllocationId) -> bool {
+    pub fn is_gang(&self, id: AllocationId) -> bool {
         let stays = self.allocations.get(id).filter(|one| !one.resources.preemptible);
         stays.is_some_and(|one| matches!(one.owner, Owner::Gang { .. }))
     }

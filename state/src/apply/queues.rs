@@ -104,6 +104,12 @@ impl Cluster {
     /// Checks the queue of a job. If any queues are defined, the job has to name one of them, and not one of another
     /// tenant.
     pub fn check_queue(&self, name: &str, tenant: &str) -> Result<(), FieldError> {
+        if name == crate::LEASED_QUEUE {
+            let problem = format!("{name} is for leased nodes, and tenant {tenant} is no buyer");
+            let error =
+                FieldError::new("queue", problem, "choose another queue, or say whose job it is");
+            return self.buyer_named(tenant).map(drop).ok_or(error);
+        }
         let is_open = |name: &str| self.tenant_of_queue(name).is_none_or(|owner| owner == tenant);
         if self.queues.is_empty() || self.derived.queues_by_name.contains_key(name) {
             if is_open(name) {

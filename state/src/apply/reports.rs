@@ -33,7 +33,9 @@ impl Cluster {
     /// Applies a report, or drops it. It must carry the allocation's epoch and come from the task's own node, and its
     /// phase must be a later one than the task has.
     pub(super) fn task_report(&mut self, report: &TaskReport, outcome: &mut Outcome) {
-        let Some(allocation) = self.allocations.get(report.allocation) else { return };
+        let Some(allocation) = self.allocations.get(report.allocation) else {
+            return self.ssh_report(report, outcome);
+        };
         let Some(task) = allocation.tasks.get(report.rank as usize) else { return };
         if planted(Bug::LostReportsDropped) && report.phase == TaskPhase::Lost {
             return;

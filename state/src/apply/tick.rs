@@ -1,7 +1,7 @@
 //! What a tick does. It warns and ends jobs at their time limits, unblocks jobs whose time to begin has come,
 //! and releases holds whose victims have not left in
 //! time. It trusts mended parts of the fabric again, moves cells away from nodes that are out of service, and opens and
-//! closes the windows of the calendar. It ends instances whose probes have failed for too long.
+//! closes the windows of the calendar, and looks after leased nodes. It ends instances whose probes have failed for too long.
 
 use rowen_planted::{Bug, hash_order, planted};
 
@@ -18,6 +18,7 @@ impl Cluster {
         self.mend_parts(outcome);
         self.reseat();
         self.advance_calendar(outcome);
+        self.tick_leases(outcome);
         self.give_up_instances(outcome);
         let begun = self.derived.begins.iter().take_while(|(at_ms, _)| *at_ms <= now_ms);
         self.derived.due.extend(begun.map(|(_, id)| *id));

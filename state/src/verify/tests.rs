@@ -5,11 +5,12 @@ use std::sync::Arc;
 use rowen_topology::{Impaired, Level, NodePos, drawing};
 
 use crate::{
-    AllocationId, Cell, Class, Cluster, Command, Decision, Duty, Entry, Epoch, FillerId,
-    FillerSpec, FillerState, GpuMask, GuaranteedShape, Health, InForce, JobId, JobSpec, Liveness,
-    NodeId, NodeReport, Part, Phase, Place, Plan, Queue, QueueId, QueueSpec, Quota, Reply,
-    Reservation, ReservationId, ReservationSpec, Resources, Seer, Stop, StopReason, TaskPhase,
-    TaskReport, Timing, Why, ledger::UsageKey,
+    AllocationId, BuyerSpec, Cell, Class, Cluster, Command, Decision, Duty, Entry, Epoch, FillerId,
+    FillerSpec, FillerState, GpuMask, GuaranteedShape, HOUR_MS, Health, InForce, JobId, JobSpec,
+    LEASED_QUEUE, Lease, LeaseId, LeaseKind, Liveness, NodeId, NodeReport, Order, Part, Phase,
+    Place, Plan, Price, Queue, QueueId, QueueSpec, Quota, Reply, Reservation, ReservationId,
+    ReservationSpec, Resources, Seer, Stop, StopReason, TaskPhase, TaskReport, Timing, Trade, Why,
+    Windows, ledger::UsageKey,
 };
 
 use super::Check;
@@ -200,6 +201,17 @@ const FAULTS: &[(Check, Fault)] = &[
         let spec = std::sync::Arc::make_mut(&mut job(c, 3).spec);
         spec.run.script = Some(crate::Text::Stored(crate::TextId([7; 32])));
     }),
+    (Check::SoldOnce, |c| {
+        let lease = Lease { id: LeaseId(2), ..leased(c).clone() };
+        c.leases.insert(lease.id, lease);
+    }),
+    (Check::BuyerAlone, |c| {
+        job(c, 1).spec = Arc::new(JobSpec { queue: LEASED_QUEUE.into(), ..gang_of_two() })
+    }),
+    (Check::TenuresCounted, |c| leased(c).sound_gpus = 8),
+    (Check::BreachWritten, |c| leased(c).windows.first_ms = 0),
+    (Check::BilledOnce, |c| leased(c).ledger.priced_ms[0] = 1),
+    (Check::MarketDerived, |c| c.derived.market.sold_gpus = 8),
     (Check::TextsCounted, |c| c.count_text("lab", |bytes| bytes + 1)),
     (Check::ImpairedDerived, |c| {
         let slow = Impaired { pos: NodePos(0), left_milli: [500; 5] };
@@ -220,6 +232,43 @@ fn fault(c: &mut Cluster, node: &str, left_milli: u16, said_milli: u16) {
     c.health.set(&Part::Gpu { node: node.into(), gpu: 0 }, health);
 }
 
+/// Raises the scene to the newest version, adds a node, and sells it for next week.
+fn leased(c: &mut Cluster) -> &mut Lease {
+    (2..=crate::codec::READS_VERSION).for_each(|version| c.rise(version));
+    run(c, Command::SetFabric(drawing::parse("block a: n[1-4] x8").expect("a drawing")));
+    run(c, Command::NodeUp(agent(NodeId(4))));
+    let (kind, model, tenant) =
+        (LeaseKind::Reserved, node(c, 4).gpu_model.clone(), String::from("acme"));
+    let price = Price {
+        model,
+        kind,
+        notice_ms: 0,
+        hours: None,
+        from_ms: 0,
+        micros: 1,
+        discounts: Vec::new(),
+    };
+    let buyer = BuyerSpec { tenant: tenant.clone(), credit_micros: 1_000, kinds: vec![kind] };
+    run(c, Command::Trade(Box::new(Trade::SetPrice(price))));
+    let order = Order {
+        tenant,
+        kind,
+        notice_ms: 0,
+        nodes: vec![NodeId(4)],
+        level: Level::Node,
+        windows: Windows::once(7 * 24 * HOUR_MS, HOUR_MS),
+        quoted_ms: c.now_ms(),
+        amount_micros: 8,
+        replaces: true,
+        labels: Default::default(),
+        keys: Vec::new(),
+    };
+    for trade in [Trade::SetBuyer(buyer), Trade::Buy(order)] {
+        run(c, Command::Trade(Box::new(trade)));
+    }
+    c.leases.get_mut(LeaseId(1)).expect("it was just bought")
+}
+
 fn in_force() -> InForce {
     let timing =
         Timing { node_lease_ms: 10_000, heartbeat_ms: 1_000, kill_ms: 2_000, drift_ppm: 1_000 };
@@ -237,6 +286,7 @@ fn every_planted_fault_is_named() {
         cluster.allocations.settle(cluster.meta.version);
         cluster.queues.settle(cluster.meta.version);
         cluster.reservations.settle(cluster.meta.version);
+        cluster.leases.settle(cluster.meta.version);
         let found: Vec<_> = cluster.verify().iter().map(|v| v.check).collect();
         assert!(found.contains(invariant), "fault {number}, {invariant}: found {found:?}");
     }

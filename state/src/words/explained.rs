@@ -63,6 +63,8 @@ impl Words<'_> {
             StopReason::Redeployed => "the filler was deployed anew",
             StopReason::Resized => "the gang starts again with more workers, or elsewhere",
             StopReason::GpuDown => "a GPU of it is down",
+            StopReason::Leased => "the node is leased from now on",
+            StopReason::LeaseEnds => "the lease of the node ends",
             StopReason::Reserved => "the node is reserved from now on",
             StopReason::Outbid { by } => match self.view.fillers().get(by) {
                 Some(by) if self.knows(Some(&by.spec.tenant)) => {
@@ -201,6 +203,7 @@ fn held_back(taken: Taken) -> &'static str {
         Taken::ByGangs => "GPUs that gangs have",
         Taken::ByGuaranteed => "what other queues are guaranteed",
         Taken::Kept => "GPUs kept for a gang ahead",
+        Taken::Leased => "leases",
         Taken::Reserved => "the calendar",
         Taken::Down => "GPUs that are down or out of service",
         Taken::InPieces => "fragmentation",

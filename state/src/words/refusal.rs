@@ -3,7 +3,7 @@
 use std::fmt;
 
 use super::{Name, Told, Words};
-use crate::{Absent, Counted, JobId, Refusal, codec::CodecError};
+use crate::{Absent, Counted, JobId, NoSale, Refusal, codec::CodecError};
 
 impl Words<'_> {
     /// Why a command was refused.
@@ -165,6 +165,7 @@ fn told(refusal: &Refusal, job: impl Fn(JobId) -> String) -> (&'static str, Stri
             "not_next_version",
             format!("cluster version is {version}; {} is next, not {to}", version + 1),
         ),
+        Refusal::NoSale(why) => no_sale(*why),
         Refusal::NoTiming => (
             "no_timing",
             "the cluster has no timing yet; its leader sets the first as soon as every replica answers; \
@@ -181,6 +182,46 @@ fn told(refusal: &Refusal, job: impl Fn(JobId) -> String) -> (&'static str, Stri
     }
 }
 
+fn no_sale(why: NoSale) -> (&'static str, String) {
+    let dollars = |cents: u64| format!("${}.{:02}", cents / 100, cents % 100);
+    match why {
+        NoSale::Kind(kind) => (
+            "kind_not_sold",
+            format!("this buyer may not buy {} leases; ask the operator", kind.as_str()),
+        ),
+        NoSale::Expired => ("quote_expired", "the quote has expired; ask for a new one".into()),
+        NoSale::Taken => {
+            ("nodes_taken", "the nodes are not free for that time; ask for a new quote".into())
+        }
+        NoSale::SoldOut => ("sold_out", "the operator sells no more GPUs at present".into()),
+        NoSale::NoPrice => ("no_price", "the price book has no price for all of that time".into()),
+        NoSale::OtherPrice => (
+            "other_price",
+            "the price is not the one that was agreed to; ask for a new quote".into(),
+        ),
+        NoSale::Credit { left_micros, amount_micros } => {
+            let (cost, left) =
+                (dollars(amount_micros.div_ceil(10_000)), dollars(left_micros / 10_000));
+            (
+                "no_credit",
+                format!(
+                    "it costs {cost}, and {left} of the credit is left; buy less, or ask the operator"
+                ),
+            )
+        }
+        NoSale::AboveMax => ("above_max", "the price is above the maximum that was named".into()),
+        NoSale::AllNotice => {
+            ("all_notice", "a spot lease must be longer than its notice; ask for more time".into())
+        }
+        NoSale::TooSoon { least_s } => (
+            "too_soon",
+            format!("the nodes cannot be handed over so soon; begin in {least_s} s or later"),
+        ),
+        NoSale::CreditUsed => ("credit_used", "the credit is used up; ask the operator".into()),
+        NoSale::Ended => ("lease_ended", "the lease has ended, or its notice runs".into()),
+    }
+}
+
 fn absent(what: &Absent) -> (&'static str, String) {
     let (code, name) = match what {
         Absent::Node(id) => ("no_such_node", format!("node {id}")),
@@ -191,6 +232,8 @@ fn absent(what: &Absent) -> (&'static str, String) {
         Absent::Filler(id) => ("no_such_filler", format!("filler {id}")),
         Absent::Queue(name) => ("no_such_queue", format!("queue {name}")),
         Absent::Reservation(name) => ("no_such_reservation", format!("reservation {name}")),
+        Absent::Buyer(name) => ("no_such_buyer", format!("buyer {name}")),
+        Absent::Lease(id) => ("no_such_lease", format!("lease {id}")),
         Absent::Token(name) => ("no_such_token", format!("token {name}")),
         Absent::Secret(name) => ("no_such_secret", format!("secret {name}")),
         Absent::Replica(id) => ("no_such_replica", format!("replica {id}")),
@@ -213,6 +256,12 @@ fn too_many(what: Counted, limit: u64) -> (&'static str, String) {
         ),
         Counted::Tokens => ("many_tokens", there_are("tokens", "remove")),
         Counted::Secrets => ("many_secrets", there_are("secrets", "remove")),
+        Counted::Prices => ("many_prices", format!("the price book has {limit} lines already")),
+        Counted::Buyers => ("many_buyers", format!("there are {limit} buyers already")),
+        Counted::Leases => (
+            "many_leases",
+            format!("there are {limit} leases already; wait until old ones are gone"),
+        ),
         Counted::Revoked => ("many_revoked", format!("{limit} are revoked already")),
         Counted::Replicas => {
             ("many_replicas", format!("the cluster has {limit} replicas already; remove one first"))

@@ -68,6 +68,7 @@ impl Words<'_> {
                 node = self.node(node),
                 queue = self.queue(queue),
             ),
+            Barred::Leased(node) => say!("leased", "{node} is leased then", node = self.node(node)),
             Barred::Busy { node, job, ends } => {
                 let when = if ends { "may still run then" } else { "no time limit ends" };
                 say!(

@@ -307,6 +307,7 @@ impl Words<'_> {
                     Out::Cordoned => "cordoned",
                     Out::Drained => "drained",
                     Out::SetAside => "set aside",
+                    Out::Leased => "leased",
                 };
                 say!("node_out", "{node} is {how}", node = self.node(*node), how = how.to_owned())
             }
@@ -371,6 +372,18 @@ impl Words<'_> {
             Why::OtherFillers => say!(
                 "other_fillers",
                 "the GPUs that it could use are those of fillers that earn as much, or need them for their minimum"
+            ),
+            Why::LeaseEnds(node) => {
+                say!("lease_ends", "the lease of {node} ends", node = self.node(*node))
+            }
+            Why::NoCredit => say!(
+                "no_credit",
+                "its buyer has no credit left, or its GPUs are no longer sold; an operator can release it"
+            ),
+            Why::LeasesReturn { within_ms } => say!(
+                "leases_return",
+                "leased nodes are handed back within {within_s} s",
+                within_s = within_ms.div_ceil(1_000),
             ),
             Why::TrialWaits => say!(
                 "trial_waits",
@@ -463,6 +476,7 @@ fn taken_words(what: Taken) -> (&'static str, &'static str) {
         Taken::ByGuaranteed => ("used by queues that are guaranteed them:", "guaranteed_gpus"),
         Taken::Kept => ("kept for a gang ahead:", "kept_gpus"),
         Taken::Reserved => ("reserved on the calendar:", "reserved_gpus"),
+        Taken::Leased => ("leased:", "leased_gpus"),
         Taken::Down => ("down, silent or out of service:", "down_gpus"),
         Taken::InPieces => ("in pieces too small:", "in_pieces_gpus"),
         Taken::WithoutHost => ("without cores or memory:", "without_host_gpus"),

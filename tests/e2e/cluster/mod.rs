@@ -7,6 +7,7 @@ mod failover;
 mod forget;
 mod freeze;
 mod group;
+mod leases;
 mod members;
 mod pipeline;
 mod proxy;

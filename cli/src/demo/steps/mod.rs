@@ -6,6 +6,7 @@ mod fill;
 mod hello;
 mod node_dies;
 mod pretrain;
+mod sell;
 mod too_large;
 
 use anyhow::Result;
@@ -23,5 +24,6 @@ pub(super) async fn all(demo: &mut Demo<'_>) -> Result<()> {
         control_plane_dies::play(demo, &gangs).await?;
     }
     node_dies::play(demo, &gangs).await?;
-    fill::again(demo, "fillers flow back once more").await
+    fill::again(demo, "fillers flow back once more").await?;
+    sell::play(demo).await
 }

@@ -1,16 +1,17 @@
-//! `rowen sim harvest --story`: some weeks of one fleet, with fillers and without.
+//! `rowen sim harvest --story`: some weeks of one fleet, with fillers, with spot leases, and without either.
 //!
 //! Each week a large training run has the whole fleet for three days, in a window that its queue has reserved.
 //! Between two runs gangs of all sizes use 30 to 50 % of the fleet, and all end before the next run begins. Fillers
-//! have the rest. No node fails.
+//! have the rest, or a buyer who leases all whole nodes that are offered. No node fails.
 
 use rand_xoshiro::{
     SplitMix64,
     rand_core::{RngCore, SeedableRng},
 };
 use rowen_experiment::{Line, Plot, Report, ReportMaker, percentile, side_by_side};
-use rowen_state::{Command, FillerSpec, Job, JobSpec, QueueSpec, ReservationSpec, Resources};
+use rowen_state::{Command, Fact, FillerSpec, Job, JobSpec, QueueSpec, ReservationSpec, Resources};
 
+use super::buyer;
 use super::demand::NODE_GPUS;
 use super::served::{PACE, Served, share};
 use crate::sim::{
@@ -39,6 +40,8 @@ const NOTICE_MS: u64 = 2 * MINUTE_MS;
 const WARM_UP_MS: u64 = 5 * MINUTE_MS;
 /// The lowest and the highest price of an H100 on the market of 2026, in dollars an hour.
 const PRICES: [(&str, f64); 2] = [("price=1.39", 1.39), ("price=3.67", 3.67)];
+/// How often the buyer looks at the offers.
+const BUY_MS: u64 = HOUR_MS;
 const IN_USE_BAR: f64 = 97.0;
 
 /// A fleet of nodes with eight GPUs each.
@@ -62,22 +65,35 @@ struct Played {
     /// From submission to start, sorted: for the gangs between the runs, and for the runs.
     delays_ms: [Vec<u64>; 2],
     breaches: u64,
+    /// How many leases were bought, their GPU time, and what the buyer is billed for it.
+    leased: (usize, u64, i128),
     state_hash: u128,
     failures: Vec<String>,
 }
 
-/// Plays it without fillers, and with them.
+/// What has the GPUs that gangs leave.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Rest {
+    Idle,
+    Fillers,
+    Leases,
+}
+
+/// Plays it in all three ways.
 pub fn run_story(story: Story, progress: Progress<'_>) -> Report {
     let mut played = Vec::new();
-    let one = |filled: u64| story.play(filled == 1, progress);
-    side_by_side(0..2, 2, one, |outcome| played.push(outcome));
-    let [without, with] = &played[..] else { unreachable!("two were played") };
+    let one =
+        |at: u64| story.play([Rest::Leases, Rest::Idle, Rest::Fillers][at as usize], progress);
+    side_by_side(0..3, 2, one, |outcome| played.push(outcome));
+    let [leased, without, with] = &played[..] else { unreachable!("three were played") };
     let report =
         Report::begin("sim harvest --story", "", with.state_hash, without.failures.clone())
             .failures(with.failures.clone())
-            .played(2 * story.weeks * WEEK_DAYS * DAY_MS);
+            .failures(leased.failures.clone())
+            .played(3 * story.weeks * WEEK_DAYS * DAY_MS);
     let report = story.in_use(report, without, with);
     let report = story.sold(report, without, with);
+    let report = story.leased(report, without, leased);
     report.plots(story.plots(without, with)).finish()
 }
 
@@ -86,13 +102,16 @@ impl Story {
         self.nodes * NODE_GPUS
     }
 
-    fn play(self, filled: bool, progress: Progress<'_>) -> Played {
+    fn play(self, rest: Rest, progress: Progress<'_>) -> Played {
         let mut world = World::new(uniform_fabric(self.nodes, NODE_GPUS), PACE);
         for queue in ["main", "pretraining"] {
             world.ask(0, Command::SetQueue(QueueSpec::named(queue)));
         }
         world.ask(0, Command::Reserve(self.window(&world)));
-        if filled {
+        if rest == Rest::Leases {
+            buyer::open_market(&mut world, (PRICES[0].1 * 1e6).round() as u64, NOTICE_MS);
+        }
+        if rest == Rest::Fillers {
             fillers().into_iter().for_each(|filler| world.deploy(0, filler));
         }
         for Gang { at_ms, gpus, length_ms } in self.gangs() {
@@ -106,6 +125,13 @@ impl Story {
         }
         let mut evenings = vec![Evening::default()];
         for day in 1..=self.weeks * WEEK_DAYS {
+            for at_ms in ((day - 1) * DAY_MS..day * DAY_MS)
+                .step_by(BUY_MS as usize)
+                .filter(|_| rest == Rest::Leases)
+            {
+                world.run_for(at_ms + LOOK_MS / 2);
+                buyer::buy_all(&mut world);
+            }
             world.run_for(day * DAY_MS);
             evenings.push(Evening::of(&world));
             progress(1);
@@ -115,7 +141,17 @@ impl Story {
             waits_ms(world.ended().iter().filter(own))
         });
         let cluster = world.cluster();
+        let facts = || cluster.billing(None, 0).map(|record| &record.fact);
+        let gpu_ms = facts()
+            .map(|fact| if let Fact::Time { gpu_ms, .. } = fact { *gpu_ms } else { 0 })
+            .sum();
+        let leases = facts().filter(|fact| matches!(fact, Fact::Bought { .. })).count();
         Played {
+            leased: (
+                leases,
+                gpu_ms,
+                cluster.buyers().values().map(|buyer| buyer.ledger.micros()).sum(),
+            ),
             evenings,
             delays_ms,
             breaches: cluster.reservations().values().map(|one| one.breaches).sum(),
@@ -214,6 +250,29 @@ impl Story {
             report = report.case(case).figure("revenue", hours * price, "$");
         }
         report
+    }
+
+    fn leased(self, report: ReportMaker, without: &Played, leased: &Played) -> ReportMaker {
+        let (leases, gpu_ms, billed_micros) = leased.leased;
+        let all_gpu_ms = self.weeks * FREE_DAYS * DAY_MS * u64::from(self.gpus());
+        let last_s = |played: &Played, of: usize| seconds(percentile(&played.delays_ms[of], 100));
+        let promised_s = seconds(NOTICE_MS + rowen_state::MarketRules::default().hand_back_ms);
+        report
+            .case("spot leases")
+            .figure(
+                "utilisation_between_runs",
+                share(self.between_runs(leased, |at| at.gang_gpu_ms) + gpu_ms, all_gpu_ms),
+                "%",
+            )
+            .figure("leases", leases as f64, "leases")
+            .figure("sold", gpu_ms as f64 / HOUR_MS as f64, "GPU-h")
+            .figure("billed", billed_micros as f64 / 1e6, "$")
+            .figure("reserved_start_delay", last_s(leased, 1), "s")
+            .within_bar(leased.breaches == 0)
+            .beside("no leases", last_s(without, 1))
+            .figure("start_delay_max", last_s(leased, 0), "s")
+            .within_bar(last_s(leased, 0) <= last_s(without, 0) + promised_s)
+            .beside("no leases", last_s(without, 0))
     }
 
     fn plots(self, without: &Played, with: &Played) -> Vec<Plot> {

@@ -63,7 +63,10 @@ impl CellNode {
         // A reservation that has begun gives the node to its queue. Without a queue nothing may run there.
         let closed = |one: &&Reservation| !one.is_open() || one.spec.queue.is_none();
         let others = view.reserved(node.id).filter(closed);
-        let gone_by_ms = others.filter_map(|one| one.gone_by_ms(view.now_ms())).min();
+        let gone_by_ms = others
+            .filter_map(|one| one.gone_by_ms(view.now_ms()))
+            .chain(view.sold_from_ms(node.id))
+            .min();
         let gone_by_ms = gone_by_ms.unwrap_or(NEVER);
         let guests = Vec::new();
         let mut space = CellNode { all: none, open: none, host, used: false, gone_by_ms, guests };

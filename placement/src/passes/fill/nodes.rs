@@ -91,10 +91,11 @@ impl<'a> Wish<'a> {
         nodes.filter_map(|node| view.pos_of(*node))
     }
 
-    /// Whether an instance may start on a node: it does not pause there, and no reservation wants the node too soon.
+    /// Whether an instance may start on a node: it does not pause there, and no reservation or lease wants the node too soon.
     pub(super) fn may_begin(&self, draft: &Overlay<'_>, pos: NodePos) -> bool {
         let node = draft.rooms().node(pos);
         draft.view.kept_empty(node, self.stay.least_ms).is_none()
+            && !draft.view.is_sold_within(node, self.stay.least_ms)
             && !self.backoff.pauses(node, draft.view.now_ms())
     }
 
@@ -121,10 +122,10 @@ impl<'a> Wish<'a> {
 }
 
 impl Stay {
-    /// Whether some reservation wants its nodes too soon.
+    /// Whether some reservation wants its nodes too soon, or nodes are promised to leases.
     pub(super) fn is_kept_from_some(self, view: &Cluster) -> bool {
         let mut all = view.reservations().values();
-        all.any(|one| one.keeps_empty(view.now_ms(), self.least_ms))
+        all.any(|one| one.keeps_empty(view.now_ms(), self.least_ms)) || view.has_promises()
     }
 }
 

@@ -2,25 +2,18 @@
 //!
 //! The log says how far that has come, so a new leader goes on there. It may repeat the ends of the last second.
 
-use std::{process::Stdio, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
-use anyhow::{Context, ensure};
-use nix::{
-    sys::signal::{Signal, killpg},
-    unistd::Pid,
-};
 use rowen_api::v1;
 use rowen_planted::{Bug, planted};
 use rowen_state::{Cluster, Command, Ends, Job, Reader, Words};
-use tokio::{
-    io::AsyncWriteExt,
-    time::{Instant, sleep, timeout},
-};
+use tokio::time::{Instant, sleep};
 use tonic::Status;
 
 use super::lookup;
 use crate::{
-    convert, principal::Principal, rights, server::Server, services::shared::archive_status,
+    convert, principal::Principal, program, rights, server::Server,
+    services::shared::archive_status,
 };
 
 /// The program is killed after this.
@@ -42,7 +35,7 @@ pub(crate) async fn run(server: Arc<Server>, json: EndJson) {
         // After a restore from a backup, the id of a job may be given again.
         let input = json(&format!("{}-{}", job.id, job.ended_ms), &job);
         for attempt in 1..=TRIES {
-            let Err(error) = call(program, &input).await else { break };
+            let Err(error) = program::run(program, &input, LIMIT, None).await else { break };
             tracing::warn!(job = job.id, attempt, of = TRIES, "on_job_end failed: {error:#}");
             sleep(PAUSE).await;
         }
@@ -94,24 +87,4 @@ fn ended(server: &Server, view: &Cluster, number: u64) -> Result<Option<Job>, St
         }
         None => Ok(None),
     }
-}
-
-async fn call(program: &str, input: &str) -> anyhow::Result<()> {
-    let mut shell = tokio::process::Command::new("sh");
-    shell.args(["-c", program]).stdin(Stdio::piped()).stdout(Stdio::null());
-    let mut child = shell.process_group(0).kill_on_drop(true).spawn()?;
-    let group = Pid::from_raw(child.id().context("it has no process id")?.try_into()?);
-    let ended = timeout(LIMIT, async {
-        if let Some(mut stdin) = child.stdin.take() {
-            let _ = stdin.write_all(input.as_bytes()).await; // a program need not read its input
-        }
-        child.wait().await
-    });
-    let Ok(status) = ended.await else {
-        killpg(group, Signal::SIGKILL)?;
-        anyhow::bail!("it took longer than {} s", LIMIT.as_secs());
-    };
-    let status = status?;
-    ensure!(status.success(), "{status}");
-    Ok(())
 }

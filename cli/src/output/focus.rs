@@ -1,0 +1,157 @@
+//! An invoice as CSV in the columns of FOCUS, the FinOps Open Cost and Usage Specification.
+//!
+//! A reserved lease is a commitment there. Its time has two rows: a purchase, which is billed, and the use of what was
+//! purchased, which has the effective cost. So both kinds of cost add up to the invoice.
+
+use clap::ValueEnum;
+use rowen_api::v1::{Invoice, InvoiceRow};
+
+use super::csv::{harmless, lines};
+use super::words;
+
+/// The versions of FOCUS. They differ in what they call the seller.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Version {
+    /// The one that most tools load.
+    #[value(name = "1.2")]
+    V1_2,
+    /// The newest.
+    #[value(name = "1.4")]
+    V1_4,
+}
+
+/// The invoice. An empty cell is a null.
+pub(crate) fn csv(invoice: &Invoice, version: Version) -> String {
+    let is_committed = |row: &InvoiceRow| row.kind == "reserved" && row.charge != "credit";
+    let header = cells(invoice, &InvoiceRow::default(), Part::Whole, version)
+        .into_iter()
+        .map(|(name, _)| name.to_owned());
+    let rows = invoice.rows.iter().flat_map(|row| {
+        let parts: &[Part] =
+            if is_committed(row) { &[Part::Purchase, Part::Use] } else { &[Part::Whole] };
+        parts.iter().map(move |part| {
+            cells(invoice, row, *part, version).into_iter().map(|(_, cell)| cell).collect()
+        })
+    });
+    lines(&header.collect::<Vec<_>>(), rows)
+}
+
+/// Which part of a row of the invoice a row of FOCUS is.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Part {
+    Whole,
+    Purchase,
+    Use,
+}
+
+/// A number of millionths, with all six decimals.
+fn decimal(millionths: i128) -> String {
+    let (sign, all) = (if millionths < 0 { "-" } else { "" }, millionths.unsigned_abs());
+    format!("{sign}{}.{:06}", all / 1_000_000, all % 1_000_000)
+}
+
+fn cells(
+    invoice: &Invoice,
+    row: &InvoiceRow,
+    part: Part,
+    version: Version,
+) -> Vec<(&'static str, String)> {
+    let only = |is_so: bool, text: &str| if is_so { text.to_owned() } else { String::new() };
+    let category = match (row.charge.as_str(), part) {
+        ("correction", _) => "Adjustment",
+        ("credit", _) => "Credit",
+        (_, Part::Purchase) => "Purchase",
+        _ => "Usage",
+    };
+    let (is_priced, is_committed, is_time) =
+        (matches!(category, "Usage" | "Purchase"), part != Part::Whole, row.charge != "correction");
+    let is_consumed = category == "Usage" && row.charge == "usage";
+    let amount = i128::from(row.amount_micros);
+    let listed = if is_priced {
+        i128::from(row.gpu_ms) * i128::from(row.list_gpu_hour_micros) / 3_600_000
+    } else {
+        amount
+    };
+    let hours = format!(
+        "{}.{:012}",
+        row.gpu_ms / 3_600_000,
+        u128::from(row.gpu_ms % 3_600_000) * 1_000_000_000_000 / 3_600_000
+    );
+    let (lease, name, seller) = (
+        words::some(row.lease).map_or("jobs".into(), |id| format!("lease-{id}")),
+        harmless(row.name.clone()),
+        harmless(invoice.seller.clone()),
+    );
+    let sku = harmless(format!("{}/{}", row.gpu_model, row.kind));
+    let pricing = match (part, row.kind.as_str()) {
+        (Part::Use, _) => "Committed",
+        (_, "spot") => "Dynamic",
+        _ => "Standard",
+    };
+    let frequency = match category {
+        "Usage" => "Usage-Based",
+        "Purchase" => "Recurring",
+        _ => "One-Time",
+    };
+    let status = if row.charge == "usage" { "Used" } else { "Unused" };
+    let tags = serde_json::to_string(&row.tags).expect("texts are JSON");
+    let records: Vec<String> = row.records.iter().map(u64::to_string).collect();
+    let mut cells = vec![
+        ("BilledCost", decimal(if part == Part::Use { 0 } else { amount })),
+        ("EffectiveCost", decimal(if part == Part::Purchase { 0 } else { amount })),
+        ("ListCost", decimal(listed)),
+        ("ContractedCost", decimal(amount)),
+        ("BillingAccountId", invoice.tenant.clone()),
+        ("BillingAccountName", invoice.tenant.clone()),
+        ("BillingAccountType", "Tenant".into()),
+        ("BillingCurrency", "USD".into()),
+        ("BillingPeriodStart", words::utc(invoice.from_unix_ms)),
+        ("BillingPeriodEnd", words::utc(invoice.to_unix_ms)),
+        ("ChargePeriodStart", words::utc(row.from_unix_ms / 1_000 * 1_000)),
+        ("ChargePeriodEnd", words::utc(row.to_unix_ms.next_multiple_of(1_000))),
+        ("ChargeCategory", category.into()),
+        ("ChargeClass", only(!is_time, "Correction")),
+        (
+            "ChargeDescription",
+            if is_time { format!("{} of {} {lease}", row.charge, row.kind) } else { name.clone() },
+        ),
+        ("ChargeFrequency", frequency.into()),
+        ("PricingCategory", only(is_priced, pricing)),
+        ("PricingQuantity", only(is_priced, &hours)),
+        ("PricingUnit", only(is_priced, "GPU-Hours")),
+        ("ListUnitPrice", only(is_priced, &decimal(row.list_gpu_hour_micros.into()))),
+        ("ContractedUnitPrice", only(is_priced, &decimal(row.gpu_hour_micros.into()))),
+        ("ConsumedQuantity", only(is_consumed, &hours)),
+        ("ConsumedUnit", only(is_consumed, "GPU-Hours")),
+        ("CommitmentDiscountId", only(is_committed, &lease)),
+        (
+            "CommitmentDiscountName",
+            only(is_committed, if name.is_empty() { &lease } else { &name }),
+        ),
+        ("CommitmentDiscountCategory", only(is_committed, "Usage")),
+        ("CommitmentDiscountType", only(is_committed, "Reserved Lease")),
+        ("CommitmentDiscountStatus", only(part == Part::Use, status)),
+        ("CommitmentDiscountQuantity", only(is_committed, &hours)),
+        ("CommitmentDiscountUnit", only(is_committed, "GPU-Hours")),
+        ("CapacityReservationId", only(is_committed, &lease)),
+        ("CapacityReservationStatus", only(part == Part::Use, status)),
+        ("ServiceCategory", "Compute".into()),
+        ("ServiceSubcategory", "Other (Compute)".into()),
+        ("ServiceName", "GPU Leases".into()),
+        ("SkuId", only(is_priced, &sku)),
+        ("SkuMeter", only(is_priced, "GPU Time")),
+        ("SkuPriceId", only(is_priced, &format!("{sku}/{}", row.list_gpu_hour_micros))),
+        ("ResourceId", only(is_time, &lease)),
+        ("ResourceName", only(is_time, &name)),
+        ("ResourceType", only(is_time, if row.lease > 0 { "Lease" } else { "Jobs" })),
+        ("Tags", only(!row.tags.is_empty(), &tags)),
+        ("InvoiceId", only(invoice.is_final, &invoice.id)),
+        ("InvoiceIssuerName", seller.clone()),
+    ];
+    cells.extend(match version {
+        Version::V1_2 => [("ProviderName", seller.clone()), ("PublisherName", seller)],
+        Version::V1_4 => [("ServiceProviderName", seller.clone()), ("HostProviderName", seller)],
+    });
+    cells.push(("x_Records", records.join(" ")));
+    cells
+}

@@ -1,0 +1,42 @@
+//! An invoice on the screen.
+
+use rowen_api::v1::{Invoice, InvoiceRow};
+
+use super::market::money;
+use super::style::Style;
+use super::table::{columns_if_any, number, paragraphs, word};
+use super::words;
+
+/// `invoice`.
+pub(crate) fn show(invoice: &Invoice, Style { wide, colour }: Style) -> String {
+    let row = |row: &InvoiceRow| {
+        let of_time = |text: String| if row.charge != "correction" { text } else { String::new() };
+        let mut cells = vec![
+            number(of_time(words::some(row.lease).map_or("jobs".into(), |id| id.to_string()))),
+            word(&row.charge),
+            word(&row.kind),
+            word(&row.gpu_model),
+            number(of_time(format!("{:.3}", row.gpu_ms as f64 / 3.6e6))),
+            number(of_time(money(row.gpu_hour_micros))),
+            number(money(row.amount_micros)),
+            word(&row.name),
+        ];
+        cells.extend(
+            wide.then(|| {
+                word(row.records.iter().map(u64::to_string).collect::<Vec<_>>().join(","))
+            }),
+        );
+        cells
+    };
+    let mut header =
+        vec!["LEASE", "CHARGE", "KIND", "MODEL", "GPU-HOURS", "GPU-HOUR", "AMOUNT", "NAME"];
+    header.extend(wide.then_some("RECORDS"));
+    let span =
+        format!("{} to {}", words::utc(invoice.from_unix_ms), words::utc(invoice.to_unix_ms));
+    let draft = if invoice.is_final { "" } else { " so far; the month is not over" };
+    paragraphs([
+        format!("Invoice {} from {} to {}, for {span}", invoice.id, invoice.seller, invoice.tenant),
+        columns_if_any(&header, invoice.rows.iter().map(row).collect(), colour),
+        format!("Total: {}{draft}", money(invoice.total_micros)),
+    ])
+}

@@ -1,0 +1,125 @@
+//! Leases on the screen.
+
+use rowen_api::v1::{Lease, LeasedNode};
+
+use super::market::{kind, money};
+use super::quote::SHARED;
+use super::table::{columns, columns_if_any, number, page, paragraphs, state, word};
+use super::words;
+use crate::files::duration_text;
+use crate::moment;
+
+/// `lease list`.
+pub(crate) fn list(leases: &[Lease], colour: bool) -> String {
+    if leases.is_empty() {
+        return "No leases: `rowen offers` shows what is for sale.".into();
+    }
+    let row = |lease: &Lease| {
+        vec![
+            number(lease.id),
+            word(words::shortened(&lease.name, 24)),
+            word(&lease.tenant),
+            word(&lease.kind),
+            state(&lease.state),
+            number(lease.gpus),
+            number(lease.missing_gpus),
+            word(moment::both(lease.start_unix_ms)),
+            word(moment::both(lease.last_end_unix_ms)),
+            number(money(lease.amount_micros)),
+        ]
+    };
+    let header =
+        ["ID", "NAME", "TENANT", "KIND", "STATE", "GPUS", "MISSING", "FROM", "UNTIL", "PRICE"];
+    columns(&header, leases.iter().map(row).collect(), colour)
+}
+
+/// `lease show`.
+pub(crate) fn show(lease: &Lease, colour: bool) -> String {
+    let if_so = |is_so: bool, text: String| if is_so { text } else { String::new() };
+    let tags: Vec<String> =
+        lease.tags.iter().map(|(key, value)| format!("{key}={value}")).collect();
+    let pairs = [
+        ("Name", lease.name.clone()),
+        ("Tenant", lease.tenant.clone()),
+        (
+            "State",
+            format!(
+                "{}{}",
+                lease.state,
+                if lease.taken_back { ", taken back for a job" } else { "" }
+            ),
+        ),
+        ("Kind", kind(&lease.kind, lease.notice_ms)),
+        ("GPUs", format!("{} × {}", lease.gpus, lease.gpu_model)),
+        ("From", moment::both(lease.start_unix_ms)),
+        ("Until", moment::both(lease.end_unix_ms)),
+        (
+            "Repeats",
+            if_so(
+                lease.every_ms > 0,
+                format!(
+                    "every {} until {}",
+                    duration_text(lease.every_ms),
+                    moment::both(lease.last_end_unix_ms)
+                ),
+            ),
+        ),
+        ("Price", money(lease.amount_micros)),
+        ("Billed", if_so(lease.state == "ended", money(lease.billed_micros))),
+        ("On failure", if lease.credit_only { "credit" } else { "credit and replace" }.into()),
+        (
+            "Breaches",
+            if_so(
+                lease.breaches > 0,
+                format!(
+                    "{}; {} missing now",
+                    lease.breaches,
+                    words::count(lease.missing_gpus.into(), "GPU")
+                ),
+            ),
+        ),
+        (
+            "Failures",
+            if_so(
+                lease.failures > 0,
+                format!("{}; the last: {}", lease.failures, lease.last_failure),
+            ),
+        ),
+        ("Tags", tags.join(" ")),
+        ("Queue", lease.queue.clone()),
+    ];
+    let row = |node: &LeasedNode| {
+        let ssh = match node.ssh_port {
+            0 => node.ssh_error.clone(),
+            port => format!("ssh -p {port} {}@{}", node.ssh_user, node.host),
+        };
+        vec![word(&node.name), state(&node.state), word(ssh)]
+    };
+    let nodes =
+        columns_if_any(&["NODE", "STATE", "SSH"], lease.nodes.iter().map(row).collect(), colour);
+    paragraphs([page(&format!("Lease {}", lease.id), &pairs, colour), nodes])
+}
+
+/// What is said after a lease was bought, extended or ended.
+pub(crate) fn changed(done: &str, lease: &Lease) -> String {
+    let (id, until) = (lease.id, moment::both(lease.last_end_unix_ms));
+    match lease.state.as_str() {
+        "ended" => format!("{done} lease {id}. It has cost {}.", money(lease.billed_micros)),
+        "ending" => format!(
+            "{done} lease {id}. Its jobs have their notice, and it is billed until {until}."
+        ),
+        "given-up" => format!("{done} lease {id}. Its term is billed until {until} all the same."),
+        _ => {
+            let what = format!(
+                "{} × {} until {until}, for {}",
+                lease.gpus,
+                lease.gpu_model,
+                money(lease.amount_micros)
+            );
+            let shared = if lease.shares_network { format!("\n{SHARED}") } else { String::new() };
+            format!(
+                "{done} lease {id}: {what}. `rowen lease show {id}` says how far it is.{shared}"
+            )
+        }
+    }
+}

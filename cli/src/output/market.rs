@@ -1,0 +1,103 @@
+//! The price book, the rules of the market and buyers on the screen.
+
+use rowen_api::v1::{Buyer, Discount, MarketRules, Price};
+
+use super::table::{columns, number, page, state, word};
+use super::words;
+use crate::files::duration_text;
+use crate::moment;
+
+/// An amount: `$1.39`, `-$0.0004`.
+pub(crate) fn money(micros: impl Into<i128>) -> String {
+    let micros: i128 = micros.into();
+    let sign = if micros < 0 { "-" } else { "" };
+    format!("{sign}${}", words::dollars(micros.unsigned_abs() as u64))
+}
+
+/// A kind of lease, with the notice of a spot lease.
+pub(super) fn kind(kind: &str, notice_ms: u64) -> String {
+    if kind == "spot" {
+        format!("spot, {} notice", duration_text(notice_ms))
+    } else {
+        kind.to_owned()
+    }
+}
+
+fn hours(price: &Price) -> String {
+    price.hours.map_or("all".into(), |hours| format!("{}-{} UTC", hours.from, hours.to))
+}
+
+/// `price set`.
+pub(crate) fn price_set(price: &Price) -> String {
+    let what = format!("{} ({})", price.gpu_model, kind(&price.kind, price.notice_ms));
+    let within = price.hours.map_or(String::new(), |_| format!(" in the hours {}", hours(price)));
+    let from = words::some(price.from_unix_ms).map_or("now on".into(), moment::both);
+    match price.gpu_hour_micros {
+        0 => format!("{what} has no price{within} from {from}."),
+        micros => format!("{what} costs {} a GPU-hour{within} from {from}.", money(micros)),
+    }
+}
+
+/// `price list`.
+pub(crate) fn prices(prices: &[Price], colour: bool) -> String {
+    if prices.is_empty() {
+        return "Nothing has a price: set one with `rowen price set MODEL --kind spot --per-gpu-hour 1.39`.".into();
+    }
+    let discount = |one: &Discount| {
+        format!("{}={}%", duration_text(one.term_ms), f64::from(one.basis_points) / 100.0)
+    };
+    let row = |price: &Price| {
+        vec![
+            word(&price.gpu_model),
+            word(kind(&price.kind, price.notice_ms)),
+            word(hours(price)),
+            number(words::some(price.gpu_hour_micros).map_or("not sold".into(), money)),
+            state(&price.state),
+            word(moment::both(price.from_unix_ms)),
+            word(price.discounts.iter().map(discount).collect::<Vec<_>>().join(" ")),
+        ]
+    };
+    columns(
+        &["MODEL", "KIND", "HOURS", "GPU-HOUR", "STATE", "FROM", "DISCOUNTS"],
+        prices.iter().map(row).collect(),
+        colour,
+    )
+}
+
+/// `market`.
+pub(crate) fn rules(rules: &MarketRules, colour: bool) -> String {
+    let pairs = [
+        ("Seller", rules.seller().to_owned()),
+        ("Hand-over", duration_text(rules.hand_over_ms())),
+        ("Hand-back", duration_text(rules.hand_back_ms())),
+        ("Removes agent", rules.removes_agent().to_string()),
+        ("Replace after", duration_text(rules.replace_after_ms())),
+        ("Floor", money(rules.floor_micros())),
+        ("Max GPUs", rules.max_gpus.map_or("all".into(), |gpus| gpus.to_string())),
+        ("Queue", rules.queue().to_owned()),
+        ("Keep", duration_text(rules.keep_ms())),
+    ];
+    page("Rules of the market", &pairs, colour)
+}
+
+/// `buyer list`.
+pub(crate) fn buyers(buyers: &[Buyer], colour: bool) -> String {
+    if buyers.is_empty() {
+        return "No buyers: add one with `rowen buyer set TENANT --credit 1000`.".into();
+    }
+    let row = |one: &Buyer| {
+        let left = i128::from(one.credit_micros) - i128::from(one.owed_micros);
+        let amounts =
+            [one.credit_micros.into(), one.owed_micros.into(), left, one.billed_micros.into()];
+        [word(&one.tenant)]
+            .into_iter()
+            .chain(amounts.map(|micros| number(money(micros))))
+            .chain([word(one.kinds.join(","))])
+            .collect()
+    };
+    columns(
+        &["TENANT", "CREDIT", "OWED", "LEFT", "BILLED", "KINDS"],
+        buyers.iter().map(row).collect(),
+        colour,
+    )
+}

@@ -1,0 +1,107 @@
+//! Quotes and offers on the screen.
+
+use rowen_api::v1::{GetQuoteResponse, LeaseOffer, Quote};
+
+use super::market::{kind, money};
+use super::queue::shape;
+use super::table::{columns, number, page, paragraphs, word};
+use super::words;
+use crate::files::duration_text;
+use crate::moment;
+
+/// What a buyer has to know if the operator has no command for the hand-over.
+pub(super) const SHARED: &str =
+    "The nodes are not isolated: buyers share the network with each other and with the cluster.";
+
+fn command(quote: &Quote) -> String {
+    format!("rowen lease buy {}", quote.body.as_ref().map_or("", |body| &body.quote))
+}
+
+fn begins(quote: &Quote) -> String {
+    match quote.kind.as_str() {
+        "reserved" => moment::both(quote.start_unix_ms),
+        _ => format!("by {}", moment::both(quote.start_unix_ms)),
+    }
+}
+
+/// `quote`.
+pub(crate) fn quoted(quoted: &GetQuoteResponse, colour: bool) -> String {
+    let first = quoted
+        .quote
+        .as_ref()
+        .map_or_else(|| format!("No quote: {}.", quoted.why_not), |quote| one(quote, colour));
+    let head = if quoted.quote.is_some() { "Cheaper:" } else { "Instead:" };
+    let others = quoted.others.iter().map(|other| {
+        let what =
+            format!("{} of {}", other.shape.as_ref().map_or(String::new(), shape), other.gpu_model);
+        let terms = kind(&other.kind, other.notice_ms);
+        format!(
+            "\n  {} for {what}, {terms}, begins {}\n    {}",
+            money(other.amount_micros),
+            begins(other),
+            command(other)
+        )
+    });
+    let others = if quoted.others.is_empty() {
+        String::new()
+    } else {
+        format!("{head}{}", others.collect::<String>())
+    };
+    let shared = if quoted.shares_network && quoted.quote.is_some() { SHARED } else { "" };
+    paragraphs([first, others, shared.to_owned()])
+}
+
+fn one(quote: &Quote, colour: bool) -> String {
+    let mut term = duration_text(quote.duration_ms);
+    if quote.every_ms > 0 {
+        term += &format!(" every {}, {} times", duration_text(quote.every_ms), quote.times);
+    }
+    let pairs = [
+        ("Kind", kind(&quote.kind, quote.notice_ms)),
+        ("Nodes", words::shortened(&words::host_list(&quote.nodes), 200)),
+        ("Begins", begins(quote)),
+        ("For", term),
+        (
+            "Price",
+            format!(
+                "{}, at most {} a GPU-hour",
+                money(quote.amount_micros),
+                money(quote.highest_gpu_hour_micros)
+            ),
+        ),
+        (
+            "Holds until",
+            format!("{}, unless another buyer is quicker", moment::both(quote.holds_until_unix_ms)),
+        ),
+        ("To buy", command(quote)),
+    ];
+    page(&format!("Quote for {} × {}", quote.gpus, quote.gpu_model), &pairs, colour)
+}
+
+/// `offers`.
+pub(crate) fn offers(offers: &[LeaseOffer], colour: bool) -> String {
+    if offers.is_empty() {
+        return "Nothing is for sale.".into();
+    }
+    let row = |offer: &LeaseOffer| {
+        let (low, high) = (offer.lowest_gpu_hour_micros, offer.highest_gpu_hour_micros);
+        vec![
+            word(&offer.gpu_model),
+            word(offer.shape.as_ref().map_or(String::new(), shape)),
+            number(offer.gpus),
+            word(kind(&offer.kind, offer.notice_ms)),
+            number(if low == high {
+                money(low)
+            } else {
+                format!("{}-{}", money(low), money(high))
+            }),
+            word(moment::both(offer.start_unix_ms)),
+            word(offer.end_unix_ms.map_or("-".into(), moment::both)),
+        ]
+    };
+    columns(
+        &["MODEL", "SHAPE", "GPUS", "KIND", "GPU-HOUR", "FROM", "UNTIL"],
+        offers.iter().map(row).collect(),
+        colour,
+    )
+}

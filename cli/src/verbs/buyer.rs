@@ -1,0 +1,115 @@
+//! `buyer set`, `list`, `paid` and `correct`: who may buy, and what each owes.
+
+use clap::{Args, Subcommand};
+use rowen_api::v1::{AdjustRequest, ListBuyersRequest, SetBuyerRequest};
+use rowen_client::market;
+use rowen_state::LeaseKind;
+
+use super::session::Session;
+use crate::exit::Outcome;
+use crate::files;
+use crate::output::market as output;
+
+/// Verbs of buyers.
+#[derive(Debug, Subcommand)]
+pub(crate) enum BuyerVerb {
+    /// Let a tenant buy leases, or change what it may buy.
+    Set {
+        /// The tenant.
+        #[arg(value_name = "TENANT")]
+        tenant: String,
+        /// The most that it may owe, with its leases that are not billed yet. With 0 it can buy no more.
+        #[arg(long, value_name = "DOLLARS", value_parser = files::dollars)]
+        credit: Option<u64>,
+        /// The kinds of leases that it may buy. Left out: all.
+        #[arg(long, value_name = "KIND,...", value_delimiter = ',')]
+        kinds: Vec<LeaseKind>,
+    },
+    /// List buyers, with their credit and what they owe.
+    #[command(visible_alias = "ls")]
+    List,
+    /// Book a payment. It frees as much credit.
+    Paid(AmountArgs),
+    /// Add a row to this month's invoice. A negative amount is a refund.
+    Correct(AmountArgs),
+}
+
+/// An amount for a buyer.
+#[derive(Debug, Args)]
+pub(crate) struct AmountArgs {
+    /// The buyer.
+    #[arg(value_name = "TENANT")]
+    tenant: String,
+    /// Dollars.
+    #[arg(value_name = "DOLLARS", allow_negative_numbers = true, value_parser = signed)]
+    amount: i64,
+    /// What it is for. The buyer sees it.
+    #[arg(long, value_name = "TEXT")]
+    reason: String,
+}
+
+/// `buyer …`.
+pub(super) async fn run(session: &mut Session, verb: BuyerVerb) -> Outcome {
+    match verb {
+        BuyerVerb::Set { tenant, credit, kinds } => {
+            let kinds = kinds.into_iter().map(|kind| kind.as_str().to_owned()).collect();
+            let request = SetBuyerRequest {
+                request: session.client.request_id(),
+                tenant: tenant.clone(),
+                credit_micros: credit,
+                kinds,
+            };
+            let index = session
+                .client
+                .call(request, |ch, r| async move { market(ch).set_buyer(r).await })
+                .await?
+                .index;
+            let said = format!(
+                "Set buyer {tenant}. `rowen token create NAME --role buyer --tenant {tenant}` lets it in."
+            );
+            session.changed("buyer", &tenant, index, &said)
+        }
+        BuyerVerb::List => {
+            let listed = session
+                .client
+                .call(ListBuyersRequest {}, |ch, r| async move { market(ch).list_buyers(r).await })
+                .await?;
+            session.print(&listed, |listed| output::buyers(&listed.buyers, session.out.colour))
+        }
+        BuyerVerb::Paid(args) => adjust(session, args, true).await,
+        BuyerVerb::Correct(args) => adjust(session, args, false).await,
+    }
+}
+
+async fn adjust(
+    session: &mut Session,
+    AmountArgs { tenant, amount, reason }: AmountArgs,
+    is_payment: bool,
+) -> Outcome {
+    let request = AdjustRequest {
+        request: session.client.request_id(),
+        tenant: tenant.clone(),
+        amount_micros: amount,
+        is_payment,
+        reason,
+    };
+    let index = session
+        .client
+        .call(request, |ch, r| async move { market(ch).adjust(r).await })
+        .await?
+        .index;
+    let what = if is_payment { "payment" } else { "correction" };
+    session.changed(
+        "buyer",
+        &tenant,
+        index,
+        &format!("Booked a {what} of {} for {tenant}.", output::money(amount)),
+    )
+}
+
+fn signed(text: &str) -> Result<i64, String> {
+    let (sign, plain) = text.strip_prefix('-').map_or((1, text), |plain| (-1, plain));
+    i64::try_from(files::dollars(plain)?)
+        .map(|micros| sign * micros)
+        .map_err(|_| format!("{text} is too large"))
+}

@@ -1,0 +1,75 @@
+//! `invoice` and `usage export`: what buyers are billed.
+
+use std::process::ExitCode;
+
+use clap::{Args, Subcommand};
+use rowen_api::v1::{GetInvoiceRequest, ReadBillingRequest};
+use rowen_client::{line, market};
+
+use super::session::Session;
+use crate::exit::{DONE, Outcome};
+use crate::output::focus::{self, Version};
+use crate::output::invoice as output;
+
+/// `invoice`.
+#[derive(Debug, Args)]
+pub(crate) struct InvoiceArgs {
+    /// The buyer. Buyers may leave it out.
+    #[arg(long, value_name = "TENANT")]
+    tenant: Option<String>,
+    /// The month, in UTC: 2026-12. Left out: this one, so far.
+    #[arg(long, value_name = "YYYY-MM")]
+    month: Option<String>,
+    /// Print CSV with the columns of this version of FOCUS, the FinOps Foundation's format for bills.
+    #[arg(long, value_name = "VERSION")]
+    focus: Option<Version>,
+}
+
+/// Verbs of billing records.
+#[derive(Debug, Subcommand)]
+pub(crate) enum UsageVerb {
+    /// Print billing records, the oldest first, each as a CloudEvent on one line.
+    Export {
+        /// Only those of this buyer.
+        #[arg(long, value_name = "TENANT")]
+        tenant: Option<String>,
+        /// Only those after this number, which is `data.record` of an event.
+        #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
+        after: u64,
+    },
+}
+
+/// `invoice`.
+pub(super) async fn invoice(session: &mut Session, args: InvoiceArgs) -> Outcome {
+    let request = GetInvoiceRequest {
+        tenant: args.tenant.unwrap_or_default(),
+        month: args.month.unwrap_or_default(),
+    };
+    let invoice = session
+        .client
+        .call(request, |ch, r| async move { market(ch).get_invoice(r).await })
+        .await?;
+    match args.focus {
+        Some(version) => line(&focus::csv(&invoice, version)).map(|()| ExitCode::from(DONE)),
+        None => session.print(&invoice, |invoice| output::show(invoice, session.out.style())),
+    }
+}
+
+/// `usage …`.
+pub(super) async fn usage(
+    session: &mut Session,
+    UsageVerb::Export { tenant, after }: UsageVerb,
+) -> Outcome {
+    let mut request = ReadBillingRequest { tenant: tenant.unwrap_or_default(), after };
+    loop {
+        let page = session
+            .client
+            .call(request.clone(), |ch, r| async move { market(ch).read_billing(r).await })
+            .await?;
+        if page.events.is_empty() {
+            return Ok(ExitCode::from(DONE));
+        }
+        line(&page.events.join("\n"))?;
+        request.after = page.last;
+    }
+}

@@ -1,0 +1,118 @@
+//! `price set`, `price list`: the price book.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use rowen_api::v1::{Discount, Hours, ListPricesRequest, Price, SetPriceRequest};
+use rowen_client::market;
+use rowen_state::LeaseKind;
+
+use super::session::Session;
+use crate::exit::{Outcome, UsageError};
+use crate::files::{self, Moment};
+use crate::output::market as output;
+
+/// The notice of a spot price that names none.
+const NOTICE: Duration = Duration::from_secs(120);
+
+/// Verbs of the price book.
+#[derive(Debug, Subcommand)]
+pub(crate) enum PriceVerb {
+    /// Add a price. It follows the last one with the same model, kind, notice and hours. Leases keep their prices.
+    Set(SetArgs),
+    /// List the prices that hold, and those that are to come.
+    #[command(visible_alias = "ls")]
+    List {
+        /// Also those that were followed by others.
+        #[arg(short = 'a', long)]
+        all: bool,
+    },
+}
+
+/// `price set`.
+#[derive(Debug, Args)]
+pub(crate) struct SetArgs {
+    /// The GPU model.
+    #[arg(value_name = "MODEL")]
+    model: String,
+    /// spot, on-demand or reserved.
+    #[arg(long, value_name = "KIND")]
+    kind: LeaseKind,
+    /// Dollars for one GPU and one hour. 0: this is no longer sold.
+    #[arg(long, value_name = "DOLLARS", value_parser = files::dollars)]
+    per_gpu_hour: u64,
+    /// How long before a spot lease is taken back its buyer is told. Left out: 2m.
+    #[arg(long, value_name = "TIME", value_parser = files::duration)]
+    notice: Option<Duration>,
+    /// Only in these hours of the day, in UTC: 22-6. It goes before a price for the whole day.
+    #[arg(long, value_name = "FROM-TO", value_parser = hours)]
+    hours: Option<Hours>,
+    /// From when it holds: 2027-01-01 00:00 (UTC) or +7d. Left out: now.
+    #[arg(long, value_name = "TIME", value_parser = files::moment)]
+    from: Option<Moment>,
+    /// A discount for leases of at least this term: 30d=10%. It may be given several times.
+    #[arg(long, value_name = "TERM=PERCENT", value_parser = discount)]
+    discount: Vec<Discount>,
+}
+
+/// `price …`.
+pub(super) async fn run(session: &mut Session, verb: PriceVerb) -> Outcome {
+    match verb {
+        PriceVerb::Set(args) => set(session, args).await,
+        PriceVerb::List { all } => {
+            let list = |ch, r| async move { market(ch).list_prices(r).await };
+            let listed = session.client.call(ListPricesRequest { all }, list).await?;
+            session.print(&listed, |listed| output::prices(&listed.prices, session.out.colour))
+        }
+    }
+}
+
+async fn set(session: &mut Session, args: SetArgs) -> Outcome {
+    if args.notice.is_some() && args.kind != LeaseKind::Spot {
+        return Err(
+            UsageError("--notice: only spot leases are taken back; leave it out".into()).into()
+        );
+    }
+    let notice = args.notice.or((args.kind == LeaseKind::Spot).then_some(NOTICE));
+    let price = Price {
+        gpu_model: args.model,
+        kind: args.kind.as_str().into(),
+        notice_ms: notice.map_or(0, |notice| notice.as_millis() as u64),
+        hours: args.hours,
+        from_unix_ms: args.from.map_or(0, |from| from.unix_ms),
+        gpu_hour_micros: args.per_gpu_hour,
+        discounts: args.discount,
+        state: String::new(),
+    };
+    let (model, said) = (price.gpu_model.clone(), output::price_set(&price));
+    let request = SetPriceRequest { request: session.client.request_id(), price: Some(price) };
+    let index = session
+        .client
+        .call(request, |ch, r| async move { market(ch).set_price(r).await })
+        .await?
+        .index;
+    session.changed("gpu_model", &model, index, &said)
+}
+
+fn hours(text: &str) -> Result<Hours, String> {
+    let hour = |text: &str| {
+        text.strip_suffix(":00").unwrap_or(text).parse::<u32>().ok().filter(|hour| *hour <= 24)
+    };
+    let both = text
+        .split_once('-')
+        .and_then(|(from, to)| Some(Hours { from: hour(from)? % 24, to: hour(to)? % 24 }));
+    both.ok_or_else(|| format!("{text:?} is not two full hours; write them like 22-6"))
+}
+
+fn discount(text: &str) -> Result<Discount, String> {
+    let wrong =
+        || format!("{text:?} is not a term and a percentage; write one like 30d=10% or 1y=22.5%");
+    let (term, percent) = text.split_once('=').ok_or_else(wrong)?;
+    let millionths = percent.strip_suffix('%').and_then(|percent| files::dollars(percent).ok());
+    let basis_points =
+        millionths.filter(|all| all % 10_000 == 0).and_then(|all| u32::try_from(all / 10_000).ok());
+    Ok(Discount {
+        term_ms: files::duration(term)?.as_millis() as u64,
+        basis_points: basis_points.ok_or_else(wrong)?,
+    })
+}

@@ -1,0 +1,75 @@
+//! A buyer for simulations, who leases as spot whatever is offered now.
+
+use rowen_placement::{Begin, Inquiry, offers, quote};
+use rowen_state::{
+    BuyerSpec, Command, GuaranteedShape, HOUR_MS, LeaseKind, Order, Price, Trade, Windows,
+};
+use rowen_topology::Level;
+
+use crate::sim::World;
+
+const TENANT: &str = "buyer";
+/// The most nodes of a lease, and its longest time.
+const NODES: u32 = 16;
+const LONGEST_MS: u64 = 24 * HOUR_MS;
+
+fn trade(world: &mut World, trade: Trade) {
+    world.ask_now(Command::Trade(Box::new(trade)));
+}
+
+/// Sets the spot price of the fleet's GPUs, and lets the buyer in.
+pub(super) fn open_market(world: &mut World, micros: u64, notice_ms: u64) {
+    let model = world
+        .cluster()
+        .nodes()
+        .values()
+        .next()
+        .map(|node| node.gpu_model.clone())
+        .unwrap_or_default();
+    let kind = LeaseKind::Spot;
+    trade(
+        world,
+        Trade::SetPrice(Price {
+            model,
+            kind,
+            notice_ms,
+            hours: None,
+            from_ms: 0,
+            micros,
+            discounts: Vec::new(),
+        }),
+    );
+    trade(
+        world,
+        Trade::SetBuyer(BuyerSpec {
+            tenant: TENANT.into(),
+            credit_micros: 1 << 56,
+            kinds: vec![kind],
+        }),
+    );
+}
+
+/// Asks for quotes and buys them, until nothing that is offered is left.
+pub(super) fn buy_all(world: &mut World) {
+    for offer in offers(world.cluster()).0 {
+        let duration_ms =
+            offer.end_ms.map_or(LONGEST_MS, |end_ms| LONGEST_MS.min(end_ms - offer.start_ms));
+        let mut left = offer.shape.count * offer.shape.nodes.unwrap_or(0);
+        while left > 0 {
+            let shape = GuaranteedShape { count: left.min(NODES), level: Level::Node, nodes: None };
+            let (windows, kind) = (Windows::once(0, duration_ms), offer.kind);
+            let asked = Inquiry {
+                shape,
+                model: None,
+                kind,
+                notice_ms: None,
+                begin: Begin::Now,
+                windows,
+                max_micros: None,
+            };
+            let Ok(quoted) = quote(world.cluster(), &asked).quote else { break };
+            trade(world, Trade::Buy(Order { tenant: TENANT.into(), ..quoted.order }));
+            left -= shape.count;
+        }
+    }
+}

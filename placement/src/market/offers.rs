@@ -1,0 +1,141 @@
+//! Offers: what is for sale now and later. Each node is offered for the first gap that it has between gangs, leases
+//! and reservations.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rowen_state::{Cluster, GuaranteedShape, LeaseKind, Tariff, Windows, Wish};
+use rowen_topology::{Level, NodePos};
+
+use super::{
+    quote::{MINUTE_MS, handed_over_ms, soonest_ms},
+    stock::Stock,
+};
+use crate::grant::NEVER;
+
+/// A shorter gap is not offered.
+const LEAST_MS: u64 = 10 * MINUTE_MS;
+/// So many leases and reservations of a node are passed over in the search for a gap.
+const HOPS: usize = 16;
+/// The most offers. The earliest ones are kept.
+const MOST: usize = 1_000;
+
+/// Nodes that are for sale in a window, whole or in any part.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Offered {
+    /// The GPU model.
+    pub model: String,
+    /// The kind of lease. The same nodes may be offered as several kinds.
+    pub kind: LeaseKind,
+    /// The notice of a spot lease. 0 for other kinds.
+    pub notice_ms: u64,
+    /// The nodes, by blocks.
+    pub shape: GuaranteedShape,
+    /// Their GPUs.
+    pub gpus: u32,
+    /// The earliest start of a lease.
+    pub start_ms: u64,
+    /// The latest end. Notice and hand-back are then over before the nodes are needed. `None`: nothing needs them yet.
+    pub end_ms: Option<u64>,
+    /// The lowest and the highest price of a GPU-hour during a day, without discounts.
+    pub price_micros: (u64, u64),
+}
+
+/// All offers, the earliest first, and the GPUs of each model that a lease could take now.
+pub fn offers(view: &Cluster) -> (Vec<Offered>, BTreeMap<String, u64>) {
+    let (stock, index, rules) = (Stock::new(view), view.index(), &view.market().rules);
+    let prices = view.market().prices_at(view.now_ms());
+    let sold: BTreeSet<_> =
+        prices.iter().map(|price| (&*price.model, price.kind, price.notice_ms)).collect();
+    let range = |terms| {
+        let day = Tariff::of(&prices, terms, 0).by_hour.map(|(_, micros)| micros);
+        let day = || day.into_iter().filter(|micros| *micros >= rules.floor_micros.max(1));
+        Some((terms, (day().min()?, day().max()?)))
+    };
+    let sold: Vec<_> = sold.into_iter().filter_map(range).collect();
+    let (now_ms, reserved_ms) = (handed_over_ms(view), soonest_ms(view));
+
+    let is_sold = |pos: &NodePos| {
+        sold.iter().any(|((model, ..), _)| *model == index.model_name(index.model(*pos)))
+    };
+    let gaps =
+        stock.positions().filter(is_sold).filter_map(|pos| Some((gap(&stock, pos, now_ms)?, pos)));
+    let mut gaps: Vec<_> = gaps.collect();
+    gaps.sort_unstable_by_key(|((start_ms, end_ms), pos)| (*start_ms, NEVER - end_ms, *pos));
+    let mut left = rules.max_gpus.map_or(u64::MAX, |most| most.saturating_sub(view.sold_gpus()));
+    let (mut blocks, mut now) = (BTreeMap::new(), BTreeMap::new());
+    for (window, pos) in gaps {
+        let (model, gpus) = (index.model_name(index.model(pos)), index.gpu_count(pos));
+        let Some(rest) = left.checked_sub(gpus.into()) else { break };
+        left = rest;
+        *blocks.entry((window, model, gpus, index.domain_of(pos, Level::Block))).or_insert(0u32) +=
+            1;
+        *now.entry(model.to_owned()).or_default() +=
+            if window.0 == now_ms { u64::from(gpus) } else { 0 };
+    }
+    let mut shapes = BTreeMap::new();
+    for ((window, model, gpus, _), nodes) in blocks {
+        *shapes.entry((window, model, gpus, nodes)).or_insert(0) += 1;
+    }
+    let all = shapes.into_iter().flat_map(|(((start_ms, end_ms), model, gpus, nodes), count)| {
+        sold.iter().filter(move |((own, ..), _)| *own == model).filter_map(
+            move |&((_, kind, notice_ms), price_micros)| {
+                let start_ms = match kind {
+                    LeaseKind::Reserved => start_ms.max(reserved_ms),
+                    _ => Some(start_ms).filter(|start_ms| *start_ms == now_ms)?,
+                };
+                (start_ms + notice_ms < end_ms).then(|| Offered {
+                    model: model.to_owned(),
+                    kind,
+                    notice_ms,
+                    shape: GuaranteedShape { count, level: Level::Block, nodes: Some(nodes) },
+                    gpus: count * nodes * u32::from(gpus),
+                    start_ms,
+                    end_ms: (end_ms != NEVER).then_some(end_ms),
+                    price_micros,
+                })
+            },
+        )
+    });
+    (all.take(MOST).collect(), now)
+}
+
+/// The first window that a lease could have on a node. `now_start_ms` is the start of one that is bought now.
+fn gap(stock: &Stock<'_>, pos: NodePos, now_start_ms: u64) -> Option<(u64, u64)> {
+    let (view, rules) = (stock.view, &stock.view.market().rules);
+    let mut take_ms = stock.clear_of_gangs_ms(pos)?;
+    let node = view.node_at(pos);
+    let taken = || {
+        let reserved = view.reserved(node.id).map(|one| one.spec.windows());
+        view.promises(pos).iter().map(|promise| promise.span).chain(reserved)
+    };
+    for _ in 0..HOPS {
+        let next = taken()
+            .filter_map(|one| {
+                one.after(take_ms).map(|start_ms| (start_ms, start_ms + one.duration_ms))
+            })
+            .min();
+        let needed_ms = next.map_or(NEVER, |(start_ms, _)| start_ms).min(stock.run_ms(pos));
+        let start_ms = match take_ms == view.now_ms() {
+            true => now_start_ms,
+            false => {
+                (take_ms + rules.hand_over_ms).next_multiple_of(MINUTE_MS).max(now_start_ms + 1)
+            }
+        };
+        let end_ms = if needed_ms == NEVER {
+            NEVER
+        } else {
+            needed_ms.saturating_sub(rules.hand_back_ms) / MINUTE_MS * MINUTE_MS
+        };
+        if start_ms + LEAST_MS <= end_ms {
+            let wish = Wish {
+                lease: None,
+                span: Windows::once(take_ms, LEAST_MS),
+                take_ms,
+                is_punctual: false,
+            };
+            return view.is_for_sale(node, &wish).then_some((start_ms, end_ms));
+        }
+        take_ms = next?.1;
+    }
+    None
+}

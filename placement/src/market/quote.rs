@@ -1,0 +1,307 @@
+//! A quote: which nodes a buyer can have, from when, for how much, and what else would be cheaper or free.
+
+use std::collections::BTreeSet;
+
+use rowen_state::{
+    Cluster, GuaranteedShape, HOUR_MS, Labels, LeaseKind, NoSale, NodeId, Order, QUOTE_MS, Windows,
+    Wish,
+};
+use rowen_topology::Level;
+
+use super::stock::Stock;
+
+pub(super) const MINUTE_MS: u64 = 60_000;
+/// The most starts that are tried for one inquiry.
+const TRIES: usize = 8;
+/// The most alternatives with another model, kind or notice.
+const OTHERS: usize = 3;
+
+/// When a lease is to begin.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Begin {
+    /// As soon as it can.
+    Now,
+    /// At this unix time.
+    At(u64),
+    /// When it is cheapest, at this unix time at the latest.
+    Before(u64),
+}
+
+/// What a buyer asks for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Inquiry {
+    /// The nodes.
+    pub shape: GuaranteedShape,
+    /// The GPU model. `None`: the cheapest that has room.
+    pub model: Option<String>,
+    /// The kind of lease.
+    pub kind: LeaseKind,
+    /// The notice of a spot lease. `None`: the longest that has a price.
+    pub notice_ms: Option<u64>,
+    /// When it begins. Only a reserved lease can begin later.
+    pub begin: Begin,
+    /// The length and the repetition of its windows. Their start does not count.
+    pub windows: Windows,
+    /// The most that a GPU-hour may cost.
+    pub max_micros: Option<u64>,
+}
+
+/// What can be bought.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Quote {
+    /// What buys it, once it has a tenant.
+    pub order: Order,
+    /// The shape of the nodes.
+    pub shape: GuaranteedShape,
+    /// Their GPU model.
+    pub model: String,
+    /// Their GPUs.
+    pub gpus: u32,
+    /// The highest price of a GPU-hour in its windows.
+    pub highest_micros: u64,
+    /// Until then it can be bought, if no other buyer is quicker.
+    pub holds_until_ms: u64,
+}
+
+/// How an alternative differs from what was asked for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Differs {
+    /// It begins later.
+    Later,
+    /// Its nodes may lie anywhere.
+    Shape,
+    /// It has another GPU model.
+    Model,
+    /// It is of another kind, or has another notice.
+    Terms,
+}
+
+/// The answer to an inquiry.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Quoted {
+    /// What was asked for, or why that is not to be had.
+    pub quote: Result<Quote, NoSale>,
+    /// What would be cheaper, or could be had instead.
+    pub others: Vec<(Differs, Quote)>,
+}
+
+/// A GPU model, a kind and a notice.
+type Terms<'a> = (&'a str, LeaseKind, u64);
+
+/// Answers an inquiry. The same view always gives the same answer.
+pub fn quote(view: &Cluster, inquiry: &Inquiry) -> Quoted {
+    let prices = view.market().prices_at(view.now_ms());
+    let sold: BTreeSet<Terms<'_>> =
+        prices.iter().map(|price| (&*price.model, price.kind, price.notice_ms)).collect();
+    let desk = Desk { stock: Stock::new(view), inquiry, soonest_ms: soonest_ms(view) };
+    let is_model =
+        |model: &str| inquiry.model.as_ref().is_none_or(|own| own.eq_ignore_ascii_case(model));
+    let fitting =
+        || sold.iter().filter(|(model, kind, _)| is_model(model) && *kind == inquiry.kind);
+    let notice_ms = inquiry.notice_ms.or_else(|| fitting().map(|(.., notice_ms)| *notice_ms).max());
+    let (asked, rest): (Vec<Terms<'_>>, Vec<Terms<'_>>) = sold.iter().partition(|terms| {
+        is_model(terms.0) && (terms.1, Some(terms.2)) == (inquiry.kind, notice_ms)
+    });
+    let starts = desk.starts(inquiry.kind, inquiry.begin);
+    let quote = desk.cheapest(inquiry.shape, &asked, &starts, u64::MAX);
+
+    let below =
+        quote.as_ref().map_or(u64::MAX, |quote| quote.order.amount_micros / u64::from(quote.gpus));
+    let mut others = Vec::new();
+    let reserved: Vec<Terms<'_>> = sold
+        .iter()
+        .copied()
+        .filter(|(model, kind, _)| is_model(model) && *kind == LeaseKind::Reserved)
+        .collect();
+    let first_ms = starts.iter().copied().min().unwrap_or(0).max(desk.soonest_ms);
+    let later = match quote {
+        Err(NoSale::Taken) => desk.free_times(first_ms, u64::MAX),
+        _ => hours(first_ms, first_ms + 24 * HOUR_MS).collect(),
+    };
+    others.extend(
+        desk.cheapest(inquiry.shape, &reserved, &later, below).map(|one| (Differs::Later, one)),
+    );
+    if let (Err(NoSale::Taken), Some(nodes)) = (&quote, inquiry.shape.nodes) {
+        let anywhere = GuaranteedShape {
+            count: inquiry.shape.count.saturating_mul(nodes),
+            level: Level::Node,
+            nodes: None,
+        };
+        others.extend(
+            desk.cheapest(anywhere, &asked, &starts, below).map(|one| (Differs::Shape, one)),
+        );
+    }
+    let may_be_now = inquiry.windows.every_ms.is_none() && !matches!(inquiry.begin, Begin::At(_));
+    let rest = rest.into_iter().filter(|(model, kind, _)| match is_model(model) {
+        true => may_be_now || *kind == LeaseKind::Reserved,
+        false => *kind == inquiry.kind,
+    });
+    let found = rest.filter_map(|terms| {
+        let differs = if is_model(terms.0) { Differs::Terms } else { Differs::Model };
+        let starts = desk.starts(terms.1, inquiry.begin);
+        Some((differs, desk.cheapest(inquiry.shape, &[terms], &starts, below).ok()?))
+    });
+    others.extend(found.take(OTHERS));
+    Quoted { quote, others }
+}
+
+/// Whether a gang that waits is to get one of these nodes before the hand-back is over of a lease that ends at `end_ms`.
+pub fn delays_a_run(view: &Cluster, nodes: &[NodeId], end_ms: u64) -> bool {
+    let (stock, until_ms) =
+        (Stock::new(view), end_ms.saturating_add(view.market().rules.hand_back_ms));
+    nodes.iter().filter_map(|node| view.pos_of(*node)).any(|pos| stock.run_ms(pos) < until_ms)
+}
+
+/// When the nodes of any filler could be handed over, if it were told now.
+pub(super) fn handed_over_ms(view: &Cluster) -> u64 {
+    view.now_ms() + view.longest_clear_ms() + view.market().rules.hand_over_ms
+}
+
+/// The first start of a reserved lease that leaves a minute to buy it.
+pub(super) fn soonest_ms(view: &Cluster) -> u64 {
+    (handed_over_ms(view) + MINUTE_MS).next_multiple_of(MINUTE_MS)
+}
+
+/// The full hours after one time, up to another.
+fn hours(after_ms: u64, until_ms: u64) -> impl Iterator<Item = u64> {
+    (after_ms / HOUR_MS + 1..=until_ms / HOUR_MS).map(|hour| hour * HOUR_MS)
+}
+
+struct Desk<'a> {
+    stock: Stock<'a>,
+    inquiry: &'a Inquiry,
+    soonest_ms: u64,
+}
+
+impl Desk<'_> {
+    /// The starts that are worth a look.
+    fn starts(&self, kind: LeaseKind, begin: Begin) -> Vec<u64> {
+        match (kind, begin) {
+            (LeaseKind::Reserved, Begin::Now) => vec![self.soonest_ms],
+            (LeaseKind::Reserved, Begin::At(start_ms)) => vec![start_ms],
+            (LeaseKind::Reserved, Begin::Before(last_ms)) => {
+                let first_ms = self.soonest_ms.min(last_ms);
+                let day = hours(first_ms, last_ms.min(first_ms + 24 * HOUR_MS));
+                day.chain(self.free_times(first_ms, last_ms)).chain([first_ms, last_ms]).collect()
+            }
+            _ => vec![handed_over_ms(self.stock.view)],
+        }
+    }
+
+    /// Some of the times in a span at which nodes come free and could be handed over, the last of them included.
+    fn free_times(&self, after_ms: u64, until_ms: u64) -> Vec<u64> {
+        let view = self.stock.view;
+        let promised = self
+            .stock
+            .positions()
+            .flat_map(|pos| view.promises(pos))
+            .map(|promise| promise.span.end_ms());
+        let reserved = view.reservations().values().map(|one| one.end_ms());
+        let gangs = self.stock.positions().filter_map(|pos| self.stock.clear_of_gangs_ms(pos));
+        let start_ms =
+            |free_ms: u64| (free_ms + view.market().rules.hand_over_ms).next_multiple_of(MINUTE_MS);
+        let all = promised.chain(reserved).chain(gangs).map(start_ms);
+        let mut all: Vec<u64> =
+            all.filter(|at_ms| (after_ms + 1..=until_ms).contains(at_ms)).collect();
+        all.sort_unstable();
+        all.dedup();
+        let step = all.len().div_ceil(TRIES).max(1);
+        all.into_iter().rev().step_by(step).collect()
+    }
+
+    /// The cheapest quote with one of these terms and starts, if a GPU costs less than `below_micros`. Of equally cheap
+    /// ones it is the earliest.
+    fn cheapest(
+        &self,
+        shape: GuaranteedShape,
+        terms: &[Terms<'_>],
+        starts: &[u64],
+        below_micros: u64,
+    ) -> Result<Quote, NoSale> {
+        let (view, mut why_not, mut priced) = (self.stock.view, NoSale::NoPrice, Vec::new());
+        for (terms, first_ms) in
+            terms.iter().flat_map(|terms| starts.iter().map(move |at_ms| (*terms, *at_ms)))
+        {
+            match view.priced(terms, 1, Windows { first_ms, ..self.inquiry.windows }, view.now_ms())
+            {
+                Ok((_, _, highest))
+                    if self.inquiry.max_micros.is_some_and(|most| highest > most) =>
+                {
+                    why_not = NoSale::AboveMax
+                }
+                // Rounding may make the same price seem a little lower for one GPU than for all.
+                Ok((_, micros, _)) if micros.saturating_add(24) < below_micros => {
+                    priced.push((micros, first_ms, terms))
+                }
+                _ => {}
+            }
+        }
+        priced.sort_unstable();
+        // Where the cheap starts have no room, the last ones are the most likely to have some.
+        let last = priced.iter().skip(TRIES).max_by_key(|(_, first_ms, _)| *first_ms);
+        for (_, first_ms, terms) in priced.iter().take(TRIES).chain(last) {
+            match self.seat(shape, *terms, *first_ms) {
+                Ok(quote) => return Ok(quote),
+                Err(why) => why_not = why,
+            }
+        }
+        Err(why_not)
+    }
+
+    fn seat(
+        &self,
+        shape: GuaranteedShape,
+        terms: Terms<'_>,
+        first_ms: u64,
+    ) -> Result<Quote, NoSale> {
+        let (view, (model, kind, notice_ms)) = (self.stock.view, terms);
+        let (now_ms, rules, is_reserved) =
+            (view.now_ms(), &view.market().rules, kind == LeaseKind::Reserved);
+        if self.inquiry.windows.duration_ms <= notice_ms {
+            return Err(NoSale::AllNotice);
+        }
+        if first_ms < now_ms + rules.hand_over_ms {
+            return Err(NoSale::TooSoon { least_s: (self.soonest_ms - now_ms).div_ceil(1_000) });
+        }
+        let windows = Windows { first_ms, ..self.inquiry.windows };
+        let span = windows.padded(
+            if is_reserved { rules.hand_over_ms } else { first_ms - now_ms },
+            rules.hand_back_ms,
+        );
+        let wish = Wish { lease: None, span, take_ms: span.first_ms, is_punctual: is_reserved };
+        let id = view.index().model_id(model).ok_or(NoSale::Taken)?;
+        let nodes = self.stock.pick(shape, id, &wish).ok_or(NoSale::Taken)?;
+        let gpus = nodes
+            .iter()
+            .filter_map(|node| view.nodes().get(*node))
+            .map(|node| node.gpus.len() as u32)
+            .sum();
+        if rules.max_gpus.is_some_and(|most| view.sold_gpus() + u64::from(gpus) > most) {
+            return Err(NoSale::SoldOut);
+        }
+        let (_, amount_micros, highest_micros) = view.priced(terms, gpus, windows, now_ms)?;
+        let last_ms =
+            if is_reserved { wish.take_ms.saturating_sub(view.clear_ms(&nodes)) } else { u64::MAX };
+        let order = Order {
+            tenant: String::new(),
+            kind,
+            notice_ms,
+            nodes,
+            level: shape.level,
+            windows,
+            quoted_ms: now_ms,
+            amount_micros,
+            replaces: true,
+            labels: Labels::default(),
+            keys: Vec::new(),
+        };
+        Ok(Quote {
+            order,
+            shape,
+            model: model.to_owned(),
+            gpus,
+            highest_micros,
+            holds_until_ms: last_ms.min(now_ms + QUOTE_MS),
+        })
+    }
+}

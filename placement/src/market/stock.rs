@@ -1,0 +1,121 @@
+//! Finds nodes for a lease. Dense rows rule out most nodes, and the state's own check judges the few that are taken.
+
+use rowen_state::{Cluster, GuaranteedShape, NodeId, Wish};
+use rowen_topology::{Level, ModelId, NodePos};
+
+use crate::{cycle::Cycle, grant::NEVER};
+
+/// The nodes of a cluster, with what is known of the gangs that wait.
+pub(super) struct Stock<'a> {
+    pub(super) view: &'a Cluster,
+    /// When a gang that waits now is to get each node. It is empty if no gang waits.
+    runs_ms: Vec<u64>,
+}
+
+impl<'a> Stock<'a> {
+    pub(super) fn new(view: &'a Cluster) -> Self {
+        if view.queue_len() == 0 {
+            return Stock { view, runs_ms: Vec::new() };
+        }
+        let mut cycle = Cycle::new(view, None);
+        cycle.gangs_before(|_, _| false);
+        let periods = &cycle.trial.timeline.periods;
+        let mut runs_ms: Vec<u64> =
+            cycle.trial.draft.positions().map(|pos| periods.wanted_from_ms(pos)).collect();
+        let given = cycle.ledger.given.iter().flat_map(|given| given.reach(&cycle.trial.draft));
+        given.for_each(|pos| runs_ms[pos.0 as usize] = 0);
+        Stock { view, runs_ms }
+    }
+
+    pub(super) fn positions(&self) -> impl Iterator<Item = NodePos> + use<> {
+        (0..self.view.index().node_count()).map(NodePos)
+    }
+
+    /// When a gang that waits now is to get a node.
+    pub(super) fn run_ms(&self, pos: NodePos) -> u64 {
+        self.runs_ms.get(pos.0 as usize).copied().unwrap_or(NEVER)
+    }
+
+    /// When the gangs on a node have ended at the latest. `None`: that is not known, or the node is out of service.
+    pub(super) fn clear_of_gangs_ms(&self, pos: NodePos) -> Option<u64> {
+        let (rooms, now_ms) = (self.view.rooms(), self.view.now_ms());
+        let count = rooms.count(pos);
+        let busy =
+            u32::from(self.view.index().gpu_count(pos)) - u32::from(count.free + count.evictable);
+        match (count.schedulable, busy) {
+            _ if count.sick > 0 => None,
+            (true, 0) => Some(now_ms),
+            (true, _) => {
+                let ends = rooms.ends(pos);
+                let is_all = ends.iter().map(|end| end.gpus.count()).sum::<u32>() >= busy;
+                ends.iter().map(|end| end.at_ms(now_ms)).max().filter(|_| is_all)
+            }
+            (false, _) => (!self.view.promises(pos).is_empty()).then_some(now_ms),
+        }
+    }
+
+    fn may_do(&self, pos: NodePos, model: ModelId, wish: &Wish) -> bool {
+        self.view.index().model(pos) == model
+            && !self.view.promises(pos).iter().any(|promise| promise.span.meets(&wish.span))
+            && self.run_ms(pos) >= wish.span.end_ms()
+            && self.clear_of_gangs_ms(pos).is_some_and(|at_ms| at_ms <= wish.take_ms)
+    }
+
+    /// Nodes for a shape, from the domains that have the fewest to spare. `None`: there are too few.
+    pub(super) fn pick(
+        &self,
+        shape: GuaranteedShape,
+        model: ModelId,
+        wish: &Wish,
+    ) -> Option<Vec<NodeId>> {
+        // For each position, how many nodes before it may do.
+        let mut before = Vec::with_capacity(self.view.index().node_count() as usize + 1);
+        before.push(0);
+        before.extend(self.positions().scan(0, |sum, pos| {
+            *sum += u32::from(self.may_do(pos, model, wish));
+            Some(*sum)
+        }));
+        let within = |level, count, nodes| {
+            self.pick_within(&before, GuaranteedShape { count, level, nodes }, wish)
+        };
+        match shape.level {
+            // Single nodes lie as near each other as they can.
+            Level::Node if shape.nodes.is_none_or(|nodes| nodes == 1) => {
+                [Level::Block, Level::Pod, Level::Site]
+                    .into_iter()
+                    .find_map(|level| within(level, 1, Some(shape.count)))
+            }
+            level => within(level, shape.count, shape.nodes),
+        }
+    }
+
+    fn pick_within(
+        &self,
+        before: &[u32],
+        shape: GuaranteedShape,
+        wish: &Wish,
+    ) -> Option<Vec<NodeId>> {
+        let domains = self.view.index().domains(shape.level).iter().map(|domain| {
+            let (first, end) = (domain.nodes.start, domain.nodes.end);
+            (
+                before[end as usize] - before[first as usize],
+                first,
+                end,
+                shape.nodes.unwrap_or(end - first),
+            )
+        });
+        let mut domains: Vec<_> = domains.filter(|(has, .., needs)| has >= needs).collect();
+        domains.sort_unstable();
+        let cells = domains.into_iter().filter_map(|(_, first, end, needs)| {
+            let nodes =
+                (first..end).filter(|pos| before[*pos as usize + 1] > before[*pos as usize]);
+            let nodes = nodes
+                .map(|pos| self.view.node_at(NodePos(pos)))
+                .filter(|node| self.view.is_for_sale(node, wish));
+            let cell: Vec<NodeId> = nodes.take(needs as usize).map(|node| node.id).collect();
+            (cell.len() == needs as usize).then_some(cell)
+        });
+        let cells: Vec<Vec<NodeId>> = cells.take(shape.count as usize).collect();
+        (cells.len() == shape.count as usize).then(|| cells.concat())
+    }
+}

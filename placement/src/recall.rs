@@ -1,0 +1,74 @@
+//! Finds a gang that could start if spot leases were taken back, and the cheapest leases that are enough for it.
+//!
+//! Passes know nothing of leases. They are run on the cluster as it would be with the nodes back.
+
+use rowen_state::{Cluster, Decision, JobId, LeaseId};
+
+use crate::{
+    cycle::{Cycle, Verdict},
+    grant::Placement,
+};
+
+/// The decision for the first such gang. Gangs that `decisions` place without evicting other gangs need none.
+pub(crate) fn recall(view: &Cluster, decisions: &[Decision]) -> Option<Decision> {
+    if view.leases().is_empty() || view.queue_len() == 0 {
+        return None;
+    }
+    let mut placed: Vec<JobId> = decisions
+        .iter()
+        .filter_map(|decision| match decision {
+            Decision::Start { job, .. } => Some(*job),
+            Decision::Hold { job, victims, .. } if !evicts_gangs(view, victims) => Some(*job),
+            _ => None,
+        })
+        .collect();
+    placed.sort_unstable();
+    let mut leases: Vec<(u64, LeaseId)> =
+        view.spot_leases().map(|lease| (lease.micros_an_hour(view.now_ms()), lease.id)).collect();
+    let returns = view
+        .moving_nodes()
+        .any(|node| node.sold.as_ref().is_some_and(|tenure| tenure.returns() && !tenure.is_late));
+    if placed.len() == view.queue_len() || (leases.is_empty() && !returns) {
+        return None;
+    }
+    leases.sort_unstable();
+    let leases: Vec<LeaseId> = leases.into_iter().map(|(_, id)| id).collect();
+    let (job, mut found) = first(view, &leases, |job| placed.binary_search(&job).is_err())?;
+    // The fewest of the cheapest leases that will do are searched by halving.
+    let (mut low, mut high) = (0, leases.len());
+    while low < high {
+        let middle = (low + high) / 2;
+        match first(view, &leases[..middle], |other| other == job) {
+            Some((_, fewer)) => (high, found) = (middle, fewer),
+            None => low = middle + 1,
+        }
+    }
+    Some(Decision::Recall { job, places: found.places, victims: found.victims })
+}
+
+/// The first of the `wanted` gangs that gets leased nodes once these leases have ended, without harm to other gangs.
+fn first(
+    view: &Cluster,
+    leases: &[LeaseId],
+    wanted: impl Fn(JobId) -> bool,
+) -> Option<(JobId, Placement)> {
+    let (then, mut found) = (view.with_returned(leases), None);
+    Cycle::new(&then, None).walk(|cycle, job| {
+        let candidate = cycle.trial.draft.candidate(job);
+        if let Verdict::Placed(placed) = cycle.consider(&candidate)
+            && wanted(job.id)
+            && placed.before.is_empty()
+            && !evicts_gangs(&then, &placed.placement.victims)
+            && view.admits_recall(job.id, &placed.placement.places, &placed.placement.victims)
+        {
+            found = Some((job.id, placed.placement));
+        }
+        found.is_none()
+    });
+    found
+}
+
+fn evicts_gangs(view: &Cluster, victims: &[rowen_state::AllocationId]) -> bool {
+    let stays = |id| view.allocations().get(id).is_some_and(|one| one.stop.is_none());
+    victims.iter().any(|id| view.is_gang(*id) && stays(*id))
+}

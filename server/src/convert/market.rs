@@ -1,0 +1,189 @@
+//! Converts prices, rules, leases and invoices.
+
+use rowen_api::v1;
+use rowen_state::{
+    Buyer, Cluster, Discount, FieldError, Invoice, InvoiceRow, LEASED_QUEUE, Lease, LeasePhase,
+    MarketRules, Node, Price, TenureStage,
+};
+
+use super::on_wire;
+
+pub(crate) fn price_from_proto(price: v1::Price) -> Result<Price, FieldError> {
+    let hour = |hour: u32| u8::try_from(hour).unwrap_or(u8::MAX);
+    let discount = |one: &v1::Discount| Discount {
+        term_ms: one.term_ms,
+        bp: u16::try_from(one.basis_points).unwrap_or(u16::MAX),
+    };
+    Ok(Price {
+        model: price.gpu_model,
+        kind: price.kind.parse()?,
+        notice_ms: price.notice_ms,
+        hours: price.hours.map(|hours| (hour(hours.from), hour(hours.to))),
+        from_ms: price.from_unix_ms,
+        micros: price.gpu_hour_micros,
+        discounts: price.discounts.iter().map(discount).collect(),
+    })
+}
+
+pub(crate) fn price_to_proto(price: &Price, state: &str) -> v1::Price {
+    let discount =
+        |one: &Discount| v1::Discount { term_ms: one.term_ms, basis_points: one.bp.into() };
+    v1::Price {
+        gpu_model: price.model.clone(),
+        kind: price.kind.as_str().into(),
+        notice_ms: price.notice_ms,
+        hours: price.hours.map(|(from, to)| v1::Hours { from: from.into(), to: to.into() }),
+        from_unix_ms: price.from_ms,
+        gpu_hour_micros: price.micros,
+        discounts: price.discounts.iter().map(discount).collect(),
+        state: state.into(),
+    }
+}
+
+/// The rules with the changes that a request asks for.
+pub(crate) fn changed_rules(old: &MarketRules, request: v1::SetRulesRequest) -> MarketRules {
+    let new = request.rules.unwrap_or_default();
+    MarketRules {
+        seller: new.seller.unwrap_or_else(|| old.seller.clone()),
+        hand_over_ms: new.hand_over_ms.unwrap_or(old.hand_over_ms),
+        hand_back_ms: new.hand_back_ms.unwrap_or(old.hand_back_ms),
+        removes_agent: new.removes_agent.unwrap_or(old.removes_agent),
+        replace_after_ms: new.replace_after_ms.unwrap_or(old.replace_after_ms),
+        floor_micros: new.floor_micros.unwrap_or(old.floor_micros),
+        max_gpus: new.max_gpus.or(old.max_gpus).filter(|_| !request.no_max_gpus),
+        keep_ms: new.keep_ms.unwrap_or(old.keep_ms),
+        queue: new.queue.map_or_else(|| old.queue.clone(), super::given),
+    }
+}
+
+pub(crate) fn rules_to_proto(rules: &MarketRules) -> v1::MarketRules {
+    v1::MarketRules {
+        seller: Some(rules.seller.clone()),
+        hand_over_ms: Some(rules.hand_over_ms),
+        hand_back_ms: Some(rules.hand_back_ms),
+        removes_agent: Some(rules.removes_agent),
+        replace_after_ms: Some(rules.replace_after_ms),
+        floor_micros: Some(rules.floor_micros),
+        max_gpus: rules.max_gpus,
+        keep_ms: Some(rules.keep_ms),
+        queue: rules.queue.clone(),
+    }
+}
+
+fn money(micros: i128) -> i64 {
+    micros.clamp(i64::MIN.into(), i64::MAX.into()) as i64
+}
+
+pub(crate) fn buyer_to_proto(buyer: &Buyer) -> v1::Buyer {
+    v1::Buyer {
+        tenant: buyer.spec.tenant.clone(),
+        credit_micros: buyer.spec.credit_micros,
+        kinds: buyer.spec.kinds.iter().map(|kind| kind.as_str().to_owned()).collect(),
+        owed_micros: money(buyer.owes_micros()),
+        billed_micros: money(buyer.ledger.micros()),
+    }
+}
+
+/// A lease without its nodes.
+pub(crate) fn lease_to_proto(lease: &Lease, shares_network: bool) -> v1::Lease {
+    let until = |end_ms: u64| {
+        if lease.phase == LeasePhase::Over { end_ms.min(lease.billed_ms) } else { end_ms }
+    };
+    v1::Lease {
+        id: lease.id.0,
+        name: lease.labels.name.clone(),
+        tenant: lease.tenant.clone(),
+        kind: lease.kind.as_str().into(),
+        state: lease.phase.as_str().into(),
+        gpu_model: lease.model.clone(),
+        gpus: lease.gpus,
+        start_unix_ms: until(lease.start_ms),
+        end_unix_ms: until(lease.end_ms()),
+        every_ms: on_wire(lease.windows.every_ms),
+        last_end_unix_ms: until(lease.windows.end_ms()),
+        notice_ms: lease.notice_ms,
+        amount_micros: lease.amount_micros,
+        billed_micros: money(lease.ledger.micros()),
+        missing_gpus: lease.missing_gpus(),
+        breaches: lease.breaches,
+        taken_back: lease.is_recalled,
+        credit_only: !lease.replaces,
+        failures: lease.failures,
+        last_failure: lease.last_failure.clone(),
+        tags: lease.labels.tags.clone(),
+        queue: LEASED_QUEUE.into(),
+        shares_network,
+        nodes: Vec::new(),
+    }
+}
+
+/// The nodes of a lease, and those that it has had and that are not back yet.
+pub(crate) fn leased_nodes(view: &Cluster, lease: &Lease) -> Vec<v1::LeasedNode> {
+    let promised = lease.nodes.iter().filter_map(|id| view.nodes().get(*id));
+    let is_replaced = |node: &&Node| {
+        node.sold.as_ref().is_some_and(|tenure| tenure.lease == lease.id)
+            && !lease.nodes.contains(&node.id)
+    };
+    let row = |node: &Node| {
+        let tenure = node.sold.as_deref().filter(|tenure| tenure.lease == lease.id);
+        let state = match tenure {
+            None if lease.phase.promises() => "promised",
+            None => "returned",
+            Some(tenure) if tenure.is_late => "late",
+            Some(tenure) => match tenure.stage {
+                TenureStage::Clearing => "clearing",
+                TenureStage::HandingOver => "handing-over",
+                TenureStage::Held if tenure.is_sound => "ready",
+                TenureStage::Held => "failed",
+                TenureStage::Leaving => "leaving",
+                TenureStage::HandingBack => "handing-back",
+            },
+        };
+        let ssh = tenure.filter(|tenure| !tenure.returns()).and_then(|tenure| tenure.ssh.as_ref());
+        let said = |has_ended: bool| {
+            ssh.filter(|ssh| ssh.ended_ms.is_some() == has_ended).map(|ssh| ssh.said.clone())
+        };
+        v1::LeasedNode {
+            name: node.name.clone(),
+            state: state.into(),
+            host: node.addr.clone(),
+            ssh_port: on_wire(ssh.and_then(|ssh| ssh.port)).into(),
+            ssh_user: on_wire(said(false)),
+            ssh_error: on_wire(said(true)),
+        }
+    };
+    promised.chain(view.moving_nodes().filter(is_replaced)).map(row).collect()
+}
+
+pub(crate) fn invoice_to_proto(
+    view: &Cluster,
+    tenant: &str,
+    (month, from_ms): (&str, u64),
+    invoice: Invoice,
+) -> v1::Invoice {
+    let row = |row: InvoiceRow| v1::InvoiceRow {
+        charge: row.of.map_or("correction", |(.., billed)| billed.as_str()).into(),
+        lease: row.of.and_then(|(lease, ..)| lease).map_or(0, |lease| lease.0),
+        name: row.labels.name,
+        kind: row.of.map_or("", |(_, kind, _)| kind.as_str()).into(),
+        gpu_model: row.model,
+        from_unix_ms: row.from_ms,
+        to_unix_ms: row.to_ms,
+        gpu_ms: row.gpu_ms,
+        list_gpu_hour_micros: row.list_micros,
+        gpu_hour_micros: row.price_micros,
+        amount_micros: money(row.amount_micros),
+        records: row.records,
+        tags: row.labels.tags,
+    };
+    v1::Invoice {
+        id: format!("{tenant}-{month}"),
+        tenant: tenant.into(),
+        seller: view.market().rules.seller.clone(),
+        from_unix_ms: from_ms,
+        to_unix_ms: invoice.to_ms,
+        is_final: invoice.is_final,
+        total_micros: money(invoice.total_micros()),
+        rows: invoice.rows.into_iter().map(row).collect(),
+    }
+}

@@ -1,0 +1,73 @@
+//! Runs a command of the operator in `sh`, with a text on its standard input and a time limit.
+
+use std::{process::Stdio, time::Duration};
+
+use anyhow::{Context, ensure};
+use nix::{
+    sys::signal::{Signal, killpg},
+    unistd::Pid,
+};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    time::timeout,
+};
+
+/// The most that is kept of what a command prints.
+const PRINTED_BYTES: usize = 4 << 20;
+
+/// Kills the processes of a command that has not ended when it is given up.
+struct Group(Option<Pid>);
+
+impl Drop for Group {
+    fn drop(&mut self) {
+        if let Some(group) = self.0 {
+            let _ = killpg(group, Signal::SIGKILL); // they may have ended just now
+        }
+    }
+}
+
+/// Fails unless the command ends with 0 in time. What it prints until then is added to `printed`, if that is given.
+pub(crate) async fn run(
+    program: &str,
+    input: &str,
+    limit: Duration,
+    printed: Option<&mut Vec<u8>>,
+) -> anyhow::Result<()> {
+    let mut shell = tokio::process::Command::new("sh");
+    let stdout = if printed.is_some() { Stdio::piped() } else { Stdio::null() };
+    shell.args(["-c", program]).stdin(Stdio::piped()).stdout(stdout);
+    let mut child = shell.process_group(0).kill_on_drop(true).spawn()?;
+    let mut group =
+        Group(Some(Pid::from_raw(child.id().context("it has no process id")?.try_into()?)));
+    let (stdin, stdout) = (child.stdin.take(), child.stdout.take());
+    let write = async {
+        if let Some(mut stdin) = stdin {
+            let _ = stdin.write_all(input.as_bytes()).await; // a program need not read its input
+        }
+    };
+    let read = async {
+        let Some((mut stdout, printed)) = stdout.zip(printed) else { return };
+        let mut part = vec![0; 8_192];
+        while let Ok(length @ 1..) = stdout.read(&mut part).await {
+            printed.extend(part[..length].iter().take(PRINTED_BYTES - printed.len()));
+        }
+    };
+    let mut pipes = Box::pin(async { tokio::join!(write, read) });
+    let ended = timeout(limit, async {
+        tokio::select! {
+            _ = &mut pipes => child.wait().await,
+            status = child.wait() => {
+                // A process that it has left behind may keep the pipes open.
+                let _ = timeout(Duration::from_millis(100), &mut pipes).await;
+                status
+            }
+        }
+    });
+    let status = ended
+        .await
+        .ok()
+        .with_context(|| format!("it took longer than {} s", limit.as_secs()))??;
+    group.0 = None;
+    ensure!(status.success(), "{status}");
+    Ok(())
+}

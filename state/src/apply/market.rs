@@ -1,0 +1,369 @@
+//! The commands of the market: prices, rules and buyers, and buying, extending and ending leases.
+
+mod course;
+mod credit;
+mod recall;
+mod replace;
+mod ssh;
+mod tenure;
+
+use std::sync::Arc;
+
+use super::Answer;
+use crate::{
+    Absent, Adjustment, Buyer, BuyerId, BuyerSpec, Cluster, Counted, Fact, FieldError, Lease,
+    LeaseId, LeaseKind, LeasePhase, Ledger, NoSale, Order, Outcome, Price, Principal, QUOTE_MS,
+    Refusal, Reply, Standing, Tariff, Trade, Windows, Wish,
+    cluster::clip,
+    market::{MAX_MICROS, line},
+    rules,
+};
+
+const PRICES: usize = 16_384;
+const BUYERS: usize = 65_536;
+const LEASES: usize = 262_144;
+/// How often the price of one lease may change by extensions.
+const TARIFFS: u64 = 256;
+/// The notice before the end of a lease that is not spot. A short lease gets a tenth of its window.
+const FIRM_NOTICE_MS: u64 = 120_000;
+
+impl Cluster {
+    pub(super) fn trade(&mut self, trade: &Trade, by: &Principal, outcome: &mut Outcome) -> Answer {
+        match trade {
+            Trade::SetPrice(price) => self.set_price(price)?,
+            Trade::SetRules(rules) => {
+                rules.validate()?;
+                if rules.queue != self.market.rules.queue {
+                    self.hold_unbilled(|_| true);
+                }
+                Arc::make_mut(&mut self.market).rules = rules.clone();
+                self.derived.market_hash = self.market.hash();
+            }
+            Trade::SetBuyer(spec) => self.set_buyer(spec)?,
+            Trade::Adjust(adjustment) => self.adjust(adjustment)?,
+            Trade::Buy(order) => return self.buy(order, by).map(Reply::Lease),
+            Trade::Extend { lease, more_ms, max_micros } => {
+                self.extend_lease(*lease, *more_ms, *max_micros, by)?
+            }
+            Trade::End { lease, waive } => self.end_lease(*lease, *waive, by)?,
+            Trade::Handed { lease, step, done, error } => {
+                self.handed(*lease, *step, done, error.as_deref(), outcome)
+            }
+        }
+        Ok(Reply::Done)
+    }
+
+    fn set_price(&mut self, price: &Price) -> Result<(), Refusal> {
+        price.validate()?;
+        let Some(model) =
+            self.index().model_spelled(&price.model).filter(|model| !model.is_empty())
+        else {
+            let problem = format!("no node has GPUs of the model {:?}", price.model);
+            return Err(
+                FieldError::new("model", problem, "name one that `rowen inventory` shows").into()
+            );
+        };
+        if self.market.prices.len() >= PRICES {
+            return Err(Refusal::too_many(Counted::Prices, PRICES));
+        }
+        // A price that began in the past would change quotes that were given already.
+        let from_ms = price.from_ms.max(self.meta.now_ms);
+        let price = Price { model: model.to_owned(), from_ms, ..price.clone() };
+        Arc::make_mut(&mut self.market).prices.push(price);
+        self.derived.market_hash = self.market.hash();
+        Ok(())
+    }
+
+    fn set_buyer(&mut self, spec: &BuyerSpec) -> Result<(), Refusal> {
+        rules::name("tenant", &spec.tenant)?;
+        rules::range("credit", spec.credit_micros, 0, MAX_MICROS)?;
+        rules::range("kinds", spec.kinds.len() as u64, 0, LeaseKind::ALL.len() as u64)?;
+        if let Some(id) = self.buyer_named(&spec.tenant).map(|buyer| buyer.id) {
+            self.buyers.get_mut(id).expect("looked up above").spec = spec.clone();
+            return Ok(());
+        }
+        if self.buyers.len() >= BUYERS {
+            return Err(Refusal::too_many(Counted::Buyers, BUYERS));
+        }
+        let id = BuyerId(self.buyers.len() as u32 + 1); // buyers are never removed
+        self.buyers.insert(
+            id,
+            Buyer {
+                id,
+                spec: spec.clone(),
+                owed_micros: 0,
+                ledger: Ledger::default(),
+                job_time: Default::default(),
+            },
+        );
+        self.derived.market.buyers.insert(spec.tenant.clone(), id);
+        Ok(())
+    }
+
+    fn adjust(&mut self, adjustment: &Adjustment) -> Result<(), Refusal> {
+        let Adjustment { tenant, micros, is_payment, reason } = adjustment.clone();
+        line("reason", &reason, 256)?;
+        rules::range("amount", micros.unsigned_abs(), 1, MAX_MICROS)?;
+        let id = self.buyer_named(&tenant).ok_or(Absent::Buyer(clip(tenant)))?.id;
+        let buyer = self.buyers.get_mut(id).expect("looked up above");
+        let fact = if is_payment {
+            buyer.owed_micros -= i128::from(micros);
+            Fact::Payment(micros, reason)
+        } else {
+            buyer.owed_micros += i128::from(micros);
+            buyer.ledger.corrected_micros += i128::from(micros);
+            Fact::Correction(micros, reason)
+        };
+        self.write_fact(id, None, self.meta.now_ms, fact);
+        Ok(())
+    }
+
+    fn buy(&mut self, order: &Order, by: &Principal) -> Result<LeaseId, Refusal> {
+        let lease = self.lease_for(order, by)?;
+        let (id, amount_micros) = (lease.id, lease.amount_micros);
+        self.meta.last_lease = id.0;
+        self.leases.insert(id, lease);
+        self.list_lease(id);
+        self.commit_to(id, amount_micros);
+        Ok(id)
+    }
+
+    /// The lease that an order would buy now. It looks at the nodes of the order alone.
+    fn lease_for(&self, order: &Order, by: &Principal) -> Result<Lease, Refusal> {
+        order.validate()?;
+        let (now_ms, rules) = (self.meta.now_ms, &self.market.rules);
+        let buyer = self.buyer_named(&order.tenant).filter(|_| may_see(by, &order.tenant));
+        let buyer = buyer.ok_or_else(|| Absent::Buyer(order.tenant.clone()))?;
+        if !buyer.spec.kinds.contains(&order.kind) {
+            return Err(NoSale::Kind(order.kind).into());
+        }
+        if self.leases.len() >= LEASES {
+            return Err(Refusal::too_many(Counted::Leases, LEASES));
+        }
+        if order.windows.duration_ms <= order.notice_ms {
+            return Err(NoSale::AllNotice.into());
+        }
+        let is_reserved = order.kind == LeaseKind::Reserved;
+        let lead_ms =
+            rules.hand_over_ms + if is_reserved { 0 } else { self.clear_ms(&order.nodes) };
+        let first_ms = if is_reserved { order.windows.first_ms } else { now_ms + lead_ms };
+        let windows = Windows { first_ms, ..order.windows };
+        if !(now_ms.saturating_sub(QUOTE_MS)..=now_ms).contains(&order.quoted_ms)
+            || first_ms < now_ms + lead_ms
+        {
+            return Err(NoSale::Expired.into());
+        }
+        let span = windows.padded(lead_ms, rules.hand_back_ms);
+        if let Some(every_ms) = span.every_ms {
+            rules::time("every", every_ms, span.duration_ms, u64::MAX)?;
+        }
+        let wish = Wish { lease: None, span, take_ms: span.first_ms, is_punctual: is_reserved };
+        let model = self.nodes.get(order.nodes[0]).map_or("", |node| &node.gpu_model);
+        let mut gpus = 0;
+        for id in &order.nodes {
+            let node = self
+                .nodes
+                .get(*id)
+                .filter(|node| node.gpu_model == model && self.is_for_sale(node, &wish));
+            gpus += node.ok_or(NoSale::Taken)?.gpus.len() as u32;
+        }
+        if rules.max_gpus.is_some_and(|most| self.sold_gpus() + u64::from(gpus) > most) {
+            return Err(NoSale::SoldOut.into());
+        }
+        let what = (model, order.kind, order.notice_ms);
+        let (tariff, amount_micros, _) = self.priced(what, gpus, order.windows, order.quoted_ms)?;
+        if amount_micros != order.amount_micros {
+            return Err(NoSale::OtherPrice.into());
+        }
+        // A lease that begins later than it was quoted may reach into hours with other prices.
+        let (amount_micros, _) = self.checked_cost(&tariff, gpus, windows)?;
+        check_credit(buyer, amount_micros)?;
+        let firm_notice_ms = FIRM_NOTICE_MS.min(windows.duration_ms / 10);
+        Ok(Lease {
+            id: LeaseId(self.meta.last_lease + 1),
+            buyer: buyer.id,
+            tenant: order.tenant.clone(),
+            user: clip(match by.standing {
+                Standing::Tenant(_) => by.user.clone(),
+                _ => order.tenant.clone(),
+            }),
+            kind: order.kind,
+            model: model.to_owned(),
+            gpus,
+            nodes: order.nodes.clone(),
+            level: order.level,
+            replaces: order.replaces,
+            labels: order.labels.clone(),
+            keys: order.keys.clone(),
+            windows,
+            lead_ms,
+            notice_ms: if order.kind == LeaseKind::Spot { order.notice_ms } else { firm_notice_ms },
+            hand_back_ms: rules.hand_back_ms,
+            removes_agent: rules.removes_agent,
+            tariffs: vec![(0, tariff)],
+            amount_micros,
+            phase: LeasePhase::Planned,
+            start_ms: first_ms,
+            sound_gpus: 0,
+            breach_gpus: 0,
+            breaches: 0,
+            tenures: 0,
+            is_recalled: false,
+            failures: 0,
+            last_failure: String::new(),
+            billed_ms: now_ms,
+            ledger: Ledger::default(),
+        })
+    }
+
+    /// The tariff of GPUs of a model, kind and notice for some windows, by the price book as it was at `at_ms`. Also
+    /// what the windows cost, and the highest price of a GPU-hour in them.
+    pub fn priced(
+        &self,
+        what: (&str, LeaseKind, u64),
+        gpus: u32,
+        windows: Windows,
+        at_ms: u64,
+    ) -> Result<(Tariff, u64, u64), NoSale> {
+        let term_ms = windows.within(0, u64::MAX).map(|(from_ms, to_ms)| to_ms - from_ms).sum();
+        let tariff = Tariff::of(&self.market.prices_at(at_ms), what, term_ms);
+        let (amount_micros, highest_micros) = self.checked_cost(&tariff, gpus, windows)?;
+        Ok((tariff, amount_micros, highest_micros))
+    }
+
+    fn checked_cost(
+        &self,
+        tariff: &Tariff,
+        gpus: u32,
+        windows: Windows,
+    ) -> Result<(u64, u64), NoSale> {
+        let (amount, (lowest, highest)) = tariff.cost(gpus, windows.within(0, u64::MAX));
+        match u64::try_from(amount) {
+            Ok(amount)
+                if lowest >= self.market.rules.floor_micros.max(1) && amount <= MAX_MICROS =>
+            {
+                Ok((amount, highest))
+            }
+            _ => Err(NoSale::NoPrice),
+        }
+    }
+
+    /// Counts time that was bought against the buyer's credit, and writes its record.
+    fn commit_to(&mut self, id: LeaseId, amount_micros: u64) {
+        let Lease { buyer, kind, model, gpus, labels, .. } =
+            self.leases.get(id).expect("the caller looked it up");
+        let fact = Fact::Bought {
+            kind: *kind,
+            model: model.clone(),
+            gpus: *gpus,
+            amount_micros,
+            labels: Box::new(labels.clone()),
+        };
+        self.buyers.get_mut(*buyer).expect("buyers stay").owed_micros += i128::from(amount_micros);
+        self.note_lease(id, fact);
+    }
+
+    /// A lease that still promises nodes, if the principal may see it.
+    fn live_lease(&self, id: LeaseId, by: &Principal) -> Result<&Lease, Refusal> {
+        let lease = self.leases.get(id).filter(|lease| may_see(by, &lease.tenant));
+        let lease = lease.ok_or(Absent::Lease(id))?;
+        if lease.phase.promises() { Ok(lease) } else { Err(NoSale::Ended.into()) }
+    }
+
+    fn extend_lease(
+        &mut self,
+        id: LeaseId,
+        more_ms: u64,
+        max_micros: Option<u64>,
+        by: &Principal,
+    ) -> Result<(), Refusal> {
+        let lease = self.live_lease(id, by)?;
+        if lease.phase == LeasePhase::Ending {
+            return Err(NoSale::Ended.into());
+        }
+        if lease.windows.every_ms.is_some() {
+            return Err(FieldError::new(
+                "lease",
+                "has repeated windows",
+                "buy another lease for more",
+            )
+            .into());
+        }
+        rules::time("for", more_ms, 1_000, u64::MAX / 4)?;
+        rules::range("extensions", lease.tariffs.len() as u64, 0, TARIFFS)?;
+        let windows = Windows::once(lease.start_ms, lease.windows.duration_ms + more_ms);
+        Order::check_windows(lease.kind, &windows)?;
+        let buyer = self.buyers.get(lease.buyer).expect("buyers stay");
+        if !buyer.spec.kinds.contains(&lease.kind) {
+            return Err(NoSale::Kind(lease.kind).into());
+        }
+        let span = windows.padded(lease.lead_ms, lease.hand_back_ms);
+        let is_taken = |node: &crate::NodeId| {
+            self.promises_of(*node).iter().any(|other| other.lease != id && other.span.meets(&span))
+                || self.reserved(*node).any(|one| one.spec.windows().meets(&span))
+        };
+        if lease.nodes.iter().any(is_taken) {
+            return Err(NoSale::Taken.into());
+        }
+        let notice_ms = if lease.kind == LeaseKind::Spot { lease.notice_ms } else { 0 };
+        let added = Windows::once(lease.end_ms(), more_ms);
+        let (tariff, amount_micros, highest_micros) = self.priced(
+            (&lease.model, lease.kind, notice_ms),
+            lease.gpus,
+            added,
+            self.meta.now_ms,
+        )?;
+        if max_micros.is_some_and(|most| highest_micros > most) {
+            return Err(NoSale::AboveMax.into());
+        }
+        check_credit(buyer, amount_micros)?;
+        self.change_lease(id, |this| {
+            let lease = this.leases.get_mut(id).expect("looked up above");
+            if lease.tariffs.last().is_none_or(|(_, last)| *last != tariff) {
+                lease.tariffs.push((added.first_ms, tariff));
+            }
+            (lease.windows, lease.amount_micros) = (windows, lease.amount_micros + amount_micros);
+        });
+        self.commit_to(id, amount_micros);
+        Ok(())
+    }
+
+    fn end_lease(&mut self, id: LeaseId, waive: bool, by: &Principal) -> Result<(), Refusal> {
+        if waive && by.standing != Standing::RunsIt {
+            return Err(FieldError::new("waive", "is for operators", "leave it out").into());
+        }
+        let is_owed = self.leases.get(id).is_some_and(|lease| lease.phase == LeasePhase::Owed);
+        let owes = match waive && is_owed {
+            true => false,
+            false => self.live_lease(id, by)?.kind == LeaseKind::Reserved && !waive,
+        };
+        // The buyer's jobs get their notice, and that time is billed.
+        let lease = self.leases.get(id).expect("looked up above");
+        let nodes = lease.nodes.iter().filter_map(|node| self.nodes.get(*node));
+        let jobs = nodes.flat_map(|node| node.owners()).filter_map(|one| self.allocations.get(one));
+        if lease.kind != LeaseKind::Reserved
+            && lease.phase.serves()
+            && let Some(notice_ms) = jobs.map(|one| one.notice_ms.min(lease.notice_ms)).max()
+        {
+            self.end_within(id, notice_ms);
+            return Ok(());
+        }
+        self.note_lease(id, Fact::End);
+        self.enter(id, if owes { LeasePhase::Owed } else { LeasePhase::Over });
+        Ok(())
+    }
+}
+
+fn may_see(by: &Principal, tenant: &str) -> bool {
+    !matches!(&by.standing, Standing::Tenant(own) if own != tenant)
+}
+
+fn check_credit(buyer: &Buyer, amount_micros: u64) -> Result<(), NoSale> {
+    let left = (i128::from(buyer.spec.credit_micros) - buyer.owes_micros()).max(0);
+    match u64::try_from(left) {
+        Ok(left_micros) if left_micros < amount_micros => {
+            Err(NoSale::Credit { left_micros, amount_micros })
+        }
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,118 @@
+//! A gang takes spot leases back. Its GPUs are held as for any gang that waits for others to leave.
+
+use std::collections::BTreeSet;
+
+use crate::{
+    AllocationId, Cluster, Fact, Hold, JobId, JobState, LeaseId, LeaseKind, LeasePhase, Misfit,
+    Note, Outcome, Place, Replan, Why,
+};
+
+impl Cluster {
+    /// Whether apply would carry out [`crate::Decision::Recall`] now. A plan has nothing beside a recall, so one that is
+    /// always refused would stop all planning.
+    pub fn admits_recall(&self, id: JobId, places: &[Place], victims: &[AllocationId]) -> bool {
+        self.clone().recall(id, places, victims, &mut Outcome::default()).is_ok()
+    }
+
+    pub(in crate::apply) fn recall(
+        &mut self,
+        id: JobId,
+        places: &[Place],
+        victims: &[AllocationId],
+        outcome: &mut Outcome,
+    ) -> Result<(), Misfit> {
+        self.queued(id)?;
+        self.may_begin(id)?;
+        let mut victims = victims.to_vec();
+        victims.sort_unstable();
+        victims.dedup();
+        let (wanted, mut leases) = (self.wanted(id, places), BTreeSet::new());
+        let sold = || {
+            wanted
+                .iter()
+                .filter_map(|node| self.nodes.get(*node))
+                .filter_map(|node| node.sold.as_deref())
+        };
+        let spec = &self.jobs.get(id).expect("queued").spec;
+        if sold().next().is_none() || spec.is_leased() || spec.resources.is_cpu_only() {
+            return Err(Misfit::NobodyLeaves);
+        }
+        for tenure in sold().filter(|tenure| !tenure.returns()) {
+            leases.extend(
+                self.leases
+                    .get(tenure.lease)
+                    .filter(|lease| lease.kind == LeaseKind::Spot)
+                    .map(|lease| lease.id),
+            );
+        }
+        let leases: Vec<LeaseId> = leases.into_iter().collect();
+        let then = self.with_returned(&leases);
+        for victim in &victims {
+            then.check_victim(*victim, &wanted)?;
+            if then.is_gang(*victim)
+                && then.allocations.get(*victim).is_some_and(|one| one.stop.is_none())
+            {
+                return Err(Misfit::MayNotLeave(*victim));
+            }
+        }
+        then.check_gang(id, places, &victims)?;
+        self.check_limits(spec, &self.gpus_of(places))?;
+
+        leases.iter().for_each(|lease| self.take_back(*lease));
+        wanted.iter().for_each(|node| self.release_buyers_holds(*node, outcome));
+        let nodes = wanted.iter().filter_map(|node| self.nodes.get(*node));
+        let back_ms = nodes.filter_map(|node| {
+            let (tenure, lease) = node.sold.as_deref().zip(self.lease_on(node))?;
+            let left_ms = if lease.phase.serves() { lease.end_ms() } else { self.meta.now_ms };
+            Some(if tenure.returns() { tenure.left_ms } else { left_ms } + lease.hand_back_ms)
+        });
+        let deadline_ms = back_ms.max().unwrap_or(0).max(self.evict_for(id, &victims, outcome));
+        let (since_ms, others) = (self.meta.now_ms, (victims.len() + leases.len()) as u32);
+        self.hold(
+            id,
+            Hold {
+                places: places.to_vec(),
+                victims,
+                since_ms,
+                deadline_ms,
+                index: self.meta.applied,
+                lacks: 0,
+            },
+        );
+        self.set_job_state(id, JobState::Holding);
+        self.say(
+            id,
+            Note::Holds { others, why: Why::LeasesReturn { within_ms: deadline_ms - since_ms } },
+            outcome,
+        );
+        // A plan with a recall has no other decision, so the next plan has to follow at once.
+        outcome.replan = Replan::All;
+        Ok(())
+    }
+
+    /// Shortens a lease of one window that has begun.
+    pub(super) fn end_within(&mut self, id: LeaseId, left_ms: u64) {
+        self.change_lease(id, |this| {
+            let lease = this.leases.get_mut(id).expect("the caller looked it up");
+            lease.windows.duration_ms =
+                lease.end_ms().min(this.meta.now_ms + left_ms) - lease.start_ms;
+        });
+    }
+
+    /// Ends a spot lease after its notice, or at once if the buyer has not got the nodes yet.
+    fn take_back(&mut self, id: LeaseId) {
+        let lease = self.leases.get_mut(id).expect("the caller looked it up");
+        lease.is_recalled |= lease.phase != LeasePhase::Ending;
+        match lease.phase {
+            LeasePhase::Open => {
+                let notice_ms = lease.notice_ms;
+                self.end_within(id, notice_ms);
+            }
+            LeasePhase::Preparing => {
+                self.note_lease(id, Fact::End);
+                self.enter(id, LeasePhase::Over);
+            }
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,238 @@
+//! The market: whole nodes are leased to buyers for a time, and billed. From version 3 on.
+//!
+//! This file has what an operator sets, and the commands. `apply/market.rs` carries them out.
+
+mod billing;
+mod gpu_hours;
+mod invoice;
+mod lease;
+mod price;
+mod promises;
+mod views;
+
+use serde::{Deserialize, Serialize};
+
+pub(crate) use billing::month_end_ms;
+pub use billing::{Billed, BillingRecord, Fact, Ledger};
+pub use gpu_hours::JobTime;
+pub use invoice::{Invoice, InvoiceRow};
+pub use lease::{Labels, Lease, LeasePhase, Order, Ssh, Step, Tenure, TenureStage};
+pub use price::{Discount, LeaseKind, Price, Tariff, micros};
+pub(crate) use promises::Listed;
+pub use promises::{Promise, Wish};
+
+use crate::{BuyerId, Cluster, FieldError, LeaseId, NodeId, Table, codec, rules};
+
+/// The queue of jobs that run on the nodes which their tenant has leased. No queue of an operator can have this name.
+pub const LEASED_QUEUE: &str = "@leased";
+/// For so long the price of a quote holds.
+pub const QUOTE_MS: u64 = 15 * 60_000;
+pub(crate) const DAY_MS: u64 = 86_400_000;
+/// The largest amount of money: a million million dollars.
+pub(crate) const MAX_MICROS: u64 = 1_000_000_000_000_000_000;
+
+/// What a command asks of the market.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Trade {
+    /// Adds a price to the price book.
+    SetPrice(Price),
+    /// Replaces the rules.
+    SetRules(MarketRules),
+    /// Adds a buyer, or changes the buyer of this tenant.
+    SetBuyer(BuyerSpec),
+    /// Books a payment or a correction.
+    Adjust(Adjustment),
+    /// Buys a lease.
+    Buy(Order),
+    /// Makes a lease longer, at today's price.
+    Extend {
+        /// The lease.
+        lease: LeaseId,
+        /// By how much.
+        more_ms: u64,
+        /// The most that a GPU-hour of the added time may cost.
+        max_micros: Option<u64>,
+    },
+    /// Ends a lease now.
+    End {
+        /// The lease.
+        lease: LeaseId,
+        /// The rest of a reserved term is not billed. Only operators may ask for that.
+        waive: bool,
+    },
+    /// The leader has run the operator's command for nodes of a lease.
+    Handed {
+        /// The lease.
+        lease: LeaseId,
+        /// Which command.
+        step: Step,
+        /// The nodes for which it is done.
+        done: Vec<NodeId>,
+        /// Why it is not done for the others.
+        error: Option<String>,
+    },
+}
+
+impl Trade {
+    /// What it asks for, in the words of the audit.
+    pub(crate) fn summary(&self) -> String {
+        match self {
+            Trade::SetPrice(price) => {
+                let (model, kind) = (&price.model, price.kind.as_str());
+                format!("set the {kind} price of {model} to {} micro-dollars", price.micros)
+            }
+            Trade::SetRules(_) => "set the rules of the market".into(),
+            Trade::SetBuyer(spec) => {
+                format!(
+                    "set buyer {} with {} micro-dollars of credit",
+                    spec.tenant, spec.credit_micros
+                )
+            }
+            Trade::Adjust(Adjustment { tenant, micros, is_payment, .. }) => {
+                let what = if *is_payment { "payment" } else { "correction" };
+                format!("book a {what} of {micros} micro-dollars for {tenant}")
+            }
+            Trade::Buy(order) => format!("lease {} nodes to {}", order.nodes.len(), order.tenant),
+            Trade::Extend { lease, more_ms, .. } => format!("extend lease {lease} by {more_ms} ms"),
+            Trade::End { lease, waive: false } => format!("end lease {lease}"),
+            Trade::End { lease, waive: true } => format!("end lease {lease} and waive the rest"),
+            Trade::Handed { lease, step, .. } => format!("{} of lease {lease}", step.as_str()),
+        }
+    }
+}
+
+/// What an operator sets for all sales. A lease keeps the times that held when it was bought.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MarketRules {
+    /// The name of the seller on invoices.
+    pub seller: String,
+    /// The time limit of a hand-over.
+    pub hand_over_ms: u64,
+    /// The time limit of a hand-back.
+    pub hand_back_ms: u64,
+    /// The hand-over removes the agent, so a leased node that is not heard has not failed.
+    pub removes_agent: bool,
+    /// A node that the buyer has is replaced when it has failed for so long. A restart must fit into this time.
+    pub replace_after_ms: u64,
+    /// No GPU-hour is sold for less, whatever the discounts.
+    pub floor_micros: u64,
+    /// The most GPUs that all leases which are not over may have together.
+    pub max_gpus: Option<u64>,
+    /// For so long billing records are kept.
+    pub keep_ms: u64,
+    /// The queue in which jobs of buyers are billed by the GPU-hour. `None`: only whole nodes are sold.
+    pub queue: Option<String>,
+}
+
+impl Default for MarketRules {
+    fn default() -> Self {
+        MarketRules {
+            seller: "Rowen".into(),
+            hand_over_ms: 60_000,
+            hand_back_ms: 60_000,
+            removes_agent: false,
+            replace_after_ms: 15 * 60_000,
+            floor_micros: 0,
+            max_gpus: None,
+            keep_ms: 3_653 * DAY_MS,
+            queue: None,
+        }
+    }
+}
+
+impl MarketRules {
+    pub(crate) fn validate(&self) -> Result<(), FieldError> {
+        line("seller", &self.seller, 128)?;
+        rules::range("seller", self.seller.len() as u64, 1, 128)?;
+        rules::time("hand_over", self.hand_over_ms, 1_000, DAY_MS)?;
+        rules::time("hand_back", self.hand_back_ms, 1_000, DAY_MS)?;
+        rules::time("replace_after", self.replace_after_ms, 0, 7 * DAY_MS)?;
+        self.queue.iter().try_for_each(|queue| rules::name("queue", queue))?;
+        rules::time("keep", self.keep_ms, 93 * DAY_MS, 36_525 * DAY_MS)
+    }
+}
+
+/// Checks a text that a person chose. It may contain anything that fits on one line.
+pub(crate) fn line(field: &str, text: &str, most_bytes: usize) -> Result<(), FieldError> {
+    rules::length(field, text.len(), most_bytes)?;
+    match text.chars().any(char::is_control) {
+        true => Err(FieldError::new(field, "has a control character", "write one line of text")),
+        false => Ok(()),
+    }
+}
+
+/// The rules, the price book and the counters of the market.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Market {
+    /// The rules.
+    pub rules: MarketRules,
+    /// Every price that was ever set, in that order.
+    pub prices: Vec<Price>,
+}
+
+impl Market {
+    pub(crate) fn hash(&self) -> u128 {
+        codec::hash(3, b"market", &[self])
+    }
+}
+
+/// What an operator sets of a buyer.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BuyerSpec {
+    /// The tenant that buys.
+    pub tenant: String,
+    /// The most that the buyer may owe, with the leases that are still to be billed.
+    pub credit_micros: u64,
+    /// The kinds of leases that the buyer may buy.
+    pub kinds: Vec<LeaseKind>,
+}
+
+/// A tenant that may buy leases.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Buyer {
+    /// Its id.
+    pub id: BuyerId,
+    /// Its settings.
+    pub spec: BuyerSpec,
+    /// All that was bought, without payments and what will not be billed. See also [`Buyer::owes_micros`].
+    pub owed_micros: i128,
+    /// The sums of all its billing records.
+    pub ledger: Ledger,
+    /// What its jobs have used since the last record.
+    pub job_time: JobTime,
+}
+
+/// A payment, or a correction of what was billed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Adjustment {
+    /// The buyer.
+    pub tenant: String,
+    /// What was paid, or what a correction adds to the invoice. Either may be negative.
+    pub micros: i64,
+    /// A payment frees credit, and is on no invoice.
+    pub is_payment: bool,
+    /// The operator's reason.
+    pub reason: String,
+}
+
+impl Cluster {
+    /// The rules of the market, and the price book.
+    pub fn market(&self) -> &Market {
+        &self.market
+    }
+
+    /// Buyers by id.
+    pub fn buyers(&self) -> &Table<BuyerId, Buyer> {
+        &self.buyers
+    }
+
+    /// The buyer that this tenant is.
+    pub fn buyer_named(&self, tenant: &str) -> Option<&Buyer> {
+        self.buyers.get(*self.derived.market.buyers.get(tenant)?)
+    }
+
+    /// Leases by id. Those that are over stay for some days.
+    pub fn leases(&self) -> &Table<LeaseId, Lease> {
+        &self.leases
+    }
+}

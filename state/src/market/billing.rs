@@ -1,0 +1,310 @@
+//! Billing records: what happened to each lease, and the GPU time that it is billed for. They are rows of the state, so
+//! every replica and every backup has them, and they are kept by time.
+
+use jiff::{Timestamp, ToSpan, tz::TimeZone};
+use rowen_planted::{Bug, planted};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::{Labels, LeaseKind, LeasePhase, micros};
+use crate::{BuyerId, Cluster, LeaseId};
+
+/// What GPU time is billed as.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Billed {
+    /// Time in a window of a lease.
+    Usage,
+    /// Time in a window of a reserved lease that the buyer has given up.
+    Shortfall,
+    /// The part of the usage in which GPUs were not in service. It is taken off the invoice.
+    Credit,
+}
+
+impl Billed {
+    /// The word used on invoices and in exports.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Billed::Usage => "usage",
+            Billed::Shortfall => "shortfall",
+            Billed::Credit => "credit",
+        }
+    }
+}
+
+/// Exact sums of billing records.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ledger {
+    /// GPU-milliseconds times their prices, in the order of [`Billed`].
+    pub priced_ms: [u128; 3],
+    /// All corrections.
+    pub corrected_micros: i128,
+}
+
+impl Ledger {
+    /// All that was billed. An invoice rounds each of its rows, so the invoices may differ by a micro-dollar a row.
+    pub fn micros(&self) -> i128 {
+        let [usage, shortfall, credit] = self.priced_ms.map(|priced_ms| micros(priced_ms) as i128);
+        usage + shortfall - credit + self.corrected_micros
+    }
+}
+
+/// What a billing record says.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Fact {
+    /// A lease was bought, or made longer.
+    Bought {
+        /// The kind of the lease.
+        kind: LeaseKind,
+        /// The GPU model.
+        model: String,
+        /// How many GPUs.
+        gpus: u32,
+        /// What the time that was bought costs.
+        amount_micros: u64,
+        /// The buyer's texts.
+        labels: Box<Labels>,
+    },
+    /// A window has opened.
+    Start,
+    /// A window has closed, or the lease was ended.
+    End,
+    /// From now on so many GPUs are promised and not in service. 0: the breach is over.
+    Breach(u32),
+    /// GPU time is billed. All of it lies in one month.
+    Time {
+        /// What it is billed as.
+        billed: Billed,
+        /// When it begins. It ends at the time of the record.
+        from_ms: u64,
+        /// The GPU-milliseconds in that span that have this price.
+        gpu_ms: u64,
+        /// The price of a GPU-hour in the price book.
+        list_micros: u64,
+        /// The price after the discount.
+        price_micros: u64,
+    },
+    /// Jobs that are billed by the GPU-hour have had GPUs. All of the time lies in one day.
+    JobTime {
+        /// The GPU model.
+        model: String,
+        /// When it begins. It ends at the time of the record.
+        from_ms: u64,
+        /// The GPU-milliseconds in that span that have this price.
+        gpu_ms: u64,
+        /// The price of a GPU-hour.
+        price_micros: u64,
+    },
+    /// An operator has changed the invoice by so much, for this reason.
+    Correction(i64, String),
+    /// The buyer has paid so much.
+    Payment(i64, String),
+}
+
+/// A billing record. It never changes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BillingRecord {
+    /// Its number among all records, from 1.
+    pub number: u64,
+    /// The incarnation of the cluster that wrote it. After a restore from a backup, numbers are given again.
+    pub incarnation: u64,
+    /// When it happened, unix time.
+    pub at_ms: u64,
+    /// The buyer.
+    pub buyer: BuyerId,
+    /// The lease. `None` for corrections, payments and the time of jobs.
+    pub lease: Option<LeaseId>,
+    /// What it says.
+    pub fact: Fact,
+}
+
+impl BillingRecord {
+    /// The time that decides on which invoice it is.
+    pub fn counts_ms(&self) -> u64 {
+        if let Fact::Time { from_ms, .. } | Fact::JobTime { from_ms, .. } = self.fact {
+            from_ms
+        } else {
+            self.at_ms
+        }
+    }
+
+    /// The record as one line of JSON in the format of CloudEvents 1.0.
+    pub fn event(&self, tenant: &str) -> String {
+        let (kind, mut data) = match &self.fact {
+            Fact::Bought { kind, model, gpus, amount_micros, labels } => {
+                let data = json!({
+                    "kind": kind.as_str(), "gpu_model": model, "gpus": gpus, "amount_micros": amount_micros,
+                    "name": labels.name, "tags": labels.tags,
+                });
+                ("bought", data)
+            }
+            Fact::Start => ("start", json!({})),
+            Fact::End => ("end", json!({})),
+            Fact::Breach(gpus) => ("breach", json!({ "missing_gpus": gpus })),
+            Fact::Time { billed, from_ms, gpu_ms, list_micros, price_micros } => {
+                let data = json!({
+                    "from": time(*from_ms).to_string(), "to": time(self.at_ms).to_string(), "gpu_ms": gpu_ms,
+                    "list_micros": list_micros, "price_micros": price_micros,
+                });
+                (billed.as_str(), data)
+            }
+            Fact::JobTime { model, from_ms, gpu_ms, price_micros } => {
+                let data = json!({
+                    "from": time(*from_ms).to_string(), "to": time(self.at_ms).to_string(), "gpu_ms": gpu_ms,
+                    "list_micros": price_micros, "price_micros": price_micros, "gpu_model": model,
+                });
+                (Billed::Usage.as_str(), data)
+            }
+            Fact::Correction(micros, reason) => {
+                ("correction", json!({ "amount_micros": micros, "reason": reason }))
+            }
+            Fact::Payment(micros, reason) => {
+                ("payment", json!({ "amount_micros": micros, "reason": reason }))
+            }
+        };
+        data["record"] = self.number.into();
+        data["lease"] = self.lease.map(|id| id.0).into();
+        let event = json!({
+            "specversion": "1.0",
+            "id": format!("{}-{}", self.incarnation, self.number),
+            "source": "/rowen/billing",
+            "type": format!("rowen.billing.{kind}"),
+            "subject": tenant,
+            "time": time(self.counts_ms()).to_string(),
+            "datacontenttype": "application/json",
+            "data": data,
+        });
+        event.to_string()
+    }
+}
+
+fn time(unix_ms: u64) -> Timestamp {
+    i64::try_from(unix_ms)
+        .ok()
+        .and_then(|ms| Timestamp::from_millisecond(ms).ok())
+        .unwrap_or(Timestamp::MAX)
+}
+
+/// When the month ends that has this moment, in UTC.
+pub(crate) fn month_end_ms(unix_ms: u64) -> u64 {
+    let first = TimeZone::UTC.to_datetime(time(unix_ms)).date().first_of_month();
+    let next =
+        first.checked_add(1.month()).and_then(|day| TimeZone::UTC.to_timestamp(day.at(0, 0, 0, 0)));
+    next.map_or(u64::MAX, |next| next.as_millisecond() as u64)
+}
+
+impl Cluster {
+    /// The billing records with numbers above `after`, in that order: those of one buyer, or all.
+    pub fn billing(
+        &self,
+        buyer: Option<BuyerId>,
+        after: u64,
+    ) -> Box<dyn Iterator<Item = &BillingRecord> + '_> {
+        let first = after.saturating_add(1);
+        let Some(buyer) = buyer else { return Box::new(self.billing.values_from(first)) };
+        let numbers = self.derived.market.billing.range((buyer, first)..=(buyer, u64::MAX));
+        Box::new(numbers.filter_map(|(_, number)| self.billing.get(*number)))
+    }
+
+    pub(crate) fn write_fact(
+        &mut self,
+        buyer: BuyerId,
+        lease: Option<LeaseId>,
+        at_ms: u64,
+        fact: Fact,
+    ) {
+        self.meta.last_billing += 1;
+        let (number, incarnation) = (self.meta.last_billing, self.meta.incarnation);
+        self.billing
+            .insert(number, BillingRecord { number, incarnation, at_ms, buyer, lease, fact });
+        self.derived.market.billing.insert((buyer, number));
+    }
+
+    /// Writes a record about a lease that is true from now on.
+    pub(crate) fn note_lease(&mut self, id: LeaseId, fact: Fact) {
+        let buyer = self.leases.get(id).expect("the caller looked it up").buyer;
+        self.write_fact(buyer, Some(id), self.meta.now_ms, fact);
+    }
+
+    /// Bills the time of a lease until now. This has to be done before its phase or its sound GPUs change.
+    pub(crate) fn bill(&mut self, id: LeaseId) {
+        let now_ms = self.meta.now_ms;
+        loop {
+            let lease = self.leases.get(id).expect("the caller looked it up");
+            let from_ms = lease.billed_ms;
+            if from_ms >= now_ms || lease.phase == LeasePhase::Over {
+                return;
+            }
+            let at = lease.tariffs.partition_point(|(since_ms, _)| *since_ms <= from_ms);
+            let changes_ms = lease.tariffs.get(at).map_or(u64::MAX, |(since_ms, _)| *since_ms);
+            let to_ms = now_ms.min(month_end_ms(from_ms)).min(changes_ms);
+            let again_ms = if planted(Bug::MinuteBilledTwice) { 60_000 } else { 0 };
+            let spans = || lease.windows.within(from_ms.saturating_sub(again_ms), to_ms);
+            let split = lease.tariffs[at - 1].1.split(spans());
+            let span = spans()
+                .reduce(|(first_ms, _), (_, last_ms)| (first_ms, last_ms))
+                .unwrap_or_default();
+            // A window that passes before the lease is open, as when the control plane is away, is credited whole.
+            let served = if lease.phase.serves() || lease.opens_in_time(now_ms) {
+                lease.sound_gpus
+            } else {
+                0
+            };
+            let parts = match lease.phase {
+                LeasePhase::Owed => [(Billed::Shortfall, lease.gpus), (Billed::Credit, 0)],
+                _ => [(Billed::Usage, lease.gpus), (Billed::Credit, lease.gpus - served)],
+            };
+            for (billed, gpus) in parts.into_iter().filter(|(_, gpus)| *gpus > 0) {
+                for (prices, ms) in &split {
+                    self.bill_time(id, billed, span, u64::from(gpus) * ms, *prices);
+                }
+            }
+            self.leases.get_mut(id).expect("looked up above").billed_ms = to_ms;
+        }
+    }
+
+    fn bill_time(
+        &mut self,
+        id: LeaseId,
+        billed: Billed,
+        (from_ms, to_ms): (u64, u64),
+        gpu_ms: u64,
+        (list_micros, price_micros): (u64, u64),
+    ) {
+        let priced_ms = u128::from(gpu_ms) * u128::from(price_micros);
+        let lease = self.leases.get_mut(id).expect("the caller looked it up");
+        lease.ledger.priced_ms[billed as usize] += priced_ms;
+        let buyer = lease.buyer;
+        self.buyers.get_mut(buyer).expect("buyers stay").ledger.priced_ms[billed as usize] +=
+            priced_ms;
+        self.write_fact(
+            buyer,
+            Some(id),
+            to_ms,
+            Fact::Time { billed, from_ms, gpu_ms, list_micros, price_micros },
+        );
+    }
+
+    /// Removes the billing records that are older than the rules keep them.
+    pub(crate) fn forget_billing(&mut self) {
+        let is_old =
+            |record: &&BillingRecord| record.at_ms + self.market.rules.keep_ms < self.meta.now_ms;
+        let old =
+            self.billing.values().take_while(is_old).map(|record| (record.buyer, record.number));
+        for (buyer, number) in old.collect::<Vec<_>>() {
+            self.billing.remove(number);
+            self.derived.market.billing.remove(&(buyer, number));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn months_end_at_midnight_in_utc() {
+        let ms = |text: &str| text.parse::<Timestamp>().unwrap().as_millisecond() as u64;
+        assert_eq!(month_end_ms(ms("2026-12-31T23:59:59.999Z")), ms("2027-01-01T00:00:00Z"));
+        assert_eq!(month_end_ms(ms("2028-02-01T00:00:00Z")), ms("2028-03-01T00:00:00Z"));
+    }
+}

@@ -1,0 +1,144 @@
+//! GPU-hours for buyers who want less than a node: their jobs in one queue are billed for the time that they have GPUs,
+//! at the on-demand price. The time is summed up by model and price, and goes into billing records once a day.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Billed, Buyer, DAY_MS, Fact, LeaseKind, Tariff, micros};
+use crate::{BuyerId, Cluster, JobSpec, NoSale, WHOLE_MILLI, Windows};
+
+/// The GPU time of a buyer's jobs that is in no billing record yet.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobTime {
+    /// Thousandths of GPUs that the jobs have now, by model.
+    pub(crate) in_use: BTreeMap<String, u64>,
+    /// GPU-microseconds, by model and the price of a GPU-hour.
+    used_us: BTreeMap<(String, u64), u128>,
+    /// When that time began.
+    from_ms: u64,
+    /// Until when it is counted.
+    counted_ms: u64,
+}
+
+impl JobTime {
+    pub(crate) fn is_idle(&self) -> bool {
+        self.in_use.is_empty() && self.used_us.is_empty()
+    }
+
+    /// Each model and price with its whole GPU-milliseconds.
+    fn rows(&self) -> impl Iterator<Item = (&String, u64, u64)> {
+        self.used_us.iter().map(|((model, price), gpu_us)| {
+            (model, *price, (gpu_us / u128::from(WHOLE_MILLI)) as u64)
+        })
+    }
+}
+
+impl Buyer {
+    /// What counts against the credit limit, with the time of his jobs until the last tick.
+    pub fn owes_micros(&self) -> i128 {
+        let rows = self
+            .job_time
+            .rows()
+            .map(|(_, price, gpu_ms)| micros(u128::from(gpu_ms) * u128::from(price)) as i128);
+        self.owed_micros + rows.sum::<i128>()
+    }
+}
+
+impl Cluster {
+    /// The buyer who pays for a job by the GPU-hour.
+    pub fn pays_by_the_hour(&self, spec: &JobSpec) -> Option<&Buyer> {
+        self.market.rules.queue.as_ref().filter(|queue| **queue == spec.queue)?;
+        self.buyer_named(&spec.tenant)
+    }
+
+    /// Whether a buyer has credit left, and GPUs of these models have a price all day.
+    pub(crate) fn may_use_hours<'m>(
+        &self,
+        buyer: &Buyer,
+        mut models: impl Iterator<Item = &'m str>,
+    ) -> Result<(), NoSale> {
+        let day = Windows::once(self.meta.now_ms, DAY_MS);
+        if !buyer.spec.kinds.contains(&LeaseKind::OnDemand) {
+            return Err(NoSale::Kind(LeaseKind::OnDemand));
+        }
+        models.try_for_each(|model| {
+            self.priced((model, LeaseKind::OnDemand, 0), 1, day, self.meta.now_ms).map(drop)
+        })?;
+        if buyer.owes_micros() < buyer.spec.credit_micros.into() {
+            Ok(())
+        } else {
+            Err(NoSale::CreditUsed)
+        }
+    }
+
+    /// Checks a job that is submitted, if it is billed by the GPU-hour.
+    pub(crate) fn check_hours(&self, spec: &JobSpec) -> Result<(), NoSale> {
+        let Some(buyer) = self.pays_by_the_hour(spec) else { return Ok(()) };
+        let index = self.index();
+        let all = (0..index.model_count()).map(|id| index.model_name(rowen_topology::ModelId(id)));
+        let may_get = |model: &&str| {
+            !model.is_empty() && spec.resources.gpu_model.as_ref().is_none_or(|own| own == model)
+        };
+        self.may_use_hours(buyer, all.filter(may_get))
+    }
+
+    /// A task of a buyer has got so many thousandths of GPUs, or has given them back if the number is negative.
+    pub(crate) fn meter_hours(&mut self, id: BuyerId, model: String, milli: i64) {
+        self.count_hours(id);
+        let in_use = &mut self.buyers.get_mut(id).expect("buyers stay").job_time.in_use;
+        let has = in_use.entry(model).or_default();
+        *has = has.saturating_add_signed(milli);
+        in_use.retain(|_, has| *has > 0);
+        self.list_hours(id);
+    }
+
+    /// Counts the time of a buyer's jobs until now, and writes the records of the days that have ended.
+    pub(crate) fn count_hours(&mut self, id: BuyerId) {
+        let (now_ms, market) = (self.meta.now_ms, self.market.clone());
+        loop {
+            let time = &mut self.buyers.get_mut(id).expect("buyers stay").job_time;
+            if time.is_idle() {
+                (time.from_ms, time.counted_ms) = (now_ms, now_ms);
+                return self.list_hours(id);
+            }
+            let (from_ms, midnight_ms) = (time.counted_ms, (time.from_ms / DAY_MS + 1) * DAY_MS);
+            time.counted_ms = now_ms.min(midnight_ms);
+            for (model, milli) in &time.in_use {
+                let tariff =
+                    Tariff::of(&market.prices_at(from_ms), (model, LeaseKind::OnDemand, 0), 0);
+                for ((_, price), ms) in tariff.split([(from_ms, time.counted_ms)].into_iter()) {
+                    *time.used_us.entry((model.clone(), price)).or_default() +=
+                        u128::from(*milli) * u128::from(ms);
+                }
+            }
+            if now_ms < midnight_ms {
+                return;
+            }
+            self.bill_hours(id);
+        }
+    }
+
+    /// Writes the records of the time that is counted.
+    pub(crate) fn bill_hours(&mut self, id: BuyerId) {
+        let buyer = self.buyers.get_mut(id).expect("buyers stay");
+        let (from_ms, to_ms) = (buyer.job_time.from_ms, buyer.job_time.counted_ms);
+        let mut facts = Vec::new();
+        for (model, price_micros, gpu_ms) in buyer.job_time.rows() {
+            buyer.ledger.priced_ms[Billed::Usage as usize] +=
+                u128::from(gpu_ms) * u128::from(price_micros);
+            facts.push(Fact::JobTime { model: model.clone(), from_ms, gpu_ms, price_micros });
+        }
+        buyer.owed_micros = buyer.owes_micros();
+        buyer.job_time.used_us.clear();
+        buyer.job_time.from_ms = to_ms;
+        facts.into_iter().for_each(|fact| self.write_fact(id, None, to_ms, fact));
+    }
+
+    fn list_hours(&mut self, id: BuyerId) {
+        match self.buyers.get(id).is_some_and(|buyer| buyer.job_time.is_idle()) {
+            true => self.derived.market.metered.remove(&id),
+            false => self.derived.market.metered.insert(id),
+        };
+    }
+}

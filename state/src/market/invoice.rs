@@ -1,0 +1,135 @@
+//! An invoice: the billing records of one buyer and one month, summed up by lease and price.
+
+use std::collections::BTreeMap;
+
+use super::{Billed, BillingRecord, Fact, Labels, LeaseKind, micros, month_end_ms};
+use crate::{BuyerId, Cluster, LeaseId};
+
+/// What a buyer is billed for a month.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Invoice {
+    /// When the month ends, unix time.
+    pub to_ms: u64,
+    /// Whether the month is over. Until then the invoice has the time of running leases up to now, and grows.
+    pub is_final: bool,
+    /// The rows by lease, and then the corrections.
+    pub rows: Vec<InvoiceRow>,
+}
+
+impl Invoice {
+    /// The sum of all rows.
+    pub fn total_micros(&self) -> i128 {
+        self.rows.iter().map(|row| row.amount_micros).sum()
+    }
+}
+
+/// A row of an invoice.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct InvoiceRow {
+    /// The lease, its kind, and what its time is billed as. The time of jobs has no lease. `None`: the row is a correction.
+    pub of: Option<(Option<LeaseId>, LeaseKind, Billed)>,
+    /// The GPU model.
+    pub model: String,
+    /// The buyer's texts. The name of a correction is its reason.
+    pub labels: Labels,
+    /// When the first of its records begins.
+    pub from_ms: u64,
+    /// When the last one ends.
+    pub to_ms: u64,
+    /// The GPU time.
+    pub gpu_ms: u64,
+    /// The price of a GPU-hour in the price book.
+    pub list_micros: u64,
+    /// The price after the discount.
+    pub price_micros: u64,
+    /// What the row adds to the invoice. It is rounded towards zero, once.
+    pub amount_micros: i128,
+    /// The numbers of its billing records. Time that is not in a record yet has none.
+    pub records: Vec<u64>,
+}
+
+impl InvoiceRow {
+    fn add(&mut self, record: &BillingRecord, gpu_ms: u64) {
+        (self.to_ms, self.gpu_ms) = (record.at_ms, self.gpu_ms + gpu_ms);
+        let amount = micros(u128::from(self.gpu_ms) * u128::from(self.price_micros)) as i128;
+        self.amount_micros = if self.of.is_some_and(|(.., billed)| billed == Billed::Credit) {
+            -amount
+        } else {
+            amount
+        };
+        self.records.push(record.number);
+    }
+}
+
+impl Cluster {
+    /// The invoice for the month that begins at `from_ms`.
+    pub fn invoice(&self, buyer: BuyerId, from_ms: u64) -> Invoice {
+        let (to_ms, mut billed) = (month_end_ms(from_ms), self.clone());
+        self.leases
+            .values()
+            .filter(|lease| lease.buyer == buyer)
+            .for_each(|lease| billed.bill(lease.id));
+        billed.count_hours(buyer);
+        billed.bill_hours(buyer);
+        let (mut bought, mut rows, mut corrections) =
+            (BTreeMap::new(), BTreeMap::new(), Vec::new());
+        for record in billed.billing(Some(buyer), 0) {
+            let (lease, begins_ms) = (record.lease, record.counts_ms());
+            let row = |kind, billed, model: &str, (list_micros, price_micros)| InvoiceRow {
+                of: Some((lease, kind, billed)),
+                model: model.to_owned(),
+                from_ms: begins_ms,
+                list_micros,
+                price_micros,
+                ..InvoiceRow::default()
+            };
+            match &record.fact {
+                Fact::Bought { kind, model, labels, .. } => {
+                    bought.insert(lease, (*kind, model.as_str(), Some(&**labels)));
+                }
+                _ if !(from_ms..to_ms).contains(&begins_ms) => {}
+                &Fact::Time { billed, gpu_ms, list_micros, price_micros, .. } => {
+                    // The record of the purchase is gone if the lease lasts longer than records are kept.
+                    let known = || {
+                        self.leases
+                            .get(lease?)
+                            .map(|one| (one.kind, one.model.as_str(), Some(&one.labels)))
+                    };
+                    let (kind, model, labels) = bought
+                        .get(&lease)
+                        .copied()
+                        .or_else(known)
+                        .unwrap_or((LeaseKind::Reserved, "", None));
+                    let prices = (list_micros, price_micros);
+                    let new = || InvoiceRow {
+                        labels: labels.cloned().unwrap_or_default(),
+                        ..row(kind, billed, model, prices)
+                    };
+                    rows.entry((lease, billed, model, prices))
+                        .or_insert_with(new)
+                        .add(record, gpu_ms);
+                }
+                Fact::JobTime { model, gpu_ms, price_micros, .. } => {
+                    let prices = (*price_micros, *price_micros);
+                    let new = || row(LeaseKind::OnDemand, Billed::Usage, model, prices);
+                    rows.entry((None, Billed::Usage, model, prices))
+                        .or_insert_with(new)
+                        .add(record, *gpu_ms);
+                }
+                Fact::Correction(micros, reason) => corrections.push(InvoiceRow {
+                    labels: Labels { name: reason.clone(), ..Labels::default() },
+                    from_ms: record.at_ms,
+                    to_ms: record.at_ms + 1,
+                    amount_micros: (*micros).into(),
+                    records: vec![record.number],
+                    ..InvoiceRow::default()
+                }),
+                _ => {}
+            }
+        }
+        let mut rows: Vec<InvoiceRow> = rows.into_values().chain(corrections).collect();
+        rows.iter_mut()
+            .for_each(|row| row.records.retain(|number| *number <= self.meta.last_billing));
+        Invoice { to_ms, is_final: self.meta.now_ms >= to_ms, rows }
+    }
+}

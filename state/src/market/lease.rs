@@ -1,0 +1,364 @@
+//! A lease, the order that buys it, and how far each of its nodes is on the way to the buyer and back.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rowen_topology::Level;
+use serde::{Deserialize, Serialize};
+
+use super::{DAY_MS, LeaseKind, Ledger, Tariff, line, month_end_ms};
+use crate::{AllocationId, BuyerId, Epoch, FieldError, LeaseId, NodeId, Windows, rules};
+
+const MIN_TERM_MS: u64 = 10_000;
+const MAX_TERM_MS: u64 = 3_653 * DAY_MS;
+/// A window that opens later than this after its start is a breach.
+const LATE_MS: u64 = 5_000;
+const MAX_TIMES: u64 = 4_000;
+/// How long a lease stays in the state after it is over.
+const KEPT_MS: u64 = 7 * DAY_MS;
+
+/// Texts that a buyer chose. Rowen only repeats them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Labels {
+    /// The name of the lease.
+    pub name: String,
+    /// Tags, for the buyer's books.
+    pub tags: BTreeMap<String, String>,
+}
+
+/// What a purchase asks for. A quote has all of it but the labels and the keys.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Order {
+    /// The buyer.
+    pub tenant: String,
+    /// The kind of lease.
+    pub kind: LeaseKind,
+    /// The notice of a spot lease. 0 for other kinds.
+    pub notice_ms: u64,
+    /// The nodes. All have the same GPU model.
+    pub nodes: Vec<NodeId>,
+    /// A node is only replaced by one in the same domain of this level.
+    pub level: Level,
+    /// When the buyer has the nodes. Spot and on-demand leases begin as soon as they can after the purchase.
+    pub windows: Windows,
+    /// When it was quoted. The price book counts as it was then.
+    pub quoted_ms: u64,
+    /// What the quote said that it costs.
+    pub amount_micros: u64,
+    /// Whether a node that fails is replaced. Its time is credited in either case.
+    pub replaces: bool,
+    /// The buyer's texts.
+    pub labels: Labels,
+    /// Public keys for SSH, each as a line of `authorized_keys` without options.
+    pub keys: Vec<String>,
+}
+
+impl Order {
+    /// Checks each field by itself, and returns the first error.
+    pub fn validate(&self) -> Result<(), FieldError> {
+        rules::name("tenant", &self.tenant)?;
+        rules::range("nodes", self.nodes.len() as u64, 1, 65_536)?;
+        if self.nodes.iter().collect::<BTreeSet<_>>().len() < self.nodes.len() {
+            return Err(FieldError::new("nodes", "has a node twice", "buy what a quote names"));
+        }
+        Order::check_windows(self.kind, &self.windows)?;
+        line("name", &self.labels.name, 128)?;
+        rules::range("tags", self.labels.tags.len() as u64, 0, 16)?;
+        for (key, value) in &self.labels.tags {
+            line("tag", key, 64)?;
+            line("tag", value, 128)?;
+        }
+        rules::range("keys", self.keys.len() as u64, 0, 16)?;
+        self.keys.iter().try_for_each(|key| check_key(key))
+    }
+
+    /// Checks the times of a lease of this kind.
+    pub fn check_windows(kind: LeaseKind, windows: &Windows) -> Result<(), FieldError> {
+        rules::range("start", windows.first_ms, 0, 1 << 46)?;
+        rules::time("for", windows.duration_ms, MIN_TERM_MS, MAX_TERM_MS)?;
+        let Some(every_ms) = windows.every_ms else { return Ok(()) };
+        if kind != LeaseKind::Reserved {
+            return Err(FieldError::new(
+                "every",
+                "is only for reserved leases",
+                "add --kind reserved",
+            ));
+        }
+        rules::time("every", every_ms, windows.duration_ms, MAX_TERM_MS)?;
+        rules::range("times", windows.times.unwrap_or(0).into(), 1, MAX_TIMES)?;
+        rules::time("times", windows.end_ms() - windows.first_ms, 0, MAX_TERM_MS)
+    }
+}
+
+/// A key must begin with its type, because sshd would take anything else there for options, such as a command.
+fn check_key(key: &str) -> Result<(), FieldError> {
+    line("key", key, 4_096)?;
+    let mut words = key.split(' ');
+    let (kind, data) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
+    let is_kind = ["ssh-", "ecdsa-", "sk-"].iter().any(|start| kind.starts_with(start))
+        && kind.chars().all(|c| c.is_ascii_alphanumeric() || "-@.".contains(c));
+    let is_data = data.starts_with("AAAA")
+        && data.chars().all(|c| c.is_ascii_alphanumeric() || "+/=".contains(c));
+    match is_kind && is_data {
+        true => Ok(()),
+        false => Err(FieldError::new(
+            "key",
+            "is no public key of SSH",
+            "give a file such as ~/.ssh/id_ed25519.pub",
+        )),
+    }
+}
+
+/// How far a lease is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LeasePhase {
+    /// A window is to come. Others use the nodes.
+    Planned,
+    /// The nodes are being cleared and handed over.
+    Preparing,
+    /// The buyer has the nodes.
+    Open,
+    /// The buyer has the nodes, and the notice runs.
+    Ending,
+    /// The buyer has given up a reserved lease. The rest of its term is billed as it passes.
+    Owed,
+    /// Nothing more is promised or billed.
+    Over,
+}
+
+impl LeasePhase {
+    /// The word used on screens.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            LeasePhase::Planned => "planned",
+            LeasePhase::Preparing => "preparing",
+            LeasePhase::Open => "active",
+            LeasePhase::Ending => "ending",
+            LeasePhase::Owed => "given-up",
+            LeasePhase::Over => "ended",
+        }
+    }
+
+    /// Whether nodes are promised, now or later.
+    pub fn promises(self) -> bool {
+        !matches!(self, LeasePhase::Owed | LeasePhase::Over)
+    }
+
+    /// Whether the buyer should have the nodes now.
+    pub fn serves(self) -> bool {
+        matches!(self, LeasePhase::Open | LeasePhase::Ending)
+    }
+
+    /// Whether the nodes are closed to others.
+    pub fn takes(self) -> bool {
+        self == LeasePhase::Preparing || self.serves()
+    }
+}
+
+/// Whole nodes that a buyer has for a time.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Lease {
+    /// Its id.
+    pub id: LeaseId,
+    /// The buyer.
+    pub buyer: BuyerId,
+    /// The buyer's tenant.
+    pub tenant: String,
+    /// The user of its SSH server: the one who bought it, or the tenant's name if an operator did.
+    pub user: String,
+    /// Its kind.
+    pub kind: LeaseKind,
+    /// The GPU model.
+    pub model: String,
+    /// How many GPUs were sold.
+    pub gpus: u32,
+    /// The nodes that are promised.
+    pub nodes: Vec<NodeId>,
+    /// See [`Order::level`].
+    pub level: Level,
+    /// See [`Order::replaces`].
+    pub replaces: bool,
+    /// The buyer's texts.
+    pub labels: Labels,
+    /// See [`Order::keys`].
+    pub keys: Vec<String>,
+    /// When the buyer has the nodes.
+    pub windows: Windows,
+    /// So long before a window the nodes are closed to others.
+    pub lead_ms: u64,
+    /// So long before the end of a window the buyer is told.
+    pub notice_ms: u64,
+    /// The time limit of a hand-back.
+    pub hand_back_ms: u64,
+    /// See [`super::MarketRules::removes_agent`].
+    pub removes_agent: bool,
+    /// Its prices, each with the time from which it counts. An extension has a tariff of its own.
+    pub tariffs: Vec<(u64, Tariff)>,
+    /// What the whole term costs.
+    pub amount_micros: u64,
+    /// How far it is.
+    pub phase: LeasePhase,
+    /// When the present window opened, or the next one opens.
+    pub start_ms: u64,
+    /// GPUs of its nodes that are handed over and work.
+    pub sound_gpus: u32,
+    /// GPUs that are promised and not in service, as the last billing record about a breach has it.
+    pub breach_gpus: u32,
+    /// How many breaches it has had.
+    pub breaches: u32,
+    /// How many nodes it has now, with those that are on their way there or back.
+    pub tenures: u32,
+    /// Whether a gang has taken it back.
+    pub is_recalled: bool,
+    /// How often a hand-over or a hand-back has failed.
+    pub failures: u32,
+    /// Why the last of these failed.
+    pub last_failure: String,
+    /// Its time is in billing records until then.
+    pub billed_ms: u64,
+    /// The sums of its billing records.
+    pub ledger: Ledger,
+}
+
+impl Lease {
+    /// When the present or the next window closes.
+    pub fn end_ms(&self) -> u64 {
+        self.start_ms + self.windows.duration_ms
+    }
+
+    /// When its nodes are closed to others for the present or the next window.
+    pub fn take_ms(&self) -> u64 {
+        self.start_ms.saturating_sub(self.lead_ms)
+    }
+
+    /// Its windows with the time for hand-over and hand-back.
+    pub fn span(&self) -> Windows {
+        self.windows.padded(self.lead_ms, self.hand_back_ms)
+    }
+
+    /// What it earns in the hour that has this moment.
+    pub fn micros_an_hour(&self, at_ms: u64) -> u64 {
+        let tariff = self.tariffs.iter().rev().find(|(since_ms, _)| *since_ms <= at_ms);
+        let hour = (at_ms % DAY_MS / crate::HOUR_MS) as usize;
+        tariff.map_or(0, |(_, tariff)| tariff.by_hour[hour].1 * u64::from(self.gpus))
+    }
+
+    /// GPUs that are promised now and not in service.
+    pub fn missing_gpus(&self) -> u32 {
+        if self.phase.serves() { self.gpus - self.sound_gpus } else { 0 }
+    }
+
+    /// Whether a window that opens now is no breach. It opens with the first entry after its start, a tick at the latest.
+    pub(crate) fn opens_in_time(&self, now_ms: u64) -> bool {
+        self.phase == LeasePhase::Preparing && now_ms <= self.start_ms + LATE_MS
+    }
+
+    /// When time alone changes it next: its phase ends, or a month does.
+    pub(crate) fn due_ms(&self) -> Option<u64> {
+        let billing = |until_ms: u64| Some(until_ms.min(month_end_ms(self.billed_ms)));
+        match self.phase {
+            LeasePhase::Planned => Some(self.take_ms()),
+            LeasePhase::Preparing => Some(self.start_ms),
+            LeasePhase::Open => billing(self.end_ms().saturating_sub(self.notice_ms)),
+            LeasePhase::Ending => billing(self.end_ms()),
+            LeasePhase::Owed => billing(self.windows.end_ms()),
+            LeasePhase::Over => (self.tenures == 0).then_some(self.billed_ms + KEPT_MS),
+        }
+    }
+}
+
+/// One of the operator's two commands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Step {
+    /// It prepares nodes for a buyer.
+    HandOver,
+    /// It cleans nodes after a buyer.
+    HandBack,
+}
+
+impl Step {
+    /// The word used on screens.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Step::HandOver => "hand-over",
+            Step::HandBack => "hand-back",
+        }
+    }
+}
+
+/// How far a node is on the way to a buyer and back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TenureStage {
+    /// Fillers and jobs are leaving.
+    Clearing,
+    /// It waits for the operator's command.
+    HandingOver,
+    /// It is the buyer's.
+    Held,
+    /// The buyer's tasks are ending.
+    Leaving,
+    /// It waits for the operator's command.
+    HandingBack,
+}
+
+/// What a node has of a lease, from the moment at which it is closed to others until its hand-back is in the log.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Tenure {
+    /// The lease.
+    pub lease: LeaseId,
+    /// How far the node is.
+    pub stage: TenureStage,
+    /// Its tasks do not end with the node lease, because the node goes to no other owner before its hand-back.
+    pub is_firm: bool,
+    /// Whether it counts in [`Lease::sound_gpus`].
+    pub is_sound: bool,
+    /// Since when a node does not work that the buyer has, or that is being handed over.
+    pub failed_ms: Option<u64>,
+    /// When the buyer's tasks have ended at the latest, once they were told to leave. The limit of the hand-back counts from then.
+    pub left_ms: u64,
+    /// The hand-back has taken longer than its limit. No gang and no lease waits for the node any more.
+    pub is_late: bool,
+    /// The server for SSH.
+    pub ssh: Option<Ssh>,
+}
+
+impl Tenure {
+    /// Whether the node is on its way back from the buyer.
+    pub fn returns(&self) -> bool {
+        matches!(self.stage, TenureStage::Leaving | TenureStage::HandingBack)
+    }
+
+    /// The operator's command that the node waits for.
+    pub fn step(&self) -> Option<Step> {
+        match self.stage {
+            TenureStage::HandingOver => Some(Step::HandOver),
+            TenureStage::HandingBack => Some(Step::HandBack),
+            _ => None,
+        }
+    }
+
+    /// The server for SSH, while a process of it may live.
+    pub fn live_ssh(&self) -> Option<&Ssh> {
+        self.ssh.as_ref().filter(|ssh| ssh.ended_ms.is_none())
+    }
+
+    /// Whether time alone, or the operator's command, may change it.
+    pub(crate) fn is_moving(&self) -> bool {
+        self.stage != TenureStage::Held
+            || self.ssh.as_ref().is_some_and(|ssh| ssh.ended_ms.is_some())
+    }
+}
+
+/// The task that runs OpenSSH's server on a leased node. It has no GPUs of its own, and sees all.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ssh {
+    /// The number by which the agent knows the task. No row of the allocations has it.
+    pub allocation: AllocationId,
+    /// The epoch of the task.
+    pub epoch: Epoch,
+    /// The port, once the agent has reported that the task runs.
+    pub port: Option<u16>,
+    /// The Unix user to log in as. After the task has ended: why.
+    pub said: String,
+    /// When the task ended. It is started again after a pause.
+    pub ended_ms: Option<u64>,
+}

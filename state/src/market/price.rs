@@ -1,0 +1,232 @@
+//! The price book, and what a span of time costs. All money is in micro-dollars, and all times of day are UTC.
+
+use std::{collections::BTreeMap, str::FromStr};
+
+use serde::{Deserialize, Serialize};
+
+use super::{DAY_MS, Market, line};
+use crate::{FieldError, HOUR_MS, rules, spec::MAX_NOTICE_MS};
+
+/// A whole in basis points, which are hundredths of a percent.
+const WHOLE_BP: u64 = 10_000;
+/// The highest price of a GPU-hour: ten thousand dollars.
+const MAX_PRICE_MICROS: u64 = 10_000_000_000;
+
+/// The kinds of leases.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum LeaseKind {
+    /// It begins now, and is taken back with its notice when a gang needs the nodes.
+    Spot,
+    /// It begins now, and is not taken back.
+    OnDemand,
+    /// It has windows in the future, which are billed whether they are used or not.
+    Reserved,
+}
+
+impl LeaseKind {
+    /// All kinds.
+    pub const ALL: [LeaseKind; 3] = [LeaseKind::Spot, LeaseKind::OnDemand, LeaseKind::Reserved];
+
+    /// The word used on the command line and on screens.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            LeaseKind::Spot => "spot",
+            LeaseKind::OnDemand => "on-demand",
+            LeaseKind::Reserved => "reserved",
+        }
+    }
+}
+
+impl FromStr for LeaseKind {
+    type Err = FieldError;
+
+    fn from_str(text: &str) -> Result<LeaseKind, FieldError> {
+        let named = LeaseKind::ALL.into_iter().find(|kind| kind.as_str() == text);
+        let fix = "choose spot, on-demand or reserved";
+        named.ok_or_else(|| FieldError::new("kind", format!("{text:?} is no kind of lease"), fix))
+    }
+}
+
+/// A discount for long leases.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Discount {
+    /// The windows of a lease must have so much time together.
+    pub term_ms: u64,
+    /// The discount, in hundredths of a percent.
+    pub bp: u16,
+}
+
+/// A line of the price book. It is never changed. A later line with the same model, kind, notice and hours follows it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Price {
+    /// The GPU model.
+    pub model: String,
+    /// The kind of lease.
+    pub kind: LeaseKind,
+    /// The notice of a spot lease. 0 for other kinds.
+    pub notice_ms: u64,
+    /// It holds from the first of these hours of the day until the second begins, and goes before a price without hours.
+    pub hours: Option<(u8, u8)>,
+    /// It holds for quotes from then on, unix time.
+    pub from_ms: u64,
+    /// What a GPU-hour costs. 0: this is no longer sold.
+    pub micros: u64,
+    /// Discounts by term. The largest one counts that a lease qualifies for.
+    pub discounts: Vec<Discount>,
+}
+
+impl Price {
+    pub(crate) fn validate(&self) -> Result<(), FieldError> {
+        line("model", &self.model, 128)?;
+        rules::range("per_gpu_hour", self.micros, 0, MAX_PRICE_MICROS)?;
+        rules::range("from", self.from_ms, 0, u64::MAX / 4)?;
+        match self.kind {
+            LeaseKind::Spot => rules::time("notice", self.notice_ms, 1_000, MAX_NOTICE_MS)?,
+            _ if self.notice_ms > 0 => {
+                return Err(FieldError::new("notice", "is only for spot leases", "leave it out"));
+            }
+            _ => {}
+        }
+        if self.hours.is_some_and(|(from, to)| from > 23 || to > 23 || from == to) {
+            let fix = "name two different hours from 0 to 23, as in 22-6";
+            return Err(FieldError::new("hours", "is no part of a day", fix));
+        }
+        rules::range("discount", self.discounts.len() as u64, 0, 16)?;
+        match self.discounts.iter().all(|one| (1..WHOLE_BP).contains(&one.bp.into())) {
+            true => Ok(()),
+            false => {
+                Err(FieldError::new("discount", "is no part of the price", "give 0.01 to 99.99 %"))
+            }
+        }
+    }
+
+    fn covers(&self, hour: u8) -> bool {
+        self.hours.is_none_or(|(from, to)| (hour + 24 - from) % 24 < (to + 24 - from) % 24)
+    }
+}
+
+impl Market {
+    /// The prices that hold at a time, in the order in which they began to hold.
+    pub fn prices_at(&self, at_ms: u64) -> Vec<&Price> {
+        let mut newest = BTreeMap::new();
+        for (at, price) in self.prices.iter().enumerate().filter(|(_, one)| one.from_ms <= at_ms) {
+            let known = newest.entry((&price.model, price.kind, price.notice_ms, price.hours));
+            known
+                .and_modify(|known| *known = (price.from_ms, at).max(*known))
+                .or_insert((price.from_ms, at));
+        }
+        let mut held: Vec<(u64, usize)> = newest.into_values().collect();
+        held.sort_unstable();
+        held.into_iter().map(|(_, at)| &self.prices[at]).filter(|price| price.micros > 0).collect()
+    }
+}
+
+/// What a GPU-hour of a lease costs in each hour of the day.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Tariff {
+    /// The price in the price book, and the price after the discount. Both are 0 in hours that have no price.
+    pub by_hour: [(u64, u64); 24],
+}
+
+impl Tariff {
+    /// The tariff of a lease whose windows have `term_ms` together. `prices` are those of [`Market::prices_at`].
+    pub fn of(
+        prices: &[&Price],
+        (model, kind, notice_ms): (&str, LeaseKind, u64),
+        term_ms: u64,
+    ) -> Tariff {
+        let fits = |price: &&&Price| {
+            (&*price.model, price.kind, price.notice_ms) == (model, kind, notice_ms)
+        };
+        let at = |hour: usize| {
+            let all = prices.iter().filter(fits).filter(|price| price.covers(hour as u8));
+            let Some(price) = all.max_by_key(|price| price.hours.is_some()) else { return (0, 0) };
+            let earned = price.discounts.iter().filter(|one| one.term_ms <= term_ms);
+            let bp = u64::from(earned.map(|one| one.bp).max().unwrap_or(0));
+            (price.micros, price.micros * (WHOLE_BP - bp) / WHOLE_BP)
+        };
+        Tariff { by_hour: std::array::from_fn(at) }
+    }
+
+    /// How many milliseconds of these spans fall under each pair of prices.
+    pub fn split(&self, spans: impl Iterator<Item = (u64, u64)>) -> BTreeMap<(u64, u64), u64> {
+        let mut by_hour = [0; 24];
+        for (from_ms, to_ms) in spans {
+            for (hour, ms) in (0..).zip(&mut by_hour) {
+                let until = |at_ms: u64| {
+                    at_ms / DAY_MS * HOUR_MS
+                        + (at_ms % DAY_MS).saturating_sub(hour * HOUR_MS).min(HOUR_MS)
+                };
+                *ms += until(to_ms) - until(from_ms);
+            }
+        }
+        let mut split = BTreeMap::new();
+        for (prices, ms) in self.by_hour.into_iter().zip(by_hour).filter(|(_, ms)| *ms > 0) {
+            *split.entry(prices).or_default() += ms;
+        }
+        split
+    }
+
+    /// What so many GPUs cost for these spans, and the lowest and the highest price of a GPU-hour in them.
+    pub fn cost(&self, gpus: u32, spans: impl Iterator<Item = (u64, u64)>) -> (u128, (u64, u64)) {
+        let split = self.split(spans);
+        let each = split.iter().map(|((_, price), ms)| {
+            micros(u128::from(gpus) * u128::from(*ms) * u128::from(*price))
+        });
+        let prices = || split.keys().map(|(_, price)| *price);
+        (each.sum(), (prices().min().unwrap_or(0), prices().max().unwrap_or(0)))
+    }
+}
+
+/// Turns GPU-milliseconds times the price of a GPU-hour into micro-dollars, rounded down.
+pub fn micros(priced_ms: u128) -> u128 {
+    priced_ms / u128::from(HOUR_MS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn price(micros: u64, from_ms: u64, hours: Option<(u8, u8)>) -> Price {
+        let discounts = vec![Discount { term_ms: 30 * DAY_MS, bp: 1_000 }];
+        Price {
+            model: "H100".into(),
+            kind: LeaseKind::Reserved,
+            notice_ms: 0,
+            hours,
+            from_ms,
+            micros,
+            discounts,
+        }
+    }
+
+    fn tariff(prices: &[Price], at_ms: u64, term_ms: u64) -> Tariff {
+        let market = Market { prices: prices.to_vec(), ..Market::default() };
+        Tariff::of(&market.prices_at(at_ms), ("H100", LeaseKind::Reserved, 0), term_ms)
+    }
+
+    #[test]
+    fn a_price_is_followed_by_the_next_and_the_night_goes_before_the_day() {
+        let book = [
+            price(3_670_000, 0, None),
+            price(1_390_000, 0, Some((22, 6))),
+            price(4_000_000, 50, None),
+            price(0, 90, Some((22, 6))),
+        ];
+        let at = |at_ms, term_ms| {
+            [21, 22, 5, 6].map(|hour| tariff(&book, at_ms, term_ms).by_hour[hour].1)
+        };
+        assert_eq!(at(49, 1), [3_670_000, 1_390_000, 1_390_000, 3_670_000]);
+        assert_eq!(at(50, 1), [4_000_000, 1_390_000, 1_390_000, 4_000_000]);
+        assert_eq!(at(90, 30 * DAY_MS), [3_600_000; 4]);
+    }
+
+    #[test]
+    fn a_span_is_cut_where_the_price_changes() {
+        let tariff = tariff(&[price(3_670_000, 0, None), price(1_390_000, 0, Some((22, 6)))], 0, 1);
+        let span = (21 * HOUR_MS + HOUR_MS / 2, DAY_MS + 23 * HOUR_MS);
+        let cost = 8 * (9 * 1_390_000 + 16 * 3_670_000 + 3_670_000 / 2);
+        assert_eq!(tariff.cost(8, [span].into_iter()), (cost, (1_390_000, 3_670_000)));
+        assert_eq!(tariff.cost(1, [(0, 1)].into_iter()).0, 0, "less than a micro-dollar");
+    }
+}

@@ -1,0 +1,115 @@
+//! States that are made for the planner, so that it needs to know little of leases: the nodes of a buyer as a cluster
+//! of their own, and the cluster as it would be with spot leases taken back.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use rowen_topology::FabricRecord;
+
+use super::{Lease, LeaseKind, LeasePhase, TenureStage};
+use crate::{BuyerId, Cluster, Duty, JobId, LeaseId, Liveness, NodeId, Outcome};
+
+impl Cluster {
+    /// The buyers that have jobs which wait for their leased nodes.
+    pub fn waiting_buyers(&self) -> BTreeSet<BuyerId> {
+        self.derived.market.waiting.iter().map(|(buyer, _)| *buyer).collect()
+    }
+
+    /// The nodes that are promised to a buyer, with his jobs on them. Those that he does not have now are cordoned.
+    /// A plan for this cluster is one for the real cluster, too.
+    pub fn of_buyer(&self, buyer: BuyerId) -> Cluster {
+        let listed = &self.derived.market;
+        let mut own = Cluster::new(self.meta.incarnation);
+        own.meta = self.meta.clone();
+        let leases = listed.promising.range((buyer, LeaseId(0))..=(buyer, LeaseId(u64::MAX)));
+        let leases = leases.filter_map(|(_, id)| self.leases.get(*id));
+        let mut nodes: BTreeSet<NodeId> = leases.flat_map(|lease| &lease.nodes).copied().collect();
+        let jobs = listed.jobs.range((buyer, JobId(0))..=(buyer, JobId(u64::MAX)));
+        for mut job in jobs.filter_map(|(_, id)| self.jobs.get(*id)).cloned() {
+            if let Some(allocation) = job.allocation.and_then(|id| self.allocations.get(id)) {
+                nodes.extend(allocation.tasks.iter().map(|task| task.node));
+                own.allocations.insert(allocation.id, allocation.clone());
+            }
+            Arc::make_mut(&mut job.spec).queue = "default".into();
+            own.jobs.insert(job.id, job);
+        }
+        let tenant = self.buyers.get(buyer).map_or("", |buyer| &buyer.spec.tenant);
+        let mut records = BTreeSet::new();
+        for node in nodes.into_iter().filter_map(|id| self.nodes.get(id)) {
+            let mut copy = crate::Node { sold: None, ..node.clone() };
+            if !self.is_buyers(node, tenant) {
+                copy.duty = Duty::Cordoned;
+                copy.cpu_tasks.retain(|id| own.allocations.contains(*id));
+                for slot in &mut copy.gpus {
+                    (slot.owner, slot.held) =
+                        (slot.owner.filter(|id| own.allocations.contains(*id)), None);
+                    slot.sharers.retain(|share| own.allocations.contains(share.allocation));
+                }
+            }
+            own.nodes.insert(node.id, copy);
+            records.extend(self.pos_of(node.id).map(|pos| self.index().node_record(pos)));
+        }
+        if !records.is_empty() {
+            let nodes: Vec<_> =
+                records.into_iter().map(|at| self.fabric.nodes[at].clone()).collect();
+            let used: BTreeSet<&String> = nodes.iter().flat_map(|node| &node.leafs).collect();
+            let leafs = self
+                .fabric
+                .leafs
+                .iter()
+                .filter(|leaf| used.contains(&leaf.name))
+                .cloned()
+                .collect();
+            own.fabric =
+                Arc::new(FabricRecord { leafs, spines: self.fabric.spines.clone(), nodes });
+        }
+        own.rebuild_derived();
+        own
+    }
+
+    /// The spot leases that a gang could take back.
+    pub fn spot_leases(&self) -> impl Iterator<Item = &Lease> {
+        let all = self.derived.market.promising.iter().filter_map(|(_, id)| self.leases.get(*id));
+        all.filter(|lease| lease.kind == LeaseKind::Spot)
+    }
+
+    /// The cluster as it would be if these leases had ended, and all nodes that are on their way back had come.
+    pub fn with_returned(&self, leases: &[LeaseId]) -> Cluster {
+        let (mut then, mut outcome) = (self.clone(), Outcome::default());
+        let on_time = |node: &&crate::Node| {
+            node.sold.as_ref().is_some_and(|tenure| tenure.returns() && !tenure.is_late)
+        };
+        let mut nodes: Vec<NodeId> =
+            self.moving_nodes().filter(on_time).map(|node| node.id).collect();
+        for lease in leases.iter().filter_map(|id| self.leases.get(*id)) {
+            let has = |node: &crate::Node| {
+                node.sold.as_ref().is_some_and(|tenure| tenure.lease == lease.id && !tenure.is_late)
+            };
+            nodes.extend(lease.nodes.iter().filter(|node| self.nodes.get(**node).is_some_and(has)));
+            then.change_lease(lease.id, |then| {
+                then.leases.get_mut(lease.id).expect("listed").phase = LeasePhase::Over
+            });
+        }
+        nodes.iter().for_each(|node| then.release_buyers_holds(*node, &mut outcome));
+        // Fillers that are still leaving for a lease stay until their notice is over.
+        let is_buyers = |id: &&NodeId| {
+            self.nodes
+                .get(**id)
+                .and_then(|node| node.sold.as_ref())
+                .is_some_and(|tenure| tenure.stage != TenureStage::Clearing)
+        };
+        nodes.iter().filter(is_buyers).for_each(|node| then.lose_buyers_tasks(*node, &mut outcome));
+        for id in nodes {
+            let is_away = self.nodes.get(id).is_some_and(|node| {
+                on_time(&node) || self.lease_on(node).is_some_and(|lease| lease.removes_agent)
+            });
+            let node = then.nodes.get_mut(id).expect("listed");
+            node.sold = None;
+            // A hand-back may install the node anew. Its agent is expected when that is done.
+            if is_away {
+                node.liveness = Liveness::Up;
+            }
+        }
+        then.settle(&mut outcome);
+        then
+    }
+}
