@@ -5,15 +5,14 @@ use std::{collections::BTreeMap, sync::Arc};
 use imbl::OrdMap;
 use rowen_planted::{Bug, planted};
 use rowen_topology::{FabricRecord, FlatIndex, Impaired, NodePos, Offers};
-use serde::Serialize;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::{
-    Access, Allocation, AllocationId, AuditHead, BillingRecord, Blame, Buyer, BuyerId, Effect,
-    Epoch, Filler, FillerId, GpuMask, GpuSlot, Happened, InForce, Job, JobId, JobState, Lease,
-    LeaseId, Load, Market, Mix, Node, NodeId, Note, Outcome, Owner, Queue, QueueId, Replan,
-    Replica, ReplicaId, Reservation, ReservationId, Secret, SecretId, Share, SharedText,
-    StopReason, Table, TaskPhase, TextId, WHOLE_MILLI,
+    Access, Allocation, AllocationId, AuditHead, BillingRecord, Buyer, BuyerId, Effect, Epoch,
+    Filler, FillerId, GpuMask, GpuSlot, Happened, Job, JobId, JobState, Lease, LeaseId, Load,
+    Market, Meta, Mix, Node, NodeId, Note, Outcome, Owner, Queue, QueueId, Replan, Replica,
+    ReplicaId, Reservation, ReservationId, Secret, SecretId, Share, SharedText, StopReason, Table,
+    TaskPhase, TextId, WHOLE_MILLI,
     codec::{self, READS_VERSION, Row},
     derived::{Derived, usage_hash},
     health::{self, Health, Part, Parts},
@@ -36,60 +35,6 @@ const TEXT_BYTES: usize = 512;
 const FIRST_VERSION: u32 = 1;
 /// How many fillers there may be at once.
 pub(crate) const FILLERS: usize = 4_096;
-
-/// Counters and clocks; one row of the state hash.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, serde::Deserialize)]
-pub struct Meta {
-    /// Rises at every restore from backup.
-    pub incarnation: u64,
-    /// Index of the last applied entry.
-    pub applied: u64,
-    /// The state's clock, unix time.
-    pub now_ms: u64,
-    /// The cluster version, which every replica can read. Entries, snapshots, archive lines and the state hash are
-    /// written in the format of this version, and what apply does may depend on it. It only rises.
-    pub version: u32,
-    /// How many allocations were ever evicted.
-    pub evictions: u64,
-    /// GPU-microseconds of the GPUs that were taken out of the fabric, in the order of [`crate::Class::ALL`].
-    pub retired_us: [u128; 4],
-    /// The digest of all records that the archive was given. From version 2 on it is the sum of their
-    /// [`record_digest`]s, so that any part of the archive can be checked against it. In version 1 each record was
-    /// hashed together with the digest before it.
-    pub archive_digest: u128,
-    /// The highest job id given so far.
-    pub last_job: u64,
-    pub(crate) last_filler: u64,
-    pub(crate) last_allocation: u64,
-    pub(crate) last_node: u32,
-    /// The highest replica id given so far.
-    pub last_replica: u64,
-    /// The timing that all replicas use. `None`: it was not set yet, and each replica uses its own configuration, as
-    /// always in version 1.
-    pub timing: Option<InForce>,
-    pub(crate) last_queue: u64,
-    pub(crate) last_reservation: u64,
-    /// After a restore from a backup: jobs with ids up to this one may have a running attempt that the backup does not
-    /// know. 0: no such attempt can run, because every lease that was granted before the restore has run out.
-    pub(crate) unsure_jobs: u64,
-    /// The number and the hash of the last line of the audit. From version 2 on.
-    pub audit: AuditHead,
-    /// Jobs that failed on a node and then ran elsewhere, the last one at the end. From version 3 on.
-    pub blames: Vec<Blame>,
-    /// `None`: no replica ever had a program for the ends of jobs. From version 3 on.
-    pub ends: Option<Ends>,
-    pub(crate) last_lease: u64,
-    pub(crate) last_billing: u64,
-}
-
-/// The ends of jobs are numbered from 1, so that a new leader knows for which it still has to run the operator's program.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, serde::Deserialize)]
-pub struct Ends {
-    /// The number of the newest end.
-    pub last: u64,
-    /// The program has been run for all ends up to this one.
-    pub told: u64,
-}
 
 /// What a record of the archive adds to [`Meta::archive_digest`]. Each key is written only once.
 pub fn record_digest(key: &[u8], value: &[u8]) -> u128 {

@@ -36,6 +36,7 @@ mod id;
 mod job;
 mod ledger;
 mod market;
+mod meta;
 mod misfit;
 mod mix;
 mod node;
@@ -78,7 +79,7 @@ pub use array::{Array, ArraySpec, TaskCounts, TaskOf};
 pub use audit::{AuditError, AuditHead, AuditLine, check_audit};
 pub use breach::{Barred, Missing};
 pub use cell::{Cell, GuaranteedShape};
-pub use cluster::{Cluster, Ends, Meta, gpu_ms, record_digest};
+pub use cluster::{Cluster, gpu_ms, record_digest};
 pub use command::{
     Command, Effect, Entry, InstanceReport, NodeReport, Outcome, Record, Replan, Reply, RequestId,
     TaskReport, Witnessed,
@@ -106,6 +107,7 @@ pub use market::{
     JobTime, LEASED_QUEUE, Labels, Lease, LeaseKind, LeasePhase, Ledger, Market, MarketRules,
     Order, Price, Promise, QUOTE_MS, Ssh, Step, Tariff, Tenure, TenureStage, Trade, Wish, micros,
 };
+pub use meta::{Ends, Meta};
 pub use misfit::{Misfit, Rejected};
 pub use mix::Mix;
 pub use node::{Duty, GpuSlot, Liveness, Node, Share};

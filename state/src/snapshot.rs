@@ -9,10 +9,10 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Access, Allocation, BillingRecord, Buyer, Cluster, Filler, Health, Job, Lease, Load, Market,
     Node, Part, Queue, Replica, Reservation, Secret, SharedText, Table,
-    cluster::Meta,
     codec::{self, CodecError, Row},
     health::Parts,
     ledger::UsageKey,
+    meta::Meta,
     requests::{ClientRow, Requests},
     tenant::Tenant,
 };

@@ -22,7 +22,7 @@ const POD_BLOCKS: u32 = 64;
 
 /// How much of the fabric is in use by gangs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::bench) enum Load {
+pub(crate) enum Load {
     Empty,
     /// A quarter of the nodes is full, a quarter empty, and the others are partly used.
     Half,
@@ -54,8 +54,8 @@ impl Load {
 }
 
 /// A cluster with its load.
-pub(in crate::bench) struct World {
-    pub(in crate::bench) cluster: Cluster,
+pub(crate) struct World {
+    pub(crate) cluster: Cluster,
     dice: Dice,
     /// Running jobs of the load: which, and where.
     running: Vec<(JobId, Place)>,
@@ -63,11 +63,11 @@ pub(in crate::bench) struct World {
     /// The longest time limit of the load's jobs; the shortest is a tenth of it.
     limit_ms: Option<u64>,
     /// CPU time of the slowest command since this was last set to 0.
-    pub(in crate::bench) slowest_apply_us: f64,
+    pub(crate) slowest_apply_us: f64,
 }
 
 impl World {
-    pub(in crate::bench) fn new(gpus: u32, load: Load) -> Result<World> {
+    pub(crate) fn new(gpus: u32, load: Load) -> Result<World> {
         World::limited(gpus, load, None)
     }
 
@@ -113,7 +113,7 @@ impl World {
         }
     }
 
-    pub(in crate::bench) fn submit(&mut self, spec: JobSpec) -> Result<JobId> {
+    pub(crate) fn submit(&mut self, spec: JobSpec) -> Result<JobId> {
         self.jobs += 1;
         match self.apply(Command::SubmitJob(spec))? {
             Reply::Job(id) => Ok(id),
@@ -180,7 +180,7 @@ impl World {
         Ok(())
     }
 
-    pub(in crate::bench) fn apply(&mut self, command: Command) -> Result<Reply> {
+    pub(crate) fn apply(&mut self, command: Command) -> Result<Reply> {
         let (index, at_ms) = (self.cluster.applied() + 1, self.cluster.now_ms().max(1_000_000) + 1);
         let entry = Entry { at_ms, principal: "bench".into(), request: None, command };
         let begun_us = cpu_us();
