@@ -243,17 +243,19 @@ impl Cluster {
                 format!("job {id} is {:?}", job.state)
             });
             let victims = job.hold.iter().flat_map(|hold| &hold.victims);
-            let mut waits = victims.filter(|id| self.allocations.contains(**id)).count() > 0;
+            let returns = |node: &Node| {
+                self.lease_on(node).zip(node.sold.as_ref()).is_some_and(|(lease, tenure)| {
+                    (tenure.returns() || lease.phase == crate::LeasePhase::Ending)
+                        && !tenure.is_late
+                        && !job.spec.is_leased()
+                })
+            };
+            let wanted = job.hold.iter().flat_map(|hold| self.wanted(id, &hold.places));
+            let waits = victims.filter(|id| self.allocations.contains(**id)).count() > 0
+                || wanted.filter_map(|node| self.nodes.get(node)).any(returns);
             for place in job.hold.iter().flat_map(|hold| &hold.places) {
                 let node = self.nodes.get(place.node);
-                let returns = |node: &Node| {
-                    self.lease_on(node).zip(node.sold.as_ref()).is_some_and(|(lease, tenure)| {
-                        (tenure.returns() || lease.phase == crate::LeasePhase::Ending)
-                            && !tenure.is_late
-                    })
-                };
-                let is_awaited = node.is_some_and(returns) && !job.spec.is_leased();
-                waits |= is_awaited;
+                let is_awaited = node.is_some_and(returns);
                 let is_open = node.is_some_and(|node| self.is_open_to(node, &job.spec));
                 findings.check(is_open || is_awaited, Check::HoldSchedulable, || {
                     format!("job {id} on node {}", place.node)

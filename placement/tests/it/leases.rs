@@ -523,17 +523,26 @@ fn each_recall_is_followed_by_another_plan() {
 
 #[test]
 fn a_gang_that_wants_an_nvlink_domain_for_itself_takes_back_all_leases_there() {
-    let mut world = World::selling("pod p\nblock a: a[1-2] x8\nnvlink pair: a[1-2]\n");
-    let leases = [(); 2].map(|()| world.buy(&ask(LeaseKind::Spot, 1, 600)));
-    world.hand(Step::HandOver);
-    let mut alone = gang(1, 8, None);
-    alone.shape.nodes.exclusive = Some(Level::Nvlink);
-    let job = world.submit(alone);
-    world.pass(0);
-    assert_eq!(leases.map(|id| world.lease(id).phase), [LeasePhase::Ending; 2]);
-    world.pass(NOTICE_MS);
-    world.hand(Step::HandBack);
-    assert_eq!(world.job(job).state, JobState::Starting);
+    for is_one_free in [false, true] {
+        let mut world = World::selling("pod p\nblock a: a[1-2] x8\nnvlink pair: a[1-2]\n");
+        let [first, second] = [(); 2].map(|()| world.buy(&ask(LeaseKind::Spot, 1, 600)));
+        world.hand(Step::HandOver);
+        if is_one_free {
+            world.trade(Trade::End { lease: first, waive: false }).unwrap();
+            world.hand(Step::HandBack);
+        }
+        let mut alone = gang(1, 8, None);
+        alone.shape.nodes.exclusive = Some(Level::Nvlink);
+        let job = world.submit(alone);
+        world.pass(0);
+        assert_eq!(
+            (world.lease(second).phase, world.job(job).state),
+            (LeasePhase::Ending, JobState::Holding)
+        );
+        world.pass(NOTICE_MS);
+        world.hand(Step::HandBack);
+        assert_eq!(world.job(job).state, JobState::Starting);
+    }
 }
 
 #[test]
