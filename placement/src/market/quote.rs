@@ -191,16 +191,10 @@ impl Desk<'_> {
     /// Some of the times in a span at which nodes come free and could be handed over, the last of them included.
     fn free_times(&self, after_ms: u64, until_ms: u64) -> Vec<u64> {
         let view = self.stock.view;
-        let promised = self
-            .stock
-            .positions()
-            .flat_map(|pos| view.promises(pos))
-            .map(|promise| promise.span.end_ms());
         let reserved = view.reservations().values().map(|one| one.end_ms());
-        let gangs = self.stock.positions().filter_map(|pos| self.stock.clear_of_gangs_ms(pos));
         let start_ms =
             |free_ms: u64| (free_ms + view.market().rules.hand_over_ms).next_multiple_of(MINUTE_MS);
-        let all = promised.chain(reserved).chain(gangs).map(start_ms);
+        let all = self.stock.ends_ms().chain(reserved).map(start_ms);
         let mut all: Vec<u64> =
             all.filter(|at_ms| (after_ms + 1..=until_ms).contains(at_ms)).collect();
         all.sort_unstable();

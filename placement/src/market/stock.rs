@@ -1,6 +1,8 @@
 //! Finds nodes for a lease. Dense rows rule out most nodes, and the state's own check judges the few that are taken.
 
-use rowen_state::{Cluster, GuaranteedShape, NodeId, Wish};
+use std::cell::OnceCell;
+
+use rowen_state::{Cluster, GuaranteedShape, NodeId, Promise, Wish};
 use rowen_topology::{Level, ModelId, NodePos};
 
 use crate::{cycle::Cycle, grant::NEVER};
@@ -10,12 +12,31 @@ pub(super) struct Stock<'a> {
     pub(super) view: &'a Cluster,
     /// When a gang that waits now is to get each node. It is empty if no gang waits.
     runs_ms: Vec<u64>,
+    /// A quote tries many starts, so these are read from the state only once.
+    rows: OnceCell<Vec<Row<'a>>>,
+}
+
+/// What decides whether a node may do for a lease.
+struct Row<'a> {
+    model: ModelId,
+    promises: &'a [Promise],
+    run_ms: u64,
+    clear_ms: Option<u64>,
+}
+
+impl Row<'_> {
+    fn may_do(&self, model: ModelId, wish: &Wish, end_ms: u64) -> bool {
+        self.model == model
+            && self.run_ms >= end_ms
+            && self.clear_ms.is_some_and(|at_ms| at_ms <= wish.take_ms)
+            && !self.promises.iter().any(|promise| promise.span.meets(&wish.span))
+    }
 }
 
 impl<'a> Stock<'a> {
     pub(super) fn new(view: &'a Cluster) -> Self {
         if view.queue_len() == 0 {
-            return Stock { view, runs_ms: Vec::new() };
+            return Stock { view, runs_ms: Vec::new(), rows: OnceCell::new() };
         }
         let mut cycle = Cycle::new(view, None);
         cycle.gangs_before(|_, _| false);
@@ -24,7 +45,7 @@ impl<'a> Stock<'a> {
             cycle.trial.draft.positions().map(|pos| periods.wanted_from_ms(pos)).collect();
         let given = cycle.ledger.given.iter().flat_map(|given| given.reach(&cycle.trial.draft));
         given.for_each(|pos| runs_ms[pos.0 as usize] = 0);
-        Stock { view, runs_ms }
+        Stock { view, runs_ms, rows: OnceCell::new() }
     }
 
     pub(super) fn positions(&self) -> impl Iterator<Item = NodePos> + use<> {
@@ -54,11 +75,22 @@ impl<'a> Stock<'a> {
         }
     }
 
-    fn may_do(&self, pos: NodePos, model: ModelId, wish: &Wish) -> bool {
-        self.view.index().model(pos) == model
-            && !self.view.promises(pos).iter().any(|promise| promise.span.meets(&wish.span))
-            && self.run_ms(pos) >= wish.span.end_ms()
-            && self.clear_of_gangs_ms(pos).is_some_and(|at_ms| at_ms <= wish.take_ms)
+    fn rows(&self) -> &[Row<'a>] {
+        let view = self.view;
+        let row = |pos| Row {
+            model: view.index().model(pos),
+            promises: view.promises(pos),
+            run_ms: self.run_ms(pos),
+            clear_ms: self.clear_of_gangs_ms(pos),
+        };
+        self.rows.get_or_init(|| self.positions().map(row).collect())
+    }
+
+    /// The times at which gangs and leases leave nodes, in no order.
+    pub(super) fn ends_ms(&self) -> impl Iterator<Item = u64> {
+        let promised = self.rows().iter().flat_map(|row| row.promises);
+        let gangs = self.rows().iter().filter_map(|row| row.clear_ms);
+        promised.map(|promise| promise.span.end_ms()).chain(gangs)
     }
 
     /// Nodes for a shape, from the domains that have the fewest to spare. `None`: there are too few.
@@ -71,8 +103,9 @@ impl<'a> Stock<'a> {
         // For each position, how many nodes before it may do.
         let mut before = Vec::with_capacity(self.view.index().node_count() as usize + 1);
         before.push(0);
-        before.extend(self.positions().scan(0, |sum, pos| {
-            *sum += u32::from(self.may_do(pos, model, wish));
+        let end_ms = wish.span.end_ms();
+        before.extend(self.rows().iter().scan(0, |sum, row| {
+            *sum += u32::from(row.may_do(model, wish, end_ms));
             Some(*sum)
         }));
         let within = |level, count, nodes| {
@@ -105,6 +138,9 @@ impl<'a> Stock<'a> {
             )
         });
         let mut domains: Vec<_> = domains.filter(|(has, .., needs)| has >= needs).collect();
+        if domains.len() < shape.count as usize {
+            return None;
+        }
         domains.sort_unstable();
         let cells = domains.into_iter().filter_map(|(_, first, end, needs)| {
             let nodes =
