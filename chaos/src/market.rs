@@ -66,16 +66,7 @@ fn open(cluster: &Cluster) -> Option<Trade> {
         LeaseKind::ALL.into_iter().find(|kind| !has(*kind)).map(|kind| (model.clone(), kind))
     });
     if let Some((model, kind)) = unpriced {
-        let (notice_ms, discounts) = (notice_ms(kind), Vec::new());
-        return Some(Trade::SetPrice(Price {
-            model,
-            kind,
-            notice_ms,
-            hours: None,
-            from_ms: 0,
-            micros: 1_390_000,
-            discounts,
-        }));
+        return Some(Trade::SetPrice(Price::flat(model, kind, notice_ms(kind), 1_390_000)));
     }
     if cluster.market().rules != rules {
         return Some(Trade::SetRules(rules));
@@ -94,11 +85,8 @@ fn notice_ms(kind: LeaseKind) -> u64 {
 
 /// A hand-over or a hand-back has ended, well or not.
 fn hand(cluster: &Cluster, rng: &mut Rng) -> Option<Trade> {
-    let waiting = cluster.moving_nodes().filter_map(|node| {
-        let tenure = node.sold.as_ref()?;
-        Some((tenure.lease, tenure.step()?, node.id))
-    });
-    let (lease, step, node) = rng.pick(&waiting.collect::<Vec<_>>()).filter(|_| rng.chance(70))?;
+    let waiting: Vec<_> = cluster.awaited_steps().collect();
+    let (lease, step, node) = rng.pick(&waiting).filter(|_| rng.chance(70))?;
     let fails = rng.chance(20);
     Some(Trade::Handed {
         lease,

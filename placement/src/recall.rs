@@ -22,13 +22,16 @@ pub(crate) fn recall(view: &Cluster, decisions: &[Decision]) -> Option<Decision>
             _ => None,
         })
         .collect();
+    if placed.len() == view.queue_len() {
+        return None;
+    }
     placed.sort_unstable();
     let mut leases: Vec<(u64, LeaseId)> =
         view.spot_leases().map(|lease| (lease.micros_an_hour(view.now_ms()), lease.id)).collect();
     let returns = view
         .moving_nodes()
         .any(|node| node.sold.as_ref().is_some_and(|tenure| tenure.returns() && !tenure.is_late));
-    if placed.len() == view.queue_len() || (leases.is_empty() && !returns) {
+    if leases.is_empty() && !returns {
         return None;
     }
     leases.sort_unstable();

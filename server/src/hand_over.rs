@@ -59,12 +59,10 @@ pub(crate) async fn run(server: Arc<Server>) {
         let busy: BTreeSet<NodeId> =
             running.iter().flat_map(|(batch, _)| &batch.nodes).copied().collect();
         let mut due: BTreeMap<(Step, LeaseId), Vec<NodeId>> = BTreeMap::new();
-        for node in view.moving_nodes().filter(|node| leads && !busy.contains(&node.id)) {
-            if let Some(key) =
-                node.sold.as_ref().and_then(|tenure| Some((tenure.step()?, tenure.lease)))
-            {
-                due.entry(key).or_default().push(node.id);
-            }
+        for (lease, step, node) in
+            view.awaited_steps().filter(|(.., node)| leads && !busy.contains(node))
+        {
+            due.entry((step, lease)).or_default().push(node);
         }
         // Hand-backs go first, because gangs may wait for them.
         for ((step, lease), nodes) in due.into_iter().rev().take(AT_ONCE - running.len()) {

@@ -21,13 +21,12 @@ pub use price::{Discount, LeaseKind, Price, Tariff, micros};
 pub(crate) use promises::Listed;
 pub use promises::{Promise, Wish};
 
-use crate::{BuyerId, Cluster, FieldError, LeaseId, NodeId, Table, codec, rules};
+use crate::{BuyerId, Cluster, FieldError, LeaseId, NodeId, Table, codec, rules, spec::DAY_MS};
 
 /// The queue of jobs that run on the nodes which their tenant has leased. No queue of an operator can have this name.
 pub const LEASED_QUEUE: &str = "@leased";
 /// For so long the price of a quote holds.
 pub const QUOTE_MS: u64 = 15 * 60_000;
-pub(crate) const DAY_MS: u64 = 86_400_000;
 /// The largest amount of money: a million million dollars.
 pub(crate) const MAX_MICROS: u64 = 1_000_000_000_000_000_000;
 

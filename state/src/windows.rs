@@ -2,6 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
+/// A window that opens later than this after its start is a breach.
+pub(crate) const LATE_MS: u64 = 5_000;
+
 /// Windows of equal length at equal distances.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Windows {

@@ -128,18 +128,7 @@ fn sold(gpus: u32, leases: u32) -> Result<World> {
     let mut world = World::new(gpus, Load::Empty)?;
     for (kind, micros) in LeaseKind::ALL.into_iter().zip([1_390_000, 3_670_000, 3_000_000]) {
         let notice_ms = if kind == LeaseKind::Spot { 120_000 } else { 0 };
-        trade(
-            &mut world,
-            Trade::SetPrice(Price {
-                model: "H100".into(),
-                kind,
-                notice_ms,
-                hours: None,
-                from_ms: 0,
-                micros,
-                discounts: Vec::new(),
-            }),
-        )?;
+        trade(&mut world, Trade::SetPrice(Price::flat("H100".into(), kind, notice_ms, micros)))?;
     }
     trade(
         &mut world,

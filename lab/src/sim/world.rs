@@ -413,12 +413,8 @@ impl World {
 
     fn hand(&mut self) {
         let mut due: BTreeMap<_, Vec<NodeId>> = BTreeMap::new();
-        for node in self.cluster().moving_nodes() {
-            if let Some(key) =
-                node.sold.as_ref().and_then(|tenure| Some((tenure.lease, tenure.step()?)))
-            {
-                due.entry(key).or_default().push(node.id);
-            }
+        for (lease, step, node) in self.cluster().awaited_steps() {
+            due.entry((lease, step)).or_default().push(node);
         }
         for ((lease, step), done) in due {
             self.apply(

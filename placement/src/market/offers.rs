@@ -127,12 +127,7 @@ fn gap(stock: &Stock<'_>, pos: NodePos, now_start_ms: u64) -> Option<(u64, u64)>
             needed_ms.saturating_sub(rules.hand_back_ms) / MINUTE_MS * MINUTE_MS
         };
         if start_ms + LEAST_MS <= end_ms {
-            let wish = Wish {
-                lease: None,
-                span: Windows::once(take_ms, LEAST_MS),
-                take_ms,
-                is_punctual: false,
-            };
+            let wish = Wish { span: Windows::once(take_ms, LEAST_MS), take_ms, is_punctual: false };
             return view.is_for_sale(node, &wish).then_some((start_ms, end_ms));
         }
         take_ms = next?.1;

@@ -262,7 +262,7 @@ impl Desk<'_> {
             if is_reserved { rules.hand_over_ms } else { first_ms - now_ms },
             rules.hand_back_ms,
         );
-        let wish = Wish { lease: None, span, take_ms: span.first_ms, is_punctual: is_reserved };
+        let wish = Wish { span, take_ms: span.first_ms, is_punctual: is_reserved };
         let id = view.index().model_id(model).ok_or(NoSale::Taken)?;
         let nodes = self.stock.pick(shape, id, &wish).ok_or(NoSale::Taken)?;
         let gpus = nodes

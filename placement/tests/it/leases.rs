@@ -19,7 +19,7 @@ const TWO_BLOCKS: &str = "pod p\nblock a: a[1-2] x8\nblock b: b[1-2] x8\n";
 pub(crate) fn price(world: &World, kind: LeaseKind, micros: u64) -> Price {
     let model = world.cluster.nodes().values().next().unwrap().gpu_model.clone();
     let notice_ms = if kind == LeaseKind::Spot { NOTICE_MS } else { 0 };
-    Price { model, kind, notice_ms, hours: None, from_ms: 0, micros, discounts: Vec::new() }
+    Price::flat(model, kind, notice_ms, micros)
 }
 
 pub(crate) fn ask(kind: LeaseKind, nodes: u32, minutes: u64) -> Inquiry {
@@ -81,13 +81,10 @@ impl World {
 
     /// The operator's command succeeds for all nodes that wait for it.
     pub(crate) fn hand(&mut self, step: Step) {
-        let nodes =
-            self.cluster.moving_nodes().filter_map(|node| Some((node.id, node.sold.clone()?)));
-        for (node, tenure) in
-            nodes.filter(|(_, tenure)| tenure.step() == Some(step)).collect::<Vec<_>>()
-        {
-            self.trade(Trade::Handed { lease: tenure.lease, step, done: vec![node], error: None })
-                .unwrap();
+        let waiting: Vec<_> =
+            self.cluster.awaited_steps().filter(|(_, own, _)| *own == step).collect();
+        for (lease, _, node) in waiting {
+            self.trade(Trade::Handed { lease, step, done: vec![node], error: None }).unwrap();
         }
         assert_eq!(self.cluster.verify(), []);
     }
@@ -566,6 +563,30 @@ fn a_node_that_dies_in_its_hand_over_is_replaced() {
     world.pass(1);
     world.hand(Step::HandOver);
     assert!(world.lease(id).nodes != [node] && world.lease(id).missing_gpus() == 0);
+}
+
+#[test]
+fn nodes_that_fail_together_are_replaced_by_different_ones_as_far_as_there_are_any() {
+    let mut world = World::selling("block a: n[1-5] x8");
+    let id = world.buy(&ask(LeaseKind::OnDemand, 3, 600));
+    world.hand(Step::HandOver);
+    for name in ["n1", "n2", "n3"] {
+        let (node, came) = world.came(name);
+        world.apply(Command::NodeSilent { node, came });
+    }
+    world.pass(15 * MINUTE_MS);
+    world.hand(Step::HandOver);
+    assert_eq!(world.lease(id).nodes, ["n4", "n5", "n3"].map(|name| world.node(name)));
+    assert_eq!(world.lease(id).missing_gpus(), 8);
+}
+
+/// Otherwise the buyer's shell would belong to the operator.
+#[test]
+fn a_lease_that_an_operator_buys_has_the_tenant_as_its_user() {
+    let mut world = World::selling(TWO_BLOCKS);
+    world.principal = "operator";
+    let id = world.buy(&ask(LeaseKind::OnDemand, 1, 60));
+    assert_eq!(world.lease(id).user, "acme");
 }
 
 #[test]

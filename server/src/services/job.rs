@@ -500,10 +500,10 @@ fn checked(
     tenant::make_own(principal, &mut spec.tenant).inspect_err(|_| {
         server.audit.denied(principal.to_string(), "submit for another tenant".into());
     })?;
-    convert::spell_models(&server.view(), spec.resources.as_mut(), &mut spec.gpu_models);
+    let view = server.view();
+    convert::spell_models(&view, spec.resources.as_mut(), &mut spec.gpu_models);
     let mut spec = convert::job_spec_from_proto(spec).map_err(invalid)?;
     // A buyer gets no GPUs that he does not pay for, unless his tenant has a queue.
-    let view = server.view();
     let is_paid = spec.is_leased() || view.pays_by_the_hour(&spec).is_some();
     if is_buyer(&view, principal)
         && !is_paid

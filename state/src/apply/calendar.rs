@@ -9,11 +9,9 @@ use super::Answer;
 use crate::{
     Absent, AllocationId, Cluster, Counted, Duty, FieldError, JobId, Missing, Node, NodeId, Out,
     Outcome, Owner, Phase, Refusal, Reply, Reservation, ReservationId, ReservationSpec, StopReason,
-    Why, old_words, reservation::RESERVATIONS, spec::MAX_NOTICE_MS,
+    Why, old_words, reservation::RESERVATIONS, spec::MAX_NOTICE_MS, windows::LATE_MS,
 };
 
-/// It counts as a breach if a window opens more than this after its time.
-const LATE_MS: u64 = 5_000;
 /// How long a reservation stays in the state after its last window.
 const KEPT_MS: u64 = 7 * 86_400_000;
 

@@ -157,7 +157,7 @@ impl Cluster {
         if let Some(every_ms) = span.every_ms {
             rules::time("every", every_ms, span.duration_ms, u64::MAX)?;
         }
-        let wish = Wish { lease: None, span, take_ms: span.first_ms, is_punctual: is_reserved };
+        let wish = Wish { span, take_ms: span.first_ms, is_punctual: is_reserved };
         let model = self.nodes.get(order.nodes[0]).map_or("", |node| &node.gpu_model);
         let mut gpus = 0;
         for id in &order.nodes {

@@ -6,12 +6,12 @@ use rowen_topology::Level;
 use serde::{Deserialize, Serialize};
 
 use super::{DAY_MS, LeaseKind, Ledger, Tariff, line, month_end_ms};
-use crate::{AllocationId, BuyerId, Epoch, FieldError, LeaseId, NodeId, Windows, rules};
+use crate::{
+    AllocationId, BuyerId, Epoch, FieldError, LeaseId, NodeId, Windows, rules, windows::LATE_MS,
+};
 
 const MIN_TERM_MS: u64 = 10_000;
 const MAX_TERM_MS: u64 = 3_653 * DAY_MS;
-/// A window that opens later than this after its start is a breach.
-const LATE_MS: u64 = 5_000;
 const MAX_TIMES: u64 = 4_000;
 /// How long a lease stays in the state after it is over.
 const KEPT_MS: u64 = 7 * DAY_MS;

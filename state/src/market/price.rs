@@ -76,6 +76,11 @@ pub struct Price {
 }
 
 impl Price {
+    /// A price for all hours from now on, without discounts.
+    pub fn flat(model: String, kind: LeaseKind, notice_ms: u64, micros: u64) -> Price {
+        Price { model, kind, notice_ms, hours: None, from_ms: 0, micros, discounts: Vec::new() }
+    }
+
     pub(crate) fn validate(&self) -> Result<(), FieldError> {
         line("model", &self.model, 128)?;
         rules::range("per_gpu_hour", self.micros, 0, MAX_PRICE_MICROS)?;

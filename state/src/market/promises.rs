@@ -4,7 +4,7 @@ use imbl::{OrdMap, OrdSet};
 use rowen_planted::{Bug, planted};
 use rowen_topology::NodePos;
 
-use super::{Lease, LeasePhase, TenureStage};
+use super::{Lease, LeasePhase, Step, TenureStage};
 use crate::{
     Allocation, BuyerId, Cluster, JobId, JobSpec, LeaseId, Node, NodeId, Owner, Windows,
     pages::Lists, reservation::CLEAR_MS, spec::MAX_NOTICE_MS,
@@ -24,8 +24,6 @@ pub struct Promise {
 /// When a lease wants its nodes.
 #[derive(Clone, Copy, Debug)]
 pub struct Wish {
-    /// The lease, if it exists already.
-    pub lease: Option<LeaseId>,
     /// Its windows with the time for hand-over and hand-back.
     pub span: Windows,
     /// Gangs must have ended by then.
@@ -106,14 +104,14 @@ impl Cluster {
     }
 
     pub(crate) fn promises_of(&self, node: NodeId) -> &[Promise] {
-        self.pos_of(node).filter(|_| self.has_promises()).map_or(&[], |pos| self.promises(pos))
+        self.has_promises()
+            .then(|| self.pos_of(node))
+            .flatten()
+            .map_or(&[], |pos| self.promises(pos))
     }
 
     /// When the next lease closes a node to others. That may be in the past.
     pub fn sold_from_ms(&self, node: NodeId) -> Option<u64> {
-        if !self.has_promises() {
-            return None;
-        }
         self.promises_of(node).iter().map(|promise| promise.take_ms).min()
     }
 
@@ -126,6 +124,14 @@ impl Cluster {
     /// The nodes that are on the way to a buyer or back.
     pub fn moving_nodes(&self) -> impl Iterator<Item = &Node> {
         self.derived.market.moving.iter().filter_map(|id| self.nodes.get(*id))
+    }
+
+    /// Each node that waits for a command of the operator, with its lease and that command.
+    pub fn awaited_steps(&self) -> impl Iterator<Item = (LeaseId, Step, NodeId)> {
+        self.moving_nodes().filter_map(|node| {
+            let tenure = node.sold.as_ref()?;
+            Some((tenure.lease, tenure.step()?, node.id))
+        })
     }
 
     /// The lease that a node is closed for now.
@@ -166,8 +172,7 @@ impl Cluster {
 
     /// Whether a node can be promised to a lease. It looks at nothing but this node and what is on it.
     pub fn is_for_sale(&self, node: &Node, wish: &Wish) -> bool {
-        let is_other = |lease| Some(lease) != wish.lease;
-        let meets = |promise: &Promise| is_other(promise.lease) && promise.span.meets(&wish.span);
+        let meets = |promise: &Promise| promise.span.meets(&wish.span);
         let is_promised = self.promises_of(node.id).iter().any(meets) && !planted(Bug::SoldTwice);
         if is_promised || self.reserved(node.id).any(|one| one.spec.windows().meets(&wish.span)) {
             return false;
@@ -176,7 +181,7 @@ impl Cluster {
             (Some(tenure), Some(lease)) if tenure.returns() => {
                 !tenure.is_late && tenure.left_ms + lease.hand_back_ms <= wish.take_ms
             }
-            (Some(_), Some(lease)) => !is_other(lease.id) || node.works(lease.removes_agent),
+            (Some(_), Some(lease)) => node.works(lease.removes_agent),
             _ => node.works(false),
         };
         let in_window = self.reserved(node.id).any(|one| one.is_open());
@@ -191,13 +196,14 @@ impl Cluster {
             _ => !wish.is_punctual || self.meta.now_ms + one.notice_ms + CLEAR_MS <= wish.take_ms,
         };
         let is_leased = |job: &JobId| self.jobs.get(*job).is_some_and(|job| job.spec.is_leased());
+        let (shut_by_owners, shut_by_holders) = self.shut_by(node);
         works
             && !is_kept
             && !node.gpus.is_empty()
             && node.holders().iter().all(is_leased)
             && node.owners().into_iter().filter_map(|id| self.allocations.get(id)).all(leaves)
-            && (node.sold.is_some() || self.shut_by(node).0.is_empty())
-            && self.shut_by(node).1.iter().all(is_leased)
+            && (node.sold.is_some() || shut_by_owners.is_empty())
+            && shut_by_holders.iter().all(is_leased)
     }
 
     /// How long it takes until the fillers and preemptible jobs on these nodes have left, if they are told now.

@@ -239,15 +239,7 @@ fn leased(c: &mut Cluster) -> &mut Lease {
     run(c, Command::NodeUp(agent(NodeId(4))));
     let (kind, model, tenant) =
         (LeaseKind::Reserved, node(c, 4).gpu_model.clone(), String::from("acme"));
-    let price = Price {
-        model,
-        kind,
-        notice_ms: 0,
-        hours: None,
-        from_ms: 0,
-        micros: 1,
-        discounts: Vec::new(),
-    };
+    let price = Price::flat(model, kind, 0, 1);
     let buyer = BuyerSpec { tenant: tenant.clone(), credit_micros: 1_000, kinds: vec![kind] };
     run(c, Command::Trade(Box::new(Trade::SetPrice(price))));
     let order = Order {

@@ -27,18 +27,7 @@ pub(super) fn open_market(world: &mut World, micros: u64, notice_ms: u64) {
         .map(|node| node.gpu_model.clone())
         .unwrap_or_default();
     let kind = LeaseKind::Spot;
-    trade(
-        world,
-        Trade::SetPrice(Price {
-            model,
-            kind,
-            notice_ms,
-            hours: None,
-            from_ms: 0,
-            micros,
-            discounts: Vec::new(),
-        }),
-    );
+    trade(world, Trade::SetPrice(Price::flat(model, kind, notice_ms, micros)));
     trade(
         world,
         Trade::SetBuyer(BuyerSpec {

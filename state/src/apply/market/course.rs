@@ -138,15 +138,6 @@ impl Cluster {
             (lease.windows.first_ms, lease.start_ms, lease.lead_ms) = (now_ms, now_ms, 0);
         });
         self.advance_lease(id);
-        // A spot lease may be shorter than its notice.
-        if self
-            .leases
-            .get(id)
-            .and_then(|lease| lease.due_ms())
-            .is_some_and(|at_ms| at_ms <= self.meta.now_ms)
-        {
-            self.advance_lease(id);
-        }
     }
 
     fn write_breach(&mut self, id: LeaseId) {

@@ -53,7 +53,7 @@ impl Cluster {
 
     fn stand_in(&self, lease: &Lease, old: &Node) -> Option<NodeId> {
         let take_ms = lease.take_ms().max(self.meta.now_ms);
-        let wish = Wish { lease: None, span: lease.span(), take_ms, is_punctual: false };
+        let wish = Wish { span: lease.span(), take_ms, is_punctual: false };
         let positions = self
             .index()
             .domain(self.domain_of(old.id, level_of(lease))?)
