@@ -43,6 +43,18 @@ pub enum TableError {
         /// What it should be.
         wanted: &'static str,
     },
+    /// A number such as `1.200` stands in a table that does not tell what its point or comma means.
+    #[error(
+        "line {line}: {column}: {value:?} may have decimals or a thousands separator; save the table with commas between the cells and without thousands separators"
+    )]
+    Ambiguous {
+        /// From 1.
+        line: u64,
+        /// The name of the column.
+        column: String,
+        /// As it stands there.
+        value: String,
+    },
     /// The row is not one of the data.
     #[error("line {0}: this looks like a sum of the rows above; remove it")]
     Sum(u64),
@@ -62,8 +74,8 @@ pub struct Table<'t> {
     /// Where the header is, and how many rows are above it.
     line: u64,
     skipped: usize,
-    /// Whether numbers have a decimal comma.
-    commas: bool,
+    /// The point or comma that stands before decimals. `None`: no number tells.
+    decimal_mark: Option<char>,
     /// How many cells the header has.
     width: usize,
     /// Whether each row begins with a name for which the header has no cell.
@@ -98,7 +110,7 @@ impl<'t> Table<'t> {
                         wanted,
                         line,
                         skipped,
-                        commas: false,
+                        decimal_mark: None,
                         width: cells.len(),
                         row_names: false,
                     };
@@ -111,8 +123,7 @@ impl<'t> Table<'t> {
             table.row_names = true;
             table.columns.iter_mut().for_each(|(_, at)| *at += 1);
         }
-        // Where commas separate cells, a number with a comma is an accident. Elsewhere one such number tells how all are written.
-        table.commas = table.separator != b',' && table.has_decimal_comma();
+        table.decimal_mark = table.find_decimal_mark();
         Ok(table)
     }
 
@@ -186,14 +197,25 @@ impl<'t> Table<'t> {
             && self.data().any(|row| self.is_long(&row))
     }
 
-    fn has_decimal_comma(&self) -> bool {
-        let is_number = |cell: &str| {
-            cell.contains(',')
-                && cell.bytes().all(|byte| byte.is_ascii_digit() || b".,".contains(&byte))
-        };
-        self.data().any(|Record { cells, .. }| {
-            self.columns.iter().any(|(_, at)| cells.get(*at).is_some_and(is_number))
-        })
+    /// Commas between cells go with a decimal point. With other separators, one number tells how all are written, unless
+    /// its mark may as well separate thousands. A comma between semicolons never does.
+    fn find_decimal_mark(&self) -> Option<char> {
+        if self.separator == b',' {
+            return Some('.');
+        }
+        let mut found = None;
+        for Record { cells, .. } in self.data() {
+            for cell in self.columns.iter().filter_map(|(_, at)| cells.get(*at)) {
+                match only_mark(cell) {
+                    Some(',') if self.separator == b';' || !may_be_thousands(cell) => {
+                        return Some(',');
+                    }
+                    Some('.') if !may_be_thousands(cell) => found = Some('.'),
+                    _ => {}
+                }
+            }
+        }
+        found
     }
 }
 
@@ -216,13 +238,13 @@ impl Row<'_, '_> {
         wanted: &'static str,
         will_do: impl Fn(u64) -> bool,
     ) -> Result<u64, TableError> {
-        let value = decimal::whole(&self.number(column));
+        let value = decimal::whole(&self.number(column)?);
         value.filter(|value| will_do(*value)).ok_or_else(|| self.bad(column, wanted))
     }
 
     /// Milliseconds of a number of seconds.
     pub fn seconds_ms(&self, column: &str) -> Result<u64, TableError> {
-        decimal::scaled(&self.number(column), 3).ok_or_else(|| self.bad(column, "seconds"))
+        decimal::scaled(&self.number(column)?, 3).ok_or_else(|| self.bad(column, "seconds"))
     }
 
     /// The error that a value is not what was wanted.
@@ -232,15 +254,32 @@ impl Row<'_, '_> {
     }
 
     /// A number with a point. One that has both a point and a comma stays as it is, and is refused.
-    fn number(&self, column: &str) -> String {
+    fn number(&self, column: &str) -> Result<String, TableError> {
         let text = self.text(column);
-        match self.table.commas && !text.contains('.') {
-            true => text.replace(',', "."),
+        match self.table.decimal_mark {
             // With decimal commas elsewhere in the table, a point separates thousands.
-            false if self.table.commas => String::new(),
-            false => text.to_owned(),
+            Some(',') if text.contains('.') => Ok(String::new()),
+            Some(',') => Ok(text.replace(',', ".")),
+            None if only_mark(text).is_some() => {
+                let (column, value) = (column.to_owned(), text.to_owned());
+                Err(TableError::Ambiguous { line: self.line, column, value })
+            }
+            _ => Ok(text.to_owned()),
         }
     }
+}
+
+/// The point or comma of a cell that has only digits besides.
+fn only_mark(cell: &str) -> Option<char> {
+    let mut others = cell.chars().filter(|c| !c.is_ascii_digit());
+    others.next().filter(|mark| ".,".contains(*mark) && others.next().is_none())
+}
+
+/// Whether the one mark of a number stands where a thousands separator would.
+fn may_be_thousands(number: &str) -> bool {
+    number.split_once(['.', ',']).is_some_and(|(before, after)| {
+        (1..=3).contains(&before.len()) && !before.starts_with('0') && after.len() == 3
+    })
 }
 
 /// A row as it stands in the text: the number of its line, the byte at which it begins, and its cells.
@@ -350,6 +389,29 @@ mod tests {
             ),
         ] {
             assert_eq!(rows(text), Err(wanted.to_owned()), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_mark_that_may_separate_thousands_is_read_only_if_the_table_tells() {
+        let first_ms = |separator: &str, durations: [&str; 2]| {
+            let text =
+                format!("job_id|duration|num_gpu\na|{}|1\nb|{}|1\n", durations[0], durations[1]);
+            rows(&text.replace('|', separator)).map(|rows| rows[0].1)
+        };
+        for (separator, first) in [(";", "1.200"), ("\t", "1.200"), ("\t", "1,200")] {
+            let said = first_ms(separator, [first, "60"]).unwrap_err();
+            let wanted = format!("line 2: duration: {first:?} may have decimals or a thousands");
+            assert!(said.starts_with(&wanted), "{said}");
+        }
+        for (separator, durations) in [
+            (",", ["1.200", "60"]),
+            (";", ["1,200", "60"]),
+            (";", ["1.200", "0.125"]),
+            ("\t", ["1.200", "3600.500"]),
+            ("\t", ["1,200", "2,5"]),
+        ] {
+            assert_eq!(first_ms(separator, durations), Ok(1_200), "{durations:?}");
         }
     }
 
