@@ -10,4 +10,4 @@ pub(crate) mod leftover;
 pub(crate) mod node;
 pub(crate) mod occupant;
 pub(crate) mod overlay;
-mod sparse;
+pub(crate) mod sparse;

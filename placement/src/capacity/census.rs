@@ -68,7 +68,7 @@ impl Census {
         let (open, kept) = if moved {
             let leaving = draft.leaving_at(pos).gpus.count();
             let open = draft.free_at(pos) + draft.evictable(pos).gpus.count() + leaving;
-            (open, draft.loaded(pos).map_or(0, |node| node.kept))
+            (open, draft.kept(pos))
         } else {
             let leaving = draft.leaving().get(&pos).map_or(0, |leaving| leaving.gpus.count());
             (u32::from(count.free) + u32::from(count.evictable) + leaving, 0)

@@ -134,6 +134,24 @@ mod tests {
     use super::*;
     use crate::capacity::counts::tests::{claim, cluster};
 
+    #[test]
+    fn a_booking_of_free_gpus_is_the_same_with_and_without_the_owners() {
+        let cluster = cluster();
+        let (mut by_rows, mut by_owners) = (Draft::new(&cluster), Draft::new(&cluster));
+        let pos = by_rows.positions().find(|pos| by_rows.rooms().evictable(*pos).only.is_some());
+        let pos = pos.expect("a third of the nodes have one filler");
+        by_owners.node(pos);
+        let (before, gpus) = (by_rows.checkpoint(), by_rows.room(pos).free.lowest(2).unwrap());
+        by_rows.book(pos, gpus, 3, 5);
+        by_owners.book(pos, gpus, 3, 5);
+        assert!(by_rows.loaded(pos).is_none());
+        assert_eq!((by_rows.kept(pos), by_owners.kept(pos)), (2, 2));
+        assert_eq!(by_rows.evictable(pos), by_owners.evictable(pos));
+        assert_eq!(by_rows.node(pos), by_owners.node(pos));
+        by_rows.rollback(before);
+        assert_eq!((by_rows.kept(pos), by_rows.room(pos)), (0, cluster.rooms().room(pos)));
+    }
+
     /// A node of which only the rows were known is the same, once loaded, as one that was loaded
     /// before: after an eviction, after more was taken of it, and after the way back.
     #[test]

@@ -28,8 +28,6 @@ pub(crate) struct DraftNode {
     pub(crate) occupants: Vec<Occupant>,
     /// GPUs with sharers that have room for more.
     pub(crate) shared: Vec<Shared>,
-    /// GPUs kept for a gang that waits for more.
-    pub(crate) kept: u32,
     /// Cores and memory that are not claimed.
     pub(crate) host: Host,
 }
@@ -49,7 +47,7 @@ impl DraftNode {
             room_milli: one.room_milli,
             staying: occupants.iter().filter(|occupant| occupant.shares(one.gpu)).count() as u32,
         });
-        DraftNode { free: room.free, shared: shared.collect(), occupants, kept: 0, host: room.host }
+        DraftNode { free: room.free, shared: shared.collect(), occupants, host: room.host }
     }
 
     /// What is free.
@@ -215,10 +213,13 @@ impl DraftNode {
         occupant.map_or(GpuMask::NONE, Occupant::on)
     }
 
+    /// GPUs that are free, or whose owners leave or can be evicted.
+    pub(crate) fn open(&self) -> GpuMask {
+        self.free.or(self.gpus_of(|fate| fate != Fate::Staying))
+    }
+
     /// Keeps GPUs for a planned start, and the cores and memory that the start needs beyond what comes free by then.
     pub(crate) fn book(&mut self, gpus: GpuMask, cpus: i64, memory_mib: i64) {
-        let open = self.free.or(self.gpus_of(|fate| fate != Fate::Staying));
-        self.kept += open.and(gpus).count();
         self.promise(gpus);
         self.host = self.host.plus(-cpus, -memory_mib);
     }

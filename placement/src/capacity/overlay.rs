@@ -55,6 +55,8 @@ struct Moved {
     room: Room,
     /// Says what happened to the only filler of the node while the node's owners are not loaded.
     gone: Option<Gone>,
+    /// How many of its GPUs are kept for gangs that wait, and for reservations.
+    kept: u32,
 }
 
 /// The only filler of a node was evicted, and a gang was promised these GPUs.
@@ -69,6 +71,7 @@ struct Before {
     pos: NodePos,
     room: Room,
     gone: Option<Gone>,
+    kept: u32,
     /// `None`: its owners were not loaded.
     node: Option<Box<DraftNode>>,
 }
@@ -203,6 +206,16 @@ impl<'a> Overlay<'a> {
         self.room_of.get(pos).is_some_and(|place| *place > 0)
     }
 
+    /// How many GPUs of a node are kept for gangs that wait, and for reservations.
+    pub(crate) fn kept(&self, pos: NodePos) -> u32 {
+        self.moved(pos).map_or(0, |moved| moved.kept)
+    }
+
+    /// The same count, of a node that has moved.
+    fn kept_mut(&mut self, pos: NodePos) -> &mut u32 {
+        &mut self.rooms[*self.room_of.get_or_init(pos) as usize - 1].kept
+    }
+
     fn gone(&self, pos: NodePos) -> Option<Gone> {
         self.moved(pos)?.gone
     }
@@ -317,6 +330,7 @@ impl<'a> Overlay<'a> {
             }
             let now = self.room(before.pos);
             self.put(before.pos, now, before.room, before.gone);
+            *self.kept_mut(before.pos) = before.kept;
         }
     }
 
@@ -415,9 +429,10 @@ impl<'a> Overlay<'a> {
         let taken = old.free.count() as i32 - room.free.count() as i32;
         let place = self.room_of.get_or_init_mut(pos);
         if *place > 0 {
-            self.rooms[*place as usize - 1] = Moved { room, gone };
+            let moved = &mut self.rooms[*place as usize - 1];
+            (moved.room, moved.gone) = (room, gone);
         } else {
-            self.rooms.push(Moved { room, gone });
+            self.rooms.push(Moved { room, gone, kept: 0 });
             self.moved_nodes.push(pos);
             *place = self.rooms.len() as u32;
         }

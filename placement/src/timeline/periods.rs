@@ -8,7 +8,7 @@ use rowen_topology::NodePos;
 
 use crate::{
     ask::Claim,
-    capacity::overlay::Overlay,
+    capacity::{overlay::Overlay, sparse::Sparse},
     grant::{Given, Grant, NEVER},
 };
 
@@ -41,7 +41,7 @@ pub(super) struct Period {
 /// The periods of every node.
 pub(crate) struct Periods<'a> {
     view: &'a Cluster,
-    by_node: BTreeMap<NodePos, Vec<Period>>,
+    by_node: Sparse<Vec<Period>>,
     /// Gangs that are evicted in this cycle, so that their time limits do not count any more.
     evicted: BTreeSet<JobId>,
     /// So many of the things that this cycle gave are written down.
@@ -54,7 +54,7 @@ pub(crate) struct Periods<'a> {
 
 impl<'a> Periods<'a> {
     pub(super) fn new(view: &'a Cluster) -> Self {
-        let (by_node, evicted) = (BTreeMap::new(), BTreeSet::new());
+        let (by_node, evicted) = (Sparse::new(view.index().node_count()), BTreeSet::new());
         Periods { view, by_node, evicted, written: 0, limited: false, changes: 0 }
     }
 
@@ -108,7 +108,8 @@ impl<'a> Periods<'a> {
     ) {
         for Grant { pos, gpus, workers } in &booking.on {
             let (cpus, memory_mib) = host_of(claim, *workers);
-            let evicted = draft.node(*pos).sent_away(*gpus);
+            let are_free = gpus.without(draft.room(*pos).free).is_empty();
+            let evicted = if are_free { (0, 0) } else { draft.node(*pos).sent_away(*gpus) };
             let period = Period {
                 job,
                 gpus: *gpus,
@@ -125,11 +126,13 @@ impl<'a> Periods<'a> {
     fn add(&mut self, pos: NodePos, period: Period) {
         self.limited |= period.until_ms < UNKNOWN;
         self.changes += 1;
-        self.by_node.entry(pos).or_default().push(period);
+        let periods = self.by_node.get_or_init_mut(pos);
+        periods.reserve_exact(usize::from(periods.is_empty())); // Most nodes never get a second one.
+        periods.push(period);
     }
 
     pub(super) fn of(&self, pos: NodePos) -> &[Period] {
-        self.by_node.get(&pos).map_or(&[], Vec::as_slice)
+        self.by_node.get(pos).map_or(&[], Vec::as_slice)
     }
 
     /// What running gangs give back on a node by their time limits.

@@ -16,21 +16,20 @@ impl Overlay<'_> {
         if self.loaded(pos).is_some() {
             return self.change(pos, |node| node.take(gpus, claim, workers));
         }
-        let gone = self.gone(pos);
-        self.journal.push(Before { pos, room, gone, node: None });
+        let (_, gone) = self.note(pos, None);
         self.put(pos, room, less(room, gpus, claim, workers), gone);
     }
 
     /// Takes back what [`Overlay::take_free`] gave to a start of this cycle.
     pub(crate) fn give_back(&mut self, pos: NodePos, gpus: GpuMask, claim: &Claim, workers: u32) {
-        let (before, gone, workers) = (self.room(pos), self.gone(pos), i64::from(workers));
+        let (before, workers) = (self.room(pos), i64::from(workers));
         let claimed = (claim.cpus as i64 * workers, claim.memory_mib as i64 * workers);
         let host = before.host.plus(claimed.0, claimed.1);
         let room = Room { free: before.free.or(gpus), host };
         if self.loaded(pos).is_some() {
             return self.change(pos, |node| (node.free, node.host) = (room.free, room.host));
         }
-        self.journal.push(Before { pos, room: before, gone, node: None });
+        let (_, gone) = self.note(pos, None);
         self.put(pos, before, room, gone);
     }
 
@@ -51,8 +50,7 @@ impl Overlay<'_> {
                 node.take(gpus, claim, workers);
             });
         }
-        let room = self.room(pos);
-        self.journal.push(Before { pos, room, gone: None, node: None });
+        let (room, _) = self.note(pos, None);
         self.put(pos, room, less(room, gpus, claim, workers), Some(Gone { victim, gpus }));
     }
 
@@ -100,15 +98,25 @@ impl Overlay<'_> {
 
     /// Keeps GPUs for workers of a gang that has to wait for some of them.
     pub(crate) fn earmark(&mut self, pos: NodePos, gpus: GpuMask, claim: &Claim, workers: u32) {
-        self.change(pos, |node| {
-            node.take(gpus, claim, workers);
-            node.kept += gpus.count();
-        });
+        self.change(pos, |node| node.take(gpus, claim, workers));
+        *self.kept_mut(pos) += gpus.count();
     }
 
-    /// Keeps GPUs for a planned start.
+    /// Keeps GPUs for a planned start. Each cycle books all nodes of all later leases, so free GPUs are booked without
+    /// loading their node.
     pub(crate) fn book(&mut self, pos: NodePos, gpus: GpuMask, cpus: i64, memory_mib: i64) {
-        self.change(pos, |node| node.book(gpus, cpus, memory_mib));
+        let are_free = !gpus.is_empty() && gpus.without(self.room(pos).free).is_empty();
+        let kept = if are_free && self.loaded(pos).is_none() {
+            let (room, gone) = self.note(pos, None);
+            let (free, host) = (room.free.without(gpus), room.host.plus(-cpus, -memory_mib));
+            self.put(pos, room, Room { free, host }, gone);
+            gpus
+        } else {
+            let open = self.node(pos).open();
+            self.change(pos, |node| node.book(gpus, cpus, memory_mib));
+            open.and(gpus)
+        };
+        *self.kept_mut(pos) += kept.count();
     }
 
     /// Gives workers GPUs that another draft of the same view found for them.
@@ -142,6 +150,7 @@ impl Overlay<'_> {
         }
         let open = DraftNode::load(self.view, node, self.view.room_beside(node), &beside);
         self.change(pos, |node| *node = open);
+        *self.kept_mut(pos) = 0;
     }
 
     /// Closes the other nodes of the NVLink domains that a gang on these nodes wants for itself.
@@ -193,10 +202,16 @@ impl Overlay<'_> {
         }
     }
 
+    /// Writes a node into the journal as it is before a move.
+    fn note(&mut self, pos: NodePos, node: Option<Box<DraftNode>>) -> (Room, Option<Gone>) {
+        let (room, gone, kept) = (self.room(pos), self.gone(pos), self.kept(pos));
+        self.journal.push(Before { pos, room, gone, kept, node });
+        (room, gone)
+    }
+
     fn change(&mut self, pos: NodePos, how: impl FnOnce(&mut DraftNode)) {
         let old = Box::new(self.node(pos).clone());
-        let (before, gone) = (self.room(pos), self.gone(pos));
-        self.journal.push(Before { pos, room: before, gone, node: Some(old) });
+        let (before, gone) = self.note(pos, Some(old));
         let node = self.nodes.get_mut(pos).and_then(OnceCell::get_mut);
         let node = node.expect("loaded just above");
         how(node);
