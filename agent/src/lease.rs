@@ -18,8 +18,10 @@ use std::{
 
 use crate::clock;
 
-/// Shims read the lease this often.
+/// Shims read the lease this often when its end is near or past.
 const READ_MS: u64 = 100;
+/// Shims read it this often at least. A lease only ever gets longer, and a node may have hundreds of shims.
+const RARE_READ_MS: u64 = 1_000;
 /// If the disk hangs and a lease cannot be read for this long after its end, it has run out.
 const STUCK_MS: u64 = 100;
 
@@ -40,7 +42,7 @@ impl LeaseFile {
         read(&self.0)
     }
 
-    /// Shims see it within 100 ms.
+    /// Shims see it before the lease that they know runs out.
     pub(crate) fn write(&self, expires_ms: u64) -> io::Result<()> {
         let mut bytes = [0; 16];
         bytes[..8].copy_from_slice(&expires_ms.to_le_bytes());
@@ -96,7 +98,8 @@ impl LeaseWatch {
                 kept.read_ms.store(now, Ordering::Release);
                 // The next reading is at the end of the lease at the latest, because it may be renewed just before.
                 let left_ms = expires_ms.saturating_sub(clock::boottime_ms());
-                let sleep_ms = if left_ms == 0 { READ_MS } else { left_ms.min(READ_MS) };
+                let pause_ms = (left_ms / 4).clamp(READ_MS, RARE_READ_MS);
+                let sleep_ms = if left_ms == 0 { READ_MS } else { left_ms.min(pause_ms) };
                 thread::sleep(Duration::from_millis(sleep_ms));
             }
         })?;

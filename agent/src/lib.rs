@@ -89,6 +89,8 @@ pub struct Config {
     pub copy_logs: Option<PathBuf>,
     /// How many bytes the files of fillers may have on this node. `None`: half of the disk.
     pub cache_bytes: Option<u64>,
+    /// A folder through which the agents of one machine take turns to start tasks.
+    pub turns: Option<PathBuf>,
 }
 
 /// Simulated GPUs.

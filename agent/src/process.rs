@@ -3,7 +3,8 @@
 //! Owns reading /proc and killing processes. Never decides when. The shim uses this too, so there is no tokio here.
 
 use std::{
-    collections::BTreeMap,
+    cell::LazyCell,
+    collections::{BTreeMap, BTreeSet},
     fs,
     os::unix::ffi::OsStrExt,
     path::{Path, PathBuf},
@@ -100,23 +101,33 @@ pub(crate) fn descendants(root: i32) -> Vec<i32> {
     descendants_in(&stats(), root)
 }
 
-/// For each shim, the CPU time (ms) that its task has had so far and the memory (MiB) that the task's processes have now.
-pub(crate) fn used_below(shims: impl Iterator<Item = ProcessId>) -> Vec<(u64, u64)> {
+/// For each task, given by its folder and its shim: the CPU time (ms) that it has had so far, and the memory (MiB) that its
+/// processes have now. All of /proc is read only for tasks without a cgroup, and for containers, which may have their own.
+pub(crate) fn used_below<'a>(
+    tasks: impl Iterator<Item = (&'a Path, ProcessId)>,
+) -> Vec<(u64, u64)> {
     let setting = |name, usual| sysconf(name).ok().flatten().map_or(usual, |value| value as u64);
     let (ticks_per_s, page_bytes) =
         (setting(SysconfVar::CLK_TCK, 100), setting(SysconfVar::PAGE_SIZE, 4_096));
-    let stats = stats();
-    let used = |shim: ProcessId| {
-        let own = stats.get(&shim.pid).filter(|own| own.start_ticks == shim.start_ticks)?;
-        let below = descendants_in(&stats, shim.pid);
-        let sum = |of: fn(&Stat) -> u64| below.iter().map(|pid| of(&stats[pid])).sum::<u64>();
+    let all = LazyCell::new(stats);
+    let used = |(dir, shim): (&Path, ProcessId)| {
+        let own = stat(shim.pid).filter(|own| own.start_ticks == shim.start_ticks)?;
+        let spec = json_file::read::<Spec>(&dir.join(spec::SPEC_FILE)).ok();
+        let plain = spec.iter().filter(|spec| spec.container.is_none());
+        let mut below = in_cgroups(plain.flat_map(Spec::cgroups));
+        if below.is_empty() {
+            below = descendants_in(&all, shim.pid);
+        }
+        let below: Vec<Stat> =
+            below.into_iter().filter(|pid| *pid != shim.pid).filter_map(stat).collect();
+        let sum = |of: fn(&Stat) -> u64| below.iter().map(of).sum::<u64>();
         let ticks = own.cpu_ticks + sum(|stat| stat.cpu_ticks);
         Some((
             ticks * 1_000 / ticks_per_s,
             (sum(|stat| stat.resident_pages) * page_bytes).div_ceil(1 << 20),
         ))
     };
-    shims.map(|shim| used(shim).unwrap_or_default()).collect()
+    tasks.map(|task| used(task).unwrap_or_default()).collect()
 }
 
 /// The parent of a process.
@@ -240,9 +251,13 @@ fn orphans(task_dir: &Path) -> Vec<i32> {
 
 fn in_cgroup(task_dir: &Path) -> Vec<i32> {
     let spec = json_file::read::<Spec>(&task_dir.join(spec::SPEC_FILE)).ok();
-    let cgroups = spec.iter().flat_map(Spec::cgroups);
+    in_cgroups(spec.iter().flat_map(Spec::cgroups))
+}
+
+/// The living processes of these cgroups, each once.
+pub(crate) fn in_cgroups<'a>(cgroups: impl Iterator<Item = &'a Path>) -> Vec<i32> {
     let procs = cgroups.filter_map(|cgroup| fs::read_to_string(cgroup.join("cgroup.procs")).ok());
-    let pids: Vec<i32> =
+    let pids: BTreeSet<i32> =
         procs.flat_map(|pids| pids.lines().flat_map(str::parse).collect::<Vec<i32>>()).collect();
     pids.into_iter().filter(|pid| stat(*pid).is_some_and(|stat| !stat.zombie)).collect()
 }

@@ -54,6 +54,8 @@ use crate::{
 };
 
 /// The clock is looked at this often, at least.
+const IDLE_LOOK_MS: u64 = 1000;
+/// The same, while the task ends or a status is on its way to the disk.
 const LOOK_MS: u64 = 100;
 /// If the disk hangs, SIGTERM waits this long for the notice to be written. SIGKILL does not wait.
 const NOTICE_WAIT_MS: u64 = 200;
@@ -235,12 +237,14 @@ impl Shim {
         };
         let lease_ms = if self.losing { u64::MAX } else { self.lease.expires_ms() };
         let next_ms = next_ms.min(lease_ms.max(now + KILL_CHECK_MS));
-        let timeout_ms = next_ms.saturating_sub(now).min(LOOK_MS);
+        let is_idle = self.end.is_none() && self.saying.is_none();
+        let look_ms = if is_idle { IDLE_LOOK_MS } else { LOOK_MS };
+        let timeout_ms = next_ms.saturating_sub(now).min(look_ms);
         let fds = signals.map(|signals| signals.as_fd()).into_iter().chain([self.files.fd()]);
         let fds: Vec<BorrowedFd<'_>> = fds.chain(self.clients.fds()).collect();
         let mut polled: Vec<PollFd<'_>> =
             fds.into_iter().map(|fd| PollFd::new(fd, PollFlags::POLLIN)).collect();
-        let timeout = PollTimeout::try_from(timeout_ms).expect("at most 100 ms");
+        let timeout = PollTimeout::try_from(timeout_ms).expect("at most a second");
         if poll(&mut polled, timeout).is_err() {
             // The system may be out of memory. The shim goes on, because the task does.
             std::thread::sleep(std::time::Duration::from_millis(KILL_CHECK_MS));

@@ -8,6 +8,7 @@ mod found;
 mod retention;
 mod shims;
 pub(crate) mod task_dir;
+mod turns;
 
 use std::{
     collections::BTreeMap,
@@ -70,6 +71,7 @@ pub(crate) struct Tasks {
     /// Their scripts, and what they brought along.
     texts: Texts,
     cache: Cache,
+    turns: Option<turns::Turns>,
     handles: BTreeMap<TaskKey, Handle>,
     failures: Failures,
     /// Deletes old folders, which may take long.
@@ -117,7 +119,9 @@ impl Tasks {
         let notices = Notices::start(known_url, events.clone())
             .context("cannot listen on the loopback, where tasks ask for their notice")?;
         let ports = Ports::reserve(&config.addr, gpus, port_seed(&config.node));
+        let turns = config.turns.as_deref().map(turns::Turns::open).transpose();
         let mut tasks = Tasks {
+            turns: turns.context("turns: cannot open the folder")?,
             ports: ports.context("addr: cannot reserve ports")?,
             inherited: inherited(),
             cgroups: cgroups(&config, &dir),
@@ -317,6 +321,7 @@ impl Tasks {
             secrets: task.secrets.clone(),
             files: task.cache.clone(),
             cache: self.cache.clone(),
+            turns: self.turns.clone(),
         }
     }
 

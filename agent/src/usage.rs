@@ -86,9 +86,11 @@ impl Meters {
         let dirs = self.tasks.iter().filter_map(|(key, meter)| Some((*key, meter.dir.clone()?)));
         let (dirs, events) = (dirs.collect::<Vec<_>>(), events.clone());
         tokio::task::spawn_blocking(move || {
-            let shims: Vec<_> =
-                dirs.iter().filter_map(|(key, dir)| Some((*key, status(dir)?.shim))).collect();
-            let used = process::used_below(shims.iter().map(|(_, shim)| *shim));
+            let shims: Vec<_> = dirs
+                .iter()
+                .filter_map(|(key, dir)| Some((*key, (&**dir, status(dir)?.shim))))
+                .collect();
+            let used = process::used_below(shims.iter().map(|(_, task)| *task));
             let _ = events.blocking_send(Event::Processes(
                 shims.iter().map(|(key, _)| *key).zip(used).collect(),
             ));

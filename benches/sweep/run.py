@@ -1,7 +1,9 @@
 #!/usr/bin/env python3
 """Measures a sweep of 10,000 tasks, 500 at once, on `rowen dev --nodes 64`. ROWEN names the binary.
 
-`rowen queue` is timed in turns on that cluster and on an equal one that is empty.
+`rowen queue` is timed meanwhile, and on the empty cluster before and after. The run fails if the submission takes a
+second, if `rowen queue` takes twice as long, or if a node lease runs out before the cancel. TASK_S is how many seconds a
+task lasts. With short tasks the run measures how fast the machine starts processes for all 64 nodes.
 """
 
 import json
@@ -15,11 +17,12 @@ from contextlib import contextmanager
 from pathlib import Path
 
 ROWEN = os.environ.get("ROWEN", "target/release/rowen")
+TASK_S = os.environ.get("TASK_S", "120")
 
 
 @contextmanager
-def cluster() -> Iterator[str]:
-    """Runs a cluster and gives its address."""
+def cluster() -> Iterator[tuple[str, Path]]:
+    """Runs a cluster and gives its address and the folder of its logs."""
     with tempfile.TemporaryDirectory() as folder:
         ready = Path(folder, "ready")
         words = ["dev", "--nodes", "64", "--data", f"{folder}/dev", "--ready-file", str(ready)]
@@ -29,7 +32,7 @@ def cluster() -> Iterator[str]:
                     if dev.poll() is not None:
                         raise SystemExit("rowen dev has ended")
                     time.sleep(0.1)
-                yield json.loads(ready.read_text())["addr"]
+                yield json.loads(ready.read_text())["addr"], Path(folder, "dev/logs")
             finally:
                 dev.terminate()
 
@@ -37,7 +40,7 @@ def cluster() -> Iterator[str]:
 def rowen(addr: str, *words: str) -> tuple[float, str]:
     """Returns how many milliseconds a command took, and what it printed."""
     began = time.monotonic()
-    printed = subprocess.check_output([ROWEN, *words], env={"ROWEN_ADDR": addr}, text=True)
+    printed = subprocess.check_output([ROWEN, *words], env={"ROWEN_ADDR": addr}, text=True, timeout=60)
     return (time.monotonic() - began) * 1000, printed
 
 
@@ -51,19 +54,34 @@ def seconds_until(addr: str, state: str, tasks: int) -> float:
     return time.monotonic() - began
 
 
+def queue_ms(addr: str, seconds: int) -> list[float]:
+    """Times `rowen queue` five times a second."""
+    times, until = [], time.monotonic() + seconds
+    while time.monotonic() < until:
+        times.append(rowen(addr, "queue")[0])
+        time.sleep(0.2)
+    return times
+
+
+def nodes_cut_off(logs: Path) -> int:
+    return sum("the node lease has run out" in log.read_text() for log in logs.iterdir())
+
+
 def main() -> None:
-    with cluster() as empty, cluster() as busy:
-        submit_ms, _ = rowen(busy, "submit", "--name", "sweep", "--array", "1-10000%500", "--", "sleep", "20")
-        print(f"submitted in {submit_ms:.0f} ms; 500 tasks have GPUs {seconds_until(busy, 'running', 500):.1f} s later")
-        pairs = []
-        for _ in range(200):
-            pairs.append((rowen(busy, "queue")[0], rowen(empty, "queue")[0]))
-            time.sleep(0.2)
-        busy_ms, empty_ms = (statistics.median(times) for times in zip(*pairs, strict=True))
+    with cluster() as (addr, logs):
+        empty = queue_ms(addr, 8)
+        submit_ms, _ = rowen(addr, "submit", "--name", "sweep", "--array", "1-10000%500", "--", "sleep", TASK_S)
+        print(f"submitted in {submit_ms:.0f} ms; 500 tasks have GPUs {seconds_until(addr, 'running', 500):.1f} s later")
+        busy_ms = statistics.median(queue_ms(addr, 45))
+        print(rowen(addr, "queue")[1], end="")
+        cut_off = nodes_cut_off(logs)
+        cancel_ms, _ = rowen(addr, "cancel", "sweep")
+        print(f"cancelled in {cancel_ms:.0f} ms; the last task has ended {seconds_until(addr, 'running', 0):.1f} s later")
+        empty_ms = statistics.median(empty + queue_ms(addr, 8))
         print(f"rowen queue: {busy_ms:.1f} ms, on the empty cluster {empty_ms:.1f} ms: {busy_ms / empty_ms:.2f} times")
-        print(rowen(busy, "queue")[1], end="")
-        cancel_ms, _ = rowen(busy, "cancel", "sweep")
-        print(f"cancelled in {cancel_ms:.0f} ms; the last task has ended {seconds_until(busy, 'running', 0):.1f} s later")
+        print(f"nodes whose node lease ran out: {cut_off} before the cancel, {nodes_cut_off(logs)} in all")
+        if submit_ms >= 1000 or busy_ms > 2 * empty_ms or cut_off:
+            raise SystemExit("a bar was missed")
 
 
 if __name__ == "__main__":

@@ -26,22 +26,26 @@ pub(crate) struct Process {
 const STABLE: Duration = Duration::from_secs(2);
 
 impl Process {
-    /// Starts `exe` in a process group of its own, so that Ctrl-C at the terminal reaches only the owner of the
-    /// cluster, which then ends the others in order.
+    /// Starts `exe` in a session of its own, so that Ctrl-C at the terminal reaches only the owner of the cluster, which
+    /// then ends the others in order. Linux may also share the CPU by sessions, and each task has one.
     pub(crate) fn spawn(
         name: &str,
         exe: &Path,
         args: &[impl AsRef<OsStr>],
         log: &Path,
     ) -> Result<Process> {
+        Process::start(name, Command::new(exe).args(args), log)
+    }
+
+    fn start(name: &str, command: &mut Command, log: &Path) -> Result<Process> {
         let file = OpenOptions::new().create(true).append(true).open(log)?;
-        let child = Command::new(exe)
-            .args(args)
+        #[expect(unsafe_code, reason = "one system call, between fork and exec")]
+        let command = unsafe { command.pre_exec(|| Ok(nix::unistd::setsid().map(drop)?)) };
+        let child = command
             .env("NO_COLOR", "1")
             .stdin(Stdio::null())
             .stdout(file.try_clone()?)
             .stderr(file)
-            .process_group(0)
             .spawn()
             .with_context(|| format!("cannot start the {name}"))?;
         let (name, log) = (name.to_string(), log.to_path_buf());
@@ -70,9 +74,11 @@ impl Process {
             ["--simulate-model", gpu_model],
             ["--simulate-memory-mib", &memory],
         ];
-        let args: Vec<&str> = std::iter::once("agent").chain(args.into_iter().flatten()).collect();
+        let mut command = Command::new(exe);
+        // A variable, because `exe` may be an older build that would refuse the flag.
+        command.arg("agent").args(args.as_flattened()).env("ROWEN_AGENT_TURNS", data.join("turns"));
         let log = data.join(format!("logs/{name}.log"));
-        Process::spawn(&format!("agent of {name}"), exe, &args, &log)
+        Process::start(&format!("agent of {name}"), &mut command, &log)
     }
 
     /// Fails with the last line of its log when it has ended.

@@ -12,7 +12,7 @@ use std::{
 
 use nix::unistd::{AccessFlags, access};
 
-use crate::spec::Spec;
+use crate::{process, spec::Spec};
 
 /// Microseconds of one accounting period of a limit on cores.
 const CPU_PERIOD_US: u64 = 100_000;
@@ -58,6 +58,11 @@ impl Cgroups {
                 let _ = fs::write(path.join("cgroup.kill"), "1");
             }
         }
+    }
+
+    /// The processes in them.
+    pub(super) fn members(&self) -> Vec<i32> {
+        process::in_cgroups(self.own.iter().map(|(path, _)| path.as_path()))
     }
 
     /// Whether the kernel killed one of the processes because there was no memory left for it.

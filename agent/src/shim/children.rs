@@ -46,6 +46,10 @@ const RUNTIME_LIMIT: Duration = Duration::from_secs(1);
 /// The same, if the program ended by itself.
 const CLEAR_UP_LIMIT: Duration = Duration::from_secs(5);
 
+/// A task that lives this long after SIGTERM is searched for processes that have left its cgroups. The search reads all of
+/// /proc, which is too much for each of hundreds of tasks that are cancelled at once.
+const SEARCH_AFTER: Duration = Duration::from_millis(500);
+
 /// If a program in an image has printed more than this, or anything to stdout, its runtime has done its work.
 const REFUSAL_BYTES: u64 = 64 << 10;
 
@@ -88,6 +92,8 @@ pub(super) struct Children {
     over: Option<Instant>,
     /// When its processes were killed for the first time.
     killed: Option<Instant>,
+    /// When the processes in its cgroups were sent SIGTERM, and which these were. `None`: no search for others is due.
+    told: Option<(Instant, Vec<i32>)>,
     /// The sequence number of the last signal that a user or the time limit asked for.
     signalled: u32,
 }
@@ -182,6 +188,7 @@ impl Children {
                     if self.contained && self.mains.is_empty() {
                         self.clear_up();
                     }
+                    self.terminate_escaped();
                     return (exits, true);
                 }
                 Ok(_) | Err(Errno::EINTR) => continue,
@@ -233,8 +240,14 @@ impl Children {
     /// Sends SIGTERM to all processes of the task, also to those that have left its group. Each gets it once, because
     /// many programs take a second one as an order to end at once. A stopped process is made to go on, so that it can
     /// act on it.
-    pub(super) fn terminate(&self) {
-        let all = below();
+    pub(super) fn terminate(&mut self) {
+        let mut all = self.members();
+        if all.is_empty() {
+            all = below();
+        } else {
+            all.extend(self.mains.keys().filter(|pid| !all.contains(pid)).collect::<Vec<_>>());
+            self.told = Some((Instant::now(), all.clone()));
+        }
         if self.contained {
             let inside = inside(&all, self.group);
             if !inside.is_empty() {
@@ -251,6 +264,25 @@ impl Children {
             } else {
                 go_on(pid);
             }
+        }
+    }
+
+    /// The processes in the task's cgroups. Empty if these cannot tell: the runtime of a container may make its own.
+    fn members(&self) -> Vec<i32> {
+        let cgroups = self.cgroups.iter().filter(|_| !self.contained);
+        let own = unistd::getpid().as_raw();
+        cgroups.flat_map(Cgroups::members).filter(|pid| *pid != own).collect()
+    }
+
+    /// Sends SIGTERM to the processes that [`Children::terminate`] has missed, once that is due.
+    fn terminate_escaped(&mut self) {
+        let Some((_, told)) = self.told.take_if(|(at, _)| at.elapsed() >= SEARCH_AFTER) else {
+            return;
+        };
+        let (all, members) = (below(), self.members());
+        for pid in all.into_iter().filter(|pid| !told.contains(pid) && !members.contains(pid)) {
+            // A process that has ended in between is no member either, and the signal does nothing to it.
+            if process::group(pid) == self.group { go_on(pid) } else { end(pid) }
         }
     }
 

@@ -32,8 +32,8 @@ use crate::{
 /// The guard kills this long after the moment at which the shim should have done so. A shim that is a little late can
 /// still tell how the task ended.
 const SLACK_MS: u64 = 100;
-/// The clock is looked at this often.
-const LOOK_MS: u64 = 100;
+/// The clock is looked at this often, at least.
+const LOOK_MS: u64 = 1000;
 /// The clock is looked at this often while processes are being killed.
 const KILL_LOOK_MS: u64 = 5;
 
@@ -102,7 +102,7 @@ fn watch(shim: Pid, lease: LeaseReader, notice_ms: u64) -> io::Result<ExitCode> 
             _ => KILL_LOOK_MS,
         };
         let mut polled = [PollFd::new(ended.as_fd(), PollFlags::POLLIN)];
-        let timeout = PollTimeout::try_from(timeout_ms).expect("at most 100 ms");
+        let timeout = PollTimeout::try_from(timeout_ms).expect("at most a second");
         let _ = poll(&mut polled, timeout);
     }
 }

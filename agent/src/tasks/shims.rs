@@ -22,7 +22,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{failures::Failures, task_dir};
+use super::{failures::Failures, task_dir, turns::Turns};
 use crate::{
     cache::Cache,
     clock,
@@ -62,6 +62,8 @@ pub(super) struct Needs {
     /// Its files, and where the node keeps them.
     pub(super) files: Vec<rowen_api::v1::KeyedFile>,
     pub(super) cache: Cache,
+    /// `None`: the agent has its machine for itself.
+    pub(super) turns: Option<Turns>,
 }
 
 /// Starts a task in `dir` and follows it to its end.
@@ -124,7 +126,7 @@ async fn start(
     shim: PathBuf,
     dir: PathBuf,
     mut spec: Spec,
-    Needs { user, secrets, .. }: Needs,
+    Needs { user, secrets, turns, .. }: Needs,
     events: &mpsc::Sender<Event>,
 ) -> anyhow::Result<UnixStream> {
     let mut found = None;
@@ -133,12 +135,21 @@ async fn start(
         let who = timeout(START_LIMIT, who).await;
         found = Some(who.context("task-user: the name service does not answer")???);
     }
+    let turn = match turns {
+        Some(turns) => Some(turns.next().await),
+        None => None,
+    };
     anyhow::ensure!(!events.is_closed(), "the agent has ended");
     let start = move || {
         if let Some(user) = found {
             spec.user = Some(user::prepare(&user, &dir, &mut spec.processes)?);
         }
-        start_shim(&shim, &dir, &spec, &secrets).context("its shim could not be started")
+        let stream =
+            start_shim(&shim, &dir, &spec, &secrets).context("its shim could not be started")?;
+        if let Some(turn) = turn {
+            turn.end_when_started(&stream);
+        }
+        Ok(stream)
     };
     tokio::task::spawn_blocking(start).await?
 }
@@ -221,7 +232,7 @@ pub(super) async fn follow(
                     }
                 }
                 // Not while a word waits: that would put it at the end of the queue's waiting senders each time.
-                () = sleep(LOOK), if unsaid.is_none() => given_up = late.reason(clock::boottime_ms()),
+                () = sleep(LOOK), if unsaid.is_none() && late.is_awaited() => given_up = late.reason(clock::boottime_ms()),
             }
         }
     }
@@ -247,6 +258,10 @@ struct Late {
 }
 
 impl Late {
+    fn is_awaited(&self) -> bool {
+        self.begun.is_some() || self.kill_at_ms != u64::MAX
+    }
+
     /// Why the shim is given up, if it is.
     fn reason(&self, now: u64) -> Option<String> {
         if self.begun.is_some_and(|begun| begun.elapsed() >= self.start_limit) {

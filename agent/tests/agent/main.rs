@@ -84,6 +84,46 @@ async fn a_task_runs_in_the_image_that_its_job_names() {
     assert_eq!(said, "ubuntu:24.04 void SIM-n1-0\n");
 }
 
+/// Starts two processes in sessions of their own, and moves one into cgroups that it makes below those of the task.
+const ESCAPES: &str = r#"
+own=$(find /sys/fs/cgroup -path '*rowen-tasks-*' -name cgroup.procs -exec grep -lx $$ {} + | xargs -r dirname)
+one() { trap "echo $1" TERM; echo $$ > $1; until [ -e done ]; do sleep 0.02; done; }
+export -f one
+setsid bash -c 'one inside' & setsid bash -c 'one away' &
+until [ -s inside ] && [ -s away ]; do sleep 0.01; done
+for cgroup in $own; do mkdir $cgroup/own && cat away > $cgroup/own/cgroup.procs; done
+trap : TERM
+echo up
+until wait; do :; done
+for cgroup in $own; do rmdir $cgroup/own; done
+"#;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sigterm_comes_once_also_to_a_process_that_has_left_the_cgroups() {
+    let mut server = Server::start().await;
+    let agent = Agent::start(&server);
+    let (mut leader, _) = server.welcomed().await;
+    leader.beat().await;
+    let command = ["bash", "-c", ESCAPES].map(Into::into).into();
+    let task = DesiredTask { command, ..job(1, "") };
+    leader.want(1, vec![task.clone()]).await;
+    leader.phase(TaskPhase::Running).await;
+    let dir = agent.task("j1-a1-r0");
+    let said = || fs::read_to_string(dir.join("stdout.log")).unwrap();
+    while said().is_empty() {
+        leader.turn().await;
+    }
+    leader.want(2, vec![stopping(&task, 600_000)]).await;
+    let begun = Instant::now();
+    while !(said().contains("away") && said().contains("inside")) {
+        assert!(begun.elapsed() < LIMIT, "{}", said());
+        leader.turn().await;
+    }
+    fs::write(dir.join("done"), "").unwrap();
+    assert_eq!(leader.phase(TaskPhase::Exited).await.exit_code, 0);
+    assert_eq!(said().lines().count(), 3, "{}", said());
+}
+
 /// Asks the agent by HTTP, in nothing but bash; ignores SIGTERM.
 const ASKS: &str = r#"
 trap '' TERM

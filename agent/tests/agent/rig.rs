@@ -276,6 +276,7 @@ pub(crate) fn config(dir: &Path, server: &str) -> Config {
         simulate: Some(simulate),
         shim: PathBuf::from(env!("CARGO_BIN_EXE_rowen-agent-shim")),
         cgroup: true,
+        turns: None,
         copy_logs: None,
         cache_bytes: None,
     }

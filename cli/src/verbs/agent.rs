@@ -60,6 +60,9 @@ pub(crate) struct AgentArgs {
     /// Do not put tasks into cgroups.
     #[arg(long)]
     no_cgroup: bool,
+    /// Take turns to start tasks with the other agents of this machine that name this folder.
+    #[arg(long, env = "ROWEN_AGENT_TURNS", hide = true)]
+    turns: Option<PathBuf>,
     /// Copy the logs of ended tasks into this folder, where they stay for as long as you like. The logs of job 17 are in
     /// `17`, and only the user of its tasks can read them.
     #[arg(long, value_name = "DIR")]
@@ -97,6 +100,7 @@ fn config(args: AgentArgs, tls: Option<&Path>) -> anyhow::Result<Config> {
     let cgroup = !args.no_cgroup;
     Ok(Config {
         node: args.node,
+        turns: args.turns,
         servers: args.server,
         connector: Connector::open(tls)?,
         renew_certificate: args.renew_certificate,

@@ -1,0 +1,93 @@
+//! Agents that share one machine, as those of `rowen dev` do, take turns to start tasks. Hundreds of tasks that start at
+//! once would leave agents and replicas no CPU for longer than a node lease, and all tasks would be ended.
+//!
+//! A turn is a lock on a file, of which there is one for each core and one more. An agent has at most one turn, so an
+//! agent that was stopped holds up no other.
+
+use std::{
+    fs::{self, File, TryLockError},
+    io,
+    num::NonZeroUsize,
+    os::{fd::AsFd, unix::net::UnixStream},
+    path::Path,
+    sync::Arc,
+    thread,
+    time::Duration,
+};
+
+use nix::poll::{PollFd, PollFlags, poll};
+use tokio::sync::{Mutex, OwnedMutexGuard};
+
+/// An agent that waits for a turn looks again after this, and then after twice as long each time.
+const FIRST_PAUSE: Duration = Duration::from_millis(2);
+const LONGEST_PAUSE: Duration = Duration::from_millis(256);
+/// A shim that takes longer to start its task no longer holds up others.
+const LONGEST_MS: u16 = 1_000;
+
+/// The files, as one agent has opened them.
+#[derive(Clone)]
+pub(super) struct Turns(Arc<Mutex<Vec<File>>>);
+
+/// The right to start a task.
+pub(super) struct Turn {
+    files: OwnedMutexGuard<Vec<File>>,
+    locked: usize,
+}
+
+impl Turns {
+    pub(super) fn open(dir: &Path) -> io::Result<Turns> {
+        fs::create_dir_all(dir)?;
+        let count = 1 + thread::available_parallelism().map_or(1, NonZeroUsize::get);
+        let files = (0..count).map(|number| File::create(dir.join(number.to_string())));
+        Ok(Turns(Arc::new(Mutex::new(files.collect::<io::Result<_>>()?))))
+    }
+
+    /// Waits for a turn. Where the file system has no locks, it comes at once.
+    pub(super) async fn next(self) -> Turn {
+        let files = self.0.lock_owned().await;
+        let mut pause = FIRST_PAUSE;
+        loop {
+            let is_had = |file: &File| !matches!(file.try_lock(), Err(TryLockError::WouldBlock));
+            if let Some(locked) = files.iter().position(is_had) {
+                return Turn { files, locked };
+            }
+            tokio::time::sleep(pause).await;
+            pause = LONGEST_PAUSE.min(pause * 2);
+        }
+    }
+}
+
+impl Turn {
+    /// Blocks until the shim has something to say.
+    pub(super) fn end_when_started(self, shim: &UnixStream) {
+        let _ = poll(&mut [PollFd::new(shim.as_fd(), PollFlags::POLLIN)], LONGEST_MS);
+    }
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        let _ = self.files[self.locked].unlock();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::timeout;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn an_agent_has_one_turn_at_most_and_waits_while_others_have_all() {
+        let dir = tempfile::tempdir().unwrap();
+        let agent = || Turns::open(dir.path()).unwrap();
+        let first = agent();
+        let mut turns = vec![first.clone().next().await];
+        assert!(timeout(FIRST_PAUSE * 8, first.next()).await.is_err());
+        while turns.len() < turns[0].files.len() {
+            turns.push(agent().next().await);
+        }
+        assert!(timeout(FIRST_PAUSE * 8, agent().next()).await.is_err());
+        turns.swap_remove(1);
+        assert_eq!(agent().next().await.locked, 1);
+    }
+}
