@@ -20,7 +20,7 @@ use crate::clock;
 
 /// Shims read the lease this often when its end is near or past.
 const READ_MS: u64 = 100;
-/// Shims read it this often at least. A lease only ever gets longer, and a node may have hundreds of shims.
+/// Shims read it this often while its end is far. That is enough, because a lease is never shortened.
 const RARE_READ_MS: u64 = 1_000;
 /// If the disk hangs and a lease cannot be read for this long after its end, it has run out.
 const STUCK_MS: u64 = 100;

@@ -90,6 +90,16 @@ pub(crate) fn group(pid: i32) -> Option<i32> {
     stat(pid).map(|stat| stat.group)
 }
 
+/// Whether a process was started before a time on CLOCK_BOOTTIME. The kernel counts in ticks, and the last one is left out.
+pub(crate) fn is_older(pid: i32, at_ms: u64) -> bool {
+    let ticks = at_ms * setting(SysconfVar::CLK_TCK, 100) / 1_000;
+    stat(pid).is_some_and(|stat| stat.start_ticks < ticks)
+}
+
+fn setting(name: SysconfVar, usual: u64) -> u64 {
+    sysconf(name).ok().flatten().map_or(usual, |value| value as u64)
+}
+
 /// Whether a signal has stopped it.
 pub(crate) fn is_stopped(pid: i32) -> bool {
     stat(pid).is_some_and(|stat| stat.stopped)
@@ -106,7 +116,6 @@ pub(crate) fn descendants(root: i32) -> Vec<i32> {
 pub(crate) fn used_below<'a>(
     tasks: impl Iterator<Item = (&'a Path, ProcessId)>,
 ) -> Vec<(u64, u64)> {
-    let setting = |name, usual| sysconf(name).ok().flatten().map_or(usual, |value| value as u64);
     let (ticks_per_s, page_bytes) =
         (setting(SysconfVar::CLK_TCK, 100), setting(SysconfVar::PAGE_SIZE, 4_096));
     let all = LazyCell::new(stats);
@@ -254,11 +263,17 @@ fn in_cgroup(task_dir: &Path) -> Vec<i32> {
     in_cgroups(spec.iter().flat_map(Spec::cgroups))
 }
 
-/// The living processes of these cgroups, each once.
+/// Lists the living processes of these cgroups and of those below them, each once.
 pub(crate) fn in_cgroups<'a>(cgroups: impl Iterator<Item = &'a Path>) -> Vec<i32> {
-    let procs = cgroups.filter_map(|cgroup| fs::read_to_string(cgroup.join("cgroup.procs")).ok());
-    let pids: BTreeSet<i32> =
-        procs.flat_map(|pids| pids.lines().flat_map(str::parse).collect::<Vec<i32>>()).collect();
+    let (mut left, mut pids) =
+        (cgroups.map(Path::to_path_buf).collect::<Vec<_>>(), BTreeSet::new());
+    while let Some(cgroup) = left.pop() {
+        let procs = fs::read_to_string(cgroup.join("cgroup.procs")).unwrap_or_default();
+        pids.extend(procs.lines().flat_map(str::parse::<i32>));
+        let entries = fs::read_dir(cgroup).into_iter().flatten().flatten();
+        let below = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+        left.extend(below.map(|entry| entry.path()));
+    }
     pids.into_iter().filter(|pid| stat(*pid).is_some_and(|stat| !stat.zombie)).collect()
 }
 

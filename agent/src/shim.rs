@@ -53,9 +53,9 @@ use crate::{
     spec::{self, Notice, Order, ProcessId, ShimPhase, Spec, Status, StopLine},
 };
 
-/// The clock is looked at this often, at least.
+/// The clock is looked at this often, at least. It matters after a suspend, whose time `poll` does not count.
 const IDLE_LOOK_MS: u64 = 1000;
-/// The same, while the task ends or a status is on its way to the disk.
+/// It is looked at this often while the task ends or a status is on its way to the disk.
 const LOOK_MS: u64 = 100;
 /// If the disk hangs, SIGTERM waits this long for the notice to be written. SIGKILL does not wait.
 const NOTICE_WAIT_MS: u64 = 200;
@@ -310,10 +310,11 @@ impl Shim {
             reason: String::new(),
         };
         let line = earlier(self.end.as_ref(), line);
+        let kill_at_ms = line.kill_at_ms;
         self.end = Some(End { line, notice: None, terminated: true });
-        // Looking for the processes of a task reads all of /proc, and most tasks leave none behind.
+        // Looking for the processes of a task may read all of /proc, and most tasks leave none behind.
         if any_left {
-            self.children.terminate();
+            self.children.terminate(kill_at_ms);
         }
     }
 
@@ -353,7 +354,7 @@ impl Shim {
         if !end.terminated && (killing || now >= end.line.term_at_ms && noticed && !doubt) {
             end.terminated = true;
             self.lost |= (self.losing || doubt) && self.failure.is_none();
-            self.children.terminate();
+            self.children.terminate(end.line.kill_at_ms);
         }
         if killing {
             self.children.kill_all();

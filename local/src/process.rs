@@ -1,4 +1,4 @@
-//! One child process, in a process group of its own and with its output in a file.
+//! One child process, in a session of its own and with its output in a file.
 //!
 //! What the child starts itself is found and ended by `sweep`.
 
@@ -27,7 +27,7 @@ const STABLE: Duration = Duration::from_secs(2);
 
 impl Process {
     /// Starts `exe` in a session of its own, so that Ctrl-C at the terminal reaches only the owner of the cluster, which
-    /// then ends the others in order. Linux may also share the CPU by sessions, and each task has one.
+    /// then ends the others in order. Where Linux shares the CPU by sessions, the process also gets as much of it as a task.
     pub(crate) fn spawn(
         name: &str,
         exe: &Path,
@@ -75,7 +75,7 @@ impl Process {
             ["--simulate-memory-mib", &memory],
         ];
         let mut command = Command::new(exe);
-        // A variable, because `exe` may be an older build that would refuse the flag.
+        // The folder is named in a variable, because `exe` may be an older build that would refuse the flag.
         command.arg("agent").args(args.as_flattened()).env("ROWEN_AGENT_TURNS", data.join("turns"));
         let log = data.join(format!("logs/{name}.log"));
         Process::start(&format!("agent of {name}"), &mut command, &log)

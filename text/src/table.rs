@@ -74,8 +74,8 @@ pub struct Table<'t> {
     /// Where the header is, and how many rows are above it.
     line: u64,
     skipped: usize,
-    /// The point or comma that stands before decimals. `None`: no number tells.
-    decimal_mark: Option<char>,
+    /// Each column has a point or a comma before its decimals. `None`: no number tells which.
+    decimal_marks: Vec<Option<char>>,
     /// How many cells the header has.
     width: usize,
     /// Whether each row begins with a name for which the header has no cell.
@@ -110,7 +110,7 @@ impl<'t> Table<'t> {
                         wanted,
                         line,
                         skipped,
-                        decimal_mark: None,
+                        decimal_marks: Vec::new(),
                         width: cells.len(),
                         row_names: false,
                     };
@@ -123,7 +123,7 @@ impl<'t> Table<'t> {
             table.row_names = true;
             table.columns.iter_mut().for_each(|(_, at)| *at += 1);
         }
-        table.decimal_mark = table.find_decimal_mark();
+        table.decimal_marks = table.find_decimal_marks();
         Ok(table)
     }
 
@@ -197,25 +197,28 @@ impl<'t> Table<'t> {
             && self.data().any(|row| self.is_long(&row))
     }
 
-    /// Commas between cells go with a decimal point. With other separators, one number tells how all are written, unless
-    /// its mark may as well separate thousands. A comma between semicolons never does.
-    fn find_decimal_mark(&self) -> Option<char> {
+    /// Commas between cells go with a decimal point. With other separators, one decimal comma tells how all numbers are
+    /// written. A decimal point tells it only for its column, because names such as `4711.0` have points, too.
+    fn find_decimal_marks(&self) -> Vec<Option<char>> {
+        let all = |mark| vec![mark; self.columns.len()];
         if self.separator == b',' {
-            return Some('.');
+            return all(Some('.'));
         }
-        let mut found = None;
+        let mut marks = all(None);
         for Record { cells, .. } in self.data() {
-            for cell in self.columns.iter().filter_map(|(_, at)| cells.get(*at)) {
+            for ((_, at), mark) in self.columns.iter().zip(&mut marks) {
+                let cell = cells.get(*at).unwrap_or_default();
                 match only_mark(cell) {
+                    // A comma between semicolons never separates thousands.
                     Some(',') if self.separator == b';' || !may_be_thousands(cell) => {
-                        return Some(',');
+                        return all(Some(','));
                     }
-                    Some('.') if !may_be_thousands(cell) => found = Some('.'),
+                    Some('.') if !may_be_thousands(cell) => *mark = Some('.'),
                     _ => {}
                 }
             }
         }
-        found
+        marks
     }
 }
 
@@ -256,7 +259,8 @@ impl Row<'_, '_> {
     /// A number with a point. One that has both a point and a comma stays as it is, and is refused.
     fn number(&self, column: &str) -> Result<String, TableError> {
         let text = self.text(column);
-        match self.table.decimal_mark {
+        let place = self.table.columns.iter().position(|(name, _)| *name == column);
+        match place.and_then(|at| self.table.decimal_marks[at]) {
             // With decimal commas elsewhere in the table, a point separates thousands.
             Some(',') if text.contains('.') => Ok(String::new()),
             Some(',') => Ok(text.replace(',', ".")),
@@ -269,7 +273,7 @@ impl Row<'_, '_> {
     }
 }
 
-/// The point or comma of a cell that has only digits besides.
+/// Finds the point or comma of a cell that has only digits besides.
 fn only_mark(cell: &str) -> Option<char> {
     let mut others = cell.chars().filter(|c| !c.is_ascii_digit());
     others.next().filter(|mark| ".,".contains(*mark) && others.next().is_none())
@@ -395,8 +399,10 @@ mod tests {
     #[test]
     fn a_mark_that_may_separate_thousands_is_read_only_if_the_table_tells() {
         let first_ms = |separator: &str, durations: [&str; 2]| {
-            let text =
-                format!("job_id|duration|num_gpu\na|{}|1\nb|{}|1\n", durations[0], durations[1]);
+            let text = format!(
+                "job_id|duration|num_gpu\n4711.0|{}|1\nb|{}|1\n",
+                durations[0], durations[1]
+            );
             rows(&text.replace('|', separator)).map(|rows| rows[0].1)
         };
         for (separator, first) in [(";", "1.200"), ("\t", "1.200"), ("\t", "1,200")] {

@@ -60,7 +60,7 @@ impl Cgroups {
         }
     }
 
-    /// The processes in them.
+    /// Lists the processes in them.
     pub(super) fn members(&self) -> Vec<i32> {
         process::in_cgroups(self.own.iter().map(|(path, _)| path.as_path()))
     }

@@ -34,7 +34,7 @@ use super::{
     pump::{Pipe, Pump},
 };
 use crate::{
-    process,
+    clock, process,
     spec::{ProcessId, Spec},
 };
 
@@ -48,7 +48,7 @@ const CLEAR_UP_LIMIT: Duration = Duration::from_secs(5);
 
 /// A task that lives this long after SIGTERM is searched for processes that have left its cgroups. The search reads all of
 /// /proc, which is too much for each of hundreds of tasks that are cancelled at once.
-const SEARCH_AFTER: Duration = Duration::from_millis(500);
+const SEARCH_AFTER_MS: u64 = 500;
 
 /// If a program in an image has printed more than this, or anything to stdout, its runtime has done its work.
 const REFUSAL_BYTES: u64 = 64 << 10;
@@ -92,10 +92,17 @@ pub(super) struct Children {
     over: Option<Instant>,
     /// When its processes were killed for the first time.
     killed: Option<Instant>,
-    /// When the processes in its cgroups were sent SIGTERM, and which these were. `None`: no search for others is due.
-    told: Option<(Instant, Vec<i32>)>,
+    /// It is there from SIGTERM until the search for processes that have left the cgroups.
+    told: Option<Told>,
     /// The sequence number of the last signal that a user or the time limit asked for.
     signalled: u32,
+}
+
+/// SIGTERM went to these processes at this time, and to this process group.
+struct Told {
+    at_ms: u64,
+    pids: Vec<i32>,
+    group: Option<i32>,
 }
 
 /// stdout and stderr of one process.
@@ -240,14 +247,12 @@ impl Children {
     /// Sends SIGTERM to all processes of the task, also to those that have left its group. Each gets it once, because
     /// many programs take a second one as an order to end at once. A stopped process is made to go on, so that it can
     /// act on it.
-    pub(super) fn terminate(&mut self) {
-        let mut all = self.members();
-        if all.is_empty() {
-            all = below();
-        } else {
-            all.extend(self.mains.keys().filter(|pid| !all.contains(pid)).collect::<Vec<_>>());
-            self.told = Some((Instant::now(), all.clone()));
-        }
+    pub(super) fn terminate(&mut self, kill_at_ms: u64) {
+        let at_ms = clock::boottime_ms();
+        let has_time = kill_at_ms >= at_ms + 4 * SEARCH_AFTER_MS;
+        let members = has_time.then(|| self.members()).filter(|members| !members.is_empty());
+        let is_partial = members.is_some();
+        let all = members.unwrap_or_else(below);
         if self.contained {
             let inside = inside(&all, self.group);
             if !inside.is_empty() {
@@ -257,33 +262,25 @@ impl Children {
                 return; // see `clear_up`
             }
         }
-        self.signal_group(&all, Signal::SIGTERM);
-        for pid in all {
-            if self.group.is_none() || process::group(pid) != self.group {
-                end(pid);
-            } else {
-                go_on(pid);
-            }
-        }
+        let group = self.signal_group(&all, Signal::SIGTERM);
+        all.iter().for_each(|pid| end_outside(group, *pid));
+        self.told = is_partial.then_some(Told { at_ms, pids: all, group });
     }
 
-    /// The processes in the task's cgroups. Empty if these cannot tell: the runtime of a container may make its own.
+    /// Lists the processes in the task's cgroups. For a container it lists none, because its runtime may have moved them.
     fn members(&self) -> Vec<i32> {
         let cgroups = self.cgroups.iter().filter(|_| !self.contained);
         let own = unistd::getpid().as_raw();
         cgroups.flat_map(Cgroups::members).filter(|pid| *pid != own).collect()
     }
 
-    /// Sends SIGTERM to the processes that [`Children::terminate`] has missed, once that is due.
+    /// Sends SIGTERM to the processes that [`Children::terminate`] has missed, once that is due. Processes that were
+    /// started since then are spared, because they may be writing a checkpoint.
     fn terminate_escaped(&mut self) {
-        let Some((_, told)) = self.told.take_if(|(at, _)| at.elapsed() >= SEARCH_AFTER) else {
-            return;
-        };
-        let (all, members) = (below(), self.members());
-        for pid in all.into_iter().filter(|pid| !told.contains(pid) && !members.contains(pid)) {
-            // A process that has ended in between is no member either, and the signal does nothing to it.
-            if process::group(pid) == self.group { go_on(pid) } else { end(pid) }
-        }
+        let is_due = |told: &mut Told| clock::boottime_ms() >= told.at_ms + SEARCH_AFTER_MS;
+        let Some(Told { at_ms, pids, group }) = self.told.take_if(is_due) else { return };
+        let is_missed = |pid: &i32| !pids.contains(pid) && process::is_older(*pid, at_ms);
+        below().into_iter().filter(is_missed).for_each(|pid| end_outside(group, pid));
     }
 
     /// Sends SIGKILL to all processes of the task and returns whether there were any. It has to be called until there
@@ -304,13 +301,13 @@ impl Children {
         !left.is_empty()
     }
 
-    /// Sends a signal to the process group if a member of it lives. When the last one is gone, another group may get
+    /// Sends a signal to the process group if a member of it lives, and then returns the group. When the last one is gone, another group may get
     /// its number.
-    fn signal_group(&self, all: &[i32], signal: Signal) {
-        let Some(group) = self.group else { return };
-        if all.iter().any(|pid| process::group(*pid) == Some(group)) {
-            let _ = killpg(Pid::from_raw(group), signal);
-        }
+    fn signal_group(&self, all: &[i32], signal: Signal) -> Option<i32> {
+        let lives = |group: &i32| all.iter().any(|pid| process::group(*pid) == Some(*group));
+        let group = self.group.filter(lives)?;
+        let _ = killpg(Pid::from_raw(group), signal);
+        Some(group)
     }
 
     /// Waits until the last words of the processes are in the logs. None of them may live any more.
@@ -342,6 +339,11 @@ pub(super) fn used() -> (u64, u64) {
 fn end(pid: i32) {
     let _ = kill(Pid::from_raw(pid), Signal::SIGTERM);
     go_on(pid);
+}
+
+/// Does the same, but sends no second SIGTERM to a member of a process group that has had one.
+fn end_outside(group: Option<i32>, pid: i32) {
+    if group.is_some() && process::group(pid) == group { go_on(pid) } else { end(pid) }
 }
 
 fn go_on(pid: i32) {

@@ -22,7 +22,11 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{failures::Failures, task_dir, turns::Turns};
+use super::{
+    failures::Failures,
+    task_dir,
+    turns::{Turn, Turns},
+};
 use crate::{
     cache::Cache,
     clock,
@@ -78,14 +82,19 @@ pub(super) fn launch(
     let (stops, mut orders) = mpsc::unbounded_channel();
     tokio::spawn(async move {
         let key = wire::key_of(&spec);
-        if let Err(end) = fetch(&needs, &dir, &mut orders).await {
-            if !events.is_closed() {
+        let ready = async {
+            fetch(&needs, &dir, &mut orders).await?;
+            turn(needs.turns.clone(), &mut orders).await
+        };
+        let turn = match ready.await {
+            Ok(turn) => turn,
+            Err(_) if events.is_closed() => return,
+            Err(end) => {
                 let _ = fs::remove_dir_all(&dir);
-                let _ = events.send(Event::Task(key, end)).await;
+                return drop(events.send(Event::Task(key, end)).await);
             }
-            return;
-        }
-        match start(shim, dir.clone(), spec, needs, &events).await {
+        };
+        match start(shim, dir.clone(), spec, needs, turn, &events).await {
             Ok(stream) => follow(key, dir, stream, orders, events, START_LIMIT).await,
             // The folder may belong to the next agent by now.
             Err(_) if events.is_closed() => {}
@@ -122,11 +131,27 @@ async fn fetch(
     Err(Phase::Exited { code: LAUNCH_FAILED, message })
 }
 
+/// Waits for the task's turn, but no longer than a shim may take to start. A task that is told to end meanwhile never
+/// starts. Signals are dropped here, because they are sent again when the task runs.
+async fn turn(
+    turns: Option<Turns>,
+    orders: &mut mpsc::UnboundedReceiver<Order>,
+) -> Result<Option<Turn>, Phase> {
+    let Some(turns) = turns else { return Ok(None) };
+    let stop = async { while let Some(Order::Signal { .. }) = orders.recv().await {} };
+    tokio::select! {
+        biased;
+        () = stop => Err(Phase::Lost { message: "ended before it started".to_owned() }),
+        turn = timeout(START_LIMIT, turns.next()) => Ok(turn.ok()),
+    }
+}
+
 async fn start(
     shim: PathBuf,
     dir: PathBuf,
     mut spec: Spec,
-    Needs { user, secrets, turns, .. }: Needs,
+    Needs { user, secrets, .. }: Needs,
+    turn: Option<Turn>,
     events: &mpsc::Sender<Event>,
 ) -> anyhow::Result<UnixStream> {
     let mut found = None;
@@ -135,10 +160,6 @@ async fn start(
         let who = timeout(START_LIMIT, who).await;
         found = Some(who.context("task-user: the name service does not answer")???);
     }
-    let turn = match turns {
-        Some(turns) => Some(turns.next().await),
-        None => None,
-    };
     anyhow::ensure!(!events.is_closed(), "the agent has ended");
     let start = move || {
         if let Some(user) = found {
@@ -306,6 +327,19 @@ mod tests {
         events,
         spec::{OwnerKind, OwnerSpec, ProcessId, ShimPhase},
     };
+
+    #[tokio::test]
+    async fn a_task_that_is_stopped_before_its_turn_never_starts() {
+        let dir = TempDir::new().unwrap();
+        let turns = Turns::open(dir.path()).unwrap();
+        let (stops, mut orders) = mpsc::unbounded_channel();
+        stops.send(Order::Signal { seq: 1, number: 10, to_children: false }).unwrap();
+        let first = turn(Some(turns.clone()), &mut orders).await;
+        assert!(matches!(first, Ok(Some(_))));
+        let line = spec::StopLine { term_at_ms: 0, kill_at_ms: 0, reason: String::new() };
+        stops.send(Order::Stop(line)).unwrap();
+        assert!(matches!(turn(Some(turns), &mut orders).await, Err(Phase::Lost { .. })));
+    }
 
     /// The shim is a program that does nothing.
     #[tokio::test]

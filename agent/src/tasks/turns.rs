@@ -2,7 +2,7 @@
 //! once would leave agents and replicas no CPU for longer than a node lease, and all tasks would be ended.
 //!
 //! A turn is a lock on a file, of which there is one for each core and one more. An agent has at most one turn, so an
-//! agent that was stopped holds up no other.
+//! agent that was stopped leaves the others theirs.
 
 use std::{
     fs::{self, File, TryLockError},
@@ -24,11 +24,11 @@ const LONGEST_PAUSE: Duration = Duration::from_millis(256);
 /// A shim that takes longer to start its task no longer holds up others.
 const LONGEST_MS: u16 = 1_000;
 
-/// The files, as one agent has opened them.
+/// An agent keeps the files open.
 #[derive(Clone)]
 pub(super) struct Turns(Arc<Mutex<Vec<File>>>);
 
-/// The right to start a task.
+/// While an agent has this, it may start a task.
 pub(super) struct Turn {
     files: OwnedMutexGuard<Vec<File>>,
     locked: usize,

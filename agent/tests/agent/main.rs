@@ -84,18 +84,19 @@ async fn a_task_runs_in_the_image_that_its_job_names() {
     assert_eq!(said, "ubuntu:24.04 void SIM-n1-0\n");
 }
 
-/// Starts two processes in sessions of their own, and moves one into cgroups that it makes below those of the task.
+/// Starts two processes in sessions of their own, and moves one into cgroups that it makes beside those of the task.
 const ESCAPES: &str = r#"
 own=$(find /sys/fs/cgroup -path '*rowen-tasks-*' -name cgroup.procs -exec grep -lx $$ {} + | xargs -r dirname)
 one() { trap "echo $1" TERM; echo $$ > $1; until [ -e done ]; do sleep 0.02; done; }
 export -f one
 setsid bash -c 'one inside' & setsid bash -c 'one away' &
 until [ -s inside ] && [ -s away ]; do sleep 0.01; done
-for cgroup in $own; do mkdir $cgroup/own && cat away > $cgroup/own/cgroup.procs; done
+for cgroup in $own; do mkdir $cgroup-away && cat away > $cgroup-away/cgroup.procs; done
 trap : TERM
+sleep 0.02
 echo up
 until wait; do :; done
-for cgroup in $own; do rmdir $cgroup/own; done
+for cgroup in $own; do rmdir $cgroup-away; done
 "#;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -146,7 +146,9 @@ mod tests {
         by_owners.book(pos, gpus, 3, 5);
         assert!(by_rows.loaded(pos).is_none());
         assert_eq!((by_rows.kept(pos), by_owners.kept(pos)), (2, 2));
-        assert_eq!(by_rows.evictable(pos), by_owners.evictable(pos));
+        assert_eq!(by_rows.evictable(pos).gpus, by_owners.evictable(pos).gpus);
+        let row = cluster.rooms().evictable(pos);
+        assert!(!by_rows.rows_tell(pos, &row) && !by_owners.rows_tell(pos, &row));
         assert_eq!(by_rows.node(pos), by_owners.node(pos));
         by_rows.rollback(before);
         assert_eq!((by_rows.kept(pos), by_rows.room(pos)), (0, cluster.rooms().room(pos)));

@@ -198,8 +198,9 @@ impl<'a> Overlay<'a> {
     /// that no move has touched.
     pub(crate) fn rows_tell(&self, pos: NodePos, evictable: &Evictable) -> bool {
         let nobody_or_one = evictable.largest == 0 || evictable.only.is_some();
-        let moved = self.has_moved(pos);
-        nobody_or_one && !(moved && (self.gone(pos).is_some() || self.loaded(pos).is_some()))
+        let is_touched =
+            || self.gone(pos).is_some() || self.loaded(pos).is_some() || self.kept(pos) > 0;
+        nobody_or_one && !(self.has_moved(pos) && is_touched())
     }
 
     pub(crate) fn has_moved(&self, pos: NodePos) -> bool {
@@ -211,7 +212,7 @@ impl<'a> Overlay<'a> {
         self.moved(pos).map_or(0, |moved| moved.kept)
     }
 
-    /// The same count, of a node that has moved.
+    /// Lets a move change that count. The node must have moved.
     fn kept_mut(&mut self, pos: NodePos) -> &mut u32 {
         &mut self.rooms[*self.room_of.get_or_init(pos) as usize - 1].kept
     }

@@ -15,8 +15,8 @@ use crate::rig::{ROWEN, alone, text, wait};
 
 /// A text that a shell or a spreadsheet would run.
 const NAME: &str = "=HYPERLINK(\"x\"); $(touch pwned) `id` 'a',b";
-/// It keeps its input, and fails twice.
-const HAND_BACK: &str = "cat >> handed-back; test $(wc -l < handed-back) -ge 3";
+/// It keeps its input, prints the file `said` if there is one, and fails twice or while that file is there.
+const HAND_BACK: &str = "cat >> handed-back; ! cat said && test $(wc -l < handed-back) -ge 3";
 
 /// One replica with both commands, two nodes, prices, and the buyer `acme`.
 fn selling(folder: &Path) -> Group {
@@ -214,6 +214,54 @@ fn a_spot_lease_is_used_taken_back_and_billed() {
     assert_eq!(bought["data"]["tags"]["team"], NAME);
     assert!(!group.folder.join("pwned").exists());
     assert_eq!(group.json(&["status"])["violations"], Value::Array(Vec::new()));
+}
+
+#[test]
+fn a_node_that_is_done_does_not_wait_for_the_hand_back_of_others() {
+    let _alone = alone();
+    let folder = tempfile::tempdir().unwrap();
+    let group = selling(folder.path());
+    let buyer = Buyer::of(&group, "acme");
+    buyer.buy(&["--shape", "2xnode", "--for", "1h", "--kind", "spot"], &[]);
+    let lease = buyer.wait_lease("the hand-over", |lease| lease["state"] == "active");
+    let [clean, dirty] = [0, 1].map(|at| lease["nodes"][at]["name"].as_str().unwrap());
+    fs::write(group.folder.join("said"), format!("done {clean}\ndone {dirty} not\n")).unwrap();
+    buyer.json(&["lease", "end", "1"]);
+
+    let on = |node| group.submit(&["--nodes", node, "--gpus", "8", "--", "true"]);
+    let (first, second) = (on(clean), on(dirty));
+    group.wait_state(&first, "completed");
+    let again =
+        wait("the second try", 20, || lines(&group.folder.join("handed-back")).into_iter().nth(1));
+    let names: Vec<&Value> =
+        again["nodes"].as_array().unwrap().iter().map(|node| &node["name"]).collect();
+    assert_eq!(names, [dirty]);
+    assert_eq!(group.json(&["job", "show", &second])["state"], "holding");
+    fs::remove_file(group.folder.join("said")).unwrap();
+    group.wait_state(&second, "completed");
+}
+
+#[test]
+fn a_buyer_gets_no_gpus_of_a_waiting_gang_and_none_for_nothing() {
+    let _alone = alone();
+    let folder = tempfile::tempdir().unwrap();
+    let group = selling(folder.path());
+    let (buyer, stranger) = (Buyer::of(&group, "acme"), Buyer::of(&group, "bolt"));
+    let refused = |who: &Buyer, args: &[&str], why: &str| {
+        let output = who.rowen(args);
+        let said = text(&output.stderr);
+        assert!(!output.status.success() && said.contains(why), "{args:?}: {said}");
+    };
+    refused(&stranger, &["submit", "--", "true"], "no buyer");
+    buyer.json(&["submit", "--name", "own", "--", "true"]);
+    refused(&buyer, &["job", "set", "own", "--queue", "default"], "is not your tenant's");
+
+    buyer.buy(&["--shape", "1xnode", "--for", "1h", "--start", "+2h"], &[]);
+    let gang = group.submit(&["--workers", "2", "--gpus", "8", "--", "true"]);
+    let extend = ["lease", "extend", "1", "--for", "1h"];
+    refused(&buyer, &extend, "not free");
+    group.ok(&["cancel", &gang]);
+    buyer.json(&extend);
 }
 
 /// `ROWEN_AWAY_S` says for how long. Otherwise it is three node leases.
