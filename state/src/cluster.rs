@@ -446,6 +446,18 @@ impl Cluster {
         held / job.spec.resources.place_gpus()
     }
 
+    /// How many tasks of an allocation leave their cores and memory on a node to other jobs when it ends. A task whose
+    /// GPUs are held for the next attempt of its job leaves them to that attempt.
+    pub fn frees_on(&self, node: &Node, allocation: &Allocation) -> u32 {
+        let tasks = self.tasks_on(node, allocation);
+        let Owner::Gang { job, .. } = allocation.owner else { return tasks };
+        let kept = node.mask(|slot| slot.owner == Some(allocation.id) && slot.held == Some(job));
+        if kept.is_empty() {
+            return tasks;
+        }
+        tasks.saturating_sub(kept.count().div_ceil(allocation.resources.place_gpus()))
+    }
+
     /// How many tasks of an allocation are on a node. It is computed from the GPUs of the node, because these are few,
     /// while a gang may have thousands of tasks.
     pub fn tasks_on(&self, node: &Node, allocation: &Allocation) -> u32 {

@@ -71,7 +71,7 @@ pub(super) fn occupant(view: &Cluster, node: &Node, allocation: &Allocation) -> 
         let on = node.mask(|slot| usable(slot) && slot.has(allocation.id)).iter().next()?;
         Some(Share { gpu: on, milli })
     });
-    let tasks = u64::from(view.tasks_on(node, allocation));
+    let tasks = u64::from(view.frees_on(node, allocation));
     let loss_micros = loss_micros(view, allocation);
     Occupant {
         allocation: allocation.id,

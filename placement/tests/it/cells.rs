@@ -87,6 +87,38 @@ fn a_shape_is_taken_back_whole_from_gangs_that_have_not_had_their_minimum_run() 
     assert_eq!(state(&world, wants), JobState::Running);
 }
 
+#[test]
+fn a_guest_that_keeps_its_place_for_the_next_attempt_claims_its_cores_once() {
+    for (cpus, at_first) in [(14, JobState::Starting), (20, JobState::Holding)] {
+        let mut world = World::new("block a: a[1-2] x2\n");
+        for queue in [guaranteed("lab", vec![shape(1, Level::Node, 0)]), queue("batch", 4, None)] {
+            world.apply(Command::SetQueue(queue));
+        }
+        let with_cores = |queue, workers, cpus| {
+            let mut spec = job(queue, workers, 1, 0);
+            spec.resources.cpus = cpus;
+            spec
+        };
+        // A node has 32 cores, so the guest has one worker on each.
+        world.submit(with_cores("batch", 2, 18));
+        world.run();
+        let home = world.node(&cells(&world, "lab"));
+        let lost = world.task_reports(|allocation, rank| {
+            (allocation.tasks[rank].node != home).then_some(TaskPhase::Lost)
+        });
+        world.apply(Command::Report(lost));
+        world.settle();
+        let wants = world.submit(with_cores("lab", 1, cpus));
+        world.settle();
+        assert_eq!(state(&world, wants), at_first, "with {cpus} cores");
+        world.agents();
+        assert_ne!(state(&world, wants), JobState::Holding);
+        for node in world.cluster.nodes().values() {
+            assert!(world.cluster.claimed(node).0 <= 32, "{} with {cpus} cores", node.name);
+        }
+    }
+}
+
 /// A gang may be evicted from what it has beyond its queue's cells, but not from the cells. It would come back there
 /// at once, and the gang that had got them would leave in turn.
 #[test]

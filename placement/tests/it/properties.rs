@@ -352,7 +352,7 @@ fn room_without(
     let (mut cpus, mut memory_mib) = cluster.claimed(node);
     for owner in node.owners().into_iter().filter(|owner| victims.contains(owner)) {
         let owner = cluster.allocations().get(owner).unwrap();
-        let (claim, tasks) = (&owner.resources, cluster.tasks_on(node, owner));
+        let (claim, tasks) = (&owner.resources, cluster.frees_on(node, owner));
         cpus -= tasks * claim.cpus;
         memory_mib -= u64::from(tasks) * claim.memory_mib;
     }

@@ -2,7 +2,10 @@
 //! or through the queue.
 
 use expect_test::{Expect, expect};
-use rowen_state::{Command, JobId, JobSpec, JobState, Shape};
+use rowen_state::{
+    Command, Decision, GpuMask, JobId, JobSpec, JobState, Misfit, Place, Plan, Shape, TaskPhase,
+    Why,
+};
 use rowen_topology::Level;
 
 use crate::told::explain;
@@ -252,4 +255,38 @@ fn a_cancelled_job_keeps_nothing() {
     assert_eq!(state(&world, job), (JobState::Cancelled, 1));
     assert_eq!(world.cluster.spares().count(), 0);
     assert!(!world.picture().contains('+'), "{}", world.picture());
+}
+
+#[test]
+fn the_cores_of_a_kept_place_go_to_no_other_gang() {
+    let with_cores = |workers, cpus| {
+        let mut spec = gang(workers, 1, None);
+        spec.resources.cpus = cpus;
+        spec
+    };
+    // Both workers are on n1, which has 32 cores. The first is lost and goes to n2, and the second keeps its place.
+    let crowd = |mut world: World| {
+        let job = world.submit(with_cores(2, 14));
+        world.run();
+        let lost = world.task_reports(|_, rank| (rank == 0).then_some(TaskPhase::Lost));
+        world.apply(Command::Report(lost));
+        world.settle();
+        let other = world.submit(with_cores(1, 28));
+        let victims = vec![world.job(job).allocation.unwrap()];
+        let places = vec![Place { node: world.node("n1"), gpus: GpuMask::one(0) }];
+        let decisions = vec![Decision::Hold { job: other, places, victims, why: Why::NotReplaced }];
+        let plan = Plan { based_on: world.cluster.applied(), decisions };
+        let reply = world.apply(Command::CommitPlan(plan));
+        (world, job, other, reply)
+    };
+    let fabric = "block a: n[1-2] x2";
+    let (mut world, job, other, reply) = crowd(World::new(fabric));
+    assert_eq!(reply.rejected()[0].why, Misfit::LacksCores(world.node("n1")));
+    world.settle();
+    world.agents();
+    assert_eq!(state(&world, job), (JobState::Starting, 2));
+    assert_eq!(state(&world, other).0, JobState::Queued);
+
+    let (.., reply) = crowd(World::released(fabric));
+    assert!(reply.rejected().is_empty(), "a log of version 2 is applied as it was");
 }

@@ -136,7 +136,12 @@ impl Cluster {
         let (cpus, memory) = self.claimed(node);
         let freed = victims.iter().filter_map(|id| self.allocations.get(*id));
         let (cpus, memory) = freed.fold((cpus, memory), |(cpus, memory), victim| {
-            let (tasks, claim) = (self.tasks_on(node, victim), &victim.resources);
+            // Logs of earlier versions were applied as if a victim left nothing to its own next attempt.
+            let tasks = match self.meta.version {
+                ..3 => self.tasks_on(node, victim),
+                _ => self.frees_on(node, victim),
+            };
+            let claim = &victim.resources;
             (
                 cpus.saturating_sub(claim.cpus * tasks),
                 memory.saturating_sub(claim.memory_mib * u64::from(tasks)),

@@ -37,6 +37,23 @@ struct Guest {
     cpus: i64,
     memory_mib: i64,
     rank: Rank,
+    /// What a hold takes over from the leaving attempt of its job. It is part of `cpus` and `memory_mib`.
+    kept: Option<Kept>,
+}
+
+/// Cores and memory of a leaving attempt. They count for the hold of its job while that stays, and for the attempt otherwise.
+#[derive(Clone, Copy)]
+struct Kept {
+    attempt: Who,
+    cpus: i64,
+    memory_mib: i64,
+}
+
+impl Guest {
+    fn claim_more(&mut self, kept: Kept, times: i64) {
+        self.cpus += times * kept.cpus;
+        self.memory_mib += times * kept.memory_mib;
+    }
 }
 
 /// In which order guests leave.
@@ -93,6 +110,7 @@ impl CellNode {
                 cpus: tasks * i64::from(claim.cpus),
                 memory_mib: tasks * claim.memory_mib as i64,
                 rank,
+                kept: None,
             };
             let alone = match owner.owner {
                 Owner::Gang { job, .. } => is_exclusive(view, job),
@@ -108,13 +126,27 @@ impl CellNode {
             let gpus = node.mask(|slot| slot.held == Some(job.id));
             let claim = &job.spec.resources;
             let workers = i64::from(view.next_on(node, job));
-            let there = Guest {
+            let mut there = Guest {
                 who: Who::Hold(job.id),
                 gpus,
                 cpus: workers * i64::from(claim.cpus),
                 memory_mib: workers * claim.memory_mib as i64,
                 rank: Rank::Hold,
+                kept: None,
             };
+            if let Some(own) = job.allocation.and_then(|own| view.allocations().get(own))
+                && let Some(attempt) = space.guest(Who::Owner(own.id))
+            {
+                let tasks = i64::from(view.tasks_on(node, own) - view.frees_on(node, own));
+                let kept = Kept {
+                    attempt: attempt.who,
+                    cpus: tasks * i64::from(claim.cpus),
+                    memory_mib: tasks * claim.memory_mib as i64,
+                };
+                attempt.claim_more(kept, -1);
+                there.claim_more(kept, 1);
+                there.kept = Some(kept);
+            }
             let guest = !view.is_home(&job.spec.queue, node.id);
             space.add(there, guest, job.spec.shape.nodes.exclusive.is_some());
         }
@@ -148,8 +180,26 @@ impl CellNode {
     /// The node without the holds of these jobs.
     pub(super) fn without(mut self, yielded: &BTreeSet<JobId>) -> CellNode {
         let gone = |guest: &Guest| matches!(guest.who, Who::Hold(job) if yielded.contains(&job));
+        for at in 0..self.guests.len() {
+            if gone(&self.guests[at]) {
+                self.give_back(at);
+            }
+        }
         self.guests.retain(|guest| !gone(guest));
         self
+    }
+
+    fn guest(&mut self, who: Who) -> Option<&mut Guest> {
+        self.guests.iter_mut().find(|guest| guest.who == who)
+    }
+
+    /// The guest at this position leaves. If it is a hold, what it took over counts for the leaving attempt again.
+    fn give_back(&mut self, at: usize) {
+        let Some(kept) = self.guests[at].kept.take() else { return };
+        self.guests[at].claim_more(kept, -1);
+        if let Some(attempt) = self.guest(kept.attempt) {
+            attempt.claim_more(kept, 1);
+        }
     }
 
     fn add(&mut self, mut there: Guest, guest: bool, alone: bool) {
@@ -175,12 +225,14 @@ impl CellNode {
             cpus: need.0,
             memory_mib: need.1,
             rank: Rank::Gang,
+            kept: None,
         };
         let alone = claim.exclusive.is_some();
         self.add(own, false, alone);
         let mut left = self.host;
         self.guests.sort_by_key(|guest| (Reverse(guest.rank), guest.who));
-        for guest in &mut self.guests {
+        for at in 0..self.guests.len() {
+            let guest = &mut self.guests[at];
             let with = left.plus(-guest.cpus, -guest.memory_mib);
             let room = (claim.cpus == 0 || with.cpus >= 0)
                 && (claim.memory_mib == 0 || with.memory_mib >= 0);
@@ -190,6 +242,7 @@ impl CellNode {
             }
             leave.push(guest.who);
             guest.rank = Rank::Leaving;
+            self.give_back(at);
         }
         gpus
     }
