@@ -326,14 +326,14 @@ pub(crate) fn is_ever_held(draft: &Overlay<'_>, claim: &Claim) -> bool {
     draft.positions().filter(holds).any(|pos| draft.admits(&claim, pos))
 }
 
-/// Whether nothing runs on a node and nothing may start there, not even for a buyer.
+/// Whether nothing runs on a node and nothing may start there, not even for a buyer or a reservation.
 pub(crate) fn is_off(draft: &Overlay<'_>, pos: NodePos) -> bool {
     let node = draft.view.node_at(pos);
     !node.schedulable()
         && node.owners().is_empty()
         && node.holders().is_empty()
         && node.sold.is_none()
-        && draft.view.promises(pos).is_empty()
+        && !draft.is_reserved(pos)
 }
 
 /// Whether a node is empty once everything has left that the pool counts as free.
@@ -347,6 +347,10 @@ fn is_empty(draft: &Overlay<'_>, pool: Pool, pos: NodePos) -> bool {
     }
     if pool == Pool::Soon {
         gpus = gpus.or(draft.leaving_at(pos).gpus);
+    }
+    // A booking closes a node by taking its GPUs, so it does not show where all of them are faulty.
+    if gpus.is_empty() && draft.is_reserved(pos) {
+        return false;
     }
     let missing = u32::from(draft.index().gpu_count(pos)) - gpus.count();
     // A faulty GPU cannot be given to a gang, but it may still have an owner.

@@ -3,8 +3,8 @@
 use expect_test::expect;
 use proptest::prelude::*;
 use rowen_state::{
-    Command, GuaranteedShape, JobId, JobSpec, JobState, Owner, Phase, QueueSpec, Reservation,
-    ReservationSpec,
+    Command, GpuMask, GuaranteedShape, JobId, JobSpec, JobState, Owner, Phase, QueueSpec,
+    Reservation, ReservationSpec,
 };
 use rowen_topology::Level;
 
@@ -45,6 +45,36 @@ fn limited(queue: &str, workers: u32, minutes: u64) -> JobSpec {
         time_limit_ms: Some(minutes * MINUTE_MS),
         notice_ms: 1_000,
         ..job(queue, workers, 2, 0)
+    }
+}
+
+#[test]
+fn a_gang_takes_no_nvlink_domain_for_itself_of_which_a_broken_node_is_reserved() {
+    for is_down in [true, false] {
+        let mut world = World::new("block a: a[1-2] x2\nnvlink pair: a[1-2]\n");
+        for name in ["lab", "batch"] {
+            world.apply(Command::SetQueue(queue(name, 0, None)));
+        }
+        let nodes = vec![world.node("a2")];
+        world.apply(Command::Reserve(ReservationSpec {
+            shape: None,
+            nodes,
+            ..block_in(&world, 1)
+        }));
+        let (node, came) = world.came("a2");
+        if is_down {
+            world.apply(Command::NodeSilent { node, came });
+            world.apply(Command::NodeLost { node, came });
+        } else {
+            world.node_up(node, GpuMask::NONE);
+        }
+        let mut alone = job("batch", 1, 2, 0);
+        alone.shape.nodes.exclusive = Some(Level::Nvlink);
+        let alone = world.submit(alone);
+        pass(&mut world, 70);
+        assert_eq!(world.job(alone).state, JobState::Queued);
+        pass(&mut world, 60);
+        assert_eq!(world.job(alone).state, JobState::Running);
     }
 }
 
