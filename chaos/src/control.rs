@@ -164,7 +164,7 @@ impl World {
             }
             self.control.account.go_on(self.control.core.cluster());
             self.check_audit(&entry, &step);
-            self.check_plan(index, &entry.command, &step.answer);
+            self.check_plan(&before, index, &entry, &step.answer);
             let Control { core, asked, .. } = &mut self.control;
             let found = asked.go_on(core.cluster(), &entry.command, &step.answer);
             self.context.check(Invariant::AsAsked, found);
@@ -230,16 +230,28 @@ impl World {
     }
 
     /// A plan that was made for exactly this state must be carried out whole. Decisions of an older one may have
-    /// become impossible.
-    fn check_plan(&mut self, index: u64, command: &Command, answer: &Result<Reply, Refusal>) {
-        let (Command::CommitPlan(plan), Ok(reply)) = (command, answer) else { return };
-        if plan.based_on + 1 == index {
-            self.context.checked.add(Invariant::PlansFit, plan.decisions.len() as u64);
-            for Rejected { decision, why } in reply.rejected() {
-                let upto = &plan.decisions[..=*decision as usize];
-                let what = format!("{why}, says apply of the last of {upto:?}");
-                self.context.finding(Invariant::PlansFit, what);
-            }
+    /// become impossible. The time is part of the state: a window may have come too near before the plan got its entry.
+    fn check_plan(
+        &mut self,
+        before: &Cluster,
+        index: u64,
+        entry: &Entry,
+        answer: &Result<Reply, Refusal>,
+    ) {
+        let (Command::CommitPlan(plan), Ok(reply)) = (&entry.command, answer) else { return };
+        if plan.based_on + 1 != index {
+            return;
+        }
+        self.context.checked.add(Invariant::PlansFit, plan.decisions.len() as u64);
+        if reply.rejected().is_empty() {
+            return;
+        }
+        let at_once = Entry { at_ms: before.now_ms(), ..entry.clone() };
+        let Some(Ok(reply)) = before.clone().apply(index, &at_once).answer else { return };
+        for Rejected { decision, why } in reply.rejected() {
+            let upto = &plan.decisions[..=*decision as usize];
+            let what = format!("{why}, says apply of the last of {upto:?}");
+            self.context.finding(Invariant::PlansFit, what);
         }
     }
 

@@ -388,7 +388,7 @@ impl World {
     /// The process dies in the middle of one of its next writes. After that the replica cannot tell whether it had
     /// acknowledged the torn entry, so the fault strikes only a group that can do without this replica.
     fn die_in_a_write(&mut self, at: ReplicaAt, rng: &mut Rng) {
-        if self.group.seats[at].process.is_none() || !self.may_weaken() {
+        if !self.may_weaken() || !self.knows_it_can_be_spared(at) {
             return;
         }
         if rng.chance(30) {
@@ -423,6 +423,15 @@ impl World {
     /// Whether the group can do without one more replica.
     fn may_weaken(&self) -> bool {
         self.group.active().len() >= 3 && self.group_is_whole()
+    }
+
+    /// Whether a replica is up and its own log has three voters or more. The log of one that has just joined may be
+    /// behind, and with a torn end it would refuse to start, as in a smaller group.
+    fn knows_it_can_be_spared(&self, at: ReplicaAt) -> bool {
+        self.group.seats[at].shell.as_ref().is_some_and(|shell| {
+            let voters = shell.replica().members().iter().filter(|status| status.voter).count();
+            voters >= 3 && !shell.replica().is_between()
+        })
     }
 
     /// Whether every replica votes, is in the state's list, and has a disk that can be relied on.

@@ -150,7 +150,7 @@ impl World {
         // Parts of the messages for a corrupt log or snapshot, a torn end of the log, and a snapshot that is older
         // than the first entry of the log.
         let damage =
-            ["corrupt", "accept_torn_tail", "restore this replica", "Cannot re-apply logs"];
+            ["corrupt", "--accept-torn-tail", "restore this replica", "Cannot re-apply logs"];
         if damage.iter().any(|word| why.contains(word)) {
             // The disk may have been corrupted by a fault. `weakened` no longer says so when the replica is to leave
             // the group.
