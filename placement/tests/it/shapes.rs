@@ -394,9 +394,13 @@ fn crowd_in(world: &mut World, what: u8, a: u32, b: u32) {
             world.apply(Command::CordonNode { node, reason: "fan".into() });
         }
     }
+    world.run();
     world.settle();
-    world.agents();
-    world.settle();
+    // The exhaustive search knows free GPUs and fillers that can be evicted, but no instance that is leaving.
+    while world.cluster.stopping().next().is_some() {
+        world.agents();
+        world.settle();
+    }
 }
 
 fn some_shaped((a, b, c): (u32, u32, u32)) -> Option<JobSpec> {
