@@ -1,6 +1,7 @@
 //! Situations that random operations hardly ever bring about. They are played in a world that has come to rest:
 //! a filler finds all GPUs taken by one that earns less, a gang cuts the minimum of a filler during a bad deployment, and
-//! a gang finds all cores taken by preemptible jobs. In other worlds a filler needs a file that one node has already.
+//! a gang finds all cores taken by preemptible jobs. In other worlds a filler needs a file that one node has already,
+//! or a gang finds an instance leaving for a gang that was cancelled.
 
 use rowen_state::{
     Allocation, CachedFile, Cluster, Command, Filler, FillerSpec, JobSpec, LabelRule, LabelTest,
@@ -13,6 +14,8 @@ use crate::{deploys::DEAF, invariant::Invariant, setup, spared::keeps_gpus, worl
 const PLAYED_PERCENT: u64 = 40;
 /// How long the first side gets to take everything.
 const HEAD_START_MS: u64 = 3_000;
+/// Within this time a command is applied, and so is the plan that follows it.
+const PLANNED_MS: u64 = 500;
 /// Within so many seconds a notice is over, or an instance is ready.
 const SLOW_S: u64 = 12;
 /// For so many seconds in a row a trial may be seen to keep a GPU. The planner needs far less than one.
@@ -26,7 +29,10 @@ impl World {
             return false;
         }
         if !self.context.rng.chance(PLAYED_PERCENT) {
-            return self.context.rng.chance(PLAYED_PERCENT) && self.leave_a_file().await;
+            return match self.context.rng.chance(PLAYED_PERCENT) {
+                true => self.leave_a_file().await,
+                false => self.cancel_a_hold().await,
+            };
         }
         let nodes = cluster.nodes().values();
         let nodes: Vec<_> = nodes.map(|node| (node.name.clone(), node.cpus.unwrap_or(1))).collect();
@@ -49,6 +55,33 @@ impl World {
         self.go_on_for(HEAD_START_MS).await;
         let gang = self.small_job(Resources { gpus: 1, cpus: 1, ..Resources::default() });
         self.begin(Command::SubmitJob(JobSpec { required: None, ..gang }));
+        true
+    }
+
+    /// A filler takes all GPUs. A gang evicts an instance and is cancelled, and the next gang comes while that instance
+    /// is still leaving. Returns false in a world that keeps GPUs for others, where evictions are not judged.
+    async fn cancel_a_hold(&mut self) -> bool {
+        let cluster = self.control.core.cluster();
+        if keeps_gpus(cluster, None) || cluster.has_cells() {
+            return false;
+        }
+        let mut cheap = self.plain_filler("cheap", 1, (0, 100));
+        (cheap.notice_ms, cheap.withdraw_ms) = (10_000, 3_000);
+        self.begin(Command::DeployFiller(cheap));
+        self.go_on_for(SLOW_S * 1_000).await;
+        let [first, next] = [(); 2].map(|()| JobSpec {
+            required: None,
+            ..self.small_job(Resources { gpus: 1, ..Resources::default() })
+        });
+        let name = first.name.clone();
+        self.begin(Command::SubmitJob(first));
+        self.go_on_for(PLANNED_MS).await;
+        let first = self.control.core.cluster().jobs().values().find(|job| job.spec.name == name);
+        if let Some(id) = first.map(|job| job.id) {
+            self.begin(Command::CancelJob(id));
+            self.go_on_for(PLANNED_MS).await;
+            self.begin(Command::SubmitJob(next));
+        }
         true
     }
 
