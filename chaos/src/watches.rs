@@ -59,6 +59,8 @@ struct Watch {
     over: bool,
     /// A restore has lost the job. Another job may have its number now.
     lost: bool,
+    /// How many streams have ended since the job was shown last.
+    failures: usize,
     open: Option<Open>,
 }
 
@@ -108,7 +110,15 @@ impl World {
         let watched = Rng::new(job.0 ^ 0x7761_7463).chance(WATCHED_PERCENT);
         let mut all = self.watches.list.iter();
         if watched && !all.any(|watch| watch.job == job && !watch.lost) {
-            let watch = Watch { job, index: 0, look: None, over: false, lost: false, open: None };
+            let watch = Watch {
+                job,
+                index: 0,
+                look: None,
+                over: false,
+                lost: false,
+                failures: 0,
+                open: None,
+            };
             self.watches.list.push(watch);
             self.open_watch(self.watches.list.len() - 1);
         }
@@ -122,6 +132,9 @@ impl World {
         }
         let active = self.group.active();
         let replica = self.context.rng.pick(&active).expect("a group is never empty");
+        // Followers refuse a first look and name the leader. A watcher that only drew replicas could miss it for ever.
+        let is_told = self.healed && known.failures >= 2 * active.len();
+        let replica = self.group.leader().filter(|_| is_told).map_or(replica, |(_, at)| at);
         let there = Host::Replica(self.group.seats[replica].id);
         match self.group.net().fate_us(Host::Client, there).first() {
             Some(us) => {
@@ -236,7 +249,7 @@ impl World {
                 });
                 let starts = look.runs() && known.look.as_ref().is_none_or(|look| !look.runs());
                 let attempt = look.attempt;
-                (known.index, known.over) = (index, look.ended());
+                (known.index, known.over, known.failures) = (index, look.ended(), 0);
                 known.look = Some(look);
                 if known.over {
                     known.open = None;
@@ -262,6 +275,7 @@ impl World {
         let known = &mut self.watches.list[watch];
         if let Some(open) = known.open.take_if(|open| open.stream == stream) {
             open.pump.inspect(AbortHandle::abort);
+            known.failures += 1;
             self.watch_again(watch);
         }
     }
