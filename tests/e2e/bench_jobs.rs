@@ -8,7 +8,7 @@ use crate::rig::{ROWEN, alone, text};
 
 #[test]
 fn jobs_run_once_through_three_replicas_and_a_leader_that_dies() {
-    let _alone = alone();
+    let _alone = alone(); // The benchmark saturates the CPU.
     let arguments = ["--agents", "24", "--clients", "2", "--seconds", "2", "--kills", "1"];
     let output =
         Command::new(ROWEN).args(["bench", "jobs", "--json"]).args(arguments).output().unwrap();

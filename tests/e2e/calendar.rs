@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
-use crate::rig::{Dev, alone, text, wait};
+use crate::rig::{Dev, shared, text, wait};
 
 #[test]
 fn a_window_opens_with_its_fillers_gone() {
-    let _alone = alone();
+    let _slot = shared();
     let folder = tempfile::tempdir().unwrap();
     let dev = Dev::start(&folder.path().join("data"), 2);
     let notes = folder.path().join("notes");

@@ -49,7 +49,7 @@ fn crash(seed: &str) -> Vec<String> {
 
 /// Runs the demo in a temporary folder of its own. All its checks must hold.
 fn demo(args: &[&str]) -> Value {
-    let _alone = alone();
+    let _alone = alone(); // The demo checks deadlines, with a heartbeat timeout of 2 s.
     let folder = tempfile::tempdir().unwrap();
     let output = Command::new(ROWEN)
         .args(args)

@@ -4,13 +4,13 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use crate::rig::{Dev, alone, lives, text, wait};
+use crate::rig::{Dev, lives, shared, text, wait};
 
 /// Each of a node's 8 GPUs has two instances with half of it. A gang of one GPU evicts two of them, and starts when
 /// both are gone. Later a notebook takes the place of one instance.
 #[test]
 fn a_gang_takes_a_gpu_back_from_its_sharers() {
-    let _alone = alone();
+    let _slot = shared();
     let folder = tempfile::tempdir().unwrap();
     let dev = Dev::start(&folder.path().join("data"), 1);
     let notes = folder.path().join("notes");

@@ -8,13 +8,13 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use crate::rig::{Dev, ROWEN, alone, text, wait};
+use crate::rig::{Dev, ROWEN, shared, text, wait};
 
 /// One client calls the instance that is listed as ready, one request after the other. Meanwhile the filler's only
 /// instance moves to another node, and is then deployed anew.
 #[test]
 fn a_filler_that_moves_loses_no_request() {
-    let _alone = alone();
+    let _slot = shared();
     let folder = tempfile::tempdir().unwrap();
     let dev = Dev::start(&folder.path().join("data"), 2);
     deploy(&dev, folder.path(), "first");
@@ -41,7 +41,7 @@ fn a_filler_that_moves_loses_no_request() {
 /// `rowen filler show` says why an instance is not up, and what a crashed one wrote can still be read.
 #[test]
 fn a_filler_that_fails_shows_why() {
-    let _alone = alone();
+    let _slot = shared();
     let folder = tempfile::tempdir().unwrap();
     let dev = Dev::start(&folder.path().join("data"), 1);
     let file = folder.path().join("web.toml");

@@ -2,11 +2,11 @@
 
 use serde_json::Value;
 
-use crate::rig::{Dev, alone, text, wait};
+use crate::rig::{Dev, shared, text, wait};
 
 #[test]
 fn a_gang_leaves_a_gpu_that_fell_ill() {
-    let _alone = alone();
+    let _slot = shared();
     let folder = tempfile::tempdir().unwrap();
     let dev = Dev::start(&folder.path().join("data"), 2);
     let gang = ["--name", "train", "-g", "8", "--set", "notice=1s", "--", "sleep", "600"];

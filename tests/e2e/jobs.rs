@@ -2,11 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use crate::rig::{Dev, ROWEN, alone, lives, text, wait};
+use crate::rig::{Dev, ROWEN, lives, shared, text, wait};
 
 #[test]
 fn submit_returns_what_the_job_returned() {
-    let _alone = alone();
+    let _slot = shared();
     let folder = tempfile::tempdir().unwrap();
     let dev = Dev::start(&folder.path().join("data"), 2);
     let run = |args: &[&str], script: &str| {
@@ -105,7 +105,7 @@ fn cancels(dev: &Dev) {
 /// attempt runs on both. In between, the gang never loses its place.
 #[test]
 fn a_small_gang_grows() {
-    let _alone = alone();
+    let _slot = shared();
     let folder = tempfile::tempdir().unwrap();
     let dev = Dev::start(&folder.path().join("data"), 2);
     let first = dev.submit(0, &["--name", "first", "-g", "8", "--", "sleep", "60"]);

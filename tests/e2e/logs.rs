@@ -7,12 +7,12 @@ use std::time::Duration;
 use crate::rig::{Dev, ROWEN, alone, text};
 
 const LINES: usize = 800_000;
-/// How long a pager pauses.
+/// How long a pager pauses. It is longer than the heartbeat timeout.
 const PAUSE: Duration = Duration::from_secs(10);
 
 #[test]
 fn a_long_log_arrives_complete_or_says_what_is_gone() {
-    let _alone = alone();
+    let _alone = alone(); // Reading the logs saturates the CPU.
     let folder = tempfile::tempdir().unwrap();
     let dev = Dev::start(&folder.path().join("data"), 1);
     let script = format!("seq -f 'line %.0f' {LINES}");

@@ -1,7 +1,7 @@
 //! End to end: the real binary, real processes, a real disk.
 //!
 //! Every test runs `rowen` as a person would, and looks at what it prints, at its exit code and at /proc. The tests
-//! link nothing of Rowen. They run one at a time, because each fills the machine.
+//! run in parallel, each with its own ports and directories; `slots.rs` limits how many.
 
 #![expect(clippy::unwrap_used, reason = "tests, and what only they use")]
 
@@ -20,5 +20,6 @@ mod resume;
 mod rig;
 mod serving;
 mod shapes;
+mod slots;
 mod steering;
 mod traces;

@@ -1,11 +1,11 @@
 //! A queue is guaranteed a shape. When its gang comes, the gang of another queue that has borrowed the nodes leaves
 //! after its notice.
 
-use crate::rig::{Dev, alone, text};
+use crate::rig::{Dev, shared, text};
 
 #[test]
 fn a_queue_gets_its_shape_back_whole() {
-    let _alone = alone();
+    let _slot = shared();
     let folder = tempfile::tempdir().unwrap();
     let dev = Dev::start(&folder.path().join("data"), 3);
     let set = |args: &[&str]| dev.rowen(&[&["queue", "set"], args].concat());

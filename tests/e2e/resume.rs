@@ -2,11 +2,11 @@
 
 use serde_json::{Value, json};
 
-use crate::rig::{Dev, alone, text, wait};
+use crate::rig::{Dev, shared, text, wait};
 
 #[test]
 fn dev_resumes_after_ctrl_c_and_after_sigkill() {
-    let _alone = alone();
+    let _slot = shared();
     let folder = tempfile::tempdir().unwrap();
     let data = folder.path().join("data");
     let dev = Dev::start(&data, 2);
@@ -36,7 +36,7 @@ fn dev_resumes_after_ctrl_c_and_after_sigkill() {
 /// The log of a cluster that ran is played again with another queue order.
 #[test]
 fn a_log_tells_what_other_queues_would_have_done() {
-    let _alone = alone();
+    let _slot = shared();
     let folder = tempfile::tempdir().unwrap();
     let (data, policy) = (folder.path().join("data"), folder.path().join("policy"));
     let dev = Dev::start(&data, 1);

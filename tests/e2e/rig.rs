@@ -2,20 +2,23 @@
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 
+pub(crate) use crate::slots::{alone, shared};
+
 /// The binary under test.
 pub(crate) const ROWEN: &str = env!("CARGO_BIN_EXE_rowen");
 
-/// Tests run one at a time: the next one waits until this guard is dropped.
-pub(crate) fn alone() -> MutexGuard<'static, ()> {
-    static ONE: Mutex<()> = Mutex::new(());
-    ONE.lock().unwrap_or_else(PoisonError::into_inner)
+/// The heartbeat timeout under [`Dev`]. The default of `rowen dev` is too short for a machine that runs other tests.
+pub(crate) const DEV_NODE_LEASE: Duration = Duration::from_secs(6);
+
+/// A loopback address that no other test gets.
+pub(crate) fn free_addr() -> String {
+    rowen_local::free_address().unwrap().to_string()
 }
 
 /// A cluster under `rowen dev`.
@@ -36,6 +39,8 @@ impl Dev {
         let mut child = Command::new(ROWEN)
             .args(["dev", "--nodes", &nodes.to_string(), "--data"])
             .arg(data)
+            .args(["--listen", &free_addr()])
+            .args(["--node-lease-ms", &DEV_NODE_LEASE.as_millis().to_string()])
             .arg("--ready-file")
             .arg(&ready_file)
             .stdin(Stdio::null())
@@ -161,13 +166,17 @@ pub(crate) fn wait<T>(what: &str, seconds: u64, look: impl FnMut() -> Option<T>)
     wait_for(seconds, look).unwrap_or_else(|| panic!("waited {patience} s in vain for {what}"))
 }
 
-fn wait_for<T>(seconds: u64, mut look: impl FnMut() -> Option<T>) -> Option<T> {
+/// Like [`wait`], but returns `None` after the timeout. Most looks start a process, so the pauses grow to leave the CPU
+/// to other tests.
+pub(crate) fn wait_for<T>(seconds: u64, mut look: impl FnMut() -> Option<T>) -> Option<T> {
+    let mut pause = Duration::from_millis(50);
     let deadline = Instant::now() + Duration::from_secs(seconds * PATIENCE);
     while Instant::now() < deadline {
         if let Some(found) = look() {
             return Some(found);
         }
-        std::thread::sleep(Duration::from_millis(50));
+        std::thread::sleep(pause);
+        pause = (pause * 5 / 4).min(Duration::from_millis(250));
     }
     None
 }

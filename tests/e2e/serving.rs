@@ -10,7 +10,7 @@ use std::{
 
 use serde_json::{Value, json};
 
-use crate::rig::{Dev, ROWEN, alone, text, wait};
+use crate::rig::{Dev, ROWEN, shared, text, wait};
 
 /// It is put together here, so that it is in no command line and in no file of a job.
 fn secret_value() -> String {
@@ -71,7 +71,7 @@ fn story(dev: &Dev) -> String {
 
 #[test]
 fn a_typo_ends_nothing_and_routers_follow_the_probe() {
-    let (_alone, dir) = (alone(), tempfile::tempdir().unwrap());
+    let (_slot, dir) = (shared(), tempfile::tempdir().unwrap());
     let (dir, none) = (dir.path(), json!({}));
     let dev = Dev::start(&dir.join("data"), 2);
     deploy(&dev, dir, SERVE, &none);
@@ -120,7 +120,7 @@ fn a_typo_ends_nothing_and_routers_follow_the_probe() {
 
 #[test]
 fn tasks_get_secrets_and_files_and_no_disk_has_the_secret() {
-    let (_alone, dir) = (alone(), tempfile::tempdir().unwrap());
+    let (_slot, dir) = (shared(), tempfile::tempdir().unwrap());
     let (dir, env) = (dir.path(), json!({"TOKEN": {"secret": "hf"}}));
     let dev = Dev::start(&dir.join("data"), 1);
     let (job, says) = (dir.join("job.json"), r#"echo "$TOKEN" | tr a-z A-Z"#);

@@ -2,14 +2,14 @@
 
 use serde_json::Value;
 
-use crate::rig::{Dev, alone, wait};
+use crate::rig::{Dev, shared, wait};
 
 /// The script ends when it is told to, as a job that writes checkpoints does.
 const TRAINS: &str = "trap 'exit 0' TERM; while :; do sleep 0.1; done";
 
 #[test]
 fn a_drained_worker_goes_to_the_spare_node_and_the_others_stay() {
-    let _alone = alone();
+    let _slot = shared();
     let folder = tempfile::tempdir().unwrap();
     let dev = Dev::start(&folder.path().join("data"), 3);
     let spare = ["--set", "nodes.spares=1", "--set", "notice=5s", "--", "sh", "-c", TRAINS];
@@ -25,7 +25,7 @@ fn a_drained_worker_goes_to_the_spare_node_and_the_others_stay() {
 /// Two of three nodes are half taken. A gang needs two whole nodes, so one of the jobs must move beside the other.
 #[test]
 fn a_job_moves_to_make_room_for_a_gang() {
-    let _alone = alone();
+    let _slot = shared();
     let folder = tempfile::tempdir().unwrap();
     let dev = Dev::start(&folder.path().join("data"), 3);
     let half = |name: &str| {

@@ -4,7 +4,7 @@ use std::fs;
 
 use serde_json::json;
 
-use crate::rig::{Dev, alone, text, wait};
+use crate::rig::{Dev, shared, text, wait};
 
 fn printed(dev: &Dev, args: &[&str]) -> String {
     let output = dev.rowen(args);
@@ -14,7 +14,7 @@ fn printed(dev: &Dev, args: &[&str]) -> String {
 
 #[test]
 fn a_sweep_is_one_line_and_each_task_has_its_log() {
-    let _alone = alone();
+    let _slot = shared();
     let folder = tempfile::tempdir().unwrap();
     let dev = Dev::start(&folder.path().join("dev"), 2);
     let script = folder.path().join("sweep.sbatch");
@@ -61,7 +61,7 @@ fn a_sweep_is_one_line_and_each_task_has_its_log() {
 
 #[test]
 fn a_job_is_released_signalled_and_measured() {
-    let _alone = alone();
+    let _slot = shared();
     let folder = tempfile::tempdir().unwrap();
     let dev = Dev::start(&folder.path().join("dev"), 2);
     let script = "[ $ROWEN_ATTEMPT = 2 ] && exit; big=$(head -c 40000000 /dev/zero | tr '\\0' x); \
@@ -98,7 +98,7 @@ fn a_job_is_released_signalled_and_measured() {
 
 #[test]
 fn children_are_cancelled_before_their_parents() {
-    let _alone = alone();
+    let _slot = shared();
     let folder = tempfile::tempdir().unwrap();
     let dev = Dev::start(&folder.path().join("dev"), 2);
     for by_name in [false, true] {
@@ -120,7 +120,7 @@ fn children_are_cancelled_before_their_parents() {
 
 #[test]
 fn the_queued_tasks_of_a_running_array_are_chosen_by_their_state() {
-    let _alone = alone();
+    let _slot = shared();
     let folder = tempfile::tempdir().unwrap();
     let dev = Dev::start(&folder.path().join("dev"), 2);
     let id = dev.submit(0, &["--array", "1-5%1", "--", "sleep", "600"]);
@@ -137,7 +137,7 @@ fn the_queued_tasks_of_a_running_array_are_chosen_by_their_state() {
 
 #[test]
 fn the_output_of_every_short_attempt_is_followed() {
-    let _alone = alone();
+    let _slot = shared();
     let folder = tempfile::tempdir().unwrap();
     let dev = Dev::start(&folder.path().join("dev"), 2);
     let script = "echo attempt $ROWEN_ATTEMPT; exit 1";
@@ -148,7 +148,7 @@ fn the_output_of_every_short_attempt_is_followed() {
 
 #[test]
 fn the_jobs_to_change_are_chosen_by_flags() {
-    let _alone = alone();
+    let _slot = shared();
     let folder = tempfile::tempdir().unwrap();
     let dev = Dev::start(&folder.path().join("dev"), 2);
     for name in ["one", "two"] {
@@ -164,7 +164,7 @@ fn the_jobs_to_change_are_chosen_by_flags() {
 
 #[test]
 fn a_running_array_is_measured_in_lists_and_on_its_page() {
-    let _alone = alone();
+    let _slot = shared();
     let folder = tempfile::tempdir().unwrap();
     let dev = Dev::start(&folder.path().join("dev"), 2);
     let id = dev.submit(

@@ -1,6 +1,5 @@
 //! Spans go where OTEL_EXPORTER_OTLP_ENDPOINT says.
 
-use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Child, Command};
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -15,7 +14,7 @@ use prost::Message as _;
 use tonic::transport::{Identity, ServerTlsConfig};
 use tonic::{Request, Response, Status};
 
-use crate::rig::{ROWEN, alone, wait};
+use crate::rig::{ROWEN, free_addr, shared, wait};
 
 struct Collector(Sender<String>);
 
@@ -84,13 +83,9 @@ fn collector_by_tls(runtime: &tokio::runtime::Runtime, file: &Path) -> (String, 
     (format!("https://{addr}"), received)
 }
 
-fn free_addr() -> String {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string()
-}
-
 #[test]
 fn a_request_leaves_spans() {
-    let _alone = alone();
+    let _slot = shared();
     let runtime = tokio::runtime::Runtime::new().unwrap();
     check(collector(&runtime), ("OTEL_EXPORTER_OTLP_PROTOCOL", "grpc"));
     check(collector_by_http(&runtime), ("OTEL_EXPORTER_OTLP_PROTOCOL", "http/protobuf"));
@@ -103,7 +98,7 @@ fn a_request_leaves_spans() {
 
 #[test]
 fn spans_that_do_not_arrive_are_logged() {
-    let _alone = alone();
+    let _slot = shared();
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let folder = tempfile::tempdir().unwrap();
     let (endpoint, _names) = collector_by_tls(&runtime, &folder.path().join("collector.crt"));

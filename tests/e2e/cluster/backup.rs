@@ -6,11 +6,11 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
 use super::group::Group;
-use crate::rig::{alone, lives, wait};
+use crate::rig::{lives, shared, wait};
 
 #[test]
 fn a_cluster_goes_on_from_its_backup() {
-    let _alone = alone();
+    let _slot = shared();
     let folder = tempfile::tempdir().unwrap();
     let mut group = Group::start(folder.path(), 3);
     group.start_agents(2);

@@ -11,11 +11,11 @@ use serde_json::{Value, json};
 use super::freeze::{lines, start_of, submit};
 use super::group::Group;
 use super::proxy::Proxy;
-use crate::rig::{alone, lives, processes_of, wait};
+use crate::rig::{lives, processes_of, shared, wait};
 
 #[test]
 fn a_node_that_is_not_heard_ends_its_tasks_before_others_begin() {
-    let _alone = alone();
+    let _slot = shared();
     let folder = tempfile::tempdir().unwrap();
     let mut group = Group::start(folder.path(), 1);
     let proxies: Vec<Proxy> = (0..5).map(|_| Proxy::start(&group.addrs[0])).collect();
@@ -71,7 +71,7 @@ fn agent_of(group: &Group, node: usize) -> Pid {
 
 #[test]
 fn a_launch_that_fails_by_its_node_is_told_in_the_jobs_story() {
-    let _alone = alone();
+    let _slot = shared();
     let folder = tempfile::tempdir().unwrap();
     let mut group = Group::start(folder.path(), 1);
     group.start_agents(1);

@@ -6,7 +6,7 @@ use nix::sys::signal::Signal;
 use serde_json::json;
 
 use super::group::Group;
-use crate::rig::{alone, text, wait};
+use crate::rig::{shared, text, wait};
 
 const PAGE: &str = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/operations.md"));
 
@@ -35,7 +35,7 @@ fn follow(group: &mut Group, section: &str, names: &[(&str, &str)], serves: Opti
 
 #[test]
 fn the_page_for_emergencies_helps() {
-    let _alone = alone();
+    let _slot = shared();
     let folder = tempfile::tempdir().unwrap();
     let mut group = Group::start_secure(folder.path(), 3);
     group.start_agents(2);

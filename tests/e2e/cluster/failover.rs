@@ -8,7 +8,7 @@ use crate::rig::{ROWEN, alone, text};
 
 #[test]
 fn nothing_acknowledged_is_lost_or_doubled() {
-    let _alone = alone();
+    let _alone = alone(); // The benchmark saturates the CPU.
     let output = Command::new(ROWEN)
         .args(["bench", "failover", "--kills", "5", "--all-kills", "5", "--json"])
         .output()

@@ -5,11 +5,11 @@ use nix::unistd::Pid;
 use serde_json::{Value, json};
 
 use super::group::Group;
-use crate::rig::{alone, processes_of, wait};
+use crate::rig::{processes_of, shared, wait};
 
 #[test]
 fn a_node_that_was_switched_off_is_forgotten_and_replay_tells_of_it() {
-    let _alone = alone();
+    let _slot = shared();
     let folder = tempfile::tempdir().unwrap();
     let mut group = Group::start(folder.path(), 1);
     group.start_agents(2);

@@ -8,11 +8,11 @@ use nix::unistd::Pid;
 use serde_json::Value;
 
 use super::group::Group;
-use crate::rig::{ROWEN, alone, lives, processes_of, wait};
+use crate::rig::{ROWEN, lives, processes_of, shared, wait};
 
 #[test]
 fn a_frozen_node_wakes_up_and_its_old_tasks_are_gone_at_once() {
-    let _alone = alone();
+    let _slot = shared();
     let folder = tempfile::tempdir().unwrap();
     let mut group = Group::start(folder.path(), 3);
     group.start_agents(2);

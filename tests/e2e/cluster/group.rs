@@ -2,19 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
-use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
 
-use crate::rig::{PATIENCE, ROWEN, text, wait};
-
-/// The ports of replicas. Tasks and outgoing connections use higher ones, `rowen dev` and `rowen bench` others.
-const PORTS: std::ops::Range<u16> = 20_000..24_000;
+use crate::rig::{ROWEN, free_addr, text, wait, wait_for};
 
 /// The node lease. It is long enough for agents that share two busy cores.
 pub(super) const NODE_LEASE_MS: u64 = 4_000;
@@ -64,11 +59,7 @@ impl Group {
             .stdin(Stdio::piped())
             .spawn()
             .unwrap();
-        let first = PORTS.start + (std::process::id() % 1000) as u16 * 3;
-        let free =
-            (first..PORTS.end).filter(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok());
-        let addrs: Vec<String> = free.take(count).map(|port| format!("127.0.0.1:{port}")).collect();
-        assert_eq!(addrs.len(), count, "no free ports");
+        let addrs = (0..count).map(|_| free_addr()).collect();
         let (replicas, agents) = (BTreeMap::new(), BTreeMap::new());
         let mut group =
             Group { folder, addrs, exe, node_lease_ms, secure, replicas, agents, guard };
@@ -207,20 +198,16 @@ impl Group {
     /// Waits until exactly these replicas are in the group, all with a vote.
     pub(super) fn wait_voters(&self, ids: &[u64]) {
         let mut last = Value::Null;
-        let deadline = Instant::now() + Duration::from_secs(30 * PATIENCE);
-        while Instant::now() < deadline {
+        let settled = wait_for(30, || {
             // A lone replica that was just started may not listen yet.
             let output = self.rowen(&["cluster", "status", "-o", "json"]);
             last = serde_json::from_slice(&output.stdout).unwrap_or_default();
-            let Some(replicas) = last["replicas"].as_array() else { continue };
+            let replicas = last["replicas"].as_array()?;
             let voters = replicas.iter().filter(|replica| replica["role"] != "learner");
             let found: Vec<u64> = voters.map(|replica| replica["id"].as_u64().unwrap()).collect();
-            if found == ids && replicas.len() == ids.len() {
-                return;
-            }
-            std::thread::sleep(Duration::from_millis(50));
-        }
-        panic!("the voters are never {ids:?}: {last:#}");
+            (found == ids && replicas.len() == ids.len()).then_some(())
+        });
+        assert!(settled.is_some(), "the voters are never {ids:?}: {last:#}");
     }
 
     /// The answer to `cluster status`.
@@ -289,15 +276,11 @@ impl Group {
 
     pub(super) fn wait_state(&self, job: &str, state: &str) -> Value {
         let mut last = Value::Null;
-        let deadline = Instant::now() + Duration::from_secs(30 * PATIENCE);
-        while Instant::now() < deadline {
+        let found = wait_for(30, || {
             last = self.json(&["job", "show", job]);
-            if last["state"] == state {
-                return last;
-            }
-            std::thread::sleep(Duration::from_millis(50));
-        }
-        panic!("job {job} is never {state}: {last:#}");
+            (last["state"] == state).then(|| last.clone())
+        });
+        found.unwrap_or_else(|| panic!("job {job} is never {state}: {last:#}"))
     }
 
     fn spawn(&self, args: &[&str], name: &str) -> Child {

@@ -11,7 +11,7 @@ use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use super::group::{Group, NODE_LEASE_MS};
-use crate::rig::{ROWEN, alone, text, wait};
+use crate::rig::{ROWEN, shared, text, wait};
 
 /// A text that a shell or a spreadsheet would run.
 const NAME: &str = "=HYPERLINK(\"x\"); $(touch pwned) `id` 'a',b";
@@ -141,7 +141,7 @@ fn lines(path: &Path) -> Vec<Value> {
 
 #[test]
 fn a_spot_lease_is_used_taken_back_and_billed() {
-    let _alone = alone();
+    let _slot = shared();
     let folder = tempfile::tempdir().unwrap();
     let group = selling(folder.path());
     let (buyer, stranger) = (Buyer::of(&group, "acme"), Buyer::of(&group, "bolt"));
@@ -218,7 +218,7 @@ fn a_spot_lease_is_used_taken_back_and_billed() {
 
 #[test]
 fn a_node_that_is_done_does_not_wait_for_the_hand_back_of_others() {
-    let _alone = alone();
+    let _slot = shared();
     let folder = tempfile::tempdir().unwrap();
     let group = selling(folder.path());
     let buyer = Buyer::of(&group, "acme");
@@ -243,7 +243,7 @@ fn a_node_that_is_done_does_not_wait_for_the_hand_back_of_others() {
 
 #[test]
 fn a_buyer_gets_no_gpus_of_a_waiting_gang_and_none_for_nothing() {
-    let _alone = alone();
+    let _slot = shared();
     let folder = tempfile::tempdir().unwrap();
     let group = selling(folder.path());
     let (buyer, stranger) = (Buyer::of(&group, "acme"), Buyer::of(&group, "bolt"));
@@ -267,7 +267,7 @@ fn a_buyer_gets_no_gpus_of_a_waiting_gang_and_none_for_nothing() {
 /// `ROWEN_AWAY_S` says for how long. Otherwise it is three node leases.
 #[test]
 fn nothing_of_a_reserved_lease_ends_while_the_control_plane_is_away() {
-    let _alone = alone();
+    let _slot = shared();
     let folder = tempfile::tempdir().unwrap();
     let mut group = selling(folder.path());
     group.ok(&["market", "set", "--hand-over", "1s"]);

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::Signal;
 
 use super::group::Group;
-use crate::rig::{alone, text, wait};
+use crate::rig::{shared, text, wait};
 
 /// The longest time that a write may take. It is less than what a client waits before it gives up. A debug build on a
 /// busy machine allows no better measure.
@@ -14,7 +14,7 @@ const LONGEST_WRITE: Duration = Duration::from_secs(20);
 
 #[test]
 fn replicas_come_and_go_while_jobs_are_submitted() {
-    let _alone = alone();
+    let _slot = shared();
     let folder = tempfile::tempdir().unwrap();
     let mut group = Group::start(folder.path(), 3);
     group.start_agents(4);

@@ -7,11 +7,11 @@ use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use super::group::Group;
-use crate::rig::{ROWEN, alone, wait};
+use crate::rig::{ROWEN, shared, wait};
 
 #[test]
 fn a_pipeline_outlives_its_leaders_and_stops_at_a_failure() {
-    let _alone = alone();
+    let _slot = shared();
     let folder = tempfile::tempdir().unwrap();
     let mut group = Group::start_as(ROWEN.into(), 30_000, folder.path(), 3);
     let dir = group.folder.clone();

@@ -6,7 +6,7 @@ use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use super::group::Group;
-use crate::rig::{alone, text};
+use crate::rig::{shared, text};
 
 /// "as of log index N (--read …)", on standard error.
 fn index_of(output: &Output) -> u64 {
@@ -23,7 +23,7 @@ fn jobs(output: &Output) -> Vec<u64> {
 
 #[test]
 fn any_replica_answers_and_says_of_which_index() {
-    let _alone = alone();
+    let _slot = shared();
     let folder = tempfile::tempdir().unwrap();
     let mut group = Group::start(folder.path(), 3);
     let leader = group.leader();

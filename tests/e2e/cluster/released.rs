@@ -14,13 +14,13 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
 use super::group::Group;
-use crate::rig::{alone, wait};
+use crate::rig::{shared, wait};
 
 const KEPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/e2e/released");
 
 #[test]
 fn a_folder_of_the_first_release_opens_whole() {
-    let _alone = alone();
+    let _slot = shared();
     let folder = tempfile::tempdir().unwrap();
     let seen = fs::read(Path::new(KEPT).join("seen.json")).unwrap();
     let seen: Value = serde_json::from_slice(&seen).unwrap();

@@ -7,7 +7,7 @@ use std::process::{Command, Output};
 use nix::sys::signal::Signal;
 
 use super::group::Group;
-use crate::rig::{ROWEN, alone, text, wait};
+use crate::rig::{ROWEN, shared, text, wait};
 
 /// What a command printed that must have been denied.
 fn denied(output: &Output) -> String {
@@ -26,7 +26,7 @@ fn soon_denied(why: &str, mut ask: impl FnMut() -> Output) {
 
 #[test]
 fn certificates_say_who_may_what() {
-    let _alone = alone();
+    let _slot = shared();
     let folder = tempfile::tempdir().unwrap();
     let mut group = Group::start_secure(folder.path(), 3);
     group.start_agents(2);
@@ -208,10 +208,8 @@ fn certificates_are_renewed_and_revoked(group: &mut Group) {
 
     // Certificates are dated in whole seconds. The revocation and the new certificate shall fall into the same
     // second, which must not harm the new one.
-    wait("a second to begin", 2, || {
-        let now = std::time::UNIX_EPOCH.elapsed().unwrap();
-        (now.subsec_millis() < 100).then_some(())
-    });
+    let past_ms = std::time::UNIX_EPOCH.elapsed().unwrap().subsec_millis();
+    std::thread::sleep(std::time::Duration::from_millis((1_000 - past_ms).into()));
     group.ok(&["cert", "revoke", "operator/eve"]);
     let renewed = group.issue("operator", "eve", "eve");
     let output = group.with(&renewed, &["node", "list"]);

@@ -6,11 +6,11 @@ use serde_json::json;
 use super::freeze::{lines, start_of};
 use super::group::Group;
 use super::proxy::Proxy;
-use crate::rig::{ROWEN, alone, wait};
+use crate::rig::{ROWEN, shared, wait};
 
 #[test]
 fn a_lost_node_is_replaced_alone() {
-    let _alone = alone();
+    let _slot = shared();
     let folder = tempfile::tempdir().unwrap();
     let mut group = Group::start(folder.path(), 1);
     let proxies: Vec<Proxy> = (0..4).map(|_| Proxy::start(&group.addrs[0])).collect();

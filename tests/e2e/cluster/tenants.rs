@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use super::group::Group;
-use crate::rig::{alone, text, wait};
+use crate::rig::{shared, text, wait};
 
 /// Fields with times, which differ between any two runs. Where jobs stand and why they wait would differ as well if
 /// the other tenant took room from this one. Here it takes none.
@@ -13,7 +13,7 @@ const MOVED: [&str; 1] = ["_ms"];
 
 #[test]
 fn a_tenant_cannot_tell_whether_there_is_another() {
-    let _alone = alone();
+    let _slot = shared();
     let (without, with) = (what_lab_hears(false), what_lab_hears(true));
     assert_eq!(without.len(), with.len());
     for ((what, without), (_, with)) in without.iter().zip(&with) {

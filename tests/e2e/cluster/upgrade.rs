@@ -11,7 +11,7 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
 use super::group::Group;
-use crate::rig::{ROWEN, alone, text, wait};
+use crate::rig::{ROWEN, shared, text, wait};
 
 /// How long the builds share the cluster in each mix.
 const MIX: Duration = Duration::from_secs(4);
@@ -22,7 +22,7 @@ const NEW: u32 = 3;
 #[test]
 fn replicas_of_two_builds_share_a_cluster() {
     let Some(old) = std::env::var_os("ROWEN_OLD").map(PathBuf::from) else { return };
-    let _alone = alone();
+    let _slot = shared();
     let folder = tempfile::tempdir().unwrap();
     let begun = Instant::now();
     let mut group = Group::start_as(old.clone(), 20_000, folder.path(), 3);

@@ -3,7 +3,7 @@
 use std::{fs, path::PathBuf, process::Command};
 
 use super::group::Group;
-use crate::rig::{ROWEN, alone, text};
+use crate::rig::{ROWEN, shared, text};
 
 /// A client with a token of its own. It needs no certificate, only the authority that it must trust.
 struct Asker<'g> {
@@ -41,7 +41,7 @@ impl<'g> Asker<'g> {
 
 #[test]
 fn a_user_has_his_jobs_to_himself() {
-    let _alone = alone();
+    let _slot = shared();
     let folder = tempfile::tempdir().unwrap();
     let mut group = Group::start_secure(folder.path(), 1);
     group.start_agents(1);
@@ -87,7 +87,7 @@ fn a_user_has_his_jobs_to_himself() {
 
 #[test]
 fn a_queue_has_limits_for_each_user() {
-    let _alone = alone();
+    let _slot = shared();
     let folder = tempfile::tempdir().unwrap();
     let mut group = Group::start_secure(folder.path(), 1);
     group.start_agents(1);
@@ -109,7 +109,7 @@ fn a_queue_has_limits_for_each_user() {
 
 #[test]
 fn a_task_asks_in_the_name_of_its_jobs_user() {
-    let _alone = alone();
+    let _slot = shared();
     let folder = tempfile::tempdir().unwrap();
     let mut group = Group::start_secure(folder.path(), 1);
     group.start_agents(1);

@@ -3,11 +3,11 @@
 use serde_json::json;
 
 use super::group::{Group, NODE_LEASE_MS};
-use crate::rig::{alone, wait};
+use crate::rig::{shared, wait};
 
 #[test]
 fn a_new_cluster_begins_at_the_newest_version_and_keeps_one_timing() {
-    let _alone = alone();
+    let _slot = shared();
     let folder = tempfile::tempdir().unwrap();
     let mut group = Group::start(folder.path(), 3);
     wait("a timing", 20, || {
