@@ -2,7 +2,7 @@
 //! has one, and each line continues the chain.
 
 use rowen_server::Step;
-use rowen_state::{Cluster, Command, Entry, check_audit, codec};
+use rowen_state::{Cluster, Command, Entry, Feature, check_audit, codec};
 
 /// The chain of lines, as far as the log goes.
 #[derive(Debug, Default)]
@@ -23,7 +23,7 @@ impl Audit {
         let lines: Vec<String> = lines.collect();
         let is_from_outside = entry.principal.from.is_some();
         let wanted = match &entry.command {
-            _ if cluster.meta().version < 2 => 0,
+            _ if !cluster.has(Feature::Audit) => 0,
             Command::Witness(all) => all.len(),
             _ => usize::from(is_from_outside && !repeats),
         };

@@ -1,7 +1,7 @@
 //! Draws what operators do with fillers, and how instances answer their probes. `served.rs` checks what comes of it.
 
 use rowen_state::{
-    CachedFile, Cluster, Command, Filler, FillerEdit, FillerSpec, Patience, Serving,
+    CachedFile, Cluster, Command, Feature, Filler, FillerEdit, FillerSpec, Patience, Serving,
 };
 
 use crate::{queues, rng::Rng, setup};
@@ -15,7 +15,7 @@ pub(crate) const DEAF: &str = "deaf";
 pub(crate) fn draw(cluster: &Cluster, rng: &mut Rng) -> Command {
     let version = cluster.meta().version;
     let mut spec = setup::filler(rng, version);
-    if version < 3 {
+    if !Feature::Rollouts.is_in(version) {
         return Command::DeployFiller(spec);
     }
     let all: Vec<&Filler> = cluster.fillers().values().collect();

@@ -19,7 +19,7 @@
 
 use std::collections::BTreeSet;
 
-use rowen_state::{Command, GpuMask, Part, PartReport, Seer};
+use rowen_state::{Command, Feature, GpuMask, Part, PartReport, Seer};
 use rowen_topology::FaultyLink;
 
 use crate::{
@@ -128,7 +128,7 @@ impl World {
     /// Submits many small jobs at once. Some of them get a share of a GPU on which a task hangs that the leader has
     /// given up.
     pub(crate) fn submit_notebooks(&mut self) {
-        let on = !self.healed && self.control.core.cluster().meta().version >= 2;
+        let on = !self.healed && self.control.core.cluster().has(Feature::SharedGpus);
         (0..if on { NOTEBOOKS } else { 0 }).for_each(|_| self.submit_small(400));
     }
 

@@ -2,7 +2,8 @@
 //! operator's commands for their hand-over are slow or fail. `Cluster::verify` checks what comes of it.
 
 use rowen_state::{
-    BuyerSpec, Cluster, Command, Labels, LeaseKind, MarketRules, Order, Price, Trade, Windows,
+    BuyerSpec, Cluster, Command, Feature, Labels, LeaseKind, MarketRules, Order, Price, Trade,
+    Windows,
 };
 use rowen_topology::Level;
 
@@ -34,7 +35,8 @@ impl World {
     pub(crate) fn trade(&mut self) {
         let cluster = self.control.core.cluster();
         let is_free = self.trader.last.is_none_or(|at| self.operations[at].is_over());
-        let Some(rng) = self.trader.rng.as_mut().filter(|_| is_free && cluster.meta().version >= 3)
+        let Some(rng) =
+            self.trader.rng.as_mut().filter(|_| is_free && cluster.has(Feature::Market))
         else {
             return;
         };

@@ -2,7 +2,7 @@
 //! there is no queue, a job may name any.
 
 use rowen_state::{
-    Cluster, Command, GuaranteedShape, JobOrder, LabelRule, LabelTest, QueueSpec, Quota,
+    Cluster, Command, Feature, GuaranteedShape, JobOrder, LabelRule, LabelTest, QueueSpec, Quota,
 };
 use rowen_topology::Level;
 
@@ -12,7 +12,7 @@ const NAMES: [&str; 4] = ["main", "research", "vision", "night"];
 
 /// What an operator does with queues. `None`: the cluster's version has no queues.
 pub(crate) fn draw(cluster: &Cluster, rng: &mut Rng) -> Option<Command> {
-    if cluster.meta().version < 2 {
+    if !cluster.has(Feature::Queues) {
         return None;
     }
     let names = names(cluster);

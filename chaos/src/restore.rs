@@ -10,7 +10,9 @@ use std::collections::BTreeSet;
 use rowen_agent::core::{Epoch, TaskKey};
 use rowen_raft::sim::Process;
 use rowen_server::{RunningReplica, backup};
-use rowen_state::{Allocation, Cluster, Code, Command, Job, JobId, JobSpec, Owner, Resources};
+use rowen_state::{
+    Allocation, Cluster, Code, Command, Feature, Job, JobId, JobSpec, Owner, Resources,
+};
 
 use crate::{
     clients::request_id,
@@ -101,7 +103,7 @@ impl World {
     /// Submits jobs without GPUs. They start at once, and the backup has them as starting. Some of them end before the
     /// restore, and must not run again.
     fn submit_cpu_jobs(&mut self) {
-        let is_on = self.control.core.cluster().meta().version >= 3;
+        let is_on = self.control.core.cluster().has(Feature::CpuJobs);
         for _ in 0..if is_on { 8 } else { 0 } {
             let spec = self.small_job(Resources::default());
             self.begin(Command::SubmitJob(spec));

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_state::{
-    Allocation, Cluster, Command, Decision, Filler, FillerEdit, FillerEvent, FillerState, Happened,
-    Liveness, Node, Stage, StopReason, TaskPhase, codec,
+    Allocation, Cluster, Command, Decision, Feature, Filler, FillerEdit, FillerEvent, FillerState,
+    Happened, Liveness, Node, Stage, StopReason, TaskPhase, codec,
 };
 
 use crate::{course::first, spared::has_gpus_kept};
@@ -22,7 +22,7 @@ pub(crate) struct Served<'a> {
 impl<'a> Served<'a> {
     /// The first thing that is wrong.
     pub(crate) fn check(&self) -> Option<String> {
-        let fillers = self.after.fillers().values().filter(|_| self.before.meta().version >= 3);
+        let fillers = self.after.fillers().values().filter(|_| self.before.has(Feature::Rollouts));
         let mut fillers = fillers.filter_map(|now| Some((self.before.fillers().get(now.id)?, now)));
         fillers.find_map(|(was, now)| {
             let of_instance = |one: &Allocation| {
@@ -273,7 +273,7 @@ pub(crate) fn outbid_in_vain(cluster: &Cluster) -> Option<String> {
             && filler.backoff_until_ms <= cluster.now_ms()
             && !filler.is_halted(cluster.now_ms());
         let is_plain =
-            filler.is_steady() && spec.serving.labels.is_empty() && cluster.meta().version >= 3;
+            filler.is_steady() && spec.serving.labels.is_empty() && cluster.has(Feature::Rollouts);
         filler.state == FillerState::Active
             && filler.instances.len() < spec.min_instances as usize
             && has_not_failed

@@ -4,7 +4,9 @@
 use std::collections::BTreeMap;
 
 use rowen_api::v1;
-use rowen_state::{FillerSpec, Group, JobSpec, Owner, Probe, Resources, Shape, Spread, Text};
+use rowen_state::{
+    Feature, FillerSpec, Group, JobSpec, Owner, Probe, Resources, Shape, Spread, Text,
+};
 use rowen_topology::{FabricRecord, Level, drawing};
 
 use crate::{rng::Rng, tenants::TENANTS};
@@ -183,12 +185,15 @@ pub(crate) fn job(number: usize, rng: &mut Rng, version: u32) -> JobSpec {
         shape: Default::default(),
         control: Box::default(),
     };
-    let mut spec =
-        if version >= 2 { JobSpec { shape: shape(spec.workers, rng), ..spec } } else { spec };
+    let mut spec = if Feature::JobShapes.is_in(version) {
+        JobSpec { shape: shape(spec.workers, rng), ..spec }
+    } else {
+        spec
+    };
     if spec.workers == 1 && spec.shape.nodes.exclusive.is_none() && spec.shape.spares == 0 {
         spec.resources = share_or(spec.resources, 60, rng, version); // a notebook needs only a part of a GPU
     }
-    if version >= 3 && rng.chance(30) {
+    if Feature::SharedTexts.is_in(version) && rng.chance(30) {
         // Few texts, so that jobs share them.
         let text = |rng: &mut Rng| Text::Whole(format!("#!/bin/sh\n# {}", rng.between(1, 3)));
         spec.run.script = Some(text(rng));
@@ -243,9 +248,13 @@ pub(crate) fn filler(rng: &mut Rng, version: u32) -> FillerSpec {
         warm_up_ms: rng.between(0, 60_000),
         notice_ms,
         withdraw_ms: notice_ms / 3,
-        settle_ms: if version >= 2 && notice_ms.is_multiple_of(3_000) { notice_ms } else { 0 },
+        settle_ms: if Feature::FillerSettling.is_in(version) && notice_ms.is_multiple_of(3_000) {
+            notice_ms
+        } else {
+            0
+        },
         evictions_per_h: Some((notice_ms / 1_000 % 4) as u32)
-            .filter(|times| version >= 2 && *times > 0),
+            .filter(|times| Feature::FillerSettling.is_in(version) && *times > 0),
         readiness: rng.chance(50).then(|| Probe { period_ms: 100, ..Probe::default() }),
         command: vec!["serve".into()],
         env: BTreeMap::new(),
@@ -273,7 +282,7 @@ fn resources(rng: &mut Rng, most: u64) -> Resources {
 /// With a chance of `chance` percent, a share of one GPU in the place of `resources`.
 fn share_or(resources: Resources, chance: u64, rng: &mut Rng, version: u32) -> Resources {
     let sizes = [100, 250, 400, 500, 700, 999];
-    match version >= 2 && rng.chance(chance) {
+    match Feature::SharedGpus.is_in(version) && rng.chance(chance) {
         true => Resources { gpus: 0, gpu_milli: rng.pick(&sizes), ..resources },
         false => resources,
     }

@@ -4,8 +4,8 @@
 //! or a gang finds an instance leaving for a gang that was cancelled.
 
 use rowen_state::{
-    Allocation, CachedFile, Cluster, Command, Filler, FillerSpec, JobSpec, LabelRule, LabelTest,
-    Probe, Resources,
+    Allocation, CachedFile, Cluster, Command, Feature, Filler, FillerSpec, JobSpec, LabelRule,
+    LabelTest, Probe, Resources,
 };
 
 use crate::{deploys::DEAF, invariant::Invariant, setup, spared::keeps_gpus, world::World};
@@ -25,7 +25,7 @@ impl World {
     /// Returns whether anything was played. If so, the world has to come to rest again.
     pub(crate) async fn may_squeeze(&mut self) -> bool {
         let cluster = self.control.core.cluster();
-        if cluster.meta().version < 3 {
+        if !cluster.has(Feature::Rollouts) {
             return false;
         }
         if !self.context.rng.chance(PLAYED_PERCENT) {

@@ -2,7 +2,7 @@
 //! `course.rs` checks what comes of it.
 
 use rowen_state::{
-    Cluster, Command, Condition, Dependency, Job, JobChange, JobSpec, JobState, NewLimit,
+    Cluster, Command, Condition, Dependency, Feature, Job, JobChange, JobSpec, JobState, NewLimit,
     Resources, Settings, Shape, Signal, Warning,
 };
 
@@ -12,7 +12,7 @@ const USR1: Signal = Signal { number: 10, to_children: false };
 
 /// The job with what cluster version 3 can ask beside it.
 pub(crate) fn job(mut spec: JobSpec, cluster: &Cluster, rng: &mut Rng) -> JobSpec {
-    if cluster.meta().version < 3 {
+    if !cluster.has(Feature::JobControl) {
         return spec;
     }
     if rng.chance(15) {
@@ -55,7 +55,7 @@ pub(crate) fn job(mut spec: JobSpec, cluster: &Cluster, rng: &mut Rng) -> JobSpe
 
 /// A change of a job that waits or runs.
 pub(crate) fn change(cluster: &Cluster, rng: &mut Rng) -> Option<Command> {
-    if cluster.meta().version < 3 {
+    if !cluster.has(Feature::JobControl) {
         return None;
     }
     let set = JobChange::Set;

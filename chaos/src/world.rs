@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use rowen_state::{Command, NodeId, Part, codec::READS_VERSION};
+use rowen_state::{Command, Feature, NodeId, Part, codec::READS_VERSION};
 use rowen_topology::FabricRecord;
 use tokio::time::{Instant, sleep_until};
 
@@ -221,7 +221,7 @@ impl World {
     /// Gives the cluster its fabric. One with a node without GPUs has to wait for cluster version 3.
     fn set_fabric(&mut self, fabric: Box<FabricRecord>) {
         let has_cpu_node = fabric.nodes.iter().any(|node| node.gpu_count == 0);
-        if has_cpu_node && self.control.core.cluster().meta().version < 3 {
+        if has_cpu_node && !self.control.core.cluster().has(Feature::CpuJobs) {
             return self.context.later(200, Event::SetFabric(fabric));
         }
         self.begin(Command::SetFabric(*fabric));

@@ -7,7 +7,8 @@ use rowen_api::{LEADER_KEY, REASON_KEY};
 use rowen_planted::{Bug, planted};
 use rowen_raft::{Member, ProposeError, Replica};
 use rowen_state::{
-    Cluster, Code, Command, Entry, NodeReport, Refusal, Reply, RequestId, Told, Words, codec,
+    Cluster, Code, Command, Entry, Feature, NodeReport, Refusal, Reply, RequestId, Told, Words,
+    codec,
 };
 use tokio::sync::{Semaphore, watch};
 use tonic::{Status, metadata::MetadataValue};
@@ -82,8 +83,8 @@ impl Server {
     ) -> Result<Done, Status> {
         let Some(at_ms) = self.clock.now_ms() else { return Err(self.not_leading()) };
         let version = self.view().meta().version;
-        if let (..3, Command::Report(tasks) | Command::NodeUp(NodeReport { tasks, .. })) =
-            (version, &mut command)
+        if !Feature::TaskUsage.is_in(version)
+            && let Command::Report(tasks) | Command::NodeUp(NodeReport { tasks, .. }) = &mut command
         {
             // Older versions have no place for these.
             tasks.iter_mut().for_each(|task| (task.usage, task.instance) = (None, None));
@@ -96,8 +97,9 @@ impl Server {
         let asked =
             tracing::debug_span!(target: "rowen::trace", "commit", command = command.summary());
         let entry = Entry { at_ms, principal: principal.in_log(), request, command };
-        let bytes = codec::encode(version, entry).map_err(|error| {
-            Status::invalid_argument(format!("request: {error}; make it smaller"))
+        let bytes = codec::encode(version, entry).map_err(|error| match error {
+            codec::CodecError::Older { .. } => Status::failed_precondition(error.to_string()),
+            _ => Status::invalid_argument(format!("request: {error}; make it smaller")),
         })?;
         let committed = self.replica.propose(bytes).instrument(asked).await;
         let committed = committed.map_err(|error| propose_status(&error))?;

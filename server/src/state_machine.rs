@@ -4,7 +4,7 @@
 use std::sync::{Arc, Mutex};
 
 use rowen_raft::{Applied, ArchiveRecord, StateMachine};
-use rowen_state::{Cluster, Effect, Replan, codec};
+use rowen_state::{Cluster, Effect, Feature, Replan, codec};
 use tokio::sync::{Notify, watch};
 
 use crate::{core::Core, hash_history::HashHistory, lock};
@@ -145,7 +145,7 @@ impl StateMachine for ClusterStateMachine {
 
     fn archive_digest(&self) -> Option<u128> {
         let meta = self.core.cluster().meta();
-        (meta.version >= 2).then_some(meta.archive_digest)
+        (Feature::ArchiveDigest.is_in(meta.version)).then_some(meta.archive_digest)
     }
 
     fn record_digest(&self) -> fn(&ArchiveRecord) -> u128 {

@@ -4,7 +4,7 @@
 //! Puts the first timing into the state, and warns if the configuration says something else. `liveness.rs` uses it.
 
 use rowen_raft::Member;
-use rowen_state::{Cluster, Command, Timing};
+use rowen_state::{Cluster, Command, Feature, Timing};
 use tonic::Status;
 
 use crate::{convert, principal::Principal, server::Server};
@@ -38,7 +38,7 @@ pub(crate) async fn begin_now(server: &Server) -> Result<(), Status> {
 
 fn is_due(server: &Server) -> bool {
     let view = server.view();
-    view.meta().version >= 2 && view.meta().timing.is_none()
+    view.has(Feature::ClusterTiming) && view.meta().timing.is_none()
 }
 
 /// The longest times that any replica may have granted. Fails if a replica does not answer, because it may have granted

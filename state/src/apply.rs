@@ -37,7 +37,7 @@ mod version;
 pub use probes::CACHED_FILES;
 
 use crate::{
-    Cluster, Command, Entry, JobId, Meta, Outcome, Refusal, Replan, Reply, Standing,
+    Cluster, Command, Entry, Feature, JobId, Meta, Outcome, Refusal, Replan, Reply, Standing,
     cluster::ENDED_JOBS, requests::Seen,
 };
 
@@ -70,7 +70,7 @@ impl Cluster {
     fn answer(&mut self, entry: &Entry, outcome: &mut Outcome) -> Answer {
         if let Some(request) = &entry.request {
             let runs_it = entry.principal.standing == Standing::RunsIt;
-            let is_first = self.meta.version >= 2 && runs_it;
+            let is_first = self.has(Feature::RequestReserve) && runs_it;
             match self.requests.look_up(request, self.meta.now_ms, is_first) {
                 Seen::New => {}
                 Seen::Answered(answer) => return answer,
@@ -199,7 +199,7 @@ impl Cluster {
         for id in std::mem::take(&mut self.derived.ended_tasks) {
             self.jobs.remove(id);
         }
-        let by_weight = self.meta.version >= 2;
+        let by_weight = self.has(Feature::WeightedHistory);
         while self.derived.ended.len() > ENDED_JOBS
             || by_weight && self.derived.ended_weight > ENDED_JOBS as u64
         {

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use crate::{
-    Cluster, Command, Entry, FillerEdit, Outcome, Refusal, Reply, Witnessed, cluster::clip,
+    Cluster, Command, Entry, Feature, FillerEdit, Outcome, Refusal, Reply, Witnessed, cluster::clip,
 };
 
 /// The end of the audit so far: the number and the hash of its last line.
@@ -164,7 +164,7 @@ impl Cluster {
         became: String,
         outcome: &mut Outcome,
     ) {
-        if self.meta.version < 2 {
+        if !self.has(Feature::Audit) {
             return;
         }
         let head = self.meta.audit;

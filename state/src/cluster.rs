@@ -9,8 +9,8 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::{
     Access, Allocation, AllocationId, AuditHead, BillingRecord, Buyer, BuyerId, Effect, Epoch,
-    Filler, FillerId, GpuMask, GpuSlot, Happened, Job, JobId, JobState, Lease, LeaseId, Load,
-    Market, Meta, Mix, Node, NodeId, Note, Outcome, Owner, Queue, QueueId, Replan, Replica,
+    Feature, Filler, FillerId, GpuMask, GpuSlot, Happened, Job, JobId, JobState, Lease, LeaseId,
+    Load, Market, Meta, Mix, Node, NodeId, Note, Outcome, Owner, Queue, QueueId, Replan, Replica,
     ReplicaId, Reservation, ReservationId, Secret, SecretId, Share, SharedText, StopReason, Table,
     TaskPhase, TextId, WHOLE_MILLI,
     codec::{self, READS_VERSION, Row},
@@ -151,6 +151,11 @@ impl Cluster {
     /// Counters and clocks.
     pub fn meta(&self) -> &Meta {
         &self.meta
+    }
+
+    /// Whether the cluster's version has `feature`.
+    pub fn has(&self, feature: Feature) -> bool {
+        feature.is_in(self.meta.version)
     }
 
     /// Whether the passing of time alone may change a job: one runs with a time limit, or GPUs are being cleared for
@@ -359,7 +364,7 @@ impl Cluster {
             ],
             &mut bytes,
         );
-        if self.meta.version >= 2 {
+        if self.has(Feature::Queues) {
             codec::canonical(&self.health.digest(), &mut bytes);
             codec::canonical(&self.queues.digest(), &mut bytes);
             codec::canonical(&self.reservations.digest(), &mut bytes);
@@ -367,7 +372,7 @@ impl Cluster {
             codec::canonical(&self.derived.access_hash, &mut bytes);
             codec::canonical(&self.derived.tenants_digest, &mut bytes);
         }
-        if self.meta.version >= 3 {
+        if self.has(Feature::Market) {
             codec::canonical(&self.texts.digest(), &mut bytes);
             codec::canonical(&self.derived.secrets_digest, &mut bytes);
             let market = [
@@ -576,7 +581,7 @@ impl Cluster {
         let milli = allocation.resources.taken_milli() as u16;
         let gpu_us = allocation.task_us(&allocation.tasks[rank], now_ms);
         let billed_to = allocation.service.billed_to;
-        let gang_left = matches!(owner, Owner::Gang { .. }) && self.meta.version >= 2;
+        let gang_left = matches!(owner, Owner::Gang { .. }) && self.has(Feature::FillerSettling);
         let node = self.nodes.get_mut(node_id).expect("a node with an owner stays");
         if let Some(at) = node.cpu_tasks.iter().position(|owner| *owner == id) {
             node.cpu_tasks.remove(at);
@@ -684,7 +689,8 @@ impl Cluster {
             return 0; // it has never been on the ready list, so it has no requests to finish
         }
         let replaced = matches!(reason, StopReason::NodeDrained | StopReason::Redeployed);
-        let serves_on = replaced && self.meta.version == 2;
+        let serves_on =
+            replaced && self.has(Feature::InstanceReplacement) && !self.has(Feature::Rollouts);
         let first_ms = if serves_on { filler.serves_on_ms(allocation) } else { 0 };
         first_ms + filler.spec_of(allocation).withdraw_ms
     }

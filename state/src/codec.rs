@@ -7,14 +7,15 @@
 //!
 //! The schema of a record is the cluster version for which it was written (`Meta::version`). All old schemas can be
 //! read. New records have the present version of the cluster, so that a replica of an older build never gets bytes that
-//! it cannot read. The formats of older versions are in `v1.rs` and `v2.rs`.
+//! it cannot read. Versions 1 and 2 have their own types in `legacy/`. Later versions mark their new fields with
+//! [`crate::Since`].
 
 use bincode::Options;
 use serde::{Serialize, de::DeserializeOwned};
 use xxhash_rust::xxh3::xxh3_128;
 
-/// The newest cluster version that this build reads and writes.
-pub const READS_VERSION: u32 = 3;
+pub use crate::feature::{READS_VERSION, RELEASED_VERSION};
+use crate::since::in_version;
 
 /// The size with which a buffer for hashing begins. It is enough for most rows, so that the buffer does not have to
 /// grow.
@@ -39,14 +40,6 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// The newest schema this build reads.
-    const fn newest(self) -> u8 {
-        match self {
-            Kind::Answer => 1, // never leaves the process that wrote it
-            Kind::Entry | Kind::Snapshot | Kind::Archive => READS_VERSION as u8,
-        }
-    }
-
     /// The most bytes that a record may have, with its header.
     pub const fn limit_bytes(self) -> usize {
         match self {
@@ -63,7 +56,7 @@ pub trait Stored: Sized {
 
     /// The schema in which a cluster of this version writes it.
     fn schema(&self, version: u32) -> u8 {
-        (version as u8).min(Self::KIND.newest())
+        version.min(READS_VERSION) as u8
     }
 
     /// Writes the body in `schema`.
@@ -77,17 +70,23 @@ pub trait Stored: Sized {
 #[derive(Debug)]
 pub struct Body {
     bytes: Vec<u8>,
+    version: u32,
     limit_bytes: usize,
 }
 
 impl Body {
     /// Returns the record with `shape` as its body.
     pub(crate) fn put<T: Serialize>(mut self, shape: &T) -> Result<Vec<u8>, CodecError> {
-        let failed = |error: bincode::Error| CodecError::Body(error.to_string());
-        let length = options(self.limit_bytes).serialized_size(shape).map_err(failed)?;
-        self.bytes.reserve_exact(length as usize);
-        unlimited().serialize_into(&mut self.bytes, shape).map_err(failed)?;
-        Ok(self.bytes)
+        let written = in_version(self.version, || {
+            let length = options(self.limit_bytes).serialized_size(shape)?;
+            self.bytes.reserve_exact(length as usize);
+            unlimited().serialize_into(&mut self.bytes, shape)
+        });
+        match written {
+            (Ok(()), _) => Ok(self.bytes),
+            (Err(_), Some(needs)) => Err(CodecError::Older { version: self.version, needs }),
+            (Err(error), None) => Err(CodecError::Body(error.to_string())),
+        }
     }
 }
 
@@ -149,7 +148,8 @@ fn unlimited() -> impl Options {
 pub fn encode<T: Stored>(version: u32, value: T) -> Result<Vec<u8>, CodecError> {
     let schema = value.schema(version);
     let bytes = vec![MAGIC, T::KIND as u8, schema, RESERVED];
-    value.write(schema, Body { bytes, limit_bytes: T::KIND.limit_bytes() - HEADER_BYTES })
+    let limit_bytes = T::KIND.limit_bytes() - HEADER_BYTES;
+    value.write(schema, Body { bytes, version: schema.into(), limit_bytes })
 }
 
 /// Reads a record of any schema up to this build's; anything left over is an error.
@@ -161,7 +161,7 @@ pub fn decode<T: Stored>(bytes: &[u8]) -> Result<T, CodecError> {
     if kind != T::KIND as u8 {
         return Err(CodecError::Kind { found: kind, expected: T::KIND as u8 });
     }
-    let newest = T::KIND.newest();
+    let newest = READS_VERSION as u8;
     if schema > newest {
         return Err(CodecError::Newer { kind, found: schema, newest });
     }
@@ -172,15 +172,29 @@ pub fn decode<T: Stored>(bytes: &[u8]) -> Result<T, CodecError> {
 }
 
 /// Reads the body of a record.
-pub(crate) fn take<T: DeserializeOwned>(kind: Kind, body: &[u8]) -> Result<T, CodecError> {
-    options(kind.limit_bytes())
-        .deserialize(body)
-        .map_err(|error| CodecError::Body(error.to_string()))
+pub(crate) fn take<T: DeserializeOwned>(
+    kind: Kind,
+    schema: u8,
+    body: &[u8],
+) -> Result<T, CodecError> {
+    let (read, _) = in_version(schema.into(), || options(kind.limit_bytes()).deserialize(body));
+    read.map_err(|error| CodecError::Body(error.to_string()))
 }
 
-/// Adds the canonical bytes of a value, for the state hash.
+/// Adds the canonical bytes that a value has in a cluster of `version`. A value that the version cannot express is
+/// hashed in the newest format. A snapshot rejects such a state, but [`crate::Cluster::verify`] must still be able to
+/// report what is wrong with it.
+pub(crate) fn canonical_in<T: Serialize + ?Sized>(version: u32, value: &T, into: &mut Vec<u8>) {
+    let start = into.len();
+    if in_version(version, || unlimited().serialize_into(&mut *into, value)).0.is_err() {
+        into.truncate(start);
+        canonical(value, into);
+    }
+}
+
+/// Adds the canonical bytes of a value that is the same in all versions, such as a key or a digest.
 pub(crate) fn canonical<T: Serialize + ?Sized>(value: &T, into: &mut Vec<u8>) {
-    unlimited().serialize_into(into, value).expect("a row of the state always serialises");
+    unlimited().serialize_into(&mut *into, value).expect("a row of the state always serialises");
 }
 
 /// The hash of `head` and of rows, as a cluster of this version computes it.

@@ -4,9 +4,9 @@ use rowen_topology::FabricRecord;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    AllocationId, Epoch, FillerEdit, FillerId, FillerSpec, JobChange, JobId, JobSpec, LeaseId,
-    NodeId, PartReport, Plan, Principal, QueueSpec, Refusal, Rejected, ReplicaId, ReservationSpec,
-    Role, SecretHash, TaskPhase, Timing, Token, Trade, Usage,
+    AllocationId, Epoch, Feature, FillerEdit, FillerId, FillerSpec, JobChange, JobId, JobSpec,
+    LeaseId, NodeId, PartReport, Plan, Principal, QueueSpec, Refusal, Rejected, ReplicaId,
+    ReservationSpec, Role, SecretHash, TaskPhase, Timing, Token, Trade, Usage,
 };
 
 /// One entry of the log. Variants are only ever appended to the enums in it, because the encoding numbers them.
@@ -210,22 +210,27 @@ impl Command {
     /// may not be able to read it, so it is refused there.
     pub fn since(&self) -> u32 {
         match self {
-            // The rise itself is allowed one version earlier: all replicas have said that they can read the new
-            // version.
+            // The upgrade itself is allowed one version earlier, because all replicas can already read the new version.
             Command::RaiseVersion { to, .. } => to.saturating_sub(1),
-            Command::ChangeJob { .. }
-            | Command::EndsTold(_)
-            | Command::ChangeFiller { .. }
-            | Command::SetSecret { .. }
-            | Command::RemoveSecret(_)
-            | Command::Trade(_) => 3,
-            Command::SubmitJob(spec) if spec.is_new() => 3,
+            command => command.needs().map_or(1, Feature::since),
+        }
+    }
+
+    /// The newest feature that the command needs, if any. Newer features must come first in the match.
+    fn needs(&self) -> Option<Feature> {
+        Some(match self {
+            Command::ChangeJob { .. } => Feature::JobControl,
+            Command::EndsTold(_) => Feature::JobEndHook,
+            Command::ChangeFiller { .. } => Feature::Rollouts,
+            Command::SetSecret { .. } | Command::RemoveSecret(_) => Feature::Secrets,
+            Command::Trade(_) => Feature::Market,
+            Command::SubmitJob(spec) if spec.is_new() => Feature::JobControl,
             Command::DeployFiller(spec)
                 if spec.ranks
                     || spec.container.is_some()
                     || *spec.serving != Default::default() =>
             {
-                3
+                Feature::Rollouts
             }
             Command::SetFabric(fabric)
                 if fabric
@@ -233,33 +238,31 @@ impl Command {
                     .iter()
                     .any(|node| node.gpu_count == 0 && node.gpu_model.is_empty()) =>
             {
-                3
+                Feature::CpuJobs
             }
-            Command::SetQueue(spec) if spec.is_new() => 3,
-            Command::AddToken { token, .. }
-                if token.user.is_some() || token.role == Role::Buyer =>
-            {
-                3
-            }
-            Command::SetTiming { .. }
-            | Command::SettleTiming { .. }
-            | Command::SetHealth(_)
-            | Command::SetQueue(_)
-            | Command::RemoveQueue(_)
-            | Command::Reserve(_)
-            | Command::CancelReservation(_)
-            | Command::Checkpoint { .. }
-            | Command::AddToken { .. }
+            Command::SetQueue(spec) if spec.is_new() => Feature::Users,
+            Command::AddToken { token, .. } if token.user.is_some() => Feature::Users,
+            Command::AddToken { token, .. } if token.role == Role::Buyer => Feature::Market,
+
+            Command::SetTiming { .. } | Command::SettleTiming { .. } => Feature::ClusterTiming,
+            Command::SetHealth(_) => Feature::PartHealth,
+            Command::SetQueue(_) | Command::RemoveQueue(_) => Feature::Queues,
+            Command::Reserve(_) | Command::CancelReservation(_) => Feature::Calendar,
+            Command::Checkpoint { .. } => Feature::Checkpoints,
+            Command::AddToken { .. }
             | Command::RemoveToken(_)
-            | Command::RevokeCertificates { .. }
-            | Command::Witness(_) => 2,
-            Command::SubmitJob(spec) if !spec.shape.is_plain() || spec.resources.is_share() => 2,
-            Command::DeployFiller(spec) if spec.is_new() => 2,
+            | Command::RevokeCertificates { .. } => Feature::Tokens,
+            Command::Witness(_) => Feature::Audit,
+            Command::SubmitJob(spec) if !spec.shape.is_plain() => Feature::JobShapes,
+            Command::SubmitJob(spec) if spec.resources.is_share() => Feature::SharedGpus,
+            Command::DeployFiller(spec) if spec.is_new() => Feature::FillerSettling,
+
             Command::CommitPlan(plan) => {
-                plan.decisions.iter().map(crate::Decision::since).max().unwrap_or(1)
+                let needed = plan.decisions.iter().filter_map(crate::Decision::needs);
+                needed.max_by_key(|feature| feature.since())?
             }
-            _ => 1,
-        }
+            _ => return None,
+        })
     }
 }
 

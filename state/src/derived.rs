@@ -8,8 +8,8 @@ use rowen_planted::{Bug, planted};
 use rowen_topology::{FabricRecord, FlatIndex, Impaired, Level, NodePos};
 
 use crate::{
-    Access, AllocationId, Cluster, FillerId, Job, JobId, JobState, Mix, NodeId, Owner, QueueId,
-    ReservationId, Why,
+    Access, AllocationId, Cluster, Feature, FillerId, Job, JobId, JobState, Mix, NodeId, Owner,
+    QueueId, ReservationId, Why,
     cluster::gpu_ms,
     codec,
     ledger::UsageKey,
@@ -203,14 +203,14 @@ impl Cluster {
     pub(crate) fn rehash_derived(&mut self) {
         let version = self.meta.version;
         self.derived.fabric_hash = fabric_hash(&self.fabric, version);
-        self.derived.market_hash = self.market.hash();
+        self.derived.market_hash = self.market.hash(version);
         self.derived.access_hash = self.access.hash(version);
         let usage = self.usage.iter().map(|(key, gpu_us)| usage_hash(version, key, *gpu_us));
         self.derived.usage_digest = usage.fold(0, u128::wrapping_add);
         let tenants = self.tenants.iter().map(|(name, tenant)| tenant.hash(version, name));
         self.derived.tenants_digest = tenants.fold(0, u128::wrapping_add);
         self.derived.secrets_digest =
-            self.secrets.values().map(crate::Secret::hash).fold(0, u128::wrapping_add);
+            self.secrets.values().map(|secret| secret.hash(version)).fold(0, u128::wrapping_add);
     }
 
     /// Derives everything anew, after a change of the fabric or a restore.
@@ -270,7 +270,7 @@ impl Derived {
                 promises: Lists::new(index.node_count() as usize),
                 ..Listed::default()
             },
-            market_hash: crate::Market::default().hash(),
+            market_hash: crate::Market::default().hash(version),
             index,
             rooms: Rooms::new(Vec::new()),
             pos_of: OrdMap::new(),
@@ -315,8 +315,8 @@ fn fabric_hash(fabric: &FabricRecord, version: u32) -> u128 {
 
 /// What a line of the usage ledger adds to the digest of all lines.
 pub(crate) fn usage_hash(version: u32, key: &UsageKey, gpu_us: u128) -> u128 {
-    match version {
-        1 => codec::hash(version, &[5], &[key, &gpu_ms(gpu_us)]),
-        _ => codec::hash(version, &[5], &[key, &gpu_us]),
+    match Feature::SharedGpus.is_in(version) {
+        false => codec::hash(version, &[5], &[key, &gpu_ms(gpu_us)]),
+        true => codec::hash(version, &[5], &[key, &gpu_us]),
     }
 }

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Allocation, Cluster, FillerId, NodeId, Outcome, Owner, StopReason};
+use crate::{Allocation, Cluster, Feature, FillerId, NodeId, Outcome, Owner, StopReason};
 
 /// A line of a filler's story.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,7 +70,7 @@ impl Cluster {
         what: Happened,
         outcome: &mut Outcome,
     ) {
-        if self.meta.version < 3 {
+        if !self.has(Feature::Rollouts) {
             return;
         }
         let mut key = Cluster::filler_story_prefix(id);

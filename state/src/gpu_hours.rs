@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Allocation, Cluster, Owner, queue::Charge};
+use crate::{Allocation, Cluster, Feature, Owner, queue::Charge};
 
 /// An hour. The record has a row for each hour in which something has changed.
 pub const HOUR_MS: u64 = 3_600_000;
@@ -86,7 +86,7 @@ impl Cluster {
         by_model: impl IntoIterator<Item = (String, u64)>,
         charge: Charge,
     ) {
-        if self.meta.version < 2 {
+        if !self.has(Feature::LoadHistory) {
             return;
         }
         let hour = self.meta.now_ms / HOUR_MS;

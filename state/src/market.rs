@@ -170,8 +170,8 @@ pub struct Market {
 }
 
 impl Market {
-    pub(crate) fn hash(&self) -> u128 {
-        codec::hash(3, b"market", &[self])
+    pub(crate) fn hash(&self, version: u32) -> u128 {
+        codec::hash(version, b"market", &[self])
     }
 }
 

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use jiff::{civil::DateTime, tz::TimeZone};
 
 use crate::{
-    Cluster, Decision, FieldError, Filler, Job, JobId, Loss, Missing, Note, Plan, PlannedStart,
-    Refusal, Start, Unit, Wait, Why, Wrong,
+    Cluster, Decision, Feature, FieldError, Filler, Job, JobId, Loss, Missing, Note, Plan,
+    PlannedStart, Refusal, Start, Unit, Wait, Why, Wrong,
     cluster::clip,
     principal::user_of,
     words::{Asks, Reader, Words},
@@ -29,13 +29,13 @@ impl Cluster {
     /// A note as the cluster's version stores it. `in_story`: it is for a line of the job's story, and not for its
     /// reason.
     pub(crate) fn worded(&self, id: JobId, note: Note, in_story: bool) -> Note {
-        if self.meta.version >= 3 {
+        if self.has(Feature::StructuredReasons) {
             return note;
         }
         let job = self.jobs.get(id).expect("the job exists");
         let words = Words::new(self, Reader::Everything);
         let told = match &note {
-            Note::Holds { others, why } if in_story && self.meta.version < 2 => {
+            Note::Holds { others, why } if in_story && !self.has(Feature::GangPreemption) => {
                 let why = words.why(why, Asks::Job(&job.spec)).sentence;
                 format!("holds GPUs, {others} fillers have notice: {why}")
             }
@@ -49,7 +49,7 @@ impl Cluster {
     pub fn is_told(&self, job: &Job, wait: &Wait) -> bool {
         match &job.reason {
             Note::Waits(before) => wait.is_known(before, self.meta.now_ms),
-            Note::Said(before) if self.meta.version < 3 => {
+            Note::Said(before) if !self.has(Feature::StructuredReasons) => {
                 says_nothing_new(before, &self.waits(job, wait), self.meta.now_ms)
             }
             _ => false,
@@ -59,7 +59,7 @@ impl Cluster {
     /// Whether the filler's reason already says that `why` is why it has no more instances.
     pub fn is_told_of(&self, filler: &Filler, why: Option<&Why>) -> bool {
         match &filler.reason {
-            Some(Why::Said(before)) if self.meta.version < 3 => {
+            Some(Why::Said(before)) if !self.has(Feature::StructuredReasons) => {
                 why.is_some_and(|why| *before == self.unfilled(filler, why))
             }
             before => before.as_ref() == why,
@@ -68,7 +68,7 @@ impl Cluster {
 
     /// A refusal as the cluster's version stores it.
     pub(crate) fn refusal_in_words(&self, refusal: Refusal) -> Refusal {
-        if self.meta.version >= 3 {
+        if self.has(Feature::StructuredReasons) {
             return refusal;
         }
         let text = match &refusal {
@@ -80,7 +80,7 @@ impl Cluster {
 
     /// What a reservation lacks, as the cluster's version stores it.
     pub(crate) fn missing_in_words(&self, missing: Missing) -> Missing {
-        if self.meta.version >= 3 {
+        if self.has(Feature::StructuredReasons) {
             return missing;
         }
         Missing::Said(Words::new(self, Reader::Everything).missing(&missing).sentence)
@@ -88,7 +88,7 @@ impl Cluster {
 
     /// A plan as the cluster's version writes it.
     pub fn plan_in_words(&self, mut plan: Plan) -> Plan {
-        if self.meta.version < 3 {
+        if !self.has(Feature::StructuredReasons) {
             plan.decisions.iter_mut().for_each(|decision| self.decision_in_words(decision));
         }
         plan
@@ -178,7 +178,7 @@ impl Cluster {
 /// The message of a lost task. It is empty from version 3 on, because the phase of the task says enough.
 pub(crate) fn lost(version: u32, how: &Loss) -> &str {
     match how {
-        _ if version >= 3 => "",
+        _ if Feature::StructuredReasons.is_in(version) => "",
         Loss::NodeLost => "its node was lost",
         Loss::NodeRestarted => "its node restarted",
         Loss::Forgotten => "its agent lost it",
@@ -188,7 +188,11 @@ pub(crate) fn lost(version: u32, how: &Loss) -> &str {
 
 /// The reason for the fault of a GPU that an agent does not report as healthy. It is empty from version 3 on.
 pub(crate) fn unfit(version: u32) -> String {
-    if version >= 3 { String::new() } else { "its agent found it unfit when it came".into() }
+    if Feature::StructuredReasons.is_in(version) {
+        String::new()
+    } else {
+        "its agent found it unfit when it came".into()
+    }
 }
 
 /// The reason of a node that a window of the calendar has taken out of service.

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{AllocationId, FillerId, GpuMask, JobId, NodeId, Wait, Why};
+use crate::{AllocationId, Feature, FillerId, GpuMask, JobId, NodeId, Wait, Why};
 
 /// GPUs of one node, for one task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -138,18 +138,17 @@ pub enum Decision {
 }
 
 impl Decision {
-    /// The first cluster version that has this decision.
-    pub(crate) fn since(&self) -> u32 {
+    /// The feature that this decision needs, if any.
+    pub(crate) fn needs(&self) -> Option<Feature> {
         match self {
             Decision::Grow { .. }
             | Decision::Swap { .. }
             | Decision::Spare { .. }
             | Decision::Move { .. }
-            | Decision::Yield { .. } => 2,
-            Decision::StartFallback { .. }
-            | Decision::MakeRoom { .. }
-            | Decision::Recall { .. } => 3,
-            _ => 1,
+            | Decision::Yield { .. } => Some(Feature::JobShapes),
+            Decision::StartFallback { .. } | Decision::MakeRoom { .. } => Some(Feature::Rollouts),
+            Decision::Recall { .. } => Some(Feature::Market),
+            _ => None,
         }
     }
 }

@@ -17,9 +17,9 @@ use rowen_planted::{Bug, planted};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Allocation, AllocationId, Cell, Cluster, FieldError, GpuMask, GuaranteedShape, Job, JobId,
-    JobSpec, JobState, LabelRule, Misfit, NodeId, Owner, Place, QueueId, Table, node_pools, rules,
-    spec::MAX_PRIORITY,
+    Allocation, AllocationId, Cell, Cluster, Feature, FieldError, GpuMask, GuaranteedShape, Job,
+    JobId, JobSpec, JobState, LabelRule, Misfit, NodeId, Owner, Place, QueueId, Table, node_pools,
+    rules, spec::MAX_PRIORITY,
 };
 
 /// How many queues there may be.
@@ -575,7 +575,7 @@ impl Cluster {
         for id in line {
             let queue = self.queues.get_mut(id).expect("it is in the line");
             queue.change(gpus, charge, now_ms);
-            if self.meta.version >= 3 {
+            if Feature::Users.is_in(self.meta.version) {
                 queue.user_uses(&spec.user, gpus.values().sum(), charge, now_ms);
             }
         }
@@ -611,7 +611,7 @@ impl Cluster {
             for queue in self.queue_line(&job.spec.queue) {
                 let (sums, users) = uses.get_mut(&queue.id).expect("every queue is listed");
                 let own: u64 = gpus.values().sum();
-                if self.meta.version >= 3 && own > 0 {
+                if self.has(Feature::Users) && own > 0 {
                     *users.entry(job.spec.user.clone()).or_default() += own;
                 }
                 for (model, gpus) in &gpus {

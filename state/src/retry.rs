@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Cluster, Job, JobId, NodeId, Outcome, Why};
+use crate::{Cluster, Feature, Job, JobId, NodeId, Outcome, Why};
 
 /// A job waits this long after its first failure.
 const PAUSE_MS: u64 = 2_000;
@@ -76,7 +76,7 @@ impl Cluster {
     /// A job has failed by itself and may be started again. Places that are held for its next attempt are given up, because others
     /// can use them while it pauses.
     pub(crate) fn pause(&mut self, id: JobId, why: &Why, outcome: &mut Outcome) {
-        if self.meta.version < 3 {
+        if !self.has(Feature::RetryBackoff) {
             return;
         }
         self.release_hold(id, why, outcome);

@@ -10,7 +10,8 @@ use rowen_planted::{Bug, planted};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Allocation, AllocationId, Cluster, Filler, FillerSpec, FillerState, NodeId, retry::pause_ms,
+    Allocation, AllocationId, Cluster, Feature, Filler, FillerSpec, FillerState, NodeId,
+    retry::pause_ms,
 };
 
 /// After a new deployment one of so many instances is replaced at a time, so a quarter of them. This is the default of
@@ -275,7 +276,7 @@ impl Cluster {
 
     /// Counts the instances of a filler that stay. A steady filler may have 100,000, and they are not looked at.
     pub fn headcount(&self, filler: &Filler) -> Headcount {
-        if filler.is_steady() || self.meta.version < 3 {
+        if filler.is_steady() || !self.has(Feature::Rollouts) {
             let leaving = self.leavers_of(filler.id).count();
             return Headcount { present: (filler.instances.len() - leaving) as u32, earlier: 0 };
         }

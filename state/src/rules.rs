@@ -6,6 +6,7 @@
 
 use std::{collections::BTreeMap, fmt};
 
+use crate::Feature;
 use serde::{Deserialize, Serialize};
 
 /// The longest name, in bytes: that of a DNS label.
@@ -176,7 +177,7 @@ pub(crate) fn label(field: &str, text: &str, version: u32) -> Result<(), FieldEr
         && text.starts_with(ends)
         && text.ends_with(ends)
         && text.chars().all(|c| ends(c) || matches!(c, '.' | '_' | '-' | ':' | '+' | '=' | '@'));
-    if version < 3 {
+    if !Feature::JobLabels.is_in(version) {
         return name(field, text);
     }
     if fits {
@@ -262,7 +263,8 @@ pub(crate) fn process(
         found.check(fail("working_dir", "holds a NUL byte".to_owned(), "remove it"));
     }
     // The home of the user as whom the task runs is known on its node.
-    let is_home = version >= 3 && (working_dir == "~" || working_dir.starts_with("~/"));
+    let is_home = Feature::HomeDirectory.is_in(version)
+        && (working_dir == "~" || working_dir.starts_with("~/"));
     if !working_dir.starts_with('/') && !is_home {
         let problem = format!("{working_dir:?} is relative");
         found.check(fail("working_dir", problem, "give an absolute path"));

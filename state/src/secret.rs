@@ -117,9 +117,7 @@ impl Cluster {
 
 impl Secret {
     /// What it adds to the state hash.
-    pub(crate) fn hash(&self) -> u128 {
-        let mut bytes = b"secret".to_vec();
-        crate::codec::canonical(self, &mut bytes);
-        xxhash_rust::xxh3::xxh3_128(&bytes)
+    pub(crate) fn hash(&self, version: u32) -> u128 {
+        crate::codec::hash(version, b"secret", &[self])
     }
 }

@@ -6,7 +6,8 @@ use rowen_topology::Level;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Control, FieldError, LabelRule, NodeFilter, SecretRefs, Serving, Shape, Text, WHOLE_MILLI,
+    Control, Feature, FieldError, LabelRule, NodeFilter, SecretRefs, Serving, Shape, Text,
+    WHOLE_MILLI,
     rules::{Problems, Unit, bounds, first, label, length, name, process, range, text_bytes, time},
     texts::TEXT_BYTES,
 };
@@ -237,7 +238,7 @@ impl JobSpec {
         found.check(range("workers", self.workers.into(), 1, MAX_WORKERS.into()));
         let processes = self.processes_per_worker.into();
         found.check(range("processes_per_worker", processes, 1, MAX_PROCESSES.into()));
-        self.resources.check((version < 3).into(), &mut found);
+        self.resources.check((!Feature::CpuJobs.is_in(version)).into(), &mut found);
         self.check_cpu_only(&mut found);
         self.control.check(self, &mut found);
         found.check(self.check_share());

@@ -1,6 +1,6 @@
 //! Which values are records, which are rows of the state hash, and which type each has in which cluster version.
 //!
-//! The types of older versions themselves are in `v1.rs` and `v2.rs`.
+//! The types of older versions themselves are in `legacy/`.
 
 use rowen_topology::FabricRecord;
 use serde::{Serialize, de::DeserializeOwned};
@@ -9,11 +9,10 @@ use crate::{
     Access, Allocation, AttemptNodes, Entry, Filler, FillerEvent, Health, Job, JobEvent, JobId,
     Load, Meta, Node, Part, Queue, Refusal, Replica, Reply, RequestId, Reservation, Tenant,
     UsageKey,
-    codec::{self, Body, CodecError, Kind, Row, Stored},
+    codec::{self, Body, CodecError, Kind, READS_VERSION, Row, Stored},
     command::Command,
-    frozen::Frozen,
+    legacy::{frozen::Frozen, v1, v2},
     snapshot::Snapshot,
-    v1, v2,
 };
 
 /// A value that has a type for each cluster version.
@@ -32,26 +31,25 @@ trait Shaped: Serialize + DeserializeOwned {
 
     fn take(kind: Kind, schema: u8, body: &[u8]) -> Result<Self, CodecError> {
         Ok(match schema {
-            1 => codec::take::<Self::V1>(kind, body)?.next().next(),
-            2 => codec::take::<Self::V2>(kind, body)?.next(),
-            _ => codec::take(kind, body)?,
+            1 => codec::take::<Self::V1>(kind, schema, body)?.next().next(),
+            2 => codec::take::<Self::V2>(kind, schema, body)?.next(),
+            _ => codec::take(kind, schema, body)?,
         })
     }
 
-    /// Adds the bytes for the state hash. A value that its version cannot express is hashed as it is. A snapshot will
-    /// refuse such a state, but [`crate::Cluster::verify`] must still be able to say what is wrong with it.
+    /// Adds the bytes for the state hash. See [`codec::canonical_in`] for values that the version cannot express.
     fn hashed(&self, version: u32, into: &mut Vec<u8>)
     where
         Self: Clone,
     {
-        let v2 = (version <= 2).then(|| Self::V2::of(self.clone())).flatten();
-        match (version, v2) {
-            (1, Some(v2)) => match Self::V1::of(v2) {
-                Some(v1) => codec::canonical(&v1, into),
-                None => codec::canonical(self, into),
-            },
-            (_, Some(v2)) => codec::canonical(&v2, into),
-            (_, None) => codec::canonical(self, into),
+        let v2 = || Self::V2::of(self.clone());
+        let legacy = match version {
+            1 => v2().and_then(Self::V1::of).map(|v1| codec::canonical(&v1, into)),
+            2 => v2().map(|v2| codec::canonical(&v2, into)),
+            _ => None,
+        };
+        if legacy.is_none() {
+            codec::canonical_in(version, self, into);
         }
     }
 }
@@ -84,18 +82,18 @@ rows! {
 }
 shaped! { Entry, JobEvent, Snapshot }
 
-/// Values whose bytes do not depend on the version.
+/// Rows that have no separate types for versions 1 and 2.
 macro_rules! plain_rows {
     ($($row:ty),*) => {$(
         impl Row for $row {
-            fn canonical(&self, _: u32, into: &mut Vec<u8>) {
-                codec::canonical(self, into);
+            fn canonical(&self, version: u32, into: &mut Vec<u8>) {
+                codec::canonical_in(version, self, into);
             }
         }
     )*};
 }
 
-plain_rows! { u64, u128, &str, crate::Market, crate::Buyer, crate::Lease, crate::BillingRecord }
+plain_rows! { u64, u128, &str, crate::Secret, crate::Market, crate::Buyer, crate::Lease, crate::BillingRecord }
 
 impl Shaped for Result<Reply, Refusal> {
     type V1 = Result<v1::Reply, v1::Refusal>;
@@ -158,12 +156,17 @@ impl Stored for Snapshot {
 impl Stored for Result<Reply, Refusal> {
     const KIND: Kind = Kind::Answer;
 
+    /// An answer never leaves the process that wrote it, so it always has the newest format.
+    fn schema(&self, _: u32) -> u8 {
+        READS_VERSION as u8
+    }
+
     fn write(self, _: u8, body: Body) -> Result<Vec<u8>, CodecError> {
         body.put(&self)
     }
 
-    fn read(_: u8, body: &[u8]) -> Result<Self, CodecError> {
-        codec::take(Kind::Answer, body)
+    fn read(schema: u8, body: &[u8]) -> Result<Self, CodecError> {
+        codec::take(Kind::Answer, schema, body)
     }
 }
 
@@ -184,7 +187,7 @@ macro_rules! lines {
     )*};
 }
 
-/// Lines whose bytes do not depend on the version.
+/// Lines that have no separate types for versions 1 and 2.
 macro_rules! unchanged {
     ($($line:ty),*) => {$(
         impl Shaped for $line {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Cluster, JobSpec, Refusal, codec};
+use crate::{Cluster, Feature, JobSpec, Refusal, codec};
 
 /// How many jobs of a tenant may wait or run, if it submits them itself. A job with long texts counts for several.
 const LIVE_JOBS: u64 = 25_000;
@@ -42,7 +42,7 @@ impl Cluster {
 
     /// Counts a new job of a tenant, and returns its number.
     pub(crate) fn count_job(&mut self, spec: &JobSpec, by_tenant: bool) -> Result<u64, Refusal> {
-        if self.meta.version < 2 {
+        if !self.has(Feature::Tenants) {
             return Ok(0);
         }
         let name = &spec.tenant;

@@ -7,7 +7,7 @@ use rowen_planted::{Bug, planted};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::{Cluster, FieldError, JobId, JobSpec, codec::Row};
+use crate::{Cluster, Feature, FieldError, JobId, JobSpec, codec::Row};
 
 /// A single text is no longer than this.
 pub(crate) const TEXT_BYTES: usize = 1 << 20;
@@ -134,7 +134,7 @@ impl Cluster {
     /// A job is about to end. Its texts go unless other jobs need them, and of its variables only the names stay: their values
     /// may be secrets, and ended jobs go into the archive.
     pub(crate) fn forget_texts(&mut self, id: JobId) {
-        if self.meta.version < 3 {
+        if !self.has(Feature::SharedTexts) {
             return;
         }
         let job = self.jobs.get_mut(id).expect("it is about to end");

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use rowen_topology::DomainId;
 
 use crate::{
-    Allocation, AllocationId, Cell, Class, Cluster, FillerId, FillerState, GpuSlot, Job, JobId,
-    JobState, Liveness, Node, NodeId, Owner, Part, Queue, QueueId, StopReason, TaskPhase, Text,
-    TextId, WHOLE_MILLI, codec::READS_VERSION, health::Parts, ledger::UsageKey,
+    Allocation, AllocationId, Cell, Class, Cluster, Feature, FillerId, FillerState, GpuSlot, Job,
+    JobId, JobState, Liveness, Node, NodeId, Owner, Part, Queue, QueueId, StopReason, TaskPhase,
+    Text, TextId, WHOLE_MILLI, codec::READS_VERSION, health::Parts, ledger::UsageKey,
 };
 
 mod check;
@@ -71,14 +71,14 @@ impl Cluster {
     fn verify_health(&self, findings: &mut Findings) {
         let version = self.meta.version;
         for (part, health) in self.health.rows() {
-            let known = version >= 2 && self.check_part(part).is_ok();
+            let known = Feature::PartHealth.is_in(version) && self.check_part(part).is_ok();
             findings.check(known, Check::FaultsInFabric, || format!("{part}"));
             let worst = health.left_milli <= health.said_milli
                 && health.left_milli < WHOLE_MILLI
                 && health.since_ms <= health.said_ms;
             findings.check(worst, Check::WorstCounts, || format!("{part}: {health:?}"));
         }
-        for node in self.nodes.values().filter(|_| version >= 2) {
+        for node in self.nodes.values().filter(|_| Feature::PartHealth.is_in(version)) {
             for (gpu, slot) in (0u16..).zip(&node.gpus) {
                 let part = Part::Gpu { node: node.name.clone(), gpu };
                 let counts = self.health.counts_milli(&part) >= WHOLE_MILLI;
@@ -141,7 +141,7 @@ impl Cluster {
                 .iter()
                 .all(|class| metered[*class as usize] == split_milli[*class as usize]);
         findings.check(follows, Check::MeterFollows, at);
-        let versioned = slot.sharers.is_empty() || self.meta.version >= 2;
+        let versioned = slot.sharers.is_empty() || self.has(Feature::SharedGpus);
         findings.check(versioned, Check::SharesVersioned, at);
     }
 
@@ -354,7 +354,7 @@ impl Cluster {
             let above = self.check_parent(&queue.spec).is_ok();
             findings.check(above, Check::QueueTree, found);
         }
-        let versioned = self.queues.is_empty() || self.meta.version >= 2;
+        let versioned = self.queues.is_empty() || self.has(Feature::Queues);
         findings.check(versioned, Check::QueuesVersioned, String::new);
     }
 
@@ -399,7 +399,7 @@ impl Cluster {
                 });
             }
         }
-        let versioned = self.reservations.is_empty() || self.meta.version >= 2;
+        let versioned = self.reservations.is_empty() || self.has(Feature::Calendar);
         findings.check(versioned, Check::ReservationsVersioned, String::new);
     }
 
@@ -438,7 +438,7 @@ impl Cluster {
         let counted = self.tenants().filter(|(_, tenant)| tenant.live_jobs > 0);
         let counted: BTreeMap<&str, u64> =
             counted.map(|(name, tenant)| (name, tenant.live_jobs)).collect();
-        let live = if self.meta.version < 2 { BTreeMap::new() } else { self.live_jobs() };
+        let live = if !self.has(Feature::Tenants) { BTreeMap::new() } else { self.live_jobs() };
         findings.check(counted == live, Check::TenantJobs, || {
             format!("{counted:?}, there are {live:?}")
         });
@@ -489,7 +489,7 @@ impl Cluster {
         });
         let Some(in_force) = self.meta.timing else { return };
         let found = || format!("{in_force:?}");
-        findings.check(self.meta.version >= 2, Check::TimingVersioned, found);
+        findings.check(self.has(Feature::ClusterTiming), Check::TimingVersioned, found);
         findings.check(in_force.timing.validate().is_ok(), Check::TimingKept, found);
         let past = in_force.since <= self.meta.applied;
         findings.check(past, Check::TimingFromLog, found);
@@ -508,7 +508,7 @@ impl Cluster {
             }
         }
         let (had, said) = (self.had_milli(self.allocations.values()), self.last_load_milli());
-        let recorded = self.meta.version < 2 || had == said;
+        let recorded = !self.has(Feature::LoadHistory) || had == said;
         findings.check(recorded, Check::LoadRecorded, || format!("{had:?}, recorded are {said:?}"));
         let metered = self.gpu_time_us();
         let mut billed = [0u128; 4];

@@ -10,7 +10,7 @@ use rowen_state::{
     PartReport, Place, Plan, Probe, QueueSpec, Quota, Refusal, Rejected, ReplicaId, Reply,
     RequestId, ReservationSpec, Resources, Role, Seer, Shape, SnapshotError, Spread, Start,
     StopReason, Task, TaskPhase, TaskReport, Timing, Token, Wait, Why, Witnessed,
-    codec::{self, CodecError, Kind, READS_VERSION, Stored},
+    codec::{self, CodecError, Kind, READS_VERSION, RELEASED_VERSION, Stored},
 };
 use rowen_topology::{FaultyLink, Level, drawing};
 
@@ -27,9 +27,6 @@ fn golden(name: &str, bytes: &[u8]) -> Vec<u8> {
     fs::read(&path).unwrap_or_else(|error| panic!("{name}: {error}; UPDATE_GOLDEN=1 writes it"))
 }
 
-/// The newest version that a release writes. A newer one is open: its bytes may still change.
-const RELEASED: u32 = 2;
-
 /// Every version from `since` on reads back the value as it wrote it. Versions that are released must write the bytes
 /// of the file `NAME.vN`.
 fn check<T: Stored + Clone + PartialEq + Debug>(name: &str, since: u32, value: &T) {
@@ -38,7 +35,7 @@ fn check<T: Stored + Clone + PartialEq + Debug>(name: &str, since: u32, value: &
         let bytes = codec::encode(version, value.clone()).expect("a small value");
         let decoded: T = codec::decode(&bytes).unwrap_or_else(|e| panic!("{name}: {e}"));
         assert_eq!(decoded, *value, "{name}");
-        if version <= RELEASED {
+        if version <= RELEASED_VERSION {
             let golden = golden(&name, &bytes);
             assert_eq!(bytes, golden, "{name} is written differently now: that needs a new schema");
         }
@@ -560,7 +557,7 @@ fn snapshot() {
             assert!(answer.unwrap().unwrap().rejected().is_empty());
         }
         let mut bytes = story.to_snapshot().unwrap();
-        if version <= RELEASED {
+        if version <= RELEASED_VERSION {
             bytes = golden(&format!("snapshot.v{version}"), &bytes);
         }
         assert_eq!(u32::from(bytes[2]), version);

@@ -13,6 +13,7 @@ use tonic::Status;
 use super::session::Session;
 use crate::exit::{DONE, Outcome, UsageError};
 use crate::output::words::has_ended;
+use rowen_state::Feature;
 
 const ALL: [JobState; 8] = [
     JobState::Queued,
@@ -293,7 +294,7 @@ pub(super) async fn cluster_version(client: &mut Client) -> Result<u32, CallErro
 /// Refuses a request with new fields until all replicas are upgraded. Until then the leader may be one that drops them.
 pub(super) async fn needs_version_3(client: &mut Client, what: &str) -> anyhow::Result<()> {
     anyhow::ensure!(
-        cluster_version(client).await? >= 3,
+        Feature::JobControl.is_in(cluster_version(client).await?),
         "the cluster runs an older build, which would ignore a part of {what}; upgrade it first"
     );
     Ok(())

@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_planted::{Bug, planted};
-use rowen_state::{Allocation, AllocationId, Cluster, GpuMask, Node, Owner, Why};
+use rowen_state::{Allocation, AllocationId, Cluster, Feature, GpuMask, Node, Owner, Why};
 use rowen_topology::{Level, NodePos};
 
 use crate::{
@@ -105,7 +105,8 @@ pub(crate) fn longest_notice_ms(view: &Cluster) -> u64 {
 /// with fillers if need be.
 pub(crate) fn leavers(draft: &Overlay<'_>, waits: Waits, claim: Option<&Claim>) -> Vec<Leaver> {
     // Cluster version 1 cannot carry out a hold that waits for an allocation which is leaving already.
-    if draft.view.meta().version < 2 || planted(Bug::EvictsAgain) || !draft.may_be_left() {
+    if !draft.view.has(Feature::GangPreemption) || planted(Bug::EvictsAgain) || !draft.may_be_left()
+    {
         return Vec::new();
     }
     let mut found: BTreeMap<(AllocationId, u64), bool> = BTreeMap::new();

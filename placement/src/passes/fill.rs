@@ -16,7 +16,7 @@ use std::{
 };
 
 use rowen_planted::{Bug, planted};
-use rowen_state::{Decision, Filler, FillerId, FillerState, Place, Revision, Stage, Why};
+use rowen_state::{Decision, Feature, Filler, FillerId, FillerState, Place, Revision, Stage, Why};
 use rowen_topology::{Level, NodePos};
 
 use self::{
@@ -117,7 +117,7 @@ impl<'f, 'a> Filling<'f, 'a> {
         }
         let Some(wish) = Wish::of(self.draft, filler, revision, tier) else { return };
         let lacks = count - self.start(&wish, count);
-        if lacks == 0 || self.draft.view.meta().version < 3 {
+        if lacks == 0 || !self.draft.view.has(Feature::Rollouts) {
             return;
         }
         let takes = tier != Tier::Owed && may_outbid(filler, revision);
@@ -312,7 +312,7 @@ impl<'f, 'a> Filling<'f, 'a> {
         if tries && wish.filler.was_ever_tried() {
             return Why::TrialWaits;
         }
-        if has < wish.filler.spec.min_instances.max(1) && view.meta().version >= 3 {
+        if has < wish.filler.spec.min_instances.max(1) && view.has(Feature::Rollouts) {
             let mut fit = |pool| {
                 self.draft
                     .count(&wish.claim, pool)

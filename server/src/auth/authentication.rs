@@ -3,7 +3,7 @@
 //! A certificate or a token says who it is, and its role says which rights it has. A replica that runs without
 //! certificates accepts requests from its own machine alone, and allows them everything.
 
-use rowen_state::{Allocation, AllocationId, Cluster, Epoch, Owner, SecretHash, user_of};
+use rowen_state::{Allocation, AllocationId, Cluster, Epoch, Feature, Owner, SecretHash, user_of};
 use sha2::{Digest as _, Sha256};
 use tonic::codegen::http;
 
@@ -69,7 +69,7 @@ fn inside_a_task(
     agent: Principal,
     task: &http::HeaderValue,
 ) -> Result<Principal, &'static str> {
-    if view.meta().version < 3 {
+    if !view.has(Feature::Users) {
         // Jobs have no users before version 3.
         return Err("`rowen` works inside tasks only after every replica was upgraded");
     }
@@ -121,7 +121,7 @@ fn identify(
     };
     let is_tenant = |role| role == rowen_tls::Role::Tenant;
     if caller.certificate.as_ref().is_some_and(|certificate| is_tenant(certificate.identity.role))
-        && view.meta().version < 2
+        && !view.has(Feature::Tenants)
     {
         // The jobs of tenants have no numbers before version 2.
         return Err("certificates of tenants work only after every replica was upgraded");

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use rowen_api::v1;
 use rowen_raft::{Archive, task};
-use rowen_state::{Cluster, Command, SecretHash, Token, codec};
+use rowen_state::{Cluster, Command, Feature, SecretHash, Token, codec};
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status};
 
@@ -167,7 +167,7 @@ impl v1::access_service_server::AccessService for AccessApi {
         let view = self.0.read().await?;
         let token = login.token(&person, secret, now_ms(&view)).map_err(invalid)?;
         let mut token = token.ok_or_else(|| denied(why.clone(), &why))?;
-        if view.meta().version < 3 {
+        if !view.has(Feature::Users) {
             token.user = None; // entries of older versions have no such field
         }
         let by =

@@ -8,7 +8,9 @@ use rowen_api::{
     v1::{self, AgentMessage, ServerMessage, agent_message, server_message},
 };
 use rowen_raft::task;
-use rowen_state::{Allocation, AllocationId, Cluster, Command, Liveness, NodeId, Owner, Timing};
+use rowen_state::{
+    Allocation, AllocationId, Cluster, Command, Feature, Liveness, NodeId, Owner, Timing,
+};
 use rowen_tls::Certificate;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tonic::{Code, Request, Response, Status, Streaming};
@@ -348,7 +350,7 @@ impl Session {
         self.server.sessions.keep_measured(self.node, known);
         // If the replica is busy now, the next measurement brings the change again.
         if !changed.is_empty()
-            && view.meta().version >= 3
+            && view.has(Feature::TaskUsage)
             && let Ok(permit) = self.busy.clone().try_acquire_owned()
         {
             task::spawn(self.write_down(Command::Report(changed), permit));

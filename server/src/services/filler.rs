@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use rowen_api::v1;
 use rowen_state::{
-    Allocation, AttemptNodes, Cluster, Command, Filler, FillerEdit, FillerId, NodeId, Reply, codec,
+    Allocation, AttemptNodes, Cluster, Command, Feature, Filler, FillerEdit, FillerId, NodeId,
+    Reply, codec,
 };
 use tonic::{Request, Response, Status};
 
@@ -36,7 +37,7 @@ impl v1::filler_service_server::FillerService for FillerApi {
         convert::spell_models(&self.0.view(), spec.resources.as_mut(), []);
         let is_usual = spec.settle_ms.is_none();
         let mut spec = convert::filler_spec_from_proto(spec).map_err(invalid)?;
-        if is_usual && self.0.view().meta().version < 2 {
+        if is_usual && !self.0.view().has(Feature::FillerSettling) {
             spec.settle_ms = 0; // entries of version 1 have no such field, and the client did not ask for it
         }
         spec.validate().map_err(invalid)?;

@@ -7,9 +7,10 @@ use rowen_planted::{Bug, planted};
 
 use super::Answer;
 use crate::{
-    Absent, AllocationId, Cluster, Counted, Duty, FieldError, JobId, Missing, Node, NodeId, Out,
-    Outcome, Owner, Phase, Refusal, Reply, Reservation, ReservationId, ReservationSpec, StopReason,
-    Why, old_words, reservation::RESERVATIONS, spec::MAX_NOTICE_MS, windows::LATE_MS,
+    Absent, AllocationId, Cluster, Counted, Duty, Feature, FieldError, JobId, Missing, Node,
+    NodeId, Out, Outcome, Owner, Phase, Refusal, Reply, Reservation, ReservationId,
+    ReservationSpec, StopReason, Why, old_words, reservation::RESERVATIONS, spec::MAX_NOTICE_MS,
+    windows::LATE_MS,
 };
 
 /// How long a reservation stays in the state after its last window.
@@ -80,7 +81,7 @@ impl Cluster {
     /// Opens and closes windows, and gives notice for those that open soon. Called at every tick.
     pub(super) fn advance_calendar(&mut self, outcome: &mut Outcome) {
         let ids: Vec<ReservationId> = self.reservations.iter().map(|(id, _)| id).collect();
-        if self.meta.version >= 3 {
+        if self.has(Feature::OrderedWindows) {
             // A window may begin at the moment when another one ends. That one has to give back its nodes first.
             let ends = |one: &Reservation| one.is_open() && self.meta.now_ms >= one.end_ms();
             let ended: Vec<ReservationId> =
@@ -258,7 +259,9 @@ impl Cluster {
     /// reason, a text.
     fn aside(&self, window: ReservationId) -> (String, Option<ReservationId>) {
         match self.reservations.get(window) {
-            Some(one) if self.meta.version < 3 => (old_words::set_aside(&one.spec.name), None),
+            Some(one) if !self.has(Feature::StructuredReasons) => {
+                (old_words::set_aside(&one.spec.name), None)
+            }
             _ => (String::new(), Some(window)),
         }
     }

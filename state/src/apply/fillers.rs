@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use super::Answer;
 use crate::{
-    Absent, Cluster, Counted, FieldError, Filler, FillerEdit, FillerId, FillerSpec, FillerState,
-    Happened, Outcome, Principal, Refusal, Reply, Rollout, Stage, StopReason, Worked,
+    Absent, Cluster, Counted, Feature, FieldError, Filler, FillerEdit, FillerId, FillerSpec,
+    FillerState, Happened, Outcome, Principal, Refusal, Reply, Rollout, Stage, StopReason, Worked,
     cluster::{FILLERS, clip},
 };
 
@@ -118,7 +118,7 @@ impl Cluster {
         let id = FillerId(self.meta.last_filler);
         self.derived.fillers_by_name.insert(spec.name.clone(), id);
         self.fillers.insert(id, Filler::new(id, spec));
-        if self.meta.version >= 3 {
+        if self.has(Feature::Rollouts) {
             self.set_stage(id, Stage::Fresh);
         }
         Ok(id)

@@ -3,8 +3,8 @@
 use rowen_planted::{Bug, planted};
 
 use crate::{
-    Allocation, AllocationId, Asker, AttemptNodes, Cluster, JobId, JobState, Loss, Moment, NodeId,
-    Note, Outcome, Owner, Place, StopReason, Task, TaskPhase, Why, queue::Charge,
+    Allocation, AllocationId, Asker, AttemptNodes, Cluster, Feature, JobId, JobState, Loss, Moment,
+    NodeId, Note, Outcome, Owner, Place, StopReason, Task, TaskPhase, Why, queue::Charge,
 };
 
 impl Cluster {
@@ -71,7 +71,7 @@ impl Cluster {
     /// Writes to the archive where the last attempt ran. The job itself only keeps this of its newest attempt.
     fn keep_attempt(&self, id: JobId, outcome: &mut Outcome) {
         let job = self.jobs.get(id).expect("its decision was checked");
-        if self.meta.version >= 2 && job.attempt > 0 {
+        if self.has(Feature::AttemptHistory) && job.attempt > 0 {
             let nodes = job.last_tasks.iter().map(|task| task.node).collect();
             let key = Cluster::attempt_key(id, job.attempt);
             outcome.records.push(self.record(key, AttemptNodes(nodes)));
@@ -261,7 +261,7 @@ impl Cluster {
 
     fn queue_again(&mut self, id: JobId, why: Why, outcome: &mut Outcome) {
         self.set_job_state(id, JobState::Queued);
-        if self.meta.version >= 2 {
+        if self.has(Feature::RequeueTime) {
             self.jobs.get_mut(id).expect("just queued").queued_ms = self.meta.now_ms;
         }
         self.say(id, Note::QueuedAgain(why), outcome);

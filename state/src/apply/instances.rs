@@ -4,7 +4,7 @@ use rowen_planted::{Bug, planted};
 
 use super::gangs::new_task;
 use crate::{
-    Allocation, AllocationId, AttemptNodes, Cluster, Effect, Failure, FillerId, Happened,
+    Allocation, AllocationId, AttemptNodes, Cluster, Effect, Failure, Feature, FillerId, Happened,
     Headcount, Misfit, Outcome, Owner, Place, Revision, StopReason, TaskPhase, retry::pause_ms,
     rollout::FIRST_PAUSE_MS,
 };
@@ -34,7 +34,7 @@ impl Cluster {
         let spec = startable.ok_or(Misfit::FillerRests(id))?.0.clone();
         // In version 1 instances count until they have gone.
         let counted = Headcount { present: filler.instances.len() as u32, earlier: 0 };
-        let counted = if version < 2 { counted } else { *has };
+        let counted = if !Feature::InstanceReplacement.is_in(version) { counted } else { *has };
         if filler.room_for(revision, counted, filler.may_have(now_ms), now_ms) == 0 {
             return Err(Misfit::FillerFull(id));
         }
@@ -62,7 +62,7 @@ impl Cluster {
         filler.instances.push(allocation);
         if fallback {
             filler.close_range(spec.clone());
-        } else if version >= 3 {
+        } else if Feature::Rollouts.is_in(version) {
             filler.rollout.tried = true;
             filler.rollout.owed = filler.rollout.owed.saturating_sub(1);
         }
@@ -143,7 +143,8 @@ impl Cluster {
         let now_ms = self.meta.now_ms;
         let filler = self.fillers.get(id).expect("the caller knows it");
         let least = filler.spec.min_instances as usize;
-        if self.meta.version < 2 || least == 0 || self.derived.stopping.is_empty() {
+        if !self.has(Feature::InstanceReplacement) || least == 0 || self.derived.stopping.is_empty()
+        {
             return; // nearly always; the search below would be slow, because a filler may have 100,000 instances
         }
         let listed = self.instances_of(filler).filter(|one| filler.lists(one, now_ms));
@@ -193,7 +194,7 @@ impl Cluster {
         let filler = self.fillers.get(filler_id).expect("its allocation names it");
         if !allocation.tasks[0].phase.live() {
             self.instance_ended(id, served, outcome);
-        } else if self.meta.version >= 2 && filler.is_ready(allocation) {
+        } else if self.has(Feature::InstanceReplacement) && filler.is_ready(allocation) {
             self.succeed(filler_id, id, outcome);
             self.got_ready(filler_id, id, self.meta.now_ms - since_ms, outcome);
         }
@@ -212,7 +213,7 @@ impl Cluster {
         if let Some(leaver) = leaver.map(|one| one.id) {
             self.withdraw(leaver, outcome);
         }
-        if proven && self.meta.version < 3 {
+        if proven && !self.has(Feature::Rollouts) {
             self.roll(id, 1, outcome);
         }
     }
@@ -228,7 +229,7 @@ impl Cluster {
         let now_ms = self.meta.now_ms;
         let instance = self.allocations.get(instance).expect("the caller looked it up");
         let filler = self.fillers.get(id).expect("its allocation names it");
-        if self.meta.version < 3 || filler.spec_of(instance).readiness.is_none() {
+        if !self.has(Feature::Rollouts) || filler.spec_of(instance).readiness.is_none() {
             return;
         }
         let revision = filler.revision_of(instance);
@@ -256,7 +257,7 @@ impl Cluster {
         let failure = code.filter(|_| allocation.stop.is_none());
         let failure =
             failure.map(|exit_code| Failure { number, node, exit_code, message, at_ms: now_ms });
-        if self.meta.version >= 3 {
+        if self.has(Feature::Rollouts) {
             let what = match code {
                 Some(code) => Happened::Ended { code, message: task.message },
                 None => Happened::Lost(task.message),
@@ -324,15 +325,15 @@ impl Cluster {
         let (revision, node) = (filler.revision_of(instance), failure.node);
         if revision == Some(Revision::Present) {
             filler.failures += 1;
-            filler.failure = (version >= 2).then_some(failure);
-            if version < 3 || planted(Bug::BackoffOfAll) {
+            filler.failure = (Feature::FillerSettling.is_in(version)).then_some(failure);
+            if !Feature::Rollouts.is_in(version) || planted(Bug::BackoffOfAll) {
                 filler.backoff_until_ms = now_ms + pause_ms(FIRST_PAUSE_MS, filler.failures);
             }
-            if version >= 3 && served {
+            if Feature::Rollouts.is_in(version) && served {
                 filler.rollout.crashed_ms = Some(now_ms);
             }
         }
-        if version >= 3 {
+        if Feature::Rollouts.is_in(version) {
             filler.rollout.restarts += 1;
             if let Some((backoff, until_ms)) = filler.backoff_mut(revision) {
                 *until_ms = backoff.failed(node, now_ms).unwrap_or(*until_ms);

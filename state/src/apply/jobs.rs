@@ -6,8 +6,8 @@ use rowen_planted::{Bug, planted};
 
 use super::Answer;
 use crate::{
-    Absent, Asker, Cluster, Control, Counted, FieldError, Job, JobId, JobSpec, JobState, Moment,
-    Note, Outcome, Principal, Refusal, Reply, Standing, StopReason, Why,
+    Absent, Asker, Cluster, Control, Counted, Feature, FieldError, Job, JobId, JobSpec, JobState,
+    Moment, Note, Outcome, Principal, Refusal, Reply, Standing, StopReason, Why,
     cluster::{LIVE_JOBS, clip},
     speaks_for,
 };
@@ -43,13 +43,13 @@ impl Cluster {
         self.meta.last_job += 1;
         let id = JobId(self.meta.last_job);
         let mut job = Job::new(id, Arc::new(pooled), self.meta.now_ms, self.meta.applied);
-        if self.meta.version >= 2 {
+        if self.has(Feature::Tenants) {
             (job.number, job.user) = (number, clip(principal.name.clone()));
             if principal.is_tenant() || self.tenant_of_queue(&spec.queue) == Some(&spec.tenant) {
                 job.own_id = number;
             }
         }
-        if self.meta.version >= 3 {
+        if self.has(Feature::NodePools) {
             job.pool_rules =
                 (job.spec.shape.nodes.labels.len() - spec.shape.nodes.labels.len()) as u32;
         }
@@ -146,7 +146,7 @@ impl Cluster {
     /// The user who asked for a change of a job. It is empty if a part of the cluster asked, and in version 2, which
     /// does not store it.
     pub(super) fn asker(&self, principal: &Principal) -> Asker {
-        let is_said = principal.from.is_some() && self.meta.version >= 3;
+        let is_said = principal.from.is_some() && self.has(Feature::StructuredReasons);
         Asker(if is_said { clip(principal.name.clone()) } else { String::new() })
     }
 

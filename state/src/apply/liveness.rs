@@ -4,8 +4,8 @@ use rowen_planted::{Bug, hash_order, planted};
 
 use super::Answer;
 use crate::{
-    Absent, AllocationId, Cluster, Effect, Liveness, Loss, Node, NodeId, NodeReport, Out, Outcome,
-    Owner, Refusal, Reply, StopReason, TaskPhase, Why, old_words,
+    Absent, AllocationId, Cluster, Effect, Feature, Liveness, Loss, Node, NodeId, NodeReport, Out,
+    Outcome, Owner, Refusal, Reply, StopReason, TaskPhase, Why, old_words,
 };
 
 impl Cluster {
@@ -26,7 +26,7 @@ impl Cluster {
         if planted(Bug::DrainForgotten) {
             node.duty = crate::Duty::InService;
         }
-        if version < 2 {
+        if !Feature::PartHealth.is_in(version) {
             for (ordinal, slot) in (0u32..).zip(&mut node.gpus) {
                 slot.healthy = report.healthy.contains(ordinal);
             }
@@ -35,7 +35,7 @@ impl Cluster {
         if rebooted {
             self.clear_of_blame(report.node);
         }
-        if version >= 2 {
+        if Feature::PartHealth.is_in(version) {
             self.gpus_seen(report.node, report.healthy, outcome);
         }
         outcome.effects.push(Effect::Push(report.node));
@@ -144,7 +144,7 @@ impl Cluster {
                 Some(Owner::Gang { job, .. }) => {
                     self.stop_gang(job, StopReason::NodeLost, &Why::NodeLost(id), outcome);
                 }
-                Some(_) if self.meta.version >= 3 && !planted(Bug::SilentStaysListed) => {
+                Some(_) if self.has(Feature::Rollouts) && !planted(Bug::SilentStaysListed) => {
                     self.stop(owner, StopReason::NodeLost, outcome);
                     self.withdraw(owner, outcome);
                 }

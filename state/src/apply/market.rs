@@ -37,7 +37,7 @@ impl Cluster {
                     self.hold_unbilled(|_| true);
                 }
                 Arc::make_mut(&mut self.market).rules = rules.clone();
-                self.derived.market_hash = self.market.hash();
+                self.derived.market_hash = self.market.hash(self.meta.version);
             }
             Trade::SetBuyer(spec) => self.set_buyer(spec)?,
             Trade::Adjust(adjustment) => self.adjust(adjustment)?,
@@ -70,7 +70,7 @@ impl Cluster {
         let from_ms = price.from_ms.max(self.meta.now_ms);
         let price = Price { model: model.to_owned(), from_ms, ..price.clone() };
         Arc::make_mut(&mut self.market).prices.push(price);
-        self.derived.market_hash = self.market.hash();
+        self.derived.market_hash = self.market.hash(self.meta.version);
         Ok(())
     }
 

@@ -2,7 +2,7 @@
 //! nothing here may change. `rollout.rs` does this work from version 3 on.
 
 use crate::{
-    AllocationId, Cluster, FillerId, FillerSpec, FillerState, Former, Outcome, StopReason,
+    AllocationId, Cluster, Feature, FillerId, FillerSpec, FillerState, Former, Outcome, StopReason,
     rollout::ROLLED_OF,
 };
 
@@ -19,7 +19,9 @@ impl Cluster {
         let redeployed = filler.spec.runs_differently(spec);
         // If instances leave one by one, their GPUs may never make room for an instance that needs more. So all leave
         // at once when the resources change.
-        let rolls = redeployed && self.meta.version >= 2 && filler.spec.resources == spec.resources;
+        let rolls = redeployed
+            && Feature::InstanceReplacement.is_in(self.meta.version)
+            && filler.spec.resources == spec.resources;
         let last_number = filler.last_number;
         let ran = filler.former.last().is_none_or(|former| former.last_number < last_number);
         if rolls && ran && !filler.instances.is_empty() {
@@ -38,7 +40,7 @@ impl Cluster {
         let mut places = if all { 0 } else { most };
         let mut keeps = |id: &AllocationId| {
             let stop = self.allocations.get(*id).and_then(|one| one.stop);
-            let leaves = self.meta.version >= 2 && stop.is_some(); // another instance may have taken its place
+            let leaves = self.has(Feature::InstanceReplacement) && stop.is_some(); // another instance may have taken its place
             let keeps = leaves || places > 0;
             places -= usize::from(keeps && !leaves);
             keeps

@@ -6,8 +6,8 @@ use rowen_planted::{Bug, hash_order, planted};
 use rowen_topology::Level;
 
 use crate::{
-    AllocationId, Cluster, End, GpuMask, GpuSlot, JobId, JobState, Misfit, NodeId, Outcome, Owner,
-    Place, Resources, WHOLE_MILLI, Why,
+    AllocationId, Cluster, End, Feature, GpuMask, GpuSlot, JobId, JobState, Misfit, NodeId,
+    Outcome, Owner, Place, Resources, WHOLE_MILLI, Why,
 };
 
 impl Cluster {
@@ -240,7 +240,7 @@ impl Cluster {
     ) -> Result<(), Misfit> {
         let victim = self.allocations.get(id).ok_or(Misfit::AllocationGone(id))?;
         let gang = matches!(victim.owner, Owner::Gang { .. });
-        let is_new = (gang || victim.stop.is_some()) && self.meta.version < 2;
+        let is_new = (gang || victim.stop.is_some()) && !self.has(Feature::GangPreemption);
         if is_new || victim.service.guaranteed.is_some() {
             return Err(Misfit::MayNotLeave(id));
         }

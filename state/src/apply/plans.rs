@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use super::Answer;
 use crate::{
-    AllocationId, Cluster, Decision, FillerId, Headcount, Hold, JobId, JobState, Misfit, NodeId,
-    Note, Outcome, Owner, Place, Plan, Rejected, Reply, Revision, StopReason, Why,
+    AllocationId, Cluster, Decision, Feature, FillerId, Headcount, Hold, JobId, JobState, Misfit,
+    NodeId, Note, Outcome, Owner, Place, Plan, Rejected, Reply, Revision, StopReason, Why,
     old_words::begins_again, queue::Charge,
 };
 
@@ -19,7 +19,7 @@ impl Cluster {
             }
         }
         let accepted = (plan.decisions.len() - rejected.len()) as u32;
-        if self.meta.version < 3 {
+        if !self.has(Feature::StructuredReasons) {
             rejected = Rejected::unsaid(rejected.len() as u32); // version 2 only stores how many there were
         }
         Ok(Reply::Planned { accepted, rejected })

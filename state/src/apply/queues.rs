@@ -2,7 +2,7 @@
 
 use super::Answer;
 use crate::{
-    Absent, Cluster, Counted, FieldError, Job, Queue, QueueId, QueueSpec, Refusal, Reply,
+    Absent, Cluster, Counted, Feature, FieldError, Job, Queue, QueueId, QueueSpec, Refusal, Reply,
     Reservation, queue::QUEUES,
 };
 
@@ -30,7 +30,8 @@ impl Cluster {
             None => {
                 self.add_queue(spec.clone());
                 // Jobs that name no queue could be submitted so far, and still can.
-                if self.queues.len() == 1 && spec.name != DEFAULT && self.meta.version >= 3 {
+                if self.queues.len() == 1 && spec.name != DEFAULT && self.has(Feature::DefaultQueue)
+                {
                     self.add_queue(QueueSpec::named(DEFAULT));
                 }
             }

@@ -4,8 +4,8 @@ use rowen_planted::{Bug, planted};
 
 use super::Answer;
 use crate::{
-    Allocation, AllocationId, Cluster, Epoch, NodeId, Note, Outcome, Owner, Reply, TaskPhase,
-    TaskReport, cluster::clip,
+    Allocation, AllocationId, Cluster, Epoch, Feature, NodeId, Note, Outcome, Owner, Reply,
+    TaskPhase, TaskReport, cluster::clip,
 };
 
 impl Cluster {
@@ -47,7 +47,7 @@ impl Cluster {
         if fits && report.usage.is_some() {
             self.measured(report, outcome);
         }
-        if fits && report.phase.up() && self.meta.version >= 3 {
+        if fits && report.phase.up() && self.has(Feature::Rollouts) {
             self.instance_report(report, outcome);
         }
         if fits && moved_on {

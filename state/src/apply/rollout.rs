@@ -5,21 +5,24 @@
 use rowen_planted::{Bug, planted};
 
 use crate::{
-    Allocation, AllocationId, Cluster, Filler, FillerId, FillerState, Happened, NodeId, Outcome,
-    Replan, Revision, Stage, StopReason, Why,
+    Allocation, AllocationId, Cluster, Feature, Filler, FillerId, FillerState, Happened, NodeId,
+    Outcome, Replan, Revision, Stage, StopReason, Why,
 };
 
 impl Cluster {
     /// Has a filler looked at before the entry ends, unless nothing can be left to do for it.
     pub(crate) fn tend_soon(&mut self, id: FillerId) {
-        if self.meta.version >= 3 && self.fillers.get(id).is_some_and(needs_tending) {
+        if self.has(Feature::Rollouts) && self.fillers.get(id).is_some_and(needs_tending) {
             self.derived.due_fillers.insert(id);
         }
     }
 
     /// Has all fillers looked at for which the time, the queues or the calendar may matter.
     pub(super) fn tend_all_soon(&mut self) {
-        let due = self.fillers.values().filter(|one| self.meta.version >= 3 && needs_tending(one));
+        if !self.has(Feature::Rollouts) {
+            return;
+        }
+        let due = self.fillers.values().filter(|one| needs_tending(one));
         self.derived.due_fillers.extend(due.map(|filler| filler.id));
     }
 
@@ -27,7 +30,7 @@ impl Cluster {
     pub(super) fn drain_instance(&mut self, id: AllocationId, outcome: &mut Outcome) {
         let instance = self.allocations.get(id).expect("it is on its node");
         let filler = instance.owner.filler().expect("the caller saw that it is an instance");
-        if self.meta.version < 3 || planted(Bug::DrainBreaksFirst) {
+        if !self.has(Feature::Rollouts) || planted(Bug::DrainBreaksFirst) {
             return self.stop(id, StopReason::NodeDrained, outcome);
         }
         if instance.stays() {

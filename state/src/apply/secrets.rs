@@ -23,8 +23,8 @@ impl Cluster {
             }
         }
         let secret = Secret { id: id.clone(), sealed: sealed.to_vec(), set_ms: self.meta.now_ms };
-        let new = secret.hash();
-        let old = self.secrets.insert(id, secret).map_or(0, |old| old.hash());
+        let new = secret.hash(self.meta.version);
+        let old = self.secrets.insert(id, secret).map_or(0, |old| old.hash(self.meta.version));
         self.derived.secrets_digest =
             self.derived.secrets_digest.wrapping_sub(old).wrapping_add(new);
         Ok(Reply::Done)
@@ -33,7 +33,8 @@ impl Cluster {
     pub(super) fn remove_secret(&mut self, name: &str, by: &Principal) -> Answer {
         let id = SecretId { owner: by.secret_owner(), name: name.to_owned() };
         let old = self.secrets.remove(&id).ok_or_else(|| Absent::Secret(clip(id.name)))?;
-        self.derived.secrets_digest = self.derived.secrets_digest.wrapping_sub(old.hash());
+        self.derived.secrets_digest =
+            self.derived.secrets_digest.wrapping_sub(old.hash(self.meta.version));
         Ok(Reply::Done)
     }
 

@@ -10,8 +10,8 @@ use std::collections::BTreeSet;
 use rowen_topology::Level;
 
 use crate::{
-    AllocationId, Cluster, Hold, JobId, JobState, Misfit, NodeId, Note, Outcome, Place, Replan,
-    StopReason, Task, TaskPhase, Why, queue::Charge,
+    AllocationId, Cluster, Feature, Hold, JobId, JobState, Misfit, NodeId, Note, Outcome, Place,
+    Replan, StopReason, Task, TaskPhase, Why, queue::Charge,
 };
 
 impl Cluster {
@@ -27,7 +27,7 @@ impl Cluster {
         let sound = own.tasks.iter().filter(keeps);
         let places: Vec<Place> =
             sound.map(|task| Place { node: task.node, gpus: task.gpus }).collect();
-        if self.meta.version < 2 || (places.is_empty() && job.spares.is_empty()) {
+        if !self.has(Feature::HotSwap) || (places.is_empty() && job.spares.is_empty()) {
             return;
         }
         let lacks = (own.tasks.len() - places.len()) as u32;

@@ -1,7 +1,9 @@
 //! Raising the cluster version, one step at a time, after every replica has said that it can read the next one.
 
 use super::Answer;
-use crate::{Cluster, Command, Refusal, ReplicaId, Reply, codec::READS_VERSION, queue::Charge};
+use crate::{
+    Cluster, Command, Feature, Refusal, ReplicaId, Reply, codec::READS_VERSION, queue::Charge,
+};
 
 impl Cluster {
     /// Refuses a command that the cluster's version does not have yet: some replica could neither read nor store it.
@@ -47,17 +49,31 @@ impl Cluster {
         self.reservations.rise();
         self.loads.rise();
         self.texts.rise();
+        self.buyers.rise();
+        self.leases.rise();
+        self.billing.rise();
         self.health.rise(to);
         self.rehash_derived();
-        if to == 2 {
+        let introduces = |feature: Feature| feature.since() == to;
+        if introduces(Feature::PartHealth) {
             self.adopt_sick_gpus();
+        }
+        if introduces(Feature::Tenants) {
             self.number_jobs();
+        }
+        if introduces(Feature::LoadHistory) {
             self.write_load(self.had_milli(self.allocations.values()), Charge::Taken);
         }
-        if to == 3 {
+        if introduces(Feature::StructuredReasons) {
             self.adopt_set_aside();
+        }
+        if introduces(Feature::Users) {
             self.name_users();
+        }
+        if introduces(Feature::NodePools) {
             self.count_pool_rules();
+        }
+        if introduces(Feature::Rollouts) {
             self.adopt_rollouts();
         }
     }

@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 
 use rowen_api::v1;
 use rowen_planted::{Bug, planted};
-use rowen_state::{Cluster, Command, Ends, Job, Reader, Words};
+use rowen_state::{Cluster, Command, Ends, Feature, Job, Reader, Words};
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 
@@ -48,8 +48,8 @@ pub(crate) async fn tell_all<F: Future<Output = ()>>(server: &Server, tell: impl
     let mut views = server.feed.views.clone();
     loop {
         let view = views.borrow_and_update().clone();
-        let is_due =
-            view.meta().version >= 3 && view.meta().ends.is_none_or(|ends| ends.told < ends.last);
+        let is_due = view.has(Feature::JobEndHook)
+            && view.meta().ends.is_none_or(|ends| ends.told < ends.last);
         if !is_due || server.clock.now_ms().is_none() {
             let Ok(()) = views.changed().await else { return };
         } else if let Err(status) = tell_some(server, &view, &tell).await {

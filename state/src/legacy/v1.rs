@@ -5,14 +5,14 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
-pub(crate) use crate::v2::{
+pub(crate) use crate::legacy::v2::{
     Access, ClientRow, FabricRecord, Health, JobEvent, Load, Part, Queue, Refusal, Replica, Reply,
     RequestId, Reservation, Tenant, UsageKey,
 };
 use crate::{
     AllocationId, FillerId, JobId, NodeId, ReplicaId, WHOLE_MILLI,
-    frozen::{Frozen, frozen, same},
-    v2::{
+    legacy::frozen::{Frozen, frozen, same},
+    legacy::v2::{
         self, AuditHead, Class, Duty, Epoch, FillerState, JobState, Level, Liveness, NodeFilter,
         NodeReport, Owner, Place, Probe, Shape, Stop, StopReason, Task, TaskReport,
     },

@@ -33,21 +33,21 @@ macro_rules! frozen {
         #[derive(Clone, PartialEq, serde::Serialize, serde::Deserialize)]
         pub(crate) struct $name { $(pub(crate) $field: $type),* }
 
-        impl $crate::frozen::Frozen<$next::$name> for $name {
+        impl $crate::legacy::frozen::Frozen<$next::$name> for $name {
             fn of(next: $next::$name) -> Option<Self> {
                 let $next::$name { $($field,)* $($new,)* } = next;
                 $(if $new != $before { return None; })*
-                Some($name { $($field: $crate::frozen::Frozen::of($field)?),* })
+                Some($name { $($field: $crate::legacy::frozen::Frozen::of($field)?),* })
             }
 
             fn next(self) -> $next::$name {
                 let $name { $($field),* } = self;
                 $(let $new = $before;)*
-                $next::$name { $($field: $crate::frozen::Frozen::next($field),)* $($new,)* }
+                $next::$name { $($field: $crate::legacy::frozen::Frozen::next($field),)* $($new,)* }
             }
         }
 
-        $crate::frozen::frozen! { next: $next; $($rest)* }
+        $crate::legacy::frozen::frozen! { next: $next; $($rest)* }
     };
     (
         next: $next:ident;
@@ -60,14 +60,14 @@ macro_rules! frozen {
         #[derive(Clone, PartialEq, serde::Serialize, serde::Deserialize)]
         pub(crate) enum $name { $($variant $(($inner))? $({ $($field: $type),* })?),* }
 
-        impl $crate::frozen::Frozen<$next::$name> for $name {
+        impl $crate::legacy::frozen::Frozen<$next::$name> for $name {
             fn of(next: $next::$name) -> Option<Self> {
                 Some(match next {
                     $($next::$name::$variant
-                        $(($crate::frozen::bind!(inner: $inner)))? $({ $($field),* })? =>
+                        $(($crate::legacy::frozen::bind!(inner: $inner)))? $({ $($field),* })? =>
                         $name::$variant
-                        $((<$inner as $crate::frozen::Frozen<_>>::of(inner)?))?
-                        $({ $($field: $crate::frozen::Frozen::of($field)?),* })?,)*
+                        $((<$inner as $crate::legacy::frozen::Frozen<_>>::of(inner)?))?
+                        $({ $($field: $crate::legacy::frozen::Frozen::of($field)?),* })?,)*
                     $($next::$name::$new { .. } => return None,)*
                 })
             }
@@ -75,19 +75,19 @@ macro_rules! frozen {
             fn next(self) -> $next::$name {
                 match self {
                     $($name::$variant
-                        $(($crate::frozen::bind!(inner: $inner)))? $({ $($field),* })? =>
+                        $(($crate::legacy::frozen::bind!(inner: $inner)))? $({ $($field),* })? =>
                         $next::$name::$variant
-                        $((<$inner as $crate::frozen::Frozen<_>>::next(inner)))?
-                        $({ $($field: $crate::frozen::Frozen::next($field)),* })?,)*
+                        $((<$inner as $crate::legacy::frozen::Frozen<_>>::next(inner)))?
+                        $({ $($field: $crate::legacy::frozen::Frozen::next($field)),* })?,)*
                 }
             }
         }
 
-        $crate::frozen::frozen! { next: $next; $($rest)* }
+        $crate::legacy::frozen::frozen! { next: $next; $($rest)* }
     };
     // The next version has added nothing.
     (next: $next:ident; $kind:tt $name:ident { $($body:tt)* } $($rest:tt)*) => {
-        $crate::frozen::frozen! { next: $next; $kind $name { $($body)* } later {} $($rest)* }
+        $crate::legacy::frozen::frozen! { next: $next; $kind $name { $($body)* } later {} $($rest)* }
     };
 }
 
@@ -102,7 +102,7 @@ macro_rules! bind {
 /// Types that two versions share. They need no conversion.
 macro_rules! same {
     ($($type:ty),* $(,)?) => {$(
-        impl $crate::frozen::Frozen<$type> for $type {
+        impl $crate::legacy::frozen::Frozen<$type> for $type {
             fn of(next: $type) -> Option<Self> {
                 Some(next)
             }

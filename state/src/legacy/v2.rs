@@ -10,7 +10,7 @@ use std::{
 
 use crate::{
     AllocationId, FillerId, GpuMask, JobId, NodeId, QueueId, Rejected, ReplicaId, ReservationId,
-    frozen::{Frozen, frozen},
+    legacy::frozen::{Frozen, frozen},
 };
 
 /// The present types.

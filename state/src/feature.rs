@@ -1,0 +1,138 @@
+//! The table of everything that depends on the cluster version.
+//!
+//! Replicas of different builds apply the same log during a rolling upgrade, so every change to what apply accepts,
+//! does or stores is a feature of a new version. That includes bug fixes. To add a feature, add a row to the open
+//! version and guard the change with [`crate::Cluster::has`]. Never compare a version with a number.
+
+/// The newest cluster version that this build reads and writes.
+pub const READS_VERSION: u32 = Feature::ALL[Feature::ALL.len() - 1].since();
+
+/// The newest cluster version that a release writes. This version and all earlier ones are frozen.
+pub const RELEASED_VERSION: u32 = 3;
+
+macro_rules! features {
+    ($($version:literal => { $($(#[$doc:meta])+ $name:ident,)+ })+) => {
+        /// A behavior or a stored format that a cluster has from a certain version on.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Feature {
+            $($($(#[$doc])+ $name,)+)+
+        }
+
+        impl Feature {
+            /// All features, oldest first.
+            pub const ALL: &[Feature] = &[$($(Feature::$name,)+)+];
+
+            /// The cluster version that introduced the feature.
+            pub const fn since(self) -> u32 {
+                match self {
+                    $($(Feature::$name)|+ => $version,)+
+                }
+            }
+        }
+    };
+}
+
+features! {
+    2 => {
+        /// The archive digest is a sum, so any part of the archive can be checked against it.
+        ArchiveDigest,
+        /// The archive keeps the nodes of a job's earlier attempts.
+        AttemptHistory,
+        /// Requests from outside the cluster are written to the audit log.
+        Audit,
+        /// Reservations and maintenance windows.
+        Calendar,
+        /// Tasks report their checkpoints.
+        Checkpoints,
+        /// The heartbeat timing is stored in the state and shared by all replicas.
+        ClusterTiming,
+        /// Fillers can wait for GPUs to settle, limit their evictions and record their last failure.
+        FillerSettling,
+        /// A pending placement can preempt gangs, and can wait for allocations that are already stopping.
+        GangPreemption,
+        /// A gang that loses a node keeps its other nodes.
+        HotSwap,
+        /// A filler instance that is leaving is replaced before it stops.
+        InstanceReplacement,
+        /// Groups, spreads, node filters, elastic jobs, spare nodes and job moves.
+        JobShapes,
+        /// The GPUs used by gangs are recorded for each hour.
+        LoadHistory,
+        /// Faults of individual GPUs and links.
+        PartHealth,
+        /// Queues with guarantees and limits.
+        Queues,
+        /// A requeued job's waiting time starts again.
+        RequeueTime,
+        /// Operators and the cluster have reserved room in the table of recent requests.
+        RequestReserve,
+        /// Fractions of a GPU, and usage metered in GPU-microseconds.
+        SharedGpus,
+        /// Each tenant has its own job numbers and a limit on its jobs.
+        Tenants,
+        /// Access tokens and revoked certificates.
+        Tokens,
+        /// A finished job with a long specification counts as several toward the history limit.
+        WeightedHistory,
+    }
+    3 => {
+        /// Nodes and jobs without GPUs.
+        CpuJobs,
+        /// Creating the first queue also creates the `default` queue.
+        DefaultQueue,
+        /// A working directory can start with `~`.
+        HomeDirectory,
+        /// Arrays, dependencies, holds, signals and changes to submitted jobs.
+        JobControl,
+        /// The operator's hook runs once for each finished job.
+        JobEndHook,
+        /// Job names can contain capital letters and more punctuation.
+        JobLabels,
+        /// Prices, buyers, leases and billing.
+        Market,
+        /// A job records which of its label rules came from its queue.
+        NodePools,
+        /// A calendar window that ends returns its nodes before the next one opens.
+        OrderedWindows,
+        /// A failed job backs off, and nodes on which jobs fail are avoided.
+        RetryBackoff,
+        /// Rolling updates, canaries, health probes and event histories for fillers.
+        Rollouts,
+        /// Users' secrets.
+        Secrets,
+        /// Jobs share their scripts and environments, which are dropped when the jobs finish.
+        SharedTexts,
+        /// Reasons and errors are stored as data instead of sentences.
+        StructuredReasons,
+        /// Agents report what their tasks have used.
+        TaskUsage,
+        /// Jobs and tokens belong to users, and queues can limit each user.
+        Users,
+    }
+    4 => {
+        /// Rejected commands are stored and audited as codes and fields, so that no message affects the state hash.
+        ErrorCodes,
+        /// An agent with a new directory is rejected while tasks may still run on its node, even if the node is lost.
+        LeasedNodeFencing,
+    }
+}
+
+impl Feature {
+    /// Whether a cluster of `version` has the feature.
+    pub const fn is_in(self, version: u32) -> bool {
+        version >= self.since()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn versions_are_consecutive_and_at_most_one_is_open() {
+        let mut versions: Vec<u32> = Feature::ALL.iter().map(|feature| feature.since()).collect();
+        versions.dedup();
+        assert_eq!(versions, (2..=READS_VERSION).collect::<Vec<_>>());
+        assert!((RELEASED_VERSION..=RELEASED_VERSION + 1).contains(&READS_VERSION));
+    }
+}
