@@ -7,11 +7,12 @@
 #![expect(clippy::unwrap_used, reason = "a test")]
 
 #[expect(dead_code, reason = "other test files use the rest")]
+#[path = "task/skip.rs"]
+mod skip;
 mod task;
 
 use std::{
     fs::{self, Permissions},
-    io::Write,
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
     process::Command,
@@ -60,9 +61,7 @@ impl Image {
         let more = std::env::var("ROWEN_TEST_RUNTIMES").unwrap_or_default();
         runtimes.extend(more.split_whitespace().map(|name| Runtime::open(name).unwrap()));
         if runtimes.is_empty() {
-            let skipped =
-                "!!! SKIPPED: bwrap is missing (Debian: bubblewrap); NO task ran in an image";
-            let _ = writeln!(std::io::stderr(), "{skipped}"); // `eprintln` would be hidden
+            skip::skip("containers", "bwrap is not installed (Debian: bubblewrap)");
             return None;
         }
         fill(&folder.path().join("image"));
@@ -156,7 +155,10 @@ fn a_task_in_an_image_has_its_folders_environment_and_user() {
 
 #[test]
 fn a_device_that_is_hidden_stays_so_in_an_image() {
-    let Some(image) = Image::new().filter(|_| Uid::effective().is_root()) else { return };
+    if !Uid::effective().is_root() {
+        return skip::skip("root", "only root can hide device files");
+    }
+    let Some(image) = Image::new() else { return };
     image.each(|put| {
         let script = ": </dev/zero && echo zero; : </dev/full && echo full";
         let mut task = start(script, LONG_MS, |spec| {

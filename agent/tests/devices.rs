@@ -1,6 +1,8 @@
 //! A task cannot open the device files of GPUs that are not its own. The shim and the device files are real ones.
 
 #[expect(dead_code, reason = "other test files use the rest")]
+#[path = "task/skip.rs"]
+mod skip;
 mod task;
 
 use std::{
@@ -20,7 +22,7 @@ use crate::task::{LONG_MS, start};
 #[test]
 fn a_task_opens_its_own_gpus_alone() {
     if !Uid::effective().is_root() {
-        return; // only root can make device files, and hide them
+        return skip::skip("root", "only root can make device files, and hide them");
     }
     let dev = TempDir::new().unwrap();
     fs::set_permissions(dev.path(), Permissions::from_mode(0o755)).unwrap();

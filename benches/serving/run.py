@@ -57,7 +57,7 @@ def main() -> int:
     try:
         installed = install()
     except Missing as missing:
-        print(f"!!! SKIPPED: {missing}; NO model was served")
+        print(f"!!! SKIPPED serving: {missing}")
         return 0
     record = Record()
     with tempfile.TemporaryDirectory(prefix="rowen-serving-") as name:

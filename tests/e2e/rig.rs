@@ -1,5 +1,6 @@
 //! What the tests share: running `rowen`, a cluster under `rowen dev`, and a look at /proc.
 
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
@@ -19,6 +20,12 @@ pub(crate) const DEV_NODE_LEASE: Duration = Duration::from_secs(6);
 /// A loopback address that no other test gets.
 pub(crate) fn free_addr() -> String {
     rowen_local::free_address().unwrap().to_string()
+}
+
+/// Reports that a test or a part of it cannot run. CI fails unless it allows a skip of this name.
+pub(crate) fn skip(name: &str, reason: &str) {
+    // libtest would capture the output of `eprintln!`.
+    std::io::stderr().write_all(format!("!!! SKIPPED {name}: {reason}\n").as_bytes()).unwrap();
 }
 
 /// A cluster under `rowen dev`.

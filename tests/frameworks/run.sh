@@ -2,12 +2,13 @@
 # Real frameworks under Rowen: starts `rowen dev` with four nodes, installs what the
 # examples need, and runs the test_*.py beside this file.
 #
-#   ROWEN=target/release/rowen tests/frameworks/run.sh [--all]
+#   ROWEN=target/release/rowen tests/frameworks/run.sh [--all | --install-all]
 #
 # ROWEN            the binary
 # ROWEN_ADDR       a cluster that already runs (four idle nodes of 8 GPUs); none is started then
 # ROWEN_CI_CACHE   keeps what is installed between runs
 # --all            also PyTorch with the launchers and libraries above it, and a language model: about 4 GB
+# --install-all    installs the dependencies of --all and runs nothing
 #
 # What needs/*.yaml name is installed by micromamba, and skipped where that is missing.
 set -euo pipefail
@@ -22,19 +23,20 @@ dev_pid=
 
 main() {
   local all=${1:-}
-  [[ $all == "" || $all == --all ]] || die "$all: unknown; the only flag is --all"
-  [[ -x $ROWEN ]] || die "ROWEN: $ROWEN is no program; build it or name another"
-  ROWEN=$(realpath "$ROWEN")
+  [[ $all == "" || $all == --all || $all == --install-all ]] || die "unknown flag $all; use --all or --install-all"
+  [[ $all == --install-all || -x $ROWEN ]] || die "ROWEN: $ROWEN is no program; build it or name another"
+  ROWEN=$(realpath -m "$ROWEN")
   trap finish EXIT
   # Before the cluster starts, so that a long installation does not run beside it.
   venv jax
   venv submitit
   conda mpi4
   conda mpi5
-  if [[ $all == --all ]]; then
+  if [[ -n $all ]]; then
     venv smollm --no-deps
     conda launchers
   fi
+  [[ $all != --install-all ]] || return 0
   [[ -n ${ROWEN_ADDR:-} ]] || start_dev
 
   local failed=0
@@ -74,7 +76,7 @@ conda() {
   if command -v micromamba >/dev/null; then
     once "$1" with_micromamba "$1"
   else
-    echo "!!! SKIPPED: micromamba is missing; $1 was not tested"
+    echo "!!! SKIPPED micromamba: micromamba is not installed, so $1 was not tested"
   fi
 }
 

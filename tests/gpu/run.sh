@@ -16,11 +16,11 @@ export ROWEN=${ROWEN:-$root/target/release/rowen} PYTHON=${PYTHON:-python3} PYTH
 ROWEN=$(realpath "$ROWEN")
 
 if ! nvidia-smi -L >/dev/null 2>&1; then
-  echo "!!! SKIPPED: nvidia-smi lists no GPU; NOTHING ran on a GPU"
+  echo "!!! SKIPPED gpu: nvidia-smi lists no GPU; NOTHING ran on a GPU"
   exit 0
 fi
 if ! "$PYTHON" -c 'import torch; assert torch.cuda.is_available()' 2>/dev/null; then
-  echo "!!! SKIPPED: $PYTHON has no PyTorch with CUDA; NOTHING ran on a GPU"
+  echo "!!! SKIPPED gpu: $PYTHON has no PyTorch with CUDA; NOTHING ran on a GPU"
   exit 0
 fi
 

@@ -57,7 +57,7 @@ def look(rowen, path):
 
 def main():
     if len(sys.argv) != 2 or not pathlib.Path(sys.argv[1]).is_dir():
-        print("SKIPPED: no folder of topology files was named; tests/topology/run.py FOLDER")
+        print("!!! SKIPPED topology-files: no folder of topology files was named; tests/topology/run.py FOLDER")
         return 0
     folder = pathlib.Path(sys.argv[1])
     rowen = os.environ.get("ROWEN", "target/debug/rowen")
@@ -66,7 +66,7 @@ def main():
     others = sum(row[1] == "-" for row in rows)
     rows = [row for row in rows if row[1] != "-"]
     if not rows:
-        print(f"SKIPPED: {folder} holds no topology file, of {others} files")
+        print(f"!!! SKIPPED topology-files: {folder} holds no topology file, of {others} files")
         return 0
     width = max(len(row[0]) for row in rows)
     for name, form, _, what in rows:

@@ -22,7 +22,7 @@ fn main() {
     let preload = preload.iter().find(|path| path.exists());
     let (Some(preload), true, true) = (preload, known("ibsim"), known("ibnetdiscover")) else {
         println!(
-            "SKIPPED: ibsim or ibnetdiscover is missing; apt-get install ibsim-utils infiniband-diags"
+            "!!! SKIPPED ibsim: ibsim or ibnetdiscover is missing; apt-get install ibsim-utils infiniband-diags"
         );
         return;
     };

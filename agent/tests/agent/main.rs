@@ -5,6 +5,8 @@
 mod gpus;
 mod logs;
 mod rig;
+#[path = "../task/skip.rs"]
+mod skip;
 
 use std::{
     fs,
@@ -55,7 +57,7 @@ async fn a_task_gets_the_cores_and_the_memory_that_it_asked_for() {
     let agent = Agent::start(&server);
     let (mut leader, hello) = server.welcomed().await;
     if !hello.unlimited.is_empty() {
-        return; // the kernel or its settings do not let this machine limit anything
+        return skip::skip("cgroups", &hello.unlimited);
     }
     leader.beat().await;
     let greedy = "head -c 300000000 /dev/zero | tail; exit $?";

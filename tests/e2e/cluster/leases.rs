@@ -93,8 +93,7 @@ fn key(dir: &Path) -> Option<String> {
         .status();
     let has_all = made.is_ok_and(|status| status.success()) && Path::new("/usr/sbin/sshd").exists();
     if !has_all {
-        let note = b"!!! SKIPPED: OpenSSH's server is missing; NO buyer logged in\n";
-        std::io::stderr().write_all(note).unwrap();
+        crate::rig::skip("ssh", "the OpenSSH server is not installed");
     }
     has_all.then_some(path)
 }
