@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# A few minutes' work on a small cluster, as scripts do it. `cargo xtask released` reads what this leaves in the
-# current folder, which is empty at first: answers/COMMAND, exits, environment-of-a-job, environment-of-a-filler, metrics.
-# $1 is the binary, $2 the folder of this file.
+# Uses a small cluster as a script would. `cargo xtask released` runs this in an empty directory and reads the files that
+# it leaves: answers/COMMAND, exits, environment-of-* and metrics. $1 is the binary, and $2 is this file's directory.
+#
+# The lists of every release depend on these commands. Add commands, but do not change or remove any.
 set -u
 rowen=$1
 mkdir answers
@@ -23,6 +24,13 @@ wait_until() {
   exit 1
 }
 is() { "$rowen" -o json "$1" show "$2" | grep -q "$3"; }
+
+# get PATH: prints the body of the cluster's HTTP response.
+get() {
+  exec 3<>"/dev/tcp/${ROWEN_ADDR/://}"
+  printf 'GET %s HTTP/1.0\r\nHost: 127.0.0.1\r\n\r\n' "$1" >&3
+  sed '1,/^\r$/d' <&3
+}
 
 # What needs no cluster.
 echo 'echo said; env | cut -d= -f1 | sort >"$1"' >env.sh
@@ -56,6 +64,20 @@ ask "filler validate" filler.yaml
 ask "fabric check" fabric.yaml
 cp "$2/replica.toml" .
 ask "cluster init" --config replica.toml
+mkdir newer
+{
+  echo 'renew_certificate = "true"
+backups = "backups"
+on_job_end = "true"
+hand_over = "true"
+hand_back = "true"
+public_offers = true
+public_endpoints = true
+secret_key = "secret.key"'
+  cat replica.toml
+} >newer/replica.toml
+(cd newer && "$rowen" cluster init --config replica.toml >/dev/null 2>>../errors)
+echo "cluster init with the keys of 0.2.0 -> $?" >>exits
 ask "cert authority" ca
 ask "cert issue" --ca ca --role agent --name n1 --out n1
 ask "cert show" n1
@@ -132,9 +154,90 @@ ask "audit export"
 ask "debug bundle" bundle
 ask "job requeue" work
 ask "job cancel" wide
+get /metrics >metrics
 ask "filler drain" chat
 ask "filler remove" chat
 
-exec 3<>"/dev/tcp/${ROWEN_ADDR/://}"
-printf 'GET /metrics HTTP/1.1\r\nHost: rowen\r\nConnection: close\r\n\r\n' >&3
-cat <&3 >metrics
+# Filler rollouts and endpoints, since 0.2.0.
+ask "job cancel" work file
+sed -e 's/^name:.*/name: web/; s/^command:.*/command: sleep 600/; s/^readiness:.*/warm_up: 0s/' filler.yaml >web.yaml
+ask "filler deploy" web.yaml
+wait_until "a ready instance" is filler web '"state": *"ready"'
+ask "filler endpoints" web
+get /v1/fillers/web/endpoints >"answers/GET endpoints"
+ask "filler deploy" web.yaml --canary --set env.REVISION=2
+ask "filler show" web
+ask "filler promote" web
+ask "filler promote" web
+ask "filler rollback" web
+ask "filler scale" web 2 --min 1
+ask "filler story" web
+get /metrics >>metrics
+ask "filler remove" web
+
+# Secrets, arrays, dependencies, batch scripts and changes to jobs, since 0.2.0.
+echo value | ask "secret set" hf
+ask "secret list"
+ask "submit" --name secret --set env.TOKEN.secret=hf --wait -- sh -c 'test "$TOKEN" = value'
+ask "job show" secret
+ask "secret remove" hf
+ask "secret remove" hf
+printf '#!/bin/sh\n#SBATCH --array=1-3:2%%1 -J sweep --gres=gpu:1\nsh env.sh environment-of-an-array-task\n' >sweep.sbatch
+ask "submit" --wait sweep.sbatch
+ask "job show" sweep
+ask "job history" --tasks --name sweep
+ask "submit" --name held --hold --array 1-4 --begin +1h --signal USR1@1m -t 1h --exclude n3 --env A=b sweep.sbatch
+ask "submit" --name after --after ok:held --keep-waiting -- true
+"$rowen" job script held >/dev/null 2>>errors
+echo "job script held -> $?" >>exits
+ask "job set" held --priority 7 --time-limit 2h
+ask "job release" held
+ask "job hold" held
+ask "job show" held
+ask "job show" after
+ask "why" after
+ask "queue" --tasks --me --name held --state queued
+ask "submit" --name signaled -g 0 -- sh -c 'trap "" HUP; touch trapped; sleep 600'
+wait_until "a signal handler" test -e trapped
+wait_until "a running job" is job signaled '"state": *"running"'
+ask "job signal" signaled HUP
+ask "job hold" signaled
+ask "cancel" after held signaled
+ask "queue set" default --user-limit 16 --max-priority 900
+ask "queue list"
+ask "token create" ada --role submitter --user ada --for 1h
+ask "token list"
+
+# Leases, since 0.2.0.
+ask "calendar cancel" fans
+ask "queue remove" lab
+ask "fabric health set" up gpu:n3/7 --mended
+ask "market set" --seller Lab --hand-over 1s --hand-back 1s --floor 0.5 --max-gpus 64
+ask "market"
+ask "price set" H100 --kind spot --per-gpu-hour 1.39 --notice 1s
+ask "price set" H100 --kind on-demand --per-gpu-hour 3.67 --hours 22-6
+ask "price set" H100 --kind on-demand --per-gpu-hour 3.67
+ask "price set" H100 --kind reserved --per-gpu-hour 2.5 --discount 30d=10%
+ask "price list" --all
+ask "buyer set" acme --credit 1000 --kinds spot,on-demand,reserved
+ask "offers"
+ask "quote" --shape 9xnode --for 1h
+ask "quote" --shape 1xnode --for 1h --kind on-demand
+quote=$("$rowen" -o json quote --shape 1xnode --for 1h --kind on-demand | sed -n 's/.*"quote": *"\([^"]*\)".*/\1/p' | head -n 1)
+"$rowen" -o json lease buy "$quote" --tenant acme --name eval --tag team=vision >"answers/lease buy" 2>>errors
+echo "lease buy -> $?" >>exits
+wait_until "an active lease" is lease 1 '"state": *"active"'
+ask "lease show" 1
+ask "lease show" 2
+ask "lease extend" 1 --for 1h
+ask "lease list"
+get /metrics >>metrics
+ask "lease end" 1
+wait_until "an ended lease" is lease 1 '"state": *"ended"'
+ask "lease list" --all --tenant acme
+ask "buyer paid" acme 1 --reason transfer
+ask "buyer correct" acme 2 --reason support
+ask "buyer list"
+ask "invoice" --tenant acme
+ask "usage export"
+get /metrics >>metrics

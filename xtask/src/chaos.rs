@@ -31,9 +31,8 @@ pub(crate) fn run(args: &[String]) -> anyhow::Result<ExitCode> {
 }
 
 fn build(folder: &Path) -> Command {
-    let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    let mut cargo = repo::cargo();
     cargo
-        .current_dir(repo::root())
         .args(["build", "--quiet", "--profile", "chaos", "--package", "rowen-chaos"])
         .arg("--target-dir")
         .arg(folder)

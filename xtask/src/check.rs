@@ -3,18 +3,21 @@
 use std::process::ExitCode;
 
 use crate::{
-    checks::{blobs, circles, glossary, heads, imports, lengths, lints, promises, purity},
+    checks::{
+        blobs, circles, features, glossary, heads, imports, lengths, lints, promises, purity,
+    },
     repo::Repo,
 };
 
 type Check = fn(&Repo) -> Vec<String>;
 
 /// All checks by name. Each returns one line for every mistake, with its place and what to do.
-const CHECKS: [(&str, Check); 9] = [
+const CHECKS: [(&str, Check); 10] = [
     ("imports as in ARCHITECTURE.md", imports::check),
     ("modules without circles", circles::check),
     ("pure crates stay pure", purity::check),
     ("each crate inherits the lints", lints::check),
+    ("builds and tests enable the same features", features::check),
     ("each .rs file says what it owns", heads::check),
     ("no file of two ideas", lengths::check),
     ("no blobs", blobs::check),

@@ -3,6 +3,7 @@
 
 pub(crate) mod blobs;
 pub(crate) mod circles;
+pub(crate) mod features;
 pub(crate) mod glossary;
 pub(crate) mod heads;
 pub(crate) mod imports;
@@ -23,7 +24,7 @@ pub(crate) mod fixture {
             bytes: text.len() as u64,
             text: (*text).to_owned(),
         });
-        Repo { files: files.collect(), crates: Vec::new() }
+        Repo { files: files.collect(), ..Repo::default() }
     }
 
     pub(crate) fn with_crate(mut repo: Repo, name: &str, names: &[&str], links: &[&str]) -> Repo {

@@ -8,6 +8,7 @@ mod chaos;
 mod check;
 mod checks;
 mod released;
+mod releases;
 mod repo;
 mod upgrade;
 
@@ -17,8 +18,9 @@ const USAGE: &str = "usage: cargo xtask check
        cargo xtask chaos sim --seeds A..B | --seed N [--drop f3,o9-20] [--minimise] [--plant NAME] …
        cargo xtask chaos build
        cargo xtask chaos planted [--only NAME,...] [--within N] [--starts N] [--json]
-       cargo xtask released [--write | --e2e [TEST]...]
-       cargo xtask upgrade [--from REV] [--or-skip] [--json]";
+       cargo xtask released [--write RELEASE | --e2e [TEST]...]
+       cargo xtask releases
+       cargo xtask upgrade [--from RELEASE] [--json]";
 
 fn main() -> anyhow::Result<ExitCode> {
     let args: Vec<String> = std::env::args().skip(1).collect();
@@ -26,6 +28,7 @@ fn main() -> anyhow::Result<ExitCode> {
         Some("check") if args.len() == 1 => check::run(),
         Some("chaos") => chaos::run(&args[1..]),
         Some("released") => released::run(&args[1..]),
+        Some("releases") if args.len() == 1 => releases::run(),
         Some("upgrade") => upgrade::run(&args[1..]),
         _ => {
             eprintln!("{USAGE}");

@@ -1,7 +1,7 @@
-//! `cargo xtask released` checks that programs which were written against the release work with this build, too.
+//! `cargo xtask released` checks that programs written against any release still work with this build.
 //!
-//! The lists in `tests/released` say what the release has. The same lists are made here from a binary, and what they
-//! lack, or have with another type, is named. What is new does not matter.
+//! `tests/released/VERSION` lists the interface of each release. This module generates the same lists from a binary, and
+//! reports every line that is missing or has changed. Additions are allowed.
 
 mod commands;
 mod e2e;
@@ -18,40 +18,70 @@ use std::{
 
 use anyhow::{Context, bail, ensure};
 
-use crate::repo;
+use crate::{
+    releases::{self, RELEASES, Release},
+    repo,
+};
 
-const USAGE: &str = "usage: cargo xtask released [--write | --e2e [TEST]...]";
+const USAGE: &str = "usage: cargo xtask released [--write RELEASE | --e2e [TEST]...]";
 
-/// With `--write` the lists are written anew, for a new release. With `--e2e` the release's own tests are run. The
-/// binary is `target/debug/rowen`, or the one that the variable ROWEN names.
+/// Checks `target/debug/rowen`, or the binary that `$ROWEN` names. `--e2e` runs the releases' own tests against it.
+/// `--write` generates the lists of a release from that release's binary.
 pub(crate) fn run(args: &[String]) -> anyhow::Result<ExitCode> {
-    let root = repo::root();
-    let rowen =
-        std::env::var_os("ROWEN").map_or_else(|| repo::target().join("debug/rowen"), PathBuf::from);
-    let rowen = rowen
-        .canonicalize()
-        .with_context(|| format!("no {}; `cargo build -p rowen` makes it", rowen.display()))?;
-    let lists = root.join("tests/released");
     match args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-        [] => compare(&lists, &today(&root, &rowen, &lists)?),
-        ["--write"] => {
-            for (name, lines) in today(&root, &rowen, &lists)? {
-                let text: String = lines.iter().map(|line| format!("{line}\n")).collect();
-                fs::write(lists.join(name), text)?;
-            }
-            Ok(ExitCode::SUCCESS)
-        }
-        ["--e2e", ..] => e2e::run(&root, &rowen, &args[1..]),
+        [] => compare(&generate(&repo::root(), &tested()?)?),
+        ["--write", name] => write(releases::named(name)?),
+        ["--e2e", ..] => e2e::run(&tested()?, &args[1..]),
         _ => bail!(USAGE),
     }
 }
 
+fn tested() -> anyhow::Result<PathBuf> {
+    let rowen =
+        std::env::var_os("ROWEN").map_or_else(|| repo::target().join("debug/rowen"), PathBuf::from);
+    rowen
+        .canonicalize()
+        .with_context(|| format!("cannot find {}; run `cargo build`", rowen.display()))
+}
+
+fn list_path(release: &Release, name: &str) -> PathBuf {
+    repo::root().join("tests/released").join(release.version).join(name)
+}
+
+fn read(path: &Path) -> anyhow::Result<String> {
+    fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
+}
+
+/// Writes the lists of a release. Where an older release differs, the newer one wins and the older line is removed.
+fn write(release: &Release) -> anyhow::Result<ExitCode> {
+    for (name, lines) in generate(&release.source()?, &release.binary()?)? {
+        let path = list_path(release, name);
+        fs::create_dir_all(path.with_file_name(""))?;
+        fs::write(path, lines.iter().map(|line| format!("{line}\n")).collect::<String>())?;
+        for older in RELEASES.iter().take_while(|older| older.version != release.version) {
+            let path = list_path(older, name);
+            if !path.exists() {
+                continue;
+            }
+            let text = read(&path)?;
+            let replaced = gone(&text, &lines);
+            replaced
+                .iter()
+                .for_each(|line| println!("removed from {}/{name}: {line}", older.version));
+            let kept =
+                text.split_inclusive('\n').filter(|line| !replaced.contains(&line.trim_end()));
+            fs::write(path, kept.collect::<String>())?;
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
 type List = (&'static str, BTreeSet<String>);
 
-/// The lists for this binary and this source tree.
-fn today(root: &Path, rowen: &Path, lists: &Path) -> anyhow::Result<Vec<List>> {
+/// Generates the lists for a source tree and its binary.
+fn generate(root: &Path, rowen: &Path) -> anyhow::Result<Vec<List>> {
     let folder = repo::target().join("released/session");
-    session::run(rowen, lists, &folder)?;
+    session::run(rowen, &repo::root().join("tests/released"), &folder)?;
     let mut keys = BTreeSet::new();
     for kind in ["job", "filler", "fabric"] {
         let schema = serde_json::from_str(&said(rowen, &["schema", kind])?)?;
@@ -67,6 +97,7 @@ fn today(root: &Path, rowen: &Path, lists: &Path) -> anyhow::Result<Vec<List>> {
         ("commands.txt", commands::lines(&help)?),
         ("environment-of-a-filler.txt", noted("environment-of-a-filler")?),
         ("environment-of-a-job.txt", noted("environment-of-a-job")?),
+        ("environment-of-an-array-task.txt", noted("environment-of-an-array-task")?),
         ("exits.txt", noted("exits")?),
         ("files.txt", keys),
         ("metrics.txt", session::metrics(&noted("metrics")?)),
@@ -80,24 +111,27 @@ fn said(rowen: &Path, args: &[&str]) -> anyhow::Result<String> {
     Ok(String::from_utf8(output.stdout)?)
 }
 
-fn compare(lists: &Path, today: &[List]) -> anyhow::Result<ExitCode> {
+fn compare(today: &[List]) -> anyhow::Result<ExitCode> {
     let mut count = 0;
-    for (name, lines) in today {
-        let path = lists.join(name);
-        let released = fs::read_to_string(&path);
-        let released = released.with_context(|| format!("cannot read {}", path.display()))?;
-        for line in gone(&released, lines) {
-            println!("tests/released/{name}: {line}");
-            count += 1;
+    for release in &RELEASES {
+        let dir = list_path(release, "");
+        for file in fs::read_dir(&dir).with_context(|| format!("cannot read {}", dir.display()))? {
+            let path = file?.path();
+            let list = today.iter().find(|(name, _)| path.ends_with(name));
+            let (name, lines) = list.with_context(|| format!("unknown list {}", path.display()))?;
+            for line in gone(&read(&path)?, lines) {
+                println!("tests/released/{}/{name}: {line}", release.version);
+                count += 1;
+            }
         }
     }
     if count == 0 {
-        println!("all that the release promised is there");
+        println!("this build is compatible with {}", RELEASES.map(|one| one.version).join(" and "));
         return Ok(ExitCode::SUCCESS);
     }
     println!(
-        "\n{count} promises of the release are broken: above is what is gone, or not as it was. Programs rely on \
-         it. Bring it back beside what is new: an alias, a field of the old name and type."
+        "\nThe {count} lines above are missing or different in this build, and programs rely on them. Restore \
+         them, for example with an alias or with a field of the old name and type."
     );
     Ok(ExitCode::FAILURE)
 }
@@ -134,12 +168,10 @@ mod tests {
     /// When this build lacks a line of any list, that is noticed.
     #[test]
     fn every_list_is_compared() {
-        let lists = repo::root().join("tests/released");
-        for file in fs::read_dir(lists).unwrap() {
+        for file in
+            RELEASES.iter().flat_map(|release| fs::read_dir(list_path(release, "")).unwrap())
+        {
             let path = file.unwrap().path();
-            if path.extension().is_none_or(|ending| ending != "txt") {
-                continue;
-            }
             let released = fs::read_to_string(&path).unwrap();
             let mut today: BTreeSet<String> = released.lines().map(str::to_owned).collect();
             assert_eq!(gone(&released, &today), Vec::<&str>::new(), "{}", path.display());

@@ -16,6 +16,21 @@ use cargo_metadata::MetadataCommand;
 pub(crate) struct Repo {
     pub(crate) files: Vec<File>,
     pub(crate) crates: Vec<Crate>,
+    /// The packages that `cargo build` compiles.
+    pub(crate) build: Compiled,
+    /// The packages that `cargo test --workspace` compiles.
+    pub(crate) test: Compiled,
+}
+
+/// Packages with their enabled features. A package can appear with several sets of features.
+pub(crate) type Packages = BTreeSet<(String, BTreeSet<String>)>;
+
+/// The packages that a cargo command compiles.
+#[derive(Debug, Default)]
+pub(crate) struct Compiled {
+    pub(crate) all: Packages,
+    /// Without the packages that only build scripts and macros use. Cargo resolves their features separately.
+    pub(crate) linked: Packages,
 }
 
 /// A file that is tracked, or would be by `git add .`.
@@ -44,7 +59,8 @@ impl Repo {
     /// The repository this tool was built from.
     pub(crate) fn load() -> anyhow::Result<Repo> {
         let root = root();
-        Ok(Repo { files: files(&root)?, crates: crates(&root)? })
+        let (build, test) = (compiled(&[])?, compiled(&["--workspace", "--edges", "dev"])?);
+        Ok(Repo { files: files(&root)?, crates: crates(&root)?, build, test })
     }
 
     /// The text of a file. It is empty if there is no such file, which the check that needs it reports.
@@ -63,6 +79,13 @@ pub(crate) fn root() -> PathBuf {
 pub(crate) fn target() -> PathBuf {
     let set = std::env::var_os("CARGO_TARGET_DIR").filter(|set| !set.is_empty());
     root().join(set.map_or_else(|| "target".into(), PathBuf::from))
+}
+
+/// A cargo command that runs in the workspace.
+pub(crate) fn cargo() -> Command {
+    let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or("cargo".into()));
+    cargo.current_dir(root());
+    cargo
 }
 
 fn files(root: &Path) -> anyhow::Result<Vec<File>> {
@@ -95,7 +118,7 @@ fn crates(root: &Path) -> anyhow::Result<Vec<Crate>> {
             name: package.name.to_string(),
             manifest: manifest.to_string(),
             names: package.dependencies.iter().map(|dep| dep.name.clone()).collect(),
-            links: links(root, &package.name)?,
+            links: links(&package.name)?,
         });
     }
     crates.sort_by(|a, b| a.name.cmp(&b.name));
@@ -104,15 +127,32 @@ fn crates(root: &Path) -> anyhow::Result<Vec<Crate>> {
 
 /// The packages that a crate links with the features that it asks for. Other crates may turn on more features of the
 /// packages that they share with it.
-fn links(root: &Path, name: &str) -> anyhow::Result<BTreeSet<String>> {
-    let tree = Command::new("cargo")
-        .current_dir(root)
-        .args(["tree", "--package", name, "--edges", "normal", "--prefix", "none"])
-        .output()
-        .context("cannot run cargo tree")?;
-    ensure!(tree.status.success(), "cargo tree: {}", String::from_utf8_lossy(&tree.stderr));
-    let tree = String::from_utf8(tree.stdout).context("a package name is not UTF-8")?;
+fn links(name: &str) -> anyhow::Result<BTreeSet<String>> {
+    let tree = tree(&["--package", name, "--edges", "normal"])?;
     // The first line is the crate itself.
     let packages = tree.lines().skip(1).filter_map(|line| line.split(' ').next());
     Ok(packages.map(str::to_owned).collect())
+}
+
+fn compiled(selection: &[&str]) -> anyhow::Result<Compiled> {
+    let packages = |edges| {
+        // Without `--target`, the tree merges a package that a build script uses with its linked copy.
+        let args = ["--target", "host-tuple", "--format", "{p}|{f}", "--edges", edges];
+        tree(&[&args, selection].concat()).map(|tree| parse_features(&tree))
+    };
+    Ok(Compiled { all: packages("normal,build")?, linked: packages("normal,no-proc-macro")? })
+}
+
+/// Parses the output of `cargo tree --format '{p}|{f}'`.
+pub(crate) fn parse_features(tree: &str) -> Packages {
+    let lines = tree.lines().filter_map(|line| line.trim_end_matches(" (*)").rsplit_once('|'));
+    let names = |list: &str| list.split_terminator(',').map(str::to_owned).collect();
+    lines.map(|(package, list)| (package.to_owned(), names(list))).collect()
+}
+
+fn tree(args: &[&str]) -> anyhow::Result<String> {
+    let tree = cargo().args(["tree", "--prefix", "none"]).args(args).output();
+    let tree = tree.context("cannot run cargo tree")?;
+    ensure!(tree.status.success(), "cargo tree: {}", String::from_utf8_lossy(&tree.stderr));
+    String::from_utf8(tree.stdout).context("a package name is not UTF-8")
 }

@@ -25,7 +25,7 @@ mod tests {
     #[test]
     fn a_blob_is_found() {
         let file = |bytes| File { path: format!("{bytes}.bin"), bytes, text: String::new() };
-        let repo = Repo { files: vec![file(MOST_BYTES), file(MOST_BYTES + 1)], crates: vec![] };
+        let repo = Repo { files: vec![file(MOST_BYTES), file(MOST_BYTES + 1)], ..Repo::default() };
         let found = check(&repo);
         assert_eq!(found.len(), 1);
         assert!(found[0].starts_with("1048577.bin: 1048577 bytes"), "{found:?}");

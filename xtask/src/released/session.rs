@@ -13,8 +13,15 @@ pub(super) fn run(rowen: &Path, lists: &Path, folder: &Path) -> anyhow::Result<(
     let _ = fs::remove_dir_all(folder); // of an earlier run
     fs::create_dir_all(folder)?;
     let script = lists.join("session.sh");
-    let status =
-        Command::new("bash").arg(&script).args([rowen, lists]).current_dir(folder).status();
+    let status = Command::new("bash")
+        .arg(&script)
+        .args([rowen, lists])
+        .current_dir(folder)
+        // A batch script exports the submitter's environment, which must not get into the lists.
+        .env_clear()
+        .env("PATH", std::env::var_os("PATH").unwrap_or_default())
+        .env("HOME", folder)
+        .status();
     let status = status.with_context(|| format!("cannot run {}", script.display()))?;
     ensure!(status.success(), "{} failed; see {}", script.display(), folder.display());
     Ok(())

@@ -1,0 +1,234 @@
+//! The table of releases, and their sources and binaries.
+//!
+//! Sources are unpacked and built in `target/releases`. Binaries are kept in `$ROWEN_CI_CACHE/releases/COMMIT`, so that
+//! they outlive the target directory.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::{Command, ExitCode},
+};
+
+use anyhow::{Context, ensure};
+
+use crate::repo;
+
+/// A release that this build must stay compatible with.
+#[derive(Debug)]
+pub(crate) struct Release {
+    pub(crate) version: &'static str,
+    /// The full hash, because `git fetch` does not accept a short one.
+    pub(crate) commit: &'static str,
+    /// The newest cluster version that the release reads.
+    pub(crate) cluster_version: u32,
+    /// Expectations of its end-to-end tests that later releases changed on purpose: the file below `tests/e2e`, the old
+    /// text and the new text.
+    pub(crate) test_edits: &'static [(&'static str, &'static str, &'static str)],
+}
+
+/// All releases, oldest first.
+pub(crate) const RELEASES: [Release; 2] = [
+    Release {
+        version: "0.1.0",
+        commit: "c771be8209f4b69d8cb27260c8e0e9049b0651be",
+        cluster_version: 2,
+        test_edits: &[
+            // New clusters start at a newer cluster version.
+            ("rig.rs", r#"_version"] == version"#, r#"_version"].as_u64() >= Some(version)"#),
+            ("cluster/backup.rs", r#"_version"], 2"#, r#"_version"].as_u64() >= Some(2), true"#),
+            ("cluster/version.rs", r#"_version"] == 2"#, r#"_version"].as_u64() >= Some(2)"#),
+            ("cluster/version.rs", r#"_version"], 2"#, r#"_version"].as_u64() >= Some(2), true"#),
+            // The logs of ended instances are kept.
+            ("harvest.rs", "neither runs nor is the last that failed", "no weights"),
+        ],
+    },
+    Release {
+        version: "0.2.0",
+        commit: "1490021ed3cb1235a92baf7882c8deeb128a9f18",
+        cluster_version: 3,
+        test_edits: &[
+            // New clusters start at a newer cluster version.
+            ("cluster/backup.rs", r#"_version"], 3"#, r#"_version"].as_u64() >= Some(3), true"#),
+            ("cluster/released.rs", r#"_version"] == 3"#, r#"_version"].as_u64() >= Some(3)"#),
+            ("cluster/version.rs", r#"_version"], 3"#, r#"_version"].as_u64() >= Some(3), true"#),
+        ],
+    },
+];
+
+/// Runs `cargo xtask releases`, which builds the binary and the end-to-end tests of every release.
+pub(crate) fn run() -> anyhow::Result<ExitCode> {
+    for release in &RELEASES {
+        release.build()?;
+        println!("{} {}", release.version, release.binary()?.display());
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Finds a release by its version or by a prefix of its commit.
+pub(crate) fn named(name: &str) -> anyhow::Result<&'static Release> {
+    let matches = |release: &&Release| {
+        release.version == name || (name.len() >= 7 && release.commit.starts_with(name))
+    };
+    RELEASES.iter().find(matches).with_context(|| {
+        let versions = RELEASES.map(|release| release.version).join(", ");
+        format!("unknown release {name}; choose from {versions}")
+    })
+}
+
+impl Release {
+    /// Returns the path of the release's binary, and builds it if it is not cached.
+    pub(crate) fn binary(&self) -> anyhow::Result<PathBuf> {
+        let cache = std::env::var_os("ROWEN_CI_CACHE").unwrap_or("/tmp/rowen-ci-cache".into());
+        let dir = Path::new(&cache).join("releases").join(self.commit);
+        let binary = dir.join("rowen");
+        if !binary.exists() {
+            self.build()?;
+            fs::create_dir_all(&dir)?;
+            let partial = binary.with_extension("new");
+            fs::copy(self.dir().join("target/debug/rowen"), &partial)?;
+            fs::rename(partial, &binary)?;
+        }
+        Ok(binary)
+    }
+
+    /// Returns a `cargo test` command for the release's end-to-end tests. They test the binary at [`Self::tested`].
+    pub(crate) fn e2e(&self) -> anyhow::Result<Command> {
+        let (source, target) = (self.source()?, self.dir().join("target"));
+        self.edit_tests(&source)?;
+        if !target.exists() {
+            lend(&repo::target().join("debug"), &target.join("debug"))?;
+        }
+        let mut cargo = repo::cargo();
+        cargo
+            .current_dir(source)
+            // `--workspace` selects the features that the borrowed dependencies were built with.
+            .args(["test", "--quiet", "--locked", "--workspace", "--test", "e2e", "--target-dir"])
+            .arg(target)
+            .env("ROWEN_TESTED", self.tested())
+            .env("CARGO_INCREMENTAL", "0")
+            .env_remove("RUSTC_WORKSPACE_WRAPPER"); // Old code is not linted.
+        Ok(cargo)
+    }
+
+    /// The path at which the release's end-to-end tests expect the binary to test.
+    pub(crate) fn tested(&self) -> PathBuf {
+        self.dir().join("rowen")
+    }
+
+    /// Returns the directory with the release's sources, and unpacks them if necessary. Unlike a git worktree, it leaves
+    /// nothing behind when the target directory is deleted.
+    pub(crate) fn source(&self) -> anyhow::Result<PathBuf> {
+        let source = self.dir().join("source");
+        if source.exists() {
+            return Ok(source);
+        }
+        let partial = source.with_extension("new");
+        let _ = fs::remove_dir_all(&partial); // An interrupted run may have left it.
+        fs::create_dir_all(&partial)?;
+        let archive = self.dir().join("source.tar");
+        fs::write(&archive, self.git(&["archive", "--format=tar", self.commit])?)?;
+        let tar = Command::new("tar").arg("-xf").arg(&archive).arg("-C").arg(&partial).status();
+        ensure!(tar.context("cannot run tar")?.success(), "cannot unpack {}", archive.display());
+        fs::remove_file(archive)?;
+        copy_profiles(&repo::root().join("Cargo.toml"), &partial.join("Cargo.toml"))?;
+        fs::rename(&partial, &source)?;
+        Ok(source)
+    }
+
+    /// Builds the end-to-end tests, and with them the binary.
+    fn build(&self) -> anyhow::Result<()> {
+        eprintln!("building release {} in {}", self.version, self.dir().display());
+        let status = self.e2e()?.arg("--no-run").status().context("cannot run cargo")?;
+        ensure!(status.success(), "cannot build release {}", self.version);
+        Ok(())
+    }
+
+    /// Applies `test_edits`, and points the tests at [`Self::tested`]. Unchanged files are not rewritten, so that cargo
+    /// does not rebuild them.
+    fn edit_tests(&self, source: &Path) -> anyhow::Result<()> {
+        let files = self.git(&["ls-tree", "-r", "--name-only", self.commit, "tests/e2e"])?;
+        for path in String::from_utf8(files)?.lines().filter(|path| path.ends_with(".rs")) {
+            let original = self.git(&["show", &format!("{}:{path}", self.commit)])?;
+            let mut text = String::from_utf8(original)?;
+            for (file, old, new) in self.test_edits {
+                if path.strip_prefix("tests/e2e/") == Some(file) {
+                    ensure!(text.contains(old), "{path} of {} lacks {old:?}", self.version);
+                    text = text.replace(old, new);
+                }
+            }
+            text = text.replace("CARGO_BIN_EXE_rowen", "ROWEN_TESTED");
+            if fs::read_to_string(source.join(path))? != text {
+                fs::write(source.join(path), text)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn git(&self, args: &[&str]) -> anyhow::Result<Vec<u8>> {
+        let output = Command::new("git").current_dir(repo::root()).args(args).output();
+        let output = output.context("cannot run git")?;
+        ensure!(
+            output.status.success(),
+            "cannot read release {} from this clone ({}); run `git fetch --depth 1 origin {}`",
+            self.version,
+            String::from_utf8_lossy(&output.stderr).trim(),
+            self.commit
+        );
+        Ok(output.stdout)
+    }
+
+    /// Each release has its own target directory, because cargo cannot tell their crates apart.
+    fn dir(&self) -> PathBuf {
+        repo::target().join("releases").join(self.version)
+    }
+}
+
+/// Replaces the profiles of a release's manifest with the current ones, so that cargo accepts borrowed dependencies.
+/// Profiles come last in both files.
+fn copy_profiles(from: &Path, to: &Path) -> anyhow::Result<()> {
+    const PROFILES: &str = "\n[profile.";
+    let current = fs::read_to_string(from)?;
+    let mut manifest = fs::read_to_string(to)?;
+    let profiles = current.find(PROFILES).context("Cargo.toml has no profile")?;
+    manifest.truncate(manifest.find(PROFILES).unwrap_or(manifest.len()));
+    manifest.push_str(&current[profiles..]);
+    fs::write(to, manifest)?;
+    Ok(())
+}
+
+/// Seeds a target directory with the dependencies that are already built. It omits the workspace's own crates, because
+/// those of a release have the same names.
+fn lend(from: &Path, to: &Path) -> anyhow::Result<()> {
+    for dir in ["deps", "build", ".fingerprint"] {
+        fs::create_dir_all(to.join(dir))?;
+        let Ok(entries) = fs::read_dir(from.join(dir)) else { continue }; // Nothing is built yet.
+        for entry in entries {
+            let entry = entry?;
+            let name = entry.file_name().to_string_lossy().into_owned();
+            let krate = name.strip_prefix("lib").unwrap_or(&name);
+            if !["rowen", "xtask", "e2e-"].iter().any(|own| krate.starts_with(own)) {
+                take(&entry.path(), &to.join(dir).join(&name), dir == "deps")?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Links or copies a file or a directory tree. A link is safe where cargo replaces a whole file. Where cargo writes into
+/// a file or compares its time, it needs a copy with the original time.
+fn take(from: &Path, to: &Path, link: bool) -> anyhow::Result<()> {
+    let about = fs::metadata(from)?;
+    if about.is_dir() {
+        fs::create_dir_all(to)?;
+        for entry in fs::read_dir(from)? {
+            let entry = entry?;
+            take(&entry.path(), &to.join(entry.file_name()), link)?;
+        }
+    } else if link {
+        fs::hard_link(from, to)?;
+    } else {
+        fs::copy(from, to)?;
+        fs::File::options().write(true).open(to)?.set_modified(about.modified()?)?;
+    }
+    Ok(())
+}
