@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Cluster, FieldError, codec, rules};
+use crate::{Cluster, FieldError, Problem, codec, rules};
 
 /// How many valid tokens there may be.
 pub(crate) const TOKENS: usize = 4_096;
@@ -89,17 +89,14 @@ impl Token {
         if let Some(tenant) = &self.tenant {
             rules::name("tenant", tenant)?;
             if !matches!(self.role, Role::Viewer | Role::Submitter | Role::Buyer) {
-                let problem = format!("is given beside the role {}", self.role.as_str());
-                let fix = "leave it out, or choose viewer, submitter or buyer";
-                return Err(FieldError::new("tenant", problem, fix));
+                return Err(FieldError::invalid(
+                    "tenant",
+                    Problem::RoleHasNoTenant { role: self.role.as_str().to_owned() },
+                ));
             }
         }
         if self.role == Role::Buyer && self.tenant.is_none() {
-            return Err(FieldError::new(
-                "tenant",
-                "is missing",
-                "say for which tenant the buyer buys",
-            ));
+            return Err(FieldError::invalid("tenant", Problem::BuyerNeedsTenant));
         }
         rules::time("expires", self.expires_ms.saturating_sub(now_ms), 1, MAX_TOKEN_MS)
     }

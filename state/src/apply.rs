@@ -38,7 +38,7 @@ pub use probes::CACHED_FILES;
 
 use crate::{
     Cluster, Command, Entry, Feature, JobId, Meta, Outcome, Refusal, Replan, Reply, Standing,
-    cluster::ENDED_JOBS, requests::Seen,
+    cluster::ENDED_JOBS, requests::Seen, words::NoMessages,
 };
 
 /// The most by which one entry may move the clock. Otherwise a single leader whose clock is far in the future would end
@@ -55,6 +55,7 @@ impl Cluster {
     /// When `index` was applied before: that would be a bug of the log.
     pub fn apply(&mut self, index: u64, entry: &Entry) -> Outcome {
         assert!(index > self.meta.applied, "entry {index} was applied before");
+        let _no_messages = NoMessages::enter();
         self.meta.applied = index;
         let mut outcome = Outcome::default();
         let answer = self.answer(entry, &mut outcome);
@@ -83,7 +84,7 @@ impl Cluster {
         self.tend_leases(outcome);
         let replan = outcome.replan;
         let answer = moved.and_then(|()| self.dispatch(entry, outcome));
-        let answer = answer.map_err(|refusal| self.refusal_in_words(refusal));
+        let answer = answer.map_err(|refusal| self.stored_refusal(refusal));
         if answer.is_err() {
             outcome.replan = Replan::No;
         } else if let Command::Tick

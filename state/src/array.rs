@@ -7,7 +7,7 @@ use std::{fmt, str::FromStr, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Cluster, FieldError, Job, JobId, JobSpec, JobState, Note, Start, Wait, Why};
+use crate::{Cluster, FieldError, Job, JobId, JobSpec, JobState, Note, Problem, Start, Wait, Why};
 
 /// The most tasks of one array.
 const MAX_TASKS: u32 = 100_000;
@@ -80,8 +80,7 @@ impl ArraySpec {
     pub(crate) fn check(&self) -> Result<(), FieldError> {
         self.check_bounds()?;
         if self.overlaps() {
-            let fix = "begin each after the end of the last";
-            return Err(FieldError::new("array", "has ranges that overlap", fix));
+            return Err(FieldError::invalid("array", Problem::OverlappingRanges));
         }
         Ok(())
     }
@@ -98,8 +97,7 @@ impl ArraySpec {
         for index in indexes {
             match ranges.last_mut() {
                 Some(one) if one.last == index => {
-                    let problem = format!("has index {index} twice");
-                    return Err(FieldError::new("array", problem, "name each index once"));
+                    return Err(FieldError::invalid("array", Problem::DuplicateIndex { index }));
                 }
                 Some(one) if one.first == one.last || index - one.last == one.step => {
                     (one.step, one.last) = (index - one.last, index);
@@ -108,29 +106,31 @@ impl ArraySpec {
             }
         }
         if ranges.len() > MAX_RANGES {
-            let problem = format!("has ranges that interleave in over {MAX_RANGES} pieces");
-            return Err(FieldError::new("array", problem, "submit an array for each range"));
+            return Err(FieldError::invalid(
+                "array",
+                Problem::TooManyInterleavedRanges { limit: MAX_RANGES },
+            ));
         }
         Ok(ranges)
     }
 
     fn check_bounds(&self) -> Result<(), FieldError> {
-        let fail = |problem: &str, fix: String| Err(FieldError::new("array", problem, fix));
+        let fail = |problem| Err(FieldError::invalid("array", problem));
         if !(1..=MAX_RANGES).contains(&self.ranges.len()) {
-            return fail("has too many commas", format!("write {MAX_RANGES} ranges at most"));
+            return fail(Problem::TooManyRanges { limit: MAX_RANGES });
         }
         if self.ranges.iter().any(|one| one.first > one.last || one.step == 0) {
-            return fail("does not count upward", "write it like 1-7 or 1-7:2".into());
+            return fail(Problem::DescendingRange);
         }
         if self.ranges.iter().any(|one| one.last > MAX_INDEX) {
-            return fail("has too high an index", format!("stay within 0 to {MAX_INDEX}"));
+            return fail(Problem::IndexTooHigh { limit: MAX_INDEX });
         }
         let count: u32 = self.ranges.iter().map(Range::count).sum();
         if count > MAX_TASKS {
-            return fail(&format!("has {count} tasks"), format!("submit {MAX_TASKS} at most"));
+            return fail(Problem::TooManyTasks { count, limit: MAX_TASKS });
         }
         match self.at_once {
-            Some(0) => fail("lets no task run", "leave out %0".into()),
+            Some(0) => fail(Problem::ZeroThrottle),
             _ => Ok(()),
         }
     }

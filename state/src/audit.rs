@@ -4,12 +4,17 @@
 //! A line is one JSON object, with the SHA-256 of the line before it as `previous`. If the hash of any line is also
 //! kept elsewhere, `sha256sum` is enough to see whether a line before it was changed, left out or moved.
 
+mod action;
+mod rejection;
+
+pub(crate) use action::step_name;
 use rowen_planted::{Bug, planted};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use crate::{
-    Cluster, Command, Entry, Feature, FillerEdit, Outcome, Refusal, Reply, Witnessed, cluster::clip,
+    Cluster, Command, Entry, Feature, Outcome, Refusal, Reply, Witnessed, cluster::clip,
+    legacy::text,
 };
 
 /// The end of the audit so far: the number and the hash of its last line.
@@ -37,7 +42,8 @@ pub struct AuditLine {
     pub from: String,
     /// What was asked.
     pub what: String,
-    /// `done`, or why it was not done.
+    /// `done`, or `refused: ` followed by the error code and its fields as JSON. Lines written before cluster version 4
+    /// have a message instead of the code.
     pub outcome: String,
     /// SHA-256 of the line before this one, in hex. It is all zeros in the first line.
     pub previous: String,
@@ -151,7 +157,8 @@ impl Cluster {
         let became = match answer {
             Ok(_) => "done".to_owned(),
             Err(_) if planted(Bug::AuditForgets) => return,
-            Err(refusal) => format!("refused: {refusal}"),
+            Err(refusal) if self.has(Feature::ErrorCodes) => rejection::outcome(refusal),
+            Err(refusal) => text::audit_outcome(self, refusal),
         };
         self.audit_line((&entry.principal.name, from), entry.command.summary(), became, outcome);
     }
@@ -182,67 +189,6 @@ impl Cluster {
             (line.number, serde_json::to_string(&line).expect("numbers and strings are JSON"));
         self.meta.audit = AuditHead::after(number, &line);
         outcome.records.push(self.record(Cluster::audit_key(number), line));
-    }
-}
-
-impl Command {
-    /// What a command asks for, in the words of the audit. The environment of a job is left out, because it may contain
-    /// secrets. Every replica must write equal words, so they may only change with the cluster version. A golden file
-    /// contains them.
-    pub fn summary(&self) -> String {
-        match self {
-            Command::Tick => "move the clock".into(),
-            Command::SetFabric(_) => "set the fabric".into(),
-            Command::SubmitJob(spec) => format!("submit job {}", spec.name),
-            Command::CancelJob(id) => format!("cancel job {id}"),
-            Command::RequeueJob(id) => format!("requeue job {id}"),
-            Command::DeployFiller(spec) => format!("deploy filler {}", spec.name),
-            Command::DrainFiller(id) => format!("drain filler {id}"),
-            Command::RemoveFiller(id) => format!("remove filler {id}"),
-            Command::CordonNode { node, reason } => format!("cordon node {node}: {reason}"),
-            Command::DrainNode { node, reason } => format!("drain node {node}: {reason}"),
-            Command::UndrainNode(node) => format!("undrain node {node}"),
-            Command::NodeUp(report) => format!("node {} is up", report.node),
-            Command::NodeSilent { node, .. } => format!("node {node} is silent"),
-            Command::NodeLost { node, .. } => format!("node {node} is lost"),
-            Command::Report(reports) => format!("report of {} tasks", reports.len()),
-            Command::CommitPlan(plan) => format!("plan of {} decisions", plan.decisions.len()),
-            Command::AdmitReplica { addr, .. } => format!("admit replica {addr}"),
-            Command::RemoveReplica(id) => format!("remove replica {id}"),
-            Command::ForgetNode(node) => format!("forget node {node}"),
-            Command::RaiseVersion { to, .. } => format!("raise the cluster version to {to}"),
-            Command::SetTiming { timing, .. } => {
-                format!("set the timing: node lease {} ms", timing.node_lease_ms)
-            }
-            Command::SettleTiming { .. } => "settle the timing".into(),
-            Command::SetHealth(reports) => format!("set the health of {} parts", reports.len()),
-            Command::SetQueue(spec) => format!("set queue {}", spec.name),
-            Command::RemoveQueue(name) => format!("remove queue {name}"),
-            Command::Reserve(spec) => format!("reserve {}", spec.name),
-            Command::CancelReservation(name) => format!("cancel reservation {name}"),
-            Command::Checkpoint { allocation, .. } => format!("checkpoint of {allocation}"),
-            Command::AddToken { token, .. } => {
-                let tenant = token.tenant.as_deref().unwrap_or_default();
-                format!("add token {} for {} {tenant}", token.name, token.role.as_str())
-            }
-            Command::RemoveToken(name) => format!("remove token {name}"),
-            Command::RevokeCertificates { identity, .. } => format!("revoke {identity}"),
-            Command::ChangeJob { job, index, change } => {
-                let task = index.map_or_else(String::new, |index| format!("_{index}"));
-                format!("change job {job}{task}: {}", change.words())
-            }
-            Command::ChangeFiller { filler, edit } => match edit {
-                FillerEdit::Canary(_) => format!("deploy a canary of filler {filler}"),
-                FillerEdit::Promote => format!("promote filler {filler}"),
-                FillerEdit::Rollback => format!("roll back filler {filler}"),
-                FillerEdit::Scale { max, .. } => format!("scale filler {filler} to {max}"),
-            },
-            Command::SetSecret { name, .. } => format!("set secret {name}"),
-            Command::RemoveSecret(name) => format!("remove secret {name}"),
-            Command::Trade(trade) => trade.summary(),
-            Command::EndsTold(number) => format!("ends of jobs are told up to {number}"),
-            Command::Witness(all) => format!("witness {} requests", all.len()),
-        }
     }
 }
 
@@ -278,7 +224,10 @@ mod tests {
         assert!(
             lines[0].contains(r#""who":"operator/eve","from":"192.0.2.7","what":"set queue a""#)
         );
-        assert!(lines[2].contains("refused: name"), "{}", lines[2]);
+        let rejected: AuditLine = serde_json::from_str(&lines[2]).unwrap();
+        let outcome =
+            r#"refused: field {"field":"name","name":"not a name","problem":"invalid_name"}"#;
+        assert_eq!(rejected.outcome, outcome);
         assert_eq!(check(&lines, &anchor), Ok(cluster.audit_head()));
         assert!(check(&lines[1..], &anchor).is_ok(), "from where somebody has kept it");
 

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Allocation, AllocationId, Cluster, FieldError, JobId, JobSpec, Misfit, NodeId, Owner, Place,
-    Queue, QueueId, QueueSpec, rules,
+    Problem, Queue, QueueId, QueueSpec, rules,
 };
 
 /// How many cells one queue may have.
@@ -55,8 +55,10 @@ impl GuaranteedShape {
             rules::range("shapes", all, 1, MAX_CELLS)?;
             let alike = |other: &GuaranteedShape| shape.is_of(other.level, other.nodes);
             if shapes[..at].iter().any(alike) {
-                let problem = format!("names {shape} beside another of the kind");
-                return Err(FieldError::new("shapes", problem, "add them up"));
+                return Err(FieldError::invalid(
+                    "shapes",
+                    Problem::DuplicateShape { shape: *shape },
+                ));
             }
         }
         Ok(())
@@ -172,11 +174,9 @@ impl Cluster {
         }
         let gpus: usize = found.0[&id].iter().map(|cell| self.gpus_in(cell).0).sum();
         match spec.quota.limit_gpus {
-            Some(limit) if limit < gpus as u64 => Err(FieldError::new(
-                "limit_gpus",
-                format!("{limit} is less than the {gpus} GPUs of the guaranteed shapes"),
-                "raise the limit or guarantee fewer shapes",
-            )),
+            Some(limit) if limit < gpus as u64 => {
+                Err(FieldError::invalid("limit_gpus", Problem::LimitBelowShapes { limit, gpus }))
+            }
             _ => Ok(found.0),
         }
     }
@@ -196,17 +196,14 @@ impl Cluster {
 
     fn no_room(&self, id: QueueId, missing: GuaranteedShape) -> FieldError {
         let others = self.queues.values().filter(|queue| queue.id != id);
-        let others = others.filter(|queue| !queue.cells.is_empty()).map(|queue| {
-            let shapes: Vec<String> = queue.spec.shapes.iter().map(ToString::to_string).collect();
-            format!("queue {} is guaranteed {}", queue.spec.name, shapes.join(", "))
-        });
-        let others: Vec<String> = others.take(4).collect();
-        let beside =
-            if others.is_empty() { String::new() } else { format!(": {}", others.join("; ")) };
-        let there = self.derived.index.domains(missing.level).len();
-        let problem =
-            format!("{missing} does not fit; the fabric has {there} of that level{beside}");
-        FieldError::new("shapes", problem, "guarantee less here or there")
+        let others = others.filter(|queue| !queue.cells.is_empty()).take(4);
+        let guaranteed =
+            others.map(|queue| (queue.spec.name.clone(), queue.spec.shapes.clone())).collect();
+        let domains = self.derived.index.domains(missing.level).len();
+        FieldError::invalid(
+            "shapes",
+            Problem::ShapeDoesNotFit { shape: missing, domains, guaranteed },
+        )
     }
 
     /// Moves cells away from nodes that are out of service, unless gangs of the queue run there. Called after a change

@@ -143,8 +143,13 @@ impl Cluster {
 
     /// An empty cluster at the newest version: what a new log gives after its first entry.
     pub fn newest() -> Self {
+        Cluster::at_version(READS_VERSION)
+    }
+
+    /// An empty cluster at the given version.
+    pub fn at_version(version: u32) -> Self {
         let mut cluster = Cluster::new(1);
-        (FIRST_VERSION + 1..=READS_VERSION).for_each(|version| cluster.rise(version));
+        (FIRST_VERSION + 1..=version).for_each(|next| cluster.rise(next));
         cluster
     }
 

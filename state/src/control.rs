@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ArraySpec, Condition, Dependency, FieldError, JobSpec, ParentEnd,
+    ArraySpec, Condition, Dependency, FieldError, JobSpec, ParentEnd, Problem,
     rules::{Problems, range, time},
     spec::MAX_DURATION_MS,
 };
@@ -118,28 +118,24 @@ impl Control {
     pub(crate) fn check(&self, spec: &JobSpec, found: &mut Problems) {
         found.check(self.array.as_ref().map_or(Ok(()), ArraySpec::check));
         if self.after.len() > MAX_PARENTS {
-            let fix = format!("name {MAX_PARENTS} at most, or make an array of them");
-            found.check(Err(FieldError::new("after", "names too many jobs", fix)));
+            found.check(Err(FieldError::invalid(
+                "after",
+                Problem::TooManyDependencies { limit: MAX_PARENTS },
+            )));
         }
         if self.after.iter().filter(|one| one.parent.condition == Condition::Same).count()
             > MAX_PAIRED
         {
-            found.check(Err(FieldError::new(
+            found.check(Err(FieldError::invalid(
                 "after",
-                "has same: too often",
-                format!("write it {MAX_PAIRED} times at most"),
+                Problem::TooManyPairedDependencies { limit: MAX_PAIRED },
             )));
         }
         let Some(Warning { signal, before_ms }) = self.warning else { return };
         found.check(signal.check());
         found.check(time("signal", before_ms, 0, MAX_DURATION_MS));
         if spec.time_limit_ms.is_some_and(|limit_ms| before_ms >= limit_ms) {
-            let fix = "write a time behind @ that is shorter than the time limit";
-            found.check(Err(FieldError::new(
-                "signal",
-                "would come before the job has started",
-                fix,
-            )));
+            found.check(Err(FieldError::invalid("signal", Problem::SignalBeforeStart)));
         }
     }
 
@@ -151,31 +147,5 @@ impl Control {
             _ => 32,
         };
         self.array.as_ref().map_or(0, bits) + self.after.iter().map(parent).sum::<usize>()
-    }
-}
-
-impl JobChange {
-    /// What is done, for the audit and the job's story.
-    pub(crate) fn words(&self) -> String {
-        let Settings { name, queue, priority, time_limit } = match self {
-            JobChange::Cancel => return "cancel".into(),
-            JobChange::Requeue => return "requeue".into(),
-            JobChange::Hold => return "hold".into(),
-            JobChange::Release => return "release".into(),
-            JobChange::Signal(signal) => return format!("signal {}", signal.number),
-            JobChange::Set(settings) => settings,
-        };
-        let limit = time_limit.map(|limit| match limit {
-            NewLimit::To(None) => "no time limit".to_owned(),
-            NewLimit::To(Some(ms)) => format!("time limit {} s", ms / 1_000),
-            NewLimit::More(ms) => format!("time limit +{} s", ms / 1_000),
-        });
-        let parts = [
-            name.as_ref().map(|name| format!("name {name}")),
-            queue.as_ref().map(|queue| format!("queue {queue}")),
-            priority.map(|priority| format!("priority {priority}")),
-            limit,
-        ];
-        format!("set {}", parts.into_iter().flatten().collect::<Vec<_>>().join(", "))
     }
 }

@@ -6,7 +6,7 @@
 use rowen_planted::{Bug, planted};
 use serde::{Deserialize, Serialize};
 
-use crate::{Array, Cluster, FieldError, Job, JobId, JobSpec, JobState, Refusal, Why};
+use crate::{Array, Cluster, FieldError, Job, JobId, JobSpec, JobState, Problem, Refusal, Why};
 
 /// What a parent has to do. An array has to do it with all of its tasks, but one failed task is enough for `NotOk`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -95,15 +95,13 @@ impl Cluster {
             }
             let Some(theirs) = self.paired(one) else { continue };
             let Some(own) = &spec.control.array else {
-                let problem = "same: pairs the tasks of two arrays, and this job is no array";
-                return Err(
-                    FieldError::new("after", problem, "write ok: to wait for all tasks").into()
-                );
+                return Err(FieldError::invalid("after", Problem::PairedJobIsNotArray).into());
             };
             if let Some(index) = own.indexes().find(|index| theirs.spec.position(*index).is_none())
             {
-                let problem = format!("the other array has no task {index}");
-                return Err(FieldError::new("after", problem, "give both the same indexes").into());
+                return Err(
+                    FieldError::invalid("after", Problem::PairedTaskMissing { index }).into()
+                );
             }
         }
         Ok(())

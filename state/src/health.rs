@@ -8,7 +8,7 @@ use imbl::OrdMap;
 use rowen_topology::{FaultyLink, LinkFault};
 use serde::{Deserialize, Serialize};
 
-use crate::{FieldError, codec};
+use crate::{FieldError, Problem, codec};
 
 /// All of a GPU or a link, in thousandths.
 pub const WHOLE_MILLI: u16 = 1_000;
@@ -37,6 +37,7 @@ pub enum Part {
 
 impl std::fmt::Display for Part {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        crate::words::assert_outside_apply();
         match self {
             Part::Gpu { node, gpu } => write!(f, "GPU {gpu} of {node}"),
             Part::Link(FaultyLink::NvLink { node, gpu }) => {
@@ -226,18 +227,30 @@ fn hash(version: u32, part: &Part, health: &Health) -> u128 {
 /// Checks all reports of a command, and returns the first error.
 pub(crate) fn validate(reports: &[PartReport]) -> Result<(), FieldError> {
     if reports.is_empty() || reports.len() > REPORTS {
-        let problem = format!("has {} parts", reports.len());
-        return Err(FieldError::new("parts", problem, format!("send 1 to {REPORTS}")));
+        return Err(FieldError::invalid(
+            "parts",
+            Problem::PartCount { count: reports.len(), limit: REPORTS },
+        ));
     }
     for report in reports {
         if report.left_milli > WHOLE_MILLI {
-            let problem = format!("{} of {} is more than all", report.left_milli, report.part);
-            return Err(FieldError::new("left_milli", problem, "send 0 to 1000"));
+            return Err(FieldError::invalid(
+                "left_milli",
+                Problem::HealthAboveFull {
+                    left_milli: report.left_milli,
+                    part: report.part.clone(),
+                },
+            ));
         }
         let gpu = matches!(report.part, Part::Gpu { .. });
         if gpu && !matches!(report.left_milli, 0 | WHOLE_MILLI) {
-            let problem = format!("{} of {}: a GPU is up or down", report.left_milli, report.part);
-            return Err(FieldError::new("left_milli", problem, "send 0 or 1000"));
+            return Err(FieldError::invalid(
+                "left_milli",
+                Problem::PartialGpuHealth {
+                    left_milli: report.left_milli,
+                    part: report.part.clone(),
+                },
+            ));
         }
     }
     Ok(())

@@ -47,6 +47,7 @@ mod old_words;
 mod pages;
 mod plan;
 mod principal;
+mod problem;
 mod queue;
 mod refusal;
 mod replica;
@@ -108,7 +109,8 @@ pub use ledger::{Class, Meter, UsageKey};
 pub use market::{
     Adjustment, Billed, BillingRecord, Buyer, BuyerSpec, Discount, Fact, Invoice, InvoiceRow,
     JobTime, LEASED_QUEUE, Labels, Lease, LeaseKind, LeasePhase, Ledger, Market, MarketRules,
-    Order, Price, Promise, QUOTE_MS, Ssh, Step, Tariff, Tenure, TenureStage, Trade, Wish, micros,
+    Order, Price, Promise, QUOTE_MS, Ssh, SshEnd, Step, Tariff, Tenure, TenureStage, Trade, Wish,
+    micros,
 };
 pub use meta::{Ends, Meta};
 pub use misfit::{Misfit, Rejected};
@@ -117,6 +119,7 @@ pub use node::{Duty, GpuSlot, Liveness, Node, Share};
 pub use node_capacity::{Beside, End, Evictable, Host, Room, Rooms};
 pub use plan::{Decision, Place, Plan};
 pub use principal::{Principal, Standing, person, user_of};
+pub use problem::Problem;
 pub use queue::{HALF_LIFE_MS, JobOrder, ModelGpus, Queue, QueueSpec, Quota, of_model};
 pub use refusal::{Absent, Code, Counted, NoSale, Refusal};
 pub use replica::Replica;

@@ -16,12 +16,14 @@ pub(crate) use billing::month_end_ms;
 pub use billing::{Billed, BillingRecord, Fact, Ledger};
 pub use gpu_hours::JobTime;
 pub use invoice::{Invoice, InvoiceRow};
-pub use lease::{Labels, Lease, LeasePhase, Order, Ssh, Step, Tenure, TenureStage};
+pub use lease::{Labels, Lease, LeasePhase, Order, Ssh, SshEnd, Step, Tenure, TenureStage};
 pub use price::{Discount, LeaseKind, Price, Tariff, micros};
 pub(crate) use promises::Listed;
 pub use promises::{Promise, Wish};
 
-use crate::{BuyerId, Cluster, FieldError, LeaseId, NodeId, Table, codec, rules, spec::DAY_MS};
+use crate::{
+    BuyerId, Cluster, FieldError, LeaseId, NodeId, Problem, Table, codec, rules, spec::DAY_MS,
+};
 
 /// The queue of jobs that run on the nodes which their tenant has leased. No queue of an operator can have this name.
 pub const LEASED_QUEUE: &str = "@leased";
@@ -70,34 +72,6 @@ pub enum Trade {
         /// Why it is not done for the others.
         error: Option<String>,
     },
-}
-
-impl Trade {
-    /// What it asks for, in the words of the audit.
-    pub(crate) fn summary(&self) -> String {
-        match self {
-            Trade::SetPrice(price) => {
-                let (model, kind) = (&price.model, price.kind.as_str());
-                format!("set the {kind} price of {model} to {} micro-dollars", price.micros)
-            }
-            Trade::SetRules(_) => "set the rules of the market".into(),
-            Trade::SetBuyer(spec) => {
-                format!(
-                    "set buyer {} with {} micro-dollars of credit",
-                    spec.tenant, spec.credit_micros
-                )
-            }
-            Trade::Adjust(Adjustment { tenant, micros, is_payment, .. }) => {
-                let what = if *is_payment { "payment" } else { "correction" };
-                format!("book a {what} of {micros} micro-dollars for {tenant}")
-            }
-            Trade::Buy(order) => format!("lease {} nodes to {}", order.nodes.len(), order.tenant),
-            Trade::Extend { lease, more_ms, .. } => format!("extend lease {lease} by {more_ms} ms"),
-            Trade::End { lease, waive: false } => format!("end lease {lease}"),
-            Trade::End { lease, waive: true } => format!("end lease {lease} and waive the rest"),
-            Trade::Handed { lease, step, .. } => format!("{} of lease {lease}", step.as_str()),
-        }
-    }
 }
 
 /// What an operator sets for all sales. A lease keeps the times that held when it was bought.
@@ -155,7 +129,7 @@ impl MarketRules {
 pub(crate) fn line(field: &str, text: &str, most_bytes: usize) -> Result<(), FieldError> {
     rules::length(field, text.len(), most_bytes)?;
     match text.chars().any(char::is_control) {
-        true => Err(FieldError::new(field, "has a control character", "write one line of text")),
+        true => Err(FieldError::invalid(field, Problem::ControlCharacter)),
         false => Ok(()),
     }
 }

@@ -80,6 +80,7 @@ pub enum Misfit {
 
 impl fmt::Display for Misfit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        crate::words::assert_outside_apply();
         match self {
             Misfit::Unsaid { count } => {
                 write!(f, "{count} were rejected; a cluster of version 2 does not say why")

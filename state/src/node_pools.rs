@@ -4,7 +4,7 @@
 use rowen_planted::{Bug, planted};
 
 use crate::{
-    Cluster, FieldError, JobSpec, LabelRule, NodeId, QueueId,
+    Cluster, FieldError, JobSpec, LabelRule, NodeId, Problem, QueueId,
     rules::{self, Problems},
 };
 
@@ -19,11 +19,9 @@ pub(crate) fn validate(labels: &[LabelRule]) -> Result<(), FieldError> {
     let bytes: usize = labels.iter().map(LabelRule::len_bytes).sum();
     match bytes <= RULES_BYTES {
         true => Ok(()),
-        false => Err(FieldError::new(
-            "labels",
-            format!("have {bytes} bytes"),
-            format!("say it with at most {RULES_BYTES}: give the nodes one label for all of it"),
-        )),
+        false => {
+            Err(FieldError::invalid("labels", Problem::LabelsTooLong { bytes, limit: RULES_BYTES }))
+        }
     }
 }
 

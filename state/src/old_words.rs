@@ -1,16 +1,18 @@
-//! The sentences that clusters of versions 1 and 2 store. These versions keep reasons as texts, which go into the state
-//! hash. So each sentence must stay as the first release (`c771be8`) writes it: if a sentence of today changes, its old
-//! form has to be added here. A test compares them. Version 3 does not store sentences. It only uses this module to
-//! show those that were stored before.
+//! Support for the reasons of cluster versions 1 and 2, which are stored as sentences: converting a reason to a
+//! sentence, comparing sentences, and filtering stored sentences for a tenant.
+//!
+//! Sentences that apply stores come from `legacy/text.rs`. A plan's sentences are written by the leader before the plan
+//! enters the log, so they use the current messages.
 
 use std::sync::Arc;
 
 use jiff::{civil::DateTime, tz::TimeZone};
 
 use crate::{
-    Cluster, Decision, Feature, FieldError, Filler, Job, JobId, Loss, Missing, Note, Plan,
-    PlannedStart, Refusal, Start, Unit, Wait, Why, Wrong,
+    Cluster, Decision, Feature, Filler, Job, JobId, Loss, Missing, Note, Plan, PlannedStart, Start,
+    Wait, Why,
     cluster::clip,
+    legacy::text,
     principal::user_of,
     words::{Asks, Reader, Words},
 };
@@ -33,16 +35,7 @@ impl Cluster {
             return note;
         }
         let job = self.jobs.get(id).expect("the job exists");
-        let words = Words::new(self, Reader::Everything);
-        let told = match &note {
-            Note::Holds { others, why } if in_story && !self.has(Feature::GangPreemption) => {
-                let why = words.why(why, Asks::Job(&job.spec)).sentence;
-                format!("holds GPUs, {others} fillers have notice: {why}")
-            }
-            note if in_story => words.event(Some(job), note).sentence,
-            note => words.note(note, Some(job), false).sentence,
-        };
-        Note::Said(clip(told))
+        Note::Said(clip(text::note(self, job, &note, in_story)))
     }
 
     /// Whether the job's reason already says what `wait` says.
@@ -66,24 +59,12 @@ impl Cluster {
         }
     }
 
-    /// A refusal as the cluster's version stores it.
-    pub(crate) fn refusal_in_words(&self, refusal: Refusal) -> Refusal {
-        if self.has(Feature::StructuredReasons) {
-            return refusal;
-        }
-        let text = match &refusal {
-            Refusal::Field(error) => field_in_words(error),
-            refusal => refusal.to_string(),
-        };
-        Refusal::OldText { kind: refusal.kind(), text }
-    }
-
     /// What a reservation lacks, as the cluster's version stores it.
     pub(crate) fn missing_in_words(&self, missing: Missing) -> Missing {
         if self.has(Feature::StructuredReasons) {
             return missing;
         }
-        Missing::Said(Words::new(self, Reader::Everything).missing(&missing).sentence)
+        Missing::Said(text::missing(self, &missing))
     }
 
     /// A plan as the cluster's version writes it.
@@ -177,22 +158,12 @@ impl Cluster {
 
 /// The message of a lost task. It is empty from version 3 on, because the phase of the task says enough.
 pub(crate) fn lost(version: u32, how: &Loss) -> &str {
-    match how {
-        _ if Feature::StructuredReasons.is_in(version) => "",
-        Loss::NodeLost => "its node was lost",
-        Loss::NodeRestarted => "its node restarted",
-        Loss::Forgotten => "its agent lost it",
-        Loss::Reported(message) => message,
-    }
+    if Feature::StructuredReasons.is_in(version) { "" } else { text::loss(how) }
 }
 
 /// The reason for the fault of a GPU that an agent does not report as healthy. It is empty from version 3 on.
 pub(crate) fn unfit(version: u32) -> String {
-    if Feature::StructuredReasons.is_in(version) {
-        String::new()
-    } else {
-        "its agent found it unfit when it came".into()
-    }
+    if Feature::StructuredReasons.is_in(version) { String::new() } else { text::UNFIT.into() }
 }
 
 /// The reason of a node that a window of the calendar has taken out of service.
@@ -322,24 +293,6 @@ impl Filter<'_> {
         let found = all.find(|reservation| reservation.spec.name == name);
         let queue = found.map(|reservation| reservation.spec.queue.as_deref().unwrap_or_default());
         queue.map_or("-", |queue| self.view.tenant_of_queue(queue).unwrap_or_default())
-    }
-}
-
-/// The error for a value as the first release words it. It gives most times and sizes in their smallest unit. For a
-/// value in a list it names the list, but not the position in it.
-fn field_in_words(FieldError { field, wrong }: &FieldError) -> String {
-    const TIMES: [&str; 5] = ["duration", "every", "keep_empty", "min_run", "expires"];
-    let field = match field.as_str() {
-        "resources.memory" => "resources.memory_mib",
-        field => field.split_once('[').map_or(field, |(list, _)| list),
-    };
-    match wrong {
-        Wrong::Said { problem, fix } => format!("{field}: {problem}; {fix}"),
-        Wrong::Range { value, low, high, unit } => {
-            let unit = if TIMES.contains(&field) { *unit } else { Unit::One };
-            let [value, low, high] = [value, low, high].map(|count| unit.words(*count));
-            format!("{field}: is {value}; choose {low} to {high}")
-        }
     }
 }
 

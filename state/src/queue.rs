@@ -18,8 +18,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Allocation, AllocationId, Cell, Cluster, Feature, FieldError, GpuMask, GuaranteedShape, Job,
-    JobId, JobSpec, JobState, LabelRule, Misfit, NodeId, Owner, Place, QueueId, Table, node_pools,
-    rules, spec::MAX_PRIORITY,
+    JobId, JobSpec, JobState, LabelRule, Misfit, NodeId, Owner, Place, Problem, QueueId, Table,
+    node_pools, rules, spec::MAX_PRIORITY,
 };
 
 /// How many queues there may be.
@@ -157,7 +157,7 @@ impl QueueSpec {
         for (model, quota) in &self.by_model {
             rules::length("by_model", model.len(), 128)?;
             if model.is_empty() {
-                return Err(FieldError::new("by_model", "has no name", "name a GPU model"));
+                return Err(FieldError::invalid("by_model", Problem::EmptyModelName));
             }
             check_quota(&format!("by_model.{model}."), quota)?;
         }
@@ -197,10 +197,9 @@ fn check_quota(field: &str, quota: &Quota) -> Result<(), FieldError> {
     let field = format!("{field}limit_gpus");
     rules::range(&field, limit_gpus, 0, MAX_GPUS)?;
     if limit_gpus < quota.guarantee_gpus {
-        return Err(FieldError::new(
+        return Err(FieldError::invalid(
             &field,
-            format!("{limit_gpus} is less than the guarantee of {}", quota.guarantee_gpus),
-            "raise the limit or lower the guarantee",
+            Problem::LimitBelowGuarantee { limit: limit_gpus, guarantee: quota.guarantee_gpus },
         ));
     }
     Ok(())
@@ -444,16 +443,17 @@ impl Cluster {
             self.queues.values().filter(theirs).map(|queue| queue.spec.name.as_str()).collect();
         match names[..] {
             [name] => Ok(name),
-            [] => Err(FieldError::new(
+            [] => Err(FieldError::invalid(
                 "tenant",
-                format!("{tenant} has no queue"),
-                format!("give it one with `rowen queue set QUEUE --tenant {tenant}`"),
+                Problem::TenantHasNoQueue { tenant: tenant.to_owned() },
             )),
-            _ => Err(FieldError::new(
-                "tenant",
-                format!("{tenant} has {} queues", names.len()),
-                format!("name one of {}, or put them below one", names.join(", ")),
-            )),
+            _ => {
+                let queues = names.iter().map(ToString::to_string).collect();
+                Err(FieldError::invalid(
+                    "tenant",
+                    Problem::AmbiguousQueue { tenant: tenant.to_owned(), queues },
+                ))
+            }
         }
     }
 
@@ -463,16 +463,16 @@ impl Cluster {
         let Some(parent) = &spec.parent else { return Ok(()) };
         let line = self.queue_line(parent);
         let problem = match line.len() {
-            0 => format!("there is no queue {parent}"),
+            0 => Problem::UnknownParent { parent: parent.clone() },
             _ if line.iter().any(|above| above.spec.name == spec.name) => {
-                format!("{parent} is below {}", spec.name)
+                Problem::QueueCycle { parent: parent.clone(), queue: spec.name.clone() }
             }
             depth if depth + self.depth_below(&spec.name) >= DEPTH => {
-                format!("more than {DEPTH} queues would stand above one another")
+                Problem::QueuesTooDeep { limit: DEPTH }
             }
             _ => return Ok(()),
         };
-        Err(FieldError::new("parent", problem, "name a queue that exists and is not below it"))
+        Err(FieldError::invalid("parent", problem))
     }
 
     fn depth_below(&self, name: &str) -> usize {

@@ -9,8 +9,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Barred, Cell, Cluster, FieldError, GuaranteedShape, Missing, NodeId, Owner, Reader,
-    ReservationId, Windows, Words, cell::MAX_CELLS, rules,
+    Barred, Cell, Cluster, FieldError, GuaranteedShape, Missing, NodeId, Owner, Problem,
+    ReservationId, Windows, cell::MAX_CELLS, rules,
 };
 
 /// How many reservations there may be.
@@ -101,17 +101,13 @@ impl ReservationSpec {
         rules::range("start", self.first_ms(), 0, u64::MAX / 4)?;
         rules::length("nodes", self.nodes.len(), MAX_NAMED)?;
         match self.shape {
-            Some(_) if !self.nodes.is_empty() => Err(FieldError::new(
-                "nodes",
-                "are named beside a shape",
-                "name nodes, or ask for a shape",
-            )),
+            Some(_) if !self.nodes.is_empty() => {
+                Err(FieldError::invalid("nodes", Problem::NodesAndShape))
+            }
             Some(shape) => rules::range("shape", shape.count.into(), 1, MAX_CELLS),
-            None if self.nodes.is_empty() => Err(FieldError::new(
-                "shape",
-                "is missing",
-                "ask for one, as in 2xblock:16, or name nodes",
-            )),
+            None if self.nodes.is_empty() => {
+                Err(FieldError::invalid("shape", Problem::NoNodesOrShape))
+            }
             None => Ok(()),
         }
     }
@@ -232,18 +228,16 @@ impl Cluster {
         id: ReservationId,
         spec: &ReservationSpec,
     ) -> Result<Vec<Cell>, FieldError> {
-        let (start_ms, words) = (spec.first_ms(), Words::new(self, Reader::Everything));
+        let start_ms = spec.first_ms();
         if let Some(shape) = spec.shape {
-            return self.seat_shape(id, spec, shape, start_ms, &[]).map_err(|missing| {
-                let fix = "ask for less or for another time, or say that it evicts";
-                FieldError::new("shape", words.missing(&missing).sentence, fix)
+            return self.seat_shape(id, spec, shape, start_ms, &[]).map_err(|cause| {
+                FieldError::invalid("shape", Problem::ShapeUnavailable { cause })
             });
         }
         if let Some(barred) =
             spec.nodes.iter().find_map(|node| self.barred(id, spec, start_ms, *node))
         {
-            let problem = words.barred(&barred).sentence;
-            return Err(FieldError::new("nodes", problem, "choose others, or another time"));
+            return Err(FieldError::invalid("nodes", Problem::NodeUnavailable { cause: barred }));
         }
         let (level, size) = (rowen_topology::Level::Site, Some(spec.nodes.len() as u32));
         Ok(vec![Cell { level, size, nodes: spec.nodes.clone() }])

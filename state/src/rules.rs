@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeMap, fmt};
 
-use crate::Feature;
+use crate::{Feature, Problem, words};
 use serde::{Deserialize, Serialize};
 
 /// The longest name, in bytes: that of a DNS label.
@@ -38,13 +38,15 @@ pub enum Wrong {
         /// What the number counts.
         unit: Unit,
     },
-    /// Something else is wrong.
+    /// Free text, for errors that are found outside apply. Cluster version 3 also stores every [`Problem`] this way.
     Said {
         /// What is wrong.
         problem: String,
         /// What to do about it.
         fix: String,
     },
+    /// The value breaks a rule of the state.
+    Invalid(Box<Problem>),
 }
 
 /// What a number counts.
@@ -61,8 +63,14 @@ pub enum Unit {
 }
 
 impl FieldError {
-    /// An error in `field`.
+    /// An error that apply can return.
+    pub fn invalid(field: &str, problem: Problem) -> Self {
+        FieldError { field: field.into(), wrong: Wrong::Invalid(Box::new(problem)) }
+    }
+
+    /// An error with free text. Apply must use [`FieldError::invalid`], because its errors are hashed.
     pub fn new(field: &str, problem: impl Into<String>, fix: impl Into<String>) -> Self {
+        words::assert_outside_apply();
         let wrong = Wrong::Said { problem: problem.into(), fix: fix.into() };
         FieldError { field: field.into(), wrong }
     }
@@ -87,6 +95,7 @@ impl Wrong {
         match self {
             Wrong::Range { value, unit, .. } => format!("is {}", unit.words(*value)),
             Wrong::Said { problem, .. } => problem.clone(),
+            Wrong::Invalid(problem) => words::problem::describe(problem, None).0,
         }
     }
 
@@ -100,6 +109,7 @@ impl Wrong {
                 format!("choose {} to {}", unit.words(*low), unit.words(*high))
             }
             Wrong::Said { fix, .. } => fix.clone(),
+            Wrong::Invalid(problem) => words::problem::describe(problem, None).1,
         }
     }
 }
@@ -112,7 +122,8 @@ impl fmt::Display for Wrong {
 
 impl Unit {
     /// A number with this unit, as people write it.
-    pub(crate) fn words(self, count: u64) -> String {
+    fn words(self, count: u64) -> String {
+        words::assert_outside_apply();
         let times = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1_000, "s")];
         let sizes = [(1 << 20, "TiB"), (1 << 10, "GiB")];
         let (units, smallest): (&[(u64, &str)], &str) = match self {
@@ -163,11 +174,11 @@ pub(crate) fn name(field: &str, name: &str) -> Result<(), FieldError> {
         return Ok(());
     }
     length(field, name.len(), NAME_BYTES)?;
-    Err(FieldError::new(
-        field,
-        if name.is_empty() { "is missing".into() } else { format!("{name:?} is not a name") },
-        "use 1 to 63 lower-case letters, digits, '.', '_' or '-', with a letter or digit at both ends",
-    ))
+    let problem = match name {
+        "" => Problem::MissingName,
+        name => Problem::InvalidName { name: name.to_owned() },
+    };
+    Err(FieldError::invalid(field, problem))
 }
 
 /// Checks the name of a job, which is for people: a model's name with capitals, or one with the time in it.
@@ -184,10 +195,11 @@ pub(crate) fn label(field: &str, text: &str, version: u32) -> Result<(), FieldEr
         return Ok(());
     }
     length(field, text.len(), NAME_BYTES)?;
-    let problem =
-        if text.is_empty() { "is missing".into() } else { format!("{text:?} is not a name") };
-    let fix = "use 1 to 63 letters, digits and . _ - : + = @, with a letter or digit at both ends";
-    Err(FieldError::new(field, problem, fix))
+    let problem = match text {
+        "" => Problem::MissingJobName,
+        name => Problem::InvalidJobName { name: name.to_owned() },
+    };
+    Err(FieldError::invalid(field, problem))
 }
 
 pub(crate) fn range(field: &str, value: u64, low: u64, high: u64) -> Result<(), FieldError> {
@@ -217,7 +229,7 @@ pub(crate) fn length(field: &str, bytes: usize, high: usize) -> Result<(), Field
     if bytes <= high {
         return Ok(());
     }
-    Err(FieldError::new(field, format!("has {bytes} bytes"), format!("use at most {high}")))
+    Err(FieldError::invalid(field, Problem::TooLong { bytes, limit: high }))
 }
 
 /// How many bytes a command and its environment have together.
@@ -234,40 +246,36 @@ pub(crate) fn process(
     version: u32,
     found: &mut Problems,
 ) {
-    let fail = |field: &str, problem: String, fix: &str| Err(FieldError::new(field, problem, fix));
+    let fail = |field: &str, problem| Err(FieldError::invalid(field, problem));
     if command.is_some_and(|command| command.first().is_none_or(String::is_empty)) {
-        found.check(fail("command", "is empty".to_owned(), "name the program to run"));
+        found.check(fail("command", Problem::EmptyCommand));
     }
     let command = command.unwrap_or_default();
     let bytes = text_bytes(command, env);
     if bytes > MAX_TEXT_BYTES {
-        let fix = format!("stay below {MAX_TEXT_BYTES}: put long scripts in a file");
-        found.check(fail("command", format!("with env it is {bytes} bytes"), &fix));
+        found.check(fail("command", Problem::CommandTooLong { bytes, limit: MAX_TEXT_BYTES }));
     }
     if command.iter().any(|word| word.contains('\0')) {
-        found.check(fail("command", "holds a NUL byte".to_owned(), "remove it"));
+        found.check(fail("command", Problem::NulByte));
     }
     if env.len() > MAX_ENV {
-        let fix = format!("use at most {MAX_ENV}");
-        found.check(fail("env", format!("has {} variables", env.len()), &fix));
+        found.check(fail("env", Problem::TooManyVariables { count: env.len(), limit: MAX_ENV }));
     }
     for (key, value) in env {
         if key.is_empty() || key.contains(['=', '\0']) || value.contains('\0') {
-            let problem = format!("{key:?} cannot be set");
-            found.check(fail("env", problem, "use a name without '=' or NUL"));
+            found.check(fail("env", Problem::InvalidVariable { name: key.to_owned() }));
         }
     }
     let Some(working_dir) = working_dir else { return };
     found.check(length("working_dir", working_dir.len(), MAX_PATH_BYTES));
     if working_dir.contains('\0') {
-        found.check(fail("working_dir", "holds a NUL byte".to_owned(), "remove it"));
+        found.check(fail("working_dir", Problem::NulByte));
     }
     // The home of the user as whom the task runs is known on its node.
     let is_home = Feature::HomeDirectory.is_in(version)
         && (working_dir == "~" || working_dir.starts_with("~/"));
     if !working_dir.starts_with('/') && !is_home {
-        let problem = format!("{working_dir:?} is relative");
-        found.check(fail("working_dir", problem, "give an absolute path"));
+        found.check(fail("working_dir", Problem::RelativePath { path: working_dir.to_owned() }));
     }
 }
 

@@ -11,7 +11,7 @@ use serde_reflection::{
 };
 
 use crate::{
-    feature::{READS_VERSION, RELEASED_VERSION},
+    feature::{Feature, READS_VERSION, RELEASED_VERSION},
     legacy::{v1, v2},
     since::in_version,
     snapshot::Snapshot,
@@ -42,14 +42,17 @@ fn schema(version: u32) -> Registry {
         }
         _ => {
             trace!(tracer, self: Snapshot);
-            trace!(tracer, rowen_topology: FaultyLink Level);
+            trace!(tracer, rowen_topology: FabricProblem FaultyLink Level);
             trace!(tracer, crate:
                 Entry JobEvent FillerEvent AttemptNodes Absent Barred Billed Choice Class Code Command Condition
                 Counted Decision Duty Fact FillerEdit FillerState Happened HeldBy JobChange JobOrder JobState LabelTest
                 Lack LeaseKind LeasePhase Liveness Loss Misfit Missing Moment NewLimit NoSale Note Out Owner Packing
-                ParentEnd Part Phase Refusal Reply Role Seer Stage Standing Start Step StopReason Taken TaskPhase
+                ParentEnd Part Phase Problem Refusal Reply Role Seer Stage Standing Start Step StopReason Taken TaskPhase
                 TenureStage Text Trade Unit Why Wrong
             );
+            if Feature::ErrorCodes.is_in(version) {
+                trace!(tracer, crate: SshEnd);
+            }
             tracer.trace_simple_type::<Result<crate::Reply, crate::Refusal>>().expect("answers");
         }
     });
@@ -96,16 +99,21 @@ fn json(registry: &Registry) -> String {
     format!("{{\n{}\n}}\n", registry.iter().map(line).collect::<Vec<_>>().join(",\n"))
 }
 
+/// Reads a golden file. With `UPDATE_GOLDEN=1`, a missing file is first written with `current`.
+pub(crate) fn golden(name: &str, current: &str) -> String {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(name);
+    if !path.exists() && std::env::var_os("UPDATE_GOLDEN").is_some() {
+        fs::write(&path, current).unwrap();
+    }
+    fs::read_to_string(&path).expect("UPDATE_GOLDEN=1 writes a missing golden file")
+}
+
 #[test]
 fn released_versions_keep_their_schemas() {
     for version in 1..=RELEASED_VERSION {
         let current = schema(version);
-        let name = format!("tests/golden/schema.v{version}");
-        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(&name);
-        if !path.exists() && std::env::var_os("UPDATE_GOLDEN").is_some() {
-            fs::write(&path, json(&current)).unwrap();
-        }
-        let text = fs::read_to_string(&path).expect("UPDATE_GOLDEN=1 writes a missing schema");
+        let name = format!("schema.v{version}");
+        let text = golden(&name, &json(&current));
         let changed = changes(&serde_json::from_str(&text).unwrap(), &current);
         assert!(
             changed.is_empty(),

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Cluster, FieldError, Principal, Standing,
+    Cluster, FieldError, Principal, Problem, Standing,
     rules::{Problems, length, range},
 };
 
@@ -63,8 +63,7 @@ pub fn check_secret_name(field: &str, name: &str) -> Result<(), FieldError> {
     length(field, name.len(), 63)?;
     let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
     if name.is_empty() || !name.chars().all(fits) {
-        let problem = "is no name of a secret"; // the text is left out: it may be the value, typed by mistake
-        return Err(FieldError::new(field, problem, "use letters, digits, '.', '_' or '-'"));
+        return Err(FieldError::invalid(field, Problem::InvalidSecretName));
     }
     Ok(())
 }
@@ -84,18 +83,10 @@ impl SecretRefs {
             found.check(length("env", variable.len(), 255));
             found.check(check_secret_name(&field, name));
             if variable.is_empty() || variable.contains(['=', '\0']) {
-                found.check(Err(FieldError::new(
-                    &field,
-                    "cannot be set",
-                    "use a name without '='",
-                )));
+                found.check(Err(FieldError::invalid(&field, Problem::InvalidSecretVariable)));
             }
             if env.contains_key(variable) {
-                found.check(Err(FieldError::new(
-                    &field,
-                    "has a value and a secret",
-                    "leave out one",
-                )));
+                found.check(Err(FieldError::invalid(&field, Problem::ValueAndSecret)));
             }
         }
     }

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use crate::{
-    FieldError, LabelRule, SecretRefs,
+    FieldError, LabelRule, Problem, SecretRefs,
     rules::{Problems, length, name, range, time},
     spec::{DAY_MS, MAX_PATH_BYTES},
 };
@@ -98,35 +98,24 @@ impl CachedFile {
     }
 
     fn check(&self, field: &str, earlier: &[CachedFile]) -> Result<(), FieldError> {
-        let fail = |key: &str, problem: String, fix: &str| {
-            Err(FieldError::new(&format!("{field}.{key}"), problem, fix))
-        };
+        let fail =
+            |key: &str, problem| Err(FieldError::invalid(&format!("{field}.{key}"), problem));
         length(&format!("{field}.from"), self.from.len(), MAX_PATH_BYTES)?;
         if !["/", "http://", "https://"].iter().any(|start| self.from.starts_with(start)) {
-            let fix = "write a URL with http:// or https://, or a whole path";
-            return fail("from", format!("{:?} cannot be fetched", self.from), fix);
+            return fail("from", Problem::InvalidSource { source: self.from.clone() });
         }
         length(&format!("{field}.name"), self.name.len(), 255)?;
         if self.name.contains('\0')
             || self.name.split('/').any(|part| ["", ".", ".."].contains(&part))
         {
-            let fix = "write one like model.gguf; of a folder, name each file";
-            return fail("name", format!("{:?} is no name of a file", self.name), fix);
+            return fail("name", Problem::InvalidFileName { name: self.name.clone() });
         }
         if earlier.iter().any(|other| other.name == self.name) {
-            return fail(
-                "name",
-                format!("two files are called {}", self.name),
-                "give each its own",
-            );
+            return fail("name", Problem::DuplicateFileName { name: self.name.clone() });
         }
         let is_digit = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
         if self.sha256.as_ref().is_some_and(|hex| hex.len() != 64 || !hex.bytes().all(is_digit)) {
-            return fail(
-                "sha256",
-                "is no SHA-256".into(),
-                "write the 64 digits that sha256sum prints",
-            );
+            return fail("sha256", Problem::InvalidChecksum);
         }
         Ok(())
     }

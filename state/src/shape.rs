@@ -10,7 +10,7 @@ use rowen_topology::Level;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    FieldError, JobSpec,
+    FieldError, JobSpec, Problem,
     rules::{Problems, length, range, time},
     spec::{MAX_DURATION_MS, MAX_GPUS, MAX_MODEL_BYTES},
 };
@@ -151,26 +151,23 @@ impl NodeFilter {
     }
 
     fn check(&self, spec: &JobSpec, found: &mut Problems) {
-        let fail = |field: &str, problem: String, fix: &str| {
-            Err(FieldError::new(&format!("nodes.{field}"), problem, fix))
-        };
+        let fail =
+            |field: &str, problem| Err(FieldError::invalid(&format!("nodes.{field}"), problem));
         if !self.gpu_models.is_empty() && spec.resources.gpu_model.is_some() {
-            let problem = "stands beside resources.gpu_model".to_owned();
-            found.check(fail("gpu_models", problem, "keep one of them"));
+            found.check(fail("gpu_models", Problem::ModelAndModels));
         }
         if self.gpu_models.len() > MAX_MODELS {
-            let problem = format!("are {}", self.gpu_models.len());
-            found.check(fail("gpu_models", problem, "name at most 16"));
+            found
+                .check(fail("gpu_models", Problem::TooManyModels { count: self.gpu_models.len() }));
         }
         for model in &self.gpu_models {
             if model.is_empty() {
-                found.check(fail("gpu_models", "holds an empty name".to_owned(), "remove it"));
+                found.check(fail("gpu_models", Problem::EmptyModelInList));
             }
             found.check(length("nodes.gpu_models", model.len(), MAX_MODEL_BYTES));
         }
         if let Some(level) = self.exclusive.filter(|level| *level < Level::Nvlink) {
-            let problem = format!("would keep a whole {level} for one gang");
-            found.check(fail("exclusive", problem, "choose node or nvlink"));
+            found.check(fail("exclusive", Problem::ExclusiveLevelTooCoarse { level }));
         }
         LabelRule::check_all("nodes.labels", &self.labels, found);
         LabelRule::check_all("nodes.preferred", &self.preferred, found);
@@ -189,8 +186,10 @@ impl LabelRule {
 
     pub(crate) fn check_all(field: &str, rules: &[LabelRule], found: &mut Problems) {
         if rules.len() > MAX_RULES {
-            let problem = format!("are {}", rules.len());
-            found.check(Err(FieldError::new(field, problem, "write at most 16")));
+            found.check(Err(FieldError::invalid(
+                field,
+                Problem::TooManyRules { count: rules.len() },
+            )));
         }
         for (at, rule) in rules.iter().enumerate() {
             found.check(rule.check().map_err(|error| error.inside(&format!("{field}[{at}]"))));
@@ -198,15 +197,14 @@ impl LabelRule {
     }
 
     fn check(&self) -> Result<(), FieldError> {
-        let fail = |problem: String, fix: &str| Err(FieldError::new("", problem, fix));
+        let fail = |problem| Err(FieldError::invalid("", problem));
         if self.key.is_empty() {
-            return fail("a rule names no key".to_owned(), "name the label it is about");
+            return fail(Problem::RuleWithoutKey);
         }
         length("", self.key.len(), LABEL_BYTES)?;
         let (LabelTest::In(values) | LabelTest::NotIn(values)) = &self.test else { return Ok(()) };
         if values.is_empty() || values.len() > MAX_VALUES {
-            let problem = format!("{} has {} values", self.key, values.len());
-            return fail(problem, "name 1 to 64");
+            return fail(Problem::RuleValueCount { key: self.key.clone(), count: values.len() });
         }
         let longest = values.iter().map(String::len).max().unwrap_or(0);
         length("", longest, LABEL_BYTES)
@@ -236,10 +234,9 @@ impl Shape {
         self.check_spread(spec, found);
         let prefers = spec.preferred.is_some() || self.groups.iter().any(|group| group.preferred);
         if self.locality_wait_ms.is_some() && !prefers {
-            found.check(Err(FieldError::new(
+            found.check(Err(FieldError::invalid(
                 "topology.locality_wait",
-                "waits for nothing",
-                "add topology.preferred, or a preferred group",
+                Problem::LocalityWaitWithoutPreference,
             )));
         }
         let at_most =
@@ -247,11 +244,7 @@ impl Shape {
         found.check(at_most("topology.locality_wait", self.locality_wait_ms));
         self.nodes.check(spec, found);
         if self.grow_after_ms.is_some() && self.min_workers.is_none() {
-            found.check(Err(FieldError::new(
-                "grow_after",
-                "stands without min_workers",
-                "add min_workers, or leave it out",
-            )));
+            found.check(Err(FieldError::invalid("grow_after", Problem::GrowthWithoutMinimum)));
         }
         found.check(at_most("grow_after", self.grow_after_ms));
         found.check(range("nodes.spares", self.spares.into(), 0, MAX_SPARES));
@@ -263,8 +256,10 @@ impl Shape {
 
     fn check_groups(&self, spec: &JobSpec, found: &mut Problems) {
         if self.groups.len() > Level::ALL.len() {
-            let problem = format!("are {} deep", self.groups.len());
-            found.check(Err(FieldError::new("topology.groups", problem, "use each level once")));
+            found.check(Err(FieldError::invalid(
+                "topology.groups",
+                Problem::TooManyGroups { count: self.groups.len() },
+            )));
         }
         let (mut outer, mut above) = (spec.workers, None);
         for (at, group) in self.groups.iter().enumerate() {
@@ -289,19 +284,16 @@ impl Group {
         let Group { workers, level, .. } = *self;
         range("workers", workers.into(), 1, spec.workers.into())?;
         divides("workers", workers, outer)?;
-        let fail = |problem: String, fix: &str| Err(FieldError::new("level", problem, fix));
+        let fail = |problem| Err(FieldError::invalid("level", problem));
         if spec.required.is_some_and(|required| level < required) {
-            let problem = format!("{level} is coarser than the required level");
-            return fail(problem, "the gang is inside one such domain already");
+            return fail(Problem::GroupCoarserThanRequired { level });
         }
         if above.is_some_and(|above| level <= above) {
-            let problem = format!("{level} stands inside a level as fine");
-            return fail(problem, "list them outer to inner, each level finer");
+            return fail(Problem::GroupsOutOfOrder { level });
         }
         if level == Level::Node && workers.saturating_mul(spec.resources.place_gpus()) > MAX_GPUS {
             let gpus = spec.resources.gpus;
-            let problem = format!("{workers} workers of {gpus} GPUs cannot share one node");
-            return fail(problem, "choose nvlink or a coarser level");
+            return fail(Problem::GroupExceedsNode { workers, gpus });
         }
         Ok(())
     }
@@ -312,21 +304,21 @@ impl Spread {
     fn check(&self, spec: &JobSpec, groups: &[Group], others: &[Spread]) -> Result<(), FieldError> {
         let Spread { workers, level } = *self;
         range("workers", workers.into(), 1, spec.workers.into())?;
-        let fail =
-            |field: &str, problem: String, fix: &str| Err(FieldError::new(field, problem, fix));
+        let fail = |field: &str, problem| Err(FieldError::invalid(field, problem));
         if others.iter().any(|other| other.level == level) {
-            return fail("level", format!("says twice how many go in one {level}"), "keep one");
+            return fail("level", Problem::DuplicateSpread { level });
         }
         let group = groups.iter().find(|group| group.level >= level);
         if let Some(group) = group.filter(|group| group.workers > workers) {
-            let problem = format!("{workers} in one {level} splits groups of {}", group.workers);
-            return fail("workers", problem, "allow whole groups");
+            return fail(
+                "workers",
+                Problem::SpreadSplitsGroup { workers, level, group: group.workers },
+            );
         }
         // A gang never spans sites.
         let together = spec.required.max(spec.preferred).unwrap_or(Level::Site);
         if together >= level && workers < spec.workers {
-            let problem = format!("{workers} in one {level} cannot be all inside one");
-            return fail("level", problem, "ask for a coarser level");
+            return fail("level", Problem::SpreadInsideOneDomain { workers, level });
         }
         Ok(())
     }
@@ -336,6 +328,5 @@ fn divides(field: &str, part: u32, whole: u32) -> Result<(), FieldError> {
     if whole.is_multiple_of(part) {
         return Ok(());
     }
-    let problem = format!("{whole} workers are not whole groups of {part}");
-    Err(FieldError::new(field, problem, format!("choose a number that {part} divides")))
+    Err(FieldError::invalid(field, Problem::UnevenGroups { workers: whole, group: part }))
 }

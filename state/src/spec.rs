@@ -6,7 +6,7 @@ use rowen_topology::Level;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Control, Feature, FieldError, LabelRule, NodeFilter, SecretRefs, Serving, Shape, Text,
+    Control, Feature, FieldError, LabelRule, NodeFilter, Problem, SecretRefs, Serving, Shape, Text,
     WHOLE_MILLI,
     rules::{Problems, Unit, bounds, first, label, length, name, process, range, text_bytes, time},
     texts::TEXT_BYTES,
@@ -73,18 +73,16 @@ impl Resources {
 
     fn check(&self, least_gpus: u64, found: &mut Problems) {
         if self.preemptible && !self.is_cpu_only() {
-            let fix = "leave it out; queues say which jobs give up their GPUs";
-            found.check(Err(FieldError::new("preemptible", "is for jobs without GPUs", fix)));
+            found.check(Err(FieldError::invalid("preemptible", Problem::PreemptibleWithGpus)));
         }
         match self.gpu_milli {
             Some(milli) => {
                 let most = u64::from(WHOLE_MILLI) - 1;
                 found.check(range("resources.gpu_milli", milli.into(), 1, most));
                 if self.gpus > 0 {
-                    found.check(Err(FieldError::new(
+                    found.check(Err(FieldError::invalid(
                         "resources.gpu_milli",
-                        format!("stands beside {} whole GPUs", self.gpus),
-                        "leave out gpus for a share of one, or gpu_milli for whole ones",
+                        Problem::FractionAndWholeGpus { gpus: self.gpus },
                     )));
                 }
             }
@@ -93,8 +91,7 @@ impl Resources {
             }
         }
         if self.gpu_model.as_deref() == Some("") {
-            let fix = "leave it out for any model";
-            found.check(Err(FieldError::new("resources.gpu_model", "is empty", fix)));
+            found.check(Err(FieldError::invalid("resources.gpu_model", Problem::EmptyGpuModel)));
         }
         let model_bytes = self.gpu_model.as_ref().map_or(0, String::len);
         found.check(length("resources.gpu_model", model_bytes, MAX_MODEL_BYTES));
@@ -130,8 +127,7 @@ impl RunOptions {
             let Some(text) = text else { continue };
             found.check(length(field, text.len(), MAX_PATH_BYTES));
             if text.is_empty() || text.contains('\0') {
-                let fix = "leave it out, or write a name";
-                found.check(Err(FieldError::new(field, "is empty or holds a NUL byte", fix)));
+                found.check(Err(FieldError::invalid(field, Problem::EmptyOrNul)));
             }
         }
         for (field, text) in [("script", &self.script), ("environment", &self.environment)] {
@@ -141,11 +137,7 @@ impl RunOptions {
         if let Some(Text::Whole(script)) = &self.script
             && (script.is_empty() || script.contains('\0'))
         {
-            found.check(Err(FieldError::new(
-                "script",
-                "is no text",
-                "submit a script in a shell's language",
-            )));
+            found.check(Err(FieldError::invalid("script", Problem::BinaryScript)));
         }
     }
 }
@@ -231,8 +223,7 @@ impl JobSpec {
         } else if self.shape.spares > 0
             || self.shape.nodes.exclusive.is_some_and(|level| level != Level::Node)
         {
-            let problem = "has no spare nodes, and no NVLink domains for one job alone";
-            found.check(Err(FieldError::new("queue", problem, "leave these out on leased nodes")));
+            found.check(Err(FieldError::invalid("queue", Problem::UnsupportedOnLease)));
         }
         found.check(range("priority", self.priority.into(), 0, MAX_PRIORITY.into()));
         found.check(range("workers", self.workers.into(), 1, MAX_WORKERS.into()));
@@ -260,18 +251,16 @@ impl JobSpec {
         if let (Some(required), Some(preferred)) = (self.required, self.preferred)
             && preferred < required
         {
-            return Err(FieldError::new(
+            return Err(FieldError::invalid(
                 "topology.preferred",
-                format!("{preferred} is coarser than the required level {required}"),
-                format!("choose {required} or a finer level"),
+                Problem::PreferredCoarserThanRequired { preferred, required },
             ));
         }
         let (workers, gpus) = (self.workers, self.resources.gpus);
         if self.required == Some(Level::Node) && workers.saturating_mul(gpus) > MAX_GPUS {
-            return Err(FieldError::new(
+            return Err(FieldError::invalid(
                 "topology.required",
-                format!("{workers} workers of {gpus} GPUs cannot share one node"),
-                "require a coarser level",
+                Problem::JobExceedsNode { workers, gpus },
             ));
         }
         Ok(())
@@ -318,16 +307,11 @@ impl JobSpec {
             ("nodes.spares", shape.spares > 0),
         ] {
             if is_given {
-                found.check(Err(FieldError::new(
-                    field,
-                    "is for jobs with GPUs",
-                    "leave it out, or ask for GPUs",
-                )));
+                found.check(Err(FieldError::invalid(field, Problem::NeedsGpus)));
             }
         }
         if self.resources.preemptible && self.workers > 1 {
-            let fix = "ask for one worker, or submit an array";
-            found.check(Err(FieldError::new("preemptible", "is for jobs of one worker", fix)));
+            found.check(Err(FieldError::invalid("preemptible", Problem::PreemptibleGang)));
         }
     }
 
@@ -338,25 +322,16 @@ impl JobSpec {
             return Ok(());
         }
         if self.workers > 1 {
-            return Err(FieldError::new(
+            return Err(FieldError::invalid(
                 "resources.gpu_milli",
-                format!("is asked for by {} workers", self.workers),
-                "ask for one worker, or for whole GPUs",
+                Problem::FractionForGang { workers: self.workers },
             ));
         }
         if self.shape.nodes.exclusive.is_some() {
-            return Err(FieldError::new(
-                "resources.gpu_milli",
-                "is a share, and nodes.exclusive wants nobody beside it",
-                "leave out one of them",
-            ));
+            return Err(FieldError::invalid("resources.gpu_milli", Problem::FractionWithExclusive));
         }
         if self.shape.spares > 0 {
-            return Err(FieldError::new(
-                "resources.gpu_milli",
-                "is a share, and nodes.spares keeps whole nodes for it",
-                "leave out one of them",
-            ));
+            return Err(FieldError::invalid("resources.gpu_milli", Problem::FractionWithSpares));
         }
         Ok(())
     }
@@ -471,7 +446,7 @@ impl FillerSpec {
         found.check(name("name", &self.name));
         found.check(name("tenant", &self.tenant));
         if self.model.len() > 256 {
-            found.check(Err(FieldError::new("model", "is longer than 256 bytes", "shorten it")));
+            found.check(Err(FieldError::invalid("model", Problem::ModelNameTooLong)));
         }
         self.resources.check(1, &mut found);
         found.check(range("instances.max", self.max_instances.into(), 1, MAX_INSTANCES.into()));
@@ -489,7 +464,7 @@ impl FillerSpec {
             found.check(time("readiness.period", probe.period_ms, 10, 600_000));
             let path = probe.http_path.as_deref().unwrap_or("/");
             if !path.starts_with('/') {
-                let error = FieldError::new("readiness.http", "is not a path", "begin it with /");
+                let error = FieldError::invalid("readiness.http", Problem::RelativeProbePath);
                 found.check(Err(error));
             }
             let words = probe.exec.iter().chain(&probe.http_path);

@@ -7,7 +7,7 @@ use rowen_planted::{Bug, planted};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::{Cluster, Feature, FieldError, JobId, JobSpec, codec::Row};
+use crate::{Cluster, Feature, FieldError, JobId, JobSpec, Problem, codec::Row};
 
 /// A single text is no longer than this.
 pub(crate) const TEXT_BYTES: usize = 1 << 20;
@@ -77,11 +77,7 @@ impl Cluster {
             match text {
                 // Only the state itself refers to texts: they may be those of another job.
                 Text::Stored(_) => {
-                    return Err(FieldError::new(
-                        "script",
-                        "is no text",
-                        "submit the script itself",
-                    ));
+                    return Err(FieldError::invalid("script", Problem::StoredScript));
                 }
                 Text::Whole(text) if !self.texts.contains(TextId::of(&spec.tenant, text)) => {
                     new += text.len() as u64;
@@ -93,16 +89,14 @@ impl Cluster {
         if new == 0 || has + new <= TENANT_BYTES {
             return Ok(());
         }
-        let problem = format!(
-            "of all jobs of {} that wait or run would have {} MiB",
-            spec.tenant,
-            (has + new) >> 20
-        );
-        let fix = format!(
-            "stay below {} MiB: let jobs share a script, or name its file in the command",
-            TENANT_BYTES >> 20
-        );
-        Err(FieldError::new("script", problem, fix))
+        Err(FieldError::invalid(
+            "script",
+            Problem::ScriptQuota {
+                tenant: spec.tenant.clone(),
+                needed_mib: (has + new) >> 20,
+                limit_mib: TENANT_BYTES >> 20,
+            },
+        ))
     }
 
     /// Puts the texts of a new job beside it.
@@ -222,7 +216,7 @@ mod tests {
         submit(&mut cluster, job("lab", &long(10)));
         submit(&mut cluster, job("other", &long(99)));
         let refused = apply(&mut cluster, Command::SubmitJob(job("lab", &long(99))));
-        let refused = format!("{:?}", refused.answer);
-        assert!(refused.contains("stay below 64 MiB"), "{refused}");
+        let problem = Problem::ScriptQuota { tenant: "lab".into(), needed_mib: 65, limit_mib: 64 };
+        assert_eq!(refused.answer, Some(Err(FieldError::invalid("script", problem).into())));
     }
 }

@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::FieldError;
+use crate::{FieldError, Problem};
 
 /// The longest node lease that any cluster grants.
 pub const MAX_NODE_LEASE_MS: u64 = 3_600_000;
@@ -40,25 +40,24 @@ pub struct InForce {
 impl Timing {
     /// Checks all values, and returns the first error.
     pub fn validate(&self) -> Result<(), FieldError> {
-        let error = |field: &str, value: u64, fix: String| {
-            Err(FieldError::new(&format!("timing.{field}"), format!("is {value}"), fix))
-        };
+        let error =
+            |field: &str, problem| Err(FieldError::invalid(&format!("timing.{field}"), problem));
         if self.node_lease_ms > MAX_NODE_LEASE_MS {
-            let fix = format!("choose at most {MAX_NODE_LEASE_MS}");
-            return error("node_lease_ms", self.node_lease_ms, fix);
+            let (value, limit) = (self.node_lease_ms, MAX_NODE_LEASE_MS);
+            return error("node_lease_ms", Problem::TimingTooHigh { value, limit });
         }
         let most_ms = self.node_lease_ms / HEARTBEATS_A_LEASE;
         if !(1..=most_ms).contains(&self.heartbeat_ms) {
-            let lease_ms = self.node_lease_ms;
-            let fix = format!("choose 1 to a third of node_lease_ms ({lease_ms})");
-            return error("heartbeat_ms", self.heartbeat_ms, fix);
+            let (value, node_lease_ms) = (self.heartbeat_ms, self.node_lease_ms);
+            return error("heartbeat_ms", Problem::InvalidHeartbeat { value, node_lease_ms });
         }
         if !KILL_MS.contains(&self.kill_ms) {
-            let fix = format!("choose {} to {}", KILL_MS.start(), KILL_MS.end());
-            return error("kill_ms", self.kill_ms, fix);
+            let (value, low, high) = (self.kill_ms, *KILL_MS.start(), *KILL_MS.end());
+            return error("kill_ms", Problem::TimingOutOfRange { value, low, high });
         }
         if self.drift_ppm > MAX_DRIFT_PPM {
-            return error("drift_ppm", self.drift_ppm, format!("choose at most {MAX_DRIFT_PPM}"));
+            let (value, limit) = (self.drift_ppm, MAX_DRIFT_PPM);
+            return error("drift_ppm", Problem::TimingTooHigh { value, limit });
         }
         Ok(())
     }

@@ -4,11 +4,14 @@
 mod control;
 mod explained;
 mod filler;
+mod guard;
 mod needs;
+pub(crate) mod problem;
 mod refusal;
 mod reservation;
 mod why;
 
+pub(crate) use guard::{NoMessages, assert_outside_apply};
 pub use needs::Asks;
 
 use std::fmt;
@@ -17,7 +20,7 @@ use rowen_topology::Level;
 
 use crate::{
     Cluster, DomainOf, Job, JobId, Node, NodeId, Note, QueueId, ReservationId, ReservationSpec,
-    old_words,
+    Ssh, SshEnd, old_words,
 };
 
 /// Who reads a sentence.
@@ -176,6 +179,7 @@ pub struct Words<'a> {
 impl<'a> Words<'a> {
     /// Sentences about the state `view`, for `reader`.
     pub fn new(view: &'a Cluster, reader: Reader<'a>) -> Self {
+        assert_outside_apply();
         Words { view, reader }
     }
 
@@ -218,7 +222,7 @@ impl<'a> Words<'a> {
             Note::Submitted => return needs::submitted(asks),
             Note::MayStart => return say!("may_start", "may start from now on"),
             Note::Changed { by, change } => {
-                let change = change.words();
+                let change = control::change(change);
                 return match self.asker(by) {
                     Some(by) => say!("changed", "{change}, by {by}", change, by),
                     None => say!("changed", "{change}", change),
@@ -268,6 +272,19 @@ impl<'a> Words<'a> {
             Note::Ended(cause) => return why(cause),
         };
         if in_story { told.with(|why| format!("{happened}: {why}")) } else { told }
+    }
+
+    /// Why the SSH server of a leased node stopped.
+    pub fn ssh_error(&self, ssh: &Ssh) -> String {
+        match *ssh.end {
+            None | Some(SshEnd::Lost) => ssh.said.clone(),
+            Some(SshEnd::NotInstalled) => "the node has no sshd".into(),
+            Some(SshEnd::Exited { code }) => {
+                format!("sshd exited with code {code} {}", ssh.said).trim_end().into()
+            }
+            Some(SshEnd::NodeRestarted) => "the node has restarted".into(),
+            Some(SshEnd::NodeLost) => "the node is lost".into(),
+        }
     }
 
     /// Why a node is out of service, or gets gangs last. Empty: no reason is known, or it is in order.

@@ -666,10 +666,6 @@ fn what_is_no_record_is_refused() {
     let newest = READS_VERSION as u8;
     let newer = read(&changed(2, newest + 1));
     assert_eq!(newer, CodecError::Newer { kind: 1, found: newest + 1, newest });
-    assert_eq!(
-        CodecError::Newer { kind: 1, found: 4, newest: 3 }.to_string(),
-        "record kind 1 is of cluster version 4, this build reads up to 3; start a newer rowen here"
-    );
     let longer = [&bytes[..], &[0]].concat();
     assert!(matches!(read(&longer), CodecError::Body(_)), "a trailing byte");
     for length in 4..bytes.len() {

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::hostlist::MAX_NAMES;
-use crate::{FabricRecord, LeafRecord, NodeRecord};
+use crate::{FabricProblem, FabricRecord, LeafRecord, NodeRecord};
 
 /// Leafs, and spines, in one cluster.
 pub(crate) const MAX_SWITCHES: usize = 16_384;
@@ -47,13 +47,12 @@ pub(crate) struct Fault {
     pub(crate) index: usize,
     /// Field of the member; empty: the member itself.
     pub(crate) field: String,
-    pub(crate) problem: String,
-    pub(crate) fix: String,
+    problem: FabricProblem,
 }
 
 impl Fault {
-    fn new(field: &str, problem: String, fix: impl Into<String>) -> Fault {
-        Fault { list: "", index: 0, field: field.to_owned(), problem, fix: fix.into() }
+    fn new(field: &str, problem: FabricProblem) -> Fault {
+        Fault { list: "", index: 0, field: field.to_owned(), problem }
     }
 
     pub(crate) fn at(self, list: &'static str, index: usize) -> Fault {
@@ -62,27 +61,35 @@ impl Fault {
 
     /// The fault of a field that stands in no list.
     pub(crate) fn alone(self) -> InventoryError {
-        InventoryError { field: self.field, problem: self.problem, fix: self.fix }
+        self.error(self.field.clone())
     }
 
     /// Spells the field as `list[index].field`.
     pub(crate) fn spelled(self, index: usize, field: &str) -> InventoryError {
+        self.error(self.path(index, field))
+    }
+
+    fn path(&self, index: usize, field: &str) -> String {
         let dot = if field.is_empty() { "" } else { "." };
-        InventoryError {
-            field: format!("{}[{index}]{dot}{field}", self.list),
-            problem: self.problem,
-            fix: self.fix,
-        }
+        format!("{}[{index}]{dot}{field}", self.list)
+    }
+
+    /// The error message for the field at this path.
+    pub(crate) fn error(&self, field: String) -> InventoryError {
+        let (problem, fix) = self.problem.describe();
+        InventoryError { field, problem, fix }
     }
 }
 
 impl FabricRecord {
     /// Checks every limit and every reference; for a record that came over the wire.
     pub fn check_limits(&self) -> Result<(), InventoryError> {
-        self.first_fault().map_err(|fault| {
-            let (index, field) = (fault.index, fault.field.clone());
-            fault.spelled(index, &field)
-        })
+        self.first_fault().map_err(|fault| fault.error(fault.path(fault.index, &fault.field)))
+    }
+
+    /// Like [`FabricRecord::check_limits`], but returns the field's path and the problem as data instead of a message.
+    pub fn validate(&self) -> Result<(), (String, FabricProblem)> {
+        self.first_fault().map_err(|fault| (fault.path(fault.index, &fault.field), fault.problem))
     }
 
     pub(crate) fn first_fault(&self) -> Result<(), Fault> {
@@ -92,13 +99,15 @@ impl FabricRecord {
             ("spines", self.spines.len(), MAX_SWITCHES),
         ] {
             if len > most {
-                let fix = format!("at most {most} are possible");
-                return Err(Fault::new("", format!("{len} of them"), fix).at(list, most));
+                return Err(Fault::new(
+                    "",
+                    FabricProblem::TooManyItems { count: len, limit: most },
+                )
+                .at(list, most));
             }
         }
         if self.nodes.is_empty() {
-            let fix = "name at least one node";
-            return Err(Fault::new("", "the fabric has no nodes".to_owned(), fix).at("nodes", 0));
+            return Err(Fault::new("", FabricProblem::NoNodes).at("nodes", 0));
         }
         let spines = check_spines(&self.spines)?;
         let leafs = check_leafs(&self.leafs, &spines)?;
@@ -129,8 +138,7 @@ fn check_leafs<'a>(
             return Err(here(twice("name", "leaf", &leaf.name)));
         }
         if let Some(rail @ 64..) = leaf.rail {
-            let problem = format!("rail {rail} is out of range");
-            return Err(here(Fault::new("rail", problem, "write 0 to 63")));
+            return Err(here(Fault::new("rail", FabricProblem::InvalidRail { rail })));
         }
         check_links("spines", "spine", &leaf.spines, MAX_SPINES_A_LEAF, spines).map_err(here)?;
     }
@@ -157,8 +165,10 @@ fn check_nodes(nodes: &[NodeRecord], leafs: &BTreeSet<&str>) -> Result<(), Fault
         check_pairs(node).map_err(here)?;
         models.insert(node.gpu_model.as_str());
         if models.len() > MAX_MODELS {
-            let problem = format!("more than {MAX_MODELS} GPU models");
-            return Err(here(Fault::new("gpu_model", problem, "spell equal models alike")));
+            return Err(here(Fault::new(
+                "gpu_model",
+                FabricProblem::TooManyModels { limit: MAX_MODELS },
+            )));
         }
     }
     Ok(())
@@ -181,28 +191,29 @@ fn check_place(node: &NodeRecord) -> Result<(), Fault> {
 fn check_hardware(node: &NodeRecord) -> Result<(), Fault> {
     check_text("gpu_model", &node.gpu_model, MAX_NAME)?;
     if node.gpu_model.is_empty() && node.gpu_count > 0 {
-        let fix = "name the GPU model, for example H100";
-        return Err(Fault::new("gpu_model", "no GPU model".to_owned(), fix));
+        return Err(Fault::new("gpu_model", FabricProblem::NoGpuModel));
     }
     // A node without GPUs has no GPU model either.
     if !(1..=MAX_GPUS).contains(&node.gpu_count) && !node.gpu_model.is_empty() {
-        let problem = format!("{} GPUs in a node", node.gpu_count);
         return Err(Fault::new(
             "gpu_count",
-            problem,
-            format!("write 1 to {MAX_GPUS}, or leave out `gpu`"),
+            FabricProblem::GpuCount { count: node.gpu_count, limit: MAX_GPUS },
         ));
     }
     check_text("nic_model", &node.nic_model, MAX_NAME)?;
     if !(1..=MAX_CPUS).contains(&node.cpus) {
-        let problem = format!("{} CPUs in a node", node.cpus);
-        return Err(Fault::new("cpus", problem, format!("write 1 to {MAX_CPUS}")));
+        return Err(Fault::new(
+            "cpus",
+            FabricProblem::CpuCount { count: node.cpus, limit: MAX_CPUS },
+        ));
     }
     let of_gpu = (node.gpu_count > 0).then_some(("gpu_memory_mib", node.gpu_memory_mib));
     for (field, mib) in of_gpu.into_iter().chain([("memory_mib", node.memory_mib)]) {
         if !(1..=MAX_MEMORY_MIB).contains(&mib) {
-            let problem = format!("{mib} MiB of memory");
-            return Err(Fault::new(field, problem, format!("write 1 to {MAX_MEMORY_MIB}")));
+            return Err(Fault::new(
+                field,
+                FabricProblem::MemorySize { mib, limit: MAX_MEMORY_MIB },
+            ));
         }
     }
     Ok(())
@@ -211,15 +222,17 @@ fn check_hardware(node: &NodeRecord) -> Result<(), Fault> {
 fn check_pairs(node: &NodeRecord) -> Result<(), Fault> {
     let counted = |field: &str, pairs: &BTreeMap<String, String>| match pairs.len() {
         0..=MAX_PAIRS => Ok(()),
-        n => Err(Fault::new(field, format!("{n} entries"), format!("keep at most {MAX_PAIRS}"))),
+        n => Err(Fault::new(field, FabricProblem::TooManyPairs { count: n, limit: MAX_PAIRS })),
     };
     counted("failure_domains", &node.failure_domains)?;
     for (kind, value) in &node.failure_domains {
         check_name("failure_domains", kind)?;
         let field = format!("failure_domains.{kind}");
         if kind == "rack" || kind == "site" {
-            let problem = format!("{kind} is a failure domain by itself");
-            return Err(Fault::new(&field, problem, format!("use the node's own field {kind}")));
+            return Err(Fault::new(
+                &field,
+                FabricProblem::BuiltInFailureDomain { kind: kind.to_owned() },
+            ));
         }
         check_name(&field, value)?;
     }
@@ -240,18 +253,22 @@ fn check_links(
     known: &BTreeSet<&str>,
 ) -> Result<(), Fault> {
     if links.len() > most {
-        let problem = format!("{} of them", links.len());
-        return Err(Fault::new(field, problem, format!("keep at most {most}")));
+        return Err(Fault::new(
+            field,
+            FabricProblem::TooManyLinks { count: links.len(), limit: most },
+        ));
     }
     let mut seen = BTreeSet::new();
     for link in links {
         if !known.contains(link.as_str()) {
-            let problem = format!("unknown {what} {link:?}");
             let list = if what == "leaf" { "leafs" } else { "spines" };
             return Err(Fault::new(
                 field,
-                problem,
-                format!("add it to {list} or correct the name"),
+                FabricProblem::UnknownSwitch {
+                    kind: what.to_owned(),
+                    name: link.to_owned(),
+                    list: list.to_owned(),
+                },
             ));
         }
         if !seen.insert(link) {
@@ -262,35 +279,31 @@ fn check_links(
 }
 
 fn twice(field: &str, what: &str, name: &str) -> Fault {
-    Fault::new(field, format!("{what} {name:?} is named twice"), "keep one")
+    Fault::new(field, FabricProblem::Duplicate { kind: what.to_owned(), name: name.to_owned() })
 }
 
 /// Names travel through host lists, tables and environment variables: no blanks, commas, brackets.
 pub(crate) fn check_name(field: &str, name: &str) -> Result<(), Fault> {
     if name.is_empty() {
-        return Err(Fault::new(field, "an empty name".to_owned(), "write a name"));
+        return Err(Fault::new(field, FabricProblem::EmptyName));
     }
     check_text(field, name, MAX_NAME)?;
     let fine = |c: char| c.is_alphanumeric() || "-_./:@".contains(c);
     match name.chars().find(|&c| !fine(c)) {
-        Some(bad) => {
-            let problem = format!("the character {bad:?} in the name {name:?}");
-            Err(Fault::new(field, problem, "use letters, digits and - _ . / : @"))
-        }
+        Some(bad) => Err(Fault::new(
+            field,
+            FabricProblem::InvalidCharacter { character: bad, name: name.to_owned() },
+        )),
         None => Ok(()),
     }
 }
 
 fn check_text(field: &str, text: &str, most: usize) -> Result<(), Fault> {
     if text.len() > most {
-        let problem = format!("{} bytes", text.len());
-        return Err(Fault::new(field, problem, format!("shorten it to {most}")));
+        return Err(Fault::new(field, FabricProblem::TooLong { bytes: text.len(), limit: most }));
     }
     match text.chars().find(|c| c.is_control()) {
-        Some(bad) => {
-            let problem = format!("the control character {bad:?}");
-            Err(Fault::new(field, problem, "leave it out"))
-        }
+        Some(bad) => Err(Fault::new(field, FabricProblem::ControlCharacter { character: bad })),
         None => Ok(()),
     }
 }

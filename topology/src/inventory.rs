@@ -302,9 +302,7 @@ impl Expansion {
                 fault.spelled(group, &field)
             }
             // The spines are one host list, an empty inventory has no group to point at.
-            list => {
-                InventoryError { field: list.to_owned(), problem: fault.problem, fix: fault.fix }
-            }
+            list => fault.error(list.to_owned()),
         }
     }
 }

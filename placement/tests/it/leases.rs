@@ -37,12 +37,15 @@ pub(crate) fn ask(kind: LeaseKind, nodes: u32, minutes: u64) -> Inquiry {
 impl World {
     /// A fabric on the first of December, with prices and the buyer `acme`.
     pub(crate) fn selling(fabric: &str) -> World {
-        let mut world = World::at(DECEMBER_MS, fabric);
+        World::at(DECEMBER_MS, fabric).with_market()
+    }
+
+    pub(crate) fn with_market(mut self) -> World {
         for (kind, micros) in LeaseKind::ALL.into_iter().zip([1_390_000, 3_670_000, 3_000_000]) {
-            world.trade(Trade::SetPrice(price(&world, kind, micros))).unwrap();
+            self.trade(Trade::SetPrice(price(&self, kind, micros))).unwrap();
         }
-        world.buyer("acme", 1_000_000);
-        world
+        self.buyer("acme", 1_000_000);
+        self
     }
 
     pub(crate) fn buyer(&mut self, tenant: &str, dollars: u64) {

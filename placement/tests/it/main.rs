@@ -13,6 +13,7 @@ mod explains;
 mod fillers;
 mod fractions;
 mod inventories;
+mod lease_agents;
 mod leases;
 mod links;
 mod mixed;

@@ -36,7 +36,7 @@ impl World {
         world
     }
 
-    fn of(cluster: Cluster, now_ms: u64, text: &str) -> World {
+    pub(crate) fn of(cluster: Cluster, now_ms: u64, text: &str) -> World {
         let mut world = World { cluster, index: 0, now_ms, principal: "operator" };
         world.apply(Command::SetFabric(drawing::parse(text).unwrap()));
         let nodes: Vec<NodeId> = world.cluster.nodes().iter().map(|(id, _)| id).collect();
@@ -55,7 +55,7 @@ impl World {
         let entry =
             Entry { at_ms: self.now_ms, principal: self.principal.into(), request: None, command };
         let outcome = self.cluster.apply(self.index, &entry);
-        outcome.answer.unwrap().map_err(|refusal| refusal.to_string())
+        outcome.answer.unwrap().map_err(|refusal| words(&self.cluster).refusal(&refusal).sentence)
     }
 
     pub(crate) fn node_up(&mut self, node: NodeId, healthy: GpuMask) {

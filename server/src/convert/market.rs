@@ -3,7 +3,7 @@
 use rowen_api::v1;
 use rowen_state::{
     Buyer, Cluster, Discount, FieldError, Invoice, InvoiceRow, LEASED_QUEUE, Lease, LeasePhase,
-    MarketRules, Node, Price, TenureStage,
+    MarketRules, Node, Price, Reader, TenureStage, Words,
 };
 
 use super::on_wire;
@@ -140,16 +140,17 @@ pub(crate) fn leased_nodes(view: &Cluster, lease: &Lease) -> Vec<v1::LeasedNode>
             },
         };
         let ssh = tenure.filter(|tenure| !tenure.returns()).and_then(|tenure| tenure.ssh.as_ref());
-        let said = |has_ended: bool| {
-            ssh.filter(|ssh| ssh.ended_ms.is_some() == has_ended).map(|ssh| ssh.said.clone())
-        };
+        let (running, stopped) =
+            (ssh.filter(|ssh| ssh.ended_ms.is_none()), ssh.filter(|ssh| ssh.ended_ms.is_some()));
         v1::LeasedNode {
             name: node.name.clone(),
             state: state.into(),
             host: node.addr.clone(),
             ssh_port: on_wire(ssh.and_then(|ssh| ssh.port)).into(),
-            ssh_user: on_wire(said(false)),
-            ssh_error: on_wire(said(true)),
+            ssh_user: on_wire(running.map(|ssh| ssh.said.clone())),
+            ssh_error: on_wire(
+                stopped.map(|ssh| Words::new(view, Reader::Everything).ssh_error(ssh)),
+            ),
         }
     };
     promised.chain(view.moving_nodes().filter(is_replaced)).map(row).collect()

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::Answer;
 use crate::{
-    Absent, Cluster, Counted, FieldError, Refusal, Reply, SecretHash, Token,
+    Absent, Cluster, Counted, FieldError, Problem, Refusal, Reply, SecretHash, Token,
     access::{REVOKED, TOKENS},
 };
 
@@ -47,8 +47,11 @@ impl Cluster {
             !role.is_empty() && !name.is_empty() && identity.len() <= 512
         });
         if !is_somebody {
-            let fix = "write ROLE/NAME, agent/node-7 say";
-            return Err(FieldError::new("identity", format!("{identity:?} is nobody"), fix).into());
+            return Err(FieldError::invalid(
+                "identity",
+                Problem::InvalidIdentity { identity: identity.to_owned() },
+            )
+            .into());
         }
         let now_s = self.meta.now_ms / 1_000;
         let revoked = &mut Arc::make_mut(&mut self.access).revoked;

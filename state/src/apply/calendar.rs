@@ -8,7 +8,7 @@ use rowen_planted::{Bug, planted};
 use super::Answer;
 use crate::{
     Absent, AllocationId, Cluster, Counted, Duty, Feature, FieldError, JobId, Missing, Node,
-    NodeId, Out, Outcome, Owner, Phase, Refusal, Reply, Reservation, ReservationId,
+    NodeId, Out, Outcome, Owner, Phase, Problem, Refusal, Reply, Reservation, ReservationId,
     ReservationSpec, StopReason, Why, old_words, reservation::RESERVATIONS, spec::MAX_NOTICE_MS,
     windows::LATE_MS,
 };
@@ -26,8 +26,11 @@ impl Cluster {
             return Err(Refusal::too_many(Counted::Reservations, RESERVATIONS));
         }
         if let Some(queue) = spec.queue.as_ref().filter(|queue| self.queue_named(queue).is_none()) {
-            let fix = format!("add it with `rowen queue set {queue}`");
-            return Err(FieldError::new("queue", "does not exist", fix).into());
+            return Err(FieldError::invalid(
+                "queue",
+                Problem::ReservationQueueMissing { queue: queue.to_owned() },
+            )
+            .into());
         }
         let spec = self.with_start(spec)?;
         let (id, start_ms) = (ReservationId(self.meta.last_reservation + 1), spec.first_ms());
@@ -53,10 +56,10 @@ impl Cluster {
             (Some(start_ms), _) if start_ms >= earliest_ms => start_ms,
             (Some(_), None) => {
                 let in_s = (earliest_ms - self.meta.now_ms).div_ceil(1_000);
-                let fix = format!(
-                    "begin in {in_s} s or later: so long is the notice of who may be there"
-                );
-                return Err(FieldError::new("start", "is too soon", fix));
+                return Err(FieldError::invalid(
+                    "start",
+                    Problem::StartTooSoon { earliest_s: in_s },
+                ));
             }
             (Some(start_ms), Some(every_ms)) => {
                 start_ms + (earliest_ms - start_ms).div_ceil(every_ms) * every_ms

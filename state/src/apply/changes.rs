@@ -8,7 +8,7 @@ use rowen_planted::{Bug, planted};
 use super::Answer;
 use crate::{
     Cluster, Effect, End, FieldError, HeldBy, Job, JobChange, JobId, JobSpec, JobState, NewLimit,
-    NodeId, Note, Outcome, Principal, Refusal, Reply, Settings, Signal, Standing, Start,
+    NodeId, Note, Outcome, Principal, Problem, Refusal, Reply, Settings, Signal, Standing, Start,
     StopReason, TaskOf, Wait, Why, why::MOVED_MS,
 };
 
@@ -61,18 +61,14 @@ impl Cluster {
         if *change == JobChange::Release
             && self.jobs.get(task.array).is_some_and(|array| array.on_hold.is_some())
         {
-            return Err(FieldError::new("id", "its whole array is on hold", "release the array"));
+            return Err(FieldError::invalid("id", Problem::ArrayOnHold));
         }
         let adds_row =
             *change != JobChange::Cancel && self.task_of(task.array, task.index).is_none();
         if adds_row
             && self.tasks_of(task.array).filter(|task| task.state.waits()).count() >= SINGLE_TASKS
         {
-            return Err(FieldError::new(
-                "id",
-                "too many tasks of its array were changed one by one",
-                "change the whole array",
-            ));
+            return Err(FieldError::invalid("id", Problem::TooManyTaskChanges));
         }
         Ok(())
     }
@@ -106,12 +102,7 @@ impl Cluster {
         if matches!(settings.time_limit, Some(NewLimit::More(_)))
             && job.spec.time_limit_ms.is_none()
         {
-            return Err(FieldError::new(
-                "time_limit",
-                "the job has none to add to",
-                "leave out the +",
-            )
-            .into());
+            return Err(FieldError::invalid("time_limit", Problem::NoTimeLimitToExtend).into());
         }
         let spec = with(job, settings);
         spec.validate()?;
@@ -123,8 +114,7 @@ impl Cluster {
             let is_sold =
                 |spec: &JobSpec| spec.is_leased() || self.pays_by_the_hour(spec).is_some();
             if is_sold(&spec) || is_sold(&job.spec) {
-                let problem = "cannot change to or from one that is paid for";
-                return Err(FieldError::new("queue", problem, "submit the job again").into());
+                return Err(FieldError::invalid("queue", Problem::PaidQueueChange).into());
             }
             self.check_queue(&spec.queue, &spec.tenant)?;
         }

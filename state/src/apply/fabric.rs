@@ -2,15 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rowen_topology::{FabricRecord, InventoryError, NodeRecord};
+use rowen_topology::{FabricRecord, NodeRecord};
 
 use super::Answer;
-use crate::{Cluster, FieldError, Node, NodeId, Outcome, Refusal, Replan, Reply, node::declared};
+use crate::{
+    Cluster, FieldError, Node, NodeId, Outcome, Problem, Refusal, Replan, Reply, node::declared,
+};
 
 impl Cluster {
     pub(super) fn set_fabric(&mut self, record: &FabricRecord, outcome: &mut Outcome) -> Answer {
-        record.check_limits().map_err(|InventoryError { field, problem, fix }| {
-            Refusal::Fabric(FieldError::new(&field, problem, fix))
+        record.validate().map_err(|(field, cause)| {
+            Refusal::Fabric(FieldError::invalid(&field, Problem::Fabric { cause }))
         })?;
         let mut wanted: BTreeMap<&str, &NodeRecord> =
             record.nodes.iter().map(|node| (node.name.as_str(), node)).collect();

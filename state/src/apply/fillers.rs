@@ -5,7 +5,8 @@ use std::sync::Arc;
 use super::Answer;
 use crate::{
     Absent, Cluster, Counted, Feature, FieldError, Filler, FillerEdit, FillerId, FillerSpec,
-    FillerState, Happened, Outcome, Principal, Refusal, Reply, Rollout, Stage, StopReason, Worked,
+    FillerState, Happened, Outcome, Principal, Problem, Refusal, Reply, Rollout, Stage, StopReason,
+    Worked,
     cluster::{FILLERS, clip},
 };
 
@@ -102,8 +103,10 @@ impl Cluster {
             && !self.nodes.is_empty()
             && self.nodes.values().all(|node| self.failure_domain(node.id, kind).is_none())
         {
-            let fix = "write node, rack, nvlink, block, pod, site, or a key of failure_domains in the fabric";
-            return Err(FieldError::new("spread", format!("the fabric has no {kind:?}"), fix));
+            return Err(FieldError::invalid(
+                "spread",
+                Problem::UnknownFailureDomain { kind: kind.to_owned() },
+            ));
         }
         let mut spec = spec.clone();
         spec.serving.secrets = self.own_secrets(&spec.serving.secrets, by)?;

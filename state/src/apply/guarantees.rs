@@ -7,7 +7,7 @@ use rowen_planted::{Bug, planted};
 
 use crate::{
     Allocation, AllocationId, Cluster, FieldError, FillerId, FillerSpec, ModelGpus, NodeId,
-    Outcome, Place, QueueId, Replan, ReservationId, queue::Charge,
+    Outcome, Place, Problem, QueueId, Replan, ReservationId, queue::Charge,
 };
 
 impl Cluster {
@@ -23,12 +23,13 @@ impl Cluster {
         if needs <= has && self.queue_named(name).is_some() {
             return Ok(());
         }
-        Err(FieldError::new(
+        Err(FieldError::invalid(
             "queue",
-            format!(
-                "{name} is guaranteed {has} GPUs, and the minimums of its fillers need {needs}"
-            ),
-            format!("lower instances.min, or run `rowen queue set {name} --guarantee {needs}`"),
+            Problem::FillerMinimumsOverGuarantee {
+                queue: name.to_owned(),
+                guaranteed: has,
+                needed: needs,
+            },
         ))
     }
 

@@ -7,7 +7,7 @@ use rowen_planted::{Bug, planted};
 use super::Answer;
 use crate::{
     Absent, Asker, Cluster, Control, Counted, Feature, FieldError, Job, JobId, JobSpec, JobState,
-    Moment, Note, Outcome, Principal, Refusal, Reply, Standing, StopReason, Why,
+    Moment, Note, Outcome, Principal, Problem, Refusal, Reply, Standing, StopReason, Why,
     cluster::{LIVE_JOBS, clip},
     speaks_for,
 };
@@ -165,8 +165,14 @@ impl Cluster {
         if principal.standing == Standing::RunsIt || planted(Bug::PriorityUnchecked) {
             return Ok(());
         }
-        let problem = format!("is {}; queue {queue} allows {most} at most", spec.priority);
-        Err(FieldError::new("priority", problem, format!("choose 0 to {most}")))
+        Err(FieldError::invalid(
+            "priority",
+            Problem::PriorityOverLimit {
+                priority: spec.priority,
+                queue: queue.to_owned(),
+                limit: most,
+            },
+        ))
     }
 
     /// Ends a job for good, and adds it to the archive.

@@ -5,7 +5,7 @@ use rowen_planted::{Bug, hash_order, planted};
 use super::Answer;
 use crate::{
     Absent, AllocationId, Cluster, Effect, Feature, Liveness, Loss, Node, NodeId, NodeReport, Out,
-    Outcome, Owner, Refusal, Reply, StopReason, TaskPhase, Why, old_words,
+    Outcome, Owner, Refusal, Reply, SshEnd, StopReason, TaskPhase, Why, old_words,
 };
 
 impl Cluster {
@@ -97,10 +97,20 @@ impl Cluster {
             return Err(Refusal::OldReport(node.name.clone()));
         }
         let stranger = node.folder.is_some() && node.folder != report.folder;
-        if stranger && node.liveness != Liveness::Lost && self.runs_something(node) {
+        if stranger && self.agent_may_have_tasks(node) {
             return Err(Refusal::OtherAgent(node.name.clone()));
         }
         Ok(())
+    }
+
+    /// Whether tasks that the node's last agent started may still be running. The jobs and the SSH server of an
+    /// on-demand or reserved lease keep running after the node is lost.
+    fn agent_may_have_tasks(&self, node: &Node) -> bool {
+        if node.is_firm() && self.has(Feature::LeasedNodeFencing) {
+            let has_ssh = node.sold.as_ref().is_some_and(|tenure| tenure.live_ssh().is_some());
+            return has_ssh || self.runs_something(node);
+        }
+        node.liveness != Liveness::Lost && self.runs_something(node)
     }
 
     pub(super) fn runs_something(&self, node: &Node) -> bool {
@@ -166,7 +176,7 @@ impl Cluster {
     }
 
     fn lose_all(&mut self, id: NodeId, outcome: &mut Outcome) {
-        self.end_ssh(id, "the node is lost", outcome);
+        self.end_ssh(id, SshEnd::NodeLost, "", outcome);
         self.lose_tasks(id, |_, _, _| true, &Loss::NodeLost, outcome);
     }
 

@@ -12,8 +12,8 @@ use std::sync::Arc;
 use super::Answer;
 use crate::{
     Absent, Adjustment, Buyer, BuyerId, BuyerSpec, Cluster, Counted, Fact, FieldError, Lease,
-    LeaseId, LeaseKind, LeasePhase, Ledger, NoSale, Order, Outcome, Price, Principal, QUOTE_MS,
-    Refusal, Reply, Standing, Tariff, Trade, Windows, Wish,
+    LeaseId, LeaseKind, LeasePhase, Ledger, NoSale, Order, Outcome, Price, Principal, Problem,
+    QUOTE_MS, Refusal, Reply, Standing, Tariff, Trade, Windows, Wish,
     cluster::clip,
     market::{MAX_MICROS, line},
     rules,
@@ -58,10 +58,11 @@ impl Cluster {
         let Some(model) =
             self.index().model_spelled(&price.model).filter(|model| !model.is_empty())
         else {
-            let problem = format!("no node has GPUs of the model {:?}", price.model);
-            return Err(
-                FieldError::new("model", problem, "name one that `rowen inventory` shows").into()
-            );
+            return Err(FieldError::invalid(
+                "model",
+                Problem::UnknownGpuModel { model: price.model.clone() },
+            )
+            .into());
         };
         if self.market.prices.len() >= PRICES {
             return Err(Refusal::too_many(Counted::Prices, PRICES));
@@ -282,12 +283,7 @@ impl Cluster {
             return Err(NoSale::Ended.into());
         }
         if lease.windows.every_ms.is_some() {
-            return Err(FieldError::new(
-                "lease",
-                "has repeated windows",
-                "buy another lease for more",
-            )
-            .into());
+            return Err(FieldError::invalid("lease", Problem::RepeatingLease).into());
         }
         rules::time("for", more_ms, 1_000, u64::MAX / 4)?;
         rules::range("extensions", lease.tariffs.len() as u64, 0, TARIFFS)?;
@@ -330,7 +326,7 @@ impl Cluster {
 
     fn end_lease(&mut self, id: LeaseId, waive: bool, by: &Principal) -> Result<(), Refusal> {
         if waive && by.standing != Standing::RunsIt {
-            return Err(FieldError::new("waive", "is for operators", "leave it out").into());
+            return Err(FieldError::invalid("waive", Problem::OperatorsOnly).into());
         }
         let is_owed = self.leases.get(id).is_some_and(|lease| lease.phase == LeasePhase::Owed);
         let owes = match waive && is_owed {

@@ -2,8 +2,8 @@
 
 use super::Answer;
 use crate::{
-    Absent, Cluster, Counted, Feature, FieldError, Job, Queue, QueueId, QueueSpec, Refusal, Reply,
-    Reservation, queue::QUEUES,
+    Absent, Cluster, Counted, Feature, FieldError, Job, Problem, Queue, QueueId, QueueSpec,
+    Refusal, Reply, Reservation, queue::QUEUES,
 };
 
 /// The queue of jobs that name none.
@@ -106,9 +106,10 @@ impl Cluster {
     /// tenant.
     pub fn check_queue(&self, name: &str, tenant: &str) -> Result<(), FieldError> {
         if name == crate::LEASED_QUEUE {
-            let problem = format!("{name} is for leased nodes, and tenant {tenant} is no buyer");
-            let error =
-                FieldError::new("queue", problem, "choose another queue, or say whose job it is");
+            let error = FieldError::invalid(
+                "queue",
+                Problem::TenantIsNotBuyer { queue: name.to_owned(), tenant: tenant.to_owned() },
+            );
             return self.buyer_named(tenant).map(drop).ok_or(error);
         }
         let is_open = |name: &str| self.tenant_of_queue(name).is_none_or(|owner| owner == tenant);
@@ -116,20 +117,16 @@ impl Cluster {
             if is_open(name) {
                 return Ok(());
             }
-            return Err(FieldError::new(
+            return Err(FieldError::invalid(
                 "queue",
-                format!("{name} is not tenant {tenant}'s"),
-                "choose another queue, or say whose job it is",
+                Problem::QueueOfOtherTenant { queue: name.to_owned(), tenant: tenant.to_owned() },
             ));
         }
         let open = self.derived.queues_by_name.keys().filter(|name| is_open(name));
         let mut names = open.take(NAMED + 1).cloned().collect::<Vec<_>>();
-        let more = if names.len() > NAMED { " …" } else { "" };
+        let has_more = names.len() > NAMED;
         names.truncate(NAMED);
-        Err(FieldError::new(
-            "queue",
-            format!("there is no queue {name}"),
-            format!("choose {}{more}, or add it with `rowen queue set {name}`", names.join(", ")),
-        ))
+        let problem = Problem::UnknownQueue { queue: name.to_owned(), choices: names, has_more };
+        Err(FieldError::invalid("queue", problem))
     }
 }

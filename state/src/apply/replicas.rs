@@ -1,7 +1,7 @@
 //! Admitting replicas to the Raft group and removing them. Ids come from a counter, so none is given twice.
 
 use super::Answer;
-use crate::{Absent, Cluster, Counted, FieldError, Refusal, Replica, ReplicaId, Reply};
+use crate::{Absent, Cluster, Counted, FieldError, Problem, Refusal, Replica, ReplicaId, Reply};
 
 /// The most replicas that a cluster may have. More voters would only make commits slower.
 const REPLICAS: usize = 7;
@@ -11,8 +11,11 @@ impl Cluster {
     pub(super) fn admit_replica(&mut self, id: Option<ReplicaId>, addr: &str) -> Answer {
         let port = addr.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
         if addr.len() > ADDR_BYTES || port.is_none_or(|port| port == 0) {
-            let problem = format!("{addr:?} is no address");
-            return Err(FieldError::new("addr", problem, "give host:port").into());
+            return Err(FieldError::invalid(
+                "addr",
+                Problem::InvalidAddress { addr: addr.to_owned() },
+            )
+            .into());
         }
         if let Some(known) = self.replicas.values().find(|replica| replica.addr == addr) {
             if id == Some(known.id) {

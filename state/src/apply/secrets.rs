@@ -2,7 +2,7 @@
 
 use super::Answer;
 use crate::{
-    Absent, Cluster, Counted, FieldError, Principal, Refusal, Reply, SECRET_BYTES, Secret,
+    Absent, Cluster, Counted, FieldError, Principal, Problem, Refusal, Reply, SECRET_BYTES, Secret,
     SecretId, SecretRefs, check_secret_name, cluster::clip, rules::length, secret::SECRETS,
 };
 
@@ -49,10 +49,9 @@ impl Cluster {
         }
         let own = SecretRefs { owner: by.secret_owner(), names: asked.names.clone() };
         if let Some((variable, id)) = own.ids().find(|(_, id)| self.secret(id).is_none()) {
-            return Err(FieldError::new(
+            return Err(FieldError::invalid(
                 &format!("env.{variable}"),
-                format!("you have no secret {}", id.name),
-                format!("set it with `rowen secret set {}`", id.name),
+                Problem::UnknownSecret { name: id.name.clone() },
             ));
         }
         Ok(own)

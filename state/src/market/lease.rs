@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{DAY_MS, LeaseKind, Ledger, Tariff, line, month_end_ms};
 use crate::{
-    AllocationId, BuyerId, Epoch, FieldError, LeaseId, NodeId, Windows, rules, windows::LATE_MS,
+    AllocationId, BuyerId, Epoch, FieldError, LeaseId, NodeId, Problem, Since, Windows, rules,
+    windows::LATE_MS,
 };
 
 const MIN_TERM_MS: u64 = 10_000;
@@ -58,7 +59,7 @@ impl Order {
         rules::name("tenant", &self.tenant)?;
         rules::range("nodes", self.nodes.len() as u64, 1, 65_536)?;
         if self.nodes.iter().collect::<BTreeSet<_>>().len() < self.nodes.len() {
-            return Err(FieldError::new("nodes", "has a node twice", "buy what a quote names"));
+            return Err(FieldError::invalid("nodes", Problem::DuplicateNode));
         }
         Order::check_windows(self.kind, &self.windows)?;
         line("name", &self.labels.name, 128)?;
@@ -77,11 +78,7 @@ impl Order {
         rules::time("for", windows.duration_ms, MIN_TERM_MS, MAX_TERM_MS)?;
         let Some(every_ms) = windows.every_ms else { return Ok(()) };
         if kind != LeaseKind::Reserved {
-            return Err(FieldError::new(
-                "every",
-                "is only for reserved leases",
-                "add --kind reserved",
-            ));
+            return Err(FieldError::invalid("every", Problem::ReservedLeasesOnly));
         }
         rules::time("every", every_ms, windows.duration_ms, MAX_TERM_MS)?;
         rules::range("times", windows.times.unwrap_or(0).into(), 1, MAX_TIMES)?;
@@ -100,11 +97,7 @@ fn check_key(key: &str) -> Result<(), FieldError> {
         && data.chars().all(|c| c.is_ascii_alphanumeric() || "+/=".contains(c));
     match is_kind && is_data {
         true => Ok(()),
-        false => Err(FieldError::new(
-            "key",
-            "is no public key of SSH",
-            "give a file such as ~/.ssh/id_ed25519.pub",
-        )),
+        false => Err(FieldError::invalid("key", Problem::InvalidSshKey)),
     }
 }
 
@@ -357,8 +350,28 @@ pub struct Ssh {
     pub epoch: Epoch,
     /// The port, once the agent has reported that the task runs.
     pub port: Option<u16>,
-    /// The Unix user to log in as. After the task has ended: why.
+    /// The Unix user to log in as. After the task has stopped: the agent's message, or in version 3 the whole reason.
     pub said: String,
     /// When the task ended. It is started again after a pause.
     pub ended_ms: Option<u64>,
+    /// Why the task stopped.
+    pub end: Since<4, Option<SshEnd>>,
+}
+
+/// Why the SSH server of a leased node stopped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SshEnd {
+    /// The node has no `sshd`.
+    NotInstalled,
+    /// The server exited.
+    Exited {
+        /// Its exit code.
+        code: i32,
+    },
+    /// The agent reported the task as lost.
+    Lost,
+    /// The agent reconnected without the task.
+    NodeRestarted,
+    /// The node was lost or forgotten.
+    NodeLost,
 }

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, str::FromStr};
 use serde::{Deserialize, Serialize};
 
 use super::{DAY_MS, Market, line};
-use crate::{FieldError, HOUR_MS, rules, spec::MAX_NOTICE_MS};
+use crate::{FieldError, HOUR_MS, Problem, rules, spec::MAX_NOTICE_MS};
 
 /// A whole in basis points, which are hundredths of a percent.
 const WHOLE_BP: u64 = 10_000;
@@ -88,20 +88,17 @@ impl Price {
         match self.kind {
             LeaseKind::Spot => rules::time("notice", self.notice_ms, 1_000, MAX_NOTICE_MS)?,
             _ if self.notice_ms > 0 => {
-                return Err(FieldError::new("notice", "is only for spot leases", "leave it out"));
+                return Err(FieldError::invalid("notice", Problem::SpotLeasesOnly));
             }
             _ => {}
         }
         if self.hours.is_some_and(|(from, to)| from > 23 || to > 23 || from == to) {
-            let fix = "name two different hours from 0 to 23, as in 22-6";
-            return Err(FieldError::new("hours", "is no part of a day", fix));
+            return Err(FieldError::invalid("hours", Problem::InvalidHours));
         }
         rules::range("discount", self.discounts.len() as u64, 0, 16)?;
         match self.discounts.iter().all(|one| (1..WHOLE_BP).contains(&one.bp.into())) {
             true => Ok(()),
-            false => {
-                Err(FieldError::new("discount", "is no part of the price", "give 0.01 to 99.99 %"))
-            }
+            false => Err(FieldError::invalid("discount", Problem::InvalidDiscount)),
         }
     }
 

@@ -1,7 +1,9 @@
 //! The sentences about arrays, dependencies and jobs without GPUs.
 
 use super::{Asks, Field, Name, Reader, Told, Words, say};
-use crate::{Condition, Job, JobState, Lack, Note, Parent, TaskCounts, Why};
+use crate::{
+    Condition, Job, JobChange, JobState, Lack, NewLimit, Note, Parent, Settings, TaskCounts, Why,
+};
 
 impl Words<'_> {
     /// The reason of an array that has not ended. While no task runs, it is that of the next task.
@@ -131,4 +133,28 @@ pub(super) fn no_cores(lack: Lack, asks: Asks<'_>) -> Told {
             say!("no_such_host", "can never start: needs {needs}, more than its nodes have", needs)
         }
     }
+}
+
+/// A change to a job, for its event history.
+pub(super) fn change(change: &JobChange) -> String {
+    let Settings { name, queue, priority, time_limit } = match change {
+        JobChange::Cancel => return "cancel".into(),
+        JobChange::Requeue => return "requeue".into(),
+        JobChange::Hold => return "hold".into(),
+        JobChange::Release => return "release".into(),
+        JobChange::Signal(signal) => return format!("signal {}", signal.number),
+        JobChange::Set(settings) => settings,
+    };
+    let limit = time_limit.map(|limit| match limit {
+        NewLimit::To(None) => "no time limit".to_owned(),
+        NewLimit::To(Some(ms)) => format!("time limit {} s", ms / 1_000),
+        NewLimit::More(ms) => format!("time limit +{} s", ms / 1_000),
+    });
+    let parts = [
+        name.as_ref().map(|name| format!("name {name}")),
+        queue.as_ref().map(|queue| format!("queue {queue}")),
+        priority.map(|priority| format!("priority {priority}")),
+        limit,
+    ];
+    format!("set {}", parts.into_iter().flatten().collect::<Vec<_>>().join(", "))
 }

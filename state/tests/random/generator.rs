@@ -93,7 +93,8 @@ impl Generator {
         let mut commands = vec![("set fabric", fabric, Expect::Any)];
         let is_new = self.rng.chance(50); // other sequences are logs of the first release
         if is_new {
-            let newest = Command::RaiseVersion { to: READS_VERSION, asked: Vec::new() };
+            let to = if self.rng.chance(25) { READS_VERSION - 1 } else { READS_VERSION };
+            let newest = Command::RaiseVersion { to, asked: Vec::new() };
             commands.insert(0, ("begin at the newest version", newest, Expect::Any));
         }
         for replica in 1..=self.rng.pick(&[1, 1, 3, 7]).expect("not empty") {

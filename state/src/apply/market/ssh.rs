@@ -1,8 +1,8 @@
 //! The server for SSH on a leased node: it is started while the buyer has the node, and again if it ends.
 
 use crate::{
-    AllocationId, Cluster, Effect, LeasePhase, Liveness, NodeId, NodeReport, Outcome, Ssh,
-    TaskPhase, TaskReport, TenureStage, cluster::clip,
+    AllocationId, Cluster, Effect, Feature, LeasePhase, Liveness, NodeId, NodeReport, Outcome,
+    Since, Ssh, SshEnd, TaskPhase, TaskReport, TenureStage, cluster::clip, legacy::text,
 };
 
 /// The pause before a server that has ended is started again.
@@ -22,8 +22,14 @@ impl Cluster {
         if is_wanted && tenure.ssh.as_ref().is_none_or(is_due) {
             self.meta.last_allocation += 1;
             let (allocation, epoch) = (AllocationId(self.meta.last_allocation), self.epoch());
-            self.tenure_mut(id).ssh =
-                Some(Ssh { allocation, epoch, port: None, said: String::new(), ended_ms: None });
+            self.tenure_mut(id).ssh = Some(Ssh {
+                allocation,
+                epoch,
+                port: None,
+                said: String::new(),
+                ended_ms: None,
+                end: Since(None),
+            });
             outcome.effects.push(Effect::Push(id));
         }
     }
@@ -43,15 +49,13 @@ impl Cluster {
                     ssh.said = clip(report.message.clone());
                 }
             }
-            TaskPhase::Exited { code } => {
-                let why = if code == 127 {
-                    "the node has no sshd".into()
-                } else {
-                    format!("sshd ended with {code} {}", report.message)
-                };
-                self.end_ssh(report.node, &why, outcome);
+            TaskPhase::Exited { code: 127 } => {
+                self.end_ssh(report.node, SshEnd::NotInstalled, "", outcome)
             }
-            TaskPhase::Lost => self.end_ssh(report.node, &report.message, outcome),
+            TaskPhase::Exited { code } => {
+                self.end_ssh(report.node, SshEnd::Exited { code }, &report.message, outcome)
+            }
+            TaskPhase::Lost => self.end_ssh(report.node, SshEnd::Lost, &report.message, outcome),
         }
     }
 
@@ -64,16 +68,26 @@ impl Cluster {
             .and_then(|tenure| tenure.live_ssh())
             .is_some_and(|ssh| ssh.port.is_some() && !is_known(ssh))
         {
-            self.end_ssh(report.node, "the node has restarted", outcome);
+            self.end_ssh(report.node, SshEnd::NodeRestarted, "", outcome);
         }
     }
 
-    pub(in crate::apply) fn end_ssh(&mut self, id: NodeId, why: &str, outcome: &mut Outcome) {
+    pub(in crate::apply) fn end_ssh(
+        &mut self,
+        id: NodeId,
+        end: SshEnd,
+        message: &str,
+        outcome: &mut Outcome,
+    ) {
         if self.tenure(id).and_then(|tenure| tenure.live_ssh()).is_some() {
             let now_ms = self.meta.now_ms;
+            let (end, said) = match self.has(Feature::ErrorCodes) {
+                true => (Some(end), message.to_owned()),
+                false => (None, text::ssh_end(end, message)),
+            };
             let ssh = self.tenure_mut(id).ssh.as_mut().expect("looked up above");
-            (ssh.ended_ms, ssh.port, ssh.said) =
-                (Some(now_ms), None, clip(why.trim_end().to_owned()));
+            (ssh.ended_ms, ssh.port, ssh.end) = (Some(now_ms), None, Since(end));
+            ssh.said = clip(said.trim_end().to_owned());
             outcome.effects.push(Effect::Push(id));
         }
     }

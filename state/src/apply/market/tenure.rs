@@ -2,8 +2,8 @@
 
 use crate::{
     AllocationId, Cluster, Effect, JobId, LeaseId, LeaseKind, LeasePhase, Loss, NodeId, Out,
-    Outcome, Owner, Replan, Step, StopReason, Tenure, TenureStage, Why, cluster::clip,
-    reservation::CLEAR_MS,
+    Outcome, Owner, Replan, Step, StopReason, Tenure, TenureStage, Why, audit::step_name,
+    cluster::clip, reservation::CLEAR_MS,
 };
 
 impl Cluster {
@@ -254,7 +254,7 @@ impl Cluster {
         }
         if let (Some(error), Some(lease)) = (error, self.leases.get_mut(lease)) {
             (lease.failures, lease.last_failure) =
-                (lease.failures.saturating_add(1), clip(format!("{}: {error}", step.as_str())));
+                (lease.failures.saturating_add(1), clip(format!("{}: {error}", step_name(step))));
         }
     }
 }

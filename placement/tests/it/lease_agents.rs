@@ -1,0 +1,82 @@
+//! A second agent for a leased node whose first agent may have left tasks running.
+
+use rowen_state::{
+    Cluster, Command, Entry, Feature, GpuMask, JobState, LeaseKind, NodeId, NodeReport, Order, Step,
+};
+
+use crate::{
+    leases::{DECEMBER_MS, ask, own_job},
+    world::World,
+};
+
+const KEY: &str =
+    "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIDm2l0mFq1zD0cN1m0bH0d4l7c0n3q2w1e5r6t7y8u9i";
+
+/// An agent with this directory and no tasks connects. Returns the error code if it is rejected.
+fn connect(world: &mut World, node: NodeId, folder: &str, boot_id: &str) -> Option<&'static str> {
+    let command = Command::NodeUp(NodeReport {
+        node,
+        boot_id: boot_id.into(),
+        addr: "127.0.0.1".into(),
+        ports: vec![29_500],
+        healthy: GpuMask::first(8),
+        simulated: true,
+        version: "test".into(),
+        folder: Some(folder.into()),
+        said_ms: None,
+        tasks: Vec::new(),
+    });
+    world.index += 1;
+    let entry = Entry { at_ms: world.now_ms, principal: "agent".into(), request: None, command };
+    world.cluster.apply(world.index, &entry).answer.unwrap().err().map(|refusal| refusal.code())
+}
+
+/// A leased node that was lost while a job ran on it, or with `ssh` only the SSH server.
+fn lost(cluster: Cluster, kind: LeaseKind, ssh: bool) -> (World, NodeId) {
+    let mut world = World::of(cluster, DECEMBER_MS, "block a: n1 x8").with_market();
+    let node = world.node("n1");
+    assert_eq!(connect(&mut world, node, "first", "boot"), None);
+    let keys = if ssh { vec![KEY.to_owned()] } else { Vec::new() };
+    let order = world.order("acme", &ask(kind, 1, 600)).unwrap();
+    world.buy_order(Order { keys, ..order }).unwrap();
+    world.hand(Step::HandOver);
+    if !ssh {
+        let job = world.submit(own_job("acme", 1, 8));
+        world.pass(0);
+        world.agents();
+        assert_eq!(world.job(job).state, JobState::Running);
+    }
+    let (_, came) = world.came("n1");
+    world.apply(Command::NodeLost { node, came });
+    (world, node)
+}
+
+#[test]
+fn a_new_agent_is_rejected_until_the_node_is_forgotten() {
+    for ssh in [false, true] {
+        let (mut world, node) = lost(Cluster::newest(), LeaseKind::OnDemand, ssh);
+        assert_eq!(connect(&mut world, node, "second", "boot"), Some("other_agent"));
+        assert_eq!(connect(&mut world, node, "second", "spare machine"), Some("other_agent"));
+        world.apply(Command::ForgetNode(node));
+        assert_eq!(connect(&mut world, node, "second", "boot"), None);
+    }
+}
+
+#[test]
+fn the_first_agent_can_reconnect() {
+    let (mut world, node) = lost(Cluster::newest(), LeaseKind::OnDemand, false);
+    assert_eq!(connect(&mut world, node, "first", "boot"), None);
+}
+
+#[test]
+fn a_spot_lease_accepts_a_new_agent_because_its_tasks_have_stopped() {
+    let (mut world, node) = lost(Cluster::newest(), LeaseKind::Spot, false);
+    assert_eq!(connect(&mut world, node, "second", "boot"), None);
+}
+
+#[test]
+fn the_released_version_keeps_its_behavior() {
+    let released = Cluster::at_version(Feature::LeasedNodeFencing.since() - 1);
+    let (mut world, node) = lost(released, LeaseKind::OnDemand, false);
+    assert_eq!(connect(&mut world, node, "second", "boot"), None);
+}

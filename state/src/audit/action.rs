@@ -1,0 +1,118 @@
+//! The `what` field of the audit log.
+//!
+//! This text is a stored format, not a message: it is part of the state hash, and programs filter on it. Changing it for
+//! an existing command needs a [`crate::Feature`].
+
+use crate::{Adjustment, Command, FillerEdit, JobChange, NewLimit, Settings, Step, Trade};
+
+impl Command {
+    /// The command as the audit log records it. A job's environment is omitted, because it may contain secrets.
+    pub fn summary(&self) -> String {
+        match self {
+            Command::Tick => "move the clock".into(),
+            Command::SetFabric(_) => "set the fabric".into(),
+            Command::SubmitJob(spec) => format!("submit job {}", spec.name),
+            Command::CancelJob(id) => format!("cancel job {id}"),
+            Command::RequeueJob(id) => format!("requeue job {id}"),
+            Command::DeployFiller(spec) => format!("deploy filler {}", spec.name),
+            Command::DrainFiller(id) => format!("drain filler {id}"),
+            Command::RemoveFiller(id) => format!("remove filler {id}"),
+            Command::CordonNode { node, reason } => format!("cordon node {node}: {reason}"),
+            Command::DrainNode { node, reason } => format!("drain node {node}: {reason}"),
+            Command::UndrainNode(node) => format!("undrain node {node}"),
+            Command::NodeUp(report) => format!("node {} is up", report.node),
+            Command::NodeSilent { node, .. } => format!("node {node} is silent"),
+            Command::NodeLost { node, .. } => format!("node {node} is lost"),
+            Command::Report(reports) => format!("report of {} tasks", reports.len()),
+            Command::CommitPlan(plan) => format!("plan of {} decisions", plan.decisions.len()),
+            Command::AdmitReplica { addr, .. } => format!("admit replica {addr}"),
+            Command::RemoveReplica(id) => format!("remove replica {id}"),
+            Command::ForgetNode(node) => format!("forget node {node}"),
+            Command::RaiseVersion { to, .. } => format!("raise the cluster version to {to}"),
+            Command::SetTiming { timing, .. } => {
+                format!("set the timing: node lease {} ms", timing.node_lease_ms)
+            }
+            Command::SettleTiming { .. } => "settle the timing".into(),
+            Command::SetHealth(reports) => format!("set the health of {} parts", reports.len()),
+            Command::SetQueue(spec) => format!("set queue {}", spec.name),
+            Command::RemoveQueue(name) => format!("remove queue {name}"),
+            Command::Reserve(spec) => format!("reserve {}", spec.name),
+            Command::CancelReservation(name) => format!("cancel reservation {name}"),
+            Command::Checkpoint { allocation, .. } => format!("checkpoint of {allocation}"),
+            Command::AddToken { token, .. } => {
+                let tenant = token.tenant.as_deref().unwrap_or_default();
+                format!("add token {} for {} {tenant}", token.name, token.role.as_str())
+            }
+            Command::RemoveToken(name) => format!("remove token {name}"),
+            Command::RevokeCertificates { identity, .. } => format!("revoke {identity}"),
+            Command::ChangeJob { job, index, change } => {
+                let task = index.map_or_else(String::new, |index| format!("_{index}"));
+                format!("change job {job}{task}: {}", job_change(change))
+            }
+            Command::ChangeFiller { filler, edit } => match edit {
+                FillerEdit::Canary(_) => format!("deploy a canary of filler {filler}"),
+                FillerEdit::Promote => format!("promote filler {filler}"),
+                FillerEdit::Rollback => format!("roll back filler {filler}"),
+                FillerEdit::Scale { max, .. } => format!("scale filler {filler} to {max}"),
+            },
+            Command::SetSecret { name, .. } => format!("set secret {name}"),
+            Command::RemoveSecret(name) => format!("remove secret {name}"),
+            Command::Trade(trade) => self::trade(trade),
+            Command::EndsTold(number) => format!("ends of jobs are told up to {number}"),
+            Command::Witness(all) => format!("witness {} requests", all.len()),
+        }
+    }
+}
+
+fn job_change(change: &JobChange) -> String {
+    let Settings { name, queue, priority, time_limit } = match change {
+        JobChange::Cancel => return "cancel".into(),
+        JobChange::Requeue => return "requeue".into(),
+        JobChange::Hold => return "hold".into(),
+        JobChange::Release => return "release".into(),
+        JobChange::Signal(signal) => return format!("signal {}", signal.number),
+        JobChange::Set(settings) => settings,
+    };
+    let limit = time_limit.map(|limit| match limit {
+        NewLimit::To(None) => "no time limit".to_owned(),
+        NewLimit::To(Some(ms)) => format!("time limit {} s", ms / 1_000),
+        NewLimit::More(ms) => format!("time limit +{} s", ms / 1_000),
+    });
+    let parts = [
+        name.as_ref().map(|name| format!("name {name}")),
+        queue.as_ref().map(|queue| format!("queue {queue}")),
+        priority.map(|priority| format!("priority {priority}")),
+        limit,
+    ];
+    format!("set {}", parts.into_iter().flatten().collect::<Vec<_>>().join(", "))
+}
+
+fn trade(trade: &Trade) -> String {
+    match trade {
+        Trade::SetPrice(price) => {
+            let (model, kind) = (&price.model, price.kind.as_str());
+            format!("set the {kind} price of {model} to {} micro-dollars", price.micros)
+        }
+        Trade::SetRules(_) => "set the rules of the market".into(),
+        Trade::SetBuyer(spec) => {
+            format!("set buyer {} with {} micro-dollars of credit", spec.tenant, spec.credit_micros)
+        }
+        Trade::Adjust(Adjustment { tenant, micros, is_payment, .. }) => {
+            let what = if *is_payment { "payment" } else { "correction" };
+            format!("book a {what} of {micros} micro-dollars for {tenant}")
+        }
+        Trade::Buy(order) => format!("lease {} nodes to {}", order.nodes.len(), order.tenant),
+        Trade::Extend { lease, more_ms, .. } => format!("extend lease {lease} by {more_ms} ms"),
+        Trade::End { lease, waive: false } => format!("end lease {lease}"),
+        Trade::End { lease, waive: true } => format!("end lease {lease} and waive the rest"),
+        Trade::Handed { lease, step, .. } => format!("{} of lease {lease}", step_name(*step)),
+    }
+}
+
+/// The name of a provisioning step in the audit log and in a lease's last failure.
+pub(crate) fn step_name(step: Step) -> &'static str {
+    match step {
+        Step::HandOver => "hand-over",
+        Step::HandBack => "hand-back",
+    }
+}

@@ -1,0 +1,91 @@
+//! What can be wrong with a fabric record, as data, and the message for each case.
+
+use serde::{Deserialize, Serialize};
+
+/// What is wrong with a field of a fabric.
+///
+/// The replicated state stores these values, and the audit log records the names of the variants and their fields. Add
+/// variants at the end, and do not rename them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[expect(missing_docs, reason = "the message of each variant describes it")]
+pub enum FabricProblem {
+    TooManyItems { count: usize, limit: usize },
+    NoNodes,
+    InvalidRail { rail: u8 },
+    TooManyModels { limit: usize },
+    NoGpuModel,
+    GpuCount { count: u16, limit: u16 },
+    CpuCount { count: u32, limit: u32 },
+    MemorySize { mib: u64, limit: u64 },
+    TooManyPairs { count: usize, limit: usize },
+    BuiltInFailureDomain { kind: String },
+    TooManyLinks { count: usize, limit: usize },
+    UnknownSwitch { kind: String, name: String, list: String },
+    Duplicate { kind: String, name: String },
+    EmptyName,
+    InvalidCharacter { character: char, name: String },
+    TooLong { bytes: usize, limit: usize },
+    ControlCharacter { character: char },
+}
+
+impl FabricProblem {
+    /// What is wrong, and how to fix it.
+    pub fn describe(&self) -> (String, String) {
+        match self {
+            Self::TooManyItems { count, limit } => {
+                pair(format!("{count} of them"), format!("at most {limit} are possible"))
+            }
+            Self::NoNodes => pair("the fabric has no nodes", "name at least one node"),
+            Self::InvalidRail { rail } => {
+                pair(format!("rail {rail} is out of range"), "write 0 to 63")
+            }
+            Self::TooManyModels { limit } => {
+                pair(format!("more than {limit} GPU models"), "spell equal models alike")
+            }
+            Self::NoGpuModel => pair("no GPU model", "name the GPU model, for example H100"),
+            Self::GpuCount { count, limit } => pair(
+                format!("{count} GPUs in a node"),
+                format!("write 1 to {limit}, or leave out `gpu`"),
+            ),
+            Self::CpuCount { count, limit } => {
+                pair(format!("{count} CPUs in a node"), format!("write 1 to {limit}"))
+            }
+            Self::MemorySize { mib, limit } => {
+                pair(format!("{mib} MiB of memory"), format!("write 1 to {limit}"))
+            }
+            Self::TooManyPairs { count, limit } => {
+                pair(format!("{count} entries"), format!("keep at most {limit}"))
+            }
+            Self::BuiltInFailureDomain { kind } => pair(
+                format!("{kind} is a failure domain by itself"),
+                format!("use the node's own field {kind}"),
+            ),
+            Self::TooManyLinks { count, limit } => {
+                pair(format!("{count} of them"), format!("keep at most {limit}"))
+            }
+            Self::UnknownSwitch { kind, name, list } => pair(
+                format!("unknown {kind} {name:?}"),
+                format!("add it to {list} or correct the name"),
+            ),
+            Self::Duplicate { kind, name } => {
+                pair(format!("{kind} {name:?} is named twice"), "keep one")
+            }
+            Self::EmptyName => pair("an empty name", "write a name"),
+            Self::InvalidCharacter { character, name } => pair(
+                format!("the character {character:?} in the name {name:?}"),
+                "use letters, digits and - _ . / : @",
+            ),
+            Self::TooLong { bytes, limit } => {
+                pair(format!("{bytes} bytes"), format!("shorten it to {limit}"))
+            }
+            Self::ControlCharacter { character } => {
+                pair(format!("the control character {character:?}"), "leave it out")
+            }
+        }
+    }
+}
+
+fn pair(problem: impl Into<String>, fix: impl Into<String>) -> (String, String) {
+    (problem.into(), fix.into())
+}
