@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use crate::{
     checks::{
         blobs, circles, features, glossary, heads, imports, lengths, lints, promises, purity,
+        versions,
     },
     repo::Repo,
 };
@@ -12,10 +13,11 @@ use crate::{
 type Check = fn(&Repo) -> Vec<String>;
 
 /// All checks by name. Each returns one line for every mistake, with its place and what to do.
-const CHECKS: [(&str, Check); 10] = [
+const CHECKS: [(&str, Check); 11] = [
     ("imports as in ARCHITECTURE.md", imports::check),
     ("modules without circles", circles::check),
     ("pure crates stay pure", purity::check),
+    ("cluster versions are compared by feature", versions::check),
     ("each crate inherits the lints", lints::check),
     ("builds and tests enable the same features", features::check),
     ("each .rs file says what it owns", heads::check),

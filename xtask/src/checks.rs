@@ -11,6 +11,7 @@ pub(crate) mod lengths;
 pub(crate) mod lints;
 pub(crate) mod promises;
 pub(crate) mod purity;
+pub(crate) mod versions;
 
 #[cfg(test)]
 pub(crate) mod fixture {
