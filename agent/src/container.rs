@@ -43,7 +43,7 @@ pub struct Container {
     /// `None`: the operator has named none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub runtime: Option<Runtime>,
-    /// UUIDs of the task's GPUs, if they are real ones.
+    /// UUIDs of the GPUs that the task's job has on this node, unless they are simulated.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub gpus: Vec<String>,
     /// What the job sets of the variables that would be the image's.
@@ -99,11 +99,12 @@ impl Runtime {
 }
 
 /// The image of a task, if it names one. Then its processes get what the runtime needs of the `node`'s environment.
+/// `gpus` are the UUIDs of the GPUs to expose in the container.
 pub(crate) fn choose(
     processes: &mut [Env],
     task: &DesiredTask,
     runtime: Option<&Runtime>,
-    uuids: Option<&BTreeMap<u32, String>>,
+    gpus: Vec<String>,
     node: &Env,
 ) -> Option<Container> {
     if task.container.is_empty() {
@@ -119,7 +120,7 @@ pub(crate) fn choose(
     Some(Container {
         image: task.container.clone(),
         runtime: runtime.cloned(),
-        gpus: task.gpus.iter().filter_map(|gpu| uuids?.get(gpu).cloned()).collect(),
+        gpus,
         own: own.map(|(name, value)| (name.clone(), value.clone())).collect(),
     })
 }

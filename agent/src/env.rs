@@ -30,8 +30,8 @@ pub struct Node<'a> {
     pub addr: &'a str,
     /// UUID of each GPU, by ordinal.
     pub gpu_uuids: &'a BTreeMap<u32, String>,
-    /// Other GPUs are hidden from the task, so that its own are numbers 0, 1 and so on.
-    pub others_hidden: bool,
+    /// The only GPUs that the task can open, in PCI bus order: those of its job on this node. `None`: it can open all.
+    pub open_gpus: Option<&'a [u32]>,
     /// Where the task asks for its notice.
     pub notice_url: &'a str,
     /// Its GPUs are simulated.
@@ -142,7 +142,8 @@ fn torchrun(env: &mut Env, task: &DesiredTask, place: &Place<'_>) {
 /// `jax.distributed.initialize()` takes SLURM_JOB_ID as the sign of a Slurm cluster. It reads SLURM_STEP_NODELIST,
 /// SLURM_NTASKS, SLURM_PROCID, SLURM_LOCALID and SLURM_STEP_NUM_NODES. The first host of the list would be the
 /// coordinator, on a port made of the job id, so JAX_COORDINATOR_ADDRESS names the right one. Under Slurm it gives
-/// each process one GPU, unless JAX_LOCAL_DEVICE_IDS says which GPUs are its own.
+/// each process one GPU, unless JAX_LOCAL_DEVICE_IDS says which GPUs are its own. These are positions in
+/// CUDA_VISIBLE_DEVICES.
 fn jax(env: &mut Env, task: &DesiredTask, node: &Node<'_>, place: &Place<'_>) {
     if let Some((host, port)) = place.master {
         set(env, "JAX_COORDINATOR_ADDRESS", format!("{host}:{port}"));
@@ -282,9 +283,13 @@ fn fencing(env: &mut Env, task: &DesiredTask, node: &Node<'_>, dir: &Path) {
     set(env, NOTICE_URL, node.notice_url);
     // DeepSpeed's launcher and older builds of vLLM read numbers only. A client of MPS needs the UUID, because the numbers are
     // those of the MPS server, which sees all GPUs.
-    if node.others_hidden && task.gpu_milli == 0 {
-        env.entry("CUDA_DEVICE_ORDER".to_owned()).or_insert_with(|| "PCI_BUS_ID".to_owned());
-        return set(env, "CUDA_VISIBLE_DEVICES", join(0..task.gpus.len()));
+    if let Some(open) = node.open_gpus.filter(|_| task.gpu_milli == 0) {
+        // If the task can open a peer's GPUs, the indexes are only right in this order.
+        if open.len() > task.gpus.len() || !env.contains_key("CUDA_DEVICE_ORDER") {
+            set(env, "CUDA_DEVICE_ORDER", "PCI_BUS_ID");
+        }
+        let own = (0..open.len()).filter(|index| task.gpus.contains(&open[*index]));
+        return set(env, "CUDA_VISIBLE_DEVICES", join(own));
     }
     let uuid = |gpu: &u32| node.gpu_uuids.get(gpu).cloned().unwrap_or_else(|| gpu.to_string());
     set(env, "CUDA_VISIBLE_DEVICES", join(task.gpus.iter().map(uuid)));

@@ -89,6 +89,17 @@ impl Gpus {
         Some(device_files(Path::new(DEVICES), &own?))
     }
 
+    /// Sorts GPUs as CUDA enumerates them with `CUDA_DEVICE_ORDER=PCI_BUS_ID`. Ordinals have this order too, except for
+    /// a GPU that appeared after the machine was booted.
+    pub(crate) fn in_bus_order(&self, ordinals: impl IntoIterator<Item = u32>) -> Vec<u32> {
+        let bus_id = |ordinal: u32| {
+            self.driver.iter().find(|gpu| gpu.ordinal == ordinal).map(|gpu| &gpu.pci_bus_id)
+        };
+        let mut ordinals: Vec<u32> = ordinals.into_iter().collect();
+        ordinals.sort_by_key(|ordinal| (bus_id(*ordinal), *ordinal));
+        ordinals
+    }
+
     /// Why tasks can open the GPUs of others, if they can.
     pub(crate) fn open_to_all(&self) -> Option<&str> {
         self.minors.as_ref().err().map(String::as_str).filter(|why| !why.is_empty())
@@ -179,6 +190,19 @@ mod tests {
         let others = |own: &[u32]| device_files(dir.path(), own);
         assert_eq!(others(&[1]), ["nvidia0", "nvidia10"].map(|name| dir.path().join(name)));
         assert_eq!(others(&[]).len(), 3, "a task without GPUs can open none");
+    }
+
+    #[test]
+    fn a_gpu_that_appeared_late_is_sorted_by_its_bus_id() {
+        let gpu = |(ordinal, bus): (u32, &str)| v1::Gpu {
+            ordinal,
+            pci_bus_id: format!("0000:{bus}:00.0"),
+            ..Default::default()
+        };
+        let driver = (0..).zip(["19", "5d", "3b"]).map(gpu).collect();
+        let handover = Handover::new("none".into(), &[], &[], crate::events::queue().0);
+        let gpus = Gpus::new(driver, Err(String::new()), handover);
+        assert_eq!(gpus.in_bus_order([0, 1, 2]), [0, 2, 1]);
     }
 
     #[test]

@@ -30,11 +30,13 @@ mod askers;
 mod cache;
 pub mod container;
 pub mod env;
+mod limits;
 mod notice;
 mod outputs;
 mod ports;
 mod readiness;
 mod relay;
+mod root_buyers;
 mod script;
 mod tasks;
 mod texts;
@@ -77,6 +79,8 @@ pub struct Config {
     pub shim: PathBuf,
     /// A rule for the user that each task runs as: see [`user::Name::of`].
     pub task_user: String,
+    /// Run the jobs and SSH shells of buyers even if their user is root.
+    pub allow_root_buyers: bool,
     /// Names of programs that may use a GPU between two owners, if they run as root.
     pub gpu_services: Vec<String>,
     /// A file with NVIDIA's catalogue of XID errors, in the form that [`discover::Catalogue`] reads. `None`: that of this build.

@@ -40,6 +40,7 @@ const RESEND_MS: u64 = 1000;
 /// Runs the agent until `shutdown` resolves. Its tasks go on: their shims do not need the agent, but before long they
 /// need a renewed node lease.
 pub async fn run(config: Config, shutdown: impl Future<Output = ()>) -> anyhow::Result<()> {
+    crate::limits::set_for_tasks(); // for readiness probes, which run without a shim
     let mut beside = JoinSet::new(); // ends with this function
     if let Some(own) = config.connector.credentials() {
         beside.spawn(rowen_tls::keep_valid(own.clone(), config.renew_certificate.clone()));
@@ -100,6 +101,7 @@ struct Shell {
     lease: LeaseFile,
     /// Whether the node lease held when this was last looked at.
     holds_lease: bool,
+    buyer_access: v1::BuyerAccess,
     gpus: Gpus,
     tasks: Tasks,
     leader: Leader,
@@ -147,6 +149,7 @@ impl Shell {
             fence: FenceWriter::new(fence_file, term, dir.boot_id.clone(), events.clone()),
             lease,
             holds_lease: false,
+            buyer_access: crate::root_buyers::access(&config).await,
             gpus,
             tasks: Tasks::new(config.clone(), dir.clone(), count, found, events)?,
             leader: Leader::default(),
@@ -360,6 +363,7 @@ impl Shell {
             folder: self.dir.id.clone(),
             said_ms: clock::boottime_ms(),
             takes_texts: true,
+            buyer_access: self.buyer_access.into(),
             unlimited: unlimited(self.tasks.cgroups.unlimited, self.gpus.open_to_all()),
         }
     }

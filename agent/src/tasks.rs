@@ -42,7 +42,7 @@ use crate::{
     notice::Notices,
     outputs,
     ports::Ports,
-    readiness, script, shim,
+    readiness, root_buyers, script, shim,
     spec::{self, Order, OwnerKind, Spec, StopLine},
     texts::Texts,
     usage::Meters,
@@ -253,12 +253,15 @@ impl Tasks {
             Some(text) => script::command(text, &task.command, &dir).context("its script")?,
             None => task.command.clone(),
         };
-        let hidden = gpus.others(&seeing.gpus);
+        // NCCL connects the workers on one node through CUDA IPC, for which each must be able to open the others' GPUs.
+        let of_job = core.job_gpus(&key).into_iter().map(|gpu| gpu.0);
+        let open = gpus.in_bus_order(if is_ssh { seeing.gpus.clone() } else { of_job.collect() });
+        let hidden = gpus.others(&open);
         let node = env::Node {
             name: &self.config.node,
             addr: &self.config.addr,
             gpu_uuids: gpus.uuids(),
-            others_hidden: hidden.is_some(),
+            open_gpus: hidden.is_some().then_some(&open[..]),
             notice_url: &notice_url,
             simulated: self.config.simulate.is_some(),
             base: &self.inherited,
@@ -307,7 +310,8 @@ impl Tasks {
             log_keep: LOG_KEEP,
         };
         let runtime = self.config.container_runtime.as_ref();
-        let uuids = self.config.simulate.is_none().then(|| gpus.uuids());
+        let real = open.iter().filter(|_| self.config.simulate.is_none());
+        let uuids = real.filter_map(|gpu| gpus.uuids().get(gpu).cloned()).collect();
         spec.container =
             container::choose(&mut spec.processes, task, runtime, uuids, &self.inherited);
         Ok((dir, spec, ports))
@@ -318,6 +322,7 @@ impl Tasks {
         let task = &self.wanted[&key];
         shims::Needs {
             user: user::Name::of(&self.config.task_user, &task.tenant, &task.user),
+            refuses_root: root_buyers::is_forbidden(&self.config) && root_buyers::is_buyers(task),
             secrets: task.secrets.clone(),
             files: task.cache.clone(),
             cache: self.cache.clone(),

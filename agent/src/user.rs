@@ -69,6 +69,11 @@ impl Name {
         let name = parts.collect::<Vec<_>>().join(tenant);
         (!name.is_empty()).then_some(Name { name, is_person, first_uid })
     }
+
+    /// Whether [`find`] would accept a user with the id 0.
+    pub(crate) fn may_be_root(&self) -> bool {
+        self.first_uid == 0
+    }
 }
 
 /// The name with which a buyer logs in, if his tasks run as this user. `None`: they run as the agent does.
@@ -84,6 +89,12 @@ pub struct Account {
     /// Empty unless the user is a person.
     groups: Vec<Gid>,
     is_person: bool,
+}
+
+impl Account {
+    pub(crate) fn uid(&self) -> Uid {
+        self.user.uid
+    }
 }
 
 /// Finds the user of that name on this node. This may take long, because names may be known to a server only.

@@ -296,6 +296,21 @@ fn a_task_may_lock_as_much_memory_as_the_agent_can_allow() {
     assert_eq!(task.read("stdout.log").trim(), expect);
 }
 
+/// With an unlimited soft limit, glibc gives threads a stack of only 2 MiB.
+#[test]
+fn a_task_never_starts_with_an_unlimited_stack() {
+    let limit = Resource::RLIMIT_STACK;
+    let (soft, hard) = getrlimit(limit).unwrap();
+    for (inherited, expect_kib) in [(12 << 20, 12_288), (RLIM_INFINITY, 8_192)] {
+        setrlimit(limit, inherited, RLIM_INFINITY)
+            .expect("this test needs `ulimit -H -s unlimited`");
+        let mut task = start("ulimit -S -s; ulimit -H -s", LONG_MS, |_| {});
+        task.end();
+        assert_eq!(task.read("stdout.log"), format!("{expect_kib}\nunlimited\n"));
+    }
+    setrlimit(limit, soft, hard).unwrap();
+}
+
 #[test]
 fn one_failing_process_ends_the_others() {
     let script = "if [ $LOCAL_RANK = 1 ]; then sleep 0.1; exit 9; fi; sleep 300";

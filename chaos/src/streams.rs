@@ -221,6 +221,7 @@ fn from_agent(message: ToLeader, machine: MachineAt, gpus: u32, node: String) ->
                 said_ms,
                 unlimited: String::new(),
                 takes_texts: true,
+                buyer_access: v1::BuyerAccess::Unprivileged.into(),
             })
         }
         ToLeader::Heartbeat { seq, generation } => {

@@ -16,7 +16,9 @@ use std::{
 };
 
 use futures::{Stream, StreamExt as _};
-use rowen_api::v1::{Gpu, LogChunk, ReadLog, ServerMessage, StopLog, server_message::Kind};
+use rowen_api::v1::{
+    BuyerAccess, Gpu, LogChunk, ReadLog, ServerMessage, StopLog, server_message::Kind,
+};
 use rowen_state::{JobId, NodeId, TaskReport};
 use rowen_tls::Certificate;
 use tokio::{
@@ -80,6 +82,7 @@ pub(crate) struct Machine {
     pub(crate) unlimited: String,
     /// Whether it takes scripts and environments apart from the tasks that need them.
     pub(crate) takes_texts: bool,
+    pub(crate) buyer_access: BuyerAccess,
     pub(crate) certificate: Option<Arc<Certificate>>,
 }
 
@@ -143,6 +146,12 @@ impl Sessions {
     pub(crate) fn certificates(&self) -> Vec<Arc<Certificate>> {
         let attached = self.attached();
         attached.nodes.values().filter_map(|session| session.machine.certificate.clone()).collect()
+    }
+
+    /// Whether buyers would be root, for each node whose agent is connected.
+    pub(crate) fn buyer_access(&self) -> BTreeMap<NodeId, BuyerAccess> {
+        let attached = self.attached();
+        attached.nodes.iter().map(|(node, session)| (*node, session.machine.buyer_access)).collect()
     }
 
     /// Whether an agent with another folder is connected as this node.

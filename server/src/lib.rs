@@ -38,6 +38,7 @@ mod replay;
 mod replica;
 mod reports;
 mod rights;
+mod root_buyers;
 mod secrets;
 mod serve;
 mod server;

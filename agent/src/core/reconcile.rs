@@ -37,6 +37,21 @@ impl Observed {
     pub(super) fn has_ssh(&self) -> bool {
         self.tasks.values().any(|task| task.is_ssh && task.lives())
     }
+
+    /// Whether a task can start on these GPUs, given the current `users` of each.
+    fn has_room(&self, users: &BTreeMap<Ordinal, u32>, wanted: &Wanted) -> bool {
+        let is_free = |gpu| match users.get(gpu).copied().unwrap_or(0) {
+            0 => !self.unclean.contains(gpu) || self.has_ssh(),
+            // While others use the GPU the driver cannot tell what an earlier owner left there.
+            milli => milli + used_milli(wanted.share_milli) <= WHOLE_MILLI,
+        };
+        planted(Bug::LaunchOnBusy) || wanted.gpus.iter().all(is_free)
+    }
+
+    /// Whether this task, or another worker of its attempt, is alive and can therefore open the task's GPUs.
+    pub(super) fn has_live_peer(&self, key: &TaskKey) -> bool {
+        self.tasks.iter().any(|(other, task)| other.is_peer_of(key) && task.lives())
+    }
 }
 
 /// What the shell has to do, in the order in which it is listed.
@@ -65,11 +80,17 @@ pub fn reconcile(desired: Option<&Desired>, observed: &Observed, now: u64) -> Ve
         actions.extend(stop(desired, observed, &fence, key, task, now));
     }
     let mut users = users(desired, observed);
+    let blocked = blocked(desired, observed, &fence, &users);
     for (key, wanted) in desired.iter().flat_map(|desired| &desired.tasks) {
         if observed.tasks.contains_key(key) {
             continue; // It runs, or it has ended, which is final and is reported.
         }
-        let start = start(observed, &fence, &mut users, key, wanted, now);
+        let peer_waits = blocked.iter().any(|other| other.is_peer_of(key));
+        let start = match refusal(&fence, key, wanted) {
+            Some(phase) => Some(Action::Refuse(*key, phase)),
+            None if peer_waits => None,
+            None => start(observed, &mut users, key, wanted, now),
+        };
         let raises_fence = wanted.gpus.is_empty() && matches!(start, Some(Action::Launch(_)));
         if raises_fence && actions.first() != Some(&Action::Persist) {
             actions.insert(0, Action::Persist);
@@ -122,41 +143,54 @@ fn superseded(
     gpus.iter().copied().find(newer)
 }
 
-/// Launches a task or refuses it. `None`: it has to wait.
-fn start(
+/// The tasks that wait for their GPUs. Their peers wait with them, because a peer could open a GPU that still belongs to
+/// the previous job.
+fn blocked(
+    desired: Option<&Desired>,
     observed: &Observed,
     fence: &BTreeMap<Ordinal, Seen>,
+    users: &BTreeMap<Ordinal, u32>,
+) -> Vec<TaskKey> {
+    let wanted = desired.iter().flat_map(|desired| &desired.tasks);
+    wanted
+        .filter(|(key, _)| !observed.tasks.contains_key(key))
+        .filter(|(key, task)| {
+            !observed.has_room(users, task) && refusal(fence, key, task).is_none()
+        })
+        .map(|(key, _)| *key)
+        .collect()
+}
+
+/// The final phase of a task that must never start on this node.
+fn refusal(fence: &BTreeMap<Ordinal, Seen>, key: &TaskKey, wanted: &Wanted) -> Option<Phase> {
+    if let Some(gpu) = superseded(fence, &wanted.gpus, wanted.share_milli > 0, key.epoch) {
+        // A cluster that was restored from a backup may not know that this task ran, and that others came after it.
+        return Some(Phase::Lost { message: format!("GPU {} has a newer owner", gpu.0) });
+    }
+    if wanted.gpus.is_empty() && fence.get(&NO_GPU).is_some_and(|seen| seen.newest >= key.epoch) {
+        return Some(Phase::Lost { message: "it was started on this node before".to_string() });
+    }
+    // It never started here, and is not launched only to be ended.
+    wanted.stop.as_ref().map(|_| Phase::Exited {
+        code: LAUNCH_FAILED,
+        message: "ended before it started".to_string(),
+    })
+}
+
+/// Launches a task. `None`: it has to wait.
+fn start(
+    observed: &Observed,
     users: &mut BTreeMap<Ordinal, u32>,
     key: &TaskKey,
     wanted: &Wanted,
     now: u64,
 ) -> Option<Action> {
-    if let Some(gpu) = superseded(fence, &wanted.gpus, wanted.share_milli > 0, key.epoch) {
-        // A cluster that was restored from a backup may not know that this task ran, and that others came after it.
-        let message = format!("GPU {} has a newer owner", gpu.0);
-        return Some(Action::Refuse(*key, Phase::Lost { message }));
-    }
-    if wanted.gpus.is_empty() && fence.get(&NO_GPU).is_some_and(|seen| seen.newest >= key.epoch) {
-        let message = "it was started on this node before".to_string();
-        return Some(Action::Refuse(*key, Phase::Lost { message }));
-    }
-    if wanted.stop.is_some() {
-        // It never started here, and is not launched only to be ended.
-        let message = "ended before it started".to_string();
-        return Some(Action::Refuse(*key, Phase::Exited { code: LAUNCH_FAILED, message }));
-    }
-    let milli = used_milli(wanted.share_milli);
-    let is_free = |gpu| match users.get(gpu).copied().unwrap_or(0) {
-        0 => !observed.unclean.contains(gpu) || observed.has_ssh(),
-        // While others use the GPU the driver cannot tell what an earlier owner left there.
-        used_milli => used_milli + milli <= WHOLE_MILLI,
-    };
-    let free = planted(Bug::LaunchOnBusy) || wanted.gpus.iter().all(is_free);
     let shows_leftovers =
         wanted.is_ssh && observed.unclean.iter().any(|gpu| !users.contains_key(gpu));
-    if now >= observed.lease_expires_ms || !free || shows_leftovers {
+    if now >= observed.lease_expires_ms || !observed.has_room(users, wanted) || shows_leftovers {
         return None;
     }
+    let milli = used_milli(wanted.share_milli);
     wanted.gpus.iter().for_each(|gpu| *users.entry(*gpu).or_default() += milli);
     Some(Action::Launch(*key))
 }

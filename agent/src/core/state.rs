@@ -157,10 +157,12 @@ impl Core {
         let held = self.holds_lease(now);
         self.waiting.retain(|key, _| held && new.contains_key(key));
         let mut late = Vec::new();
-        for (key, wanted) in new.into_iter().filter(|_| held) {
+        for key in new.keys().copied().filter(|_| held) {
             let since = *self.waiting.entry(key).or_insert(now);
             let users = self.observed.tasks.values().filter(|task| task.lives());
-            let users = users.filter(|task| task.gpus.iter().any(|gpu| wanted.gpus.contains(gpu)));
+            let peers = new.iter().filter(|(other, _)| other.is_peer_of(&key));
+            let needed: Vec<&Ordinal> = peers.flat_map(|(_, wanted)| &wanted.gpus).collect();
+            let users = users.filter(|task| task.gpus.iter().any(|gpu| needed.contains(&gpu)));
             let notice_ms = users.map(|task| task.notice_ms).max().unwrap_or(0);
             if now >= since.saturating_add(WAIT_MS).saturating_add(notice_ms) {
                 late.push(key);
@@ -256,14 +258,22 @@ impl Core {
         self.observed.unclean.remove(&gpu);
     }
 
-    /// GPUs to ask the driver about: no task uses them any more, and something may be left there.
+    /// GPUs to ask the driver about: no task uses them any more, and something may be left there. The GPU of a worker
+    /// that has exited is still in use while a peer is alive, because the peer may have its memory mapped.
     pub fn suspected(&self) -> Vec<Ordinal> {
         if self.observed.unclean.is_empty() || self.observed.has_ssh() {
             return Vec::new();
         }
-        let living = self.observed.tasks.values().filter(|task| task.lives());
-        let used: BTreeSet<&Ordinal> = living.flat_map(|task| &task.gpus).collect();
+        let open = self.observed.tasks.iter().filter(|(key, _)| self.observed.has_live_peer(key));
+        let used: BTreeSet<&Ordinal> = open.flat_map(|(_, task)| &task.gpus).collect();
         self.observed.unclean.iter().filter(|gpu| !used.contains(gpu)).copied().collect()
+    }
+
+    /// The GPUs that a task may open: its own, and those of the live workers of its attempt on this node.
+    pub fn job_gpus(&self, key: &TaskKey) -> BTreeSet<Ordinal> {
+        let tasks = self.observed.tasks.iter();
+        let peers = tasks.filter(|(other, task)| other.is_peer_of(key) && task.lives());
+        peers.flat_map(|(_, task)| task.gpus.iter().copied()).collect()
     }
 
     /// The port on which an instance serves. Its reports name it.
@@ -334,10 +344,19 @@ impl Core {
         if planted(Bug::ExitsPileUp) {
             return;
         }
-        let unacknowledged = &self.unacknowledged;
-        self.observed.tasks.retain(|key, task| {
-            task.lives() || unacknowledged.contains_key(key) || desired.tasks.contains_key(key)
-        });
+        let observed = &self.observed;
+        let is_needed = |key: &TaskKey, task: &Task| {
+            // `suspected` needs the task for as long as a peer delays the check of its GPUs.
+            let is_unchecked = task.gpus.iter().any(|gpu| observed.unclean.contains(gpu));
+            task.lives()
+                || self.unacknowledged.contains_key(key)
+                || desired.tasks.contains_key(key)
+                || is_unchecked && observed.has_live_peer(key)
+        };
+        let done = observed.tasks.iter().filter(|(key, task)| !is_needed(key, task));
+        for key in done.map(|(key, _)| *key).collect::<Vec<_>>() {
+            self.observed.tasks.remove(&key);
+        }
     }
 
     fn see_term(&mut self, term: u64) -> Result<(), StaleTerm> {

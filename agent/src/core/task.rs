@@ -26,6 +26,13 @@ pub struct TaskKey {
     pub epoch: Epoch,
 }
 
+impl TaskKey {
+    /// Whether both tasks are workers of the same attempt of a job. Such workers can open each other's GPUs.
+    pub fn is_peer_of(&self, other: &TaskKey) -> bool {
+        (self.allocation, self.epoch) == (other.allocation, other.epoch)
+    }
+}
+
 /// A task that the leader wants on this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Wanted {

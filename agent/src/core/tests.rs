@@ -6,6 +6,7 @@ use expect_test::{Expect, expect};
 
 use super::*;
 
+mod peers;
 mod random;
 
 /// `a7.1@5` is rank 1 of allocation 7, bound at index 5 (of incarnation 1).

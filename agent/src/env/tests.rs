@@ -17,7 +17,7 @@ fn check(task: &DesiredTask, simulated: bool, port: u16, local: u32, expect: Exp
         name: "node12",
         addr: "10.0.0.12",
         gpu_uuids: &uuids,
-        others_hidden: false,
+        open_gpus: None,
         notice_url: "http://127.0.0.1:40000/notice/secret",
         simulated,
         base: &base,
@@ -194,7 +194,7 @@ fn a_lone_process_with_several_gpus() {
         simulated: false,
         base: &none,
         brought: &none,
-        others_hidden: false,
+        open_gpus: None,
     };
     let told = |gpus, ranks| {
         let lone =
@@ -218,7 +218,7 @@ fn a_framework_gets_all_gpus_of_a_lone_process() {
         name: "n",
         addr: "h",
         gpu_uuids: &uuids,
-        others_hidden: true,
+        open_gpus: Some(&[0, 1, 2, 3]),
         notice_url: "",
         simulated: false,
         base: &none,
@@ -230,6 +230,29 @@ fn a_framework_gets_all_gpus_of_a_lone_process() {
     assert_eq!(env["CUDA_DEVICE_ORDER"], "PCI_BUS_ID");
     assert_eq!(env["PET_NPROC_PER_NODE"], "4");
     assert_eq!(env["JAX_COORDINATOR_ADDRESS"], "10.0.0.11:20500");
+}
+
+#[test]
+fn own_gpus_are_indexes_among_those_of_the_job() {
+    let env = pairs(&[("CUDA_DEVICE_ORDER", "FASTEST_FIRST")]);
+    let task = DesiredTask { gpus: vec![4, 7], processes_per_worker: 1, env, ..gang() };
+    let (uuids, none) = (BTreeMap::new(), BTreeMap::new());
+    let node = Node {
+        name: "n",
+        addr: "h",
+        gpu_uuids: &uuids,
+        open_gpus: Some(&[2, 4, 5, 7]),
+        notice_url: "",
+        simulated: false,
+        base: &none,
+        brought: &none,
+    };
+    let env = build(&task, &node, Path::new("/d"), 0, 0);
+    assert_eq!(env["CUDA_VISIBLE_DEVICES"], "1,3");
+    assert_eq!(env["CUDA_DEVICE_ORDER"], "PCI_BUS_ID");
+    assert_eq!(env["JAX_LOCAL_DEVICE_IDS"], "0,1");
+    assert_eq!(env["ROWEN_GPUS"], "4,7");
+    assert_eq!(env["SLURM_GPUS_ON_NODE"], "2");
 }
 
 /// The hints of a share yield to the task's own words, the one GPU does not.
@@ -247,7 +270,7 @@ fn a_share_of_a_gpu() {
         name: "n",
         addr: "n",
         gpu_uuids: &uuids,
-        others_hidden: true,
+        open_gpus: Some(&[3]),
         notice_url: "",
         simulated: false,
         base: &none,

@@ -16,7 +16,7 @@ use nix::{
     errno::Errno,
     sys::{
         prctl,
-        resource::{RLIM_INFINITY, Resource, UsageWho, getrlimit, getrusage, setrlimit},
+        resource::{UsageWho, getrusage},
         signal::{SigSet, Signal, kill, killpg},
         time::TimeValLike,
         wait::{WaitPidFlag, WaitStatus, waitpid},
@@ -34,7 +34,7 @@ use super::{
     pump::{Pipe, Pump},
 };
 use crate::{
-    clock, process,
+    clock, limits, process,
     spec::{ProcessId, Spec},
 };
 
@@ -111,7 +111,7 @@ type Logs = [LogFile; 2];
 impl Children {
     /// Starts one process for each environment of `spec`, in one group.
     pub(super) fn launch(&mut self, spec: &Spec) -> Result<(), String> {
-        lift_limits();
+        limits::set_for_tasks();
         hide(&spec.hidden).map_err(|error| {
             format!("gpus: those of others could not be kept from it on this node: {error}")
         })?;
@@ -375,19 +375,6 @@ pub(super) fn refusal(spec: &Spec, code: i32) -> Option<String> {
         runtime.refusal(code, &is_short.then(|| fs::read_to_string(err).ok())??)
     })?;
     Some(format!("container: {} could not run {}: {why}", runtime.name, container.image))
-}
-
-/// Lets the task lock all memory that it wants, and its stack grow. RDMA, and so NCCL, fails where it may not lock. systemd gives
-/// services and logins 8 MiB of each; only root can lift that.
-fn lift_limits() {
-    for limit in [Resource::RLIMIT_MEMLOCK, Resource::RLIMIT_STACK] {
-        let lifted = setrlimit(limit, RLIM_INFINITY, RLIM_INFINITY);
-        if lifted.is_err()
-            && let Ok((_, most)) = getrlimit(limit)
-        {
-            let _ = setrlimit(limit, most, most);
-        }
-    }
 }
 
 /// Makes the kernel kill the process when the shim dies, even if the guard dies with it. Children of the process do

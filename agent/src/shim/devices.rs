@@ -1,14 +1,17 @@
-//! Keeps a task from the GPUs that are not its own.
+//! Prevents a task from opening the GPUs of other jobs.
 //!
 //! `CUDA_VISIBLE_DEVICES` is only a request: DeepSpeed's launcher, for one, replaces it. Slurm forbids a job to open the
 //! device files of other GPUs by a cgroup. Here the task gets a mount namespace of its own, in which these files cannot be
 //! opened. That needs no cgroup, so it works with each version of them and with none. Never decides which files these are.
 //!
-//! What this relies on: NVIDIA's libraries leave out a GPU whose device file they may not open. NVML's reference says so
-//! of `nvmlDeviceGetCount`, which counts it, and of `nvmlDeviceGetHandleByIndex`, which answers "no permission". Under Slurm's
-//! `ConstrainDevices` programs live with just that. `/dev/nvidiactl`, `/dev/nvidia-uvm` and `/dev/nvidia-caps` belong to no
-//! single GPU and stay open. Only a task that runs as root could undo the mounts. A GPU that the machine gets later is open to
-//! tasks that run already.
+//! This assumes that CUDA omits a GPU whose device file it cannot open, and numbers the others from 0, as it does under
+//! Slurm's `ConstrainDevices`. That has not been verified on a machine with several GPUs: a cgroup makes `open` fail with
+//! EPERM and these mounts with EACCES, and NVIDIA's libraries may treat the two differently. It is also unknown whether NVML
+//! omits such a GPU, or counts it and returns "no permission" for its handle. The latter would make NCCL fail at startup.
+//! docs/containers.md shows how to check a node.
+//!
+//! `/dev/nvidiactl`, `/dev/nvidia-uvm` and `/dev/nvidia-caps` belong to no single GPU and stay open. A task that runs as root
+//! can undo the mounts. A GPU that is added later is open to tasks that are already running.
 
 use std::{fs::File, io, path::PathBuf, thread};
 

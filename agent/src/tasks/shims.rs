@@ -32,7 +32,7 @@ use crate::{
     clock,
     core::{LAUNCH_FAILED, Phase, TaskKey},
     events::Event,
-    json_file, process,
+    json_file, process, root_buyers,
     spec::{self, Order, Spec, Status},
     user, wire,
 };
@@ -61,6 +61,8 @@ pub(crate) type Stops = mpsc::UnboundedSender<Order>;
 pub(super) struct Needs {
     /// The user that it runs as. `None`: it runs as the agent does.
     pub(super) user: Option<user::Name>,
+    /// It must not start if that user is root.
+    pub(super) refuses_root: bool,
     /// Its secrets, by variable.
     pub(super) secrets: BTreeMap<String, String>,
     /// Its files, and where the node keeps them.
@@ -98,6 +100,13 @@ pub(super) fn launch(
             Ok(stream) => follow(key, dir, stream, orders, events, START_LIMIT).await,
             // The folder may belong to the next agent by now.
             Err(_) if events.is_closed() => {}
+            // The task fails instead of being lost, because a lost job is retried forever at the buyer's expense.
+            Err(error) if error.is::<root_buyers::Refused>() => {
+                tracing::warn!(?key, %error, "refused a task");
+                let _ = fs::remove_dir_all(&dir);
+                let end = Phase::Exited { code: LAUNCH_FAILED, message: error.to_string() };
+                let _ = events.send(Event::Task(key, end)).await;
+            }
             Err(error) => {
                 let message = format!("it could not be launched: {error:#}");
                 match dir.join(spec::SPEC_FILE).exists() {
@@ -150,7 +159,7 @@ async fn start(
     shim: PathBuf,
     dir: PathBuf,
     mut spec: Spec,
-    Needs { user, secrets, .. }: Needs,
+    Needs { user, refuses_root, secrets, .. }: Needs,
     turn: Option<Turn>,
     events: &mpsc::Sender<Event>,
 ) -> anyhow::Result<UnixStream> {
@@ -159,6 +168,9 @@ async fn start(
         let who = tokio::task::spawn_blocking(move || user::find(&name));
         let who = timeout(START_LIMIT, who).await;
         found = Some(who.context("task-user: the name service does not answer")???);
+    }
+    if refuses_root && root_buyers::is_root(found.as_ref()) {
+        return Err(root_buyers::Refused.into());
     }
     anyhow::ensure!(!events.is_closed(), "the agent has ended");
     let start = move || {

@@ -189,6 +189,43 @@ async fn gpus_whose_driver_is_late_are_found_all_the_same() {
     assert_eq!(leader.phase(TaskPhase::Running).await.allocation, 2);
 }
 
+/// Workers 0 and 1 of job 1 have GPUs 2 and 0, and job 2 has GPU 1.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_workers_of_a_job_get_each_others_gpus() {
+    let mut server = Server::start().await;
+    let mut agent = Agent { dir: TempDir::new().unwrap(), running: None };
+    let machine = Machine::start(&mut agent, &server);
+    let _first = server.welcomed().await;
+    let gpu = |ordinal| discover::Gpu {
+        ordinal,
+        uuid: format!("GPU-{ordinal}"),
+        minor: Some(ordinal),
+        ..Default::default()
+    };
+    let found = discover::Discovery { gpus: (0..3).map(gpu).collect(), note: None };
+    machine.say("found", serde_json::to_string(&found).unwrap());
+    machine.say("seen", "[{\"uuid\":\"GPU-0\",\"trouble\":\"\"}]\n".into());
+    let (mut leader, hello) = server.welcomed().await;
+    let task = |id, rank, gpu| DesiredTask {
+        rank,
+        gpus: vec![gpu],
+        container: "image".to_owned(),
+        ..job(id, "echo $GPUS $CUDA_VISIBLE_DEVICES")
+    };
+    leader.want(1, vec![task(1, 0, 2), task(1, 1, 0), task(2, 0, 1)]).await;
+    for _ in 0..3 {
+        assert_eq!(leader.phase(TaskPhase::Exited).await.exit_code, 0);
+    }
+    let printed = ["j1-a1-r0", "j1-a1-r1", "j2-a1-r0"]
+        .map(|task| fs::read_to_string(agent.task(task).join("stdout.log")).unwrap());
+    let expect = match hello.unlimited.contains("GPUs: ") {
+        // The agent cannot mount here, so tasks get UUIDs instead of indexes.
+        true => ["GPU-0,GPU-2 GPU-2\n", "GPU-0,GPU-2 GPU-0\n", "GPU-1 GPU-1\n"],
+        false => ["GPU-0,GPU-2 1\n", "GPU-0,GPU-2 0\n", "GPU-1 0\n"],
+    };
+    assert_eq!(printed, expect);
+}
+
 async fn look(program: &Path) -> discover::Discovery {
     discover::discover(program).await
 }

@@ -261,6 +261,7 @@ pub(crate) fn config(dir: &Path, server: &str) -> Config {
     Config {
         connector: rowen_tls::Connector::default(),
         task_user: String::new(),
+        allow_root_buyers: false,
         gpu_services: Vec::new(),
         xids: None,
         // It only says in which image the task would run.

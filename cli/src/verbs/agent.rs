@@ -42,6 +42,10 @@ pub(crate) struct AgentArgs {
     /// its tenant. Left out: tasks run as the agent's own user, and can read the agent's key.
     #[arg(long, value_name = "USER", default_value = "", hide_default_value = true)]
     task_user: String,
+    /// Run the jobs and SSH shells of buyers even if their user is root. By default, an agent with `--tls` refuses them,
+    /// and its node cannot be leased.
+    #[arg(long)]
+    allow_root_buyers: bool,
     /// Name of a program of root, such as a health daemon, that may use a GPU between two tasks. Can be given several
     /// times.
     #[arg(long = "gpu-service", value_name = "PROGRAM")]
@@ -108,6 +112,7 @@ fn config(args: AgentArgs, tls: Option<&Path>) -> anyhow::Result<Config> {
         addr,
         simulate,
         task_user: args.task_user,
+        allow_root_buyers: args.allow_root_buyers,
         gpu_services: args.gpu_services,
         xids,
         container_runtime,

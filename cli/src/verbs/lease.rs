@@ -5,9 +5,10 @@ use std::time::Duration;
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use rowen_api::v1::{
-    BuyLeaseRequest, EndLeaseRequest, ExtendLeaseRequest, GetLeaseRequest, Lease, ListLeasesRequest,
+    BuyLeaseRequest, EndLeaseRequest, ExtendLeaseRequest, GetLeaseRequest, Lease,
+    ListLeasesRequest, Traded,
 };
-use rowen_client::{CallError, Client, market};
+use rowen_client::{CallError, Client, market, note};
 
 use super::session::{Session, WatchArgs};
 use crate::exit::{Outcome, UsageError};
@@ -127,14 +128,10 @@ pub(super) async fn run(session: &mut Session, verb: LeaseVerb) -> Outcome {
                     .concat(),
                 credit_only: args.credit_only,
             };
-            (
-                session
-                    .client
-                    .call(asked, |ch, r| async move { market(ch).buy_lease(r).await })
-                    .await?
-                    .lease,
-                "Bought",
-            )
+            let buy = |ch, r| async move { market(ch).buy_lease(r).await };
+            let traded = session.client.call(asked, buy).await?;
+            warn(&traded);
+            (traded.lease, "Bought")
         }
         LeaseVerb::Extend { id, more, max } => {
             let asked = ExtendLeaseRequest {
@@ -143,10 +140,8 @@ pub(super) async fn run(session: &mut Session, verb: LeaseVerb) -> Outcome {
                 more_ms: more.as_millis() as u64,
                 max_gpu_hour_micros: max.unwrap_or(0),
             };
-            session
-                .client
-                .call(asked, |ch, r| async move { market(ch).extend_lease(r).await })
-                .await?;
+            let extend = |ch, r| async move { market(ch).extend_lease(r).await };
+            warn(&session.client.call(asked, extend).await?);
             (id, "Extended")
         }
         LeaseVerb::End { id, waive } => {
@@ -163,6 +158,10 @@ pub(super) async fn run(session: &mut Session, verb: LeaseVerb) -> Outcome {
         .await
         .with_context(|| format!("{done} lease {id}, but cannot show it"))?;
     session.done(&lease, &output::changed(done, &lease))
+}
+
+fn warn(traded: &Traded) {
+    traded.warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
 }
 
 async fn get(client: &mut Client, id: u64) -> Result<Lease, CallError> {

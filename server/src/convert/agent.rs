@@ -198,6 +198,7 @@ fn task(cluster: &Cluster, allocation: &Allocation, rank: usize, now_ms: u64) ->
         script: key(program.run.script),
         environment: key(program.run.environment),
         firm: cluster.nodes().get(allocation.tasks[rank].node).is_some_and(Node::is_firm),
+        billed_hourly: allocation.service.billed_to.is_some(),
     }
 }
 

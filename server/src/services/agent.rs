@@ -228,6 +228,7 @@ impl Session {
             hardware: hello.gpus.clone(),
             unlimited: hello.unlimited.clone(),
             takes_texts: hello.takes_texts,
+            buyer_access: hello.buyer_access(),
             certificate,
         };
         let Some(cut) = server.sessions.attach(stream, outgoing.clone(), machine) else {

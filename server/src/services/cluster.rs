@@ -13,6 +13,7 @@ use crate::{
     backup::{self, BackupError},
     convert, members,
     principal::principal,
+    root_buyers,
     server::{Done, Server},
     timing,
     upkeep::Upkeep,
@@ -215,7 +216,7 @@ fn status(server: &Server, view: &Cluster) -> v1::ClusterStatus {
         wal_syncs: metrics.sync_count,
         checkpoint: server.feed.state_hashes.agreed(),
         timing: Some(convert::timing_to_proto(timing::in_force(server, view))),
-        upkeep: Upkeep::of(server, view).tasks(),
+        upkeep: [Upkeep::of(server, view).tasks(), root_buyers::warnings(server, view)].concat(),
         ..convert::cluster_to_proto(view)
     }
 }

@@ -413,6 +413,7 @@ impl JobApi {
         if !after.is_empty() {
             spec.control.after = Box::pin(self.parents(principal, &spec.tenant, &after)).await?;
         }
+        crate::root_buyers::check_job(&self.0, &spec)?;
         let Done { index, reply } = self.0.propose(principal, id, Command::SubmitJob(spec)).await?;
         let Reply::Job(id) = reply else {
             return Err(Status::internal("submit answered otherwise"));

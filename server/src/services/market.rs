@@ -14,6 +14,7 @@ use super::shared::{invalid, planned, sent};
 use crate::{
     convert::{self, given},
     principal::{Principal, principal},
+    root_buyers,
     server::{Done, Server},
 };
 
@@ -54,7 +55,8 @@ impl MarketApi {
         let Done { index, reply } =
             self.0.propose(principal, id, Command::Trade(Box::new(trade))).await?;
         let lease = if let Reply::Lease(lease) = reply { lease.0 } else { 0 };
-        Ok(Response::new(v1::Traded { index: principal.shown_index(index), lease }))
+        let index = principal.shown_index(index);
+        Ok(Response::new(v1::Traded { index, lease, warnings: Vec::new() }))
     }
 
     fn shares_network(&self) -> bool {
@@ -241,7 +243,9 @@ impl v1::market_service_server::MarketService for MarketApi {
             Windows { first_ms, ..order.windows }.end_ms(),
         )
         .await?;
-        self.trade(&principal, id, Trade::Buy(order)).await
+        let warnings = root_buyers::check_sale(&self.0, &order.nodes).await?;
+        let traded = self.trade(&principal, id, Trade::Buy(order)).await?;
+        Ok(traded.map(|traded| v1::Traded { warnings, ..traded }))
     }
 
     async fn list_leases(
@@ -281,7 +285,9 @@ impl v1::market_service_server::MarketService for MarketApi {
         let (principal, request) = (principal(&request)?, request.into_inner());
         let view = self.0.view();
         let is_own = |lease: &&Lease| principal.tenant().is_none_or(|own| own == lease.tenant);
+        let mut warnings = Vec::new();
         if let Some(lease) = view.leases().get(LeaseId(request.id)).filter(is_own) {
+            warnings = root_buyers::check_sale(&self.0, &lease.nodes).await?;
             let end_ms = lease.windows.end_ms().saturating_add(request.more_ms);
             self.spare_runs(&principal, lease.nodes.clone(), end_ms).await?;
         }
@@ -290,7 +296,8 @@ impl v1::market_service_server::MarketService for MarketApi {
             more_ms: request.more_ms,
             max_micros: given(request.max_gpu_hour_micros),
         };
-        self.trade(&principal, request.request, trade).await
+        let traded = self.trade(&principal, request.request, trade).await?;
+        Ok(traded.map(|traded| v1::Traded { warnings, ..traded }))
     }
 
     async fn end_lease(&self, request: Request<v1::EndLeaseRequest>) -> Answer<v1::Traded> {

@@ -22,6 +22,8 @@ pub(super) struct Group {
     pub(super) exe: PathBuf,
     /// The node lease in configurations that are written from now on.
     pub(super) node_lease_ms: u64,
+    /// Additional flags for agents that are started from now on.
+    pub(super) agent_flags: Vec<&'static str>,
     /// Whether the group has certificates. Those of replica N are in `tls-N`. The authority's and an operator's are
     /// in `tls-1`.
     secure: bool,
@@ -61,8 +63,18 @@ impl Group {
             .unwrap();
         let addrs = (0..count).map(|_| free_addr()).collect();
         let (replicas, agents) = (BTreeMap::new(), BTreeMap::new());
-        let mut group =
-            Group { folder, addrs, exe, node_lease_ms, secure, replicas, agents, guard };
+        let agent_flags = Vec::new();
+        let mut group = Group {
+            folder,
+            addrs,
+            exe,
+            node_lease_ms,
+            agent_flags,
+            secure,
+            replicas,
+            agents,
+            guard,
+        };
         for number in 1..=count {
             let config = group.write_config(number, &format!("replica-{number}"));
             let joined = match number {
@@ -166,7 +178,8 @@ impl Group {
         fs::create_dir_all(&dir).unwrap();
         let (dir, addr) = (dir.to_str().unwrap(), "127.0.0.1");
         let args = ["agent", "--server", servers, "--node", name, "--dir", dir];
-        let args = [&args[..], &["--addr", addr, "--simulate-gpus", "8"]].concat();
+        let args =
+            [&args[..], &["--addr", addr, "--simulate-gpus", "8"], &self.agent_flags].concat();
         let tls = self.secure.then(|| self.issue("agent", name, &format!("agent-{name}")));
         let tls: Vec<&str> = tls.iter().flat_map(|tls| ["--tls", tls]).collect();
         let child = self.spawn(&[&args[..], &tls].concat(), name);

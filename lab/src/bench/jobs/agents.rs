@@ -300,6 +300,7 @@ impl Shell {
             simulated: true,
             unlimited: String::new(),
             takes_texts: true,
+            buyer_access: v1::BuyerAccess::Unprivileged.into(),
             version: env!("CARGO_PKG_VERSION").into(),
             highest_term: self.core.term(),
             ports: Vec::new(),
