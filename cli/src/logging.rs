@@ -1,18 +1,20 @@
 //! What a replica or an agent logs: lines on standard error, as many as `limit` admits, and spans, which it sends by
 //! OTLP to the address in OTEL_EXPORTER_OTLP_ENDPOINT.
 
+mod escaped;
 mod limit;
 mod limited;
 
 use std::{env, io, io::IsTerminal as _};
 
+use escaped::Escaped;
 use limited::{Limited, SUMS, Within};
 use opentelemetry::trace::TracerProvider as _;
 use opentelemetry_sdk::{Resource, trace::SdkTracerProvider};
 use tracing::Subscriber;
 use tracing_subscriber::{
-    EnvFilter, Layer, filter::Targets, layer::SubscriberExt as _, registry::LookupSpan,
-    util::SubscriberInitExt as _,
+    EnvFilter, Layer, filter::Targets, fmt::MakeWriter, layer::SubscriberExt as _,
+    registry::LookupSpan, util::SubscriberInitExt as _,
 };
 
 use crate::otlp;
@@ -40,7 +42,10 @@ pub(crate) fn start(service: &'static str) -> Logging {
     // The sums of lines that were held back are written whatever RUST_LOG says.
     let sums = format!("{SUMS}=info").parse().expect("it is a directive");
     let limited = Limited::new();
-    let lines = lines(&limited).with_filter(filter.add_directive(sums));
+    let is_json = env::var("ROWEN_LOG_FORMAT").is_ok_and(|format| format == "json");
+    let colour = io::stderr().is_terminal() && crate::output::may_colour();
+    let lines =
+        lines(&limited, is_json, colour, io::stderr).with_filter(filter.add_directive(sums));
     let (spans, failed) = match spans(service) {
         Ok(spans) => (spans, None),
         Err(error) => (None, Some(error)),
@@ -58,17 +63,21 @@ pub(crate) fn start(service: &'static str) -> Logging {
     Logging { lines: limited, spans }
 }
 
-fn lines<S>(limited: &Limited) -> Box<dyn Layer<S> + Send + Sync>
+fn lines<S>(
+    limited: &Limited,
+    is_json: bool,
+    colour: bool,
+    writer: impl for<'a> MakeWriter<'a> + Send + Sync + 'static,
+) -> Box<dyn Layer<S> + Send + Sync>
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
 {
     let limited = limited.clone();
-    let lines = tracing_subscriber::fmt::layer()
-        .with_writer(io::stderr)
-        .with_ansi(io::stderr().is_terminal() && crate::output::may_colour());
-    match env::var("ROWEN_LOG_FORMAT").as_deref() {
-        Ok("json") => lines.json().map_event_format(|format| Within { limited, format }).boxed(),
-        _ => lines.map_event_format(|format| Within { limited, format }).boxed(),
+    let lines = tracing_subscriber::fmt::layer().with_writer(writer).with_ansi(colour);
+    if is_json {
+        lines.json().map_event_format(|format| Within { limited, format: Escaped(format) }).boxed()
+    } else {
+        lines.map_fmt_fields(Escaped).map_event_format(|format| Within { limited, format }).boxed()
     }
 }
 
@@ -77,4 +86,40 @@ fn spans(service: &'static str) -> anyhow::Result<Option<SdkTracerProvider>> {
     let resource = Resource::builder().with_service_name(service).build();
     let spans = SdkTracerProvider::builder().with_batch_exporter(exporter).with_resource(resource);
     Ok(Some(spans.build()))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{fs, sync::Mutex};
+
+    use super::*;
+
+    const HOSTILE: &str = "a\x1b[8m\u{9b}\u{202e}\r\nERROR forged";
+
+    fn logged(is_json: bool) -> String {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let layer = lines(&Limited::new(), is_json, true, Mutex::new(file.reopen().unwrap()));
+        tracing::subscriber::with_default(tracing_subscriber::registry().with(layer), || {
+            let _span = tracing::info_span!("request", user = %HOSTILE).entered();
+            tracing::warn!(reason = %HOSTILE, "rejected {HOSTILE}");
+        });
+        let text = fs::read_to_string(file.path()).unwrap();
+        assert!(
+            !text.contains(['\u{9b}', '\u{202e}', '\r']) && !text.contains("\x1b[8m"),
+            "{text:?}"
+        );
+        assert_eq!(text.lines().count(), 1, "{text:?}");
+        text
+    }
+
+    #[test]
+    fn a_text_log_escapes_fields_and_keeps_its_colors() {
+        assert!(logged(false).contains("\x1b[33m WARN"));
+    }
+
+    #[test]
+    fn a_json_log_keeps_its_values() {
+        let line: serde_json::Value = serde_json::from_str(&logged(true)).unwrap();
+        assert_eq!(line["fields"]["reason"], HOSTILE);
+    }
 }

@@ -20,7 +20,7 @@ mod dev;
 use std::io;
 use std::process::ExitCode;
 
-use rowen_client::note;
+use rowen_client::{Printable, note};
 
 use crate::output::may_colour;
 
@@ -62,17 +62,13 @@ fn fail(error: &anyhow::Error) -> ExitCode {
         return ExitCode::from(BROKEN_PIPE);
     }
     // A file's problems begin with its name, so that editors and people can jump there.
-    if error.is::<files::FileError>() {
-        note(&error.to_string());
+    if let Some(problems) = error.downcast_ref::<files::FileError>() {
+        note(problems);
     } else {
-        let text = format!("{error:#}");
         let colour = io::IsTerminal::is_terminal(&io::stderr()) && may_colour();
-        let style = anstyle::AnsiColor::Red.on_default().bold();
-        if colour {
-            note(&format!("{style}error:{style:#} {text}"))
-        } else {
-            note(&format!("error: {text}"))
-        }
+        let red = anstyle::AnsiColor::Red.on_default().bold();
+        let style = if colour { red } else { anstyle::Style::new() };
+        note(&(Printable::styled("error:", style) + format!(" {error:#}")));
     }
     ExitCode::from(exit::code_of(error))
 }

@@ -12,6 +12,7 @@ mod error;
 mod headers;
 mod logins;
 mod print;
+mod printable;
 mod services;
 mod states;
 
@@ -20,7 +21,8 @@ pub use client::{Client, random_id};
 pub use clock::{boottime_ns, now_ms};
 pub use error::{CallError, may_pass};
 pub use headers::{Channel, Headers};
-pub use print::{line, note, print};
+pub use print::{Exact, export, line, note, redraw};
+pub use printable::{Printable, ToPrintable, escape};
 pub use services::{
     access, calendar, cluster, fabric, fillers, jobs, list_jobs, market, nodes, queues, whole,
 };

@@ -168,7 +168,7 @@ impl View {
         let Some(occupancy) = &self.occupancy else { return Vec::new() };
         let mut lines = rack_lines(occupancy, colour);
         lines.extend(legend_lines(occupancy, colour));
-        lines
+        lines.iter().map(ToString::to_string).collect()
     }
 
     fn paint(&mut self) {

@@ -2,7 +2,6 @@
 //!
 //! Starts again what dies, as systemd would on a real machine, and ends everything on Ctrl-C.
 
-use std::io::{Write, stdout};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -10,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use rowen_api::v1::Fabric;
+use rowen_client::{Printable, line};
 use rowen_local::{Cluster, Options, Timing, fabric, free_address, interrupted};
 use rowen_server::convert::fabric_to_proto;
 
@@ -152,5 +152,5 @@ fn write_ready(cluster: &Cluster, path: &Path) -> Result<()> {
 
 fn say(text: &str) {
     // The reader may have gone (`| head`); the cluster goes on.
-    let _ = writeln!(stdout(), "{text}");
+    let _ = line(&Printable::document(text));
 }

@@ -38,6 +38,7 @@ pub(crate) use format::Format;
 pub(crate) use job::JobFile;
 pub(crate) use kind::Kind;
 pub(crate) use moment::Moment;
+use rowen_client::{Printable, ToPrintable};
 use rowen_state::FieldError;
 pub(crate) use sbatch::{Flags, label};
 pub(crate) use schemas::schema;
@@ -138,12 +139,14 @@ pub(crate) struct FileError {
     pub(crate) problems: Vec<Problem>,
 }
 
+impl ToPrintable for FileError {
+    fn to_printable(&self) -> Printable {
+        Printable::lines(self.problems.iter().map(|problem| format!("{}: {problem}", self.file)))
+    }
+}
+
 impl fmt::Display for FileError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (at, problem) in self.problems.iter().enumerate() {
-            let newline = if at == 0 { "" } else { "\n" };
-            write!(f, "{newline}{}: {problem}", self.file)?;
-        }
-        Ok(())
+        f.write_str(&self.to_printable())
     }
 }

@@ -2,6 +2,7 @@
 
 use jiff::tz::TimeZone;
 use rowen_api::v1::{ListReservationsResponse, Reservation};
+use rowen_client::Printable;
 use rowen_topology::hostlist;
 use serde::Serialize;
 
@@ -111,9 +112,9 @@ impl ReservationView {
 }
 
 /// `calendar`.
-pub(crate) fn show(view: &CalendarView, Style { wide, colour }: Style) -> String {
+pub(crate) fn show(view: &CalendarView, Style { wide, colour }: Style) -> Printable {
     if view.reservations.is_empty() {
-        return "Nothing is reserved. Reserve nodes with `rowen calendar reserve NAME`.".to_owned();
+        return "Nothing is reserved. Reserve nodes with `rowen calendar reserve NAME`.".into();
     }
     let mut header = vec!["NAME", "FOR", "STATE", "FROM (UTC)", "LASTS", "EVERY", "GPUS", "NODES"];
     if wide {
@@ -146,8 +147,8 @@ pub(crate) fn show(view: &CalendarView, Style { wide, colour }: Style) -> String
         Some(format!("{} {when}: {}", one.name, one.missing.as_ref()?))
     });
     let clock = view.clock_task.as_ref().map(|task| format!("To do: {task}"));
-    let missing = missing.collect::<Vec<_>>().join("\n");
-    paragraphs([table, drawing(view), missing, clock.unwrap_or_default()])
+    let missing = Printable::lines(missing);
+    paragraphs([table, drawing(view), missing, clock.unwrap_or_default().into()])
 }
 
 const MINUTE_MS: u64 = 60_000;
@@ -158,9 +159,11 @@ const SCALES: [(u64, usize, usize); 4] =
 
 /// A drawing of the future with a line for each reservation. It is long enough to show a window of each, four weeks
 /// at most.
-fn drawing(view: &CalendarView) -> String {
+fn drawing(view: &CalendarView) -> Printable {
     let coming = || view.reservations.iter().filter(|one| one.phase != "over");
-    let Some(last_ms) = coming().map(|one| one.start_unix_ms).max() else { return String::new() };
+    let Some(last_ms) = coming().map(|one| one.start_unix_ms).max() else {
+        return Printable::default();
+    };
     let ends_ms = |(column_ms, columns, marks): &(u64, usize, usize)| {
         view.unix_ms + column_ms * (columns * marks) as u64
     };
@@ -180,5 +183,5 @@ fn drawing(view: &CalendarView) -> String {
         let bar: String = (0..columns * marks).map(column).collect();
         lines.push(format!("{:label$}  {bar}", one.name));
     }
-    lines.join("\n")
+    Printable::lines(lines)
 }

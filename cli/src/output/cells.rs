@@ -8,6 +8,7 @@ use std::fmt::Write as _;
 
 use anstyle::{Ansi256Color, AnsiColor, Color, Style};
 use rowen_api::v1::{GpuSlot, Node, Occupancy, Owner, OwnerKind};
+use rowen_client::{Printable, escape};
 
 use super::words;
 
@@ -20,7 +21,7 @@ const JOB_COLOURS: [u8; 8] = [208, 205, 220, 203, 177, 215, 197, 229];
 const FILLER_COLOURS: [u8; 6] = [37, 71, 67, 109, 29, 110];
 
 /// One line a rack (more where a rack is wide): block, rack, cells, nodes.
-pub(crate) fn rack_lines(occupancy: &Occupancy, colour: bool) -> Vec<String> {
+pub(crate) fn rack_lines(occupancy: &Occupancy, colour: bool) -> Vec<Printable> {
     let racks = racks(&occupancy.nodes);
     let label = racks.iter().map(|rack| rack.label.chars().count()).max().unwrap_or(0);
     let rows: Vec<Row> = racks.iter().flat_map(|rack| rack.rows(colour)).collect();
@@ -29,7 +30,7 @@ pub(crate) fn rack_lines(occupancy: &Occupancy, colour: bool) -> Vec<String> {
 }
 
 /// The legend: a line for each owner, then one for the marks of GPUs without an owner.
-pub(crate) fn legend_lines(occupancy: &Occupancy, colour: bool) -> Vec<String> {
+pub(crate) fn legend_lines(occupancy: &Occupancy, colour: bool) -> Vec<Printable> {
     let mut gpus: BTreeMap<(i32, u64), (&Owner, u64)> = BTreeMap::new();
     for slot in occupancy.nodes.iter().flat_map(|n| &n.gpus) {
         let whole = slot.owner.iter().map(|owner| (owner, 1_000));
@@ -38,9 +39,9 @@ pub(crate) fn legend_lines(occupancy: &Occupancy, colour: bool) -> Vec<String> {
             gpus.entry((owner.kind, owner.id)).or_insert((owner, 0)).1 += u64::from(milli);
         }
     }
-    let mut lines: Vec<String> =
+    let mut lines: Vec<Printable> =
         gpus.values().map(|&(owner, milli)| legend_line(owner, milli, colour)).collect();
-    lines.push(marks_line(&occupancy.nodes, colour));
+    lines.push(marks_line(&occupancy.nodes, colour).into());
     lines
 }
 
@@ -69,11 +70,11 @@ struct Row {
 }
 
 impl Row {
-    fn line(&self, label: usize, cells: usize) -> String {
+    fn line(&self, label: usize, cells: usize) -> Printable {
         let pad = cells - self.width;
-        format!("{:label$}  {}{:pad$}  {}", self.label, self.cells, "", self.names)
-            .trim_end()
-            .to_owned()
+        let (rack, names) = (escape(&self.label), escape(&self.names));
+        let line = format!("{rack:label$}  {}{:pad$}  {names}", self.cells, "");
+        Printable::already_escaped(line.trim_end().to_owned())
     }
 }
 
@@ -184,7 +185,7 @@ fn is_filler(slot: &GpuSlot) -> bool {
     slot.owner.as_ref().is_some_and(|owner| owner.kind() == OwnerKind::Filler)
 }
 
-fn legend_line(owner: &Owner, milli: u64, colour: bool) -> String {
+fn legend_line(owner: &Owner, milli: u64, colour: bool) -> Printable {
     let filler = owner.kind() == OwnerKind::Filler;
     let style = if colour { owner_style(owner) } else { Style::new() };
     let mark = match (colour, filler) {
@@ -197,7 +198,7 @@ fn legend_line(owner: &Owner, milli: u64, colour: bool) -> String {
     } else {
         format!("job {} {}", owner.id, owner.name)
     };
-    format!("{style}{mark}{style:#} {who}: {}", words::gpu_count(milli))
+    Printable::styled(&mark.to_string(), style) + format!(" {who}: {}", words::gpu_count(milli))
 }
 
 /// The marks that occur, each with how many there are.
@@ -233,7 +234,7 @@ mod tests {
     fn check(occupancy: &Occupancy, colour: bool, expect: Expect) {
         let mut lines = rack_lines(occupancy, colour);
         lines.extend(legend_lines(occupancy, colour));
-        expect.assert_eq(&(lines.join("\n").replace('\x1b', "^") + "\n"));
+        expect.assert_eq(&(Printable::lines(lines).replace('\x1b', "^") + "\n"));
     }
 
     #[test]
@@ -304,6 +305,6 @@ mod tests {
 
     #[test]
     fn an_empty_cluster_draws_nothing() {
-        assert_eq!(rack_lines(&Occupancy::default(), true), Vec::<String>::new());
+        assert_eq!(rack_lines(&Occupancy::default(), true), []);
     }
 }

@@ -1,6 +1,7 @@
 //! The replicas of the control plane on the screen.
 
 use rowen_api::v1::{ClusterStatus, ReplicaStatus};
+use rowen_client::Printable;
 use serde::Serialize;
 
 use super::table::{columns, number, page, paragraphs, word};
@@ -98,7 +99,7 @@ fn role(replica: &ReplicaStatus) -> &'static str {
 }
 
 /// `cluster status`.
-pub(crate) fn show(view: &ClusterView, colour: bool) -> String {
+pub(crate) fn show(view: &ClusterView, colour: bool) -> Printable {
     let none = || "-".to_owned();
     let row = |replica: &ReplicaView| {
         vec![
@@ -143,7 +144,8 @@ pub(crate) fn show(view: &ClusterView, colour: bool) -> String {
         ("Version", format!("{}, cluster version {}", view.version, view.cluster_version)),
     ];
     let replicas = columns(&head, view.replicas.iter().map(row).collect(), colour);
-    let parts = [Some(replicas), even(view), Some(page("Log", &pairs, colour))];
+    let parts =
+        [Some(replicas), even(view).map(Printable::from), Some(page("Log", &pairs, colour))];
     paragraphs(parts.into_iter().flatten())
 }
 

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use rowen_client::{Printable, escape};
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde::ser::Serialize;
 
@@ -16,7 +17,7 @@ enum Value {
 }
 
 /// What a command prints with `-o csv`.
-pub(super) fn csv(view: &impl Serialize) -> anyhow::Result<String> {
+pub(super) fn csv(view: &impl Serialize) -> anyhow::Result<Printable> {
     let view = serde_json::from_str(&serde_json::to_string(view)?)?;
     let mut columns: Vec<String> = Vec::new();
     let mut rows = Vec::new();
@@ -39,13 +40,14 @@ pub(super) fn csv(view: &impl Serialize) -> anyhow::Result<String> {
 }
 
 /// A header and rows of as many cells.
-pub(super) fn lines(header: &[String], rows: impl Iterator<Item = Vec<String>>) -> String {
+pub(super) fn lines(header: &[String], rows: impl Iterator<Item = Vec<String>>) -> Printable {
     let mut out = csv::Writer::from_writer(Vec::new());
     for row in [header.to_vec()].into_iter().chain(rows).filter(|row| !row.is_empty()) {
-        out.write_record(row).expect("all rows are equally long");
+        let cells = row.iter().map(|cell| escape(cell).into_owned());
+        out.write_record(cells).expect("all rows are equally long");
     }
     let bytes = out.into_inner().expect("memory takes everything");
-    String::from_utf8_lossy(&bytes).trim_end().to_owned()
+    Printable::lines(String::from_utf8_lossy(&bytes).trim_end().lines())
 }
 
 /// The things of a list. An answer that is no list is one thing.
@@ -172,9 +174,8 @@ mod tests {
         expect_test::expect![[r#"
             id,nodes,spec.command,spec.name
             1,,"sh -c a, b",'=1+1
-            -2,,,"two ""lines""
-            here""#]]
+            -2,,,"two ""lines""\nhere""#]]
         .assert_eq(&csv(&list).unwrap());
-        assert_eq!(csv(&one["spec"]).unwrap(), "command,name\n\"sh -c a, b\",'=1+1");
+        assert_eq!(&*csv(&one["spec"]).unwrap(), "command,name\n\"sh -c a, b\",'=1+1");
     }
 }

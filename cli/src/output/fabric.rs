@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use rowen_api::v1::Occupancy;
+use rowen_client::Printable;
 use rowen_topology::{FlatIndex, Inventory, InventoryError, Level, rack_rows};
 use serde::Serialize;
 
@@ -31,14 +32,14 @@ impl OccupancyView {
 }
 
 /// `fabric show`.
-pub(crate) fn show(occupancy: &Occupancy, colour: bool) -> String {
+pub(crate) fn show(occupancy: &Occupancy, colour: bool) -> Printable {
     if occupancy.nodes.is_empty() {
-        return "No fabric yet; set one with `rowen fabric set FILE`.".to_owned();
+        return "No fabric yet; set one with `rowen fabric set FILE`.".into();
     }
     let mut lines = rack_lines(occupancy, colour);
-    lines.push(String::new());
+    lines.push(Printable::default());
     lines.extend(legend_lines(occupancy, colour));
-    lines.join("\n")
+    Printable::lines(lines)
 }
 
 /// What a fabric file holds: `fabric check -o json`, and a part of `fabric import -o json`.
@@ -104,21 +105,21 @@ impl FoundView {
     }
 
     /// `fabric check`: one line, one a thing that is irregular, and with `wide` the picture.
-    pub(crate) fn checked(&self, file: &str, wide: bool) -> String {
-        let mut text = format!(
+    pub(crate) fn checked(&self, file: &str, wide: bool) -> Printable {
+        let mut lines = vec![format!(
             "{file}: ok: {}, {}, {}, {}",
             words::count(self.nodes as u64, "node"),
             words::count(self.gpus, "GPU"),
             words::count(self.leafs as u64, "leaf"),
             words::count(self.spines as u64, "spine")
-        );
+        )];
         for irregularity in &self.irregularities {
-            text += &format!("\n{file}: irregular: {irregularity}");
+            lines.push(format!("{file}: irregular: {irregularity}"));
         }
         if wide {
-            text += &format!("\n{}", self.picture().join("\n"));
+            lines.extend(self.picture());
         }
-        text
+        Printable::lines(lines)
     }
 
     /// Counts, levels, and the racks with a cell a node: `!` where it is irregular.

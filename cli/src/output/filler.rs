@@ -1,13 +1,14 @@
 //! Fillers on the screen: the list, the page of one, and their JSON.
 
 use rowen_api::v1::{CachedFile, Filler, FillerSpec, FillerStory, Instance, LabelRule};
+use rowen_client::Printable;
 use rowen_state::usual_settle_ms;
 use serde::Serialize;
 
 use super::job::ResourcesView;
 use super::reason::ReasonView;
 use super::style::Style;
-use super::table::{Tint, columns, number, page, paragraphs, state, word};
+use super::table::{Tint, columns, number, page, paragraphs, state, with_state, word};
 use super::words::{self, span};
 use crate::files::duration_text;
 
@@ -255,9 +256,9 @@ impl InstanceView {
 }
 
 /// `filler list`.
-pub(crate) fn list(view: &FillerListView, Style { wide, colour }: Style) -> String {
+pub(crate) fn list(view: &FillerListView, Style { wide, colour }: Style) -> Printable {
     if view.fillers.is_empty() {
-        return "No fillers: deploy one with `rowen filler deploy FILE`.".to_owned();
+        return "No fillers: deploy one with `rowen filler deploy FILE`.".into();
     }
     let mut header =
         vec!["NAME", "MODEL", "STATE", "READY", "MAX", "GPUS", "$/GPU-H", "EVICTED", "USED"];
@@ -293,7 +294,7 @@ pub(crate) fn list(view: &FillerListView, Style { wide, colour }: Style) -> Stri
 }
 
 /// `filler show`.
-pub(crate) fn show(filler: &FillerView, now_ms: u64, colour: bool) -> String {
+pub(crate) fn show(filler: &FillerView, now_ms: u64, colour: bool) -> Printable {
     let spec = &filler.spec;
     let withdraw = match spec.withdraw_ms {
         0 => String::new(),
@@ -329,7 +330,6 @@ pub(crate) fn show(filler: &FillerView, now_ms: u64, colour: bool) -> String {
         .map(|file| if file.name.is_empty() { &*file.from } else { &file.name })
         .collect();
     let pairs = [
-        ("State", Tint::of_state(&filler.state).paint(&filler.state, colour)),
         ("Reason", filler.reason.clone().unwrap_or_default()),
         ("Rollout", rollout),
         ("Failed", filler.failure.as_ref().map_or_else(String::new, |one| one.text(now_ms))),
@@ -362,13 +362,14 @@ pub(crate) fn show(filler: &FillerView, now_ms: u64, colour: bool) -> String {
         ("Evicted", format!("{}{bound}", words::count(filler.evictions, "time"))),
         ("Used", words::gpu_time(filler.gpu_ms)),
     ];
+    let pairs = with_state(Tint::of_state(&filler.state).paint(&filler.state, colour), pairs);
     let title = format!("Filler {}", spec.name);
     paragraphs([page(&title, &pairs, colour), instances(filler, now_ms, colour)])
 }
 
-fn instances(filler: &FillerView, now_ms: u64, colour: bool) -> String {
+fn instances(filler: &FillerView, now_ms: u64, colour: bool) -> Printable {
     if filler.instances.is_empty() {
-        return String::new();
+        return Printable::default();
     }
     let row = |instance: &InstanceView| {
         let note = match (instance.deadline_unix_ms, &instance.reason) {
@@ -394,9 +395,9 @@ fn instances(filler: &FillerView, now_ms: u64, colour: bool) -> String {
 }
 
 /// `filler story`.
-pub(crate) fn story(story: &FillerStory, colour: bool) -> String {
+pub(crate) fn story(story: &FillerStory, colour: bool) -> Printable {
     if story.events.is_empty() {
-        return "Nothing has happened that this replica knows of.".to_owned();
+        return "Nothing has happened that this replica knows of.".into();
     }
     let row = |event: &rowen_api::v1::FillerEvent| {
         vec![
@@ -412,7 +413,7 @@ pub(crate) fn story(story: &FillerStory, colour: bool) -> String {
         colour,
     );
     if story.is_cut {
-        format!("Older lines are left out; ask for more with -n.\n{table}")
+        Printable::lines(["Older lines are left out; ask for more with -n.".into(), table])
     } else {
         table
     }

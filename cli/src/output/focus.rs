@@ -5,6 +5,7 @@
 
 use clap::ValueEnum;
 use rowen_api::v1::{Invoice, InvoiceRow};
+use rowen_client::Printable;
 
 use super::csv::{harmless, lines};
 use super::words;
@@ -21,7 +22,7 @@ pub(crate) enum Version {
 }
 
 /// The invoice. An empty cell is a null.
-pub(crate) fn csv(invoice: &Invoice, version: Version) -> String {
+pub(crate) fn csv(invoice: &Invoice, version: Version) -> Printable {
     let is_committed = |row: &InvoiceRow| row.kind == "reserved" && row.charge != "credit";
     let header = cells(invoice, &InvoiceRow::default(), Part::Whole, version)
         .into_iter()

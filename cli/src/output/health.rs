@@ -1,6 +1,7 @@
 //! `fabric health list` on the screen.
 
 use rowen_api::v1::{DomainHealth, ListHealthResponse, PartHealth, part::Kind};
+use rowen_client::Printable;
 use serde::Serialize;
 
 use super::table::{Value, columns, columns_if_any, number, paragraphs, state, word};
@@ -113,9 +114,9 @@ impl DomainView {
 }
 
 /// `fabric health list`.
-pub(crate) fn show(view: &HealthView, colour: bool) -> String {
+pub(crate) fn show(view: &HealthView, colour: bool) -> Printable {
     if view.parts.is_empty() {
-        return "Nothing is known to be faulty.".to_owned();
+        return "Nothing is known to be faulty.".into();
     }
     let rows = view.parts.iter().map(|part| part.row(view.unix_ms)).collect();
     let header = ["PART", "STATE", "LEFT", "SINCE", "RELAPSES", "TRUSTED", "SEEN BY", "REASON"];

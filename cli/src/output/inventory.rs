@@ -1,6 +1,7 @@
 //! The inventory on the screen and as JSON.
 
 use rowen_api::v1::{Available, Forecast, GetInventoryResponse, Offer, Sale, Surplus};
+use rowen_client::Printable;
 use serde::Serialize;
 
 use super::style::Style;
@@ -103,19 +104,19 @@ impl SurplusView {
 }
 
 /// `inventory`.
-pub(crate) fn show(view: &InventoryView, style: Style) -> String {
+pub(crate) fn show(view: &InventoryView, style: Style) -> Printable {
     if view.surplus.is_empty() {
-        return "There are no nodes yet.".to_owned();
+        return "There are no nodes yet.".into();
     }
     let tables = view.surplus.iter().map(|surplus| {
         let SurplusView { gpu_model, gpus, used, offers, sale } = surplus;
         let left = gpus - used;
         let gpus = words::count((*gpus).into(), "GPU");
         let head = format!("{gpu_model}: {gpus}, {used} with runs, {left} left");
-        let sale = sale.map_or(String::new(), |Sale { sold, for_sale, kept }| {
-            format!("\nLeases: {sold} sold, {for_sale} for sale, {kept} kept")
+        let sale = sale.map(|Sale { sold, for_sale, kept }| {
+            format!("Leases: {sold} sold, {for_sale} for sale, {kept} kept")
         });
-        format!("{head}{sale}\n{}", table(offers, style))
+        Printable::lines([Printable::lines([head].into_iter().chain(sale)), table(offers, style)])
     });
     let forecast =
         view.surplus.iter().flat_map(|one| &one.offers).any(|one| one.forecast.is_some());
@@ -126,10 +127,10 @@ pub(crate) fn show(view: &InventoryView, style: Style) -> String {
         "There is no forecast yet, because jobs are on record for less than a day: only GPUs that \
          are reserved or waited for are left out."
     };
-    paragraphs(tables.chain([format!("With {notice} notice. {by}")]))
+    paragraphs(tables.chain([format!("With {notice} notice. {by}").into()]))
 }
 
-fn table(offers: &[OfferView], Style { wide, colour }: Style) -> String {
+fn table(offers: &[OfferView], Style { wide, colour }: Style) -> Printable {
     let mut header = vec!["FREE FOR".to_owned()];
     let shapes = offers.first().map_or(&[][..], |offer| &offer.shapes);
     header.extend(shapes.iter().map(|one| match one.shape.as_str() {

@@ -1,6 +1,7 @@
 //! An invoice on the screen.
 
 use rowen_api::v1::{Invoice, InvoiceRow};
+use rowen_client::Printable;
 
 use super::market::money;
 use super::style::Style;
@@ -8,7 +9,7 @@ use super::table::{columns_if_any, number, paragraphs, word};
 use super::words;
 
 /// `invoice`.
-pub(crate) fn show(invoice: &Invoice, Style { wide, colour }: Style) -> String {
+pub(crate) fn show(invoice: &Invoice, Style { wide, colour }: Style) -> Printable {
     let row = |row: &InvoiceRow| {
         let of_time = |text: String| if row.charge != "correction" { text } else { String::new() };
         let mut cells = vec![
@@ -35,8 +36,9 @@ pub(crate) fn show(invoice: &Invoice, Style { wide, colour }: Style) -> String {
         format!("{} to {}", words::utc(invoice.from_unix_ms), words::utc(invoice.to_unix_ms));
     let draft = if invoice.is_final { "" } else { " so far; the month is not over" };
     paragraphs([
-        format!("Invoice {} from {} to {}, for {span}", invoice.id, invoice.seller, invoice.tenant),
+        format!("Invoice {} from {} to {}, for {span}", invoice.id, invoice.seller, invoice.tenant)
+            .into(),
         columns_if_any(&header, invoice.rows.iter().map(row).collect(), colour),
-        format!("Total: {}{draft}", money(invoice.total_micros)),
+        format!("Total: {}{draft}", money(invoice.total_micros)).into(),
     ])
 }

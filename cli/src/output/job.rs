@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 
 use rowen_api::v1::{ArrayCounts, Job, JobSpec, Task};
+use rowen_client::Printable;
 use serde::Serialize;
 
 use super::job_control::{ArrayView, ControlView, TaskOfView, UsageView};
 use super::reason::ReasonView;
 use super::shape::ShapeView;
-use super::table::{Tint, columns, number, page, paragraphs, state, word};
+use super::table::{Tint, columns, number, page, paragraphs, state, with_state, word};
 use super::words::{self, count, has_ended, span};
 use crate::files::duration_text;
 
@@ -400,7 +401,7 @@ pub(crate) fn end_json(end_id: &str, job: &Job) -> String {
 }
 
 /// `job show`.
-pub(crate) fn show(job: &JobView, now_ms: u64, colour: bool) -> String {
+pub(crate) fn show(job: &JobView, now_ms: u64, colour: bool) -> Printable {
     let spec = &job.spec;
     let title = format!("Job {}  {}", job.label(), spec.name);
     let optional = |ms: Option<u64>| ms.map(duration_text).unwrap_or_default();
@@ -410,7 +411,6 @@ pub(crate) fn show(job: &JobView, now_ms: u64, colour: bool) -> String {
         (attempt, failures) => format!("{attempt} ({failures} failed by itself)"),
     };
     let mut pairs = vec![
-        ("State", state_line(job, now_ms, colour)),
         ("Reason", job.reason.clone().unwrap_or_default()),
         ("Gang", spec.gang()),
         ("Nodes", words::host_list(&job.nodes)),
@@ -455,29 +455,30 @@ pub(crate) fn show(job: &JobView, now_ms: u64, colour: bool) -> String {
         ),
         ("Warning", job.unused().unwrap_or_default()),
     ];
-    pairs.splice(3..3, spec.control.iter().flat_map(ControlView::pairs));
+    pairs.splice(2..2, spec.control.iter().flat_map(ControlView::pairs));
+    let pairs = with_state(state_line(job, now_ms, colour), pairs);
     paragraphs([page(&title, &pairs, colour), tasks(&job.tasks, colour), story(job)])
 }
 
-fn state_line(job: &JobView, now_ms: u64, colour: bool) -> String {
+fn state_line(job: &JobView, now_ms: u64, colour: bool) -> Printable {
     let word = Tint::of_state(job.state).paint(job.state, colour);
     let time = span(job.time_ms(now_ms));
-    match (job.state, job.exit_code, job.running_unix_ms) {
+    word + match (job.state, job.exit_code, job.running_unix_ms) {
         ("failed", Some(code), Some(_)) if code != 0 => {
-            format!("{word} with exit code {code}, ran {time}")
+            format!(" with exit code {code}, ran {time}")
         }
         ("failed", Some(code), None) if code != 0 => {
-            format!("{word} with exit code {code}, before all its tasks were up")
+            format!(" with exit code {code}, before all its tasks were up")
         }
-        (_, Some(_), Some(_)) => format!("{word}, ran {time}"),
-        (_, Some(_), None) => format!("{word}, never ran"),
-        _ => format!("{word} for {time}"),
+        (_, Some(_), Some(_)) => format!(", ran {time}"),
+        (_, Some(_), None) => format!(", never ran"),
+        _ => format!(" for {time}"),
     }
 }
 
-fn tasks(tasks: &[TaskView], colour: bool) -> String {
+fn tasks(tasks: &[TaskView], colour: bool) -> Printable {
     if tasks.is_empty() {
-        return String::new();
+        return Printable::default();
     }
     let is_measured = tasks.iter().any(|task| task.usage.is_some());
     let row = |task: &TaskView| {
@@ -496,17 +497,19 @@ fn tasks(tasks: &[TaskView], colour: bool) -> String {
     let table = columns(&header, rows, colour);
     match tasks.len().saturating_sub(MAX_TASK_LINES) {
         0 => table,
-        more => format!("{table}\n… and {more} more (-o json has all)"),
+        more => Printable::lines([table, format!("… and {more} more (-o json has all)").into()]),
     }
 }
 
 /// Offsets from the submission say more than times of day.
-fn story(job: &JobView) -> String {
+fn story(job: &JobView) -> Printable {
     let line = |event: &EventView| {
         let since = event.unix_ms.saturating_sub(job.submitted_unix_ms);
         let since = format!("+{}.{:03}s", since / 1_000, since % 1_000);
         format!("  {since:>12}  {}", event.what)
     };
-    let lines: Vec<String> = job.events.iter().map(line).collect();
-    if lines.is_empty() { String::new() } else { format!("Story\n{}", lines.join("\n")) }
+    if job.events.is_empty() {
+        return Printable::default();
+    }
+    Printable::lines(["Story".to_owned()].into_iter().chain(job.events.iter().map(line)))
 }

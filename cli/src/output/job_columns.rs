@@ -1,6 +1,7 @@
 //! Lists of jobs: the columns that there are, as a table for people and as CSV with plain numbers.
 
 use clap::ValueEnum;
+use rowen_client::Printable;
 
 use super::csv::{harmless, lines};
 use super::job::JobView;
@@ -39,9 +40,9 @@ pub(crate) enum Column {
 }
 
 /// `job list`, as squeue has it: where a job runs, or why it does not.
-pub(crate) fn list(jobs: &[JobView], asked: &[Column], now_ms: u64, style: Style) -> String {
+pub(crate) fn list(jobs: &[JobView], asked: &[Column], now_ms: u64, style: Style) -> Printable {
     if jobs.is_empty() {
-        return "No jobs.".to_owned();
+        return "No jobs.".into();
     }
     let shown = match asked {
         [] if style.wide => &[
@@ -56,9 +57,9 @@ pub(crate) fn list(jobs: &[JobView], asked: &[Column], now_ms: u64, style: Style
 }
 
 /// `job history`.
-pub(crate) fn history(jobs: &[JobView], asked: &[Column], colour: bool) -> String {
+pub(crate) fn history(jobs: &[JobView], asked: &[Column], colour: bool) -> Printable {
     if jobs.is_empty() {
-        return "No job has ended in that time.".to_owned();
+        return "No job has ended in that time.".into();
     }
     let usual = [
         Id, Name, User, Queue, State, Exit, Submitted, Ended, Attempt, Gpus, Used, Cpu, Memory,
@@ -74,11 +75,11 @@ pub(crate) fn history(jobs: &[JobView], asked: &[Column], colour: bool) -> Strin
         Style { wide: true, colour },
     );
     let used = words::gpu_time(jobs.iter().map(|job| job.gpu_ms).sum());
-    format!("{table}\n{} used {used}", count(jobs.len() as u64, "job"))
+    Printable::lines([table, format!("{} used {used}", count(jobs.len() as u64, "job")).into()])
 }
 
 /// Either list with `-o csv`. It has all columns unless some are asked for.
-pub(crate) fn csv(jobs: &[JobView], asked: &[Column], now_ms: u64) -> String {
+pub(crate) fn csv(jobs: &[JobView], asked: &[Column], now_ms: u64) -> Printable {
     let shown = if asked.is_empty() { Column::value_variants() } else { asked };
     let header: Vec<String> = shown.iter().map(|column| column.key()).collect();
     let row =
@@ -92,7 +93,7 @@ fn table(
     title: fn(Column) -> String,
     now_ms: u64,
     style: Style,
-) -> String {
+) -> Printable {
     let header: Vec<String> = shown.iter().copied().map(title).collect();
     let header: Vec<&str> = header.iter().map(String::as_str).collect();
     let row = |job| shown.iter().map(|column| column.cell(job, now_ms, style.wide)).collect();

@@ -1,6 +1,7 @@
 //! Leases on the screen.
 
 use rowen_api::v1::{Lease, LeasedNode};
+use rowen_client::Printable;
 
 use super::market::{kind, money};
 use super::quote::SHARED;
@@ -10,7 +11,7 @@ use crate::files::duration_text;
 use crate::moment;
 
 /// `lease list`.
-pub(crate) fn list(leases: &[Lease], colour: bool) -> String {
+pub(crate) fn list(leases: &[Lease], colour: bool) -> Printable {
     if leases.is_empty() {
         return "No leases: `rowen offers` shows what is for sale.".into();
     }
@@ -34,7 +35,7 @@ pub(crate) fn list(leases: &[Lease], colour: bool) -> String {
 }
 
 /// `lease show`.
-pub(crate) fn show(lease: &Lease, colour: bool) -> String {
+pub(crate) fn show(lease: &Lease, colour: bool) -> Printable {
     let if_so = |is_so: bool, text: String| if is_so { text } else { String::new() };
     let tags: Vec<String> =
         lease.tags.iter().map(|(key, value)| format!("{key}={value}")).collect();
@@ -101,9 +102,9 @@ pub(crate) fn show(lease: &Lease, colour: bool) -> String {
 }
 
 /// What is said after a lease was bought, extended or ended.
-pub(crate) fn changed(done: &str, lease: &Lease) -> String {
+pub(crate) fn changed(done: &str, lease: &Lease) -> Printable {
     let (id, until) = (lease.id, moment::both(lease.last_end_unix_ms));
-    match lease.state.as_str() {
+    let sentence = match lease.state.as_str() {
         "ended" => format!("{done} lease {id}. It has cost {}.", money(lease.billed_micros)),
         "ending" => format!(
             "{done} lease {id}. Its jobs have their notice, and it is billed until {until}."
@@ -116,10 +117,11 @@ pub(crate) fn changed(done: &str, lease: &Lease) -> String {
                 lease.gpu_model,
                 money(lease.amount_micros)
             );
-            let shared = if lease.shares_network { format!("\n{SHARED}") } else { String::new() };
-            format!(
-                "{done} lease {id}: {what}. `rowen lease show {id}` says how far it is.{shared}"
-            )
+            let first =
+                format!("{done} lease {id}: {what}. `rowen lease show {id}` says how far it is.");
+            let shared = lease.shares_network.then_some(SHARED);
+            return Printable::lines([first.as_str()].into_iter().chain(shared));
         }
-    }
+    };
+    sentence.into()
 }

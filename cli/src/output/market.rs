@@ -1,6 +1,7 @@
 //! The price book, the rules of the market and buyers on the screen.
 
 use rowen_api::v1::{Buyer, Discount, MarketRules, Price};
+use rowen_client::Printable;
 
 use super::table::{columns, number, page, state, word};
 use super::words;
@@ -39,7 +40,7 @@ pub(crate) fn price_set(price: &Price) -> String {
 }
 
 /// `price list`.
-pub(crate) fn prices(prices: &[Price], colour: bool) -> String {
+pub(crate) fn prices(prices: &[Price], colour: bool) -> Printable {
     if prices.is_empty() {
         return "Nothing has a price: set one with `rowen price set MODEL --kind spot --per-gpu-hour 1.39`.".into();
     }
@@ -65,7 +66,7 @@ pub(crate) fn prices(prices: &[Price], colour: bool) -> String {
 }
 
 /// `market`.
-pub(crate) fn rules(rules: &MarketRules, colour: bool) -> String {
+pub(crate) fn rules(rules: &MarketRules, colour: bool) -> Printable {
     let pairs = [
         ("Seller", rules.seller().to_owned()),
         ("Hand-over", duration_text(rules.hand_over_ms())),
@@ -81,7 +82,7 @@ pub(crate) fn rules(rules: &MarketRules, colour: bool) -> String {
 }
 
 /// `buyer list`.
-pub(crate) fn buyers(buyers: &[Buyer], colour: bool) -> String {
+pub(crate) fn buyers(buyers: &[Buyer], colour: bool) -> Printable {
     if buyers.is_empty() {
         return "No buyers: add one with `rowen buyer set TENANT --credit 1000`.".into();
     }

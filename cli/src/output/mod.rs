@@ -4,6 +4,8 @@
 //! words, units last in the names, times as unix milliseconds, `null` where something has not
 //! happened. Views change only by addition. Never talks to a server.
 
+#[cfg(test)]
+mod bypasses;
 pub(crate) mod calendar;
 pub(crate) mod cells;
 pub(crate) mod cluster;
@@ -40,7 +42,7 @@ pub(crate) mod words;
 use std::io::{self, IsTerminal as _};
 
 use clap::ValueEnum;
-use rowen_client::{line, print};
+use rowen_client::{Printable, ToPrintable, line, redraw};
 use serde::Serialize;
 
 use self::style::Style;
@@ -103,46 +105,51 @@ impl Output {
         matches!(self.format, OutputFormat::Json | OutputFormat::Yaml)
     }
 
-    /// Prints `view`, as `text` draws it where it is for people.
-    pub(crate) fn emit<V: Serialize>(
+    /// Prints `view`, as `text` draws it where it is for people. If `text` returns a string, that is one line.
+    pub(crate) fn emit<V: Serialize, T: ToPrintable>(
         self,
         view: &V,
-        text: impl FnOnce(&V) -> String,
+        text: impl FnOnce(&V) -> T,
     ) -> anyhow::Result<()> {
-        let out = match self.format {
-            OutputFormat::Json => serde_json::to_string_pretty(view)?,
+        line(&match self.format {
+            OutputFormat::Json => Printable::document(&serde_json::to_string_pretty(view)?),
             _ => self.rendered(view, text)?,
-        };
-        line(&out)
+        })
     }
 
     /// Prints one result of many (`--watch`). On a terminal it replaces the last one; JSON is on one line each.
-    pub(crate) fn redraw<V: Serialize>(
+    pub(crate) fn redraw<V: Serialize, T: ToPrintable>(
         self,
         view: &V,
-        text: impl FnOnce(&V) -> String,
+        text: impl FnOnce(&V) -> T,
     ) -> anyhow::Result<()> {
         let out = self.rendered(view, text)?;
-        if !self.terminal || !self.is_text() {
-            return line(&out);
-        }
-        // Overwriting line by line and clearing only what is left over does not flicker.
-        let body = out.trim_end().replace('\n', "\x1b[K\n");
-        print(&format!("\x1b[H{body}\x1b[K\n\x1b[J"))
+        if self.terminal && self.is_text() { redraw(&out) } else { line(&out) }
     }
 
-    fn rendered<V: Serialize>(
+    fn rendered<V: Serialize, T: ToPrintable>(
         self,
         view: &V,
-        text: impl FnOnce(&V) -> String,
-    ) -> anyhow::Result<String> {
+        text: impl FnOnce(&V) -> T,
+    ) -> anyhow::Result<Printable> {
         Ok(match self.format {
-            OutputFormat::Table | OutputFormat::Wide => text(view),
-            OutputFormat::Json => serde_json::to_string(view)?,
-            OutputFormat::Yaml => format!("---\n{}", serde_saphyr::to_string(view)?),
+            OutputFormat::Table | OutputFormat::Wide => text(view).to_printable(),
+            OutputFormat::Json => serde_json::to_string(view)?.into(),
+            OutputFormat::Yaml => Printable::lines(["---".into(), yaml(view)?]),
             OutputFormat::Csv => csv::csv(view)?,
         })
     }
+}
+
+/// `view` as YAML. Escapes keep their meaning only between double quotes, so a document that needs escaping is written in
+/// the JSON subset of YAML.
+fn yaml(view: &impl Serialize) -> anyhow::Result<Printable> {
+    let yaml = serde_saphyr::to_string(view)?;
+    let escaped = Printable::document(&yaml);
+    if *escaped == *yaml {
+        return Ok(escaped);
+    }
+    Ok(Printable::document(&serde_json::to_string_pretty(view)?))
 }
 
 /// Whether colours are welcome at all: <https://no-color.org>.

@@ -1,11 +1,12 @@
 //! Nodes on the screen: the list, grouped as sinfo does, the page of one, and their JSON.
 
 use rowen_api::v1::{Gpu, GpuShare, GpuSlot, Node, Owner};
+use rowen_client::Printable;
 use serde::Serialize;
 
 use super::plan::OwnerView;
 use super::style::Style;
-use super::table::{Tint, Value, columns, number, page, paragraphs, state, word};
+use super::table::{Tint, Value, columns, number, page, paragraphs, state, with_state, word};
 use super::words::{self, count};
 
 /// `node list -o json`.
@@ -209,15 +210,15 @@ impl HardwareView {
 }
 
 /// `node list`: nodes that are alike on one line; wide: a line each.
-pub(crate) fn list(view: &NodeListView, Style { wide, colour }: Style) -> String {
+pub(crate) fn list(view: &NodeListView, Style { wide, colour }: Style) -> Printable {
     if view.nodes.is_empty() {
         return "No nodes: the cluster has no fabric yet; set one with `rowen fabric set FILE`."
-            .to_owned();
+            .into();
     }
     if wide { each(&view.nodes, colour) } else { grouped(&view.nodes, colour) }
 }
 
-fn grouped(nodes: &[NodeView], colour: bool) -> String {
+fn grouped(nodes: &[NodeView], colour: bool) -> Printable {
     let mut groups: Vec<(&NodeView, Vec<&NodeView>)> = Vec::new();
     for node in nodes {
         let alike = |(first, _): &&mut (&NodeView, _)| {
@@ -247,7 +248,7 @@ fn grouped(nodes: &[NodeView], colour: bool) -> String {
     columns(&header, groups.iter().map(row).collect(), colour)
 }
 
-fn each(nodes: &[NodeView], colour: bool) -> String {
+fn each(nodes: &[NodeView], colour: bool) -> Printable {
     let row = |node: &NodeView| {
         vec![
             word(&node.name),
@@ -268,10 +269,9 @@ fn each(nodes: &[NodeView], colour: bool) -> String {
 }
 
 /// `node show`.
-pub(crate) fn show(node: &NodeView, colour: bool) -> String {
+pub(crate) fn show(node: &NodeView, colour: bool) -> Printable {
     let simulated = if node.simulated { ", simulated" } else { "" };
     let pairs = [
-        ("State", Tint::of_state(&node.state).paint(&node.state, colour)),
         ("Duty", node.duty.clone()),
         ("Spare of", node.spare_of.map(|job| format!("job {job}")).unwrap_or_default()),
         ("Reason", node.reason.clone().unwrap_or_default()),
@@ -293,6 +293,7 @@ pub(crate) fn show(node: &NodeView, colour: bool) -> String {
         ("Agent", node.agent_version.clone().unwrap_or_default()),
         ("Boot", node.boot_id.clone().unwrap_or_default()),
     ];
+    let pairs = with_state(Tint::of_state(&node.state).paint(&node.state, colour), pairs);
     let title = format!("Node {}", node.name);
     paragraphs([page(&title, &pairs, colour), gpus(&node.gpus, colour)])
 }
@@ -312,7 +313,7 @@ fn limits(why: &str) -> String {
     [cores, gpus].into_iter().filter(|one| !one.is_empty()).collect::<Vec<_>>().join("; ")
 }
 
-fn gpus(gpus: &[GpuView], colour: bool) -> String {
+fn gpus(gpus: &[GpuView], colour: bool) -> Printable {
     let known = gpus.iter().any(|gpu| gpu.hardware.is_some());
     let mut header = vec!["GPU", "STATE", "OWNER"];
     if known {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use rowen_api::v1::{Owner, PlanJobResponse, WhyJobResponse};
+use rowen_client::Printable;
 use serde::Serialize;
 
 use super::job::{JobSpecView, TaskView};
@@ -143,39 +144,36 @@ impl PlanView {
         owners.values().map(row).collect()
     }
 
-    fn headline(&self, colour: bool) -> String {
+    fn headline(&self, colour: bool) -> Printable {
         let gang = self.spec.gang();
         let place = self.span.as_ref().map(|span| format!(" in {span}")).unwrap_or_default();
+        let first = |verdict: Printable| verdict + format!("{place}: {gang}.");
         if self.fits_now {
             let yes = Tint::Good.paint("Fits now", colour);
-            return format!("{yes}{place}: {gang}. Evicts nobody and starts at once.");
+            return first(yes) + " Evicts nobody and starts at once.";
         }
         let when = || duration_text(self.start_in_ms.unwrap_or(0));
         if self.fits_by_eviction && self.victims.is_empty() {
             let yes = Tint::Busy.paint("Fits soon", colour);
-            return format!(
-                "{yes}{place}: {gang}.\nEvicts nobody: its GPUs come free anyway, within {}.",
-                when()
-            );
+            let evicts = format!("Evicts nobody: its GPUs come free anyway, within {}.", when());
+            return Printable::lines([first(yes), evicts.into()]);
         }
         if self.fits_by_eviction {
             let milli = self.victims.iter().map(VictimView::milli).sum();
             let who = count(self.victims.len() as u64, "allocation");
             let yes = Tint::Busy.paint("Fits by eviction", colour);
-            return format!(
-                "{yes}{place}: {gang}.\nEvicts {who} ({}) and starts within {}.",
-                words::gpu_count(milli),
-                when()
-            );
+            let gpus = words::gpu_count(milli);
+            let evicts = format!("Evicts {who} ({gpus}) and starts within {}.", when());
+            return Printable::lines([first(yes), evicts.into()]);
         }
         let no = Tint::Bad.paint("Does not fit now", colour);
         let reason = self.reason.as_deref().unwrap_or("no reason was given");
-        format!("{no}: {gang}.\n{reason}")
+        Printable::lines([no + format!(": {gang}."), reason.into()])
     }
 }
 
 /// `job plan`: who leaves, summed up by owner; wide: every worker and every allocation.
-pub(crate) fn plan(view: &PlanView, Style { wide, colour }: Style) -> String {
+pub(crate) fn plan(view: &PlanView, Style { wide, colour }: Style) -> Printable {
     let table = |header: &[&str], rows| columns_if_any(header, rows, colour);
     if !wide {
         let header = ["EVICTS", "ALLOCATIONS", "GPUS", "NOTICE", "NODES"];
@@ -189,7 +187,7 @@ pub(crate) fn plan(view: &PlanView, Style { wide, colour }: Style) -> String {
             let spares = words::spares(view.spec.spares(), &view.spare_nodes);
             format!("It would run{fewer} on {}.{spares}", words::host_list(nodes))
         };
-        return paragraphs([view.headline(colour), place, table(&header, view.by_owner())]);
+        return paragraphs([view.headline(colour), place.into(), table(&header, view.by_owner())]);
     }
     let tasks = view
         .tasks
@@ -272,7 +270,7 @@ impl WhyView {
 }
 
 /// `job why`.
-pub(crate) fn why(view: &WhyView, now_ms: u64, colour: bool) -> String {
+pub(crate) fn why(view: &WhyView, now_ms: u64, colour: bool) -> Printable {
     // The summary is a sentence of its own: `job 8 waits: …`.
     let mut title = view.summary.clone();
     if let Some(first) = title.get_mut(..1) {

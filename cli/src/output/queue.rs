@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use rowen_api::v1::{Cell, GuaranteedShape, LabelRule, Queue, Quota};
+use rowen_client::Printable;
 use serde::Serialize;
 
 use super::style::Style;
@@ -180,10 +181,10 @@ fn label(rule: &LabelRule) -> String {
 }
 
 /// `queue list`.
-pub(crate) fn list(view: &QueueListView, Style { wide, colour }: Style) -> String {
+pub(crate) fn list(view: &QueueListView, Style { wide, colour }: Style) -> Printable {
     if view.queues.is_empty() {
         return "No queues: any name is one, without limits. Add one with `rowen queue set NAME`."
-            .to_owned();
+            .into();
     }
     let mut header =
         vec!["NAME", "PARENT", "USED", "GUARANTEE", "LIMIT", "WEIGHT", "HAD", "RUNNING", "WAITING"];

@@ -1,6 +1,7 @@
 //! Quotes and offers on the screen.
 
 use rowen_api::v1::{GetQuoteResponse, LeaseOffer, Quote};
+use rowen_client::Printable;
 
 use super::market::{kind, money};
 use super::queue::shape;
@@ -25,33 +26,35 @@ fn begins(quote: &Quote) -> String {
 }
 
 /// `quote`.
-pub(crate) fn quoted(quoted: &GetQuoteResponse, colour: bool) -> String {
-    let first = quoted
-        .quote
-        .as_ref()
-        .map_or_else(|| format!("No quote: {}.", quoted.why_not), |quote| one(quote, colour));
+pub(crate) fn quoted(quoted: &GetQuoteResponse, colour: bool) -> Printable {
+    let first = quoted.quote.as_ref().map_or_else(
+        || format!("No quote: {}.", quoted.why_not).into(),
+        |quote| one(quote, colour),
+    );
     let head = if quoted.quote.is_some() { "Cheaper:" } else { "Instead:" };
-    let others = quoted.others.iter().map(|other| {
+    let others = quoted.others.iter().flat_map(|other| {
         let what =
             format!("{} of {}", other.shape.as_ref().map_or(String::new(), shape), other.gpu_model);
         let terms = kind(&other.kind, other.notice_ms);
-        format!(
-            "\n  {} for {what}, {terms}, begins {}\n    {}",
-            money(other.amount_micros),
-            begins(other),
-            command(other)
-        )
+        [
+            format!(
+                "  {} for {what}, {terms}, begins {}",
+                money(other.amount_micros),
+                begins(other)
+            ),
+            format!("    {}", command(other)),
+        ]
     });
     let others = if quoted.others.is_empty() {
-        String::new()
+        Printable::default()
     } else {
-        format!("{head}{}", others.collect::<String>())
+        Printable::lines([head.to_owned()].into_iter().chain(others))
     };
     let shared = if quoted.shares_network && quoted.quote.is_some() { SHARED } else { "" };
-    paragraphs([first, others, shared.to_owned()])
+    paragraphs([first, others, shared.into()])
 }
 
-fn one(quote: &Quote, colour: bool) -> String {
+fn one(quote: &Quote, colour: bool) -> Printable {
     let mut term = duration_text(quote.duration_ms);
     if quote.every_ms > 0 {
         term += &format!(" every {}, {} times", duration_text(quote.every_ms), quote.times);
@@ -79,7 +82,7 @@ fn one(quote: &Quote, colour: bool) -> String {
 }
 
 /// `offers`.
-pub(crate) fn offers(offers: &[LeaseOffer], colour: bool) -> String {
+pub(crate) fn offers(offers: &[LeaseOffer], colour: bool) -> Printable {
     if offers.is_empty() {
         return "Nothing is for sale.".into();
     }

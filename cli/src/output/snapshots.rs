@@ -58,7 +58,7 @@ fn jobs() {
     check("job-list-colour.txt", &job_columns::list(&list.jobs, &[], samples::NOW_MS, COLOURED));
     check_json("job-list.json", &list);
     let empty = JobListView { jobs: vec![], index: 0 };
-    assert_eq!(job_columns::list(&empty.jobs, &[], 0, WIDE), "No jobs.");
+    assert_eq!(&*job_columns::list(&empty.jobs, &[], 0, WIDE), "No jobs.");
 }
 
 #[test]
@@ -134,7 +134,7 @@ fn faulty_parts() {
     check("fabric-health.txt", &health::show(&view, false));
     check_json("fabric-health.json", &view);
     let none = HealthView::new(&Default::default());
-    assert_eq!(health::show(&none, false), "Nothing is known to be faulty.");
+    assert_eq!(&*health::show(&none, false), "Nothing is known to be faulty.");
 }
 
 #[test]

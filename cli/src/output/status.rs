@@ -2,6 +2,7 @@
 
 use anstyle::{AnsiColor, Style};
 use rowen_api::v1::ClusterStatus;
+use rowen_client::Printable;
 use serde::Serialize;
 
 use super::table::{Tint, columns_if_any, number, page, paragraphs, word};
@@ -131,12 +132,12 @@ impl GpuTimeView {
     }
 
     /// The same as a bar: `gggggff..`.
-    fn bar(&self, colour: bool) -> String {
+    fn bar(&self, colour: bool) -> Printable {
         let total = self.total();
         if total == 0 {
-            return String::new();
+            return Printable::default();
         }
-        let (mut sum, mut drawn, mut text) = (0u128, 0, String::new());
+        let (mut sum, mut drawn, mut text) = (0u128, 0, Printable::default());
         for ((_, ms, style), mark) in self.parts().into_iter().zip(["g", "f", ".", "x"]) {
             sum += u128::from(ms);
             // Rounding the running sum makes the parts fill the bar exactly.
@@ -145,9 +146,9 @@ impl GpuTimeView {
             let cells = end - drawn;
             drawn = end;
             if colour && cells > 0 {
-                text += &format!("{style}{}{style:#}", "█".repeat(cells));
+                text = text + Printable::styled(&"█".repeat(cells), style);
             } else {
-                text += &mark.repeat(cells);
+                text = text + mark.repeat(cells);
             }
         }
         text
@@ -159,7 +160,7 @@ impl GpuTimeView {
 }
 
 /// `status`.
-pub(crate) fn show(view: &StatusView, colour: bool) -> String {
+pub(crate) fn show(view: &StatusView, colour: bool) -> Printable {
     let simulated = if view.simulated { ", simulated" } else { "" };
     let replicas: Vec<String> = view
         .replicas
@@ -170,23 +171,21 @@ pub(crate) fn show(view: &StatusView, colour: bool) -> String {
         [] => Tint::Good.paint("all hold", colour),
         some => Tint::Bad.paint(&some.join("; "), colour),
     };
+    let log = format!(
+        "term {}, applied {}, incarnation {}",
+        view.term, view.applied_index, view.incarnation
+    );
     let mut pairs = vec![
-        ("Replicas", replicas.join(", ")),
-        (
-            "Log",
-            format!(
-                "term {}, applied {}, incarnation {}",
-                view.term, view.applied_index, view.incarnation
-            ),
-        ),
-        ("State hash", view.state_hash.clone()),
-        ("Clock", words::utc(view.unix_ms)),
+        ("Replicas", replicas.join(", ").into()),
+        ("Log", log.into()),
+        ("State hash", view.state_hash.as_str().into()),
+        ("Clock", words::utc(view.unix_ms).into()),
         ("Invariants", violations),
-        ("Jobs", format!("{} running, {} queued", view.jobs_running, view.jobs_queued)),
-        ("GPUs", format!("{}{simulated}", view.gpus)),
-        ("GPU time", view.gpu_time.shares()),
+        ("Jobs", format!("{} running, {} queued", view.jobs_running, view.jobs_queued).into()),
+        ("GPUs", format!("{}{simulated}", view.gpus).into()),
+        ("GPU time", view.gpu_time.shares().into()),
         ("", view.gpu_time.bar(colour)),
-        ("Evictions", view.evictions.to_string()),
+        ("Evictions", view.evictions.to_string().into()),
     ];
     let names = std::iter::once("To do").chain(std::iter::repeat(""));
     pairs.extend(names.zip(view.upkeep.iter().map(|task| Tint::Bad.paint(task, colour))));
@@ -194,7 +193,7 @@ pub(crate) fn show(view: &StatusView, colour: bool) -> String {
     paragraphs([page(&title, &pairs, colour), usage(&view.usage, colour)])
 }
 
-fn usage(lines: &[UsageView], colour: bool) -> String {
+fn usage(lines: &[UsageView], colour: bool) -> Printable {
     let row = |line: &UsageView| {
         vec![
             word(&line.tenant),

@@ -2,6 +2,7 @@
 
 use anstyle::{AnsiColor, Style};
 use comfy_table::{Cell, CellAlignment, Color, Table, presets};
+use rowen_client::{Printable, ToPrintable, escape};
 
 use crate::moment;
 
@@ -39,7 +40,7 @@ impl Tint {
     }
 
     /// `text` in this tint.
-    pub(super) fn paint(self, text: &str, colour: bool) -> String {
+    pub(super) fn paint(self, text: &str, colour: bool) -> Printable {
         let style = match self {
             Tint::Good => AnsiColor::Green.on_default(),
             Tint::Busy => AnsiColor::Yellow.on_default(),
@@ -47,7 +48,7 @@ impl Tint {
             Tint::Faint => Style::new().dimmed(),
             Tint::Plain => Style::new(),
         };
-        if colour { format!("{style}{text}{style:#}") } else { text.to_owned() }
+        Printable::styled(text, if colour { style } else { Style::new() })
     }
 }
 
@@ -77,7 +78,7 @@ pub(super) fn number(text: impl ToString) -> Value {
 }
 
 /// `rows` under `header`, each column as wide as it must be.
-pub(super) fn columns(header: &[&str], rows: Vec<Vec<Value>>, colour: bool) -> String {
+pub(super) fn columns(header: &[&str], rows: Vec<Vec<Value>>, colour: bool) -> Printable {
     let mut table = Table::new();
     table.load_style(presets::NOTHING);
     if colour {
@@ -90,7 +91,9 @@ pub(super) fn columns(header: &[&str], rows: Vec<Vec<Value>>, colour: bool) -> S
         .collect();
     let aligned = |right: bool| if right { CellAlignment::Right } else { CellAlignment::Left };
     let titles = header.iter().zip(&right);
-    table.set_header(titles.map(|(title, &right)| Cell::new(title).set_alignment(aligned(right))));
+    table.set_header(
+        titles.map(|(title, &right)| Cell::new(escape(title)).set_alignment(aligned(right))),
+    );
     for row in rows {
         table.add_row(row.into_iter().map(cell));
     }
@@ -98,21 +101,21 @@ pub(super) fn columns(header: &[&str], rows: Vec<Vec<Value>>, colour: bool) -> S
     for (at, column) in table.column_iter_mut().enumerate() {
         column.set_padding((0, if at == last { 0 } else { 2 }));
     }
-    table.trim_fmt()
+    Printable::already_escaped(table.trim_fmt())
 }
 
 /// The same; nothing, not even a header, where there are no rows.
-pub(super) fn columns_if_any(header: &[&str], rows: Vec<Vec<Value>>, colour: bool) -> String {
-    if rows.is_empty() { String::new() } else { columns(header, rows, colour) }
+pub(super) fn columns_if_any(header: &[&str], rows: Vec<Vec<Value>>, colour: bool) -> Printable {
+    if rows.is_empty() { Printable::default() } else { columns(header, rows, colour) }
 }
 
 fn cell(value: Value) -> Cell {
     match value {
-        Value::Word(text) => Cell::new(text),
-        Value::Number(text) => Cell::new(text).set_alignment(CellAlignment::Right),
+        Value::Word(text) => Cell::new(escape(&text)),
+        Value::Number(text) => Cell::new(escape(&text)).set_alignment(CellAlignment::Right),
         Value::State(text) => {
             let tint = Tint::of_state(&text);
-            let cell = Cell::new(text);
+            let cell = Cell::new(escape(&text));
             match tint {
                 Tint::Good => cell.fg(Color::Green),
                 Tint::Busy => cell.fg(Color::Yellow),
@@ -125,24 +128,33 @@ fn cell(value: Value) -> Cell {
 }
 
 /// A page: a title and a line each for the pairs whose value is not empty. Times are given in the user's zone, too.
-pub(super) fn page(title: &str, pairs: &[(&str, String)], colour: bool) -> String {
-    let shown: Vec<_> = pairs.iter().filter(|(_, value)| !value.is_empty()).collect();
+pub(super) fn page(title: &str, pairs: &[(&str, impl ToPrintable)], colour: bool) -> Printable {
+    let pairs = pairs.iter().map(|(key, value)| (*key, value.to_printable()));
+    let shown: Vec<_> = pairs.filter(|(_, value)| !value.is_empty()).collect();
     let width = shown.iter().map(|(key, _)| key.len()).max().unwrap_or(0);
     let bold = if colour { Style::new().bold() } else { Style::new() };
     let faint = if colour { Style::new().dimmed() } else { Style::new() };
     let zone = moment::own_zone();
-    let title = moment::in_sentence(title, &zone);
-    let mut text = format!("{bold}{title}{bold:#}");
-    for (key, value) in shown {
-        let has_times = WITH_TIMES.contains(key);
-        let value = if has_times { moment::in_sentence(value, &zone) } else { value.clone() };
-        text += &format!("\n  {faint}{key:width$}{faint:#}  {value}");
-    }
-    text
+    let title = Printable::styled(&moment::in_sentence(title, &zone), bold);
+    let line = |(key, value): (&str, Printable)| {
+        let has_times = WITH_TIMES.contains(&key);
+        let value = if has_times { moment::in_sentence(&value, &zone).into() } else { value };
+        Printable::from("  ") + Printable::styled(&format!("{key:width$}"), faint) + "  " + value
+    };
+    Printable::lines([title].into_iter().chain(shown.into_iter().map(line)))
+}
+
+/// The pairs of a page, preceded by its colored `State`.
+pub(super) fn with_state<'a>(
+    state: Printable,
+    pairs: impl IntoIterator<Item = (&'a str, String)>,
+) -> Vec<(&'a str, Printable)> {
+    let pairs = pairs.into_iter().map(|(key, value)| (key, value.into()));
+    [("State", state)].into_iter().chain(pairs).collect()
 }
 
 /// Parts of a page with an empty line between, those without text left out.
-pub(super) fn paragraphs(parts: impl IntoIterator<Item = String>) -> String {
-    let parts: Vec<String> = parts.into_iter().filter(|part| !part.is_empty()).collect();
-    parts.join("\n\n")
+pub(super) fn paragraphs(parts: impl IntoIterator<Item = Printable>) -> Printable {
+    let parts = parts.into_iter().filter(|part| !part.is_empty());
+    Printable::lines(parts.flat_map(|part| [Printable::default(), part]).skip(1))
 }

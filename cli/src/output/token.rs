@@ -1,12 +1,13 @@
 //! Tokens and secrets on the screen.
 
 use rowen_api::v1::{Secret, Token};
+use rowen_client::Printable;
 
 use super::table::{columns, word};
 use crate::moment;
 
 /// One line a token.
-pub(crate) fn list(tokens: &[Token], colour: bool) -> String {
+pub(crate) fn list(tokens: &[Token], colour: bool) -> Printable {
     let row = |token: &Token| {
         let tenant = if token.tenant.is_empty() { "-" } else { &token.tenant };
         vec![
@@ -25,9 +26,9 @@ pub(crate) fn list(tokens: &[Token], colour: bool) -> String {
 }
 
 /// One line a secret.
-pub(crate) fn secrets(secrets: &[Secret], colour: bool) -> String {
+pub(crate) fn secrets(secrets: &[Secret], colour: bool) -> Printable {
     if secrets.is_empty() {
-        return "No secrets: set one with `rowen secret set NAME`.".to_owned();
+        return "No secrets: set one with `rowen secret set NAME`.".into();
     }
     let row = |secret: &Secret| vec![word(&secret.name), word(moment::both(secret.set_unix_ms))];
     columns(&["NAME", "SET"], secrets.iter().map(row).collect(), colour)

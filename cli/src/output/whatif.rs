@@ -1,6 +1,7 @@
 //! `whatif` on the screen: who would start, move, wait or end.
 
 use rowen_api::v1::{WhatIfFiller, WhatIfJob, WhatIfResponse};
+use rowen_client::Printable;
 use serde::Serialize;
 
 use super::reason::ReasonView;
@@ -114,9 +115,9 @@ impl FillerView {
 }
 
 /// `whatif`.
-pub(crate) fn show(view: &WhatIfView, Style { wide, colour }: Style) -> String {
+pub(crate) fn show(view: &WhatIfView, Style { wide, colour }: Style) -> Printable {
     let jobs = if view.jobs.is_empty() {
-        "No job starts, moves, waits or ends for it.".to_owned()
+        "No job starts, moves, waits or ends for it.".into()
     } else {
         let header = ["ID", "NAME", "GPUS", "BECOMES", "AFTER", "NODES", "IN", "REASON"];
         columns(&header, view.jobs.iter().map(|job| job.row(wide)).collect(), colour)
@@ -131,19 +132,17 @@ pub(crate) fn show(view: &WhatIfView, Style { wide, colour }: Style) -> String {
     };
     let rows = view.fillers.iter().map(row).collect();
     let fillers = columns_if_any(&["FILLER", "BEFORE", "AFTER", "EVICTED"], rows, colour);
-    let mut last = format!(
+    let idle = format!(
         "Idle: {} before, {} after. Of the state at index {}; nothing was changed.",
         count(view.idle_before_gpus.into(), "GPU"),
         count(view.idle_after_gpus.into(), "GPU"),
         view.index
     );
-    if !view.drained.is_empty() {
-        let nodes = host_list(&view.drained);
-        last = format!("Drained: {nodes}.\n{last}");
-    }
-    if view.open {
-        last += "\nThe answer is not complete: there were more decisions to make than this \
-                 command looks at.";
-    }
+    let drained =
+        (!view.drained.is_empty()).then(|| format!("Drained: {}.", host_list(&view.drained)));
+    let open = view.open.then_some(
+        "The answer is not complete: there were more decisions to make than this command looks at.",
+    );
+    let last = Printable::lines([drained.as_deref(), Some(&idle), open].into_iter().flatten());
     paragraphs([jobs, fillers, last])
 }

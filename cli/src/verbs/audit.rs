@@ -1,6 +1,5 @@
 //! `audit …`: who had what done, and who was denied.
 
-use std::io::Write as _;
 use std::path::Path;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -8,7 +7,7 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use clap::Subcommand;
 use rowen_api::v1::ReadAuditRequest;
-use rowen_client::{CallError, access, note};
+use rowen_client::{CallError, Exact, Printable, access, note};
 use rowen_state::{AuditLine, check_audit};
 
 use super::session::{Session, client};
@@ -52,14 +51,13 @@ pub(super) fn run(global: &GlobalArgs, verb: AuditVerb) -> Outcome {
 async fn export(session: &mut Session, after: u64) -> Outcome {
     let read = |ch, r| async move { access(ch).read_audit(r).await };
     let mut messages = session.client.call(ReadAuditRequest { after }, read).await?;
-    let mut out = std::io::stdout().lock();
     let mut is_first = true;
     while let Some(message) = messages.message().await.map_err(CallError::from)? {
         if let Some(first) = message.lines.first().filter(|_| std::mem::take(&mut is_first)) {
             say_what_is_gone(first, after);
         }
         for line in message.lines {
-            writeln!(out, "{line}")?;
+            rowen_client::export(&format!("{line}\n"), Exact::InFilesAndPipes)?;
         }
     }
     Ok(ExitCode::from(DONE))
@@ -88,7 +86,10 @@ fn verify(out: Output, file: &Path, anchor: Option<&str>) -> Outcome {
             Some(_) => "none is missing or changed",
             None => "each follows the one before it; with --anchor the end is checked too",
         };
-        format!("{lines} lines, the last is number {}: {sure}.\nhash {hash}", head.number)
+        Printable::lines([
+            format!("{lines} lines, the last is number {}: {sure}.", head.number),
+            format!("hash {hash}"),
+        ])
     })?;
     Ok(ExitCode::from(DONE))
 }

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use clap::{Args, Command};
 use clap_complete::{Shell, generate};
-use rowen_client::line;
+use rowen_client::{Printable, line};
 
 use crate::exit::{DONE, Outcome};
 
@@ -20,6 +20,6 @@ pub(super) fn print(args: &CompletionArgs, mut rowen: Command) -> Outcome {
     // Into memory first: clap_complete panics where its writer fails (`… | head`).
     let mut script = Vec::new();
     generate(args.shell, &mut rowen, "rowen", &mut script);
-    line(&String::from_utf8(script)?)?;
+    line(&Printable::document(&String::from_utf8(script)?))?;
     Ok(ExitCode::from(DONE))
 }

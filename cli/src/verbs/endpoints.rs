@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use clap::Args;
 use rowen_api::v1::{Endpoints, GetEndpointsRequest};
-use rowen_client::{CallError, fillers, note, now_ms};
+use rowen_client::{CallError, Printable, fillers, note, now_ms};
 use tokio::process::Command;
 
 use super::session::Session;
@@ -101,7 +101,7 @@ async fn publish(
             .with_context(|| format!("--file: cannot write {}", file.display()))?,
         None if args.exec.is_some() => {}
         None => session.out.emit(all, |all| match args.router {
-            Some(_) => text.trim_end().to_owned(),
+            Some(_) => Printable::document(&text),
             None => endpoints::table(all, now_ms(), session.out.colour),
         })?,
     }

@@ -2,7 +2,7 @@
 
 use clap::Subcommand;
 use rowen_api::v1::{Occupancy, SetFabricRequest, WatchOccupancyRequest};
-use rowen_client::{CallError, cluster, fabric as fabric_client, may_pass};
+use rowen_client::{CallError, Printable, cluster, fabric as fabric_client, may_pass};
 use serde::Serialize;
 use tonic::Streaming;
 
@@ -108,10 +108,7 @@ async fn set(session: &mut Session, args: FileArgs) -> Outcome {
     let view = SetView { index: answer.index, irregularities: answer.irregularities };
     session.print(&view, |view| {
         let nodes = words::count(record.nodes.len() as u64, "node");
-        let mut text = format!("The fabric has {nodes} now.");
-        for irregularity in &view.irregularities {
-            text += &format!("\nirregular: {irregularity}");
-        }
-        text
+        let irregular = view.irregularities.iter().map(|one| format!("irregular: {one}"));
+        Printable::lines([format!("The fabric has {nodes} now.")].into_iter().chain(irregular))
     })
 }

@@ -40,7 +40,7 @@ pub(super) fn check_each(
         match check(file) {
             Ok(printed) => printed?,
             Err(error) => {
-                note(&error.to_string());
+                note(&error);
                 code = USAGE;
             }
         }

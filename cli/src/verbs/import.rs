@@ -8,7 +8,7 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use clap::{Args, ValueEnum};
-use rowen_client::{line, note};
+use rowen_client::{Printable, line, note};
 use rowen_text::about_line;
 use rowen_topology::Inventory;
 use rowen_topology::import::{self, Hardware, Imported, Options, import};
@@ -104,9 +104,9 @@ pub(super) fn run(out: Output, args: &ImportArgs) -> Outcome {
         fs::write(path, &file).with_context(|| format!("cannot write {path}"))?;
     }
     match (&args.to, out.is_text()) {
-        (Some(_), _) | (None, false) => out.emit(&view, |_| lines.join("\n"))?,
+        (Some(_), _) | (None, false) => out.emit(&view, |_| Printable::lines(&lines))?,
         (None, true) => {
-            line(&file)?;
+            line(&Printable::document(&file))?;
             for text in &lines {
                 note(text);
             }

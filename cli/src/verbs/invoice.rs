@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use rowen_api::v1::{GetInvoiceRequest, ReadBillingRequest};
-use rowen_client::{line, market};
+use rowen_client::{Printable, line, market};
 
 use super::session::Session;
 use crate::exit::{DONE, Outcome};
@@ -69,7 +69,7 @@ pub(super) async fn usage(
         if page.events.is_empty() {
             return Ok(ExitCode::from(DONE));
         }
-        line(&page.events.join("\n"))?;
+        line(&Printable::lines(&page.events))?;
         request.after = page.last;
     }
 }

@@ -1,6 +1,5 @@
 //! `job list`, `history`, `show`, `why`, `cancel`, `requeue`.
 
-use std::io::{Write as _, stdout};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -9,7 +8,7 @@ use rowen_api::v1::{
     CancelJobRequest, GetJobRequest, Job, ListEndedJobsRequest, ListJobsRequest, ListJobsResponse,
     RequeueJobRequest, WhyJobRequest,
 };
-use rowen_client::{CallError, Client, jobs, list_jobs, note, now_ms};
+use rowen_client::{CallError, Client, Exact, export, jobs, list_jobs, note, now_ms};
 
 use super::change::{self, SetArgs, SignalArgs};
 use super::choice::{ChoiceArgs, JobIdsArgs, QueuedTasks, cluster_version};
@@ -251,7 +250,7 @@ async fn script(session: &mut Session, args: JobIdArgs) -> Outcome {
         };
         anyhow::bail!("job {} has no script to print: {cause}", job.id);
     }
-    stdout().write_all(script.as_bytes())?;
+    export(&script, Exact::InFiles)?;
     Ok(ExitCode::from(DONE))
 }
 

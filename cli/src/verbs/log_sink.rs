@@ -6,6 +6,7 @@ use std::io::{self, Write as _};
 use std::thread::JoinHandle;
 
 use rowen_api::v1::{LogGap, LogLine};
+use rowen_client::escape;
 use serde::Serialize;
 use tokio::sync::{mpsc, oneshot};
 
@@ -164,7 +165,7 @@ impl Sink {
 
     /// Prints a remark for the person at the terminal, in its place among the lines.
     pub(super) fn note(&mut self, text: &str) {
-        self.print(true, format!("{text}\n").into_bytes());
+        self.print(true, format!("{}\n", escape(text)).into_bytes());
     }
 
     fn json(
@@ -175,9 +176,8 @@ impl Sink {
         gone: Option<GoneView<'_>>,
     ) -> anyhow::Result<()> {
         let view = LineView { rank: line.rank, node: &line.node, stream, text, gone };
-        let mut bytes = serde_json::to_vec(&view)?;
-        bytes.push(b'\n');
-        self.print(false, bytes);
+        let json = serde_json::to_string(&view)?;
+        self.print(false, format!("{}\n", escape(&json)).into_bytes());
         Ok(())
     }
 

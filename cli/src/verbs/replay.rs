@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Args;
+use rowen_client::Printable;
 use rowen_server::Replay;
 use rowen_state::JobId;
 use serde::Serialize;
@@ -100,7 +101,7 @@ impl ReplayView {
         }
     }
 
-    fn text(&self) -> String {
+    fn text(&self) -> Printable {
         let from = self
             .snapshot_index
             .map_or("an empty state".to_owned(), |at| format!("the snapshot at {at}"));
@@ -125,7 +126,7 @@ impl ReplayView {
         lines.extend(self.violations.iter().map(|violation| format!("            {violation}")));
         lines.extend(self.damage.iter().map(|damage| format!("Damage      {damage}")));
         lines.extend(self.story());
-        lines.join("\n")
+        Printable::lines(lines)
     }
 
     /// How much is known to be committed. A cluster may have gone on without the entries after that.

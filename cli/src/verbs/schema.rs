@@ -1,7 +1,7 @@
 //! `schema`, `job schema`, `filler schema`, `fabric schema`.
 
 use clap::Args;
-use rowen_client::line;
+use rowen_client::{Printable, line};
 
 use std::process::ExitCode;
 
@@ -22,6 +22,6 @@ pub(super) fn run(args: &SchemaArgs) -> Outcome {
 
 /// Prints the JSON Schema of a kind of file.
 pub(super) fn print(kind: Kind) -> Outcome {
-    line(&serde_json::to_string_pretty(&schema(kind))?)?;
+    line(&Printable::document(&serde_json::to_string_pretty(&schema(kind))?))?;
     Ok(ExitCode::from(DONE))
 }

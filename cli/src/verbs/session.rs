@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use rowen_client::{CallError, Client, note};
+use rowen_client::{CallError, Client, ToPrintable, note};
 use serde::ser::{Serialize, SerializeStruct as _, Serializer};
 use tokio::runtime::Builder;
 
@@ -42,11 +42,11 @@ pub(super) fn client(
 
 impl Session {
     /// Prints a list once, or each second.
-    pub(super) async fn list<V: Serialize>(
+    pub(super) async fn list<V: Serialize, T: ToPrintable>(
         &mut self,
         watch: bool,
         mut fetch: impl AsyncFnMut(&mut Client) -> Result<V, CallError>,
-        text: impl Fn(&V) -> String,
+        text: impl Fn(&V) -> T,
     ) -> Outcome {
         if !watch {
             let view = fetch(&mut self.client).await?;
@@ -80,14 +80,22 @@ impl Session {
     }
 
     /// Prints an answer, and that is all there was to do.
-    pub(super) fn print<V: Serialize>(&self, view: &V, text: impl FnOnce(&V) -> String) -> Outcome {
+    pub(super) fn print<V: Serialize, T: ToPrintable>(
+        &self,
+        view: &V,
+        text: impl FnOnce(&V) -> T,
+    ) -> Outcome {
         self.out.emit(view, text)?;
         Ok(ExitCode::from(DONE))
     }
 
     /// Says that something was done: a sentence for people, `view` for programs.
-    pub(super) fn done(&self, view: &impl Serialize, sentence: &str) -> Outcome {
-        self.print(view, |_| sentence.to_owned())
+    pub(super) fn done(
+        &self,
+        view: &impl Serialize,
+        sentence: &(impl ToPrintable + ?Sized),
+    ) -> Outcome {
+        self.print(view, |_| sentence.to_printable())
     }
 
     /// Says that one thing was changed: programs see `{"node": "n1", "index": 7}`.

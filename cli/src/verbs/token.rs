@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use rowen_api::v1::{AddTokenRequest, ListTokensRequest, RemoveTokenRequest, Token, WhoAmIRequest};
-use rowen_client::{access, note, random_id};
+use rowen_client::{Printable, access, note, random_id};
 use serde::Serialize;
 use sha2::{Digest, Sha256};
 
@@ -117,6 +117,10 @@ pub(super) async fn whoami(session: &mut Session) -> Outcome {
         let rights =
             if answer.rights.is_empty() { "none".into() } else { answer.rights.join(", ") };
         let (name, user, from) = (&answer.name, &answer.user, &answer.from);
-        format!("{name} at {from}{tenant}\nuser: {user}\nrights: {rights}")
+        Printable::lines([
+            format!("{name} at {from}{tenant}"),
+            format!("user: {user}"),
+            format!("rights: {rights}"),
+        ])
     })
 }

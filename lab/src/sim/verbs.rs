@@ -7,7 +7,7 @@ use std::time::Instant;
 use anyhow::{Context as _, Result};
 use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
-use rowen_client::{line, note};
+use rowen_client::{Printable, line, note};
 use rowen_experiment::{Figure, Report};
 use rowen_state::usual_settle_ms;
 use rowen_topology::FabricRecord;
@@ -230,7 +230,7 @@ pub async fn run(verb: Verb, readers: Readers) -> Result<ExitCode> {
         Verb::Kueue(args) => return bench::kueue(*args).await,
     };
     let seconds = begun.elapsed().as_secs_f64();
-    line(&if show.json { report.json() } else { table(&report) })?;
+    line(&Printable::document(&if show.json { report.json() } else { table(&report) }))?;
     if let Some(path) = &show.html {
         std::fs::write(path, page(&report))
             .with_context(|| format!("cannot write {}", path.display()))?;

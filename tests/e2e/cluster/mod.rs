@@ -3,6 +3,7 @@
 mod backup;
 mod cut;
 mod emergencies;
+mod escapes;
 mod failover;
 mod forget;
 mod freeze;
@@ -13,6 +14,7 @@ mod pipeline;
 mod proxy;
 mod reads;
 mod released;
+mod root_buyers;
 mod security;
 mod swap;
 mod tenants;

@@ -1,0 +1,49 @@
+//! Checks that no command prints without escaping. Clippy already rejects `println!` and `eprintln!`.
+
+use std::{fs, path::Path};
+
+/// Calls that can print unescaped text.
+const CALLS: [&str; 5] = ["io::stdout", "io::stderr", "stdout()", "stderr()", "already_escaped("];
+
+/// The files that may use them, and why that is safe.
+const REVIEWED: [(&str, &str); 9] = [
+    ("cli/src/demo/screen.rs", "it shows only the demo's own cluster"),
+    ("cli/src/logging.rs", "its formatters escape each event"),
+    ("cli/src/main.rs", "it only tests for a terminal"),
+    ("cli/src/output/bypasses.rs", "this test"),
+    ("cli/src/output/cells.rs", "it escapes the names in each row"),
+    ("cli/src/output/mod.rs", "it only tests for a terminal"),
+    ("cli/src/output/table.rs", "it escapes each cell"),
+    ("cli/src/verbs/log_sink.rs", "task logs are printed unchanged"),
+    ("client/src/print.rs", "it accepts only escaped text"),
+];
+
+fn find(root: &Path, directory: &Path, found: &mut Vec<String>) {
+    for entry in fs::read_dir(directory).unwrap() {
+        let path = entry.unwrap().path();
+        if path.is_dir() {
+            find(root, &path, found);
+        } else if path.extension().is_some_and(|extension| extension == "rs") {
+            let source = fs::read_to_string(&path).unwrap();
+            let uses = CALLS.iter().any(|call| source.contains(call));
+            if uses && !path.ends_with("client/src/printable.rs") {
+                found.push(path.strip_prefix(root).unwrap().display().to_string());
+            }
+        }
+    }
+}
+
+#[test]
+fn only_reviewed_files_bypass_the_escaper() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
+    let mut found = Vec::new();
+    for directory in ["cli/src", "client/src"] {
+        find(root, &root.join(directory), &mut found);
+    }
+    found.sort();
+    assert_eq!(
+        found,
+        REVIEWED.map(|(file, _)| file),
+        "print with `Output::emit`, `line` or `note`"
+    );
+}
