@@ -166,5 +166,6 @@ fn job(
         checkpoint_interval_ms: None,
         shape: Default::default(),
         control: Box::default(),
+        account: None.into(),
     }
 }

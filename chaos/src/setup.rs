@@ -184,6 +184,7 @@ pub(crate) fn job(number: usize, rng: &mut Rng, version: u32) -> JobSpec {
         checkpoint_interval_ms: None,
         shape: Default::default(),
         control: Box::default(),
+        account: None.into(),
     };
     let mut spec = if Feature::JobShapes.is_in(version) {
         JobSpec { shape: shape(spec.workers, rng), ..spec }

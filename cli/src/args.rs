@@ -34,6 +34,7 @@ use crate::verbs::{
     session::WatchArgs,
     submit::{PlanArgs, SubmitArgs},
     token::TokenVerb,
+    user::UserVerb,
     whatif::WhatIfArgs,
 };
 use crate::{demo, dev};
@@ -124,6 +125,9 @@ pub(crate) enum Verb {
     /// Tokens, which scripts use instead of certificates.
     #[command(subcommand, arg_required_else_help = true)]
     Token(TokenVerb),
+    /// Manage the user names that are bound to identities at the login provider.
+    #[command(subcommand)]
+    User(UserVerb),
     /// Secrets: values of variables that only tasks can read.
     #[command(subcommand, arg_required_else_help = true)]
     Secret(SecretVerb),

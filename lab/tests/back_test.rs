@@ -28,6 +28,7 @@ fn job(limit_ms: u64) -> JobSpec {
         checkpoint_interval_ms: None,
         shape: Default::default(),
         control: Box::default(),
+        account: None.into(),
     }
 }
 

@@ -4,12 +4,16 @@
 
 use std::time::Duration;
 
+use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use serde::Deserialize;
+use sha2::{Digest as _, Sha256};
 use tokio::time::{Instant, sleep};
 
 use crate::{LoginError, Provider, provider::Document};
 
 const GRANT: &str = "urn:ietf:params:oauth:grant-type:device_code";
+/// The PKCE challenge method (RFC 7636). Some providers require PKCE in the device flow too.
+const S256: &str = "S256";
 /// What the standard adds to the pause when the provider finds the client too quick.
 const SLOWER: Duration = Duration::from_secs(5);
 
@@ -26,6 +30,9 @@ pub struct DeviceCode {
     expires_in_s: u64,
     #[serde(rename = "interval", default = "five")]
     interval_s: u64,
+    /// The PKCE code verifier. `None` if the provider does not support PKCE.
+    #[serde(skip)]
+    verifier: Option<String>,
 }
 
 fn five() -> u64 {
@@ -86,9 +93,15 @@ impl Provider {
         let url = document.device_authorization_endpoint.as_ref().ok_or_else(none)?;
         let scopes = ["openid"].into_iter().chain(self.settings.scopes.iter().map(String::as_str));
         let scopes = scopes.collect::<Vec<_>>().join(" ");
-        let form = [("client_id", self.settings.client_id.as_str()), ("scope", &scopes)];
+        let mut form = vec![("client_id", self.settings.client_id.as_str()), ("scope", &scopes)];
+        let has_pkce = document.code_challenge_methods_supported.iter().any(|one| one == S256);
+        let verifier = has_pkce.then(verifier).transpose().map_err(|error| self.failed(error))?;
+        let challenge = verifier.as_deref().map(challenge);
+        if let Some(challenge) = &challenge {
+            form.extend([("code_challenge", challenge.as_str()), ("code_challenge_method", S256)]);
+        }
         match self.http.post(url, &form).await.map_err(|error| self.failed(error))? {
-            Answer::Good(code) => Ok(code),
+            Answer::Good(code) => Ok(DeviceCode { verifier, ..code }),
             Answer::Error { error, error_description } => {
                 Err(self.failed(format_args!("{error}: {error_description}")))
             }
@@ -135,8 +148,19 @@ impl Provider {
         code: &DeviceCode,
     ) -> Result<Answer<Tokens>, crate::http::HttpError> {
         let client = self.settings.client_id.as_str();
-        let form =
-            [("grant_type", GRANT), ("device_code", &code.device_code), ("client_id", client)];
+        let mut form =
+            vec![("grant_type", GRANT), ("device_code", &code.device_code), ("client_id", client)];
+        form.extend(code.verifier.as_deref().map(|verifier| ("code_verifier", verifier)));
         self.http.post(&document.token_endpoint, &form).await
     }
+}
+
+fn verifier() -> Result<String, getrandom::Error> {
+    let mut bytes = [0; 32];
+    getrandom::fill(&mut bytes)?;
+    Ok(URL_SAFE_NO_PAD.encode(bytes))
+}
+
+pub(crate) fn challenge(verifier: &str) -> String {
+    URL_SAFE_NO_PAD.encode(Sha256::digest(verifier))
 }

@@ -39,14 +39,19 @@ pub struct Settings {
     pub scopes: Vec<String>,
     /// The claim that lists a person's groups.
     pub groups_claim: String,
+    /// The claim that names a person's user. If it is set, a login without this claim is rejected.
+    pub user_claim: Option<String>,
 }
 
 /// Who signed in.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Person {
-    /// The user name at the provider, else the mail address, else the provider's own id of the
-    /// person.
+    /// The `sub` claim. Only this claim and the issuer identify a person; names can change.
+    pub subject: String,
+    /// The user name at the provider, else the email address, else the subject.
     pub name: String,
+    /// The value of [`Settings::user_claim`], if that is set.
+    pub claimed_user: Option<String>,
     /// The person's groups at the provider. `None`: the provider does not name any.
     pub groups: Option<Vec<String>>,
 }
@@ -77,6 +82,8 @@ pub(crate) struct Document {
     jwks_uri: String,
     userinfo_endpoint: Option<String>,
     id_token_signing_alg_values_supported: Vec<String>,
+    #[serde(default)]
+    pub(crate) code_challenge_methods_supported: Vec<String>,
 }
 
 /// The provider's discovery document and keys, as they were last fetched.
@@ -105,10 +112,8 @@ struct Claims {
 /// token.
 #[derive(Deserialize)]
 struct About {
-    preferred_username: Option<String>,
-    email: Option<String>,
     #[serde(flatten)]
-    others: Map<String, Value>,
+    claims: Map<String, Value>,
 }
 
 #[derive(Deserialize)]
@@ -120,7 +125,7 @@ struct UserInfo {
 
 impl About {
     fn groups(&self, claim: &str) -> Option<Vec<String>> {
-        match self.others.get(claim)? {
+        match self.claims.get(claim)? {
             Value::Array(all) => {
                 Some(all.iter().filter_map(Value::as_str).map(str::to_owned).collect())
             }
@@ -130,7 +135,24 @@ impl About {
     }
 
     fn name(&self) -> Option<String> {
-        self.preferred_username.clone().or_else(|| self.email.clone())
+        self.text("preferred_username").or_else(|| self.text("email"))
+    }
+
+    fn text(&self, claim: &str) -> Option<String> {
+        self.claims.get(claim)?.as_str().filter(|text| !text.is_empty()).map(str::to_owned)
+    }
+
+    /// The value of the claim that names the user. An email address does not count if the provider
+    /// marks it as unverified, because the person could have entered any address.
+    fn user(&self, claim: &str, subject: &str) -> Option<String> {
+        let verified = self.claims.get("email_verified");
+        // Amazon Cognito sends this Boolean as a string.
+        let is_unverified = verified.is_some_and(|value| *value == false || *value == "false");
+        match claim {
+            "sub" => Some(subject.to_owned()),
+            "email" if is_unverified => None,
+            claim => self.text(claim),
+        }
     }
 }
 
@@ -164,8 +186,8 @@ impl Provider {
         })
     }
 
-    /// Checks an ID token with the provider's keys and says whom it names. If it names no groups,
-    /// the provider is asked for them with the access token.
+    /// Checks an ID token with the provider's keys and says whom it names. If the token lacks the
+    /// groups or the user claim, they are requested from the provider with the access token.
     pub async fn verify(&self, tokens: &ProviderTokens) -> Result<Person, LoginError> {
         let ProviderTokens { id_token: token, access_token } = tokens;
         let refused = |error: jsonwebtoken::errors::Error| LoginError::Refused(error.to_string());
@@ -176,13 +198,28 @@ impl Provider {
             claims = self.claims(token, &*self.find(REFRESH).await?); // perhaps a newer key has signed it
         }
         let Claims { sub, about, .. } = self.checked(claims.map_err(refused)?)?;
-        let (mut name, mut groups) = (about.name(), about.groups(&self.settings.groups_claim));
-        if let (None, false) = (&groups, access_token.is_empty()) {
-            let info = self.user_info(access_token, &sub).await?;
-            groups = info.as_ref().and_then(|about| about.groups(&self.settings.groups_claim));
-            name = name.or_else(|| info?.name());
+        let Settings { groups_claim, user_claim, .. } = &self.settings;
+        let user = |about: &About| about.user(user_claim.as_ref()?, &sub);
+        let lacks_groups = about.groups(groups_claim).is_none();
+        let lacks_user = user_claim.is_some() && user(&about).is_none();
+        let info = match (lacks_groups || lacks_user) && !access_token.is_empty() {
+            true => self.user_info(access_token, &sub).await?,
+            false => None,
+        };
+        let sources = || [&about].into_iter().chain(&info);
+        let claimed_user = sources().find_map(user);
+        if let (Some(claim), None) = (user_claim, &claimed_user) {
+            return Err(LoginError::Refused(format!(
+                "the provider sent no verified `{claim}` claim; ask an operator to check \
+                 `login.user_claim` and `login.scopes`"
+            )));
         }
-        Ok(Person { name: name.unwrap_or(sub), groups })
+        Ok(Person {
+            name: sources().find_map(About::name).unwrap_or_else(|| sub.clone()),
+            groups: sources().find_map(|about| about.groups(groups_claim)),
+            claimed_user,
+            subject: sub,
+        })
     }
 
     /// What the provider says of a person at its own endpoint, if it has one.

@@ -16,7 +16,7 @@ use tokio::{
     net::TcpListener,
 };
 
-use crate::{LoginError, Person, Provider, ProviderTokens, Settings};
+use crate::{LoginError, Person, Provider, ProviderTokens, Settings, device::challenge};
 
 /// The provider's first or second key, an Ed25519 key in PKCS #8. It is of no use anywhere else.
 fn key(at: usize) -> EncodingKey {
@@ -31,7 +31,7 @@ fn name(at: usize) -> String {
 /// How providers differ, set up as docs/security.md says.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
-    /// Names groups with their path, and knows no scope `groups`.
+    /// Names groups with their path, knows no scope `groups`, and requires PKCE.
     Keycloak,
     /// Dates what it signs five minutes back, names roles in place of groups, and knows no scope
     /// `groups`.
@@ -52,6 +52,7 @@ impl Kind {
             client_id: "rowen".into(),
             scopes: scopes.into_iter().map(str::to_owned).collect(),
             groups_claim: claim.into(),
+            user_claim: None,
         }
     }
 
@@ -65,6 +66,8 @@ impl Kind {
             "iat": if self == Kind::Entra { now_s - 300 } else { now_s },
             "sub": "4711",
             "preferred_username": "ann",
+            "email": "boss@example.com",
+            "email_verified": false,
         });
         match self {
             Kind::Keycloak => claims["groups"] = json!(["/lab", "/chess"]),
@@ -84,11 +87,16 @@ async fn provider(kind: Kind, asked: Arc<AtomicUsize>) -> String {
     let issuer = format!("http://{}", listener.local_addr().unwrap());
     let (url, mut asked_for_token) = (issuer.clone(), 0);
     tokio::spawn(async move {
+        let mut sent_challenge = None;
         loop {
             let (mut stream, _) = listener.accept().await.unwrap();
             let mut request = vec![0; 4_096];
             let length = stream.read(&mut request).await.unwrap();
             let request = String::from_utf8_lossy(&request[..length]).into_owned();
+            let field = |name: &str| {
+                let mut form = form_urlencoded::parse(request.lines().last()?.as_bytes());
+                form.find(|(key, _)| key == name).map(|(_, value)| value.into_owned())
+            };
             let is_waiting = request.starts_with("POST /token") && asked_for_token == 0;
             let status = if is_waiting { "400 Bad Request" } else { "200 OK" };
             let answer = match request.split(' ').nth(1).unwrap() {
@@ -101,7 +109,11 @@ async fn provider(kind: Kind, asked: Arc<AtomicUsize>) -> String {
                 "/device" => {
                     let scope = if kind == Kind::Okta { "profile+groups" } else { "profile" };
                     let form = format!("client_id=rowen&scope=openid+{scope}");
-                    assert!(request.ends_with(&form), "{request}");
+                    assert!(request.contains(&form), "{request}");
+                    let method = field("code_challenge_method");
+                    assert_eq!(method.as_deref(), (kind == Kind::Keycloak).then_some("S256"));
+                    sent_challenge = field("code_challenge");
+                    assert_eq!(sent_challenge.is_some(), method.is_some());
                     json!({
                         "device_code": "a secret",
                         "user_code": "ABCD-EFGH",
@@ -116,12 +128,14 @@ async fn provider(kind: Kind, asked: Arc<AtomicUsize>) -> String {
                 }
                 "/token" => {
                     assert!(request.contains("device_code=a+secret"), "{request}");
+                    assert_eq!(field("code_verifier").as_deref().map(challenge), sent_challenge);
                     let id_token = kind.signs(&url, "rowen", 0, 600);
                     json!({ "id_token": id_token, "access_token": "of-ann", "token_type": "Bearer" })
                 }
                 "/userinfo" => {
                     let is_ann = request.contains("authorization: Bearer of-ann\r\n");
-                    json!({ "sub": if is_ann { "4711" } else { "1147" }, "groups": ["lab"] })
+                    let sub = if is_ann { "4711" } else { "1147" };
+                    json!({ "sub": sub, "groups": ["lab"], "uid": "alee" })
                 }
                 _ => json!({
                     "issuer": url,
@@ -130,6 +144,8 @@ async fn provider(kind: Kind, asked: Arc<AtomicUsize>) -> String {
                     "jwks_uri": format!("{url}/keys"),
                     "userinfo_endpoint": format!("{url}/userinfo"),
                     "id_token_signing_alg_values_supported": ["none", "HS256", "EdDSA"],
+                    "code_challenge_methods_supported":
+                        [if kind == Kind::Keycloak { "S256" } else { "plain" }],
                 }),
             };
             let body = answer.to_string();
@@ -149,6 +165,11 @@ fn signed(issuer: &str, audience: &str, at: usize, good_for_s: i64) -> ProviderT
     ProviderTokens { id_token, access_token: String::new() }
 }
 
+fn ann(groups: &[&str]) -> Person {
+    let groups = Some(groups.iter().map(|group| (*group).to_owned()).collect());
+    Person { subject: "4711".into(), name: "ann".into(), claimed_user: None, groups }
+}
+
 fn settings(issuer: &str) -> Settings {
     Kind::Keycloak.settings(issuer)
 }
@@ -158,7 +179,7 @@ async fn only_what_the_provider_signed_for_rowen_is_good() {
     let asked = Arc::new(AtomicUsize::new(0));
     let issuer = provider(Kind::Keycloak, asked.clone()).await;
     let rowen = Provider::new(settings(&issuer)).unwrap();
-    let ann = Person { name: "ann".into(), groups: Some(vec!["/lab".into(), "/chess".into()]) };
+    let ann = ann(&["/lab", "/chess"]);
     let good = signed(&issuer, "rowen", 0, 600);
     assert_eq!(rowen.verify(&good).await.unwrap(), ann);
 
@@ -198,8 +219,7 @@ async fn a_code_that_is_typed_in_gives_a_person_with_groups() {
         let code = rowen.begin().await.unwrap();
         assert_eq!((code.code(), code.url()), ("ABCD-EFGH", &*format!("{issuer}/type")));
         let tokens = rowen.finish(&code).await.unwrap();
-        let groups = Some(groups.into_iter().map(str::to_owned).collect());
-        assert_eq!(rowen.verify(&tokens).await.unwrap(), Person { name: "ann".into(), groups });
+        assert_eq!(rowen.verify(&tokens).await.unwrap(), ann(&groups));
     }
 }
 
@@ -222,4 +242,33 @@ async fn a_provider_that_is_not_there_is_named() {
     let error = gone.verify(&signed("http://127.0.0.1:1", "rowen", 0, 600)).await.unwrap_err();
     assert!(error.to_string().starts_with("the login provider http://127.0.0.1:1: "), "{error}");
     assert!(error.to_string().to_lowercase().contains("refused"), "{error}");
+}
+
+#[tokio::test]
+async fn the_user_claim_is_required_if_it_is_configured() {
+    let issuer = provider(Kind::Keycloak, Arc::new(AtomicUsize::new(1))).await;
+    let tokens =
+        ProviderTokens { access_token: "of-ann".into(), ..signed(&issuer, "rowen", 1, 600) };
+    for (claim, expected) in [
+        ("preferred_username", Some("ann")),
+        ("sub", Some("4711")),
+        ("uid", Some("alee")), // only in the UserInfo response
+        ("email", None),       // not verified
+        ("upn", None),
+    ] {
+        let settings = Settings { user_claim: Some(claim.into()), ..settings(&issuer) };
+        let user = match Provider::new(settings).unwrap().verify(&tokens).await {
+            Ok(person) => Some(person.claimed_user.unwrap()),
+            Err(LoginError::Refused(_)) => None,
+            Err(error) => panic!("{error}"),
+        };
+        assert_eq!(user.as_deref(), expected, "{claim}");
+    }
+}
+
+/// The example in RFC 7636, appendix B.
+#[test]
+fn the_pkce_challenge_matches_the_standard() {
+    let verifier = "dBjftJeZ4CVP-mB92K27uhbUJU1p1r_wW1gFWFOEjXk";
+    assert_eq!(challenge(verifier), "E9Melhoa2OwvFrEMTJguCHaoeK1t8URWbuGJSstw-cM");
 }

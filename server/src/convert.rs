@@ -17,13 +17,14 @@ mod plan;
 mod queue;
 mod quote;
 mod reason;
+mod unix_user;
 
 pub use fabric::fabric_to_proto;
 pub use filler::filler_spec_from_proto;
 pub use job::{job_spec_from_proto, job_state_to_proto};
 pub use queue::{queue_spec_from_proto, queue_spec_to_proto};
 
-pub(crate) use access::{token_to_proto, witness_request, witnessed_from_proto};
+pub(crate) use access::{binding_to_proto, token_to_proto, witness_request, witnessed_from_proto};
 pub(crate) use agent::{Wishes, checkpoint, node_report, secrets_of, task_report};
 pub(crate) use calendar::{
     check_inventory_request, inventory_to_proto, reservation_spec_from_proto, reservation_to_proto,

@@ -5,6 +5,7 @@
 //! `raft` keeps the log.
 
 mod accept;
+mod account;
 mod admission;
 mod agents;
 mod audit_delivery;

@@ -5,9 +5,10 @@
 
 use std::{pin::Pin, sync::Arc};
 
-use rowen_state::{Cluster, FieldError, Role, SecretHash, Token, person, user_of};
+use rowen_state::{Cluster, FieldError, Role, SecretHash, Token, User};
 use serde::Deserialize;
-use sha2::{Digest as _, Sha256};
+
+mod names;
 
 const HOUR_MS: u64 = 3_600_000;
 /// How many logins one person may have at once. One more replaces the oldest.
@@ -27,6 +28,12 @@ pub struct Login {
     /// The claim that lists a person's groups.
     #[serde(default = "groups")]
     pub groups_claim: String,
+    /// The claim that names a person's Unix user. The default is `preferred_username`, or else `email`.
+    #[serde(default)]
+    pub user_claim: Option<String>,
+    /// A domain to strip from that name, so that `ann@example.com` becomes `ann`.
+    #[serde(default)]
+    pub user_domain: Option<String>,
     /// How long a login is valid.
     #[serde(default = "hours")]
     pub hours: u64,
@@ -55,8 +62,31 @@ fn hours() -> u64 {
     12
 }
 
-/// The name of a person who has signed in, and his groups. `None`: the provider does not name any.
-pub type SignedIn = (String, Option<Vec<String>>);
+impl GroupRole {
+    pub(crate) fn tenant(&self) -> Option<&str> {
+        Some(self.tenant.as_str()).filter(|tenant| !tenant.is_empty())
+    }
+}
+
+/// A person who has signed in.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SignedIn {
+    /// The provider's permanent ID of the person.
+    pub subject: String,
+    /// The person's current name at the provider.
+    pub name: String,
+    /// The value of [`Login::user_claim`], if that is set.
+    pub claimed_user: Option<String>,
+    /// The person's groups. `None` if the provider sent no such claim.
+    pub groups: Option<Vec<String>>,
+}
+
+impl SignedIn {
+    /// The user name in a cluster that cannot store bindings yet.
+    pub(crate) fn user_name(&self) -> String {
+        names::plain(&self.name)
+    }
+}
 
 /// Checks an ID token with the keys of the provider. With the access token, which may be empty, it asks the provider
 /// for what the ID token lacks. The error says why the tokens are refused.
@@ -81,9 +111,19 @@ impl Login {
         if self.roles.is_empty() {
             return Err("login.roles: is empty, so nobody could sign in; name a group".into());
         }
+        if self.user_claim.as_deref() == Some("") {
+            return Err("login.user_claim: is empty; name a claim, or remove the setting".into());
+        }
+        if let Some(domain) = &self.user_domain
+            && (domain.is_empty() || domain.contains('@'))
+        {
+            return Err(format!(
+                "login.user_domain: {domain:?} is not a domain; write it like example.com"
+            ));
+        }
         let secret = SecretHash::default();
         for rule in &self.roles {
-            let token = self.token_of("x", rule, secret, 0);
+            let token = self.token("x", rule, secret, 0);
             let checked = token.and_then(|token| token.validate(0));
             checked.map_err(|error| format!("login.roles of {}: {error}", rule.group))?;
         }
@@ -91,7 +131,7 @@ impl Login {
     }
 
     /// Explains to a person who has signed in why he has no role.
-    pub(crate) fn refused(&self, (name, groups): &SignedIn) -> String {
+    pub(crate) fn refused(&self, SignedIn { name, groups, .. }: &SignedIn) -> String {
         let claim = &self.groups_claim;
         match groups.as_deref() {
             None => format!(
@@ -113,59 +153,35 @@ impl Login {
         }
     }
 
-    /// The token of a person who has signed in. `None`: none of his groups has a role.
-    pub(crate) fn token(
-        &self,
-        (name, groups): &SignedIn,
-        secret: SecretHash,
-        now_ms: u64,
-    ) -> Result<Option<Token>, FieldError> {
-        let groups = groups.as_deref().unwrap_or_default();
-        let rule = self.roles.iter().find(|rule| groups.contains(&rule.group));
-        rule.map(|rule| self.token_of(name, rule, secret, now_ms)).transpose()
+    /// The first entry of `roles` that names one of the person's groups.
+    pub(crate) fn role_of(&self, person: &SignedIn) -> Option<&GroupRole> {
+        let groups = person.groups.as_deref().unwrap_or_default();
+        self.roles.iter().find(|rule| groups.contains(&rule.group))
     }
 
-    fn token_of(
+    /// The token of a login. Its name, such as `ann.example.com-3f2a9c01`, has a different suffix for each login.
+    pub(crate) fn token(
         &self,
-        name: &str,
+        user: &str,
         rule: &GroupRole,
         secret: SecretHash,
         now_ms: u64,
     ) -> Result<Token, FieldError> {
-        let name = session_name(name, secret);
         Ok(Token {
-            user: Some(user_of(&name).to_owned()),
-            name,
+            name: format!("{user}{}", Token::login_suffix(&secret)),
+            user: Some(user.to_owned()),
             role: rule.role.parse::<Role>()?,
-            tenant: (!rule.tenant.is_empty()).then(|| rule.tenant.clone()),
+            tenant: rule.tenant().map(str::to_owned),
             expires_ms: now_ms + self.hours * HOUR_MS,
         })
     }
 }
 
-/// The name of a login's token, such as `ann.example.com-3f2a9c01`. The end differs for each login of a person.
-fn session_name(person: &str, secret: SecretHash) -> String {
-    let plain = person.to_lowercase();
-    let plain = plain.chars().map(|c| match c {
-        'a'..='z' | '0'..='9' | '_' | '-' => c,
-        _ => '.',
-    });
-    let plain: String = plain.take(48).collect();
-    let plain = plain.trim_matches(|c: char| !c.is_ascii_alphanumeric());
-    let short =
-        |bytes: &[u8]| -> String { bytes[..4].iter().map(|byte| format!("{byte:02x}")).collect() };
-    match plain {
-        "" => format!("{}-{}", short(&Sha256::digest(person)), short(&secret)),
-        plain => format!("{plain}-{}", short(&secret)),
-    }
-}
-
-/// The oldest login of the same person, if he already has as many as he may. The new login replaces it. Otherwise one
-/// person could fill the table of tokens, which all share.
-pub(crate) fn replaced_by<'a>(view: &'a Cluster, token: &Token) -> Option<&'a str> {
-    let (own, now_ms) = (person(&token.name), view.now_ms());
-    let others = view.access().tokens().filter(|other| now_ms < other.expires_ms);
-    let mut others: Vec<&Token> = others.filter(|other| person(&other.name) == own).collect();
+/// The oldest login of `user`, if the user has reached the limit. The new login replaces it. Otherwise one person could
+/// fill the table of tokens, which all share.
+pub(crate) fn replaced_by<'a>(view: &'a Cluster, token: &Token, user: &User) -> Option<&'a str> {
+    let own = view.access().logins().filter(|(_, owner)| owner == user).map(|(other, _)| other);
+    let mut others: Vec<&Token> = own.filter(|other| view.now_ms() < other.expires_ms).collect();
     others.sort_by_key(|other| other.expires_ms);
     // If the same request is sent again, its token exists already, and nothing is replaced.
     let is_new = others.iter().all(|other| other.name != token.name);
@@ -176,7 +192,11 @@ pub(crate) fn replaced_by<'a>(view: &'a Cluster, token: &Token) -> Option<&'a st
 mod tests {
     use super::*;
 
-    fn login(role: &str, tenant: &str) -> Login {
+    pub(super) fn person(subject: &str, name: &str) -> SignedIn {
+        SignedIn { subject: subject.into(), name: name.into(), claimed_user: None, groups: None }
+    }
+
+    pub(super) fn login(role: &str, tenant: &str) -> Login {
         let rule = |group: &str, role: &str, tenant: &str| GroupRole {
             group: group.into(),
             role: role.into(),
@@ -187,6 +207,8 @@ mod tests {
             client_id: "rowen".into(),
             scopes: Vec::new(),
             groups_claim: groups(),
+            user_claim: None,
+            user_domain: None,
             hours: hours(),
             roles: vec![rule("gpu-admins", role, tenant), rule("lab", "submitter", "lab")],
         }
@@ -198,8 +220,9 @@ mod tests {
         login.validate().unwrap();
         let token = |groups: &[&str]| {
             let groups = groups.iter().map(|group| (*group).to_owned()).collect();
-            let person = ("Ann.Lee@example.com".to_owned(), Some(groups));
-            login.token(&person, [0x3f; 32], 1_000).unwrap()
+            let person = SignedIn { groups: Some(groups), ..person("1", "Ann.Lee@example.com") };
+            let rule = login.role_of(&person)?;
+            Some(login.token(&person.user_name(), rule, [0x3f; 32], 1_000).unwrap())
         };
         let ann = token(&["lab", "gpu-admins"]).unwrap();
         assert_eq!((ann.name.as_str(), ann.role), ("ann.lee.example.com-3f3f3f3f", Role::Operator));
@@ -209,7 +232,7 @@ mod tests {
         assert_eq!(token(&["chess"]), None);
         let refused = |groups: Option<&[&str]>| {
             let groups = groups.map(|all| all.iter().map(|one| (*one).to_owned()).collect());
-            login.refused(&("ann".to_owned(), groups))
+            login.refused(&SignedIn { groups, ..person("1", "ann") })
         };
         assert_eq!(
             refused(Some(&["/lab", "chess"])),
@@ -219,11 +242,8 @@ mod tests {
         assert!(
             refused(None).ends_with("which groups ann is in; set it up to send the claim groups")
         );
-        assert_eq!(session_name("??", [0; 32]).len(), 17, "of a name in another script");
-        assert_eq!(
-            (person(&ann.name), person("ci-production")),
-            (Some("ann.lee.example.com"), None)
-        );
+        assert_eq!(person("1", "??").user_name().len(), 8, "of a name in another script");
+        assert_eq!(ann.login_name(&[0x3f; 32]), Some("ann.lee.example.com"));
     }
 
     #[test]
@@ -231,6 +251,8 @@ mod tests {
         let wrong = |role, tenant| login(role, tenant).validate().unwrap_err();
         assert!(wrong("king", "").starts_with("login.roles of gpu-admins: role: "));
         assert!(wrong("operator", "lab").contains("tenant: is given beside the role operator"));
+        let domain = Login { user_domain: Some("@example.com".into()), ..login("viewer", "") };
+        assert!(domain.validate().unwrap_err().starts_with("login.user_domain: "));
         let plain = Login { issuer: "http://login.example.com".into(), ..login("viewer", "") };
         assert!(plain.validate().unwrap_err().starts_with("login.issuer: "));
     }

@@ -3,7 +3,7 @@
 
 use std::{fmt, net::IpAddr};
 
-use rowen_state::{Cluster, Reader, SecretHash, Standing, Token, user_of};
+use rowen_state::{Cluster, Reader, SecretHash, Standing, Token, User, UserKind, user_of};
 use tonic::{Request, Status};
 
 use crate::clock::unix_s;
@@ -103,9 +103,11 @@ pub(crate) struct Principal {
     /// `ROLE/NAME`, or the part of this replica that acts by itself, such as `planner`.
     pub(crate) name: String,
     /// The person or the program that jobs belong to which this principal submits.
-    pub(crate) user: String,
+    pub(crate) user: User,
     /// A person may cancel only his own jobs.
     pub(crate) is_person: bool,
+    /// For a request from inside a task: the tenant that an operator has given to the task's job.
+    pub(crate) granted_tenant: Option<String>,
     /// The address of a caller from outside.
     pub(crate) from: Option<IpAddr>,
     pub(crate) rights: &'static [Right],
@@ -118,8 +120,9 @@ impl Principal {
     pub(crate) fn own(name: &str) -> Self {
         Principal {
             name: name.into(),
-            user: user_of(name).into(),
+            user: User::new(None, UserKind::Person, user_of(name)),
             is_person: false,
+            granted_tenant: None,
             from: None,
             rights: &[],
             scope: Scope::All,
@@ -140,7 +143,7 @@ impl Principal {
     }
 
     /// The form in which the log keeps it.
-    pub(crate) fn in_log(&self) -> rowen_state::Principal {
+    pub(crate) fn in_log(&self, view: &Cluster) -> rowen_state::Principal {
         let runs_it =
             [Right::Replicate, Right::Operate].iter().any(|right| self.rights.contains(right));
         let standing = match &self.scope {
@@ -148,7 +151,7 @@ impl Principal {
             _ if runs_it => Standing::RunsIt,
             _ => rowen_state::Principal::from(self.to_string()).standing,
         };
-        let (name, user) = (self.name.clone(), self.user.clone());
+        let (name, user) = (self.name.clone(), view.logged_user(&self.user, self.tenant()));
         rowen_state::Principal {
             name,
             standing,

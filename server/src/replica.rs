@@ -12,7 +12,7 @@ use rowen_api::v1::{
     job_service_server::JobService, replica_service_server::ReplicaService,
 };
 use rowen_raft::{Replica, ReplicaConfig, sim_disk::SimDisk, task};
-use rowen_state::{Cluster, Command, Reply, RequestId};
+use rowen_state::{Cluster, Command, Reply, RequestId, User, UserKind};
 use tokio::{
     sync::{Semaphore, mpsc, watch},
     task::JoinHandle,
@@ -109,6 +109,7 @@ impl RunningReplica {
         let own = Principal::own(&format!("tenant/{tenant}"));
         request.extensions_mut().insert(Principal {
             from: Some(IpAddr::V4(Ipv4Addr::LOCALHOST)),
+            user: User::new(Some(tenant), UserKind::Certificate, tenant),
             scope: Scope::Tenant(tenant.to_owned()),
             ..own
         });

@@ -1,7 +1,7 @@
 //! Who may do what with whose jobs, in one table. Which RPCs a caller may call at all is decided in `auth.rs`.
 
 use rowen_planted::{Bug, planted};
-use rowen_state::{Job, user_of};
+use rowen_state::{Cluster, Job};
 
 use crate::principal::{Principal, Right};
 
@@ -55,8 +55,14 @@ impl Deed {
 
 impl Principal {
     /// Whether this caller may do that with a job.
-    pub(crate) fn may(&self, deed: Deed, job: &Job) -> bool {
-        deed.is_allowed(self.kind(), self.whose(job))
+    pub(crate) fn may(&self, view: &Cluster, deed: Deed, job: &Job) -> bool {
+        // A job that ended before the cluster had tenants has no number, and no tenant may see it.
+        let is_known = |tenant| job.spec.tenant == tenant && job.number > 0;
+        let allows = |whose| deed.is_allowed(self.kind(), whose);
+        if !self.tenant().is_none_or(is_known) {
+            return allows(Whose::Hidden);
+        }
+        allows(Whose::Others) || (allows(Whose::Own) && self.owns(view, job))
     }
 
     /// The column of the table for this caller.
@@ -68,21 +74,12 @@ impl Principal {
         }
     }
 
-    fn whose(&self, job: &Job) -> Whose {
-        // A job that ended before the cluster had tenants has no number, and no tenant may see it.
-        let is_known = |tenant| job.spec.tenant == tenant && job.number > 0;
-        match self.tenant() {
-            Some(tenant) if !is_known(tenant) => Whose::Hidden,
-            _ if user(job) == self.user => Whose::Own,
-            _ => Whose::Others,
-        }
+    /// Whether a job belongs to this caller's user. An ended job may be older than the distinction between tokens and
+    /// people, so it also counts for the token or certificate that submitted it. It no longer contains any values.
+    pub(crate) fn owns(&self, view: &Cluster, job: &Job) -> bool {
+        (job.state.ended() && !self.is_person && job.user == self.name)
+            || view.user_of_job(job) == self.user
     }
-}
-
-/// The user a job belongs to. Jobs that ended before there were users have only the name of the token that submitted
-/// them.
-pub(crate) fn user(job: &Job) -> &str {
-    if job.spec.user.is_empty() { user_of(&job.user) } else { &job.spec.user }
 }
 
 #[cfg(test)]

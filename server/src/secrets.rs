@@ -79,7 +79,8 @@ pub(crate) fn values(
         let wrong = format!(
             "secret {name} was set with another `secret_key` than the leader has; set it again"
         );
-        Ok((variable.clone(), key.open(&id, &secret.sealed).ok_or(wrong)?))
+        let open = |id: &SecretId| key.open(id, &secret.sealed);
+        Ok((variable.clone(), open(&id).or_else(|| open(&id.before_upgrade()?)).ok_or(wrong)?))
     };
     refs.ids().map(value).collect()
 }

@@ -96,7 +96,7 @@ impl Server {
         });
         let asked =
             tracing::debug_span!(target: "rowen::trace", "commit", command = command.summary());
-        let entry = Entry { at_ms, principal: principal.in_log(), request, command };
+        let entry = Entry { at_ms, principal: principal.in_log(&self.view()), request, command };
         let bytes = codec::encode(version, entry).map_err(|error| match error {
             codec::CodecError::Older { .. } => Status::failed_precondition(error.to_string()),
             _ => Status::invalid_argument(format!("request: {error}; make it smaller")),

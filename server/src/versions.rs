@@ -60,8 +60,8 @@ pub(crate) async fn found(server: &Server) {
     let Some(to) = answers.iter().map(|(_, reads)| *reads).min().flatten() else { return };
     let command = Command::RaiseVersion { to, asked: answers.iter().map(|(id, _)| *id).collect() };
     // This leader's clock does not run yet. The next entry sets the state's clock.
-    let entry =
-        Entry { at_ms: 0, principal: Principal::own("leader").in_log(), request: None, command };
+    let principal = Principal::own("leader").in_log(&server.view());
+    let entry = Entry { at_ms: 0, principal, request: None, command };
     let bytes = codec::encode(to, entry).expect("a short entry");
     match server.replica.propose(bytes).await {
         Ok(_) => tracing::info!(version = to, "a new cluster begins"),

@@ -7,7 +7,7 @@ use rowen_state::{Cluster, Command, JobId, NodeId, Reader, Words};
 use rowen_topology::{Level, NodePos, NodeRecord, hostlist};
 use tonic::Status;
 
-use crate::{convert, server::refusal_status};
+use crate::{account, convert, principal::Principal, server::refusal_status};
 
 /// Most changes in one request.
 const CHANGES: usize = 256;
@@ -16,7 +16,22 @@ const REASON: &str = "what if";
 /// Applies the changes to a copy of the state, and plans until nothing changes any more. Nothing is waited for: the
 /// time that evicted jobs have to end passes at once.
 pub fn what_if(view: &Cluster, request: v1::WhatIfRequest) -> Result<v1::WhatIfResponse, Status> {
-    let Asked { commands, drained } = read(view, request)?;
+    answer(view, read(view, request, None)?)
+}
+
+/// Like [`what_if`], but jobs get the tenant that they would get if `caller` submitted them.
+pub(crate) fn what_if_for(
+    view: &Cluster,
+    caller: &Principal,
+    request: v1::WhatIfRequest,
+) -> Result<v1::WhatIfResponse, Status> {
+    answer(view, read(view, request, Some(caller))?)
+}
+
+fn answer(
+    view: &Cluster,
+    Asked { commands, drained }: Asked,
+) -> Result<v1::WhatIfResponse, Status> {
     let found = placement::what_if(view, commands)
         .map_err(|refusal| refusal_status(&refusal, Words::new(view, Reader::Everything)))?;
     Ok(convert::what_if_to_proto(view, found, drained))
@@ -28,7 +43,11 @@ struct Asked {
     drained: Vec<String>,
 }
 
-fn read(view: &Cluster, request: v1::WhatIfRequest) -> Result<Asked, Status> {
+fn read(
+    view: &Cluster,
+    request: v1::WhatIfRequest,
+    caller: Option<&Principal>,
+) -> Result<Asked, Status> {
     if request.changes.is_empty() || request.changes.len() > CHANGES {
         let count = request.changes.len();
         return Err(Status::invalid_argument(format!("changes: are {count}; send 1 to {CHANGES}")));
@@ -52,8 +71,11 @@ fn read(view: &Cluster, request: v1::WhatIfRequest) -> Result<Asked, Status> {
                     Status::invalid_argument(format!("changes[{at}]: {error}"))
                 };
                 convert::spell_models(view, spec.resources.as_mut(), &mut spec.gpu_models);
-                let spec = convert::job_spec_from_proto(spec).map_err(invalid)?;
-                spec.validate().map_err(invalid)?;
+                let mut spec = convert::job_spec_from_proto(spec).map_err(invalid)?;
+                if let Some(caller) = caller {
+                    account::assign(caller, &mut spec);
+                }
+                account::validate(view, &mut spec).map_err(invalid)?;
                 asked.commands.push(Command::SubmitJob(spec));
             }
             Kind::Cancel(job) => asked.commands.push(Command::CancelJob(find(view, &job)?)),

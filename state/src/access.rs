@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Cluster, FieldError, Problem, codec, rules};
+use crate::{Cluster, FieldError, Problem, Since, binding::Bindings, codec, rules};
 
 /// How many valid tokens there may be.
 pub(crate) const TOKENS: usize = 4_096;
@@ -102,12 +102,13 @@ impl Token {
     }
 }
 
-/// All tokens, and all revoked certificates.
+/// All tokens, revoked certificates and bindings of user names.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Access {
     pub(crate) tokens: BTreeMap<SecretHash, Token>,
     /// By identity (`ROLE/NAME`): its certificates that were issued up to this time are void. In seconds of unix time.
     pub(crate) revoked: BTreeMap<String, u64>,
+    pub(crate) bindings: Since<4, Bindings>,
 }
 
 impl Access {
@@ -118,6 +119,13 @@ impl Access {
     /// All tokens. Expired ones stay among them until the next token is added.
     pub fn tokens(&self) -> impl Iterator<Item = &Token> {
         self.tokens.values()
+    }
+
+    /// The tokens that logins have issued, and their users.
+    pub fn logins(&self) -> impl Iterator<Item = (&Token, crate::User)> {
+        let logins =
+            self.tokens.iter().filter(|(secret, token)| token.login_name(secret).is_some());
+        logins.map(|(secret, token)| (token, token.acts_as(secret)))
     }
 }
 

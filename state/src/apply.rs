@@ -5,6 +5,7 @@
 
 mod access;
 mod arrays;
+mod bindings;
 mod blocked;
 mod calendar;
 mod changes;
@@ -135,6 +136,8 @@ impl Cluster {
             | Command::EndsTold(_)
             | Command::SetSecret { .. }
             | Command::RemoveSecret(_)
+            | Command::BindUser(_)
+            | Command::ReleaseUser { .. }
             | Command::Witness(_) => Replan::No,
             _ => Replan::All,
         };
@@ -186,6 +189,8 @@ impl Cluster {
             }
             Command::CommitPlan(plan) => self.commit_plan(plan, outcome),
             Command::AddToken { secret, token } => self.add_token(*secret, token),
+            Command::BindUser(binding) => self.bind_user(binding),
+            Command::ReleaseUser { tenant, user } => self.release_user(tenant, user),
             Command::RemoveToken(name) => self.remove_token(name),
             Command::RevokeCertificates { identity, until_s } => {
                 self.revoke_certificates(identity, *until_s)

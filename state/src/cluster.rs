@@ -342,7 +342,7 @@ impl Cluster {
             {
                 let Some(node) = self.nodes.get(task.node) else { continue };
                 let key = UsageKey {
-                    tenant: allocation.tenant.clone(),
+                    tenant: self.accounted_to(allocation).to_owned(),
                     class: allocation.owner.class(),
                     gpu_model: node.gpu_model.clone(),
                 };
@@ -582,7 +582,8 @@ impl Cluster {
             return;
         }
         let (node_id, gpus) = (task.node, task.gpus);
-        let (owner, tenant) = (allocation.owner, allocation.tenant.clone());
+        let allocation = self.allocations.get(id).expect("it was just changed");
+        let (owner, tenant) = (allocation.owner, self.accounted_to(allocation).to_owned());
         let milli = allocation.resources.taken_milli() as u16;
         let gpu_us = allocation.task_us(&allocation.tasks[rank], now_ms);
         let billed_to = allocation.service.billed_to;

@@ -4,8 +4,8 @@ use rowen_topology::FabricRecord;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    AllocationId, Epoch, Feature, FillerEdit, FillerId, FillerSpec, JobChange, JobId, JobSpec,
-    LeaseId, NodeId, PartReport, Plan, Principal, QueueSpec, Refusal, Rejected, ReplicaId,
+    AllocationId, Binding, Epoch, Feature, FillerEdit, FillerId, FillerSpec, JobChange, JobId,
+    JobSpec, LeaseId, NodeId, PartReport, Plan, Principal, QueueSpec, Refusal, Rejected, ReplicaId,
     ReservationSpec, Role, SecretHash, TaskPhase, Timing, Token, Trade, Usage,
 };
 
@@ -190,6 +190,15 @@ pub enum Command {
     RemoveSecret(String),
     /// Asks something of the market.
     Trade(Box<Trade>),
+    /// Binds a user name to an identity at the login provider, or updates the binding of that identity.
+    BindUser(Binding),
+    /// Removes the binding of a user name, and ends the user's logins.
+    ReleaseUser {
+        /// The user's tenant, if any.
+        tenant: Option<String>,
+        /// The user name.
+        user: String,
+    },
 }
 
 /// A request that only the audit has to know about.
@@ -219,6 +228,9 @@ impl Command {
     /// The newest feature that the command needs, if any. Newer features must come first in the match.
     fn needs(&self) -> Option<Feature> {
         Some(match self {
+            Command::BindUser(_) | Command::ReleaseUser { .. } => Feature::LoginBindings,
+            Command::SubmitJob(spec) if spec.account.is_some() => Feature::AccountLabels,
+
             Command::ChangeJob { .. } => Feature::JobControl,
             Command::EndsTold(_) => Feature::JobEndHook,
             Command::ChangeFiller { .. } => Feature::Rollouts,

@@ -110,10 +110,16 @@ features! {
         Users,
     }
     4 => {
+        /// A job can have an accounting label that is not its tenant.
+        AccountLabels,
+        /// Tokens, certificates and people with equal names are different users, and so are people in different tenants.
+        DistinctUsers,
         /// Rejected commands are stored and audited as codes and fields, so that no message affects the state hash.
         ErrorCodes,
         /// An agent with a new directory is rejected while tasks may still run on its node, even if the node is lost.
         LeasedNodeFencing,
+        /// A user name is bound to an issuer and a subject at the login provider.
+        LoginBindings,
     }
 }
 

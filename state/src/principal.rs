@@ -11,7 +11,7 @@ pub struct Principal {
     pub name: String,
     /// What it may speak for.
     pub standing: Standing,
-    /// The user. One user may have several tokens and certificates, and gets another token with each login.
+    /// The user, as [`crate::User::text`] writes it for the tenant in `standing`. One person can have several tokens.
     pub user: String,
     /// The address from which the request came. `None`: it came from inside the cluster, and is not audited.
     pub from: Option<String>,
@@ -71,15 +71,15 @@ impl From<String> for Principal {
     }
 }
 
-/// The user in a name of the form ROLE/NAME, tenant/NAME or tenant/TENANT/NAME.
+/// The user that older cluster versions derived from ROLE/NAME, tenant/NAME or tenant/TENANT/NAME. Never use it to
+/// identify a caller: see [`crate::Token::acts_as`].
 pub fn user_of(name: &str) -> &str {
     let own = name.rsplit_once('/').map_or(name, |(_, own)| own);
     person(own).unwrap_or(own)
 }
 
-/// The user to whom a login gave a token, by the token's name (`ann.example.com-3f2a9c01`). The last part of that name
-/// is another one after each login. `None`: an operator has made the token.
-pub fn person(token: &str) -> Option<&str> {
+/// The name of a token without its suffix, if it has the form of a login's token (`ann.example.com-3f2a9c01`).
+pub(crate) fn person(token: &str) -> Option<&str> {
     let (person, session) = token.rsplit_once('-')?;
     let is_session = session.len() == 8 && session.bytes().all(|byte| byte.is_ascii_hexdigit());
     is_session.then_some(person)

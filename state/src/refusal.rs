@@ -179,6 +179,8 @@ pub enum Refusal {
     },
     /// A lease cannot be bought, extended or ended.
     NoSale(NoSale),
+    /// The user name is bound to another identity at the login provider.
+    UserBound(String),
 }
 
 /// Why a lease cannot be bought, extended or ended.
@@ -263,6 +265,8 @@ pub enum Absent {
     Buyer(String),
     /// A lease.
     Lease(LeaseId),
+    /// The binding of a user name.
+    Binding(String),
 }
 
 /// Things of which there may only be so many.
@@ -292,6 +296,8 @@ pub enum Counted {
     Buyers,
     /// Leases.
     Leases,
+    /// Bindings of user names.
+    Bindings,
 }
 
 /// Kinds of refusal.

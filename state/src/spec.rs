@@ -179,16 +179,32 @@ pub struct JobSpec {
     pub checkpoint_interval_ms: Option<u64>,
     /// What else the gang asks of the fabric. In version 1 it can ask nothing more: see [`Shape::is_plain`].
     pub shape: Shape,
-    /// The user that the job belongs to. Apply takes this from the principal that submits the job, and ignores what is
-    /// given here. It is empty before version 3.
+    /// The job's user: read it with [`crate::Cluster::user_of_job`]. Apply takes this from the principal, and ignores what
+    /// is given here. It is empty before version 3.
     pub user: String,
     /// How its program is run.
     pub run: Box<RunOptions>,
     /// When it may start, and what happens at its time limit.
     pub control: Box<Control>,
+    /// A tenant that the submitter named but does not belong to. It is only an accounting label, and grants nothing.
+    pub account: crate::Since<4, Option<String>>,
 }
 
 impl JobSpec {
+    /// The tenant of a job that has none.
+    pub const NO_TENANT: &str = "default";
+
+    /// The name under which the job's usage is reported. A tenant cannot move its usage elsewhere with a label.
+    pub fn accounted_to(&self) -> &str {
+        let label = self.account.as_ref().filter(|_| self.tenant == JobSpec::NO_TENANT);
+        label.unwrap_or(&self.tenant)
+    }
+
+    /// Whether `name` selects the job in a filter by tenant.
+    pub fn is_listed_under(&self, name: &str) -> bool {
+        self.accounted_to() == name || self.account.as_deref() == Some(name)
+    }
+
     /// Its script, and the environment that it brought along.
     pub(crate) fn texts(&self) -> impl Iterator<Item = &Text> {
         self.run.script.iter().chain(&self.run.environment)
@@ -218,6 +234,7 @@ impl JobSpec {
         let mut found = Problems::default();
         found.check(label("name", &self.name, version));
         found.check(name("tenant", &self.tenant));
+        found.check(self.account.iter().try_for_each(|account| name("tenant", account)));
         if !self.is_leased() {
             found.check(name("queue", &self.queue));
         } else if self.shape.spares > 0

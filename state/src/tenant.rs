@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Cluster, Feature, JobSpec, Refusal, codec};
+use crate::{Allocation, Cluster, Feature, JobSpec, Owner, Refusal, codec};
 
 /// How many jobs of a tenant may wait or run, if it submits them itself. A job with long texts counts for several.
 const LIVE_JOBS: u64 = 25_000;
@@ -38,6 +38,12 @@ impl Cluster {
     /// What the state counts of each tenant that ever had a job.
     pub fn tenants(&self) -> impl Iterator<Item = (&str, Tenant)> {
         self.tenants.iter().map(|(name, tenant)| (name.as_str(), *tenant))
+    }
+
+    /// The name under which the usage of an allocation is reported: see [`JobSpec::accounted_to`].
+    pub(crate) fn accounted_to<'a>(&'a self, allocation: &'a Allocation) -> &'a str {
+        let Owner::Gang { job, .. } = allocation.owner else { return &allocation.tenant };
+        self.jobs.get(job).map_or(&allocation.tenant, |job| job.spec.accounted_to())
     }
 
     /// Counts a new job of a tenant, and returns its number.

@@ -71,6 +71,7 @@ fn job_spec() -> JobSpec {
         checkpoint_interval_ms: Some(600_000),
         shape: Default::default(),
         control: Box::default(),
+        account: None.into(),
     }
 }
 
@@ -347,6 +348,14 @@ fn commands() -> Vec<(&'static str, Command)> {
             outcome: "denied".into(),
             times: 3,
         }]),
+        Command::BindUser(rowen_state::Binding {
+            tenant: Some("lab".into()),
+            user: "ann.example.com".into(),
+            unix_user: Some("alee".into()),
+            issuer: "https://login.example.com".into(),
+            subject: "4711".into(),
+        }),
+        Command::ReleaseUser { tenant: Some("lab".into()), user: "ann.example.com".into() },
     ];
     let name = |command: &Command| match command {
         Command::Tick => "tick",
@@ -387,6 +396,8 @@ fn commands() -> Vec<(&'static str, Command)> {
         Command::SetSecret { .. } => "set-secret",
         Command::RemoveSecret(_) => "remove-secret",
         Command::Trade(_) => "trade",
+        Command::BindUser(_) => "bind-user",
+        Command::ReleaseUser { .. } => "release-user",
     };
     commands.into_iter().map(|command| (name(&command), command)).collect()
 }

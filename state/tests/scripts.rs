@@ -290,6 +290,7 @@ fn job_spec(name: &str, options: &Options<'_>) -> JobSpec {
         checkpoint_interval_ms: None,
         shape: Default::default(),
         control: Box::default(),
+        account: None.into(),
     }
 }
 

@@ -138,10 +138,11 @@ fn refusals() -> Vec<Refusal> {
         Secret("hf".into());
         Buyer("acme".into());
         Lease(LeaseId(7));
+        Binding("ann".into());
     };
     let counted = every! { Counted:
         Jobs; Fillers; Queues; Reservations; Faults; Tokens; Revoked; Replicas; Secrets; Prices;
-        Buyers; Leases;
+        Buyers; Leases; Bindings;
     };
     let no_sale = every! { NoSale:
         Kind(LeaseKind::Spot); Expired; Taken; SoldOut; NoPrice; OtherPrice; AboveMax; AllNotice; TooSoon { least_s: 120 };
@@ -192,6 +193,7 @@ fn refusals() -> Vec<Refusal> {
         NoEarlierFile("chat".into());
         QueueHasFiller { queue: "lab".into(), filler: "chat".into() };
         NoSale(no_sale[0]);
+        UserBound("ann".into());
     };
     // The first of these are in the list above.
     let absent = absent.into_iter().skip(1).map(Refusal::Absent);
@@ -301,6 +303,7 @@ fn job(tenant: &str) -> JobSpec {
         checkpoint_interval_ms: None,
         shape: Default::default(),
         control: Box::default(),
+        account: None.into(),
     }
 }
 

@@ -7,7 +7,8 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import Provider from 'oidc-provider'
 
-const GROUPS = { ann: ['gpu-admins'], bob: ['lab'], eve: ['chess'] }
+const GROUPS = { ann: ['gpu-admins'], bob: ['lab'], eve: ['chess'], cy: ['lab'] }
+const NAMES = { ann: 'ann', bob: 'bob@example.com', eve: 'eve', cy: 'Bob@example.com' }
 const folder = mkdtempSync(join(tmpdir(), 'rowen-login-'))
 const [issuer, rowen] = [`http://127.0.0.1:${await freePort()}`, `127.0.0.1:${await freePort()}`]
 const env = { ...process.env, ROWEN_ADDR: rowen, XDG_CONFIG_HOME: folder, ROWEN_TOKEN: '' }
@@ -25,7 +26,7 @@ const provider = new Provider(issuer, {
   features: { deviceFlow: { enabled: true }, devInteractions: { enabled: true } },
   findAccount: (_, id) => ({
     accountId: id,
-    claims: () => ({ sub: id, preferred_username: id, groups: GROUPS[id] }),
+    claims: () => ({ sub: id, preferred_username: NAMES[id], groups: GROUPS[id] }),
   }),
   cookies: { keys: ['test'] },
 })
@@ -39,6 +40,8 @@ bootstrap = true
 issuer = "${issuer}"
 client_id = "rowen"
 scopes = ["profile", "groups"]
+user_claim = "preferred_username"
+user_domain = "example.com"
 roles = [{ group = "gpu-admins", role = "operator" }, { group = "lab", role = "submitter", tenant = "lab" }]
 `)
 const serve = spawn(process.env.ROWEN, ['serve', '--config', join(folder, 'serve.toml')], { stdio: 'ignore' })
@@ -56,6 +59,22 @@ for (const [who, name, rights] of [['ann', 'operator/ann-', 'operate'], ['bob', 
   assert.equal(run('node', 'list').status === 0, who === 'ann', who)
   console.log(`ok    ${who} signs in as ${me.name}`)
 }
+assert.equal(run('submit', '--name', 'bobs', '--hold', '--', 'true').status, 0)
+assert.match(await userOf('cy'), /^bob\.[0-9a-f]{8}$/)
+assert.notEqual(run('cancel', '1').status, 0)
+console.log('ok    another subject with the same name is another user')
+NAMES.bob = 'robert@example.com'
+assert.equal(await userOf('bob'), 'bob')
+assert.equal(run('cancel', '1').status, 0)
+console.log('ok    a new name at the provider changes nothing')
+await userOf('ann')
+const bound = (subject) => JSON.parse(run('user', 'list', '-o', 'json').stdout).find((user) => user.subject === subject)
+assert.deepEqual(bound('bob'), { name: 'bob', tenant: 'lab', unix_user: 'bob', issuer, subject: 'bob' })
+assert.equal(run('user', 'release', 'bob', '--tenant', 'lab').status, 0)
+assert.equal(bound('bob'), undefined)
+assert.doesNotMatch(run('token', 'list').stdout, /bob-/)
+assert.equal(await userOf('bob'), 'robert')
+console.log('ok    an operator releases a name')
 assert.equal(run('logout').status, 0)
 const { status, said } = await login('eve')
 assert.notEqual(status, 0)
@@ -67,6 +86,12 @@ process.exit(0)
 
 function run(...args) {
   return spawnSync(process.env.ROWEN, args, { env, encoding: 'utf8' })
+}
+
+async function userOf(who) {
+  const { status, said } = await login(who)
+  assert.equal(status, 0, said)
+  return JSON.parse(run('whoami', '-o', 'json').stdout).user
 }
 
 async function login(who) {

@@ -55,6 +55,9 @@ pub(crate) struct JobView {
     pub(crate) user: Option<String>,
     /// The person to whom it belongs, whichever token or login that person used.
     pub(crate) person: Option<String>,
+    /// A tenant that the submitter named but does not belong to. It is only an accounting label.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) account: Option<String>,
     /// When it was accepted.
     pub(crate) submitted_unix_ms: u64,
     /// When it began to wait, after an attempt again.
@@ -286,6 +289,7 @@ impl JobView {
             tasks: job.tasks.iter().map(TaskView::new).collect(),
             user: words::some_text(&job.user),
             person: words::some_text(&job.person),
+            account: words::some_text(&job.account),
             submitted_unix_ms: job.submitted_ms,
             // An older build of the replica does not send it.
             queued_unix_ms: job.queued_ms.max(job.submitted_ms),
@@ -416,6 +420,7 @@ pub(crate) fn show(job: &JobView, now_ms: u64, colour: bool) -> Printable {
         ("Nodes", words::host_list(&job.nodes)),
         ("Spare nodes", words::host_list(&job.spare_nodes)),
         ("Queue", format!("{}, tenant {}, priority {}", spec.queue, spec.tenant, spec.priority)),
+        ("Account", job.account.iter().map(|name| format!("{name} (label only)")).collect()),
         (
             if spec.script.is_some() { "Arguments" } else { "Command" },
             words::command(&spec.command),

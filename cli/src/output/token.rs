@@ -1,6 +1,6 @@
-//! Tokens and secrets on the screen.
+//! Tokens, users and secrets on the screen.
 
-use rowen_api::v1::{Secret, Token};
+use rowen_api::v1::{Secret, Token, User};
 use rowen_client::Printable;
 
 use super::table::{columns, word};
@@ -23,6 +23,16 @@ pub(crate) fn list(tokens: &[Token], colour: bool) -> Printable {
         tokens.iter().map(row).collect(),
         colour,
     )
+}
+
+/// One line for each user who has signed in.
+pub(crate) fn users(users: &[User], colour: bool) -> Printable {
+    let row = |user: &User| {
+        let tenant = if user.tenant.is_empty() { "-" } else { &user.tenant };
+        [&user.name, tenant, &user.unix_user, &user.issuer, &user.subject].map(word).into()
+    };
+    let heads = ["USER", "TENANT", "UNIX USER", "ISSUER", "SUBJECT"];
+    columns(&heads, users.iter().map(row).collect(), colour)
 }
 
 /// One line a secret.

@@ -6,7 +6,7 @@ use anyhow::{Context as _, bail};
 use rowen_api::v1::{GetLoginRequest, LoginRequest, LogoutRequest};
 use rowen_client::{CallError, access, may_pass, note, random_id};
 use rowen_login::{Person, Provider, ProviderTokens, Settings};
-use rowen_server::{Login, SignIn};
+use rowen_server::{Login, SignIn, SignedIn};
 use sha2::{Digest, Sha256};
 
 use super::session::Session;
@@ -30,7 +30,8 @@ pub(super) async fn login(session: &mut Session) -> Outcome {
         issuer: known.issuer,
         client_id: known.client_id,
         scopes: known.scopes,
-        groups_claim: String::new(), // the replica reads it
+        groups_claim: String::new(), // the replica reads the claims
+        user_claim: None,
     })?;
     let code = provider.begin().await?;
     note(&format!("Open {} and type {}", code.url(), code.code()));
@@ -81,12 +82,15 @@ pub(super) fn sign_in(login: &Login) -> anyhow::Result<SignIn> {
         client_id: login.client_id.clone(),
         scopes: login.scopes.clone(),
         groups_claim: login.groups_claim.clone(),
+        user_claim: login.user_claim.clone(),
     })?);
     Ok(Arc::new(move |id_token, access_token| {
         let provider = provider.clone();
         Box::pin(async move {
             let person = provider.verify(&ProviderTokens { id_token, access_token }).await;
-            person.map(|Person { name, groups }| (name, groups)).map_err(|error| error.to_string())
+            let Person { subject, name, claimed_user, groups } =
+                person.map_err(|error| error.to_string())?;
+            Ok(SignedIn { subject, name, claimed_user, groups })
         })
     }))
 }

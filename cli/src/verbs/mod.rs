@@ -45,6 +45,7 @@ mod source;
 mod status;
 pub(crate) mod submit;
 pub(crate) mod token;
+pub(crate) mod user;
 mod version;
 pub(crate) mod whatif;
 
@@ -92,6 +93,7 @@ pub(crate) fn run(args: RowenArgs) -> Outcome {
         Verb::Cluster(verb) => cluster::run(global, verb),
         Verb::Cert(verb) => cert::run(global, verb),
         Verb::Token(verb) => client(global, async |s| token::run(s, verb).await),
+        Verb::User(verb) => client(global, async |s| user::run(s, verb).await),
         Verb::Secret(verb) => client(global, async |s| secret::run(s, verb).await),
         Verb::Login => client(global, async |s| login::login(s).await),
         Verb::Logout => client(global, async |s| login::logout(s).await),

@@ -125,6 +125,7 @@ pub(crate) fn plain(workers: u32, resources: Resources) -> JobSpec {
         checkpoint_interval_ms: None,
         shape: Default::default(),
         control: Box::default(),
+        account: None.into(),
     }
 }
 

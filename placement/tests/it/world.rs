@@ -352,6 +352,7 @@ pub(crate) fn gang(workers: u32, gpus: u32, required: Option<Level>) -> JobSpec 
         checkpoint_interval_ms: None,
         shape: Default::default(),
         control: Box::default(),
+        account: None.into(),
     }
 }
 

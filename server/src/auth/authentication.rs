@@ -3,7 +3,9 @@
 //! A certificate or a token says who it is, and its role says which rights it has. A replica that runs without
 //! certificates accepts requests from its own machine alone, and allows them everything.
 
-use rowen_state::{Allocation, AllocationId, Cluster, Epoch, Feature, Owner, SecretHash, user_of};
+use rowen_state::{
+    Allocation, AllocationId, Cluster, Epoch, Feature, Owner, SecretHash, User, UserKind,
+};
 use sha2::{Digest as _, Sha256};
 use tonic::codegen::http;
 
@@ -17,7 +19,6 @@ use crate::{
         },
         Scope, valid_token,
     },
-    rights,
 };
 
 const OPERATOR: &[Right] = &[
@@ -102,8 +103,10 @@ fn inside_a_task(
         }
         _ => (format!("job/{}", job.id), Scope::All),
     };
-    let user = rights::user(job).to_owned();
-    Ok(Principal { name, user, is_person: true, rights: TENANT, scope, ..agent })
+    let user = view.user_of_job(job);
+    // Earlier releases let a submitter without a tenant name any tenant. Its tasks must not pass that on.
+    let granted_tenant = (!job.user.starts_with("submitter/")).then(|| job.spec.tenant.clone());
+    Ok(Principal { name, user, is_person: true, granted_tenant, rights: TENANT, scope, ..agent })
 }
 
 /// Whose certificate the connection has, or whose token the request has. A token counts before a certificate.
@@ -115,9 +118,12 @@ fn identify(
     let Some(caller) = caller else { return Err("the connection says nothing of the caller") };
     let from = caller.addr.ip().to_canonical();
     let (is_secure, is_local) = (caller.is_secure, from.is_loopback());
-    let principal = |name: String, rights, scope, proof| {
-        let user = user_of(&name).to_owned();
-        Principal { name, user, is_person: false, from: Some(from), rights, scope, proof }
+    let principal = |name: String, rights, scope, proof| Principal {
+        from: Some(from),
+        rights,
+        scope,
+        proof,
+        ..Principal::own(&name)
     };
     let is_tenant = |role| role == rowen_tls::Role::Tenant;
     if caller.certificate.as_ref().is_some_and(|certificate| is_tenant(certificate.identity.role))
@@ -136,10 +142,8 @@ fn identify(
         };
         let rights = rights_of_token(token.role, scope != Scope::All);
         let found = principal(name, rights, scope, Proof::Token(secret));
-        return Ok(match token.user.clone() {
-            None => found,
-            Some(user) => Principal { user, is_person: true, ..found },
-        });
+        let (user, is_person) = (token.acts_as(&secret), token.user.is_some());
+        return Ok(Principal { user, is_person, ..found });
     }
     let Some(certificate) = &caller.certificate else {
         return match is_local && !is_secure {
@@ -163,7 +167,10 @@ fn identify(
         rowen_tls::Role::Tenant => Scope::Tenant(identity.name.clone()),
         rowen_tls::Role::Replica | rowen_tls::Role::Operator => Scope::All,
     };
-    Ok(principal(name, rights_of_certificate(identity.role), scope, proof))
+    let found = principal(name, rights_of_certificate(identity.role), scope, proof);
+    let is_operator = identity.role == rowen_tls::Role::Operator;
+    let kind = if is_operator { UserKind::Operator } else { UserKind::Certificate };
+    Ok(Principal { user: User::new(found.tenant(), kind, &identity.name), ..found })
 }
 
 /// The token in `authorization: Bearer TOKEN`, hashed as the state keeps it.

@@ -367,7 +367,7 @@ fn a_task_asks_for_its_own_job_alone() {
     let job = |job| ask("agent/its node", job, 0).unwrap();
     let whose = |principal: Principal| {
         assert_eq!((principal.rights, principal.kind()), (TENANT, Kind::User));
-        (principal.name, principal.user, principal.scope)
+        (principal.name, principal.user.name, principal.scope)
     };
     assert_eq!(whose(job(0)), ("job/1".into(), "ann".into(), Scope::All));
     let lab = Scope::Tenant("lab".into());

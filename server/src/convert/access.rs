@@ -1,7 +1,7 @@
 //! Converts tokens, and lines for the audit that replicas send each other.
 
 use rowen_api::v1;
-use rowen_state::{RequestId, Token, Witnessed};
+use rowen_state::{Binding, RequestId, Token, Witnessed};
 
 use super::on_wire;
 
@@ -13,6 +13,16 @@ pub(crate) fn token_to_proto(token: &Token) -> v1::Token {
         tenant: on_wire(token.tenant.clone()),
         expires_unix_ms: token.expires_ms,
         user: on_wire(token.user.clone()),
+    }
+}
+
+pub(crate) fn binding_to_proto(binding: &Binding) -> v1::User {
+    v1::User {
+        name: binding.user.clone(),
+        tenant: on_wire(binding.tenant.clone()),
+        unix_user: binding.unix_name().to_owned(),
+        issuer: binding.issuer.clone(),
+        subject: binding.subject.clone(),
     }
 }
 

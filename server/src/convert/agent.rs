@@ -6,12 +6,12 @@ use rowen_api::v1;
 use rowen_state::{
     Allocation, AllocationId, Cluster, Command, FieldError, GpuMask, Group, InstanceReport, Job,
     Node, NodeId, NodeReport, Owner, Probe, Reader, RunOptions, SecretRefs, Serving, TaskPhase,
-    TaskReport, Text, TextId, Words,
+    TaskReport, Text, TextId, User, Words,
 };
 
 use super::{
     control::{signal_to_proto, usage_from_proto},
-    epoch_from_proto, epoch_to_proto, given, on_wire, ordinals, owner_to_proto,
+    epoch_from_proto, epoch_to_proto, given, on_wire, ordinals, owner_to_proto, unix_user,
 };
 use crate::core::desired_tasks;
 
@@ -61,6 +61,11 @@ impl<'a> Wishes<'a> {
             });
             task.rendezvous = Some(gang.rendezvous.clone());
             task.hints.clone_from(&gang.hints);
+            if let Some(account) = job.spec.account.as_ref() {
+                task.hints.insert("SLURM_JOB_ACCOUNT".into(), account.clone());
+                task.hints.insert("ROWEN_TENANT".into(), job.spec.accounted_to().into());
+            }
+            unix_user::set(self.cluster, &self.cluster.user_of_job(job), &mut task);
         }
         task
     }
@@ -94,7 +99,6 @@ struct Program<'a> {
     probe: Option<&'a Probe>,
     serving: Option<&'a Serving>,
     job_number: u64,
-    user: &'a str,
     run: RunOptions,
 }
 
@@ -109,7 +113,6 @@ fn program<'a>(cluster: &'a Cluster, allocation: &Allocation) -> Option<Program<
             probe: None,
             serving: None,
             job_number: job.own_id,
-            user: crate::rights::user(job),
             run: RunOptions {
                 // An attempt may have fewer workers than the job asked for. Its program still expects several.
                 ranks: job.spec.run.ranks || job.spec.workers > 1,
@@ -127,7 +130,6 @@ fn program<'a>(cluster: &'a Cluster, allocation: &Allocation) -> Option<Program<
                 probe: spec.readiness.as_ref(),
                 serving: Some(&spec.serving),
                 job_number: 0,
-                user: "",
                 run: RunOptions {
                     ranks: spec.ranks,
                     container: spec.container.clone(),
@@ -188,7 +190,7 @@ fn task(cluster: &Cluster, allocation: &Allocation, rank: usize, now_ms: u64) ->
         memory_mib: allocation.resources.memory_mib,
         gpu_milli: on_wire(allocation.resources.gpu_milli),
         job_number: program.job_number,
-        user: program.user.to_owned(),
+        user: String::new(), // filled in by `Wishes::task`, for gangs
         hints: BTreeMap::new(),
         signals: BTreeMap::new(),
         ranks: program.run.ranks,
@@ -214,7 +216,7 @@ fn ssh_task(cluster: &Cluster, id: NodeId, now_ms: u64) -> Option<v1::DesiredTas
         deadline_ms: end_ms + NOTICE_MS,
         reason: "the lease of the node ends".into(),
     });
-    Some(v1::DesiredTask {
+    let mut task = v1::DesiredTask {
         allocation: ssh.allocation.0,
         epoch: Some(epoch_to_proto(ssh.epoch)),
         owner: Some(v1::Owner {
@@ -224,7 +226,6 @@ fn ssh_task(cluster: &Cluster, id: NodeId, now_ms: u64) -> Option<v1::DesiredTas
             part: ssh.allocation.0,
         }),
         tenant: lease.tenant.clone(),
-        user: lease.user.clone(),
         // An agent that knows leases runs a script of its own instead.
         command: vec!["false".into()],
         env: [("ROWEN_SSH_KEYS".into(), lease.keys.join("\n"))].into(),
@@ -233,7 +234,9 @@ fn ssh_task(cluster: &Cluster, id: NodeId, now_ms: u64) -> Option<v1::DesiredTas
         stop,
         firm: tenure.is_firm,
         ..Default::default()
-    })
+    };
+    unix_user::set(cluster, &User::parse(Some(&lease.tenant), &lease.user), &mut task);
+    Some(task)
 }
 
 /// The secrets of an allocation's tasks. `None`: they have none.

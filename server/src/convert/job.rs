@@ -32,6 +32,7 @@ pub fn job_spec_from_proto(spec: v1::JobSpec) -> Result<JobSpec, FieldError> {
     Ok(JobSpec {
         control: Box::new(control_from_proto(&spec)?),
         user: String::new(),
+        account: None.into(),
         run: Box::new(RunOptions {
             ranks: spec.ranks,
             container: given(spec.container),
@@ -42,7 +43,7 @@ pub fn job_spec_from_proto(spec: v1::JobSpec) -> Result<JobSpec, FieldError> {
             secrets: rowen_state::SecretRefs { owner: String::new(), names: spec.secrets },
         }),
         name: spec.name,
-        tenant: or_default(spec.tenant, "default"),
+        tenant: or_default(spec.tenant, JobSpec::NO_TENANT),
         queue: or_default(spec.queue, "default"),
         priority: spec.priority,
         workers: spec.workers,
@@ -96,7 +97,7 @@ fn job_spec_to_proto(spec: &JobSpec, words: Words<'_>) -> v1::JobSpec {
     let word = |level: Option<Level>| level.map(|level| level.to_string()).unwrap_or_default();
     v1::JobSpec {
         name: spec.name.clone(),
-        tenant: spec.tenant.clone(),
+        tenant: spec.accounted_to().to_owned(),
         queue: spec.queue.clone(),
         priority: spec.priority,
         workers: spec.workers,
@@ -188,6 +189,7 @@ pub(crate) fn job_to_proto(cluster: &Cluster, job: &Job, words: Words<'_>) -> v1
         task_of: job.task_of.map(|task| v1::ArrayTask { array: task.array.0, index: task.index }),
         usage: usage_to_proto(job.used),
         queued_indexes: Vec::new(),
+        account: on_wire((*job.spec.account).clone()),
     }
 }
 

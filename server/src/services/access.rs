@@ -34,7 +34,7 @@ impl v1::access_service_server::AccessService for AccessApi {
             tenant: principal.tenant().unwrap_or_default().to_owned(),
             rights: principal.rights.iter().map(|right| right.as_str().to_owned()).collect(),
             name: principal.name,
-            user: principal.user,
+            user: principal.user.name,
         }))
     }
 
@@ -46,7 +46,8 @@ impl v1::access_service_server::AccessService for AccessApi {
         let request = request.into_inner();
         let id = convert::request_id(request.request).map_err(invalid)?;
         let secret = secret(request.secret_sha256)?;
-        let now_ms = now_ms(&*self.0.read().await?);
+        let view = self.0.read().await?;
+        let now_ms = now_ms(&view);
         let token = Token {
             name: request.name,
             role: request.role.parse().map_err(invalid)?,
@@ -55,6 +56,13 @@ impl v1::access_service_server::AccessService for AccessApi {
             user: convert::given(request.user),
         };
         token.validate(now_ms).map_err(invalid)?;
+        if view.would_inherit_secrets(&token.acts_as(&secret)) {
+            return Err(Status::failed_precondition(format!(
+                "cannot create token {}: until every replica is upgraded, it would get the secrets \
+                 of a user with that name; choose another name, or add --user",
+                token.name
+            )));
+        }
         let expires_unix_ms = token.expires_ms;
         let done = self.0.propose(&principal, id, Command::AddToken { secret, token }).await?;
         Ok(Response::new(v1::AddTokenResponse { index: done.index, expires_unix_ms }))
@@ -73,9 +81,9 @@ impl v1::access_service_server::AccessService for AccessApi {
             let why = format!("value: must have 1 to {most} bytes, and no NUL among them");
             return Err(Status::invalid_argument(why));
         }
-        self.0.read().await?; // the key of the leader counts, because the leader decrypts
+        let view = self.0.read().await?; // the key of the leader counts, because the leader decrypts
         let key = crate::secrets::Key::read(&self.0.config).map_err(Status::failed_precondition)?;
-        let id = rowen_state::SecretId { owner: principal.in_log().secret_owner(), name };
+        let id = rowen_state::SecretId { owner: principal.in_log(&view).secret_owner(), name };
         let command = Command::SetSecret { sealed: key.seal(&id, &value), name: id.name };
         let done = self.0.propose(&principal, request, command).await?;
         Ok(Response::new(v1::SetSecretResponse { index: principal.shown_index(done.index) }))
@@ -85,8 +93,9 @@ impl v1::access_service_server::AccessService for AccessApi {
         &self,
         request: Request<v1::ListSecretsRequest>,
     ) -> Result<Response<v1::ListSecretsResponse>, Status> {
-        let owner = principal(&request)?.in_log().secret_owner();
+        let principal = principal(&request)?;
         let view = self.0.read_for(&request).await?;
+        let owner = principal.in_log(&view).secret_owner();
         let secrets = view.secrets_of(&owner);
         let secrets =
             secrets.map(|one| v1::Secret { name: one.id.name.clone(), set_unix_ms: one.set_ms });
@@ -131,6 +140,27 @@ impl v1::access_service_server::AccessService for AccessApi {
         Ok(Response::new(v1::RemoveTokenResponse { index: done.index }))
     }
 
+    async fn list_users(
+        &self,
+        request: Request<v1::ListUsersRequest>,
+    ) -> Result<Response<v1::ListUsersResponse>, Status> {
+        let view = self.0.read_for(&request).await?;
+        let users = view.bindings().map(convert::binding_to_proto).collect();
+        Ok(view.answer(v1::ListUsersResponse { users }))
+    }
+
+    async fn release_user(
+        &self,
+        request: Request<v1::ReleaseUserRequest>,
+    ) -> Result<Response<v1::ReleaseUserResponse>, Status> {
+        let principal = principal(&request)?;
+        let v1::ReleaseUserRequest { request, user, tenant } = request.into_inner();
+        let id = convert::request_id(request).map_err(invalid)?;
+        let command = Command::ReleaseUser { tenant: convert::given(tenant), user };
+        let done = self.0.propose(&principal, id, command).await?;
+        Ok(Response::new(v1::ReleaseUserResponse { index: done.index }))
+    }
+
     async fn get_login(
         &self,
         _: Request<v1::GetLoginRequest>,
@@ -165,14 +195,21 @@ impl v1::access_service_server::AccessService for AccessApi {
             .map_err(|why| denied(why, "the login provider did not confirm who signed in"))?;
         let why = login.refused(&person);
         let view = self.0.read().await?;
-        let token = login.token(&person, secret, now_ms(&view)).map_err(invalid)?;
-        let mut token = token.ok_or_else(|| denied(why.clone(), &why))?;
+        let rule = login.role_of(&person).ok_or_else(|| denied(why.clone(), &why))?;
+        let binding =
+            view.has(Feature::LoginBindings).then(|| login.binding(&view, &person, rule.tenant()));
+        let user = binding.as_ref().map_or_else(|| person.user_name(), |one| one.user.clone());
+        let mut token = login.token(&user, rule, secret, now_ms(&view)).map_err(invalid)?;
         if !view.has(Feature::Users) {
             token.user = None; // entries of older versions have no such field
         }
         let by =
             Principal { from: caller.from, ..Principal::own(&format!("login/{}", token.name)) };
-        if let Some(oldest) = replaced_by(&view, &token) {
+        let user = token.acts_as(&secret);
+        if let Some(binding) = binding.filter(|new| view.binding_of(&user) != Some(new)) {
+            self.0.propose(&by, None, Command::BindUser(binding)).await?;
+        }
+        if let Some(oldest) = replaced_by(&view, &token, &user) {
             let removed = self.0.propose(&by, None, Command::RemoveToken(oldest.to_owned())).await;
             if let Err(status) = removed
                 && status.code() != tonic::Code::NotFound

@@ -16,12 +16,13 @@ use tonic::{Code, Request, Response, Status};
 
 use super::shared::{Answers, answers, invalid, planned, sent};
 use crate::{
+    account,
     connection_limits::Limited,
     convert,
     principal::{Principal, Right, principal},
-    rights::{self, Deed},
+    rights::{Deed, Kind},
     server::{Done, Server},
-    what_if::what_if,
+    what_if::what_if_for,
 };
 
 mod choice;
@@ -106,7 +107,9 @@ impl v1::job_service_server::JobService for JobApi {
         let principal = principal(&request)?;
         let view = self.0.read_for(&request).await?;
         let (copied, asked) = (view.clone(), request.into_inner());
-        Ok(view.answer(planned(&self.0, &principal, move || what_if(&copied, asked)).await??))
+        let caller = principal.clone();
+        let found = planned(&self.0, &principal, move || what_if_for(&copied, &caller, asked));
+        Ok(view.answer(found.await??))
     }
 
     type ListJobsStream = Answers<v1::ListJobsResponse>;
@@ -150,7 +153,7 @@ impl v1::job_service_server::JobService for JobApi {
         let job = self.find(&seen, &text)?;
         let mut answer = seen.job(&job);
         if let Some(spec) = answer.spec.as_mut()
-            && principal.may(Deed::SeeEnv, &job)
+            && principal.may(&view, Deed::SeeEnv, &job)
             && let Some(Text::Stored(id)) = job.spec.run.script
         {
             // Lists do without scripts, which may be long.
@@ -292,7 +295,7 @@ async fn list(
             && (asked.tasks || job.task_of.is_none())
             && seen.has(job)
             && choice.has(&seen, job)
-            && (asked.tenant.is_empty() || asked.tenant == job.spec.tenant)
+            && (asked.tenant.is_empty() || job.spec.is_listed_under(&asked.tenant))
             && (asked.queue.is_empty() || asked.queue == job.spec.queue)
     };
     let (index, cluster_version) = (seen.index(view.applied()), view.meta().version);
@@ -460,13 +463,23 @@ impl JobApi {
                 denied("change a job that does not exist or is hidden from the caller");
             }
         })?;
-        if !principal.may(Deed::End, &job) {
+        if !principal.may(&view, Deed::End, &job) {
             let ends = matches!(change, JobChange::Cancel | JobChange::Requeue);
             let verb = if ends { "end" } else { "change" };
             denied(&format!("{verb} another user's job"));
-            let (number, user) = (seen.number(&job), rights::user(&job));
+            let (number, user) = (seen.number(&job), view.user_of_job(&job).name);
             let why = format!("job {number} is {user}'s; ask {user} or an operator to {verb} it");
             return Err(Status::permission_denied(why));
+        }
+        // Apply checks the queue against the job's tenant, which does not have to be the caller's.
+        if let JobChange::Set(Settings { queue: Some(queue), .. }) = &change
+            && *queue != job.spec.queue
+            && principal.kind() != Kind::Operator
+            && principal.tenant().or(principal.granted_tenant.as_deref()) != Some(&job.spec.tenant)
+            && job.spec.tenant != JobSpec::NO_TENANT
+        {
+            account::check_queue(&view, principal, queue, &job.spec.tenant)
+                .inspect_err(|_| denied("move a job to another tenant's queue"))?;
         }
         let command = match (change, job.task_of.map(|task| task.index)) {
             (JobChange::Cancel, None) => Command::CancelJob(job.id),
@@ -498,12 +511,15 @@ fn checked(
     spec: Option<v1::JobSpec>,
 ) -> Result<JobSpec, Status> {
     let mut spec = sent("spec", spec)?;
-    tenant::make_own(principal, &mut spec.tenant).inspect_err(|_| {
-        server.audit.denied(principal.to_string(), "submit for another tenant".into());
-    })?;
     let view = server.view();
     convert::spell_models(&view, spec.resources.as_mut(), &mut spec.gpu_models);
     let mut spec = convert::job_spec_from_proto(spec).map_err(invalid)?;
+    account::assign(principal, &mut spec);
+    if let Some(label) = spec.account.as_deref() {
+        account::check_queue(&view, principal, &spec.queue, label).inspect_err(|_| {
+            server.audit.denied(principal.to_string(), "submit for another tenant".into());
+        })?;
+    }
     // A buyer gets no GPUs that he does not pay for, unless his tenant has a queue.
     let is_paid = spec.is_leased() || view.pays_by_the_hour(&spec).is_some();
     if is_buyer(&view, principal)
@@ -524,7 +540,7 @@ fn checked(
         }
         spec.queue = LEASED_QUEUE.into();
     }
-    spec.validate().map_err(invalid)?;
+    account::validate(&view, &mut spec).map_err(invalid)?;
     check_name(&spec.name)?;
     Ok(spec)
 }

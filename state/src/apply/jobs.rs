@@ -7,7 +7,7 @@ use rowen_planted::{Bug, planted};
 use super::Answer;
 use crate::{
     Absent, Asker, Cluster, Control, Counted, Feature, FieldError, Job, JobId, JobSpec, JobState,
-    Moment, Note, Outcome, Principal, Problem, Refusal, Reply, Standing, StopReason, Why,
+    Moment, Note, Outcome, Principal, Problem, Refusal, Reply, Standing, StopReason, User, Why,
     cluster::{LIVE_JOBS, clip},
     speaks_for,
 };
@@ -30,9 +30,13 @@ impl Cluster {
         self.check_priority(spec, principal)?;
         let mut pooled = self.in_its_pool(spec);
         pooled.run.secrets = self.own_secrets(&spec.run.secrets, principal)?;
-        pooled.user = match self.meta.version {
-            ..3 => String::new(),
-            _ => clip(principal.user.clone()),
+        pooled.user = if self.has(Feature::DistinctUsers) {
+            let tenant = principal.tenant();
+            clip(User::parse(tenant, &principal.user).in_job(tenant))
+        } else if self.has(Feature::Users) {
+            clip(principal.user.clone())
+        } else {
+            String::new()
         };
         if planted(Bug::LevelForgotten) {
             pooled.required = None;

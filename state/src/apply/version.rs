@@ -76,5 +76,11 @@ impl Cluster {
         if introduces(Feature::Rollouts) {
             self.adopt_rollouts();
         }
+        if introduces(Feature::DistinctUsers) {
+            self.separate_users();
+        }
+        if introduces(Feature::LoginBindings) {
+            self.reserve_earlier_logins();
+        }
     }
 }

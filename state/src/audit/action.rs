@@ -57,6 +57,13 @@ impl Command {
             },
             Command::SetSecret { name, .. } => format!("set secret {name}"),
             Command::RemoveSecret(name) => format!("remove secret {name}"),
+            Command::BindUser(crate::Binding { user, subject, issuer, .. }) => {
+                format!("bind user {user} to subject {subject} of {issuer}")
+            }
+            Command::ReleaseUser { tenant: None, user } => format!("release user {user}"),
+            Command::ReleaseUser { tenant: Some(tenant), user } => {
+                format!("release user {user} of tenant {tenant}")
+            }
             Command::Trade(trade) => self::trade(trade),
             Command::EndsTold(number) => format!("ends of jobs are told up to {number}"),
             Command::Witness(all) => format!("witness {} requests", all.len()),

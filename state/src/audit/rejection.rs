@@ -93,6 +93,7 @@ fn describe(refusal: &Refusal) -> (&'static str, Value) {
         Refusal::NoTiming => ("no_timing", Value::Null),
         Refusal::OtherTiming { since } => ("other_timing", json!({ "since": since })),
         Refusal::ClockJumps { by_s } => ("clock_jumps", json!({ "by_s": by_s })),
+        Refusal::UserBound(user) => ("user_bound", json!({ "user": user })),
         Refusal::Field(error) => ("field", field(error)),
         Refusal::Fabric(error) => ("fabric", field(error)),
         Refusal::TooMany { what, limit } => (too_many(*what), json!({ "limit": limit })),
@@ -138,6 +139,7 @@ fn absent(what: &Absent) -> (&'static str, Value) {
         Absent::NodeNamed(node) => ("no_such_node", json!({ "node": node })),
         Absent::Gpu { node, gpu } => ("no_such_gpu", json!({ "node": node, "gpu": gpu })),
         Absent::Link { of, to } => ("no_such_link", json!({ "from": of, "to": to })),
+        Absent::Binding(user) => ("no_such_user", json!({ "user": user })),
         Absent::Leaf(leaf) => ("no_such_leaf", json!({ "leaf": leaf })),
         Absent::Filler(filler) => ("no_such_filler", json!({ "filler": filler })),
         Absent::Queue(queue) => ("no_such_queue", json!({ "queue": queue })),
@@ -154,6 +156,7 @@ fn absent(what: &Absent) -> (&'static str, Value) {
 
 fn too_many(what: Counted) -> &'static str {
     match what {
+        Counted::Bindings => "many_users",
         Counted::Jobs => "many_jobs",
         Counted::Fillers => "many_fillers",
         Counted::Queues => "many_queues",

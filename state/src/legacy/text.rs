@@ -3,6 +3,7 @@
 //! **Never reword anything in this module.** A replica that stores different text than the others is quarantined. The
 //! messages that users see are in `words/` and can change freely. `tests/golden/text.v3` and the golden logs detect any
 //! change here.
+#![expect(unreachable_patterns, reason = "each match has an arm for variants of later versions")]
 
 mod note;
 mod problem;

@@ -59,7 +59,7 @@ frozen! {
         RemoveToken(String),
         RevokeCertificates { identity: String, until_s: u64 },
         Witness(Vec<Witnessed>),
-    } later { ChangeJob, EndsTold, ChangeFiller, SetSecret, RemoveSecret, Trade }
+    } later { ChangeJob, EndsTold, ChangeFiller, SetSecret, RemoveSecret, Trade, BindUser, ReleaseUser }
     struct NodeReport {
         node: NodeId, boot_id: String, addr: String, ports: Vec<u16>, healthy: GpuMask,
         simulated: bool, version: String, folder: String, said_ms: u64, tasks: Vec<TaskReport>,
@@ -112,6 +112,7 @@ frozen! {
     struct AuditHead { number: u64, hash: [u8; 32] }
     struct Replica { id: ReplicaId, addr: String, admitted_ms: u64 }
     struct Access { tokens: BTreeMap<[u8; 32], Token>, revoked: BTreeMap<String, u64> }
+        later { bindings: Default::default() }
     struct Token { name: String, role: Role, tenant: String, expires_ms: u64 } later { user: None }
     enum Role { Viewer, Submitter, Operator, Auditor, Billing } later { Buyer }
     struct Tenant { last_number: u64, live_jobs: u64 } later { text_bytes: 0 }
@@ -305,7 +306,10 @@ frozen! {
         preferred: Option<Level>, command: Vec<String>, env: BTreeMap<String, String>,
         working_dir: String, time_limit_ms: u64, notice_ms: u64, restarts: u32,
         checkpoint_interval_ms: u64, shape: Shape,
-    } later { user: String::new(), run: Box::default(), control: Box::default() }
+    } later {
+        user: String::new(), run: Box::default(), control: Box::default(),
+        account: Default::default(),
+    }
     struct Resources {
         gpus: u32, gpu_model: Option<String>, cpus: u32, memory_mib: u64, gpu_milli: u32,
     } later { preemptible: false }

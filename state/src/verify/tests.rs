@@ -459,6 +459,7 @@ pub(crate) fn gang_of_two() -> JobSpec {
         checkpoint_interval_ms: None,
         shape: Default::default(),
         control: Box::default(),
+        account: None.into(),
     }
 }
 

@@ -1,29 +1,34 @@
 //! The story of a filler, in words.
 
 use super::{Told, Words, say};
-use crate::Happened;
+use crate::{Happened, User};
 
 impl Words<'_> {
     /// What happened to a filler or to one of its instances.
     pub fn happened(&self, what: &Happened) -> Told {
         let after = |said: &str| if said.is_empty() { String::new() } else { format!(": {said}") };
+        let name = |by: &str| User::parse(None, by).name;
         match what {
-            Happened::Deployed { by, canary: false } => say!("deployed", "deployed by {by}", by),
-            Happened::Deployed { by, canary: true } => {
-                say!("canary", "deployed as a canary by {by}", by)
+            Happened::Deployed { by, canary: false } => {
+                say!("deployed", "deployed by {by}", by = name(by))
             }
-            Happened::Promoted { by } => say!("promoted", "promoted by {by}", by),
-            Happened::RolledBack { by } => say!("rolled_back", "rolled back by {by}", by),
+            Happened::Deployed { by, canary: true } => {
+                say!("canary", "deployed as a canary by {by}", by = name(by))
+            }
+            Happened::Promoted { by } => say!("promoted", "promoted by {by}", by = name(by)),
+            Happened::RolledBack { by } => {
+                say!("rolled_back", "rolled back by {by}", by = name(by))
+            }
             Happened::Scaled { by, min, max } => {
                 say!(
                     "scaled",
                     "scaled to {min} to {max} instances by {by}",
-                    by,
+                    by = name(by),
                     min = *min,
                     max = *max
                 )
             }
-            Happened::Drained { by } => say!("drained", "drained by {by}", by),
+            Happened::Drained { by } => say!("drained", "drained by {by}", by = name(by)),
             Happened::Proven => say!("proven", "the new file serves"),
             Happened::Started { fallback: false } => say!("started", "started"),
             Happened::Started { fallback: true } => {

@@ -41,6 +41,7 @@ fn sentence(refusal: &Refusal, job: impl Fn(JobId) -> String) -> String {
         Refusal::TokenExists(name) => {
             format!("there is a token {name} already; remove it first")
         }
+        Refusal::UserBound(user) => format!("cannot sign in as {user}: the name belongs to another person; run `rowen login` again"),
         Refusal::SecretExists => {
             "the secret is another token's; make a new one".into()
         }
@@ -175,6 +176,7 @@ fn absent(what: &Absent) -> String {
         Absent::Lease(id) => format!("lease {id}"),
         Absent::Token(name) => format!("token {name}"),
         Absent::Secret(name) => format!("secret {name}"),
+        Absent::Binding(user) => format!("user {user} who has signed in"),
         Absent::Replica(id) => format!("replica {id}"),
     };
     format!("there is no {name}")
@@ -192,6 +194,9 @@ fn too_many(what: Counted, limit: u64) -> String {
         Counted::Faults => format!("{limit} parts are faulty already; mend some, or take them out"),
         Counted::Tokens => there_are("tokens", "remove"),
         Counted::Secrets => there_are("secrets", "remove"),
+        Counted::Bindings => {
+            format!("the limit of {limit} users is reached; remove some with `rowen user release`")
+        }
         Counted::Prices => format!("the price book has {limit} lines already"),
         Counted::Buyers => format!("there are {limit} buyers already"),
         Counted::Leases => {

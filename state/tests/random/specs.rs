@@ -88,6 +88,7 @@ pub(crate) fn job(rng: &mut Rng, host_claims: bool) -> JobSpec {
         checkpoint_interval_ms: None,
         shape: Default::default(),
         control: Box::default(),
+        account: None.into(),
     };
     spec.validate().expect("a random job is valid");
     spec

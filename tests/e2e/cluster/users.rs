@@ -2,6 +2,8 @@
 
 use std::{fs, path::PathBuf, process::Command};
 
+use serde_json::Value;
+
 use super::group::Group;
 use crate::rig::{ROWEN, shared, text};
 
@@ -29,6 +31,12 @@ impl<'g> Asker<'g> {
         let output = command.output().unwrap();
         let all = format!("{}\n{}", text(&output.stdout), text(&output.stderr));
         (output.status.code().unwrap(), all)
+    }
+
+    fn json(&self, args: &[&str]) -> Value {
+        let (code, said) = self.asks(&[args, &["-o", "json"]].concat());
+        assert_eq!(code, 0, "{said}");
+        serde_json::Deserializer::from_str(&said).into_iter().next().unwrap().unwrap()
     }
 
     fn submits(&self, name: &str) -> String {
@@ -126,4 +134,83 @@ fn a_task_asks_in_the_name_of_its_jobs_user() {
     assert!(said.contains("no more than that"), "{said}");
     let next = group.json(&["job", "show", "next"]);
     assert_eq!(next["person"], "ann", "{next}");
+}
+
+#[test]
+fn a_name_does_not_make_a_token_a_user() {
+    let _slot = shared();
+    let folder = tempfile::tempdir().unwrap();
+    let mut group = Group::start_secure(folder.path(), 1);
+    group.start_agents(1);
+    let submitter =
+        |name, more: &[&str]| Asker::new(&group, name, &[&["--role", "submitter"], more].concat());
+    let ann = submitter("a1", &["--user", "ann"]);
+    let ann_of_lab = submitter("a2", &["--user", "ann", "--tenant", "lab"]);
+    let askers = [&ann, &ann_of_lab, &submitter("ann", &[]), &submitter("ann-20270131", &[])];
+    for (at, asker) in askers.iter().enumerate() {
+        asker.submits(&format!("job{at}"));
+    }
+    let jobs = group.json(&["job", "list"]);
+    let id = |at: usize| {
+        let mut jobs = jobs.as_array().unwrap().iter();
+        jobs.find(|job| job["spec"]["name"] == format!("job{at}")).unwrap()["id"].to_string()
+    };
+    for (at, asker) in askers.iter().enumerate() {
+        for job in 0..askers.len() {
+            // A tenant has its own job numbers.
+            let job_id = if at == 1 { format!("job{job}") } else { id(job) };
+            let (_, shown) = asker.asks(&["job", "show", &job_id, "-o", "json"]);
+            assert_eq!(shown.contains("canary"), at == job, "caller {at}: {shown}");
+        }
+    }
+}
+
+#[test]
+fn another_tenant_is_only_an_accounting_label() {
+    let _slot = shared();
+    let folder = tempfile::tempdir().unwrap();
+    let mut group = Group::start_secure(folder.path(), 1);
+    group.start_agents(1);
+    group.ok(&["queue", "set", "default"]);
+    group.ok(&["queue", "set", "acme", "--tenant", "acme"]);
+    group.ok(&["buyer", "set", "acme", "--credit", "1000"]);
+    let acme = Asker::new(&group, "buyer", &["--role", "buyer", "--tenant", "acme"]);
+    let ann = Asker::new(&group, "a1", &["--role", "submitter", "--user", "ann"]);
+    let lab = Asker::new(&group, "ci", &["--role", "submitter", "--tenant", "lab"]);
+    let labeled = |asker: &Asker<'_>, verb: &str, more: &[&str]| {
+        asker.asks(&[&[verb, "--set", "tenant=acme", "-g", "1"], more].concat())
+    };
+    let denied = acme.asks(&["token", "list"]).0;
+    for asker in [&ann, &lab] {
+        for (verb, queue) in [("submit", "acme"), ("submit", "@leased"), ("plan", "acme")] {
+            let (code, said) = labeled(asker, verb, &["--queue", queue, "--", "true"]);
+            assert_eq!(code, denied, "{verb} {queue}: {said}");
+        }
+    }
+
+    for (asker, name, tenant) in [(&ann, "anns", "acme"), (&lab, "labs", "lab")] {
+        let script = "echo $SLURM_JOB_ACCOUNT/$ROWEN_TENANT; sleep 1";
+        let args = ["--name", name, "--follow", "--", "sh", "-c", script];
+        let (code, said) = labeled(asker, "submit", &args);
+        assert!(code == 0 && said.contains(&format!("acme/{tenant}")), "{said}");
+        let job = asker.json(&["job", "show", name]);
+        assert_eq!((&job["account"], &job["spec"]["tenant"]), (&"acme".into(), &tenant.into()));
+    }
+    let usage = group.status()["usage"].clone();
+    let tenants: Vec<_> = usage.as_array().unwrap().iter().map(|row| &row["tenant"]).collect();
+    assert_eq!(tenants, ["acme", "lab"], "{usage}");
+
+    assert_eq!(labeled(&ann, "submit", &["--name", "held", "--hold", "--", "true"]).0, 0);
+    assert_ne!(ann.asks(&["job", "set", "held", "--queue", "acme"]).0, 0);
+    assert_eq!(ann.json(&["job", "show", "held"])["spec"]["queue"], "default");
+    assert_eq!(acme.json(&["job", "list", "--all"]), Value::Array(Vec::new()));
+    let listed = group.json(&["job", "list", "--all", "--tenant", "acme"]);
+    assert_eq!(listed.as_array().unwrap().len(), 3, "{listed}");
+
+    // An operator can submit for a tenant, but that does not open the tenant's queue to a token without a tenant.
+    let program = Asker::new(&group, "cron", &["--role", "submitter"]);
+    let id = group.submit(&["--set", "tenant=acme", "--hold", "--", "true"]);
+    let to_acme = ["job", "set", &id, "--queue", "acme"];
+    assert_eq!(program.asks(&to_acme).0, denied);
+    group.ok(&to_acme);
 }

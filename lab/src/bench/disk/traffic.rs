@@ -223,6 +223,7 @@ fn job(number: u64) -> JobSpec {
         checkpoint_interval_ms: Some(600_000),
         shape: Default::default(),
         control: Box::default(),
+        account: None.into(),
     }
 }
 

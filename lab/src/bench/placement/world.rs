@@ -214,6 +214,7 @@ pub(crate) fn gang(gpus: u32, each: u32, required: Option<Level>) -> JobSpec {
         checkpoint_interval_ms: None,
         shape: Default::default(),
         control: Box::default(),
+        account: None.into(),
     }
 }
 

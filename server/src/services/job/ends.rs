@@ -12,8 +12,7 @@ use tonic::Status;
 
 use super::lookup;
 use crate::{
-    convert, principal::Principal, program, rights, server::Server,
-    services::shared::archive_status,
+    convert, principal::Principal, program, server::Server, services::shared::archive_status,
 };
 
 /// The program is killed after this.
@@ -71,7 +70,7 @@ async fn tell_some<F: Future<Output = ()>>(
             |job: &Job| job.ended_ms.is_some_and(|at_ms| at_ms + OLDEST_MS > view.now_ms());
         let Some(job) = ended(server, view, told)?.filter(is_recent) else { continue };
         let mut answer = convert::job_to_proto(view, &job, Words::new(view, Reader::Everything));
-        answer.person = rights::user(&job).to_owned();
+        answer.person = view.user_of_job(&job).name;
         tell(answer).await;
     }
     server.propose(&Principal::own("leader"), None, Command::EndsTold(told)).await.map(drop)

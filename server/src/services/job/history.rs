@@ -100,7 +100,7 @@ impl History {
         job.state.ended()
             && if self.asked.tasks { job.array.is_none() } else { job.task_of.is_none() }
             && job.ended_ms.unwrap_or(0) >= self.asked.since_ms
-            && is(&self.asked.tenant, &job.spec.tenant)
+            && (self.asked.tenant.is_empty() || job.spec.is_listed_under(&self.asked.tenant))
             && is(&self.asked.queue, &job.spec.queue)
     }
 }

@@ -9,10 +9,7 @@ use rowen_state::{
 use tonic::Status;
 
 use super::tenant::Seen;
-use crate::{
-    rights::{self, Kind},
-    services::shared::archive_status,
-};
+use crate::{rights::Kind, services::shared::archive_status};
 
 /// How many lines of a job's story `GetJob` sends. They are the newest.
 const STORY_LINES: usize = 100;
@@ -49,7 +46,7 @@ pub(super) fn find(archive: &Archive, seen: &Seen<'_>, text: &str) -> Result<Job
         (_, None) => Err(no_job(text)),
         (Kind::User, Some(_)) if !own.is_empty() => only(text, &own),
         (Kind::User, Some(theirs)) => {
-            let (number, user) = (seen.number(theirs), rights::user(theirs));
+            let (number, user) = (seen.number(theirs), view.user_of_job(theirs).name);
             let why =
                 format!("you have no job {text}; if you mean {user}'s, write its number, {number}");
             Err(Status::not_found(why))

@@ -3,33 +3,11 @@
 
 use rowen_api::v1;
 use rowen_state::{Cluster, Job, JobEvent, JobId, Words, speaks_for};
-use tonic::Status;
 
-use crate::{
-    convert,
-    principal::Principal,
-    rights::{self, Deed},
-};
+use crate::{convert, principal::Principal, rights::Deed};
 
-/// The tenant of a job whose file names none.
-const NOBODY: &str = "default";
 /// Replaces values that only the job's user and operators may see.
 const HIDDEN: &str = "(hidden)";
-
-/// Sets the tenant of a job that a tenant submits. It may leave the field out, but may not name another tenant.
-pub(super) fn make_own(principal: &Principal, tenant: &mut String) -> Result<(), Status> {
-    match principal.tenant() {
-        Some(own) if ["", NOBODY, own].contains(&tenant.as_str()) => {
-            own.clone_into(tenant);
-            Ok(())
-        }
-        Some(own) => Err(Status::permission_denied(format!(
-            "tenant: is {tenant}, but {} submits for {own} alone; leave it out",
-            principal.name
-        ))),
-        None => Ok(()),
-    }
-}
 
 /// The state, and the caller for whom it is shown.
 pub(super) struct Seen<'a> {
@@ -40,12 +18,12 @@ pub(super) struct Seen<'a> {
 impl Seen<'_> {
     /// Whether the caller may see a job.
     pub(super) fn has(&self, job: &Job) -> bool {
-        self.principal.may(Deed::See, job)
+        self.principal.may(self.view, Deed::See, job)
     }
 
     /// Whether a job is the caller's own.
     pub(super) fn is_own(&self, job: &Job) -> bool {
-        self.has(job) && rights::user(job) == self.principal.user
+        self.has(job) && self.principal.owns(self.view, job)
     }
 
     /// The number by which the caller knows a job.
@@ -87,8 +65,9 @@ impl Seen<'_> {
         {
             told.array = task.number;
         }
-        answer.person = rights::user(job).to_owned();
-        if let Some(spec) = answer.spec.as_mut().filter(|_| !self.principal.may(Deed::SeeEnv, job))
+        answer.person = self.view.user_of_job(job).name;
+        if let Some(spec) = answer.spec.as_mut()
+            && !self.principal.may(self.view, Deed::SeeEnv, job)
         {
             spec.env.values_mut().for_each(|value| HIDDEN.clone_into(value));
         }

@@ -351,7 +351,6 @@ pub(super) fn describe(view: &Cluster, problem: &Problem) -> (String, String) {
             pair(reservation::barred(view, cause), "choose others, or another time")
         }
         Problem::Fabric { cause } => fabric(cause),
-        #[expect(unreachable_patterns, reason = "for variants that later versions add")]
         problem => pair(later(problem), ""),
     }
 }
@@ -407,7 +406,6 @@ fn fabric(problem: &FabricProblem) -> (String, String) {
         FabricProblem::ControlCharacter { character } => {
             pair(format!("the control character {character:?}"), "leave it out")
         }
-        #[expect(unreachable_patterns, reason = "for variants that later versions add")]
         problem => pair(later(problem), ""),
     }
 }

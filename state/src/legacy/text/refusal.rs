@@ -96,7 +96,6 @@ pub(super) fn sentence(view: &Cluster, refusal: &Refusal) -> String {
             format!("the timing set at index {since} is not in force")
         }
         Refusal::ClockJumps { by_s } => format!("the clock would jump by {by_s} s; set the replica's clock right"),
-        #[expect(unreachable_patterns, reason = "for variants that later versions add")]
         refusal => later(refusal),
     }
 }
@@ -130,6 +129,7 @@ fn no_sale(why: NoSale) -> String {
         }
         NoSale::CreditUsed => "the credit is used up; ask the operator".into(),
         NoSale::Ended => "the lease has ended, or its notice runs".into(),
+        why => later(&why),
     }
 }
 
@@ -148,6 +148,7 @@ fn absent(what: &Absent) -> String {
         Absent::Token(name) => format!("token {name}"),
         Absent::Secret(name) => format!("secret {name}"),
         Absent::Replica(id) => format!("replica {id}"),
+        what => return later(what),
     };
     format!("there is no {name}")
 }
@@ -173,6 +174,7 @@ fn too_many(what: Counted, limit: u64) -> String {
         Counted::Replicas => {
             format!("the cluster has {limit} replicas already; remove one first")
         }
+        what => later(&what),
     }
 }
 

@@ -1,0 +1,44 @@
+//! `user list` and `user release`: the user names that are bound to identities at the login provider.
+
+use clap::Subcommand;
+use rowen_api::v1::{ListUsersRequest, ReleaseUserRequest, User};
+use rowen_client::access;
+
+use super::session::Session;
+use crate::{exit::Outcome, output::token as output};
+
+/// Subcommands of `rowen user`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum UserVerb {
+    /// List the users who have signed in, and the identity that each name is bound to.
+    #[command(visible_alias = "ls")]
+    List,
+    /// Release a name and end its logins. The next person who signs in with the name gets its jobs and secrets.
+    Release {
+        /// The user name, as shown by `rowen user list`.
+        #[arg(value_name = "USER")]
+        user: String,
+        /// The user's tenant [default: none]
+        #[arg(long, value_name = "TENANT")]
+        tenant: Option<String>,
+    },
+}
+
+/// Runs a subcommand of `rowen user`.
+pub(super) async fn run(session: &mut Session, verb: UserVerb) -> Outcome {
+    match verb {
+        UserVerb::List => {
+            let list = |ch, r| async move { access(ch).list_users(r).await };
+            let answer = session.client.call(ListUsersRequest {}, list).await?;
+            let colour = session.out.colour;
+            session.print(&answer.users, |users: &Vec<User>| output::users(users, colour))
+        }
+        UserVerb::Release { user, tenant } => {
+            let (request, tenant) = (session.client.request_id(), tenant.unwrap_or_default());
+            let request = ReleaseUserRequest { request, user: user.clone(), tenant };
+            let send = |ch, r| async move { access(ch).release_user(r).await };
+            let index = session.client.call(request, send).await?.index;
+            session.changed("user", &user, index, &format!("Released user {user}."))
+        }
+    }
+}

@@ -1,0 +1,61 @@
+//! Chooses the name that replaces `{user}` in an agent's `--task-user`.
+//!
+//! The server decides this, so the rule also holds for agents of earlier releases.
+
+use rowen_api::v1;
+use rowen_state::{Cluster, User};
+
+/// Sets the user of a task. A token or certificate without a user must not run as the person who has its name, so it
+/// runs as `rowen-TENANT`. Its own name still replaces `%u` in the names of output files.
+pub(super) fn set(cluster: &Cluster, user: &User, task: &mut v1::DesiredTask) {
+    if user.is_program() {
+        task.user = format!("rowen-{}", task.tenant);
+        task.output = with_user(&task.output, &user.name);
+        task.error = with_user(&task.error, &user.name);
+    } else {
+        let bound = cluster.binding_of(user).map(|binding| binding.unix_name());
+        task.user = bound.unwrap_or(&user.name).to_owned();
+    }
+}
+
+/// Replaces `%u` in a Slurm filename pattern, and leaves everything else for the agent to expand.
+fn with_user(pattern: &str, user: &str) -> String {
+    if pattern.contains('\\') {
+        return pattern.to_owned(); // a backslash turns off all replacements
+    }
+    let replace = |part: &str| {
+        let mut pieces = part.split('%');
+        let first = pieces.next().unwrap_or_default().to_owned();
+        pieces.fold(first, |done, piece| {
+            match piece.trim_start_matches(|c: char| c.is_ascii_digit()).strip_prefix('u') {
+                Some(rest) => done + user + rest,
+                None => done + "%" + piece,
+            }
+        })
+    };
+    pattern.split("%%").map(replace).collect::<Vec<_>>().join("%%")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_does_not_run_as_the_person_with_its_name() {
+        let task = |user: &str| {
+            let (tenant, output) = ("lab".into(), "%u/%j-%3u-%%u-%%%u%".into());
+            let mut task = v1::DesiredTask { tenant, output, ..Default::default() };
+            set(&Cluster::newest(), &User::parse(None, user), &mut task);
+            task
+        };
+        for (user, unix_user) in [
+            ("lab/ann", "ann"),
+            ("operator:ann", "ann"),
+            ("lab/token:ann", "rowen-lab"),
+            ("lab/certificate:lab", "rowen-lab"),
+        ] {
+            assert_eq!(task(user).user, unix_user);
+        }
+        assert_eq!(task("lab/token:ci").output, "ci/%j-ci-%%u-%%ci%");
+    }
+}

@@ -1,0 +1,39 @@
+//! Binding user names to identities at the login provider, and releasing them.
+
+use std::sync::Arc;
+
+use super::Answer;
+use crate::{Absent, Binding, Cluster, Counted, Refusal, Reply, binding::BINDINGS, cluster::clip};
+
+impl Cluster {
+    pub(super) fn bind_user(&mut self, binding: &Binding) -> Answer {
+        binding.validate()?;
+        if !self.may_bind(binding) {
+            return Err(Refusal::UserBound(binding.user.clone()));
+        }
+        let (key, bound) = (binding.key(), &self.access.bindings.bound);
+        if bound.len() >= BINDINGS && !bound.contains_key(&key) {
+            return Err(Refusal::too_many(Counted::Bindings, BINDINGS));
+        }
+        let bindings = &mut Arc::make_mut(&mut self.access).bindings;
+        bindings.earlier.remove(&key);
+        bindings.bound.insert(key, binding.clone());
+        self.derived.access_hash = self.access.hash(self.meta.version);
+        Ok(Reply::Done)
+    }
+
+    /// Also ends the user's logins, so that the previous holder of the name cannot act as the next one.
+    pub(super) fn release_user(&mut self, tenant: &Option<String>, user: &str) -> Answer {
+        let key = (tenant.clone(), user.to_owned());
+        if !self.access.bindings.bound.contains_key(&key) {
+            return Err(Absent::Binding(clip(user.to_owned())).into());
+        }
+        let access = Arc::make_mut(&mut self.access);
+        access.bindings.bound.remove(&key);
+        access.tokens.retain(|secret, token| {
+            token.tenant != *tenant || token.login_name(secret) != Some(user)
+        });
+        self.derived.access_hash = self.access.hash(self.meta.version);
+        Ok(Reply::Done)
+    }
+}
