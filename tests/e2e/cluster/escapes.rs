@@ -97,10 +97,7 @@ fn plant(group: &Group, index: usize, text: &str) {
         let fill = |word: &str| word.replace("@n", &index.to_string()).replace("@@", text);
         let words: Vec<String> = write.split(' ').map(fill).collect();
         let output = group.rowen(&words.iter().map(String::as_str).collect::<Vec<_>>());
-        // The argument parser echoes the caller's own words, and nothing is stored.
-        if !String::from_utf8_lossy(&output.stderr).contains("--help") {
-            checked(write, &output);
-        }
+        checked(write, &output);
     }
     let file = |name: &str, contents: String| {
         let path = group.folder.join(name);
