@@ -3,6 +3,7 @@
 use std::fs;
 
 use nix::sys::signal::Signal;
+use rowen_state::codec::READS_VERSION;
 use serde_json::{Value, json};
 
 use super::group::Group;
@@ -50,7 +51,7 @@ fn a_cluster_goes_on_from_its_backup() {
     assert_eq!(cluster["replicas"].as_array().unwrap().len(), 1);
     // Leases that were granted after the backup may be longer than those it knows of.
     assert_eq!(cluster["timing"]["settling"], true, "{cluster:#}");
-    assert_eq!(cluster["cluster_version"], 3, "{cluster:#}");
+    assert_eq!(cluster["cluster_version"], READS_VERSION, "{cluster:#}");
     assert_eq!(jobs(&group), before);
     assert!(!group.rowen(&["job", "show", &later]).status.success(), "it is not in the backup");
     // Each process from before the restore goes on for its job, or is gone.

@@ -1,50 +1,74 @@
-//! A rolling upgrade: replicas of two real builds run side by side under load. The test runs only where `ROWEN_OLD`
-//! names the older binary, which `cargo xtask upgrade` builds. `ROWEN_UPGRADE_REPORT` says where the table of figures
-//! goes.
+//! A rolling upgrade: replicas of two builds share a cluster, while clients submit jobs and send commands that are
+//! rejected.
+//!
+//! `cargo xtask upgrade` runs this test for each release. It sets `ROWEN_OLD` to the release's binary,
+//! `ROWEN_OLD_CLUSTER_VERSION` to the newest cluster version that it reads, and `ROWEN_UPGRADE_REPORT` to the path of
+//! the report.
 
-use std::path::PathBuf;
-use std::process::Command;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
+use rowen_api::v1::{RemoveQueueRequest, queue_service_client::QueueServiceClient};
+use rowen_state::codec::READS_VERSION;
 use serde_json::{Value, json};
 
 use super::group::Group;
-use crate::rig::{ROWEN, shared, text, wait};
+use crate::rig::{ROWEN, alone, skip, text, wait};
 
-/// How long the builds share the cluster in each mix.
-const MIX: Duration = Duration::from_secs(4);
-/// The newest cluster versions that the two builds read.
-const OLD: u32 = 2;
-const NEW: u32 = 3;
+/// Replicas compare their state hashes at multiples of this log index.
+const HASH_INTERVAL: u64 = 1_024;
+
+/// Commands that reach the log and that the state machine of every release rejects, with their audit summaries.
+const REJECTED: [(&[&str], &str); 7] = [
+    (&["queue", "remove", "nowhere"], "remove queue nowhere"),
+    (&["queue", "remove", "lab"], "remove queue lab"),
+    (&["queue", "set", "orphan", "--parent", "nowhere"], "set queue orphan"),
+    (&["queue", "set", "greedy", "--guarantee-shape", "9xnode"], "set queue greedy"),
+    (&["submit", "--name", "lost", "--queue", "nowhere", "--", "true"], "submit job lost"),
+    (&["calendar", "cancel", "nothing"], "cancel reservation nothing"),
+    (&["token", "remove", "nobody"], "remove token nobody"),
+];
+
+type Figures = Vec<(String, Value)>;
 
 #[test]
 fn replicas_of_two_builds_share_a_cluster() {
-    let Some(old) = std::env::var_os("ROWEN_OLD").map(PathBuf::from) else { return };
-    let _slot = shared();
+    let Some(old) = std::env::var_os("ROWEN_OLD").map(PathBuf::from) else {
+        return skip("old-releases", "the upgrade test runs only under `cargo xtask upgrade`");
+    };
+    let old_version: u32 = std::env::var("ROWEN_OLD_CLUSTER_VERSION").unwrap().parse().unwrap();
+    let _alone = alone(); // The load saturates the CPU.
     let folder = tempfile::tempdir().unwrap();
     let begun = Instant::now();
     let mut group = Group::start_as(old.clone(), 20_000, folder.path(), 3);
+    wait_version(&group, old_version);
     group.start_agents(2);
+    group.ok(&["queue", "set", "default"]);
+    group.ok(&["queue", "set", "lab"]);
+    group.ok(&["queue", "set", "team", "--parent", "lab"]);
     let long = group.submit(&["--name", "long", "-g", "1", "--", "sleep", "600"]);
     group.wait_state(&long, "running");
-    let mut figures = Vec::new();
+    let mut figures = Figures::new();
 
     let stop = AtomicBool::new(false);
     let addrs = group.addrs.join(",");
-    let acknowledged = std::thread::scope(|scope| {
+    let (acknowledged, mixed) = std::thread::scope(|scope| {
         let load = scope.spawn(|| submit_until(&stop, &old, &addrs));
+        scope.spawn(|| send_rejected_until(&stop, &old, &addrs));
         let steps = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-            replace_all(&mut group, &old, &mut figures);
+            replace_all(&mut group, &old, old_version, &mut figures)
         }));
         stop.store(true, Ordering::Relaxed);
-        let acknowledged = load.join().unwrap();
-        steps.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-        acknowledged
+        (load.join().unwrap(), steps.unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
     });
+    let rejected = count_rejected(&group, &mixed);
+    figures.push(("commands rejected while builds were mixed".to_owned(), json!(rejected)));
 
-    // Agents of both builds are served, and a job that ran all the time was never started again.
+    // Agents of both builds work, and the job that ran throughout was never restarted.
     group.end_agent("n2", Signal::SIGKILL);
     group.start_agent("n2");
     group.wait_up(2);
@@ -61,80 +85,162 @@ fn replicas_of_two_builds_share_a_cluster() {
     figures.push(("acknowledged jobs, all completed".to_owned(), json!(acknowledged.len())));
     assert!(acknowledged.len() > 5, "there was no load: {acknowledged:?}");
 
-    refuses(&mut group, &old);
+    old_binary_refuses_new_data(&mut group, &old, old_version);
     figures.push(("an old binary on the new data".to_owned(), json!("refuses")));
     figures.push(("seconds".to_owned(), json!(begun.elapsed().as_secs())));
     report(&figures);
 }
 
-/// Replaces the followers first and then the leader, each on its own data folder.
-fn replace_all(group: &mut Group, old: &std::path::Path, figures: &mut Vec<(String, Value)>) {
-    let leader = group.leader();
-    let mut order: Vec<usize> = (1..=3).filter(|number| *number != leader).collect();
-    order.push(leader);
+/// Upgrades one replica after the other. Each build leads once while both followers run the other build. Returns the
+/// log indexes during which the builds were mixed.
+fn replace_all(group: &mut Group, old: &Path, version: u32, figures: &mut Figures) -> Range<u64> {
     group.exe = ROWEN.into();
-    for (place, number) in order.iter().enumerate() {
-        let last = place + 1 == order.len();
-        group.end(*number, Signal::SIGTERM);
-        if last {
-            // This log has entries of both builds, and both must come to the same state from it.
-            let (index, hash) = replayed(old, group, *number, None);
-            let (_, new) = replayed(ROWEN.as_ref(), group, *number, Some(index));
-            assert_eq!(hash, new, "the state after entry {index}");
-            figures.push((format!("state hash of both builds at {index}"), json!(hash)));
-        }
-        group.serve(*number);
-        group.wait_voters(&[1, 2, 3]);
-        if last {
-            break;
-        }
-        std::thread::sleep(MIX);
-        let status = group.status();
-        assert_eq!(status["cluster_version"], OLD, "an old replica is left: {status:#}");
-        figures.push((format!("cluster version with {} of 3 new", place + 1), json!(OLD)));
-    }
-    wait("the cluster version to rise", 20, || {
-        (group.status()["cluster_version"] == NEW).then_some(())
-    });
-    figures.push(("cluster version with 3 of 3 new".to_owned(), json!(NEW)));
+    restart(group, 1);
+    let start = applied(group);
+    transfer_leadership(group, 1);
+    compare_hashes(group);
+    assert_eq!(group.status()["cluster_version"], version, "two old replicas are left");
+
+    restart(group, 2);
+    transfer_leadership(group, 3);
+    compare_hashes(group);
+    assert_eq!(group.status()["cluster_version"], version, "one old replica is left");
+    figures.push(("cluster version while builds were mixed".to_owned(), json!(version)));
+    let end = applied(group);
+
+    // The old leader stops. Its log has entries of both builds, and both must reach the same state from it.
+    group.end(3, Signal::SIGTERM);
+    let by_old = replay(old, group, 3, &[]);
+    let index = by_old["index"].to_string();
+    let by_new = replay(ROWEN.as_ref(), group, 3, &["--until", &index]);
+    assert_eq!(by_old["state_hash"], by_new["state_hash"], "the state after entry {index}");
+    figures.push((format!("state hash of both builds at {index}"), by_old["state_hash"].clone()));
+    group.serve(3);
+    group.wait_voters(&[1, 2, 3]);
+
+    // The cluster version now rises one step at a time, and the leader fails at about the same moment.
+    let leader = group.leader();
+    group.end(leader, Signal::SIGKILL);
+    group.serve(leader);
+    wait_version(group, READS_VERSION);
+    compare_hashes(group);
+    figures.push(("cluster version after the upgrade".to_owned(), json!(READS_VERSION)));
+    start..end
 }
 
-/// The last index and the state hash of a stopped replica's data, as a build sees them.
-fn replayed(
-    exe: &std::path::Path,
-    group: &Group,
-    number: usize,
-    until: Option<u64>,
-) -> (u64, String) {
+fn restart(group: &mut Group, number: usize) {
+    group.end(number, Signal::SIGTERM);
+    group.serve(number);
+    wait_replicated(group);
+}
+
+fn transfer_leadership(group: &Group, to: usize) {
+    if group.leader() != to {
+        group.ok(&["cluster", "transfer-leader", "--to", &to.to_string()]);
+    }
+    assert_eq!(group.leader(), to);
+}
+
+fn applied(group: &Group) -> u64 {
+    group.status()["applied_index"].as_u64().unwrap()
+}
+
+fn wait_version(group: &Group, version: u32) {
+    wait(&format!("cluster version {version}"), 20, || {
+        (group.status()["cluster_version"] == version).then_some(())
+    });
+}
+
+/// Waits until every replica has applied the entries that are committed now. None may be quarantined.
+fn wait_replicated(group: &Group) {
+    let index = applied(group).to_string();
+    for number in 1..=3 {
+        wait(&format!("replica {number} to reach entry {index}"), 20, || {
+            let marker = group.folder.join(format!("replica-{number}/QUARANTINED"));
+            assert!(!marker.exists(), "replica {number} is quarantined");
+            group.at(number, &["queue", "--read", &index]).status.success().then_some(())
+        });
+    }
+}
+
+/// Fills the log with rejected commands until the replicas compare their hashes, which is when a replica with a
+/// different state would be quarantined.
+fn compare_hashes(group: &Group) {
+    let checkpoint = (applied(group) + 1).next_multiple_of(HASH_INTERVAL);
+    wait("the log to grow", 60, || {
+        let missing = checkpoint.saturating_sub(applied(group));
+        reject_many(&group.addrs[group.leader() - 1], missing);
+        (missing == 0).then_some(())
+    });
+    wait_replicated(group);
+    wait("the replicas to compare their hashes", 20, || {
+        (group.status()["checkpoint_index"].as_u64() >= Some(checkpoint)).then_some(())
+    });
+    wait_replicated(group);
+}
+
+/// Uses gRPC, because starting a process for each command would take minutes.
+fn reject_many(leader: &str, count: u64) {
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{leader}"));
+        let mut client = QueueServiceClient::new(endpoint.unwrap().connect().await.unwrap());
+        for _ in 0..count {
+            let request = RemoveQueueRequest { request: None, name: "padding".to_owned() };
+            client.remove_queue(request).await.unwrap_err();
+        }
+    });
+}
+
+/// Replays the whole log of a stopped replica with the given binary.
+fn replay(exe: &Path, group: &Group, number: usize, flags: &[&str]) -> Value {
     let data = group.folder.join(format!("replica-{number}"));
     let mut command = Command::new(exe);
-    command.args(["replay", "-o", "json", "--data"]).arg(data);
-    if let Some(until) = until {
-        command.args(["--until", &until.to_string()]);
-    }
+    command.args(["replay", "-o", "json", "--data"]).arg(data).args(flags);
     let output = command.output().unwrap();
     assert!(output.status.success(), "{}", text(&output.stderr));
     let view: Value = serde_json::from_slice(&output.stdout).unwrap();
-    let index = view["index"].as_u64().unwrap_or_else(|| panic!("no index: {view:#}"));
-    (index, view["state_hash"].as_str().unwrap().to_owned())
+    assert!(view["state_hash"].is_string() && view["snapshot_index"].is_null(), "{view:#}");
+    view
 }
 
-/// Submits one job after another, and returns the ids of those that were acknowledged.
-fn submit_until(stop: &AtomicBool, exe: &std::path::Path, addrs: &str) -> Vec<String> {
+fn client(exe: &Path, addrs: &str, args: &[&str]) -> Output {
+    let output = Command::new(exe).args(args).env("ROWEN_ADDR", addrs).output().unwrap();
+    std::thread::sleep(Duration::from_millis(100));
+    output
+}
+
+/// Submits one job after another, and returns the IDs of those that were acknowledged.
+fn submit_until(stop: &AtomicBool, exe: &Path, addrs: &str) -> Vec<String> {
     let mut acknowledged = Vec::new();
     while !stop.load(Ordering::Relaxed) {
         let args = ["submit", "--parsable", "--name", "load", "-g", "1", "--", "true"];
-        let output = Command::new(exe).args(args).env("ROWEN_ADDR", addrs).output().unwrap();
-        let id = text(&output.stdout);
+        let id = text(&client(exe, addrs, &args).stdout);
         if id.parse::<u64>().is_ok() {
             acknowledged.push(id);
         }
-        std::thread::sleep(Duration::from_millis(100));
     }
     acknowledged
 }
 
-fn refuses(group: &mut Group, old: &std::path::Path) {
+fn send_rejected_until(stop: &AtomicBool, exe: &Path, addrs: &str) {
+    for (args, _) in REJECTED.iter().cycle().take_while(|_| !stop.load(Ordering::Relaxed)) {
+        assert!(!client(exe, addrs, args).status.success(), "{args:?} was accepted");
+    }
+}
+
+/// Counts the rejections that the audit log has at these indexes. Every command of [`REJECTED`] must be among them.
+fn count_rejected(group: &Group, indexes: &Range<u64>) -> usize {
+    let audit = group.ok(&["audit", "export"]);
+    let lines = audit.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+    let lines = lines.filter(|line| indexes.contains(&line["index"].as_u64().unwrap()));
+    let rejected: Vec<Value> = lines.filter(|line| line["outcome"] != "done").collect();
+    for (args, summary) in REJECTED {
+        assert!(rejected.iter().any(|line| line["what"] == summary), "{args:?} is not in the log");
+    }
+    rejected.len()
+}
+
+fn old_binary_refuses_new_data(group: &mut Group, old: &Path, version: u32) {
     group.end(3, Signal::SIGTERM);
     let mut child = Command::new(old)
         .args(["serve", "--config", &group.config(3)])
@@ -143,10 +249,11 @@ fn refuses(group: &mut Group, old: &std::path::Path) {
         .unwrap();
     let ended = wait("the old binary to refuse", 30, || child.try_wait().unwrap());
     assert!(!ended.success());
+    // The text of a released binary cannot change.
     let said = std::io::read_to_string(child.stderr.take().unwrap()).unwrap();
-    assert!(said.contains("reads up to 2; start a newer rowen here"), "{said}");
+    assert!(said.contains(&format!("reads up to {version}; start a newer rowen here")), "{said}");
     group.serve(3);
-    group.wait_voters(&[1, 2, 3]);
+    wait_replicated(group);
 }
 
 #[expect(clippy::print_stdout, reason = "the test runner shows it with --nocapture")]

@@ -1,5 +1,6 @@
 //! The cluster version of a new cluster, and the timing that it keeps.
 
+use rowen_state::codec::READS_VERSION;
 use serde_json::json;
 
 use super::group::{Group, NODE_LEASE_MS};
@@ -12,12 +13,12 @@ fn a_new_cluster_begins_at_the_newest_version_and_keeps_one_timing() {
     let mut group = Group::start(folder.path(), 3);
     wait("a timing", 20, || {
         let status = group.status();
-        assert_eq!(status["cluster_version"], 3, "{status:#}");
+        assert_eq!(status["cluster_version"], READS_VERSION, "{status:#}");
         (status["timing"]["since_index"] != 0).then_some(())
     });
     let status = group.status();
     for replica in status["replicas"].as_array().unwrap() {
-        assert_eq!(replica["reads_version"], 3, "{status:#}");
+        assert_eq!(replica["reads_version"], READS_VERSION, "{status:#}");
     }
     assert_eq!(status["timing"]["node_lease_ms"], NODE_LEASE_MS, "of the configuration");
 
