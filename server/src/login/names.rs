@@ -157,7 +157,8 @@ mod tests {
     #[test]
     fn existing_users_keep_their_names() {
         let to = Feature::LoginBindings.since();
-        let mut world = World::new(Cluster::new(to - 1));
+        let mut world = World::new(Cluster::new(1));
+        world.run("leader", Command::RaiseVersion { to: to - 1, asked: Vec::new() }).unwrap();
         for by in ["submitter/ann.example.com", "tenant/lab/ben", "tenant/fab/ben"] {
             let secret = Command::SetSecret { name: "hf".into(), sealed: vec![1] };
             world.run(&format!("{by}-3f2a9c01"), secret).unwrap();

@@ -7,7 +7,9 @@ struct World(Cluster);
 
 impl World {
     fn before_upgrade() -> World {
-        World(Cluster::new(Feature::DistinctUsers.since() - 1))
+        let (mut world, to) = (World(Cluster::new(1)), Feature::DistinctUsers.since() - 1);
+        world.run("leader".into(), Command::RaiseVersion { to, asked: Vec::new() });
+        world
     }
 
     fn upgrade(&mut self) {

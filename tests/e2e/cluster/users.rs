@@ -152,7 +152,7 @@ fn a_name_does_not_make_a_token_a_user() {
     }
     let jobs = group.json(&["job", "list"]);
     let id = |at: usize| {
-        let mut jobs = jobs.as_array().unwrap().iter();
+        let mut jobs = jobs["jobs"].as_array().unwrap().iter();
         jobs.find(|job| job["spec"]["name"] == format!("job{at}")).unwrap()["id"].to_string()
     };
     for (at, asker) in askers.iter().enumerate() {
@@ -196,16 +196,16 @@ fn another_tenant_is_only_an_accounting_label() {
         let job = asker.json(&["job", "show", name]);
         assert_eq!((&job["account"], &job["spec"]["tenant"]), (&"acme".into(), &tenant.into()));
     }
-    let usage = group.status()["usage"].clone();
+    let usage = group.json(&["status"])["usage"].clone();
     let tenants: Vec<_> = usage.as_array().unwrap().iter().map(|row| &row["tenant"]).collect();
     assert_eq!(tenants, ["acme", "lab"], "{usage}");
 
     assert_eq!(labeled(&ann, "submit", &["--name", "held", "--hold", "--", "true"]).0, 0);
     assert_ne!(ann.asks(&["job", "set", "held", "--queue", "acme"]).0, 0);
     assert_eq!(ann.json(&["job", "show", "held"])["spec"]["queue"], "default");
-    assert_eq!(acme.json(&["job", "list", "--all"]), Value::Array(Vec::new()));
+    assert_eq!(acme.json(&["job", "list", "--all"])["jobs"], Value::Array(Vec::new()));
     let listed = group.json(&["job", "list", "--all", "--tenant", "acme"]);
-    assert_eq!(listed.as_array().unwrap().len(), 3, "{listed}");
+    assert_eq!(listed["jobs"].as_array().unwrap().len(), 3, "{listed}");
 
     // An operator can submit for a tenant, but that does not open the tenant's queue to a token without a tenant.
     let program = Asker::new(&group, "cron", &["--role", "submitter"]);
