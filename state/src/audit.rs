@@ -100,6 +100,24 @@ fn hex(hash: &[u8; 32]) -> String {
     hash.iter().flat_map(digits).collect()
 }
 
+/// Escapes the control characters that JSON allows in a string: DEL, C1, and Unicode's separators and bidirectional
+/// controls. An export cannot do this later, because each hash covers the exact line.
+fn escape_controls(json: String) -> String {
+    if json.bytes().fold(0, u8::max) < 0x7f {
+        return json;
+    }
+    let mut escaped = String::with_capacity(json.len());
+    for c in json.chars() {
+        match u32::from(c) {
+            code @ (0x7f..=0x9f | 0x61c | 0x200e | 0x200f | 0x2028..=0x202e | 0x2066..=0x2069) => {
+                escaped += &format!("\\u{code:04x}");
+            }
+            _ => escaped.push(c),
+        }
+    }
+    escaped
+}
+
 /// Follows the chain through all `lines`. They need not begin with the first line of the audit. If there is an
 /// `anchor`, the last line must have that hash. Returns the number and the hash of the last line.
 pub fn check_audit<'a>(
@@ -185,8 +203,11 @@ impl Cluster {
             outcome: clip(became),
             previous: head.hex(),
         };
-        let (number, line) =
+        let (number, mut line) =
             (line.number, serde_json::to_string(&line).expect("numbers and strings are JSON"));
+        if self.has(Feature::EscapedAudit) {
+            line = escape_controls(line);
+        }
         self.meta.audit = AuditHead::after(number, &line);
         outcome.records.push(self.record(Cluster::audit_key(number), line));
     }
@@ -214,6 +235,15 @@ mod tests {
 
     fn check(lines: &[String], anchor: &str) -> Result<AuditHead, AuditError> {
         check_audit(lines.iter().map(String::as_str), Some(anchor))
+    }
+
+    #[test]
+    fn a_line_has_no_raw_control_characters() {
+        let name = "é\u{1b}\u{7f}\u{9b}\u{202e}";
+        let (_, lines) = audited(&[name]);
+        assert!(lines[0].replace('é', "").bytes().all(|byte| (b' '..=b'~').contains(&byte)));
+        let line: AuditLine = serde_json::from_str(&lines[0]).unwrap();
+        assert_eq!(line.what, format!("set queue {name}"));
     }
 
     #[test]

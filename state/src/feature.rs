@@ -116,6 +116,8 @@ features! {
         DistinctUsers,
         /// Rejected commands are stored and audited as codes and fields, so that no message affects the state hash.
         ErrorCodes,
+        /// Audit lines contain no raw control characters.
+        EscapedAudit,
         /// An agent with a new directory is rejected while tasks may still run on its node, even if the node is lost.
         LeasedNodeFencing,
         /// A user name is bound to an issuer and a subject at the login provider.
