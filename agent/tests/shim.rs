@@ -1,5 +1,7 @@
 //! The shim alone, with real processes: what it launches, how it ends it.
 
+#[path = "task/skip.rs"]
+mod skip;
 #[expect(dead_code, reason = "other test files use the rest")]
 mod task;
 
@@ -62,7 +64,7 @@ fn says_why_it_cannot_launch() {
 #[test]
 fn runs_as_another_user() {
     if !nix::unistd::geteuid().is_root() {
-        return; // only root can run a task as another user
+        return skip::skip("root", "only root can run a task as another user");
     }
     let script = "id -un; id -Gn; touch $HOME/mine && ls; cat ../spec.json || echo denied";
     let mut task = start(script, LONG_MS, |spec| {
@@ -78,7 +80,7 @@ fn runs_as_another_user() {
 #[test]
 fn a_person_has_his_groups_and_his_home() {
     if !nix::unistd::geteuid().is_root() {
-        return; // only root can run a task as another user
+        return skip::skip("root", "only root can run a task as another user");
     }
     let home = tempfile::tempdir().unwrap();
     let own = home.path().join("own");
@@ -177,7 +179,7 @@ fn a_file_that_cannot_be_written_ends_the_task_at_its_start() {
 #[test]
 fn an_output_file_belongs_to_the_user_of_the_task() {
     if !nix::unistd::geteuid().is_root() {
-        return; // only root can run a task as another user
+        return skip::skip("root", "only root can run a task as another user");
     }
     let work = tempfile::tempdir().unwrap();
     let own = work.path().join("own");
