@@ -142,15 +142,15 @@ impl About {
         self.claims.get(claim)?.as_str().filter(|text| !text.is_empty()).map(str::to_owned)
     }
 
-    /// The value of the claim that names the user. An email address does not count if the provider
-    /// marks it as unverified, because the person could have entered any address.
+    /// The value of the claim that names the user. An email address counts only if the provider
+    /// marks it as verified, because the person could have entered any address.
     fn user(&self, claim: &str, subject: &str) -> Option<String> {
-        let verified = self.claims.get("email_verified");
-        // Amazon Cognito sends this Boolean as a string.
-        let is_unverified = verified.is_some_and(|value| *value == false || *value == "false");
+        // Entra has its own claim for this, and Amazon Cognito sends the Boolean as a string.
+        let verified = self.claims.get("email_verified").or(self.claims.get("xms_edov"));
+        let is_verified = verified.is_some_and(|value| *value == true || *value == "true");
         match claim {
             "sub" => Some(subject.to_owned()),
-            "email" if is_unverified => None,
+            "email" if !is_verified => None,
             claim => self.text(claim),
         }
     }
@@ -342,4 +342,27 @@ fn is_about_the_key(error: &ErrorKind) -> bool {
         error,
         ErrorKind::InvalidSignature | ErrorKind::InvalidAlgorithm | ErrorKind::InvalidKeyFormat
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn an_email_address_names_a_user_only_if_it_is_verified() {
+        for (claim, value, is_accepted) in [
+            ("email_verified", json!(true), true),
+            ("email_verified", json!("true"), true),
+            ("xms_edov", json!(true), true),
+            ("email_verified", json!(false), false),
+            ("email_verified", json!("false"), false),
+            ("other", json!(true), false),
+        ] {
+            let claims = json!({ "email": "ann@example.com", claim: value });
+            let about: About = serde_json::from_value(claims).unwrap();
+            assert_eq!(about.user("email", "4711").is_some(), is_accepted, "{claim}: {value}");
+        }
+    }
 }

@@ -121,6 +121,12 @@ impl Login {
                 "login.user_domain: {domain:?} is not a domain; write it like example.com"
             ));
         }
+        if self.user_domain.is_some() && self.user_claim.is_none() {
+            return Err(
+                "login.user_domain: needs login.user_claim; name a claim that people cannot edit"
+                    .into(),
+            );
+        }
         let secret = SecretHash::default();
         for rule in &self.roles {
             let token = self.token("x", rule, secret, 0);
@@ -253,6 +259,9 @@ mod tests {
         assert!(wrong("operator", "lab").contains("tenant: is given beside the role operator"));
         let domain = Login { user_domain: Some("@example.com".into()), ..login("viewer", "") };
         assert!(domain.validate().unwrap_err().starts_with("login.user_domain: "));
+        let domain = Login { user_domain: Some("example.com".into()), ..domain };
+        assert!(domain.validate().is_err(), "the default claims may be unverified");
+        assert_eq!(Login { user_claim: Some("email".into()), ..domain }.validate(), Ok(()));
         let plain = Login { issuer: "http://login.example.com".into(), ..login("viewer", "") };
         assert!(plain.validate().unwrap_err().starts_with("login.issuer: "));
     }

@@ -61,7 +61,8 @@ impl Binding {
         rules::name("unix_user", self.unix_name())?;
         self.tenant.iter().try_for_each(|tenant| rules::name("tenant", tenant))?;
         rules::length("issuer", self.issuer.len(), 512)?;
-        rules::length("subject", self.subject.len(), 255)
+        // The standard allows 255 bytes, but Dex encodes whole LDAP names.
+        rules::length("subject", self.subject.len(), 1_024)
     }
 }
 

@@ -50,10 +50,9 @@ impl Login {
         if view.may_bind(&with_unix_user) { with_unix_user } else { chosen }
     }
 
-    /// The name according to `user_claim` and `user_domain`, in lowercase. `None` if neither is set.
+    /// The name according to `user_claim` and `user_domain`, in lowercase. `None` without `user_claim`.
     fn configured_name(&self, person: &SignedIn) -> Option<String> {
-        let name = person.claimed_user.as_ref().or(self.user_domain.as_ref().map(|_| &person.name));
-        let name = name?.to_ascii_lowercase();
+        let name = person.claimed_user.as_ref()?.to_ascii_lowercase();
         let suffix =
             self.user_domain.as_ref().map(|domain| format!("@{domain}").to_ascii_lowercase());
         Some(suffix.and_then(|suffix| name.strip_suffix(&suffix)).unwrap_or(&name).to_owned())
@@ -103,7 +102,11 @@ mod tests {
 
         /// Signs in, and returns the user and the Unix user.
         fn sign_in(&mut self, tenant: Option<&str>, person: &SignedIn) -> [String; 2] {
-            let binding = self.login.binding(&self.view, person, tenant);
+            let mut person = person.clone();
+            if self.login.user_domain.is_some() {
+                person.claimed_user.get_or_insert(person.name.clone());
+            }
+            let binding = self.login.binding(&self.view, &person, tenant);
             self.run("leader", Command::BindUser(binding.clone())).unwrap();
             [binding.user.clone(), binding.unix_name().to_owned()]
         }
