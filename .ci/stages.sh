@@ -37,6 +37,7 @@ export CARGO_TARGET_DIR=$ROWEN_CI_CACHE/target
 source=$ROWEN_CI_CACHE/source
 mkdir -p "$source" "$CARGO_TARGET_DIR"
 checkout=$(git rev-parse --absolute-git-dir)
+git update-index -q --refresh || true # Without this, `stash create` fails if a file was only touched.
 tree=$(git stash create) # Includes uncommitted changes.
 GIT_INDEX_FILE=$ROWEN_CI_CACHE/index git --work-tree="$source" read-tree --reset -u "${tree:-HEAD}"
 git ls-files --others --exclude-standard | sed 's/^/warning: untracked file is not tested: /'
@@ -123,6 +124,8 @@ run_stage() {
   timeout --kill-after=10 "$limit" bash -euo pipefail -c '. "$0"; "${@:?no command}"' "$log.functions" "$@" >"$log" 2>&1 &
   echo $! >"$log.pid"
   wait $! || code=$?
+  # `timeout` leads a process group. Stop what is left of it, such as a child that ignores SIGTERM.
+  kill -KILL -- "-$(<"$log.pid")" 2>/dev/null || true
   rm "$log.pid"
 
   if ((code != 0 && SECONDS - start >= limit)); then

@@ -3,7 +3,7 @@
 #
 #   ROWEN=target/release/rowen tests/login/run.sh
 #
-# Needs node and npm. ROWEN_CI_CACHE keeps what is installed.
+# Needs Node.js 20 or later, and npm. ROWEN_CI_CACHE keeps what is installed.
 set -euo pipefail
 
 here=$(cd "$(dirname "$0")" && pwd)
@@ -14,4 +14,4 @@ mkdir -p "$cache"
 cp "$here/package.json" "$here/package-lock.json" "$here/login.mjs" "$cache"
 cd "$cache"
 npm ci --silent --no-audit --no-fund
-timeout 120 node login.mjs 2>&1 | sed /^oidc-provider/d # what a real one must set
+timeout --foreground 120 node login.mjs 2>&1 | sed /^oidc-provider/d # what a real one must set
