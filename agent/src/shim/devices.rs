@@ -6,8 +6,9 @@
 //!
 //! This assumes that CUDA omits a GPU whose device file it cannot open, and numbers the others from 0, as it does under
 //! Slurm's `ConstrainDevices`. That has not been verified on a machine with several GPUs: a cgroup makes `open` fail with
-//! EPERM and these mounts with EACCES, and NVIDIA's libraries may treat the two differently. It is also unknown whether NVML
-//! omits such a GPU, or counts it and returns "no permission" for its handle. The latter would make NCCL fail at startup.
+//! EPERM and these mounts with EACCES, and NVIDIA's libraries may treat the two differently. Under Slurm, NVML omits such a
+//! GPU too, but its reference says that `nvmlDeviceGetCount` counts a GPU whose handle returns "no permission". If that
+//! applies to these mounts, NCCL fails at startup.
 //! docs/containers.md shows how to check a node.
 //!
 //! `/dev/nvidiactl`, `/dev/nvidia-uvm` and `/dev/nvidia-caps` belong to no single GPU and stay open. A task that runs as root
