@@ -74,13 +74,22 @@ fn lock(dir: &Path) -> anyhow::Result<Flock<File>> {
     })
 }
 
-/// The id of the folder. A new folder gets one.
+/// The ID of the directory. A new directory gets a new ID, and so does a copy at another path, because an agent finds
+/// its tasks by the path.
 fn folder_id(dir: &Path) -> io::Result<String> {
-    if let Some(id) = read(&dir.join("folder"))? {
-        return Ok(id);
+    let (path, recorded) = (dir.to_string_lossy(), read(&dir.join("path"))?);
+    let is_copy = recorded.as_deref().is_some_and(|recorded| recorded != path.trim());
+    let id = match read(&dir.join("folder"))?.filter(|_| !is_copy) {
+        Some(id) => id,
+        None => {
+            let id = new_id()?;
+            write(dir, "folder", &id)?;
+            id
+        }
+    };
+    if is_copy || recorded.is_none() {
+        write(dir, "path", &path)?;
     }
-    let id = new_id()?;
-    write(dir, "folder", &id)?;
     Ok(id)
 }
 
@@ -168,6 +177,21 @@ mod tests {
         let dir = TempDir::new().unwrap();
         let name = folder_id(dir.path()).unwrap();
         assert_eq!((folder_id(dir.path()).unwrap(), name.len()), (name, 36));
+    }
+
+    #[test]
+    fn a_copy_at_another_path_gets_its_own_id() {
+        let (dir, copy) = (TempDir::new().unwrap(), TempDir::new().unwrap());
+        let id = folder_id(dir.path()).unwrap();
+        for file in ["folder", "path"] {
+            fs::copy(dir.path().join(file), copy.path().join(file)).unwrap();
+        }
+        let new = folder_id(copy.path()).unwrap();
+        assert_ne!(new, id);
+        assert_eq!(folder_id(copy.path()).unwrap(), new);
+
+        fs::remove_file(dir.path().join("path")).unwrap();
+        assert_eq!(folder_id(dir.path()).unwrap(), id, "earlier releases record no path");
     }
 
     #[test]

@@ -20,8 +20,11 @@ impl Outage {
         Outage { since: now, welcomed: None, told: BTreeSet::new() }
     }
 
-    /// A server has taken the node.
+    /// A server has accepted the node. Only the first call for a connection has an effect.
     pub(crate) fn welcomed(&mut self, server: &str, now: Instant) {
+        if self.welcomed.is_some() {
+            return;
+        }
         self.welcomed = Some(now);
         if !self.told.is_empty() {
             tracing::info!(%server, "this node is in service again");

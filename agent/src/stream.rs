@@ -216,10 +216,11 @@ async fn attach<E: From<Link>>(
             }
             Some(Kind::Welcome(welcome)) => {
                 welcomed = true;
-                outage.welcomed(server, Instant::now());
                 let silence_ms = patience_ms(welcome.heartbeat_ms, welcome.node_lease_ms);
                 silence = Duration::from_millis(silence_ms);
             }
+            // The server can still reject the node after its welcome, but not after it has acknowledged a heartbeat.
+            Some(Kind::HeartbeatAck(_)) => outage.welcomed(server, Instant::now()),
             _ => {}
         }
         if links.send(Link::Message(Box::new(message)).into()).await.is_err() {
