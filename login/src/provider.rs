@@ -135,7 +135,15 @@ impl About {
     }
 
     fn name(&self) -> Option<String> {
-        self.text("preferred_username").or_else(|| self.text("email"))
+        let email = || self.text("email").filter(|_| self.is_email_verified() != Some(false));
+        self.text("preferred_username").or_else(email)
+    }
+
+    /// `None` if the provider does not say. Entra has its own claim for this, and Amazon Cognito
+    /// sends the Boolean as a string.
+    fn is_email_verified(&self) -> Option<bool> {
+        let claim = self.claims.get("email_verified").or(self.claims.get("xms_edov"))?;
+        Some(*claim == true || *claim == "true")
     }
 
     fn text(&self, claim: &str) -> Option<String> {
@@ -145,12 +153,9 @@ impl About {
     /// The value of the claim that names the user. An email address counts only if the provider
     /// marks it as verified, because the person could have entered any address.
     fn user(&self, claim: &str, subject: &str) -> Option<String> {
-        // Entra has its own claim for this, and Amazon Cognito sends the Boolean as a string.
-        let verified = self.claims.get("email_verified").or(self.claims.get("xms_edov"));
-        let is_verified = verified.is_some_and(|value| *value == true || *value == "true");
         match claim {
             "sub" => Some(subject.to_owned()),
-            "email" if !is_verified => None,
+            "email" if self.is_email_verified() != Some(true) => None,
             claim => self.text(claim),
         }
     }
@@ -198,6 +203,9 @@ impl Provider {
             claims = self.claims(token, &*self.find(REFRESH).await?); // perhaps a newer key has signed it
         }
         let Claims { sub, about, .. } = self.checked(claims.map_err(refused)?)?;
+        if sub.is_empty() {
+            return Err(LoginError::Refused("the provider sent an empty `sub` claim".into()));
+        }
         let Settings { groups_claim, user_claim, .. } = &self.settings;
         let user = |about: &About| about.user(user_claim.as_ref()?, &sub);
         let lacks_groups = about.groups(groups_claim).is_none();
@@ -363,6 +371,7 @@ mod tests {
             let claims = json!({ "email": "ann@example.com", claim: value });
             let about: About = serde_json::from_value(claims).unwrap();
             assert_eq!(about.user("email", "4711").is_some(), is_accepted, "{claim}: {value}");
+            assert_eq!(about.name().is_some(), is_accepted || claim == "other", "{claim}: {value}");
         }
     }
 }

@@ -79,8 +79,8 @@ pub(super) async fn bundle(session: &mut Session, file: &Path) -> Outcome {
     let path = file.display();
     let cannot = || format!("cannot write {path}");
     let mut out = File::create_new(file).with_context(cannot)?;
-    serde_json::to_writer_pretty(&mut out, &found)?;
-    out.write_all(b"\n").with_context(cannot)?;
+    let text = rowen_client::Printable::document(&serde_json::to_string_pretty(&found)?);
+    writeln!(out, "{text}").with_context(cannot)?;
     let said = format!(
         "Wrote {path}. Environments and arguments of commands are left out; read it before you send it."
     );

@@ -27,13 +27,14 @@ impl Login {
         };
         let (default, configured) = (named(&plain(&person.name)), self.configured_name(person));
         // `ann@lee` and `ann!` must not get the Unix users `ann.lee` and `ann`.
-        let exact = configured.as_ref().filter(|name| plain(name) == **name);
+        let exact = configured.as_ref().filter(|name| plain(name) == **name && !is_reserved(name));
         let own: Vec<&Binding> =
             view.bindings().filter(|one| one.is_same_person(&default)).collect();
         let kept = own.iter().find(|one| one.tenant == default.tenant);
         let chosen = kept.map(|one| (*one).clone()).unwrap_or_else(|| {
             let in_other_tenants = own.iter().map(|one| named(&one.user));
-            let may_be_default = configured.is_none() || view.is_earlier_login(&default);
+            let may_be_default = view.is_earlier_login(&default)
+                || (configured.is_none() && !is_reserved(&default.user));
             let default = may_be_default.then(|| default.clone());
             let exact = exact.map(|name| named(name)).filter(|one| !view.is_earlier_login(one));
             let mut candidates = in_other_tenants.chain(default).chain(exact);
@@ -72,6 +73,11 @@ pub(super) fn plain(name: &str) -> String {
         "" => fingerprint(name),
         plain => plain.to_owned(),
     }
+}
+
+/// Tokens and certificates without a person run as the Unix user `rowen-TENANT`.
+fn is_reserved(name: &str) -> bool {
+    name.starts_with("rowen-")
 }
 
 fn fingerprint(text: &str) -> String {
@@ -154,6 +160,14 @@ mod tests {
         for (subject, name) in [("3", "cy@lee"), ("4", "cy!"), ("5", "cy@example.com.evil.org")] {
             let [_, unix_user] = world.sign_in(None, &person(subject, name));
             assert!(unix_user.len() > plain(name).len(), "{name} became {unix_user}");
+        }
+    }
+
+    #[test]
+    fn a_person_never_gets_the_unix_user_of_a_tenant() {
+        let mut world = World::new(Cluster::newest());
+        for person in [person("1", "rowen-lab"), claiming("2", "ann", "rowen-lab")] {
+            assert_ne!(world.sign_in(None, &person)[1], "rowen-lab");
         }
     }
 
