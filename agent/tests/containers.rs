@@ -6,9 +6,9 @@
 
 #![expect(clippy::unwrap_used, reason = "a test")]
 
-#[expect(dead_code, reason = "other test files use the rest")]
 #[path = "task/skip.rs"]
 mod skip;
+#[expect(dead_code, reason = "other test files use the rest")]
 mod task;
 
 use std::{

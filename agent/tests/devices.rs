@@ -1,8 +1,8 @@
 //! A task cannot open the device files of GPUs that are not its own. The shim and the device files are real ones.
 
-#[expect(dead_code, reason = "other test files use the rest")]
 #[path = "task/skip.rs"]
 mod skip;
+#[expect(dead_code, reason = "other test files use the rest")]
 mod task;
 
 use std::{

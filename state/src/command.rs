@@ -34,6 +34,7 @@ pub struct RequestId {
 
 /// A command: what an entry of the log asks of the state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::large_enum_variant, reason = "commands are short-lived, and most submit a job")]
 pub enum Command {
     /// Moves the clock. Time limits, holds and the calendar depend on it.
     Tick,

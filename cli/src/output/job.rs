@@ -476,7 +476,7 @@ fn state_line(job: &JobView, now_ms: u64, colour: bool) -> Printable {
             format!(" with exit code {code}, before all its tasks were up")
         }
         (_, Some(_), Some(_)) => format!(", ran {time}"),
-        (_, Some(_), None) => format!(", never ran"),
+        (_, Some(_), None) => ", never ran".to_owned(),
         _ => format!(" for {time}"),
     }
 }

@@ -33,7 +33,7 @@ fn logs(version: u32) -> Vec<Log> {
     let name = format!("tests/golden/logs.v{version}");
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(name);
     if !path.exists() && version == READS_VERSION && std::env::var_os("UPDATE_GOLDEN").is_some() {
-        fs::write(&path, random_logs()).unwrap();
+        fs::write(&path, random_logs()).expect("a writable directory");
     }
     let file = fs::read(path).expect("UPDATE_GOLDEN=1 writes the logs of a newly frozen version");
     let mut rest = &file[..];
@@ -43,7 +43,7 @@ fn logs(version: u32) -> Vec<Log> {
         let entries = (0..u32::from_le_bytes(take(&mut rest))).map(|_| {
             let index = u64::from_le_bytes(take(&mut rest));
             let length = u32::from_le_bytes(take(&mut rest)) as usize;
-            let bytes = rest.split_off(..length).unwrap().to_vec();
+            let bytes = rest.split_off(..length).expect("a whole file").to_vec();
             Applied { index, bytes, hash: u128::from_le_bytes(take(&mut rest)) }
         });
         logs.push(Log { initial_version, entries: entries.collect() });
@@ -53,7 +53,7 @@ fn logs(version: u32) -> Vec<Log> {
 }
 
 fn take<const N: usize>(rest: &mut &[u8]) -> [u8; N] {
-    rest.split_off(..N).unwrap().try_into().unwrap()
+    rest.split_off(..N).and_then(|bytes| bytes.try_into().ok()).expect("a whole file")
 }
 
 /// Random sequences in the format of a golden file. Each ends before the first entry that cannot be written.
@@ -61,7 +61,9 @@ fn random_logs() -> Vec<u8> {
     let mut file = Vec::new();
     for seed in 0..60 {
         let (mut cluster, mut entries) = (Cluster::new(1), Vec::new());
-        for (step, _) in crate::record(seed, &mut Coverage::default()).unwrap().steps {
+        for (step, _) in
+            crate::record(seed, &mut Coverage::default()).expect("a valid sequence").steps
+        {
             let Ok(bytes) = codec::encode(cluster.meta().version, step.entry) else { break };
             let Ok(entry) = codec::decode(&bytes) else { break };
             cluster.apply(step.index, &entry);
@@ -131,9 +133,12 @@ fn a_log_continues_after_an_upgrade() {
 }
 
 fn check_snapshot(cluster: &Cluster) {
-    let snapshot = cluster.to_snapshot().unwrap();
+    let snapshot = cluster.to_snapshot().expect("a small state");
     assert_eq!(u32::from(snapshot[2]), cluster.meta().version, "the schema");
-    assert_eq!(Cluster::from_snapshot(&snapshot).unwrap().state_hash(), cluster.state_hash());
+    assert_eq!(
+        Cluster::from_snapshot(&snapshot).expect("its own snapshot").state_hash(),
+        cluster.state_hash()
+    );
 }
 
 fn upgrade(cluster: &mut Cluster) {
