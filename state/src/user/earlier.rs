@@ -11,7 +11,7 @@ use std::{
 
 use super::{User, UserKind};
 use crate::{
-    Cluster, Feature, Job, Secret, SecretId,
+    Cluster, Feature, Job, Role, Secret, SecretId,
     principal::{person, user_of},
 };
 
@@ -101,6 +101,14 @@ impl Cluster {
         self.access.tokens.iter().map(|(secret, token)| token.acts_as(secret))
     }
 
+    /// The users of the tokens whose role allows them to set secrets.
+    fn writers(&self) -> impl Iterator<Item = User> {
+        let tokens = self.access.tokens.iter();
+        let writers =
+            tokens.filter(|(_, token)| matches!(token.role, Role::Submitter | Role::Buyer));
+        writers.map(|(secret, token)| token.acts_as(secret))
+    }
+
     /// The people who have a token or a job in the state.
     fn people(&self) -> BTreeSet<User> {
         let mut seen = BTreeSet::new();
@@ -146,7 +154,7 @@ impl Cluster {
 
     /// For each secret owner that is no person, the owners that replace it. Tokens that shared secrets get a copy each.
     fn heirs(&self, people: &BTreeSet<User>) -> BTreeMap<String, BTreeSet<String>> {
-        let mut programs: BTreeSet<User> = self.token_users().filter(User::is_program).collect();
+        let mut programs: BTreeSet<User> = self.writers().filter(User::is_program).collect();
         // The state does not list certificates, so it assumes one if no token explains a tenant's secrets.
         let of_tokens: BTreeSet<User> = programs.iter().map(User::namesake).collect();
         let submitters: BTreeSet<&str> = self.jobs.values().map(|job| job.user.as_str()).collect();

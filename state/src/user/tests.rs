@@ -130,6 +130,34 @@ fn a_token_does_not_get_the_secrets_of_a_person_with_its_name() {
 }
 
 #[test]
+fn a_person_who_signed_out_keeps_secrets_through_an_ended_job() {
+    let mut world = World::before_upgrade();
+    world.token("ann", None);
+    let job = world.work(&"submitter/ann-3f2a9c01".into());
+    world.run("leader".into(), Command::CancelJob(job));
+    world.before_and_after(|world| {
+        assert!(world.has_secret(&user("ann")) && !world.has_secret(&user("token:ann")));
+    });
+}
+
+#[test]
+fn a_viewer_token_inherits_no_secrets() {
+    let mut world = World::before_upgrade();
+    let token = Token {
+        name: "ann".into(),
+        role: Role::Viewer,
+        tenant: None,
+        expires_ms: 9_000,
+        user: None,
+    };
+    world.run("leader".into(), Command::AddToken { secret: [7; 32], token });
+    let login = Principal::from("submitter/ann-3f2a9c01");
+    world.run(login, Command::SetSecret { name: "hf".into(), sealed: vec![1] });
+    world.upgrade();
+    assert!(world.has_secret(&user("ann")) && !world.has_secret(&user("token:ann")));
+}
+
+#[test]
 fn a_new_token_could_inherit_unexplained_secrets_only_before_the_upgrade() {
     let mut world = World::before_upgrade();
     let login = Principal::from("submitter/ann-3f2a9c01");

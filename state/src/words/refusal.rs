@@ -99,7 +99,7 @@ fn sentence(refusal: &Refusal, job: impl Fn(JobId) -> String) -> String {
             format!("{node} has said something newer since")
         }
         Refusal::OtherAgent(node) => format!(
-                "an agent with another directory still has tasks on {node}; restart the agent with its original --dir, or stop those tasks and run `rowen node forget {node}`"
+                "an agent with another directory still has tasks on {node}; restart the agent with its original --dir, or stop those tasks and run `rowen node forget {node} --i-checked`"
             ),
         Refusal::NodeCameAgain(node) => format!("{node} has come again since"),
         Refusal::NodeHeard(node) => {
