@@ -4,17 +4,22 @@
 //! keep a buyer from paying for an unusable node. The agent is the security boundary.
 
 use rowen_api::v1::BuyerAccess;
+use rowen_raft::Leadership;
 use rowen_state::{Cluster, JobSpec, Liveness, NodeId};
 use rowen_topology::hostlist;
 use tonic::Status;
 
-use crate::{convert::node_name, server::Server};
+use crate::{convert::node_name, principal::Principal, server::Server};
 
 const FIX: &str =
     "restart the agents with an unprivileged --task-user, or with --allow-root-buyers";
 
 /// Checks the nodes of a lease that is about to be bought or extended. Returns warnings for the caller.
-pub(crate) async fn check_sale(server: &Server, nodes: &[NodeId]) -> Result<Vec<String>, Status> {
+pub(crate) async fn check_sale(
+    server: &Server,
+    buyer: &Principal,
+    nodes: &[NodeId],
+) -> Result<Vec<String>, Status> {
     let view = server.read().await?;
     if view.market().rules.removes_agent {
         return Ok(Vec::new()); // no agent runs the buyer's processes
@@ -22,6 +27,7 @@ pub(crate) async fn check_sale(server: &Server, nodes: &[NodeId]) -> Result<Vec<
     let access = server.sessions.buyer_access();
     let having = |kind| names(&view, nodes.iter().filter(|node| access.get(node) == Some(&kind)));
     if let Some(nodes) = having(BuyerAccess::RootRefused) {
+        server.audit.denied(buyer.to_string(), format!("lease {nodes} with root access"));
         return Err(Status::failed_precondition(format!(
             "cannot lease {nodes}: the buyer would be root there; an operator must {FIX}"
         )));
@@ -38,7 +44,9 @@ pub(crate) async fn check_sale(server: &Server, nodes: &[NodeId]) -> Result<Vec<
             "cannot lease {nodes} yet: waiting for the agents to connect; try again"
         )));
     }
-    Ok(having(BuyerAccess::RootTolerated).map(|nodes| tolerated(&nodes)).into_iter().collect())
+    let tolerated = having(BuyerAccess::RootTolerated).map(|nodes| tolerated(&nodes));
+    let unknown = having(BuyerAccess::Unspecified).map(|nodes| unknown(&nodes));
+    Ok(tolerated.into_iter().chain(unknown).collect())
 }
 
 /// Rejects a job that is billed by the GPU-hour if every agent would refuse it.
@@ -65,14 +73,24 @@ pub(crate) fn warnings(server: &Server, view: &Cluster) -> Vec<String> {
         |kind| names(view, access.iter().filter(|(_, one)| **one == kind).map(|(node, _)| node));
     let refused = having(BuyerAccess::RootRefused)
         .map(|nodes| format!("{nodes} cannot serve buyers, who would be root there; {FIX}"));
-    let unknown = having(BuyerAccess::Unspecified).map(|nodes| {
-        format!(
-            "buyers may be root on {nodes}; upgrade the agents, and check that their --task-user \
-             exists"
-        )
-    });
+    let unknown = having(BuyerAccess::Unspecified).map(|nodes| unknown(&nodes));
     let tolerated = having(BuyerAccess::RootTolerated).map(|nodes| tolerated(&nodes));
     [refused, tolerated, unknown].into_iter().flatten().collect()
+}
+
+/// Agents connect to the leader, so a follower asks it for its [`warnings`]. Empty if the leader does not answer.
+pub(crate) async fn warnings_of_leader(server: &Server, view: &Cluster) -> Vec<String> {
+    let Leadership { leader, is_leader, .. } = server.replica.leadership().borrow().clone();
+    match leader.filter(|_| !is_leader && !view.market().prices.is_empty()) {
+        Some(leader) => server.peers.about(&leader, 0).await.unwrap_or_default().agent_warnings,
+        None => Vec::new(),
+    }
+}
+
+fn unknown(nodes: &str) -> String {
+    format!(
+        "buyers may be root on {nodes}; upgrade the agents, and check that their --task-user exists"
+    )
 }
 
 fn tolerated(nodes: &str) -> String {

@@ -46,6 +46,7 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
                 in_turn(&self.0.verifying, move || walked.verify()).await.map_err(failed)?;
             status.violations = found.iter().map(ToString::to_string).collect();
         }
+        status.upkeep.extend(root_buyers::warnings_of_leader(&self.0, &view).await);
         if asked.ask_replicas {
             for (id, reads) in
                 self.0.peers.versions_read(self.0.replica.id(), &self.0.replica.members()).await
@@ -130,12 +131,12 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
         };
         if !members.iter().any(|status| status.member.id == to && status.voter) {
             return Err(Status::not_found(format!(
-                "to: replica {to} has no vote; see `rowen cluster status`"
+                "to: {to} has no vote; see `rowen cluster status`"
             )));
         }
         let asked = self.0.replica.transfer_leadership(to).await;
         asked.map_err(|error| Status::unavailable(error.to_string()))?;
-        self.0.audit.done(&principal, &format!("transfer the leadership to replica {to}"));
+        self.0.audit.done(&principal, &format!("transfer the leadership to {to}"));
         Ok(Response::new(v1::TransferLeadershipResponse { to: to.0 }))
     }
 

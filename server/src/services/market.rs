@@ -243,7 +243,7 @@ impl v1::market_service_server::MarketService for MarketApi {
             Windows { first_ms, ..order.windows }.end_ms(),
         )
         .await?;
-        let warnings = root_buyers::check_sale(&self.0, &order.nodes).await?;
+        let warnings = root_buyers::check_sale(&self.0, &principal, &order.nodes).await?;
         let traded = self.trade(&principal, id, Trade::Buy(order)).await?;
         Ok(traded.map(|traded| v1::Traded { warnings, ..traded }))
     }
@@ -287,7 +287,7 @@ impl v1::market_service_server::MarketService for MarketApi {
         let is_own = |lease: &&Lease| principal.tenant().is_none_or(|own| own == lease.tenant);
         let mut warnings = Vec::new();
         if let Some(lease) = view.leases().get(LeaseId(request.id)).filter(is_own) {
-            warnings = root_buyers::check_sale(&self.0, &lease.nodes).await?;
+            warnings = root_buyers::check_sale(&self.0, &principal, &lease.nodes).await?;
             let end_ms = lease.windows.end_ms().saturating_add(request.more_ms);
             self.spare_runs(&principal, lease.nodes.clone(), end_ms).await?;
         }

@@ -107,3 +107,15 @@ fn without_tls_the_sale_comes_with_a_warning() {
     assert!(bought.status.success());
     assert!(text(&bought.stderr).contains("--task-user"));
 }
+
+#[test]
+fn every_replica_reports_the_warning() {
+    let _slot = shared();
+    let folder = tempfile::tempdir().unwrap();
+    let mut group = Group::start(folder.path(), 2);
+    open_market(&mut group);
+    for number in [1, 2] {
+        let status = text(&group.at(number, &["status", "-o", "json"]).stdout);
+        assert_eq!(status.matches("--task-user").count(), 1, "replica {number}: {status}");
+    }
+}
