@@ -81,13 +81,6 @@ pub struct SignedIn {
     pub groups: Option<Vec<String>>,
 }
 
-impl SignedIn {
-    /// The user name in a cluster that cannot store bindings yet.
-    pub(crate) fn user_name(&self) -> String {
-        names::plain(&self.name)
-    }
-}
-
 /// Checks an ID token with the keys of the provider. With the access token, which may be empty, it asks the provider
 /// for what the ID token lacks. The error says why the tokens are refused.
 pub type SignIn = Arc<

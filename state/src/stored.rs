@@ -9,7 +9,7 @@ use crate::{
     Access, Allocation, AttemptNodes, Entry, Filler, FillerEvent, Health, Job, JobEvent, JobId,
     Load, Meta, Node, Part, Queue, Refusal, Replica, Reply, RequestId, Reservation, Tenant,
     UsageKey,
-    codec::{self, Body, CodecError, Kind, READS_VERSION, Row, Stored},
+    codec::{self, Body, CodecError, Kind, Row, Stored},
     command::Command,
     legacy::{frozen::Frozen, v1, v2},
     snapshot::Snapshot,
@@ -155,11 +155,6 @@ impl Stored for Snapshot {
 
 impl Stored for Result<Reply, Refusal> {
     const KIND: Kind = Kind::Answer;
-
-    /// An answer never leaves the process that wrote it, so it always has the newest format.
-    fn schema(&self, _: u32) -> u8 {
-        READS_VERSION as u8
-    }
 
     fn write(self, _: u8, body: Body) -> Result<Vec<u8>, CodecError> {
         body.put(&self)

@@ -533,6 +533,7 @@ fn archive() {
 fn words_of_the_audit() {
     let lines: Vec<String> = commands()
         .iter()
+        .filter(|(_, command)| command.since() <= 2)
         .map(|(name, command)| format!("{name}: {}\n", command.summary()))
         .collect();
     let lines = lines.concat();

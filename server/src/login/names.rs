@@ -10,6 +10,13 @@ use super::{Login, SignedIn};
 /// The maximum length of a name, which leaves room for the suffix of a token's name.
 const NAME_CHARS: usize = 48;
 
+impl SignedIn {
+    /// The user name in a cluster that cannot store bindings yet.
+    pub(crate) fn user_name(&self) -> String {
+        plain(&self.name)
+    }
+}
+
 impl Login {
     /// The binding that `person` has, or should get, in `tenant`.
     pub(crate) fn binding(

@@ -526,8 +526,8 @@ pub(crate) fn taking_a_cell(cluster: &Cluster) -> Option<Plan> {
 fn taking_from(cluster: &Cluster, job: &Job, node: &Node) -> Option<Vec<Decision>> {
     let (claim, queue) = (&job.spec.resources, &job.spec.queue);
     let model = claim.gpu_model.as_ref().is_none_or(|model| *model == node.gpu_model);
-    let whole = taken_whole(cluster, node, None);
-    if !cluster.is_home(queue, node.id) || !node.schedulable() || !model || whole {
+    let taken = taken_whole(cluster, node, None) || cluster.spare_of(node.id).is_some();
+    if !cluster.is_home(queue, node.id) || !node.schedulable() || !model || taken {
         return None;
     }
     let guest =
