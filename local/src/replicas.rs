@@ -185,16 +185,23 @@ impl Group {
         Ok(())
     }
 
-    /// Waits until every replica votes and has nearly all of the log.
+    /// Waits until the group has exactly these replicas, and each votes and has nearly all of the log.
     pub async fn wait_formed(&mut self) -> Result<()> {
         let deadline = Instant::now() + FORM;
         loop {
             let replicas = self.leading().await?.1.replicas;
             let newest = replicas.iter().filter_map(|one| one.matched).max().unwrap_or(0);
-            let ready = |one: &&v1::ReplicaStatus| {
-                one.voter && one.matched.is_some_and(|matched| matched + 200 >= newest)
+            // A replaced replica stays a voter, and looks up to date, until its successor has a vote.
+            let mut running = Vec::new();
+            for at in 0..self.replicas.len() {
+                running.extend(self.status(at).await.map(|status| status.replica));
+            }
+            let ready = |one: &v1::ReplicaStatus| {
+                running.contains(&one.id)
+                    && one.voter
+                    && one.matched.is_some_and(|matched| matched + 200 >= newest)
             };
-            if replicas.iter().filter(ready).count() == self.replicas.len() {
+            if replicas.len() == self.replicas.len() && replicas.iter().all(ready) {
                 return Ok(());
             }
             self.ensure_alive()?;
