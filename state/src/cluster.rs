@@ -733,13 +733,13 @@ impl Cluster {
             }
         }
         for record in &outcome.records {
-            self.meta.archive_digest = match self.meta.version {
-                1 => {
+            self.meta.archive_digest = match self.has(Feature::ArchiveDigest) {
+                false => {
                     let mut bytes = self.meta.archive_digest.to_le_bytes().to_vec();
                     codec::canonical(&(&record.key, &record.value), &mut bytes);
                     xxh3_128(&bytes)
                 }
-                _ => {
+                true => {
                     self.meta.archive_digest.wrapping_add(record_digest(&record.key, &record.value))
                 }
             };

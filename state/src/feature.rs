@@ -90,6 +90,8 @@ features! {
         JobLabels,
         /// Prices, buyers, leases and billing.
         Market,
+        /// The cores and memory of a stopping attempt stay with the job's next attempt on the same GPUs.
+        NextAttemptKeepsCores,
         /// A job records which of its label rules came from its queue.
         NodePools,
         /// A calendar window that ends returns its nodes before the next one opens.

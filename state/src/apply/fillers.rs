@@ -22,9 +22,9 @@ impl Cluster {
             None => self.add_filler(spec)?,
             Some(id) => {
                 self.changeable(id)?;
-                match self.meta.version {
-                    ..3 => self.redeploy_as_before(id, &spec, outcome),
-                    _ => self.redeploy(id, spec, outcome),
+                match self.has(Feature::Rollouts) {
+                    false => self.redeploy_as_before(id, &spec, outcome),
+                    true => self.redeploy(id, spec, outcome),
                 }
                 id
             }

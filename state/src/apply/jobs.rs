@@ -116,9 +116,9 @@ impl Cluster {
                 let job = self.jobs.get_mut(id).expect("live_job found it");
                 job.stopping = Some(StopReason::Cancelled);
                 self.release_hold(id, &cancelled(Moment::Running), outcome); // the hold of its next attempt, if it has one
-                match self.meta.version {
-                    ..3 => self.tell(id, Note::CancelledLate(by), outcome),
-                    _ => self.say(id, Note::CancelledLate(by), outcome),
+                match self.has(Feature::StructuredReasons) {
+                    false => self.tell(id, Note::CancelledLate(by), outcome),
+                    true => self.say(id, Note::CancelledLate(by), outcome),
                 }
             }
             JobState::Completed | JobState::Failed | JobState::Cancelled => {

@@ -136,10 +136,9 @@ impl Cluster {
         let (cpus, memory) = self.claimed(node);
         let freed = victims.iter().filter_map(|id| self.allocations.get(*id));
         let (cpus, memory) = freed.fold((cpus, memory), |(cpus, memory), victim| {
-            // Logs of earlier versions were applied as if a victim left nothing to its own next attempt.
-            let tasks = match self.meta.version {
-                ..3 => self.tasks_on(node, victim),
-                _ => self.frees_on(node, victim),
+            let tasks = match self.has(Feature::NextAttemptKeepsCores) {
+                false => self.tasks_on(node, victim),
+                true => self.frees_on(node, victim),
             };
             let claim = &victim.resources;
             (
