@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use rowen_state::{
-    Allocation, Cluster, Command, Condition, Job, JobChange, JobId, JobState, NewLimit, Owner,
-    Parent, Why, codec,
+    Allocation, Cluster, Command, Condition, Dependency, Feature, Job, JobChange, JobId, JobState,
+    NewLimit, Owner, Parent, ParentEnd, Why, codec,
 };
 
 /// The state before and after an entry, and the archive after it.
@@ -196,11 +196,26 @@ impl Course<'_> {
             let completed = self.completed(parent, index);
             Some(match condition {
                 Condition::Ok | Condition::Same => completed,
-                Condition::NotOk => completed.map(|completed| !completed),
+                Condition::NotOk => completed.map(|completed| !completed && !self.was_skipped(one)),
                 Condition::Any => completed.map(|_| true),
                 Condition::Started => self.has_started(parent, index).then_some(true),
             })
         })
+    }
+
+    /// Whether a parent was cancelled for an unmet dependency, and that counts. Its child's submission may say so.
+    fn was_skipped(&self, one: &Dependency) -> bool {
+        let Some(parent) = self.after.jobs().get(one.parent.job) else { return false };
+        let is_skipped =
+            |job: &Job| matches!(job.reason.why(), Some(Why::NeverSatisfied(_) | Why::Skipped));
+        match (&one.ended, one.parent.index) {
+            (Some(end), _) => *end == ParentEnd::Whole(true),
+            _ if !self.after.has(Feature::SkippedParents) => false,
+            (None, None) => is_skipped(parent),
+            (None, Some(index)) => parent
+                .task(index)
+                .is_some_and(|task| self.parents(&task).any(|met| met == Some(false))),
+        }
     }
 
     fn has_started(&self, id: JobId, index: Option<u32>) -> bool {

@@ -205,20 +205,20 @@ impl Ask {
 }
 
 /// A gang that is to be placed.
+#[derive(Clone, Copy)]
 pub(crate) struct Candidate<'j> {
     /// The default id for a job that is not submitted yet.
     pub(crate) id: JobId,
     pub(crate) spec: &'j JobSpec,
     pub(crate) ask: Ask,
-    pub(crate) waited_ms: u64,
     /// How it is started again after it has failed by itself. `None`: it has not.
     pub(crate) retry: Option<&'j Retry>,
 }
 
 impl<'j> Candidate<'j> {
-    /// A gang that has GPUs, or had some until a node was lost. It has not waited.
+    /// A gang that has GPUs, or had some until a node was lost.
     pub(crate) fn placed_before(job: &'j Job, ask: Ask) -> Candidate<'j> {
-        Candidate { id: job.id, spec: &job.spec, ask, waited_ms: 0, retry: None }
+        Candidate { id: job.id, spec: &job.spec, ask, retry: None }
     }
 }
 

@@ -1,16 +1,18 @@
 //! One planning cycle: the order in which gangs are tried and passes run, and the one place that writes down what passes found.
 
+mod guarantees;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_planted::{Bug, planted};
-use rowen_state::{Cluster, Decision, Job, JobId, NodeId, Start, Wait, Why};
+use rowen_state::{Cluster, Decision, End, Feature, Job, JobId, JobSpec, NodeId, Start, Wait, Why};
 use rowen_topology::NodePos;
 
 use crate::{
     ask::{Ask, Candidate, Claim},
     capacity::{counts::Pool, draft::Draft},
     fit,
-    grant::{Given, Grant, NEVER, Placement},
+    grant::{COMMIT_MS, Given, Grant, NEVER, Placement},
     ledger::Ledger,
     passes::{
         allocate,
@@ -23,13 +25,19 @@ use crate::{
         reclaim::{self, Found},
         shift, spare, swap, window,
     },
-    queues::Order,
+    queues::order::Order,
     reason,
     remaining::Remaining,
-    timeline::periods::Booking,
+    timeline::periods::{Booking, UNKNOWN},
     trial::{NextAttempt, Proposal, Shifted, Trial},
     waiting::{KeptFor, MAX_DECISIONS, Waiting},
 };
+
+/// Avoiding the nodes of future leases takes time for each gang and node, so a plan ends after this many.
+const MAX_AVOIDED: usize = 100_000;
+
+/// Selects queued jobs, given how long each still runs.
+pub(crate) type Selector<'f> = dyn Fn(&Remaining<'_>, &Job) -> bool + 'f;
 
 /// One planning cycle under way.
 pub(crate) struct Cycle<'a> {
@@ -44,10 +52,12 @@ pub(crate) struct Cycle<'a> {
     /// Asks for which no pass found room, and why. A draft only gets fuller within a cycle, because failed tries are rolled back. So
     /// they need no second look.
     stuck: BTreeMap<Ask, Why>,
-    /// What becomes of gangs that stand in the cells of their queues.
-    at_home: BTreeMap<JobId, Verdict>,
+    /// The verdicts on gangs that a guarantee covers, which are tried before all others.
+    early: BTreeMap<JobId, Verdict>,
     /// These gangs, in the order in which they got their places. A later one may stand where a job gave way to an earlier one.
-    sent_home: Vec<JobId>,
+    early_order: Vec<JobId>,
+    /// These gangs are being tried. No later gang may shift them.
+    is_early: bool,
     kept_for: KeptFor,
     /// A gang that lost a node gives up its other places. The next cycle gives them away.
     lets_go: bool,
@@ -59,6 +69,10 @@ pub(crate) struct Cycle<'a> {
     array_rows: BTreeMap<JobId, Option<usize>>,
     /// It is the turn of an array task that gets its row only when this plan is carried out.
     needs_rows: bool,
+    /// The open nodes that leases will take, by the time at which they do. It is worked out for the first gang.
+    promised: Option<Vec<(u64, NodePos)>>,
+    /// How many of these nodes were closed for gangs in total.
+    avoided: usize,
 }
 
 /// What becomes of one gang in this cycle.
@@ -96,13 +110,16 @@ impl<'a> Cycle<'a> {
             starts: shift::Starts::default(),
             consolidations: 0,
             stuck: BTreeMap::new(),
-            at_home: BTreeMap::new(),
-            sent_home: Vec::new(),
+            early: BTreeMap::new(),
+            early_order: Vec::new(),
+            is_early: false,
             kept_for: KeptFor::new(),
             lets_go: false,
             cpu_rooms: None,
             array_rows: BTreeMap::new(),
             needs_rows: false,
+            promised: None,
+            avoided: 0,
             waiting,
         }
     }
@@ -132,10 +149,13 @@ impl<'a> Cycle<'a> {
             if cycle.is_full() || cycle.lets_go {
                 return false;
             }
-            if written.get_or_insert_with(|| cycle.write_at_home()).contains(&job.id) {
+            if written.get_or_insert_with(|| cycle.write_early()).contains(&job.id) {
                 return true;
             }
-            if cycle.cells.sends_away() && !cycle.at_home.contains_key(&job.id) {
+            if cycle.is_full() {
+                return false;
+            }
+            if cycle.cells.sends_away() && !cycle.early.contains_key(&job.id) {
                 return true; // what guests leave behind may be enough for it, but only once they got their notice
             }
             let candidate = cycle.trial.draft.candidate(job);
@@ -156,6 +176,7 @@ impl<'a> Cycle<'a> {
         if view.cpu_queue().next().is_none() {
             return true;
         }
+        self.ledger.queues.charge_running_cpu_jobs();
         let mut order = Order::of(view, &self.ledger.remaining, view.cpu_queue());
         while let Some(job) = order.next(&self.ledger.queues) {
             if self.is_full() {
@@ -183,9 +204,10 @@ impl<'a> Cycle<'a> {
         match rooms.place(draft, candidate) {
             Ok(placement) => {
                 self.ledger.given.push(Given::of(candidate, &placement, view.now_ms()));
+                self.ledger.queues.give_places(candidate.spec, &placement);
                 Verdict::Placed(Placed { placement, spares: Vec::new(), before: Vec::new() })
             }
-            Err(why) => Verdict::wait(why),
+            Err(wait) => Verdict::Wait(wait),
         }
     }
 
@@ -202,19 +224,33 @@ impl<'a> Cycle<'a> {
     }
 
     fn is_full(&self) -> bool {
-        self.decisions.len() >= MAX_DECISIONS || self.needs_rows
+        self.decisions.len() >= MAX_DECISIONS
+            || self.needs_rows
+            || (self.avoided > MAX_AVOIDED && !self.decisions.is_empty())
     }
 
     /// Goes through the queued jobs in the order in which they are tried, until `step` says no. Then it is false.
-    pub(crate) fn walk(&mut self, mut step: impl FnMut(&mut Self, &'a Job) -> bool) -> bool {
+    pub(crate) fn walk(&mut self, step: impl FnMut(&mut Self, &'a Job) -> bool) -> bool {
+        self.begin(&|_, _| false);
+        self.walk_rest(step)
+    }
+
+    /// Does all that comes before the scheduling order. `is_behind` selects gangs whose guarantees are left for later.
+    /// Returns the queues whose first waiting gang has not started.
+    fn begin(&mut self, is_behind: &Selector<'_>) -> BTreeSet<&'a str> {
         for (booking, until_ms) in window::bookings(self.ledger.view) {
             self.book(booking, JobId::default(), until_ms, &Claim::ONE_GPU);
         }
         self.swap();
+        self.is_early = true;
         self.send_home();
-        let waiting = self.waiting;
-        let concerned = move |id| waiting.is_none_or(|waiting| waiting.concerns(id));
-        let mut order = Order::new(self.ledger.view, &self.ledger.remaining, concerned);
+        let blocked = self.honor_guarantees(is_behind);
+        self.is_early = false;
+        blocked
+    }
+
+    fn walk_rest(&mut self, mut step: impl FnMut(&mut Self, &'a Job) -> bool) -> bool {
+        let mut order = self.order();
         while let Some(job) = order.next(&self.ledger.queues) {
             if !step(self, job) {
                 return false;
@@ -223,9 +259,37 @@ impl<'a> Cycle<'a> {
         true
     }
 
+    /// The queued gangs that this cycle looks at.
+    fn order(&self) -> Order<'a> {
+        let waiting = self.waiting;
+        let concerned = move |id| waiting.is_none_or(|waiting| waiting.concerns(id));
+        Order::new(self.ledger.view, &self.ledger.remaining, concerned)
+    }
+
     /// Tries the gangs of the queue before the first one for which `until` says yes, without keeping decisions.
     pub(crate) fn gangs_before(&mut self, until: impl Fn(&Remaining<'_>, &Job) -> bool) {
-        self.walk(|cycle, job| {
+        self.begin(&|_, _| false);
+        self.rest_before(&until);
+    }
+
+    /// Decides on a job that is not submitted. `is_behind` selects the gangs that it would go before.
+    pub(crate) fn consider_new(&mut self, spec: &JobSpec, is_behind: &Selector<'_>) -> Verdict {
+        let is_first = !self.begin(is_behind).contains(spec.queue.as_str());
+        let candidate = self.trial.draft.new_candidate(spec);
+        if is_first && !spec.resources.is_cpu_only() && self.may_honor_guarantees() {
+            self.is_early = true;
+            let verdict = self.by_guarantee(&candidate);
+            self.is_early = false;
+            if let Some(verdict) = verdict {
+                return verdict;
+            }
+        }
+        self.rest_before(is_behind);
+        self.consider(&candidate)
+    }
+
+    fn rest_before(&mut self, until: &Selector<'_>) {
+        self.walk_rest(|cycle, job| {
             let before = !until(&cycle.ledger.remaining, job);
             if before {
                 let candidate = cycle.trial.draft.candidate(job);
@@ -235,72 +299,96 @@ impl<'a> Cycle<'a> {
         });
     }
 
-    /// The passes for one gang, the least disruptive first. What the first pass finds that finds something is done.
+    /// Decides whether a job starts now, and otherwise when.
     pub(crate) fn consider(&mut self, candidate: &Candidate<'_>) -> Verdict {
-        let (ledger, trial, ask) = (&self.ledger, &mut self.trial, &candidate.ask);
-        let least = ask.with(ask.least);
-        if ledger.view.is_unsure_of(candidate.id) {
-            return Verdict::wait(Why::MayStillRun);
-        }
-        if candidate.retry.is_some()
-            && let Some(why) = pause(ledger.view, candidate.id)
-        {
+        if let Some(why) = obstacle(self.ledger.view, candidate) {
             return Verdict::wait(why);
         }
-        if ask.claim.gpus == 0 {
+        if candidate.ask.claim.gpus == 0 {
             return self.without_gpus(candidate);
         }
-        if let Some(verdict) = self.at_home.remove(&candidate.id) {
+        if let Some(verdict) = self.early.remove(&candidate.id) {
             return verdict;
         }
+        self.on_open_models(candidate, |cycle, candidate| {
+            let placed = cycle.place(candidate);
+            placed.unwrap_or_else(|why| {
+                Verdict::Wait(Wait { start: cycle.plan_start(candidate, &why), why })
+            })
+        })
+    }
+
+    /// Runs `step` for the gang without the GPU models that limits keep from it.
+    fn on_open_models<T>(
+        &mut self,
+        candidate: &Candidate<'_>,
+        step: impl FnOnce(&mut Self, &Candidate<'_>) -> T,
+    ) -> T {
+        let (queues, spec, gpus) =
+            (&self.ledger.queues, candidate.spec, candidate.ask.least_gpus());
+        let guaranteed = self.is_early.then(|| queues.on_guaranteed_model(spec, gpus)).flatten();
+        if let Some(spec) = guaranteed.or_else(|| queues.without_full_models(spec, gpus)) {
+            let ask = self.trial.draft.ask(&spec, candidate.ask.waits);
+            // If the other models can never hold the gang, it waits for the limit.
+            if reason::never(&mut self.trial.draft, &ask).is_none() {
+                return step(self, &Candidate { spec: &spec, ask, ..*candidate });
+            }
+        }
+        step(self, candidate)
+    }
+
+    /// The passes for one gang, the least disruptive first. The first pass that finds something decides. An error means
+    /// that nothing was given to the gang or kept for it.
+    fn place(&mut self, candidate: &Candidate<'_>) -> Result<Verdict, Why> {
+        let (ledger, trial, ask) = (&self.ledger, &mut self.trial, &candidate.ask);
+        let least = ask.with(ask.least);
         if ledger.view.has_cells()
             && let Some(found) = cells::place(ledger, trial, &mut self.cells, candidate)
         {
-            return self.commit(candidate, found);
+            return Ok(self.commit(candidate, found));
         }
         if let Some(why) = ledger.queues.refuse(candidate.spec, least.gpus()) {
-            let (spec, gpus) = (candidate.spec, least.gpus());
-            let at_limit = ledger.queues.over_user_limit(spec, gpus).is_none()
-                && ledger.queues.over_limit(spec, gpus).is_some();
-            let found = if at_limit { self.reclaim(candidate) } else { None };
-            return found.unwrap_or_else(|| Verdict::wait(why));
+            let at_limit = matches!(why, Why::OverLimit { .. });
+            return at_limit.then(|| self.reclaim(candidate, &why)).flatten().ok_or(why);
         }
         if let Some(why) = cells::stay(ledger, &trial.draft, &mut self.cells, candidate) {
-            return Verdict::wait(why);
+            return Ok(Verdict::wait(why));
         }
         let known = self.stuck.get(ask).cloned();
         let new = known.is_none();
         if let Some(found) = self.at_once(candidate, new) {
-            return self.commit(candidate, found);
+            return Ok(self.commit(candidate, found));
         }
         let (ledger, trial) = (&self.ledger, &mut self.trial);
         if new && let Some((why, on)) = earmark::earmark(&mut trial.draft, &least) {
+            let now_ms = self.ledger.view.now_ms();
             self.kept_for.insert(candidate.id, on.clone());
-            self.give(Given::kept(candidate, on, self.ledger.view.now_ms()));
-            return Verdict::wait(why);
+            self.give(Given::kept(candidate, on, now_ms));
+            self.ledger.queues.reserve(candidate.id, candidate.spec, least.gpus(), now_ms);
+            return Ok(Verdict::wait(why));
         }
         let moves = &mut self.consolidations;
         if new && let Some(found) = consolidate::consolidate(ledger, trial, moves, candidate) {
-            return self.commit(candidate, found);
-        }
-        if let Some(verdict) = self.reclaim(candidate) {
-            return verdict;
+            return Ok(self.commit(candidate, found));
         }
         let why = known.unwrap_or_else(|| reason::why_not(&mut self.trial.draft, ask));
+        if let Some(verdict) = self.reclaim(candidate, &why) {
+            return Ok(verdict);
+        }
         if new {
             self.stuck.insert(*ask, why.clone());
         }
-        Verdict::Wait(Wait { why, start: self.plan_start(candidate) })
+        Err(why)
     }
 
     /// The passes that need no other gang to leave or to move. Each is tried beside all bookings, then beside those that begin only after
     /// the gang has ended. `new`: the ask is not known to be stuck beside all bookings.
     fn at_once(&mut self, candidate: &Candidate<'_>, new: bool) -> Option<Proposal<'a>> {
         let sized = self.sized(candidate, Pool::Evicted);
-        let (ledger, trial) = (&self.ledger, &mut self.trial);
-        if new && let Some(found) = elsewhere::elsewhere(&mut trial.draft, candidate, &sized) {
+        if new && let Some(found) = self.elsewhere(candidate, &sized) {
             return Some(found.into());
         }
+        let (ledger, trial) = (&self.ledger, &mut self.trial);
         if new && let Some(found) = allocate::allocate(&mut trial.draft, &sized) {
             return Some(found.into());
         }
@@ -341,42 +429,106 @@ impl<'a> Cycle<'a> {
         }
     }
 
-    fn reclaim(&mut self, candidate: &Candidate<'_>) -> Option<Verdict> {
-        let (ledger, trial) = (&self.ledger, &mut self.trial);
-        match reclaim::reclaim(ledger, trial, &mut self.reclaim, candidate)? {
-            Found::Place(placement) => Some(self.commit(candidate, placement.into())),
-            Found::QueueWaits => {
-                let least_gpus = candidate.ask.with(candidate.ask.least).gpus();
-                self.ledger.queues.give(candidate.spec, least_gpus);
-                self.kept_for.insert(candidate.id, Vec::new());
-                None
+    /// Tries a gang without the nodes that it should avoid.
+    fn elsewhere(&mut self, candidate: &Candidate<'_>, ask: &Ask) -> Option<Placement> {
+        let (view, draft) = (self.ledger.view, &mut self.trial.draft);
+        let promised = self.promised.get_or_insert_with(|| {
+            let mut promised: Vec<_> =
+                window::promised(view).filter(|_| view.has(Feature::LeasePreemption)).collect();
+            promised.sort_unstable();
+            promised
+        });
+        let until_ms = End::of_new(candidate.spec, view.now_ms() + COMMIT_MS).unwrap_or(NEVER);
+        let mut leased = &promised[..promised.partition_point(|(take_ms, _)| *take_ms < until_ms)];
+        if !leased.is_empty() {
+            draft.count(&ask.claim, Pool::Soon);
+            if !fit::fits(draft, ask, draft.counted(&ask.claim, Pool::Soon)) {
+                leased = &[];
             }
         }
+        self.avoided += leased.len();
+        elsewhere::elsewhere(draft, candidate, ask, leased)
     }
 
-    /// Plans the start of a gang that has to wait, if it is one of the first, and keeps GPUs for it.
-    fn plan_start(&mut self, candidate: &Candidate<'_>) -> Start {
-        if !backfill::is_first(&self.ledger, candidate) {
+    /// Tries to preempt other gangs for a gang that waits for the reason `why`.
+    fn reclaim(&mut self, candidate: &Candidate<'_>, why: &Why) -> Option<Verdict> {
+        let (ledger, trial) = (&self.ledger, &mut self.trial);
+        Some(match reclaim::reclaim(ledger, trial, &mut self.reclaim, candidate)? {
+            Found::Place(placement) => self.commit(candidate, placement.into()),
+            Found::QueueWaits => {
+                self.ledger.queues.give(candidate.spec, candidate.ask.least_gpus());
+                self.kept_for.insert(candidate.id, Vec::new());
+                Verdict::wait(why.clone())
+            }
+            Found::Later(mut booking) => {
+                let why = booking.after.take().map_or(why.clone(), Why::AwaitsMinimumRun);
+                let start = backfill::said(ledger, &booking).map_or(Start::Kept, Start::By);
+                let until_ms = End::of_new(candidate.spec, booking.start_ms).unwrap_or(NEVER);
+                trial.update_timeline(ledger);
+                self.keep(candidate, Planned { start, booking: Some((booking, until_ms)) }, true);
+                Verdict::Wait(Wait { why, start })
+            }
+        })
+    }
+
+    /// Plans the start of a gang that waits for the reason `why`, if it is one of the first, and keeps GPUs for it.
+    fn plan_start(&mut self, candidate: &Candidate<'_>, why: &Why) -> Start {
+        let (ledger, spec, gpus) = (&self.ledger, candidate.spec, candidate.ask.least_gpus());
+        // A user who is at the limit gets one reservation, so that the user's other jobs do not use up those of the queue.
+        let is_users = matches!(why, Why::OverUserLimit { .. } | Why::LimitReserved(_))
+            && ledger.queues.waits_for_user(spec, gpus);
+        if !backfill::is_first(ledger, candidate)
+            || (is_users && ledger.queues.user_has_reservation(spec))
+            || ledger.queues.can_never_allow(spec, gpus)
+        {
             return Start::Unknown;
         }
-        let opens_ms = cells::opens_ms(&self.trial.draft, &mut self.cells, candidate);
-        let among = self.cells.kept_for(candidate.id);
-        let planned =
-            backfill::plan_start(&self.ledger, &mut self.trial, candidate, opens_ms, among);
-        let Some(Planned { start, booking }) = planned else { return Start::Unknown };
-        let (queue, bookings) = (&candidate.spec.queue, &mut self.ledger.bookings);
-        let of_queue = &mut bookings.of_queue[backfill::kind(&candidate.ask)];
-        *of_queue.entry(queue.clone()).or_default() += 1;
+        let from_ms = ledger.queues.allowed_from_ms(spec, gpus);
+        let planned = if from_ms < UNKNOWN {
+            let opens_ms = cells::opens_ms(&self.trial.draft, &mut self.cells, candidate);
+            let among = self.cells.kept_for(candidate.id);
+            backfill::plan_start(ledger, &mut self.trial, candidate, (from_ms, opens_ms), among)
+        } else {
+            // No nodes are booked, because the jobs that return GPUs to the limit also leave their nodes.
+            let is_kept = ledger.view.has(Feature::LimitReservations)
+                && (is_users || !ledger.bookings.without_start.contains(&spec.queue))
+                && reason::never(&mut self.trial.draft, &candidate.ask).is_none();
+            is_kept.then_some(Planned { start: Start::Kept, booking: None })
+        };
+        let Some(planned) = planned else { return Start::Unknown };
+        let start = planned.start;
+        self.keep(candidate, planned, !is_users);
+        start
+    }
+
+    /// Writes down the backfill reservation of a gang. `counts`: it is one of the few that its queue gets.
+    fn keep(
+        &mut self,
+        candidate: &Candidate<'_>,
+        Planned { start, booking }: Planned,
+        counts: bool,
+    ) {
+        let (queue, Ledger { bookings, queues, .. }) = (&candidate.spec.queue, &mut self.ledger);
+        let start_ms = match (&booking, start) {
+            (Some((booking, _)), _) => booking.start_ms,
+            (None, Start::By(start)) => start.by_ms,
+            (None, _) => UNKNOWN,
+        };
+        queues.reserve(candidate.id, candidate.spec, candidate.ask.least_gpus(), start_ms);
+        if counts {
+            queues.serve(queue);
+            *bookings.of_queue[backfill::kind(&candidate.ask)].entry(queue.clone()).or_default() +=
+                1;
+            if start == Start::Kept {
+                bookings.without_start.insert(queue.clone());
+            }
+        }
         let on = booking.as_ref().map(|(booking, _)| booking.on.clone());
         self.kept_for.insert(candidate.id, on.unwrap_or_default());
         if let Some((booking, until_ms)) = booking {
             bookings.planned += 1;
-            if start == Start::Kept {
-                bookings.without_start.insert(queue.clone());
-            }
             self.book(booking, candidate.id, until_ms, &candidate.ask.claim.whole());
         }
-        start
     }
 
     /// Writes down what a pass found for a gang, and everything that follows from it. The gang is on the draft already.
@@ -410,12 +562,19 @@ impl<'a> Cycle<'a> {
             }
         }
         let starts = placement.victims.is_empty();
-        // Spare nodes lie near the gang, and it stays where its queue is guaranteed a shape.
-        if starts && !at_home && candidate.spec.shape.spares == 0 && candidate.retry.is_none() {
+        // Spare nodes lie near the gang, and it stays where its queue is guaranteed a shape. A shift to another GPU model
+        // would change what counts toward its queue's quotas.
+        if starts
+            && !at_home
+            && !self.is_early
+            && !self.ledger.queues.counts_models(candidate.spec)
+            && candidate.spec.shape.spares == 0
+            && candidate.retry.is_none()
+        {
             self.starts.note(&candidate.ask, &placement, self.ledger.given.len());
         }
         self.give(Given::of(candidate, &placement, now_ms + placement.notice_ms));
-        self.ledger.queues.give(candidate.spec, placement.gpus());
+        self.ledger.queues.give_places(candidate.spec, &placement);
         let mut spares = Vec::new();
         if candidate.spec.shape.spares > 0 {
             let on = placement.on.iter().map(|grant| (grant.pos, grant.workers)).collect();
@@ -469,48 +628,6 @@ impl<'a> Cycle<'a> {
     fn charge(&mut self, pos: NodePos) {
         let Trial { draft, timeline, .. } = &mut self.trial;
         timeline.charged.update(draft, &timeline.periods, pos, NEVER);
-    }
-
-    /// Gives every gang that fits into the cells of its queue its place there, before any other gang is placed.
-    fn send_home(&mut self) {
-        if !self.ledger.view.has_cells() {
-            return;
-        }
-        let given = self.ledger.given.iter().flat_map(|given| given.reach(&self.trial.draft));
-        self.cells.close(given.collect::<Vec<NodePos>>());
-        let mut order = Order::new(self.ledger.view, &self.ledger.remaining, |_| true);
-        while let Some(job) = order.next(&self.ledger.queues) {
-            let view = self.ledger.view;
-            if view.is_unsure_of(job.id) || job.pauses_until_ms(view.now_ms()).is_some() {
-                continue;
-            }
-            let (ledger, trial, cells) = (&self.ledger, &mut self.trial, &mut self.cells);
-            let candidate = trial.draft.candidate(job);
-            match cells::place(ledger, trial, cells, &candidate) {
-                Some(found) => {
-                    let verdict = self.commit(&candidate, found);
-                    self.at_home.insert(job.id, verdict);
-                    self.sent_home.push(job.id);
-                }
-                None => cells::keep(ledger, &trial.draft, cells, &candidate),
-            }
-        }
-    }
-
-    /// Writes the decisions on gangs that stand in the cells of their queues. They come before those on other gangs, because other
-    /// decisions count them towards the limits of queues.
-    fn write_at_home(&mut self) -> BTreeSet<JobId> {
-        let mut written = BTreeSet::new();
-        for id in std::mem::take(&mut self.sent_home) {
-            if self.is_full() {
-                break;
-            }
-            if let Some(verdict) = self.at_home.remove(&id) {
-                self.decide(self.ledger.view.jobs().get(id).expect("it waits"), verdict);
-                written.insert(id);
-            }
-        }
-        written
     }
 
     /// Looks for other nodes for gangs that lost some, the oldest job first.
@@ -646,12 +763,15 @@ impl<'a> Cycle<'a> {
     }
 }
 
-/// Why a job that has failed does not start again yet.
-fn pause(view: &Cluster, id: JobId) -> Option<Why> {
-    if planted(Bug::RetryAtOnce) {
+/// Why a job may not start, whatever is free.
+fn obstacle(view: &Cluster, candidate: &Candidate<'_>) -> Option<Why> {
+    if view.is_unsure_of(candidate.id) {
+        return Some(Why::MayStillRun);
+    }
+    if candidate.retry.is_none() || planted(Bug::RetryAtOnce) {
         return None;
     }
-    let job = view.jobs().get(id)?;
+    let job = view.jobs().get(candidate.id)?;
     let until_ms = job.pauses_until_ms(view.now_ms())?;
     Some(Why::Failed { times: job.failures, until_ms })
 }

@@ -12,6 +12,8 @@ use crate::{
 
 /// When a gang without a time limit ends.
 pub(crate) const NEVER: u64 = u64::MAX;
+/// The time until a plan is carried out. A gang that runs until a booking begins must have ended even so.
+pub(crate) const COMMIT_MS: u64 = 30_000;
 
 /// GPUs of one node, and for how many workers they are. None, where a node is kept but not used.
 #[derive(Clone, Copy, Debug)]
@@ -34,11 +36,6 @@ pub(crate) struct Placement {
 }
 
 impl Placement {
-    /// GPUs of all places.
-    pub(crate) fn gpus(&self) -> u64 {
-        self.places.iter().map(|place| u64::from(place.gpus.count())).sum()
-    }
-
     pub(crate) fn nodes(&self) -> impl Iterator<Item = NodePos> + Clone {
         self.on.iter().map(|grant| grant.pos)
     }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rowen_state::{AllocationId, Cluster, JobId, Owner, QueueId};
+use rowen_state::{AllocationId, Cluster, JobId, Owner};
 
 use crate::{grant::Given, queues::Queues, remaining::Remaining, timeline::periods::Booking};
 
@@ -15,6 +15,8 @@ pub(crate) struct Ledger<'a> {
     pub(crate) given: Vec<Given>,
     pub(crate) evicted: EvictedGangs,
     pub(crate) bookings: Bookings,
+    /// The cycle only finds the nodes that a sale must leave alone, so every queue's first waiting gang is booked.
+    pub(crate) is_for_sales: bool,
 }
 
 impl<'a> Ledger<'a> {
@@ -26,6 +28,7 @@ impl<'a> Ledger<'a> {
             given: Vec::new(),
             evicted: EvictedGangs::default(),
             bookings: Bookings::default(),
+            is_for_sales: false,
         }
     }
 }
@@ -34,8 +37,8 @@ impl<'a> Ledger<'a> {
 #[derive(Default)]
 pub(crate) struct EvictedGangs {
     gangs: BTreeSet<AllocationId>,
-    /// GPUs that each queue gives up by it.
-    pub(crate) given_up: BTreeMap<QueueId, u64>,
+    /// Those that are preempted, so that their queues get the GPUs back.
+    pub(crate) preempted: Vec<AllocationId>,
 }
 
 impl EvictedGangs {
@@ -59,9 +62,7 @@ impl EvictedGangs {
         let Owner::Gang { job, .. } = allocation.owner else { return None };
         let job = view.jobs().get(job)?;
         if self.gangs.insert(id) {
-            for queue in view.queue_line(&job.spec.queue) {
-                *self.given_up.entry(queue.id).or_default() += view.gpus_of_allocation(id);
-            }
+            self.preempted.push(id);
         }
         Some(job.id)
     }

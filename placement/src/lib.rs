@@ -20,14 +20,15 @@
 //! | [`answers`] | what people ask: why a job waits, what would happen if |
 //!
 //! # Which gang waits for which
+//! docs/scheduling.md states the rules that users rely on. The passes implement them as follows:
 //! - A gang that fits into a shape which its queue is guaranteed stands there, before any other gang is placed. Guests leave
-//!   ([`passes::cells`]).
+//!   ([`passes::cells`]). Next come the first gangs of each queue that a guarantee covers.
 //! - Nodes of reservations are booked first. A gang starts there only if its time limit ends before the reservation begins
 //!   ([`passes::window`]).
 //! - A gang that fits nowhere now does not stop later gangs. But the first ones of each queue are *booked*: time limits tell from when
 //!   their GPUs are free at the latest, and later gangs get these only if their own limits end before ([`passes::backfill`]). Where limits do
-//!   not tell, the first gang of a queue keeps what comes free once it has waited ten minutes, and only gangs with a limit may use it
-//!   meanwhile.
+//!   not tell, the first gang of a queue keeps what comes free, and only gangs with a limit may use it meanwhile. The limits of
+//!   queues are reserved in the same way.
 //! - Where a queue lets short jobs go first and evict longer ones, no start is planned for its gangs. Each takes what it needs when its turn
 //!   comes ([`passes::reclaim`]).
 //! - GPUs that come free anyway are counted before anything is evicted. A gang holds them, and waits for them no longer than for the

@@ -1,29 +1,42 @@
-//! Queues within one planning cycle: whose turn it is, and what each may still have.
-//!
-//! Without queues all jobs stand in one order, by priority and age. Otherwise a queue below its guarantee goes first, then the one
-//! that has had least GPU time for its weight. Nested queues are compared level by level. Within a queue priority decides, then which
-//! user has had least of the queue lately, then age. In a queue where short jobs go first, the remaining GPU time decides after
-//! the priority.
+//! Queues within one planning cycle: their usage, and what their guarantees and limits still allow.
 
-use std::{cell::OnceCell, cmp::Reverse, collections::BTreeMap};
+mod limits;
+pub(crate) mod order;
+
+use std::{
+    cell::OnceCell,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use rowen_planted::{Bug, planted};
-use rowen_state::{Cluster, Job, JobId, JobSpec, ModelGpus, Queue, QueueId, Why, of_model};
+use rowen_state::{
+    Cluster, End, Feature, GivenBack, JobSpec, ModelGpus, Owner, Queue, QueueId, WHOLE_MILLI, Why,
+    of_model,
+};
+use rowen_topology::ModelId;
 
-use crate::remaining::Remaining;
+use self::limits::{Reservations, Use};
+use crate::grant::{NEVER, Placement};
 
-/// A GPU that a queue gets in this cycle counts as if the queue had had it for an hour.
+/// For fair share, a resource that a queue gets in this cycle counts as if the queue had used it for an hour.
 const GIVEN_MS: u128 = 3_600_000;
 
-/// What queues have, with what the cycle has given them.
+/// The usage of all queues, including what the cycle has given them.
 #[derive(Clone)]
 pub(crate) struct Queues<'a> {
     view: &'a Cluster,
-    /// GPUs given to each queue or to one below it.
-    given: BTreeMap<QueueId, u64>,
+    /// GPUs given to each queue or to a queue below it. Those of an unknown model have an empty name.
+    given: BTreeMap<QueueId, ModelGpus>,
     /// The same for each user of the queue.
     given_to_user: BTreeMap<(QueueId, String), u64>,
     given_to_all: u64,
+    /// Cores and memory that the state has not charged yet, in GPU-milliseconds: for the queue, and for each user.
+    host_ms: BTreeMap<QueueId, (u128, BTreeMap<String, u128>)>,
+    /// Queues whose first waiting job has its backfill reservation.
+    served: BTreeSet<String>,
+    /// Counts the changes that can affect the scheduling order.
+    changes: u64,
+    reservations: Reservations,
     /// GPUs that are free or that fillers have.
     open: OnceCell<u64>,
 }
@@ -35,17 +48,74 @@ impl<'a> Queues<'a> {
             given: BTreeMap::new(),
             given_to_user: BTreeMap::new(),
             given_to_all: 0,
+            host_ms: BTreeMap::new(),
+            served: BTreeSet::new(),
+            changes: 0,
+            reservations: Reservations::default(),
             open: OnceCell::new(),
         }
     }
 
-    /// A gang of its queue and its user gets GPUs.
+    /// Charges GPUs of an unknown model to a job's queues and user.
     pub(crate) fn give(&mut self, spec: &JobSpec, gpus: u64) {
-        self.given_to_all += gpus;
-        for queue in self.view.queue_line(&spec.queue) {
-            *self.given.entry(queue.id).or_default() += gpus;
-            *self.given_to_user.entry((queue.id, spec.user.clone())).or_default() += gpus;
+        self.charge(spec, [(String::new(), gpus)].into(), self.view.now_ms());
+    }
+
+    /// Charges a placement to a job's queues and user.
+    pub(crate) fn give_places(&mut self, spec: &JobSpec, placement: &Placement) {
+        if self.view.queues().is_empty() {
+            return;
         }
+        let milli = spec.resources.extra_share_milli() * placement.places.len() as u64;
+        self.charge_host(spec, milli, GIVEN_MS);
+        let from_ms = self.view.now_ms() + placement.notice_ms;
+        self.charge(spec, self.view.gpus_of(&placement.places), from_ms);
+    }
+
+    fn charge(&mut self, spec: &JobSpec, gpus: ModelGpus, from_ms: u64) {
+        let count = of_model(&gpus, "");
+        self.given_to_all += count;
+        self.changes += 1;
+        for queue in self.view.queue_line(&spec.queue) {
+            let given = self.given.entry(queue.id).or_default();
+            gpus.iter().for_each(|(model, gpus)| *given.entry(model.clone()).or_default() += gpus);
+            *self.given_to_user.entry((queue.id, spec.user.clone())).or_default() += count;
+        }
+        if self.has_limits() {
+            let until_ms = End::of_new(spec, from_ms).unwrap_or(NEVER);
+            self.reservations.start(Use::of(self.view, spec, gpus, until_ms));
+        }
+    }
+
+    /// Charges running CPU jobs for their time so far. The state charges them only when they end.
+    pub(crate) fn charge_running_cpu_jobs(&mut self) {
+        let view = self.view;
+        if view.queues().is_empty() || !view.has_cpu_tasks() {
+            return;
+        }
+        for one in view.allocations().values().filter(|one| one.resources.is_cpu_only()) {
+            let Owner::Gang { job, .. } = one.owner else { continue };
+            let Some(job) = view.jobs().get(job) else { continue };
+            let milli = one.resources.extra_share_milli() * one.tasks.len() as u64;
+            self.charge_host(&job.spec, milli, (view.now_ms() - one.bound_ms).into());
+        }
+    }
+
+    fn charge_host(&mut self, spec: &JobSpec, milli: u64, for_ms: u128) {
+        let gpu_ms = u128::from(milli) * for_ms / u128::from(WHOLE_MILLI);
+        if gpu_ms == 0 {
+            return;
+        }
+        for queue in self.view.queue_line(&spec.queue) {
+            let (all, users) = self.host_ms.entry(queue.id).or_default();
+            *all += gpu_ms;
+            *users.entry(spec.user.clone()).or_default() += gpu_ms;
+        }
+    }
+
+    /// Records that the first waiting job of a queue has its backfill reservation.
+    pub(crate) fn serve(&mut self, queue: &str) {
+        self.changes += u64::from(self.served.insert(queue.to_owned()));
     }
 
     fn given_to(&self, queue: &Queue, user: &str) -> u64 {
@@ -55,22 +125,28 @@ impl<'a> Queues<'a> {
         self.given_to_user.get(&(queue.id, user.to_owned())).copied().unwrap_or(0)
     }
 
-    /// The limit of its user that a gang with so many GPUs would pass, if any.
-    pub(crate) fn over_user_limit(&self, spec: &JobSpec, gpus: u64) -> Option<Why> {
-        self.view.queue_line(&spec.queue).into_iter().find_map(|queue| {
-            let more_gpus = self.given_to(queue, &spec.user) + gpus;
-            let limit_gpus = queue.user_limit_passed(&spec.user, more_gpus)?;
-            Some(Why::OverUserLimit { queue: queue.id, limit_gpus, more_gpus: gpus })
-        })
+    /// GPUs of a model that the cycle has given to a queue. An empty name stands for all models.
+    fn given(&self, queue: &Queue, model: &str) -> u64 {
+        self.given.get(&queue.id).map_or(0, |gpus| limits::counted(gpus, model))
     }
 
-    fn given(&self, queue: &Queue) -> u64 {
-        self.given.get(&queue.id).copied().unwrap_or(0)
-    }
-
-    /// GPUs that a queue has, with what the cycle has given it.
+    /// GPUs that a queue has, including those that the cycle has given it.
     pub(crate) fn used(&self, queue: &Queue) -> u64 {
-        queue.used_of("") + self.given(queue)
+        self.used_of(queue, "")
+    }
+
+    fn used_of(&self, queue: &Queue, model: &str) -> u64 {
+        queue.used_of(model) + self.given(queue, model)
+    }
+
+    /// Whether any queue uses less than one of its guarantees.
+    pub(crate) fn any_is_owed(&self) -> bool {
+        self.view.queues().values().any(|queue| {
+            queue
+                .spec
+                .quotas()
+                .any(|(model, quota)| self.used_of(queue, model) < quota.guarantee_gpus)
+        })
     }
 
     /// Whether a queue, other than the job's and those above it, has less than its guarantee.
@@ -81,229 +157,158 @@ impl<'a> Queues<'a> {
         others.any(|queue| self.used(queue) < queue.spec.quota.guarantee_gpus)
     }
 
-    /// Why the queue of a job may not have so many more GPUs. `None`: it may.
-    pub(crate) fn refuse(&self, spec: &JobSpec, gpus: u64) -> Option<Why> {
-        let line = self.view.queue_line(&spec.queue);
-        let own = line.first()?;
-        let borrows = self.used(own) + gpus > own.spec.quota.guarantee_gpus;
-        let lends = || if borrows { self.not_lent(&line, gpus) } else { None };
-        self.over_limit(spec, gpus).or_else(lends)
+    /// The guarantees that cover `gpus` more for a job. Each is the innermost such queue, and the GPU model to which the
+    /// job must keep in order to claim it.
+    pub(crate) fn guarantees(&self, spec: &JobSpec, gpus: u64) -> Vec<(QueueId, Option<ModelId>)> {
+        let mut line = self.view.queue_line(&spec.queue);
+        if planted(Bug::GuaranteeIgnored) {
+            return Vec::new();
+        }
+        let is_nested = self.view.has(Feature::NestedGuarantees);
+        line.truncate(if is_nested { usize::MAX } else { 1 });
+        let claimant = |model: &str| {
+            let covers = |queue: &&&Queue| {
+                queue.covers([model].into_iter(), |of| self.used_of(queue, of) + gpus)
+            };
+            line.iter().find(covers).map(|queue| queue.id)
+        };
+        let any = claimant("");
+        let models = line.iter().flat_map(|queue| queue.spec.by_model.keys());
+        let models: BTreeSet<&String> =
+            models.filter(|model| is_nested && accepts(spec, model)).collect();
+        let of_models = models.into_iter().filter_map(|model| {
+            let queue = claimant(model).filter(|queue| Some(*queue) != any)?;
+            Some((queue, Some(self.view.index().model_id(model)?)))
+        });
+        any.map(|queue| (queue, None)).into_iter().chain(of_models).collect()
     }
 
-    /// The limit that so many more GPUs would pass. A job that accepts any model counts for the limits of all models.
+    /// Why a job may not have `gpus` more now. `None`: it may.
+    pub(crate) fn refuse(&self, spec: &JobSpec, gpus: u64) -> Option<Why> {
+        if self.view.queues().is_empty() {
+            return None;
+        }
+        let lends = || {
+            let (kept, most, queue) = self.not_lent(spec, gpus)?;
+            (self.open() < gpus + kept).then_some(Why::NotLent { queue, gpus: most })
+        };
+        let reserved = || self.reserved_for(spec, gpus).map(Why::LimitReserved);
+        self.over_limit(spec, gpus).or_else(lends).or_else(reserved)
+    }
+
+    /// The limit that `gpus` more would exceed.
     pub(crate) fn over_limit(&self, spec: &JobSpec, gpus: u64) -> Option<Why> {
         if let Some(why) = self.over_user_limit(spec, gpus) {
             return Some(why);
         }
-        let (queue, model, limit_gpus) = self.passed(spec, gpus, &BTreeMap::new())?;
+        let (queue, model, limit_gpus) = self.passed(spec, gpus, &GivenBack::new())?;
         let gpu_model = (!model.is_empty()).then(|| model.to_owned());
         Some(Why::OverLimit { queue: queue.id, gpu_model, limit_gpus, more_gpus: gpus })
     }
 
-    /// The innermost queue whose limit so many more GPUs would pass after queues get some `back`. With the GPU model of the limit,
-    /// which is empty for a limit on all models, and the limit itself.
+    /// The limit for the job's user that `gpus` more would exceed.
+    pub(crate) fn over_user_limit(&self, spec: &JobSpec, gpus: u64) -> Option<Why> {
+        self.view.queue_line(&spec.queue).into_iter().find_map(|queue| {
+            let more_gpus = self.given_to(queue, &spec.user) + gpus;
+            let limit_gpus = queue.user_limit_passed(&spec.user, more_gpus)?;
+            Some(Why::OverUserLimit { queue: queue.id, limit_gpus, more_gpus: gpus })
+        })
+    }
+
+    /// The innermost queue whose limit `gpus` more would exceed after the queues get some `back`, with the limit's GPU
+    /// model and size. The limits of all models that the job accepts apply.
     pub(crate) fn passed(
         &self,
         spec: &JobSpec,
         gpus: u64,
-        back: &BTreeMap<QueueId, ModelGpus>,
+        back: &GivenBack,
     ) -> Option<(&'a Queue, &'a str, u64)> {
         if planted(Bug::LimitIgnored) {
             return None;
         }
-        let wanted = spec.resources.gpu_model.as_deref();
         self.view.queue_line(&spec.queue).into_iter().find_map(|queue| {
             queue.spec.quotas().find_map(|(model, quota)| {
-                let counts = model.is_empty() || wanted.is_none_or(|wanted| wanted == model);
-                let used = queue.used_of(model) + self.given(queue);
                 let back = back.get(&queue.id).map_or(0, |gpus| of_model(gpus, model));
-                let limit = quota.limit_gpus.filter(|limit| used + gpus > *limit + back)?;
-                counts.then_some((queue, model, limit))
+                let limit = quota
+                    .limit_gpus
+                    .filter(|limit| self.used_of(queue, model) + gpus > *limit + back)?;
+                accepts(spec, model).then_some((queue, model, limit))
             })
         })
     }
 
-    /// The queue that keeps so much of its guarantee to itself that a gang cannot borrow enough. `None`: there is enough to borrow.
-    fn not_lent(&self, line: &[&Queue], gpus: u64) -> Option<Why> {
-        let kept = self.view.queues().values().filter_map(|queue| {
-            let guarantee = queue.spec.quota.guarantee_gpus;
-            let kept = guarantee.saturating_sub(queue.spec.lend_gpus?);
-            let unused = kept.saturating_sub(self.used(queue));
-            let other = line.iter().all(|own| own.id != queue.id);
-            (unused > 0 && other).then_some((unused, queue))
-        });
-        let kept: Vec<(u64, &Queue)> = kept.collect();
-        let sum: u64 = kept.iter().map(|(unused, _)| unused).sum();
-        let (most, queue) = kept.into_iter().max_by_key(|(unused, queue)| (*unused, queue.id))?;
-        let open = self.open().saturating_sub(self.given_to_all);
-        (open < gpus + sum).then_some(Why::NotLent { queue: queue.id, gpus: most })
-    }
-
-    fn open(&self) -> u64 {
-        *self.open.get_or_init(|| {
-            let sum = |gpus: &[u8]| gpus.iter().map(|gpus| u64::from(*gpus)).sum::<u64>();
-            self.view.rooms().columns().map(|run| sum(run.free) + sum(run.evictable)).sum()
+    /// The job without the GPU models whose limits keep it from starting. `None`: that is none of its models, or all.
+    pub(crate) fn without_full_models(&self, spec: &JobSpec, gpus: u64) -> Option<JobSpec> {
+        let limits_models =
+            |queue: &&Queue| queue.spec.by_model.values().any(|quota| quota.limit_gpus.is_some());
+        let line = self.view.queue_line(&spec.queue);
+        if spec.resources.gpu_model.is_some() || !line.iter().any(limits_models) {
+            return None;
+        }
+        let index = self.view.index();
+        let models = (0..index.model_count()).map(|id| index.model_name(ModelId(id)));
+        let (open, full): (Vec<&str>, Vec<&str>) = models
+            .filter(|model| !model.is_empty() && accepts(spec, model))
+            .partition(|model| self.model_has_room(spec, model, gpus));
+        (!open.is_empty() && !full.is_empty()).then(|| {
+            let mut spec = spec.clone();
+            spec.shape.nodes.gpu_models = open.into_iter().map(str::to_owned).collect();
+            spec
         })
     }
 
-    /// The queue with the lowest rank goes first.
-    fn rank(&self, lane: &Lane<'_>) -> Vec<(bool, u128)> {
-        let Some(own) = lane.line.last() else {
-            return vec![(true, u128::MAX)]; // its jobs were submitted before there were queues
-        };
-        let had = |Level { queue, spent_gpu_ms }: &Level<'_>| {
-            u128::from(*spent_gpu_ms) + u128::from(self.given(queue)) * GIVEN_MS
-        };
-        let level = |level: &Level<'_>| {
-            let Level { queue, .. } = level;
-            let share = had(level) / u128::from(queue.spec.weight);
-            let has_its_own = self.used(queue) >= queue.spec.quota.guarantee_gpus;
-            (has_its_own || planted(Bug::GuaranteeIgnored), share)
-        };
-        let mut rank: Vec<(bool, u128)> = lane.line.iter().map(level).collect();
-        if !lane.below.is_empty() {
-            // Jobs that were submitted to this queue itself count as one more queue below it, without a guarantee.
-            let others: u128 = lane.below.iter().map(had).sum();
-            rank.push((true, had(own).saturating_sub(others)));
-        }
-        rank
-    }
-}
-
-/// A queue of a line, and what it has had.
-struct Level<'a> {
-    queue: &'a Queue,
-    spent_gpu_ms: u64,
-}
-
-/// Queued jobs in the order in which they are tried.
-pub(crate) enum Order<'a> {
-    /// No queue is defined.
-    Plain(Box<dyn Iterator<Item = &'a Job> + 'a>),
-    Fair(Fair<'a>),
-}
-
-pub(crate) struct Fair<'a> {
-    lanes: Vec<Lane<'a>>,
-    /// The lane whose turn it is. That changes only when something is given.
-    turn: Option<(usize, u64)>,
-}
-
-struct Lane<'a> {
-    /// The outermost queue first.
-    line: Vec<Level<'a>>,
-    /// Queues right below the last of them.
-    below: Vec<Level<'a>>,
-    /// Users take turns. Where short jobs go first they do not, and all jobs are in one entry.
-    users: Vec<User<'a>>,
-}
-
-/// Waiting jobs of one user in a queue, and the GPU time that the user has had of the queue.
-struct User<'a> {
-    name: &'a str,
-    spent_gpu_ms: u64,
-    /// Last first.
-    jobs: Vec<&'a Job>,
-}
-
-impl<'a> Order<'a> {
-    pub(crate) fn new(
-        view: &'a Cluster,
-        remaining: &Remaining<'_>,
-        concerned: impl Fn(JobId) -> bool + 'a,
-    ) -> Self {
-        Order::of(view, remaining, view.queue_of(concerned))
+    /// Whether a job accepts several GPU models, and a quota of its queues depends on which one it gets.
+    pub(crate) fn counts_models(&self, spec: &JobSpec) -> bool {
+        spec.resources.gpu_model.is_none()
+            && self.view.queue_line(&spec.queue).iter().any(|queue| !queue.spec.by_model.is_empty())
     }
 
-    /// The order of `jobs`, which come by priority and age.
-    pub(crate) fn of(
-        view: &'a Cluster,
-        remaining: &Remaining<'_>,
-        jobs: impl Iterator<Item = &'a Job> + 'a,
-    ) -> Self {
-        if planted(Bug::PriorityIgnored) {
-            let mut jobs: Vec<&Job> = jobs.collect();
-            jobs.sort_by_key(|job| job.id);
-            return Order::Plain(Box::new(jobs.into_iter()));
-        }
-        if view.queues().is_empty() {
-            return Order::Plain(Box::new(jobs));
-        }
-        let mut by_queue: BTreeMap<&str, Vec<&Job>> = BTreeMap::new();
-        for job in jobs {
-            by_queue.entry(&job.spec.queue).or_default().push(job);
-        }
-        let lanes = by_queue.into_iter().map(|(name, mut jobs)| {
-            let shortest = remaining.count_in(name);
-            if shortest {
-                jobs.sort_by_cached_key(|job| {
-                    (Reverse(job.spec.priority), remaining.of(job.id, &job.spec))
-                });
-            }
-            let queue = view.queue_named(name);
-            let mut users: BTreeMap<&str, User<'a>> = BTreeMap::new();
-            for job in jobs.into_iter().rev() {
-                let name = if shortest { "" } else { job.spec.user.as_str() };
-                let new = || {
-                    let share = queue.map(|queue| queue.user(name).spent_at(view.now_ms()));
-                    User { name, spent_gpu_ms: share.unwrap_or(0), jobs: Vec::new() }
-                };
-                users.entry(name).or_insert_with(new).jobs.push(job);
-            }
-            let level =
-                |queue: &'a Queue| Level { queue, spent_gpu_ms: queue.spent_at(view.now_ms()) };
-            let line = view.queue_line(name).into_iter().rev().map(level).collect();
-            let below =
-                view.queues().values().filter(|queue| queue.spec.parent.as_deref() == Some(name));
-            Lane { line, below: below.map(level).collect(), users: users.into_values().collect() }
+    /// The job on the GPU model that it is guaranteed, if it may not borrow other GPUs because of `--lend`.
+    pub(crate) fn on_guaranteed_model(&self, spec: &JobSpec, gpus: u64) -> Option<JobSpec> {
+        self.not_lent(spec, gpus)?;
+        let is_refused =
+            matches!(self.refuse(spec, gpus)?, Why::NotLent { .. } | Why::LimitReserved(_));
+        let model = self.guarantees(spec, gpus).into_iter().find_map(|(_, model)| model);
+        model.filter(|_| is_refused).map(|model| {
+            let mut spec = spec.clone();
+            spec.resources.gpu_model = Some(self.view.index().model_name(model).to_owned());
+            spec
+        })
+    }
+
+    /// The idle GPUs that other queues do not lend to a job: their number, and the largest part with its queue. `None`:
+    /// there are none, or a guarantee covers the job.
+    fn not_lent(&self, spec: &JobSpec, gpus: u64) -> Option<(u64, u64, QueueId)> {
+        let line = self.view.queue_line(&spec.queue);
+        let kept = self.view.queues().values().filter_map(|queue| {
+            let kept = queue.spec.quota.guarantee_gpus.saturating_sub(queue.spec.lend_gpus?);
+            let unused = kept.saturating_sub(self.used(queue));
+            let other = line.iter().all(|own| own.id != queue.id);
+            (unused > 0 && other).then_some((unused, queue.id))
         });
-        Order::Fair(Fair { lanes: lanes.collect(), turn: None })
+        let kept: Vec<(u64, QueueId)> = kept.collect();
+        let (most, queue) = *kept.iter().max().filter(|_| !line.is_empty())?;
+        let is_covered = |(_, model): &(QueueId, Option<ModelId>)| {
+            model.is_none() || spec.resources.gpu_model.is_some()
+        };
+        let borrows = !self.guarantees(spec, gpus).iter().any(is_covered);
+        borrows.then(|| (kept.iter().map(|(unused, _)| unused).sum(), most, queue))
     }
 
-    pub(crate) fn next(&mut self, queues: &Queues<'_>) -> Option<&'a Job> {
-        match self {
-            Order::Plain(jobs) => jobs.next(),
-            Order::Fair(fair) => fair.next(queues),
-        }
+    /// GPUs that are free or that fillers have, without those that the cycle has given.
+    fn open(&self) -> u64 {
+        let open = self.open.get_or_init(|| {
+            let sum = |gpus: &[u8]| gpus.iter().map(|gpus| u64::from(*gpus)).sum::<u64>();
+            self.view.rooms().columns().map(|run| sum(run.free) + sum(run.evictable)).sum()
+        });
+        open.saturating_sub(self.given_to_all)
     }
 }
 
-impl<'a> Fair<'a> {
-    fn next(&mut self, queues: &Queues<'_>) -> Option<&'a Job> {
-        let same = |(at, given): &(usize, u64)| {
-            *given == queues.given_to_all && !self.lanes[*at].is_empty()
-        };
-        let at = match self.turn.filter(same) {
-            Some((at, _)) => at,
-            None => {
-                let waiting = (0..self.lanes.len()).filter(|at| !self.lanes[*at].is_empty());
-                waiting.min_by_key(|at| queues.rank(&self.lanes[*at]))?
-            }
-        };
-        self.turn = Some((at, queues.given_to_all));
-        self.lanes[at].next(queues)
-    }
-}
-
-impl<'a> Lane<'a> {
-    fn is_empty(&self) -> bool {
-        self.users.iter().all(|user| user.jobs.is_empty())
-    }
-
-    /// The job with the highest priority. Of several, the one whose user has had least of the queue lately.
-    fn next(&mut self, queues: &Queues<'_>) -> Option<&'a Job> {
-        if let [only] = &mut self.users[..] {
-            return only.jobs.pop();
-        }
-        let own = self.line.last().map(|level| level.queue);
-        let rank = |user: &User<'_>| {
-            let first = user.jobs.last()?;
-            let given = own.map_or(0, |queue| queues.given_to(queue, user.name));
-            let had = u128::from(user.spent_gpu_ms) + u128::from(given) * GIVEN_MS;
-            Some((Reverse(first.spec.priority), had, first.turn()))
-        };
-        let ranks = self.users.iter().enumerate().filter_map(|(at, user)| Some((rank(user)?, at)));
-        let (_, at) = ranks.min()?;
-        self.users[at].jobs.pop()
-    }
+/// Whether a job can run on a GPU model. An empty name stands for any model.
+fn accepts(spec: &JobSpec, model: &str) -> bool {
+    let listed = &spec.shape.nodes.gpu_models;
+    model.is_empty()
+        || (spec.resources.gpu_model.as_ref().is_none_or(|own| own == model)
+            && (listed.is_empty() || listed.iter().any(|own| own == model)))
 }

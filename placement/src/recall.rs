@@ -2,7 +2,7 @@
 //!
 //! Passes know nothing of leases. They are run on the cluster as it would be with the nodes back.
 
-use rowen_state::{Cluster, Decision, JobId, LeaseId};
+use rowen_state::{Cluster, Decision, Feature, JobId, LeaseId};
 
 use crate::{
     cycle::{Cycle, Verdict},
@@ -36,12 +36,19 @@ pub(crate) fn recall(view: &Cluster, decisions: &[Decision]) -> Option<Decision>
     }
     leases.sort_unstable();
     let leases: Vec<LeaseId> = leases.into_iter().map(|(_, id)| id).collect();
-    let (job, mut found) = first(view, &leases, |job| placed.binary_search(&job).is_err())?;
+    // A gang that the plan does not place at all may also preempt gangs, if the leases alone are not enough.
+    let holds = |id: JobId| {
+        decisions.iter().any(|one| matches!(one, Decision::Hold { job, .. } if *job == id))
+    };
+    let may_preempt = |id| view.has(Feature::NestedGuarantees) && !holds(id);
+    let (job, mut found) =
+        first(view, &leases, |job| placed.binary_search(&job).is_err(), may_preempt)?;
+    let preempts = evicts_gangs(view, &found.victims);
     // The fewest of the cheapest leases that will do are searched by halving.
     let (mut low, mut high) = (0, leases.len());
     while low < high {
         let middle = (low + high) / 2;
-        match first(view, &leases[..middle], |other| other == job) {
+        match first(view, &leases[..middle], |other| other == job, |_| preempts) {
             Some((_, fewer)) => (high, found) = (middle, fewer),
             None => low = middle + 1,
         }
@@ -49,11 +56,12 @@ pub(crate) fn recall(view: &Cluster, decisions: &[Decision]) -> Option<Decision>
     Some(Decision::Recall { job, places: found.places, victims: found.victims })
 }
 
-/// The first of the `wanted` gangs that gets leased nodes once these leases have ended, without harm to other gangs.
+/// The first of the `wanted` gangs that gets leased nodes once these leases have ended.
 fn first(
     view: &Cluster,
     leases: &[LeaseId],
     wanted: impl Fn(JobId) -> bool,
+    may_preempt: impl Fn(JobId) -> bool,
 ) -> Option<(JobId, Placement)> {
     let (then, mut found) = (view.with_returned(leases), None);
     Cycle::new(&then, None).walk(|cycle, job| {
@@ -61,7 +69,7 @@ fn first(
         if let Verdict::Placed(placed) = cycle.consider(&candidate)
             && wanted(job.id)
             && placed.before.is_empty()
-            && !evicts_gangs(&then, &placed.placement.victims)
+            && (!evicts_gangs(&then, &placed.placement.victims) || may_preempt(job.id))
             && view.admits_recall(job.id, &placed.placement.places, &placed.placement.victims)
         {
             found = Some((job.id, placed.placement));

@@ -70,8 +70,17 @@ impl<'a> Timeline<'a> {
         }
     }
 
-    /// When and where a gang can start at the latest, by time limits. `None`: these do not tell.
-    pub(crate) fn earliest(&mut self, draft: &mut Draft<'_>, ask: &Ask) -> Option<Booking> {
+    /// When and where a gang can start at the latest, by time limits, if it may not start before `from_ms`. `None`: the
+    /// time limits do not tell.
+    pub(crate) fn earliest(
+        &mut self,
+        draft: &mut Draft<'_>,
+        ask: &Ask,
+        from_ms: u64,
+    ) -> Option<Booking> {
+        if from_ms > 0 {
+            return self.first(draft, ask, from_ms);
+        }
         let at = (draft.moves().len(), self.periods.changes);
         if std::mem::replace(&mut self.unsaid_at, at) != at {
             self.unsaid.clear();
@@ -79,20 +88,22 @@ impl<'a> Timeline<'a> {
         if self.unsaid.contains(ask) {
             return None;
         }
-        let booking = self.first(draft, ask);
+        let booking = self.first(draft, ask, 0);
         if booking.is_none() {
             self.unsaid.insert(*ask);
         }
         booking
     }
 
-    fn first(&mut self, draft: &mut Draft<'_>, ask: &Ask) -> Option<Booking> {
-        if !self.periods.limited && !self.ends.get_or_init(|| self.view.rooms().count_ends() > 0) {
+    fn first(&mut self, draft: &mut Draft<'_>, ask: &Ask, from_ms: u64) -> Option<Booking> {
+        let has_ends =
+            self.periods.limited || *self.ends.get_or_init(|| self.view.rooms().count_ends() > 0);
+        if !has_ends && from_ms == 0 {
             return None;
         }
         self.catch_up(draft, &ask.claim);
         if !ask.is_formless() {
-            return self.first_formed(draft, ask);
+            return self.first_formed(draft, ask, from_ms);
         }
         let workers = ask.workers as usize;
         let ready = &self.ready[&ask.claim];
@@ -101,6 +112,7 @@ impl<'a> Timeline<'a> {
             let found = ready.first_ms(draft, domain, workers, first_ms, &mut self.scratch);
             first_ms = found.unwrap_or(first_ms);
         }
+        first_ms = first_ms.max(from_ms);
         // Other passes place a gang for which there is enough now, or once everything has left that leaves already.
         if first_ms == UNKNOWN || first_ms <= self.view.now_ms() {
             return None;
@@ -120,9 +132,13 @@ impl<'a> Timeline<'a> {
     ) -> Option<Booking> {
         self.catch_up(draft, &ask.claim);
         let counts = |pos: &NodePos| {
-            draft.rooms().count(*pos).schedulable && among.is_none_or(|nodes| nodes.contains(pos))
+            // A leased node is closed now, but has an end.
+            let is_usable =
+                draft.rooms().count(*pos).schedulable || !draft.rooms().ends(*pos).is_empty();
+            is_usable && among.is_none_or(|nodes| nodes.contains(pos))
         };
         if !ask.is_formless() {
+            draft.positions().filter(counts).find(|pos| is_occupied(draft, *pos))?;
             let nodes = draft.positions().filter(counts).collect();
             return self.nearest_formed(draft, ask, nodes);
         }
@@ -153,6 +169,7 @@ impl<'a> Timeline<'a> {
         let (_, Reverse(domain)) = holds.max()?;
         let mut nodes: Vec<NodePos> =
             draft.nodes_of(domain).filter(|pos| by_node[pos.0 as usize].2 > 0).collect();
+        nodes.iter().find(|pos| is_occupied(draft, **pos))?;
         nodes.sort_by_cached_key(|pos| {
             let (workers, gpus, _) = by_node[pos.0 as usize];
             // A gang that wants NVLink domains for itself gets one after the other.
@@ -309,4 +326,14 @@ fn kept(claim: &Claim, pos: NodePos, gpus: GpuMask, workers: u32) -> Option<Gran
     let most = (workers * claim.gpus).min(gpus.count());
     let kept = if claim.exclusive.is_some() { gpus } else { gpus.lowest(most)? };
     (!kept.is_empty()).then_some(Grant { pos, gpus: kept, workers })
+}
+
+/// Whether a job, a lease or a booking has some of a node. A gang that finds none of these in its way waits for something
+/// that idle GPUs do not bring closer, such as a repair.
+fn is_occupied(draft: &Overlay<'_>, pos: NodePos) -> bool {
+    let (view, node) = (draft.view, draft.view.node_at(pos));
+    draft.has_moved(pos)
+        || node.sold.is_some()
+        || !node.holders().is_empty()
+        || node.owners().into_iter().chain(view.shut_by(node).0).any(|owner| view.is_gang(owner))
 }

@@ -26,6 +26,8 @@ pub(crate) fn validate(view: &Cluster, spec: &mut JobSpec) -> Result<(), FieldEr
     if !view.has(Feature::AccountLabels) {
         *spec.account = None;
     }
+    // No job borrows cores in such a cluster, so none needs to opt out.
+    *spec.control.never_preemptible &= view.has(Feature::BorrowedCores);
     Ok(())
 }
 

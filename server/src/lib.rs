@@ -44,6 +44,7 @@ mod secrets;
 mod serve;
 mod server;
 mod services;
+mod ssh_key;
 mod state_hashes;
 mod state_machine;
 #[cfg(test)]

@@ -150,11 +150,9 @@ impl Watch {
     /// The command that says that no lease of an earlier timing is left, once that is sure.
     fn settled(&mut self, cluster: &Cluster, now_ms: u64) -> Option<Command> {
         let (since_ms, timing) = self.earlier?;
-        let known = cluster.allocations().values().map(|allocation| allocation.notice_ms);
-        // After a restore, jobs may run that the state does not know to be running.
-        let jobs = cluster.jobs().values().filter(|job| cluster.is_unsure_of(job.id));
-        let notice_ms = known.chain(jobs.map(|job| job.spec.notice_ms)).max().unwrap_or(0);
-        if now_ms.saturating_sub(since_ms) <= until_lost_ms(timing, notice_ms) {
+        if now_ms.saturating_sub(since_ms)
+            <= until_lost_ms(timing, longest_notice_of_all_ms(cluster))
+        {
             return None;
         }
         let Some(in_force) = cluster.meta().timing.filter(|timing| timing.earlier.is_some()) else {
@@ -190,6 +188,22 @@ impl Watch {
         }
         heard
     }
+}
+
+/// The longest grace period of any task that may be running.
+fn longest_notice_of_all_ms(cluster: &Cluster) -> u64 {
+    let known = cluster.allocations().values().map(|allocation| allocation.notice_ms);
+    // After a restore, jobs may run that the state does not know to be running.
+    let jobs = cluster.jobs().values().filter(|job| cluster.is_unsure_of(job.id));
+    known.chain(jobs.map(|job| job.spec.notice_ms)).max().unwrap_or(0)
+}
+
+/// How long a new leader waits before it starts the jobs of a restored backup. `None`: no such job waits.
+pub(crate) fn restore_wait_ms(cluster: &Cluster) -> Option<u64> {
+    let earlier = cluster.meta().timing?.earlier?;
+    let waits =
+        cluster.jobs().values().any(|job| job.state.waits() && cluster.is_unsure_of(job.id));
+    waits.then(|| until_lost_ms(earlier, longest_notice_of_all_ms(cluster)))
 }
 
 /// The margin, rounded up: (node lease + notice + kill time) × (1 + drift). After a silence of that length, all tasks

@@ -9,7 +9,7 @@ use std::{
 use rowen_state::Cluster;
 use rowen_tls::{Certificate, Role};
 
-use crate::{clock::unix_s, server::Server};
+use crate::{clock::unix_s, liveness, server::Server};
 
 /// If the clock is less than this behind, that may be due to the machine's own clock.
 const CLOCK_BEHIND_S: u64 = 60;
@@ -28,8 +28,10 @@ pub(crate) struct Upkeep {
     certificates: Vec<Arc<Certificate>>,
     /// When the newest hourly backup was written, in Unix time. `None`: no folder is set for them.
     pub(crate) backup_s: Option<u64>,
-    /// Nodes that may be at fault for failed jobs, each with how many users had such jobs.
-    pub(crate) suspects: Vec<(String, usize)>,
+    /// Nodes that may be at fault for failed jobs, each with a sentence about the evidence.
+    pub(crate) suspects: Vec<(String, String)>,
+    /// After a restore: how long a new leader waits before it starts the jobs of the backup.
+    restore_wait_ms: Option<u64>,
 }
 
 impl Upkeep {
@@ -45,9 +47,24 @@ impl Upkeep {
         let backup_s = Some(server.backup_s.load(Relaxed)).filter(|written_s| *written_s > 0);
         let suspects = view.suspects().into_iter();
         let suspects = suspects.filter_map(|node| {
-            Some((view.nodes().get(node)?.name.clone(), view.suspected_by(node)))
+            let name = &view.nodes().get(node)?.name;
+            let evidence = match view.launch_failures(node) {
+                0 => format!(
+                    "jobs of {} users failed on {name} and then ran elsewhere",
+                    view.suspected_by(node)
+                ),
+                times => format!("{name} could not launch its last {times} task(s)"),
+            };
+            Some((name.clone(), evidence))
         });
-        Upkeep { now_s, clock_behind_s, certificates, backup_s, suspects: suspects.collect() }
+        Upkeep {
+            now_s,
+            clock_behind_s,
+            certificates,
+            backup_s,
+            suspects: suspects.collect(),
+            restore_wait_ms: liveness::restore_wait_ms(view),
+        }
     }
 
     #[cfg(test)]
@@ -100,10 +117,14 @@ impl Upkeep {
                 "this replica has written no backup for {backup_h} hours; its log says why"
             ));
         }
-        tasks.extend(self.suspects.iter().take(NAMED).map(|(node, users)| {
+        tasks.extend(self.suspects.iter().take(NAMED).map(|(node, evidence)| {
+            format!("{evidence}; see what is wrong with it, and run `rowen node undrain {node}` when it is in order")
+        }));
+        tasks.extend(self.restore_wait_ms.map(|wait_ms| {
             format!(
-                "jobs of {users} users failed on {node} and then ran elsewhere; see what is wrong with it, \
-                 and run `rowen node undrain {node}` when it is in order"
+                "the cluster was restored from a backup; the jobs in that backup start {} minutes after the current \
+                 leader was elected, when no earlier attempt can still be running",
+                wait_ms.div_ceil(60_000)
             )
         }));
         tasks
@@ -134,6 +155,7 @@ mod tests {
             certificates,
             backup_s,
             suspects: vec![],
+            restore_wait_ms: None,
         };
         let ends = upkeep.first_ends();
         assert_eq!((ends[&Role::Agent], ends[&Role::Replica]), (1_001 * DAY_S, 1_100 * DAY_S));

@@ -116,6 +116,7 @@ impl Cluster {
                 ends: None,
                 last_lease: 0,
                 last_billing: 0,
+                launch_failures: Default::default(),
             },
             nodes: Table::new(1),
             jobs: Table::new(2),
@@ -582,6 +583,7 @@ impl Cluster {
             return;
         }
         let (node_id, gpus) = (task.node, task.gpus);
+        self.charge_host(id);
         let allocation = self.allocations.get(id).expect("it was just changed");
         let (owner, tenant) = (allocation.owner, self.accounted_to(allocation).to_owned());
         let milli = allocation.resources.taken_milli() as u16;

@@ -231,6 +231,13 @@ impl Command {
         Some(match self {
             Command::BindUser(_) | Command::ReleaseUser { .. } => Feature::LoginBindings,
             Command::SubmitJob(spec) if spec.account.is_some() => Feature::AccountLabels,
+            Command::SubmitJob(spec) if *spec.control.never_preemptible => Feature::BorrowedCores,
+            Command::Trade(trade) if matches!(&**trade, Trade::SetPrice(price) if *price.set_ms > 0) => {
+                Feature::AnnouncedPrices
+            }
+            Command::ChangeJob { change: JobChange::Set(new), .. } if new.throttle.is_some() => {
+                Feature::ArrayThrottle
+            }
 
             Command::ChangeJob { .. } => Feature::JobControl,
             Command::EndsTold(_) => Feature::JobEndHook,

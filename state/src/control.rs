@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ArraySpec, Condition, Dependency, FieldError, JobSpec, ParentEnd, Problem,
+    ArraySpec, Condition, Dependency, FieldError, JobSpec, ParentEnd, Problem, Since,
     rules::{Problems, range, time},
     spec::MAX_DURATION_MS,
 };
@@ -31,6 +31,8 @@ pub struct Control {
     pub requeue_at_limit: bool,
     /// The signal that tells it to save its work.
     pub warning: Option<Warning>,
+    /// A CPU job waits for cores of its own instead of borrowing those of idle GPUs.
+    pub never_preemptible: Since<4, bool>,
 }
 
 /// A signal for the tasks of a job.
@@ -103,6 +105,8 @@ pub struct Settings {
     pub priority: Option<u32>,
     /// Its time limit.
     pub time_limit: Option<NewLimit>,
+    /// How many tasks of an array may run at once. 0 removes the limit.
+    pub throttle: Since<4, Option<u32>>,
 }
 
 /// A new time limit.

@@ -2,14 +2,21 @@
 //!
 //! Each GPU keeps its share of the node's cores and memory, so that no GPU stands idle for lack of them. Only a job that
 //! has the GPU and claims less leaves something over. A preemptible CPU job may use the shares, too, because it leaves
-//! when a gang needs them.
+//! when a gang needs them. Any other CPU job that would wait may borrow them, and is then preemptible for that attempt.
 
 use rowen_planted::{Bug, planted};
 
-use crate::{Cluster, Host, JobSpec, Node, Resources, WHOLE_MILLI, node_capacity::whole};
+use crate::{
+    AllocationId, Cluster, Feature, Host, JobSpec, Node, Owner, Resources, WHOLE_MILLI,
+    node_capacity::whole,
+};
 
 /// The most tasks without GPUs on one node, however many cores it has.
 const MAX_TASKS: u32 = 256;
+/// For fair share, this many cores or this much memory count as one GPU. Both are above the share of a GPU in common
+/// nodes, so an ordinary GPU job is charged only for its GPUs.
+const GPU_CORES: u64 = 32;
+const GPU_MEMORY_MIB: u64 = 256 << 10;
 
 /// What a node has for CPU jobs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,6 +54,16 @@ impl CpuRoom {
         self.tasks = self.tasks.saturating_sub(1);
     }
 
+    /// Counts one worker less.
+    pub fn give_back(&mut self, claim: &Resources) {
+        let more = |host: Host| host.plus(claim.cpus.into(), claim.memory_mib as i64);
+        self.unclaimed = more(self.unclaimed);
+        if !claim.preemptible {
+            self.beside_shares = more(self.beside_shares);
+        }
+        self.tasks += 1;
+    }
+
     /// The most that a node can ever have, if jobs have all of its GPUs and claim next to nothing.
     pub fn at_best(node: &Node) -> CpuRoom {
         let (all, tasks) = (whole(node), node.cpus.unwrap_or(MAX_TASKS).min(MAX_TASKS));
@@ -62,7 +79,48 @@ impl JobSpec {
     }
 }
 
+impl Resources {
+    /// How much a worker's cores or memory add to its GPUs for fair share, in thousandths of a GPU. A CPU job counts at
+    /// least one core.
+    pub fn extra_share_milli(&self) -> u64 {
+        let whole = u64::from(WHOLE_MILLI);
+        let cores = u64::from(self.cpus.max(self.is_cpu_only().into()));
+        let host =
+            (cores * whole / GPU_CORES).max(self.memory_mib.saturating_mul(whole) / GPU_MEMORY_MIB);
+        host.saturating_sub(u64::from(self.place_gpus()) * whole)
+    }
+}
+
 impl Cluster {
+    /// The claim with which a CPU job borrows the cores of idle GPUs. `None`: the job may not borrow.
+    pub fn borrowing_claim(&self, spec: &JobSpec) -> Option<Resources> {
+        let may = self.has(Feature::BorrowedCores)
+            && spec.resources.is_cpu_only()
+            && spec.workers == 1
+            && !spec.resources.preemptible
+            && !*spec.control.never_preemptible;
+        may.then(|| Resources { preemptible: true, ..spec.resources.clone() })
+    }
+
+    /// Adds the cores and memory that a task has used to the fair share of its queues and its user.
+    pub(crate) fn charge_host(&mut self, id: AllocationId) {
+        let allocation = self.allocations.get(id).expect("the caller looked it up");
+        let Owner::Gang { job, .. } = allocation.owner else { return };
+        let (now_ms, milli) = (self.meta.now_ms, allocation.resources.extra_share_milli());
+        let gpu_ms = milli.saturating_mul(now_ms - allocation.bound_ms) / u64::from(WHOLE_MILLI);
+        if gpu_ms == 0 || !self.has(Feature::HostFairShare) {
+            return;
+        }
+        let spec = self.jobs.get(job).expect("its allocation names it").spec.clone();
+        let line: Vec<_> = self.queue_line(&spec.queue).iter().map(|queue| queue.id).collect();
+        for queue in line {
+            self.queues
+                .get_mut(queue)
+                .expect("it is in the line")
+                .spend(&spec.user, gpu_ms, now_ms);
+        }
+    }
+
     /// What a node has for CPU jobs now.
     pub fn cpu_room(&self, node: &Node) -> CpuRoom {
         let mut room = CpuRoom::at_best(node);

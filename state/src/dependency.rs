@@ -6,7 +6,9 @@
 use rowen_planted::{Bug, planted};
 use serde::{Deserialize, Serialize};
 
-use crate::{Array, Cluster, FieldError, Job, JobId, JobSpec, JobState, Problem, Refusal, Why};
+use crate::{
+    Array, Cluster, Feature, FieldError, Job, JobId, JobSpec, JobState, Note, Problem, Refusal, Why,
+};
 
 /// What a parent has to do. An array has to do it with all of its tasks, but one failed task is enough for `NotOk`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -15,7 +17,7 @@ pub enum Condition {
     Ok,
     /// It ends in any way.
     Any,
-    /// It fails or is cancelled.
+    /// It fails or is cancelled, except for an unmet dependency of its own.
     NotOk,
     /// It starts or is cancelled, as with Slurm's `after`.
     Started,
@@ -64,10 +66,17 @@ pub struct Dependency {
 /// How a parent ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ParentEnd {
-    /// Whether it completed.
+    /// Whether it completed. For [`Condition::NotOk`], a parent that was skipped counts as completed.
     Whole(bool),
     /// Which of its tasks did, for [`Condition::Same`].
     Tasks(Box<Array>),
+}
+
+impl Job {
+    /// Whether Rowen cancelled the job because one of its dependencies could never be met.
+    pub fn was_skipped(&self) -> bool {
+        matches!(self.reason, Note::Ended(Why::NeverSatisfied(_) | Why::Skipped))
+    }
 }
 
 impl Dependency {
@@ -75,6 +84,7 @@ impl Dependency {
     pub fn on(condition: Condition, parent: &Job, tenant: &str) -> Dependency {
         let ended = parent.state.ended().then(|| match &parent.array {
             Some(array) if condition == Condition::Same => ParentEnd::Tasks(array.clone()),
+            _ if condition == Condition::NotOk && parent.was_skipped() => ParentEnd::Whole(true),
             _ => ParentEnd::Whole(parent.state == JobState::Completed),
         });
         let number = parent.task_of.map_or(parent.number, |task| task.number);
@@ -153,8 +163,19 @@ impl Cluster {
             Condition::Ok | Condition::Same => {
                 completed.map(|ok| ok || planted(Bug::FailedParentCounts))
             }
-            Condition::NotOk => completed.map(|ok| !ok),
+            Condition::NotOk => completed.map(|ok| !ok && !self.is_skipped(one)),
         }
+    }
+
+    /// Whether a parent that has ended since the child's submission was cancelled for an unmet dependency.
+    fn is_skipped(&self, one: &Dependency) -> bool {
+        let applies = one.ended.is_none() && self.has(Feature::SkippedParents);
+        let Some(parent) = self.jobs.get(one.parent.job).filter(|_| applies) else { return false };
+        let Some(index) = one.parent.index else { return parent.was_skipped() };
+        let of_array = parent.array.as_ref().and_then(|array| array.cancelled.clone());
+        [of_array, self.awaited_by_task(&parent.spec, index)]
+            .iter()
+            .any(|why| matches!(why, Some(Why::NeverSatisfied(_))))
     }
 
     fn has_started(&self, job: &Job) -> bool {

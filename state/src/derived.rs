@@ -56,7 +56,7 @@ pub(crate) struct Derived {
     pub(crate) tasks: OrdMap<(JobId, u32), JobId>,
     /// Each parent with each child that has neither started nor ended.
     pub(crate) children: OrdSet<(JobId, JobId)>,
-    /// Jobs that wait for nothing but a time, by that time.
+    /// Jobs that wait for their begin time, and array tasks in backoff, by the time that they wait for.
     pub(crate) begins: OrdSet<(u64, JobId)>,
     /// Jobs that the present entry may have blocked or unblocked. It is empty between entries.
     pub(crate) due: BTreeSet<JobId>,
@@ -162,6 +162,11 @@ impl Cluster {
                 true => lists.tasks.remove(&(task.array, task.index)),
                 false => lists.tasks.insert((task.array, task.index), id),
             };
+            if let Some(retry) = &job.retry {
+                let pauses =
+                    job.blocked && !ended && matches!(job.reason.why(), Some(Why::Failed { .. }));
+                put(&mut lists.begins, (retry.from_ms, id), pauses);
+            }
             return;
         }
         if let Some(at_ms) = spec.control.begin_ms {

@@ -114,16 +114,41 @@ features! {
     4 => {
         /// A job can have an accounting label that is not its tenant.
         AccountLabels,
+        /// A lease costs the prices that were announced for its time, and not those in force at its purchase.
+        AnnouncedPrices,
+        /// An array task that backs off after a failure blocks no other task.
+        ArrayBackoff,
+        /// The throttle of an array can be changed.
+        ArrayThrottle,
+        /// A CPU job that would wait borrows the cores of idle GPUs, and is preemptible for that attempt.
+        BorrowedCores,
         /// Tokens, certificates and people with equal names are different users, and so are people in different tenants.
         DistinctUsers,
         /// Rejected commands are stored and audited as codes and fields, so that no message affects the state hash.
         ErrorCodes,
         /// Audit lines contain no raw control characters.
         EscapedAudit,
+        /// Cores and memory count toward a queue's and a user's fair share.
+        HostFairShare,
+        /// Nodes that cannot launch tasks are avoided, and then taken out of service.
+        LaunchFailures,
+        /// Jobs may run on nodes that a future lease will take, and are preempted before it begins.
+        LeasePreemption,
         /// An agent with a new directory is rejected while tasks may still run on its node, even if the node is lost.
         LeasedNodeFencing,
+        /// A waiting job can have a backfill reservation against a limit.
+        LimitReservations,
         /// A user name is bound to an issuer and a subject at the login provider.
         LoginBindings,
+        /// A job can reclaim the guarantees of its queue's ancestors and of GPU models, also from gangs that borrow only
+        /// some of their GPUs, and together with spot leases.
+        NestedGuarantees,
+        /// On-demand and reserved sales leave room for all guarantees, and a buyer's job never ends a lease.
+        SafeSales,
+        /// A job that was cancelled for an unmet dependency does not satisfy `not-ok`.
+        SkippedParents,
+        /// Extending a time limit withdraws its warning.
+        WarningWithdrawal,
     }
 }
 

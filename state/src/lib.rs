@@ -31,10 +31,12 @@ mod filler_story;
 #[doc(hidden)]
 pub mod fuzz;
 mod gpu_hours;
+mod guarantee;
 mod health;
 mod holds;
 mod id;
 mod job;
+mod launch;
 mod ledger;
 mod legacy;
 mod market;
@@ -102,12 +104,14 @@ pub use filler::{Failure, Filler, FillerEdit, FillerState, Former};
 pub use filler_story::{FillerEvent, Happened};
 pub use gpu_hours::HOUR_MS;
 pub(crate) use gpu_hours::Load;
+pub use guarantee::GivenBack;
 pub use health::{Health, Part, PartReport, Seer, WHOLE_MILLI};
 pub use id::{
     AllocationId, BuyerId, Epoch, FillerId, GpuMask, JobId, LeaseId, NodeId, QueueId, ReplicaId,
     ReservationId,
 };
 pub use job::{AttemptNodes, Hold, Job, JobEvent, JobState};
+pub use launch::LaunchFailure;
 pub use ledger::{Class, Meter, UsageKey};
 pub use market::{
     Adjustment, Billed, BillingRecord, Buyer, BuyerSpec, Discount, Fact, Invoice, InvoiceRow,

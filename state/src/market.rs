@@ -45,7 +45,7 @@ pub enum Trade {
     Adjust(Adjustment),
     /// Buys a lease.
     Buy(Order),
-    /// Makes a lease longer, at today's price.
+    /// Makes a lease longer, at the prices announced for the added time.
     Extend {
         /// The lease.
         lease: LeaseId,

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{AuditHead, Blame, InForce};
+use crate::{AuditHead, Blame, InForce, LaunchFailure, Since};
 
 /// Counters and clocks; one row of the state hash.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,6 +47,8 @@ pub struct Meta {
     pub ends: Option<Ends>,
     pub(crate) last_lease: u64,
     pub(crate) last_billing: u64,
+    /// Tasks that nodes could not launch since their last successful launch, oldest first.
+    pub launch_failures: Since<4, Vec<LaunchFailure>>,
 }
 
 /// The ends of jobs are numbered from 1, so that a new leader knows for which it still has to run the operator's program.

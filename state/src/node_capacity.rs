@@ -88,10 +88,10 @@ pub struct Evictable {
 /// It is assumed that all tasks of a gang are up so long after it was bound.
 const START_MS: u64 = 60_000;
 
-/// What comes free on a node when a gang reaches its time limit.
+/// What comes free on a node when a gang reaches its time limit, or when a lease ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct End {
-    /// The job of the gang.
+    /// The job of the gang. The default id for a lease.
     pub job: JobId,
     /// GPUs that come free.
     pub gpus: GpuMask,
@@ -105,6 +105,8 @@ pub struct End {
     /// the latest.
     from_ms: u64,
     up: bool,
+    /// For a spot lease, how long it takes to reclaim the node. `u64::MAX` for anything else.
+    reclaim_ms: u64,
 }
 
 impl End {
@@ -115,7 +117,12 @@ impl End {
         while !self.up && self.from_ms + start_ms < now_ms {
             start_ms *= 2;
         }
-        self.from_ms + start_ms + self.length_ms
+        (self.from_ms + start_ms + self.length_ms).min(now_ms.saturating_add(self.reclaim_ms))
+    }
+
+    /// How long it takes to reclaim the node, if a spot lease has it.
+    pub fn reclaim_ms(&self) -> Option<u64> {
+        (self.reclaim_ms < u64::MAX).then_some(self.reclaim_ms)
     }
 
     /// When a gang that is bound now has given its GPUs back at the latest. `None`: it has no time limit.
@@ -127,7 +134,7 @@ impl End {
 impl Cluster {
     /// When an allocation has given its GPUs back at the latest. An instance could be told to end now. `None`: it is a
     /// gang without a time limit.
-    pub(crate) fn gone_by(&self, allocation: &Allocation) -> Option<u64> {
+    pub fn gone_by(&self, allocation: &Allocation) -> Option<u64> {
         let job = match (allocation.stop, allocation.owner) {
             (Some(stop), _) => return Some(stop.deadline_ms),
             (None, Owner::Instance { .. }) => return Some(self.now_ms() + allocation.notice_ms),
@@ -283,7 +290,10 @@ impl Rows {
     pub(crate) fn of(cluster: &Cluster, node: &Node) -> Rows {
         let schedulable = node.schedulable();
         let sick = node.mask(|slot| !slot.healthy).count() as u8;
-        let ends = if schedulable { ends_on(cluster, node) } else { Vec::new() };
+        let ends = match schedulable {
+            true => ends_on(cluster, node),
+            false => lease_end(cluster, node).into_iter().collect(),
+        };
         let is_open = !cluster.is_taken_whole(node, &[]) && cluster.spare_of(node.id).is_none();
         let (room, evictable, shared) = match schedulable {
             true if is_open => {
@@ -415,5 +425,27 @@ fn end(
         length_ms,
         from_ms,
         up,
+        reclaim_ms: u64::MAX,
+    })
+}
+
+/// When a leased node has been deprovisioned. `None`: the node is not leased, has failed, is overdue, or is already
+/// promised to a job.
+fn lease_end(cluster: &Cluster, node: &Node) -> Option<End> {
+    let (tenure, lease) = node.sold.as_deref().zip(cluster.lease_on(node))?;
+    let is_buyers = |job: &JobId| cluster.jobs().get(*job).is_some_and(|job| job.spec.is_leased());
+    if tenure.is_late || !node.works(lease.removes_agent) || !node.holders().iter().all(is_buyers) {
+        return None;
+    }
+    let is_spot = !tenure.is_firm && !tenure.returns();
+    Some(End {
+        job: JobId::default(),
+        gpus: node.mask(|_| true),
+        cpus: 0,
+        memory_mib: 0,
+        length_ms: lease.hand_back_ms,
+        from_ms: if tenure.returns() { tenure.left_ms } else { lease.end_ms() },
+        up: true,
+        reclaim_ms: if is_spot { lease.notice_ms + lease.hand_back_ms } else { u64::MAX },
     })
 }

@@ -132,7 +132,7 @@ pub enum Decision {
         job: JobId,
         /// Its places, by rank.
         places: Vec<Place>,
-        /// Instances of fillers that have to leave its other nodes.
+        /// Filler instances, and from version 4 on gangs, that have to leave its other nodes.
         victims: Vec<AllocationId>,
     },
 }

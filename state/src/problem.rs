@@ -127,4 +127,5 @@ pub enum Problem {
     ShapeUnavailable { cause: Missing },
     NodeUnavailable { cause: Barred },
     Fabric { cause: FabricProblem },
+    NotAnArray,
 }

@@ -8,18 +8,15 @@
 //! in [`HALF_LIFE_MS`]. This is computed with integers only, so that all replicas get equal results. Planning decides
 //! which job goes next; this module never does.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    str::FromStr,
-};
+use std::{collections::BTreeMap, str::FromStr};
 
 use rowen_planted::{Bug, planted};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Allocation, AllocationId, Cell, Cluster, Feature, FieldError, GpuMask, GuaranteedShape, Job,
-    JobId, JobSpec, JobState, LabelRule, Misfit, NodeId, Owner, Place, Problem, QueueId, Table,
-    node_pools, rules, spec::MAX_PRIORITY,
+    AllocationId, Cell, Cluster, Feature, FieldError, GpuMask, GuaranteedShape, Job, JobId,
+    JobSpec, LabelRule, Misfit, NodeId, Owner, Place, Problem, QueueId, Table, node_pools, rules,
+    spec::MAX_PRIORITY,
 };
 
 /// How many queues there may be.
@@ -290,14 +287,26 @@ impl Queue {
         (passed && !planted(Bug::UserLimitIgnored)).then_some(limit_gpus)
     }
 
+    /// Adds past usage that is not GPU time to the queue and to one of its users.
+    pub(crate) fn spend(&mut self, user: &str, gpu_ms: u64, now_ms: u64) {
+        (self.spent_gpu_ms, self.spent_ms) = (self.spent_at(now_ms).saturating_add(gpu_ms), now_ms);
+        let share = self.users.entry(user.to_owned()).or_default();
+        (share.spent_gpu_ms, share.spent_ms) =
+            (share.spent_at(now_ms).saturating_add(gpu_ms), now_ms);
+        self.forget_users(now_ms);
+    }
+
+    fn forget_users(&mut self, now_ms: u64) {
+        self.users.retain(|_, share| share.gpus > 0 || share.spent_at(now_ms) >= FORGOTTEN_GPU_MS);
+    }
+
     /// Charges GPUs to a user, or gives them back.
     fn user_uses(&mut self, user: &str, gpus: u64, charge: Charge, now_ms: u64) {
         let share = self.users.entry(user.to_owned()).or_default();
         (share.spent_gpu_ms, share.spent_ms) = (share.spent_at(now_ms), now_ms);
         share.gpus = charge.of(share.gpus, gpus);
         if share.gpus == 0 {
-            let matters = |share: &UserShare| share.spent_at(now_ms) >= FORGOTTEN_GPU_MS;
-            self.users.retain(|_, share| share.gpus > 0 || matters(share));
+            self.forget_users(now_ms);
         }
         if charge == Charge::GivenBack {
             self.over &= self.is_over();
@@ -666,102 +675,6 @@ impl Cluster {
             }
             queue.over = queue.is_over();
         }
-    }
-
-    /// Whether a job that gets `gpus` may have these gangs evicted. In its own queue it may evict gangs that go later,
-    /// if the queue allows that ([`QueueSpec::preempts`]). In other queues it may evict gangs while its own queue is
-    /// below its guarantee. No gang is evicted before the end of its minimum run, and no queue falls below its own
-    /// guarantee.
-    pub fn check_takes(
-        &self,
-        spec: &JobSpec,
-        gpus: u64,
-        gangs: &[AllocationId],
-    ) -> Result<(), Misfit> {
-        let mine = self.queue_line(&spec.queue);
-        let own = mine.first().ok_or(Misfit::QueueGone)?;
-        let below = own.used_of("") + gpus <= own.spec.quota.guarantee_gpus;
-        let mut given_up = self.given_up();
-        for id in gangs {
-            let victim = self.check_take(spec, below, *id)?;
-            let size = self.gpus_of_allocation(*id);
-            let theirs = self.queue_line(&victim.spec.queue).into_iter();
-            for queue in theirs.filter(|one| mine.iter().all(|above| above.id != one.id)) {
-                let given_up = given_up.entry(queue.id).or_default();
-                *given_up += size;
-                if queue.used_of("") < queue.spec.quota.guarantee_gpus + *given_up {
-                    return Err(Misfit::Guaranteed(queue.id));
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// Checks a single gang for [`Cluster::check_takes`], but not the guarantee of its queue. `below`: with the new
-    /// GPUs, the queue of the job is still within its guarantee.
-    pub fn check_take(
-        &self,
-        spec: &JobSpec,
-        below: bool,
-        gang: AllocationId,
-    ) -> Result<&Job, Misfit> {
-        let allocation = self.allocations.get(gang).ok_or(Misfit::AllocationGone(gang))?;
-        let Owner::Gang { job, .. } = allocation.owner else {
-            return Err(Misfit::MayNotLeave(gang));
-        };
-        let victim = self.jobs.get(job).ok_or(Misfit::JobGone(job))?;
-        if allocation.stop.is_some()
-            || !matches!(victim.state, JobState::Starting | JobState::Running)
-        {
-            return Err(Misfit::LeavesAlready(job));
-        }
-        let min_run_ms =
-            self.queue_named(&victim.spec.queue).map_or(0, |queue| queue.spec.min_run_ms);
-        let is_new = self.meta.now_ms < allocation.bound_ms + min_run_ms;
-        if is_new && !planted(Bug::MinimumRunIgnored) {
-            return Err(Misfit::MinimumRun(job));
-        }
-        if self.is_kept_from(spec, allocation, &victim.spec.queue) {
-            return Err(Misfit::MayNotEvict(job));
-        }
-        let may = match victim.spec.queue == spec.queue {
-            false => below,
-            true => {
-                let own = self.queue_named(&spec.queue);
-                own.is_some_and(|own| own.spec.may_evict(spec, &victim.spec))
-            }
-        };
-        may.then_some(victim).ok_or(Misfit::MayNotEvict(job))
-    }
-
-    /// How many GPUs each queue is about to give back, because its gangs are being evicted.
-    pub fn given_up(&self) -> BTreeMap<QueueId, u64> {
-        let back = self.given_back(&[]).into_iter();
-        back.map(|(queue, gpus)| (queue, gpus.values().sum())).collect()
-    }
-
-    /// The GPUs, by model, that each queue gets back from `gangs` and from gangs that are being evicted already.
-    pub fn given_back(&self, gangs: &[AllocationId]) -> BTreeMap<QueueId, ModelGpus> {
-        let is_evicted = |one: &&Allocation| {
-            one.stop.is_some_and(|stop| matches!(stop.reason, crate::StopReason::Evicted { .. }))
-        };
-        let evicted = self.stopping().filter(is_evicted).map(|one| one.id);
-        let gangs: BTreeSet<AllocationId> = evicted.chain(gangs.iter().copied()).collect();
-        let mut back: BTreeMap<QueueId, ModelGpus> = BTreeMap::new();
-        for one in gangs.into_iter().filter_map(|id| self.allocations.get(id)) {
-            let Owner::Gang { job, .. } = one.owner else { continue };
-            let Some(job) = self.jobs.get(job) else { continue };
-            let kept = one.tasks.iter().filter(|task| !task.released);
-            let places = kept.map(|task| Place { node: task.node, gpus: task.gpus });
-            let gpus = self.gpus_of(&places.collect::<Vec<_>>());
-            for queue in self.queue_line(&job.spec.queue) {
-                let sums = back.entry(queue.id).or_default();
-                gpus.iter().for_each(|(model, gpus)| {
-                    *sums.entry(model.clone()).or_default() += gpus;
-                });
-            }
-        }
-        back
     }
 
     /// GPUs that an allocation still has.

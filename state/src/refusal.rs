@@ -218,6 +218,11 @@ pub enum NoSale {
     CreditUsed,
     /// The lease has ended, or its notice runs.
     Ended,
+    /// The sale would leave too few GPUs for the guarantees of the queues.
+    Guaranteed {
+        /// How many GPUs could still be sold for that time.
+        left_gpus: u64,
+    },
 }
 
 impl From<NoSale> for Refusal {

@@ -31,6 +31,15 @@ pub struct Retry {
     pub failed_on: Vec<NodeId>,
 }
 
+impl Retry {
+    /// Records that an attempt failed on a node.
+    pub(crate) fn avoid(&mut self, node: NodeId) {
+        self.failed_on.retain(|known| *known != node);
+        self.failed_on.push(node);
+        self.failed_on.drain(..self.failed_on.len().saturating_sub(NODES));
+    }
+}
+
 /// A job failed on a node, and then ran to its end elsewhere.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Blame {
@@ -70,7 +79,9 @@ impl Cluster {
     /// The nodes that get gangs last.
     pub fn suspects(&self) -> BTreeSet<NodeId> {
         let blamed: BTreeSet<NodeId> = self.meta.blames.iter().map(|blame| blame.node).collect();
-        blamed.into_iter().filter(|node| self.suspected_by(*node) > 0).collect()
+        let failing = self.meta.launch_failures.iter().map(|one| one.node);
+        let failing = failing.filter(|node| self.launch_failures(*node) > 0);
+        blamed.into_iter().filter(|node| self.suspected_by(*node) > 0).chain(failing).collect()
     }
 
     /// A job has failed by itself and may be started again. Places that are held for its next attempt are given up, because others
@@ -85,10 +96,7 @@ impl Cluster {
         let retry = job.retry.get_or_insert_default();
         retry.from_ms = now_ms + pause_ms(PAUSE_MS, job.failures);
         if let Why::WorkerFailed { node, .. } = why {
-            retry.failed_on.retain(|known| known != node);
-            retry.failed_on.push(*node);
-            let surplus = retry.failed_on.len().saturating_sub(NODES);
-            retry.failed_on.drain(..surplus);
+            retry.avoid(*node);
         }
     }
 
@@ -114,5 +122,6 @@ impl Cluster {
     /// The node was restarted, or an operator says that it is in order.
     pub(crate) fn clear_of_blame(&mut self, node: NodeId) {
         self.meta.blames.retain(|blame| blame.node != node);
+        self.meta.launch_failures.retain(|one| one.node != node);
     }
 }

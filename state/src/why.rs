@@ -67,6 +67,11 @@ pub enum Note {
     },
     /// It has GPUs on this node that have done nothing for an hour.
     IdleGpus(NodeId),
+    /// A lease will take one of its nodes before its time limit ends.
+    LeavesForLease {
+        /// When its grace period begins, unix time.
+        at_ms: u64,
+    },
 }
 
 /// Why a job waits, and until when.
@@ -412,6 +417,14 @@ pub enum Why {
         /// The notice of the buyers and the time limit of the hand-back.
         within_ms: u64,
     },
+    /// A CPU job starts on the cores of this node's idle GPUs, and is preemptible for this attempt.
+    BorrowedCores(NodeId),
+    /// The GPUs that a limit still allows are reserved for this earlier job.
+    LimitReserved(JobId),
+    /// This job borrows the guarantee of the waiting job's queue, but has not had its minimum run time.
+    AwaitsMinimumRun(JobId),
+    /// The free cores or memory are reserved for this earlier job.
+    CoresReserved(JobId),
 }
 
 /// Why a job without GPUs finds no cores or memory.
@@ -546,6 +559,7 @@ impl Note {
             Note::MayStart => "may_start",
             Note::Changed { .. } => "changed",
             Note::IdleGpus(_) => "idle_gpus",
+            Note::LeavesForLease { .. } => "leaves_for_lease",
         }
     }
 
@@ -569,6 +583,7 @@ impl Note {
             | Note::MayStart
             | Note::Changed { .. }
             | Note::IdleGpus(_)
+            | Note::LeavesForLease { .. }
             | Note::CancelledLate(_) => None,
         }
     }

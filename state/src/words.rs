@@ -232,6 +232,16 @@ impl<'a> Words<'a> {
                 let node = self.node(*node);
                 return say!("idle_gpus", "GPUs on {node} have done nothing for an hour", node);
             }
+            Note::LeavesForLease { at_ms } => {
+                let at = why::time(*at_ms);
+                let mut told = say!(
+                    "leaves_for_lease",
+                    "will be preempted at {at}, because a lease takes its nodes",
+                    at
+                );
+                told.fields.push(("preempted_at_ms", Field::number(*at_ms)));
+                return told;
+            }
             Note::Runs if !in_story => return Told::default(),
             Note::Runs => return say!("runs", "all tasks are up"),
             Note::Stops(cause) => return why(cause).with(|why| format!("stopping: {why}")),

@@ -95,6 +95,10 @@ fn causes() -> Vec<Why> {
         LeaseEnds(N1);
         NoCredit;
         LeasesReturn { within_ms: 180_000 };
+        BorrowedCores(N1);
+        LimitReserved(JobId(1));
+        AwaitsMinimumRun(JobId(1));
+        CoresReserved(JobId(1));
     }
 }
 
@@ -120,6 +124,7 @@ fn notes() -> Vec<Note> {
         MayStart;
         Changed { by: Asker("operator/ann".into()), change: Box::new(JobChange::Hold) };
         IdleGpus(N1);
+        LeavesForLease { at_ms: 1_800_000_000_000 };
     }
 }
 
@@ -147,6 +152,7 @@ fn refusals() -> Vec<Refusal> {
     let no_sale = every! { NoSale:
         Kind(LeaseKind::Spot); Expired; Taken; SoldOut; NoPrice; OtherPrice; AboveMax; AllNotice; TooSoon { least_s: 120 };
         Credit { left_micros: 20_000_000, amount_micros: 29_360_000 }; CreditUsed; Ended;
+        Guaranteed { left_gpus: 8 };
     };
     let refusals = every! { Refusal:
         OldText { kind: Code::Conflict, text: "filler chat is being removed".into() };

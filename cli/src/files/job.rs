@@ -126,10 +126,10 @@ pub(crate) struct JobFile {
     /// Start only after `rowen job release`.
     #[serde(default)]
     hold: bool,
-    /// A job without GPUs may use the cores and memory that are kept for GPUs. It then leaves, with its
-    /// notice, when a gang needs them.
+    /// Whether a job without GPUs may borrow the cores and memory of idle GPUs, and be preempted when a gang
+    /// needs them. By default, it borrows them only if it would otherwise wait.
     #[serde(default)]
-    preemptible: bool,
+    preemptible: Option<bool>,
 }
 
 fn default_word() -> String {
@@ -229,7 +229,8 @@ impl JobFile {
             signal_before_ms: warning.map_or(0, |(_, before_ms)| before_ms),
             only_nodes: text(&self.nodes.only),
             exclude_nodes: text(&self.nodes.exclude),
-            preemptible: self.preemptible,
+            preemptible: self.preemptible == Some(true),
+            never_preemptible: self.preemptible == Some(false),
             ..JobSpec::default()
         };
         fill_in(&mut spec, &self.topology, &self.nodes, (self.min_workers, self.grow_after));

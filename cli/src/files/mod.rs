@@ -57,6 +57,19 @@ pub(crate) fn duration(text: &str) -> Result<std::time::Duration, String> {
 
 /// Dollars as micro-dollars, for flags.
 pub(crate) fn dollars(text: &str) -> Result<u64, String> {
+    let micros = millionths(text)?;
+    // A shell replaces an unquoted `$` and the digit after it with nothing.
+    match text.trim().as_bytes() {
+        [b'.', ..] | [b'0', b'0'..=b'9', ..] => Err(format!(
+            "{text} looks like the rest of an amount whose $ and first digit the shell removed; \
+             write the amount without $, like 2.50 or 0.50"
+        )),
+        _ => Ok(micros),
+    }
+}
+
+/// A decimal number in millionths.
+pub(crate) fn millionths(text: &str) -> Result<u64, String> {
     values::MicroDollars::parse(text).map(|amount| amount.0)
 }
 

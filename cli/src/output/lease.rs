@@ -67,6 +67,7 @@ pub(crate) fn show(lease: &Lease, colour: bool) -> Printable {
         ),
         ("Price", money(lease.amount_micros)),
         ("Billed", if_so(lease.state == "ended", money(lease.billed_micros))),
+        ("SSH keys", lease.ssh_key_fingerprints.join(", ")),
         ("On failure", if lease.credit_only { "credit" } else { "credit and replace" }.into()),
         (
             "Breaches",

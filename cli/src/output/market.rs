@@ -33,9 +33,20 @@ pub(crate) fn price_set(price: &Price) -> String {
     let what = format!("{} ({})", price.gpu_model, kind(&price.kind, price.notice_ms));
     let within = price.hours.map_or(String::new(), |_| format!(" in the hours {}", hours(price)));
     let from = words::some(price.from_unix_ms).map_or("now on".into(), moment::both);
+    let discounts = price.discounts.iter().map(|one| {
+        let (percent, hours) =
+            (f64::from(one.basis_points) / 100.0, one.term_ms as f64 / 3_600_000.0);
+        let term =
+            if hours < 48.0 { format!("{hours} hours") } else { format!("{} days", hours / 24.0) };
+        format!(" Leases of {term} or more get {percent}% off.")
+    });
     match price.gpu_hour_micros {
         0 => format!("{what} has no price{within} from {from}."),
-        micros => format!("{what} costs {} a GPU-hour{within} from {from}.", money(micros)),
+        micros => format!(
+            "{what} costs {} a GPU-hour{within} from {from}.{}",
+            money(micros),
+            discounts.collect::<String>()
+        ),
     }
 }
 

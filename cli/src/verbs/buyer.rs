@@ -64,8 +64,11 @@ pub(super) async fn run(session: &mut Session, verb: BuyerVerb) -> Outcome {
                 .call(request, |ch, r| async move { market(ch).set_buyer(r).await })
                 .await?
                 .index;
+            let limit = credit.map_or(String::new(), |micros| {
+                format!(" with a credit limit of {}", output::money(micros))
+            });
             let said = format!(
-                "Set buyer {tenant}. `rowen token create NAME --role buyer --tenant {tenant}` lets it in."
+                "Set buyer {tenant}{limit}. `rowen token create NAME --role buyer --tenant {tenant}` lets it in."
             );
             session.changed("buyer", &tenant, index, &said)
         }

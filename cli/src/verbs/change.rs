@@ -30,6 +30,9 @@ pub(crate) struct SetArgs {
     /// The new name.
     #[arg(long, value_name = "NAME", group = "settings")]
     name: Option<String>,
+    /// How many tasks of an array may run at once, or 0 for no limit. Running tasks continue.
+    #[arg(long, value_name = "N", group = "settings")]
+    throttle: Option<u32>,
     /// Instead of ids: all live jobs of which this is true. Without --user they are your own.
     #[command(flatten)]
     choice: SetChoiceArgs,
@@ -70,8 +73,8 @@ pub(super) async fn release(session: &mut Session, args: JobIdsArgs) -> Outcome 
 
 /// `job set`.
 pub(super) async fn set(session: &mut Session, args: SetArgs) -> Outcome {
-    let SetArgs { ids, priority, time_limit, queue, name, choice } = args;
-    let settings = Change::Set(JobSettings { name, queue, priority, time_limit });
+    let SetArgs { ids, priority, time_limit, queue, name, throttle, choice } = args;
+    let settings = Change::Set(JobSettings { name, queue, priority, time_limit, throttle });
     change(session, JobIdsArgs { ids, choice: choice.into() }, settings, "is changed").await
 }
 

@@ -43,7 +43,7 @@ pub(crate) enum LeaseVerb {
         #[command(flatten)]
         watch: WatchArgs,
     },
-    /// Make a lease longer, at today's price.
+    /// Make a lease longer, at the prices announced for the added time.
     Extend {
         /// The number of the lease.
         #[arg(value_name = "LEASE")]

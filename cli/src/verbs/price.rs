@@ -15,6 +15,9 @@ use crate::output::market as output;
 /// The notice of a spot price that names none.
 const NOTICE: Duration = Duration::from_secs(120);
 
+/// A shorter discount term that is written in minutes was probably meant in months.
+const SHORTEST_IN_MINUTES: Duration = Duration::from_secs(3_600);
+
 /// Verbs of the price book.
 #[derive(Debug, Subcommand)]
 pub(crate) enum PriceVerb {
@@ -47,7 +50,7 @@ pub(crate) struct SetArgs {
     /// Only in these hours of the day, in UTC: 22-6. It goes before a price for the whole day.
     #[arg(long, value_name = "FROM-TO", value_parser = hours)]
     hours: Option<Hours>,
-    /// From when it holds: 2027-01-01 00:00 (UTC) or +7d. Left out: now.
+    /// The leased time from which it applies, such as 2027-01-01 00:00 (UTC) or +7d [default: now].
     #[arg(long, value_name = "TIME", value_parser = files::moment)]
     from: Option<Moment>,
     /// A discount for leases of at least this term: 30d=10%. It may be given several times.
@@ -108,11 +111,49 @@ fn discount(text: &str) -> Result<Discount, String> {
     let wrong =
         || format!("{text:?} is not a term and a percentage; write one like 30d=10% or 1y=22.5%");
     let (term, percent) = text.split_once('=').ok_or_else(wrong)?;
-    let millionths = percent.strip_suffix('%').and_then(|percent| files::dollars(percent).ok());
+    let millionths = percent.strip_suffix('%').and_then(|percent| files::millionths(percent).ok());
     let basis_points =
         millionths.filter(|all| all % 10_000 == 0).and_then(|all| u32::try_from(all / 10_000).ok());
-    Ok(Discount {
-        term_ms: files::duration(term)?.as_millis() as u64,
-        basis_points: basis_points.ok_or_else(wrong)?,
-    })
+    let in_months = || {
+        format!(
+            "{term} is not a term: m means minutes, and there is no unit for months; write days or years, like 90d or 1y"
+        )
+    };
+    let term = match files::duration(term) {
+        Ok(parsed) if parsed < SHORTEST_IN_MINUTES && term.ends_with('m') => {
+            return Err(in_months());
+        }
+        Err(_) if term.contains("mo") => return Err(in_months()),
+        parsed => parsed?,
+    };
+    Ok(Discount { term_ms: term.as_millis() as u64, basis_points: basis_points.ok_or_else(wrong)? })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_term_in_months_is_not_read_as_minutes() {
+        for text in ["3m=10%", "12m=25%", "36m=40%", "1mo=5%", "6months=5%"] {
+            assert!(discount(text).unwrap_err().contains("90d"), "{text}");
+        }
+        assert!(discount("30s=5%").is_ok() && discount("90m=5%").is_ok());
+        assert_eq!(
+            discount("30d=.5%"),
+            Ok(Discount { term_ms: 30 * 86_400_000, basis_points: 50 })
+        );
+    }
+
+    #[test]
+    fn an_amount_that_the_shell_has_cut_is_rejected() {
+        // These are what remains of $2.50, $50000 and $105.
+        for text in [".50", "0000", "05"] {
+            assert!(files::dollars(text).unwrap_err().contains("shell"), "{text}");
+        }
+        assert_eq!(
+            ["0", "0.50", "$2.50", "$.5"].map(|text| files::dollars(text).unwrap()),
+            [0, 500_000, 2_500_000, 500_000]
+        );
+    }
 }

@@ -77,7 +77,7 @@ pub(crate) struct JobSource {
     /// Use no node of this list.
     #[arg(short = 'x', long, value_name = "HOSTS")]
     exclude: Option<String>,
-    /// With --gpus 0: use cores that are kept for GPUs, too, and leave when a gang needs them.
+    /// With --gpus 0: always allow the cores of idle GPUs, and be preempted when a gang needs them.
     #[arg(long)]
     preemptible: bool,
     /// Run the tasks in a container of this image.

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use rowen_state::{AllocationId, Cluster, JobId, JobSpec, NodeId, Place, Start, Wait};
+use rowen_state::{AllocationId, Cluster, JobId, JobSpec, NodeId, Place, Start, Wait, Why};
 
 use crate::{
     cycle::{Cycle, Placed, Verdict},
@@ -58,17 +58,25 @@ pub fn dry_run(view: &Cluster, spec: &JobSpec) -> DryRun {
     }
     let mut cycle = Cycle::new(view, None);
     let rest = cycle.ledger.remaining.of(JobId::default(), spec);
-    cycle.gangs_before(|remaining, job| {
+    let verdict = cycle.consider_new(spec, &|remaining, job| {
         let own = view.queues().is_empty() || job.spec.queue == spec.queue;
         let goes = |priority, rest| (Reverse(priority), rest);
         let theirs = goes(job.spec.priority, remaining.of(job.id, &job.spec));
         own && theirs > goes(spec.priority, rest)
     });
-    let candidate = cycle.trial.draft.new_candidate(spec);
-    match cycle.consider(&candidate) {
+    match verdict {
         Verdict::Wait(mut reason) => {
+            let candidate = cycle.trial.draft.new_candidate(spec);
+            let is_limited = matches!(
+                reason.why,
+                Why::OverLimit { .. }
+                    | Why::OverUserLimit { .. }
+                    | Why::NotLent { .. }
+                    | Why::LimitReserved(_)
+            );
             if !matches!(reason.start, Start::By(_))
                 && !spec.resources.is_cpu_only()
+                && !is_limited
                 && let Some(start) =
                     backfill::estimate(&cycle.ledger, &mut cycle.trial, &candidate.ask)
             {

@@ -1,7 +1,8 @@
 //! Why a job waits, or where it is: the answer of `rowen why`.
 
 use rowen_state::{
-    Change, Cluster, Constraint, Decision, Job, JobId, JobState, PlannedStart, Summary, Why,
+    Change, Cluster, Constraint, Decision, Job, JobId, JobState, Note, PlannedStart, Start,
+    Summary, Wait, Why,
 };
 use rowen_topology::{DomainId, Level};
 
@@ -12,7 +13,7 @@ use crate::{
     fit::{self, Holding},
     passes::backfill,
     plan::plan,
-    queues::{Order, Queues},
+    queues::{Queues, order::Order},
     reason,
     remaining::Remaining,
 };
@@ -62,12 +63,13 @@ pub fn explain(view: &Cluster, job: &Job) -> Explanation {
     let base = Explanation { queue_length: view.queue_len() as u32, ..Explanation::default() };
     match job.state {
         JobState::Queued if !job.is_eligible() || job.spec.resources.is_cpu_only() => {
-            let begins_ms = job
-                .spec
-                .control
-                .begin_ms
-                .filter(|_| matches!(job.reason.why(), Some(Why::Begins { .. })));
-            Explanation { start_estimate_ms: begins_ms, ..base }
+            let start_estimate_ms = match job.reason {
+                Note::Waits(Wait { why: Why::Begins { at_ms }, .. }) => Some(at_ms),
+                Note::Waits(Wait { why: Why::Failed { until_ms, .. }, .. }) => Some(until_ms),
+                Note::Waits(Wait { start: Start::By(start), .. }) => Some(start.by_ms),
+                _ => None,
+            };
+            Explanation { start_estimate_ms, ..base }
         }
         JobState::Queued => queued(view, job, base),
         JobState::Holding | JobState::Stopping if job.hold.is_some() => holding(view, job, base),
@@ -108,6 +110,7 @@ fn queued(view: &Cluster, job: &Job, base: Explanation) -> Explanation {
     let base = Explanation { levels, queue_position: position, ..base };
     let before = cycle.trial.draft.checkpoint();
     let estimate = backfill::estimate(&cycle.ledger, &mut cycle.trial, &ask);
+    let queues = cycle.ledger.queues.clone();
     match cycle.consider(&candidate) {
         Verdict::Placed(found) => Explanation {
             summary: Summary::GoesNext(planned(view, job.id)),
@@ -117,6 +120,7 @@ fn queued(view: &Cluster, job: &Job, base: Explanation) -> Explanation {
         },
         Verdict::Wait(reason) => {
             cycle.trial.draft.rollback(before); // GPUs that are kept for it are no obstacle
+            let planned = if let Start::By(start) = reason.start { Some(start) } else { None };
             let summary = match view.is_told(job, &reason) {
                 true => Summary::AsItIs,
                 false => Summary::Waits(reason),
@@ -126,10 +130,13 @@ fn queued(view: &Cluster, job: &Job, base: Explanation) -> Explanation {
                 return Explanation { summary, constraint, start_estimate_ms: start, ..base };
             }
             let wait_end_ms = wait_end_ms(&mut cycle.trial.draft, job, &ask);
+            cycle.ledger.queues = queues; // Its own reservation against a limit is no obstacle either.
+            let (spec, gpus) = (&job.spec, ask.with(ask.least).gpus());
+            let narrowed = cycle.ledger.queues.without_full_models(spec, gpus);
             let refused =
-                cycle.ledger.queues.refuse(&job.spec, ask.with(ask.least).gpus()).is_some();
-            // The estimate is about nodes. It does not know when the queue may have more.
-            let estimate = estimate.filter(|_| !refused);
+                cycle.ledger.queues.refuse(narrowed.as_ref().unwrap_or(spec), gpus).is_some();
+            // The estimate considers only nodes, whereas a backfill reservation also considers limits and leases.
+            let estimate = planned.or(estimate.filter(|_| !refused));
             let binding = binding(&mut cycle.trial.draft, &ask); // before changes are tried on the draft
             let changes = changes(&mut cycle, &candidate, estimate);
             let by_ms = estimate.map(|planned| planned.by_ms);

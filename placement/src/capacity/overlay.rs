@@ -113,15 +113,14 @@ impl<'a> Overlay<'a> {
 
     /// A queued job, with what it asks for now.
     pub(crate) fn candidate<'j>(&mut self, job: &'j Job) -> Candidate<'j> {
-        let waited_ms = self.view.now_ms().saturating_sub(job.queued_ms);
         let ask = self.ask(&job.spec, self.view.now_ms() < waits_until_ms(job));
-        Candidate { id: job.id, spec: &job.spec, ask, waited_ms, retry: job.retry.as_ref() }
+        Candidate { id: job.id, spec: &job.spec, ask, retry: job.retry.as_ref() }
     }
 
     /// A job that is not submitted yet.
     pub(crate) fn new_candidate<'j>(&mut self, spec: &'j JobSpec) -> Candidate<'j> {
         let ask = self.ask(spec, true);
-        Candidate { id: Default::default(), spec, ask, waited_ms: 0, retry: None }
+        Candidate { id: Default::default(), spec, ask, retry: None }
     }
 
     /// What a job asks for. `waits`: its locality wait, if it has one, is not over.

@@ -42,7 +42,7 @@ pub struct Offered {
 
 /// All offers, the earliest first, and the GPUs of each model that a lease could take now.
 pub fn offers(view: &Cluster) -> (Vec<Offered>, BTreeMap<String, u64>) {
-    let (stock, index, rules) = (Stock::new(view), view.index(), &view.market().rules);
+    let (stock, rules) = (Stock::new(view), &view.market().rules);
     let prices = view.market().prices_at(view.now_ms());
     let sold: BTreeSet<_> =
         prices.iter().map(|price| (&*price.model, price.kind, price.notice_ms)).collect();
@@ -52,20 +52,58 @@ pub fn offers(view: &Cluster) -> (Vec<Offered>, BTreeMap<String, u64>) {
         Some((terms, (day().min()?, day().max()?)))
     };
     let sold: Vec<_> = sold.into_iter().filter_map(range).collect();
-    let (now_ms, reserved_ms) = (handed_over_ms(view), soonest_ms(view));
+    // Spot leases may also take nodes that guarantees and waiting gangs need later. Otherwise all kinds get the same nodes.
+    let differ = view.queue_len() > 0 || !view.queues().is_empty();
+    let (spot, firm): (Vec<Sold<'_>>, Vec<Sold<'_>>) =
+        sold.into_iter().partition(|((_, kind, _), _)| differ && *kind == LeaseKind::Spot);
+    let (mut all, mut now) = offers_of(&stock, LeaseKind::Spot, &spot);
+    let (firm, firm_now) = offers_of(&stock, LeaseKind::OnDemand, &firm);
+    all.extend(firm);
+    all.sort_by_key(|offer| offer.start_ms);
+    all.truncate(MOST);
+    for (model, gpus) in firm_now {
+        now.entry(model).and_modify(|most| *most = gpus.max(*most)).or_insert(gpus);
+    }
+    (all, now)
+}
 
+/// A GPU model, a kind and a notice, with the lowest and the highest price.
+type Sold<'a> = ((&'a str, LeaseKind, u64), (u64, u64));
+
+/// The offers for `sold` on the nodes that a lease of the kind `like` may take.
+fn offers_of(
+    stock: &Stock<'_>,
+    like: LeaseKind,
+    sold: &[Sold<'_>],
+) -> (Vec<Offered>, BTreeMap<String, u64>) {
+    let (view, index, rules) = (stock.view, stock.view.index(), &stock.view.market().rules);
+    let (now_ms, reserved_ms) = (handed_over_ms(view), soonest_ms(view));
     let is_sold = |pos: &NodePos| {
         sold.iter().any(|((model, ..), _)| *model == index.model_name(index.model(*pos)))
     };
-    let gaps =
-        stock.positions().filter(is_sold).filter_map(|pos| Some((gap(&stock, pos, now_ms)?, pos)));
+    let gaps = stock
+        .positions()
+        .filter(is_sold)
+        .filter_map(|pos| Some((gap(stock, pos, like, now_ms)?, pos)));
     let mut gaps: Vec<_> = gaps.collect();
     gaps.sort_unstable_by_key(|((start_ms, end_ms), pos)| (*start_ms, NEVER - end_ms, *pos));
     let mut left = rules.max_gpus.map_or(u64::MAX, |most| most.saturating_sub(view.sold_gpus()));
     let (mut blocks, mut now) = (BTreeMap::new(), BTreeMap::new());
+    let (mut unguaranteed, mut offered) = (BTreeMap::new(), BTreeMap::new());
     for (window, pos) in gaps {
         let (model, gpus) = (index.model_name(index.model(pos)), index.gpu_count(pos));
         let Some(rest) = left.checked_sub(gpus.into()) else { break };
+        if like != LeaseKind::Spot {
+            let span = Windows::once(window.0, window.1.min(NEVER / 2) - window.0);
+            let room = *unguaranteed
+                .entry((window, model))
+                .or_insert_with(|| view.unguaranteed_gpus(model, &span));
+            let offered = offered.entry(model).or_insert(0);
+            if room.is_some_and(|room| room < *offered + u64::from(gpus)) {
+                continue;
+            }
+            *offered += u64::from(gpus);
+        }
         left = rest;
         *blocks.entry((window, model, gpus, index.domain_of(pos, Level::Block))).or_insert(0u32) +=
             1;
@@ -100,7 +138,7 @@ pub fn offers(view: &Cluster) -> (Vec<Offered>, BTreeMap<String, u64>) {
 }
 
 /// The first window that a lease could have on a node. `now_start_ms` is the start of one that is bought now.
-fn gap(stock: &Stock<'_>, pos: NodePos, now_start_ms: u64) -> Option<(u64, u64)> {
+fn gap(stock: &Stock<'_>, pos: NodePos, kind: LeaseKind, now_start_ms: u64) -> Option<(u64, u64)> {
     let (view, rules) = (stock.view, &stock.view.market().rules);
     let mut take_ms = stock.clear_of_gangs_ms(pos)?;
     let node = view.node_at(pos);
@@ -114,7 +152,8 @@ fn gap(stock: &Stock<'_>, pos: NodePos, now_start_ms: u64) -> Option<(u64, u64)>
                 one.after(take_ms).map(|start_ms| (start_ms, start_ms + one.duration_ms))
             })
             .min();
-        let needed_ms = next.map_or(NEVER, |(start_ms, _)| start_ms).min(stock.run_ms(pos));
+        let needed_ms =
+            next.map_or(NEVER, |(start_ms, _)| start_ms).min(stock.needed_ms(pos, kind));
         let start_ms = match take_ms == view.now_ms() {
             true => now_start_ms,
             false => {

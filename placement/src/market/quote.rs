@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use rowen_state::{
-    Cluster, GuaranteedShape, HOUR_MS, Labels, LeaseKind, NoSale, NodeId, Order, QUOTE_MS, Windows,
-    Wish,
+    Cluster, GuaranteedShape, HOUR_MS, Labels, LeaseKind, NoSale, NodeId, Order, Price, QUOTE_MS,
+    Windows, Wish,
 };
 use rowen_topology::Level;
 
@@ -90,7 +90,11 @@ type Terms<'a> = (&'a str, LeaseKind, u64);
 
 /// Answers an inquiry. The same view always gives the same answer.
 pub fn quote(view: &Cluster, inquiry: &Inquiry) -> Quoted {
-    let prices = view.market().prices_at(view.now_ms());
+    let mut prices = view.market().prices_at(view.now_ms());
+    // A reserved lease may lie in the time of a price that is only announced so far.
+    let is_coming =
+        |price: &&Price| price.kind == LeaseKind::Reserved && price.from_ms > view.now_ms();
+    prices.extend(view.market().prices.iter().filter(is_coming));
     let sold: BTreeSet<Terms<'_>> =
         prices.iter().map(|price| (&*price.model, price.kind, price.notice_ms)).collect();
     let desk = Desk { stock: Stock::new(view), inquiry, soonest_ms: soonest_ms(view) };
@@ -145,16 +149,21 @@ pub fn quote(view: &Cluster, inquiry: &Inquiry) -> Quoted {
     Quoted { quote, others }
 }
 
-/// Whether a gang that waits is to get one of these nodes before the hand-back is over of a lease that ends at `end_ms`.
-pub fn delays_a_run(view: &Cluster, nodes: &[NodeId], end_ms: u64) -> bool {
+/// Whether a lease of this kind that ends at `end_ms` would keep one of these nodes from a waiting gang.
+pub fn delays_a_run(view: &Cluster, kind: LeaseKind, nodes: &[NodeId], end_ms: u64) -> bool {
     let (stock, until_ms) =
         (Stock::new(view), end_ms.saturating_add(view.market().rules.hand_back_ms));
-    nodes.iter().filter_map(|node| view.pos_of(*node)).any(|pos| stock.run_ms(pos) < until_ms)
+    nodes
+        .iter()
+        .filter_map(|node| view.pos_of(*node))
+        .any(|pos| stock.needed_ms(pos, kind) < until_ms)
 }
 
-/// When the nodes of any filler could be handed over, if it were told now.
+/// When the nodes of any filler or preemptible job could be handed over, if it were told now.
 pub(super) fn handed_over_ms(view: &Cluster) -> u64 {
-    view.now_ms() + view.longest_clear_ms() + view.market().rules.hand_over_ms
+    view.now_ms()
+        + view.longest_clear_ms().max(view.longest_job_clear_ms())
+        + view.market().rules.hand_over_ms
 }
 
 /// The first start of a reserved lease that leaves a minute to buy it.
@@ -264,7 +273,7 @@ impl Desk<'_> {
         );
         let wish = Wish { span, take_ms: span.first_ms, is_punctual: is_reserved };
         let id = view.index().model_id(model).ok_or(NoSale::Taken)?;
-        let nodes = self.stock.pick(shape, id, &wish).ok_or(NoSale::Taken)?;
+        let nodes = self.stock.pick(shape, (id, kind), &wish).ok_or(NoSale::Taken)?;
         let gpus = nodes
             .iter()
             .filter_map(|node| view.nodes().get(*node))
@@ -273,6 +282,7 @@ impl Desk<'_> {
         if rules.max_gpus.is_some_and(|most| view.sold_gpus() + u64::from(gpus) > most) {
             return Err(NoSale::SoldOut);
         }
+        view.check_guarantees((model, kind), gpus, &span)?;
         let (_, amount_micros, highest_micros) = view.priced(terms, gpus, windows, now_ms)?;
         let last_ms =
             if is_reserved { wish.take_ms.saturating_sub(view.clear_ms(&nodes)) } else { u64::MAX };

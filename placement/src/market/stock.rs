@@ -2,7 +2,7 @@
 
 use std::cell::OnceCell;
 
-use rowen_state::{Cluster, GuaranteedShape, NodeId, Promise, Wish};
+use rowen_state::{Cluster, GuaranteedShape, LeaseKind, NodeId, Promise, Wish};
 use rowen_topology::{Level, ModelId, NodePos};
 
 use crate::{cycle::Cycle, grant::NEVER};
@@ -10,7 +10,7 @@ use crate::{cycle::Cycle, grant::NEVER};
 /// The nodes of a cluster, with what is known of the gangs that wait.
 pub(super) struct Stock<'a> {
     pub(super) view: &'a Cluster,
-    /// When a gang that waits now is to get each node. It is empty if no gang waits.
+    /// When a gang that waits now is to get each node, and 0 if the next plan gives it away. It is empty if no gang waits.
     runs_ms: Vec<u64>,
     /// A quote tries many starts, so these are read from the state only once.
     rows: OnceCell<Vec<Row<'a>>>,
@@ -25,12 +25,18 @@ struct Row<'a> {
 }
 
 impl Row<'_> {
-    fn may_do(&self, model: ModelId, wish: &Wish, end_ms: u64) -> bool {
+    fn may_do(&self, (model, kind): (ModelId, LeaseKind), wish: &Wish, end_ms: u64) -> bool {
         self.model == model
-            && self.run_ms >= end_ms
+            && needed_ms(self.run_ms, kind) >= end_ms
             && self.clear_ms.is_some_and(|at_ms| at_ms <= wish.take_ms)
             && !self.promises.iter().any(|promise| promise.span.meets(&wish.span))
     }
+}
+
+/// When a lease of this kind must have left a node that a waiting gang is to get at `run_ms`. The gang reclaims a spot
+/// lease when it can start, so only a node that it gets now is not for sale as spot.
+fn needed_ms(run_ms: u64, kind: LeaseKind) -> u64 {
+    if kind == LeaseKind::Spot && run_ms > 0 { NEVER } else { run_ms }
 }
 
 impl<'a> Stock<'a> {
@@ -39,6 +45,7 @@ impl<'a> Stock<'a> {
             return Stock { view, runs_ms: Vec::new(), rows: OnceCell::new() };
         }
         let mut cycle = Cycle::new(view, None);
+        cycle.ledger.is_for_sales = true;
         cycle.gangs_before(|_, _| false);
         let periods = &cycle.trial.timeline.periods;
         let mut runs_ms: Vec<u64> =
@@ -52,8 +59,12 @@ impl<'a> Stock<'a> {
         (0..self.view.index().node_count()).map(NodePos)
     }
 
-    /// When a gang that waits now is to get a node.
-    pub(super) fn run_ms(&self, pos: NodePos) -> u64 {
+    /// When a lease of this kind must have left a node for a waiting gang.
+    pub(super) fn needed_ms(&self, pos: NodePos, kind: LeaseKind) -> u64 {
+        needed_ms(self.run_ms(pos), kind)
+    }
+
+    fn run_ms(&self, pos: NodePos) -> u64 {
         self.runs_ms.get(pos.0 as usize).copied().unwrap_or(NEVER)
     }
 
@@ -97,7 +108,7 @@ impl<'a> Stock<'a> {
     pub(super) fn pick(
         &self,
         shape: GuaranteedShape,
-        model: ModelId,
+        terms: (ModelId, LeaseKind),
         wish: &Wish,
     ) -> Option<Vec<NodeId>> {
         // For each position, how many nodes before it may do.
@@ -105,7 +116,7 @@ impl<'a> Stock<'a> {
         before.push(0);
         let end_ms = wish.span.end_ms();
         before.extend(self.rows().iter().scan(0, |sum, row| {
-            *sum += u32::from(row.may_do(model, wish, end_ms));
+            *sum += u32::from(row.may_do(terms, wish, end_ms));
             Some(*sum)
         }));
         let within = |level, count, nodes| {

@@ -7,13 +7,13 @@
 
 use std::collections::BTreeSet;
 
-use rowen_state::{End, JobSpec, PlannedStart, Start};
+use rowen_state::{End, JobSpec, PlannedStart, Start, Windows};
 use rowen_topology::NodePos;
 
 use crate::{
     ask::{Ask, Candidate},
     capacity::draft::Draft,
-    grant::{Given, NEVER, Placement},
+    grant::{COMMIT_MS, Given, NEVER, Placement},
     ledger::Ledger,
     passes::allocate,
     timeline::periods::{Booking, UNKNOWN},
@@ -22,12 +22,10 @@ use crate::{
 
 /// Gangs of a queue that get a planned start. Gangs behind them only must not delay these.
 const PLANNED_OF_A_QUEUE: u32 = 8;
-/// Planned starts of all queues together.
+/// Planned starts of all queues together. The first waiting gang of a queue gets one in any case.
 const PLANNED: usize = 64;
-/// For so long a gang whose start no time limit tells lets later ones take what it cannot use yet.
-pub(crate) const PATIENCE_MS: u64 = 600_000;
-/// The time until a plan is carried out. A gang that runs until a booking begins must have ended even so.
-const COMMIT_MS: u64 = 30_000;
+/// How many leases in a row a planned start is moved past.
+const LEASES_PASSED: usize = 8;
 
 /// Where a gang is tried that will have ended before some bookings begin: a draft without these, and what the gang asks for there.
 pub(crate) struct Gap {
@@ -79,8 +77,10 @@ pub(crate) struct Planned {
 pub(crate) fn is_first(ledger: &Ledger<'_>, candidate: &Candidate<'_>) -> bool {
     let (queue, bookings) = (&candidate.spec.queue, &ledger.bookings);
     let planned = bookings.of_queue[kind(&candidate.ask)].get(queue).copied().unwrap_or(0);
-    let room = planned < PLANNED_OF_A_QUEUE && bookings.planned < PLANNED;
-    room && !takes_its_turn(ledger, queue)
+    let room = planned < PLANNED_OF_A_QUEUE
+        && bookings.planned < PLANNED
+        && !takes_its_turn(ledger, queue);
+    room || (planned == 0 && (ledger.is_for_sales || !takes_its_turn(ledger, queue)))
 }
 
 /// Planned starts of gangs with whole GPUs and with shares are counted apart.
@@ -88,36 +88,65 @@ pub(crate) fn kind(ask: &Ask) -> usize {
     usize::from(ask.claim.is_share())
 }
 
-/// When a gang starts at the latest, and where. `opens_ms`: then a reservation of its queue begins that holds it. `among`: the nodes
-/// that are kept for it in the shapes of its queue.
+/// When a gang starts at the latest, and where. `from_ms`: its limits allow no earlier start. `opens_ms`: then a
+/// reservation of its queue begins that holds it. `among`: the nodes that are kept for it in the shapes of its queue.
 pub(crate) fn plan_start(
     ledger: &Ledger<'_>,
     trial: &mut Trial<'_>,
     candidate: &Candidate<'_>,
-    opens_ms: Option<u64>,
+    (from_ms, opens_ms): (u64, Option<u64>),
     among: Option<&BTreeSet<NodePos>>,
 ) -> Option<Planned> {
     let ask = candidate.ask.with(candidate.ask.least);
     trial.update_timeline(ledger);
-    let limits = earliest(trial, &ask);
+    let limits = between_leases(ledger, trial, candidate.spec, &ask, from_ms);
     let by_ms = limits.as_ref().map_or(UNKNOWN, |booking| booking.start_ms);
-    if let Some(by_ms) = opens_ms.filter(|opens_ms| *opens_ms <= by_ms) {
+    if let Some(by_ms) =
+        opens_ms.map(|opens_ms| opens_ms.max(from_ms)).filter(|opens_ms| *opens_ms <= by_ms)
+    {
         let start = Start::By(PlannedStart { by_ms, after: None });
         return Some(Planned { start, booking: None });
     }
     let booking = match limits {
         Some(booking) => booking,
         // A share needs no more than the first GPU that comes free.
-        None if candidate.waited_ms < PATIENCE_MS || ask.claim.is_share() => return None,
+        None if ask.claim.is_share() => return None,
         None if ledger.bookings.without_start.contains(&candidate.spec.queue) => return None,
         None => trial.timeline.nearest(&mut trial.draft, &ask, among)?,
     };
+    if ledger.view.pays_by_the_hour(candidate.spec).is_some() && reclaim_ms(ledger, &booking) > 0 {
+        return None; // A buyer's job cannot end a spot lease.
+    }
     let until_ms = match booking.start_ms {
         UNKNOWN => NEVER,
         start_ms => End::of_new(candidate.spec, start_ms).unwrap_or(NEVER),
     };
     let start = said(ledger, &booking).map_or(Start::Kept, Start::By);
     Some(Planned { start, booking: Some((booking, until_ms)) })
+}
+
+/// The earliest start from `from_ms` on that no on-demand or reserved lease is in the way of. Only leases that begin soon
+/// are booked, so the timeline does not know the others.
+fn between_leases(
+    ledger: &Ledger<'_>,
+    trial: &mut Trial<'_>,
+    spec: &JobSpec,
+    ask: &Ask,
+    mut from_ms: u64,
+) -> Option<Booking> {
+    for _ in 0..LEASES_PASSED {
+        let booking = earliest(trial, ask, from_ms)?;
+        let needed = Windows::once(booking.start_ms, spec.notice_ms + COMMIT_MS);
+        let promises = booking.on.iter().flat_map(|grant| ledger.view.promises(grant.pos));
+        let spans =
+            promises.filter(|one| one.is_firm && one.span.meets(&needed)).map(|one| one.span);
+        match spans.filter_map(|span| Some(span.after(booking.start_ms)? + span.duration_ms)).max()
+        {
+            Some(free_ms) => from_ms = free_ms,
+            None => return Some(booking),
+        }
+    }
+    None
 }
 
 /// Whether gangs of a queue take what they need from longer ones of it. What was kept for them would lie idle until then.
@@ -128,9 +157,9 @@ fn takes_its_turn(ledger: &Ledger<'_>, queue: &str) -> bool {
 
 /// When and where a gang starts at the latest, by time limits. These tell when whole GPUs come free, so a share is booked a GPU of its
 /// own.
-fn earliest(trial: &mut Trial<'_>, ask: &Ask) -> Option<Booking> {
+fn earliest(trial: &mut Trial<'_>, ask: &Ask, from_ms: u64) -> Option<Booking> {
     let ask = ask.inside(ask.required, ask.claim.whole());
-    trial.timeline.earliest(&mut trial.draft, &ask)
+    trial.timeline.earliest(&mut trial.draft, &ask, from_ms)
 }
 
 /// When a gang would start that is not one of the first, or not even submitted. Books nothing.
@@ -140,7 +169,7 @@ pub(crate) fn estimate(
     ask: &Ask,
 ) -> Option<PlannedStart> {
     trial.update_timeline(ledger);
-    let booking = earliest(trial, ask)?;
+    let booking = earliest(trial, ask, 0)?;
     said(ledger, &booking)
 }
 
@@ -165,12 +194,18 @@ pub(crate) fn longest_limit_ms<'a>(
     })
 }
 
-/// The start that a gang is told. Fillers may have come to its GPUs by then, and leave after their notice.
-fn said(ledger: &Ledger<'_>, booking: &Booking) -> Option<PlannedStart> {
+/// The start that a gang is told. Fillers and spot leases may have its GPUs until then, and leave after their notice.
+pub(crate) fn said(ledger: &Ledger<'_>, booking: &Booking) -> Option<PlannedStart> {
     if booking.start_ms == UNKNOWN {
         return None;
     }
     let notices = ledger.view.fillers().values().map(|filler| filler.spec.notice_ms);
-    let by_ms = booking.start_ms + notices.max().unwrap_or(0);
+    let by_ms = booking.start_ms + notices.max().unwrap_or(0).max(reclaim_ms(ledger, booking));
     Some(PlannedStart { by_ms, after: booking.after })
+}
+
+/// How long it takes to reclaim the booked nodes from spot leases.
+fn reclaim_ms(ledger: &Ledger<'_>, booking: &Booking) -> u64 {
+    let ends = booking.on.iter().flat_map(|grant| ledger.view.rooms().ends(grant.pos));
+    ends.filter_map(End::reclaim_ms).max().unwrap_or(0)
 }

@@ -30,7 +30,6 @@ use crate::{
     fit::{self, Spot},
     grant::{Given, Grant, NEVER, Placement, places},
     ledger::Ledger,
-    passes::backfill::PATIENCE_MS,
     reason,
     timeline::periods::UNKNOWN,
     trial::{Proposal, Trial},
@@ -118,7 +117,7 @@ pub(crate) fn place<'a>(
     Some(proposal)
 }
 
-/// Keeps nodes of its queue's cells for a gang that has waited long, and that would fit there if other gangs of the queue had left.
+/// Keeps nodes of its queue's cells for a waiting gang that would fit there if other gangs of the queue had left.
 pub(crate) fn keep(
     ledger: &Ledger<'_>,
     draft: &Overlay<'_>,
@@ -129,8 +128,7 @@ pub(crate) fn keep(
     let line = view.queue_line(&candidate.spec.queue);
     let ask = candidate.ask.with(candidate.ask.least);
     let Some(own) = line.first().map(|queue| queue.id) else { return };
-    if candidate.waited_ms < PATIENCE_MS
-        || ask.claim.is_share()
+    if ask.claim.is_share()
         || cells.kept.contains_key(&own)
         || !cells.fit_when_empty(draft, &line, &ask)
     {

@@ -1,35 +1,49 @@
 //! Places jobs without GPUs, after all gangs. Such a job evicts nothing. It goes to nodes without GPUs first, then to nodes
-//! that other jobs are on, and of these to the one with most cores to spare.
+//! that other jobs are on, and of these to the one with most cores to spare. A job that would wait borrows the cores of
+//! idle GPUs if it may. The first job of each queue that still waits gets a backfill reservation.
 
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet, BinaryHeap},
 };
 
-use rowen_state::{Class, CpuRoom, End, GpuMask, JobSpec, Lack, Node, Place, Resources, Why};
+use rowen_state::{
+    Class, CpuRoom, End, Feature, GpuMask, Host, JobId, JobSpec, Lack, Node, Place, PlannedStart,
+    Resources, Start, Wait, Why,
+};
 use rowen_topology::NodePos;
 
 use crate::{
     ask::{Ask, Candidate},
     capacity::draft::Draft,
-    grant::{Grant, NEVER, Placement},
+    grant::{COMMIT_MS, Grant, NEVER, Placement},
+    timeline::periods::UNKNOWN,
 };
-
-/// When the first job in line has waited so long, later jobs leave it the nodes that it needs.
-const PATIENCE_MS: u64 = 600_000;
 
 /// What the nodes have for jobs without GPUs, with the starts of this plan.
 pub(crate) struct CpuRooms {
     /// By position. `None`: the node takes no such job now.
     rooms: Vec<Option<CpuRoom>>,
+    /// The workers that this plan starts on each node, with their ends.
+    started: BTreeMap<NodePos, Vec<(u64, Resources)>>,
+    reserved: BTreeMap<NodePos, Reserved>,
+    /// The queues whose first waiting job has a reservation.
+    served: BTreeSet<String>,
     /// What found no room before. Nodes only get fuller within a cycle.
-    stuck: BTreeMap<Kind, Lack>,
-    /// Whether nodes are kept for a job already.
-    keeps: bool,
+    stuck: BTreeMap<Kind, Why>,
 }
 
-/// All that decides where a job fits: its ask, queue and time limit, whether it is preemptible and needs a port.
-type Kind = (Ask, String, Option<u64>, bool, bool);
+/// A part of a node that is reserved for a waiting job.
+struct Reserved {
+    job: JobId,
+    start_ms: u64,
+    /// What the node still has once that job has started.
+    spare: CpuRoom,
+}
+
+/// All that decides where a job fits: its ask, queue, time limit and grace period, whether it is preemptible or may be,
+/// and whether it needs a port.
+type Kind = (Ask, String, Option<u64>, u64, [bool; 3]);
 
 impl CpuRooms {
     /// `closed`: nodes on which this plan gives something to a gang. The next plan knows what is left there.
@@ -44,8 +58,10 @@ impl CpuRooms {
         };
         CpuRooms {
             rooms: draft.positions().map(room).collect(),
+            started: BTreeMap::new(),
+            reserved: BTreeMap::new(),
+            served: BTreeSet::new(),
             stuck: BTreeMap::new(),
-            keeps: false,
         }
     }
 
@@ -54,45 +70,57 @@ impl CpuRooms {
         &mut self,
         draft: &mut Draft<'_>,
         job: &Candidate<'_>,
-    ) -> Result<Placement, Why> {
+    ) -> Result<Placement, Wait> {
+        let wait = |why| Wait { why, start: Start::Unknown };
         if self.rooms.is_empty() {
-            return Err(Why::NoNodes);
+            return Err(wait(Why::NoNodes));
         }
-        let (spec, claim) = (job.spec, &job.spec.resources);
-        let kind = (
-            job.ask,
-            spec.queue.clone(),
-            End::of_new(spec, 0),
-            claim.preemptible,
-            spec.needs_port(),
-        );
-        if let Some(lack) = self.stuck.get(&kind) {
-            return Err(Why::NoCores(*lack));
+        let (spec, borrowing) = (job.spec, draft.view.borrowing_claim(job.spec));
+        let flags = [spec.resources.preemptible, borrowing.is_some(), spec.needs_port()];
+        let kind = (job.ask, spec.queue.clone(), spec.time_limit_ms, spec.notice_ms, flags);
+        if let Some(why) = self.stuck.get(&kind) {
+            return Err(wait(why.clone()));
         }
-        let Some(on) = find(draft, job, claim, |pos, node| self.room(draft, spec, pos, node))
-        else {
-            let lack = self.lack(draft, job);
-            self.stuck.insert(kind, lack);
-            return Err(Why::NoCores(lack));
+        let until_ms = End::of_new(spec, draft.view.now_ms() + COMMIT_MS).unwrap_or(NEVER);
+        let claims = [Some(&spec.resources), borrowing.as_ref()];
+        let found = claims.into_iter().flatten().find_map(|claim| {
+            let room = |pos, node: &Node| {
+                self.beside_reservation(pos, self.room(draft, spec, pos, node)?, until_ms).into()
+            };
+            Some((claim, find(draft, job, claim, room)?))
+        });
+        let Some((claim, on)) = found else {
+            let claim = borrowing.as_ref().unwrap_or(&spec.resources);
+            let why = self.why_not(draft, job, claim);
+            self.stuck.insert(kind, why.clone());
+            let start = if why == Why::NoCores(Lack::Never) {
+                None
+            } else {
+                self.reserve(draft, job, claim)
+            };
+            return Err(Wait { why, start: start.unwrap_or(Start::Unknown) });
         };
         let mut places = Vec::new();
         for Grant { pos, gpus, workers } in on.iter().copied() {
             let room = self.rooms[pos.0 as usize].as_mut().expect("the job fits there");
             room.ports -= u32::from(places.is_empty() && spec.needs_port());
-            (0..workers).for_each(|_| room.take(claim));
-            places.extend((0..workers).map(|_| Place { node: draft.rooms().node(pos), gpus }));
+            for _ in 0..workers {
+                room.take(claim);
+                if let Some(reserved) =
+                    self.reserved.get_mut(&pos).filter(|one| one.start_ms < until_ms)
+                {
+                    reserved.spare.take(claim);
+                }
+                self.started.entry(pos).or_default().push((until_ms, claim.clone()));
+                places.push(Place { node: draft.rooms().node(pos), gpus });
+            }
             draft.take_free(pos, gpus, &job.ask.claim, workers);
         }
-        Ok(Placement {
-            why: Why::FreeCores(places[0].node),
-            places,
-            on,
-            victims: Vec::new(),
-            notice_ms: 0,
-        })
+        let why = if *claim == spec.resources { Why::FreeCores } else { Why::BorrowedCores };
+        Ok(Placement { why: why(places[0].node), places, on, victims: Vec::new(), notice_ms: 0 })
     }
 
-    /// What a node has for a job, if the job ends before the node is reserved for others.
+    /// What a node has for a job, if neither the calendar nor a lease needs the node too soon.
     fn room(
         &self,
         draft: &Draft<'_>,
@@ -100,36 +128,107 @@ impl CpuRooms {
         pos: NodePos,
         node: &Node,
     ) -> Option<CpuRoom> {
-        let until_ms = End::of_new(spec, draft.view.now_ms()).unwrap_or(NEVER);
+        let view = draft.view;
+        let until_ms = End::of_new(spec, view.now_ms()).unwrap_or(NEVER);
+        let leaves_ms = || view.leaves_for_lease_ms(spec).saturating_add(COMMIT_MS).min(until_ms);
         self.rooms[pos.0 as usize]
-            .filter(|_| draft.view.kept_from_gang(&spec.queue, node.id, until_ms).is_none())
-            .filter(|_| draft.view.sold_from_ms(node.id).is_none_or(|take_ms| take_ms >= until_ms))
+            .filter(|_| view.kept_from_gang(&spec.queue, node.id, until_ms).is_none())
+            .filter(|_| view.sold_from_ms(node.id).is_none_or(|take_ms| take_ms >= leaves_ms()))
     }
 
-    /// Why a job does not fit. If it has waited long, nodes without GPUs are kept for it, so that a stream of small jobs
-    /// cannot starve it.
-    fn lack(&mut self, draft: &Draft<'_>, job: &Candidate<'_>) -> Lack {
-        let claim = &job.spec.resources;
+    /// The part of `room` that a job may use until `until_ms` without delaying the node's reservation.
+    fn beside_reservation(&self, pos: NodePos, room: CpuRoom, until_ms: u64) -> CpuRoom {
+        let Some(Reserved { spare, .. }) =
+            self.reserved.get(&pos).filter(|one| one.start_ms < until_ms)
+        else {
+            return room;
+        };
+        let least = |a: Host, b: Host| Host {
+            cpus: a.cpus.min(b.cpus),
+            memory_mib: a.memory_mib.min(b.memory_mib),
+        };
+        CpuRoom {
+            unclaimed: least(room.unclaimed, spare.unclaimed),
+            beside_shares: least(room.beside_shares, spare.beside_shares),
+            tasks: room.tasks.min(spare.tasks),
+            ports: room.ports,
+        }
+    }
+
+    fn why_not(&self, draft: &Draft<'_>, job: &Candidate<'_>, claim: &Resources) -> Why {
         // A node whose agent has never connected has not said its ports yet.
         if find(draft, job, claim, |_, node| Some(CpuRoom { ports: 1, ..CpuRoom::at_best(node) }))
             .is_none()
         {
-            return Lack::Never;
+            return Why::NoCores(Lack::Never);
         }
         let now = |pos, node: &Node| self.room(draft, job.spec, pos, node);
-        let is_free =
-            find(draft, job, &Resources { preemptible: true, ..claim.clone() }, now).is_some();
-        let emptied = |pos, node: &Node| {
-            now(pos, node).filter(|_| node.gpus.is_empty()).map(|_| CpuRoom::at_best(node))
-        };
-        if !self.keeps
-            && job.waited_ms >= PATIENCE_MS
-            && let Some(on) = find(draft, job, claim, emptied)
-        {
-            on.iter().for_each(|grant| self.rooms[grant.pos.0 as usize] = None);
-            self.keeps = true;
+        let reserved = find(draft, job, claim, now)
+            .into_iter()
+            .flatten()
+            .find_map(|grant| self.reserved.get(&grant.pos));
+        match reserved {
+            Some(reserved) if draft.view.has(Feature::BorrowedCores) => {
+                Why::CoresReserved(reserved.job)
+            }
+            None if find(draft, job, &Resources { preemptible: true, ..claim.clone() }, now)
+                .is_some() =>
+            {
+                Why::NoCores(Lack::KeptForGpus)
+            }
+            _ => Why::NoCores(Lack::Taken),
         }
-        if is_free { Lack::KeptForGpus } else { Lack::Taken }
+    }
+
+    /// Reserves the nodes on which a job fits first as other CPU jobs end, if it is the first such job of its queue.
+    fn reserve(
+        &mut self,
+        draft: &Draft<'_>,
+        job: &Candidate<'_>,
+        claim: &Resources,
+    ) -> Option<Start> {
+        if self.served.contains(&job.spec.queue) {
+            return None;
+        }
+        let workers: Vec<_> = draft.positions().map(|pos| self.workers_on(draft, pos)).collect();
+        let room_at = |at_ms: u64, pos: NodePos, node: &Node| {
+            let mut room = self
+                .room(draft, job.spec, pos, node)
+                .filter(|_| !self.reserved.contains_key(&pos))?;
+            let ended = workers[pos.0 as usize]
+                .iter()
+                .filter(|(until_ms, _)| at_ms == UNKNOWN || *until_ms <= at_ms);
+            ended.for_each(|(_, claim)| room.give_back(claim));
+            Some(CpuRoom { ports: CpuRoom::at_best(node).ports, ..room })
+        };
+        let fit = |at_ms| find(draft, job, claim, |pos, node| room_at(at_ms, pos, node));
+        let ends = workers.iter().flatten().map(|(until_ms, _)| UNKNOWN.min(*until_ms));
+        let ends: Vec<u64> = ends.collect::<BTreeSet<_>>().into_iter().collect();
+        let start_ms = *ends.get(ends.partition_point(|at_ms| fit(*at_ms).is_none()))?;
+        let reserve = |Grant { pos, workers, .. }| {
+            let mut spare = room_at(start_ms, pos, draft.view.node_at(pos))?;
+            (0..workers).for_each(|_| spare.take(claim));
+            Some((pos, Reserved { job: job.id, start_ms, spare }))
+        };
+        let reserved: Vec<_> = fit(start_ms)?.into_iter().filter_map(reserve).collect();
+        self.reserved.extend(reserved);
+        self.served.insert(job.spec.queue.clone());
+        Some(if start_ms == UNKNOWN {
+            Start::Kept
+        } else {
+            Start::By(PlannedStart { by_ms: start_ms, after: None })
+        })
+    }
+
+    /// The workers of CPU jobs on a node, each with its end and its claim.
+    fn workers_on(&self, draft: &Draft<'_>, pos: NodePos) -> Vec<(u64, Resources)> {
+        let view = draft.view;
+        let running =
+            view.node_at(pos).cpu_tasks.iter().filter_map(|id| view.allocations().get(*id));
+        let running = running.map(|one| {
+            (view.gone_by(one).unwrap_or(NEVER).max(view.now_ms() + 1), one.resources.clone())
+        });
+        running.chain(self.started.get(&pos).into_iter().flatten().cloned()).collect()
     }
 }
 

@@ -1,6 +1,7 @@
 //! Elsewhere: a gang that has failed starts again on other nodes, as long as these have room. All gangs keep away from nodes that are
-//! suspect, because jobs of several users failed there and nowhere else.
+//! suspect, and from nodes that a lease takes before the gang's time limit.
 
+use rowen_state::GpuMask;
 use rowen_topology::NodePos;
 
 use crate::{
@@ -19,15 +20,20 @@ pub(crate) fn elsewhere(
     draft: &mut Draft<'_>,
     candidate: &Candidate<'_>,
     ask: &Ask,
+    leased: &[(u64, NodePos)],
 ) -> Option<Placement> {
     let failed_on = candidate.retry.iter().flat_map(|retry| &retry.failed_on);
     let failed_on = failed_on.filter_map(|node| draft.view.pos_of(*node));
     let avoided: Vec<NodePos> = failed_on.chain(draft.suspects().iter().copied()).collect();
-    if avoided.is_empty() {
+    if avoided.is_empty() && leased.is_empty() {
         return None;
     }
     let before = draft.checkpoint();
     avoided.into_iter().for_each(|pos| draft.close(pos));
+    for (_, pos) in leased {
+        let all = GpuMask::first(draft.index().gpu_count(*pos).into());
+        draft.book(*pos, all, 0, 0);
+    }
     let found =
         allocate::allocate(draft, ask).or_else(|| coming::evicting(draft, ask, Waits::ForAll));
     draft.rollback(before);

@@ -1,26 +1,23 @@
-//! Reclaim: running gangs leave for a waiting one. There are two cases. The queue of the waiting gang is below its guarantee, and the
+//! Reclaim: running gangs leave for a waiting one. There are two cases. A guarantee covers the waiting gang, and the
 //! others run in queues that borrowed. Or all are in one queue that lets gangs with a higher priority, or shorter ones, evict others.
 //!
 //! No gang leaves unless the whole waiting gang then fits, and none leaves that could be spared. Which gangs may be victims at all is said by
-//! [`Cluster::check_take`], which apply asks again.
+//! [`Cluster::check_takes`], which apply asks again.
 
 mod gang;
+mod victims;
 
-use std::{
-    cmp::Reverse,
-    collections::{BTreeMap, BTreeSet},
-};
+use std::collections::{BTreeMap, BTreeSet};
 
-use rowen_planted::{Bug, planted};
 use rowen_state::{
-    Allocation, AllocationId, Choice, Cluster, Job, JobSpec, JobState, Owner, Queue, QueueId,
-    StopReason, Why,
+    Allocation, AllocationId, Choice, Cluster, Feature, JobSpec, JobState, Owner, Queue, QueueId,
+    StopReason, Task, Why,
 };
 use rowen_topology::NodePos;
 
 pub(crate) use self::gang::Gang;
 use crate::{
-    ask::{Ask, Candidate},
+    ask::{Ask, Candidate, Model},
     capacity::{
         counts::{Counts, Pool},
         domains::fewest,
@@ -36,12 +33,12 @@ use crate::{
         coming::{self, Waits},
     },
     reason,
+    timeline::periods::Booking,
     trial::Trial,
 };
 
-/// So many gangs leave for one at most, and they are looked for among so many.
+/// The most gangs that leave for one job.
 const MOST: usize = 128;
-const CANDIDATES: usize = 4_096;
 /// So many searches fit into one cycle, because each tries many drafts.
 const SEARCHES: u32 = 64;
 
@@ -51,8 +48,8 @@ pub(crate) struct Searches<'a> {
     count: u32,
     /// Asks of a queue for which too few gangs may leave. For later gangs of the queue there are no more.
     in_vain: BTreeSet<(QueueId, Ask)>,
-    /// Queues, below their guarantee or not, for whose first gang no gang may leave.
-    no_victims: BTreeSet<(QueueId, bool)>,
+    /// Queues, each with the guarantee that it claims, for whose first gang no gang may leave.
+    no_victims: BTreeSet<(QueueId, Option<QueueId>)>,
     /// Running gangs by queue, worked out for the first search.
     running: Option<BTreeMap<&'a str, Vec<Gang<'a>>>>,
 }
@@ -63,6 +60,8 @@ pub(crate) enum Found {
     Place(Placement),
     /// Its queue gets enough GPUs back soon without any eviction. Later gangs of the queue must not get them first.
     QueueWaits,
+    /// The gang fits once its victims have had their minimum run time. The booking names the last of them.
+    Later(Booking),
 }
 
 /// Looks for gangs whose eviction makes room for the gang, in its queue too.
@@ -72,110 +71,92 @@ pub(crate) fn reclaim<'a>(
     searches: &mut Searches<'a>,
     candidate: &Candidate<'_>,
 ) -> Option<Found> {
-    let (spec, ask) = (candidate.spec, &candidate.ask.with(candidate.ask.least));
-    let own = ledger.view.queue_named(&spec.queue)?;
-    let below = ledger.queues.used(own) + ask.gpus() <= own.spec.quota.guarantee_gpus
-        && !planted(Bug::GuaranteeIgnored);
-    let (of, by) = ((own.id, *ask), (own.id, below));
-    if searches.count >= SEARCHES
-        || searches.in_vain.contains(&of)
-        || searches.no_victims.contains(&by)
-    {
-        return None;
+    let ask = candidate.ask.with(candidate.ask.least);
+    let own = ledger.view.queue_named(&candidate.spec.queue)?.id;
+    let guarantees = ledger.queues.guarantees(candidate.spec, ask.gpus());
+    let unclaimed = guarantees.iter().all(|(_, model)| model.is_some()).then_some((None, None));
+    let claims = guarantees.into_iter().map(|(queue, model)| (Some(queue), model)).chain(unclaimed);
+    for (claimant, model) in claims {
+        let mut ask = ask;
+        ask.claim.model = model.map_or(ask.claim.model, Model::Only);
+        if searches.count >= SEARCHES
+            || searches.in_vain.contains(&(own, ask))
+            || searches.no_victims.contains(&(own, claimant))
+        {
+            continue;
+        }
+        let running = searches.running.get_or_insert_with(|| by_queue(ledger.view));
+        let mut outranked = victims::outranked(ledger, running, candidate, claimant);
+        if outranked.is_empty() {
+            searches.no_victims.insert((own, claimant));
+            continue;
+        }
+        let is_usable = |task: &Task| {
+            ledger.view.pos_of(task.node).is_some_and(|pos| trial.draft.admits(&ask.claim, pos))
+        };
+        outranked.retain(|gang| ask.claim.is_wide() || gang.allocation.tasks.iter().any(is_usable));
+        match search(ledger, trial, &mut searches.count, (candidate.spec, &ask), &outranked) {
+            Some(Found::Place(placement)) => {
+                Given::of(candidate, &placement, ledger.view.now_ms()).put_on(&mut trial.draft);
+                return Some(Found::Place(placement));
+            }
+            Some(found) => return Some(found),
+            None => drop(searches.in_vain.insert((own, ask))),
+        }
     }
-    let running = searches.running.get_or_insert_with(|| by_queue(ledger.view));
-    let may = may_leave(ledger, running, candidate, below);
-    if may.is_empty() {
-        searches.no_victims.insert(by);
-        return None;
-    }
-    let found = match ledger.queues.passed(spec, ask.gpus(), &BTreeMap::new()) {
-        Some((full, ..)) if gets_back(ledger, spec, ask, full, &may) => {
-            return Some(Found::QueueWaits);
-        }
-        Some((full, ..)) => {
-            in_their_place(ledger, trial, &mut searches.count, spec, ask, full, may)
-        }
-        None => {
-            searches.count += 1;
-            make_room(&mut trial.draft, ask, &may).map(|(placement, _)| placement)
-        }
-    };
-    let Some(placement) = found else {
-        searches.in_vain.insert(of);
-        return None;
-    };
-    Given::of(candidate, &placement, ledger.view.now_ms()).put_on(&mut trial.draft);
-    Some(Found::Place(placement))
+    None
 }
 
-/// Gangs that may leave for the job, in the order in which they are taken: by priority, the lowest first, then by the work that they lose. Where
-/// short jobs go first in its queue, borrowers come before gangs of the queue, and of these the longest ones come first. Each queue gives up no
-/// more than it has above its guarantee. `below`: with the gang its queue stays within its own guarantee.
-fn may_leave<'a>(
+/// Chooses victims among the gangs that the job outranks. The draft stays as it is.
+fn search<'a>(
     ledger: &Ledger<'a>,
-    running: &BTreeMap<&'a str, Vec<Gang<'a>>>,
-    candidate: &Candidate<'_>,
-    below: bool,
-) -> Vec<Gang<'a>> {
-    let (view, spec) = (ledger.view, candidate.spec);
-    let mine = view.queue_line(&spec.queue);
-    let Some(own) = mine.first() else { return Vec::new() };
-    if !below && !own.spec.preempts {
-        return Vec::new();
-    }
-    let lends = |name: &str| if name == own.spec.name { own.spec.preempts } else { below };
-    let gangs = running.iter().filter(|(name, _)| lends(name)).flat_map(|(_, gangs)| gangs);
-    let remaining = &ledger.remaining;
-    let own_rest = remaining.of(candidate.id, spec);
-    let borrowers_rest = if remaining.count_in(&spec.queue) { u128::MAX } else { 0 };
-    let rest = |Gang { job, .. }: &Gang<'_>| {
-        let own = job.spec.queue == spec.queue;
-        if own { remaining.of(job.id, &job.spec) } else { borrowers_rest }
-    };
-    let goes_first = |gang: &Gang<'_>| {
-        let Job { spec: theirs, .. } = gang.job;
-        let equal = theirs.queue == spec.queue && theirs.priority == spec.priority;
-        equal && rest(gang) <= own_rest
-    };
-    let may = |gang: &&Gang<'_>| {
-        let id = gang.allocation.id;
-        !ledger.evicted.contains(id)
-            && view.check_take(spec, below, id).is_ok()
-            && !goes_first(gang)
-    };
-    let mut gangs: Vec<Gang<'a>> = gangs.filter(may).copied().collect();
-    gangs.sort_by_cached_key(|gang| {
-        let lost = gang.lost_gpu_ms(view);
-        (gang.job.spec.priority, Reverse(rest(gang)), lost, Reverse(gang.allocation.id))
-    });
-    let mut given_up = view.given_up();
-    for (queue, gpus) in &ledger.evicted.given_up {
-        *given_up.entry(*queue).or_default() += gpus;
-    }
-    gangs.retain(|gang| {
-        let gpus = view.gpus_of_allocation(gang.allocation.id);
-        let mut theirs = view.queue_line(&gang.job.spec.queue);
-        theirs.retain(|queue| mine.iter().all(|own| own.id != queue.id));
-        let after = |queue: &Queue| {
-            queue.spec.quota.guarantee_gpus + given_up.get(&queue.id).copied().unwrap_or(0) + gpus
-        };
-        let spared = theirs.iter().all(|queue| queue.used_of("") >= after(queue));
-        if spared {
-            theirs.iter().for_each(|queue| *given_up.entry(queue.id).or_default() += gpus);
+    trial: &mut Trial<'a>,
+    searches: &mut u32,
+    (spec, ask): (&JobSpec, &Ask),
+    outranked: &[Gang<'a>],
+) -> Option<Found> {
+    let view = ledger.view;
+    let is_mature =
+        |gang: &Gang<'_>| view.now_ms() >= view.protected_until_ms(gang.allocation, &gang.job.spec);
+    let mut mature: Vec<Gang<'a>> = outranked.iter().copied().filter(is_mature).collect();
+    let may = victims::borrowers(ledger, spec, &mature);
+    if let Some((full, ..)) = ledger.queues.passed(spec, ask.gpus(), &BTreeMap::new()) {
+        if !may.is_empty() && gets_back(ledger, spec, ask, full, &may) {
+            return Some(Found::QueueWaits);
         }
-        spared
-    });
-    gangs.truncate(CANDIDATES);
-    if view.has_cells() {
-        for gang in &mut gangs {
-            let theirs = &gang.job.spec.queue;
-            gang.returns_home = gang.allocation.tasks.iter().any(|task| {
-                view.is_home(theirs, task.node) && !view.is_home(&spec.queue, task.node)
-            });
-        }
+        return in_their_place(ledger, trial, searches, spec, ask, full, may).map(Found::Place);
     }
-    gangs
+    *searches += u32::from(!outranked.is_empty());
+    let mut allowed = |gangs: &[Gang<'a>]| {
+        make_room(&mut trial.draft, ask, gangs)
+            .filter(|(_, victims)| victims::can_all_leave(ledger, spec, victims))
+    };
+    if let Some((placement, _)) = allowed(&may) {
+        return Some(Found::Place(placement));
+    }
+    // Other gangs of the same queues may be on nodes that suit the job better.
+    mature.truncate(victims::MOST);
+    if mature.len() > may.len()
+        && let Some((placement, _)) = allowed(&mature)
+    {
+        return Some(Found::Place(placement));
+    }
+    let mut later = victims::borrowers(ledger, spec, outranked);
+    later.retain(|gang| is_mature(gang) || gang.job.spec.queue != spec.queue);
+    if later.iter().all(is_mature) || !view.has(Feature::NestedGuarantees) {
+        return None;
+    }
+    later.sort_by_key(|gang| if is_mature(gang) { 0 } else { gang.leaves_by_ms(view) });
+    let (placement, victims) = allowed(&later)?;
+    let last = victims
+        .iter()
+        .filter(|gang| !is_mature(gang))
+        .max_by_key(|gang| gang.leaves_by_ms(view))?;
+    Some(Found::Later(Booking {
+        start_ms: last.leaves_by_ms(view),
+        after: Some(last.job.id),
+        on: placement.on,
+    }))
 }
 
 /// Running gangs by the name of their queue.

@@ -1,17 +1,17 @@
-//! Window: nodes of reservations and leases are booked before anything else is placed. So only gangs start there that will have ended when the
+//! Window: nodes of reservations and imminent leases are booked before anything else is placed. So only gangs start there that will have ended when the
 //! reservation begins. While it lasts, gangs of its queue stand there as in a guaranteed shape ([`super::cells`]).
 
 use std::collections::BTreeMap;
 
-use rowen_state::{Cluster, GpuMask};
+use rowen_state::{Cluster, Feature, GpuMask};
 use rowen_topology::NodePos;
 
 use crate::{
-    grant::{Grant, NEVER},
+    grant::{COMMIT_MS, Grant, NEVER},
     timeline::periods::Booking,
 };
 
-/// The bookings for all reservations and leases, each with the time at which its nodes are free again at the latest.
+/// The bookings for all reservations and imminent leases, each with the time at which its nodes are free again at the latest.
 pub(crate) fn bookings(view: &Cluster) -> impl Iterator<Item = (Booking, u64)> {
     let reserved = view.reservations().values().filter_map(|one| {
         let start_ms = one.gone_by_ms(view.now_ms())?;
@@ -24,25 +24,49 @@ pub(crate) fn bookings(view: &Cluster) -> impl Iterator<Item = (Booking, u64)> {
     reserved.chain(leased(view))
 }
 
-/// Nodes that a buyer has now need no booking, because they are closed.
+/// The bookings for leases that begin too soon for a new gang. Gangs may run on the nodes of later leases until they are
+/// preempted. Nodes that a buyer has now need no booking, because they are closed.
 fn leased(view: &Cluster) -> impl Iterator<Item = (Booking, u64)> {
     let mut by_time: BTreeMap<u64, (Vec<Grant>, u64)> = BTreeMap::new();
-    let is_needed = view.has_promises();
-    for pos in (0..if is_needed { view.index().node_count() } else { 0 }).map(NodePos) {
-        let promises = view.promises(pos);
-        let first_ms = promises.iter().map(|promise| promise.take_ms).min();
-        let Some(start_ms) = first_ms.filter(|_| view.rooms().count(pos).schedulable) else {
+    let mut horizon_ms = None;
+    for (start_ms, pos) in promised(view) {
+        let horizon_ms = *horizon_ms.get_or_insert_with(|| self::horizon_ms(view));
+        if start_ms >= horizon_ms {
             continue;
-        };
+        }
         let (on, until_ms) = by_time.entry(start_ms).or_default();
         on.push(Grant {
             pos,
             gpus: GpuMask::first(view.index().gpu_count(pos).into()),
             workers: 0,
         });
-        *until_ms = promises.iter().map(|promise| promise.span.end_ms()).fold(*until_ms, u64::max);
+        for promise in view.promises(pos).iter().filter(|promise| promise.take_ms < horizon_ms) {
+            *until_ms = (*until_ms).max(match view.has(Feature::LeasePreemption) {
+                true => promise.take_ms + promise.span.duration_ms,
+                false => promise.span.end_ms(),
+            });
+        }
     }
     by_time
         .into_iter()
         .map(|(start_ms, (on, until_ms))| (Booking { start_ms, after: None, on }, until_ms))
+}
+
+/// The open nodes that a lease will take, each with the time at which it does.
+pub(crate) fn promised(view: &Cluster) -> impl Iterator<Item = (u64, NodePos)> {
+    let count = if view.has_promises() { view.index().node_count() } else { 0 };
+    (0..count).map(NodePos).filter_map(|pos| {
+        let take_ms = view.promises(pos).iter().map(|promise| promise.take_ms).min()?;
+        view.rooms().count(pos).schedulable.then_some((take_ms, pos))
+    })
+}
+
+/// When any gang that this cycle could place can have left again for a lease.
+fn horizon_ms(view: &Cluster) -> u64 {
+    if !view.has(Feature::LeasePreemption) {
+        return NEVER;
+    }
+    let jobs = view.queue().chain(view.growing()).chain(view.lacking()).chain(view.movable());
+    let leaves_ms = jobs.map(|job| view.leaves_for_lease_ms(&job.spec)).max();
+    leaves_ms.unwrap_or(view.now_ms()) + view.longest_clear_ms() + COMMIT_MS
 }

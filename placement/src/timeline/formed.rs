@@ -16,13 +16,18 @@ use crate::{
 
 impl Timeline<'_> {
     /// What [`Timeline::earliest`] gives for such a gang. The times of its claim are up to date.
-    pub(super) fn first_formed(&self, draft: &Overlay<'_>, ask: &Ask) -> Option<Booking> {
+    pub(super) fn first_formed(
+        &self,
+        draft: &Overlay<'_>,
+        ask: &Ask,
+        from_ms: u64,
+    ) -> Option<Booking> {
         let (ready, form) = (&self.ready[&ask.claim], draft.catalogue().form_of(ask).loosest());
         stand(draft, ask, &form, &ready.ever)?; // or no moment will do
         let stand = |by_ms| stand(draft, ask, &form, &ready.counts_by(draft, &ask.claim, by_ms));
         let moments = ready.moments();
         let first = moments.partition_point(|at_ms| stand(*at_ms).is_none());
-        let start_ms = *moments.get(first)?;
+        let start_ms = from_ms.max(*moments.get(first)?);
         if start_ms <= self.view.now_ms() {
             return None; // other passes place it
         }

@@ -150,11 +150,11 @@ impl<'a> Periods<'a> {
         periods.fold(GpuMask::NONE, |wanted, period| wanted.or(period.gpus))
     }
 
-    /// When the first gang that waits is to have GPUs of a node. 0: they are kept for one whose start is not known.
+    /// When the first gang that waits is to have GPUs of a node. 1: they are kept for one whose start is not known.
     pub(crate) fn wanted_from_ms(&self, pos: NodePos) -> u64 {
         let waits = |period: &&Period| period.booking.is_some() && period.job != JobId::default();
         let starts = self.of(pos).iter().filter(waits).map(|period| period.from_ms);
-        starts.map(|from_ms| if from_ms == UNKNOWN { 0 } else { from_ms }).min().unwrap_or(NEVER)
+        starts.map(|from_ms| if from_ms == UNKNOWN { 1 } else { from_ms }).min().unwrap_or(NEVER)
     }
 
     /// Cores and memory of a node that must stay unclaimed for the bookings of which `bind` says yes: what they will

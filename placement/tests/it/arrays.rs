@@ -1,6 +1,6 @@
 //! Job arrays: their limit, their turn in the queue, and what they cost the state.
 
-use rowen_state::{Cluster, Command, JobChange, JobState};
+use rowen_state::{Cluster, Command, JobChange, JobSpec, JobState, Settings};
 
 use crate::world::{World, array, filler, gang};
 
@@ -88,4 +88,34 @@ fn an_array_says_how_many_of_its_tasks_are_on_hold() {
     world.finish_task(id, 1, 0);
     world.run();
     assert_eq!(world.said(id), format!("tasks: 2 queued, 1 completed; {held}"));
+}
+
+#[test]
+fn a_task_in_backoff_blocks_no_other_task() {
+    let mut world = World::new("block a: n1 x1");
+    let id = world.submit(JobSpec { restarts: 8, ..array("1-3") });
+    for (index, code) in [(1, 1), (2, 1), (3, 0)] {
+        world.run();
+        assert_eq!(world.running_tasks(id), [index]);
+        world.finish_task(id, index, code);
+    }
+    world.run();
+    assert!(world.running_tasks(id).is_empty(), "the failed tasks still back off");
+    world.pass(2_000);
+    assert_eq!(world.running_tasks(id), [1]);
+}
+
+#[test]
+fn the_throttle_of_a_running_array_can_be_changed() {
+    let throttle =
+        |tasks| JobChange::Set(Settings { throttle: Some(tasks).into(), ..Settings::default() });
+    let mut world = World::new("block a: n1 x8");
+    let id = world.submit(array("1-7%2"));
+    for (tasks, running) in [(3, 3), (1, 3), (0, 7)] {
+        world.change(id, None, throttle(tasks)).unwrap();
+        world.run();
+        assert_eq!(world.running_tasks(id).len(), running, "throttle {tasks}");
+    }
+    let single = world.submit(gang(1, 1, None));
+    assert!(world.change(single, None, throttle(1)).unwrap_err().contains("array"));
 }

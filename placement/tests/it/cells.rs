@@ -79,7 +79,7 @@ fn a_shape_is_taken_back_whole_from_gangs_that_have_not_had_their_minimum_run() 
     assert_eq!(state(&world, wants), JobState::Starting);
     expect!["its GPUs are clear after 0 ms (plan at index 33)"]
         .assert_eq(&reason(&world.cluster, wants));
-    expect!["job 18 waits: needs 2 × 2 GPUs inside one NVLink domain; the nearest, NVLink domain a-left, can give 0 of 4 GPUs: used by queues that are guaranteed them: 4"].assert_eq(&explain(&world.cluster, more).summary);
+    expect!["job 18 waits: needs 2 × 2 GPUs inside one NVLink domain; the nearest, NVLink domain a-left, can give 0 of 4 GPUs: used by queues that are guaranteed them: 4; GPUs that come free are kept for it"].assert_eq(&explain(&world.cluster, more).summary);
     // No other queue takes the domain back, not even one that has less than it is guaranteed.
     world.agents();
     world.now_ms += 600_000;
@@ -189,7 +189,7 @@ fn a_queue_at_its_limit_stays_in_its_cells() {
         "queue lab may have no more than it is guaranteed, and its own gangs are in the way there"
     ]
     .assert_eq(&reason(&world.cluster, whole));
-    let scattered = world.submit(job("lab", 4, 1, 0));
+    let scattered = world.submit(JobSpec { time_limit_ms: Some(60_000), ..job("lab", 4, 1, 0) });
     world.settle();
     assert_eq!(state(&world, scattered), JobState::Starting, "{}", world.picture());
     // A gang that is too large for the queue's cells goes where there is room.

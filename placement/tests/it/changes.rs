@@ -136,3 +136,20 @@ fn a_chain_goes_on_after_each_warning_and_each_time_limit() {
     let job = world.job(id);
     assert_eq!((job.state, job.attempt, job.failures), (JobState::Completed, 4, 0));
 }
+
+#[test]
+fn extending_a_time_limit_withdraws_its_warning() {
+    for (ends_after_ms, state) in [(0, JobState::Completed), (HOUR_MS, JobState::Queued)] {
+        let mut world = World::new("block a: n1 x8");
+        let (mut spec, signal) = (for_an_hour(), Signal { number: 10, to_children: false });
+        (spec.control.requeue_at_limit, spec.control.warning) =
+            (true, Some(Warning { signal, before_ms: 90_000 }));
+        let id = world.submit(spec);
+        world.run();
+        pass(&mut world, HOUR_MS - 60_000);
+        world.change(id, None, more(HOUR_MS)).unwrap();
+        pass(&mut world, ends_after_ms);
+        world.finish(id, 0);
+        assert_eq!(world.job(id).state, state);
+    }
+}

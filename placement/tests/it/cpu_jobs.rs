@@ -16,10 +16,14 @@ fn job(gpus: u32, cpus: u32, preemptible: bool) -> JobSpec {
 #[test]
 fn every_gpu_keeps_its_share_unless_its_job_claims_less() {
     let mut world = World::new("block a: n1 x2");
-    let [ten, one, none, huge] = [10, 1, 0, 33].map(|cpus| world.submit(job(0, cpus, false)));
+    let [ten, one, none, huge] = [10, 1, 0, 33].map(|cpus| {
+        let mut spec = job(0, cpus, false);
+        *spec.control.never_preemptible = true;
+        world.submit(spec)
+    });
     world.run();
     assert!(
-        world.said(ten).contains("kept for GPUs")
+        world.said(ten).contains("belong to idle GPUs")
             && world.said(huge).starts_with("can never start")
     );
     world.submit(job(1, 6, false));
@@ -84,4 +88,18 @@ fn a_gang_names_the_preemptible_job_that_leaves_for_it() {
     world.settle();
     let said = world.said(gang);
     assert!(said.contains("job 1 (queue") && !said.contains("filler"), "{said}");
+}
+
+#[test]
+fn a_job_that_would_wait_borrows_cores_until_a_gang_needs_them() {
+    let mut world = World::new("block a: n1 x2");
+    let borrower = world.submit(job(0, 10, false));
+    world.run();
+    assert_eq!(world.job(borrower).state, JobState::Running);
+    let gang = world.submit(job(2, 32, false));
+    (0..2).for_each(|_| world.run());
+    assert_eq!(
+        [gang, borrower].map(|id| world.job(id).state),
+        [JobState::Running, JobState::Queued]
+    );
 }

@@ -83,3 +83,21 @@ fn a_parent_counts_however_many_jobs_have_ended_since() {
     world.run();
     assert_eq!([child, late].map(|id| world.job(id).state), [JobState::Running; 2]);
 }
+
+#[test]
+fn a_chain_of_retries_stops_at_the_first_success() {
+    let mut world = World::new("block a: n1 x8");
+    let mut chain = vec![world.submit(gang(1, 1, None))];
+    for at in 0..4 {
+        chain.push(after(&mut world, Condition::NotOk, chain[at], gang(1, 1, None)));
+    }
+    for (id, code) in [(chain[0], 1), (chain[1], 0)] {
+        world.run();
+        world.finish(id, code);
+    }
+    let late = after(&mut world, Condition::NotOk, chain[4], gang(1, 1, None));
+    world.run();
+    for id in chain[2..].iter().chain([&late]) {
+        assert_eq!(world.job(*id).state, JobState::Cancelled, "job {id}");
+    }
+}

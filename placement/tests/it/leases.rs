@@ -255,17 +255,15 @@ fn a_gang_gets_another_node_for_one_that_is_late() {
 }
 
 #[test]
-fn a_reserved_lease_keeps_its_nodes_from_what_would_still_be_there() {
+fn jobs_and_fillers_use_the_nodes_of_a_reserved_lease_until_their_notice() {
     let mut world = World::selling("block a: n1 x8");
     let id = world.buy(&reserved(&world, 1, 120, 60));
     let endless = world.submit(gang(1, 4, None));
     let short = world.submit(JobSpec { time_limit_ms: Some(HOUR_MS), ..gang(1, 4, None) });
     world.deploy(filler("chat", 4, 1));
     world.pass(0);
-    assert_eq!(
-        [endless, short].map(|job| world.job(job).state),
-        [JobState::Queued, JobState::Starting]
-    );
+    assert_eq!([endless, short].map(|job| world.job(job).state), [JobState::Starting; 2]);
+    world.agents();
     let nodes = world.lease(id).nodes.clone();
     let (start_ms, duration_ms) = (Some(world.now_ms + 150 * MINUTE_MS), HOUR_MS);
     let window = ReservationSpec {
@@ -281,7 +279,12 @@ fn a_reserved_lease_keeps_its_nodes_from_what_would_still_be_there() {
     };
     assert!(world.try_apply(Command::Reserve(window)).unwrap_err().contains("n1 is leased then"));
     world.finish(short, 0);
-    world.pass(119 * MINUTE_MS - 9_000);
+    world.pass(117 * MINUTE_MS - 4_000);
+    assert_eq!(world.cluster.stopping().count(), 0);
+    world.pass(1_000);
+    assert_eq!(world.job(endless).state, JobState::Stopping);
+    world.agents();
+    world.pass(2 * MINUTE_MS - 6_000);
     assert_eq!(world.cluster.stopping().count(), 0);
     world.pass(1_000);
     assert_eq!(
@@ -435,12 +438,13 @@ fn an_offer_ends_before_the_next_run() {
     let end_ms = Some(DECEMBER_MS + 3 * HOUR_MS + 2 * MINUTE_MS - MINUTE_MS);
     assert_eq!(
         offered.iter().map(|one| (one.kind, one.gpus, one.end_ms)).collect::<Vec<_>>(),
-        LeaseKind::ALL.map(|kind| (kind, 8, end_ms))
+        LeaseKind::ALL.map(|kind| (kind, 8, end_ms.filter(|_| kind != LeaseKind::Spot)))
     );
     assert_eq!(now.into_values().collect::<Vec<_>>(), [8]);
     assert_eq!(world.order("acme", &ask(LeaseKind::OnDemand, 1, 181)), Err(NoSale::Taken));
     let order = world.order("acme", &ask(LeaseKind::OnDemand, 1, 180)).unwrap();
-    let delays = |end_ms| rowen_placement::delays_a_run(&world.cluster, &order.nodes, end_ms);
+    let delays =
+        |end_ms| rowen_placement::delays_a_run(&world.cluster, order.kind, &order.nodes, end_ms);
     assert_eq!([0, 1].map(|more| delays(order.windows.end_ms() + more * HOUR_MS)), [false, true]);
 }
 

@@ -120,7 +120,7 @@ fn beyond_the_block_the_uplinks_count() {
     );
     let told = explain(&world.cluster, wide);
     expect![[r#"
-        job 1 waits: needs 3 × 4 GPUs inside one pod; the nearest, pod p0-spine, can give 8 of 12 GPUs: gangs have 8
+        job 1 waits: needs 3 × 4 GPUs inside one pod; the nearest, pod p0-spine, can give 8 of 12 GPUs: gangs have 8; GPUs that come free are kept for it
         GPUs that gangs have
     "#]].assert_eq(&format!("{}\n{}\n", told.summary, told.binding_constraint));
 }

@@ -66,6 +66,7 @@ fn steer(cluster: &Cluster, (what, a, b, c): (u8, u32, u32, u32)) -> Option<Comm
             queue: QUEUES.get(b as usize % 5).map(|name| (*name).to_owned()),
             priority: Some(b % 3),
             time_limit: (b & 8 == 0).then_some(NewLimit::To(Some(u64::from(c % 100_000) + 1))),
+            ..Settings::default()
         }),
         _ => return None,
     };

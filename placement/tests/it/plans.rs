@@ -1,7 +1,7 @@
 //! Plans of small drawn worlds, as pictures and sentences.
 
 use expect_test::{Expect, expect};
-use rowen_state::{Command, GpuMask, JobState};
+use rowen_state::{Command, GpuMask, JobSpec, JobState};
 use rowen_topology::Level;
 
 use crate::world::{World, filler, gang};
@@ -118,7 +118,7 @@ fn a_gang_too_large_for_what_is_left_waits_with_a_number() {
     check(
         world.plan(),
         expect![[r#"
-            wait 2: needs 12 × 8 GPUs inside one pod; the nearest, pod p0-spine, can give 64 of 96 GPUs: gangs have 64
+            wait 2: needs 12 × 8 GPUs inside one pod; the nearest, pod p0-spine, can give 64 of 96 GPUs: gangs have 64; GPUs that come free are kept for it
         "#]],
     );
     world.settle();
@@ -267,8 +267,8 @@ fn preferred_is_tried_first_and_required_holds() {
     check(
         world.plan(),
         expect![[r#"
-        wait 3: needs 2 × 4 GPUs inside one block; the nearest, block a-leaf, can give 4 of 8 GPUs: gangs have 4
-    "#]],
+            wait 3: needs 2 × 4 GPUs inside one block; the nearest, block a-leaf, can give 4 of 8 GPUs: gangs have 4; GPUs that come free are kept for it
+        "#]],
     );
     world.settle();
     check(
@@ -364,7 +364,7 @@ fn what_comes_free_is_kept_for_the_gang_that_is_next() {
         world.plan(),
         expect![[r#"
             hold 1 on a1:{0, 1, 2, 3} a2:{0, 1, 2, 3}, evicting [1] (block a-leaf: its GPUs come free anyway, within 5000 ms)
-            wait 2: needs 4 GPUs inside one site; the nearest, site lab, can give 0 of 4 GPUs: gangs have 8
+            wait 2: needs 4 GPUs inside one site; the nearest, site lab, can give 0 of 4 GPUs: gangs have 8; GPUs that come free are kept for it
             unfilled 1: is being drained
             unfilled 2: no node has 1 GPU free
         "#]],
@@ -406,20 +406,20 @@ fn sick_gpus_are_no_reason_to_evict() {
 }
 
 #[test]
-fn a_smaller_gang_goes_ahead_of_one_that_cannot_run_yet() {
+fn a_smaller_gang_with_a_time_limit_goes_ahead_of_one_that_cannot_run_yet() {
     let mut world = World::new("pod p\nblock a: a[1-2] x4\n");
     world.submit(gang(1, 4, None));
     world.settle();
     let mut first = gang(2, 4, None);
     first.priority = 9;
     world.submit(first);
-    world.submit(gang(1, 2, None));
+    world.submit(JobSpec { time_limit_ms: Some(60_000), ..gang(1, 2, None) });
     check(
         world.plan(),
         expect![[r#"
-        wait 2: needs 2 × 4 GPUs inside one site; the nearest, site lab, can give 4 of 8 GPUs: gangs have 4
-        start 3 on a2:{0, 1} (free GPUs in node a2, the tightest fit: room for 1 more such workers is left there)
-    "#]],
+            wait 2: needs 2 × 4 GPUs inside one site; the nearest, site lab, can give 4 of 8 GPUs: gangs have 4; GPUs that come free are kept for it
+            start 3 on a2:{0, 1} (free GPUs in node a2, the tightest fit: room for 1 more such workers is left there)
+        "#]],
     );
 }
 

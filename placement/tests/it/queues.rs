@@ -52,7 +52,7 @@ fn a_queue_keeps_to_its_limit_and_to_that_of_its_parent() {
         start 4 on a1:{0} (free GPUs in node a1, the tightest fit: room for 3 more such workers is left there)
         start 1 on a1:{1, 2, 3} (free GPUs in node a1, the tightest fit: room for 0 more such workers is left there)
         start 5 on a2:{0} (free GPUs in node a2, the tightest fit: room for 3 more such workers is left there)
-        wait 2: queue vision may have 4 GPUs: 2 more would be too many
+        wait 2: queue vision may have 4 GPUs: 2 more would be too many; GPUs that come free are kept for it
         wait 3: queue lab may have 5 H100 GPUs: 1 more would be too many
     "#]]
     .assert_eq(&world.plan());
@@ -171,7 +171,8 @@ fn what_is_not_lent_stays_open() {
     let keeps = QueueSpec { lend_gpus: Some(1), ..queue("prod", 4, None) };
     let mut world = world(SMALL, &[keeps, queue("batch", 0, None)]);
     for gpus in [2, 2, 2, 2, 1] {
-        world.submit(job("batch", 1, gpus, 0));
+        let time_limit_ms = (gpus == 1).then_some(60_000);
+        world.submit(JobSpec { time_limit_ms, ..job("batch", 1, gpus, 0) });
     }
     settle(&mut world);
     expect![[r#"
@@ -180,7 +181,7 @@ fn what_is_not_lent_stays_open() {
     "#]]
     .assert_eq(&world.picture());
     let reason = reason(&world.cluster, JobId(3));
-    expect!["queue prod is guaranteed 3 GPUs more and does not lend them"].assert_eq(&reason);
+    expect!["queue prod is guaranteed 3 GPUs more and does not lend them; GPUs that come free are kept for it"].assert_eq(&reason);
     world.submit(job("prod", 1, 3, 0));
     settle(&mut world);
     expect![[r#"

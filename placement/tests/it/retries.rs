@@ -1,6 +1,6 @@
 //! A gang that has failed pauses, and starts again on other nodes first. A node on which gangs of several users failed gets gangs last.
 
-use rowen_state::{Command, JobId, JobSpec, JobState, NodeId};
+use rowen_state::{Command, Duty, JobId, JobSpec, JobState, NodeId, TaskPhase};
 
 use crate::world::{World, gang};
 
@@ -69,4 +69,50 @@ fn a_node_that_fails_jobs_of_two_users_gets_gangs_last() {
     assert_eq!(runs_on(&mut world, last), bad, "the other node is full");
     world.apply(Command::UndrainNode(bad));
     assert!(world.cluster.suspects().is_empty(), "an operator says that it is in order");
+}
+
+/// Starts the next attempt of a job, whose agent cannot launch it. Returns the node.
+fn fails_to_launch(world: &mut World, job: JobId) -> NodeId {
+    world.pass(10_000);
+    let own = world.job(job).allocation;
+    let mut reports = world.task_reports(|one, _| (Some(one.id) == own).then_some(TaskPhase::Lost));
+    reports[0].message = "it could not be launched: No space left on device".into();
+    let node = reports[0].node;
+    world.apply(Command::Report(reports));
+    node
+}
+
+#[test]
+fn a_job_leaves_a_node_that_cannot_launch_it() {
+    let mut world = World::new("block b0: n[1-2] x1\n");
+    let id = world.submit(gang(1, 1, None));
+    let bad = fails_to_launch(&mut world, id);
+    assert_ne!(runs_on(&mut world, id), bad);
+    assert!(world.cluster.suspects().contains(&bad));
+}
+
+#[test]
+fn a_node_that_keeps_failing_to_launch_is_drained_with_the_cause() {
+    let mut world = World::new("block b0: n1 x1\n");
+    let id = world.submit(gang(1, 1, None));
+    for _ in 0..7 {
+        assert_eq!(world.cluster.node_named("n1").unwrap().duty, Duty::InService);
+        fails_to_launch(&mut world, id);
+    }
+    let node = world.cluster.node_named("n1").unwrap().clone();
+    assert_eq!(node.duty, Duty::Draining);
+    assert_eq!(node.reason, "cannot launch tasks: No space left on device");
+    world.apply(Command::UndrainNode(node.id));
+    fails_to_launch(&mut world, id);
+    assert_eq!(world.cluster.launch_failures(node.id), 1, "the count starts again");
+}
+
+#[test]
+fn a_job_that_launches_nowhere_drains_no_node() {
+    let mut world = World::new("block b0: n[1-3] x1\n");
+    let id = world.submit(gang(1, 1, None));
+    for _ in 0..40 {
+        fails_to_launch(&mut world, id);
+    }
+    assert!(world.cluster.nodes().values().all(|node| node.duty == Duty::InService));
 }

@@ -184,7 +184,7 @@ fn what_was_kept_for_a_gang_goes_to_the_next_in_turn() {
     world.settle();
     world.agents();
     let whole = world.submit(JobSpec { priority: 5, ..gang(1, 4, None) });
-    let older = world.submit(single(0));
+    let older = world.submit(JobSpec { time_limit_ms: Some(3_600_000), ..single(0) });
     world.settle();
     let (_, waiting) = plan_new(&world.cluster, None);
     let (urgent, newer) = (world.submit(single(9)), world.submit(single(0)));

@@ -98,7 +98,7 @@ fn a_spare_node_takes_the_place_of_a_lost_one() {
     );
     expect![[r#"
         swap 1 on n1:{0, 1} n4:{0, 1} n3:{0, 1}, evicting [4, 5] (n4 in the place of n2)
-        wait 2: needs 2 × 2 GPUs inside one site; the nearest, site lab, can give 2 of 4 GPUs: gangs have 6, down, silent or out of service: 2
+        wait 2: needs 2 × 2 GPUs inside one site; the nearest, site lab, can give 2 of 4 GPUs: gangs have 6, down, silent or out of service: 2; GPUs that come free are kept for it
     "#]]
     .assert_eq(&world.plan());
     world.cycle();
@@ -137,7 +137,7 @@ fn without_spares_a_free_node_will_do() {
     let urgent = world.submit(JobSpec { priority: 9, ..gang(3, 2, None) });
     expect![[r#"
         swap 1 on n1:{0, 1} m1:{0, 1} n3:{0, 1}, evicting [] (m1 in the place of n2)
-        wait 2: needs 3 × 2 GPUs inside one site; the nearest, site lab, can give 2 of 6 GPUs: gangs have 6, down, silent or out of service: 2
+        wait 2: needs 3 × 2 GPUs inside one site; the nearest, site lab, can give 2 of 6 GPUs: gangs have 6, down, silent or out of service: 2; GPUs that come free are kept for it
     "#]]
     .assert_eq(&world.plan());
     world.settle();

@@ -69,9 +69,9 @@ fn a_gang_without_another_place_waits() {
         &world,
         vec![drain(&world, "n1")],
         &expect![[r#"
-        job 1 Requeues after 0 ms on [] in []: n1 is drained; then needs 4 GPUs inside one site; the nearest, site lab, can give 0 of 4 GPUs: gangs have 12, down, silent or out of service: 4
-        idle 0 to 0
-    "#]],
+            job 1 Requeues after 0 ms on [] in []: n1 is drained; then needs 4 GPUs inside one site; the nearest, site lab, can give 0 of 4 GPUs: gangs have 12, down, silent or out of service: 4; GPUs that come free are kept for it
+            idle 0 to 0
+        "#]],
     );
 }
 

@@ -20,6 +20,7 @@ pub(super) fn control_from_proto(spec: &v1::JobSpec) -> Result<Control, FieldErr
         held: spec.held,
         requeue_at_limit: spec.requeue_at_limit,
         warning: spec.signal.map(warning),
+        never_preemptible: (spec.never_preemptible && !spec.preemptible).into(),
     })
 }
 
@@ -44,12 +45,18 @@ pub(crate) fn change_from_proto(change: Change) -> JobChange {
         Change::Hold(true) => JobChange::Hold,
         Change::Hold(false) => JobChange::Release,
         Change::Signal(signal) => JobChange::Signal(signal_from_proto(signal)),
-        Change::Set(v1::JobSettings { name, queue, priority, time_limit }) => {
+        Change::Set(v1::JobSettings { name, queue, priority, time_limit, throttle }) => {
             let time_limit = time_limit.map(|limit| match limit {
                 TimeLimit::TimeLimitMs(ms) => NewLimit::To(given(ms)),
                 TimeLimit::MoreTimeMs(ms) => NewLimit::More(ms),
             });
-            JobChange::Set(Settings { name, queue, priority, time_limit })
+            JobChange::Set(Settings {
+                name,
+                queue,
+                priority,
+                time_limit,
+                throttle: throttle.into(),
+            })
         }
     }
 }

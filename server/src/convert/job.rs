@@ -143,6 +143,7 @@ fn job_spec_to_proto(spec: &JobSpec, words: Words<'_>) -> v1::JobSpec {
         only_nodes: list(&spec.shape.nodes.only),
         exclude_nodes: list(&spec.shape.nodes.exclude),
         preemptible: spec.resources.preemptible,
+        never_preemptible: *spec.control.never_preemptible,
     }
 }
 

@@ -7,6 +7,7 @@ use rowen_state::{
 };
 
 use super::on_wire;
+use crate::ssh_key;
 
 pub(crate) fn price_from_proto(price: v1::Price) -> Result<Price, FieldError> {
     let hour = |hour: u32| u8::try_from(hour).unwrap_or(u8::MAX);
@@ -22,6 +23,7 @@ pub(crate) fn price_from_proto(price: v1::Price) -> Result<Price, FieldError> {
         from_ms: price.from_unix_ms,
         micros: price.gpu_hour_micros,
         discounts: price.discounts.iter().map(discount).collect(),
+        set_ms: 0.into(),
     })
 }
 
@@ -114,6 +116,11 @@ pub(crate) fn lease_to_proto(lease: &Lease, shares_network: bool) -> v1::Lease {
         queue: LEASED_QUEUE.into(),
         shares_network,
         nodes: Vec::new(),
+        ssh_key_fingerprints: lease
+            .keys
+            .iter()
+            .filter_map(|key| ssh_key::fingerprint(key).ok())
+            .collect(),
     }
 }
 

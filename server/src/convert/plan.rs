@@ -65,7 +65,13 @@ pub(crate) fn explanation_to_proto(
         Some(what) => (what.words().to_owned(), what.code().to_owned()),
         None => Default::default(),
     };
-    let (binding_constraint, binding_code) = constraint(explained.constraint);
+    let (mut binding_constraint, binding_code) = constraint(explained.constraint);
+    // A buyer's job is planned on the buyer's nodes alone.
+    if job.spec.is_leased()
+        && matches!(explained.constraint, Some(Constraint::Fabric | Constraint::NoNodes))
+    {
+        binding_constraint = "the leased nodes of its tenant".into();
+    }
     v1::WhyJobResponse {
         id: job.id.0,
         state: job_state_to_proto(job.state).into(),

@@ -154,7 +154,9 @@ pub(crate) fn order_from_proto(
     let order = read().ok_or_else(|| {
         FieldError::new("quote", "is no quote", "copy all of one that `rowen quote` prints")
     })?;
-    order.validate().map(|()| order)
+    order.validate()?;
+    order.keys.iter().try_for_each(|key| crate::ssh_key::fingerprint(key).map(drop))?;
+    Ok(order)
 }
 
 pub(crate) fn offers_to_proto(view: &Cluster) -> v1::ListOffersResponse {

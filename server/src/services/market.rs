@@ -30,13 +30,13 @@ impl MarketApi {
     async fn spare_runs(
         &self,
         principal: &Principal,
-        nodes: Vec<NodeId>,
+        (kind, nodes): (LeaseKind, Vec<NodeId>),
         end_ms: u64,
     ) -> Result<(), Status> {
         let view = self.0.view();
         if view.queue_len() > 0
             && planned(&self.0, principal, move || {
-                rowen_placement::delays_a_run(&view, &nodes, end_ms)
+                rowen_placement::delays_a_run(&view, kind, &nodes, end_ms)
             })
             .await?
         {
@@ -239,7 +239,7 @@ impl v1::market_service_server::MarketService for MarketApi {
         let first_ms = order.windows.first_ms.max(view.now_ms() + view.market().rules.hand_over_ms);
         self.spare_runs(
             &principal,
-            order.nodes.clone(),
+            (order.kind, order.nodes.clone()),
             Windows { first_ms, ..order.windows }.end_ms(),
         )
         .await?;
@@ -289,7 +289,7 @@ impl v1::market_service_server::MarketService for MarketApi {
         if let Some(lease) = view.leases().get(LeaseId(request.id)).filter(is_own) {
             warnings = root_buyers::check_sale(&self.0, &principal, &lease.nodes).await?;
             let end_ms = lease.windows.end_ms().saturating_add(request.more_ms);
-            self.spare_runs(&principal, lease.nodes.clone(), end_ms).await?;
+            self.spare_runs(&principal, (lease.kind, lease.nodes.clone()), end_ms).await?;
         }
         let trade = Trade::Extend {
             lease: LeaseId(request.id),

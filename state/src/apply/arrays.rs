@@ -2,11 +2,13 @@
 
 use rowen_planted::{Bug, planted};
 
-use crate::{Array, Cluster, Job, JobId, JobState, Note, Outcome, Refusal, Replan, Why};
+use crate::{Array, Cluster, Feature, Job, JobId, JobState, Note, Outcome, Refusal, Replan, Why};
 
 /// An array has as many queued rows as it has running tasks, but one at least and so many at most. So an array that
 /// waits costs two rows, and one that finds room fills it within a few plans.
 const QUEUED_ROWS: usize = 64;
+/// An array starts no new tasks while this many are in backoff, because each of them has a row.
+const BACKOFF_ROWS: usize = 1_000;
 
 impl Cluster {
     /// Brings an array up to date after it, one of its tasks or one of its parents has changed.
@@ -36,7 +38,7 @@ impl Cluster {
     fn review_tasks(&mut self, id: JobId, outcome: &mut Outcome) -> usize {
         let head = self.jobs.get(id).expect("the array exists");
         let of_all = head.reason.why().filter(|_| head.blocked);
-        let (mut running, mut waiting) = (0, Vec::new());
+        let (mut running, mut pausing, mut waiting) = (0, 0, Vec::new());
         for task in self.tasks_of(id) {
             if task.state.has_gpus() {
                 running += 1;
@@ -44,6 +46,11 @@ impl Cluster {
             }
             let own = task.task_of.and_then(|task| self.awaited_by_task(&head.spec, task.index));
             let why = own.or(task.on_hold.map(Why::OnHold)).or_else(|| of_all.cloned());
+            let until_ms =
+                task.pauses_until_ms(self.meta.now_ms).filter(|_| self.has(Feature::ArrayBackoff));
+            pausing += usize::from(until_ms.is_some());
+            let why =
+                why.or(until_ms.map(|until_ms| Why::Failed { times: task.failures, until_ms }));
             waiting.push((task.blocked, task.state == JobState::Queued, task.id, why));
         }
         let at_once = self.array(id).spec.at_once.filter(|_| !planted(Bug::ArrayLimitIgnored));
@@ -59,7 +66,7 @@ impl Cluster {
             }
             self.block(task, why, outcome);
         }
-        allowed.min(rows)
+        if pausing < BACKOFF_ROWS { allowed.min(rows) } else { 0 }
     }
 
     /// Queues up to `room` tasks that have no row yet, the lowest index first. Those whose parent tasks have not

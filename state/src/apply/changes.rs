@@ -7,9 +7,9 @@ use rowen_planted::{Bug, planted};
 
 use super::Answer;
 use crate::{
-    Cluster, Effect, End, FieldError, HeldBy, Job, JobChange, JobId, JobSpec, JobState, NewLimit,
-    NodeId, Note, Outcome, Principal, Problem, Refusal, Reply, Settings, Signal, Standing, Start,
-    StopReason, TaskOf, Wait, Why, why::MOVED_MS,
+    Cluster, Effect, End, Feature, FieldError, HeldBy, Job, JobChange, JobId, JobSpec, JobState,
+    NewLimit, NodeId, Note, Outcome, Principal, Problem, Refusal, Reply, Settings, Signal,
+    Standing, Start, StopReason, TaskOf, Wait, Why, why::MOVED_MS,
 };
 
 /// So many signals of an attempt are kept for nodes that have not heard of them yet.
@@ -104,6 +104,9 @@ impl Cluster {
         {
             return Err(FieldError::invalid("time_limit", Problem::NoTimeLimitToExtend).into());
         }
+        if settings.throttle.is_some() && job.array.is_none() {
+            return Err(FieldError::invalid("throttle", Problem::NotAnArray).into());
+        }
         let spec = with(job, settings);
         spec.validate()?;
         let moves = spec.queue != job.spec.queue;
@@ -146,7 +149,7 @@ impl Cluster {
             .nodes_of(job)
             .into_iter()
             .filter_map(|node| self.sold_from_ms(node))
-            .filter(|take_ms| *take_ms < new_ms);
+            .filter(|take_ms| *take_ms < new_ms && !self.has(Feature::LeasePreemption));
         let windows = self
             .nodes_of(job)
             .into_iter()
@@ -217,10 +220,27 @@ impl Cluster {
         self.count_change(&old, &spec);
         let job = self.jobs.get_mut(id).expect("looked up above");
         job.pool_rules = (spec.shape.nodes.labels.len() - own_rules) as u32;
+        if let Some((array, new)) = job.array.as_mut().zip(spec.control.array.as_ref()) {
+            array.spec.at_once = new.at_once;
+        }
         job.spec = Arc::new(spec);
+        self.withdraw_warning(id);
         self.list_job(id);
         for node in self.nodes_of(self.jobs.get(id).expect("looked up above")) {
             self.nodes.touch(node); // the planner's rows say when time limits end there
+        }
+    }
+
+    /// Forgets that a running job was warned of its time limit, if the warning of its new limit is not due yet.
+    fn withdraw_warning(&mut self, id: JobId) {
+        let (now_ms, applies) = (self.meta.now_ms, self.has(Feature::WarningWithdrawal));
+        let job = self.jobs.get_mut(id).expect("it was checked");
+        let before_ms = job.spec.control.warning.map_or(0, |warning| warning.before_ms);
+        let is_early = job.limit_ms().is_none_or(|limit_ms| now_ms + before_ms < limit_ms);
+        if let Some(signals) =
+            job.signals.as_mut().filter(|_| applies && is_early && job.stopping.is_none())
+        {
+            signals.warned_of_ms = None;
         }
     }
 
@@ -255,7 +275,7 @@ fn for_task(change: &JobChange, task: &Job) -> Option<JobChange> {
         JobChange::Signal(_) => task.state.has_gpus().then(|| change.clone()),
         JobChange::Set(settings) => {
             let queue = settings.queue.clone().filter(|_| task.state.waits());
-            let own = Settings { queue, ..settings.clone() };
+            let own = Settings { queue, throttle: None.into(), ..settings.clone() };
             (own != Settings::default() && !is_last(task)).then_some(JobChange::Set(own))
         }
     }
@@ -269,6 +289,9 @@ fn with(job: &Job, settings: &Settings) -> JobSpec {
     spec.name = settings.name.clone().unwrap_or(spec.name);
     spec.queue = settings.queue.clone().unwrap_or(spec.queue);
     spec.priority = settings.priority.unwrap_or(spec.priority);
+    if let Some((array, tasks)) = spec.control.array.as_mut().zip(*settings.throttle) {
+        array.at_once = (tasks > 0).then_some(tasks);
+    }
     spec.time_limit_ms = match settings.time_limit {
         None => spec.time_limit_ms,
         Some(NewLimit::To(limit_ms)) => limit_ms,

@@ -38,13 +38,14 @@ impl Cluster {
             .filter_map(|node| self.lease_on(node))
             .fold(spec.notice_ms, |least_ms, lease| least_ms.min(lease.notice_ms));
         let task = |place: &Place| new_task(*place, now_ms);
+        let borrowed = self.borrowing_claim(&spec).filter(|_| matches!(why, Why::BorrowedCores(_)));
         let bound = Allocation {
             id: allocation,
             owner: Owner::Gang { job: id, attempt },
             tenant: spec.tenant.clone(),
             epoch,
             bound_ms: now_ms,
-            resources: spec.resources.clone(),
+            resources: borrowed.unwrap_or_else(|| spec.resources.clone()),
             notice_ms,
             tasks: match places {
                 [most @ .., _] if !most.is_empty() && planted(Bug::PartialGang) => {
@@ -66,6 +67,9 @@ impl Cluster {
         self.bind(bound, outcome);
         self.set_job_state(id, JobState::Starting);
         self.say(id, Note::Bound { attempt, why: why.clone() }, outcome);
+        if let Some(at_ms) = self.jobs.get(id).and_then(|job| self.preempted_for_lease_ms(job)) {
+            self.tell(id, Note::LeavesForLease { at_ms }, outcome);
+        }
     }
 
     /// Writes to the archive where the last attempt ran. The job itself only keeps this of its newest attempt.

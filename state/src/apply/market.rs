@@ -11,9 +11,9 @@ use std::sync::Arc;
 
 use super::Answer;
 use crate::{
-    Absent, Adjustment, Buyer, BuyerId, BuyerSpec, Cluster, Counted, Fact, FieldError, Lease,
-    LeaseId, LeaseKind, LeasePhase, Ledger, NoSale, Order, Outcome, Price, Principal, Problem,
-    QUOTE_MS, Refusal, Reply, Standing, Tariff, Trade, Windows, Wish,
+    Absent, Adjustment, Buyer, BuyerId, BuyerSpec, Cluster, Counted, Fact, Feature, FieldError,
+    Lease, LeaseId, LeaseKind, LeasePhase, Ledger, NoSale, Order, Outcome, Price, Principal,
+    Problem, QUOTE_MS, Refusal, Reply, Since, Standing, Tariff, Trade, Windows, Wish,
     cluster::clip,
     market::{MAX_MICROS, line},
     rules,
@@ -26,6 +26,9 @@ const LEASES: usize = 262_144;
 const TARIFFS: u64 = 256;
 /// The notice before the end of a lease that is not spot. A short lease gets a tenth of its window.
 const FIRM_NOTICE_MS: u64 = 120_000;
+
+/// The tariffs of a lease, each with the time from which it applies; its cost; and its highest price per GPU-hour.
+type Priced = (Vec<(u64, Tariff)>, u64, u64);
 
 impl Cluster {
     pub(super) fn trade(&mut self, trade: &Trade, by: &Principal, outcome: &mut Outcome) -> Answer {
@@ -69,7 +72,8 @@ impl Cluster {
         }
         // A price that began in the past would change quotes that were given already.
         let from_ms = price.from_ms.max(self.meta.now_ms);
-        let price = Price { model: model.to_owned(), from_ms, ..price.clone() };
+        let set_ms = Since(if self.has(Feature::AnnouncedPrices) { self.meta.now_ms } else { 0 });
+        let price = Price { model: model.to_owned(), from_ms, set_ms, ..price.clone() };
         Arc::make_mut(&mut self.market).prices.push(price);
         self.derived.market_hash = self.market.hash(self.meta.version);
         Ok(())
@@ -171,13 +175,14 @@ impl Cluster {
         if rules.max_gpus.is_some_and(|most| self.sold_gpus() + u64::from(gpus) > most) {
             return Err(NoSale::SoldOut.into());
         }
+        self.check_guarantees((model, order.kind), gpus, &span)?;
         let what = (model, order.kind, order.notice_ms);
-        let (tariff, amount_micros, _) = self.priced(what, gpus, order.windows, order.quoted_ms)?;
+        let (_, amount_micros, _) = self.priced(what, gpus, order.windows, order.quoted_ms)?;
         if amount_micros != order.amount_micros {
             return Err(NoSale::OtherPrice.into());
         }
         // A lease that begins later than it was quoted may reach into hours with other prices.
-        let (amount_micros, _) = self.checked_cost(&tariff, gpus, windows)?;
+        let (tariffs, amount_micros, _) = self.priced(what, gpus, windows, order.quoted_ms)?;
         check_credit(buyer, amount_micros)?;
         let firm_notice_ms = FIRM_NOTICE_MS.min(windows.duration_ms / 10);
         Ok(Lease {
@@ -201,7 +206,7 @@ impl Cluster {
             notice_ms: if order.kind == LeaseKind::Spot { order.notice_ms } else { firm_notice_ms },
             hand_back_ms: rules.hand_back_ms,
             removes_agent: rules.removes_agent,
-            tariffs: vec![(0, tariff)],
+            tariffs,
             amount_micros,
             phase: LeasePhase::Planned,
             start_ms: first_ms,
@@ -217,7 +222,20 @@ impl Cluster {
         })
     }
 
-    /// The tariff of GPUs of a model, kind and notice for some windows, by the price book as it was at `at_ms`. Also
+    /// Checks that a sale of `gpus` during `span` leaves room for the guarantees of all queues.
+    pub fn check_guarantees(
+        &self,
+        (model, kind): (&str, LeaseKind),
+        gpus: u32,
+        span: &Windows,
+    ) -> Result<(), NoSale> {
+        match (kind != LeaseKind::Spot).then(|| self.unguaranteed_gpus(model, span)).flatten() {
+            Some(left_gpus) if left_gpus < gpus.into() => Err(NoSale::Guaranteed { left_gpus }),
+            _ => Ok(()),
+        }
+    }
+
+    /// The tariffs of GPUs of a model, kind and notice for some windows, by the price book as it was at `at_ms`. Also
     /// what the windows cost, and the highest price of a GPU-hour in them.
     pub fn priced(
         &self,
@@ -225,23 +243,36 @@ impl Cluster {
         gpus: u32,
         windows: Windows,
         at_ms: u64,
-    ) -> Result<(Tariff, u64, u64), NoSale> {
+    ) -> Result<Priced, NoSale> {
         let term_ms = windows.within(0, u64::MAX).map(|(from_ms, to_ms)| to_ms - from_ms).sum();
-        let tariff = Tariff::of(&self.market.prices_at(at_ms), what, term_ms);
-        let (amount_micros, highest_micros) = self.checked_cost(&tariff, gpus, windows)?;
-        Ok((tariff, amount_micros, highest_micros))
+        let tariffs = match self.has(Feature::AnnouncedPrices) {
+            true => self.market.tariffs(what, windows, term_ms, at_ms),
+            false => vec![(0, Tariff::of(&self.market.prices_at(at_ms), what, term_ms))],
+        };
+        let (amount_micros, highest_micros) = self.checked_cost(&tariffs, gpus, windows)?;
+        Ok((tariffs, amount_micros, highest_micros))
     }
 
-    fn checked_cost(
+    /// What the windows cost, and their highest price per GPU-hour. All of their time must have a price.
+    pub(crate) fn checked_cost(
         &self,
-        tariff: &Tariff,
+        tariffs: &[(u64, Tariff)],
         gpus: u32,
         windows: Windows,
     ) -> Result<(u64, u64), NoSale> {
-        let (amount, (lowest, highest)) = tariff.cost(gpus, windows.within(0, u64::MAX));
+        let (mut amount, mut lowest, mut highest) = (0, None::<u64>, 0);
+        let ends = tariffs.iter().skip(1).map(|(from_ms, _)| *from_ms).chain([u64::MAX]);
+        for ((from_ms, tariff), to_ms) in tariffs.iter().zip(ends) {
+            if windows.within(*from_ms, to_ms).next().is_some() {
+                let (cost, (low, high)) = tariff.cost(gpus, windows.within(*from_ms, to_ms));
+                (amount, highest) = (amount + cost, high.max(highest));
+                lowest = Some(lowest.map_or(low, |lowest| lowest.min(low)));
+            }
+        }
         match u64::try_from(amount) {
             Ok(amount)
-                if lowest >= self.market.rules.floor_micros.max(1) && amount <= MAX_MICROS =>
+                if lowest >= Some(self.market.rules.floor_micros.max(1))
+                    && amount <= MAX_MICROS =>
             {
                 Ok((amount, highest))
             }
@@ -303,7 +334,9 @@ impl Cluster {
         }
         let notice_ms = if lease.kind == LeaseKind::Spot { lease.notice_ms } else { 0 };
         let added = Windows::once(lease.end_ms(), more_ms);
-        let (tariff, amount_micros, highest_micros) = self.priced(
+        let added_span = Windows::once(lease.span().end_ms(), more_ms);
+        self.check_guarantees((&lease.model, lease.kind), lease.gpus, &added_span)?;
+        let (tariffs, amount_micros, highest_micros) = self.priced(
             (&lease.model, lease.kind, notice_ms),
             lease.gpus,
             added,
@@ -315,8 +348,10 @@ impl Cluster {
         check_credit(buyer, amount_micros)?;
         self.change_lease(id, |this| {
             let lease = this.leases.get_mut(id).expect("looked up above");
-            if lease.tariffs.last().is_none_or(|(_, last)| *last != tariff) {
-                lease.tariffs.push((added.first_ms, tariff));
+            for (from_ms, tariff) in tariffs {
+                if lease.tariffs.last().is_none_or(|(_, last)| *last != tariff) {
+                    lease.tariffs.push((from_ms.max(added.first_ms), tariff));
+                }
             }
             (lease.windows, lease.amount_micros) = (windows, lease.amount_micros + amount_micros);
         });

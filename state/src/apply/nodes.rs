@@ -50,7 +50,7 @@ impl Cluster {
     }
 
     /// A node that can take nothing new cannot be held for a gang, nor be a spare of one.
-    pub(super) fn release_holds_on(&mut self, id: NodeId, how: Out, outcome: &mut Outcome) {
+    pub(crate) fn release_holds_on(&mut self, id: NodeId, how: Out, outcome: &mut Outcome) {
         self.drop_spare(id);
         let node = self.nodes.get(id).expect("the caller looked it up");
         let why = Why::NodeOut { node: id, how };

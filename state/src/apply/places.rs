@@ -6,7 +6,7 @@ use rowen_planted::{Bug, hash_order, planted};
 use rowen_topology::Level;
 
 use crate::{
-    AllocationId, Cluster, End, Feature, GpuMask, GpuSlot, JobId, JobState, Misfit, NodeId,
+    AllocationId, Cluster, End, Feature, GpuMask, GpuSlot, JobId, JobState, Misfit, NodeId, Out,
     Outcome, Owner, Place, Resources, WHOLE_MILLI, Why,
 };
 
@@ -19,11 +19,23 @@ impl Cluster {
         victims: &[AllocationId],
     ) -> Result<(), Misfit> {
         let spec = &self.jobs.get(id).ok_or(Misfit::JobGone(id))?.spec;
+        self.check_gang_with(id, &spec.resources, places, victims)
+    }
+
+    /// Like [`Cluster::check_gang`], but each worker claims `claim`.
+    pub(super) fn check_gang_with(
+        &self,
+        id: JobId,
+        claim: &Resources,
+        places: &[Place],
+        victims: &[AllocationId],
+    ) -> Result<(), Misfit> {
+        let spec = &self.jobs.get(id).ok_or(Misfit::JobGone(id))?.spec;
         let count = places.len() as u32;
         if !spec.shape.admits_size(spec.workers, count) {
             return Err(Misfit::WrongSize { places: count, job: id });
         }
-        self.check_places(&spec.resources, places, victims, Some(id))?;
+        self.check_places(claim, places, victims, Some(id))?;
         self.check_sold(id, places)?;
         self.check_reserved(id, places)?;
         if let Some(level) = spec.required {
@@ -32,13 +44,13 @@ impl Cluster {
         if spec.shape.is_plain() { Ok(()) } else { self.check_shape(id, places, victims) }
     }
 
-    /// Whether the gang ends before a lease takes one of these nodes.
+    /// Whether the gang can leave before a lease takes one of these nodes.
     fn check_sold(&self, id: JobId, places: &[Place]) -> Result<(), Misfit> {
         let spec = &self.jobs.get(id).expect("checked by the caller").spec;
         if !self.has_promises() || spec.is_leased() {
             return Ok(());
         }
-        let until_ms = End::of_new(spec, self.meta.now_ms).unwrap_or(u64::MAX);
+        let until_ms = self.leaves_for_lease_ms(spec);
         let is_sold =
             |node: &NodeId| self.sold_from_ms(*node).is_some_and(|take_ms| take_ms < until_ms);
         self.wanted(id, places)
@@ -219,7 +231,14 @@ impl Cluster {
         let unsure = || self.is_unsure_of(id).then_some(Why::UnknownAttempt(id));
         let array = self.jobs.get(job.turn());
         let held = job.on_hold.or(array.and_then(|array| array.on_hold)).map(Why::OnHold);
-        if let Some(why) = unfit.or_else(unsure).or(held) {
+        let sold = || match self
+            .has(Feature::LeasePreemption)
+            .then(|| self.check_sold(id, &hold.places))
+        {
+            Some(Err(Misfit::Leased(node))) => Some(Why::NodeOut { node, how: Out::Leased }),
+            _ => None,
+        };
+        if let Some(why) = unfit.or_else(unsure).or(held).or_else(sold) {
             self.release_hold(id, &why, outcome);
             return;
         }

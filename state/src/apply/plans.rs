@@ -44,8 +44,14 @@ impl Cluster {
             Decision::Start { job, places, why } => {
                 self.queued(*job)?;
                 self.may_begin(*job)?;
-                self.check_gang(*job, places, &[])?;
                 let spec = &self.jobs.get(*job).expect("queued").spec;
+                if let Err(misfit) = self.check_gang(*job, places, &[]) {
+                    let claim = self.borrowing_claim(spec).ok_or(misfit)?;
+                    self.check_gang_with(*job, &claim, places, &[])?;
+                    let why = Why::BorrowedCores(places[0].node);
+                    self.bind_gang(*job, places, &why, outcome);
+                    return Ok(());
+                }
                 if !spec.resources.is_cpu_only() {
                     self.check_limits(spec, &self.gpus_of(places))?;
                 }
@@ -137,18 +143,7 @@ impl Cluster {
             self.check_victim(*victim, &wanted)?;
         }
         self.check_gang(id, places, &victims)?;
-        let job = self.jobs.get(id).expect("queued");
-        let gpus = self.gpus_of(places);
-        let stays = |id: &AllocationId| self.allocations.get(*id).is_some_and(|a| a.stop.is_none());
-        let gangs = victims.iter().copied().filter(|victim| self.is_gang(*victim) && stays(victim));
-        let gangs: Vec<AllocationId> = gangs.collect();
-        // The job's queue may have reached its limit, and the victims may leave for just that reason. So what it gets
-        // back from them counts.
-        let back = if gangs.is_empty() { BTreeMap::new() } else { self.given_back(&gangs) };
-        self.check_limits_after(&job.spec, &gpus, &back)?;
-        if !gangs.is_empty() && self.check_guests(id, places, &gangs).is_err() {
-            self.check_takes(&job.spec, gpus.values().sum(), &gangs)?;
-        }
+        self.check_preemption(id, places, &victims)?;
 
         let deadline_ms = self.evict_for(id, &victims, outcome);
         self.hold(
@@ -165,6 +160,27 @@ impl Cluster {
         self.may_be_over(id); // its queue may have too much until the victims have gone
         self.set_job_state(id, JobState::Holding);
         self.say(id, Note::Holds { others: victims.len() as u32, why: why.clone() }, outcome);
+        Ok(())
+    }
+
+    /// Checks the limits of a job's queue, and that the job may preempt the running gangs among `victims`.
+    pub(super) fn check_preemption(
+        &self,
+        id: JobId,
+        places: &[Place],
+        victims: &[AllocationId],
+    ) -> Result<(), Misfit> {
+        let job = self.jobs.get(id).expect("queued");
+        let gpus = self.gpus_of(places);
+        let stays = |id: &AllocationId| self.allocations.get(*id).is_some_and(|a| a.stop.is_none());
+        let gangs = victims.iter().copied().filter(|victim| self.is_gang(*victim) && stays(victim));
+        let gangs: Vec<AllocationId> = gangs.collect();
+        // The victims may leave because the job's queue is at its limit, so the GPUs that they return count.
+        let back = if gangs.is_empty() { BTreeMap::new() } else { self.given_back(&gangs) };
+        self.check_limits_after(&job.spec, &gpus, &back)?;
+        if !gangs.is_empty() && self.check_guests(id, places, &gangs).is_err() {
+            self.check_takes(&job.spec, &gpus, &gangs)?;
+        }
         Ok(())
     }
 

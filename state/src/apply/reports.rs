@@ -52,6 +52,9 @@ impl Cluster {
         }
         if fits && moved_on {
             let rank = report.rank as usize;
+            if was_bound {
+                self.note_launch(report, outcome);
+            }
             if was_bound && report.phase.up() && !report.message.is_empty() {
                 self.changed_hands(report, outcome);
             }

@@ -21,7 +21,7 @@ impl Cluster {
         self.tick_leases(outcome);
         self.give_up_instances(outcome);
         let begun = self.derived.begins.iter().take_while(|(at_ms, _)| *at_ms <= now_ms);
-        self.derived.due.extend(begun.map(|(_, id)| *id));
+        self.derived.due.extend(begun.filter_map(|(_, id)| Some(self.jobs.get(*id)?.turn())));
         let mut timed: Vec<_> = self.derived.timed.iter().copied().collect();
         if planted(Bug::HashOrder) {
             hash_order(&mut timed);

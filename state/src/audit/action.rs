@@ -72,7 +72,7 @@ impl Command {
 }
 
 fn job_change(change: &JobChange) -> String {
-    let Settings { name, queue, priority, time_limit } = match change {
+    let Settings { name, queue, priority, time_limit, throttle } = match change {
         JobChange::Cancel => return "cancel".into(),
         JobChange::Requeue => return "requeue".into(),
         JobChange::Hold => return "hold".into(),
@@ -90,6 +90,7 @@ fn job_change(change: &JobChange) -> String {
         queue.as_ref().map(|queue| format!("queue {queue}")),
         priority.map(|priority| format!("priority {priority}")),
         limit,
+        throttle.map(|tasks| format!("throttle {tasks}")),
     ];
     format!("set {}", parts.into_iter().flatten().collect::<Vec<_>>().join(", "))
 }

@@ -179,6 +179,7 @@ fn no_sale(why: NoSale) -> (&'static str, Value) {
         NoSale::Credit { left_micros, amount_micros } => {
             ("no_credit", json!({ "left_micros": left_micros, "amount_micros": amount_micros }))
         }
+        NoSale::Guaranteed { left_gpus } => ("gpus_guaranteed", json!({ "left_gpus": left_gpus })),
         NoSale::Expired => ("quote_expired", Value::Null),
         NoSale::Taken => ("nodes_taken", Value::Null),
         NoSale::SoldOut => ("sold_out", Value::Null),

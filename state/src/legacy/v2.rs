@@ -106,7 +106,7 @@ frozen! {
         retired_us: [u128; 4], archive_digest: u128, last_job: u64, last_filler: u64,
         last_allocation: u64, last_node: u32, last_replica: u64, timing: Option<InForce>,
         last_queue: u64, last_reservation: u64, unsure_jobs: u64, audit: AuditHead,
-    } later { blames: Vec::new(), ends: None, last_lease: 0, last_billing: 0 }
+    } later { blames: Vec::new(), ends: None, last_lease: 0, last_billing: 0, launch_failures: Default::default() }
     struct Timing { node_lease_ms: u64, heartbeat_ms: u64, kill_ms: u64, drift_ppm: u64 }
     struct InForce { timing: Timing, since: u64, earlier: Option<Timing> }
     struct AuditHead { number: u64, hash: [u8; 32] }

@@ -63,7 +63,12 @@ impl Cluster {
             return Err(NoSale::Kind(LeaseKind::OnDemand));
         }
         models.try_for_each(|model| {
-            self.priced((model, LeaseKind::OnDemand, 0), 1, day, self.meta.now_ms).map(drop)
+            let tariff = Tariff::of(
+                &self.market.prices_at(self.meta.now_ms),
+                (model, LeaseKind::OnDemand, 0),
+                0,
+            );
+            self.checked_cost(&[(0, tariff)], 1, day).map(drop)
         })?;
         if buyer.owes_micros() < buyer.spec.credit_micros.into() {
             Ok(())

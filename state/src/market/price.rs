@@ -1,11 +1,14 @@
 //! The price book, and what a span of time costs. All money is in micro-dollars, and all times of day are UTC.
 
-use std::{collections::BTreeMap, str::FromStr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    str::FromStr,
+};
 
 use serde::{Deserialize, Serialize};
 
 use super::{DAY_MS, Market, line};
-use crate::{FieldError, HOUR_MS, Problem, rules, spec::MAX_NOTICE_MS};
+use crate::{FieldError, HOUR_MS, Problem, Since, Windows, rules, spec::MAX_NOTICE_MS};
 
 /// A whole in basis points, which are hundredths of a percent.
 const WHOLE_BP: u64 = 10_000;
@@ -67,18 +70,29 @@ pub struct Price {
     pub notice_ms: u64,
     /// It holds from the first of these hours of the day until the second begins, and goes before a price without hours.
     pub hours: Option<(u8, u8)>,
-    /// It holds for quotes from then on, unix time.
+    /// It applies to leased time from then on, unix time.
     pub from_ms: u64,
     /// What a GPU-hour costs. 0: this is no longer sold.
     pub micros: u64,
     /// Discounts by term. The largest one counts that a lease qualifies for.
     pub discounts: Vec<Discount>,
+    /// When it was announced. Apply sets it, and quotes from before then do not use the price.
+    pub set_ms: Since<4, u64>,
 }
 
 impl Price {
     /// A price for all hours from now on, without discounts.
     pub fn flat(model: String, kind: LeaseKind, notice_ms: u64, micros: u64) -> Price {
-        Price { model, kind, notice_ms, hours: None, from_ms: 0, micros, discounts: Vec::new() }
+        Price {
+            model,
+            kind,
+            notice_ms,
+            hours: None,
+            from_ms: 0,
+            micros,
+            discounts: Vec::new(),
+            set_ms: Since(0),
+        }
     }
 
     pub(crate) fn validate(&self) -> Result<(), FieldError> {
@@ -110,8 +124,36 @@ impl Price {
 impl Market {
     /// The prices that hold at a time, in the order in which they began to hold.
     pub fn prices_at(&self, at_ms: u64) -> Vec<&Price> {
+        self.announced_for(at_ms, u64::MAX)
+    }
+
+    /// The tariffs of a lease with these windows, each with the time from which it applies. The first applies from 0.
+    /// Only the prices that had been announced by `known_ms` count.
+    pub(crate) fn tariffs(
+        &self,
+        what: (&str, LeaseKind, u64),
+        windows: Windows,
+        term_ms: u64,
+        known_ms: u64,
+    ) -> Vec<(u64, Tariff)> {
+        let first_ms = windows.first_ms.max(known_ms);
+        let changes = self.prices.iter().filter(|price| {
+            (first_ms + 1..windows.end_ms()).contains(&price.from_ms)
+                && (&*price.model, price.kind, price.notice_ms) == what
+        });
+        let changes: BTreeSet<u64> = changes.map(|price| price.from_ms).collect();
+        let at = |at_ms| Tariff::of(&self.announced_for(at_ms, known_ms), what, term_ms);
+        let mut tariffs = vec![(0, at(first_ms))];
+        tariffs.extend(changes.into_iter().map(|at_ms| (at_ms, at(at_ms))));
+        tariffs.dedup_by(|later, earlier| later.1 == earlier.1);
+        tariffs
+    }
+
+    /// The prices for a time, as they had been announced by `known_ms`.
+    fn announced_for(&self, at_ms: u64, known_ms: u64) -> Vec<&Price> {
         let mut newest = BTreeMap::new();
-        for (at, price) in self.prices.iter().enumerate().filter(|(_, one)| one.from_ms <= at_ms) {
+        let applies = |(_, one): &(usize, &Price)| one.from_ms <= at_ms && *one.set_ms <= known_ms;
+        for (at, price) in self.prices.iter().enumerate().filter(applies) {
             let known = newest.entry((&price.model, price.kind, price.notice_ms, price.hours));
             known
                 .and_modify(|known| *known = (price.from_ms, at).max(*known))
@@ -199,6 +241,7 @@ mod tests {
             from_ms,
             micros,
             discounts,
+            set_ms: Since(0),
         }
     }
 

@@ -4,10 +4,10 @@ use imbl::{OrdMap, OrdSet};
 use rowen_planted::{Bug, planted};
 use rowen_topology::NodePos;
 
-use super::{Lease, LeasePhase, Step, TenureStage};
+use super::{Lease, LeaseKind, LeasePhase, Step, TenureStage};
 use crate::{
-    Allocation, BuyerId, Cluster, JobId, JobSpec, LeaseId, Node, NodeId, Owner, Windows,
-    pages::Lists, reservation::CLEAR_MS, spec::MAX_NOTICE_MS,
+    Allocation, BuyerId, Cluster, End, Feature, Job, JobId, JobSpec, LeaseId, Node, NodeId, Owner,
+    Windows, pages::Lists, reservation::CLEAR_MS, spec::MAX_NOTICE_MS,
 };
 
 /// That a node is promised to a lease.
@@ -19,6 +19,8 @@ pub struct Promise {
     pub span: Windows,
     /// See [`Lease::take_ms`].
     pub take_ms: u64,
+    /// Whether the lease is on-demand or reserved, so that no job can end it.
+    pub is_firm: bool,
 }
 
 /// When a lease wants its nodes.
@@ -113,6 +115,27 @@ impl Cluster {
     /// When the next lease closes a node to others. That may be in the past.
     pub fn sold_from_ms(&self, node: NodeId) -> Option<u64> {
         self.promises_of(node).iter().map(|promise| promise.take_ms).min()
+    }
+
+    /// When a job that starts now could have left its nodes for a lease. It may not start where a lease begins earlier.
+    pub fn leaves_for_lease_ms(&self, spec: &JobSpec) -> u64 {
+        match self.has(Feature::LeasePreemption) {
+            true => self.meta.now_ms + spec.notice_ms + CLEAR_MS,
+            false => End::of_new(spec, self.meta.now_ms).unwrap_or(u64::MAX),
+        }
+    }
+
+    /// When the grace period of a running job begins because a lease takes one of its nodes. `None`: no lease does so
+    /// before the job's time limit.
+    pub fn preempted_for_lease_ms(&self, job: &Job) -> Option<u64> {
+        let may_be =
+            self.has_promises() && self.has(Feature::LeasePreemption) && !job.spec.is_leased();
+        let own = self.allocations.get(job.allocation.filter(|_| may_be)?)?;
+        let take_ms =
+            self.reach(own).into_iter().filter_map(|node| self.sold_from_ms(node)).min()?;
+        let is_in_the_way =
+            own.stop.is_none() && self.gone_by(own).is_none_or(|by_ms| by_ms > take_ms);
+        is_in_the_way.then(|| take_ms.saturating_sub(own.notice_ms + CLEAR_MS))
     }
 
     /// Whether a lease wants a node before a new instance of a filler has been there for `stay_ms`.
@@ -219,6 +242,15 @@ impl Cluster {
         self.fillers.values().map(|filler| filler.spec.notice_ms + CLEAR_MS).max().unwrap_or(0)
     }
 
+    /// The same for the preemptible job with the longest grace period.
+    pub fn longest_job_clear_ms(&self) -> u64 {
+        let all = self.has_cpu_tasks().then(|| self.allocations.values()).into_iter().flatten();
+        all.filter(|one| one.resources.preemptible)
+            .map(|one| one.notice_ms + CLEAR_MS)
+            .max()
+            .unwrap_or(0)
+    }
+
     /// Changes a lease, and keeps the lists in step. Its nodes are looked at again if its phase or its times have changed.
     pub(crate) fn change_lease(&mut self, id: LeaseId, change: impl FnOnce(&mut Cluster)) {
         let key = |lease: &Lease| (lease.phase, lease.span(), lease.take_ms());
@@ -252,7 +284,9 @@ impl Cluster {
         list.retain(|promise| promise.lease != id);
         if is_its && lease.phase.promises() {
             let at = list.partition_point(|promise| promise.lease < id);
-            list.insert(at, Promise { lease: id, span: lease.span(), take_ms: lease.take_ms() });
+            let (span, take_ms, is_firm) =
+                (lease.span(), lease.take_ms(), lease.kind != LeaseKind::Spot);
+            list.insert(at, Promise { lease: id, span, take_ms, is_firm });
         }
         self.derived.market.promises.set(pos, list);
     }

@@ -9,16 +9,23 @@ impl Words<'_> {
     /// The reason of an array that has not ended. While no task runs, it is that of the next task.
     pub(super) fn array(&self, job: &Job) -> Option<Told> {
         let counts = self.view.task_counts(job).filter(|_| job.state == JobState::Queued)?;
-        Some(match self.view.next_task(job) {
-            _ if counts.running > 0 => self.tasks_and_holds(job, counts),
-            Some(next) => self.reason(next),
-            None if job.blocked => return None,
-            None => {
-                let first = job.array.as_ref().and_then(|array| array.spec.index_at(array.next));
-                let task = first.and_then(|index| self.view.task_without_row(job, index));
-                task.map_or_else(|| self.tasks_and_holds(job, counts), |task| self.reason(&task))
-            }
-        })
+        let backs_off = |task: &&Job| matches!(task.reason.why(), Some(Why::Failed { .. }));
+        Some(
+            match self.view.next_task(job).or_else(|| self.view.tasks_of(job.id).find(backs_off)) {
+                _ if counts.running > 0 => self.tasks_and_holds(job, counts),
+                Some(next) => self.reason(next),
+                None if job.blocked => return None,
+                None => {
+                    let first =
+                        job.array.as_ref().and_then(|array| array.spec.index_at(array.next));
+                    let task = first.and_then(|index| self.view.task_without_row(job, index));
+                    task.map_or_else(
+                        || self.tasks_and_holds(job, counts),
+                        |task| self.reason(&task),
+                    )
+                }
+            },
+        )
     }
 
     /// The counts of an array's tasks, and how many of the queued ones are on hold.
@@ -126,7 +133,8 @@ pub(super) fn no_cores(lack: Lack, asks: Asks<'_>) -> Told {
         Lack::Taken => say!("no_cores", "needs {needs}; no node in service has that left", needs),
         Lack::KeptForGpus => say!(
             "cores_kept_for_gpus",
-            "needs {needs}; what is free is kept for GPUs, and only a job with `preemptible: true` may use it",
+            "needs {needs}; the free cores belong to idle GPUs, and only a job with one worker that may be preempted can \
+             borrow them (see --preemptible)",
             needs
         ),
         Lack::Never => {
@@ -137,7 +145,7 @@ pub(super) fn no_cores(lack: Lack, asks: Asks<'_>) -> Told {
 
 /// A change to a job, for its event history.
 pub(super) fn change(change: &JobChange) -> String {
-    let Settings { name, queue, priority, time_limit } = match change {
+    let Settings { name, queue, priority, time_limit, throttle } = match change {
         JobChange::Cancel => return "cancel".into(),
         JobChange::Requeue => return "requeue".into(),
         JobChange::Hold => return "hold".into(),
@@ -155,6 +163,7 @@ pub(super) fn change(change: &JobChange) -> String {
         queue.as_ref().map(|queue| format!("queue {queue}")),
         priority.map(|priority| format!("priority {priority}")),
         limit,
+        throttle.map(|tasks| format!("throttle {tasks}")),
     ];
     format!("set {}", parts.into_iter().flatten().collect::<Vec<_>>().join(", "))
 }

@@ -111,7 +111,13 @@ impl Words<'_> {
             JobState::Failed => "has failed",
             JobState::Cancelled => "was cancelled",
         };
-        let (name, more) = (self.own(job), self.next_attempt(job) + &self.spares(job));
+        let lease = self.view.preempted_for_lease_ms(job).map_or(String::new(), |at_ms| {
+            format!(
+                "; a lease takes its nodes, so it will be preempted at {}",
+                super::why::time(at_ms)
+            )
+        });
+        let (name, more) = (self.own(job), self.next_attempt(job) + &self.spares(job) + &lease);
         self.stopped(job).with(|why| match why {
             "" => format!("{name} {state}{more}"),
             why => format!("{name} {state}: {why}{more}"),

@@ -44,6 +44,9 @@ pub(crate) fn describe(problem: &Problem, words: Option<&Words<'_>>) -> (String,
         Problem::TooManyTaskChanges => {
             pair("too many tasks of its array were changed one by one", "change the whole array")
         }
+        Problem::NotAnArray => {
+            pair("applies only to a whole array", "name the array without a task index")
+        }
         Problem::NoTimeLimitToExtend => pair("the job has none to add to", "leave out the +"),
         Problem::PaidQueueChange => {
             pair("cannot change to or from one that is paid for", "submit the job again")

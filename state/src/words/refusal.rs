@@ -157,6 +157,10 @@ fn no_sale(why: NoSale) -> String {
         NoSale::TooSoon { least_s } => {
             format!("the nodes cannot be handed over so soon; begin in {least_s} s or later")
         }
+        NoSale::Guaranteed { left_gpus } => format!(
+            "only {left_gpus} GPUs can be sold for that time, because the rest is guaranteed to the cluster's own \
+             jobs; ask for fewer nodes or for a spot lease"
+        ),
         NoSale::CreditUsed => "the credit is used up; ask the operator".into(),
         NoSale::Ended => "the lease has ended, or its notice runs".into(),
     }

@@ -30,6 +30,7 @@ impl Words<'_> {
     /// A cause, for the job or the filler that it is about.
     pub fn why(&self, why: &Why, asks: Asks<'_>) -> Told {
         let never = if matches!(asks, Asks::Filler(_)) { "" } else { "can never start: " };
+        let is_leased = matches!(asks, Asks::Job(spec) if spec.is_leased());
         match why {
             Why::Said(text) => Told::new("said", [], text.clone()),
 
@@ -106,6 +107,17 @@ impl Words<'_> {
             Why::FreeCores(node) => {
                 say!("free_cores", "{node} has most to spare", node = self.node(*node))
             }
+            Why::NoNodes if is_leased => {
+                say!("no_nodes", "its tenant has no active lease; buy one with `rowen quote`")
+            }
+            Why::TooLarge { largest, holds, workers } if is_leased => say!(
+                "too_large",
+                "needs {needs}; its tenant's leased nodes in {largest} hold only {holds} of {workers} workers; lease more nodes",
+                needs = asks.for_all(false),
+                largest = self.domain(*largest),
+                holds = *holds,
+                workers = *workers,
+            ),
             Why::NoNodes => say!("no_nodes", "the fabric has no nodes yet"),
             Why::NoShare => say!(
                 "no_share",
@@ -385,6 +397,26 @@ impl Words<'_> {
                 "leased nodes are handed back within {within_s} s",
                 within_s = within_ms.div_ceil(1_000),
             ),
+            Why::BorrowedCores(node) => say!(
+                "borrowed_cores",
+                "borrows the cores of idle GPUs on {node}, and is requeued if a GPU job needs them",
+                node = self.node(*node),
+            ),
+            Why::LimitReserved(job) => say!(
+                "limit_reserved",
+                "the GPUs that its queue may still use are reserved for {job}, which is ahead of it",
+                job = self.job(*job),
+            ),
+            Why::AwaitsMinimumRun(job) => say!(
+                "awaits_minimum_run",
+                "{job} borrows its queue's guarantee, and cannot be preempted before its minimum run time ends",
+                job = self.job(*job),
+            ),
+            Why::CoresReserved(job) => say!(
+                "cores_reserved",
+                "the free cores and memory are reserved for {job}, which is ahead of it",
+                job = self.job(*job),
+            ),
             Why::TrialWaits => say!(
                 "trial_waits",
                 "no GPU is free to try the new file again; deploy it again to have an instance leave for it"
@@ -463,7 +495,7 @@ fn said(message: &str) -> String {
 }
 
 /// `2026-11-22 14:05:00 UTC`. The time is rounded up to seconds.
-fn time(unix_ms: u64) -> String {
+pub(super) fn time(unix_ms: u64) -> String {
     let unix_s = i64::try_from(unix_ms.div_ceil(1_000)).unwrap_or(i64::MAX);
     let time = Timestamp::from_second(unix_s).unwrap_or(Timestamp::MAX);
     time.strftime("%Y-%m-%d %H:%M:%S UTC").to_string()

@@ -483,7 +483,9 @@ pub(crate) fn taking_a_gang(cluster: &Cluster) -> Option<Plan> {
         victims.filter_map(move |victim| {
             let claim = &job.spec.resources;
             let gpus = claim.place_gpus();
-            cluster.check_takes(&job.spec, gpus.into(), &[victim.id]).ok()?;
+            cluster
+                .check_takes(&job.spec, &[(String::new(), gpus.into())].into(), &[victim.id])
+                .ok()?;
             let places = victim.tasks.iter().filter_map(|task| {
                 let node = cluster.nodes().get(task.node).filter(|node| node.schedulable())?;
                 let model = job.spec.resources.gpu_model.as_ref();

@@ -18,6 +18,15 @@ impl<'a> Gang<'a> {
         Some(Gang { job, allocation, returns_home: false })
     }
 
+    /// When it has left at the latest if it is preempted as soon as its minimum run time allows.
+    pub(super) fn leaves_by_ms(&self, view: &Cluster) -> u64 {
+        let preempted_ms =
+            view.protected_until_ms(self.allocation, &self.job.spec) + self.allocation.notice_ms;
+        view.gone_by(self.allocation)
+            .map_or(preempted_ms, |by_ms| by_ms.min(preempted_ms))
+            .max(view.now_ms() + 1)
+    }
+
     /// The work that is lost if it leaves now: since it began, or since it last reported a checkpoint. For a job that never reports
     /// one, the longest time between two checkpoints counts.
     pub(crate) fn lost_gpu_ms(&self, view: &Cluster) -> u64 {

@@ -3,7 +3,7 @@
 use rowen_planted::{Bug, planted};
 
 use crate::{
-    Cluster, Fact, Lease, LeaseId, LeaseKind, LeasePhase, NodeId, Outcome, Replan, Windows,
+    Cluster, Fact, Feature, Lease, LeaseId, LeaseKind, LeasePhase, NodeId, Outcome, Replan, Windows,
 };
 
 impl Cluster {
@@ -112,6 +112,7 @@ impl Cluster {
             lease.phase == LeasePhase::Preparing
                 && lease.kind != LeaseKind::Reserved
                 && lease.sound_gpus == lease.gpus
+                && (lease.tariffs.len() == 1 || !self.has(Feature::AnnouncedPrices))
                 && self.is_as_cheap_now(lease)
         })
     }
@@ -120,7 +121,7 @@ impl Cluster {
     fn is_as_cheap_now(&self, lease: &Lease) -> bool {
         let cost = |first_ms| {
             self.checked_cost(
-                &lease.tariffs[0].1,
+                &lease.tariffs[..1],
                 lease.gpus,
                 Windows { first_ms, ..lease.windows },
             )

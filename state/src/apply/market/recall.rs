@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use crate::{
-    AllocationId, Cluster, Fact, Hold, JobId, JobState, LeaseId, LeaseKind, LeasePhase, Misfit,
-    Note, Outcome, Place, Replan, Why,
+    AllocationId, Cluster, Fact, Feature, Hold, JobId, JobState, LeaseId, LeaseKind, LeasePhase,
+    Misfit, Note, Outcome, Place, Replan, Why,
 };
 
 impl Cluster {
@@ -37,6 +37,12 @@ impl Cluster {
         if sold().next().is_none() || spec.is_leased() || spec.resources.is_cpu_only() {
             return Err(Misfit::NobodyLeaves);
         }
+        if self.has(Feature::SafeSales)
+            && self.pays_by_the_hour(spec).is_some()
+            && sold().any(|tenure| !tenure.returns())
+        {
+            return Err(Misfit::MayNotEvict(id));
+        }
         for tenure in sold().filter(|tenure| !tenure.returns()) {
             leases.extend(
                 self.leases
@@ -49,14 +55,18 @@ impl Cluster {
         let then = self.with_returned(&leases);
         for victim in &victims {
             then.check_victim(*victim, &wanted)?;
-            if then.is_gang(*victim)
+            if !self.has(Feature::NestedGuarantees)
+                && then.is_gang(*victim)
                 && then.allocations.get(*victim).is_some_and(|one| one.stop.is_none())
             {
                 return Err(Misfit::MayNotLeave(*victim));
             }
         }
         then.check_gang(id, places, &victims)?;
-        self.check_limits(spec, &self.gpus_of(places))?;
+        match self.has(Feature::NestedGuarantees) {
+            true => then.check_preemption(id, places, &victims)?,
+            false => self.check_limits(spec, &self.gpus_of(places))?,
+        }
 
         leases.iter().for_each(|lease| self.take_back(*lease));
         wanted.iter().for_each(|node| self.release_buyers_holds(*node, outcome));
@@ -79,6 +89,9 @@ impl Cluster {
                 lacks: 0,
             },
         );
+        if self.has(Feature::NestedGuarantees) {
+            self.may_be_over(id);
+        }
         self.set_job_state(id, JobState::Holding);
         self.say(
             id,

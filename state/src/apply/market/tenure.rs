@@ -1,9 +1,9 @@
 //! The way of one node to a buyer and back: it is cleared, handed over, held, left and handed back.
 
 use crate::{
-    AllocationId, Cluster, Effect, JobId, LeaseId, LeaseKind, LeasePhase, Loss, NodeId, Out,
-    Outcome, Owner, Replan, Step, StopReason, Tenure, TenureStage, Why, audit::step_name,
-    cluster::clip, reservation::CLEAR_MS,
+    Allocation, AllocationId, Cluster, Effect, Feature, JobId, LeaseId, LeaseKind, LeasePhase,
+    Loss, Node, NodeId, Out, Outcome, Owner, Replan, Step, StopReason, Tenure, TenureStage, Why,
+    audit::step_name, cluster::clip, reservation::CLEAR_MS,
 };
 
 impl Cluster {
@@ -84,7 +84,8 @@ impl Cluster {
             self.promises_of(id).iter().filter_map(|promise| self.leases.get(promise.lease));
         let Some(lease) = leases.find(|lease| lease.phase.takes()) else { return };
         let Some(node) = self.nodes.get(id).filter(|node| node.works(false)) else { return };
-        let (owners, lease, is_firm) = (node.owners(), lease.id, lease.kind != LeaseKind::Spot);
+        let (owners, lease, is_firm) =
+            (self.in_the_way_of_lease(node), lease.id, lease.kind != LeaseKind::Spot);
         let (stage, failed_ms, ssh) = (TenureStage::Clearing, None, None);
         let tenure = Tenure {
             lease,
@@ -146,10 +147,14 @@ impl Cluster {
             return;
         };
         let is_due = |owner: &AllocationId| {
+            let overstays = |one: &Allocation| {
+                self.has(Feature::LeasePreemption)
+                    && self.gone_by(one).is_none_or(|by_ms| by_ms > lease.take_ms())
+            };
             let one = self
                 .allocations
                 .get(*owner)
-                .filter(|one| one.stop.is_none() && !self.is_gang(one.id));
+                .filter(|one| one.stop.is_none() && (!self.is_gang(one.id) || overstays(one)));
             one.is_some_and(|one| self.meta.now_ms + one.notice_ms + CLEAR_MS >= lease.take_ms())
         };
         let nodes = lease
@@ -158,11 +163,24 @@ impl Cluster {
             .filter_map(|node| self.nodes.get(*node))
             .filter(|node| node.sold.is_none());
         let due = nodes.flat_map(|node| {
-            node.owners().into_iter().filter(is_due).map(|owner| (owner, node.id))
+            self.in_the_way_of_lease(node).into_iter().filter(is_due).map(|owner| (owner, node.id))
         });
         for (owner, node) in due.collect::<Vec<_>>() {
             self.stop_for_lease(owner, node, outcome);
         }
+    }
+
+    /// The allocations on a node, and the gangs that have its NVLink domain to themselves.
+    fn in_the_way_of_lease(&self, node: &Node) -> Vec<AllocationId> {
+        let mut owners = node.owners();
+        if self.has(Feature::LeasePreemption) {
+            let around = self.shut_by(node).0.into_iter();
+            owners
+                .extend(around.filter(|id| {
+                    self.allocations.get(*id).is_some_and(|one| !self.is_leased(one))
+                }));
+        }
+        owners
     }
 
     /// Tells the buyer's jobs on a node to end. Returns when they have at the latest.

@@ -1,0 +1,90 @@
+//! Which running gangs a waiting job may preempt, and in which order.
+
+use std::{cmp::Reverse, collections::BTreeMap};
+
+use rowen_state::{GivenBack, Job, JobSpec, QueueId};
+
+use super::Gang;
+use crate::{ask::Candidate, ledger::Ledger};
+
+/// The most gangs among which victims are chosen.
+pub(super) const MOST: usize = 4_096;
+
+/// The gangs that could each be preempted for the job once they have had their minimum run time. `claimant` is the queue
+/// whose guarantee covers the job.
+///
+/// They are ordered by priority, the lowest first, and then by the work that they lose. If the job's queue runs the
+/// shortest jobs first, borrowers come before the queue's own gangs, and the longest of these come first.
+pub(super) fn outranked<'a>(
+    ledger: &Ledger<'a>,
+    running: &BTreeMap<&'a str, Vec<Gang<'a>>>,
+    candidate: &Candidate<'_>,
+    claimant: Option<QueueId>,
+) -> Vec<Gang<'a>> {
+    let (view, spec, remaining) = (ledger.view, candidate.spec, &ledger.remaining);
+    let preempts = view.queue_named(&spec.queue).is_some_and(|own| own.spec.preempts);
+    if claimant.is_none() && !preempts {
+        return Vec::new();
+    }
+    let lends = |name: &str| if name == spec.queue { preempts } else { claimant.is_some() };
+    let gangs = running.iter().filter(|(name, _)| lends(name)).flat_map(|(_, gangs)| gangs);
+    let own_rest = remaining.of(candidate.id, spec);
+    let borrowers_rest = if remaining.count_in(&spec.queue) { u128::MAX } else { 0 };
+    let rest = |Gang { job, .. }: &Gang<'_>| {
+        let own = job.spec.queue == spec.queue;
+        if own { remaining.of(job.id, &job.spec) } else { borrowers_rest }
+    };
+    let goes_first = |gang: &Gang<'_>| {
+        let Job { spec: theirs, .. } = gang.job;
+        let equal = theirs.queue == spec.queue && theirs.priority == spec.priority;
+        equal && rest(gang) <= own_rest
+    };
+    let back = given_back(ledger);
+    let may = |gang: &&Gang<'_>| {
+        let (allocation, theirs) = (gang.allocation, &gang.job.spec);
+        !ledger.evicted.contains(allocation.id)
+            && view.outranks(spec, claimant, allocation, theirs)
+            && !goes_first(gang)
+            && view.check_borrowed(spec, allocation, theirs, &back).is_ok()
+    };
+    let mut gangs: Vec<Gang<'a>> = gangs.filter(may).copied().collect();
+    gangs.sort_by_cached_key(|gang| {
+        let lost = gang.lost_gpu_ms(view);
+        (gang.job.spec.priority, Reverse(rest(gang)), lost, Reverse(gang.allocation.id))
+    });
+    if view.has_cells() {
+        for gang in &mut gangs {
+            let theirs = &gang.job.spec.queue;
+            gang.returns_home = gang.allocation.tasks.iter().any(|task| {
+                view.is_home(theirs, task.node) && !view.is_home(&spec.queue, task.node)
+            });
+        }
+    }
+    gangs
+}
+
+/// The first of `gangs` in each queue, until the rest of that queue is within its guarantee.
+pub(super) fn borrowers<'a>(
+    ledger: &Ledger<'_>,
+    spec: &JobSpec,
+    gangs: &[Gang<'a>],
+) -> Vec<Gang<'a>> {
+    let mut back = given_back(ledger);
+    let borrows = |gang: &&Gang<'_>| {
+        ledger.view.take_borrowed(spec, gang.allocation, &gang.job.spec, &mut back).is_ok()
+    };
+    gangs.iter().filter(borrows).take(MOST).copied().collect()
+}
+
+/// Whether apply accepts all of these victims together.
+pub(super) fn can_all_leave(ledger: &Ledger<'_>, spec: &JobSpec, victims: &[Gang<'_>]) -> bool {
+    let mut victims = victims.to_vec();
+    victims.sort_by_cached_key(|gang| {
+        (ledger.view.gpus_of_allocation(gang.allocation.id), gang.allocation.id)
+    });
+    borrowers(ledger, spec, &victims).len() == victims.len()
+}
+
+fn given_back(ledger: &Ledger<'_>) -> GivenBack {
+    ledger.view.given_back(&ledger.evicted.preempted)
+}

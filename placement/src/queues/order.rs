@@ -1,0 +1,208 @@
+//! The scheduling order, as docs/scheduling.md states it.
+//!
+//! Without queues, jobs are ordered by priority and age. Otherwise queues are ordered by [`Turn`], and then by fair share,
+//! level by level. Within a queue, priority decides, then the user's recent usage, then age. In a queue with the order
+//! `shortest`, the remaining GPU time decides after the priority.
+
+use std::{cmp::Reverse, collections::BTreeMap};
+
+use rowen_planted::{Bug, planted};
+use rowen_state::{Cluster, Job, JobId, Queue};
+
+use super::{GIVEN_MS, Queues};
+use crate::remaining::Remaining;
+
+/// The groups in which queues are served.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Turn {
+    /// The queue, or one above it, uses less than its guarantee.
+    Owed,
+    /// No job of the queue has had to wait in this cycle.
+    First,
+    /// The queue's other jobs must not delay the first waiting job of any queue.
+    Later,
+}
+
+/// A queue of a line, and what it has had.
+struct Level<'a> {
+    queue: &'a Queue,
+    spent_gpu_ms: u64,
+}
+
+/// Queued jobs in the order in which they are tried.
+pub(crate) enum Order<'a> {
+    /// No queue is defined.
+    Plain(Box<dyn Iterator<Item = &'a Job> + 'a>),
+    Fair(Fair<'a>),
+}
+
+pub(crate) struct Fair<'a> {
+    lanes: Vec<Lane<'a>>,
+    /// The lane whose turn it is. It stays until the queues change.
+    turn: Option<(usize, u64)>,
+}
+
+struct Lane<'a> {
+    name: &'a str,
+    /// The outermost queue first.
+    line: Vec<Level<'a>>,
+    /// Queues right below the last of them.
+    below: Vec<Level<'a>>,
+    /// Users take turns. Where short jobs go first they do not, and all jobs are in one entry.
+    users: Vec<User<'a>>,
+}
+
+/// Waiting jobs of one user in a queue, and the GPU time that the user has had of the queue.
+struct User<'a> {
+    name: &'a str,
+    spent_gpu_ms: u64,
+    /// Last first.
+    jobs: Vec<&'a Job>,
+}
+
+impl<'a> Order<'a> {
+    pub(crate) fn new(
+        view: &'a Cluster,
+        remaining: &Remaining<'_>,
+        concerned: impl Fn(JobId) -> bool + 'a,
+    ) -> Self {
+        Order::of(view, remaining, view.queue_of(concerned))
+    }
+
+    /// The order of `jobs`, which come by priority and age.
+    pub(crate) fn of(
+        view: &'a Cluster,
+        remaining: &Remaining<'_>,
+        jobs: impl Iterator<Item = &'a Job> + 'a,
+    ) -> Self {
+        if planted(Bug::PriorityIgnored) {
+            let mut jobs: Vec<&Job> = jobs.collect();
+            jobs.sort_by_key(|job| job.id);
+            return Order::Plain(Box::new(jobs.into_iter()));
+        }
+        if view.queues().is_empty() {
+            return Order::Plain(Box::new(jobs));
+        }
+        let mut by_queue: BTreeMap<&str, Vec<&Job>> = BTreeMap::new();
+        for job in jobs {
+            by_queue.entry(&job.spec.queue).or_default().push(job);
+        }
+        let lanes = by_queue.into_iter().map(|(name, mut jobs)| {
+            let shortest = remaining.count_in(name);
+            if shortest {
+                jobs.sort_by_cached_key(|job| {
+                    (Reverse(job.spec.priority), remaining.of(job.id, &job.spec))
+                });
+            }
+            let queue = view.queue_named(name);
+            let mut users: BTreeMap<&str, User<'a>> = BTreeMap::new();
+            for job in jobs.into_iter().rev() {
+                let name = if shortest { "" } else { job.spec.user.as_str() };
+                let new = || {
+                    let share = queue.map(|queue| queue.user(name).spent_at(view.now_ms()));
+                    User { name, spent_gpu_ms: share.unwrap_or(0), jobs: Vec::new() }
+                };
+                users.entry(name).or_insert_with(new).jobs.push(job);
+            }
+            let level =
+                |queue: &'a Queue| Level { queue, spent_gpu_ms: queue.spent_at(view.now_ms()) };
+            let line = view.queue_line(name).into_iter().rev().map(level).collect();
+            let below =
+                view.queues().values().filter(|queue| queue.spec.parent.as_deref() == Some(name));
+            Lane {
+                name,
+                line,
+                below: below.map(level).collect(),
+                users: users.into_values().collect(),
+            }
+        });
+        Order::Fair(Fair { lanes: lanes.collect(), turn: None })
+    }
+
+    pub(crate) fn next(&mut self, queues: &Queues<'_>) -> Option<&'a Job> {
+        match self {
+            Order::Plain(jobs) => jobs.next(),
+            Order::Fair(fair) => fair.next(queues),
+        }
+    }
+
+    /// Skips the remaining jobs in the queue of the job that was returned last.
+    pub(crate) fn skip_queue(&mut self) {
+        if let Order::Fair(Fair { lanes, turn: Some((at, _)) }) = self {
+            lanes[*at].users.clear();
+        }
+    }
+}
+
+impl<'a> Fair<'a> {
+    fn next(&mut self, queues: &Queues<'_>) -> Option<&'a Job> {
+        let same = |(at, changes): &(usize, u64)| {
+            *changes == queues.changes && !self.lanes[*at].is_empty()
+        };
+        let at = match self.turn.filter(same) {
+            Some((at, _)) => at,
+            None => {
+                let waiting = (0..self.lanes.len()).filter(|at| !self.lanes[*at].is_empty());
+                waiting.min_by_key(|at| self.lanes[*at].rank(queues))?
+            }
+        };
+        self.turn = Some((at, queues.changes));
+        self.lanes[at].next(queues)
+    }
+}
+
+impl<'a> Lane<'a> {
+    /// The lane with the lowest rank goes first.
+    fn rank(&self, queues: &Queues<'_>) -> (Turn, Vec<(bool, u128)>) {
+        let is_owed = |queue: &Queue| {
+            queues.used(queue) < queue.spec.quota.guarantee_gpus && !planted(Bug::GuaranteeIgnored)
+        };
+        let turn = match queues.served.contains(self.name) {
+            _ if self.line.iter().any(|level| is_owed(level.queue)) => Turn::Owed,
+            false => Turn::First,
+            true => Turn::Later,
+        };
+        let Some(own) = self.line.last() else {
+            return (turn, vec![(true, u128::MAX)]); // Its jobs were submitted before there were queues.
+        };
+        let had = |Level { queue, spent_gpu_ms }: &Level<'_>| {
+            let host_ms = queues.host_ms.get(&queue.id).map_or(0, |(all, _)| *all);
+            u128::from(*spent_gpu_ms) + u128::from(queues.given(queue, "")) * GIVEN_MS + host_ms
+        };
+        let level = |level: &Level<'_>| {
+            (!is_owed(level.queue), had(level) / u128::from(level.queue.spec.weight))
+        };
+        let mut rank: Vec<(bool, u128)> = self.line.iter().map(level).collect();
+        if !self.below.is_empty() {
+            // Jobs that were submitted to this queue itself count as one more queue below it, without a guarantee.
+            let others: u128 = self.below.iter().map(had).sum();
+            rank.push((true, had(own).saturating_sub(others)));
+        }
+        (turn, rank)
+    }
+
+    fn is_empty(&self) -> bool {
+        self.users.iter().all(|user| user.jobs.is_empty())
+    }
+
+    /// The job with the highest priority. Of several, the one whose user has had least of the queue lately.
+    fn next(&mut self, queues: &Queues<'_>) -> Option<&'a Job> {
+        if let [only] = &mut self.users[..] {
+            return only.jobs.pop();
+        }
+        let own = self.line.last().map(|level| level.queue);
+        let rank = |user: &User<'_>| {
+            let first = user.jobs.last()?;
+            let new_ms = own.map_or(0, |queue| {
+                let host_ms =
+                    queues.host_ms.get(&queue.id).and_then(|(_, users)| users.get(user.name));
+                u128::from(queues.given_to(queue, user.name)) * GIVEN_MS + host_ms.unwrap_or(&0)
+            });
+            let had = u128::from(user.spent_gpu_ms) + new_ms;
+            Some((Reverse(first.spec.priority), had, first.turn()))
+        };
+        let ranks = self.users.iter().enumerate().filter_map(|(at, user)| Some((rank(user)?, at)));
+        let (_, at) = ranks.min()?;
+        self.users[at].jobs.pop()
+    }
+}

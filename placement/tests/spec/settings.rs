@@ -1,0 +1,57 @@
+//! Finds the queue settings that are decisive: without one of them, the next plan would start other jobs.
+
+use rowen_placement::plan;
+use rowen_state::{Cluster, Command, Decision, Entry, JobId, JobOrder, QueueSpec};
+
+/// A flag of `rowen queue set`, and how to reset it to its default.
+type Flag = (&'static str, fn(&mut QueueSpec));
+
+pub(crate) const QUEUE_FLAGS: [Flag; 11] = [
+    ("queue set --guarantee", |spec| spec.quota.guarantee_gpus = 0),
+    ("queue set --limit", |spec| spec.quota.limit_gpus = None),
+    ("queue set --model (guarantee)", |spec| {
+        spec.by_model.values_mut().for_each(|quota| quota.guarantee_gpus = 0)
+    }),
+    ("queue set --model (limit)", |spec| {
+        spec.by_model.values_mut().for_each(|quota| quota.limit_gpus = None)
+    }),
+    ("queue set --lend", |spec| spec.lend_gpus = None),
+    ("queue set --weight", |spec| spec.weight = 1),
+    ("queue set --parent", |spec| spec.parent = None),
+    ("queue set --order", |spec| spec.order = JobOrder::Fifo),
+    ("queue set --preempts", |spec| spec.preempts = false),
+    ("queue set --min-run", |spec| spec.min_run_ms = 0),
+    ("queue set --user-limit", |spec| spec.user_limit_gpus = None),
+];
+
+/// The flags that decide which jobs the next plan starts.
+pub(crate) fn decisive(cluster: &Cluster) -> Vec<&'static str> {
+    let with = starts(cluster);
+    let decides = |(_, reset): &&Flag| {
+        let mut without = cluster.clone();
+        for queue in cluster.queues().values() {
+            let mut spec = queue.spec.clone();
+            reset(&mut spec);
+            if spec != queue.spec {
+                let (at_ms, command) = (cluster.now_ms(), Command::SetQueue(spec));
+                let entry =
+                    Entry { at_ms, principal: "operator/ann".into(), request: None, command };
+                without.apply(without.applied() + 1, &entry).answer.unwrap().unwrap();
+            }
+        }
+        without.applied() > cluster.applied() && starts(&without) != with
+    };
+    QUEUE_FLAGS.iter().filter(decides).map(|(flag, _)| *flag).collect()
+}
+
+fn starts(cluster: &Cluster) -> Vec<JobId> {
+    let jobs = plan(cluster).decisions.into_iter().filter_map(|decision| match decision {
+        Decision::Start { job, .. } | Decision::Hold { job, .. } | Decision::Recall { job, .. } => {
+            Some(job)
+        }
+        _ => None,
+    });
+    let mut jobs: Vec<JobId> = jobs.collect();
+    jobs.sort_unstable();
+    jobs
+}

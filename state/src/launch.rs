@@ -1,0 +1,102 @@
+//! Nodes that cannot launch tasks. Such a node is avoided at once, and taken out of service after repeated failures.
+//!
+//! A launch can also fail because of the job, for example if its Unix user exists nowhere. Therefore, if a user's tasks
+//! fail on several nodes, these failures count only after one of the user's tasks has launched somewhere.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Cluster, Duty, Feature, JobId, NodeId, Out, Outcome, Owner, TaskPhase, TaskReport,
+    cluster::clip,
+};
+
+/// How agents of all releases begin the message of a task that they could not launch.
+const NOT_LAUNCHED: &str = "it could not be launched: ";
+/// A node is taken out of service after this many failures in a row. An agent delays each report of a failure more than
+/// the last, so they take about 13 seconds, and a short fault drains nothing.
+const LIMIT: u32 = 7;
+/// How many records are kept for all nodes together.
+const RECORDS: usize = 256;
+
+/// The consecutive failed launches of one user's tasks on one node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LaunchFailure {
+    /// The node.
+    pub node: NodeId,
+    /// The tenant of the user.
+    pub tenant: String,
+    /// The user.
+    pub user: String,
+    /// How many launches failed.
+    pub times: u32,
+    /// Whether a task of the user has launched on another node since.
+    pub is_confirmed: bool,
+}
+
+impl Cluster {
+    /// How many launches in a row have failed on a node through its own fault.
+    pub fn launch_failures(&self, node: NodeId) -> u32 {
+        let all = &*self.meta.launch_failures;
+        let counts = |one: &&LaunchFailure| {
+            let is_elsewhere = |other: &LaunchFailure| {
+                other.node != node && (&other.tenant, &other.user) == (&one.tenant, &one.user)
+            };
+            one.node == node && (one.is_confirmed || !all.iter().any(is_elsewhere))
+        };
+        all.iter().filter(counts).map(|one| one.times).sum()
+    }
+
+    /// Records the first report about a task of a job.
+    pub(crate) fn note_launch(&mut self, report: &TaskReport, outcome: &mut Outcome) {
+        let cause =
+            report.message.strip_prefix(NOT_LAUNCHED).filter(|_| report.phase == TaskPhase::Lost);
+        if !self.has(Feature::LaunchFailures)
+            || (cause.is_none() && self.meta.launch_failures.is_empty())
+        {
+            return;
+        }
+        let owner = self.allocations.get(report.allocation).map(|allocation| allocation.owner);
+        let Some(Owner::Gang { job, .. }) = owner else { return };
+        if let Some(cause) = cause {
+            return self.launch_failed(job, report.node, cause, outcome);
+        }
+        if report.phase != TaskPhase::Lost {
+            let spec = &self.jobs.get(job).expect("its allocation names it").spec;
+            self.meta.launch_failures.retain_mut(|one| {
+                one.is_confirmed |= (&one.tenant, &one.user) == (&spec.tenant, &spec.user);
+                one.node != report.node
+            });
+        }
+    }
+
+    fn launch_failed(&mut self, id: JobId, node: NodeId, cause: &str, outcome: &mut Outcome) {
+        let job = self.jobs.get_mut(id).expect("its allocation names it");
+        job.retry.get_or_insert_default().avoid(node);
+        if job.stopping.is_some() {
+            return; // Another worker of this attempt was already counted.
+        }
+        let (tenant, user, own) = (job.spec.tenant.clone(), job.spec.user.clone(), job.allocation);
+        let all = &mut *self.meta.launch_failures;
+        match all
+            .iter_mut()
+            .find(|one| (one.node, &one.tenant, &one.user) == (node, &tenant, &user))
+        {
+            Some(one) => one.times = one.times.saturating_add(1),
+            None => all.push(LaunchFailure { node, tenant, user, times: 1, is_confirmed: false }),
+        }
+        all.drain(..all.len().saturating_sub(RECORDS));
+        let has_failed = self.launch_failures(node) >= LIMIT;
+        let row = self.nodes.get_mut(node).expect("a task is on a node");
+        if has_failed && row.duty == Duty::InService {
+            // Tasks that already run there are healthy, so a node that has some is only cordoned.
+            let is_used = row.owners().into_iter().any(|owner| Some(owner) != own);
+            let (duty, how) = if is_used {
+                (Duty::Cordoned, Out::Cordoned)
+            } else {
+                (Duty::Draining, Out::Drained)
+            };
+            (row.duty, row.reason) = (duty, clip(format!("cannot launch tasks: {cause}")));
+            self.release_holds_on(node, how, outcome);
+        }
+    }
+}
