@@ -1,14 +1,31 @@
 #!/bin/sh
-# Runs OpenSSH's server for the buyer of a node. It reads no configuration of the machine, and lets in one user alone.
+# Runs OpenSSH's server for the buyer of a node. It reads no configuration of the machine, and admits only one user.
+# The agent keeps the authorized keys and the lease's nodes up to date in the directory $1.
 set -eu
+files=$1
 cd "$ROWEN_TASK_DIR"
 sshd=$(PATH=$PATH:/usr/sbin:/usr/local/sbin command -v sshd) || { echo "this node has no sshd" >&2; exit 127; }
-(umask 077 && printf '%s\n' "$ROWEN_SSH_KEYS" >authorized_keys)
-ssh-keygen -q -t ed25519 -N '' -f host_key
+if [ -n "${ROWEN_HOST_KEY:-}" ]; then
+  (umask 077 && printf '%s\n' "$ROWEN_HOST_KEY" >host_key && printf '%s\n' "$ROWEN_PEER_KEY" >peer_key)
+  unset ROWEN_HOST_KEY ROWEN_PEER_KEY
+else
+  ssh-keygen -q -t ed25519 -N '' -f host_key
+fi
+echo "rowen-lease $(ssh-keygen -y -f host_key)" >known_hosts
+cat >ssh_config <<END
+Include "$files/ssh_peers"
+Host *
+  IdentityFile "$PWD/peer_key"
+  UserKnownHostsFile "$PWD/known_hosts"
+  HostKeyAlias rowen-lease
+END
 [ "$(id -u)" != 0 ] || mkdir -p /run/sshd
 variables="CUDA_VISIBLE_DEVICES=$CUDA_VISIBLE_DEVICES ROWEN_GPUS=$ROWEN_GPUS ROWEN_LEASE=$ROWEN_LEASE"
 variables="$variables \"ROWEN_NODE=$ROWEN_NODE\" \"ROWEN_NOTICE_FILE=$ROWEN_NOTICE_FILE\""
+variables="$variables \"ROWEN_HOSTFILE=$files/hostfile\" \"ROWEN_SSH_CONFIG=$PWD/ssh_config\""
+# A system account often has no writable home directory.
+[ -w "$(getent passwd "$(id -u)" | cut -d: -f6)" ] || variables="$variables \"HOME=$PWD\""
 exec "$sshd" -D -e -f /dev/null -h "$PWD/host_key" -p "$ROWEN_PORT" -o "ListenAddress=$ROWEN_SSH_ADDR" \
-  -o "AllowUsers=$(id -un)" -o "AuthorizedKeysFile=\"$PWD/authorized_keys\"" -o StrictModes=no \
+  -o "AllowUsers=$(id -un)" -o "AuthorizedKeysFile=\"$files/authorized_keys\"" -o StrictModes=no \
   -o AuthenticationMethods=publickey -o UsePAM=no -o PidFile=none -o "Subsystem=sftp internal-sftp" \
   -o "SetEnv=$variables"

@@ -5,6 +5,7 @@
 
 mod failures;
 mod found;
+mod lease_files;
 mod retention;
 mod shims;
 pub(crate) mod task_dir;
@@ -172,6 +173,13 @@ impl Tasks {
         self.texts.forget_others(&tasks);
         self.wanted = tasks.into_iter().map(|task| (wire::key(&task), task)).collect();
         self.wanted.keys().for_each(|key| self.signal(key));
+        for (key, task) in self.wanted.iter().filter(|(_, task)| task.lease_access.is_some()) {
+            if let Some(Err(error)) =
+                self.handles.get(key).map(|handle| lease_files::write(&handle.dir, task))
+            {
+                tracing::error!(%error, "cannot update the SSH keys of the lease");
+            }
+        }
     }
 
     /// Passes on the signals that the leader has for a task. Its shim knows which of them it has delivered.
@@ -248,7 +256,9 @@ impl Tasks {
         let seeing = seeing.as_ref().unwrap_or(task);
         let command = match self.texts.get(&task.script)? {
             _ if is_ssh => {
-                script::command(include_str!("ssh.sh"), &[], &dir).context("its script")?
+                lease_files::write(&dir, task).context("its keys")?;
+                script::command(include_str!("ssh.sh"), &[dir.display().to_string()], &dir)
+                    .context("its script")?
             }
             Some(text) => script::command(text, &task.command, &dir).context("its script")?,
             None => task.command.clone(),

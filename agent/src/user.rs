@@ -95,6 +95,18 @@ impl Account {
     pub(crate) fn uid(&self) -> Uid {
         self.user.uid
     }
+
+    /// Checks that the user can log in. sshd runs every command through the account's shell.
+    pub(crate) fn check_shell(&self) -> anyhow::Result<()> {
+        let User { name, shell, .. } = &self.user;
+        let is_disabled = shell.ends_with("nologin") || shell.ends_with("false");
+        ensure!(
+            !is_disabled && (shell.as_os_str().is_empty() || shell.exists()),
+            "user {name} cannot log in with the shell {}; an operator must run `usermod --shell /bin/bash {name}`",
+            shell.display()
+        );
+        Ok(())
+    }
 }
 
 /// Finds the user of that name on this node. This may take long, because names may be known to a server only.

@@ -310,6 +310,7 @@ pub(crate) fn server_config(id: u64, addr: &str, timing: &Timing) -> Config {
         },
         hand_over: None,
         hand_back: None,
+        on_lease_event: None,
         public_offers: false,
         on_job_end: None,
         secret_key: None,

@@ -146,5 +146,6 @@ fn order(cluster: &Cluster, rng: &mut Rng) -> Option<Order> {
         replaces: rng.chance(70),
         labels: Labels::default(),
         keys: Vec::new(),
+        shrinks: false.into(),
     })
 }

@@ -124,7 +124,7 @@ impl Visit {
                 Heard::of(jobs.cancel_job(by.asks(asked)).await?, Vec::new())
             }
             Ask::Requeue(id) => {
-                let asked = v1::RequeueJobRequest { request, id };
+                let asked = v1::RequeueJobRequest { request, id, ..Default::default() };
                 Heard::of(jobs.requeue_job(by.asks(asked)).await?, Vec::new())
             }
         })

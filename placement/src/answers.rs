@@ -3,6 +3,6 @@
 
 pub(crate) mod dry_run;
 pub(crate) mod explain;
-pub(crate) mod forecast;
 pub(crate) mod inventory;
+pub(crate) mod leases;
 pub(crate) mod what_if;

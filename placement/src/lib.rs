@@ -68,13 +68,14 @@ mod waiting;
 pub use answers::{
     dry_run::{DryRun, dry_run},
     explain::{Explanation, LevelReason, explain},
-    forecast::Forecast,
     inventory::{Available, Offer, Surplus, inventory},
+    leases::{LeaseChange, LeaseLoss},
     what_if::{Becomes, FillerChange, JobChange, WhatIf, what_if},
 };
 pub use market::{
-    offers::{Offered, offers},
+    offers::{NodeType, Offered, offers},
     quote::{Begin, Differs, Inquiry, Quote, Quoted, delays_a_run, quote},
 };
 pub use plan::{plan, plan_new, planned_starts};
+pub use rowen_state::Forecast;
 pub use waiting::{MAX_DECISIONS, Waiting};

@@ -28,6 +28,9 @@ pub(crate) fn recall(view: &Cluster, decisions: &[Decision]) -> Option<Decision>
     placed.sort_unstable();
     let mut leases: Vec<(u64, LeaseId)> =
         view.spot_leases().map(|lease| (lease.micros_an_hour(view.now_ms()), lease.id)).collect();
+    if hand_backs_fail(view) {
+        leases.clear();
+    }
     let returns = view
         .moving_nodes()
         .any(|node| node.sold.as_ref().is_some_and(|tenure| tenure.returns() && !tenure.is_late));
@@ -77,6 +80,16 @@ fn first(
         found.is_none()
     });
     found
+}
+
+/// Whether the nodes of several leases are overdue because the operator's command fails. Ending more leases would then
+/// cost buyers their nodes and start no job.
+fn hand_backs_fail(view: &Cluster) -> bool {
+    let late =
+        view.moving_nodes().filter(|node| node.sold.as_ref().is_some_and(|tenure| tenure.is_late));
+    let mut failing =
+        late.filter_map(|node| view.lease_on(node)).filter(|lease| lease.failures > 0);
+    failing.next().is_some_and(|first| failing.any(|other| other.id != first.id))
 }
 
 fn evicts_gangs(view: &Cluster, victims: &[rowen_state::AllocationId]) -> bool {

@@ -11,6 +11,7 @@ mod fabric;
 mod filler;
 mod health;
 mod job;
+mod lease_access;
 mod market;
 mod node;
 mod plan;
@@ -39,7 +40,7 @@ pub(crate) use filler::{filler_to_proto, instance_state};
 pub(crate) use health::{gpu_reports, health_to_proto, part_reports};
 pub(crate) use job::job_to_proto;
 pub(crate) use market::{
-    buyer_to_proto, changed_rules, invoice_to_proto, lease_to_proto, leased_nodes,
+    buyer_to_proto, changed_rules, host_key, invoice_to_proto, lease_to_proto, leased_nodes,
     price_from_proto, price_to_proto, rules_to_proto,
 };
 pub(crate) use node::{node_to_proto, occupancy};

@@ -15,7 +15,7 @@ use tokio::{
     time::sleep,
 };
 
-use crate::{core::desired_tasks, principal::Principal, program, server::Server};
+use crate::{core::desired_tasks, principal::Principal, program, server::Server, shared_settings};
 
 /// How often the state is looked at, at most.
 const LOOK: Duration = Duration::from_millis(20);
@@ -87,12 +87,20 @@ async fn until_done(server: Arc<Server>, batch: Batch) {
         let Some(lease) = view.leases().get(batch.lease).filter(|_| !nodes.is_empty()) else {
             return;
         };
-        let (program, limit_ms) = match batch.step {
-            Step::HandOver => (&server.config.hand_over, view.market().rules.hand_over_ms),
-            Step::HandBack => (&server.config.hand_back, lease.hand_back_ms),
+        let (setting, program, limit_ms) = match batch.step {
+            Step::HandOver => {
+                ("hand_over", &server.config.hand_over, view.market().rules.hand_over_ms)
+            }
+            Step::HandBack => ("hand_back", &server.config.hand_back, lease.hand_back_ms),
         };
         let (done, error) = match program {
             Some(program) => call(program, &input(&view, &batch, &nodes), limit_ms, &nodes).await,
+            None if shared_settings::is_set_elsewhere(&server, &view, setting) => (
+                Vec::new(),
+                Some(format!(
+                    "the leader's serve.toml lacks `{setting}`, which other replicas have"
+                )),
+            ),
             None => (
                 nodes.iter().filter(|node| is_empty(&view, node)).map(|node| node.id).collect(),
                 None,
@@ -104,15 +112,15 @@ async fn until_done(server: Arc<Server>, batch: Batch) {
             tracing::warn!(%lease, "the {} has failed, and is tried again: {error}", step.as_str());
         }
         // The other nodes get a batch of their own, so that these can go on to their next command.
-        let is_done = !done.is_empty();
+        let (is_done, has_failed) = (!done.is_empty(), error.is_some());
         drop(view);
-        if error.is_some() || is_done {
+        if has_failed || is_done {
             let command = Command::Trade(Box::new(Trade::Handed { lease, step, done, error }));
             if server.propose(&Principal::own("leader"), None, command).await.is_ok() && is_done {
                 return;
             }
         }
-        sleep(PAUSE * (1 << tries.min(if program.is_some() { 5 } else { 0 }))).await;
+        sleep(PAUSE * (1 << tries.min(if has_failed { 5 } else { 0 }))).await;
     }
 }
 
@@ -160,7 +168,7 @@ fn input(view: &Cluster, batch: &Batch, nodes: &[&Node]) -> String {
     let lease = view.leases().get(batch.lease).expect("the caller looked it up");
     let all = json!({
         "step": batch.step.as_str(),
-        "lease": lease.id.0,
+        "lease": lease.original().0,
         "tenant": lease.tenant,
         "kind": lease.kind.as_str(),
         "name": lease.labels.name,

@@ -14,13 +14,13 @@ use crate::{
     auth::Authorization,
     config::Config,
     data_folder::{self, Identity},
-    hand_over, hourly_backups, http,
+    hand_over, hourly_backups, http, lease_events,
     login::SignIn,
     members,
     peers::{self, Peers},
     replica::{RunningReplica, failure},
     server::Server,
-    services, timing,
+    services, shared_settings, timing,
 };
 
 /// How long a replica that stops may take to deliver the last lines of the audit.
@@ -73,6 +73,8 @@ pub async fn serve(
     beside.spawn(audit_delivery::run(server.clone()));
     beside.spawn(services::job::ends::run(server.clone(), end_json));
     beside.spawn(hand_over::run(server.clone()));
+    beside.spawn(lease_events::run(server.clone()));
+    beside.spawn(shared_settings::run(server.clone()));
     beside.spawn(hourly_backups::run(server.clone()));
     beside.spawn(http::watch_health(server.clone(), reporter));
     if let Some(own) = connector.credentials() {

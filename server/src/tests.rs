@@ -69,6 +69,7 @@ async fn group<M: StateMachine>(
             accept_torn_tail: false,
             hand_over: None,
             hand_back: None,
+            on_lease_event: None,
             public_offers: false,
             on_job_end: None,
             secret_key: None,

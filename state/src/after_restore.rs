@@ -1,5 +1,5 @@
-//! How a state goes on after a restore from a backup. Nothing that runs is changed here: the nodes find tasks that were
-//! started before the restore, and fence them.
+//! How a state goes on after a restore from a backup. The nodes find tasks that were started before the restore, and fence
+//! them.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ impl Cluster {
     /// Turns the state of a backup into the one with which the restored cluster begins.
     ///
     /// It gets a new incarnation, so that every epoch from before is older than every later one. It has a single
-    /// replica, whose id was never used. All tokens are void.
+    /// replica, whose id was never used. All tokens are void, and the market is closed.
     ///
     /// The backup does not know which leases were granted after it was made, nor which attempts were started. So the
     /// timing remembers leases of `longest_lease_ms`, and no job of the backup starts before they have run out.
@@ -37,7 +37,10 @@ impl Cluster {
         self.meta.last_replica += 1;
         let id = ReplicaId(self.meta.last_replica);
         let admitted_ms = self.meta.now_ms;
-        self.replicas.insert(id, Replica { id, addr: addr.to_owned(), admitted_ms });
+        self.replicas.insert(
+            id,
+            Replica { id, addr: addr.to_owned(), admitted_ms, settings: Default::default() },
+        );
         // The only replica is of this build, so it can read the newest version. And the timing below needs version 2.
         (self.meta.version + 1..=READS_VERSION).for_each(|version| self.rise(version));
         self.settle_tables();
@@ -52,8 +55,9 @@ impl Cluster {
         self.meta.unsure_jobs = if planted(Bug::RestoreIsSure) { 0 } else { self.meta.last_job };
         // Some of the tokens may have been removed after the backup was made.
         Arc::make_mut(&mut self.access).tokens.clear();
-        self.rehash_derived();
         let mut outcome = Outcome::default();
+        self.restore_market(unix_s, &mut outcome);
+        self.rehash_derived();
         self.audit_line(
             ("restore", addr),
             "go on from a backup".into(),

@@ -27,6 +27,7 @@ mod probes;
 mod queues;
 mod replicas;
 mod reports;
+mod rerun;
 mod rollout;
 mod secrets;
 mod shapes;
@@ -36,6 +37,8 @@ mod timing;
 mod version;
 
 pub use probes::CACHED_FILES;
+
+pub use rerun::Rerun;
 
 use crate::{
     Cluster, Command, Entry, Feature, JobId, Meta, Outcome, Refusal, Replan, Reply, Standing,
@@ -116,6 +119,7 @@ impl Cluster {
         if now_ms > 0 && at_ms > now_ms + MAX_JUMP_MS {
             return Err(Refusal::ClockJumps { by_s: (at_ms - now_ms) / 1000 });
         }
+        self.credit_outage(at_ms);
         self.meta.now_ms = now_ms.max(at_ms);
         Ok(())
     }
@@ -191,6 +195,12 @@ impl Cluster {
             Command::AddToken { secret, token } => self.add_token(*secret, token),
             Command::BindUser(binding) => self.bind_user(binding),
             Command::ReleaseUser { tenant, user } => self.release_user(tenant, user),
+            Command::SetReplicaSettings { id, settings } => {
+                self.set_replica_settings(*id, settings, outcome)
+            }
+            Command::RerunJob { job, part } => {
+                self.rerun_job(*job, *part, &entry.principal, outcome)
+            }
             Command::RemoveToken(name) => self.remove_token(name),
             Command::RevokeCertificates { identity, until_s } => {
                 self.revoke_certificates(identity, *until_s)
@@ -210,6 +220,7 @@ impl Cluster {
             || by_weight && self.derived.ended_weight > ENDED_JOBS as u64
         {
             let Some((_, id)) = self.derived.ended.remove_min() else { return };
+            self.drop_inputs(id);
             let job = self.jobs.remove(id).expect("the list of ended jobs is derived");
             self.derived.ended_weight -= job.spec.weight();
         }

@@ -89,9 +89,8 @@ impl ArraySpec {
         self.ranges.windows(2).any(|pair| pair[0].last >= pair[1].first)
     }
 
-    /// The same indexes in ranges that follow each other: `1-9:2,2-10:2` is `1-10`.
-    fn untangled(&self) -> Result<Vec<Range>, FieldError> {
-        let mut indexes: Vec<u32> = self.indexes().collect();
+    /// An array with these indexes and the same throttle.
+    pub(crate) fn only(&self, mut indexes: Vec<u32>) -> Result<ArraySpec, FieldError> {
         indexes.sort_unstable();
         let mut ranges: Vec<Range> = Vec::new();
         for index in indexes {
@@ -111,7 +110,15 @@ impl ArraySpec {
                 Problem::TooManyInterleavedRanges { limit: MAX_RANGES },
             ));
         }
-        Ok(ranges)
+        Ok(ArraySpec { ranges, at_once: self.at_once }.counted())
+    }
+
+    fn counted(mut self) -> ArraySpec {
+        let mut before = 0;
+        for range in &mut self.ranges {
+            (range.before, before) = (before, before + range.count());
+        }
+        self
     }
 
     fn check_bounds(&self) -> Result<(), FieldError> {
@@ -150,16 +157,10 @@ impl FromStr for ArraySpec {
         let mut ranges = ranges.collect::<Option<Vec<_>>>().ok_or_else(wrong)?;
         ranges.sort_unstable();
         // Slurm takes %0 for no limit.
-        let mut spec = ArraySpec { ranges, at_once: (at_once > 0).then_some(at_once) };
+        let spec = ArraySpec { ranges, at_once: (at_once > 0).then_some(at_once) };
         spec.check_bounds()?;
-        if spec.overlaps() {
-            spec.ranges = spec.untangled()?;
-        }
-        let mut before = 0;
-        for range in &mut spec.ranges {
-            (range.before, before) = (before, before + range.count());
-        }
-        Ok(spec)
+        // Ranges must follow each other, so `1-9:2,2-10:2` becomes `1-10`.
+        if spec.overlaps() { spec.only(spec.indexes().collect()) } else { Ok(spec.counted()) }
     }
 }
 
@@ -279,6 +280,7 @@ impl Job {
         let array = self.array.as_ref().filter(|array| array.spec.position(index).is_some())?;
         let mut spec = JobSpec::clone(&self.spec);
         (spec.control.array, spec.control.after, spec.control.held) = Default::default();
+        *spec.control.whole_array = None;
         let (state, reason) = match array.outcome(index) {
             None if self.blocked => (JobState::Queued, self.reason.clone()),
             None => {

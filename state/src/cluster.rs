@@ -117,6 +117,7 @@ impl Cluster {
                 last_lease: 0,
                 last_billing: 0,
                 launch_failures: Default::default(),
+                events_delivered: Default::default(),
             },
             nodes: Table::new(1),
             jobs: Table::new(2),

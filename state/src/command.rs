@@ -200,6 +200,20 @@ pub enum Command {
         /// The user name.
         user: String,
     },
+    /// Records the settings that a replica has reported.
+    SetReplicaSettings {
+        /// The replica.
+        id: ReplicaId,
+        /// See [`crate::Replica::settings`].
+        settings: std::collections::BTreeMap<String, u64>,
+    },
+    /// Runs a finished job, or finished tasks of an array, again as a new job.
+    RerunJob {
+        /// The job or the array.
+        job: JobId,
+        /// Which part of it.
+        part: crate::Rerun,
+    },
 }
 
 /// A request that only the audit has to know about.
@@ -232,9 +246,8 @@ impl Command {
             Command::BindUser(_) | Command::ReleaseUser { .. } => Feature::LoginBindings,
             Command::SubmitJob(spec) if spec.account.is_some() => Feature::AccountLabels,
             Command::SubmitJob(spec) if *spec.control.never_preemptible => Feature::BorrowedCores,
-            Command::Trade(trade) if matches!(&**trade, Trade::SetPrice(price) if *price.set_ms > 0) => {
-                Feature::AnnouncedPrices
-            }
+            Command::SetReplicaSettings { .. } => Feature::ReplicaSettings,
+            Command::RerunJob { .. } => Feature::Reruns,
             Command::ChangeJob { change: JobChange::Set(new), .. } if new.throttle.is_some() => {
                 Feature::ArrayThrottle
             }
@@ -243,7 +256,7 @@ impl Command {
             Command::EndsTold(_) => Feature::JobEndHook,
             Command::ChangeFiller { .. } => Feature::Rollouts,
             Command::SetSecret { .. } | Command::RemoveSecret(_) => Feature::Secrets,
-            Command::Trade(_) => Feature::Market,
+            Command::Trade(trade) => trade.needs(),
             Command::SubmitJob(spec) if spec.is_new() => Feature::JobControl,
             Command::DeployFiller(spec)
                 if spec.ranks

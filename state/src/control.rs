@@ -33,6 +33,8 @@ pub struct Control {
     pub warning: Option<Warning>,
     /// A CPU job waits for cores of its own instead of borrowing those of idle GPUs.
     pub never_preemptible: Since<4, bool>,
+    /// If the job reruns some tasks of an array: all indexes of that array, which the tasks' variables describe.
+    pub whole_array: Since<4, Option<Box<ArraySpec>>>,
 }
 
 /// A signal for the tasks of a job.

@@ -66,6 +66,8 @@ pub(crate) struct Derived {
     pub(crate) ended: OrdSet<(u64, JobId)>,
     /// The sum of their weights: see [`crate::JobSpec`].
     pub(crate) ended_weight: u64,
+    /// Finished jobs that keep their inputs, by the time at which they finished.
+    pub(crate) with_inputs: OrdSet<(u64, JobId)>,
     /// Jobs that may change with time alone: they run with a time limit, or GPUs are held for them.
     pub(crate) timed: OrdSet<JobId>,
     /// Running jobs that have fewer workers than they asked for, and may grow.
@@ -142,6 +144,9 @@ impl Cluster {
             .map(|buyer| buyer.id);
         let lists = &mut self.derived;
         put(&mut lists.timed, id, is_timed);
+        if job.inputs.is_some() {
+            lists.with_inputs.insert((job.ended_ms.unwrap_or(0), id));
+        }
         if let Some(buyer) = buyer {
             put(&mut lists.market.jobs, (buyer, id), !ended);
             put(&mut lists.market.waiting, (buyer, id), waits || is_small);
@@ -293,6 +298,7 @@ impl Derived {
             ended_tasks: Vec::new(),
             ended: OrdSet::new(),
             ended_weight: 0,
+            with_inputs: OrdSet::new(),
             timed: OrdSet::new(),
             growing: OrdSet::new(),
             movable: OrdSet::new(),

@@ -128,10 +128,16 @@ features! {
         ErrorCodes,
         /// Audit lines contain no raw control characters.
         EscapedAudit,
+        /// Time that a buyer loses to an outage or to a failed SSH server is credited.
+        FaultCredits,
         /// Cores and memory count toward a queue's and a user's fair share.
         HostFairShare,
         /// Nodes that cannot launch tasks are avoided, and then taken out of service.
         LaunchFailures,
+        /// A lease's SSH keys can be changed, and its nodes know each other.
+        LeaseAccess,
+        /// Billing records include reclaims and low credit, and are delivered to the operator's hook.
+        LeaseEvents,
         /// Jobs may run on nodes that a future lease will take, and are preempted before it begins.
         LeasePreemption,
         /// An agent with a new directory is rejected while tasks may still run on its node, even if the node is lost.
@@ -143,8 +149,16 @@ features! {
         /// A job can reclaim the guarantees of its queue's ancestors and of GPU models, also from gangs that borrow only
         /// some of their GPUs, and together with spot leases.
         NestedGuarantees,
+        /// The state records the settings that must be equal on all replicas.
+        ReplicaSettings,
+        /// A finished job keeps its inputs for a day, and can run again.
+        Reruns,
         /// On-demand and reserved sales leave room for all guarantees, and a buyer's job never ends a lease.
         SafeSales,
+        /// Rules for terms, nodes and approvals; signed and voidable quotes; addresses on invoices.
+        SaleRules,
+        /// A spot lease can lose some of its nodes instead of ending.
+        ShrinkingLeases,
         /// A job that was cancelled for an unmet dependency does not satisfy `not-ok`.
         SkippedParents,
         /// Extending a time limit withdraws its warning.

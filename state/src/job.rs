@@ -148,6 +148,8 @@ pub struct Job {
     pub signals: Option<Box<Signals>>,
     /// What the attempts that are over have used.
     pub used: Usage,
+    /// The inputs of a finished job, while it can be requeued.
+    pub inputs: crate::Since<4, Option<Box<crate::Inputs>>>,
 }
 
 /// The nodes on which the workers of an earlier attempt ran, by rank. Their logs are still there.
@@ -210,6 +212,7 @@ impl Job {
             pool_rules: 0,
             signals: None,
             used: Usage::default(),
+            inputs: None.into(),
             spec,
             state: JobState::Queued,
             reason: Note::Submitted,

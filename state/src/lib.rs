@@ -28,6 +28,7 @@ mod explained;
 mod feature;
 mod filler;
 mod filler_story;
+mod forecast;
 #[doc(hidden)]
 pub mod fuzz;
 mod gpu_hours;
@@ -35,6 +36,7 @@ mod guarantee;
 mod health;
 mod holds;
 mod id;
+mod inputs;
 mod job;
 mod launch;
 mod ledger;
@@ -82,6 +84,7 @@ mod words;
 pub use access::{Access, Role, SecretHash, Token};
 pub use allocation::{Allocation, Failing, Owner, Service, Stop, StopReason, Task, TaskPhase};
 pub use apply::CACHED_FILES;
+pub use apply::Rerun;
 pub use array::{Array, ArraySpec, TaskCounts, TaskOf};
 pub use audit::{AuditError, AuditHead, AuditLine, check_audit};
 pub use binding::Binding;
@@ -102,6 +105,7 @@ pub use explained::{Change, Constraint, Summary};
 pub use feature::Feature;
 pub use filler::{Failure, Filler, FillerEdit, FillerState, Former};
 pub use filler_story::{FillerEvent, Happened};
+pub use forecast::Forecast;
 pub use gpu_hours::HOUR_MS;
 pub(crate) use gpu_hours::Load;
 pub use guarantee::GivenBack;
@@ -110,14 +114,15 @@ pub use id::{
     AllocationId, BuyerId, Epoch, FillerId, GpuMask, JobId, LeaseId, NodeId, QueueId, ReplicaId,
     ReservationId,
 };
+pub use inputs::Inputs;
 pub use job::{AttemptNodes, Hold, Job, JobEvent, JobState};
 pub use launch::LaunchFailure;
 pub use ledger::{Class, Meter, UsageKey};
 pub use market::{
     Adjustment, Billed, BillingRecord, Buyer, BuyerSpec, Discount, Fact, Invoice, InvoiceRow,
     JobTime, LEASED_QUEUE, Labels, Lease, LeaseKind, LeasePhase, Ledger, Market, MarketRules,
-    Order, Price, Promise, QUOTE_MS, Ssh, SshEnd, Step, Tariff, Tenure, TenureStage, Trade, Wish,
-    micros,
+    Order, Payment, Price, Promise, QUOTE_MS, SaleRules, Ssh, SshEnd, Step, Tariff, Tenure,
+    TenureStage, Trade, Wish, micros,
 };
 pub use meta::{Ends, Meta};
 pub use misfit::{Misfit, Rejected};

@@ -8,6 +8,7 @@ mod invoice;
 mod lease;
 mod price;
 mod promises;
+mod sale_rules;
 mod views;
 
 use serde::{Deserialize, Serialize};
@@ -15,14 +16,16 @@ use serde::{Deserialize, Serialize};
 pub(crate) use billing::month_end_ms;
 pub use billing::{Billed, BillingRecord, Fact, Ledger};
 pub use gpu_hours::JobTime;
-pub use invoice::{Invoice, InvoiceRow};
+pub use invoice::{Invoice, InvoiceRow, Payment};
 pub use lease::{Labels, Lease, LeasePhase, Order, Ssh, SshEnd, Step, Tenure, TenureStage};
 pub use price::{Discount, LeaseKind, Price, Tariff, micros};
 pub(crate) use promises::Listed;
 pub use promises::{Promise, Wish};
+pub use sale_rules::SaleRules;
 
 use crate::{
-    BuyerId, Cluster, FieldError, LeaseId, NodeId, Problem, Table, codec, rules, spec::DAY_MS,
+    BuyerId, Cluster, Feature, FieldError, LeaseId, NodeId, Problem, Since, Table, codec, rules,
+    spec::DAY_MS,
 };
 
 /// The queue of jobs that run on the nodes which their tenant has leased. No queue of an operator can have this name.
@@ -72,6 +75,51 @@ pub enum Trade {
         /// Why it is not done for the others.
         error: Option<String>,
     },
+    /// Changes a buyer's account. A field that is `None` stays as it is.
+    SetAccount {
+        /// The buyer.
+        tenant: String,
+        /// See [`Buyer::approved_micros`].
+        approved_micros: Option<u64>,
+        /// See [`Buyer::address`].
+        address: Option<String>,
+    },
+    /// Adds and revokes SSH keys of a lease.
+    ChangeKeys {
+        /// The lease.
+        lease: LeaseId,
+        /// The keys to add.
+        add: Vec<String>,
+        /// The keys to revoke, as the lease stores them.
+        revoke: Vec<String>,
+    },
+    /// Sets [`Market::secret`], unless it is set already.
+    SetSecret([u8; 32]),
+    /// The operator's hook has received the billing records up to this number.
+    EventsDelivered(u64),
+}
+
+impl Trade {
+    /// The feature that a cluster needs to store this trade.
+    pub(crate) fn needs(&self) -> Feature {
+        match self {
+            Trade::SetPrice(price) if *price.set_ms > 0 || *price.voids_quotes => {
+                Feature::AnnouncedPrices
+            }
+            Trade::SetRules(rules)
+                if *rules.sales != SaleRules::default()
+                    || !rules.seller_address.is_empty()
+                    || rules.payment_term_ms.is_some() =>
+            {
+                Feature::SaleRules
+            }
+            Trade::Buy(order) if *order.shrinks => Feature::ShrinkingLeases,
+            Trade::SetAccount { .. } | Trade::SetSecret(_) => Feature::SaleRules,
+            Trade::ChangeKeys { .. } => Feature::LeaseAccess,
+            Trade::EventsDelivered(_) => Feature::LeaseEvents,
+            _ => Feature::Market,
+        }
+    }
 }
 
 /// What an operator sets for all sales. A lease keeps the times that held when it was bought.
@@ -95,6 +143,12 @@ pub struct MarketRules {
     pub keep_ms: u64,
     /// The queue in which jobs of buyers are billed by the GPU-hour. `None`: only whole nodes are sold.
     pub queue: Option<String>,
+    /// Restrictions on what is sold.
+    pub sales: Since<4, SaleRules>,
+    /// The lines below the seller's name on invoices.
+    pub seller_address: Since<4, String>,
+    /// The time from the end of a month until its invoice is due. `None`: 30 days.
+    pub payment_term_ms: Since<4, Option<u64>>,
 }
 
 impl Default for MarketRules {
@@ -109,11 +163,19 @@ impl Default for MarketRules {
             max_gpus: None,
             keep_ms: 3_653 * DAY_MS,
             queue: None,
+            sales: Since::default(),
+            seller_address: Since::default(),
+            payment_term_ms: Since(None),
         }
     }
 }
 
 impl MarketRules {
+    /// The time from the end of a month until its invoice is due.
+    pub fn due_after_ms(&self) -> u64 {
+        self.payment_term_ms.unwrap_or(30 * DAY_MS)
+    }
+
     pub(crate) fn validate(&self) -> Result<(), FieldError> {
         line("seller", &self.seller, 128)?;
         rules::range("seller", self.seller.len() as u64, 1, 128)?;
@@ -121,6 +183,9 @@ impl MarketRules {
         rules::time("hand_back", self.hand_back_ms, 1_000, DAY_MS)?;
         rules::time("replace_after", self.replace_after_ms, 0, 7 * DAY_MS)?;
         self.queue.iter().try_for_each(|queue| rules::name("queue", queue))?;
+        self.sales.validate()?;
+        lines("seller_address", &self.seller_address)?;
+        rules::time("payment_term", self.due_after_ms(), 0, 366 * DAY_MS)?;
         rules::time("keep", self.keep_ms, 93 * DAY_MS, 36_525 * DAY_MS)
     }
 }
@@ -134,6 +199,12 @@ pub(crate) fn line(field: &str, text: &str, most_bytes: usize) -> Result<(), Fie
     }
 }
 
+/// Checks a text of several lines, such as an address.
+pub(crate) fn lines(field: &str, text: &str) -> Result<(), FieldError> {
+    rules::length(field, text.len(), 1_024)?;
+    text.split('\n').try_for_each(|one| line(field, one, 256))
+}
+
 /// The rules, the price book and the counters of the market.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Market {
@@ -141,6 +212,8 @@ pub struct Market {
     pub rules: MarketRules,
     /// Every price that was ever set, in that order.
     pub prices: Vec<Price>,
+    /// Random bytes from which replicas derive the signatures of quotes and the SSH keys of leases.
+    pub secret: Since<4, Option<[u8; 32]>>,
 }
 
 impl Market {
@@ -173,6 +246,12 @@ pub struct Buyer {
     pub ledger: Ledger,
     /// What its jobs have used since the last record.
     pub job_time: JobTime,
+    /// The operator has approved one purchase of up to this amount.
+    pub approved_micros: Since<4, u64>,
+    /// The lines below the buyer's name on invoices.
+    pub address: Since<4, String>,
+    /// Whether less than a tenth of the credit is left.
+    pub is_low: Since<4, bool>,
 }
 
 /// A payment, or a correction of what was billed.

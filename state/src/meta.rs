@@ -46,9 +46,12 @@ pub struct Meta {
     /// `None`: no replica ever had a program for the ends of jobs. From version 3 on.
     pub ends: Option<Ends>,
     pub(crate) last_lease: u64,
-    pub(crate) last_billing: u64,
+    /// The highest number of a billing record so far.
+    pub last_billing: u64,
     /// Tasks that nodes could not launch since their last successful launch, oldest first.
     pub launch_failures: Since<4, Vec<LaunchFailure>>,
+    /// The operator's hook has received the billing records up to this number.
+    pub events_delivered: Since<4, u64>,
 }
 
 /// The ends of jobs are numbered from 1, so that a new leader knows for which it still has to run the operator's program.

@@ -128,4 +128,8 @@ pub enum Problem {
     NodeUnavailable { cause: Barred },
     Fabric { cause: FabricProblem },
     NotAnArray,
+    InputsDropped,
+    NoFailedTasks,
+    OnlySpotShrinks,
+    KeysNotManaged,
 }

@@ -223,6 +223,37 @@ pub enum NoSale {
         /// How many GPUs could still be sold for that time.
         left_gpus: u64,
     },
+    /// The sale would leave too few GPUs for the demand forecast.
+    Forecast {
+        /// How many GPUs could still be sold for that time.
+        left_gpus: u64,
+    },
+    /// The market is closed.
+    Closed,
+    /// The term is below the operator's minimum.
+    TermTooShort {
+        /// The minimum.
+        least_ms: u64,
+    },
+    /// The term is above the operator's maximum.
+    TermTooLong {
+        /// The maximum.
+        most_ms: u64,
+    },
+    /// The start is further ahead than the operator allows.
+    StartTooFar {
+        /// How far ahead it may be.
+        most_ms: u64,
+    },
+    /// The operator has not approved a purchase of this size.
+    NeedsApproval {
+        /// Leases that cost more need approval.
+        above_micros: u64,
+        /// The amount to approve.
+        amount_micros: u64,
+    },
+    /// The operator has corrected the price since the quote.
+    Voided,
 }
 
 impl From<NoSale> for Refusal {

@@ -13,4 +13,6 @@ pub struct Replica {
     pub addr: String,
     /// When it was admitted.
     pub admitted_ms: u64,
+    /// A digest of each setting that must be equal on all replicas, by its key in `serve.toml`. Unset keys are omitted.
+    pub settings: crate::Since<4, std::collections::BTreeMap<String, u64>>,
 }

@@ -51,7 +51,7 @@ fn schema(version: u32) -> Registry {
                 TenureStage Text Trade Unit Why Wrong
             );
             if Feature::ErrorCodes.is_in(version) {
-                trace!(tracer, crate: SshEnd);
+                trace!(tracer, crate: SshEnd Rerun);
             }
             tracer.trace_simple_type::<Result<crate::Reply, crate::Refusal>>().expect("answers");
         }

@@ -1,5 +1,5 @@
 //! Long texts of jobs: scripts, and environments that were brought along. Jobs of a sweep have the same ones, so the state
-//! keeps each once, for as long as a job that needs it waits or runs. From version 3 on.
+//! keeps each once, for as long as a job needs it. From version 3 on.
 
 use std::sync::Arc;
 
@@ -7,7 +7,9 @@ use rowen_planted::{Bug, planted};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::{Cluster, Feature, FieldError, JobId, JobSpec, Problem, codec::Row};
+use crate::{
+    Cluster, Feature, FieldError, JobId, JobSpec, Problem, codec::Row, inputs::KEPT_TEXT_BYTES,
+};
 
 /// A single text is no longer than this.
 pub(crate) const TEXT_BYTES: usize = 1 << 20;
@@ -47,7 +49,7 @@ pub struct SharedText {
     pub tenant: String,
     /// The text.
     pub text: Arc<str>,
-    /// How many jobs that wait or run need it.
+    /// How many jobs refer to it.
     pub jobs: u32,
 }
 
@@ -86,7 +88,9 @@ impl Cluster {
             }
         }
         let has = self.tenants.get(&spec.tenant).map_or(0, |tenant| tenant.text_bytes);
-        if new == 0 || has + new <= TENANT_BYTES {
+        // The texts of finished jobs must not take room from those that wait or run.
+        let limit = TENANT_BYTES + if self.has(Feature::Reruns) { KEPT_TEXT_BYTES } else { 0 };
+        if new == 0 || has + new <= limit {
             return Ok(());
         }
         Err(FieldError::invalid(
@@ -94,7 +98,7 @@ impl Cluster {
             Problem::ScriptQuota {
                 tenant: spec.tenant.clone(),
                 needed_mib: (has + new) >> 20,
-                limit_mib: TENANT_BYTES >> 20,
+                limit_mib: limit >> 20,
             },
         ))
     }
@@ -137,18 +141,21 @@ impl Cluster {
             spec.env.values_mut().for_each(String::clear);
         }
         let texts = [spec.run.script.take(), spec.run.environment.take()];
-        for text in texts.into_iter().flatten() {
-            let Text::Stored(id) = text else { continue };
-            let shared = self.texts.get_mut(id).expect("a job that lives needs it");
-            shared.jobs -= 1;
-            if planted(Bug::ScriptLost) {
-                shared.text = "".into();
-            }
-            if shared.jobs == 0 {
-                let SharedText { tenant, text, .. } = shared.clone();
-                self.texts.remove(id);
-                self.count_text(&tenant, |bytes| bytes - text.len() as u64);
-            }
+        texts.iter().flatten().for_each(|text| self.release_text(text));
+    }
+
+    /// Drops one reference to a text, and the text itself with the last one.
+    pub(crate) fn release_text(&mut self, text: &Text) {
+        let Text::Stored(id) = *text else { return };
+        let shared = self.texts.get_mut(id).expect("a job refers to it");
+        shared.jobs -= 1;
+        if planted(Bug::ScriptLost) {
+            shared.text = "".into();
+        }
+        if shared.jobs == 0 {
+            let SharedText { tenant, text, .. } = shared.clone();
+            self.texts.remove(id);
+            self.count_text(&tenant, |bytes| bytes - text.len() as u64);
         }
     }
 }
@@ -189,34 +196,40 @@ mod tests {
     }
 
     #[test]
-    fn jobs_share_a_script_until_the_last_of_them_has_ended() {
+    fn jobs_share_a_script_until_a_day_after_the_last_of_them_has_ended() {
         let mut cluster = cluster();
         let ids = [0; 3].map(|_| submit(&mut cluster, job("lab", "echo a")));
         submit(&mut cluster, job("other", "echo a"));
         assert_eq!(cluster.texts.len(), 2, "one for each tenant");
         let restored = Cluster::from_snapshot(&cluster.to_snapshot().unwrap()).unwrap();
         assert_eq!(restored.texts.len(), 2);
-        for (left, id) in [2, 2, 1].into_iter().zip(ids) {
+        for id in ids {
             let outcome = apply(&mut cluster, Command::CancelJob(id));
             assert_eq!(cluster.verify(), []);
-            assert_eq!(cluster.texts.len(), left);
             let archived: Vec<u8> = outcome.records.into_iter().flat_map(|one| one.value).collect();
             let archived = String::from_utf8_lossy(&archived).into_owned();
             assert!(archived.contains("gang") && !archived.contains("a secret"), "{archived}");
         }
+        assert_eq!(cluster.texts.len(), 2, "the jobs can still be requeued");
+        let (at_ms, principal) = (1_000 + crate::spec::DAY_MS, "leader".into());
+        cluster.apply(
+            cluster.applied() + 1,
+            &Entry { at_ms, principal, request: None, command: Command::Tick },
+        );
+        assert_eq!((cluster.texts.len(), cluster.verify()), (1, Vec::new()));
     }
 
     #[test]
     fn the_texts_of_a_tenant_have_a_limit() {
         let mut cluster = cluster();
-        let long = |number: u64| number.to_string() + &"x".repeat(TEXT_BYTES - 2);
-        for number in 10..10 + (TENANT_BYTES >> 20) {
+        let long = |number: u64| format!("{number:02}") + &"x".repeat(TEXT_BYTES - 2);
+        for number in 2..2 + ((TENANT_BYTES + KEPT_TEXT_BYTES) >> 20) {
             submit(&mut cluster, job("lab", &long(number)));
         }
         submit(&mut cluster, job("lab", &long(10)));
         submit(&mut cluster, job("other", &long(99)));
         let refused = apply(&mut cluster, Command::SubmitJob(job("lab", &long(99))));
-        let problem = Problem::ScriptQuota { tenant: "lab".into(), needed_mib: 65, limit_mib: 64 };
+        let problem = Problem::ScriptQuota { tenant: "lab".into(), needed_mib: 97, limit_mib: 96 };
         assert_eq!(refused.answer, Some(Err(FieldError::invalid("script", problem).into())));
     }
 }

@@ -448,7 +448,8 @@ impl Cluster {
     fn verify_texts(&self, findings: &mut Findings) {
         let mut needed: BTreeMap<TextId, u32> = BTreeMap::new();
         for job in self.jobs.values() {
-            for text in job.spec.texts() {
+            for text in job.spec.texts().chain(job.inputs.iter().flat_map(|inputs| inputs.texts()))
+            {
                 match text {
                     Text::Stored(id) => *needed.entry(*id).or_default() += 1,
                     Text::Whole(_) => {

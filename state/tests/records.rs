@@ -356,6 +356,11 @@ fn commands() -> Vec<(&'static str, Command)> {
             subject: "4711".into(),
         }),
         Command::ReleaseUser { tenant: Some("lab".into()), user: "ann.example.com".into() },
+        Command::SetReplicaSettings {
+            id: rowen_state::ReplicaId(2),
+            settings: [("hand_back".into(), 7)].into(),
+        },
+        Command::RerunJob { job: JobId(3), part: rowen_state::Rerun::Task(2) },
     ];
     let name = |command: &Command| match command {
         Command::Tick => "tick",
@@ -397,6 +402,8 @@ fn commands() -> Vec<(&'static str, Command)> {
         Command::RemoveSecret(_) => "remove-secret",
         Command::Trade(_) => "trade",
         Command::BindUser(_) => "bind-user",
+        Command::SetReplicaSettings { .. } => "set-replica-settings",
+        Command::RerunJob { .. } => "rerun-job",
         Command::ReleaseUser { .. } => "release-user",
     };
     commands.into_iter().map(|command| (name(&command), command)).collect()
@@ -478,6 +485,7 @@ fn archive() {
         usage: None,
     };
     let job = Job {
+        inputs: None.into(),
         id: JobId(3),
         spec: job_spec().into(),
         state: JobState::Failed,

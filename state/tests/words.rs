@@ -152,7 +152,9 @@ fn refusals() -> Vec<Refusal> {
     let no_sale = every! { NoSale:
         Kind(LeaseKind::Spot); Expired; Taken; SoldOut; NoPrice; OtherPrice; AboveMax; AllNotice; TooSoon { least_s: 120 };
         Credit { left_micros: 20_000_000, amount_micros: 29_360_000 }; CreditUsed; Ended;
-        Guaranteed { left_gpus: 8 };
+        Guaranteed { left_gpus: 8 }; Forecast { left_gpus: 8 }; Closed; TermTooShort { least_ms: 600_000 };
+        TermTooLong { most_ms: 86_400_000 }; StartTooFar { most_ms: 90 * 86_400_000 };
+        NeedsApproval { above_micros: 20_000_000, amount_micros: 29_360_000 }; Voided;
     };
     let refusals = every! { Refusal:
         OldText { kind: Code::Conflict, text: "filler chat is being removed".into() };

@@ -172,6 +172,9 @@ async fn start(
     if refuses_root && root_buyers::is_root(found.as_ref()) {
         return Err(root_buyers::Refused.into());
     }
+    if spec.owner.kind == crate::spec::OwnerKind::Lease {
+        found.iter().try_for_each(user::Account::check_shell)?;
+    }
     anyhow::ensure!(!events.is_closed(), "the agent has ended");
     let start = move || {
         if let Some(user) = found {

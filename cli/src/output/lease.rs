@@ -1,6 +1,6 @@
 //! Leases on the screen.
 
-use rowen_api::v1::{Lease, LeasedNode};
+use rowen_api::v1::{Lease, LeaseChange, LeasedNode};
 use rowen_client::Printable;
 
 use super::market::{kind, money};
@@ -68,6 +68,9 @@ pub(crate) fn show(lease: &Lease, colour: bool) -> Printable {
         ("Price", money(lease.amount_micros)),
         ("Billed", if_so(lease.state == "ended", money(lease.billed_micros))),
         ("SSH keys", lease.ssh_key_fingerprints.join(", ")),
+        ("Host key", lease.ssh_host_key_fingerprint.clone()),
+        ("On reclaim", if_so(lease.shrinks && lease.part_of == 0, "shrink".into())),
+        ("Part of", if_so(lease.part_of > 0, format!("lease {}", lease.part_of))),
         ("On failure", if lease.credit_only { "credit" } else { "credit and replace" }.into()),
         (
             "Breaches",
@@ -125,4 +128,24 @@ pub(crate) fn changed(done: &str, lease: &Lease) -> Printable {
         }
     };
     sentence.into()
+}
+
+/// Describes a purchase or an extension before it is made. `micros` is its price.
+pub(crate) fn preview(lease: &Lease, micros: u64) -> String {
+    let (until, price) = (moment::both(lease.last_end_unix_ms), money(micros));
+    let binding =
+        if lease.kind == "reserved" { " A reserved term cannot be cancelled." } else { "" };
+    format!("{} × {} until {until} would cost {price}.{binding}", lease.gpus, lease.gpu_model)
+}
+
+/// The sentences about leases in the output of `plan` and `whatif`.
+pub(super) fn losses(changes: &[LeaseChange]) -> Printable {
+    Printable::lines(changes.iter().map(|LeaseChange { lease, becomes, lost_gpus }| {
+        let gpus = words::count((*lost_gpus).into(), "GPU");
+        match becomes.as_str() {
+            "ends" => format!("Spot lease {lease} ({gpus}) would end."),
+            "shrinks" => format!("Spot lease {lease} would shrink by {gpus}."),
+            _ => format!("Lease {lease} would have {gpus} out of service, which are credited."),
+        }
+    }))
 }

@@ -1,6 +1,6 @@
 //! The price book, the rules of the market and buyers on the screen.
 
-use rowen_api::v1::{Buyer, Discount, MarketRules, Price};
+use rowen_api::v1::{Buyer, Discount, Limit, MarketRules, Price};
 use rowen_client::Printable;
 
 use super::table::{columns, number, page, state, word};
@@ -78,14 +78,32 @@ pub(crate) fn prices(prices: &[Price], colour: bool) -> Printable {
 
 /// `market`.
 pub(crate) fn rules(rules: &MarketRules, colour: bool) -> Printable {
+    let limit = |limit: Option<Limit>, text: fn(u64) -> String| {
+        limit.and_then(|one| one.value).map_or("none".into(), text)
+    };
+    let gpus = |limit: Option<Limit>| {
+        limit.and_then(|one| one.value).map_or(String::new(), |gpus| gpus.to_string())
+    };
     let pairs = [
+        ("State", if rules.closed() { "closed" } else { "open" }.to_owned()),
         ("Seller", rules.seller().to_owned()),
+        ("Address", rules.seller_address().replace('\n', ", ")),
+        ("Payment term", rules.payment_term_ms.map(duration_text).unwrap_or_default()),
+        ("Min term", duration_text(rules.min_term_ms())),
+        ("Max term", limit(rules.max_term_ms, duration_text)),
+        ("Max start", limit(rules.max_start_ms, duration_text)),
+        ("Approval above", limit(rules.approval_above_micros, money)),
+        ("Forecast", rules.uses_forecast().to_string()),
+        ("Nodes", rules.nodes.clone().unwrap_or("all".into())),
         ("Hand-over", duration_text(rules.hand_over_ms())),
         ("Hand-back", duration_text(rules.hand_back_ms())),
         ("Removes agent", rules.removes_agent().to_string()),
         ("Replace after", duration_text(rules.replace_after_ms())),
         ("Floor", money(rules.floor_micros())),
         ("Max GPUs", rules.max_gpus.map_or("all".into(), |gpus| gpus.to_string())),
+        ("Max spot GPUs", gpus(rules.max_spot_gpus)),
+        ("Max on-demand GPUs", gpus(rules.max_on_demand_gpus)),
+        ("Max reserved GPUs", gpus(rules.max_reserved_gpus)),
         ("Queue", rules.queue().to_owned()),
         ("Keep", duration_text(rules.keep_ms())),
     ];

@@ -17,6 +17,7 @@ pub(crate) mod focus;
 pub(crate) mod health;
 pub(crate) mod inventory;
 pub(crate) mod invoice;
+pub(crate) mod invoice_page;
 pub(crate) mod job;
 pub(crate) mod job_columns;
 mod job_control;

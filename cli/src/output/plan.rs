@@ -37,6 +37,12 @@ pub(crate) struct PlanView {
     spare_nodes: Vec<String>,
     /// Whom it would evict.
     victims: Vec<VictimView>,
+    /// The spot leases that it would reclaim.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    leases: Vec<rowen_api::v1::LeaseChange>,
+    /// When a future lease would preempt it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    preempted_unix_ms: Option<u64>,
     /// Log index of the state it was planned on.
     index: u64,
     /// The job as planned.
@@ -110,6 +116,8 @@ impl PlanView {
             tasks: plan.tasks.iter().map(TaskView::new).collect(),
             spare_nodes: plan.spare_nodes.clone(),
             victims: plan.victims.iter().map(victim).collect(),
+            leases: plan.leases.clone(),
+            preempted_unix_ms: plan.preempted_unix_ms,
             index: plan.index,
             spec,
         }
@@ -145,6 +153,16 @@ impl PlanView {
     }
 
     fn headline(&self, colour: bool) -> Printable {
+        let preempted = self.preempted_unix_ms.map_or(String::new(), |at_ms| {
+            format!(
+                "It would be preempted and requeued at {}, for a lease of its nodes.",
+                crate::moment::both(at_ms)
+            )
+        });
+        paragraphs([self.verdict(colour), super::lease::losses(&self.leases), preempted.into()])
+    }
+
+    fn verdict(&self, colour: bool) -> Printable {
         let gang = self.spec.gang();
         let place = self.span.as_ref().map(|span| format!(" in {span}")).unwrap_or_default();
         let first = |verdict: Printable| verdict + format!("{place}: {gang}.");
@@ -153,6 +171,10 @@ impl PlanView {
             return first(yes) + " Evicts nobody and starts at once.";
         }
         let when = || duration_text(self.start_in_ms.unwrap_or(0));
+        if self.victims.is_empty() && !self.leases.is_empty() {
+            let yes = Tint::Busy.paint("Fits by reclaiming leased nodes", colour);
+            return first(yes) + format!(" Starts within {}.", when());
+        }
         if self.fits_by_eviction && self.victims.is_empty() {
             let yes = Tint::Busy.paint("Fits soon", colour);
             let evicts = format!("Evicts nobody: its GPUs come free anyway, within {}.", when());

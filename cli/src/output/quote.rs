@@ -1,6 +1,6 @@
 //! Quotes and offers on the screen.
 
-use rowen_api::v1::{GetQuoteResponse, LeaseOffer, Quote};
+use rowen_api::v1::{GetQuoteResponse, LeaseOffer, NodeType, Quote};
 use rowen_client::Printable;
 
 use super::market::{kind, money};
@@ -16,6 +16,21 @@ pub(super) const SHARED: &str =
 
 fn command(quote: &Quote) -> String {
     format!("rowen lease buy {}", quote.body.as_ref().map_or("", |body| &body.quote))
+}
+
+/// For example `8 × 80GiB GPU, 128 CPUs, 2TiB RAM, 8 × ConnectX-7, site lab`. Unknown values are omitted.
+fn node_type(node: &NodeType) -> String {
+    let memory =
+        words::some(node.gpu_memory_mib).map_or(String::new(), |mib| words::memory(mib) + " ");
+    let nic = if node.nic_model.is_empty() { "network link" } else { &node.nic_model };
+    let parts = [
+        Some(format!("{} × {memory}GPU", node.gpus)),
+        (node.cpus > 0).then(|| words::count(node.cpus.into(), "CPU")),
+        words::some(node.memory_mib).map(|mib| words::memory(mib) + " RAM"),
+        (node.network_links > 0).then(|| format!("{} × {nic}", node.network_links)),
+        words::some_text(&node.site).map(|site| format!("site {site}")),
+    ];
+    parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
 }
 
 fn begins(quote: &Quote) -> String {
@@ -62,6 +77,7 @@ fn one(quote: &Quote, colour: bool) -> Printable {
     let pairs = [
         ("Kind", kind(&quote.kind, quote.notice_ms)),
         ("Nodes", words::shortened(&words::host_list(&quote.nodes), 200)),
+        ("Each node", quote.node_types.iter().map(node_type).collect::<Vec<_>>().join("; ")),
         ("Begins", begins(quote)),
         ("For", term),
         (
@@ -75,6 +91,15 @@ fn one(quote: &Quote, colour: bool) -> Printable {
         (
             "Holds until",
             format!("{}, unless another buyer is quicker", moment::both(quote.holds_until_unix_ms)),
+        ),
+        (
+            "Commitment",
+            if quote.kind == "reserved" {
+                "the whole term is billed, even if you end the lease"
+            } else {
+                ""
+            }
+            .into(),
         ),
         ("To buy", command(quote)),
     ];
@@ -100,10 +125,11 @@ pub(crate) fn offers(offers: &[LeaseOffer], colour: bool) -> Printable {
             }),
             word(moment::both(offer.start_unix_ms)),
             word(offer.end_unix_ms.map_or("-".into(), moment::both)),
+            word(offer.node.as_ref().map_or(String::new(), node_type)),
         ]
     };
     columns(
-        &["MODEL", "SHAPE", "GPUS", "KIND", "GPU-HOUR", "FROM", "UNTIL"],
+        &["MODEL", "SHAPE", "GPUS", "KIND", "GPU-HOUR", "FROM", "UNTIL", "EACH NODE"],
         offers.iter().map(row).collect(),
         colour,
     )

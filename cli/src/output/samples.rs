@@ -300,6 +300,7 @@ pub(crate) fn what_if() -> WhatIfResponse {
         )
     };
     WhatIfResponse {
+        leases: Vec::new(),
         jobs: vec![moves, waits],
         fillers: vec![WhatIfFiller {
             name: "chat".into(),

@@ -19,6 +19,9 @@ pub(crate) struct WhatIfView {
     jobs: Vec<JobView>,
     /// Fillers of which something changes.
     fillers: Vec<FillerView>,
+    /// The leases that lose GPUs.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    leases: Vec<rowen_api::v1::LeaseChange>,
     /// Nodes.
     drained: Vec<String>,
     idle_before_gpus: u32,
@@ -62,6 +65,7 @@ impl WhatIfView {
         WhatIfView {
             jobs: answer.jobs.iter().map(JobView::new).collect(),
             fillers: answer.fillers.iter().map(FillerView::new).collect(),
+            leases: answer.leases.clone(),
             drained: answer.drained.clone(),
             idle_before_gpus: answer.idle_before_gpus,
             idle_after_gpus: answer.idle_after_gpus,
@@ -144,5 +148,5 @@ pub(crate) fn show(view: &WhatIfView, Style { wide, colour }: Style) -> Printabl
         "The answer is not complete: there were more decisions to make than this command looks at.",
     );
     let last = Printable::lines([drained.as_deref(), Some(&idle), open].into_iter().flatten());
-    paragraphs([jobs, fillers, last])
+    paragraphs([jobs, fillers, super::lease::losses(&view.leases), last])
 }

@@ -24,6 +24,12 @@ pub(crate) enum BuyerVerb {
         /// The kinds of leases that it may buy. Left out: all.
         #[arg(long, value_name = "KIND,...", value_delimiter = ',')]
         kinds: Vec<LeaseKind>,
+        /// Approve one purchase of up to this amount, above the limit of `market set --approval-above`.
+        #[arg(long, value_name = "DOLLARS", value_parser = files::dollars)]
+        approve: Option<u64>,
+        /// A line of the buyer's address on invoices. Repeat it for each line.
+        #[arg(long, value_name = "LINE")]
+        address: Option<Vec<String>>,
     },
     /// List buyers, with their credit and what they owe.
     #[command(visible_alias = "ls")]
@@ -51,13 +57,15 @@ pub(crate) struct AmountArgs {
 /// `buyer …`.
 pub(super) async fn run(session: &mut Session, verb: BuyerVerb) -> Outcome {
     match verb {
-        BuyerVerb::Set { tenant, credit, kinds } => {
+        BuyerVerb::Set { tenant, credit, kinds, approve, address } => {
             let kinds = kinds.into_iter().map(|kind| kind.as_str().to_owned()).collect();
             let request = SetBuyerRequest {
                 request: session.client.request_id(),
                 tenant: tenant.clone(),
                 credit_micros: credit,
                 kinds,
+                approved_micros: approve,
+                address: address.map(|lines| lines.join("\n")),
             };
             let index = session
                 .client
@@ -67,9 +75,15 @@ pub(super) async fn run(session: &mut Session, verb: BuyerVerb) -> Outcome {
             let limit = credit.map_or(String::new(), |micros| {
                 format!(" with a credit limit of {}", output::money(micros))
             });
-            let said = format!(
-                "Set buyer {tenant}{limit}. `rowen token create NAME --role buyer --tenant {tenant}` lets it in."
-            );
+            let next = match approve {
+                Some(micros) => {
+                    format!("Approved one purchase of up to {}.", output::money(micros))
+                }
+                None => format!(
+                    "`rowen token create NAME --role buyer --tenant {tenant}` gives it access."
+                ),
+            };
+            let said = format!("Set buyer {tenant}{limit}. {next}");
             session.changed("buyer", &tenant, index, &said)
         }
         BuyerVerb::List => {

@@ -177,10 +177,15 @@ fn restore(out: Output, args: &RestoreArgs) -> Outcome {
     let config = serve::config(&args.serve)?;
     let bytes = fs::read(&args.file)
         .with_context(|| format!("cannot read the backup {}", args.file.display()))?;
-    set_up(out, &config, async {
+    let done = set_up(out, &config, async {
         rowen_server::restore(&config, &bytes, args.longest_lease)
             .with_context(|| args.file.display().to_string())
-    })
+    })?;
+    rowen_client::note(
+        "The market is closed until you run `rowen market open`. Once the replica starts, `hand_back` runs on all nodes \
+         that were for sale.",
+    );
+    Ok(done)
 }
 
 async fn status(session: &mut Session, args: WatchArgs) -> Outcome {

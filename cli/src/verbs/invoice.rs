@@ -4,12 +4,12 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use rowen_api::v1::{GetInvoiceRequest, ReadBillingRequest};
-use rowen_client::{Printable, line, market};
+use rowen_client::{Exact, Printable, export, line, market};
 
 use super::session::Session;
 use crate::exit::{DONE, Outcome};
 use crate::output::focus::{self, Version};
-use crate::output::invoice as output;
+use crate::output::{invoice as output, invoice_page};
 
 /// `invoice`.
 #[derive(Debug, Args)]
@@ -23,6 +23,9 @@ pub(crate) struct InvoiceArgs {
     /// Print CSV with the columns of this version of FOCUS, the FinOps Foundation's format for bills.
     #[arg(long, value_name = "VERSION")]
     focus: Option<Version>,
+    /// Print a complete invoice as an HTML page, with amounts in cents, the due date and payments.
+    #[arg(long, conflicts_with = "focus")]
+    html: bool,
 }
 
 /// Verbs of billing records.
@@ -51,6 +54,8 @@ pub(super) async fn invoice(session: &mut Session, args: InvoiceArgs) -> Outcome
         .await?;
     match args.focus {
         Some(version) => line(&focus::csv(&invoice, version)).map(|()| ExitCode::from(DONE)),
+        None if args.html => export(&invoice_page::page(&invoice), Exact::InFilesAndPipes)
+            .map(|()| ExitCode::from(DONE)),
         None => session.print(&invoice, |invoice| output::show(invoice, session.out.style())),
     }
 }

@@ -54,8 +54,8 @@ pub(crate) enum JobVerb {
     Logs(LogsArgs),
     /// End jobs, with their notice.
     Cancel(JobIdsArgs),
-    /// Stop a job's tasks, with their notice, and queue it again.
-    Requeue(JobIdsArgs),
+    /// Stop a job with its grace period and queue it again. A finished job runs again under a new ID.
+    Requeue(RequeueArgs),
     /// Keep jobs that wait from starting.
     Hold(JobIdsArgs),
     /// Let jobs start that are on hold.
@@ -66,6 +66,16 @@ pub(crate) enum JobVerb {
     Signal(SignalArgs),
     /// Print the JSON Schema of job files.
     Schema,
+}
+
+/// `job requeue`.
+#[derive(Debug, Args)]
+pub(crate) struct RequeueArgs {
+    /// Run only the failed and cancelled tasks of an array again, as a new array.
+    #[arg(long, requires = "ids")]
+    failed: bool,
+    #[command(flatten)]
+    jobs: JobIdsArgs,
 }
 
 /// `job list`.
@@ -281,11 +291,25 @@ pub(super) async fn cancel(session: &mut Session, args: JobIdsArgs) -> Outcome {
 }
 
 /// `job requeue`.
-pub(super) async fn requeue(session: &mut Session, args: JobIdsArgs) -> Outcome {
+pub(super) async fn requeue(session: &mut Session, args: RequeueArgs) -> Outcome {
+    // A job that flags chose may finish before the request arrives, and must then stay finished.
+    let (finished, failed_tasks, args) = (!args.jobs.ids.is_empty(), args.failed, args.jobs);
     let requeue = async |session: &mut Session, id: &String| {
-        let request = RequeueJobRequest { request: session.client.request_id(), id: id.clone() };
+        let request = RequeueJobRequest {
+            request: session.client.request_id(),
+            id: id.clone(),
+            finished,
+            failed_tasks,
+        };
         let send = |ch, r| async move { jobs(ch).requeue_job(r).await };
-        let index = session.client.call(request, send).await?.index;
+        let answer = session.client.call(request, send).await?;
+        let (index, new_id) = (answer.index, answer.new_id);
+        if new_id > 0 {
+            let what = if failed_tasks { "the failed tasks of job" } else { "job" };
+            let said = format!("Requeued {what} {id} as job {new_id}.");
+            return session
+                .done(&serde_json::json!({ "job": id, "index": index, "new_job": new_id }), &said);
+        }
         session.changed("job", id, index, &format!("Requeueing job {id}."))
     };
     let meant = args.choice.live(&mut session.client, args.ids, QueuedTasks::OneByOne).await?;

@@ -1,14 +1,17 @@
-//! `lease buy`, `list`, `show`, `extend` and `end`.
+//! `lease buy`, `list`, `show`, `extend`, `keys` and `end`.
 
+use std::io::{self, IsTerminal as _};
+use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use rowen_api::v1::{
-    BuyLeaseRequest, EndLeaseRequest, ExtendLeaseRequest, GetLeaseRequest, Lease,
-    ListLeasesRequest, Traded,
+    BuyLeaseRequest, ChangeLeaseKeysRequest, EndLeaseRequest, ExtendLeaseRequest, GetLeaseRequest,
+    Lease, ListLeasesRequest, PreviewLeaseRequest, Traded, preview_lease_request::Change,
 };
 use rowen_client::{CallError, Client, market, note};
+use tonic::Code;
 
 use super::session::{Session, WatchArgs};
 use crate::exit::{Outcome, UsageError};
@@ -17,6 +20,9 @@ use crate::output::lease as output;
 
 /// The largest file of keys.
 const KEYS_BYTES: u64 = 1 << 16;
+
+/// A commitment of this size needs confirmation on a terminal.
+const LARGE_MICROS: u64 = 1_000 * 1_000_000;
 
 /// Verbs of leases.
 #[derive(Debug, Subcommand)]
@@ -54,6 +60,21 @@ pub(crate) enum LeaseVerb {
         /// The most that you would pay for a GPU-hour.
         #[arg(long, value_name = "DOLLARS", value_parser = files::price)]
         max: Option<u64>,
+        #[command(flatten)]
+        consent: ConsentArgs,
+    },
+    /// Add and revoke the SSH keys of a lease. Open sessions continue.
+    #[command(group = clap::ArgGroup::new("change").required(true).multiple(true))]
+    Keys {
+        /// The number of the lease.
+        #[arg(value_name = "LEASE")]
+        id: u64,
+        /// A file of public keys to add. It may be given several times.
+        #[arg(long, value_name = "FILE", group = "change")]
+        add: Vec<String>,
+        /// A fingerprint from `lease show`, or a file of public keys. It may be given several times.
+        #[arg(long, value_name = "KEY", group = "change")]
+        revoke: Vec<String>,
     },
     /// Give the nodes back, after the notice of your jobs on them. The rest of a reserved term is billed all the same.
     End {
@@ -63,7 +84,21 @@ pub(crate) enum LeaseVerb {
         /// For operators: do not bill the rest of a reserved term.
         #[arg(long)]
         waive: bool,
+        /// Do not ask for confirmation.
+        #[arg(short, long)]
+        yes: bool,
     },
+}
+
+/// The flags of commands that spend money.
+#[derive(Debug, Args)]
+pub(crate) struct ConsentArgs {
+    /// Do not ask for confirmation. Rowen asks only on a terminal, and only for $1,000 or more.
+    #[arg(short, long)]
+    yes: bool,
+    /// Print the price, and change nothing.
+    #[arg(long)]
+    dry_run: bool,
 }
 
 /// `lease buy`.
@@ -87,6 +122,11 @@ pub(crate) struct BuyArgs {
     /// Keep a node that fails, and do not replace it. Its time is credited in either case.
     #[arg(long)]
     credit_only: bool,
+    /// Give up only the nodes that a job needs, instead of the whole spot lease.
+    #[arg(long)]
+    shrink: bool,
+    #[command(flatten)]
+    consent: ConsentArgs,
 }
 
 /// `lease …`.
@@ -127,24 +167,66 @@ pub(super) async fn run(session: &mut Session, verb: LeaseVerb) -> Outcome {
                     .collect::<anyhow::Result<Vec<_>>>()?
                     .concat(),
                 credit_only: args.credit_only,
+                shrink: args.shrink,
             };
+            if let Some(previewed) =
+                review(session, Change::Buy(asked.clone()), &args.consent).await?
+            {
+                return Ok(previewed);
+            }
             let buy = |ch, r| async move { market(ch).buy_lease(r).await };
             let traded = session.client.call(asked, buy).await?;
             warn(&traded);
             (traded.lease, "Bought")
         }
-        LeaseVerb::Extend { id, more, max } => {
+        LeaseVerb::Extend { id, more, max, consent } => {
             let asked = ExtendLeaseRequest {
                 request,
                 id,
                 more_ms: more.as_millis() as u64,
                 max_gpu_hour_micros: max.unwrap_or(0),
             };
+            if let Some(previewed) =
+                review(session, Change::Extend(asked.clone()), &consent).await?
+            {
+                return Ok(previewed);
+            }
             let extend = |ch, r| async move { market(ch).extend_lease(r).await };
             warn(&session.client.call(asked, extend).await?);
             (id, "Extended")
         }
-        LeaseVerb::End { id, waive } => {
+        LeaseVerb::Keys { id, add, revoke } => {
+            let named = |text: &String| {
+                if text.starts_with("SHA256:") { Ok(vec![text.clone()]) } else { keys(text) }
+            };
+            let add =
+                add.iter().map(|path| keys(path)).collect::<anyhow::Result<Vec<_>>>()?.concat();
+            let revoke = revoke.iter().map(named).collect::<anyhow::Result<Vec<_>>>()?.concat();
+            let change = |ch, r| async move { market(ch).change_lease_keys(r).await };
+            session
+                .client
+                .call(ChangeLeaseKeysRequest { request, id, add, revoke }, change)
+                .await?;
+            let lease = get(&mut session.client, id).await?;
+            let keys = Some(lease.ssh_key_fingerprints.join(", ")).filter(|list| !list.is_empty());
+            return session.done(
+                &lease,
+                &format!("SSH keys of lease {id}: {}.", keys.as_deref().unwrap_or("none")),
+            );
+        }
+        LeaseVerb::End { id, waive, yes } => {
+            if !yes && !waive && can_ask() {
+                let lease = get(&mut session.client, id).await?;
+                if lease.kind == "reserved"
+                    && lease.state != "ended"
+                    && lease.amount_micros >= LARGE_MICROS
+                {
+                    let price = crate::output::market::money(lease.amount_micros);
+                    confirm(&format!(
+                        "Lease {id} is reserved. You lose its nodes, and its price of {price} stays due."
+                    ))?;
+                }
+            }
             session
                 .client
                 .call(EndLeaseRequest { request, id, waive }, |ch, r| async move {
@@ -160,6 +242,54 @@ pub(super) async fn run(session: &mut Session, verb: LeaseVerb) -> Outcome {
     session.done(&lease, &output::changed(done, &lease))
 }
 
+/// Previews a purchase or an extension if the user has to see its price first. Returns an exit code after a dry run.
+async fn review(
+    session: &mut Session,
+    change: Change,
+    consent: &ConsentArgs,
+) -> anyhow::Result<Option<ExitCode>> {
+    if !consent.dry_run && (consent.yes || !can_ask()) {
+        return Ok(None);
+    }
+    let before_micros = match &change {
+        Change::Extend(extend) => get(&mut session.client, extend.id).await?.amount_micros,
+        Change::Buy(_) => 0,
+    };
+    let preview = |ch, r| async move { market(ch).preview_lease(r).await };
+    let lease =
+        match session.client.call(PreviewLeaseRequest { change: Some(change) }, preview).await {
+            // Replicas of release 0.2.0 have no preview.
+            Err(CallError::Refused { status })
+                if status.code() == Code::Unimplemented && !consent.dry_run =>
+            {
+                return Ok(None);
+            }
+            answer => answer?,
+        };
+    let micros = lease.amount_micros.saturating_sub(before_micros);
+    match consent.dry_run {
+        true => return session.done(&lease, &output::preview(&lease, micros)).map(Some),
+        false if micros >= LARGE_MICROS => confirm(&output::preview(&lease, micros))?,
+        false => {}
+    }
+    Ok(None)
+}
+
+fn can_ask() -> bool {
+    io::stdin().is_terminal() && io::stdout().is_terminal() && io::stderr().is_terminal()
+}
+
+fn confirm(statement: &str) -> anyhow::Result<()> {
+    note(&format!("{statement} Continue? [y/N]"));
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer)?;
+    anyhow::ensure!(
+        ["y", "yes"].contains(&&*answer.trim().to_lowercase()),
+        "cancelled; nothing was changed"
+    );
+    Ok(())
+}
+
 fn warn(traded: &Traded) {
     traded.warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
 }
@@ -170,7 +300,7 @@ async fn get(client: &mut Client, id: u64) -> Result<Lease, CallError> {
 
 /// The lines of a file of public keys. A private key must not leave this machine.
 fn keys(path: &str) -> anyhow::Result<Vec<String>> {
-    let wrong = |why: String| UsageError(format!("--ssh-key {path}: {why}"));
+    let wrong = |why: String| UsageError(format!("key file {path}: {why}"));
     let text = rowen_text::read(path, KEYS_BYTES).map_err(|error| wrong(error.to_string()))?;
     if text.contains("PRIVATE KEY") || text.starts_with("PuTTY-User-Key") {
         return Err(wrong(

@@ -56,6 +56,9 @@ pub(crate) struct SetArgs {
     /// A discount for leases of at least this term: 30d=10%. It may be given several times.
     #[arg(long, value_name = "TERM=PERCENT", value_parser = discount)]
     discount: Vec<Discount>,
+    /// Void all earlier quotes for this model and kind, for example because the price was wrong.
+    #[arg(long)]
+    void_quotes: bool,
 }
 
 /// `price …`.
@@ -88,7 +91,11 @@ async fn set(session: &mut Session, args: SetArgs) -> Outcome {
         state: String::new(),
     };
     let (model, said) = (price.gpu_model.clone(), output::price_set(&price));
-    let request = SetPriceRequest { request: session.client.request_id(), price: Some(price) };
+    let request = SetPriceRequest {
+        request: session.client.request_id(),
+        price: Some(price),
+        void_quotes: args.void_quotes,
+    };
     let index = session
         .client
         .call(request, |ch, r| async move { market(ch).set_price(r).await })

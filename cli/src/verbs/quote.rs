@@ -18,8 +18,11 @@ use crate::output::quote as output;
 #[derive(Debug, Args)]
 pub(crate) struct QuoteArgs {
     /// Which nodes: 4xnode, 1xblock, 1xsite, or 2xblock:32 for 32 nodes inside each of two blocks.
-    #[arg(long, value_name = "COUNTxLEVEL[:NODES]")]
-    shape: ShapeArg,
+    #[arg(long, value_name = "COUNTxLEVEL[:NODES]", required_unless_present = "gpus")]
+    shape: Option<ShapeArg>,
+    /// Ask for this many GPUs instead of a shape. The number is rounded up to whole nodes.
+    #[arg(long, value_name = "N", conflicts_with = "shape", value_parser = clap::value_parser!(u32).range(1..))]
+    gpus: Option<u32>,
     /// For how long.
     #[arg(long = "for", value_name = "TIME", value_parser = files::duration)]
     length: Duration,
@@ -52,22 +55,22 @@ pub(crate) struct QuoteArgs {
 /// `quote`. The exit code is 3 if what was asked for is not to be had.
 pub(super) async fn quote(session: &mut Session, args: QuoteArgs) -> Outcome {
     let ms = |time: Duration| time.as_millis() as u64;
-    let request = GetQuoteRequest {
-        shape: args.shape.0.map(|(count, level, nodes)| GuaranteedShape {
-            count,
-            level: level.to_string(),
-            nodes,
-        }),
-        duration_ms: ms(args.length),
-        kind: args.kind.map_or("", LeaseKind::as_str).into(),
-        gpu_model: args.model.unwrap_or_default(),
-        notice_ms: args.notice.map_or(0, ms),
-        start_unix_ms: args.start.map_or(0, |start| start.unix_ms),
-        before_unix_ms: args.before.map_or(0, |last| last.unix_ms),
-        every_ms: args.every.map_or(0, ms),
-        times: args.times.unwrap_or(0),
-        max_gpu_hour_micros: args.max.unwrap_or(0),
-    };
+    let request =
+        GetQuoteRequest {
+            gpus: args.gpus.unwrap_or(0),
+            shape: args.shape.and_then(|shape| shape.0).map(|(count, level, nodes)| {
+                GuaranteedShape { count, level: level.to_string(), nodes }
+            }),
+            duration_ms: ms(args.length),
+            kind: args.kind.map_or("", LeaseKind::as_str).into(),
+            gpu_model: args.model.unwrap_or_default(),
+            notice_ms: args.notice.map_or(0, ms),
+            start_unix_ms: args.start.map_or(0, |start| start.unix_ms),
+            before_unix_ms: args.before.map_or(0, |last| last.unix_ms),
+            every_ms: args.every.map_or(0, ms),
+            times: args.times.unwrap_or(0),
+            max_gpu_hour_micros: args.max.unwrap_or(0),
+        };
     let quoted =
         session.client.call(request, |ch, r| async move { market(ch).get_quote(r).await }).await?;
     session.out.emit(&quoted, |quoted| output::quoted(quoted, session.out.colour))?;

@@ -103,6 +103,7 @@ fn trade(world: &mut World, trade: Trade) -> Result<Reply> {
 fn inquiry(shape: GuaranteedShape, kind: LeaseKind) -> Inquiry {
     Inquiry {
         shape,
+        gpus: None,
         model: None,
         kind,
         notice_ms: None,

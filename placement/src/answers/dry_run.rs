@@ -2,14 +2,23 @@
 
 use std::cmp::Reverse;
 
-use rowen_state::{AllocationId, Cluster, JobId, JobSpec, NodeId, Place, Start, Wait, Why};
+use rowen_state::{
+    AllocationId, Cluster, Command, Decision, End, Entry, JobId, JobSpec, NodeId, Place, Principal,
+    Reply, Standing, Start, Wait, Why,
+};
 
+use super::leases::{LeaseChange, lease_changes};
 use crate::{
+    capacity::draft::Draft,
     cycle::{Cycle, Placed, Verdict},
     grant::Placement,
     passes::backfill,
+    plan::plan,
     reason::name,
 };
+
+/// How many recalls for earlier jobs a dry run follows.
+const RECALLS: usize = 8;
 
 /// What would happen if the job were submitted now.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,6 +39,10 @@ pub struct DryRun {
     pub reason: Wait,
     /// The tightest domain that holds all places, `block b1-leaf`; empty when it would wait.
     pub span: String,
+    /// The spot leases that it would reclaim.
+    pub leases: Vec<LeaseChange>,
+    /// When it would be preempted because a future lease takes its nodes, unix time.
+    pub preempted_ms: Option<u64>,
 }
 
 impl DryRun {
@@ -43,6 +56,8 @@ impl DryRun {
             start_in_ms: None,
             reason,
             span: String::new(),
+            leases: Vec::new(),
+            preempted_ms: None,
         }
     }
 }
@@ -56,6 +71,66 @@ pub fn dry_run(view: &Cluster, spec: &JobSpec) -> DryRun {
             &JobSpec { queue: "default".into(), ..spec.clone() },
         );
     }
+    let mut found = without_leases(view, spec);
+    if !found.fits_now
+        && let Some(recalling) = recalling(view, spec)
+    {
+        found = recalling;
+    }
+    let taken_ms = found.places.iter().filter_map(|place| view.sold_from_ms(place.node)).min();
+    let end_ms =
+        End::of_new(spec, view.now_ms() + found.start_in_ms.unwrap_or(0)).unwrap_or(u64::MAX);
+    let leave_ms = view.leaves_for_lease_ms(spec).saturating_sub(view.now_ms());
+    let is_in_the_way = |at_ms: &u64| (view.now_ms() + 1..end_ms).contains(at_ms);
+    found.preempted_ms = taken_ms.filter(is_in_the_way).map(|at_ms| at_ms.saturating_sub(leave_ms));
+    found
+}
+
+/// The outcome if the job would reclaim leased nodes. The job is submitted to a copy of the state, which is then planned.
+fn recalling(view: &Cluster, spec: &JobSpec) -> Option<DryRun> {
+    if view.spot_leases().next().is_none() && view.moving_nodes().next().is_none() {
+        return None;
+    }
+    let apply = |cluster: &mut Cluster, command| {
+        let principal =
+            Principal { standing: Standing::RunsIt, user: spec.user.clone(), .."dry-run".into() };
+        let entry = Entry { at_ms: view.now_ms(), principal, request: None, command };
+        cluster.apply(cluster.applied() + 1, &entry).answer?.ok()
+    };
+    let (mut copy, spec) =
+        (view.clone(), JobSpec { run: Box::default(), control: Box::default(), ..spec.clone() });
+    let Reply::Job(id) = apply(&mut copy, Command::SubmitJob(spec))? else { return None };
+    // A plan has one recall at most, and earlier jobs get theirs first.
+    for _ in 0..RECALLS {
+        let (before, plan) = (copy.clone(), plan(&copy));
+        let [Decision::Recall { job, .. }] = plan.decisions[..] else { return None };
+        apply(&mut copy, Command::CommitPlan(plan))?;
+        if job == id {
+            let hold = copy.jobs().get(id)?.hold.as_ref()?;
+            let within_ms = hold.deadline_ms - hold.since_ms;
+            let runs = |id: &AllocationId| {
+                view.allocations().get(*id).is_some_and(|one| one.stop.is_none())
+            };
+            let span = Draft::new(view)
+                .span(hold.places.iter().filter_map(|place| view.pos_of(place.node)));
+            return Some(DryRun {
+                fits_by_eviction: true,
+                places: hold.places.clone(),
+                victims: hold.victims.iter().copied().filter(runs).collect(),
+                start_in_ms: Some(within_ms),
+                span: span.map_or_else(String::new, |domain| name(view.index(), domain)),
+                leases: lease_changes(&before, &copy),
+                ..DryRun::waiting(Wait {
+                    why: Why::LeasesReturn { within_ms },
+                    start: Start::Unknown,
+                })
+            });
+        }
+    }
+    None
+}
+
+fn without_leases(view: &Cluster, spec: &JobSpec) -> DryRun {
     let mut cycle = Cycle::new(view, None);
     let rest = cycle.ledger.remaining.of(JobId::default(), spec);
     let verdict = cycle.consider_new(spec, &|remaining, job| {

@@ -1,10 +1,9 @@
 //! Inventory: which GPUs can be sold now, for how long, and in which shapes. These are the GPUs that no gang has or gets, that are not
 //! reserved, that no gang waits for, and that gangs will not need if they want as much as they used to.
 
-use rowen_state::{Cluster, GpuMask, HOUR_MS, Node, Reservation};
+use rowen_state::{Cluster, Forecast, GpuMask, HOUR_MS, Node, Reservation};
 use rowen_topology::{Level, ModelId, NodePos};
 
-use super::forecast::Forecast;
 use crate::{
     capacity::{domains::domains, draft::Draft, overlay::Overlay},
     cycle::Cycle,

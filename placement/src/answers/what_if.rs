@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 
 use rowen_state::{
     AllocationId, Cluster, Command, Decision, Entry, Filler, FillerId, Job, JobId, JobState, Owner,
-    Plan, Reader, Refusal, Reply, TaskPhase, TaskReport, Told, Words,
+    Plan, Reader, Refusal, Reply, Step, TaskPhase, TaskReport, Told, Trade, Words,
 };
 
+use super::leases::{LeaseChange, lease_changes};
 use crate::{capacity::draft::Draft, plan::plan, reason::name as name_of};
 
 /// Cycles of planning and ending that are looked at.
@@ -20,6 +21,8 @@ pub struct WhatIf {
     pub jobs: Vec<JobChange>,
     /// Fillers likewise.
     pub fillers: Vec<FillerChange>,
+    /// The leases that lose GPUs.
+    pub leases: Vec<LeaseChange>,
     /// GPUs that nobody has: before, and in the end.
     pub idle_gpus: [u32; 2],
     /// There was more to decide than was looked at.
@@ -96,6 +99,7 @@ pub fn what_if(view: &Cluster, changes: Vec<Command>) -> Result<WhatIf, Refusal>
     Ok(WhatIf {
         jobs: world.job_changes(view),
         fillers: filler_changes(view, after),
+        leases: lease_changes(view, after),
         idle_gpus: [view, after].map(idle_gpus),
         open,
     })
@@ -138,11 +142,46 @@ impl World {
                 self.apply(Command::CommitPlan(Plan { based_on, decisions }))?;
             }
             let ended = self.end_what_stops()?;
-            if !moves && !ended {
+            if !moves && !ended && !self.return_leased_nodes()? {
                 return Ok(true);
             }
         }
         Ok(false)
+    }
+
+    /// Takes the next step on the way back of the leased nodes that jobs hold, as late as its time limit allows. Returns
+    /// whether there was a step.
+    fn return_leased_nodes(&mut self) -> Result<bool, Refusal> {
+        let cluster = &self.cluster;
+        let held = cluster
+            .jobs()
+            .values()
+            .filter(|job| !job.spec.is_leased())
+            .filter_map(|job| job.hold.as_ref());
+        let nodes =
+            held.flat_map(|hold| &hold.places).filter_map(|place| cluster.nodes().get(place.node));
+        let steps = nodes.filter_map(|node| {
+            let (tenure, lease) = node.sold.as_deref().zip(cluster.lease_on(node))?;
+            let at_ms = if tenure.returns() {
+                tenure.left_ms + lease.hand_back_ms - 1
+            } else {
+                lease.end_ms()
+            };
+            Some((at_ms, lease.id, node.id))
+        });
+        let mut steps: Vec<_> = steps.collect();
+        steps.sort_unstable();
+        let Some(&(at_ms, lease, _)) = steps.first() else { return Ok(false) };
+        let done =
+            steps.iter().filter(|step| (step.0, step.1) == (at_ms, lease)).map(|step| step.2);
+        let has_left = cluster.leases().get(lease).is_some_and(|lease| !lease.phase.serves());
+        let handed =
+            Trade::Handed { lease, step: Step::HandBack, done: done.collect(), error: None };
+        self.apply_at(at_ms, Command::Tick)?;
+        if has_left {
+            self.apply(Command::Trade(Box::new(handed)))?;
+        }
+        Ok(true)
     }
 
     /// Every task that has its notice ends, when the last of them must have. Whether any did.

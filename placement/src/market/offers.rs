@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_state::{Cluster, GuaranteedShape, LeaseKind, Tariff, Windows, Wish};
-use rowen_topology::{Level, NodePos};
+use rowen_topology::{Level, NodePos, NodeRecord};
 
 use super::{
     quote::{MINUTE_MS, handed_over_ms, soonest_ms},
@@ -21,7 +21,7 @@ const MOST: usize = 1_000;
 
 /// Nodes that are for sale in a window, whole or in any part.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Offered {
+pub struct Offered<'a> {
     /// The GPU model.
     pub model: String,
     /// The kind of lease. The same nodes may be offered as several kinds.
@@ -32,6 +32,8 @@ pub struct Offered {
     pub shape: GuaranteedShape,
     /// Their GPUs.
     pub gpus: u32,
+    /// The hardware of each node.
+    pub node: NodeType<'a>,
     /// The earliest start of a lease.
     pub start_ms: u64,
     /// The latest end. Notice and hand-back are then over before the nodes are needed. `None`: nothing needs them yet.
@@ -40,8 +42,42 @@ pub struct Offered {
     pub price_micros: (u64, u64),
 }
 
+/// The hardware and the site of a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct NodeType<'a> {
+    /// Its GPUs.
+    pub gpus: u16,
+    /// The memory of each GPU.
+    pub gpu_memory_mib: u64,
+    /// Its hardware threads.
+    pub cpus: u32,
+    /// Its main memory.
+    pub memory_mib: u64,
+    /// Its links to leaf switches.
+    pub links: u32,
+    /// The model of its network adapters. Empty if unknown.
+    pub nic_model: &'a str,
+    /// Its site.
+    pub site: &'a str,
+}
+
+impl NodeType<'_> {
+    /// The type of a node in the fabric.
+    pub fn of(node: &NodeRecord) -> NodeType<'_> {
+        NodeType {
+            gpus: node.gpu_count,
+            gpu_memory_mib: node.gpu_memory_mib,
+            cpus: node.cpus,
+            memory_mib: node.memory_mib,
+            links: node.leafs.len() as u32,
+            nic_model: &node.nic_model,
+            site: &node.site,
+        }
+    }
+}
+
 /// All offers, the earliest first, and the GPUs of each model that a lease could take now.
-pub fn offers(view: &Cluster) -> (Vec<Offered>, BTreeMap<String, u64>) {
+pub fn offers(view: &Cluster) -> (Vec<Offered<'_>>, BTreeMap<String, u64>) {
     let (stock, rules) = (Stock::new(view), &view.market().rules);
     let prices = view.market().prices_at(view.now_ms());
     let sold: BTreeSet<_> =
@@ -52,18 +88,26 @@ pub fn offers(view: &Cluster) -> (Vec<Offered>, BTreeMap<String, u64>) {
         Some((terms, (day().min()?, day().max()?)))
     };
     let sold: Vec<_> = sold.into_iter().filter_map(range).collect();
-    // Spot leases may also take nodes that guarantees and waiting gangs need later. Otherwise all kinds get the same nodes.
-    let differ = view.queue_len() > 0 || !view.queues().is_empty();
-    let (spot, firm): (Vec<Sold<'_>>, Vec<Sold<'_>>) =
-        sold.into_iter().partition(|((_, kind, _), _)| differ && *kind == LeaseKind::Spot);
-    let (mut all, mut now) = offers_of(&stock, LeaseKind::Spot, &spot);
-    let (firm, firm_now) = offers_of(&stock, LeaseKind::OnDemand, &firm);
-    all.extend(firm);
+    // Kinds get the same nodes unless a limit, a guarantee, the forecast or a waiting gang treats them differently.
+    let sales = view.sale_rules();
+    let spot_differs = view.queue_len() > 0 || !view.queues().is_empty() || sales.uses_forecast;
+    let like = |kind| match kind {
+        _ if sales.kind_gpus.iter().any(Option::is_some) => kind,
+        LeaseKind::Spot if spot_differs => kind,
+        _ => LeaseKind::OnDemand,
+    };
+    let (mut all, mut now) = (Vec::new(), BTreeMap::new());
+    for group in LeaseKind::ALL.into_iter().filter(|_| !sales.is_closed) {
+        let sold: Vec<Sold<'_>> =
+            sold.iter().copied().filter(|((_, kind, _), _)| like(*kind) == group).collect();
+        let (offers, gpus_now) = offers_of(&stock, group, &sold);
+        all.extend(offers);
+        for (model, gpus) in gpus_now {
+            now.entry(model).and_modify(|most: &mut u64| *most = gpus.max(*most)).or_insert(gpus);
+        }
+    }
     all.sort_by_key(|offer| offer.start_ms);
     all.truncate(MOST);
-    for (model, gpus) in firm_now {
-        now.entry(model).and_modify(|most| *most = gpus.max(*most)).or_insert(gpus);
-    }
     (all, now)
 }
 
@@ -71,12 +115,12 @@ pub fn offers(view: &Cluster) -> (Vec<Offered>, BTreeMap<String, u64>) {
 type Sold<'a> = ((&'a str, LeaseKind, u64), (u64, u64));
 
 /// The offers for `sold` on the nodes that a lease of the kind `like` may take.
-fn offers_of(
-    stock: &Stock<'_>,
+fn offers_of<'a>(
+    stock: &Stock<'a>,
     like: LeaseKind,
     sold: &[Sold<'_>],
-) -> (Vec<Offered>, BTreeMap<String, u64>) {
-    let (view, index, rules) = (stock.view, stock.view.index(), &stock.view.market().rules);
+) -> (Vec<Offered<'a>>, BTreeMap<String, u64>) {
+    let (view, index) = (stock.view, stock.view.index());
     let (now_ms, reserved_ms) = (handed_over_ms(view), soonest_ms(view));
     let is_sold = |pos: &NodePos| {
         sold.iter().any(|((model, ..), _)| *model == index.model_name(index.model(*pos)))
@@ -87,7 +131,7 @@ fn offers_of(
         .filter_map(|pos| Some((gap(stock, pos, like, now_ms)?, pos)));
     let mut gaps: Vec<_> = gaps.collect();
     gaps.sort_unstable_by_key(|((start_ms, end_ms), pos)| (*start_ms, NEVER - end_ms, *pos));
-    let mut left = rules.max_gpus.map_or(u64::MAX, |most| most.saturating_sub(view.sold_gpus()));
+    let mut left = view.gpus_under_limits(like);
     let (mut blocks, mut now) = (BTreeMap::new(), BTreeMap::new());
     let (mut unguaranteed, mut offered) = (BTreeMap::new(), BTreeMap::new());
     for (window, pos) in gaps {
@@ -97,40 +141,46 @@ fn offers_of(
             let span = Windows::once(window.0, window.1.min(NEVER / 2) - window.0);
             let room = *unguaranteed
                 .entry((window, model))
-                .or_insert_with(|| view.unguaranteed_gpus(model, &span));
+                .or_insert_with(|| view.firm_room_gpus(model, &span));
             let offered = offered.entry(model).or_insert(0);
-            if room.is_some_and(|room| room < *offered + u64::from(gpus)) {
+            if room < *offered + u64::from(gpus) {
                 continue;
             }
             *offered += u64::from(gpus);
         }
         left = rest;
-        *blocks.entry((window, model, gpus, index.domain_of(pos, Level::Block))).or_insert(0u32) +=
+        let node = NodeType::of(&view.fabric().nodes[index.node_record(pos)]);
+        *blocks.entry((window, model, node, index.domain_of(pos, Level::Block))).or_insert(0u32) +=
             1;
         *now.entry(model.to_owned()).or_default() +=
             if window.0 == now_ms { u64::from(gpus) } else { 0 };
     }
     let mut shapes = BTreeMap::new();
-    for ((window, model, gpus, _), nodes) in blocks {
-        *shapes.entry((window, model, gpus, nodes)).or_insert(0) += 1;
+    for ((window, model, node, _), nodes) in blocks {
+        *shapes.entry((window, model, node, nodes)).or_insert(0) += 1;
     }
-    let all = shapes.into_iter().flat_map(|(((start_ms, end_ms), model, gpus, nodes), count)| {
+    let all = shapes.into_iter().flat_map(|(((start_ms, end_ms), model, node, nodes), count)| {
         sold.iter().filter(move |((own, ..), _)| *own == model).filter_map(
             move |&((_, kind, notice_ms), price_micros)| {
                 let start_ms = match kind {
                     LeaseKind::Reserved => start_ms.max(reserved_ms),
                     _ => Some(start_ms).filter(|start_ms| *start_ms == now_ms)?,
                 };
-                (start_ms + notice_ms < end_ms).then(|| Offered {
-                    model: model.to_owned(),
-                    kind,
-                    notice_ms,
-                    shape: GuaranteedShape { count, level: Level::Block, nodes: Some(nodes) },
-                    gpus: count * nodes * u32::from(gpus),
-                    start_ms,
-                    end_ms: (end_ms != NEVER).then_some(end_ms),
-                    price_micros,
-                })
+                let shortest =
+                    Windows::once(start_ms, view.sale_rules().min_term_ms.max(notice_ms + 1));
+                (shortest.end_ms() <= end_ms && view.check_term(kind, &shortest).is_ok()).then(
+                    || Offered {
+                        model: model.to_owned(),
+                        kind,
+                        notice_ms,
+                        shape: GuaranteedShape { count, level: Level::Block, nodes: Some(nodes) },
+                        gpus: count * nodes * u32::from(node.gpus),
+                        node,
+                        start_ms,
+                        end_ms: (end_ms != NEVER).then_some(end_ms),
+                        price_micros,
+                    },
+                )
             },
         )
     });

@@ -6,9 +6,8 @@ use rowen_state::{
     Cluster, GuaranteedShape, HOUR_MS, Labels, LeaseKind, NoSale, NodeId, Order, Price, QUOTE_MS,
     Windows, Wish,
 };
-use rowen_topology::Level;
 
-use super::stock::Stock;
+use super::stock::{Stock, single_nodes};
 
 pub(super) const MINUTE_MS: u64 = 60_000;
 /// The most starts that are tried for one inquiry.
@@ -32,6 +31,8 @@ pub enum Begin {
 pub struct Inquiry {
     /// The nodes.
     pub shape: GuaranteedShape,
+    /// Asks for enough whole nodes to have this many GPUs, instead of for `shape`.
+    pub gpus: Option<u32>,
     /// The GPU model. `None`: the cheapest that has room.
     pub model: Option<String>,
     /// The kind of lease.
@@ -126,11 +127,7 @@ pub fn quote(view: &Cluster, inquiry: &Inquiry) -> Quoted {
         desk.cheapest(inquiry.shape, &reserved, &later, below).map(|one| (Differs::Later, one)),
     );
     if let (Err(NoSale::Taken), Some(nodes)) = (&quote, inquiry.shape.nodes) {
-        let anywhere = GuaranteedShape {
-            count: inquiry.shape.count.saturating_mul(nodes),
-            level: Level::Node,
-            nodes: None,
-        };
+        let anywhere = single_nodes(inquiry.shape.count.saturating_mul(nodes));
         others.extend(
             desk.cheapest(anywhere, &asked, &starts, below).map(|one| (Differs::Shape, one)),
         );
@@ -267,22 +264,28 @@ impl Desk<'_> {
             return Err(NoSale::TooSoon { least_s: (self.soonest_ms - now_ms).div_ceil(1_000) });
         }
         let windows = Windows { first_ms, ..self.inquiry.windows };
+        view.check_term(kind, &windows)?;
         let span = windows.padded(
             if is_reserved { rules.hand_over_ms } else { first_ms - now_ms },
             rules.hand_back_ms,
         );
         let wish = Wish { span, take_ms: span.first_ms, is_punctual: is_reserved };
         let id = view.index().model_id(model).ok_or(NoSale::Taken)?;
-        let nodes = self.stock.pick(shape, (id, kind), &wish).ok_or(NoSale::Taken)?;
+        let nodes = match self.inquiry.gpus {
+            Some(gpus) => self.stock.pick_gpus(gpus, (id, kind), &wish),
+            None => self.stock.pick(shape, (id, kind), &wish),
+        };
+        let nodes = nodes.ok_or(NoSale::Taken)?;
+        let shape = self.inquiry.gpus.map_or(shape, |_| single_nodes(nodes.len() as u32));
         let gpus = nodes
             .iter()
             .filter_map(|node| view.nodes().get(*node))
             .map(|node| node.gpus.len() as u32)
             .sum();
-        if rules.max_gpus.is_some_and(|most| view.sold_gpus() + u64::from(gpus) > most) {
+        if u64::from(gpus) > view.gpus_under_limits(kind) {
             return Err(NoSale::SoldOut);
         }
-        view.check_guarantees((model, kind), gpus, &span)?;
+        view.check_room((model, kind), gpus, &span)?;
         let (_, amount_micros, highest_micros) = view.priced(terms, gpus, windows, now_ms)?;
         let last_ms =
             if is_reserved { wish.take_ms.saturating_sub(view.clear_ms(&nodes)) } else { u64::MAX };
@@ -298,6 +301,7 @@ impl Desk<'_> {
             replaces: true,
             labels: Labels::default(),
             keys: Vec::new(),
+            shrinks: false.into(),
         };
         Ok(Quote {
             order,

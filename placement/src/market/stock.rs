@@ -1,6 +1,6 @@
 //! Finds nodes for a lease. Dense rows rule out most nodes, and the state's own check judges the few that are taken.
 
-use std::cell::OnceCell;
+use std::{cell::OnceCell, collections::BTreeSet};
 
 use rowen_state::{Cluster, GuaranteedShape, LeaseKind, NodeId, Promise, Wish};
 use rowen_topology::{Level, ModelId, NodePos};
@@ -37,6 +37,11 @@ impl Row<'_> {
 /// lease when it can start, so only a node that it gets now is not for sale as spot.
 fn needed_ms(run_ms: u64, kind: LeaseKind) -> u64 {
     if kind == LeaseKind::Spot && run_ms > 0 { NEVER } else { run_ms }
+}
+
+/// The shape of `count` nodes anywhere in the cluster.
+pub(super) fn single_nodes(count: u32) -> GuaranteedShape {
+    GuaranteedShape { count, level: Level::Node, nodes: None }
 }
 
 impl<'a> Stock<'a> {
@@ -102,6 +107,30 @@ impl<'a> Stock<'a> {
         let promised = self.rows().iter().flat_map(|row| row.promises);
         let gangs = self.rows().iter().filter_map(|row| row.clear_ms);
         promised.map(|promise| promise.span.end_ms()).chain(gangs)
+    }
+
+    /// The fewest nodes that have `gpus` together. Nodes of one model can have different numbers of GPUs.
+    pub(super) fn pick_gpus(
+        &self,
+        gpus: u32,
+        terms: (ModelId, LeaseKind),
+        wish: &Wish,
+    ) -> Option<Vec<NodeId>> {
+        let index = self.view.index();
+        let of_model = self.positions().filter(|pos| index.model(*pos) == terms.0);
+        let sizes: BTreeSet<u32> = of_model.map(|pos| index.gpu_count(pos).into()).collect();
+        let size =
+            |id: &NodeId| self.view.nodes().get(*id).map_or(0, |node| node.gpus.len() as u32);
+        sizes.into_iter().rev().filter(|size| *size > 0).find_map(|each| {
+            let mut nodes = self.pick(single_nodes(gpus.div_ceil(each)), terms, wish)?;
+            let sums = nodes.iter().scan(0, |sum, node| {
+                *sum += size(node);
+                Some(*sum)
+            });
+            let count = sums.into_iter().position(|sum| sum >= gpus)? + 1;
+            nodes.truncate(count);
+            Some(nodes)
+        })
     }
 
     /// Nodes for a shape, from the domains that have the fewest to spare. `None`: there are too few.

@@ -25,6 +25,7 @@ pub(crate) fn price(world: &World, kind: LeaseKind, micros: u64) -> Price {
 pub(crate) fn ask(kind: LeaseKind, nodes: u32, minutes: u64) -> Inquiry {
     Inquiry {
         shape: GuaranteedShape { count: nodes, level: Level::Node, nodes: None },
+        gpus: None,
         model: None,
         kind,
         notice_ms: None,

@@ -27,6 +27,7 @@ mod queues;
 mod restores;
 mod retries;
 mod rollouts;
+mod sales;
 mod serving;
 mod shapes;
 mod shifts;

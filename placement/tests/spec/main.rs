@@ -7,6 +7,7 @@
 
 mod model;
 mod rules;
+mod sales;
 mod settings;
 mod workload;
 mod world;
@@ -29,7 +30,9 @@ fn random_workloads_follow_the_rules() {
     let (mut counts, mut violations) =
         (BTreeMap::<&str, u64>::new(), BTreeMap::<&str, Vec<String>>::new());
     for seed in seeds.clone() {
-        let report = World::run(seed);
+        let mut checker = World::run(seed);
+        sales::run(seed, &mut checker);
+        let report = checker.report;
         report
             .counts
             .into_iter()
@@ -48,9 +51,13 @@ fn random_workloads_follow_the_rules() {
     });
     assert!(violations.is_empty(), "\n{}", summary.collect::<Vec<_>>().join("\n\n"));
     if seeds.end - seeds.start >= SAMPLE.end {
-        let flags = QUEUE_FLAGS.iter().map(|(flag, _)| flag);
-        let unused: Vec<_> =
-            rules::ALL.iter().chain(flags).filter(|name| !counts.contains_key(*name)).collect();
+        let flags = QUEUE_FLAGS.iter().map(|(flag, _)| *flag).chain(sales::flags());
+        let unused: Vec<_> = rules::ALL
+            .into_iter()
+            .chain(sales::RULES)
+            .chain(flags)
+            .filter(|name| !counts.contains_key(name))
+            .collect();
         assert!(unused.is_empty(), "never checked, or never decisive: {unused:?}");
     }
 }

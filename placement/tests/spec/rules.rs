@@ -79,7 +79,12 @@ impl Checker {
         *self.report.counts.entry(name).or_default() += 1;
     }
 
-    fn check(&mut self, rule: &'static str, holds: bool, describe: impl FnOnce() -> String) {
+    pub(crate) fn check(
+        &mut self,
+        rule: &'static str,
+        holds: bool,
+        describe: impl FnOnce() -> String,
+    ) {
         self.count(rule);
         if !holds {
             self.report.violations.entry(rule).or_insert_with(describe);

@@ -165,6 +165,19 @@ impl Workload {
         (spec, self.pick(&["operator/ann", "operator/ann", "operator/ann", "operator/bob"]))
     }
 
+    /// A job of whole nodes in the default queue, without a time limit.
+    pub(crate) fn plain_job(&mut self) -> JobSpec {
+        let (resources, queue) = (Resources { gpus: 4, ..Resources::default() }, "default".into());
+        JobSpec {
+            resources,
+            queue,
+            priority: 0,
+            time_limit_ms: None,
+            control: Box::default(),
+            ..self.job().0
+        }
+    }
+
     pub(crate) fn inquiry(&mut self, now_ms: u64) -> Inquiry {
         let kind = self.pick(&LeaseKind::ALL);
         let start_ms = now_ms + self.pick(&[5, 20, 10_000]) * MINUTE_MS;
@@ -174,6 +187,7 @@ impl Workload {
                 level: Level::Node,
                 nodes: None,
             },
+            gpus: None,
             model: None,
             kind,
             notice_ms: None,

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use rowen_placement::{delays_a_run, plan, quote};
 use rowen_state::{
     Allocation, AllocationId, BuyerSpec, Cluster, Command, Decision, Entry, GpuMask, LeaseKind,
-    LeasePhase, MarketRules, NodeReport, Order, Owner, Plan, Price, Refusal, Reply, TaskPhase,
-    TaskReport, Trade,
+    LeasePhase, MarketRules, NodeId, NodeReport, Order, Owner, Plan, Price, Refusal, Reply,
+    TaskPhase, TaskReport, Trade,
 };
 
 use crate::{
     model::Model,
-    rules::{Checker, Report},
+    rules::Checker,
     settings,
     workload::{GRACE_MS, HOURLY_BUYER, MINUTE_MS, Workload},
 };
@@ -33,7 +33,7 @@ pub(crate) struct World {
 }
 
 impl World {
-    pub(crate) fn run(seed: u64) -> Report {
+    pub(crate) fn run(seed: u64) -> Checker {
         let (cluster, workload) = (Cluster::newest(), Workload::new(seed));
         let mut world = World {
             cluster,
@@ -57,7 +57,7 @@ impl World {
             world.agents();
         }
         assert_eq!(world.cluster.verify(), [], "seed {seed}");
-        world.checker.report
+        world.checker
     }
 
     fn try_apply(&mut self, by: &str, command: Command) -> Result<Reply, Refusal> {
@@ -76,18 +76,7 @@ impl World {
     fn set_up(&mut self) {
         self.apply(Command::SetFabric(self.workload.fabric()));
         for node in self.cluster.nodes().iter().map(|(id, _)| id).collect::<Vec<_>>() {
-            self.apply(Command::NodeUp(NodeReport {
-                node,
-                boot_id: "boot".into(),
-                addr: "127.0.0.1".into(),
-                ports: (29_500..29_508).collect(),
-                healthy: GpuMask::first(4),
-                simulated: true,
-                version: "test".into(),
-                folder: None,
-                said_ms: None,
-                tasks: Vec::new(),
-            }));
+            self.apply(node_up(node));
         }
         for spec in self.workload.queues.clone() {
             self.apply(Command::SetQueue(spec));
@@ -141,17 +130,7 @@ impl World {
                 }
                 _ => continue,
             };
-            reports.extend((0..).zip(&one.tasks).map(|(rank, task)| TaskReport {
-                node: task.node,
-                allocation: one.id,
-                rank,
-                epoch: one.epoch,
-                phase,
-                port: 0,
-                message: String::new(),
-                usage: None,
-                instance: None,
-            }));
+            reports.extend(self::reports(&one, phase));
         }
         if !reports.is_empty() {
             self.apply(Command::Report(reports));
@@ -243,4 +222,34 @@ impl World {
         self.checker
             .applied(false, || format!("plans do not converge\n{}", Model::of(&self.cluster)));
     }
+}
+
+pub(crate) fn node_up(node: NodeId) -> Command {
+    Command::NodeUp(NodeReport {
+        node,
+        boot_id: "boot".into(),
+        addr: "127.0.0.1".into(),
+        ports: (29_500..29_508).collect(),
+        healthy: GpuMask::first(4),
+        simulated: true,
+        version: "test".into(),
+        folder: None,
+        said_ms: None,
+        tasks: Vec::new(),
+    })
+}
+
+/// Reports that all tasks of an allocation are in a phase.
+pub(crate) fn reports(one: &Allocation, phase: TaskPhase) -> impl Iterator<Item = TaskReport> {
+    (0..).zip(&one.tasks).map(move |(rank, task)| TaskReport {
+        node: task.node,
+        allocation: one.id,
+        rank,
+        epoch: one.epoch,
+        phase,
+        port: 0,
+        message: String::new(),
+        usage: None,
+        instance: None,
+    })
 }

@@ -6,7 +6,7 @@ use rowen_api::v1::{Desired, DesiredTask, ServerMessage, Text, server_message::K
 use rowen_state::{AllocationId, Cluster, NodeId, TaskPhase, TextId};
 
 use super::Sessions;
-use crate::{config::Config, convert, secrets};
+use crate::{config::Config, convert, secrets, shared_settings};
 
 /// Why a task fails whose agent is too old for it.
 const TOO_OLD: &str = "the agent of this node is older than the control plane, and knows no scripts, containers, \
@@ -21,7 +21,7 @@ impl Sessions {
         node: NodeId,
         mut desired: Desired,
     ) {
-        desired.tasks.iter_mut().for_each(|task| add_secrets(config, view, task));
+        desired.tasks.retain_mut(|task| add_secrets(config, view, task));
         let mut attached = self.attached();
         let Some(session) = attached.nodes.get_mut(&node) else { return };
         if !session.machine.takes_texts {
@@ -48,15 +48,18 @@ impl Sessions {
     }
 }
 
-/// Gives a task that is still to be launched the values of its secrets.
-fn add_secrets(config: &Config, view: &Cluster, task: &mut DesiredTask) {
+/// Gives a task that is still to be launched the values of its secrets. Returns false if the task has to wait for a
+/// leader that has the right key.
+fn add_secrets(config: &Config, view: &Cluster, task: &mut DesiredTask) -> bool {
     let own = view.allocations().get(AllocationId(task.allocation));
     let own = own.filter(|own| own.tasks[task.rank as usize].phase == TaskPhase::Bound);
-    let Some(refs) = own.and_then(|own| convert::secrets_of(view, own)) else { return };
+    let Some(refs) = own.and_then(|own| convert::secrets_of(view, own)) else { return true };
     match secrets::values(config, view, refs) {
         Ok(values) => task.secrets = values,
+        Err(_) if shared_settings::differs(view, "secret_key") => return false,
         Err(why) => fail(task, &why),
     }
+    true
 }
 
 /// Makes a task say in its log why it cannot run, and end as one does that could not be launched.

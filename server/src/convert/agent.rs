@@ -75,7 +75,7 @@ impl<'a> Wishes<'a> {
 fn array_variables(cluster: &Cluster, job: &Job) -> Option<[(String, String); 8]> {
     let task = job.task_of?;
     let head = cluster.jobs().get(task.array)?;
-    let array = &head.array.as_ref()?.spec;
+    let array = head.spec.control.whole_array.as_deref().unwrap_or(&head.array.as_ref()?.spec);
     let variables = [
         ("ROWEN_ARRAY_ID", head.own_id),
         ("ROWEN_ARRAY_INDEX", task.index.into()),
@@ -150,6 +150,7 @@ fn task(cluster: &Cluster, allocation: &Allocation, rank: usize, now_ms: u64) ->
         file: Some(super::filler::file_to_proto(file)),
     };
     v1::DesiredTask {
+        lease_access: None,
         allocation: allocation.id.0,
         rank: rank as u32,
         epoch: Some(epoch_to_proto(allocation.epoch)),
@@ -221,7 +222,7 @@ fn ssh_task(cluster: &Cluster, id: NodeId, now_ms: u64) -> Option<v1::DesiredTas
         epoch: Some(epoch_to_proto(ssh.epoch)),
         owner: Some(v1::Owner {
             kind: v1::OwnerKind::Lease.into(),
-            id: lease.id.0,
+            id: lease.original().0,
             name: String::new(),
             part: ssh.allocation.0,
         }),
@@ -236,6 +237,7 @@ fn ssh_task(cluster: &Cluster, id: NodeId, now_ms: u64) -> Option<v1::DesiredTas
         ..Default::default()
     };
     unix_user::set(cluster, &User::parse(Some(&lease.tenant), &lease.user), &mut task);
+    super::lease_access::add_access(cluster, lease, ssh.port.is_some(), &mut task);
     Some(task)
 }
 

@@ -14,6 +14,7 @@ pub(super) fn control_from_proto(spec: &v1::JobSpec) -> Result<Control, FieldErr
         |signal| Warning { signal: signal_from_proto(signal), before_ms: spec.signal_before_ms };
     Ok(Control {
         array: given(spec.array.as_str()).map(str::parse).transpose()?,
+        whole_array: None.into(),
         after: Vec::new(),
         keep_waiting: spec.keep_waiting,
         begin_ms: given(spec.begin_ms),

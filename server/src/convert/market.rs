@@ -3,11 +3,13 @@
 use rowen_api::v1;
 use rowen_state::{
     Buyer, Cluster, Discount, FieldError, Invoice, InvoiceRow, LEASED_QUEUE, Lease, LeasePhase,
-    MarketRules, Node, Price, Reader, TenureStage, Words,
+    MarketRules, Node, Price, Reader, SaleRules, TenureStage, Words,
 };
 
+use rowen_topology::hostlist;
+
 use super::on_wire;
-use crate::ssh_key;
+use crate::{lease_keys::SshKey, ssh_key};
 
 pub(crate) fn price_from_proto(price: v1::Price) -> Result<Price, FieldError> {
     let hour = |hour: u32| u8::try_from(hour).unwrap_or(u8::MAX);
@@ -24,6 +26,7 @@ pub(crate) fn price_from_proto(price: v1::Price) -> Result<Price, FieldError> {
         micros: price.gpu_hour_micros,
         discounts: price.discounts.iter().map(discount).collect(),
         set_ms: 0.into(),
+        voids_quotes: false.into(),
     })
 }
 
@@ -43,9 +46,20 @@ pub(crate) fn price_to_proto(price: &Price, state: &str) -> v1::Price {
 }
 
 /// The rules with the changes that a request asks for.
-pub(crate) fn changed_rules(old: &MarketRules, request: v1::SetRulesRequest) -> MarketRules {
+pub(crate) fn changed_rules(
+    old: &MarketRules,
+    request: v1::SetRulesRequest,
+) -> Result<MarketRules, FieldError> {
     let new = request.rules.unwrap_or_default();
-    MarketRules {
+    let SaleRules { is_closed, nodes, kind_gpus, .. } = old.sales.0.clone();
+    let sales = match request.recommended {
+        true => SaleRules { is_closed, nodes, kind_gpus, ..SaleRules::recommended() },
+        false => old.sales.0.clone(),
+    };
+    Ok(MarketRules {
+        sales: changed_sales(sales, &new)?.into(),
+        seller_address: new.seller_address.map_or_else(|| old.seller_address.clone(), Into::into),
+        payment_term_ms: new.payment_term_ms.or(*old.payment_term_ms).into(),
         seller: new.seller.unwrap_or_else(|| old.seller.clone()),
         hand_over_ms: new.hand_over_ms.unwrap_or(old.hand_over_ms),
         hand_back_ms: new.hand_back_ms.unwrap_or(old.hand_back_ms),
@@ -55,11 +69,48 @@ pub(crate) fn changed_rules(old: &MarketRules, request: v1::SetRulesRequest) -> 
         max_gpus: new.max_gpus.or(old.max_gpus).filter(|_| !request.no_max_gpus),
         keep_ms: new.keep_ms.unwrap_or(old.keep_ms),
         queue: new.queue.map_or_else(|| old.queue.clone(), super::given),
-    }
+    })
+}
+
+fn changed_sales(old: SaleRules, new: &v1::MarketRules) -> Result<SaleRules, FieldError> {
+    let limit = |new: Option<v1::Limit>, old| new.map_or(old, |limit| limit.value);
+    let invalid = |error: hostlist::HostlistError| {
+        FieldError::new("nodes", error.to_string(), "write a list like n[1-8]")
+    };
+    let nodes = match new.nodes.as_deref() {
+        None => old.nodes,
+        Some("") => None,
+        Some(list) => Some(hostlist::expand(list).map_err(invalid)?.into_iter().collect()),
+    };
+    let kind_gpus = [new.max_spot_gpus, new.max_on_demand_gpus, new.max_reserved_gpus];
+    Ok(SaleRules {
+        is_closed: new.closed.unwrap_or(old.is_closed),
+        min_term_ms: new.min_term_ms.unwrap_or(old.min_term_ms),
+        max_term_ms: limit(new.max_term_ms, old.max_term_ms),
+        max_start_ms: limit(new.max_start_ms, old.max_start_ms),
+        nodes,
+        kind_gpus: std::array::from_fn(|kind| limit(kind_gpus[kind], old.kind_gpus[kind])),
+        approval_micros: limit(new.approval_above_micros, old.approval_micros),
+        uses_forecast: new.uses_forecast.unwrap_or(old.uses_forecast),
+    })
 }
 
 pub(crate) fn rules_to_proto(rules: &MarketRules) -> v1::MarketRules {
+    let (sales, limit) = (&rules.sales, |value| Some(v1::Limit { value }));
+    let [max_spot_gpus, max_on_demand_gpus, max_reserved_gpus] = sales.kind_gpus.map(limit);
     v1::MarketRules {
+        closed: Some(sales.is_closed),
+        min_term_ms: Some(sales.min_term_ms),
+        max_term_ms: limit(sales.max_term_ms),
+        max_start_ms: limit(sales.max_start_ms),
+        nodes: sales.nodes.as_ref().map(|names| hostlist::compress(&Vec::from_iter(names.clone()))),
+        max_spot_gpus,
+        max_on_demand_gpus,
+        max_reserved_gpus,
+        approval_above_micros: limit(sales.approval_micros),
+        uses_forecast: Some(sales.uses_forecast),
+        seller_address: Some(rules.seller_address.0.clone()),
+        payment_term_ms: Some(rules.due_after_ms()),
         seller: Some(rules.seller.clone()),
         hand_over_ms: Some(rules.hand_over_ms),
         hand_back_ms: Some(rules.hand_back_ms),
@@ -83,6 +134,8 @@ pub(crate) fn buyer_to_proto(buyer: &Buyer) -> v1::Buyer {
         kinds: buyer.spec.kinds.iter().map(|kind| kind.as_str().to_owned()).collect(),
         owed_micros: money(buyer.owes_micros()),
         billed_micros: money(buyer.ledger.micros()),
+        approved_micros: *buyer.approved_micros,
+        address: buyer.address.0.clone(),
     }
 }
 
@@ -116,12 +169,25 @@ pub(crate) fn lease_to_proto(lease: &Lease, shares_network: bool) -> v1::Lease {
         queue: LEASED_QUEUE.into(),
         shares_network,
         nodes: Vec::new(),
+        ssh_host_key: String::new(),
+        ssh_host_key_fingerprint: String::new(),
+        shrinks: *lease.shrinks,
+        part_of: lease.part_of.map_or(0, |id| id.0),
         ssh_key_fingerprints: lease
             .keys
             .iter()
             .filter_map(|key| ssh_key::fingerprint(key).ok())
             .collect(),
     }
+}
+
+/// The public host key of a lease's SSH servers, and its fingerprint. Both are empty if Rowen does not choose the key.
+pub(crate) fn host_key(view: &Cluster, lease: &Lease) -> (String, String) {
+    let is_served = !lease.keys.is_empty() && !lease.removes_agent;
+    let key =
+        SshKey::host(view, lease).filter(|_| is_served).map(|key| key.public()).unwrap_or_default();
+    let fingerprint = ssh_key::fingerprint(&key).unwrap_or_default();
+    (key, fingerprint)
 }
 
 /// The nodes of a lease, and those that it has had and that are not back yet.
@@ -192,6 +258,22 @@ pub(crate) fn invoice_to_proto(
         to_unix_ms: invoice.to_ms,
         is_final: invoice.is_final,
         total_micros: money(invoice.total_micros()),
+        seller_address: view.market().rules.seller_address.0.clone(),
+        buyer_address: view
+            .buyer_named(tenant)
+            .map(|buyer| buyer.address.0.clone())
+            .unwrap_or_default(),
+        due_unix_ms: invoice.to_ms.saturating_add(view.market().rules.due_after_ms()),
+        balance_micros: money(invoice.balance_micros),
+        payments: invoice
+            .payments
+            .into_iter()
+            .map(|one| v1::Payment {
+                unix_ms: one.at_ms,
+                amount_micros: one.micros,
+                reason: one.reason,
+            })
+            .collect(),
         rows: invoice.rows.into_iter().map(row).collect(),
     }
 }

@@ -1,7 +1,7 @@
 //! Converts the answers of the planner.
 
 use rowen_api::v1;
-use rowen_placement::{Becomes, DryRun, Explanation, WhatIf};
+use rowen_placement::{Becomes, DryRun, Explanation, LeaseChange, LeaseLoss, WhatIf};
 use rowen_state::{Asks, Cluster, Constraint, Job, JobSpec, Start, Words};
 
 use super::{job_state_to_proto, node_name, on_wire, ordinals, owner_to_proto, reason_to_proto};
@@ -50,6 +50,8 @@ pub(crate) fn dry_run_to_proto(
             Start::By(start) => Some(start.by_ms),
             Start::Unknown | Start::Kept => None,
         },
+        leases: planned.leases.iter().map(lease_change).collect(),
+        preempted_unix_ms: planned.preempted_ms,
         spare_nodes: planned.spares.into_iter().map(node_name).collect(),
     }
 }
@@ -139,7 +141,17 @@ pub(crate) fn what_if_to_proto(
         idle_after_gpus,
         index: view.applied(),
         open: found.open,
+        leases: found.leases.iter().map(lease_change).collect(),
     }
+}
+
+fn lease_change(change: &LeaseChange) -> v1::LeaseChange {
+    let becomes = match change.loss {
+        LeaseLoss::Ends => "ends",
+        LeaseLoss::Shrinks => "shrinks",
+        LeaseLoss::Degrades => "degrades",
+    };
+    v1::LeaseChange { lease: change.id.0, becomes: becomes.into(), lost_gpus: change.gpus }
 }
 
 fn word(becomes: Becomes) -> &'static str {

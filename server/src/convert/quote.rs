@@ -1,22 +1,35 @@
 //! Converts inquiries, quotes and offers.
 //!
-//! The cluster keeps no quotes. The text that buys one has all of it, and the state checks every part again.
+//! The cluster keeps no quotes. The signed text that buys one has all of it, and the state checks every part again.
+
+use std::collections::BTreeSet;
 
 use rowen_api::v1;
-use rowen_placement::{Begin, Differs, Inquiry, Offered, Quote};
-use rowen_state::{Cluster, FieldError, Labels, LeaseKind, NodeId, Order, Windows};
+use rowen_placement::{Begin, Differs, Inquiry, NodeType, Offered, Quote};
+use rowen_state::{
+    Cluster, FieldError, GuaranteedShape, Labels, LeaseKind, NodeId, Order, Windows,
+};
+use rowen_topology::Level;
 
 use super::{
     given, node_name, on_wire,
     queue::{shape_from_proto, shape_to_proto},
 };
+use crate::lease_keys;
 
 /// The most nodes that the text of a quote may name.
 const MAX_NODES: usize = 65_536;
 
 pub(crate) fn inquiry_from_proto(asked: v1::GetQuoteRequest) -> Result<Inquiry, FieldError> {
     let shape = asked.shape.as_ref().map(|shape| shape_from_proto("shape", shape)).transpose()?;
-    let shape = shape.filter(|shape| shape.count > 0);
+    let gpus = given(asked.gpus);
+    let shape = match (shape, gpus) {
+        (Some(_), Some(_)) => {
+            return Err(FieldError::new("gpus", "conflicts with a shape", "give one of them"));
+        }
+        (None, Some(_)) => Some(GuaranteedShape { count: 1, level: Level::Node, nodes: None }),
+        (shape, None) => shape.filter(|shape| shape.count > 0),
+    };
     let shape = shape.ok_or_else(|| {
         FieldError::new("shape", "has no nodes", "ask for one like 4xnode or 2xblock:32")
     })?;
@@ -48,6 +61,7 @@ pub(crate) fn inquiry_from_proto(asked: v1::GetQuoteRequest) -> Result<Inquiry, 
     let (model, notice_ms) = (given(asked.gpu_model), given(asked.notice_ms));
     Ok(Inquiry {
         shape,
+        gpus,
         model,
         kind,
         notice_ms,
@@ -59,8 +73,16 @@ pub(crate) fn inquiry_from_proto(asked: v1::GetQuoteRequest) -> Result<Inquiry, 
 
 pub(crate) fn quote_to_proto(view: &Cluster, differs: Option<Differs>, quote: Quote) -> v1::Quote {
     let Quote { order, shape, model, gpus, highest_micros, holds_until_ms } = quote;
+    let record =
+        |id: &NodeId| Some(&view.fabric().nodes[view.index().node_record(view.pos_of(*id)?)]);
+    let types: BTreeSet<NodeType<'_>> =
+        order.nodes.iter().filter_map(record).map(NodeType::of).collect();
     v1::Quote {
-        body: Some(v1::BuyLeaseRequest { quote: text_of(&order), ..Default::default() }),
+        node_types: types.into_iter().map(node_type_to_proto).collect(),
+        body: Some(v1::BuyLeaseRequest {
+            quote: lease_keys::sign_quote(view, &text_of(&order)),
+            ..Default::default()
+        }),
         kind: order.kind.as_str().into(),
         gpu_model: model,
         shape: Some(shape_to_proto(&shape)),
@@ -82,6 +104,18 @@ pub(crate) fn quote_to_proto(view: &Cluster, differs: Option<Differs>, quote: Qu
             Some(Differs::Terms) => "terms",
         }
         .into(),
+    }
+}
+
+fn node_type_to_proto(node: NodeType<'_>) -> v1::NodeType {
+    v1::NodeType {
+        gpus: node.gpus.into(),
+        gpu_memory_mib: node.gpu_memory_mib,
+        cpus: node.cpus,
+        memory_mib: node.memory_mib,
+        network_links: node.links,
+        nic_model: node.nic_model.into(),
+        site: node.site.into(),
     }
 }
 
@@ -111,11 +145,12 @@ fn text_of(order: &Order) -> String {
 
 /// The order of a purchase for this tenant.
 pub(crate) fn order_from_proto(
+    view: &Cluster,
     tenant: String,
     asked: v1::BuyLeaseRequest,
 ) -> Result<Order, FieldError> {
     let read = || {
-        let mut parts = asked.quote.split('.');
+        let mut parts = lease_keys::verify_quote(view, &asked.quote)?.split('.');
         let (kind, level) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
         let numbers: Vec<u64> = parts
             .by_ref()
@@ -149,10 +184,15 @@ pub(crate) fn order_from_proto(
             replaces,
             labels,
             keys,
+            shrinks: asked.shrink.into(),
         })
     };
     let order = read().ok_or_else(|| {
-        FieldError::new("quote", "is no quote", "copy all of one that `rowen quote` prints")
+        FieldError::new(
+            "quote",
+            "is incomplete, edited or from another cluster",
+            "copy the whole text that `rowen quote` prints",
+        )
     })?;
     order.validate()?;
     order.keys.iter().try_for_each(|key| crate::ssh_key::fingerprint(key).map(drop))?;
@@ -160,7 +200,8 @@ pub(crate) fn order_from_proto(
 }
 
 pub(crate) fn offers_to_proto(view: &Cluster) -> v1::ListOffersResponse {
-    let offer = |one: Offered| v1::LeaseOffer {
+    let offer = |one: Offered<'_>| v1::LeaseOffer {
+        node: Some(node_type_to_proto(one.node)),
         gpu_model: one.model,
         kind: one.kind.as_str().into(),
         notice_ms: one.notice_ms,
@@ -179,12 +220,11 @@ pub(crate) fn offers_to_proto(view: &Cluster) -> v1::ListOffersResponse {
 
 #[cfg(test)]
 mod tests {
-    use rowen_topology::Level;
-
     use super::*;
 
     fn read(quote: &str) -> Result<Order, FieldError> {
         order_from_proto(
+            &Cluster::newest(),
             "acme".into(),
             v1::BuyLeaseRequest { quote: quote.into(), ..Default::default() },
         )
@@ -209,6 +249,7 @@ mod tests {
             replaces: true,
             labels: Labels::default(),
             keys: Vec::new(),
+            shrinks: false.into(),
         };
         let text = text_of(&order);
         assert_eq!(read(&text), Ok(order));

@@ -11,11 +11,11 @@ use tonic::{Request, Response, Status};
 use super::shared::{Answers, answers, in_turn, invalid};
 use crate::{
     backup::{self, BackupError},
-    convert, members,
+    convert, market_warnings, members,
     principal::principal,
     root_buyers,
     server::{Done, Server},
-    timing,
+    shared_settings, timing,
     upkeep::Upkeep,
     versions,
 };
@@ -217,7 +217,13 @@ fn status(server: &Server, view: &Cluster) -> v1::ClusterStatus {
         wal_syncs: metrics.sync_count,
         checkpoint: server.feed.state_hashes.agreed(),
         timing: Some(convert::timing_to_proto(timing::in_force(server, view))),
-        upkeep: [Upkeep::of(server, view).tasks(), root_buyers::warnings(server, view)].concat(),
+        upkeep: [
+            Upkeep::of(server, view).tasks(),
+            root_buyers::warnings(server, view),
+            market_warnings::warnings(view),
+            shared_settings::warnings(view),
+        ]
+        .concat(),
         ..convert::cluster_to_proto(view)
     }
 }

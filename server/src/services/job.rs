@@ -30,6 +30,7 @@ pub(crate) mod ends;
 mod history;
 mod logs;
 mod lookup;
+mod rerun;
 mod tenant;
 
 use choice::Choice;
@@ -198,9 +199,13 @@ impl v1::job_service_server::JobService for JobApi {
         request: Request<v1::RequeueJobRequest>,
     ) -> Result<Response<v1::RequeueJobResponse>, Status> {
         let principal = principal(&request)?;
-        let v1::RequeueJobRequest { request, id } = request.into_inner();
-        let index = self.change(&principal, (request, &id), JobChange::Requeue).await?;
-        Ok(Response::new(v1::RequeueJobResponse { index }))
+        let request = request.into_inner();
+        if let Some(answer) = Box::pin(rerun::if_finished(&self.0, &principal, &request)).await? {
+            return Ok(Response::new(answer));
+        }
+        let index =
+            self.change(&principal, (request.request, &request.id), JobChange::Requeue).await?;
+        Ok(Response::new(v1::RequeueJobResponse { index, new_id: 0 }))
     }
 
     async fn change_job(

@@ -3,19 +3,21 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use jiff::{Timestamp, civil::Date, tz::TimeZone};
-use rowen_api::v1;
+use rowen_api::v1::{self, preview_lease_request::Change};
 use rowen_state::{
-    Absent, Adjustment, Buyer, BuyerSpec, Cluster, Command, FieldError, Lease, LeaseId, LeaseKind,
-    LeasePhase, NoSale, NodeId, Price, Refusal, Reply, Trade, Windows,
+    Absent, Adjustment, Buyer, BuyerSpec, Cluster, Command, Entry, FieldError, Lease, LeaseId,
+    LeaseKind, LeasePhase, NoSale, NodeId, Price, Reader, Refusal, Reply, Trade, Windows, Words,
 };
 use tonic::{Request, Response, Status};
 
 use super::shared::{invalid, planned, sent};
 use crate::{
     convert::{self, given},
+    lease_keys,
     principal::{Principal, principal},
     root_buyers,
-    server::{Done, Server},
+    server::{Done, Server, refusal_status},
+    ssh_key,
 };
 
 /// Billing records in one answer.
@@ -86,6 +88,23 @@ fn buyer<'v>(view: &'v Cluster, tenant: &str) -> Result<&'v Buyer, Status> {
         .ok_or_else(|| Status::not_found(Refusal::from(Absent::Buyer(tenant.into())).to_string()))
 }
 
+/// A lease that the caller may see.
+fn own_lease<'v>(view: &'v Cluster, principal: &Principal, id: u64) -> Result<&'v Lease, Status> {
+    let lease = view
+        .leases()
+        .get(LeaseId(id))
+        .filter(|lease| principal.tenant().is_none_or(|own| own == lease.tenant));
+    lease.ok_or_else(|| Status::not_found(Refusal::from(Absent::Lease(LeaseId(id))).to_string()))
+}
+
+fn extension(request: &v1::ExtendLeaseRequest) -> Trade {
+    Trade::Extend {
+        lease: LeaseId(request.id),
+        more_ms: request.more_ms,
+        max_micros: given(request.max_gpu_hour_micros),
+    }
+}
+
 /// A month as YYYY-MM, and when it begins.
 fn month(view: &Cluster, text: &str) -> Result<(String, u64), Status> {
     let today = || {
@@ -106,6 +125,8 @@ impl v1::market_service_server::MarketService for MarketApi {
     async fn set_price(&self, request: Request<v1::SetPriceRequest>) -> Answer<v1::Traded> {
         let (principal, request) = (principal(&request)?, request.into_inner());
         let price = convert::price_from_proto(sent("price", request.price)?).map_err(invalid)?;
+        let price = Price { voids_quotes: request.void_quotes.into(), ..price };
+        lease_keys::ensure_secret(&self.0).await?;
         self.trade(&principal, request.request, Trade::SetPrice(price)).await
     }
 
@@ -131,7 +152,8 @@ impl v1::market_service_server::MarketService for MarketApi {
     async fn set_rules(&self, request: Request<v1::SetRulesRequest>) -> Answer<v1::Traded> {
         let (principal, mut request) = (principal(&request)?, request.into_inner());
         let id = request.request.take();
-        let rules = convert::changed_rules(&self.0.read().await?.market().rules, request);
+        let rules = convert::changed_rules(&self.0.read().await?.market().rules, request)
+            .map_err(invalid)?;
         self.trade(&principal, id, Trade::SetRules(rules)).await
     }
 
@@ -163,11 +185,18 @@ impl v1::market_service_server::MarketService for MarketApi {
             None => LeaseKind::ALL.to_vec(),
         };
         let spec = BuyerSpec {
-            tenant: request.tenant,
+            tenant: request.tenant.clone(),
             credit_micros: credit_micros.ok_or_else(missing)?,
             kinds,
         };
-        self.trade(&principal, request.request, Trade::SetBuyer(spec)).await
+        let v1::SetBuyerRequest { request, tenant, approved_micros, address, .. } = request;
+        if approved_micros.is_none() && address.is_none() {
+            return self.trade(&principal, request, Trade::SetBuyer(spec)).await;
+        }
+        // The first entry can be repeated safely, but an approval cannot.
+        self.trade(&principal, None, Trade::SetBuyer(spec)).await?;
+        self.trade(&principal, request, Trade::SetAccount { tenant, approved_micros, address })
+            .await
     }
 
     async fn list_buyers(
@@ -212,11 +241,22 @@ impl v1::market_service_server::MarketService for MarketApi {
         let (principal, view) = (principal(&request)?, self.0.read_for(&request).await?);
         let (inquiry, seen) =
             (convert::inquiry_from_proto(request.into_inner()).map_err(invalid)?, view.clone());
+        let model = inquiry.model.clone();
         let quoted =
             planned(&self.0, &principal, move || rowen_placement::quote(&seen, &inquiry)).await?;
         let why_not = match quoted.quote {
             Ok(_) => String::new(),
-            Err(NoSale::Taken) => "no nodes of that shape are free for that time".into(),
+            Err(NoSale::Taken) => {
+                "no nodes of that shape are free for that time; `rowen offers` lists what is".into()
+            }
+            Err(NoSale::NoPrice)
+                if model
+                    .as_ref()
+                    .is_some_and(|name| view.index().model_spelled(name).is_none()) =>
+            {
+                "the cluster has no GPUs of that model; `rowen offers` lists the models for sale"
+                    .into()
+            }
             Err(why) => Refusal::from(why).to_string(),
         };
         let others = quoted
@@ -234,8 +274,8 @@ impl v1::market_service_server::MarketService for MarketApi {
     async fn buy_lease(&self, request: Request<v1::BuyLeaseRequest>) -> Answer<v1::Traded> {
         let (principal, mut request) = (principal(&request)?, request.into_inner());
         let (id, tenant) = (request.request.take(), one_tenant(&principal, &request.tenant)?);
-        let order = convert::order_from_proto(tenant, request).map_err(invalid)?;
-        let view = self.0.view();
+        let view = self.0.read().await?;
+        let order = convert::order_from_proto(&view, tenant, request).map_err(invalid)?;
         let first_ms = order.windows.first_ms.max(view.now_ms() + view.market().rules.hand_over_ms);
         self.spare_runs(
             &principal,
@@ -269,35 +309,83 @@ impl v1::market_service_server::MarketService for MarketApi {
 
     async fn get_lease(&self, request: Request<v1::GetLeaseRequest>) -> Answer<v1::Lease> {
         let (principal, view) = (principal(&request)?, self.0.read_for(&request).await?);
-        let id = LeaseId(request.get_ref().id);
-        let lease = view
-            .leases()
-            .get(id)
-            .filter(|lease| principal.tenant().is_none_or(|own| own == lease.tenant));
-        let lease =
-            lease.ok_or_else(|| Status::not_found(Refusal::from(Absent::Lease(id)).to_string()))?;
+        let lease = own_lease(&view, &principal, request.get_ref().id)?;
         let nodes = convert::leased_nodes(&view, lease);
-        Ok(view
-            .answer(v1::Lease { nodes, ..convert::lease_to_proto(lease, self.shares_network()) }))
+        let (ssh_host_key, ssh_host_key_fingerprint) = convert::host_key(&view, lease);
+        Ok(view.answer(v1::Lease {
+            nodes,
+            ssh_host_key,
+            ssh_host_key_fingerprint,
+            ..convert::lease_to_proto(lease, self.shares_network())
+        }))
     }
 
     async fn extend_lease(&self, request: Request<v1::ExtendLeaseRequest>) -> Answer<v1::Traded> {
         let (principal, request) = (principal(&request)?, request.into_inner());
         let view = self.0.view();
-        let is_own = |lease: &&Lease| principal.tenant().is_none_or(|own| own == lease.tenant);
         let mut warnings = Vec::new();
-        if let Some(lease) = view.leases().get(LeaseId(request.id)).filter(is_own) {
+        if let Ok(lease) = own_lease(&view, &principal, request.id) {
             warnings = root_buyers::check_sale(&self.0, &principal, &lease.nodes).await?;
             let end_ms = lease.windows.end_ms().saturating_add(request.more_ms);
             self.spare_runs(&principal, (lease.kind, lease.nodes.clone()), end_ms).await?;
         }
-        let trade = Trade::Extend {
-            lease: LeaseId(request.id),
-            more_ms: request.more_ms,
-            max_micros: given(request.max_gpu_hour_micros),
-        };
+        let trade = extension(&request);
         let traded = self.trade(&principal, request.request, trade).await?;
         Ok(traded.map(|traded| v1::Traded { warnings, ..traded }))
+    }
+
+    async fn preview_lease(&self, request: Request<v1::PreviewLeaseRequest>) -> Answer<v1::Lease> {
+        let (principal, view) = (principal(&request)?, self.0.read_for(&request).await?);
+        let (trade, extended) = match sent("change", request.into_inner().change)? {
+            Change::Buy(buy) => {
+                let tenant = one_tenant(&principal, &buy.tenant)?;
+                (Trade::Buy(convert::order_from_proto(&view, tenant, buy).map_err(invalid)?), None)
+            }
+            Change::Extend(extend) => (extension(&extend), Some(LeaseId(extend.id))),
+        };
+        let (mut copy, command) = (Cluster::clone(&view), Command::Trade(Box::new(trade)));
+        let entry = Entry {
+            at_ms: view.now_ms(),
+            principal: principal.in_log(&view),
+            request: None,
+            command,
+        };
+        let answer = copy.apply(view.applied() + 1, &entry).answer.expect("apply answers");
+        let reply =
+            answer.map_err(|why| refusal_status(&why, Words::new(&view, Reader::Everything)))?;
+        let id = if let Reply::Lease(id) = reply { Some(id) } else { extended };
+        let lease = own_lease(&copy, &principal, id.map_or(0, |id| id.0))?;
+        let (kind, nodes) = (lease.kind, lease.nodes.clone());
+        self.spare_runs(&principal, (kind, nodes), lease.windows.end_ms()).await?;
+        Ok(view.answer(convert::lease_to_proto(lease, self.shares_network())))
+    }
+
+    async fn change_lease_keys(
+        &self,
+        request: Request<v1::ChangeLeaseKeysRequest>,
+    ) -> Answer<v1::Traded> {
+        let principal = principal(&request)?;
+        let v1::ChangeLeaseKeysRequest { request, id, add, revoke } = request.into_inner();
+        let view = self.0.read().await?;
+        let lease = own_lease(&view, &principal, id)?;
+        add.iter().try_for_each(|key| ssh_key::fingerprint(key).map(drop)).map_err(invalid)?;
+        let mut revoked = Vec::new();
+        for named in revoke {
+            let wanted = ssh_key::fingerprint(&named).unwrap_or(named);
+            let keys = lease
+                .keys
+                .iter()
+                .filter(|key| ssh_key::fingerprint(key).is_ok_and(|own| own == wanted));
+            let keys: Vec<String> = keys.cloned().collect();
+            if keys.is_empty() {
+                return Err(Status::not_found(format!(
+                    "lease {id} has no such key; `rowen lease show {id}` lists its keys"
+                )));
+            }
+            revoked.extend(keys);
+        }
+        self.trade(&principal, request, Trade::ChangeKeys { lease: lease.id, add, revoke: revoked })
+            .await
     }
 
     async fn end_lease(&self, request: Request<v1::EndLeaseRequest>) -> Answer<v1::Traded> {

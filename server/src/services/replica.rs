@@ -6,7 +6,7 @@ use rowen_api::v1;
 use tonic::{Request, Response, Status};
 
 use super::shared::{invalid, sent};
-use crate::{audit_delivery, convert, root_buyers, server::Server, state_hashes};
+use crate::{audit_delivery, convert, root_buyers, server::Server, shared_settings, state_hashes};
 
 pub(crate) struct ReplicaApi(pub(crate) Arc<Server>);
 
@@ -24,6 +24,7 @@ impl v1::replica_service_server::ReplicaService for ReplicaApi {
         Ok(Response::new(v1::Checkpoint {
             members: members.map(|status| status.member.id.0).collect(),
             agent_warnings: root_buyers::warnings(&self.0, &self.0.view()),
+            settings: shared_settings::digests(&self.0.config),
             index,
             state_hash,
             reads_version: self.0.peers.reads_version(),

@@ -184,6 +184,7 @@ impl Cluster {
         self.say(id, Note::Ended(why), outcome);
         let spec = self.jobs.get(id).expect("it was just changed").spec.clone();
         self.count_end(&spec);
+        let inputs = self.take_inputs(id);
         self.forget_texts(id);
         self.set_job_state(id, state);
         let job = self.jobs.get(id).expect("it was just changed").clone();
@@ -198,6 +199,10 @@ impl Cluster {
             outcome.records.push(self.record(key, id));
         }
         outcome.records.push(self.record(Cluster::job_key(id), job));
+        if inputs.is_some() {
+            *self.jobs.get_mut(id).expect("it was just changed").inputs = inputs;
+            self.list_job(id);
+        }
     }
 
     pub(super) fn ends_told(&mut self, number: u64) -> Answer {

@@ -1,9 +1,13 @@
 //! The commands of the market: prices, rules and buyers, and buying, extending and ending leases.
 
+mod accounts;
 mod course;
 mod credit;
+mod outage;
 mod recall;
 mod replace;
+mod restore;
+mod shrink;
 mod ssh;
 mod tenure;
 
@@ -36,6 +40,14 @@ impl Cluster {
             Trade::SetPrice(price) => self.set_price(price)?,
             Trade::SetRules(rules) => {
                 rules.validate()?;
+                // A node that has left the fabric may stay in the list.
+                let is_new = |name: &&String| {
+                    self.sale_rules().nodes.as_ref().is_none_or(|old| !old.contains(*name))
+                };
+                let mut named = rules.sales.nodes.iter().flatten().filter(is_new);
+                if let Some(name) = named.find(|name| self.node_named(name).is_none()) {
+                    return Err(Absent::NodeNamed(clip(name.clone())).into());
+                }
                 if rules.queue != self.market.rules.queue {
                     self.hold_unbilled(|_| true);
                 }
@@ -51,6 +63,20 @@ impl Cluster {
             Trade::End { lease, waive } => self.end_lease(*lease, *waive, by)?,
             Trade::Handed { lease, step, done, error } => {
                 self.handed(*lease, *step, done, error.as_deref(), outcome)
+            }
+            Trade::SetAccount { tenant, approved_micros, address } => {
+                self.set_account(tenant, *approved_micros, address.as_deref())?
+            }
+            Trade::ChangeKeys { lease, add, revoke } => {
+                self.change_keys(*lease, (add, revoke), by, outcome)?
+            }
+            Trade::SetSecret(secret) => {
+                Arc::make_mut(&mut self.market).secret.get_or_insert(*secret);
+                self.derived.market_hash = self.market.hash(self.meta.version);
+            }
+            Trade::EventsDelivered(number) => {
+                *self.meta.events_delivered =
+                    (*number).clamp(*self.meta.events_delivered, self.meta.last_billing)
             }
         }
         Ok(Reply::Done)
@@ -99,6 +125,9 @@ impl Cluster {
                 owed_micros: 0,
                 ledger: Ledger::default(),
                 job_time: Default::default(),
+                approved_micros: Since(0),
+                address: Since::default(),
+                is_low: Since(false),
             },
         );
         self.derived.market.buyers.insert(spec.tenant.clone(), id);
@@ -126,10 +155,13 @@ impl Cluster {
     fn buy(&mut self, order: &Order, by: &Principal) -> Result<LeaseId, Refusal> {
         let lease = self.lease_for(order, by)?;
         let (id, amount_micros) = (lease.id, lease.amount_micros);
+        let buyer = self.buyers.get(lease.buyer).expect("buyers stay");
+        let uses_approval =
+            self.check_approval(buyer, (order.amount_micros, order.amount_micros), by)?;
         self.meta.last_lease = id.0;
         self.leases.insert(id, lease);
         self.list_lease(id);
-        self.commit_to(id, amount_micros);
+        self.commit_to(id, amount_micros, uses_approval);
         Ok(id)
     }
 
@@ -158,6 +190,7 @@ impl Cluster {
         {
             return Err(NoSale::Expired.into());
         }
+        self.check_term(order.kind, &windows)?;
         let span = windows.padded(lead_ms, rules.hand_back_ms);
         if let Some(every_ms) = span.every_ms {
             rules::time("every", every_ms, span.duration_ms, u64::MAX)?;
@@ -172,10 +205,13 @@ impl Cluster {
                 .filter(|node| node.gpu_model == model && self.is_for_sale(node, &wish));
             gpus += node.ok_or(NoSale::Taken)?.gpus.len() as u32;
         }
-        if rules.max_gpus.is_some_and(|most| self.sold_gpus() + u64::from(gpus) > most) {
+        if self.market.is_voided((model, order.kind), order.quoted_ms) {
+            return Err(NoSale::Voided.into());
+        }
+        if u64::from(gpus) > self.gpus_under_limits(order.kind) {
             return Err(NoSale::SoldOut.into());
         }
-        self.check_guarantees((model, order.kind), gpus, &span)?;
+        self.check_room((model, order.kind), gpus, &span)?;
         let what = (model, order.kind, order.notice_ms);
         let (_, amount_micros, _) = self.priced(what, gpus, order.windows, order.quoted_ms)?;
         if amount_micros != order.amount_micros {
@@ -219,20 +255,10 @@ impl Cluster {
             last_failure: String::new(),
             billed_ms: now_ms,
             ledger: Ledger::default(),
+            shrinks: order.shrinks,
+            part_of: Since(None),
+            split_priced_ms: Since(0),
         })
-    }
-
-    /// Checks that a sale of `gpus` during `span` leaves room for the guarantees of all queues.
-    pub fn check_guarantees(
-        &self,
-        (model, kind): (&str, LeaseKind),
-        gpus: u32,
-        span: &Windows,
-    ) -> Result<(), NoSale> {
-        match (kind != LeaseKind::Spot).then(|| self.unguaranteed_gpus(model, span)).flatten() {
-            Some(left_gpus) if left_gpus < gpus.into() => Err(NoSale::Guaranteed { left_gpus }),
-            _ => Ok(()),
-        }
     }
 
     /// The tariffs of GPUs of a model, kind and notice for some windows, by the price book as it was at `at_ms`. Also
@@ -281,7 +307,7 @@ impl Cluster {
     }
 
     /// Counts time that was bought against the buyer's credit, and writes its record.
-    fn commit_to(&mut self, id: LeaseId, amount_micros: u64) {
+    fn commit_to(&mut self, id: LeaseId, amount_micros: u64, uses_approval: bool) {
         let Lease { buyer, kind, model, gpus, labels, .. } =
             self.leases.get(id).expect("the caller looked it up");
         let fact = Fact::Bought {
@@ -291,7 +317,11 @@ impl Cluster {
             amount_micros,
             labels: Box::new(labels.clone()),
         };
-        self.buyers.get_mut(*buyer).expect("buyers stay").owed_micros += i128::from(amount_micros);
+        let buyer = self.buyers.get_mut(*buyer).expect("buyers stay");
+        buyer.owed_micros += i128::from(amount_micros);
+        if uses_approval {
+            *buyer.approved_micros = 0;
+        }
         self.note_lease(id, fact);
     }
 
@@ -320,6 +350,9 @@ impl Cluster {
         rules::range("extensions", lease.tariffs.len() as u64, 0, TARIFFS)?;
         let windows = Windows::once(lease.start_ms, lease.windows.duration_ms + more_ms);
         Order::check_windows(lease.kind, &windows)?;
+        self.sale_rules().check_open()?;
+        self.sale_rules()
+            .check_max_term(windows.end_ms() - lease.start_ms.max(self.meta.now_ms))?;
         let buyer = self.buyers.get(lease.buyer).expect("buyers stay");
         if !buyer.spec.kinds.contains(&lease.kind) {
             return Err(NoSale::Kind(lease.kind).into());
@@ -328,6 +361,7 @@ impl Cluster {
         let is_taken = |node: &crate::NodeId| {
             self.promises_of(*node).iter().any(|other| other.lease != id && other.span.meets(&span))
                 || self.reserved(*node).any(|one| one.spec.windows().meets(&span))
+                || self.nodes.get(*node).is_some_and(|node| !self.sale_rules().sells(node))
         };
         if lease.nodes.iter().any(is_taken) {
             return Err(NoSale::Taken.into());
@@ -335,7 +369,7 @@ impl Cluster {
         let notice_ms = if lease.kind == LeaseKind::Spot { lease.notice_ms } else { 0 };
         let added = Windows::once(lease.end_ms(), more_ms);
         let added_span = Windows::once(lease.span().end_ms(), more_ms);
-        self.check_guarantees((&lease.model, lease.kind), lease.gpus, &added_span)?;
+        self.check_room((&lease.model, lease.kind), lease.gpus, &added_span)?;
         let (tariffs, amount_micros, highest_micros) = self.priced(
             (&lease.model, lease.kind, notice_ms),
             lease.gpus,
@@ -346,6 +380,8 @@ impl Cluster {
             return Err(NoSale::AboveMax.into());
         }
         check_credit(buyer, amount_micros)?;
+        let uses_approval =
+            self.check_approval(buyer, (amount_micros, lease.amount_micros + amount_micros), by)?;
         self.change_lease(id, |this| {
             let lease = this.leases.get_mut(id).expect("looked up above");
             for (from_ms, tariff) in tariffs {
@@ -355,7 +391,7 @@ impl Cluster {
             }
             (lease.windows, lease.amount_micros) = (windows, lease.amount_micros + amount_micros);
         });
-        self.commit_to(id, amount_micros);
+        self.commit_to(id, amount_micros, uses_approval);
         Ok(())
     }
 

@@ -8,6 +8,25 @@ const REPLICAS: usize = 7;
 const ADDR_BYTES: usize = 255;
 
 impl Cluster {
+    pub(super) fn set_replica_settings(
+        &mut self,
+        id: ReplicaId,
+        settings: &std::collections::BTreeMap<String, u64>,
+        outcome: &mut crate::Outcome,
+    ) -> Answer {
+        self.replicas
+            .get_mut(id)
+            .ok_or(crate::Absent::Replica(id))?
+            .settings
+            .0
+            .clone_from(settings);
+        // The leader holds back tasks whose secrets it cannot decrypt while the replicas' keys differ.
+        let tasks = self.allocations.values().flat_map(|allocation| &allocation.tasks);
+        let unlaunched = tasks.filter(|task| task.phase == crate::TaskPhase::Bound);
+        outcome.effects.extend(unlaunched.map(|task| crate::Effect::Push(task.node)));
+        Ok(Reply::Done)
+    }
+
     pub(super) fn admit_replica(&mut self, id: Option<ReplicaId>, addr: &str) -> Answer {
         let port = addr.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
         if addr.len() > ADDR_BYTES || port.is_none_or(|port| port == 0) {
@@ -34,7 +53,10 @@ impl Cluster {
         }
         self.meta.last_replica = id.0;
         let admitted_ms = self.meta.now_ms;
-        self.replicas.insert(id, Replica { id, addr: addr.to_owned(), admitted_ms });
+        self.replicas.insert(
+            id,
+            Replica { id, addr: addr.to_owned(), admitted_ms, settings: Default::default() },
+        );
         Ok(Reply::Replica(id))
     }
 

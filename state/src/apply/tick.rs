@@ -16,6 +16,7 @@ impl Cluster {
     pub(super) fn tick(&mut self, outcome: &mut Outcome) -> Answer {
         let now_ms = self.meta.now_ms;
         self.mend_parts(outcome);
+        self.drop_old_inputs();
         self.reseat();
         self.advance_calendar(outcome);
         self.tick_leases(outcome);

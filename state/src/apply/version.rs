@@ -34,6 +34,11 @@ impl Cluster {
         // entry.
         assert!(to <= READS_VERSION, "this build reads versions up to {READS_VERSION}, not {to}");
         (version + 1..=to).for_each(|next| self.rise(next));
+        if self.is_new() && self.has(Feature::SaleRules) {
+            *std::sync::Arc::make_mut(&mut self.market).rules.sales =
+                crate::SaleRules::recommended();
+            self.derived.market_hash = self.market.hash(to);
+        }
         Ok(Reply::Done)
     }
 

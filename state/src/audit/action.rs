@@ -14,6 +14,10 @@ impl Command {
             Command::SubmitJob(spec) => format!("submit job {}", spec.name),
             Command::CancelJob(id) => format!("cancel job {id}"),
             Command::RequeueJob(id) => format!("requeue job {id}"),
+            Command::RerunJob { job, .. } => format!("run job {job} again"),
+            Command::SetReplicaSettings { id, .. } => {
+                format!("record the settings of replica {id}")
+            }
             Command::DeployFiller(spec) => format!("deploy filler {}", spec.name),
             Command::DrainFiller(id) => format!("drain filler {id}"),
             Command::RemoveFiller(id) => format!("remove filler {id}"),
@@ -101,6 +105,9 @@ fn trade(trade: &Trade) -> String {
             let (model, kind) = (&price.model, price.kind.as_str());
             format!("set the {kind} price of {model} to {} micro-dollars", price.micros)
         }
+        Trade::SetRules(rules) if rules.sales.is_closed => {
+            "set the rules of the market, which is closed".into()
+        }
         Trade::SetRules(_) => "set the rules of the market".into(),
         Trade::SetBuyer(spec) => {
             format!("set buyer {} with {} micro-dollars of credit", spec.tenant, spec.credit_micros)
@@ -113,6 +120,15 @@ fn trade(trade: &Trade) -> String {
         Trade::Extend { lease, more_ms, .. } => format!("extend lease {lease} by {more_ms} ms"),
         Trade::End { lease, waive: false } => format!("end lease {lease}"),
         Trade::End { lease, waive: true } => format!("end lease {lease} and waive the rest"),
+        Trade::SetAccount { tenant, approved_micros: Some(micros), .. } => {
+            format!("approve a purchase of {micros} micro-dollars for {tenant}")
+        }
+        Trade::SetAccount { tenant, .. } => format!("set the address of buyer {tenant}"),
+        Trade::ChangeKeys { lease, add, revoke } => {
+            format!("add {} and revoke {} SSH keys of lease {lease}", add.len(), revoke.len())
+        }
+        Trade::SetSecret(_) => "set the secret of the market".into(),
+        Trade::EventsDelivered(number) => format!("lease events are delivered up to {number}"),
         Trade::Handed { lease, step, .. } => format!("{} of lease {lease}", step_name(*step)),
     }
 }

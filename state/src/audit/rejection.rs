@@ -180,6 +180,16 @@ fn no_sale(why: NoSale) -> (&'static str, Value) {
             ("no_credit", json!({ "left_micros": left_micros, "amount_micros": amount_micros }))
         }
         NoSale::Guaranteed { left_gpus } => ("gpus_guaranteed", json!({ "left_gpus": left_gpus })),
+        NoSale::Forecast { left_gpus } => ("gpus_forecast", json!({ "left_gpus": left_gpus })),
+        NoSale::Closed => ("market_closed", Value::Null),
+        NoSale::TermTooShort { least_ms } => ("term_too_short", json!({ "least_ms": least_ms })),
+        NoSale::TermTooLong { most_ms } => ("term_too_long", json!({ "most_ms": most_ms })),
+        NoSale::StartTooFar { most_ms } => ("start_too_far", json!({ "most_ms": most_ms })),
+        NoSale::NeedsApproval { above_micros, amount_micros } => (
+            "needs_approval",
+            json!({ "above_micros": above_micros, "amount_micros": amount_micros }),
+        ),
+        NoSale::Voided => ("quote_voided", Value::Null),
         NoSale::Expired => ("quote_expired", Value::Null),
         NoSale::Taken => ("nodes_taken", Value::Null),
         NoSale::SoldOut => ("sold_out", Value::Null),

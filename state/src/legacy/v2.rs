@@ -59,7 +59,8 @@ frozen! {
         RemoveToken(String),
         RevokeCertificates { identity: String, until_s: u64 },
         Witness(Vec<Witnessed>),
-    } later { ChangeJob, EndsTold, ChangeFiller, SetSecret, RemoveSecret, Trade, BindUser, ReleaseUser }
+    } later { ChangeJob, EndsTold, ChangeFiller, SetSecret, RemoveSecret, Trade, BindUser, ReleaseUser,
+        SetReplicaSettings, RerunJob }
     struct NodeReport {
         node: NodeId, boot_id: String, addr: String, ports: Vec<u16>, healthy: GpuMask,
         simulated: bool, version: String, folder: String, said_ms: u64, tasks: Vec<TaskReport>,
@@ -106,11 +107,12 @@ frozen! {
         retired_us: [u128; 4], archive_digest: u128, last_job: u64, last_filler: u64,
         last_allocation: u64, last_node: u32, last_replica: u64, timing: Option<InForce>,
         last_queue: u64, last_reservation: u64, unsure_jobs: u64, audit: AuditHead,
-    } later { blames: Vec::new(), ends: None, last_lease: 0, last_billing: 0, launch_failures: Default::default() }
+    } later { blames: Vec::new(), ends: None, last_lease: 0, last_billing: 0, launch_failures: Default::default(),
+        events_delivered: Default::default() }
     struct Timing { node_lease_ms: u64, heartbeat_ms: u64, kill_ms: u64, drift_ppm: u64 }
     struct InForce { timing: Timing, since: u64, earlier: Option<Timing> }
     struct AuditHead { number: u64, hash: [u8; 32] }
-    struct Replica { id: ReplicaId, addr: String, admitted_ms: u64 }
+    struct Replica { id: ReplicaId, addr: String, admitted_ms: u64 } later { settings: Default::default() }
     struct Access { tokens: BTreeMap<[u8; 32], Token>, revoked: BTreeMap<String, u64> }
         later { bindings: Default::default() }
     struct Token { name: String, role: Role, tenant: String, expires_ms: u64 } later { user: None }
@@ -335,7 +337,7 @@ frozen! {
         user: String,
     } later {
         retry: None, array: None, task_of: None, blocked: false, on_hold: None, pool_rules: 0,
-        signals: None, used: now::Usage::default()
+        signals: None, used: now::Usage::default(), inputs: Default::default()
     }
     enum JobState { Queued, Holding, Starting, Running, Stopping, Completed, Failed, Cancelled }
     struct Hold {

@@ -98,6 +98,34 @@ pub enum Fact {
     Correction(i64, String),
     /// The buyer has paid so much.
     Payment(i64, String),
+    /// A job has reclaimed nodes of a spot lease.
+    Reclaim {
+        /// The GPUs that the buyer loses.
+        gpus: u32,
+        /// When the buyer loses them.
+        end_ms: u64,
+        /// If the lease shrinks: the new lease that has these nodes until then.
+        part: Option<LeaseId>,
+    },
+    /// Less than a tenth of the buyer's credit is left.
+    LowCredit {
+        /// The remaining credit.
+        left_micros: u64,
+    },
+}
+
+impl Fact {
+    /// Whether the operator's hook receives it.
+    pub fn is_lease_event(&self) -> bool {
+        matches!(
+            self,
+            Fact::Start
+                | Fact::End
+                | Fact::Breach(_)
+                | Fact::Reclaim { .. }
+                | Fact::LowCredit { .. }
+        )
+    }
 }
 
 /// A billing record. It never changes.
@@ -105,7 +133,7 @@ pub enum Fact {
 pub struct BillingRecord {
     /// Its number among all records, from 1.
     pub number: u64,
-    /// The incarnation of the cluster that wrote it. After a restore from a backup, numbers are given again.
+    /// The incarnation of the cluster that wrote it.
     pub incarnation: u64,
     /// When it happened, unix time.
     pub at_ms: u64,
@@ -136,6 +164,13 @@ impl BillingRecord {
                     "name": labels.name, "tags": labels.tags,
                 });
                 ("bought", data)
+            }
+            Fact::Reclaim { gpus, end_ms, part } => (
+                "reclaim",
+                json!({ "gpus": gpus, "ends": time(*end_ms).to_string(), "part": part.map(|id| id.0) }),
+            ),
+            Fact::LowCredit { left_micros } => {
+                ("low_credit", json!({ "left_micros": left_micros }))
             }
             Fact::Start => ("start", json!({})),
             Fact::End => ("end", json!({})),

@@ -79,6 +79,9 @@ impl Cluster {
 
     /// Checks a job that is submitted, if it is billed by the GPU-hour.
     pub(crate) fn check_hours(&self, spec: &JobSpec) -> Result<(), NoSale> {
+        if self.pays_by_the_hour(spec).is_some() {
+            self.sale_rules().check_open()?;
+        }
         let Some(buyer) = self.pays_by_the_hour(spec) else { return Ok(()) };
         let index = self.index();
         let all = (0..index.model_count()).map(|id| index.model_name(rowen_topology::ModelId(id)));

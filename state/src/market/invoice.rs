@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Billed, BillingRecord, Fact, Labels, LeaseKind, micros, month_end_ms};
+use super::{Billed, BillingRecord, Fact, Labels, LeaseKind, LeasePhase, micros, month_end_ms};
 use crate::{BuyerId, Cluster, LeaseId};
 
 /// What a buyer is billed for a month.
@@ -14,6 +14,21 @@ pub struct Invoice {
     pub is_final: bool,
     /// The rows by lease, and then the corrections.
     pub rows: Vec<InvoiceRow>,
+    /// The payments that were booked in the month.
+    pub payments: Vec<Payment>,
+    /// Everything billed less everything paid, at the end of the month.
+    pub balance_micros: i128,
+}
+
+/// A payment on an invoice.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Payment {
+    /// When it was booked.
+    pub at_ms: u64,
+    /// The amount.
+    pub micros: i64,
+    /// The operator's reference.
+    pub reason: String,
 }
 
 impl Invoice {
@@ -130,6 +145,34 @@ impl Cluster {
         let mut rows: Vec<InvoiceRow> = rows.into_values().chain(corrections).collect();
         rows.iter_mut()
             .for_each(|row| row.records.retain(|number| *number <= self.meta.last_billing));
-        Invoice { to_ms, is_final: self.meta.now_ms >= to_ms, rows }
+        let payments = self.billing(Some(buyer), 0).filter_map(|record| match &record.fact {
+            Fact::Payment(micros, reason) if (from_ms..to_ms).contains(&record.at_ms) => {
+                Some(Payment { at_ms: record.at_ms, micros: *micros, reason: reason.clone() })
+            }
+            _ => None,
+        });
+        let (payments, balance_micros) = (payments.collect(), billed.balance_micros(buyer, to_ms));
+        Invoice { to_ms, is_final: self.meta.now_ms >= to_ms, rows, payments, balance_micros }
+    }
+
+    /// A buyer's balance at a past time. It is computed backward from today's, because old records may have expired.
+    fn balance_micros(&self, buyer: BuyerId, at_ms: u64) -> i128 {
+        let live =
+            self.leases.values().filter(|one| one.buyer == buyer && one.phase != LeasePhase::Over);
+        let unbilled: i128 =
+            live.map(|one| i128::from(one.amount_micros) - one.ledger.micros()).sum();
+        let cost = |gpu_ms: u64, price: u64| micros(u128::from(gpu_ms) * u128::from(price)) as i128;
+        let later = self.billing(Some(buyer), 0).filter(|record| record.counts_ms() >= at_ms);
+        let added = later.map(|record| match record.fact {
+            Fact::Time { billed: Billed::Credit, gpu_ms, price_micros, .. } => {
+                -cost(gpu_ms, price_micros)
+            }
+            Fact::Time { gpu_ms, price_micros, .. }
+            | Fact::JobTime { gpu_ms, price_micros, .. } => cost(gpu_ms, price_micros),
+            Fact::Correction(micros, _) => micros.into(),
+            Fact::Payment(micros, _) => -i128::from(micros),
+            _ => 0,
+        });
+        self.buyers.get(buyer).map_or(0, |one| one.owes_micros()) - unbilled - added.sum::<i128>()
     }
 }

@@ -12,7 +12,7 @@ use crate::{
 };
 
 const MIN_TERM_MS: u64 = 10_000;
-const MAX_TERM_MS: u64 = 3_653 * DAY_MS;
+pub(super) const MAX_TERM_MS: u64 = 3_653 * DAY_MS;
 const MAX_TIMES: u64 = 4_000;
 /// How long a lease stays in the state after it is over.
 const KEPT_MS: u64 = 7 * DAY_MS;
@@ -51,6 +51,8 @@ pub struct Order {
     pub labels: Labels,
     /// Public keys for SSH, each as a line of `authorized_keys` without options.
     pub keys: Vec<String>,
+    /// A spot lease loses only the nodes that a job needs, instead of ending.
+    pub shrinks: Since<4, bool>,
 }
 
 impl Order {
@@ -68,8 +70,15 @@ impl Order {
             line("tag", key, 64)?;
             line("tag", value, 128)?;
         }
-        rules::range("keys", self.keys.len() as u64, 0, 16)?;
-        self.keys.iter().try_for_each(|key| check_key(key))
+        if *self.shrinks && self.kind != LeaseKind::Spot {
+            return Err(FieldError::invalid("shrink", Problem::OnlySpotShrinks));
+        }
+        Order::check_keys(&self.keys)
+    }
+
+    pub(crate) fn check_keys(keys: &[String]) -> Result<(), FieldError> {
+        rules::range("keys", keys.len() as u64, 0, 16)?;
+        keys.iter().try_for_each(|key| check_key(key))
     }
 
     /// Checks the times of a lease of this kind.
@@ -210,9 +219,34 @@ pub struct Lease {
     pub billed_ms: u64,
     /// The sums of its billing records.
     pub ledger: Ledger,
+    /// See [`Order::shrinks`].
+    pub shrinks: Since<4, bool>,
+    /// The lease from which these nodes were reclaimed.
+    pub part_of: Since<4, Option<LeaseId>>,
+    /// The part of its billed usage that belongs to nodes which it has lost since, in the unit of [`Ledger::priced_ms`].
+    pub split_priced_ms: Since<4, u128>,
 }
 
 impl Lease {
+    /// The ID under which the buyer bought its nodes.
+    pub fn original(&self) -> LeaseId {
+        self.part_of.unwrap_or(self.id)
+    }
+
+    /// Whether it stands for the leases that a restore has lost.
+    pub fn is_unknown(&self) -> bool {
+        self.tenant.is_empty()
+    }
+
+    /// The milliseconds of its windows until `billed_ms`, each multiplied by its price.
+    pub(crate) fn priced_ms_so_far(&self) -> u128 {
+        let ends = self.tariffs.iter().skip(1).map(|(since_ms, _)| *since_ms).chain([u64::MAX]);
+        let splits = self.tariffs.iter().zip(ends).flat_map(|((since_ms, tariff), until_ms)| {
+            tariff.split(self.windows.within(*since_ms, until_ms.min(self.billed_ms)))
+        });
+        splits.map(|((_, price), ms)| u128::from(price) * u128::from(ms)).sum()
+    }
+
     /// When the present or the next window closes.
     pub fn end_ms(&self) -> u64 {
         self.start_ms + self.windows.duration_ms
@@ -312,6 +346,8 @@ pub struct Tenure {
     pub is_late: bool,
     /// The server for SSH.
     pub ssh: Option<Ssh>,
+    /// The SSH server has failed through no fault of the buyer. It counts as repaired if it still runs at this time.
+    pub ssh_fault_until_ms: Since<4, Option<u64>>,
 }
 
 impl Tenure {
@@ -337,6 +373,7 @@ impl Tenure {
     /// Whether time alone, or the operator's command, may change it.
     pub(crate) fn is_moving(&self) -> bool {
         self.stage != TenureStage::Held
+            || self.ssh_fault_until_ms.is_some()
             || self.ssh.as_ref().is_some_and(|ssh| ssh.ended_ms.is_some())
     }
 }
@@ -374,4 +411,11 @@ pub enum SshEnd {
     NodeRestarted,
     /// The node was lost or forgotten.
     NodeLost,
+}
+
+impl SshEnd {
+    /// Whether the node or Rowen caused it. A buyer can stop the server too, which must not earn a credit.
+    pub(crate) fn is_fault(self) -> bool {
+        !matches!(self, SshEnd::Exited { code } if !(125..=126).contains(&code))
+    }
 }

@@ -78,6 +78,8 @@ pub struct Price {
     pub discounts: Vec<Discount>,
     /// When it was announced. Apply sets it, and quotes from before then do not use the price.
     pub set_ms: Since<4, u64>,
+    /// It corrects a mistake: earlier quotes for the same model and kind can no longer be bought.
+    pub voids_quotes: Since<4, bool>,
 }
 
 impl Price {
@@ -92,6 +94,7 @@ impl Price {
             micros,
             discounts: Vec::new(),
             set_ms: Since(0),
+            voids_quotes: Since(false),
         }
     }
 
@@ -122,6 +125,12 @@ impl Price {
 }
 
 impl Market {
+    /// Whether a price correction has voided the quotes for a model and kind that were given at `quoted_ms`.
+    pub(crate) fn is_voided(&self, what: (&str, LeaseKind), quoted_ms: u64) -> bool {
+        let mut later = self.prices.iter().rev().take_while(|price| *price.set_ms > quoted_ms);
+        later.any(|price| *price.voids_quotes && (&*price.model, price.kind) == what)
+    }
+
     /// The prices that hold at a time, in the order in which they began to hold.
     pub fn prices_at(&self, at_ms: u64) -> Vec<&Price> {
         self.announced_for(at_ms, u64::MAX)
@@ -242,6 +251,7 @@ mod tests {
             micros,
             discounts,
             set_ms: Since(0),
+            voids_quotes: Since(false),
         }
     }
 

@@ -42,8 +42,8 @@ pub(crate) struct Listed {
     pub(crate) promises: Lists<Promise>,
     /// The leases that promise nodes, by buyer.
     pub(crate) promising: OrdSet<(BuyerId, LeaseId)>,
-    /// The GPUs of these leases.
-    pub(crate) sold_gpus: u64,
+    /// The GPUs of these leases, in the order of [`LeaseKind::ALL`].
+    pub(crate) sold_gpus: [u64; 3],
     /// Leases by [`Lease::due_ms`].
     pub(crate) due: OrdSet<(u64, LeaseId)>,
     /// Leases by the time from which every tick looks at their nodes: a window is near, or GPUs are missing.
@@ -78,11 +78,11 @@ impl Listed {
         match lease.phase.promises() {
             true if is_in => {
                 self.promising.insert((lease.buyer, lease.id));
-                self.sold_gpus += u64::from(lease.gpus);
+                self.sold_gpus[lease.kind as usize] += u64::from(lease.gpus);
             }
             true => {
                 self.promising.remove(&(lease.buyer, lease.id));
-                self.sold_gpus -= u64::from(lease.gpus);
+                self.sold_gpus[lease.kind as usize] -= u64::from(lease.gpus);
             }
             false => {}
         }
@@ -97,7 +97,7 @@ impl Cluster {
 
     /// The GPUs of all leases that promise nodes, now or later.
     pub fn sold_gpus(&self) -> u64 {
-        self.derived.market.sold_gpus
+        self.derived.market.sold_gpus.iter().sum()
     }
 
     /// The promises of a node.
@@ -222,6 +222,7 @@ impl Cluster {
         let (shut_by_owners, shut_by_holders) = self.shut_by(node);
         works
             && !is_kept
+            && self.sale_rules().sells(node)
             && !node.gpus.is_empty()
             && node.holders().iter().all(is_leased)
             && node.owners().into_iter().filter_map(|id| self.allocations.get(id)).all(leaves)

@@ -26,6 +26,7 @@ impl Cluster {
             let is_its =
                 |lease: &&Lease| lease.id == tenure.lease && node.works(lease.removes_agent);
             let serves = tenure.stage == TenureStage::Held
+                && !self.locks_buyer_out(node)
                 && promised.get(&node.id).is_some_and(|all| all.iter().any(is_its));
             let (tenures, gpus) = had.entry(tenure.lease).or_default();
             (*tenures, *gpus) =
@@ -76,13 +77,7 @@ impl Cluster {
 
 /// Whether the time that was billed is that of the windows until then, each millisecond at its price.
 fn is_billed_once(lease: &Lease) -> bool {
-    let ends = lease.tariffs.iter().skip(1).map(|(since_ms, _)| *since_ms).chain([u64::MAX]);
-    let splits = lease.tariffs.iter().zip(ends).flat_map(|((since_ms, tariff), until_ms)| {
-        tariff.split(lease.windows.within(*since_ms, until_ms.min(lease.billed_ms)))
-    });
-    let due: u128 = splits
-        .map(|((_, price), ms)| u128::from(price) * u128::from(ms) * u128::from(lease.gpus))
-        .sum();
+    let due = lease.priced_ms_so_far() * u128::from(lease.gpus) + *lease.split_priced_ms;
     let billed = |what: Billed| lease.ledger.priced_ms[what as usize];
     let may_fall_short = matches!(lease.phase, LeasePhase::Owed | LeasePhase::Over);
     billed(Billed::Usage) + billed(Billed::Shortfall) == due

@@ -211,7 +211,7 @@ const FAULTS: &[(Check, Fault)] = &[
     (Check::TenuresCounted, |c| leased(c).sound_gpus = 8),
     (Check::BreachWritten, |c| leased(c).windows.first_ms = 0),
     (Check::BilledOnce, |c| leased(c).ledger.priced_ms[0] = 1),
-    (Check::MarketDerived, |c| c.derived.market.sold_gpus = 8),
+    (Check::MarketDerived, |c| c.derived.market.sold_gpus[0] = 8),
     (Check::TextsCounted, |c| c.count_text("lab", |bytes| bytes + 1)),
     (Check::ImpairedDerived, |c| {
         let slow = Impaired { pos: NodePos(0), left_milli: [500; 5] };
@@ -254,6 +254,7 @@ fn leased(c: &mut Cluster) -> &mut Lease {
         replaces: true,
         labels: Default::default(),
         keys: Vec::new(),
+        shrinks: false.into(),
     };
     for trade in [Trade::SetBuyer(buyer), Trade::Buy(order)] {
         run(c, Command::Trade(Box::new(trade)));

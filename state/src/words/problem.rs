@@ -47,6 +47,17 @@ pub(crate) fn describe(problem: &Problem, words: Option<&Words<'_>>) -> (String,
         Problem::NotAnArray => {
             pair("applies only to a whole array", "name the array without a task index")
         }
+        Problem::InputsDropped => pair(
+            "the script and variables of the finished job are no longer kept",
+            "submit the job again",
+        ),
+        Problem::NoFailedTasks => {
+            pair("is not an array with failed or cancelled tasks", "leave out --failed")
+        }
+        Problem::OnlySpotShrinks => pair("only a spot lease can shrink", "leave it out"),
+        Problem::KeysNotManaged => {
+            pair("Rowen does not run the SSH server of this lease", "change the keys on the nodes")
+        }
         Problem::NoTimeLimitToExtend => pair("the job has none to add to", "leave out the +"),
         Problem::PaidQueueChange => {
             pair("cannot change to or from one that is paid for", "submit the job again")

@@ -161,9 +161,44 @@ fn no_sale(why: NoSale) -> String {
             "only {left_gpus} GPUs can be sold for that time, because the rest is guaranteed to the cluster's own \
              jobs; ask for fewer nodes or for a spot lease"
         ),
+        NoSale::Forecast { left_gpus } => format!(
+            "only {left_gpus} GPUs can be sold for that time, because the cluster's own jobs are expected to need the \
+             rest; ask for fewer nodes, a shorter term or a spot lease"
+        ),
+        NoSale::Closed => {
+            "the market is closed; an operator can open it with `rowen market open`".into()
+        }
+        NoSale::TermTooShort { least_ms } => {
+            format!("the minimum term is {}; ask for more time", term(least_ms))
+        }
+        NoSale::TermTooLong { most_ms } => {
+            format!("the maximum term is {}; ask for less time", term(most_ms))
+        }
+        NoSale::StartTooFar { most_ms } => {
+            format!("a lease can start at most {} ahead; ask for an earlier start", term(most_ms))
+        }
+        NoSale::NeedsApproval { above_micros, amount_micros } => format!(
+            "a lease of more than {} needs approval; ask the operator to run `rowen buyer set TENANT --approve {}`, \
+             and then buy it again",
+            dollars(above_micros / 10_000),
+            amount_micros.div_ceil(1_000_000)
+        ),
+        NoSale::Voided => {
+            "the operator has corrected the price since this quote; ask for a new quote".into()
+        }
         NoSale::CreditUsed => "the credit is used up; ask the operator".into(),
         NoSale::Ended => "the lease has ended, or its notice runs".into(),
     }
+}
+
+/// A duration in the largest unit that divides it, such as `90 days`.
+fn term(ms: u64) -> String {
+    let units = [(86_400_000, "day"), (3_600_000, "hour"), (60_000, "minute")];
+    let (unit_ms, name) = units
+        .into_iter()
+        .find(|(unit_ms, _)| ms.is_multiple_of(*unit_ms))
+        .unwrap_or((1_000, "second"));
+    format!("{} {name}{}", ms / unit_ms, if ms == unit_ms { "" } else { "s" })
 }
 
 fn absent(what: &Absent) -> String {

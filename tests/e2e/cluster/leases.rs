@@ -46,18 +46,18 @@ fn selling(folder: &Path) -> Group {
     group
 }
 
-struct Buyer {
+pub(super) struct Buyer {
     addr: String,
     token: String,
 }
 
 impl Buyer {
-    fn of(group: &Group, tenant: &str) -> Buyer {
+    pub(super) fn of(group: &Group, tenant: &str) -> Buyer {
         let token = group.ok(&["token", "create", tenant, "--role", "buyer", "--tenant", tenant]);
         Buyer { addr: group.addrs[0].clone(), token }
     }
 
-    fn rowen(&self, args: &[&str]) -> Output {
+    pub(super) fn rowen(&self, args: &[&str]) -> Output {
         Command::new(ROWEN)
             .args(args)
             .env("ROWEN_ADDR", &self.addr)
@@ -66,13 +66,13 @@ impl Buyer {
             .unwrap()
     }
 
-    fn json(&self, args: &[&str]) -> Value {
+    pub(super) fn json(&self, args: &[&str]) -> Value {
         let output = self.rowen(&[&["-o", "json"], args].concat());
         serde_json::from_slice(&output.stdout)
             .unwrap_or_else(|_| panic!("{args:?}: {}", text(&output.stderr)))
     }
 
-    fn buy(&self, quote: &[&str], flags: &[&str]) {
+    pub(super) fn buy(&self, quote: &[&str], flags: &[&str]) {
         let quoted = self.json(&[&["quote"], quote].concat());
         self.json(
             &[&["lease", "buy", quoted["quote"]["body"]["quote"].as_str().unwrap()], flags]
@@ -80,13 +80,13 @@ impl Buyer {
         );
     }
 
-    fn wait_lease(&self, what: &str, is_so: impl Fn(&Value) -> bool) -> Value {
+    pub(super) fn wait_lease(&self, what: &str, is_so: impl Fn(&Value) -> bool) -> Value {
         wait(what, 20, || Some(self.json(&["lease", "show", "1"])).filter(&is_so))
     }
 }
 
 /// Makes a key whose comment is [`NAME`]. `None`: this machine has no OpenSSH.
-fn key(dir: &Path) -> Option<String> {
+pub(super) fn key(dir: &Path) -> Option<String> {
     let path = dir.join("key").display().to_string();
     let made = Command::new("ssh-keygen")
         .args(["-q", "-t", "ed25519", "-N", "", "-C", NAME, "-f", &path])
@@ -98,7 +98,7 @@ fn key(dir: &Path) -> Option<String> {
     has_all.then_some(path)
 }
 
-fn ssh(node: &Value, key: &str, script: &str) -> Command {
+pub(super) fn ssh(node: &Value, key: &str, script: &str) -> Command {
     let mut ssh = Command::new("ssh");
     ssh.args([
         "-F",
@@ -123,14 +123,14 @@ fn ssh(node: &Value, key: &str, script: &str) -> Command {
 }
 
 /// The first node of the lease, once its server listens.
-fn reachable(buyer: &Buyer) -> Value {
+pub(super) fn reachable(buyer: &Buyer) -> Value {
     let listens = |lease: &Value| {
         TcpStream::connect(format!("127.0.0.1:{}", lease["nodes"][0]["ssh_port"])).is_ok()
     };
     buyer.wait_lease("sshd", listens)["nodes"][0].clone()
 }
 
-fn lines(path: &Path) -> Vec<Value> {
+pub(super) fn lines(path: &Path) -> Vec<Value> {
     fs::read_to_string(path)
         .unwrap_or_default()
         .lines()

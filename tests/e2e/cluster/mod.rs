@@ -9,6 +9,7 @@ mod forget;
 mod freeze;
 mod group;
 mod leases;
+mod market;
 mod members;
 mod pipeline;
 mod proxy;

@@ -98,7 +98,7 @@ async fn buy(
         gpu_hour_micros,
         ..Default::default()
     };
-    service.set_price(v1::SetPriceRequest { request: None, price: Some(price) }).await?;
+    service.set_price(v1::SetPriceRequest { price: Some(price), ..Default::default() }).await?;
     let shape = Some(v1::GuaranteedShape { count, level: "node".into(), nodes: 0 });
     let asked = v1::GetQuoteRequest {
         shape,

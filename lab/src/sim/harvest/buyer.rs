@@ -40,7 +40,8 @@ pub(super) fn open_market(world: &mut World, micros: u64, notice_ms: u64) {
 
 /// Asks for quotes and buys them, until nothing that is offered is left.
 pub(super) fn buy_all(world: &mut World) {
-    for offer in offers(world.cluster()).0 {
+    let view = world.cluster().clone();
+    for offer in offers(&view).0 {
         let duration_ms =
             offer.end_ms.map_or(LONGEST_MS, |end_ms| LONGEST_MS.min(end_ms - offer.start_ms));
         let mut left = offer.shape.count * offer.shape.nodes.unwrap_or(0);
@@ -49,6 +50,7 @@ pub(super) fn buy_all(world: &mut World) {
             let (windows, kind) = (Windows::once(0, duration_ms), offer.kind);
             let asked = Inquiry {
                 shape,
+                gpus: None,
                 model: None,
                 kind,
                 notice_ms: None,

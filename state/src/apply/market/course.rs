@@ -11,7 +11,7 @@ impl Cluster {
     /// promises are broken.
     pub(in crate::apply) fn tend_leases(&mut self, outcome: &mut Outcome) {
         if self.leases.is_empty() {
-            return;
+            return self.note_low_credit();
         }
         while let Some(&(at_ms, id)) = self.derived.market.due.get_min()
             && at_ms <= self.meta.now_ms
@@ -28,6 +28,7 @@ impl Cluster {
             outcome.replan = Replan::All;
         }
         self.leases.dirty().into_iter().for_each(|id| self.write_breach(id));
+        self.note_low_credit();
     }
 
     fn tend_changed_nodes(&mut self, outcome: &mut Outcome) {
@@ -141,7 +142,7 @@ impl Cluster {
         self.advance_lease(id);
     }
 
-    fn write_breach(&mut self, id: LeaseId) {
+    pub(super) fn write_breach(&mut self, id: LeaseId) {
         self.set_breach(id, self.leases.get(id).map_or(0, |lease| lease.missing_gpus()));
     }
 

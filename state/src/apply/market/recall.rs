@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::{
     AllocationId, Cluster, Fact, Feature, Hold, JobId, JobState, LeaseId, LeaseKind, LeasePhase,
-    Misfit, Note, Outcome, Place, Replan, Why,
+    Misfit, NodeId, Note, Outcome, Place, Replan, Why,
 };
 
 impl Cluster {
@@ -68,7 +68,7 @@ impl Cluster {
             false => self.check_limits(spec, &self.gpus_of(places))?,
         }
 
-        leases.iter().for_each(|lease| self.take_back(*lease));
+        leases.iter().for_each(|lease| self.take_back(*lease, &wanted.iter().copied().collect()));
         wanted.iter().for_each(|node| self.release_buyers_holds(*node, outcome));
         let nodes = wanted.iter().filter_map(|node| self.nodes.get(*node));
         let back_ms = nodes.filter_map(|node| {
@@ -112,8 +112,17 @@ impl Cluster {
         });
     }
 
-    /// Ends a spot lease after its notice, or at once if the buyer has not got the nodes yet.
-    fn take_back(&mut self, id: LeaseId) {
+    /// Ends a spot lease, or its part on the `wanted` nodes: after its notice, or at once if the buyer does not have the
+    /// nodes yet.
+    fn take_back(&mut self, whole: LeaseId, wanted: &BTreeSet<NodeId>) {
+        let part = self.split_off(whole, wanted);
+        let id = part.unwrap_or(whole);
+        let lease = self.leases.get(id).expect("the caller looked it up");
+        if lease.phase != LeasePhase::Ending && self.has(Feature::LeaseEvents) {
+            let notice_ms = if lease.phase.serves() { lease.notice_ms } else { 0 };
+            let (gpus, end_ms) = (lease.gpus, lease.end_ms().min(self.meta.now_ms + notice_ms));
+            self.note_lease(whole, Fact::Reclaim { gpus, end_ms, part });
+        }
         let lease = self.leases.get_mut(id).expect("the caller looked it up");
         lease.is_recalled |= lease.phase != LeasePhase::Ending;
         match lease.phase {

@@ -1,14 +1,82 @@
-//! The server for SSH on a leased node: it is started while the buyer has the node, and again if it ends.
+//! The SSH server of a leased node, and its keys. It starts while the buyer has the node, and restarts if it stops.
 
 use crate::{
-    AllocationId, Cluster, Effect, Feature, LeasePhase, Liveness, NodeId, NodeReport, Outcome,
-    Since, Ssh, SshEnd, TaskPhase, TaskReport, TenureStage, cluster::clip, legacy::text,
+    AllocationId, Cluster, Effect, Feature, FieldError, LeaseId, LeasePhase, Liveness, Node,
+    NodeId, NodeReport, Order, Outcome, Principal, Problem, Refusal, Since, Ssh, SshEnd, TaskPhase,
+    TaskReport, TenureStage, cluster::clip, legacy::text,
 };
 
 /// The pause before a server that has ended is started again.
 const PAUSE_MS: u64 = 10_000;
+/// After a fault, a server has to run for this long before its node is billed again.
+const STABLE_MS: u64 = 2_000;
 
 impl Cluster {
+    pub(super) fn change_keys(
+        &mut self,
+        id: LeaseId,
+        (add, revoke): (&[String], &[String]),
+        by: &Principal,
+        outcome: &mut Outcome,
+    ) -> Result<(), Refusal> {
+        let lease = self.live_lease(id, by)?;
+        if lease.removes_agent && lease.phase.takes() {
+            return Err(FieldError::invalid("key", Problem::KeysNotManaged).into());
+        }
+        let mut keys = lease.keys.clone();
+        keys.retain(|key| !revoke.contains(key));
+        for key in add {
+            // The third word is a comment.
+            keys.retain(|old| !old.split(' ').take(2).eq(key.split(' ').take(2)));
+            keys.push(key.clone());
+            Order::check_keys(&keys)?;
+        }
+        let lease = self.leases.get_mut(id).expect("looked up above");
+        lease.keys = keys;
+        for node in lease.nodes.clone() {
+            self.nodes.touch(node);
+            outcome.effects.push(Effect::Push(node));
+        }
+        Ok(())
+    }
+
+    /// Whether the buyer gets nothing from a node, because its SSH server has failed and no job runs there.
+    pub(crate) fn locks_buyer_out(&self, node: &Node) -> bool {
+        node.sold.as_ref().is_some_and(|tenure| tenure.ssh_fault_until_ms.is_some())
+            && !self.runs_something(node)
+    }
+
+    pub(super) fn clear_ssh_fault(&mut self, id: NodeId) {
+        let tenure = self.tenure(id).expect("the caller looked it up");
+        let has_no_keys =
+            || self.leases.get(tenure.lease).is_some_and(|lease| lease.keys.is_empty());
+        if tenure.ssh_fault_until_ms.is_some_and(|at_ms| at_ms <= self.meta.now_ms || has_no_keys())
+        {
+            *self.tenure_mut(id).ssh_fault_until_ms = None;
+        }
+    }
+
+    /// A server has started. Once no other server of the lease is starting, all its nodes get the new list of ports.
+    fn ssh_started(&mut self, id: NodeId, outcome: &mut Outcome) {
+        let stable_ms = self.meta.now_ms + STABLE_MS;
+        let tenure = self.tenure_mut(id);
+        *tenure.ssh_fault_until_ms = tenure.ssh_fault_until_ms.map(|at_ms| at_ms.min(stable_ms));
+        let lease = tenure.lease;
+        let Some(lease) = self.leases.get(lease).filter(|_| self.has(Feature::LeaseAccess)) else {
+            return;
+        };
+        let is_starting = |node: &NodeId| {
+            self.nodes.get(*node).is_some_and(|node| node.liveness == Liveness::Up)
+                && self
+                    .tenure(*node)
+                    .and_then(|tenure| tenure.live_ssh())
+                    .is_some_and(|ssh| ssh.port.is_none())
+        };
+        if !lease.nodes.iter().any(is_starting) {
+            outcome.effects.extend(lease.nodes.iter().map(|node| Effect::Push(*node)));
+        }
+    }
+
     pub(super) fn tend_ssh(&mut self, id: NodeId, outcome: &mut Outcome) {
         let node = self.nodes.get(id).expect("the caller looked it up");
         let (tenure, lease) =
@@ -44,9 +112,12 @@ impl Cluster {
             TaskPhase::Bound => {}
             TaskPhase::Running | TaskPhase::Ready => {
                 let ssh = self.tenure_mut(report.node).ssh.as_mut().expect("looked up above");
-                ssh.port = Some(report.port);
+                let is_new = ssh.port.replace(report.port) != Some(report.port);
                 if !report.message.is_empty() {
                     ssh.said = clip(report.message.clone());
+                }
+                if is_new {
+                    self.ssh_started(report.node, outcome);
                 }
             }
             TaskPhase::Exited { code: 127 } => {
@@ -81,6 +152,9 @@ impl Cluster {
     ) {
         if self.tenure(id).and_then(|tenure| tenure.live_ssh()).is_some() {
             let now_ms = self.meta.now_ms;
+            if end.is_fault() && self.has(Feature::FaultCredits) {
+                *self.tenure_mut(id).ssh_fault_until_ms = Some(u64::MAX);
+            }
             let (end, said) = match self.has(Feature::ErrorCodes) {
                 true => (Some(end), message.to_owned()),
                 false => (None, text::ssh_end(end, message)),

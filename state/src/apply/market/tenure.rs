@@ -9,8 +9,12 @@ use crate::{
 impl Cluster {
     /// Brings a node in step with the leases that it is promised to.
     pub(super) fn tend_node(&mut self, id: NodeId, outcome: &mut Outcome) {
+        let is_unknown =
+            |tenure: &Tenure| self.leases.get(tenure.lease).is_some_and(|lease| lease.is_unknown());
         if self.tenure(id).is_some_and(|tenure| {
-            tenure.stage == TenureStage::Clearing && !self.is_wanted(id, tenure)
+            tenure.stage == TenureStage::Clearing
+                && !self.is_wanted(id, tenure)
+                && !is_unknown(tenure)
         }) {
             self.end_tenure(id, outcome); // the buyer has never had it
         }
@@ -21,6 +25,7 @@ impl Cluster {
         let (now_ms, lease) =
             (self.meta.now_ms, self.leases.get(tenure.lease).expect("it outlives its tenures"));
         let (hand_back_ms, is_ending) = (lease.hand_back_ms, lease.phase == LeasePhase::Ending);
+        let is_unknown = lease.is_unknown();
         match tenure.stage {
             TenureStage::HandingOver | TenureStage::Held if !self.is_wanted(id, tenure) => {
                 let left_ms = self.tell_buyer(id, outcome);
@@ -37,6 +42,10 @@ impl Cluster {
         let is_late =
             tenure.returns() && !tenure.is_late && now_ms >= tenure.left_ms + hand_back_ms;
         match tenure.stage {
+            TenureStage::Clearing if node.owners().is_empty() && is_unknown => {
+                let tenure = self.tenure_mut(id);
+                (tenure.stage, tenure.left_ms) = (TenureStage::Leaving, now_ms);
+            }
             TenureStage::Clearing if node.owners().is_empty() => {
                 self.tenure_mut(id).stage = TenureStage::HandingOver
             }
@@ -53,6 +62,7 @@ impl Cluster {
                 self.release_hold(job, &why, outcome);
             }
         }
+        self.clear_ssh_fault(id);
         self.count_sound(id);
         self.tend_ssh(id, outcome);
         match self.tenure(id).is_some_and(Tenure::is_moving) {
@@ -83,9 +93,20 @@ impl Cluster {
         let mut leases =
             self.promises_of(id).iter().filter_map(|promise| self.leases.get(promise.lease));
         let Some(lease) = leases.find(|lease| lease.phase.takes()) else { return };
-        let Some(node) = self.nodes.get(id).filter(|node| node.works(false)) else { return };
-        let (owners, lease, is_firm) =
-            (self.in_the_way_of_lease(node), lease.id, lease.kind != LeaseKind::Spot);
+        if self.nodes.get(id).is_some_and(|node| node.works(false)) {
+            self.clear_for_lease(id, lease.id, lease.kind != LeaseKind::Spot, outcome);
+        }
+    }
+
+    /// Closes a node for a lease, and preempts everything that runs there.
+    pub(super) fn clear_for_lease(
+        &mut self,
+        id: NodeId,
+        lease: LeaseId,
+        is_firm: bool,
+        outcome: &mut Outcome,
+    ) {
+        let owners = self.in_the_way_of_lease(self.nodes.get(id).expect("the caller looked it up"));
         let (stage, failed_ms, ssh) = (TenureStage::Clearing, None, None);
         let tenure = Tenure {
             lease,
@@ -96,6 +117,7 @@ impl Cluster {
             left_ms: 0,
             is_late: false,
             ssh,
+            ssh_fault_until_ms: None.into(),
         };
         self.nodes.get_mut(id).expect("looked up above").sold = Some(Box::new(tenure));
         self.change_lease(lease, |this| {
@@ -230,16 +252,21 @@ impl Cluster {
         let (tenure, lease) =
             node.sold.as_deref().zip(self.lease_on(node)).expect("the caller looked it up");
         let works = node.works(lease.removes_agent);
-        let is_sound = works && tenure.stage == TenureStage::Held;
+        let is_sound = works && tenure.stage == TenureStage::Held && !self.locks_buyer_out(node);
         let has_failed =
             !works && matches!(tenure.stage, TenureStage::HandingOver | TenureStage::Held);
         let failed_ms = has_failed.then(|| tenure.failed_ms.unwrap_or(self.meta.now_ms));
-        let (was_sound, lease, gpus) = (tenure.is_sound, lease.id, node.gpus.len() as u32);
-        if (is_sound, failed_ms) == (was_sound, tenure.failed_ms) {
-            return;
+        if (is_sound, failed_ms) != (tenure.is_sound, tenure.failed_ms) {
+            self.tenure_mut(id).failed_ms = failed_ms;
+            self.set_sound(id, is_sound);
         }
+    }
+
+    /// Bills a node's lease until now, and sets whether the node is in service for it from now on.
+    pub(super) fn set_sound(&mut self, id: NodeId, is_sound: bool) {
+        let gpus = self.nodes.get(id).expect("the caller looked it up").gpus.len() as u32;
         let tenure = self.tenure_mut(id);
-        (tenure.is_sound, tenure.failed_ms) = (is_sound, failed_ms);
+        let (was_sound, lease) = (std::mem::replace(&mut tenure.is_sound, is_sound), tenure.lease);
         self.change_lease(lease, |this| {
             this.bill(lease);
             let sound_gpus = &mut this.leases.get_mut(lease).expect("looked up above").sound_gpus;

@@ -21,10 +21,15 @@ pub struct Forecast {
 }
 
 impl Forecast {
+    /// [`Forecast::most_gpus`] alone, without the trials.
+    pub(crate) fn peak_gpus(load_milli: &[u64], hours: usize) -> Option<u32> {
+        expected(load_milli, hours, season(load_milli)).map(|milli| milli.div_ceil(1_000) as u32)
+    }
+
     /// For so many hours from now on. `load_milli`: what gangs had at most in each hour until now, in
     /// thousandths of GPUs. `None`: there is less than a day of it.
-    pub(crate) fn of(load_milli: &[u64], hours: usize) -> Option<Forecast> {
-        let season = if load_milli.len() >= 2 * WEEK { WEEK } else { DAY };
+    pub fn of(load_milli: &[u64], hours: usize) -> Option<Forecast> {
+        let season = season(load_milli);
         let most_milli = expected(load_milli, hours, season)?;
         let gpus = |milli: u64| milli.div_ceil(1_000) as u32;
         let mut forecast =
@@ -40,6 +45,11 @@ impl Forecast {
         }
         Some(forecast)
     }
+}
+
+/// The period in hours with which demand is assumed to repeat.
+fn season(load_milli: &[u64]) -> usize {
+    if load_milli.len() >= 2 * WEEK { WEEK } else { DAY }
 }
 
 /// The most that gangs have in the last hour of `past`, which is not over, and had in that hour and the

@@ -1,0 +1,40 @@
+//! Writes the files that a lease's SSH server reads while it runs: the authorized keys and the lease's nodes.
+//!
+//! They are in the task's directory, which the buyer can enter but not change. So the buyer cannot redirect a write.
+
+use std::{
+    fs::{self, Permissions},
+    io,
+    os::unix::fs::PermissionsExt,
+    path::Path,
+};
+
+use rowen_api::v1::{DesiredTask, LeaseAccess};
+
+/// Brings the files in `dir` up to date.
+pub(super) fn write(dir: &Path, task: &DesiredTask) -> io::Result<()> {
+    // A leader of release 0.2.0 sends only the keys, in a variable.
+    let LeaseAccess { authorized_keys, peers } =
+        task.lease_access.clone().unwrap_or_else(|| LeaseAccess {
+            authorized_keys: task.env.get("ROWEN_SSH_KEYS").into_iter().cloned().collect(),
+            peers: Vec::new(),
+        });
+    let reachable = peers.iter().filter(|peer| peer.ssh_port > 0);
+    let hosts = reachable.map(|peer| {
+        format!("Host {}\n  HostName {}\n  Port {}", peer.name, peer.addr, peer.ssh_port)
+    });
+    replace(&dir.join("ssh_peers"), hosts)?;
+    replace(&dir.join("hostfile"), peers.iter().map(|peer| peer.name.clone()))?;
+    replace(&dir.join("authorized_keys"), authorized_keys.into_iter())
+}
+
+fn replace(path: &Path, lines: impl Iterator<Item = String>) -> io::Result<()> {
+    let text: String = lines.map(|line| line + "\n").collect();
+    if fs::read_to_string(path).is_ok_and(|old| old == text) {
+        return Ok(());
+    }
+    let temporary = path.with_extension("tmp");
+    fs::write(&temporary, text)?;
+    fs::set_permissions(&temporary, Permissions::from_mode(0o644))?;
+    fs::rename(temporary, path)
+}

@@ -1,0 +1,40 @@
+//! The effect of a preview on leases: the difference between the state and a changed copy.
+
+use rowen_state::{Cluster, Lease, LeaseId};
+
+/// How a lease loses GPUs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LeaseLoss {
+    /// A job reclaims the whole spot lease.
+    Ends,
+    /// A job reclaims some nodes of a spot lease.
+    Shrinks,
+    /// Some of its nodes go out of service, and the buyer is credited.
+    Degrades,
+}
+
+/// A lease that loses GPUs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LeaseChange {
+    /// The lease.
+    pub id: LeaseId,
+    /// How it loses them.
+    pub loss: LeaseLoss,
+    /// How many it loses.
+    pub gpus: u32,
+}
+
+pub(super) fn lease_changes(before: &Cluster, after: &Cluster) -> Vec<LeaseChange> {
+    let change = |is: &Lease| {
+        let was = before.leases().get(is.id);
+        let missing = is.missing_gpus().saturating_sub(was.map_or(0, Lease::missing_gpus));
+        let (loss, gpus) = match was {
+            None if is.is_recalled => (LeaseLoss::Shrinks, is.gpus),
+            Some(was) if is.is_recalled && !was.is_recalled => (LeaseLoss::Ends, is.gpus),
+            Some(was) if missing > 0 && was.phase.serves() => (LeaseLoss::Degrades, missing),
+            _ => return None,
+        };
+        Some(LeaseChange { id: is.original(), loss, gpus })
+    };
+    after.leases().values().filter_map(change).collect()
+}

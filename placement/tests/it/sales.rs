@@ -1,0 +1,221 @@
+//! Sales rules, shrinking leases, credits for faults, and the market after a restore.
+
+use rowen_placement::{Inquiry, LeaseLoss, dry_run, offers, what_if};
+use rowen_state::{
+    Billed, Cluster, Command, Fact, HOUR_MS, JobState, LeaseId, LeaseKind, MarketRules, NoSale,
+    Order, SaleRules, Step, TaskPhase, TaskReport, Timing, Trade,
+};
+
+use crate::{
+    leases::{DECEMBER_MS, MINUTE_MS, ask},
+    world::{World, gang},
+};
+
+const KEY: &str =
+    "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIDm2l0mFq1zD0cN1m0bH0d4l7c0n3q2w1e5r6t7y8u9i";
+const TIMING: Timing =
+    Timing { node_lease_ms: 10_000, heartbeat_ms: 1_000, kill_ms: 2_000, drift_ppm: 1_000 };
+
+impl World {
+    fn lease_now(&mut self, inquiry: &Inquiry, change: impl FnOnce(&mut Order)) -> LeaseId {
+        let mut order = self.order("acme", inquiry).unwrap();
+        change(&mut order);
+        let id = self.buy_order(order).unwrap();
+        self.hand(Step::HandOver);
+        id
+    }
+
+    fn credited_gpu_s(&self) -> u64 {
+        let rows =
+            self.cluster.invoice(self.cluster.buyer_named("acme").unwrap().id, DECEMBER_MS).rows;
+        rows.iter()
+            .filter(|row| row.of.unwrap().2 == Billed::Credit)
+            .map(|row| row.gpu_ms / 1_000)
+            .sum()
+    }
+
+    fn ssh_reports(&mut self, phase: TaskPhase) {
+        let node = self.cluster.nodes().get(self.node("n1")).unwrap();
+        let ssh = node.sold.as_ref().unwrap().live_ssh().unwrap();
+        let (node, allocation, epoch, message) =
+            (node.id, ssh.allocation, ssh.epoch, String::new());
+        let report = TaskReport {
+            node,
+            allocation,
+            epoch,
+            rank: 0,
+            phase,
+            port: 22,
+            message,
+            usage: None,
+            instance: None,
+        };
+        self.apply(Command::Report(vec![report]));
+    }
+}
+
+#[test]
+fn only_a_new_cluster_gets_the_recommended_rules() {
+    let rules_after = |mut cluster: Cluster, commands: Vec<Command>| {
+        let raise = Command::RaiseVersion { to: 4, asked: vec![rowen_state::ReplicaId(1)] };
+        for (index, command) in (1..).zip(commands.into_iter().chain([raise])) {
+            let entry =
+                rowen_state::Entry { at_ms: 1, principal: "leader".into(), request: None, command };
+            cluster.apply(index, &entry).answer.unwrap().unwrap();
+        }
+        cluster.sale_rules().clone()
+    };
+    assert_eq!(rules_after(Cluster::new(1), Vec::new()), SaleRules::recommended());
+    let admit = Command::AdmitReplica { id: None, addr: "r1:7077".into() };
+    assert_eq!(rules_after(Cluster::at_version(3), vec![admit]), SaleRules::default());
+}
+
+#[test]
+fn firm_sales_and_offers_leave_room_for_the_forecast() {
+    let mut world = World::selling("block a: n[1-4] x8");
+    let sales = SaleRules { uses_forecast: true, ..SaleRules::default() };
+    world
+        .trade(Trade::SetRules(MarketRules { sales: sales.into(), ..MarketRules::default() }))
+        .unwrap();
+    world.pass(6 * HOUR_MS);
+    let first = world.submit(gang(1, 1, None));
+    world.run();
+    world.finish(first, 0);
+    world.pass(6 * HOUR_MS);
+    let daily = world.submit(gang(3, 8, None));
+    world.run();
+    world.finish(daily, 0);
+    world.pass(20 * HOUR_MS);
+    assert!(
+        world.order("acme", &ask(LeaseKind::OnDemand, 4, 60)).is_ok(),
+        "it ends before the daily run"
+    );
+    assert_eq!(
+        world.order("acme", &ask(LeaseKind::OnDemand, 2, 600)),
+        Err(NoSale::Forecast { left_gpus: 8 })
+    );
+    assert!(world.order("acme", &ask(LeaseKind::Spot, 4, 600)).is_ok());
+    let offered: Vec<_> = offers(&world.cluster).0.iter().map(|one| (one.kind, one.gpus)).collect();
+    assert_eq!(
+        offered,
+        [(LeaseKind::Spot, 32), (LeaseKind::OnDemand, 8), (LeaseKind::Reserved, 8)]
+    );
+}
+
+#[test]
+fn a_shrinking_lease_loses_only_the_needed_nodes_and_pays_for_what_it_had() {
+    let mut world = World::selling("block a: n[1-3] x8");
+    let id = world.lease_now(&ask(LeaseKind::Spot, 3, 60), |order| *order.shrinks = true);
+    world.pass(10 * MINUTE_MS);
+    let preview = dry_run(&world.cluster, &gang(1, 8, None));
+    let simulated = what_if(&world.cluster, vec![Command::SubmitJob(gang(1, 8, None))]).unwrap();
+    assert_eq!((preview.start_in_ms, &preview.leases), (Some(3 * MINUTE_MS), &simulated.leases));
+    assert_eq!((preview.leases[0].loss, preview.leases[0].gpus), (LeaseLoss::Shrinks, 8));
+    assert_eq!(simulated.jobs[0].after_ms.div_ceil(MINUTE_MS), 3);
+
+    let job = world.submit(gang(1, 8, None));
+    world.pass(0);
+    world.pass(2 * MINUTE_MS);
+    world.hand(Step::HandBack);
+    assert_eq!(world.job(job).state, JobState::Starting);
+    assert_eq!(world.cluster.leases().get(id).unwrap().gpus, 16);
+    world.pass(48 * MINUTE_MS);
+    let buyer = world.cluster.buyer_named("acme").unwrap();
+    let (invoice, due) =
+        (world.cluster.invoice(buyer.id, DECEMBER_MS), (16 * 60 + 8 * 12) * 1_390_000 / 60);
+    for micros in [invoice.total_micros(), invoice.balance_micros, buyer.owes_micros()] {
+        assert!((micros - due).abs() <= 2, "{micros} instead of {due}");
+    }
+}
+
+#[test]
+fn an_outage_is_credited_unless_the_buyer_could_work_through_it() {
+    for (kind, has_ssh, credited_s) in [
+        (LeaseKind::Spot, true, 600),
+        (LeaseKind::OnDemand, true, 0),
+        (LeaseKind::OnDemand, false, 600),
+    ] {
+        let mut world = World::selling("block a: n1 x8");
+        world.apply(Command::SetTiming { timing: TIMING, granted: Some(TIMING) });
+        world.lease_now(&ask(kind, 1, 60), |order| {
+            order.keys.extend(has_ssh.then(|| KEY.to_owned()))
+        });
+        for ms in [5_000, 10 * MINUTE_MS, 5_000] {
+            world.pass(ms);
+        }
+        assert_eq!(world.credited_gpu_s(), 8 * credited_s, "{kind:?}");
+    }
+}
+
+#[test]
+fn a_failed_ssh_server_is_credited_as_one_breach_but_a_killed_one_is_not() {
+    for (code, credited_s, breaches) in [(127, 32, 1), (255, 0, 0)] {
+        let mut world = World::selling("block a: n1 x8");
+        let id =
+            world.lease_now(&ask(LeaseKind::OnDemand, 1, 60), |order| order.keys.push(KEY.into()));
+        for _ in 0..3 {
+            world.ssh_reports(TaskPhase::Running);
+            world.ssh_reports(TaskPhase::Exited { code });
+            world.pass(10_000);
+        }
+        world.ssh_reports(TaskPhase::Running);
+        world.pass(2_000);
+        world.pass(MINUTE_MS);
+        assert_eq!(
+            (world.credited_gpu_s(), world.cluster.leases().get(id).unwrap().breaches),
+            (8 * credited_s, breaches)
+        );
+    }
+}
+
+#[test]
+fn low_credit_is_recorded_once_until_the_buyer_pays() {
+    let mut world = World::selling("block a: n[1-2] x8");
+    world.buyer("acme", 31);
+    world.lease_now(&ask(LeaseKind::OnDemand, 1, 60), |_| {});
+    world.lease_now(&ask(LeaseKind::OnDemand, 1, 1), |_| {});
+    let low = world
+        .cluster
+        .billing(None, 0)
+        .filter(|record| matches!(record.fact, Fact::LowCredit { .. }));
+    assert_eq!(
+        low.map(|record| &record.fact).collect::<Vec<_>>(),
+        [&Fact::LowCredit { left_micros: 1_640_000 }]
+    );
+}
+
+#[test]
+fn a_restore_closes_the_market_skips_numbers_and_wipes_nodes_without_a_known_buyer() {
+    let mut world = World::selling("block a: n[1-3] x8");
+    let known = world.lease_now(&ask(LeaseKind::OnDemand, 1, 600), |_| {});
+    let old_job = world.submit(gang(1, 8, None));
+    world.run();
+    let restore = |after_s| {
+        world
+            .cluster
+            .clone()
+            .reincarnate("r1:7077", world.now_ms / 1_000 + after_s, TIMING, 10_000)
+            .0
+    };
+    let (first, second) = (restore(60), restore(120));
+    assert!(second.meta().last_billing > first.meta().last_billing + 1_000_000);
+    world.cluster = Cluster::from_snapshot(&first.to_snapshot().unwrap()).unwrap();
+    assert_eq!(world.order("acme", &ask(LeaseKind::Spot, 1, 60)), Err(NoSale::Closed));
+    assert_eq!(offers(&world.cluster).0, []);
+
+    let job = world.submit(gang(2, 8, None));
+    world.apply(Command::CancelJob(old_job));
+    world.agents();
+    world.pass(1_000);
+    assert!(world.job(job).state.waits());
+    let wiped: Vec<_> = world.cluster.awaited_steps().map(|(_, step, node)| (step, node)).collect();
+    let kept = world.cluster.leases().get(known).unwrap().nodes[0];
+    assert!(
+        wiped.len() == 2
+            && wiped.iter().all(|(step, node)| *step == Step::HandBack && *node != kept),
+        "{wiped:?}"
+    );
+    world.hand(Step::HandBack);
+    world.pass(0);
+    assert_eq!(world.job(job).state, JobState::Starting);
+}

@@ -1,0 +1,63 @@
+//! Runs the operator's `on_lease_event` command for each lease event, in order. Only the leader does.
+//!
+//! The events are billing records, and the state has the number of the last delivered one. A new leader continues
+//! there, so an event can be delivered twice.
+
+use std::{sync::Arc, time::Duration};
+
+use rowen_state::{BillingRecord, Cluster, Command, Feature, Trade};
+use tokio::time::sleep;
+
+use crate::{principal::Principal, program, server::Server};
+
+/// The time limit of the command.
+const LIMIT: Duration = Duration::from_secs(60);
+/// After this many failures an event is skipped, so that it does not block the others.
+const TRIES: u32 = 3;
+const PAUSE: Duration = Duration::from_secs(1);
+/// How often the leader looks for new records.
+const POLL: Duration = Duration::from_millis(250);
+/// Older events are skipped. They are from a time when no command was configured.
+const OLDEST_MS: u64 = 7 * 86_400_000;
+
+/// Runs as long as the replica does.
+pub(crate) async fn run(server: Arc<Server>) {
+    let Some(program) = &server.config.on_lease_event else { return };
+    loop {
+        let view = server.view();
+        let (delivered, last) = (*view.meta().events_delivered, view.meta().last_billing);
+        if delivered >= last || !view.has(Feature::LeaseEvents) || server.clock.now_ms().is_none() {
+            drop(view);
+            sleep(POLL).await;
+            continue;
+        }
+        let is_due = |one: &&BillingRecord| {
+            one.fact.is_lease_event() && one.at_ms + OLDEST_MS > view.now_ms()
+        };
+        let next = view.billing(None, delivered).find(is_due).cloned();
+        if let Some(record) = &next {
+            deliver(program, &view, record).await;
+        }
+        let command =
+            Command::Trade(Box::new(Trade::EventsDelivered(next.map_or(last, |one| one.number))));
+        match server.propose(&Principal::own("leader"), None, command).await {
+            Ok(done) => drop(server.caught_up(done.index).await),
+            Err(_) => sleep(PAUSE).await,
+        }
+    }
+}
+
+async fn deliver(program: &str, view: &Cluster, record: &BillingRecord) {
+    let tenant = view.buyers().get(record.buyer).map_or("", |buyer| &buyer.spec.tenant);
+    let input = record.event(tenant) + "\n";
+    for attempt in 1..=TRIES {
+        let Err(error) = program::run(program, &input, LIMIT, None).await else { return };
+        tracing::warn!(
+            record = record.number,
+            attempt,
+            of = TRIES,
+            "on_lease_event failed: {error:#}"
+        );
+        sleep(PAUSE).await;
+    }
+}

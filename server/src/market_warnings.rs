@@ -1,0 +1,37 @@
+//! The warnings about the market in `rowen status`.
+
+use rowen_state::{Cluster, Feature, SaleRules};
+use rowen_topology::hostlist;
+
+/// A cluster that has never set a price has no warnings.
+pub(crate) fn warnings(view: &Cluster) -> Vec<String> {
+    let (rules, mut warnings) = (view.sale_rules(), Vec::new());
+    if view.market().prices.is_empty() {
+        return warnings;
+    }
+    if rules.is_closed {
+        warnings.push(
+            "the market is closed; after a restore, book the payments and charges since the backup; then run \
+             `rowen market open`"
+                .into(),
+        );
+    }
+    if view.has(Feature::SaleRules)
+        && *rules == (SaleRules { is_closed: rules.is_closed, ..SaleRules::default() })
+    {
+        warnings.push(
+            "sales have no limits on term, start or amount, and ignore the demand forecast; run \
+             `rowen market set --recommended`"
+                .into(),
+        );
+    }
+    let late =
+        view.moving_nodes().filter(|node| node.sold.as_ref().is_some_and(|tenure| tenure.is_late));
+    let (names, leases): (Vec<String>, Vec<_>) =
+        late.map(|node| (node.name.clone(), view.lease_on(node))).unzip();
+    if let Some(lease) = leases.into_iter().flatten().next() {
+        let (nodes, id) = (hostlist::compress(&names), lease.id);
+        warnings.push(format!("`hand_back` is overdue on {nodes}, which stay out of service; see `rowen lease show {id}`"));
+    }
+    warnings
+}

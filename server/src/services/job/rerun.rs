@@ -1,0 +1,66 @@
+//! Handles a request to requeue a finished job or the failed tasks of an array.
+
+use rowen_api::v1;
+use rowen_state::{Cluster, Command, Job, JobSpec, Reply, Rerun};
+use tonic::Status;
+
+use super::{Deed, Kind, Seen, is_buyer, lookup};
+use crate::{
+    convert, principal::Principal, root_buyers, server::Server, services::shared::invalid,
+};
+
+/// Submits the job again. `None`: the request is for an ordinary requeue, which also reports all errors about the job.
+pub(super) async fn if_finished(
+    server: &Server,
+    principal: &Principal,
+    request: &v1::RequeueJobRequest,
+) -> Result<Option<v1::RequeueJobResponse>, Status> {
+    let (view, archive) = (server.read().await?, server.replica.archive());
+    let found = lookup::find(archive, &Seen { view: &view, principal }, &request.id).ok();
+    let Some(job) = found.filter(|job| principal.may(&view, Deed::End, job)) else {
+        return Ok(None);
+    };
+    let part = match job.task_of {
+        None if request.failed_tasks => Rerun::FailedTasks,
+        Some(_) if request.failed_tasks => {
+            return Err(Status::invalid_argument(
+                "--failed: applies to a whole array; leave out the task index",
+            ));
+        }
+        _ if !(request.finished && job.state.ended()) => return Ok(None),
+        None => Rerun::Whole,
+        Some(task) => Rerun::Task(task.index),
+    };
+    if !may_submit(&view, principal, &job) {
+        server
+            .audit
+            .denied(principal.to_string(), "requeue a job that the caller could not submit".into());
+        return Err(Status::permission_denied(
+            "you can no longer use the job's queue or tenant; submit it again",
+        ));
+    }
+    root_buyers::check_job(server, &job.spec)?;
+    let id = convert::request_id(request.request.clone()).map_err(invalid)?;
+    let done = server.propose(principal, id, Command::RerunJob { job: job.turn(), part }).await?;
+    server.caught_up(done.index).await?;
+    let seen = Seen { view: &server.view(), principal };
+    // An earlier try of this request may have requeued the job while it still ran.
+    let new_id = match done.reply {
+        Reply::Job(id) => seen.number(&lookup::get(archive, &seen, id, "of this request")?),
+        _ => 0,
+    };
+    Ok(Some(v1::RequeueJobResponse { index: seen.index(done.index), new_id }))
+}
+
+/// Whether the caller still has the job's tenant and, as a buyer, would pay for the job.
+fn may_submit(view: &Cluster, principal: &Principal, job: &Job) -> bool {
+    let spec = &job.spec;
+    let has_tenant = principal.kind() == Kind::Operator
+        || spec.tenant == JobSpec::NO_TENANT
+        || principal.tenant().or(principal.granted_tenant.as_deref()) == Some(&spec.tenant);
+    let is_paid = spec.is_leased() || view.pays_by_the_hour(spec).is_some();
+    has_tenant
+        && (!is_buyer(view, principal)
+            || is_paid
+            || view.tenant_of_queue(&spec.queue) == Some(&spec.tenant))
+}

@@ -1,0 +1,82 @@
+//! Shrinks a spot lease. The reclaimed nodes become a lease of their own, which then ends like any other.
+
+use std::collections::BTreeSet;
+
+use crate::{Cluster, Lease, LeaseId, LeasePhase, Ledger, NodeId, Since};
+
+impl Cluster {
+    /// Moves the `wanted` nodes of a lease to a new lease, and returns its ID. `None`: the lease has to end as a whole.
+    pub(super) fn split_off(&mut self, id: LeaseId, wanted: &BTreeSet<NodeId>) -> Option<LeaseId> {
+        let lease = self
+            .leases
+            .get(id)
+            .filter(|lease| *lease.shrinks && lease.phase != LeasePhase::Ending)?;
+        let (taken, kept): (Vec<NodeId>, Vec<NodeId>) =
+            lease.nodes.iter().partition(|node| wanted.contains(node));
+        if taken.is_empty() || kept.is_empty() {
+            return None;
+        }
+        self.change_lease(id, |this| this.bill(id));
+        let part = self.part_of_lease(id, taken);
+        let (part_id, labels) = (part.id, Box::new(part.labels.clone()));
+        self.change_lease(id, |this| {
+            let lease = this.leases.get_mut(id).expect("looked up above");
+            lease.nodes = kept;
+            lease.gpus -= part.gpus;
+            lease.sound_gpus -= part.sound_gpus;
+            lease.tenures -= part.tenures;
+            lease.amount_micros -= part.amount_micros;
+            *lease.split_priced_ms += lease.priced_ms_so_far() * u128::from(part.gpus);
+        });
+        for node in &part.nodes {
+            self.promise(id, *node, false);
+            if self.tenure(*node).is_some_and(|tenure| tenure.lease == id) {
+                self.tenure_mut(*node).lease = part_id;
+            }
+        }
+        // Invoices take a lease's kind and labels from this record. The time was paid for with the original lease.
+        let (kind, model, gpus) = (part.kind, part.model.clone(), part.gpus);
+        self.meta.last_lease = part_id.0;
+        self.leases.insert(part_id, part);
+        self.list_lease(part_id);
+        self.note_lease(
+            part_id,
+            crate::Fact::Bought { kind, model, gpus, amount_micros: 0, labels },
+        );
+        Some(part_id)
+    }
+
+    /// A lease for some nodes of another, from now to the same end and at the same prices.
+    fn part_of_lease(&self, id: LeaseId, nodes: Vec<NodeId>) -> Lease {
+        let lease = self.leases.get(id).expect("the caller looked it up");
+        let (mut gpus, mut sound_gpus, mut tenures) = (0, 0, 0);
+        for node in nodes.iter().filter_map(|node| self.nodes.get(*node)) {
+            let tenure = node.sold.as_deref().filter(|tenure| tenure.lease == id);
+            gpus += node.gpus.len() as u32;
+            sound_gpus +=
+                node.gpus.len() as u32 * u32::from(tenure.is_some_and(|one| one.is_sound));
+            tenures += u32::from(tenure.is_some());
+        }
+        let start_ms = lease.start_ms.max(self.meta.now_ms);
+        let unbilled = (i128::from(lease.amount_micros) - lease.ledger.micros()).max(0) as u128;
+        let unbilled = unbilled.min(lease.amount_micros.into());
+        Lease {
+            id: LeaseId(self.meta.last_lease + 1),
+            nodes,
+            gpus,
+            sound_gpus,
+            tenures,
+            start_ms,
+            windows: crate::Windows::once(start_ms, lease.end_ms() - start_ms),
+            amount_micros: (unbilled * u128::from(gpus) / u128::from(lease.gpus)) as u64,
+            breach_gpus: 0,
+            breaches: 0,
+            failures: 0,
+            last_failure: String::new(),
+            ledger: Ledger::default(),
+            part_of: Since(Some(id)),
+            split_priced_ms: Since(0),
+            ..lease.clone()
+        }
+    }
+}

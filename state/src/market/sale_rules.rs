@@ -1,0 +1,148 @@
+//! The operator's rules for what is sold, and the checks that quotes, offers and purchases share.
+
+use std::collections::BTreeSet;
+
+use rowen_topology::NodePos;
+use serde::{Deserialize, Serialize};
+
+use super::{DAY_MS, LeaseKind, MAX_MICROS, lease::MAX_TERM_MS};
+use crate::{Cluster, FieldError, Forecast, HOUR_MS, NoSale, Node, Windows, rules};
+
+/// Restrictions on sales. The default has none, and is what a cluster has after an upgrade.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SaleRules {
+    /// Nothing can be bought or extended. A restore closes the market.
+    pub is_closed: bool,
+    /// The minimum length of each window of a lease.
+    pub min_term_ms: u64,
+    /// The maximum time from a lease's start, or from its extension, to its end.
+    pub max_term_ms: Option<u64>,
+    /// How far ahead a lease may start.
+    pub max_start_ms: Option<u64>,
+    /// The names of the nodes that are for sale. `None`: all nodes.
+    pub nodes: Option<BTreeSet<String>>,
+    /// The GPU limit for the present and planned leases of each kind, in the order of [`LeaseKind::ALL`].
+    pub kind_gpus: [Option<u64>; 3],
+    /// A buyer needs the operator's approval for a lease that costs more.
+    pub approval_micros: Option<u64>,
+    /// On-demand and reserved sales leave room for the demand forecast.
+    pub uses_forecast: bool,
+}
+
+impl SaleRules {
+    /// The rules of a new cluster.
+    pub fn recommended() -> SaleRules {
+        SaleRules {
+            min_term_ms: 10 * 60_000,
+            max_term_ms: Some(366 * DAY_MS),
+            max_start_ms: Some(90 * DAY_MS),
+            approval_micros: Some(100_000 * 1_000_000),
+            uses_forecast: true,
+            ..SaleRules::default()
+        }
+    }
+
+    pub(super) fn validate(&self) -> Result<(), FieldError> {
+        let max_term_ms = self.max_term_ms.unwrap_or(MAX_TERM_MS);
+        rules::time("max_term", max_term_ms, 10_000, MAX_TERM_MS)?;
+        rules::time("min_term", self.min_term_ms, 0, max_term_ms)?;
+        rules::time("max_start", self.max_start_ms.unwrap_or(0), 0, MAX_TERM_MS)?;
+        rules::range("approval_above", self.approval_micros.unwrap_or(0), 0, MAX_MICROS)
+    }
+
+    /// Whether the rules allow a node to be sold.
+    pub fn sells(&self, node: &Node) -> bool {
+        self.nodes.as_ref().is_none_or(|names| names.contains(&node.name))
+    }
+
+    pub(crate) fn check_open(&self) -> Result<(), NoSale> {
+        if self.is_closed { Err(NoSale::Closed) } else { Ok(()) }
+    }
+
+    /// Checks the time from a lease's start, or from its extension, to its end.
+    pub(crate) fn check_max_term(&self, term_ms: u64) -> Result<(), NoSale> {
+        match self.max_term_ms {
+            Some(most_ms) if term_ms > most_ms => Err(NoSale::TermTooLong { most_ms }),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Cluster {
+    /// The rules for what is sold.
+    pub fn sale_rules(&self) -> &SaleRules {
+        &self.market.rules.sales
+    }
+
+    /// Checks that the market is open to a new lease with these windows.
+    pub fn check_term(&self, kind: LeaseKind, windows: &Windows) -> Result<(), NoSale> {
+        let rules = self.sale_rules();
+        rules.check_open()?;
+        if windows.duration_ms < rules.min_term_ms {
+            return Err(NoSale::TermTooShort { least_ms: rules.min_term_ms });
+        }
+        rules.check_max_term(windows.end_ms() - windows.first_ms)?;
+        match rules.max_start_ms.filter(|_| kind == LeaseKind::Reserved) {
+            Some(most_ms) if windows.first_ms > self.meta.now_ms + most_ms => {
+                Err(NoSale::StartTooFar { most_ms })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// How many more GPUs the operator's limits allow for leases of a kind.
+    pub fn gpus_under_limits(&self, kind: LeaseKind) -> u64 {
+        let left =
+            |most: Option<u64>, sold| most.map_or(u64::MAX, |most| most.saturating_sub(sold));
+        let of_kind = self.derived.market.sold_gpus[kind as usize];
+        left(self.market.rules.max_gpus, self.sold_gpus())
+            .min(left(self.sale_rules().kind_gpus[kind as usize], of_kind))
+    }
+
+    /// Checks that a sale of `gpus` during `span` leaves room for all guarantees and for the demand forecast.
+    pub fn check_room(
+        &self,
+        (model, kind): (&str, LeaseKind),
+        gpus: u32,
+        span: &Windows,
+    ) -> Result<(), NoSale> {
+        if kind == LeaseKind::Spot {
+            return Ok(());
+        }
+        let is_short = |left_gpus: &u64| *left_gpus < gpus.into();
+        if let Some(left_gpus) = self.unguaranteed_gpus(model, span).filter(is_short) {
+            return Err(NoSale::Guaranteed { left_gpus });
+        }
+        let short = self.gpus_above_forecast(model, span).filter(is_short);
+        short.map_or(Ok(()), |left_gpus| Err(NoSale::Forecast { left_gpus }))
+    }
+
+    /// The largest on-demand or reserved sale that [`Self::check_room`] accepts.
+    pub fn firm_room_gpus(&self, model: &str, span: &Windows) -> u64 {
+        let limits = [self.unguaranteed_gpus(model, span), self.gpus_above_forecast(model, span)];
+        limits.into_iter().flatten().min().unwrap_or(u64::MAX)
+    }
+
+    /// The GPUs of a model that stay unsold during `span`, less the peak demand that is expected until its end.
+    fn gpus_above_forecast(&self, model: &str, span: &Windows) -> Option<u64> {
+        if !self.sale_rules().uses_forecast {
+            return None;
+        }
+        let hours =
+            span.end_ms().saturating_sub(self.meta.now_ms).min(MAX_TERM_MS).div_ceil(HOUR_MS);
+        let peak = Forecast::peak_gpus(&self.load_milli(model), hours as usize)
+            .filter(|gpus| *gpus > 0)?;
+        let (index, id) = (self.index(), self.index().model_id(model)?);
+        let is_unsold = |pos: &NodePos| {
+            index.model(*pos) == id
+                && !self.promises(*pos).iter().any(|one| one.is_firm && one.span.meets(span))
+        };
+        let unsold = (0..index.node_count()).map(NodePos).filter(is_unsold);
+        Some(
+            unsold
+                .map(|pos| u64::from(index.gpu_count(pos)))
+                .sum::<u64>()
+                .saturating_sub(peak.into()),
+        )
+    }
+}
