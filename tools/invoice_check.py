@@ -48,6 +48,8 @@ def total_micros(records: Iterable[dict[str, Any]], tenant: str, month: str) -> 
         kind, data = event["type"].removeprefix("rowen.billing."), event["data"]
         if kind == "bought":
             gpus[data["lease"]] = data["gpus"]
+        elif kind == "reclaim" and data["part"] and data["lease"] in gpus:
+            gpus[data["lease"]] -= data["gpus"]
         if event["subject"] != tenant or not event["time"].startswith(f"{month}-"):
             continue
         if kind == "correction":

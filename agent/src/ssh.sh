@@ -16,16 +16,21 @@ cat >ssh_config <<END
 Include "$files/ssh_peers"
 Host *
   IdentityFile "$PWD/peer_key"
-  UserKnownHostsFile "$PWD/known_hosts"
-  HostKeyAlias rowen-lease
+  GlobalKnownHostsFile "$PWD/known_hosts"
 END
 [ "$(id -u)" != 0 ] || mkdir -p /run/sshd
 variables="CUDA_VISIBLE_DEVICES=$CUDA_VISIBLE_DEVICES ROWEN_GPUS=$ROWEN_GPUS ROWEN_LEASE=$ROWEN_LEASE"
 variables="$variables \"ROWEN_NODE=$ROWEN_NODE\" \"ROWEN_NOTICE_FILE=$ROWEN_NOTICE_FILE\""
 variables="$variables \"ROWEN_HOSTFILE=$files/hostfile\" \"ROWEN_SSH_CONFIG=$PWD/ssh_config\""
 # A system account often has no writable home directory.
-[ -w "$(getent passwd "$(id -u)" | cut -d: -f6)" ] || variables="$variables \"HOME=$PWD\""
+sftp=internal-sftp
+if [ ! -w "$(getent passwd "$(id -u)" | cut -d: -f6)" ]; then
+  variables="$variables \"HOME=$PWD\""
+  case $PWD in *[[:space:]%]*) ;; *) sftp="$sftp -d $PWD" ;; esac
+fi
+# Debian maps the host's own name to 127.0.1.1, which no buyer can reach.
+case $(getent hosts "$ROWEN_SSH_ADDR") in 127.0.1.1\ *) [ "$ROWEN_SSH_ADDR" = 127.0.1.1 ] || ROWEN_SSH_ADDR=0.0.0.0 ;; esac
 exec "$sshd" -D -e -f /dev/null -h "$PWD/host_key" -p "$ROWEN_PORT" -o "ListenAddress=$ROWEN_SSH_ADDR" \
   -o "AllowUsers=$(id -un)" -o "AuthorizedKeysFile=\"$files/authorized_keys\"" -o StrictModes=no \
-  -o AuthenticationMethods=publickey -o UsePAM=no -o PidFile=none -o "Subsystem=sftp internal-sftp" \
-  -o "SetEnv=$variables"
+  -o AuthenticationMethods=publickey -o UsePAM=no -o PidFile=none -o "Subsystem=sftp $sftp" \
+  -o MaxStartups=1000 -o "SetEnv=$variables"

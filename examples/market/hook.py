@@ -1,6 +1,7 @@
 #!/usr/bin/env python3
 """A `hand_over` and `hand_back` command. It runs node-script.sh on each node of a lease over SSH.
 
+The replica's user needs a key that can log in as root, and the nodes in its known_hosts. Errors go to the replica's log.
 Set ROWEN_NODE_SHELL to reach the nodes in another way. It is called with a node's address and a command.
 """
 

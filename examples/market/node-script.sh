@@ -1,11 +1,13 @@
 #!/bin/sh
 # Prepares this node for a buyer, or wipes it afterwards. Run it as root: node-script.sh hand-over|hand-back TENANT
 #
-# It assumes that the agent runs with --task-user 'rowen-{tenant}'. Both steps are safe to repeat.
+# It assumes that the agent runs with --task-user 'rowen-{tenant}', so a tenant's name can have 26 characters at most.
+# Both steps are safe to repeat. Adjust the two lists below: the scratch directory must be local to the node, and the
+# other directories must include the agent's tasks and every place in which a buyer can write.
 set -eu
 step=$1
 scratch=${ROWEN_SCRATCH:-/scratch/buyers}
-shared=${ROWEN_SHARED_DIRS:-/tmp /var/tmp /dev/shm}
+shared=${ROWEN_SHARED_DIRS:-/tmp /var/tmp /dev/shm /run/lock /var/lib/rowen-agent/tasks}
 
 # A node has one buyer at a time, so everything in the scratch directory goes. That also covers a lease that a restore
 # has lost, for which the tenant is unknown.
@@ -14,11 +16,12 @@ wipe() {
     [ -d "$home" ] || continue
     user=rowen-${home##*/}
     if id "$user" >/dev/null 2>&1; then
-      pkill -KILL -U "$user" || [ $? = 1 ]
-      # shellcheck disable=SC2086 # The variable is a list.
-      find $shared -xdev -mindepth 1 -user "$user" -prune -exec rm -rf -- {} +
-      # This fails while a process of the user exists, and Rowen then tries again.
-      userdel "$user"
+      # While processes remain, the step fails and Rowen runs it again.
+      if pkill -KILL -U "$user" && sleep 1 && pgrep -U "$user" >&2; then exit 1; fi
+      for dir in $shared; do
+        [ ! -d "$dir" ] || find "$dir/" -xdev -mindepth 1 -user "$user" -prune -exec rm -rf -- {} +
+      done
+      # The account stays. Otherwise the next buyer would get its user ID, and any file that was missed.
     fi
     rm -rf --one-file-system -- "$home"
   done

@@ -292,7 +292,26 @@ impl<'a> Queues<'a> {
             model.is_none() || spec.resources.gpu_model.is_some()
         };
         let borrows = !self.guarantees(spec, gpus).iter().any(is_covered);
-        borrows.then(|| (kept.iter().map(|(unused, _)| unused).sum(), most, queue))
+        borrows.then(|| (self.kept_together(&kept), most, queue))
+    }
+
+    /// The GPUs that these queues keep idle together. Those that a queue keeps also count for its ancestors.
+    fn kept_together(&self, kept: &[(u64, QueueId)]) -> u64 {
+        let line = |id| {
+            self.view
+                .queues()
+                .get(id)
+                .map_or(Vec::new(), |one| self.view.queue_line(&one.spec.name))
+        };
+        let mut kept: Vec<_> = kept.iter().map(|(gpus, id)| (line(*id), *id, *gpus)).collect();
+        kept.sort_by_key(|(line, ..)| std::cmp::Reverse(line.len()));
+        let (mut below, mut total) = (BTreeMap::<QueueId, u64>::new(), 0);
+        for (line, id, gpus) in kept {
+            let more = gpus.saturating_sub(below.get(&id).copied().unwrap_or(0));
+            line.iter().for_each(|queue| *below.entry(queue.id).or_default() += more);
+            total += more;
+        }
+        total
     }
 
     /// GPUs that are free or that fillers have, without those that the cycle has given.

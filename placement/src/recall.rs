@@ -2,7 +2,7 @@
 //!
 //! Passes know nothing of leases. They are run on the cluster as it would be with the nodes back.
 
-use rowen_state::{Cluster, Decision, Feature, JobId, LeaseId};
+use rowen_state::{Cluster, Decision, Feature, JobId, LeaseId, LeasePhase, NodeId};
 
 use crate::{
     cycle::{Cycle, Verdict},
@@ -45,28 +45,42 @@ pub(crate) fn recall(view: &Cluster, decisions: &[Decision]) -> Option<Decision>
     };
     let may_preempt = |id| view.has(Feature::NestedGuarantees) && !holds(id);
     let (job, mut found) =
-        first(view, &leases, |job| placed.binary_search(&job).is_err(), may_preempt)?;
+        first(view, (&leases, &[]), |job| placed.binary_search(&job).is_err(), may_preempt)?;
     let preempts = evicts_gangs(view, &found.victims);
-    // The fewest of the cheapest leases that will do are searched by halving.
-    let (mut low, mut high) = (0, leases.len());
-    while low < high {
-        let middle = (low + high) / 2;
-        match first(view, &leases[..middle], |other| other == job, |_| preempts) {
-            Some((_, fewer)) => (high, found) = (middle, fewer),
-            None => low = middle + 1,
-        }
-    }
+    let place = |leases: &[LeaseId], kept: &[NodeId]| {
+        Some(first(view, (leases, kept), |other| other == job, |_| preempts)?.1)
+    };
+    let leases = &leases[..fewest(leases.len(), &mut found, |count| place(&leases[..count], &[]))];
+    // Leases that can shrink give up as few nodes as possible, and idle nodes first.
+    let shrinking = leases.iter().filter_map(|id| view.leases().get(*id));
+    let shrinking = shrinking.filter(|lease| *lease.shrinks && lease.phase != LeasePhase::Ending);
+    let mut nodes: Vec<NodeId> = shrinking.flat_map(|lease| &lease.nodes).copied().collect();
+    nodes.sort_by_key(|id| view.nodes().get(*id).is_some_and(|node| !node.owners().is_empty()));
+    fewest(nodes.len(), &mut found, |count| place(leases, &nodes[count..]));
     Some(Decision::Recall { job, places: found.places, victims: found.victims })
 }
 
-/// The first of the `wanted` gangs that gets leased nodes once these leases have ended.
+/// Bisects for the smallest count at which `place` succeeds. `found` is the placement for `most`, and is updated.
+fn fewest(most: usize, found: &mut Placement, place: impl Fn(usize) -> Option<Placement>) -> usize {
+    let (mut low, mut high) = (0, most);
+    while low < high {
+        let middle = (low + high) / 2;
+        match place(middle) {
+            Some(fewer) => (high, *found) = (middle, fewer),
+            None => low = middle + 1,
+        }
+    }
+    high
+}
+
+/// The first of the `wanted` gangs that gets leased nodes once these leases have returned all nodes but those in `kept`.
 fn first(
     view: &Cluster,
-    leases: &[LeaseId],
+    (leases, kept): (&[LeaseId], &[NodeId]),
     wanted: impl Fn(JobId) -> bool,
     may_preempt: impl Fn(JobId) -> bool,
 ) -> Option<(JobId, Placement)> {
-    let (then, mut found) = (view.with_returned(leases), None);
+    let (then, mut found) = (view.with_returned(leases, kept), None);
     Cycle::new(&then, None).walk(|cycle, job| {
         let candidate = cycle.trial.draft.candidate(job);
         if let Verdict::Placed(placed) = cycle.consider(&candidate)

@@ -19,6 +19,12 @@ pub(crate) fn fingerprint(line: &str) -> Result<String, FieldError> {
         |problem: String| FieldError::new("key", problem, "give the whole, unchanged .pub file");
     let mut words = line.split(' ');
     let (kind, text) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
+    if !["ssh-", "ecdsa-", "sk-"].iter().any(|start| kind.starts_with(start))
+        || kind.contains("-cert-")
+    {
+        let fix = "give a plain public key, without options or a certificate";
+        return Err(FieldError::new("key", "does not start with a supported key type", fix));
+    }
     let blob = STANDARD.decode(text).unwrap_or_default();
     let damaged = || invalid("is truncated or damaged".into());
     let fields = fields(&blob).ok_or_else(damaged)?;

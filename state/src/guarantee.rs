@@ -184,7 +184,7 @@ impl Cluster {
         let (index, id) = (self.index(), self.index().model_id(model));
         let (mut unsold, mut unsold_of_model) = (0u64, 0u64);
         for pos in (0..index.node_count()).map(NodePos) {
-            if !self.promises(pos).iter().any(|one| one.is_firm && one.span.meets(span)) {
+            if self.stays_available(pos, span) {
                 let gpus = u64::from(index.gpu_count(pos));
                 unsold += gpus;
                 unsold_of_model += if Some(index.model(pos)) == id { gpus } else { 0 };
@@ -192,6 +192,17 @@ impl Cluster {
         }
         let own = guaranteed.get(model).copied().unwrap_or(0);
         Some(unsold.saturating_sub(all).min(unsold_of_model.saturating_sub(own)))
+    }
+
+    /// Whether a node is in service, and no maintenance window, on-demand lease or reserved lease takes it during `span`.
+    pub(crate) fn stays_available(&self, pos: NodePos, span: &Windows) -> bool {
+        let is_maintained = || {
+            let mut windows = self.reserved(self.rooms().node(pos));
+            windows.any(|one| one.spec.queue.is_none() && one.spec.windows().meets(span))
+        };
+        !self.promises(pos).iter().any(|one| one.is_firm && one.span.meets(span))
+            && (self.rooms().count(pos).schedulable || self.node_at(pos).in_service())
+            && (self.reservations.is_empty() || !is_maintained())
     }
 
     /// The GPUs that all guarantees need together, by model, and in total under the empty name. A queue needs the

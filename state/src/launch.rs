@@ -76,6 +76,9 @@ impl Cluster {
             return; // Another worker of this attempt was already counted.
         }
         let (tenant, user, own) = (job.spec.tenant.clone(), job.spec.user.clone(), job.allocation);
+        if self.buyer_named(&tenant).is_some() && cause.starts_with("task-user:") {
+            return; // A buyer without a Unix user must not take a node from everyone else.
+        }
         let all = &mut *self.meta.launch_failures;
         match all
             .iter_mut()

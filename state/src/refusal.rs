@@ -254,6 +254,11 @@ pub enum NoSale {
     },
     /// The operator has corrected the price since the quote.
     Voided,
+    /// The windows leave no time to deprovision and provision the nodes between them.
+    WindowsTooClose {
+        /// The time that is needed.
+        gap_ms: u64,
+    },
 }
 
 impl From<NoSale> for Refusal {

@@ -47,11 +47,11 @@ fn schema(version: u32) -> Registry {
                 Entry JobEvent FillerEvent AttemptNodes Absent Barred Billed Choice Class Code Command Condition
                 Counted Decision Duty Fact FillerEdit FillerState Happened HeldBy JobChange JobOrder JobState LabelTest
                 Lack LeaseKind LeasePhase Liveness Loss Misfit Missing Moment NewLimit NoSale Note Out Owner Packing
-                ParentEnd Part Phase Problem Refusal Reply Role Seer Stage Standing Start Step StopReason Taken TaskPhase
+                ParentEnd Part Phase Problem Refusal Reply Rerun Role Seer Stage Standing Start Step StopReason Taken TaskPhase
                 TenureStage Text Trade Unit Why Wrong
             );
             if Feature::ErrorCodes.is_in(version) {
-                trace!(tracer, crate: SshEnd Rerun);
+                trace!(tracer, crate: SshEnd);
             }
             tracer.trace_simple_type::<Result<crate::Reply, crate::Refusal>>().expect("answers");
         }

@@ -154,7 +154,7 @@ fn refusals() -> Vec<Refusal> {
         Credit { left_micros: 20_000_000, amount_micros: 29_360_000 }; CreditUsed; Ended;
         Guaranteed { left_gpus: 8 }; Forecast { left_gpus: 8 }; Closed; TermTooShort { least_ms: 600_000 };
         TermTooLong { most_ms: 86_400_000 }; StartTooFar { most_ms: 90 * 86_400_000 };
-        NeedsApproval { above_micros: 20_000_000, amount_micros: 29_360_000 }; Voided;
+        NeedsApproval { above_micros: 20_000_000, amount_micros: 29_360_000 }; Voided; WindowsTooClose { gap_ms: 120_000 };
     };
     let refusals = every! { Refusal:
         OldText { kind: Code::Conflict, text: "filler chat is being removed".into() };

@@ -49,6 +49,13 @@ pub(crate) const RELEASES: [Release; 2] = [
         test_edits: &[
             // New clusters start at a newer cluster version.
             ("cluster/backup.rs", r#"_version"], 3"#, r#"_version"].as_u64() >= Some(3), true"#),
+            // A gang no longer waits for a future lease, so another job has to be in its way.
+            (
+                "cluster/leases.rs",
+                r#"let gang = group.submit(&["--workers", "2""#,
+                r#"group.submit(&["--nodes", "n2", "--time-limit", "3h", "--", "sleep", "600"]);
+                let gang = group.submit(&["--workers", "2""#,
+            ),
             ("cluster/released.rs", r#"_version"] == 3"#, r#"_version"].as_u64() >= Some(3)"#),
             ("cluster/version.rs", r#"_version"], 3"#, r#"_version"].as_u64() >= Some(3), true"#),
         ],

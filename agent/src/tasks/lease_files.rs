@@ -21,7 +21,10 @@ pub(super) fn write(dir: &Path, task: &DesiredTask) -> io::Result<()> {
         });
     let reachable = peers.iter().filter(|peer| peer.ssh_port > 0);
     let hosts = reachable.map(|peer| {
-        format!("Host {}\n  HostName {}\n  Port {}", peer.name, peer.addr, peer.ssh_port)
+        format!(
+            "Host {}\n  HostName {}\n  Port {}\n  HostKeyAlias rowen-lease",
+            peer.name, peer.addr, peer.ssh_port
+        )
     });
     replace(&dir.join("ssh_peers"), hosts)?;
     replace(&dir.join("hostfile"), peers.iter().map(|peer| peer.name.clone()))?;

@@ -6,7 +6,7 @@ use std::{fs, path::Path};
 const CALLS: [&str; 5] = ["io::stdout", "io::stderr", "stdout()", "stderr()", "already_escaped("];
 
 /// The files that may use them, and why that is safe.
-const REVIEWED: [(&str, &str); 9] = [
+const REVIEWED: [(&str, &str); 10] = [
     ("cli/src/demo/screen.rs", "it shows only the demo's own cluster"),
     ("cli/src/logging.rs", "its formatters escape each event"),
     ("cli/src/main.rs", "it only tests for a terminal"),
@@ -14,6 +14,7 @@ const REVIEWED: [(&str, &str); 9] = [
     ("cli/src/output/cells.rs", "it escapes the names in each row"),
     ("cli/src/output/mod.rs", "it only tests for a terminal"),
     ("cli/src/output/table.rs", "it escapes each cell"),
+    ("cli/src/verbs/lease.rs", "it only tests for a terminal"),
     ("cli/src/verbs/log_sink.rs", "task logs are printed unchanged"),
     ("client/src/print.rs", "it accepts only escaped text"),
 ];

@@ -111,7 +111,8 @@ fn cells(
         ("ChargePeriodStart", words::utc(row.from_unix_ms / 1_000 * 1_000)),
         ("ChargePeriodEnd", words::utc(row.to_unix_ms.next_multiple_of(1_000))),
         ("ChargeCategory", category.into()),
-        ("ChargeClass", only(!is_time, "Correction")),
+        // FOCUS reserves this for corrections of a closed month, and a correction names no month.
+        ("ChargeClass", String::new()),
         (
             "ChargeDescription",
             if is_time { format!("{} of {} {lease}", row.charge, row.kind) } else { name.clone() },

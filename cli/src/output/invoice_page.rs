@@ -93,9 +93,13 @@ fn account(invoice: &Invoice) -> String {
         let label = format!("Payment on {}: {}", day(one.unix_ms), one.reason);
         row("", &[label, dollars(-cents(one.amount_micros))])
     });
-    row("", &["Previous balance".into(), dollars(due - total + paid)])
+    let paid_micros: i64 = invoice.payments.iter().map(|one| one.amount_micros).sum();
+    let previous = cents(invoice.balance_micros - invoice.total_micros + paid_micros);
+    let rounding = Some(due - total + paid - previous).filter(|cents| *cents != 0);
+    row("", &["Previous balance".into(), dollars(previous)])
         + &row("", &["This invoice".into(), dollars(total)])
         + &payments.collect::<String>()
+        + &rounding.map_or(String::new(), |cents| row("", &["Rounding".into(), dollars(cents)]))
         + &row("total", &["Amount due".into(), dollars(due)])
 }
 
@@ -148,10 +152,10 @@ mod tests {
             total_micros: 1_234_008_000,
             payments: vec![Payment {
                 unix_ms: 0,
-                amount_micros: 1_000_000_000,
+                amount_micros: 1_000_004_000,
                 reason: "A & B".into(),
             }],
-            balance_micros: 334_008_000,
+            balance_micros: 334_004_000,
             seller_address: "<b>1 Main St".into(),
             ..Invoice::default()
         });
@@ -168,7 +172,8 @@ mod tests {
             "$100.00",
             "$1,234.01",
             "-$1,000.00",
-            "$334.01",
+            "-$0.01",
+            "$334.00",
         ];
         assert_eq!(amounts, expected);
         assert!(

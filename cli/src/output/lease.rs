@@ -116,7 +116,7 @@ pub(crate) fn changed(done: &str, lease: &Lease) -> Printable {
         "given-up" => format!("{done} lease {id}. Its term is billed until {until} all the same."),
         _ => {
             let what = format!(
-                "{} × {} until {until}, for {}",
+                "{} × {} until {until}, for {} in total",
                 lease.gpus,
                 lease.gpu_model,
                 money(lease.amount_micros)

@@ -55,6 +55,10 @@ struct VictimView {
     owner: OwnerView,
     node: String,
     gpus: Vec<u32>,
+    /// The node of each worker. `node` and `gpus` describe only the first.
+    all_nodes: Vec<String>,
+    /// The GPUs of all workers.
+    all_gpus: u64,
     /// Its share of the one GPU in thousandths; null: all of them.
     gpu_milli: Option<u64>,
     notice_ms: u64,
@@ -87,7 +91,7 @@ impl OwnerView {
 impl VictimView {
     /// What it has of GPUs, in thousandths.
     fn milli(&self) -> u64 {
-        self.gpus.len() as u64 * self.gpu_milli.unwrap_or(1_000)
+        self.all_gpus * self.gpu_milli.unwrap_or(1_000)
     }
 }
 
@@ -99,6 +103,13 @@ impl PlanView {
                 owner: OwnerView::new(&owner),
                 node: victim.node.clone(),
                 gpus: victim.gpus.clone(),
+                // Replicas of release 0.2.0 send only the first worker.
+                all_nodes: if victim.all_nodes.is_empty() {
+                    vec![victim.node.clone()]
+                } else {
+                    victim.all_nodes.clone()
+                },
+                all_gpus: u64::from(victim.all_gpus).max(victim.gpus.len() as u64),
                 gpu_milli: words::some(victim.gpu_milli.into()),
                 notice_ms: victim.notice_ms,
                 label: words::owner(&owner),
@@ -146,7 +157,7 @@ impl PlanView {
                 number(victims.len()),
                 number(words::gpus(milli)),
                 number(duration_text(notice)),
-                word(words::host_list(victims.iter().map(|victim| &victim.node))),
+                word(words::host_list(victims.iter().flat_map(|victim| &victim.all_nodes))),
             ]
         };
         owners.values().map(row).collect()
@@ -218,7 +229,7 @@ pub(crate) fn plan(view: &PlanView, Style { wide, colour }: Style) -> Printable 
     let victims = view.victims.iter().map(|victim| {
         vec![
             word(&victim.label),
-            word(&victim.node),
+            word(words::host_list(&victim.all_nodes)),
             word(words::ordinals(&victim.gpus)),
             number(span(victim.notice_ms)),
         ]

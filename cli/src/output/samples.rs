@@ -206,6 +206,8 @@ pub(crate) fn plan() -> PlanJobResponse {
             gpus: vec![0, 1],
             gpu_milli: 0,
             notice_ms: 30_000,
+            all_nodes: vec!["node4".into()],
+            all_gpus: 2,
         }],
         start_in_ms: 30_000,
         index: 42,

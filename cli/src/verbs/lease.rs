@@ -276,7 +276,7 @@ async fn review(
 }
 
 fn can_ask() -> bool {
-    io::stdin().is_terminal() && io::stdout().is_terminal() && io::stderr().is_terminal()
+    io::stdin().is_terminal() && io::stderr().is_terminal()
 }
 
 fn confirm(statement: &str) -> anyhow::Result<()> {

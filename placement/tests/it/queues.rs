@@ -386,3 +386,20 @@ fn jobs_of_a_parent_come_after_what_its_children_are_guaranteed() {
     settle(&mut world);
     assert_eq!([lab, vision].map(|job| state(&world, job)), [JobState::Queued, JobState::Running]);
 }
+
+#[test]
+fn gpus_that_a_queue_and_its_parent_both_keep_idle_count_once() {
+    let mut world = World::new("block a: n[1-4] x8\n");
+    for (name, parent) in [("org", None), ("team", Some("org".to_owned()))] {
+        let mut spec = rowen_state::QueueSpec {
+            parent,
+            lend_gpus: Some(0),
+            ..rowen_state::QueueSpec::named(name)
+        };
+        spec.quota.guarantee_gpus = 16;
+        world.apply(Command::SetQueue(spec));
+    }
+    let jobs = [2, 1].map(|workers| world.submit(gang(workers, 8, None)));
+    world.run();
+    assert_eq!(jobs.map(|job| world.job(job).state.has_gpus()), [true, false]);
+}

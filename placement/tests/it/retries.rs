@@ -73,10 +73,14 @@ fn a_node_that_fails_jobs_of_two_users_gets_gangs_last() {
 
 /// Starts the next attempt of a job, whose agent cannot launch it. Returns the node.
 fn fails_to_launch(world: &mut World, job: JobId) -> NodeId {
+    fails_with(world, job, "No space left on device")
+}
+
+fn fails_with(world: &mut World, job: JobId, cause: &str) -> NodeId {
     world.pass(10_000);
     let own = world.job(job).allocation;
     let mut reports = world.task_reports(|one, _| (Some(one.id) == own).then_some(TaskPhase::Lost));
-    reports[0].message = "it could not be launched: No space left on device".into();
+    reports[0].message = format!("it could not be launched: {cause}");
     let node = reports[0].node;
     world.apply(Command::Report(reports));
     node
@@ -115,4 +119,14 @@ fn a_job_that_launches_nowhere_drains_no_node() {
         fails_to_launch(&mut world, id);
     }
     assert!(world.cluster.nodes().values().all(|node| node.duty == Duty::InService));
+}
+
+#[test]
+fn a_buyer_without_a_unix_user_drains_no_node() {
+    let mut world = World::selling("block b0: n1 x1\n");
+    let id = world.submit(rowen_state::JobSpec { tenant: "acme".into(), ..gang(1, 1, None) });
+    for _ in 0..10 {
+        fails_with(&mut world, id, "task-user: this node has no user rowen-acme");
+    }
+    assert_eq!(world.cluster.node_named("n1").unwrap().duty, Duty::InService);
 }

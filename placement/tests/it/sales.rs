@@ -115,6 +115,10 @@ fn a_shrinking_lease_loses_only_the_needed_nodes_and_pays_for_what_it_had() {
 
     let job = world.submit(gang(1, 8, None));
     world.pass(0);
+    assert_eq!(
+        world.cluster.leases().get(LeaseId(2)).unwrap().amount_micros,
+        8 * 2 * 1_390_000 / 60
+    );
     world.pass(2 * MINUTE_MS);
     world.hand(Step::HandBack);
     assert_eq!(world.job(job).state, JobState::Starting);
@@ -218,4 +222,45 @@ fn a_restore_closes_the_market_skips_numbers_and_wipes_nodes_without_a_known_buy
     world.hand(Step::HandBack);
     world.pass(0);
     assert_eq!(world.job(job).state, JobState::Starting);
+}
+
+#[test]
+fn windows_that_are_too_close_to_be_bought_are_not_quoted() {
+    let (world, once) = (World::selling("block a: n1 x8"), ask(LeaseKind::Reserved, 1, 60));
+    let every = |minutes| rowen_state::Windows {
+        every_ms: Some(minutes * MINUTE_MS),
+        times: Some(3),
+        ..once.windows
+    };
+    let order = |minutes| world.order("acme", &Inquiry { windows: every(minutes), ..once.clone() });
+    assert_eq!(order(61), Err(NoSale::WindowsTooClose { gap_ms: 2 * MINUTE_MS }));
+    assert!(order(62).is_ok());
+}
+
+#[test]
+fn a_job_takes_unleased_nodes_first_and_then_the_idle_nodes_of_a_shrinking_lease() {
+    let mut world = World::selling("block a: n[1-4] x8");
+    let id = world.lease_now(&ask(LeaseKind::Spot, 2, 60), |order| *order.shrinks = true);
+    let own = world.submit(crate::leases::own_job("acme", 1, 8));
+    world.pass(0);
+    world.agents();
+    world.submit(gang(3, 8, None));
+    world.pass(0);
+    let lease = world.cluster.leases().get(id).unwrap();
+    assert_eq!(
+        (lease.gpus, lease.is_recalled, world.job(own).state),
+        (8, false, JobState::Running)
+    );
+}
+
+#[test]
+fn a_node_that_is_out_of_service_leaves_no_room_for_a_guarantee() {
+    let mut world = World::selling("block a: n[1-2] x8");
+    let mut queue = rowen_state::QueueSpec::named("lab");
+    queue.quota.guarantee_gpus = 8;
+    world.apply(Command::SetQueue(queue));
+    let inquiry = ask(LeaseKind::OnDemand, 1, 60);
+    assert!(world.order("acme", &inquiry).is_ok());
+    world.apply(Command::DrainNode { node: world.node("n2"), reason: "repair".into() });
+    assert_eq!(world.order("acme", &inquiry), Err(NoSale::Guaranteed { left_gpus: 0 }));
 }

@@ -20,7 +20,6 @@ use crate::{settings::QUEUE_FLAGS, world::World};
 const SAMPLE: std::ops::Range<u64> = 0..200;
 
 #[test]
-#[expect(clippy::print_stdout, reason = "the counts are the report of this test")]
 fn random_workloads_follow_the_rules() {
     let seeds = std::env::var("ROWEN_WORKLOADS").map_or(SAMPLE, |range| {
         let (first, end) =

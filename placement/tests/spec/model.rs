@@ -246,12 +246,20 @@ impl<'a> Model<'a> {
 
     /// The idle GPUs that other queues do not lend to a job.
     pub(crate) fn not_lent(&self, job: &Job) -> u64 {
-        let others = self.queues().filter(|queue| !self.is_under(job, queue));
-        let kept =
-            |queue: &QueueSpec| Some(queue.quota.guarantee_gpus.saturating_sub(queue.lend_gpus?));
-        others
-            .filter_map(|queue| Some(kept(queue)?.saturating_sub(self.used(queue, "", |_| true))))
-            .sum()
+        self.not_lent_below(None, job)
+    }
+
+    fn not_lent_below(&self, parent: Option<&String>, job: &Job) -> u64 {
+        let kept = |queue: &QueueSpec| {
+            let lent = queue.lend_gpus.filter(|_| !self.is_under(job, queue)).unwrap_or(u64::MAX);
+            let own = queue.quota.guarantee_gpus.saturating_sub(lent).saturating_sub(self.used(
+                queue,
+                "",
+                |_| true,
+            ));
+            own.max(self.not_lent_below(Some(&queue.name), job))
+        };
+        self.queues().filter(|queue| queue.parent.as_ref() == parent).map(kept).sum()
     }
 
     pub(crate) fn idle(&self) -> u64 {

@@ -413,7 +413,8 @@ fn is_predictable(model: &Model<'_>, job: &Job) -> bool {
             .iter()
             .flat_map(|queue| queue.by_model.values())
             .any(|quota| quota.limit_gpus.is_some());
-    !(line[0].order == JobOrder::Shortest && line[0].preempts)
+    let preempts_longer = line[0].order == JobOrder::Shortest && line[0].preempts;
+    !preempts_longer
         && !chooses_model
         && !is_buyers(job)
         && model.not_lent(job) == 0

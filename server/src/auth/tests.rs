@@ -88,9 +88,11 @@ const SEE_MARKET: &[&str] = &[
 ];
 const BUY: &[&str] = &[
     "MarketService/BuyLease",
+    "MarketService/ChangeLeaseKeys",
     "MarketService/EndLease",
     "MarketService/ExtendLease",
     "MarketService/GetQuote",
+    "MarketService/PreviewLease",
 ];
 const ANYBODY: &[&str] = &[
     "Health/*",

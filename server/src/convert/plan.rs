@@ -39,6 +39,8 @@ pub(crate) fn dry_run_to_proto(
                 gpus: ordinals(victim.tasks[0].gpus),
                 gpu_milli: on_wire(victim.resources.gpu_milli),
                 notice_ms: victim.notice_ms,
+                all_nodes: victim.tasks.iter().map(|task| node_name(task.node)).collect(),
+                all_gpus: victim.tasks.iter().map(|task| task.gpus.count()).sum(),
             })
             .collect(),
         start_in_ms: planned.start_in_ms.unwrap_or(0),

@@ -189,6 +189,7 @@ fn no_sale(why: NoSale) -> (&'static str, Value) {
             "needs_approval",
             json!({ "above_micros": above_micros, "amount_micros": amount_micros }),
         ),
+        NoSale::WindowsTooClose { gap_ms } => ("windows_too_close", json!({ "gap_ms": gap_ms })),
         NoSale::Voided => ("quote_voided", Value::Null),
         NoSale::Expired => ("quote_expired", Value::Null),
         NoSale::Taken => ("nodes_taken", Value::Null),

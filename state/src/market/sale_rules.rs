@@ -6,7 +6,7 @@ use rowen_topology::NodePos;
 use serde::{Deserialize, Serialize};
 
 use super::{DAY_MS, LeaseKind, MAX_MICROS, lease::MAX_TERM_MS};
-use crate::{Cluster, FieldError, Forecast, HOUR_MS, NoSale, Node, Windows, rules};
+use crate::{Cluster, Feature, FieldError, Forecast, HOUR_MS, NoSale, Node, Windows, rules};
 
 /// Restrictions on sales. The default has none, and is what a cluster has after an upgrade.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -82,6 +82,12 @@ impl Cluster {
             return Err(NoSale::TermTooShort { least_ms: rules.min_term_ms });
         }
         rules.check_max_term(windows.end_ms() - windows.first_ms)?;
+        let gap_ms = self.market.rules.hand_over_ms + self.market.rules.hand_back_ms;
+        if windows.every_ms.is_some_and(|every_ms| every_ms < windows.duration_ms + gap_ms)
+            && self.has(Feature::SaleRules)
+        {
+            return Err(NoSale::WindowsTooClose { gap_ms });
+        }
         match rules.max_start_ms.filter(|_| kind == LeaseKind::Reserved) {
             Some(most_ms) if windows.first_ms > self.meta.now_ms + most_ms => {
                 Err(NoSale::StartTooFar { most_ms })
@@ -133,10 +139,7 @@ impl Cluster {
         let peak = Forecast::peak_gpus(&self.load_milli(model), hours as usize)
             .filter(|gpus| *gpus > 0)?;
         let (index, id) = (self.index(), self.index().model_id(model)?);
-        let is_unsold = |pos: &NodePos| {
-            index.model(*pos) == id
-                && !self.promises(*pos).iter().any(|one| one.is_firm && one.span.meets(span))
-        };
+        let is_unsold = |pos: &NodePos| index.model(*pos) == id && self.stays_available(*pos, span);
         let unsold = (0..index.node_count()).map(NodePos).filter(is_unsold);
         Some(
             unsold

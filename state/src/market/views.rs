@@ -73,7 +73,8 @@ impl Cluster {
     }
 
     /// The cluster as it would be if these leases had ended, and all nodes that are on their way back had come.
-    pub fn with_returned(&self, leases: &[LeaseId]) -> Cluster {
+    /// The nodes in `kept` stay closed to all jobs.
+    pub fn with_returned(&self, leases: &[LeaseId], kept: &[NodeId]) -> Cluster {
         let (mut then, mut outcome) = (self.clone(), Outcome::default());
         let on_time = |node: &&crate::Node| {
             node.sold.as_ref().is_some_and(|tenure| tenure.returns() && !tenure.is_late)
@@ -109,6 +110,8 @@ impl Cluster {
                 node.liveness = Liveness::Up;
             }
         }
+        kept.iter()
+            .for_each(|id| then.nodes.get_mut(*id).expect("it is leased").duty = Duty::Cordoned);
         then.settle(&mut outcome);
         then
     }

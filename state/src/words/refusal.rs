@@ -186,6 +186,10 @@ fn no_sale(why: NoSale) -> String {
         NoSale::Voided => {
             "the operator has corrected the price since this quote; ask for a new quote".into()
         }
+        NoSale::WindowsTooClose { gap_ms } => format!(
+            "the nodes need {} between two windows to be wiped and prepared; raise --every, or ask for one long window",
+            term(gap_ms)
+        ),
         NoSale::CreditUsed => "the credit is used up; ask the operator".into(),
         NoSale::Ended => "the lease has ended, or its notice runs".into(),
     }

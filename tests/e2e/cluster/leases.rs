@@ -256,6 +256,7 @@ fn a_buyer_gets_no_gpus_of_a_waiting_gang_and_none_for_nothing() {
     refused(&buyer, &["job", "set", "own", "--queue", "default"], "is not your tenant's");
 
     buyer.buy(&["--shape", "1xnode", "--for", "1h", "--start", "+2h"], &[]);
+    group.submit(&["--nodes", "n2", "--time-limit", "3h", "--", "sleep", "600"]);
     let gang = group.submit(&["--workers", "2", "--gpus", "8", "--", "true"]);
     let extend = ["lease", "extend", "1", "--for", "1h"];
     refused(&buyer, &extend, "not free");

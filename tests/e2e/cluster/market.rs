@@ -128,7 +128,7 @@ fn a_leader_without_the_hand_back_command_waits_for_one_that_has_it() {
     let wiped = group.folder.join("wiped");
     configure(&mut group, 3, &format!("hand_back = 'cat >> {}'", wiped.display()));
     group.wait_voters(&[1, 2, 3]);
-    group.ok(&["cluster", "transfer-leader", "1"]);
+    group.ok(&["cluster", "transfer-leader", "--to", "1"]);
     let buyer = open_market(&mut group, 1);
     wait("the warning", 20, || {
         group.ok(&["status"]).contains("`hand_back` in serve.toml differs").then_some(())
@@ -140,7 +140,7 @@ fn a_leader_without_the_hand_back_command_waits_for_one_that_has_it() {
     buyer.wait_lease("the wait", |lease| {
         lease["last_failure"].as_str().unwrap().contains("lacks `hand_back`")
     });
-    group.ok(&["cluster", "transfer-leader", "3"]);
+    group.ok(&["cluster", "transfer-leader", "--to", "3"]);
     group.wait_state(&job, "completed");
 }
 
@@ -175,7 +175,7 @@ fn a_finished_job_and_the_failed_tasks_of_an_array_run_again() {
     assert_eq!(group.json(&["status"])["violations"], json!([]));
 }
 
-/// The scripts create and delete a Unix user, so they run in a mount namespace with a copy of `/etc`.
+/// The scripts create Unix users, so they run in a mount namespace with a copy of `/etc`.
 #[test]
 fn the_example_scripts_prepare_and_wipe_a_node() {
     if !Command::new("unshare")
@@ -199,7 +199,8 @@ fn the_example_scripts_prepare_and_wipe_a_node() {
         until [ -e shared/left ]; do sleep 0.05; done
         until hook hand-back '' down | grep done; do sleep 0.05; done
         wait $! || echo killed
-        find scratch shared -mindepth 1; id rowen-acme 2>/dev/null || echo deleted"#;
+        find scratch shared -mindepth 1
+        hook hand-over bolt down || [ $(id -u rowen-bolt) != $(id -u rowen-acme) ]"#;
     let mut run = Command::new("timeout");
     run.args(["60", "unshare", "--mount", "--propagation", "private", "sh", "-ec", script])
         .current_dir(folder.path());
@@ -207,6 +208,6 @@ fn the_example_scripts_prepare_and_wipe_a_node() {
         .env("HOOK", concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/market/hook.py"))
         .output()
         .unwrap();
-    let expected = "done n1\nfailed\ndone n1\ndone n1\nkilled\nshared/other\ndeleted";
+    let expected = "done n1\nfailed\ndone n1\ndone n1\nkilled\nshared/other\ndone n1";
     assert_eq!(text(&done.stdout), expected, "{}", text(&done.stderr));
 }

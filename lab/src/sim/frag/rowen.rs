@@ -1,7 +1,9 @@
 //! The production core as a policy: each job is submitted and planned.
 
 use rowen_server::Core;
-use rowen_state::{Command, Entry, JobId, JobSpec, NodeFilter, NodeId, Reply, Resources, Shape};
+use rowen_state::{
+    Command, Control, Entry, JobId, JobSpec, NodeFilter, NodeId, Reply, Resources, Shape,
+};
 use rowen_topology::{FabricRecord, NodeRecord};
 
 use super::books::Node;
@@ -108,5 +110,10 @@ fn spec(job: &Single, models: &[String]) -> JobSpec {
         preemptible: false,
     };
     let nodes = NodeFilter { gpu_models, ..NodeFilter::default() };
-    JobSpec { shape: Shape { nodes, ..Shape::default() }, ..plain(1, resources) }
+    // No policy in this comparison preempts, so no pod may borrow the cores of idle GPUs.
+    let control = Box::new(Control {
+        never_preemptible: resources.is_cpu_only().into(),
+        ..Control::default()
+    });
+    JobSpec { shape: Shape { nodes, ..Shape::default() }, control, ..plain(1, resources) }
 }

@@ -52,7 +52,7 @@ impl Cluster {
             );
         }
         let leases: Vec<LeaseId> = leases.into_iter().collect();
-        let then = self.with_returned(&leases);
+        let then = self.with_returned(&leases, &[]);
         for victim in &victims {
             then.check_victim(*victim, &wanted)?;
             if !self.has(Feature::NestedGuarantees)
@@ -68,7 +68,9 @@ impl Cluster {
             false => self.check_limits(spec, &self.gpus_of(places))?,
         }
 
-        leases.iter().for_each(|lease| self.take_back(*lease, &wanted.iter().copied().collect()));
+        leases
+            .iter()
+            .for_each(|lease| self.take_back(*lease, &wanted.iter().copied().collect(), outcome));
         wanted.iter().for_each(|node| self.release_buyers_holds(*node, outcome));
         let nodes = wanted.iter().filter_map(|node| self.nodes.get(*node));
         let back_ms = nodes.filter_map(|node| {
@@ -114,8 +116,8 @@ impl Cluster {
 
     /// Ends a spot lease, or its part on the `wanted` nodes: after its notice, or at once if the buyer does not have the
     /// nodes yet.
-    fn take_back(&mut self, whole: LeaseId, wanted: &BTreeSet<NodeId>) {
-        let part = self.split_off(whole, wanted);
+    fn take_back(&mut self, whole: LeaseId, wanted: &BTreeSet<NodeId>, outcome: &mut Outcome) {
+        let part = self.split_off(whole, wanted, outcome);
         let id = part.unwrap_or(whole);
         let lease = self.leases.get(id).expect("the caller looked it up");
         if lease.phase != LeasePhase::Ending && self.has(Feature::LeaseEvents) {

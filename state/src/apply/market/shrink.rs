@@ -2,11 +2,19 @@
 
 use std::collections::BTreeSet;
 
-use crate::{Cluster, Lease, LeaseId, LeasePhase, Ledger, NodeId, Since};
+use crate::{
+    Cluster, Effect, Fact, Lease, LeaseId, LeasePhase, Ledger, NodeId, Outcome, Since, Windows,
+    micros,
+};
 
 impl Cluster {
     /// Moves the `wanted` nodes of a lease to a new lease, and returns its ID. `None`: the lease has to end as a whole.
-    pub(super) fn split_off(&mut self, id: LeaseId, wanted: &BTreeSet<NodeId>) -> Option<LeaseId> {
+    pub(super) fn split_off(
+        &mut self,
+        id: LeaseId,
+        wanted: &BTreeSet<NodeId>,
+        outcome: &mut Outcome,
+    ) -> Option<LeaseId> {
         let lease = self
             .leases
             .get(id)
@@ -17,15 +25,21 @@ impl Cluster {
             return None;
         }
         self.change_lease(id, |this| this.bill(id));
+        outcome.effects.extend(kept.iter().map(|node| Effect::Push(*node))); // their list of peers changes
         let part = self.part_of_lease(id, taken);
         let (part_id, labels) = (part.id, Box::new(part.labels.clone()));
         self.change_lease(id, |this| {
             let lease = this.leases.get_mut(id).expect("looked up above");
             lease.nodes = kept;
+            let unbilled = (i128::from(lease.amount_micros) - lease.ledger.micros())
+                .clamp(0, lease.amount_micros.into());
+            let share = unbilled * i128::from(part.gpus) / i128::from(lease.gpus);
+            this.buyers.get_mut(lease.buyer).expect("buyers stay").owed_micros -=
+                share - i128::from(part.amount_micros);
             lease.gpus -= part.gpus;
             lease.sound_gpus -= part.sound_gpus;
             lease.tenures -= part.tenures;
-            lease.amount_micros -= part.amount_micros;
+            lease.amount_micros -= share as u64;
             *lease.split_priced_ms += lease.priced_ms_so_far() * u128::from(part.gpus);
         });
         for node in &part.nodes {
@@ -39,14 +53,11 @@ impl Cluster {
         self.meta.last_lease = part_id.0;
         self.leases.insert(part_id, part);
         self.list_lease(part_id);
-        self.note_lease(
-            part_id,
-            crate::Fact::Bought { kind, model, gpus, amount_micros: 0, labels },
-        );
+        self.note_lease(part_id, Fact::Bought { kind, model, gpus, amount_micros: 0, labels });
         Some(part_id)
     }
 
-    /// A lease for some nodes of another, from now to the same end and at the same prices.
+    /// A lease for some nodes of another, for the length of its notice and at the same prices.
     fn part_of_lease(&self, id: LeaseId, nodes: Vec<NodeId>) -> Lease {
         let lease = self.leases.get(id).expect("the caller looked it up");
         let (mut gpus, mut sound_gpus, mut tenures) = (0, 0, 0);
@@ -58,17 +69,14 @@ impl Cluster {
             tenures += u32::from(tenure.is_some());
         }
         let start_ms = lease.start_ms.max(self.meta.now_ms);
-        let unbilled = (i128::from(lease.amount_micros) - lease.ledger.micros()).max(0) as u128;
-        let unbilled = unbilled.min(lease.amount_micros.into());
-        Lease {
+        let part = Lease {
             id: LeaseId(self.meta.last_lease + 1),
             nodes,
             gpus,
             sound_gpus,
             tenures,
             start_ms,
-            windows: crate::Windows::once(start_ms, lease.end_ms() - start_ms),
-            amount_micros: (unbilled * u128::from(gpus) / u128::from(lease.gpus)) as u64,
+            windows: Windows::once(start_ms, lease.notice_ms.min(lease.end_ms() - start_ms)),
             breach_gpus: 0,
             breaches: 0,
             failures: 0,
@@ -77,6 +85,8 @@ impl Cluster {
             part_of: Since(Some(id)),
             split_priced_ms: Since(0),
             ..lease.clone()
-        }
+        };
+        let priced_ms = Lease { billed_ms: part.end_ms(), ..part.clone() }.priced_ms_so_far();
+        Lease { amount_micros: micros(priced_ms * u128::from(gpus)) as u64, ..part }
     }
 }
