@@ -19,7 +19,7 @@ enum Event {
 }
 
 fn event() -> impl Strategy<Value = Event> {
-    let gpus = prop::collection::btree_set(0_u32..4, 0..3)
+    let gpus = prop::collection::btree_set(0_u32..4, 1..3)
         .prop_map(|gpus: BTreeSet<u32>| gpus.into_iter().collect());
     let task = (1_u64..12, 0_u32..2, gpus, prop::bool::weighted(0.2));
     prop_oneof![
@@ -142,6 +142,8 @@ impl World {
                 reason: String::new(),
             });
             let mut gpus: Vec<Ordinal> = gpus.into_iter().map(Ordinal).collect();
+            // Either all workers of an allocation have GPUs, or none has.
+            gpus.retain(|_| index % 3 != 0);
             // And asks for the same each time: every other one for a share of one GPU.
             let share_milli = if index % 2 == 0 && !gpus.is_empty() { 400 } else { 0 };
             gpus.truncate(if share_milli > 0 { 1 } else { gpus.len() });
