@@ -248,7 +248,15 @@ impl<'a> Turns<'a> {
         let Some(queue) = self.cluster.queue_named(&job.spec.queue) else { return false };
         let given = self.given.get(job.spec.queue.as_str()).copied().unwrap_or(0);
         let wants = u64::from(job.spec.workers * job.spec.resources.gpus);
-        queue.spec.parent.is_none()
+        // A limit may be reserved for an earlier job of the queue, and limits come before guarantees.
+        let has_limit = queue.spec.quota.limit_gpus.or(queue.spec.user_limit_gpus).is_some();
+        let is_rival = |other: &Job| {
+            other.id != job.id
+                && other.spec.queue == job.spec.queue
+                && other.spec.priority >= job.spec.priority
+        };
+        !(has_limit && self.cluster.queue().any(is_rival))
+            && queue.spec.parent.is_none()
             && queue.spec.by_model.is_empty()
             && queue.user_limit_passed(&job.spec.user, given + wants).is_none()
             && queue.used_of("") + given + wants <= queue.spec.quota.guarantee_gpus
