@@ -2,6 +2,7 @@
 
 mod limits;
 pub(crate) mod order;
+mod reservations;
 
 use std::{
     cell::OnceCell,
@@ -15,7 +16,7 @@ use rowen_state::{
 };
 use rowen_topology::ModelId;
 
-use self::limits::{Reservations, Use};
+use self::reservations::{Reservations, Use};
 use crate::grant::{NEVER, Placement};
 
 /// For fair share, a resource that a queue gets in this cycle counts as if the queue had used it for an hour.
@@ -127,7 +128,7 @@ impl<'a> Queues<'a> {
 
     /// GPUs of a model that the cycle has given to a queue. An empty name stands for all models.
     fn given(&self, queue: &Queue, model: &str) -> u64 {
-        self.given.get(&queue.id).map_or(0, |gpus| limits::counted(gpus, model))
+        self.given.get(&queue.id).map_or(0, |gpus| reservations::counted(gpus, model))
     }
 
     /// GPUs that a queue has, including those that the cycle has given it.

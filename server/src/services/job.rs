@@ -19,7 +19,7 @@ use crate::{
     account,
     connection_limits::Limited,
     convert,
-    principal::{Principal, Right, principal},
+    principal::{Principal, principal},
     rights::{Deed, Kind},
     server::{Done, Server},
     what_if::what_if_for,
@@ -34,7 +34,7 @@ mod rerun;
 mod tenant;
 
 use choice::Choice;
-use tenant::Seen;
+use tenant::{Seen, is_buyer};
 
 pub(crate) struct JobApi(pub(crate) Arc<Server>);
 
@@ -548,13 +548,6 @@ fn checked(
     account::validate(&view, &mut spec).map_err(invalid)?;
     check_name(&spec.name)?;
     Ok(spec)
-}
-
-/// A token with the role `buyer` counts even before its tenant may buy anything.
-fn is_buyer(view: &Cluster, principal: &Principal) -> bool {
-    let buys =
-        |tenant| principal.rights.contains(&Right::Buy) || view.buyer_named(tenant).is_some();
-    principal.tenant().is_some_and(buys)
 }
 
 fn check_name(name: &str) -> Result<(), Status> {

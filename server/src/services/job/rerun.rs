@@ -4,9 +4,17 @@ use rowen_api::v1;
 use rowen_state::{Cluster, Command, Job, JobSpec, Reply, Rerun};
 use tonic::Status;
 
-use super::{Deed, Kind, Seen, is_buyer, lookup};
+use super::{
+    lookup,
+    tenant::{Seen, is_buyer},
+};
 use crate::{
-    convert, principal::Principal, root_buyers, server::Server, services::shared::invalid,
+    convert,
+    principal::Principal,
+    rights::{Deed, Kind},
+    root_buyers,
+    server::Server,
+    services::shared::invalid,
 };
 
 /// Submits the job again. `None`: the request is for an ordinary requeue, which also reports all errors about the job.

@@ -4,7 +4,11 @@
 use rowen_api::v1;
 use rowen_state::{Cluster, Job, JobEvent, JobId, Words, speaks_for};
 
-use crate::{convert, principal::Principal, rights::Deed};
+use crate::{
+    convert,
+    principal::{Principal, Right},
+    rights::Deed,
+};
 
 /// Replaces values that only the job's user and operators may see.
 const HIDDEN: &str = "(hidden)";
@@ -105,4 +109,11 @@ impl Seen<'_> {
         }
         why
     }
+}
+
+/// A token with the role `buyer` counts even before its tenant may buy anything.
+pub(super) fn is_buyer(view: &Cluster, principal: &Principal) -> bool {
+    let buys =
+        |tenant| principal.rights.contains(&Right::Buy) || view.buyer_named(tenant).is_some();
+    principal.tenant().is_some_and(buys)
 }
