@@ -282,7 +282,8 @@ impl Term {
         // Other entries move the clock too, but only a tick ends jobs that have reached their time limits.
         // Buyers are credited for a gap in the log that exceeds the node lease, so ticks must come sooner than that.
         let timing = self.server.timing();
-        let most_ms = if view.has_promises() { timing.node_lease_ms / 3 } else { u64::MAX };
+        let bills = view.has_promises() || view.market().rules.queue.is_some();
+        let most_ms = if bills { timing.node_lease_ms / 3 } else { u64::MAX };
         let tick = Duration::from_millis(timing.tick_ms.min(most_ms));
         if self.ticked.elapsed() >= tick
             && self.ticking.as_ref().is_none_or(JoinHandle::is_finished)

@@ -76,8 +76,12 @@ impl Cluster {
             return; // Another worker of this attempt was already counted.
         }
         let (tenant, user, own) = (job.spec.tenant.clone(), job.spec.user.clone(), job.allocation);
+        if let Some(attempt) = own.and_then(|own| self.allocations.get(own)).cloned() {
+            self.refund_hours(&attempt);
+        }
+        // A buyer without a Unix user must not take a node from everyone else.
         if self.buyer_named(&tenant).is_some() && cause.starts_with("task-user:") {
-            return; // A buyer without a Unix user must not take a node from everyone else.
+            return self.buyer_cannot_launch(node, cause);
         }
         let all = &mut *self.meta.launch_failures;
         match all

@@ -26,7 +26,7 @@ pub(crate) fn validate(labels: &[LabelRule]) -> Result<(), FieldError> {
 }
 
 impl Cluster {
-    fn labels_of_queue(&self, name: &str) -> Vec<&LabelRule> {
+    pub(crate) fn labels_of_queue(&self, name: &str) -> Vec<&LabelRule> {
         self.queue_line(name).into_iter().flat_map(|queue| &queue.spec.labels).collect()
     }
 

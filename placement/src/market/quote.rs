@@ -285,7 +285,7 @@ impl Desk<'_> {
         if u64::from(gpus) > view.gpus_under_limits(kind) {
             return Err(NoSale::SoldOut);
         }
-        view.check_room((model, kind), gpus, &span)?;
+        view.check_room((model, kind), (&nodes, gpus), &span)?;
         let (_, amount_micros, highest_micros) = view.priced(terms, gpus, windows, now_ms)?;
         let last_ms =
             if is_reserved { wish.take_ms.saturating_sub(view.clear_ms(&nodes)) } else { u64::MAX };

@@ -76,7 +76,7 @@ fn fails_to_launch(world: &mut World, job: JobId) -> NodeId {
     fails_with(world, job, "No space left on device")
 }
 
-fn fails_with(world: &mut World, job: JobId, cause: &str) -> NodeId {
+pub(crate) fn fails_with(world: &mut World, job: JobId, cause: &str) -> NodeId {
     world.pass(10_000);
     let own = world.job(job).allocation;
     let mut reports = world.task_reports(|one, _| (Some(one.id) == own).then_some(TaskPhase::Lost));

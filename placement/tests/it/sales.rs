@@ -264,3 +264,68 @@ fn a_node_that_is_out_of_service_leaves_no_room_for_a_guarantee() {
     world.apply(Command::DrainNode { node: world.node("n2"), reason: "repair".into() });
     assert_eq!(world.order("acme", &inquiry), Err(NoSale::Guaranteed { left_gpus: 0 }));
 }
+
+#[test]
+fn a_sale_leaves_a_guarantee_inside_its_node_pool() {
+    let mut world = World::selling("block a: n[1-3] x8");
+    let mut fabric = rowen_topology::FabricRecord::clone(world.cluster.fabric());
+    fabric.nodes[0].labels.insert("zone".into(), "x".into());
+    world.apply(Command::SetFabric(fabric));
+    let pool = rowen_state::LabelRule { key: "zone".into(), test: rowen_state::LabelTest::Exists };
+    let mut queue =
+        rowen_state::QueueSpec { labels: vec![pool], ..rowen_state::QueueSpec::named("lab") };
+    queue.quota.guarantee_gpus = 8;
+    let order = world.order("acme", &ask(LeaseKind::OnDemand, 1, 60)).unwrap();
+    world.apply(Command::SetQueue(queue));
+    let on = |name| Order { nodes: vec![world.node(name)], ..order.clone() };
+    let (inside, outside) = (on("n1"), on("n2"));
+    assert!(world.buy_order(inside).unwrap_err().contains("guaranteed"));
+    assert!(world.buy_order(outside).is_ok());
+}
+
+#[test]
+fn a_buyer_pays_nothing_for_jobs_that_cannot_launch() {
+    let cause = "task-user: this node has no user rowen-acme";
+    let mut world = World::selling("block a: n1 x8");
+    let id = world.lease_now(&ask(LeaseKind::OnDemand, 1, 60), |_| {});
+    let job = world.submit(crate::leases::own_job("acme", 1, 8));
+    for _ in 0..4 {
+        crate::retries::fails_with(&mut world, job, cause);
+    }
+    assert_eq!(
+        (world.credited_gpu_s(), &*world.cluster.leases().get(id).unwrap().last_failure),
+        (8 * 30, cause)
+    );
+
+    let (mut world, job) = hourly();
+    world.now_ms += 5_000;
+    crate::retries::fails_with(&mut world, job, cause);
+    assert_eq!(world.cluster.buyer_named("acme").unwrap().owes_micros(), 0);
+}
+
+#[test]
+fn a_job_that_is_billed_by_the_hour_is_not_billed_during_an_outage() {
+    let (mut world, _) = hourly();
+    world.apply(Command::SetTiming { timing: TIMING, granted: Some(TIMING) });
+    for ms in [9_000, 25 * HOUR_MS, 9_000] {
+        world.pass(ms);
+    }
+    assert_eq!(
+        world.cluster.buyer_named("acme").unwrap().owes_micros(),
+        8 * 18 * 3_670_000 / 3_600
+    );
+}
+
+/// A buyer's job that has just got 8 GPUs by the hour.
+fn hourly() -> (World, rowen_state::JobId) {
+    let mut world = World::selling("block a: n1 x8");
+    world
+        .trade(Trade::SetRules(MarketRules {
+            queue: Some("default".into()),
+            ..MarketRules::default()
+        }))
+        .unwrap();
+    let job = world.submit(rowen_state::JobSpec { tenant: "acme".into(), ..gang(1, 8, None) });
+    world.pass(0);
+    (world, job)
+}

@@ -113,7 +113,7 @@ impl Cluster {
         node.liveness != Liveness::Lost && self.runs_something(node)
     }
 
-    pub(crate) fn runs_something(&self, node: &Node) -> bool {
+    pub(super) fn runs_something(&self, node: &Node) -> bool {
         let owners = node.owners().into_iter().filter_map(|id| self.allocations.get(id));
         let mut tasks = owners.flat_map(|allocation| &allocation.tasks);
         tasks.any(|task| task.node == node.id && task.phase.live())

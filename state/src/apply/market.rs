@@ -211,7 +211,7 @@ impl Cluster {
         if u64::from(gpus) > self.gpus_under_limits(order.kind) {
             return Err(NoSale::SoldOut.into());
         }
-        self.check_room((model, order.kind), gpus, &span)?;
+        self.check_room((model, order.kind), (&order.nodes, gpus), &span)?;
         let what = (model, order.kind, order.notice_ms);
         let (_, amount_micros, _) = self.priced(what, gpus, order.windows, order.quoted_ms)?;
         if amount_micros != order.amount_micros {
@@ -369,7 +369,7 @@ impl Cluster {
         let notice_ms = if lease.kind == LeaseKind::Spot { lease.notice_ms } else { 0 };
         let added = Windows::once(lease.end_ms(), more_ms);
         let added_span = Windows::once(lease.span().end_ms(), more_ms);
-        self.check_room((&lease.model, lease.kind), lease.gpus, &added_span)?;
+        self.check_room((&lease.model, lease.kind), (&lease.nodes, lease.gpus), &added_span)?;
         let (tariffs, amount_micros, highest_micros) = self.priced(
             (&lease.model, lease.kind, notice_ms),
             lease.gpus,

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{Billed, Buyer, DAY_MS, Fact, LeaseKind, Tariff, micros};
-use crate::{BuyerId, Cluster, JobSpec, NoSale, WHOLE_MILLI, Windows};
+use crate::{Allocation, BuyerId, Cluster, JobSpec, NoSale, WHOLE_MILLI, Windows};
 
 /// The GPU time of a buyer's jobs that is in no billing record yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,10 +79,8 @@ impl Cluster {
 
     /// Checks a job that is submitted, if it is billed by the GPU-hour.
     pub(crate) fn check_hours(&self, spec: &JobSpec) -> Result<(), NoSale> {
-        if self.pays_by_the_hour(spec).is_some() {
-            self.sale_rules().check_open()?;
-        }
         let Some(buyer) = self.pays_by_the_hour(spec) else { return Ok(()) };
+        self.sale_rules().check_open()?;
         let index = self.index();
         let all = (0..index.model_count()).map(|id| index.model_name(rowen_topology::ModelId(id)));
         let may_get = |model: &&str| {
@@ -141,6 +139,36 @@ impl Cluster {
         buyer.job_time.used_us.clear();
         buyer.job_time.from_ms = to_ms;
         facts.into_iter().for_each(|fact| self.write_fact(id, None, to_ms, fact));
+    }
+
+    /// Leaves the time from now until `at_ms` unbilled. Call it just before the clock moves there.
+    pub(crate) fn skip_hours(&mut self, id: BuyerId, at_ms: u64) {
+        self.count_hours(id);
+        self.bill_hours(id);
+        let time = &mut self.buyers.get_mut(id).expect("buyers stay").job_time;
+        (time.from_ms, time.counted_ms) = (at_ms, at_ms);
+        self.list_hours(id);
+    }
+
+    /// Takes back the time of an attempt that could not be launched, as far as it is in no billing record yet.
+    pub(crate) fn refund_hours(&mut self, attempt: &Allocation) {
+        let Some(id) = attempt.service.billed_to else { return };
+        self.count_hours(id);
+        let milli = u128::from(attempt.resources.gpu_milli.unwrap_or(WHOLE_MILLI.into()));
+        let prices = self.market.prices_at(self.meta.now_ms);
+        let time = &mut self.buyers.get_mut(id).expect("buyers stay").job_time;
+        let span = (attempt.bound_ms.max(time.from_ms), self.meta.now_ms);
+        for task in attempt.tasks.iter().filter(|task| !task.released) {
+            let model = &self.nodes.get(task.node).expect("a task is on a node").gpu_model;
+            let tariff = Tariff::of(&prices, (model, LeaseKind::OnDemand, 0), 0);
+            for ((_, price), ms) in tariff.split([span].into_iter()) {
+                if let Some(used_us) = time.used_us.get_mut(&(model.clone(), price)) {
+                    *used_us = used_us
+                        .saturating_sub(milli * u128::from(task.gpus.count()) * u128::from(ms));
+                }
+            }
+        }
+        time.used_us.retain(|_, used_us| *used_us > 0);
     }
 
     fn list_hours(&mut self, id: BuyerId) {

@@ -346,8 +346,9 @@ pub struct Tenure {
     pub is_late: bool,
     /// The server for SSH.
     pub ssh: Option<Ssh>,
-    /// The SSH server has failed through no fault of the buyer. It counts as repaired if it still runs at this time.
-    pub ssh_fault_until_ms: Since<4, Option<u64>>,
+    /// The SSH server or a job has failed to start through no fault of the buyer. The fault counts as repaired at this
+    /// time, unless it happens again.
+    pub fault_until_ms: Since<4, Option<u64>>,
 }
 
 impl Tenure {
@@ -373,7 +374,7 @@ impl Tenure {
     /// Whether time alone, or the operator's command, may change it.
     pub(crate) fn is_moving(&self) -> bool {
         self.stage != TenureStage::Held
-            || self.ssh_fault_until_ms.is_some()
+            || self.fault_until_ms.is_some()
             || self.ssh.as_ref().is_some_and(|ssh| ssh.ended_ms.is_some())
     }
 }

@@ -6,7 +6,10 @@ use rowen_topology::NodePos;
 use serde::{Deserialize, Serialize};
 
 use super::{DAY_MS, LeaseKind, MAX_MICROS, lease::MAX_TERM_MS};
-use crate::{Cluster, Feature, FieldError, Forecast, HOUR_MS, NoSale, Node, Windows, rules};
+use crate::{
+    Cluster, Feature, FieldError, Forecast, HOUR_MS, LabelRule, NoSale, Node, NodeId, Queue,
+    Windows, rules,
+};
 
 /// Restrictions on sales. The default has none, and is what a cluster has after an upgrade.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -105,11 +108,12 @@ impl Cluster {
             .min(left(self.sale_rules().kind_gpus[kind as usize], of_kind))
     }
 
-    /// Checks that a sale of `gpus` during `span` leaves room for all guarantees and for the demand forecast.
+    /// Checks that a sale of `nodes`, which have `gpus`, leaves room during `span` for all guarantees and for the demand
+    /// forecast.
     pub fn check_room(
         &self,
         (model, kind): (&str, LeaseKind),
-        gpus: u32,
+        (nodes, gpus): (&[NodeId], u32),
         span: &Windows,
     ) -> Result<(), NoSale> {
         if kind == LeaseKind::Spot {
@@ -119,11 +123,52 @@ impl Cluster {
         if let Some(left_gpus) = self.unguaranteed_gpus(model, span).filter(is_short) {
             return Err(NoSale::Guaranteed { left_gpus });
         }
+        self.check_pools(nodes, span)?;
         let short = self.gpus_above_forecast(model, span).filter(is_short);
         short.map_or(Ok(()), |left_gpus| Err(NoSale::Forecast { left_gpus }))
     }
 
-    /// The largest on-demand or reserved sale that [`Self::check_room`] accepts.
+    /// Checks that queues with a node pool keep their guarantees inside that pool.
+    fn check_pools(&self, nodes: &[NodeId], span: &Windows) -> Result<(), NoSale> {
+        let own_gpus = |queue: &Queue| {
+            let of_models = queue.spec.by_model.values().map(|quota| quota.guarantee_gpus).sum();
+            queue.spec.quota.guarantee_gpus.max(of_models)
+        };
+        let mut pools: Vec<(Vec<&LabelRule>, u64)> = Vec::new();
+        for queue in
+            self.queues.values().filter(|queue| own_gpus(queue) > 0 && self.has(Feature::SafeSales))
+        {
+            let pool = self.labels_of_queue(&queue.spec.name);
+            let is_counted_above = self.queue_line(&queue.spec.name).into_iter().any(|above| {
+                above.id != queue.id
+                    && own_gpus(above) > 0
+                    && self.labels_of_queue(&above.spec.name) == pool
+            });
+            match pools.iter_mut().find(|(known, _)| *known == pool) {
+                _ if pool.is_empty() || is_counted_above => {}
+                Some((_, gpus)) => *gpus += own_gpus(queue),
+                None => pools.push((pool, own_gpus(queue))),
+            }
+        }
+        let index = self.index();
+        for (pool, needed) in pools {
+            let gpus = |pos: NodePos| {
+                let labels = &self.fabric.nodes[index.node_record(pos)].labels;
+                let counts =
+                    pool.iter().all(|rule| rule.admits(labels)) && self.stays_available(pos, span);
+                if counts { u64::from(index.gpu_count(pos)) } else { 0 }
+            };
+            let left_gpus =
+                (0..index.node_count()).map(NodePos).map(gpus).sum::<u64>().saturating_sub(needed);
+            if nodes.iter().filter_map(|node| self.pos_of(*node)).map(gpus).sum::<u64>() > left_gpus
+            {
+                return Err(NoSale::Guaranteed { left_gpus });
+            }
+        }
+        Ok(())
+    }
+
+    /// The largest on-demand or reserved sale that [`Self::check_room`] accepts, apart from node pools.
     pub fn firm_room_gpus(&self, model: &str, span: &Windows) -> u64 {
         let limits = [self.unguaranteed_gpus(model, span), self.gpus_above_forecast(model, span)];
         limits.into_iter().flatten().min().unwrap_or(u64::MAX)

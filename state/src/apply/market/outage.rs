@@ -1,6 +1,6 @@
 //! Credits the time in which the control plane was unavailable.
 //!
-//! While leases exist, the leader writes several entries in each heartbeat timeout. A longer gap between two entries is
+//! While anything is billed, the leader writes several entries in each heartbeat timeout. A longer gap between two entries is
 //! therefore an outage, or the correction of a clock that fell behind in one.
 
 use crate::{Cluster, Feature, LeaseId, Node, NodeId, Tenure};
@@ -12,9 +12,15 @@ impl Cluster {
         let gap_ms = at_ms.saturating_sub(self.meta.now_ms);
         let is_outage =
             self.meta.timing.is_some_and(|timing| gap_ms > timing.widest().node_lease_ms);
-        if !is_outage || !self.has_promises() || !self.has(Feature::FaultCredits) {
+        if !is_outage || !self.has(Feature::FaultCredits) {
             return;
         }
+        self.derived
+            .market
+            .metered
+            .clone()
+            .into_iter()
+            .for_each(|buyer| self.skip_hours(buyer, at_ms));
         let promising: Vec<LeaseId> =
             self.derived.market.promising.iter().map(|(_, id)| *id).collect();
         for id in promising {

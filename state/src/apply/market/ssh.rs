@@ -2,14 +2,16 @@
 
 use crate::{
     AllocationId, Cluster, Effect, Feature, FieldError, LeaseId, LeasePhase, Liveness, Node,
-    NodeId, NodeReport, Order, Outcome, Principal, Problem, Refusal, Since, Ssh, SshEnd, TaskPhase,
-    TaskReport, TenureStage, cluster::clip, legacy::text,
+    NodeId, NodeReport, Order, Outcome, Principal, Problem, Refusal, Since, Ssh, SshEnd, Task,
+    TaskPhase, TaskReport, TenureStage, cluster::clip, legacy::text,
 };
 
 /// The pause before a server that has ended is started again.
 const PAUSE_MS: u64 = 10_000;
 /// After a fault, a server has to run for this long before its node is billed again.
 const STABLE_MS: u64 = 2_000;
+/// An agent reports the next failed launch within this time.
+const RELAUNCH_MS: u64 = 15_000;
 
 impl Cluster {
     pub(super) fn change_keys(
@@ -32,27 +34,51 @@ impl Cluster {
             Order::check_keys(&keys)?;
         }
         let lease = self.leases.get_mut(id).expect("looked up above");
+        let has_keys = !keys.is_empty();
         lease.keys = keys;
         for node in lease.nodes.clone() {
+            // Without keys, a failed server does not start again.
+            if !has_keys && self.tenure(node).is_some_and(|tenure| tenure.lease == id) {
+                *self.tenure_mut(node).fault_until_ms = None;
+            }
             self.nodes.touch(node);
             outcome.effects.push(Effect::Push(node));
         }
         Ok(())
     }
 
-    /// Whether the buyer gets nothing from a node, because its SSH server has failed and no job runs there.
+    /// Whether the buyer gets nothing from a node, because its processes fail to start and no job runs there.
     pub(crate) fn locks_buyer_out(&self, node: &Node) -> bool {
-        node.sold.as_ref().is_some_and(|tenure| tenure.ssh_fault_until_ms.is_some())
-            && !self.runs_something(node)
+        let runs = |task: &Task| {
+            task.node == node.id && task.phase.live() && task.phase != TaskPhase::Bound
+        };
+        node.sold.as_ref().is_some_and(|tenure| tenure.fault_until_ms.is_some())
+            && !node
+                .owners()
+                .into_iter()
+                .filter_map(|id| self.allocations.get(id))
+                .any(|one| one.tasks.iter().any(runs))
     }
 
-    pub(super) fn clear_ssh_fault(&mut self, id: NodeId) {
+    /// A job could not be launched because the buyer has no Unix user on a node.
+    pub(crate) fn buyer_cannot_launch(&mut self, id: NodeId, cause: &str) {
+        let Some(lease) =
+            self.tenure(id).filter(|one| one.stage == TenureStage::Held).map(|one| one.lease)
+        else {
+            return;
+        };
+        let until_ms = Some(self.meta.now_ms + RELAUNCH_MS);
+        let tenure = self.tenure_mut(id);
+        *tenure.fault_until_ms = until_ms.max(*tenure.fault_until_ms);
+        let lease = self.leases.get_mut(lease).expect("it outlives its tenures");
+        (lease.failures, lease.last_failure) =
+            (lease.failures.saturating_add(1), clip(cause.to_owned()));
+    }
+
+    pub(super) fn clear_fault(&mut self, id: NodeId) {
         let tenure = self.tenure(id).expect("the caller looked it up");
-        let has_no_keys =
-            || self.leases.get(tenure.lease).is_some_and(|lease| lease.keys.is_empty());
-        if tenure.ssh_fault_until_ms.is_some_and(|at_ms| at_ms <= self.meta.now_ms || has_no_keys())
-        {
-            *self.tenure_mut(id).ssh_fault_until_ms = None;
+        if tenure.fault_until_ms.is_some_and(|at_ms| at_ms <= self.meta.now_ms) {
+            *self.tenure_mut(id).fault_until_ms = None;
         }
     }
 
@@ -60,7 +86,7 @@ impl Cluster {
     fn ssh_started(&mut self, id: NodeId, outcome: &mut Outcome) {
         let stable_ms = self.meta.now_ms + STABLE_MS;
         let tenure = self.tenure_mut(id);
-        *tenure.ssh_fault_until_ms = tenure.ssh_fault_until_ms.map(|at_ms| at_ms.min(stable_ms));
+        *tenure.fault_until_ms = tenure.fault_until_ms.map(|at_ms| at_ms.min(stable_ms));
         let lease = tenure.lease;
         let Some(lease) = self.leases.get(lease).filter(|_| self.has(Feature::LeaseAccess)) else {
             return;
@@ -152,8 +178,12 @@ impl Cluster {
     ) {
         if self.tenure(id).and_then(|tenure| tenure.live_ssh()).is_some() {
             let now_ms = self.meta.now_ms;
-            if end.is_fault() && self.has(Feature::FaultCredits) {
-                *self.tenure_mut(id).ssh_fault_until_ms = Some(u64::MAX);
+            let lease = self.tenure(id).and_then(|tenure| self.leases.get(tenure.lease));
+            if end.is_fault()
+                && lease.is_some_and(|lease| !lease.keys.is_empty())
+                && self.has(Feature::FaultCredits)
+            {
+                *self.tenure_mut(id).fault_until_ms = Some(u64::MAX);
             }
             let (end, said) = match self.has(Feature::ErrorCodes) {
                 true => (Some(end), message.to_owned()),

@@ -62,7 +62,7 @@ impl Cluster {
                 self.release_hold(job, &why, outcome);
             }
         }
-        self.clear_ssh_fault(id);
+        self.clear_fault(id);
         self.count_sound(id);
         self.tend_ssh(id, outcome);
         match self.tenure(id).is_some_and(Tenure::is_moving) {
@@ -117,7 +117,7 @@ impl Cluster {
             left_ms: 0,
             is_late: false,
             ssh,
-            ssh_fault_until_ms: None.into(),
+            fault_until_ms: None.into(),
         };
         self.nodes.get_mut(id).expect("looked up above").sold = Some(Box::new(tenure));
         self.change_lease(lease, |this| {
