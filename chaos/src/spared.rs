@@ -137,8 +137,14 @@ fn room(cluster: &Cluster, job: &Job, domain: DomainId, gone: &BTreeSet<Allocati
     let open = |slot: &GpuSlot| {
         slot.healthy && slot.held.is_none() && slot.owners().all(|owner| gone.contains(&owner))
     };
+    // A job avoids the GPU models on which all of its GPUs would exceed a limit.
+    let is_within_limits = |node: &Node| {
+        let gpus = [(node.gpu_model.clone(), u64::from(job.spec.workers * claim.gpus))];
+        cluster.check_limits(&job.spec, &gpus.into()).is_ok()
+    };
     let will_do = |node: &&Node| {
         node.schedulable()
+            && is_within_limits(node)
             && claim.gpu_model.as_ref().is_none_or(|model| *model == node.gpu_model)
             && !cluster.is_taken_whole(node, &[])
     };
