@@ -477,7 +477,8 @@ impl<'a> Cycle<'a> {
         // A user who is at the limit gets one reservation, so that the user's other jobs do not use up those of the queue.
         let is_users = matches!(why, Why::OverUserLimit { .. } | Why::LimitReserved(_))
             && ledger.queues.waits_for_user(spec, gpus);
-        if !backfill::is_first(ledger, candidate)
+        if reason::is_never(why)
+            || !backfill::is_first(ledger, candidate)
             || (is_users && ledger.queues.user_has_reservation(spec))
             || ledger.queues.can_never_allow(spec, gpus)
         {

@@ -280,6 +280,7 @@ impl<'a> Queues<'a> {
     /// The idle GPUs that other queues do not lend to a job: their number, and the largest part with its queue. `None`:
     /// there are none, or a guarantee covers the job.
     fn not_lent(&self, spec: &JobSpec, gpus: u64) -> Option<(u64, u64, QueueId)> {
+        self.view.queues().values().find(|queue| queue.spec.lend_gpus.is_some())?;
         let line = self.view.queue_line(&spec.queue);
         let kept = self.view.queues().values().filter_map(|queue| {
             let kept = queue.spec.quota.guarantee_gpus.saturating_sub(queue.spec.lend_gpus?);

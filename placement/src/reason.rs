@@ -58,6 +58,18 @@ pub(crate) fn never(draft: &mut Draft<'_>, ask: &Ask) -> Option<Why> {
     (holds < ask.least.into()).then_some(Why::TooLarge { largest, holds, workers: ask.least })
 }
 
+/// Whether [`never`] gave this reason.
+pub(crate) fn is_never(why: &Why) -> bool {
+    matches!(
+        why,
+        Why::TooLarge { .. }
+            | Why::TooManyGpus { .. }
+            | Why::NoSuchModel
+            | Why::NoSuchLabels
+            | Why::NoSuchHost
+    )
+}
+
 /// Why not even an empty node holds one worker. `None`: some node would.
 pub(crate) fn no_such_node(draft: &mut Draft<'_>, claim: &Claim) -> Option<Why> {
     let index = draft.index();

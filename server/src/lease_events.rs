@@ -5,20 +5,15 @@
 
 use std::{sync::Arc, time::Duration};
 
-use rowen_state::{BillingRecord, Cluster, Command, Feature, Trade};
+use rowen_state::{BillingRecord, Command, Feature, Trade};
 use tokio::time::sleep;
 
 use crate::{principal::Principal, program, server::Server};
 
-/// The time limit of the command.
-const LIMIT: Duration = Duration::from_secs(60);
-/// After this many failures an event is skipped, so that it does not block the others.
-const TRIES: u32 = 3;
+/// How long the leader waits after a failed proposal.
 const PAUSE: Duration = Duration::from_secs(1);
 /// How often the leader looks for new records.
 const POLL: Duration = Duration::from_millis(250);
-/// Older events are skipped. They are from a time when no command was configured.
-const OLDEST_MS: u64 = 7 * 86_400_000;
 
 /// Runs as long as the replica does.
 pub(crate) async fn run(server: Arc<Server>) {
@@ -32,11 +27,13 @@ pub(crate) async fn run(server: Arc<Server>) {
             continue;
         }
         let is_due = |one: &&BillingRecord| {
-            one.fact.is_lease_event() && one.at_ms + OLDEST_MS > view.now_ms()
+            one.fact.is_lease_event() && one.at_ms + program::OLDEST_EVENT_MS > view.now_ms()
         };
         let next = view.billing(None, delivered).find(is_due).cloned();
         if let Some(record) = &next {
-            deliver(program, &view, record).await;
+            let tenant = view.buyers().get(record.buyer).map_or("", |buyer| &buyer.spec.tenant);
+            let (event, input) = (format!("record {}", record.number), record.event(tenant) + "\n");
+            program::notify("on_lease_event", program, &event, &input).await;
         }
         let command =
             Command::Trade(Box::new(Trade::EventsDelivered(next.map_or(last, |one| one.number))));
@@ -44,20 +41,5 @@ pub(crate) async fn run(server: Arc<Server>) {
             Ok(done) => drop(server.caught_up(done.index).await),
             Err(_) => sleep(PAUSE).await,
         }
-    }
-}
-
-async fn deliver(program: &str, view: &Cluster, record: &BillingRecord) {
-    let tenant = view.buyers().get(record.buyer).map_or("", |buyer| &buyer.spec.tenant);
-    let input = record.event(tenant) + "\n";
-    for attempt in 1..=TRIES {
-        let Err(error) = program::run(program, &input, LIMIT, None).await else { return };
-        tracing::warn!(
-            record = record.number,
-            attempt,
-            of = TRIES,
-            "on_lease_event failed: {error:#}"
-        );
-        sleep(PAUSE).await;
     }
 }

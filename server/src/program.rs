@@ -9,11 +9,27 @@ use nix::{
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
-    time::timeout,
+    time::{sleep, timeout},
 };
 
 /// The most that is kept of what a command prints.
 const PRINTED_BYTES: usize = 4 << 20;
+
+/// The time limit of an event hook.
+const HOOK_LIMIT: Duration = Duration::from_secs(60);
+/// After this many failures an event is skipped, so that it does not block later ones.
+const HOOK_TRIES: u32 = 3;
+/// Hooks skip older events, which are from a time when no hook was configured.
+pub(crate) const OLDEST_EVENT_MS: u64 = 7 * 86_400_000;
+
+/// Runs the hook that is configured as `setting` for one event, with retries. `event` names the event in the log.
+pub(crate) async fn notify(setting: &str, program: &str, event: &str, input: &str) {
+    for attempt in 1..=HOOK_TRIES {
+        let Err(error) = run(program, input, HOOK_LIMIT, None).await else { return };
+        tracing::warn!(event, attempt, of = HOOK_TRIES, "{setting} failed: {error:#}");
+        sleep(Duration::from_secs(1)).await;
+    }
+}
 
 /// Kills the processes of a command that has not ended when it is given up.
 struct Group(Option<Pid>);

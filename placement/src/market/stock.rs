@@ -25,18 +25,13 @@ struct Row<'a> {
 }
 
 impl Row<'_> {
-    fn may_do(&self, (model, kind): (ModelId, LeaseKind), wish: &Wish, end_ms: u64) -> bool {
+    /// `run_ms`: no waiting gang may get the node before this time.
+    fn may_do(&self, model: ModelId, wish: &Wish, run_ms: u64) -> bool {
         self.model == model
-            && needed_ms(self.run_ms, kind) >= end_ms
+            && self.run_ms >= run_ms
             && self.clear_ms.is_some_and(|at_ms| at_ms <= wish.take_ms)
             && !self.promises.iter().any(|promise| promise.span.meets(&wish.span))
     }
-}
-
-/// When a lease of this kind must have left a node that a waiting gang is to get at `run_ms`. The gang reclaims a spot
-/// lease when it can start, so only a node that it gets now is not for sale as spot.
-fn needed_ms(run_ms: u64, kind: LeaseKind) -> u64 {
-    if kind == LeaseKind::Spot && run_ms > 0 { NEVER } else { run_ms }
 }
 
 /// The shape of `count` nodes anywhere in the cluster.
@@ -64,9 +59,11 @@ impl<'a> Stock<'a> {
         (0..self.view.index().node_count()).map(NodePos)
     }
 
-    /// When a lease of this kind must have left a node for a waiting gang.
+    /// When a lease of this kind must have left a node for a waiting gang. The gang reclaims a spot lease when it
+    /// can start, so only a node that it gets now is not for sale as spot.
     pub(super) fn needed_ms(&self, pos: NodePos, kind: LeaseKind) -> u64 {
-        needed_ms(self.run_ms(pos), kind)
+        let run_ms = self.run_ms(pos);
+        if kind == LeaseKind::Spot && run_ms > 0 { NEVER } else { run_ms }
     }
 
     fn run_ms(&self, pos: NodePos) -> u64 {
@@ -143,9 +140,9 @@ impl<'a> Stock<'a> {
         // For each position, how many nodes before it may do.
         let mut before = Vec::with_capacity(self.view.index().node_count() as usize + 1);
         before.push(0);
-        let end_ms = wish.span.end_ms();
+        let run_ms = if terms.1 == LeaseKind::Spot { 1 } else { wish.span.end_ms() };
         before.extend(self.rows().iter().scan(0, |sum, row| {
-            *sum += u32::from(row.may_do(terms, wish, end_ms));
+            *sum += u32::from(row.may_do(terms.0, wish, run_ms));
             Some(*sum)
         }));
         let within = |level, count, nodes| {

@@ -88,6 +88,9 @@ impl Queues<'_> {
 
     /// Whether a job needs more GPUs than one of its limits allows in total.
     pub(crate) fn can_never_allow(&self, spec: &JobSpec, gpus: u64) -> bool {
+        if self.view.queues().is_empty() {
+            return false;
+        }
         self.view.queue_line(&spec.queue).iter().any(|queue| {
             let quotas = queue.spec.quotas().filter(|(model, _)| accepts(spec, model));
             let mut limits =

@@ -6,6 +6,7 @@
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 mod model;
+mod pools;
 mod rules;
 mod sales;
 mod settings;
@@ -31,6 +32,7 @@ fn random_workloads_follow_the_rules() {
     for seed in seeds.clone() {
         let mut checker = World::run(seed);
         sales::run(seed, &mut checker);
+        pools::run(seed, &mut checker);
         let report = checker.report;
         report
             .counts
@@ -50,10 +52,12 @@ fn random_workloads_follow_the_rules() {
     });
     assert!(violations.is_empty(), "\n{}", summary.collect::<Vec<_>>().join("\n\n"));
     if seeds.end - seeds.start >= SAMPLE.end {
-        let flags = QUEUE_FLAGS.iter().map(|(flag, _)| *flag).chain(sales::flags());
+        let flags =
+            QUEUE_FLAGS.iter().chain(&pools::FLAGS).map(|(flag, _)| *flag).chain(sales::flags());
         let unused: Vec<_> = rules::ALL
             .into_iter()
             .chain(sales::RULES)
+            .chain(pools::RULES)
             .chain(flags)
             .filter(|name| !counts.contains_key(name))
             .collect();

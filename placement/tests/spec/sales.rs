@@ -22,14 +22,21 @@ const CREDIT: &str = "6. a buyer stays within credit, kinds and approval";
 const NOTICE: &str = "6. a reclaimed lease gets its notice, and shrinks if it asked to";
 const WIPED: &str = "6. a node has no new owner before its hand-back";
 const PREVIEW: &str = "5. plan and whatif name the leases that a job reclaims";
-pub(crate) const RULES: [&str; 6] = [TERMS, PRICE, CREDIT, NOTICE, WIPED, PREVIEW];
+const INVOICE: &str = "6. an invoice has the parties and the due date that were set";
+const RETENTION: &str = "6. billing records are kept for the set time";
+pub(crate) const RULES: [&str; 8] =
+    [TERMS, PRICE, CREDIT, NOTICE, WIPED, PREVIEW, INVOICE, RETENTION];
 
-const START_MS: u64 = 20_000 * 24 * HOUR_MS;
+const DAY_MS: u64 = 24 * HOUR_MS;
+/// The first of November 2024.
+const START_MS: u64 = 20_028 * DAY_MS;
 const DOLLAR: u64 = 1_000_000;
 
 #[derive(Clone, PartialEq)]
 struct Settings {
     rules: MarketRules,
+    /// The kinds of lease that have a price.
+    kinds: Vec<LeaseKind>,
     micros: u64,
     notice_ms: u64,
     /// Whether hours 2 to 8 cost half.
@@ -40,6 +47,7 @@ struct Settings {
     voids_quotes: bool,
     buyer: BuyerSpec,
     approved_micros: u64,
+    address: String,
 }
 
 /// A flag, and how to reset it.
@@ -49,7 +57,7 @@ pub(crate) fn flags() -> impl Iterator<Item = &'static str> {
     FLAGS.iter().map(|(flag, _)| *flag)
 }
 
-const FLAGS: [Flag; 26] = [
+const FLAGS: [Flag; 33] = [
     ("market close", |all| all.rules.sales.is_closed = false),
     ("market set --min-term", |all| all.rules.sales.min_term_ms = 0),
     ("market set --max-term", |all| all.rules.sales.max_term_ms = None),
@@ -67,6 +75,16 @@ const FLAGS: [Flag; 26] = [
     ("market set --removes-agent", |all| all.rules.removes_agent = false),
     ("market set --replace-after", |all| all.rules.replace_after_ms = 100 * HOUR_MS),
     ("market set --queue", |all| all.rules.queue = None),
+    ("market set --recommended", |all| {
+        if *all.rules.sales == SaleRules::recommended() {
+            all.rules.sales = SaleRules::default().into();
+        }
+    }),
+    ("market set --keep", |all| all.rules.keep_ms = 3_653 * DAY_MS),
+    ("market set --seller", |all| all.rules.seller = "Rowen".into()),
+    ("market set --seller-address", |all| all.rules.seller_address.clear()),
+    ("market set --payment-term", |all| *all.rules.payment_term_ms = None),
+    ("price set --kind", |all| all.kinds = LeaseKind::ALL.to_vec()),
     ("price set --per-gpu-hour", |all| all.micros = 2 * DOLLAR),
     ("price set --notice", |all| all.notice_ms = 2 * MINUTE_MS),
     ("price set --hours", |all| all.has_hours = false),
@@ -76,6 +94,7 @@ const FLAGS: [Flag; 26] = [
     ("buyer set --credit", |all| all.buyer.credit_micros = 1 << 50),
     ("buyer set --kinds", |all| all.buyer.kinds = LeaseKind::ALL.to_vec()),
     ("buyer set --approve", |all| all.approved_micros = 0),
+    ("buyer set --address", |all| all.address.clear()),
 ];
 
 impl Settings {
@@ -98,12 +117,16 @@ impl Settings {
             floor_micros: rng.pick(&[0, 0, 0, 1_900_000]),
             max_gpus: rng.chance(25).then_some(12),
             queue: rng.chance(30).then(|| "default".into()),
-            sales: sales.into(),
-            ..MarketRules::default()
+            sales: if rng.chance(15) { SaleRules::recommended() } else { sales }.into(),
+            keep_ms: rng.pick(&[93, 3_653, 3_653, 3_653]) * DAY_MS,
+            seller: if rng.chance(15) { "Example GPUs" } else { "Rowen" }.into(),
+            seller_address: String::from(if rng.chance(15) { "1 Main St" } else { "" }).into(),
+            payment_term_ms: rng.chance(15).then_some(14 * DAY_MS).into(),
         };
         let kinds = LeaseKind::ALL.into_iter().filter(|_| rng.chance(90)).collect();
         Settings {
             rules,
+            kinds: LeaseKind::ALL.into_iter().filter(|_| rng.chance(93)).collect(),
             micros: rng.pick(&[2, 3]) * DOLLAR,
             notice_ms: rng.pick(&[2, 10]) * MINUTE_MS,
             has_hours: rng.chance(30),
@@ -116,6 +139,7 @@ impl Settings {
                 kinds,
             },
             approved_micros: rng.pick(&[0, 200 * DOLLAR]),
+            address: if rng.chance(15) { "2 Side St" } else { "" }.into(),
         }
     }
 
@@ -160,7 +184,8 @@ fn script(rng: &mut Workload) -> Vec<Action> {
         1..=6 => {
             let mut inquiry = rng.inquiry(0);
             inquiry.gpus = Some(rng.pick(&[3, 4, 8, 12]));
-            inquiry.windows = Windows::once(0, rng.pick(&[20, 120, 600]) * MINUTE_MS);
+            inquiry.windows =
+                Windows::once(0, rng.pick(&[5, 20, 20, 120, 120, 600, 600]) * MINUTE_MS);
             if inquiry.kind == LeaseKind::Reserved {
                 inquiry.begin = Begin::At(rng.pick(&[1, 10]) * HOUR_MS);
             }
@@ -228,7 +253,30 @@ impl Market<'_> {
         script.iter().for_each(|action| market.act(action));
         assert_eq!(market.cluster.verify(), []);
         let bills = market.cluster.billing(None, 0).map(|record| format!("{:?}", record.fact));
-        market.outcome.into_iter().chain(bills).collect()
+        market.outcome.extend(bills);
+        market.check_invoice();
+        market.check_retention();
+        market.outcome
+    }
+
+    fn check_invoice(&mut self) {
+        let Settings { rules, address, .. } = self.settings;
+        let invoice = self.cluster.invoice(self.cluster.buyer_named("acme").unwrap().id, START_MS);
+        let is = (invoice.seller, invoice.seller_address, invoice.buyer_address, invoice.due_ms);
+        let due_ms = START_MS + 30 * DAY_MS + rules.payment_term_ms.unwrap_or(30 * DAY_MS);
+        let set = (rules.seller.clone(), rules.seller_address.0.clone(), address.clone(), due_ms);
+        self.checker.check(INVOICE, is == set, || format!("{is:?}"));
+        self.outcome.push(format!("{is:?}"));
+    }
+
+    fn check_retention(&mut self) {
+        let (end_ms, first) = (self.now_ms, self.cluster.billing(None, 0).next().cloned());
+        let Some(first) = first else { return };
+        (0..20).for_each(|_| self.wait(5 * DAY_MS, true)); // The clock cannot jump by more than a week.
+        let is_kept = self.cluster.billing(None, 0).any(|record| record.number == first.number);
+        let is_recent = first.at_ms + self.settings.rules.keep_ms >= end_ms + 100 * DAY_MS;
+        self.checker.check(RETENTION, is_kept == is_recent, || format!("{first:?}"));
+        self.outcome.push(format!("{is_kept}"));
     }
 
     fn apply_as(&mut self, principal: Principal, command: Command) -> Result<Reply, &'static str> {
@@ -255,7 +303,7 @@ impl Market<'_> {
         ));
         (1..=6).for_each(|node| drop(self.apply(node_up(NodeId(node)))));
         self.trade(Trade::SetRules(settings.rules.clone()));
-        for kind in LeaseKind::ALL {
+        for &kind in &settings.kinds {
             self.trade(Trade::SetPrice(settings.price(kind, settings.micros)));
             if settings.has_hours {
                 self.trade(Trade::SetPrice(Price {
@@ -272,7 +320,8 @@ impl Market<'_> {
         }
         self.trade(Trade::SetBuyer(settings.buyer.clone()));
         let approved_micros = Some(settings.approved_micros);
-        self.trade(Trade::SetAccount { tenant: "acme".into(), approved_micros, address: None });
+        let address = Some(settings.address.clone());
+        self.trade(Trade::SetAccount { tenant: "acme".into(), approved_micros, address });
     }
 
     fn act(&mut self, action: &Action) {
@@ -458,6 +507,7 @@ impl Market<'_> {
         let prices: Vec<u64> =
             seconds.map(|at_ms| self.settings.micros_at(at_ms, term_ms)).collect();
         let follows_rules = !rules.sales.is_closed
+            && self.settings.kinds.contains(&lease.kind)
             && term_ms >= rules.sales.min_term_ms
             && within(term_ms, rules.sales.max_term_ms)
             && within(lease.start_ms - self.now_ms, rules.sales.max_start_ms)

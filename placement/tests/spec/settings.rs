@@ -4,7 +4,7 @@ use rowen_placement::plan;
 use rowen_state::{Cluster, Command, Decision, Entry, JobId, JobOrder, QueueSpec};
 
 /// A flag of `rowen queue set`, and how to reset it to its default.
-type Flag = (&'static str, fn(&mut QueueSpec));
+pub(crate) type Flag = (&'static str, fn(&mut QueueSpec));
 
 pub(crate) const QUEUE_FLAGS: [Flag; 11] = [
     ("queue set --guarantee", |spec| spec.quota.guarantee_gpus = 0),

@@ -230,7 +230,6 @@ pub(crate) fn leased_nodes(view: &Cluster, lease: &Lease) -> Vec<v1::LeasedNode>
 }
 
 pub(crate) fn invoice_to_proto(
-    view: &Cluster,
     tenant: &str,
     (month, from_ms): (&str, u64),
     invoice: Invoice,
@@ -253,17 +252,14 @@ pub(crate) fn invoice_to_proto(
     v1::Invoice {
         id: format!("{tenant}-{month}"),
         tenant: tenant.into(),
-        seller: view.market().rules.seller.clone(),
         from_unix_ms: from_ms,
         to_unix_ms: invoice.to_ms,
         is_final: invoice.is_final,
         total_micros: money(invoice.total_micros()),
-        seller_address: view.market().rules.seller_address.0.clone(),
-        buyer_address: view
-            .buyer_named(tenant)
-            .map(|buyer| buyer.address.0.clone())
-            .unwrap_or_default(),
-        due_unix_ms: invoice.to_ms.saturating_add(view.market().rules.due_after_ms()),
+        seller: invoice.seller,
+        seller_address: invoice.seller_address,
+        buyer_address: invoice.buyer_address,
+        due_unix_ms: invoice.due_ms,
         balance_micros: money(invoice.balance_micros),
         payments: invoice
             .payments

@@ -412,7 +412,7 @@ impl v1::market_service_server::MarketService for MarketApi {
         }
         let seen = view.clone();
         let invoice = planned(&self.0, &principal, move || seen.invoice(buyer, from_ms)).await?;
-        Ok(view.answer(convert::invoice_to_proto(&view, &tenant, (&month, from_ms), invoice)))
+        Ok(view.answer(convert::invoice_to_proto(&tenant, (&month, from_ms), invoice)))
     }
 
     async fn read_billing(

@@ -8,6 +8,14 @@ use crate::{BuyerId, Cluster, LeaseId};
 /// What a buyer is billed for a month.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Invoice {
+    /// The seller's name.
+    pub seller: String,
+    /// The lines below the seller's name.
+    pub seller_address: String,
+    /// The lines below the buyer's name.
+    pub buyer_address: String,
+    /// When payment is due, unix time.
+    pub due_ms: u64,
     /// When the month ends, unix time.
     pub to_ms: u64,
     /// Whether the month is over. Until then the invoice has the time of running leases up to now, and grows.
@@ -152,7 +160,22 @@ impl Cluster {
             _ => None,
         });
         let (payments, balance_micros) = (payments.collect(), billed.balance_micros(buyer, to_ms));
-        Invoice { to_ms, is_final: self.meta.now_ms >= to_ms, rows, payments, balance_micros }
+        let rules = &self.market.rules;
+        Invoice {
+            seller: rules.seller.clone(),
+            seller_address: rules.seller_address.0.clone(),
+            buyer_address: self
+                .buyers
+                .get(buyer)
+                .map(|one| one.address.0.clone())
+                .unwrap_or_default(),
+            due_ms: to_ms.saturating_add(rules.due_after_ms()),
+            to_ms,
+            is_final: self.meta.now_ms >= to_ms,
+            rows,
+            payments,
+            balance_micros,
+        }
     }
 
     /// A buyer's balance at a past time. It is computed backward from today's, because old records may have expired.

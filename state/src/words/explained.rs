@@ -194,7 +194,7 @@ impl Constraint {
             Constraint::Gpus(taken) => taken.map_or("GPUs", held_back),
             Constraint::ComingFree => "GPUs that are coming free",
             Constraint::NextPlan => "the next plan",
-            Constraint::Notice => "the notice of evicted fillers",
+            Constraint::Notice => "the grace period of preempted work",
             Constraint::LastAttempt => "the end of the attempt before",
             Constraint::Replacement => "a node in the place of the lost one",
             Constraint::Queue => "what its queue may have",

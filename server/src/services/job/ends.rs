@@ -15,14 +15,8 @@ use crate::{
     convert, principal::Principal, program, server::Server, services::shared::archive_status,
 };
 
-/// The program is killed after this.
-const LIMIT: Duration = Duration::from_secs(60);
-/// A program that fails is run so often for one end. Then that end is given up, so that it holds up no others.
-const TRIES: u32 = 3;
-/// The time between two tries, and between two entries that say how far the leader is.
+/// The time between two log entries that record the leader's progress.
 const PAUSE: Duration = Duration::from_secs(1);
-/// Older ends are passed over. They come from a time in which no program was configured.
-const OLDEST_MS: u64 = 7 * 86_400_000;
 
 /// Makes the JSON that the program reads, from the id of an end and the job.
 pub type EndJson = fn(&str, &v1::Job) -> String;
@@ -33,11 +27,7 @@ pub(crate) async fn run(server: Arc<Server>, json: EndJson) {
     tell_all(&server, |job| async move {
         // After a restore from a backup, the id of a job may be given again.
         let input = json(&format!("{}-{}", job.id, job.ended_ms), &job);
-        for attempt in 1..=TRIES {
-            let Err(error) = program::run(program, &input, LIMIT, None).await else { break };
-            tracing::warn!(job = job.id, attempt, of = TRIES, "on_job_end failed: {error:#}");
-            sleep(PAUSE).await;
-        }
+        program::notify("on_job_end", program, &format!("job {}", job.id), &input).await;
     })
     .await;
 }
@@ -66,8 +56,9 @@ async fn tell_some<F: Future<Output = ()>>(
     let (Ends { last, mut told }, began) = (view.meta().ends.unwrap_or_default(), Instant::now());
     while told < last && began.elapsed() < PAUSE {
         told = if planted(Bug::EndsSkipped) { last } else { told + 1 };
-        let is_recent =
-            |job: &Job| job.ended_ms.is_some_and(|at_ms| at_ms + OLDEST_MS > view.now_ms());
+        let is_recent = |job: &Job| {
+            job.ended_ms.is_some_and(|at_ms| at_ms + program::OLDEST_EVENT_MS > view.now_ms())
+        };
         let Some(job) = ended(server, view, told)?.filter(is_recent) else { continue };
         let mut answer = convert::job_to_proto(view, &job, Words::new(view, Reader::Everything));
         answer.person = view.user_of_job(&job).name;
