@@ -78,7 +78,7 @@ impl Runtime {
                 runtime.lines.iter().any(|line| line.split_whitespace().any(|w| w == place));
             ensure!(
                 named,
-                "{name} has no word {place}; docs/containers.md has the form of such a file"
+                "{name} has no word {place}; docs/guides/containers.md has the form of such a file"
             );
         }
         Ok(runtime)

@@ -271,7 +271,7 @@ mod tests {
     /// Each command that the page for users of Slurm names.
     #[test]
     fn the_page_for_users_of_slurm_is_right() {
-        let page = include_str!("../../docs/slurm.md");
+        let page = include_str!("../../docs/guides/slurm.md");
         let commands = page.split('`').filter(|text| text.starts_with("rowen "));
         let commands: Vec<_> = commands.collect();
         assert!(commands.len() > 15, "{commands:?}");

@@ -20,7 +20,7 @@
 //! | [`answers`] | what people ask: why a job waits, what would happen if |
 //!
 //! # Which gang waits for which
-//! docs/scheduling.md states the rules that users rely on. The passes implement them as follows:
+//! docs/concepts/scheduling.md states the rules that users rely on. The passes implement them as follows:
 //! - A gang that fits into a shape which its queue is guaranteed stands there, before any other gang is placed. Guests leave
 //!   ([`passes::cells`]). Next come the first gangs of each queue that a guarantee covers.
 //! - Nodes of reservations are booked first. A gang starts there only if its time limit ends before the reservation begins

@@ -1,6 +1,6 @@
 //! Guarantees: which running gangs a job may preempt, and how many GPUs can be sold without breaking a guarantee.
 //!
-//! The planner chooses the victims. Apply checks its choice with these same rules, which docs/scheduling.md states.
+//! The planner chooses the victims. Apply checks its choice with these same rules, which docs/concepts/scheduling.md states.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -9,7 +9,7 @@
 //! EPERM and these mounts with EACCES, and NVIDIA's libraries may treat the two differently. Under Slurm, NVML omits such a
 //! GPU too, but its reference says that `nvmlDeviceGetCount` counts a GPU whose handle returns "no permission". If that
 //! applies to these mounts, NCCL fails at startup.
-//! docs/containers.md shows how to check a node.
+//! docs/guides/containers.md shows how to check a node.
 //!
 //! `/dev/nvidiactl`, `/dev/nvidia-uvm` and `/dev/nvidia-caps` belong to no single GPU and stay open. A task that runs as root
 //! can undo the mounts. A GPU that is added later is open to tasks that are already running.

@@ -58,7 +58,7 @@ pub(crate) struct AgentArgs {
     /// and writes `tls.crt` and `tls.key` there.
     #[arg(long, value_name = "COMMAND")]
     renew_certificate: Option<String>,
-    /// What runs tasks that name an image: `enroot`, `apptainer`, `podman`, or a file that says how (docs/containers.md).
+    /// What runs tasks that name an image: `enroot`, `apptainer`, `podman`, or a file that says how (docs/guides/containers.md).
     #[arg(long, value_name = "NAME|FILE")]
     container_runtime: Option<String>,
     /// Do not put tasks into cgroups.

@@ -1,4 +1,4 @@
-//! The scheduling order, as docs/scheduling.md states it.
+//! The scheduling order, as docs/concepts/scheduling.md states it.
 //!
 //! Without queues, jobs are ordered by priority and age. Otherwise queues are ordered by [`Turn`], and then by fair share,
 //! level by level. Within a queue, priority decides, then the user's recent usage, then age. In a queue with the order

@@ -1,4 +1,4 @@
-//! Checks the scheduler against docs/scheduling.md on random workloads in virtual time.
+//! Checks the scheduler against docs/concepts/scheduling.md on random workloads in virtual time.
 //!
 //! The checker is written from that page. It reads stored rows of the state, and shares no code with the planner.
 //! Set `ROWEN_WORKLOADS` to a range of seeds, such as `0..2000`, to run other workloads than the default sample.

@@ -1,4 +1,4 @@
-//! The terms of docs/scheduling.md, computed in the most direct way from the rows of the state.
+//! The terms of docs/concepts/scheduling.md, computed in the most direct way from the rows of the state.
 
 use std::{cmp::Reverse, fmt};
 

@@ -1,4 +1,4 @@
-//! The rules of docs/scheduling.md. Each check applies only where the page leaves no choice, and counts how often it did.
+//! The rules of docs/concepts/scheduling.md. Each check applies only where the page leaves no choice, and counts how often it did.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Checks sales against docs/leases.md. A seed gives the market's settings and a script of actions. A setting is decisive
+//! Checks sales against docs/guides/leases.md. A seed gives the market's settings and a script of actions. A setting is decisive
 //! if the same script has another outcome without it.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,4 @@
-//! The commands that docs/operations.md gives for emergencies, each run in the emergency that it is for.
+//! The commands that docs/guides/operations.md gives for emergencies, each run in the emergency that it is for.
 
 use std::fs;
 
@@ -8,7 +8,8 @@ use serde_json::json;
 use super::group::Group;
 use crate::rig::{shared, text, wait};
 
-const PAGE: &str = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/operations.md"));
+const PAGE: &str =
+    include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/guides/operations.md"));
 
 /// Runs the commands of a section, with what stands for the names on the page. The last command starts a replica if there is a
 /// number for it.

@@ -1,10 +1,10 @@
-//! docs/glossary.md: one word, one meaning, in alphabetical order.
+//! docs/reference/glossary.md: one word, one meaning, in alphabetical order.
 
 use std::collections::BTreeSet;
 
 use crate::repo::Repo;
 
-const FILE: &str = "docs/glossary.md";
+const FILE: &str = "docs/reference/glossary.md";
 
 /// Entries are lines that begin with a word in bold.
 pub(crate) fn check(repo: &Repo) -> Vec<String> {

@@ -1,10 +1,10 @@
-//! docs/promises.md: every bug that is planted on purpose stands beside the promise that it breaks.
+//! docs/concepts/promises.md: every bug that is planted on purpose stands beside the promise that it breaks.
 
 use std::collections::BTreeSet;
 
 use crate::repo::Repo;
 
-const PAGE: &str = "docs/promises.md";
+const PAGE: &str = "docs/concepts/promises.md";
 const BUGS: &str = "planted/src/lib.rs";
 
 pub(crate) fn check(repo: &Repo) -> Vec<String> {

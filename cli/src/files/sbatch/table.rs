@@ -187,7 +187,7 @@ mod tests {
 
     #[test]
     fn the_page_for_users_of_slurm_has_all_that_are_read() {
-        let page = include_str!("../../../../docs/slurm.md");
+        let page = include_str!("../../../../docs/guides/slurm.md");
         for known in OPTIONS.iter().filter(|known| known.then == Read) {
             let is_there = page.contains(&format!("`--{}", known.name));
             assert!(is_there, "--{} is missing", known.name);
