@@ -1,6 +1,6 @@
-//! The command line at its top: a noun and then a verb, with short forms of the daily ones.
+//! Defines the top-level command line: `rowen NOUN SUBCOMMAND`, plus shortcuts for the most common commands.
 //!
-//! The arguments of each verb stand in `verbs`, beside what it does.
+//! Each subcommand's arguments are defined in `verbs`, next to its implementation.
 
 use clap::{Parser, Subcommand};
 
@@ -39,7 +39,7 @@ use crate::verbs::{
 };
 use crate::{demo, dev};
 
-/// Rowen gang-schedules training jobs on GPU clusters and fills what they leave idle.
+/// Rowen gang-schedules training jobs on GPU clusters and runs inference on the idle GPUs.
 #[derive(Debug, Parser)]
 #[command(
     name = "rowen",
@@ -47,139 +47,180 @@ use crate::{demo, dev};
     propagate_version = false,
     arg_required_else_help = true,
     disable_help_subcommand = true,
-    after_help = "Exit codes: 0 done, 1 failed, 2 usage, 3 accepted but cannot be placed now,\n\
-                  4 denied, 5 conflict, 124 wait expired, 125 Rowen itself failed under --wait."
+    after_help = "Exit codes: 0 success, 1 failure, 2 usage error, 3 accepted but cannot be placed now,\n\
+                  4 permission denied, 5 conflict, 124 wait timed out, 125 Rowen itself failed during --wait."
 )]
 pub(crate) struct RowenArgs {
-    /// Where and how, for every verb.
+    /// Options accepted by every subcommand.
     #[command(flatten)]
     pub(crate) global: GlobalArgs,
-    /// What to do.
+    /// The subcommand to run.
     #[command(subcommand)]
     pub(crate) verb: Verb,
 }
 
-/// The nouns, the verbs without a noun, and the short forms.
+/// The top-level subcommands: command groups, standalone commands, and shortcuts.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Verb {
-    /// Submit a job (= job submit).
+    /// Submit a job (shortcut for `job submit`).
+    #[command(
+        after_help = "Example:\n  rowen submit --workers 2 --gpus 8 --time-limit 2h -- python train.py"
+    )]
     Submit(SubmitArgs),
-    /// Say where a job would go and whom it would evict (= job plan).
+    /// Preview a job's placement and preemptions (shortcut for `job plan`).
+    #[command(after_help = "Example:\n  rowen plan train.yaml --workers 16")]
     Plan(PlanArgs),
-    /// List jobs (= job list), or list and change queues.
-    #[command(visible_alias = "jobs")]
+    /// List jobs (shortcut for `job list`), or manage queues.
+    #[command(visible_alias = "jobs", after_help = "Example:\n  rowen queue --me")]
     Queue(QueueArgs),
-    /// Say why a job waits (= job why).
+    /// Explain why a job is waiting (shortcut for `job why`).
+    #[command(after_help = "Example:\n  rowen why 42")]
     Why(JobIdArgs),
-    /// Say what draining nodes, or cancelling or submitting jobs, would do. Nothing is changed.
-    #[command(name = "whatif", alias = "what-if")]
+    /// Preview the effect of draining nodes, canceling jobs or submitting jobs.
+    ///
+    /// The cluster is not changed. Drains are applied first, then undrains, cancellations and submissions.
+    #[command(
+        name = "whatif",
+        alias = "what-if",
+        after_help = "Example:\n  rowen whatif --drain node7 --submit train.yaml"
+    )]
     WhatIf(WhatIfArgs),
-    /// Print what a job's tasks wrote (= job logs).
+    /// Print a job's logs (shortcut for `job logs`).
+    #[command(after_help = "Example:\n  rowen logs 42 --follow")]
     Logs(LogsArgs),
-    /// End jobs (= job cancel).
+    /// Cancel jobs (shortcut for `job cancel`).
+    #[command(after_help = "Example:\n  rowen cancel 42 43")]
     Cancel(JobIdsArgs),
-    /// Training jobs, whose workers start together or not at all.
+    /// Manage training jobs, whose workers start together or not at all.
     #[command(subcommand, arg_required_else_help = true)]
     Job(JobVerb),
-    /// Machines with GPUs.
+    /// Manage nodes.
     #[command(subcommand, arg_required_else_help = true)]
     Node(NodeVerb),
-    /// How GPUs, nodes, racks and switches are connected.
+    /// Manage the fabric: the topology of GPUs, nodes, racks and switches.
     #[command(subcommand, arg_required_else_help = true)]
     Fabric(FabricVerb),
-    /// Fillers: inference deployments on GPUs that no job uses. They leave when a job needs the GPUs.
+    /// Manage fillers: preemptible inference deployments that run on idle GPUs.
+    ///
+    /// A filler's instances are preempted when a job needs their GPUs.
     #[command(subcommand, arg_required_else_help = true)]
     Filler(FillerVerb),
-    /// Show who has reserved which nodes and when, reserve some, or cancel that.
+    /// Show, create or cancel node reservations.
+    #[command(after_help = "Example:\n  rowen calendar --watch")]
     Calendar(CalendarArgs),
-    /// Show GPUs that can be sold, because no training job uses or reserves them, and for how long.
+    /// Show how many GPUs can be sold, and for how long.
+    ///
+    /// A GPU can be sold if no training job uses or reserves it.
+    #[command(after_help = "Example:\n  rowen inventory --for 6h,1d")]
     Inventory(InventoryArgs),
-    /// Show which nodes can be leased, now and later.
+    /// Show the nodes that can be leased, now and later.
+    #[command(after_help = "Example:\n  rowen offers")]
     Offers(WatchArgs),
-    /// Say what a lease of whole nodes would cost, and when it could begin.
+    /// Get the price and start time of a lease of whole nodes.
+    #[command(after_help = "Example:\n  rowen quote --shape 4xnode --for 8h")]
     Quote(QuoteArgs),
-    /// Leases: whole nodes that a buyer has for a time.
+    /// Manage leases: whole nodes that a buyer rents for a period.
     #[command(subcommand, arg_required_else_help = true)]
     Lease(LeaseVerb),
-    /// Show what a buyer is billed for a month.
+    /// Show a buyer's invoice for a month.
+    #[command(after_help = "Example:\n  rowen invoice --tenant acme --month 2026-12")]
     Invoice(InvoiceArgs),
-    /// Billing records, for a billing system.
+    /// Export billing records for a billing system.
     #[command(subcommand, arg_required_else_help = true)]
     Usage(UsageVerb),
-    /// The price book for leases.
+    /// Manage lease prices.
     #[command(subcommand, arg_required_else_help = true)]
     Price(PriceVerb),
-    /// Buyers: tenants that may lease nodes.
+    /// Manage buyers: tenants that are allowed to lease nodes.
     #[command(subcommand, arg_required_else_help = true)]
     Buyer(BuyerVerb),
-    /// Show or set the rules of all sales.
+    /// Show or change the market rules, which apply to all sales.
+    #[command(after_help = "Example:\n  rowen market")]
     Market(MarketArgs),
-    /// Show the control plane, and what the GPUs were used for.
+    /// Show the status of the control plane and a summary of GPU usage.
+    #[command(after_help = "Example:\n  rowen status --watch")]
     Status(WatchArgs),
-    /// The replicas of the control plane: set up, look after, back up.
+    /// Set up, maintain and back up the control plane.
     #[command(subcommand, arg_required_else_help = true)]
     Cluster(ClusterVerb),
-    /// Certificates: who may connect, and as what.
+    /// Manage the TLS certificates that identify replicas, agents and users.
     #[command(subcommand, arg_required_else_help = true)]
     Cert(CertVerb),
-    /// Tokens, which scripts use instead of certificates.
+    /// Manage access tokens, which scripts use instead of certificates.
     #[command(subcommand, arg_required_else_help = true)]
     Token(TokenVerb),
     /// Manage the user names that are bound to identities at the login provider.
     #[command(subcommand)]
     User(UserVerb),
-    /// Secrets: values of variables that only tasks can read.
+    /// Manage secrets: environment variable values that only tasks can read.
     #[command(subcommand, arg_required_else_help = true)]
     Secret(SecretVerb),
     /// Sign in with your browser, if the cluster has a login provider.
+    #[command(after_help = "Example:\n  rowen login")]
     Login,
     /// Sign out.
+    #[command(after_help = "Example:\n  rowen logout")]
     Logout,
-    /// Say who you are to the cluster, and what you may do.
-    #[command(name = "whoami")]
+    /// Show your identity and permissions in the cluster.
+    #[command(name = "whoami", after_help = "Example:\n  rowen whoami")]
     WhoAmI,
-    /// The audit: who changed what, and whose requests were denied.
+    /// Export and verify the audit log of changes and denied requests.
     #[command(subcommand, arg_required_else_help = true)]
     Audit(AuditVerb),
-    /// Collect what others need to help you with a problem.
+    /// Collect diagnostic information for troubleshooting.
     #[command(subcommand, arg_required_else_help = true)]
     Debug(DebugVerb),
-    /// Run a whole cluster on this machine, with simulated GPUs.
+    /// Run a complete cluster on this machine, with simulated GPUs.
+    #[command(after_help = "Example:\n  rowen dev --nodes 4")]
     Dev(Box<dev::Args>),
-    /// Show a real gang over fillers, end to end, in half a minute.
+    /// Run a half-minute demo in which a training job preempts fillers.
+    ///
+    /// The demo runs real processes on simulated GPUs.
+    #[command(after_help = "Example:\n  rowen demo --crash")]
     Demo(Box<demo::Args>),
-    /// Run benchmarks. Build with `cargo build --profile dist` first, which optimises more than the release profile.
+    /// Run benchmarks.
+    ///
+    /// Build with `cargo build --profile dist` first. That profile is more optimized than the release profile.
     Bench(Box<rowen_lab::bench::Args>),
-    /// Simulate the jobs of a trace in virtual time, with the same scheduler.
+    /// Simulate job traces in virtual time, using the production scheduler.
     #[command(subcommand, arg_required_else_help = true)]
     Sim(rowen_lab::sim::Verb),
-    /// Rebuild the state of an earlier moment from a replica's data folder, and check it.
+    /// Rebuild and verify an earlier cluster state from a replica's data directory.
+    #[command(after_help = "Example:\n  rowen replay --data /var/lib/rowen --job 42")]
     Replay(ReplayArgs),
-    /// From inside a task: report that its job has just written a checkpoint.
+    /// Report that the current job has just written a checkpoint (run inside a task).
+    #[command(after_help = "Example:\n  rowen checkpoint")]
     Checkpoint,
-    /// Run a replica of the control plane.
+    /// Run a control plane replica.
+    #[command(after_help = "Example:\n  rowen serve --config serve.toml")]
     Serve(RunArgs),
-    /// Run the agent of a node.
+    /// Run a node's agent.
+    #[command(
+        after_help = "Example:\n  rowen agent --server head1:7077 --node node7 --dir /var/lib/rowen-agent --tls /etc/rowen/tls"
+    )]
     Agent(AgentArgs),
-    /// Print the JSON Schema of a kind of file.
+    /// Print the JSON Schema of job, filler or fabric files.
+    #[command(after_help = "Example:\n  rowen schema job")]
     Schema(SchemaArgs),
-    /// Print a shell's completion script.
+    /// Print a shell completion script.
+    #[command(after_help = "Example:\n  rowen completion bash")]
     Completion(CompletionArgs),
-    /// Print the version.
+    /// Print Rowen's version.
+    #[command(after_help = "Example:\n  rowen version")]
     Version,
-    /// One task, beside the agent (internal; dispatched before this parser).
+    /// Supervise one task independently of the agent (internal; dispatched before this parser).
     #[command(hide = true)]
     Shim,
-    /// Ask the GPU libraries in a process of its own (internal; dispatched before this parser).
+    /// Query the GPU libraries in a separate process (internal; dispatched before this parser).
     #[command(hide = true)]
     ProbeGpus,
-    /// A rank of the demo's gang (internal).
+    /// Run one rank of the demo's gang (internal).
     #[command(hide = true)]
     DemoWorker,
-    /// An instance of the demo's filler (internal).
+    /// Run one instance of the demo's filler (internal).
     #[command(hide = true)]
     DemoFiller,
-    /// Ends what a killed `dev` or `demo` left behind (internal).
+    /// Stop the processes that a killed `dev` or `demo` left behind (internal).
     #[command(hide = true)]
     ClusterGuard,
 }

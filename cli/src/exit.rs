@@ -1,4 +1,4 @@
-//! Exit codes, and which one an error becomes. Scripts rely on them: change none.
+//! Defines the exit codes and maps errors to them. Scripts rely on these codes, so they must not change.
 
 use std::process::ExitCode;
 

@@ -1,17 +1,17 @@
-//! Flags that may stand anywhere on the command line.
+//! Options that are accepted anywhere on the command line.
 
 use clap::Args;
 use rowen_client::ClusterArgs;
 
 use crate::output::OutputFormat;
 
-/// Flags that may stand anywhere.
+/// Options that are accepted anywhere on the command line.
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct GlobalArgs {
-    /// Which cluster.
+    /// Options that select the cluster.
     #[command(flatten)]
     pub(crate) cluster: ClusterArgs,
-    /// How to print.
+    /// Output format.
     #[arg(
         short = 'o',
         long = "output",

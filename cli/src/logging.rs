@@ -1,5 +1,5 @@
-//! What a replica or an agent logs: lines on standard error, as many as `limit` admits, and spans, which it sends by
-//! OTLP to the address in OTEL_EXPORTER_OTLP_ENDPOINT.
+//! Sets up logging for replicas and agents. Log lines are written to standard error, rate-limited by `limit`. Spans are
+//! exported over OTLP to the address in OTEL_EXPORTER_OTLP_ENDPOINT.
 
 mod escaped;
 mod limit;

@@ -1,7 +1,7 @@
-//! The one binary `rowen`: the control plane, the agent of a node, and the command line.
+//! The `rowen` binary, which contains the control plane, the node agent and the command-line client.
 //!
-//! This crate has the command line, the files that people write and what is printed. Where and when something runs is
-//! decided by the crates below.
+//! This crate implements argument parsing, input files and output formatting. Scheduling decisions are made in the
+//! crates that it depends on.
 
 mod args;
 mod exit;

@@ -1,4 +1,4 @@
-//! Points in time as people read them: in UTC and in their own zone.
+//! Formats timestamps for display, in UTC and in the user's time zone.
 
 use jiff::{civil, tz::TimeZone};
 

@@ -1,4 +1,4 @@
-//! Sends spans by OTLP, as the variables of OpenTelemetry say: over gRPC, or as protobuf over HTTP.
+//! Exports spans over OTLP, using gRPC or protobuf over HTTP as configured by the OpenTelemetry environment variables.
 
 use std::{env, fs, sync::Arc, time::Duration};
 

@@ -1,7 +1,7 @@
-//! Slips on the command line, and what was meant: flags of Slurm, dashes that a word processor made longer, a command
-//! without `--` before it.
+//! Suggests corrections for common command-line mistakes: Slurm options, dashes altered by a word processor, and a
+//! command without a preceding `--`.
 //!
-//! The parser refuses them all by itself. Only its guess at what was meant is replaced.
+//! The parser already rejects all of these. This module only replaces the parser's suggestion.
 
 use std::env;
 use std::path::Path;

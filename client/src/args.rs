@@ -1,4 +1,4 @@
-//! Which cluster a command speaks to: the flags, and the environment where they are left out.
+//! Selects the cluster to connect to, from command-line options or, by default, environment variables.
 
 use std::env;
 use std::path::PathBuf;
@@ -8,22 +8,26 @@ use clap::Args;
 /// Where `rowen dev` listens unless told otherwise.
 const DEFAULT_ADDR: &str = "127.0.0.1:7077";
 
-/// The flags by which a command finds its cluster.
+/// Options that select the cluster and how to connect to it.
 #[derive(Clone, Debug, Default, Args)]
 pub struct ClusterArgs {
-    /// Control plane, HOST:PORT; several with commas are tried in order [env: ROWEN_ADDR]
+    /// Control plane addresses as HOST:PORT, comma-separated and tried in order [env: ROWEN_ADDR]
     /// [default: 127.0.0.1:7077].
     // ROWEN_ADDR is read in `addresses` and not by clap, which would also write it into the --addr that `rowen agent`
     // has for something else.
     #[arg(long, global = true, value_name = "ADDR", value_delimiter = ',')]
     pub addr: Vec<String>,
-    /// Folder with your certificate: `ca.crt`, `tls.crt` and `tls.key`. With a token or a login, `ca.crt` is enough.
-    /// Left out: no TLS. Only replicas without certificates accept that, from their own machine.
+    /// Directory with your TLS files: `ca.crt`, `tls.crt` and `tls.key` [default: no TLS]
+    ///
+    /// With a token or a login, only `ca.crt` is required. Connections without TLS are accepted only by replicas that
+    /// have no certificates, and only from the same machine.
     #[arg(long, global = true, value_name = "FOLDER", env = "ROWEN_TLS", hide_env_values = true)]
     pub tls: Option<PathBuf>,
-    /// How fresh an answer must be: `linearizable` (it includes all changes that were acknowledged before), `stale`
-    /// (what the first replica that answers knows), or the log index that it must include, such as that of your last
-    /// change. The log index of the answer is then printed on standard error.
+    /// Read consistency: `linearizable`, `stale` or a log index [default: linearizable]
+    ///
+    /// A `linearizable` read includes all previously acknowledged changes. A `stale` read returns the state of the
+    /// first replica that responds. With a log index, such as that of your last change, the response includes at least
+    /// that entry. If you use this option, the response's log index is printed on standard error.
     #[arg(long, global = true, value_name = "HOW", value_parser = freshness)]
     pub read: Option<String>,
 }

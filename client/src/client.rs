@@ -1,7 +1,6 @@
-//! The client of one cluster: it finds the first replica of a list that answers, then the leader.
+//! The cluster client. It connects to the first replica in its list that responds, and then finds the leader.
 //!
-//! A request that changes something carries one request id through all its retries, so it happens once however often
-//! it is sent.
+//! A mutating request keeps the same request ID across retries, so it takes effect only once.
 
 use std::error::Error as _;
 use std::future::Future;

@@ -1,4 +1,4 @@
-//! What this machine's clocks show.
+//! Reads this machine's clocks.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

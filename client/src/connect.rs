@@ -1,4 +1,4 @@
-//! One connection to one address.
+//! Opens a connection to a single address.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Why a call has no answer, and whether asking again can help.
+//! The errors of a call, and whether each can be retried.
 
 use std::error::Error as _;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What every request carries beside its message: how fresh the answer must be, and who asks.
+//! The metadata sent with every request: the required read consistency and the caller's credentials.
 
 use std::env;
 

@@ -1,8 +1,8 @@
-//! How a command reaches the control plane of a cluster, and what all such commands have in common.
+//! The control plane client, and utilities shared by all commands that use it.
 //!
-//! [`ClusterArgs`] are the flags that say which cluster, [`Client`] makes the calls. Beside them stand the clocks, the
-//! words for a job's state and the functions that print, which the command line (`cli`), the local cluster (`local`)
-//! and the benchmarks (`lab`) all need.
+//! [`ClusterArgs`] selects the cluster, and [`Client`] makes the calls. The crate also provides clocks, job state names
+//! and print functions, which the command line (`cli`), the local cluster (`local`) and the benchmarks (`lab`) all
+//! need.
 
 mod args;
 mod client;

@@ -1,5 +1,5 @@
-//! Tokens of the people who have signed in from this account, by the address of the cluster. They lie in a file that
-//! only this account can read.
+//! Stores the login tokens of this operating system account, keyed by cluster address, in a file that only the account
+//! can read.
 
 use std::{collections::BTreeMap, env, fs, path::PathBuf};
 

@@ -1,5 +1,5 @@
-//! The functions through which commands print. They escape control characters, and return an error when the reader has
-//! gone (`| head`), where `println!` would panic.
+//! The print functions used by all commands. They escape control characters, and return an error on a closed pipe
+//! (`| head`), where `println!` would panic.
 
 use std::{
     fs::File,

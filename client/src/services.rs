@@ -1,4 +1,4 @@
-//! Clients of the control plane's services on one channel, with room for large answers.
+//! Creates clients for the control plane's services on one channel, with size limits that allow large responses.
 
 use rowen_api::v1::access_service_client::AccessServiceClient;
 use rowen_api::v1::calendar_service_client::CalendarServiceClient;

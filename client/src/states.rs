@@ -1,4 +1,4 @@
-//! What the states of a job are called, in tables and JSON alike.
+//! The names of job states, used in both tables and JSON.
 
 use rowen_api::v1::JobState;
 

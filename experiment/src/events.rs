@@ -1,4 +1,4 @@
-//! What is going to happen, in the order in which it will.
+//! A queue of future events, ordered by time.
 
 use std::collections::BTreeMap;
 

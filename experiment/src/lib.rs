@@ -1,7 +1,7 @@
-//! What every experiment needs, whatever it is about: events in the order of their time, many runs side by side, and
-//! the report of what came out.
+//! Utilities shared by all experiments: an event queue, parallel runs, and result reports.
 //!
-//! Benchmarks and simulations (`lab`), the demo (`cli`) and the chaos world use it. It knows nothing of Rowen.
+//! The benchmarks and simulations (`lab`), the demo (`cli`) and the chaos tests use this crate. It does not depend on
+//! the rest of Rowen.
 
 mod events;
 mod plot;

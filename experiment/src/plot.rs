@@ -1,4 +1,4 @@
-//! Lines that a report shows, as data. Who prints the report draws them.
+//! The data series of a report's plots. The code that prints the report draws them.
 
 /// Lines over one axis.
 #[derive(Clone, Debug, PartialEq)]

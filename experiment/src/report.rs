@@ -1,6 +1,7 @@
-//! What an experiment prints at its end: figures beside what they are compared with, and checks that must hold.
+//! The final report of an experiment: measurements with their baselines, and checks that must pass.
 //!
-//! For people it is a table, for programs one JSON object on the last line. Nothing is measured here.
+//! A report is printed as a table for people, or as one JSON object on the last line for programs. This module does not
+//! measure anything.
 
 use std::cmp::Ordering;
 use std::fs;

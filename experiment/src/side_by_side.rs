@@ -1,5 +1,5 @@
-//! Runs side by side, each on one thread; what they give in order, so that nothing depends on which
-//! thread was quicker.
+//! Executes runs in parallel, each on one thread. Results are returned in input order, so they do not depend on thread
+//! timing.
 
 use std::{
     collections::BTreeMap,

@@ -1,4 +1,4 @@
-//! The report of a simulation. Its figures are not rounded: the same input gives the same report, byte for byte.
+//! The report of a simulation. Its values are not rounded, and the same input produces a byte-identical report.
 
 use crate::{Figure, Plot, Report};
 

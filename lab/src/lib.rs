@@ -1,7 +1,7 @@
-//! The laboratory: what `rowen bench` measures on real processes, and what `rowen sim` plays in virtual time.
+//! Benchmarks on real processes (`rowen bench`) and simulations in virtual time (`rowen sim`).
 //!
-//! Imitations of other schedulers, readers of traces and plots are here too, so that nothing of them is among the
-//! commands that people type every day. The command line depends on the laboratory, never the other way.
+//! Models of other schedulers, trace parsers and plots are also in this crate, which keeps them separate from the
+//! everyday commands. The command-line crate depends on this crate, never the reverse.
 
 pub mod bench;
 pub mod sim;

@@ -1,4 +1,4 @@
-//! A log played again, as it was and with other queues.
+//! Tests replaying a log with the original and with changed queue settings.
 
 use rowen_experiment::Report;
 use rowen_lab::sim::{Pace, QueueChange, World, run_back_test, uniform_fabric};

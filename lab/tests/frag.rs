@@ -1,4 +1,4 @@
-//! The inflation protocol on clusters small enough to see what comes out.
+//! Tests the workload inflation protocol on clusters small enough for the results to be predictable.
 
 use rowen_experiment::Report;
 use rowen_lab::sim::{FragPolicy, Openb, read_openb, run_frag};

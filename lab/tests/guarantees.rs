@@ -1,4 +1,4 @@
-//! Virtual clusters beside private ones.
+//! Tests the comparison of virtual clusters with private clusters.
 
 use rowen_experiment::Report;
 use rowen_lab::sim::{VirtualCluster, read_jobs, run_guarantees};

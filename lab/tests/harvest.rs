@@ -1,4 +1,4 @@
-//! Idle GPU time turned into served time, on demands small enough to reckon by hand.
+//! Tests how much idle GPU time fillers use for serving, on demand traces small enough to verify by hand.
 
 use rowen_experiment::Report;
 use rowen_lab::sim::{Demand, Kind, Story, run_harvest, run_story};

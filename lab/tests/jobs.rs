@@ -1,4 +1,4 @@
-//! Traces played on the production core: small enough to work out by hand, and one that is not.
+//! Tests trace simulation on the production core, with traces small enough to verify by hand and one larger trace.
 
 use rowen_experiment::Report;
 use rowen_lab::sim::{Options, Pace, filler, read_jobs, run_jobs};

@@ -1,4 +1,4 @@
-//! Policies on traces small enough to work out by hand, and Rowen's own on the production core.
+//! Tests the baseline policies on traces small enough to verify by hand, and Rowen's policy on the production core.
 
 use rowen_experiment::Report;
 use rowen_lab::sim::{Policy, Stage, TraceJob, compare, read_jobs, read_published};

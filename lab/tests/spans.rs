@@ -1,4 +1,4 @@
-//! Where gangs stand in small fabrics, by Rowen's planner and by the rules of others.
+//! Tests gang placement in small fabrics, with Rowen's planner and with other schedulers' rules.
 
 use rowen_experiment::Report;
 use rowen_lab::sim::{read_jobs, run_spans};

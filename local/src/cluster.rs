@@ -1,6 +1,6 @@
-//! A cluster with one replica of the control plane and one agent a node, on loopback.
+//! A local cluster on loopback, with one control plane replica and one agent per node.
 //!
-//! It owns their folder, starts them, and ends or kills them.
+//! The cluster owns the data directory of these processes, and starts, stops and kills them.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

@@ -1,4 +1,4 @@
-//! The configuration of a replica on this machine, as `rowen serve` reads it.
+//! Writes the `rowen serve` configuration file for a local replica.
 
 use std::fs;
 use std::io::Write as _;

@@ -1,6 +1,6 @@
-//! Fabrics for a local cluster: the example, or one of any size that is wired like it.
+//! Fabrics for a local cluster: the example fabric, or a fabric of any size with the same wiring.
 //!
-//! Both are made from an inventory and pass its checks, as the fabric of a real cluster does.
+//! Both are built from an inventory and pass the same validation as a real cluster's fabric.
 
 use anyhow::{Context, Result};
 use rowen_api::v1;

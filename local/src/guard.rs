@@ -1,7 +1,7 @@
-//! A small process that outlives the owner of a cluster by a moment and ends what the owner could not.
+//! A small watchdog process that cleans up a local cluster after its owner exits.
 //!
-//! Its standard input is a pipe that the owner holds open and never writes to. When the owner is gone, be it by
-//! SIGKILL, the pipe closes, and the guard ends all processes of the cluster's folder.
+//! The guard's standard input is a pipe that the owner holds open and never writes to. When the owner exits, even by
+//! SIGKILL, the pipe closes, and the guard kills all processes that belong to the cluster's directory.
 
 use std::io::Read;
 use std::os::unix::process::CommandExt;

@@ -1,4 +1,4 @@
-//! The signals that ask a program on a terminal to end.
+//! Waits for the signals that terminate an interactive program.
 
 use tokio::signal::unix::{SignalKind, signal};
 

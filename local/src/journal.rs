@@ -1,9 +1,9 @@
-//! What the tasks of a local cluster saw of themselves, so that checks need not trust the scheduler.
+//! A journal written by the tasks of a local cluster, so that checks do not have to trust the scheduler.
 //!
-//! Each worker of `rowen demo-worker` and each instance of `rowen demo-filler` appends lines to one file and, while it
-//! lives, holds a kernel lock on every GPU that it was given. The kernel releases a lock only when its process is gone.
-//! So a lock that is not free when the next owner starts means a GPU with two owners, whatever any log says. The
-//! control plane and the agents never write here.
+//! Each `rowen demo-worker` and `rowen demo-filler` process appends lines to one file, and holds a kernel lock on each
+//! of its GPUs while it runs. The kernel releases a lock only when the process exits. If a lock is still held when the
+//! next owner starts, the GPU has two owners, regardless of any log. The control plane and the agents never write to
+//! the journal.
 
 use std::collections::BTreeMap;
 use std::fmt;

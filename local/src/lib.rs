@@ -1,9 +1,9 @@
-//! Clusters of real processes on this machine, with simulated GPUs: `rowen dev` keeps one running, the demo and the
-//! benchmarks kill parts of theirs.
+//! Local clusters of real processes with simulated GPUs. `rowen dev` keeps such a cluster running, while the demo and
+//! the benchmarks kill parts of theirs.
 //!
-//! [`Cluster`] has one replica of the control plane, [`Group`] has several. However the process ends that started one
-//! (return, panic, Ctrl-C, even SIGKILL), all processes of the cluster end with it. What runs there is decided by the
-//! control plane alone; [`Rpc`] asks it as any client does.
+//! [`Cluster`] has one control plane replica, and [`Group`] has several. All of a cluster's processes stop when the
+//! process that started it exits, whether by return, panic, Ctrl-C or SIGKILL. Only the control plane decides which
+//! tasks run; [`Rpc`] calls it like any other client.
 
 mod cluster;
 mod config;

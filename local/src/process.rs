@@ -1,6 +1,6 @@
-//! One child process, in a session of its own and with its output in a file.
+//! A child process that runs in its own session, with its output redirected to a file.
 //!
-//! What the child starts itself is found and ended by `sweep`.
+//! `sweep` finds and kills the processes that the child starts.
 
 use std::ffi::OsStr;
 use std::fs::{self, OpenOptions};

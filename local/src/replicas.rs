@@ -1,6 +1,6 @@
-//! A cluster with several replicas of the control plane, which benchmarks kill.
+//! A local cluster with several control plane replicas, which benchmarks can kill.
 //!
-//! It is set up with `rowen cluster init` and `join`, as an operator would.
+//! The cluster is set up with `rowen cluster init` and `join`, as an operator would do it.
 
 mod harm;
 

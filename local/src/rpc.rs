@@ -1,6 +1,6 @@
-//! A plain client of a local cluster, with a method for each RPC that the demo and the benchmarks need.
+//! A simple client for a local cluster, with one method for each RPC that the demo and the benchmarks use.
 //!
-//! Except for reading a log it tries everything once, so that the caller sees every failure.
+//! Except for log reads, calls are not retried, so the caller sees every failure.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

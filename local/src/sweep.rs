@@ -1,8 +1,8 @@
-//! Finds the processes of a local cluster in /proc, by the folder they work in, and kills them.
+//! Finds a local cluster's processes in /proc by the directory that they use, and kills them.
 //!
-//! Shims and tasks outlive the agent that started them, by design, so no agent can be asked for them. A shim is known
-//! by its argument, a task by `ROWEN_TASK_DIR` in its environment. A process that merely mentions the folder (an
-//! editor, a `tail -f`) is left alone.
+//! Shims and tasks outlive their agent by design, so the agent cannot be asked to list them. A shim is identified by
+//! its argument, and a task by `ROWEN_TASK_DIR` in its environment. Processes that only mention the directory, such as
+//! an editor or `tail -f`, are not killed.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -1,7 +1,8 @@
 //! `rowen demo-filler` (hidden): one instance of the demo's inference fillers.
 //!
-//! It is a tiny HTTP server on the port that the agent gave it. `/health` is for the readiness probe, any other path
-//! answers with a greeting. On SIGTERM it takes no new requests, finishes those that it has, and ends.
+//! The instance is a small HTTP server on the port assigned by the agent. `/health` serves the readiness probe, and
+//! every other path returns a greeting. On SIGTERM, the server stops accepting requests, finishes those in flight, and
+//! exits.
 
 use std::net::Ipv4Addr;
 use std::process::ExitCode;

@@ -1,8 +1,8 @@
-//! `rowen demo`: a gang takes GPUs from fillers and loses a node, live, on real processes, in half a minute.
+//! `rowen demo`: a half-minute live demo on real processes, in which a gang preempts fillers and loses a node.
 //!
-//! It is a list of steps with checks. At the end it prints figures, and fails when a check did not hold. Where it
-//! can, it checks what the tasks themselves saw (`rowen_local::journal`), not what the scheduler says. The GPUs are
-//! simulated, and it says so.
+//! The demo is a sequence of steps with checks. It prints its measurements at the end and fails if any check failed.
+//! Where possible, the checks use the tasks' own observations (`rowen_local::journal`) rather than the scheduler's
+//! reports. The GPUs are simulated, and the output states this.
 
 pub(crate) mod filler;
 mod ring;
@@ -25,16 +25,18 @@ use self::stage::Demo;
 /// Arguments of `rowen demo`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Print the figures as one JSON object, and nothing else, on standard output.
+    /// Print only the results on standard output, as one JSON object.
     #[arg(long)]
     json: bool,
-    /// Also kill the control plane (SIGKILL) in the middle of the second gang, and start it again.
+    /// Also kill the control plane with SIGKILL while the second gang runs, then restart it.
     #[arg(long)]
     crash: bool,
-    /// Keep the folder of logs, Raft log and journal. It is always kept when a check fails.
+    /// Keep the directory that contains the logs, the Raft log and the journal.
+    ///
+    /// The directory is always kept if a check fails.
     #[arg(long)]
     keep: bool,
-    /// Chooses which node is killed, and when the control plane is.
+    /// Random seed that selects which node is killed, and when the control plane is killed.
     #[arg(long, default_value_t = 1, value_name = "N")]
     seed: u64,
 }

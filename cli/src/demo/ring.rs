@@ -1,7 +1,7 @@
-//! A ring all-reduce over TCP, built from nothing but RANK, WORLD_SIZE, MASTER_ADDR, MASTER_PORT.
+//! A ring all-reduce over TCP that uses only RANK, WORLD_SIZE, MASTER_ADDR and MASTER_PORT.
 //!
-//! Rank 0 listens on MASTER_PORT. Every rank tells it its own address and gets the table of all; then each connects
-//! to the next rank. So it works like a training framework, which knows nothing of Rowen.
+//! Rank 0 listens on MASTER_PORT. Every rank sends its address to rank 0, receives the full address table, and connects
+//! to the next rank. Like a training framework, this code does not depend on Rowen.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;

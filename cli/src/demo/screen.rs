@@ -1,8 +1,8 @@
-//! What a person sees of the demo while it runs.
+//! Displays the demo's progress.
 //!
-//! On a terminal it is one picture, redrawn in place: the step, the racks, the last events. Elsewhere it is plain
-//! lines, with a picture at each notable moment. With `--json` only a line for each step is written, on standard
-//! error.
+//! A terminal shows one view that is redrawn in place, with the current step, the racks and recent events. Other
+//! outputs receive plain lines, with a drawing at each notable event. With `--json`, only one line per step is written,
+//! to standard error.
 
 use std::collections::VecDeque;
 use std::io::{IsTerminal, Write, stderr, stdout};

@@ -1,4 +1,4 @@
-//! What the steps of the demo work on: its cluster, the picture, and what was found so far.
+//! State shared by the demo's steps: the cluster, the display, and the results so far.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -1,7 +1,7 @@
 //! `rowen demo-worker` (hidden): one rank of the demo's training gang.
 //!
-//! In the place of training steps it repeats a ring all-reduce over TCP and checks that the sums are exact. It uses
-//! no GPU, since the demo's are simulated.
+//! Instead of training, the worker repeats a ring all-reduce over TCP and checks that the sums are exact. It uses no
+//! GPU, because the demo's GPUs are simulated.
 
 use std::path::PathBuf;
 use std::process::ExitCode;

@@ -1,6 +1,6 @@
-//! `rowen dev`: the demo's cluster, left running for a person.
+//! `rowen dev`: runs the demo's cluster for interactive use.
 //!
-//! Starts again what dies, as systemd would on a real machine, and ends everything on Ctrl-C.
+//! It restarts processes that exit, as systemd would on a real machine, and stops all processes on Ctrl-C.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -21,31 +21,35 @@ const USUAL: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHO
 /// Arguments of `rowen dev`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Keep everything in this folder, and resume from what it holds. Left out: a temporary one.
+    /// Directory to store the cluster's data in and resume from [default: a temporary directory]
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
-    /// How many nodes. Left out: the example's 16, in two blocks.
+    /// Number of nodes [default: 16]
+    ///
+    /// By default, Rowen uses the example fabric, which has two blocks.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=200))]
     nodes: Option<u32>,
-    /// GPUs a node.
+    /// Number of GPUs per node [default: 8]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=64), conflicts_with = "fabric")]
     gpus: Option<u16>,
-    /// Fabric file: an agent is started for each of its nodes.
+    /// Fabric file to use; one agent is started for each of its nodes.
     #[arg(long, value_name = "FILE", conflicts_with = "nodes")]
     fabric: Option<String>,
-    /// Where the control plane listens. Left out: 127.0.0.1:7077, or any free port.
+    /// Address that the control plane listens on [default: 127.0.0.1:7077]
+    ///
+    /// If the default address is in use, Rowen picks a free port.
     #[arg(long, value_name = "ADDR")]
     listen: Option<SocketAddr>,
-    /// Write addresses and process ids here, as JSON, once everything is up.
+    /// Write addresses and process IDs to this JSON file once the cluster is ready.
     #[arg(long, value_name = "FILE")]
     ready_file: Option<PathBuf>,
-    /// How long tasks may run without contact to the control plane.
+    /// Heartbeat timeout: how long tasks may run without contact with the control plane.
     #[arg(long, value_name = "MS", default_value_t = Timing::default().node_lease_ms)]
     node_lease_ms: u64,
-    /// Time between two heartbeats of an agent.
+    /// Interval between an agent's heartbeats.
     #[arg(long, value_name = "MS", default_value_t = Timing::default().heartbeat_ms)]
     heartbeat_ms: u64,
-    /// The longest time from SIGKILL until a process has ended.
+    /// Maximum time that a process takes to exit after SIGKILL.
     #[arg(long, value_name = "MS", default_value_t = Timing::default().kill_ms)]
     kill_ms: u64,
 }

@@ -1,4 +1,4 @@
-//! The `cache` of a filler file: one file or a list of them, each as a path, a URL or a table.
+//! Parses the `cache` key of a filler file: one file or a list of files, each given as a path, a URL or a table.
 
 use std::{borrow::Cow, path::Path};
 

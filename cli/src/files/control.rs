@@ -1,4 +1,4 @@
-//! How dependencies and signals are written, in job files, in flags and in lines for `sbatch`.
+//! Parses the dependency and signal syntax used in job files, command-line options and `#SBATCH` lines.
 
 use nix::sys::signal::Signal;
 use rowen_api::v1;

@@ -1,7 +1,7 @@
-//! Reads the text of a file, in any of the three formats, into one tree, and the tree into a typed value.
+//! Parses YAML, TOML or JSON text into a common tree, and deserializes the tree into a typed value.
 //!
-//! Since all formats become the same tree, they have the same types and the same errors. What keys there are is not
-//! known here.
+//! Because all formats produce the same tree, they share the same types and error messages. This module is independent
+//! of the keys of any particular file.
 
 use std::fmt;
 use std::path::Path;

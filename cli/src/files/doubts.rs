@@ -1,4 +1,4 @@
-//! What is valid in a file, and probably not what was meant. It is taken as it stands, and the user is warned.
+//! Warns about values in a file that are valid but probably unintended. The values are used unchanged.
 
 use rowen_text::stray_lookalike;
 use serde_json::Value;

@@ -1,4 +1,4 @@
-//! Which variables a job takes along from where it is submitted.
+//! Selects the environment variables that are exported to a job at submission.
 
 use std::collections::BTreeMap;
 use std::env;

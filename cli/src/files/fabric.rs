@@ -1,4 +1,4 @@
-//! The fabric file: read as `rowen_topology::Inventory`, which owns its schema and its checks.
+//! Reads a fabric file as a `rowen_topology::Inventory`, which defines the schema and the validation rules.
 
 use rowen_client::note;
 use rowen_topology::{FabricRecord, Inventory, InventoryError, hostlist};

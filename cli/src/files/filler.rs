@@ -1,4 +1,4 @@
-//! The filler file: what `rowen filler deploy` reads, and the `FillerSpec` it becomes.
+//! Defines the filler file read by `rowen filler deploy`, and converts it to a `FillerSpec`.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -1,8 +1,8 @@
-//! What files are written in.
+//! The supported file formats, and their detection from file extensions.
 
 use super::Problem;
 
-/// What a file is written in.
+/// The format of an input file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Format {
     /// YAML 1.2.

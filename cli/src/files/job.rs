@@ -1,4 +1,4 @@
-//! The job file: what `rowen submit` reads, and the `JobSpec` it becomes.
+//! Defines the job file read by `rowen submit`, and converts it to a `JobSpec`.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -1,15 +1,15 @@
-//! The kinds of files that people write.
+//! The kinds of files that users write: job, filler and fabric files.
 
 use std::fmt;
 
-/// The kinds of files that people write.
+/// The kinds of files that users write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Kind {
-    /// What `job submit` reads.
+    /// A job file, for `job submit`.
     Job,
-    /// What `filler deploy` reads.
+    /// A filler file, for `filler deploy`.
     Filler,
-    /// What `fabric set` reads.
+    /// A fabric file, for `fabric set`.
     Fabric,
 }
 

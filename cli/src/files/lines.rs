@@ -1,4 +1,5 @@
-//! Finds the line of a field, for messages about its value. Only then is the file parsed a second time.
+//! Finds a field's line number for error messages about its value. This requires parsing the file a second time, so it
+//! is done only when there is a message to report.
 
 use std::fmt;
 

@@ -1,7 +1,7 @@
-//! Job, filler and fabric files, in YAML, TOML or JSON, and batch scripts.
+//! Reads batch scripts, and job, filler and fabric files in YAML, TOML or JSON.
 //!
-//! A file is read, checked against every rule that can be checked without a cluster, and converted to the message
-//! that is sent to the server.
+//! Each file is parsed, validated against every rule that can be checked without a cluster, and converted to the
+//! message that is sent to the server.
 
 mod cache;
 mod control;

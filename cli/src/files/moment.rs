@@ -1,4 +1,5 @@
-//! Times as people type them. The cluster has UTC alone: rules of time zones are applied here, and never enter its log.
+//! Parses times entered by users. The cluster uses only UTC, so time zone rules are applied here and never enter the
+//! replicated log.
 
 use jiff::{Timestamp, civil, fmt::temporal::DateTimeParser, tz::TimeZone};
 

@@ -1,4 +1,4 @@
-//! The part that job and filler files share: what one worker or one instance needs.
+//! The `resources` section shared by job and filler files: the requirements of one worker or instance.
 
 use rowen_api::v1::Resources;
 use schemars::JsonSchema;

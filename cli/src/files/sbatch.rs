@@ -1,6 +1,7 @@
-//! Batch scripts as `sbatch` takes them: the job that their `#SBATCH` lines ask for.
+//! Converts an `sbatch` script to the job that its `#SBATCH` lines request.
 //!
-//! Slurm's manual page `sbatch` and its source are the measure. Where Rowen differs, the script has notes for its user.
+//! Slurm's `sbatch` manual page and source code define the expected behavior. Where Rowen behaves differently, the
+//! conversion produces notes for the user.
 
 mod calls;
 mod job;

@@ -1,4 +1,4 @@
-//! What a schema tells of the keys of a file, for messages about wrong ones.
+//! Looks up a file's valid keys in its schema, for error messages about invalid keys.
 
 use schemars::{JsonSchema, generate::SchemaSettings};
 use serde_json::Value;

@@ -1,4 +1,4 @@
-//! The JSON Schema of each kind of file, derived from the types that read it.
+//! Generates the JSON Schema of each kind of file from the types that deserialize it.
 
 use rowen_topology::Inventory;
 use serde_json::Value;

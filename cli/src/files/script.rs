@@ -1,4 +1,4 @@
-//! What runs a script that stands in a file: the program that its first line names, or else `sh`.
+//! Selects the interpreter for a script in a file: the program in the script's shebang line, or `sh` by default.
 
 /// Interpreters that take a script as an argument, by what their names begin with, and the flag for that.
 const FLAGS: [(&str, &str); 14] = [

@@ -1,5 +1,5 @@
-//! The part of a job file that says how the gang stands in the fabric: levels, groups, spread,
-//! nodes, sizes. Never knows a fabric: whether a level or a label exists is the cluster's to say.
+//! The placement constraints of a job file: levels, groups, spread, nodes and sizes. This module has no access to the
+//! fabric, so the cluster checks whether a level or label exists.
 
 use rowen_api::v1::{self, JobSpec};
 use rowen_topology::Level;

@@ -1,4 +1,5 @@
-//! Values of `env` exactly as they stand in a file. YAML and TOML would make `true` of `True`, and 493 of `0o755`.
+//! Preserves `env` values exactly as written. Otherwise, YAML and TOML parsers would turn `True` into `true` and
+//! `0o755` into 493.
 
 use std::{collections::BTreeSet, fmt};
 

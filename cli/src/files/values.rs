@@ -1,6 +1,6 @@
-//! Values with units, as people write them: durations, memory, money, commands.
+//! Parses human-readable values: durations, memory sizes, amounts of money and commands.
 //!
-//! Each parses to an integer of the smallest unit; nothing here passes through a float.
+//! Each quantity is parsed to an integer in its smallest unit, without floating-point arithmetic.
 
 use std::borrow::Cow;
 use std::fmt;

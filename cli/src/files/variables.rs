@@ -1,4 +1,4 @@
-//! The `env` of a job or a filler: values as they are written, and names of secrets.
+//! The `env` section of a job or filler file: literal values and references to secrets.
 
 use std::{borrow::Cow, collections::BTreeMap};
 

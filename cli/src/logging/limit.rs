@@ -1,6 +1,7 @@
-//! How many lines of the log are written. A line that comes again and again is counted and summed up, and no place in
-//! the code may write more than its share. So a loop that logs can neither hide other lines nor fill the disk. The
-//! time is an argument.
+//! Rate-limits log lines, so that a loop that logs can neither hide other lines nor fill the disk.
+//!
+//! Repeated lines are counted and summarized, and each call site has its own budget. The caller passes in the current
+//! time.
 
 use std::{
     collections::HashMap,

@@ -1,4 +1,4 @@
-//! The limit on lines where they are written, and the lines that sum up what it held back.
+//! Applies the rate limit when log lines are written, and writes summaries of the suppressed lines.
 
 use std::{
     fmt::{self, Write as _},

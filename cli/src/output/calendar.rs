@@ -1,4 +1,4 @@
-//! The calendar on the screen: a table, a drawing of the time to come, and its JSON.
+//! Formats reservations as a table, a timeline and JSON.
 
 use jiff::tz::TimeZone;
 use rowen_api::v1::{ListReservationsResponse, Reservation};

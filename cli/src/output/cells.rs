@@ -1,7 +1,7 @@
-//! The racks drawn as text: a line a rack, one cell a GPU, coloured by owner.
+//! Draws the racks as text, with one line per rack and one cell per GPU, colored by owner.
 //!
-//! A drawing is a function of one `Occupancy`; nothing here asks a server, reads a clock or knows
-//! whether it writes to a terminal. `fabric show` and `demo` both draw with it.
+//! A drawing is a pure function of one `Occupancy`: this module does not contact a server, read a clock or detect a
+//! terminal. Both `fabric show` and `demo` use it.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

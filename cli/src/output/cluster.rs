@@ -1,4 +1,4 @@
-//! The replicas of the control plane on the screen.
+//! Formats the status of the control plane replicas.
 
 use rowen_api::v1::{ClusterStatus, ReplicaStatus};
 use rowen_client::Printable;

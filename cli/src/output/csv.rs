@@ -1,4 +1,5 @@
-//! Results as CSV, for spreadsheets: a row for each thing, a column for each of its values, named as in the JSON.
+//! Formats results as CSV for spreadsheets, with one row per item and one column per field. Column names match the JSON
+//! keys.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! The endpoints of a filler, for people and in the formats that routers read.
+//! Formats a filler's endpoints as a table and in the formats that routers read.
 
 use clap::ValueEnum;
 use rowen_api::v1::{Endpoint, Endpoints};
@@ -11,13 +11,13 @@ use super::words::span;
 /// The formats of `filler endpoints --for`.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub(crate) enum Router {
-    /// Rowen's own JSON, which also says who leaves and when.
+    /// Rowen's own JSON, which also shows which instances are stopping and when.
     Json,
     /// `server` lines to include in an `upstream` block.
     Nginx,
-    /// A ClusterLoadAssignment for EDS from a file, whose name has to end in .json.
+    /// A ClusterLoadAssignment for file-based EDS; the file name must end in .json.
     Envoy,
-    /// The file of llm-d's plugin file-discovery.
+    /// The file format of llm-d's file-discovery plugin.
     LlmD,
 }
 

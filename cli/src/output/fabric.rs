@@ -1,4 +1,4 @@
-//! The fabric on the screen: the racks with who has each GPU; what a fabric file holds.
+//! Formats the fabric: the racks with the owner of each GPU, and the summary of a fabric file.
 
 use std::collections::BTreeSet;
 

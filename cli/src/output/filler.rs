@@ -1,4 +1,4 @@
-//! Fillers on the screen: the list, the page of one, and their JSON.
+//! Formats fillers as a list, a detail page and JSON.
 
 use rowen_api::v1::{CachedFile, Filler, FillerSpec, FillerStory, Instance, LabelRule};
 use rowen_client::Printable;

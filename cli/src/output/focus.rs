@@ -1,7 +1,7 @@
-//! An invoice as CSV in the columns of FOCUS, the FinOps Open Cost and Usage Specification.
+//! Formats an invoice as CSV in FOCUS, the FinOps Open Cost and Usage Specification.
 //!
-//! A reserved lease is a commitment there. Its time has two rows: a purchase, which is billed, and the use of what was
-//! purchased, which has the effective cost. So both kinds of cost add up to the invoice.
+//! FOCUS treats a reserved lease as a commitment, so its time appears in two rows: a purchase row with the billed cost,
+//! and a usage row with the effective cost. Each kind of cost therefore adds up to the invoice total.
 
 use clap::ValueEnum;
 use rowen_api::v1::{Invoice, InvoiceRow};
@@ -10,13 +10,13 @@ use rowen_client::Printable;
 use super::csv::{harmless, lines};
 use super::words;
 
-/// The versions of FOCUS. They differ in what they call the seller.
+/// The supported FOCUS versions. They use different names for the seller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Version {
-    /// The one that most tools load.
+    /// The version that most tools can load.
     #[value(name = "1.2")]
     V1_2,
-    /// The newest.
+    /// The latest version.
     #[value(name = "1.4")]
     V1_4,
 }

@@ -1,4 +1,4 @@
-//! `fabric health list` on the screen.
+//! Formats the output of `fabric health list`.
 
 use rowen_api::v1::{DomainHealth, ListHealthResponse, PartHealth, part::Kind};
 use rowen_client::Printable;

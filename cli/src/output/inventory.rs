@@ -1,4 +1,4 @@
-//! The inventory on the screen and as JSON.
+//! Formats the inventory as text and JSON.
 
 use rowen_api::v1::{Available, Forecast, GetInventoryResponse, Offer, Sale, Surplus};
 use rowen_client::Printable;

@@ -1,4 +1,4 @@
-//! An invoice on the screen.
+//! Formats an invoice for the terminal.
 
 use rowen_api::v1::{Invoice, InvoiceRow};
 use rowen_client::Printable;

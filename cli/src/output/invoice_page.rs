@@ -1,4 +1,4 @@
-//! An invoice as a printable HTML page, with amounts in cents. The page needs no other file.
+//! Formats an invoice as a printable, self-contained HTML page, with amounts in cents.
 
 use rowen_api::v1::{Invoice, InvoiceRow};
 use rowen_experiment::escape;

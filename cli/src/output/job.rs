@@ -1,4 +1,4 @@
-//! Jobs on the screen: the page of one, and their JSON.
+//! Formats jobs as a detail page and JSON.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Lists of jobs: the columns that there are, as a table for people and as CSV with plain numbers.
+//! Defines the columns of job lists, and formats them as a table or as CSV with plain numbers.
 
 use clap::ValueEnum;
 use rowen_client::Printable;

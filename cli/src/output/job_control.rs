@@ -1,4 +1,4 @@
-//! The parts of a job's page and JSON that are about its course and about what it used.
+//! Formats the lifecycle and resource usage sections of a job's detail page and JSON.
 
 use nix::sys::signal::Signal;
 use rowen_api::v1::{JobSpec, TaskUsage};

@@ -1,4 +1,4 @@
-//! Leases on the screen.
+//! Formats leases.
 
 use rowen_api::v1::{Lease, LeaseChange, LeasedNode};
 use rowen_client::Printable;

@@ -1,4 +1,4 @@
-//! The price book, the rules of the market and buyers on the screen.
+//! Formats prices, market rules and buyers.
 
 use rowen_api::v1::{Buyer, Discount, Limit, MarketRules, Price};
 use rowen_client::Printable;

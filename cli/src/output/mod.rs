@@ -1,8 +1,8 @@
-//! Results on the screen: tables for people, JSON and YAML for programs.
+//! Formats results: tables for people, JSON and YAML for programs.
 //!
-//! Each noun has a *view*, a struct of its own that is the JSON users script against: states as
-//! words, units last in the names, times as unix milliseconds, `null` where something has not
-//! happened. Views change only by addition. Never talks to a server.
+//! Each resource has a *view*, a dedicated struct that defines the JSON that users' scripts depend on. In a view,
+//! states are strings, field names end with their unit, times are Unix milliseconds, and events that have not happened
+//! are `null`. Changes to views must be additive. This module never contacts a server.
 
 #[cfg(test)]
 mod bypasses;
@@ -51,14 +51,14 @@ use self::style::Style;
 /// How results are printed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum OutputFormat {
-    /// Columns for people.
+    /// A human-readable table.
     #[default]
     Table,
-    /// More columns.
+    /// A table with additional columns.
     Wide,
-    /// One JSON object (one a line under --watch).
+    /// One JSON object (with --watch, one object per line).
     Json,
-    /// The same as YAML.
+    /// The same data as json, in YAML.
     Yaml,
     /// Comma-separated values, for spreadsheets.
     Csv,

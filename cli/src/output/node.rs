@@ -1,4 +1,4 @@
-//! Nodes on the screen: the list, grouped as sinfo does, the page of one, and their JSON.
+//! Formats nodes as a list (grouped like sinfo's), a detail page and JSON.
 
 use rowen_api::v1::{Gpu, GpuShare, GpuSlot, Node, Owner};
 use rowen_client::Printable;

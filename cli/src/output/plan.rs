@@ -1,4 +1,4 @@
-//! `plan` and `why` on the screen: what would happen, and why it does not.
+//! Formats the output of `plan` and `why`: a job's expected placement, or the reason that it is waiting.
 
 use std::collections::BTreeMap;
 

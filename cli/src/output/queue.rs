@@ -1,4 +1,4 @@
-//! Queues on the screen: the list and its JSON.
+//! Formats queues as a list and JSON.
 
 use std::collections::BTreeMap;
 

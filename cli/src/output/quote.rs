@@ -1,4 +1,4 @@
-//! Quotes and offers on the screen.
+//! Formats quotes and offers.
 
 use rowen_api::v1::{GetQuoteResponse, LeaseOffer, NodeType, Quote};
 use rowen_client::Printable;

@@ -1,4 +1,4 @@
-//! Reasons for programs: `{"code": "over_limit", "event": "waits", "queue": "lab", "limit_gpus": 8}`.
+//! Formats reasons as JSON, for example `{"code": "over_limit", "event": "waits", "queue": "lab", "limit_gpus": 8}`.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Hand-made messages that the snapshots of all nouns are drawn from.
+//! Sample messages used as input for the output snapshot tests.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! What a job asks of the fabric beyond a level, in words and as JSON. Only shows.
+//! Formats a job's placement constraints other than its level, as text and JSON. This module only displays them.
 
 use rowen_api::v1::{JobSpec, LabelRule};
 use serde::Serialize;

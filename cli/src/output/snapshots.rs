@@ -1,4 +1,5 @@
-//! Each noun drawn from the samples, as text, wide and JSON: one file a picture in `snapshots/`.
+//! Snapshot tests that render each resource's samples as text, wide text and JSON. Each rendering is one file in
+//! `snapshots/`.
 
 use expect_test::expect_file;
 

@@ -1,4 +1,4 @@
-//! The state of the cluster on the screen.
+//! Formats the cluster status.
 
 use anstyle::{AnsiColor, Style};
 use rowen_api::v1::ClusterStatus;

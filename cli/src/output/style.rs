@@ -1,4 +1,4 @@
-//! How results for people look, by the flags and the terminal.
+//! The style of human-readable output, determined by the options and the terminal.
 
 /// The look of a table.
 #[derive(Clone, Copy, Debug)]

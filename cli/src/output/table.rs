@@ -1,4 +1,4 @@
-//! Columns without borders, and pages of `key  value`, as kubectl and squeue print them.
+//! Renders borderless tables and `key  value` pages, in the style of kubectl and squeue.
 
 use anstyle::{AnsiColor, Style};
 use comfy_table::{Cell, CellAlignment, Color, Table, presets};

@@ -1,4 +1,4 @@
-//! Tokens, users and secrets on the screen.
+//! Formats tokens, users and secrets.
 
 use rowen_api::v1::{Secret, Token, User};
 use rowen_client::Printable;

@@ -1,4 +1,4 @@
-//! `whatif` on the screen: who would start, move, wait or end.
+//! Formats the output of `whatif`: the workloads that would start, move, wait or stop.
 
 use rowen_api::v1::{WhatIfFiller, WhatIfJob, WhatIfResponse};
 use rowen_client::Printable;

@@ -1,4 +1,4 @@
-//! Numbers and messages as words that people read: spans, sums, commands, owners, node lists.
+//! Formats values as readable text: durations, amounts, commands, owners and node lists.
 
 use jiff::Timestamp;
 use rowen_api::v1::{Owner, OwnerKind};

@@ -1,4 +1,4 @@
-//! `agent`: the agent of one node, until it is told to stop.
+//! `agent`: runs a node's agent until it is stopped.
 
 use std::path::Path;
 use std::path::PathBuf;
@@ -17,61 +17,72 @@ use crate::logging;
 /// `agent`.
 #[derive(Debug, Args)]
 pub(crate) struct AgentArgs {
-    /// Replicas of the control plane, HOST:PORT with commas between.
+    /// Comma-separated addresses of the control plane replicas, as HOST:PORT.
     #[arg(long, value_name = "ADDR", value_delimiter = ',', required = true)]
     server: Vec<String>,
     /// Name of this node in the fabric.
     #[arg(long, value_name = "NAME")]
     node: String,
-    /// Folder of its tasks and logs.
+    /// Directory for this node's tasks and logs.
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
-    /// Where other nodes reach its tasks.
+    /// Address at which other nodes reach this node's tasks [default: the host name]
     #[arg(long, value_name = "HOST")]
     pub(crate) addr: Vec<String>,
-    /// Pretend to have this many GPUs; nothing looks for real ones.
+    /// Simulate this many GPUs instead of detecting real ones.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(0..=64))]
     simulate_gpus: Option<u16>,
     /// Model of the simulated GPUs.
     #[arg(long, value_name = "MODEL", default_value = "H100", requires = "simulate_gpus")]
     simulate_model: String,
-    /// Memory of each simulated GPU.
+    /// Memory of each simulated GPU, in MiB.
     #[arg(long, value_name = "MIB", default_value_t = 81_920, requires = "simulate_gpus")]
     simulate_memory_mib: u64,
-    /// Run tasks as this user, who must exist on this node. `{user}` stands for the user of the job, `{tenant}` for
-    /// its tenant. Left out: tasks run as the agent's own user, and can read the agent's key.
+    /// User to run tasks as [default: the agent's user]
+    ///
+    /// The user must exist on this node. `{user}` expands to the job's user and `{tenant}` to the job's tenant. Tasks
+    /// that run as the agent's user can read the agent's key.
     #[arg(long, value_name = "USER", default_value = "", hide_default_value = true)]
     task_user: String,
-    /// Run the jobs and SSH shells of buyers even if their user is root. By default, an agent with `--tls` refuses them,
-    /// and its node cannot be leased.
+    /// Allow buyers' jobs and SSH shells to run as root.
+    ///
+    /// By default, an agent with `--tls` refuses to run them as root, and its node then cannot be leased.
     #[arg(long)]
     allow_root_buyers: bool,
-    /// Name of a program of root, such as a health daemon, that may use a GPU between two tasks. Can be given several
-    /// times.
+    /// Name of a program that runs as root and may use a GPU between tasks (repeatable).
+    ///
+    /// For example, a health monitoring daemon.
     #[arg(long = "gpu-service", value_name = "PROGRAM")]
     gpu_services: Vec<String>,
-    /// File with NVIDIA's catalogue of XID errors, where it is newer than this build. A line for each: its number, its immediate
-    /// resolution, and what happened.
+    /// File with NVIDIA's XID error catalog [default: the built-in catalog]
+    ///
+    /// Use this option if the catalog is newer than this build. Each line contains an XID number, its immediate
+    /// resolution, and a description.
     #[arg(long, value_name = "FILE")]
     xids: Option<PathBuf>,
-    /// Command that renews the certificate in `--tls` before it expires. It runs in `sh`, finds the folder in `ROWEN_TLS`,
-    /// and writes `tls.crt` and `tls.key` there.
+    /// Command that renews the certificate in `--tls` before it expires.
+    ///
+    /// The command runs in `sh` and must write `tls.crt` and `tls.key` to the directory in `ROWEN_TLS`.
     #[arg(long, value_name = "COMMAND")]
     renew_certificate: Option<String>,
-    /// What runs tasks that name an image: `enroot`, `apptainer`, `podman`, or a file that says how (docs/guides/containers.md).
+    /// Container runtime: `enroot`, `apptainer`, `podman`, or a runtime definition file [default: none]
+    ///
+    /// The runtime runs tasks that specify an image. See docs/guides/containers.md for the file format.
     #[arg(long, value_name = "NAME|FILE")]
     container_runtime: Option<String>,
-    /// Do not put tasks into cgroups.
+    /// Do not run tasks in cgroups.
     #[arg(long)]
     no_cgroup: bool,
-    /// Take turns to start tasks with the other agents of this machine that name this folder.
+    /// Take turns starting tasks with the other agents on this machine that use the same directory.
     #[arg(long, env = "ROWEN_AGENT_TURNS", hide = true)]
     turns: Option<PathBuf>,
-    /// Copy the logs of ended tasks into this folder, where they stay for as long as you like. The logs of job 17 are in
-    /// `17`, and only the user of its tasks can read them.
+    /// Copy the logs of finished tasks to this directory.
+    ///
+    /// The copies remain until you delete them. For example, the logs of job 17 are stored in `17`. Only the user that
+    /// ran the job's tasks can read them.
     #[arg(long, value_name = "DIR")]
     copy_logs: Option<PathBuf>,
-    /// How much disk the files of fillers may take in `--dir`: 500GiB. Left out: half of that disk.
+    /// Maximum size of the filler file cache in `--dir`, for example 500GiB [default: half of the disk]
     #[arg(long, value_name = "SIZE", value_parser = crate::files::size_bytes)]
     cache_size: Option<u64>,
 }

@@ -1,4 +1,4 @@
-//! `audit …`: who had what done, and who was denied.
+//! `audit export` and `verify`: the audit log of changes and denied requests.
 
 use std::path::Path;
 use std::path::PathBuf;
@@ -16,22 +16,27 @@ use crate::files::plain_text;
 use crate::global::GlobalArgs;
 use crate::output::Output;
 
-/// Verbs of the audit.
+/// Subcommands of `rowen audit`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum AuditVerb {
-    /// Print all lines of the audit, the oldest first, each as a JSON object.
+    /// Print the audit log, oldest entry first, with one JSON object per line.
+    #[command(after_help = "Example:\n  rowen audit export --after 1000")]
     Export {
-        /// Only those after this number.
+        /// Print only entries after this sequence number [default: 0]
         #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
         after: u64,
     },
-    /// Check that exported lines are whole and unchanged. Needs no cluster.
+    /// Verify that an exported audit log is complete and unmodified.
+    ///
+    /// This command does not need a cluster.
+    #[command(after_help = "Example:\n  rowen audit verify audit.jsonl")]
     Verify {
-        /// What `audit export` printed; `-` reads standard input.
+        /// Output of `audit export`, or `-` for standard input.
         #[arg(value_name = "FILE")]
         file: PathBuf,
-        /// The hash that the last line must have, as it was kept elsewhere. Without it, lines that are missing at the
-        /// end are not noticed.
+        /// Expected hash of the last line, from a copy that you stored separately.
+        ///
+        /// Without this option, lines missing from the end of the file are not detected.
         #[arg(long, value_name = "HASH")]
         anchor: Option<String>,
     },

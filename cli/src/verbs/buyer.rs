@@ -1,4 +1,4 @@
-//! `buyer set`, `list`, `paid` and `correct`: who may buy, and what each owes.
+//! `buyer set`, `list`, `paid` and `correct`: manage buyers and their balances.
 
 use clap::{Args, Subcommand};
 use rowen_api::v1::{AdjustRequest, ListBuyersRequest, SetBuyerRequest};
@@ -10,46 +10,53 @@ use crate::exit::Outcome;
 use crate::files;
 use crate::output::market as output;
 
-/// Verbs of buyers.
+/// Subcommands of `rowen buyer`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum BuyerVerb {
-    /// Let a tenant buy leases, or change what it may buy.
+    /// Allow a tenant to buy leases, or change a buyer's settings.
+    ///
+    /// Settings that you omit keep their current values.
+    #[command(after_help = "Example:\n  rowen buyer set acme --credit 50000")]
     Set {
-        /// The tenant.
+        /// Name of the tenant.
         #[arg(value_name = "TENANT")]
         tenant: String,
-        /// The most that it may owe, with its leases that are not billed yet. With 0 it can buy no more.
+        /// Credit limit: the most that the buyer may owe (required for a new buyer).
+        ///
+        /// Leases that have not been billed yet count against the limit. Use 0 to block further purchases.
         #[arg(long, value_name = "DOLLARS", value_parser = files::dollars)]
         credit: Option<u64>,
-        /// The kinds of leases that it may buy. Left out: all.
+        /// Kinds of leases that the buyer may buy [default: all]
         #[arg(long, value_name = "KIND,...", value_delimiter = ',')]
         kinds: Vec<LeaseKind>,
-        /// Approve one purchase of up to this amount, above the limit of `market set --approval-above`.
+        /// Approve one purchase of up to this amount that exceeds `market set --approval-above`.
         #[arg(long, value_name = "DOLLARS", value_parser = files::dollars)]
         approve: Option<u64>,
-        /// A line of the buyer's address on invoices. Repeat it for each line.
+        /// A line of the buyer's address on invoices (repeat for each line).
         #[arg(long, value_name = "LINE")]
         address: Option<Vec<String>>,
     },
-    /// List buyers, with their credit and what they owe.
-    #[command(visible_alias = "ls")]
+    /// List buyers with their credit limits and the amounts that they owe.
+    #[command(visible_alias = "ls", after_help = "Example:\n  rowen buyer list")]
     List,
-    /// Book a payment. It frees as much credit.
+    /// Record a payment, which frees the same amount of credit.
+    #[command(after_help = "Example:\n  rowen buyer paid acme 12000 --reason wire-transfer")]
     Paid(AmountArgs),
-    /// Add a row to this month's invoice. A negative amount is a refund.
+    /// Add a correction to this month's invoice; a negative amount is a refund.
+    #[command(after_help = "Example:\n  rowen buyer correct acme -120 --reason outage")]
     Correct(AmountArgs),
 }
 
 /// An amount for a buyer.
 #[derive(Debug, Args)]
 pub(crate) struct AmountArgs {
-    /// The buyer.
+    /// Name of the buyer.
     #[arg(value_name = "TENANT")]
     tenant: String,
-    /// Dollars.
+    /// Amount in dollars.
     #[arg(value_name = "DOLLARS", allow_negative_numbers = true, value_parser = signed)]
     amount: i64,
-    /// What it is for. The buyer sees it.
+    /// Reason for the payment or correction, visible to the buyer.
     #[arg(long, value_name = "TEXT")]
     reason: String,
 }

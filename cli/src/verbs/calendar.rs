@@ -1,4 +1,4 @@
-//! `calendar`, `calendar reserve`, `calendar cancel`.
+//! `calendar`, `calendar reserve` and `calendar cancel`: manage reservations.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use crate::files;
 use crate::files::Moment;
 use crate::output::calendar::{self as output, CalendarView};
 
-/// `calendar`: all of it, or a verb.
+/// `calendar`: shows all reservations, or runs a subcommand.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct CalendarArgs {
@@ -28,13 +28,16 @@ pub(crate) struct CalendarArgs {
     watch: WatchArgs,
 }
 
-/// Verbs of the calendar.
+/// Subcommands of `rowen calendar`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum CalendarVerb {
-    /// Promise nodes to a queue for a time, or take them out of service.
+    /// Reserve nodes for a queue, or take them out of service for maintenance.
+    #[command(
+        after_help = "Example:\n  rowen calendar reserve nightly --queue lab --shape 1xblock --start 22:00 --for 8h"
+    )]
     Reserve(ReserveArgs),
-    /// Take a reservation out of the calendar. What runs there goes on.
-    #[command(visible_alias = "rm")]
+    /// Cancel a reservation; workloads on its nodes keep running.
+    #[command(visible_alias = "rm", after_help = "Example:\n  rowen calendar cancel nightly")]
     Cancel {
         /// Name of the reservation.
         #[arg(value_name = "NAME")]
@@ -48,33 +51,41 @@ pub(crate) struct ReserveArgs {
     /// Name of the reservation.
     #[arg(value_name = "NAME")]
     name: String,
-    /// The queue whose jobs get the nodes. Without a queue, the nodes are out of service for maintenance.
+    /// Queue to reserve the nodes for.
+    ///
+    /// Without --queue or --tenant, the nodes are taken out of service for maintenance.
     #[arg(long, value_name = "QUEUE")]
     queue: Option<String>,
-    /// Give the nodes to the queue of this tenant. Use it instead of --queue.
+    /// Reserve the nodes for this tenant's queue, instead of naming it with --queue.
     #[arg(long, value_name = "TENANT", conflicts_with = "queue")]
     tenant: Option<String>,
-    /// Which domains: 2xnvlink, 1xblock, or 2xblock:32 for 32 nodes inside each of two blocks.
+    /// Topology domains to reserve, for example 2xnvlink or 1xblock.
+    ///
+    /// Add :NODES to reserve part of each domain. For example, 2xblock:32 reserves 32 nodes in each of two blocks.
     #[arg(long, value_name = "COUNTxLEVEL[:NODES]", required_unless_present = "nodes")]
     shape: Option<ShapeArg>,
-    /// Exactly these nodes: n[1-4],n9.
+    /// Reserve exactly these nodes, for example n[1-4],n9.
     #[arg(long, value_name = "NODES", conflicts_with = "shape")]
     nodes: Option<String>,
-    /// When it begins: 22:00, 2026-12-24 08:00 (both UTC), 22:00[Europe/Berlin] or +2h.
-    /// Otherwise as soon as all jobs and fillers there have had their notice.
+    /// Start time [default: as soon as possible]
+    ///
+    /// For example: 22:00, 2026-12-24 08:00 (both UTC), 22:00[Europe/Berlin] or +2h. By default, the reservation starts
+    /// after the grace periods of all jobs and fillers on the nodes.
     #[arg(long, value_name = "TIME", value_parser = files::moment)]
     start: Option<Moment>,
-    /// For how long.
+    /// Duration of the reservation.
     #[arg(long = "for", value_name = "TIME", value_parser = files::duration)]
     length: Duration,
-    /// Repeat it after this time, counted from one start to the next: 1d, 7d.
+    /// Repeat at this interval, measured from start to start, for example 1d or 7d.
     #[arg(long, value_name = "TIME", value_parser = files::duration)]
     every: Option<Duration>,
-    /// For this long after the start, keep fillers off nodes that the queue does not use yet.
+    /// For this long after the start, keep fillers off reserved nodes that the queue is not using yet.
     #[arg(long, value_name = "TIME", value_parser = files::duration)]
     keep_empty: Option<Duration>,
-    /// Let jobs without a time limit run on the nodes until the start. Then they are stopped with their notice, and
-    /// queued again. Maintenance always does this.
+    /// Allow jobs without a time limit on the nodes until the reservation starts.
+    ///
+    /// These jobs are then stopped with their grace period and requeued. Maintenance reservations always behave this
+    /// way.
     #[arg(long)]
     evict: bool,
 }

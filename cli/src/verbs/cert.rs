@@ -1,4 +1,4 @@
-//! `cert …`: the authority of a cluster, and whom it has certified.
+//! The `cert` subcommands: manage the cluster's CA and the certificates that it issues.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -16,29 +16,37 @@ use crate::global::GlobalArgs;
 use crate::moment;
 use crate::output::{Output, words};
 
-/// Verbs of certificates.
+/// Subcommands of `rowen cert`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum CertVerb {
-    /// Make a certificate authority in an empty folder. `cluster init` also makes one if there is none.
+    /// Create a certificate authority (CA) in an empty directory.
+    ///
+    /// `cluster init` also creates a CA if none exists.
+    #[command(after_help = "Example:\n  rowen cert authority ca")]
     Authority {
-        /// Where `ca.crt` and `ca.key` go.
+        /// Directory to write `ca.crt` and `ca.key` to.
         #[arg(value_name = "FOLDER")]
         dir: PathBuf,
     },
-    /// Write a certificate and its key, for a replica, an agent, an operator or a tenant.
+    /// Issue a certificate and key for a replica, agent, operator or tenant.
+    #[command(
+        after_help = "Example:\n  rowen cert issue --ca ca --role agent --name node7 --out node7"
+    )]
     Issue(IssueArgs),
-    /// Say whose a certificate is and until when.
+    /// Show a certificate's identity and expiration time.
+    #[command(after_help = "Example:\n  rowen cert show /etc/rowen/tls")]
     Show {
-        /// Where `tls.crt` is.
+        /// Directory that contains `tls.crt`.
         #[arg(value_name = "FOLDER")]
         dir: PathBuf,
     },
-    /// Revoke all certificates of a replica, an agent, an operator or a tenant that were issued until now.
+    /// Revoke all certificates issued so far to a replica, agent, operator or tenant.
+    #[command(after_help = "Example:\n  rowen cert revoke agent/node7")]
     Revoke {
-        /// ROLE/NAME, for example agent/node-7.
+        /// Identity to revoke, as ROLE/NAME, for example agent/node-7.
         #[arg(value_name = "IDENTITY")]
         identity: Identity,
-        /// Keep the certificate in this folder valid, and revoke only those that were issued before it.
+        /// Keep the certificate in this directory valid, and revoke only older certificates.
         #[arg(long, value_name = "FOLDER")]
         except: Option<PathBuf>,
     },
@@ -47,20 +55,21 @@ pub(crate) enum CertVerb {
 /// `cert issue`.
 #[derive(Debug, Args)]
 pub(crate) struct IssueArgs {
-    /// replica, agent, operator or tenant.
+    /// Role of the certificate: replica, agent, operator or tenant.
     #[arg(long, value_name = "ROLE")]
     role: rowen_tls::Role,
-    /// Name of the replica, agent, operator or tenant. An agent has the name of its node.
+    /// Name of the replica, agent, operator or tenant; for an agent, use its node's name.
     #[arg(long, value_name = "NAME")]
     name: String,
-    /// The authority's folder.
+    /// Directory of the certificate authority.
     #[arg(long, value_name = "FOLDER")]
     ca: PathBuf,
-    /// Where `ca.crt`, `tls.crt` and `tls.key` go. Files that are there are replaced, and processes that use them go on
-    /// with the new ones.
+    /// Directory to write `ca.crt`, `tls.crt` and `tls.key` to.
+    ///
+    /// Existing files are replaced, and running processes switch to the new files.
     #[arg(long, value_name = "FOLDER")]
     out: PathBuf,
-    /// How many days it is valid.
+    /// Validity period in days.
     #[arg(long, value_name = "N", default_value_t = DEFAULT_DAYS, value_parser = clap::value_parser!(u32).range(1..=3650))]
     days: u32,
 }

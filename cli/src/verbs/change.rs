@@ -1,4 +1,4 @@
-//! `job hold`, `release`, `set` and `signal`.
+//! `job hold`, `release`, `set` and `signal`: modify or signal existing jobs.
 
 use clap::{ArgGroup, Args};
 use rowen_api::v1::{
@@ -15,25 +15,30 @@ use crate::files;
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("settings").required(true).multiple(true)))]
 pub(crate) struct SetArgs {
-    /// Job ids, tasks of arrays like 12_3, or names that only one live job has.
+    /// Job IDs, array tasks such as 12_3, or names that identify one active job.
+    ///
+    /// Instead of listing jobs, you can select active jobs with filters such as --me or --state. Filters match only
+    /// your own jobs unless you pass --user.
     #[arg(value_name = "JOB")]
     ids: Vec<String>,
-    /// 0 to 1000, higher goes first.
+    /// New priority, from 0 to 1000; higher priorities are scheduled first.
     #[arg(short = 'p', long, value_name = "N", group = "settings")]
     priority: Option<u32>,
-    /// The whole time limit: 26h. +2h adds to it, and `none` takes it away.
+    /// New total time limit, such as 26h; use +2h to extend the limit or `none` to remove it.
     #[arg(short = 't', long, value_name = "TIME", value_parser = time_limit, group = "settings")]
     time_limit: Option<TimeLimit>,
-    /// Move a job that waits to this queue.
+    /// Move a waiting job to this queue.
     #[arg(long, value_name = "NAME", group = "settings")]
     queue: Option<String>,
-    /// The new name.
+    /// New name of the job.
     #[arg(long, value_name = "NAME", group = "settings")]
     name: Option<String>,
-    /// How many tasks of an array may run at once, or 0 for no limit. Running tasks continue.
+    /// Maximum number of array tasks that run at once, or 0 for no limit.
+    ///
+    /// Tasks that are already running continue.
     #[arg(long, value_name = "N", group = "settings")]
     throttle: Option<u32>,
-    /// Instead of ids: all live jobs of which this is true. Without --user they are your own.
+    /// Filters that select active jobs instead of IDs. Without --user, they match only the caller's jobs.
     #[command(flatten)]
     choice: SetChoiceArgs,
 }
@@ -42,10 +47,10 @@ pub(crate) struct SetArgs {
 #[derive(Debug, Args)]
 #[command(override_usage = "rowen job signal [OPTIONS] [JOB]... <SIGNAL>")]
 pub(crate) struct SignalArgs {
-    /// Signal the processes that the job's command has started, and not the command itself.
+    /// Signal the processes started by the job's command, instead of the command itself.
     #[arg(long)]
     children: bool,
-    /// The jobs, and the signal as the last word.
+    /// The jobs, followed by the signal as the last argument.
     #[command(flatten)]
     jobs: JobIdsArgs,
 }

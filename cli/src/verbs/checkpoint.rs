@@ -1,5 +1,5 @@
-//! `checkpoint`: a task says that the work of its gang is saved. It tells the agent of its node, at an address that
-//! only this task has.
+//! `checkpoint`: reports that the calling task's gang has saved a checkpoint. The report is sent to the node's agent,
+//! at a URL that is private to the task.
 
 use std::process::ExitCode;
 

@@ -1,4 +1,4 @@
-//! Choosing jobs by whose they are, their names and their states, wherever several can be meant.
+//! Filters jobs by owner, name and state, for all commands that accept multiple jobs.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,50 +26,50 @@ const ALL: [JobState; 8] = [
     JobState::Cancelled,
 ];
 
-/// Which jobs.
+/// Job filters.
 #[derive(Clone, Debug, Default, Args)]
 #[command(next_help_heading = "Which jobs")]
 pub(super) struct ChoiceArgs {
-    /// Only my own.
+    /// Select only your own jobs.
     #[arg(long, conflicts_with = "user")]
     me: bool,
-    /// Only this user's, as `rowen whoami` prints it.
+    /// Select only this user's jobs; use the name shown by `rowen whoami`.
     #[arg(long, value_name = "USER", default_value = "", hide_default_value = true)]
     pub(super) user: String,
-    /// Only those with this name; * stands for any characters, ? for one: 'sweep-*'.
+    /// Select only jobs with this name; supports the wildcards * and ?, for example 'sweep-*'.
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     name: String,
-    /// Only those in one of these states: queued,holding.
+    /// Select only jobs in these states, for example queued,holding.
     #[arg(long, value_name = "STATE", value_delimiter = ',', value_parser = state)]
     state: Vec<JobState>,
-    /// Only this tenant's.
+    /// Select only this tenant's jobs.
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     pub(super) tenant: String,
-    /// Only this queue's.
+    /// Select only jobs in this queue.
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     pub(super) queue: String,
 }
 
-/// Which jobs `job set` changes. It has --name and --queue for the new values, so these two have other words here.
+/// Job filters of `job set`. That command uses --name and --queue for the new values, so these two filters are renamed.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Which jobs")]
 pub(super) struct SetChoiceArgs {
-    /// Only my own.
+    /// Select only your own jobs.
     #[arg(long, conflicts_with = "user")]
     me: bool,
-    /// Only this user's, as `rowen whoami` prints it.
+    /// Select only this user's jobs; use the name shown by `rowen whoami`.
     #[arg(long, value_name = "USER", default_value = "", hide_default_value = true)]
     user: String,
-    /// Only those with this name; * stands for any characters, ? for one: 'sweep-*'.
+    /// Select only jobs with this name; supports the wildcards * and ?, for example 'sweep-*'.
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     named: String,
-    /// Only those in one of these states: queued,holding.
+    /// Select only jobs in these states, for example queued,holding.
     #[arg(long, value_name = "STATE", value_delimiter = ',', value_parser = state)]
     state: Vec<JobState>,
-    /// Only this tenant's.
+    /// Select only this tenant's jobs.
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     tenant: String,
-    /// Only this queue's.
+    /// Select only jobs in this queue.
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     in_queue: String,
 }
@@ -303,10 +303,13 @@ pub(super) async fn needs_version_3(client: &mut Client, what: &str) -> anyhow::
 /// Several jobs.
 #[derive(Debug, Args)]
 pub(crate) struct JobIdsArgs {
-    /// Job ids, tasks of arrays like 12_3 or '12_[1-5]', or names that only one live job has.
+    /// Job IDs, array tasks such as 12_3 or '12_[1-5]', or names that identify one active job.
+    ///
+    /// Instead of listing jobs, you can select active jobs with filters such as --me or --state. Filters match only
+    /// your own jobs unless you pass --user.
     #[arg(value_name = "JOB")]
     pub(super) ids: Vec<String>,
-    /// Instead of ids: all live jobs of which this is true. Without --user they are your own.
+    /// Filters that select active jobs instead of IDs. Without --user, they match only the caller's jobs.
     #[command(flatten)]
     pub(super) choice: ChoiceArgs,
 }

@@ -1,6 +1,6 @@
-//! `cluster …`: the replicas of the control plane, their backup, and how a cluster is restored from it.
+//! The `cluster` subcommands: manage, back up and restore the control plane replicas.
 //!
-//! Setting up a data folder needs no running server; `rowen serve` runs what was set up.
+//! Initializing a data directory does not require a running server. `rowen serve` then starts the replica.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -26,37 +26,55 @@ use crate::global::GlobalArgs;
 use crate::output::Output;
 use crate::output::cluster::{self as output, ClusterView};
 
-/// Verbs of the replicas.
+/// Subcommands of `rowen cluster`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterVerb {
-    /// Make an empty data folder the first replica of a new cluster; `rowen serve` then runs it.
+    /// Initialize an empty data directory as the first replica of a new cluster.
+    ///
+    /// Afterward, start the replica with `rowen serve`.
+    #[command(after_help = "Example:\n  rowen cluster init --config serve.toml")]
     Init(ServeArgs),
-    /// Make an empty data folder a further replica of a cluster; `rowen serve` then runs it.
+    /// Initialize an empty data directory as an additional replica of an existing cluster.
+    ///
+    /// Afterward, start the replica with `rowen serve`.
+    #[command(after_help = "Example:\n  rowen cluster join --config serve.toml --peer head1:7077")]
     Join(JoinArgs),
-    /// Show the replicas: who leads, who votes, how much of the log each has.
+    /// Show the replicas: the leader, the voters, and each replica's log position.
+    #[command(after_help = "Example:\n  rowen cluster status")]
     Status(WatchArgs),
-    /// Take a replica out for good; its id is never used again.
+    /// Remove a replica permanently; its ID is never reused.
+    #[command(after_help = "Example:\n  rowen cluster remove 3")]
     Remove(RemoveArgs),
-    /// Hand the leadership to another replica.
+    /// Transfer leadership to another replica.
+    #[command(after_help = "Example:\n  rowen cluster transfer-leader --to 2")]
     TransferLeader(TransferArgs),
-    /// Change the timing of the cluster: the node lease, the heartbeats of agents, and the kill time.
+    /// Change the cluster's heartbeat timeout, heartbeat interval or kill time.
+    ///
+    /// Settings that you omit keep their current values.
+    #[command(after_help = "Example:\n  rowen cluster set-timing --node-lease 30s --heartbeat 3s")]
     SetTiming(TimingArgs),
-    /// Move the cluster's clock forward to this machine's: it lags after a long outage. Running jobs
-    /// count it towards their time limits.
+    /// Advance the cluster's clock to this machine's time.
+    ///
+    /// The cluster's clock lags after a long outage. The skipped time counts against the time limits of running jobs.
+    #[command(after_help = "Example:\n  rowen cluster set-clock")]
     SetClock,
-    /// Write the state and the archive into one file, checked before it gets its name.
+    /// Back up the cluster state and the archive to one file.
+    ///
+    /// The backup is verified before it is renamed to FILE.
+    #[command(after_help = "Example:\n  rowen cluster backup rowen.backup")]
     Backup(BackupArgs),
-    /// Make an empty data folder the first replica of a cluster that goes on from a backup.
+    /// Restore a backup into an empty data directory, as the cluster's first replica.
+    #[command(after_help = "Example:\n  rowen cluster restore rowen.backup --config serve.toml")]
     Restore(RestoreArgs),
 }
 
 /// `cluster join`.
 #[derive(Debug, Args)]
 pub(crate) struct JoinArgs {
-    /// Which folder, and where the others reach it.
+    /// The replica's configuration, including its data directory and address.
     #[command(flatten)]
     serve: ServeArgs,
-    /// Replicas of the cluster, HOST:PORT with commas between; one that answers is enough.
+    /// Comma-separated addresses of existing replicas, as HOST:PORT; only one needs to respond.
     #[arg(long, value_name = "ADDR", value_delimiter = ',', required = true)]
     peer: Vec<String>,
 }
@@ -64,7 +82,7 @@ pub(crate) struct JoinArgs {
 /// `cluster remove`.
 #[derive(Debug, Args)]
 pub(crate) struct RemoveArgs {
-    /// Its id, as `cluster status` has it.
+    /// ID of the replica, as shown by `cluster status`.
     #[arg(value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
     id: u64,
 }
@@ -72,25 +90,25 @@ pub(crate) struct RemoveArgs {
 /// `cluster transfer-leader`.
 #[derive(Debug, Args)]
 pub(crate) struct TransferArgs {
-    /// Id of the replica that is to lead. Left out: the one that has most of the log.
+    /// ID of the new leader [default: the most up-to-date replica]
     #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
     to: Option<u64>,
 }
 
-/// `cluster set-timing`. What is left out stays.
+/// `cluster set-timing`. Omitted settings are unchanged.
 #[derive(Debug, Args)]
 #[group(required = true, multiple = true)]
 pub(crate) struct TimingArgs {
-    /// The node lease: how long tasks may run without contact to the leader.
+    /// Heartbeat timeout: how long tasks may run without contact with the leader [new clusters: 10s]
     #[arg(long, value_name = "TIME", value_parser = files::duration)]
     node_lease: Option<Duration>,
-    /// Time between two heartbeats of an agent; at most a third of the node lease.
+    /// Interval between agent heartbeats; at most a third of --node-lease [new clusters: 1s]
     #[arg(long, value_name = "TIME", value_parser = files::duration)]
     heartbeat: Option<Duration>,
-    /// The kill time: the longest time from SIGKILL until a process has ended; at least 500ms.
+    /// Maximum time that a process takes to exit after SIGKILL; at least 500ms [new clusters: 2s]
     #[arg(long, value_name = "TIME", value_parser = files::duration)]
     kill: Option<Duration>,
-    /// Bound on the drift between two machines' clocks, in millionths.
+    /// Maximum clock drift between two machines, in parts per million [new clusters: 1000]
     #[arg(long, value_name = "N")]
     drift_ppm: Option<u64>,
 }
@@ -98,10 +116,10 @@ pub(crate) struct TimingArgs {
 /// `cluster backup`.
 #[derive(Debug, Args)]
 pub(crate) struct BackupArgs {
-    /// The file to write.
+    /// File to write the backup to.
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Replace a file of that name.
+    /// Overwrite the file if it exists.
     #[arg(long)]
     force: bool,
 }
@@ -109,16 +127,20 @@ pub(crate) struct BackupArgs {
 /// `cluster restore`.
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArgs {
-    /// What `cluster backup` wrote.
+    /// Backup file written by `cluster backup`.
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// The longest node lease that an agent may still hold from before the restore. A node that does not come back
-    /// keeps its GPUs for as long. Jobs of the backup start only after that time, because they may have been started
-    /// since the backup and still run. Jobs submitted after the restore start at once. 1h is the longest lease there can
-    /// be: give less only if you know which leases were granted since the backup.
+    /// Longest node lease (heartbeat timeout) that an agent may still hold from before the restore.
+    ///
+    /// The GPUs of a node that does not reconnect stay allocated for this long. Jobs from the backup start only after
+    /// this time, because they may have started since the backup and still be running. Jobs submitted after the restore
+    /// start immediately.
+    ///
+    /// The default is the longest possible node lease. Use a shorter time only if you know which node leases were
+    /// granted since the backup.
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = files::duration)]
     longest_lease: Duration,
-    /// Which folder, and where clients and agents reach it.
+    /// The replica's configuration, including its data directory and address.
     #[command(flatten)]
     serve: ServeArgs,
 }

@@ -1,4 +1,4 @@
-//! `completion`: the script that a shell sources.
+//! `completion`: prints a shell completion script.
 
 use std::process::ExitCode;
 
@@ -11,7 +11,7 @@ use crate::exit::{DONE, Outcome};
 /// `completion`.
 #[derive(Debug, Args)]
 pub(crate) struct CompletionArgs {
-    /// Which shell.
+    /// Shell to generate the script for.
     shell: Shell,
 }
 

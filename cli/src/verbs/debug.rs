@@ -1,4 +1,4 @@
-//! `debug bundle`: all that a cluster says of itself in one file, for a person who helps.
+//! `debug bundle`: collects the cluster's diagnostic information in one file for troubleshooting.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -22,9 +22,10 @@ use crate::exit::Outcome;
 /// `debug`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum DebugVerb {
-    /// Write the state of the cluster into a JSON file, without environments and arguments of jobs.
+    /// Write the cluster state to a JSON file, omitting job environments and arguments.
+    #[command(after_help = "Example:\n  rowen debug bundle bundle.json")]
     Bundle {
-        /// The file to write. It must not exist yet.
+        /// File to write; it must not already exist.
         #[arg(value_name = "FILE")]
         file: PathBuf,
     },

@@ -1,4 +1,4 @@
-//! `filler endpoints`: prints which instances may be called, or keeps a file of them for a router.
+//! `filler endpoints`: prints a filler's ready endpoints, or maintains an endpoint file for a router.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -26,16 +26,22 @@ pub(crate) struct EndpointsArgs {
     /// Name of the filler.
     #[arg(value_name = "FILLER")]
     name: String,
-    /// Go on, and act on every change at once. While no replica answers, the last list stays.
+    /// Keep running and apply each change immediately.
+    ///
+    /// While no replica responds, the last list remains in effect.
     #[arg(short = 'w', long)]
     watch: bool,
-    /// Write the list in the format of this router.
+    /// Router format of the list [default: json]
+    ///
+    /// Without --for, --file or --exec, the list is printed in the format selected by --output.
     #[arg(long = "for", value_name = "ROUTER")]
     router: Option<Router>,
-    /// Keep the list in this file, which is replaced in one step.
+    /// Write the list to this file, replacing it atomically.
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
-    /// Run this in `sh` after each change, with the list on standard input: 'nginx -s reload'. If it fails, it is run again.
+    /// Command to run after each change, for example 'nginx -s reload'.
+    ///
+    /// The command runs in `sh` and receives the list on standard input. If it fails, it is retried.
     #[arg(long, value_name = "COMMAND")]
     exec: Option<String>,
 }

@@ -1,4 +1,4 @@
-//! `fabric show`, `check`, `set`.
+//! `fabric show`, `check` and `set`: display, validate and replace the fabric.
 
 use clap::Subcommand;
 use rowen_api::v1::{Occupancy, SetFabricRequest, WatchOccupancyRequest};
@@ -17,21 +17,28 @@ use crate::global::GlobalArgs;
 use crate::output::fabric::{FoundView, OccupancyView, show as drawn};
 use crate::output::{Output, words};
 
-/// Verbs of the fabric.
+/// Subcommands of `rowen fabric`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum FabricVerb {
-    /// Draw the racks, one cell a GPU, coloured by owner.
+    /// Draw the racks, with one cell per GPU, colored by owner.
+    #[command(after_help = "Example:\n  rowen fabric show --watch")]
     Show(WatchArgs),
-    /// Check a fabric file without a cluster.
+    /// Validate a fabric file without a cluster.
+    #[command(after_help = "Example:\n  rowen fabric check fabric.yaml")]
     Check(ValidateArgs),
-    /// Replace the cluster's fabric by a file's.
+    /// Replace the cluster's fabric with the one in a file.
+    #[command(after_help = "Example:\n  rowen fabric set fabric.yaml")]
     Set(FileArgs),
-    /// Make a fabric file from the topology file of another system, such as Slurm's topology.conf.
+    /// Create a fabric file from another system's topology, such as Slurm's topology.conf.
+    #[command(
+        after_help = "Example:\n  rowen fabric import --from slurm topology.conf --gpus 8 --to fabric.yaml"
+    )]
     Import(Box<ImportArgs>),
-    /// Faulty GPUs and links: list them, or mark some as faulty or repaired.
+    /// List faulty GPUs and links, or mark them as faulty or repaired.
     #[command(subcommand, arg_required_else_help = true)]
     Health(HealthVerb),
     /// Print the JSON Schema of fabric files.
+    #[command(after_help = "Example:\n  rowen fabric schema")]
     Schema,
 }
 

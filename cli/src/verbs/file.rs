@@ -1,4 +1,4 @@
-//! Verbs that are given files of Rowen's own: their arguments, and the check of one file after the other.
+//! Arguments shared by subcommands that read job, filler or fabric files, and the loop that validates each file.
 
 use std::process::ExitCode;
 
@@ -11,10 +11,10 @@ use crate::files::{FileError, Format};
 /// `job validate`, `filler validate`, `fabric check`.
 #[derive(Debug, Args)]
 pub(crate) struct ValidateArgs {
-    /// Files; `-` reads standard input.
+    /// Files to validate, or `-` for standard input.
     #[arg(required = true, value_name = "FILE")]
     pub(super) files: Vec<String>,
-    /// What the files are written in, where their endings do not tell.
+    /// Format of the files [default: inferred from the extension]
     #[arg(long, value_name = "FORMAT")]
     pub(super) format: Option<Format>,
 }
@@ -22,10 +22,10 @@ pub(crate) struct ValidateArgs {
 /// One file.
 #[derive(Debug, Args)]
 pub(crate) struct FileArgs {
-    /// The file, .toml, .yaml or .json; `-` reads standard input.
+    /// File to read (.toml, .yaml or .json), or `-` for standard input.
     #[arg(value_name = "FILE")]
     pub(super) file: String,
-    /// What it is written in, where its ending does not tell.
+    /// Format of the file [default: inferred from the extension]
     #[arg(long, value_name = "FORMAT")]
     pub(super) format: Option<Format>,
 }

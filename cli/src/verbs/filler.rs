@@ -1,4 +1,5 @@
-//! `filler deploy`, `promote`, `rollback`, `scale`, `validate`, `list`, `show`, `story`, `logs`, `drain`, `remove`.
+//! The `filler` subcommands: `deploy`, `promote`, `rollback`, `scale`, `validate`, `list`, `show`, `story`, `logs`,
+//! `drain` and `remove`.
 
 use clap::{Args, Subcommand};
 use rowen_api::v1::{
@@ -22,36 +23,51 @@ use crate::global::GlobalArgs;
 use crate::output::Output;
 use crate::output::filler::{self, FillerListView, FillerSpecView, FillerView};
 
-/// Verbs of fillers.
+/// Subcommands of `rowen filler`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum FillerVerb {
-    /// Create the filler of a file, or change the one of that name.
+    /// Create a filler from a file, or update the filler with the same name.
+    #[command(after_help = "Example:\n  rowen filler deploy chat.yaml")]
     Deploy(DeployArgs),
-    /// Let the file of a canary replace all instances.
+    /// Roll out the canary's revision to all instances.
+    #[command(after_help = "Example:\n  rowen filler promote chat")]
     Promote(FillerNameArgs),
-    /// Go back to the last file that served. The numbers of instances stay.
+    /// Roll back to the last revision that served, keeping the current instance counts.
+    #[command(after_help = "Example:\n  rowen filler rollback chat")]
     Rollback(FillerNameArgs),
-    /// Change how many instances a filler may have. None starts anew for that.
+    /// Change a filler's instance limits without restarting any instance.
+    #[command(after_help = "Example:\n  rowen filler scale chat 8 --min 2")]
     Scale(ScaleArgs),
-    /// Print the instances that clients may call, or keep a file of them for nginx, Envoy or llm-d.
+    /// Print a filler's ready endpoints, or maintain an endpoint file for nginx, Envoy or llm-d.
+    #[command(
+        after_help = "Example:\n  rowen filler endpoints chat --for nginx --file chat.conf --watch"
+    )]
     Endpoints(EndpointsArgs),
-    /// Print what happened to a filler and to its instances, and who asked for it.
+    /// Show the event history of a filler and its instances, including who requested each change.
+    #[command(after_help = "Example:\n  rowen filler story chat --since 1h")]
     Story(StoryArgs),
-    /// Check a filler file without a cluster.
+    /// Validate a filler file without a cluster.
+    #[command(after_help = "Example:\n  rowen filler validate chat.yaml")]
     Validate(ValidateArgs),
     /// List fillers.
-    #[command(visible_alias = "ls")]
+    #[command(visible_alias = "ls", after_help = "Example:\n  rowen filler list")]
     List(WatchArgs),
-    /// Show one filler and its instances.
+    /// Show a filler and its instances.
+    #[command(after_help = "Example:\n  rowen filler show chat")]
     Show(FillerNameArgs),
-    /// Print what a filler's instances wrote: those that run, or one that has ended.
+    /// Print the logs of a filler's running instances, or of one stopped instance.
+    #[command(after_help = "Example:\n  rowen filler logs chat --follow")]
     Logs(InstanceLogsArgs),
-    /// End a filler's instances, with their notice, and start no more until it is deployed again.
+    /// Stop a filler's instances until the filler is deployed again.
+    ///
+    /// Each instance receives its grace period.
+    #[command(after_help = "Example:\n  rowen filler drain chat")]
     Drain(FillerNameArgs),
-    /// Drain a filler and forget it.
-    #[command(visible_alias = "rm")]
+    /// Drain and remove a filler.
+    #[command(visible_alias = "rm", after_help = "Example:\n  rowen filler remove chat")]
     Remove(FillerNameArgs),
     /// Print the JSON Schema of filler files.
+    #[command(after_help = "Example:\n  rowen filler schema")]
     Schema,
 }
 
@@ -61,10 +77,10 @@ pub(crate) struct DeployArgs {
     /// The file.
     #[command(flatten)]
     file: FileArgs,
-    /// Change a key of the file: --set instances.max=4.
+    /// Override a key in the file, for example --set instances.max=4 (repeatable).
     #[arg(long, value_name = "KEY=VALUE")]
     set: Vec<String>,
-    /// Start one instance of the new file beside the others, and wait for `filler promote` or `filler rollback`.
+    /// Start one additional instance with the new revision, then wait for `filler promote` or `filler rollback`.
     #[arg(long)]
     canary: bool,
 }
@@ -75,10 +91,12 @@ pub(crate) struct ScaleArgs {
     /// Name of the filler.
     #[arg(value_name = "FILLER")]
     name: String,
-    /// The most instances that it may have. To end all of them, use `filler drain`.
+    /// Maximum number of instances.
+    ///
+    /// To stop all instances, use `filler drain`.
     #[arg(value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     max: u32,
-    /// Its new minimum. Left out: it stays, but is N at most.
+    /// Minimum number of instances [default: the current minimum capped at the new maximum]
     #[arg(long, value_name = "N")]
     min: Option<u32>,
 }
@@ -89,13 +107,13 @@ pub(crate) struct StoryArgs {
     /// Name of the filler.
     #[arg(value_name = "FILLER")]
     name: String,
-    /// Only what happened to this instance.
+    /// Show only the events of this instance.
     #[arg(short = 'i', long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     instance: Option<u64>,
-    /// Only what happened within this time.
+    /// Show only events within this period, for example 1h.
     #[arg(long, value_name = "DURATION", value_parser = crate::files::duration)]
     since: Option<std::time::Duration>,
-    /// Print the newest N lines.
+    /// Number of most recent events to show.
     #[arg(short = 'n', long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     limit: u32,
 }
@@ -109,7 +127,7 @@ pub(crate) struct InstanceLogsArgs {
     /// Print only the log of this instance.
     #[arg(short = 'i', long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     instance: Option<u64>,
-    /// Go on until the instances end.
+    /// Stream the logs until the instances stop.
     #[arg(short = 'f', long)]
     follow: bool,
     #[command(flatten)]

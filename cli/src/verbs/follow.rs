@@ -1,7 +1,6 @@
-//! A job from its submission to its end: its states, its logs, its exit code.
+//! Follows a job from submission to completion, reporting its states, logs and exit code.
 //!
-//! Survives a change of the leader: the watch is opened again, and a log goes on with the line
-//! after the last one printed.
+//! After a leader change, the watch is reopened and each log resumes after the last printed line.
 
 use std::process::ExitCode;
 use std::time::Duration;

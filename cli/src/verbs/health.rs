@@ -1,4 +1,4 @@
-//! `fabric health list` and `set`.
+//! `fabric health list` and `set`: show and change the health of GPUs and links.
 
 use clap::{Args, Subcommand};
 use rowen_api::v1::{
@@ -13,29 +13,34 @@ use crate::exit::{Outcome, UsageError};
 use crate::output::health::{HealthView, show};
 use crate::output::words;
 
-/// Verbs of `fabric health`.
+/// Subcommands of `rowen fabric health`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum HealthVerb {
-    /// List what is faulty, since when, and what the domains above it can offer.
-    #[command(visible_alias = "ls")]
+    /// List faulty GPUs and links, when they failed, and the remaining capacity of their domains.
+    #[command(visible_alias = "ls", after_help = "Example:\n  rowen fabric health list")]
     List,
-    /// Mark GPUs or links as faulty or as working.
+    /// Mark GPUs or links as faulty or working.
+    #[command(
+        after_help = "Example:\n  rowen fabric health set down gpu:node7/3 --reason overheating"
+    )]
     Set(SetArgs),
 }
 
 /// `fabric health set`.
 #[derive(Debug, Args)]
 pub(crate) struct SetArgs {
-    /// `down`, `up`, or how much of its bandwidth a link still has: 50%.
+    /// New state: `down`, `up`, or a link's remaining bandwidth, for example 50%.
     #[arg(value_name = "STATE")]
     state: String,
-    /// The GPUs and links: gpu:NODE/3, nvlink:NODE/3, rail:NODE/LEAF, uplink:LEAF/SPINE.
+    /// GPUs or links to mark: gpu:NODE/3, nvlink:NODE/3, rail:NODE/LEAF or uplink:LEAF/SPINE.
     #[arg(required = true, value_name = "PART")]
     parts: Vec<String>,
-    /// The part was repaired: use it at once, and not only after it has worked for a while.
+    /// Mark the part as repaired and use it immediately.
+    ///
+    /// By default, a recovered part is used only after it has worked for a while.
     #[arg(long)]
     mended: bool,
-    /// Why, for people who look at it later.
+    /// Reason to record with the change.
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     reason: String,
 }

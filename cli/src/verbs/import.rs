@@ -1,7 +1,7 @@
-//! `fabric import`: another system's account of a fabric as a file of Rowen's own.
+//! `fabric import`: converts another system's topology description to a fabric file.
 //!
-//! What was found, what looks wrong and what had to be assumed is written as comments at the head of the file. No
-//! cluster is needed.
+//! Comments at the top of the generated file list the findings, suspected errors and assumptions. The command does not
+//! need a cluster.
 
 use std::fs;
 use std::process::ExitCode;
@@ -22,58 +22,60 @@ use crate::output::fabric::FoundView;
 /// `fabric import`.
 #[derive(Debug, Args)]
 pub(crate) struct ImportArgs {
-    /// What the file is written in.
+    /// Format of the input file.
     #[arg(long, value_name = "FORMAT")]
     from: ImportFormat,
-    /// The file; `-` reads standard input.
+    /// File to import, or `-` for standard input.
     #[arg(value_name = "FILE")]
     file: String,
-    /// Write the fabric file here, and print remarks about it. Left out: the fabric file is printed, with the remarks
-    /// on standard error.
+    /// File to write the fabric to [default: standard output]
+    ///
+    /// Notes about the import are printed on standard output if you use this option, and on standard error otherwise.
     #[arg(long, value_name = "FILE")]
     to: Option<String>,
-    /// The nodes, as a host list; other hosts are left out. If the file describes a single machine: all machines that
-    /// are like it.
+    /// Host list of the nodes to import [default: all]
+    ///
+    /// Other hosts are omitted. If the input describes a single machine, list all machines that have the same hardware.
     #[arg(long, value_name = "HOSTS")]
     nodes: Option<String>,
-    /// Site of all nodes.
+    /// Site name for all nodes [default: from the input or default]
     #[arg(long, value_name = "NAME")]
     site: Option<String>,
-    /// The inside of each node, as nccl:FILE or nvidia-smi:FILE.
+    /// Internal topology of each node, as nccl:FILE or nvidia-smi:FILE.
     #[arg(long, value_name = "FORMAT:FILE")]
     inside: Option<String>,
-    /// Model of each node's GPUs.
+    /// GPU model [default: from the input or unknown]
     #[arg(long, value_name = "MODEL")]
     gpu_model: Option<String>,
-    /// GPUs of each node.
+    /// Number of GPUs per node [default: from the input or 8]
     #[arg(long, value_name = "N")]
     gpus: Option<u16>,
-    /// Memory of each GPU.
+    /// Memory per GPU, in MiB [default: from the input or 81920]
     #[arg(long, value_name = "MIB")]
     gpu_memory_mib: Option<u64>,
-    /// Model of each node's NICs.
+    /// NIC model [default: from the input or none]
     #[arg(long, value_name = "MODEL")]
     nic: Option<String>,
-    /// Hardware threads of each node.
+    /// Number of hardware threads per node [default: from the input or 16 per GPU]
     #[arg(long, value_name = "N")]
     cpus: Option<u32>,
-    /// Main memory of each node.
+    /// Main memory per node, in MiB [default: from the input or 131072 per GPU]
     #[arg(long, value_name = "MIB")]
     memory_mib: Option<u64>,
 }
 
-/// What `fabric import` reads.
+/// The input formats of `fabric import`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum ImportFormat {
-    /// Slurm's topology.conf, tree or block.
+    /// Slurm's topology.conf, in tree or block format.
     Slurm,
     /// The output of ibnetdiscover.
     Ibnetdiscover,
-    /// A model of NVIDIA topograph.
+    /// An NVIDIA topograph model.
     Topograph,
-    /// NCCL's topology XML of one machine.
+    /// NCCL's topology XML for one machine.
     Nccl,
-    /// The matrix of nvidia-smi topo -m of one machine.
+    /// The output of `nvidia-smi topo -m` for one machine.
     NvidiaSmi,
 }
 

@@ -1,4 +1,4 @@
-//! `inventory`: what can be sold.
+//! `inventory`: shows the GPUs that can be sold.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::output::inventory::{InventoryView, show};
 /// `inventory`.
 #[derive(Debug, Args)]
 pub(crate) struct InventoryArgs {
-    /// How long the GPUs must be free.
+    /// Durations for which the GPUs must be free.
     #[arg(
         long = "for",
         value_name = "TIME,...",
@@ -23,7 +23,9 @@ pub(crate) struct InventoryArgs {
         default_value = "1h,6h,1d,7d"
     )]
     times: Vec<Duration>,
-    /// The notice that a buyer gets before the GPUs are taken back. A job that needs them waits no longer than that.
+    /// Grace period that a buyer receives before the GPUs are reclaimed.
+    ///
+    /// A job that needs the GPUs waits at most this long.
     #[arg(long, value_name = "TIME", value_parser = files::duration, default_value = "2m")]
     notice: Duration,
     #[command(flatten)]

@@ -1,4 +1,4 @@
-//! `invoice` and `usage export`: what buyers are billed.
+//! `invoice` and `usage export`: print invoices and billing records.
 
 use std::process::ExitCode;
 
@@ -14,13 +14,13 @@ use crate::output::{invoice as output, invoice_page};
 /// `invoice`.
 #[derive(Debug, Args)]
 pub(crate) struct InvoiceArgs {
-    /// The buyer. Buyers may leave it out.
+    /// Buyer to show the invoice for; buyers can omit this option.
     #[arg(long, value_name = "TENANT")]
     tenant: Option<String>,
-    /// The month, in UTC: 2026-12. Left out: this one, so far.
+    /// Month to show, in UTC, for example 2026-12 [default: the current month to date]
     #[arg(long, value_name = "YYYY-MM")]
     month: Option<String>,
-    /// Print CSV with the columns of this version of FOCUS, the FinOps Foundation's format for bills.
+    /// Print CSV in this version of FOCUS, the FinOps Foundation's billing format.
     #[arg(long, value_name = "VERSION")]
     focus: Option<Version>,
     /// Print a complete invoice as an HTML page, with amounts in cents, the due date and payments.
@@ -28,15 +28,16 @@ pub(crate) struct InvoiceArgs {
     html: bool,
 }
 
-/// Verbs of billing records.
+/// Subcommands of `rowen usage`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum UsageVerb {
-    /// Print billing records, the oldest first, each as a CloudEvent on one line.
+    /// Print billing records, oldest first, with one CloudEvent per line.
+    #[command(after_help = "Example:\n  rowen usage export --tenant acme --after 1000")]
     Export {
-        /// Only those of this buyer.
+        /// Print only this buyer's records.
         #[arg(long, value_name = "TENANT")]
         tenant: Option<String>,
-        /// Only those after this number, which is `data.record` of an event.
+        /// Print only records after this number, which is an event's `data.record` [default: 0]
         #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
         after: u64,
     },

@@ -1,4 +1,4 @@
-//! `job list`, `history`, `show`, `why`, `cancel`, `requeue`.
+//! The `job` subcommands `list`, `history`, `show`, `why`, `cancel` and `requeue`.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -30,48 +30,73 @@ const LEADER_LIMIT: Duration = Duration::from_millis(500);
 /// A list waits longer for the leader, because it may be long.
 const LEADER_LIST_LIMIT: Duration = Duration::from_secs(5);
 
-/// Verbs of jobs.
+/// Subcommands of `rowen job`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum JobVerb {
-    /// Submit a job: a file, or --name, --workers, --gpus -- COMMAND.
+    /// Submit a job from a job file, a batch script or a command.
+    ///
+    /// Options override the values in the file. The defaults shown apply if neither sets a value.
+    #[command(
+        after_help = "Example:\n  rowen job submit --workers 2 --gpus 8 --time-limit 2h -- python train.py"
+    )]
     Submit(SubmitArgs),
-    /// Say where a job would go, whom it would evict and when it would start; change nothing.
+    /// Preview a job's placement, preemptions and start time without submitting it.
+    #[command(after_help = "Example:\n  rowen job plan train.yaml --workers 16")]
     Plan(PlanArgs),
-    /// Check a job file without a cluster.
+    /// Validate a job file without a cluster.
+    #[command(after_help = "Example:\n  rowen job validate train.yaml")]
     Validate(ValidateArgs),
     /// List jobs.
-    #[command(visible_alias = "ls")]
+    #[command(visible_alias = "ls", after_help = "Example:\n  rowen job list --me --state queued")]
     List(JobListArgs),
-    /// Show one job: its tasks and its story.
+    /// Show a job, its tasks and its event history.
+    #[command(after_help = "Example:\n  rowen job show 42")]
     Show(JobIdArgs),
-    /// Print the script of a job that waits or runs, as it was submitted.
+    /// Print the script of a waiting or running job, as it was submitted.
+    #[command(after_help = "Example:\n  rowen job script 42")]
     Script(JobIdArgs),
-    /// List jobs that have ended, the newest first, with what they used.
+    /// List finished jobs and their resource usage, newest first.
+    #[command(after_help = "Example:\n  rowen job history --me --since 7d")]
     History(HistoryArgs),
-    /// Say why a job waits and what would admit it.
+    /// Explain why a job is waiting and what would allow it to start.
+    #[command(after_help = "Example:\n  rowen job why 42")]
     Why(JobIdArgs),
-    /// Print what a job's tasks wrote.
+    /// Print a job's logs.
+    #[command(after_help = "Example:\n  rowen job logs 42 --rank 0 --tail 100")]
     Logs(LogsArgs),
-    /// End jobs, with their notice.
+    /// Cancel jobs; running tasks receive their grace period.
+    #[command(after_help = "Example:\n  rowen job cancel 42")]
     Cancel(JobIdsArgs),
-    /// Stop a job with its grace period and queue it again. A finished job runs again under a new ID.
+    /// Stop a job with its grace period and queue it again.
+    ///
+    /// A finished job runs again under a new ID.
+    #[command(after_help = "Example:\n  rowen job requeue 42")]
     Requeue(RequeueArgs),
-    /// Keep jobs that wait from starting.
+    /// Prevent waiting jobs from starting.
+    #[command(after_help = "Example:\n  rowen job hold 42")]
     Hold(JobIdsArgs),
-    /// Let jobs start that are on hold.
+    /// Allow held jobs to start.
+    #[command(after_help = "Example:\n  rowen job release 42")]
     Release(JobIdsArgs),
-    /// Change the priority, time limit, queue or name of jobs.
+    /// Change the priority, time limit, queue, name or array throttle of jobs.
+    ///
+    /// Settings that you omit keep their current values.
+    #[command(after_help = "Example:\n  rowen job set 42 --time-limit +2h")]
     Set(SetArgs),
-    /// Send a signal to jobs that run: rowen job signal 12 USR1.
+    /// Send a signal to running jobs.
+    ///
+    /// Pass the signal's name as the last argument.
+    #[command(after_help = "Example:\n  rowen job signal 42 USR1")]
     Signal(SignalArgs),
     /// Print the JSON Schema of job files.
+    #[command(after_help = "Example:\n  rowen job schema")]
     Schema,
 }
 
 /// `job requeue`.
 #[derive(Debug, Args)]
 pub(crate) struct RequeueArgs {
-    /// Run only the failed and cancelled tasks of an array again, as a new array.
+    /// Rerun only the failed and canceled tasks of an array, as a new array.
     #[arg(long, requires = "ids")]
     failed: bool,
     #[command(flatten)]
@@ -81,16 +106,16 @@ pub(crate) struct RequeueArgs {
 /// `job list`.
 #[derive(Debug, Args)]
 pub(crate) struct JobListArgs {
-    /// List ended jobs, too.
+    /// Include finished jobs.
     #[arg(short = 'a', long)]
     all: bool,
-    /// Again and again.
+    /// Whether to refresh the list.
     #[command(flatten)]
     watch: WatchArgs,
-    /// What is shown.
+    /// Display options.
     #[command(flatten)]
     shown: ShownArgs,
-    /// Which.
+    /// Job filters.
     #[command(flatten)]
     choice: ChoiceArgs,
 }
@@ -98,27 +123,27 @@ pub(crate) struct JobListArgs {
 /// `job history`.
 #[derive(Debug, Args)]
 pub(crate) struct HistoryArgs {
-    /// Only jobs that ended within this time.
+    /// List only jobs that finished within this period.
     #[arg(long, value_name = "DURATION", default_value = "1d", value_parser = files::duration)]
     since: Duration,
-    /// List this many jobs at most.
+    /// Maximum number of jobs to list.
     #[arg(short = 'n', long, value_name = "N", default_value_t = 1_000)]
     limit: usize,
-    /// What is shown.
+    /// Display options.
     #[command(flatten)]
     shown: ShownArgs,
-    /// Which.
+    /// Job filters.
     #[command(flatten)]
     choice: ChoiceArgs,
 }
 
-/// What a list of jobs shows.
+/// Display options for job lists.
 #[derive(Debug, Args)]
 struct ShownArgs {
-    /// List the tasks of arrays one by one.
+    /// List each array task on its own line.
     #[arg(short = 'r', long)]
     tasks: bool,
-    /// Print only these columns, in a table or with -o csv.
+    /// Comma-separated columns to print, in a table or with -o csv.
     #[arg(long, value_name = "NAMES", value_delimiter = ',', ignore_case = true)]
     columns: Vec<Column>,
 }
@@ -126,7 +151,7 @@ struct ShownArgs {
 /// One job.
 #[derive(Debug, Args)]
 pub(crate) struct JobIdArgs {
-    /// Job id, a task of an array like 12_3, or a name that only one live job has.
+    /// Job ID, array task such as 12_3, or a name that identifies one active job.
     #[arg(value_name = "JOB")]
     id: String,
 }

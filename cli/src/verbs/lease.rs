@@ -1,4 +1,4 @@
-//! `lease buy`, `list`, `show`, `extend`, `keys` and `end`.
+//! The `lease` subcommands: `buy`, `list`, `show`, `extend`, `keys` and `end`.
 
 use std::io::{self, IsTerminal as _};
 use std::process::ExitCode;
@@ -24,64 +24,72 @@ const KEYS_BYTES: u64 = 1 << 16;
 /// A commitment of this size needs confirmation on a terminal.
 const LARGE_MICROS: u64 = 1_000 * 1_000_000;
 
-/// Verbs of leases.
+/// Subcommands of `rowen lease`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum LeaseVerb {
-    /// Buy what `rowen quote` has quoted.
+    /// Buy a lease from a quote printed by `rowen quote`.
+    #[command(
+        after_help = "Example:\n  rowen lease buy QUOTE --name eval --ssh-key ~/.ssh/id_ed25519.pub"
+    )]
     Buy(BuyArgs),
     /// List leases.
-    #[command(visible_alias = "ls")]
+    #[command(visible_alias = "ls", after_help = "Example:\n  rowen lease list --all")]
     List {
-        /// Only those of this buyer.
+        /// List only this buyer's leases.
         #[arg(long, value_name = "TENANT")]
         tenant: Option<String>,
-        /// Also those that have ended in the last week.
+        /// Include leases that ended in the last week.
         #[arg(short = 'a', long)]
         all: bool,
         #[command(flatten)]
         watch: WatchArgs,
     },
     /// Show a lease, its nodes, and how to log in to them.
+    #[command(after_help = "Example:\n  rowen lease show 7")]
     Show {
-        /// The number of the lease.
+        /// ID of the lease.
         #[arg(value_name = "LEASE")]
         id: u64,
         #[command(flatten)]
         watch: WatchArgs,
     },
-    /// Make a lease longer, at the prices announced for the added time.
+    /// Extend a lease, at the prices announced for the added time.
+    #[command(after_help = "Example:\n  rowen lease extend 7 --for 4h")]
     Extend {
-        /// The number of the lease.
+        /// ID of the lease.
         #[arg(value_name = "LEASE")]
         id: u64,
-        /// By how much.
+        /// Time to add.
         #[arg(long = "for", value_name = "TIME", value_parser = files::duration)]
         more: Duration,
-        /// The most that you would pay for a GPU-hour.
+        /// Maximum price per GPU-hour that you accept [default: no limit]
         #[arg(long, value_name = "DOLLARS", value_parser = files::price)]
         max: Option<u64>,
         #[command(flatten)]
         consent: ConsentArgs,
     },
-    /// Add and revoke the SSH keys of a lease. Open sessions continue.
-    #[command(group = clap::ArgGroup::new("change").required(true).multiple(true))]
+    /// Add or revoke a lease's SSH keys; open sessions continue.
+    #[command(group = clap::ArgGroup::new("change").required(true).multiple(true), after_help = "Example:\n  rowen lease keys 7 --add teammate.pub")]
     Keys {
-        /// The number of the lease.
+        /// ID of the lease.
         #[arg(value_name = "LEASE")]
         id: u64,
-        /// A file of public keys to add. It may be given several times.
+        /// File of public keys to add (repeatable).
         #[arg(long, value_name = "FILE", group = "change")]
         add: Vec<String>,
-        /// A fingerprint from `lease show`, or a file of public keys. It may be given several times.
+        /// Key to revoke: a fingerprint from `lease show`, or a file of public keys (repeatable).
         #[arg(long, value_name = "KEY", group = "change")]
         revoke: Vec<String>,
     },
-    /// Give the nodes back, after the notice of your jobs on them. The rest of a reserved term is billed all the same.
+    /// End a lease and return its nodes.
+    ///
+    /// Your jobs on the nodes receive their grace period first. The remainder of a reserved term is still billed.
+    #[command(after_help = "Example:\n  rowen lease end 7")]
     End {
-        /// The number of the lease.
+        /// ID of the lease.
         #[arg(value_name = "LEASE")]
         id: u64,
-        /// For operators: do not bill the rest of a reserved term.
+        /// Do not bill the remainder of a reserved term (operators only).
         #[arg(long)]
         waive: bool,
         /// Do not ask for confirmation.
@@ -93,10 +101,12 @@ pub(crate) enum LeaseVerb {
 /// The flags of commands that spend money.
 #[derive(Debug, Args)]
 pub(crate) struct ConsentArgs {
-    /// Do not ask for confirmation. Rowen asks only on a terminal, and only for $1,000 or more.
+    /// Do not ask for confirmation.
+    ///
+    /// Rowen asks only in a terminal, and only for amounts of $1,000 or more.
     #[arg(short, long)]
     yes: bool,
-    /// Print the price, and change nothing.
+    /// Print the price without changing anything.
     #[arg(long)]
     dry_run: bool,
 }
@@ -104,25 +114,27 @@ pub(crate) struct ConsentArgs {
 /// `lease buy`.
 #[derive(Debug, Args)]
 pub(crate) struct BuyArgs {
-    /// The text that `rowen quote` has printed.
+    /// Quote string printed by `rowen quote`.
     #[arg(value_name = "QUOTE")]
     quote: String,
-    /// For operators: the buyer.
+    /// Buyer to buy the lease for (operators only).
     #[arg(long, value_name = "TENANT")]
     tenant: Option<String>,
-    /// A name for lists and invoices.
+    /// Name to show in lists and on invoices.
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     name: Option<String>,
-    /// A tag for invoices. It may be given several times.
+    /// Tag to show on invoices (repeatable).
     #[arg(long, value_name = "KEY=VALUE", value_parser = tag)]
     tag: Vec<(String, String)>,
-    /// A file of public keys that may log in to the nodes, such as ~/.ssh/id_ed25519.pub. It may be given several times.
+    /// File of public keys that may log in to the nodes, such as ~/.ssh/id_ed25519.pub (repeatable).
     #[arg(long, value_name = "FILE")]
     ssh_key: Vec<String>,
-    /// Keep a node that fails, and do not replace it. Its time is credited in either case.
+    /// Keep a failed node instead of replacing it.
+    ///
+    /// The downtime is credited either way.
     #[arg(long)]
     credit_only: bool,
-    /// Give up only the nodes that a job needs, instead of the whole spot lease.
+    /// When a job preempts this spot lease, give up only the nodes that it needs instead of the whole lease.
     #[arg(long)]
     shrink: bool,
     #[command(flatten)]

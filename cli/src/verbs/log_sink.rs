@@ -1,5 +1,5 @@
-//! Prints what tasks wrote, on a thread of its own: a pager that pauses must not keep the verb from answering the
-//! control plane, which would take it for gone.
+//! Prints task logs on a dedicated thread. Otherwise, a paused pager would stop the command from responding to the
+//! control plane, which would treat the client as disconnected.
 
 use std::borrow::Cow;
 use std::io::{self, Write as _};

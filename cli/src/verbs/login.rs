@@ -1,4 +1,4 @@
-//! `login` and `logout`, and the function by which a replica checks logins.
+//! `login` and `logout`, and the function that replicas use to verify logins.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! `job logs`, `filler logs`: what tasks wrote, with their standard error on ours.
+//! `job logs` and `filler logs`: print task logs. The tasks' standard error is written to this command's standard
+//! error.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -16,32 +17,32 @@ use crate::exit::{DONE, FAILED, Outcome};
 /// `job logs`.
 #[derive(Debug, Args)]
 pub(crate) struct LogsArgs {
-    /// Job id, or a name that only one live job has.
+    /// Job ID, or a name that identifies one active job.
     #[arg(value_name = "JOB")]
     id: String,
-    /// Print only what this worker wrote.
+    /// Print only the log of the worker with this rank.
     #[arg(short = 'r', long, value_name = "N")]
     rank: Option<u32>,
-    /// Go on until the job ends.
+    /// Stream the logs until the job finishes.
     #[arg(short = 'f', long)]
     follow: bool,
     #[command(flatten)]
     part: LogPart,
-    /// Print the logs of this attempt, that is, of an earlier start of the job. Left out: the newest.
+    /// Attempt to print the logs of; each start of the job is one attempt [default: the latest]
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     attempt: u32,
 }
 
-/// How much of each log.
+/// Options that select part of each log.
 #[derive(Debug, Args)]
 pub(crate) struct LogPart {
-    /// Only the last lines of each task.
+    /// Print only this many lines from the end of each task's log.
     #[arg(short = 'n', long, value_name = "LINES", value_parser = clap::value_parser!(u32).range(1..))]
     pub(super) tail: Option<u32>,
-    /// Only standard error.
+    /// Print only standard error.
     #[arg(long, conflicts_with = "stdout")]
     pub(super) stderr: bool,
-    /// Only standard output.
+    /// Print only standard output.
     #[arg(long)]
     pub(super) stdout: bool,
 }

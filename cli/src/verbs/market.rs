@@ -1,4 +1,4 @@
-//! `market`, `market set`: the rules of all sales.
+//! `market` and its subcommands: show and change the rules that apply to all sales.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::exit::Outcome;
 use crate::files;
 use crate::output::market as output;
 
-/// `market`: the rules, or a verb.
+/// `market`: shows the rules, or runs a subcommand.
 #[derive(Debug, Args)]
 pub(crate) struct MarketArgs {
     #[command(subcommand)]
@@ -21,54 +21,70 @@ pub(crate) struct MarketArgs {
 
 #[derive(Debug, Subcommand)]
 enum MarketVerb {
-    /// Change some rules. Leases keep the times that they were bought with.
-    #[command(arg_required_else_help = true)]
+    /// Change market rules.
+    ///
+    /// Rules that you omit keep their current values. Existing leases keep the time settings that applied when they
+    /// were bought.
+    #[command(
+        arg_required_else_help = true,
+        after_help = "Example:\n  rowen market set --floor 1.20 --max-gpus 512"
+    )]
     Set(Box<SetArgs>),
     /// Allow purchases again, for example after a restore.
+    #[command(after_help = "Example:\n  rowen market open")]
     Open,
-    /// Stop all purchases and extensions. Existing leases continue.
+    /// Stop all purchases and extensions; existing leases continue.
+    #[command(after_help = "Example:\n  rowen market close")]
     Close,
 }
 
 #[derive(Debug, Args)]
 struct SetArgs {
-    /// Your name on invoices.
+    /// Seller name on invoices [default: Rowen]
     #[arg(long, value_name = "NAME")]
     seller: Option<String>,
-    /// The time limit of the command `hand_over`. Nodes are closed to others so long before a lease.
+    /// Time limit of the provisioning hook, `hand_over` [default: 1m]
+    ///
+    /// Nodes are closed to other workloads this long before a lease starts.
     #[arg(long, value_name = "TIME", value_parser = files::duration)]
     hand_over: Option<Duration>,
-    /// The time limit of the command `hand_back`. A gang waits no longer for a node.
+    /// Time limit of the deprovisioning hook, `hand_back` [default: 1m]
+    ///
+    /// A gang waits at most this long for a node to be deprovisioned.
     #[arg(long, value_name = "TIME", value_parser = files::duration)]
     hand_back: Option<Duration>,
-    /// Whether the hand-over removes Rowen's agent. A leased node that is not heard has then not failed.
+    /// Whether the provisioning hook removes Rowen's agent [default: false]
+    ///
+    /// If true, a leased node that stops sending heartbeats is not considered failed.
     #[arg(long, value_name = "true|false")]
     removes_agent: Option<bool>,
-    /// Replace a leased node that has failed for so long.
+    /// Replace a leased node after it has been down for this long [default: 15m]
     #[arg(long, value_name = "TIME", value_parser = files::duration)]
     replace_after: Option<Duration>,
-    /// Sell no GPU-hour for less, whatever the discounts.
+    /// Minimum price per GPU-hour, after all discounts [default: 0]
     #[arg(long, value_name = "DOLLARS", value_parser = files::dollars)]
     floor: Option<u64>,
-    /// The most GPUs of all present and planned leases together, or `all`.
+    /// Maximum total GPUs in current and future leases, or `all` [default: all]
     #[arg(long, value_name = "GPUS")]
     max_gpus: Option<Gpus>,
-    /// Keep billing records for so long.
+    /// Retention period of billing records [default: 3653d]
     #[arg(long, value_name = "TIME", value_parser = files::duration)]
     keep: Option<Duration>,
-    /// The queue in which buyers may run jobs without a lease, at the on-demand price. An empty name takes it away.
+    /// Queue in which buyers may run jobs without a lease, at the on-demand price [default: none]
+    ///
+    /// Pass an empty name to unset the queue.
     #[arg(long, value_name = "QUEUE")]
     queue: Option<String>,
-    /// The minimum term of a lease [new clusters: 10m].
+    /// Minimum term of a lease [new clusters: 10m].
     #[arg(long, value_name = "TIME", value_parser = files::duration)]
     min_term: Option<Duration>,
-    /// The maximum term of a lease, or `none` [new clusters: 366d].
+    /// Maximum term of a lease, or `none` [new clusters: 366d].
     #[arg(long, value_name = "TIME", value_parser = time_limit)]
     max_term: Option<Limit>,
     /// How far ahead a reserved lease may start, or `none` [new clusters: 90d].
     #[arg(long, value_name = "TIME", value_parser = time_limit)]
     max_start: Option<Limit>,
-    /// The nodes that are for sale, such as 'n[1-64]', or `all` [default: all].
+    /// Nodes that are for sale, such as 'n[1-64]', or `all` [default: all].
     #[arg(long, value_name = "NODES")]
     nodes: Option<String>,
     /// Like --max-gpus, for spot leases [default: all].
@@ -80,19 +96,19 @@ struct SetArgs {
     /// Like --max-gpus, for reserved leases [default: all].
     #[arg(long, value_name = "GPUS")]
     max_reserved_gpus: Option<Gpus>,
-    /// A buyer needs your approval for a lease that costs more, or `none` [new clusters: 100000].
+    /// Require operator approval for leases that cost more than this, or `none` [new clusters: 100000].
     #[arg(long, value_name = "DOLLARS", value_parser = amount_limit)]
     approval_above: Option<Limit>,
     /// Whether on-demand and reserved sales leave room for the demand forecast [new clusters: true].
     #[arg(long, value_name = "true|false")]
     forecast: Option<bool>,
-    /// Use the terms, start, approval and forecast rules of a new cluster. Other flags override them.
+    /// Apply a new cluster's term, start, approval and forecast rules; other options override them.
     #[arg(long)]
     recommended: bool,
-    /// A line below your name on invoices, such as an address or a bank account. Repeat it for each line.
+    /// A line below the seller name on invoices, such as an address or bank account (repeat for each line).
     #[arg(long, value_name = "LINE")]
     seller_address: Option<Vec<String>>,
-    /// The time from the end of a month until its invoice is due [default: 30d].
+    /// Time from the end of a month until its invoice is due [default: 30d].
     #[arg(long, value_name = "TIME", value_parser = files::duration)]
     payment_term: Option<Duration>,
 }

@@ -1,8 +1,8 @@
-//! What can be typed, a file for each noun: the arguments of its verbs, the calls that they make, and which view of
-//! `output` shows the answer.
+//! Implements the subcommands, with one file per resource. Each file defines the arguments, makes the RPCs, and selects
+//! the `output` view for the response.
 //!
-//! A verb that asks a cluster runs on one thread (`session`), which starts in microseconds; one that serves others
-//! runs on all cores (`runtime`).
+//! Client subcommands use a single-threaded runtime (`session`), which starts in microseconds. Server subcommands use
+//! all cores (`runtime`).
 
 pub(crate) mod agent;
 pub(crate) mod audit;

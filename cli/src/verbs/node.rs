@@ -1,4 +1,4 @@
-//! `node list`, `show`, `cordon`, `drain`, `undrain`, `forget`.
+//! The `node` subcommands: `list`, `show`, `cordon`, `drain`, `undrain` and `forget`.
 
 use clap::{Args, Subcommand};
 use rowen_api::v1::{
@@ -11,22 +11,33 @@ use super::session::{Session, WatchArgs};
 use crate::exit::{Outcome, UsageError};
 use crate::output::node::{self, NodeListView, NodeView};
 
-/// Verbs of nodes.
+/// Subcommands of `rowen node`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum NodeVerb {
-    /// List nodes, those alike on one line (-o wide: a line each).
-    #[command(visible_alias = "ls")]
+    /// List nodes, grouping similar nodes on one line.
+    ///
+    /// Use `-o wide` to list each node on its own line.
+    #[command(visible_alias = "ls", after_help = "Example:\n  rowen node list -o wide")]
     List(WatchArgs),
-    /// Show one node and its GPUs.
+    /// Show a node and its GPUs.
+    #[command(after_help = "Example:\n  rowen node show node7")]
     Show(NodeNameArgs),
-    /// Place nothing new on nodes; what runs goes on.
+    /// Stop scheduling new work on nodes; running tasks continue.
+    #[command(after_help = "Example:\n  rowen node cordon node7 --reason maintenance")]
     Cordon(NodeReasonArgs),
-    /// Cordon nodes and end what runs there, each with its notice; gangs requeue.
+    /// Cordon nodes and stop their tasks.
+    ///
+    /// Each task receives its grace period, and the affected jobs are requeued.
+    #[command(after_help = "Example:\n  rowen node drain node7 node8 --reason maintenance")]
     Drain(NodeReasonArgs),
-    /// Put nodes back in service after a cordon or a drain.
-    #[command(visible_alias = "uncordon")]
+    /// Return cordoned or drained nodes to service.
+    #[command(
+        visible_alias = "uncordon",
+        after_help = "Example:\n  rowen node undrain node7 node8"
+    )]
     Undrain(NodeNamesArgs),
-    /// Give a node's GPUs back at once, because you have seen that the machine is off.
+    /// Release a node's GPUs immediately, after you have verified that the node is powered off.
+    #[command(after_help = "Example:\n  rowen node forget node7 --i-checked")]
     Forget(ForgetArgs),
 }
 
@@ -36,8 +47,9 @@ pub(crate) struct ForgetArgs {
     /// Name of the node.
     #[arg(value_name = "NODE")]
     name: String,
-    /// Confirm that you checked that the machine is off, or cut off from its GPUs. If it still runs, two jobs may use
-    /// one GPU.
+    /// Confirm that the machine is powered off or disconnected from its GPUs.
+    ///
+    /// If the machine is still running, two jobs may use the same GPU.
     #[arg(long)]
     i_checked: bool,
 }
@@ -53,18 +65,18 @@ pub(crate) struct NodeNameArgs {
 /// Several nodes.
 #[derive(Debug, Args)]
 pub(crate) struct NodeNamesArgs {
-    /// Nodes, also as host lists: node[1-4].
+    /// Node names or host lists, for example node[1-4].
     #[arg(required = true, value_name = "NODE")]
     names: Vec<String>,
 }
 
-/// Several nodes and why.
+/// Several nodes, and the reason for changing them.
 #[derive(Debug, Args)]
 pub(crate) struct NodeReasonArgs {
-    /// Which.
+    /// The nodes.
     #[command(flatten)]
     nodes: NodeNamesArgs,
-    /// Why, for people who look at the node later.
+    /// Reason to record on the nodes.
     #[arg(short = 'm', long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     reason: String,
 }

@@ -1,4 +1,4 @@
-//! `price set`, `price list`: the price book.
+//! `price set` and `price list`: manage lease prices.
 
 use std::time::Duration;
 
@@ -18,15 +18,19 @@ const NOTICE: Duration = Duration::from_secs(120);
 /// A shorter discount term that is written in minutes was probably meant in months.
 const SHORTEST_IN_MINUTES: Duration = Duration::from_secs(3_600);
 
-/// Verbs of the price book.
+/// Subcommands of `rowen price`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum PriceVerb {
-    /// Add a price. It follows the last one with the same model, kind, notice and hours. Leases keep their prices.
+    /// Add a price.
+    ///
+    /// The new price supersedes the previous one with the same model, kind, grace period and hours. Existing leases
+    /// keep their prices.
+    #[command(after_help = "Example:\n  rowen price set H100 --kind on-demand --per-gpu-hour 3.67")]
     Set(SetArgs),
-    /// List the prices that hold, and those that are to come.
-    #[command(visible_alias = "ls")]
+    /// List current and upcoming prices.
+    #[command(visible_alias = "ls", after_help = "Example:\n  rowen price list")]
     List {
-        /// Also those that were followed by others.
+        /// Include superseded prices.
         #[arg(short = 'a', long)]
         all: bool,
     },
@@ -35,28 +39,30 @@ pub(crate) enum PriceVerb {
 /// `price set`.
 #[derive(Debug, Args)]
 pub(crate) struct SetArgs {
-    /// The GPU model.
+    /// GPU model.
     #[arg(value_name = "MODEL")]
     model: String,
-    /// spot, on-demand or reserved.
+    /// Kind of lease: spot, on-demand or reserved.
     #[arg(long, value_name = "KIND")]
     kind: LeaseKind,
-    /// Dollars for one GPU and one hour. 0: this is no longer sold.
+    /// Price per GPU-hour in dollars, or 0 to stop selling this offer.
     #[arg(long, value_name = "DOLLARS", value_parser = files::dollars)]
     per_gpu_hour: u64,
-    /// How long before a spot lease is taken back its buyer is told. Left out: 2m.
+    /// Grace period that the buyer receives before a spot lease is preempted [default: 2m]
     #[arg(long, value_name = "TIME", value_parser = files::duration)]
     notice: Option<Duration>,
-    /// Only in these hours of the day, in UTC: 22-6. It goes before a price for the whole day.
+    /// Hours of the day in which the price applies, in UTC, for example 22-6 [default: all day]
+    ///
+    /// A price with hours takes precedence over an all-day price.
     #[arg(long, value_name = "FROM-TO", value_parser = hours)]
     hours: Option<Hours>,
-    /// The leased time from which it applies, such as 2027-01-01 00:00 (UTC) or +7d [default: now].
+    /// Apply the price to time leased from this point on, such as 2027-01-01 00:00 (UTC) or +7d [default: now].
     #[arg(long, value_name = "TIME", value_parser = files::moment)]
     from: Option<Moment>,
-    /// A discount for leases of at least this term: 30d=10%. It may be given several times.
+    /// Discount for leases of at least this term, for example 30d=10% (repeatable).
     #[arg(long, value_name = "TERM=PERCENT", value_parser = discount)]
     discount: Vec<Discount>,
-    /// Void all earlier quotes for this model and kind, for example because the price was wrong.
+    /// Invalidate all earlier quotes for this model and kind, for example after a pricing mistake.
     #[arg(long)]
     void_quotes: bool,
 }

@@ -1,4 +1,4 @@
-//! `queue set`, `list`, `remove`. (`queue` alone lists jobs.)
+//! `queue set`, `list` and `remove`: manage queues. Without a subcommand, `queue` lists jobs.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::exit::Outcome;
 use crate::files;
 use crate::output::queue::{self, QueueListView, QueueView};
 
-/// `queue`: jobs, or a verb of queues.
+/// `queue`: lists jobs, or runs a queue subcommand.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct QueueArgs {
@@ -27,16 +27,19 @@ pub(crate) struct QueueArgs {
     pub(crate) jobs: JobListArgs,
 }
 
-/// Verbs of queues.
+/// Subcommands of `rowen queue`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum QueueVerb {
-    /// List queues: how many GPUs each may have, has now and has used.
-    #[command(visible_alias = "ls")]
+    /// List queues with their GPU quotas, current allocation and past usage.
+    #[command(visible_alias = "ls", after_help = "Example:\n  rowen queue list")]
     List(WatchArgs),
-    /// Add a queue, or change the given settings of the one of that name.
+    /// Create a queue, or change an existing queue.
+    ///
+    /// The defaults apply to new queues. For an existing queue, settings that you omit keep their current values.
+    #[command(after_help = "Example:\n  rowen queue set research --guarantee 64 --limit 128")]
     Set(Box<QueueSetArgs>),
-    /// Forget a queue that has no jobs.
-    #[command(visible_alias = "rm")]
+    /// Remove a queue that has no jobs.
+    #[command(visible_alias = "rm", after_help = "Example:\n  rowen queue remove research")]
     Remove(QueueNameArgs),
 }
 
@@ -54,49 +57,61 @@ pub(crate) struct QueueSetArgs {
     /// Name of the queue.
     #[arg(value_name = "QUEUE")]
     pub(super) name: String,
-    /// The queue above this one. `none`: there is none.
+    /// Parent queue, or `none` [default: none]
     #[arg(long, value_name = "QUEUE")]
     parent: Option<String>,
-    /// Accept only jobs of this tenant. `none`: of all tenants.
+    /// Accept only this tenant's jobs, or `none` for no restriction [default: none]
+    ///
+    /// A queue without a tenant inherits its parent's tenant.
     #[arg(long, value_name = "TENANT")]
     tenant: Option<String>,
-    /// Run its jobs only on nodes with these labels: site=fra, zone=a|b, or ssd for any value. `none`: on all nodes.
+    /// Run the queue's jobs only on nodes with these labels, or `none` for all nodes [default: none]
+    ///
+    /// For example, site=fra matches one value, zone=a|b matches either value, and ssd matches any value.
     #[arg(long, value_name = "LABEL[=VALUE|…]", value_delimiter = ',')]
     nodes: Vec<String>,
-    /// How many GPUs its jobs get whenever they need them.
+    /// Number of GPUs guaranteed to the queue's jobs [default: 0]
     #[arg(long, value_name = "GPUS")]
     guarantee: Option<u64>,
-    /// Whole domains that its jobs get whenever they need them: 2xnvlink, 1xblock, or 1xblock:16 for 16 nodes inside
-    /// one block. This replaces all earlier ones. `none`: there are none.
+    /// Whole topology domains guaranteed to the queue's jobs, or `none` [default: none]
+    ///
+    /// For example: 2xnvlink, 1xblock, or 1xblock:16 for 16 nodes in one block. The list replaces all previously
+    /// guaranteed shapes.
     #[arg(long, value_name = "COUNTxLEVEL[:NODES]|none", value_delimiter = ',')]
     guarantee_shape: Vec<ShapeArg>,
-    /// The most GPUs that its jobs may have. `none`: no limit.
+    /// Maximum number of GPUs that the queue's jobs may use, or `none` [default: none]
     #[arg(long, value_name = "GPUS|none")]
     limit: Option<Gpus>,
-    /// Guarantee and limit of one GPU model: H100=64:128; 0:none takes them away.
+    /// Guarantee and limit for one GPU model, for example H100=64:128 (repeatable).
+    ///
+    /// Use H100=0:none to remove both.
     #[arg(long, value_name = "MODEL=GPUS:GPUS")]
     model: Vec<ModelQuota>,
-    /// How many of its guaranteed GPUs other queues may use while it does not need them. `all`: all of them.
+    /// Number of unused guaranteed GPUs that other queues may borrow, or `all` [default: all]
     #[arg(long, value_name = "GPUS|all")]
     lend: Option<Gpus>,
-    /// Its weight when queues share the GPUs that are guaranteed to none of them.
+    /// Fair-share weight for GPUs that are not guaranteed to any queue [default: 1]
     #[arg(long, value_name = "N")]
     weight: Option<u32>,
-    /// Which of its jobs goes first if their priority is the same: the one that came first, or the one that needs
-    /// least GPU time until it ends. Time limits and the lengths of earlier jobs tell how much that is.
+    /// Scheduling order of jobs with equal priority [default: fifo]
+    ///
+    /// `fifo` starts the earliest submitted job first. `shortest` starts the job with the least remaining GPU time
+    /// first, estimated from time limits and the run times of earlier jobs.
     #[arg(long, value_name = "fifo|shortest")]
     order: Option<JobOrder>,
-    /// Whether a job may evict others of this queue that go after it: those of lower priority, or longer ones that
-    /// write checkpoints.
+    /// Whether jobs may preempt other jobs in this queue [default: false]
+    ///
+    /// A job may preempt jobs of lower priority. With `--order shortest`, it may also preempt longer jobs of equal
+    /// priority that write checkpoints.
     #[arg(long, value_name = "true|false")]
     preempts: Option<bool>,
-    /// The highest priority that users may give their jobs; operators may give more. `none`: no limit.
+    /// Highest priority that users may set, or `none`; operators may exceed it [default: none]
     #[arg(long, value_name = "0-1000|none")]
     max_priority: Option<Gpus>,
-    /// The most GPUs that one user may have in this queue. `none`: no limit.
+    /// Maximum number of GPUs per user in this queue, or `none` [default: none]
     #[arg(long, value_name = "GPUS|none")]
     user_limit: Option<Gpus>,
-    /// How long a job keeps its GPUs before it may be evicted for another job.
+    /// Minimum time that a job runs before another job may preempt it [default: 0s]
     #[arg(long, value_name = "TIME", value_parser = files::duration)]
     min_run: Option<Duration>,
 }

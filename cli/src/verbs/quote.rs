@@ -1,4 +1,4 @@
-//! `quote` and `offers`: what can be leased, and for how much.
+//! `quote` and `offers`: show the nodes that can be leased, and their prices.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -17,37 +17,41 @@ use crate::output::quote as output;
 /// `quote`.
 #[derive(Debug, Args)]
 pub(crate) struct QuoteArgs {
-    /// Which nodes: 4xnode, 1xblock, 1xsite, or 2xblock:32 for 32 nodes inside each of two blocks.
+    /// Nodes to lease, for example 4xnode, 1xblock or 1xsite.
+    ///
+    /// Add :NODES to lease part of each domain. For example, 2xblock:32 leases 32 nodes in each of two blocks.
     #[arg(long, value_name = "COUNTxLEVEL[:NODES]", required_unless_present = "gpus")]
     shape: Option<ShapeArg>,
-    /// Ask for this many GPUs instead of a shape. The number is rounded up to whole nodes.
+    /// Number of GPUs to lease instead of a shape, rounded up to whole nodes.
     #[arg(long, value_name = "N", conflicts_with = "shape", value_parser = clap::value_parser!(u32).range(1..))]
     gpus: Option<u32>,
-    /// For how long.
+    /// Duration of the lease.
     #[arg(long = "for", value_name = "TIME", value_parser = files::duration)]
     length: Duration,
-    /// spot, on-demand or reserved. Left out: reserved with a start, spot with a notice, otherwise on-demand.
+    /// Kind of lease: spot, on-demand or reserved [default: on-demand]
+    ///
+    /// With a start time, the default is reserved. With --notice, the default is spot.
     #[arg(long, value_name = "KIND")]
     kind: Option<LeaseKind>,
-    /// The GPU model. Left out: the cheapest that is free.
+    /// GPU model [default: the cheapest available]
     #[arg(long, value_name = "MODEL")]
     model: Option<String>,
-    /// The notice of a spot lease. Left out: the longest that has a price.
+    /// Grace period of a spot lease [default: the longest that has a price]
     #[arg(long, value_name = "TIME", value_parser = files::duration)]
     notice: Option<Duration>,
-    /// When it begins: 22:00, 2026-12-24 08:00 (both UTC), 22:00[Europe/Berlin] or +2h.
+    /// Start time, for example 22:00, 2026-12-24 08:00 (both UTC), 22:00[Europe/Berlin] or +2h.
     #[arg(long, value_name = "TIME", value_parser = files::moment)]
     start: Option<Moment>,
-    /// Begin when it is cheapest, at this time at the latest.
+    /// Choose the cheapest start time that is no later than this time.
     #[arg(long, value_name = "TIME", value_parser = files::moment, conflicts_with = "start")]
     before: Option<Moment>,
-    /// Repeat it after this time, counted from one start to the next: 1d, 7d.
+    /// Repeat at this interval, measured from start to start, for example 1d or 7d.
     #[arg(long, value_name = "TIME", value_parser = files::duration, requires = "times")]
     every: Option<Duration>,
-    /// How many windows there are.
+    /// Total number of windows of a repeating lease.
     #[arg(long, value_name = "N", requires = "every")]
     times: Option<u32>,
-    /// The most that you would pay for a GPU-hour.
+    /// Maximum price per GPU-hour that you accept [default: no limit]
     #[arg(long, value_name = "DOLLARS", value_parser = files::price)]
     max: Option<u64>,
 }

@@ -1,4 +1,4 @@
-//! `replay`: any moment that a data folder still reaches, rebuilt and checked.
+//! `replay`: rebuilds and verifies the cluster state at any log index that a data directory still covers.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -16,13 +16,15 @@ use crate::output::reason::ReasonView;
 /// Arguments of `replay`.
 #[derive(Debug, Args)]
 pub(crate) struct ReplayArgs {
-    /// Data folder of a stopped replica, or a copy of one; nothing is written to it.
+    /// Data directory of a stopped replica, or a copy of it; the directory is not modified.
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
-    /// Stop after this entry of the log; the last one known to be committed, unless said.
+    /// Stop after this log entry [default: the last entry known to be committed]
     #[arg(long, value_name = "INDEX")]
     until: Option<u64>,
-    /// Print what happened to this job. For that, the archive is copied to TMPDIR, one part after the other.
+    /// Print this job's event history.
+    ///
+    /// To read the history, Rowen copies the archive to TMPDIR, one part at a time.
     #[arg(long, value_name = "ID")]
     job: Option<u64>,
 }

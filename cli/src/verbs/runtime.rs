@@ -1,4 +1,4 @@
-//! The runtime of verbs that serve others or run many processes, and the signals that end them.
+//! The multi-threaded runtime and shutdown signals for subcommands that run a server or many processes.
 
 use std::future::Future;
 use std::time::Duration;

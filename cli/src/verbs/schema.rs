@@ -1,4 +1,4 @@
-//! `schema`, `job schema`, `filler schema`, `fabric schema`.
+//! `schema`, `job schema`, `filler schema` and `fabric schema`: print JSON Schemas.
 
 use clap::Args;
 use rowen_client::{Printable, line};
@@ -11,7 +11,7 @@ use crate::files::{Kind, schema};
 /// `schema`.
 #[derive(Debug, Args)]
 pub(crate) struct SchemaArgs {
-    /// Which kind of file.
+    /// Kind of file to print the schema for.
     kind: Kind,
 }
 

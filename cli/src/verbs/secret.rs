@@ -1,4 +1,4 @@
-//! `secret set`, `list`, `remove`.
+//! `secret set`, `list` and `remove`: manage secrets.
 
 use std::io::{self, IsTerminal as _, Read as _};
 
@@ -14,22 +14,31 @@ use super::session::Session;
 use crate::exit::Outcome;
 use crate::output::token as output;
 
-/// Verbs of secrets.
+/// Subcommands of `rowen secret`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum SecretVerb {
-    /// Set a secret to what standard input has, or to what you type. Only tasks can read it afterwards.
+    /// Set a secret from standard input or an interactive prompt.
+    ///
+    /// After the secret is set, only tasks can read its value.
+    #[command(after_help = "Example:\n  rowen secret set hf-token")]
     Set {
-        /// Its name. A job or a filler gets the value by `env: {VARIABLE: {secret: NAME}}`.
+        /// Name of the secret.
+        ///
+        /// To use the secret, add `env: {VARIABLE: {secret: NAME}}` to a job or filler file.
         #[arg(value_name = "NAME")]
         name: String,
     },
-    /// List the names of your secrets. All operators share theirs.
-    #[command(visible_alias = "ls")]
+    /// List the names of your secrets.
+    ///
+    /// All operators share one set of secrets.
+    #[command(visible_alias = "ls", after_help = "Example:\n  rowen secret list")]
     List,
-    /// Remove a secret. Tasks that run keep its value, and later ones fail.
-    #[command(visible_alias = "rm")]
+    /// Remove a secret.
+    ///
+    /// Running tasks keep the value. Tasks that start later and need the secret fail.
+    #[command(visible_alias = "rm", after_help = "Example:\n  rowen secret remove hf-token")]
     Remove {
-        /// Its name.
+        /// Name of the secret.
         #[arg(value_name = "NAME")]
         name: String,
     },

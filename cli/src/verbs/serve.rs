@@ -1,4 +1,4 @@
-//! `serve`: one replica of the control plane, until it is told to stop.
+//! `serve`: runs one control plane replica until it is stopped.
 
 use clap::Args;
 use rowen_client::note;
@@ -19,16 +19,18 @@ const PATHS: [&str; 4] = ["data", "tls", "backups", "secret_key"];
 pub(crate) struct RunArgs {
     #[command(flatten)]
     serve: ServeArgs,
-    /// Drop the damaged end that a power cut left in the log, as a write that was never acknowledged. Only needed if
-    /// most replicas have such an end, because no leader is elected then.
+    /// Discard a log tail that was damaged by a power failure.
+    ///
+    /// The tail is treated as a write that was never acknowledged. You need this option only if a majority of the
+    /// replicas have a damaged tail, because they cannot elect a leader in that case.
     #[arg(long)]
     accept_torn_tail: bool,
 }
 
-/// Which replica.
+/// Options that select a replica's configuration.
 #[derive(Debug, Args)]
 pub(crate) struct ServeArgs {
-    /// Configuration of the replica, TOML.
+    /// Replica configuration file, in TOML.
     #[arg(long, value_name = "FILE")]
     config: PathBuf,
 }

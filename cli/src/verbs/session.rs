@@ -1,4 +1,4 @@
-//! What all verbs share that ask a cluster: a client, the place for results, and the ways to print them.
+//! State shared by all client subcommands: the cluster client, the output destination, and helpers that print results.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -15,10 +15,10 @@ use crate::output::Output;
 /// How often `--watch` prints.
 const WATCH_PERIOD: Duration = Duration::from_secs(1);
 
-/// What lists can do.
+/// The option that refreshes a listing.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct WatchArgs {
-    /// Print again each second.
+    /// Refresh the output every second.
     #[arg(short = 'w', long)]
     pub(super) watch: bool,
 }

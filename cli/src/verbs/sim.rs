@@ -1,4 +1,5 @@
-//! What `sim` reads as other verbs do. Everything else of it is in the laboratory (`rowen_lab::sim`).
+//! Provides `sim` with the file parsers that it shares with other subcommands. The rest of `sim` is implemented in
+//! `rowen_lab::sim`.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! What describes a job on the command line: a job file, a batch script or a command, and flags that change it.
+//! Builds a job spec from the command line: a job file, batch script or command, plus the options that override it.
 
 use std::collections::BTreeMap;
 
@@ -11,96 +11,110 @@ use crate::exit::UsageError;
 use crate::files::{self, FileError, Flags, JobFile, Source};
 use crate::output::OutputFormat;
 
-/// A job as a file, as flags, or as a file changed by flags.
+/// A job described by a file, by options, or by a file with overrides.
 #[derive(Debug, Args)]
 pub(crate) struct JobSource {
-    /// Job file, .toml, .yaml or .json, or a batch script, whose #SBATCH lines are read; `-` reads standard input.
+    /// Job file (.toml, .yaml or .json), batch script with #SBATCH lines, or `-` for standard input.
     #[arg(value_name = "FILE")]
     file: Option<String>,
-    /// Arguments of the script. Those that begin with a dash stand behind `--`.
+    /// Arguments for the batch script; put arguments that start with a dash after `--`.
     #[arg(value_name = "ARGS")]
     args: Vec<String>,
-    /// What the file is written in, where its ending does not tell.
+    /// Format of the job file [default: inferred from the extension]
     #[arg(long, value_name = "FORMAT")]
     format: Option<files::Format>,
-    /// Change a key of the file: --set workers=4 --set env.STEPS=100.
+    /// Override a key in the job file, for example --set env.STEPS=100 (repeatable).
     #[arg(long, value_name = "KEY=VALUE")]
     set: Vec<String>,
-    /// Name of the job.
+    /// Name of the job [default: derived from the command or script name]
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
-    /// Queue that it waits in; `default` unless said.
+    /// Queue to submit to [default: default]
     #[arg(long, value_name = "NAME")]
     queue: Option<String>,
-    /// Workers of the gang.
+    /// Number of workers [default: 1]
     #[arg(short = 'n', long, value_name = "N")]
     workers: Option<u32>,
-    /// GPUs a worker; 0 for none.
+    /// Number of GPUs per worker, or 0 for none [default: 1]
     #[arg(short = 'g', long, value_name = "N", value_parser = gpus)]
     gpus: Option<u32>,
-    /// A share of one GPU in thousandths, in the place of --gpus.
+    /// Fraction of one GPU per worker, in thousandths, instead of --gpus.
     #[arg(long, value_name = "N", conflicts_with = "gpus")]
     gpu_milli: Option<u32>,
-    /// 0 to 1000, higher goes first.
+    /// Priority from 0 to 1000; higher priorities are scheduled first [default: 50]
     #[arg(short = 'p', long, value_name = "N", value_parser = priority)]
     priority: Option<u32>,
-    /// Keep all workers inside one site, pod, block, nvlink or node.
+    /// Place all workers in one domain of this level: site, pod, block, nvlink or node.
     #[arg(long, value_name = "LEVEL")]
     required: Option<String>,
-    /// End the job after this long: 2h, 90s, 02:30:00.
+    /// Maximum run time, for example 2h, 90s or 02:30:00 [default: no limit]
     #[arg(short = 't', long, value_name = "TIME")]
     time_limit: Option<String>,
-    /// Send this signal so long before the time limit: USR1@120s.
+    /// Send SIGNAL this long before the time limit, for example USR1@120s.
     #[arg(long, value_name = "SIGNAL@TIME")]
     signal: Option<String>,
-    /// Run one task for each index: 1-200, 1,3,5 or 1-7:2; with %10 behind it 10 at once.
+    /// Submit a job array with these indexes, for example 1-200, 1,3,5 or 1-7:2.
+    ///
+    /// Rowen runs one array task per index. Append %10 to run at most 10 array tasks at once.
     #[arg(short = 'a', long, value_name = "INDEXES")]
     array: Option<String>,
-    /// Start after other jobs: ok:JOB, any:JOB, not-ok:JOB, started:JOB or same:ARRAY. Of several, all must hold.
+    /// Start after another job: ok:JOB, any:JOB, not-ok:JOB, started:JOB or same:ARRAY.
+    ///
+    /// If you repeat this option, all conditions must be met.
     #[arg(long, value_name = "CONDITION:JOB")]
     after: Vec<String>,
-    /// The same as sbatch takes it: afterok:JOB. A job without a condition may end in any way.
+    /// Dependency in sbatch syntax, for example afterok:JOB.
+    ///
+    /// If you omit the type, the dependency is met when the job finishes in any state.
     #[arg(short = 'd', long, value_name = "TYPE:JOB", conflicts_with = "after", value_parser = files::slurm_dependency)]
     dependency: Option<String>,
-    /// Stay in the queue if --after can no longer be met; otherwise the job is cancelled then.
+    /// Keep the job queued if its dependencies can no longer be met, instead of canceling it.
     #[arg(long)]
     keep_waiting: bool,
-    /// Start no earlier: 22:00 or tomorrow (both UTC), 22:00[Europe/Berlin], 22:00-08:00, +2h, now+2hours.
+    /// Earliest start time [default: now]
+    ///
+    /// For example: 22:00 or tomorrow (both UTC), 22:00[Europe/Berlin], 22:00-08:00, +2h or now+2hours.
     #[arg(short = 'b', long, value_name = "TIME")]
     begin: Option<String>,
-    /// Start only after `rowen job release`.
+    /// Submit the job on hold; use `rowen job release` to allow it to start.
     #[arg(long)]
     hold: bool,
-    /// Use only nodes of this list: 'node[1-8]'.
+    /// Run only on nodes in this host list, for example 'node[1-8]'.
     #[arg(long, alias = "nodelist", value_name = "HOSTS", value_parser = hosts)]
     nodes: Option<String>,
-    /// Use no node of this list.
+    /// Do not run on nodes in this host list.
     #[arg(short = 'x', long, value_name = "HOSTS")]
     exclude: Option<String>,
-    /// With --gpus 0: always allow the cores of idle GPUs, and be preempted when a gang needs them.
+    /// With --gpus 0, always allow the job to borrow the CPU cores of idle GPUs.
+    ///
+    /// The job is preempted when a gang needs those cores. By default, a job borrows them only if it would otherwise
+    /// wait.
     #[arg(long)]
     preemptible: bool,
-    /// Run the tasks in a container of this image.
+    /// Container image to run the tasks in.
     #[arg(long, value_name = "IMAGE")]
     container: Option<String>,
-    /// Write what the tasks print to this file on their node, too: logs/%j.out. A relative one starts in the working
-    /// folder.
+    /// Also write task output to this file on each node, for example logs/%j.out.
+    ///
+    /// A relative path is resolved against the working directory.
     #[arg(id = "output_file", long = "output", value_name = "FILE")]
     output: Option<String>,
-    /// The same for standard error.
+    /// Also write standard error to this file on each node [default: the --output file]
     #[arg(long, value_name = "FILE")]
     error: Option<String>,
-    /// Set a variable for the tasks; without a value, the one that it has here.
+    /// Set an environment variable for the tasks; omit the value to export its current value (repeatable).
     #[arg(long, value_name = "NAME[=VALUE]")]
     env: Vec<String>,
-    /// Take all variables along that are set here, but for those of this machine and login. Scripts do so by themselves.
+    /// Export your current environment, except variables specific to this machine and login.
+    ///
+    /// Batch scripts do this by default.
     #[arg(long)]
     env_all: bool,
-    /// How to print.
+    /// Output format.
     // It stands in the place of the global flag, whose long form is `--output`.
     #[arg(id = "output", short = 'o', value_name = "FORMAT", default_value = "table")]
     _format: OutputFormat,
-    /// The command of each worker, after `--`.
+    /// Command that each worker runs, after `--`.
     #[arg(last = true, value_name = "COMMAND")]
     command: Vec<String>,
 }

@@ -1,4 +1,4 @@
-//! `status`: the control plane and what the GPUs were used for.
+//! `status`: shows the control plane's status and a summary of GPU usage.
 
 use rowen_api::v1::GetStatusRequest;
 use rowen_client::{Client, cluster};

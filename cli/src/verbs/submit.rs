@@ -1,4 +1,4 @@
-//! `job submit`, `job plan`, `job validate`: everything that begins with a job's description.
+//! `job submit`, `job plan` and `job validate`: the subcommands that take a job description as input.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -28,16 +28,18 @@ pub(crate) struct SubmitArgs {
     /// The job.
     #[command(flatten)]
     source: JobSource,
-    /// Wait for the job to end and return its exit code (3 if it can never start, 125 where Rowen itself failed).
+    /// Wait for the job to finish and exit with its exit code.
+    ///
+    /// The exit code is 3 if the job can never start, and 125 if Rowen itself failed.
     #[arg(short = 'w', long)]
     wait: bool,
-    /// Print what the tasks write until the job ends; returns as --wait does.
+    /// Stream the job's logs until it finishes, then exit like --wait.
     #[arg(short = 'f', long)]
     follow: bool,
-    /// With --wait or --follow: give up waiting after this long, with exit code 124.
+    /// With --wait or --follow, stop waiting after this long and exit with code 124 [default: no timeout]
     #[arg(long, value_name = "TIME", value_parser = files::duration)]
     timeout: Option<Duration>,
-    /// Print the job's id alone.
+    /// Print only the job ID.
     #[arg(long)]
     parsable: bool,
 }

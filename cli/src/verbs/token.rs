@@ -1,4 +1,4 @@
-//! `token …`, and `whoami`.
+//! The `token` subcommands and `whoami`.
 
 use std::time::Duration;
 
@@ -14,18 +14,23 @@ use crate::files;
 use crate::moment;
 use crate::output::token as output;
 
-/// Verbs of tokens.
+/// Subcommands of `rowen token`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenVerb {
-    /// Make a token and print it, once: the cluster keeps only its hash. Scripts set ROWEN_TOKEN to it.
+    /// Create a token and print it.
+    ///
+    /// The token is shown only once, because the cluster stores only its hash. To use the token, set ROWEN_TOKEN.
+    #[command(
+        after_help = "Example:\n  rowen token create ci --role submitter --tenant lab --for 90d"
+    )]
     Create(TokenArgs),
     /// List tokens.
-    #[command(visible_alias = "ls")]
+    #[command(visible_alias = "ls", after_help = "Example:\n  rowen token list")]
     List,
-    /// Remove a token, so that it does not work any more.
-    #[command(visible_alias = "rm")]
+    /// Revoke and remove a token.
+    #[command(visible_alias = "rm", after_help = "Example:\n  rowen token remove ci")]
     Remove {
-        /// Its name.
+        /// Name of the token.
         #[arg(value_name = "NAME")]
         name: String,
     },
@@ -34,20 +39,22 @@ pub(crate) enum TokenVerb {
 /// `token create`.
 #[derive(Debug, Args)]
 pub(crate) struct TokenArgs {
-    /// Its name.
+    /// Name of the token.
     #[arg(value_name = "NAME")]
     name: String,
-    /// What it allows: viewer, submitter, operator, billing, auditor or buyer.
+    /// Role to grant: viewer, submitter, operator, billing, auditor or buyer.
     #[arg(long, value_name = "ROLE")]
     role: rowen_state::Role,
-    /// Limit the token to the jobs of this tenant.
+    /// Restrict the token to this tenant's jobs.
     #[arg(long, value_name = "TENANT")]
     tenant: Option<String>,
-    /// The person who gets the token. With it, people can end only their own jobs, which are the same for all their
-    /// tokens and logins. Left out: the token is for a program, and reaches all jobs that its role and tenant allow.
+    /// User to issue the token to [default: none]
+    ///
+    /// A user can cancel only their own jobs, and owns the same jobs across all of their tokens and logins. A token
+    /// without a user is intended for programs, and can access all jobs that its role and tenant allow.
     #[arg(long, value_name = "USER")]
     user: Option<String>,
-    /// How long it is valid; a year at most.
+    /// Validity period, at most one year.
     #[arg(long = "for", value_name = "TIME", default_value = "30d", value_parser = files::duration)]
     good_for: Duration,
 }

@@ -11,11 +11,14 @@ use crate::{exit::Outcome, output::token as output};
 #[derive(Debug, Subcommand)]
 pub(crate) enum UserVerb {
     /// List the users who have signed in, and the identity that each name is bound to.
-    #[command(visible_alias = "ls")]
+    #[command(visible_alias = "ls", after_help = "Example:\n  rowen user list")]
     List,
-    /// Release a name and end its logins. The next person who signs in with the name gets its jobs and secrets.
+    /// Release a user name and end its logins.
+    ///
+    /// The next person who signs in with the name inherits its jobs and secrets.
+    #[command(after_help = "Example:\n  rowen user release ann --tenant lab")]
     Release {
-        /// The user name, as shown by `rowen user list`.
+        /// User name, as shown by `rowen user list`.
         #[arg(value_name = "USER")]
         user: String,
         /// The user's tenant [default: none]

@@ -1,4 +1,4 @@
-//! `version`.
+//! `version`: prints Rowen's version.
 
 use std::process::ExitCode;
 

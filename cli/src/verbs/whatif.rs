@@ -1,5 +1,5 @@
-//! `whatif`: what would happen after some changes, which are not made. A replica answers from a copy of its state; with
-//! `--data` the answer is for a moment in the log of a stopped replica.
+//! `whatif`: previews the effect of changes without applying them. A replica computes the result on a copy of its
+//! state. With `--data`, the state is rebuilt from the log of a stopped replica instead.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -17,26 +17,30 @@ use crate::global::GlobalArgs;
 use crate::output::Output;
 use crate::output::whatif::{WhatIfView, show};
 
-/// Arguments of `whatif`. Drains come first, then undrains, cancels and submits.
+/// Arguments of `whatif`. Drains are applied first, then undrains, cancellations and submissions.
 #[derive(Debug, Args)]
 pub(crate) struct WhatIfArgs {
-    /// Drain a node, a host list, a rack or another failure domain, or a domain of any level. If several sites have
-    /// one of that name, write SITE/NAME.
+    /// Simulate draining these nodes (repeatable).
+    ///
+    /// NAME is a node, a host list, a rack or other failure domain, or a topology domain of any level. If the name
+    /// exists in several sites, use SITE/NAME.
     #[arg(long, value_name = "NAME")]
     drain: Vec<String>,
-    /// Put nodes back in service, named likewise.
+    /// Simulate returning nodes to service; accepts the same names as --drain (repeatable).
     #[arg(long, value_name = "NAME")]
     undrain: Vec<String>,
-    /// Cancel a job.
+    /// Simulate canceling this job (repeatable).
     #[arg(long, value_name = "JOB")]
     cancel: Vec<String>,
-    /// Submit the job of a file.
+    /// Simulate submitting this job file (repeatable).
     #[arg(long, value_name = "FILE")]
     submit: Vec<String>,
-    /// Begin with the state after this entry of the log. Without --data, the state may be newer.
+    /// Start from the state after this log entry [default: the latest]
+    ///
+    /// Without --data, the state that is used may be newer than this entry.
     #[arg(long, value_name = "INDEX")]
     at: Option<u64>,
-    /// Data folder of a stopped replica, or a copy of one, instead of a running cluster.
+    /// Use a stopped replica's data directory, or a copy of it, instead of a running cluster.
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
 }

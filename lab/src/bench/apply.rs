@@ -1,9 +1,9 @@
-//! `rowen bench apply`: what a job costs the one thread that decodes, applies and plans, without
-//! disk and network.
+//! `rowen bench apply`: measures the per-job cost of decoding, applying and planning on one thread, without disk or
+//! network.
 //!
-//! A simulated cluster runs the jobs once and keeps its log. Then the log is applied again, as the leader does it. That
-//! work is the same in each run, to the last instruction, so `benches/instructions/run.sh` counts the instructions and
-//! compares them with `benches/instructions/budget`.
+//! A simulated cluster runs the jobs once and records its log. The benchmark then applies that log again, as the leader
+//! would. This work executes exactly the same instructions in every run, so `benches/instructions/run.sh` counts them
+//! and compares the count with `benches/instructions/budget`.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ const APART_MS: u64 = 250;
 /// Arguments of `rowen bench apply`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Jobs that are submitted, placed, run and ended.
+    /// Number of jobs to submit, place, run and finish.
     #[arg(long, default_value_t = 1_000, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     jobs: u32,
     #[command(flatten)]

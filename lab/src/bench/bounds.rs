@@ -1,4 +1,5 @@
-//! What the machine itself takes for a process start and a synced write. No scheduler can be quicker.
+//! Measures how long this machine takes to start a process and to sync a write. These times are lower bounds for any
+//! scheduler.
 
 use std::fs::File;
 use std::io::Write;

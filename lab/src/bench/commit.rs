@@ -1,8 +1,9 @@
-//! `rowen bench commit`: how many commands a second are made durable, and how long each takes.
+//! `rowen bench commit`: measures the throughput and latency of durable commits.
 //!
-//! Real replicas, real TCP on loopback, real syncs, and the whole way: gRPC, log, majority, apply
-//! in the scheduler's own state machine, answer. Where etcd is installed, three members of it on
-//! the same disk take puts of the same size from the same number of clients in alternate rounds.
+//! The benchmark uses real replicas, TCP on loopback and disk syncs. It covers the full path: gRPC, log append,
+//! replication to a majority, apply in the scheduler's state machine, and response. If etcd is installed, a
+//! three-member etcd cluster on the same disk is measured in alternating rounds, with puts of the same size from the
+//! same number of clients.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -37,19 +38,19 @@ const BARS: [(u32, f64); 3] = [(1, 1.0), (16, 1.5), (128, 2.0)];
 /// Arguments of `rowen bench commit`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Clients at once, each waiting for its answer before it asks again.
+    /// Numbers of concurrent clients to test; each client has one request in flight.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 16, 128, 1024], value_name = "N,…", value_parser = clap::value_parser!(u32).range(1..=10_000))]
     clients: Vec<u32>,
-    /// Sizes of the group.
+    /// Numbers of replicas to test.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 3], value_name = "N,…", value_parser = clap::value_parser!(u8).range(1..=7))]
     replicas: Vec<u8>,
-    /// How long each side is measured in each case.
+    /// Measurement time for each system in each case, in seconds.
     #[arg(long, default_value_t = 5, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=3600))]
     seconds: u64,
-    /// The etcd to measure beside, where there is one.
+    /// The etcd executable to compare with, if it is installed.
     #[arg(long, default_value = "etcd", value_name = "EXE")]
     etcd: String,
-    /// With certificates, TLS and authorization; etcd goes on without.
+    /// Enable certificates, TLS and authorization for Rowen (but not for etcd).
     #[arg(long)]
     with_tls: bool,
     #[command(flatten)]

@@ -1,17 +1,17 @@
-//! The arguments that every measurement takes.
+//! Arguments shared by all benchmarks.
 
 use std::path::PathBuf;
 
-/// What every measurement takes.
+/// Options shared by all benchmarks.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Common {
-    /// Print one JSON object.
+    /// Print the results as one JSON object.
     #[arg(long)]
     pub(super) json: bool,
-    /// Fail when a bar is missed.
+    /// Fail if a result misses its target.
     #[arg(long)]
     pub(super) enforce: bool,
-    /// Where all files go, to measure on a certain disk. Left out: a temporary folder.
+    /// Directory for all files, to measure a specific disk [default: a temporary directory]
     #[arg(long, value_name = "DIR")]
     pub(super) data: Option<PathBuf>,
 }

@@ -1,5 +1,5 @@
-//! CPU time of the two sides of a measurement. Where all processes share few cores it bounds the rate of requests, and
-//! unlike that rate it hardly depends on other work on the machine.
+//! Measures the CPU time of both sides of a benchmark. When all processes share a few cores, CPU time limits the
+//! request rate. Unlike that rate, it is barely affected by other work on the machine.
 
 use anyhow::Result;
 

@@ -1,20 +1,19 @@
-//! `rowen bench disk`: what a replica takes on disk and in memory over millions of entries, and how
-//! long it takes to open again.
+//! `rowen bench disk`: measures a replica's disk usage, memory usage and restart time over millions of log entries.
 //!
-//! One real replica in this process: the log, snapshots and archive of production under the
-//! production core, with the entries of jobs that come and go; only gRPC is left out. What bounds
-//! each part:
-//! - log: the segments since the newest snapshot less `keep_log` entries, so at most
-//!   `snapshot_every + keep_log` entries and one segment;
-//! - old segments, kept for `rowen replay`: `retain_entries` behind the newest snapshot, and never
-//!   more than `retain_bytes`;
-//! - snapshots: about four over that window, and the newest; each as large as the state, which
-//!   keeps the newest 10,000 ended jobs;
-//! - archive: `archive_retain` periods of `archive_period_entries`; the oldest goes as a folder.
+//! One real replica runs in this process, with the production core, log, snapshots and archive. Only gRPC is omitted.
+//! The entries come from jobs that are submitted and finish. Each kind of data is bounded:
 //!
-//! With 2,000,000 entries the settings are those of production; with fewer they are scaled down. Only the archive's
-//! periods are shorter, an eighth of the entries each, so that some are dropped during the run. What the archive of
-//! production would take is a figure of its own.
+//! - Log: the segments starting `keep_log` entries before the newest snapshot, so at most `snapshot_every + keep_log`
+//!   entries plus one segment.
+//! - Old segments, retained for `rowen replay`: `retain_entries` before the newest snapshot, and at most
+//!   `retain_bytes`.
+//! - Snapshots: about four across that window, plus the newest. Each is as large as the state, which retains the 10,000
+//!   most recently finished jobs.
+//! - Archive: `archive_retain` periods of `archive_period_entries`. The oldest period is deleted as a whole directory.
+//!
+//! With 2,000,000 entries, the benchmark uses the production settings. With fewer entries, it scales them down. The
+//! exception is the archive period, which is always an eighth of the entries so that some periods are deleted during
+//! the run. The archive size with production settings is reported separately.
 
 mod traffic;
 
@@ -45,14 +44,17 @@ const READY: Duration = Duration::from_secs(600);
 /// Arguments of `rowen bench disk`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// How long the log becomes. The state keeps 10,000 ended jobs, so fewer fill nothing.
+    /// Number of log entries to write.
+    ///
+    /// The state retains 10,000 finished jobs, so a shorter log than the minimum would not fill it.
     #[arg(long, default_value_t = FULL_ENTRIES, value_name = "N", value_parser = clap::value_parser!(u64).range(100_000..=100_000_000))]
     entries: u64,
-    /// Nodes of the cluster, each with eight GPUs.
+    /// Number of nodes, each with eight GPUs.
     #[arg(long, default_value_t = 128, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=16_384))]
     nodes: u32,
-    /// Over how many days of the cluster's time the entries are spread. Left out: 0.7 s for each
-    /// step of a round of 64 jobs.
+    /// Days of cluster time to spread the entries over.
+    ///
+    /// By default, each step of a round of 64 jobs takes 0.7 s of cluster time.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=366))]
     days: Option<u64>,
     #[command(flatten)]

@@ -1,6 +1,6 @@
-//! Members of etcd, to compare the replicas with.
+//! Runs an etcd cluster as a baseline for Rowen's replicas.
 //!
-//! They are written to by gRPC (`etcdserverpb.KV/Put`), so that both sides pay for the same protocol.
+//! Writes use gRPC (`etcdserverpb.KV/Put`), so both systems have the same protocol overhead.
 
 use std::fs::File;
 use std::net::SocketAddr;

@@ -1,8 +1,8 @@
-//! `rowen bench failover`: SIGKILL to the leader, and to all replicas at once, under load.
+//! `rowen bench failover`: kills the leader, or all replicas at once, with SIGKILL under load.
 //!
-//! Real processes on loopback: replicas, agents, a gang that runs throughout, clients that submit
-//! without a break and retry under the same request id. Measures how long nothing can be written
-//! and placed; checks that nothing acknowledged is lost and nothing happened twice.
+//! Real replicas and agents run on loopback. One gang runs throughout, while clients submit continuously and retry with
+//! the same request ID. The benchmark measures how long writes and placement are unavailable, and checks that no
+//! acknowledged request is lost or applied twice.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -29,13 +29,13 @@ const NODES: u32 = 4;
 /// Arguments of `rowen bench failover`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// How often the leader is killed.
+    /// Number of times to kill the leader.
     #[arg(long, default_value_t = 50, value_name = "N")]
     kills: u32,
-    /// How often all replicas are killed at once.
+    /// Number of times to kill all replicas at once.
     #[arg(long, default_value_t = 0, value_name = "N")]
     all_kills: u32,
-    /// How many replicas.
+    /// Number of replicas.
     #[arg(long, default_value_t = 3, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=7))]
     replicas: u8,
     #[command(flatten)]

@@ -1,8 +1,8 @@
-//! `rowen bench faults`: three replicas and eight agents are broken in twenty ways, one after the other, under load.
+//! `rowen bench faults`: injects twenty faults, one at a time, into three replicas and eight agents under load.
 //!
-//! The processes are real, and so are the kills. For each fault it measures how long it takes until the next job is
-//! acknowledged. At the end nothing that was acknowledged may be lost or there twice, no GPU may have had two owners, and no
-//! process may have filled the disk with its log.
+//! The benchmark runs and kills real processes. For each fault, it measures the time until the next job is
+//! acknowledged. At the end, it checks that no acknowledged job was lost or duplicated, no GPU had two owners, and no
+//! process filled the disk with its log.
 
 use std::collections::BTreeMap;
 use std::fs;

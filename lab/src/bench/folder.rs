@@ -1,4 +1,4 @@
-//! The folder of a measurement, and what a folder takes on disk.
+//! Provides a benchmark's data directory, and measures a directory's disk usage.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;

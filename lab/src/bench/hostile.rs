@@ -1,9 +1,9 @@
-//! `rowen bench hostile`: what malicious clients cost a replica, and what other clients notice of them.
+//! `rowen bench hostile`: measures the cost of malicious clients to a replica, and their effect on other clients.
 //!
-//! An operator reads at a steady pace from a replica with TLS. Beside him a client without a certificate does what is
-//! known to bring HTTP/2 servers down, or a tenant asks for answers that it does not read. The attackers run in this
-//! process and share its cores with the replica, so they pause between two attacks: what is measured is the cost of
-//! one.
+//! An operator reads at a steady rate from a replica that uses TLS. Meanwhile, a client without a certificate runs
+//! known HTTP/2 denial-of-service attacks, or a tenant requests responses that it never reads. The attackers run in
+//! this process and share cores with the replica, so they pause between attacks, and the benchmark measures the cost of
+//! a single attack.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -44,7 +44,7 @@ const JOB_BYTES: usize = 100 << 10;
 /// Arguments of `rowen bench hostile`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// How long each attack lasts.
+    /// Duration of each attack, in seconds.
     #[arg(long, default_value_t = 10, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=3600))]
     seconds: u64,
     #[command(flatten)]

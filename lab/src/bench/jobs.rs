@@ -1,9 +1,9 @@
-//! `rowen bench jobs`: jobs submitted, placed and reported running a second, the whole way.
+//! `rowen bench jobs`: measures end-to-end throughput, in jobs submitted, placed and reported running per second.
 //!
-//! Real replica processes, a thousand agents with a gRPC stream each, clients with request ids.
-//! Only the tasks are simulated: they are no processes and end after a short random time, so that the control plane is
-//! what is measured. Then the leader is killed under load: how long
-//! until every agent holds a node lease of the new one, and whether anything was lost.
+//! The benchmark uses real replica processes, a thousand agents with one gRPC stream each, and clients with request
+//! IDs. To measure only the control plane, tasks are simulated: they start no process and finish after a short random
+//! time. The leader is then killed under load. The benchmark measures the time until every agent holds a node lease
+//! from the new leader, and checks that nothing was lost.
 
 mod agents;
 mod journal;
@@ -48,28 +48,28 @@ const SAMPLES: usize = 100;
 /// Arguments of `rowen bench jobs`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Nodes, each with an agent.
+    /// Number of nodes, each with one agent.
     #[arg(long, default_value_t = 1000, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000))]
     agents: u32,
-    /// How long is measured.
+    /// Measurement time, in seconds.
     #[arg(long, default_value_t = 20, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=3600))]
     seconds: u64,
-    /// Connections that jobs are submitted on, each with 16 jobs under way.
+    /// Number of client connections, each with 16 submissions in flight.
     #[arg(long, default_value_t = 16, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1000))]
     clients: u32,
-    /// Jobs of one request; each is a case of its own. The bar is that of the last.
+    /// Numbers of jobs per request to test; the target applies to the last value.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 16], value_name = "N,…", value_parser = clap::value_parser!(u32).range(1..=16))]
     batch: Vec<u32>,
-    /// Jobs that may be submitted and not be over. Left out: half as many as there are GPUs.
+    /// Maximum number of submitted, unfinished jobs [default: half the number of GPUs]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=80_000))]
     in_flight: Option<u32>,
-    /// How long a job runs on average, in milliseconds.
+    /// Average run time of a job, in milliseconds.
     #[arg(long, default_value_t = 200, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=60_000))]
     run_ms: u64,
-    /// How often the leader is killed afterwards.
+    /// Number of times to kill the leader after the measurement.
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=50))]
     kills: u32,
-    /// With certificates, TLS and authorization.
+    /// Enable certificates, TLS and authorization.
     #[arg(long)]
     with_tls: bool,
     #[command(flatten)]

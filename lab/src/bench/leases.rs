@@ -1,5 +1,6 @@
-//! `rowen bench leases`: what a quote, a purchase, a tick and a plan cost in a cluster that has sold much, in CPU time of
-//! one thread. A quote stands beside one plain scan of all nodes, and a purchase beside the same in a small cluster.
+//! `rowen bench leases`: measures the single-thread CPU time of a quote, a purchase, a tick and a plan in a cluster
+//! with many leases. A quote is compared with one linear scan of all nodes, and a purchase with the same purchase in a
+//! small cluster.
 
 use std::hint::black_box;
 
@@ -23,10 +24,10 @@ const SAMPLES: usize = 51;
 /// Arguments of `rowen bench leases`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Size of the fabric.
+    /// Number of GPUs in the fabric.
     #[arg(long, default_value_t = 131_072, value_name = "GPUS", value_parser = clap::value_parser!(u32).range(i64::from(SMALL_GPUS)..=524_288))]
     gpus: u32,
-    /// Leases of one node each. Half of them run, and the others are reserved for later.
+    /// Number of single-node leases; half are active and half are reserved for later.
     #[arg(long, default_value_t = 10_000, value_name = "N")]
     leases: u32,
     #[command(flatten)]

@@ -1,4 +1,4 @@
-//! `rowen bench …`: measurements of the production code, each beside what bounds it or what does the same.
+//! `rowen bench`: benchmarks of the production code, each compared with a theoretical bound or an equivalent system.
 
 mod apply;
 mod bounds;
@@ -40,29 +40,42 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum What {
-    /// From `rowen submit` to the task's first instruction, one job after the other.
+    /// Measure the latency from `rowen submit` to the task's first instruction, one job at a time.
+    #[command(after_help = "Example:\n  rowen bench submit --jobs 50")]
     Submit(submit::Args),
-    /// Commands made durable a second and how long each takes, beside etcd where it is installed.
+    /// Measure durable commit throughput and latency, compared with etcd if it is installed.
+    #[command(after_help = "Example:\n  rowen bench commit --replicas 3 --clients 1,128")]
     Commit(commit::Args),
-    /// The leader, or all replicas at once, killed under load: how long until work goes on, and
-    /// whether anything acknowledged was lost.
+    /// Measure failover time under load, and check that no acknowledged write is lost.
+    ///
+    /// The benchmark kills the leader, or all replicas at once.
+    #[command(after_help = "Example:\n  rowen bench failover --kills 10")]
     Failover(failover::Args),
-    /// Three replicas and eight agents broken in twenty ways, one after the other, under load.
+    /// Inject twenty faults, one at a time, into three replicas and eight agents under load.
+    #[command(after_help = "Example:\n  rowen bench faults --json")]
     Faults(faults::Args),
-    /// What a job costs the one thread that decodes, applies and plans, without disk and network.
+    /// Measure the per-job cost of decoding, applying and planning on one thread, without disk or network.
+    #[command(after_help = "Example:\n  rowen bench apply --jobs 5000")]
     Apply(apply::Args),
-    /// How long the planner takes for a decision, from 1,024 to 131,072 GPUs.
+    /// Measure the planner's decision latency on 1,024 to 131,072 GPUs.
+    #[command(after_help = "Example:\n  rowen bench placement --gpus 8192 --gangs 8,512")]
     Placement(placement::Args),
-    /// What quotes and purchases cost at 131,072 GPUs with 10,000 leases.
+    /// Measure the cost of quotes and purchases with 131,072 GPUs and 10,000 leases.
+    #[command(after_help = "Example:\n  rowen bench leases --leases 1000")]
     Leases(leases::Args),
-    /// Jobs submitted, placed and running a second, with 1,000 simulated agents; then the leader is
-    /// killed under them.
+    /// Measure job throughput with 1,000 simulated agents, then kill the leader under load.
+    ///
+    /// Throughput is the number of jobs submitted, placed and running per second.
+    #[command(after_help = "Example:\n  rowen bench jobs --agents 100 --seconds 10")]
     Jobs(jobs::Args),
-    /// What a replica takes on disk over millions of entries, and how long it takes to open again.
+    /// Measure a replica's disk usage and restart time over millions of log entries.
+    #[command(after_help = "Example:\n  rowen bench disk --entries 200000")]
     Disk(disk::Args),
-    /// Clients that mean harm: what they cost, and what others notice.
+    /// Measure the cost of malicious clients and their effect on other clients.
+    #[command(after_help = "Example:\n  rowen bench hostile --seconds 5")]
     Hostile(hostile::Args),
-    /// Steady load on three replicas: whether memory, disk and latency stay what they are.
+    /// Check that memory, disk usage and latency remain stable on three replicas under steady load.
+    #[command(after_help = "Example:\n  rowen bench soak --minutes 60")]
     Soak(soak::Args),
 }
 

@@ -1,9 +1,9 @@
-//! `rowen bench placement`: how long the planner takes for a decision, beside one plain scan over
-//! the free GPUs of every node, which no planner can beat.
+//! `rowen bench placement`: measures the planner's decision latency. The baseline is one linear scan of every node's
+//! free GPUs, which no planner can beat.
 //!
-//! It is measured in CPU time of the thread that plans, which does not depend on other work on the machine. A decision
-//! is a whole plan for a queue of one gang: from an immutable view of the state to its places, its victims, or the
-//! reason why it waits.
+//! Latency is measured as the planning thread's CPU time, which is independent of other work on the machine. A decision
+//! is a complete plan for a queue that contains one gang. It starts from an immutable view of the state and produces
+//! the gang's placement, its preemption victims, or the reason that it must wait.
 
 mod beside;
 mod span;
@@ -41,13 +41,13 @@ const HELD_UP_BAR_US: f64 = 1_000.0;
 /// Arguments of `rowen bench placement`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Sizes of the fabric.
+    /// Fabric sizes to test, in GPUs.
     #[arg(long, value_delimiter = ',', default_values_t = [1_024, 8_192, 32_768, LARGEST], value_name = "GPUS,…", value_parser = clap::value_parser!(u32).range(64..=524_288))]
     gpus: Vec<u32>,
-    /// Sizes of the gang; those larger than half the fabric are left out.
+    /// Gang sizes to test, in GPUs; gangs larger than half the fabric are skipped.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 8, 64, 512, 4_096, 16_384], value_name = "GPUS,…", value_parser = clap::value_parser!(u32).range(1..=131_072))]
     gangs: Vec<u32>,
-    /// Decisions measured in each case.
+    /// Number of decisions to measure in each case.
     #[arg(long, default_value_t = 200, value_name = "N", value_parser = clap::value_parser!(u32).range(10..=100_000))]
     samples: u32,
     #[command(flatten)]

@@ -1,5 +1,5 @@
-//! What processes and the machine have used since they started, from /proc. Two readings give what was used between
-//! them.
+//! Reads the cumulative resource usage of processes and the machine from /proc. The difference between two readings is
+//! the usage in that interval.
 
 use std::fs;
 

@@ -1,16 +1,16 @@
-//! `rowen bench soak`: whether memory, disk or latency grow under steady load on three replicas, for minutes or
-//! hours.
+//! `rowen bench soak`: checks whether memory, disk usage or latency grow on three replicas under minutes or hours of
+//! steady load.
 //!
-//! All processes are real, on loopback, and clients ask at a fixed rate. Most submit a gang that never fits and
-//! cancel it: that is work for the log, the queue, the planner and the archive, but starts no processes. One job in
-//! twenty runs on an agent.
+//! All processes are real and run on loopback, and clients send requests at a fixed rate. Most clients submit a gang
+//! that never fits and then cancel it, which exercises the log, queue, planner and archive without starting processes.
+//! One job in twenty runs on an agent.
 //!
-//! Some things grow up to a bound: the answers and ended jobs in the state, caches, and log segments kept for replay.
-//! They must be full before anything is compared, so clients first ask without a pause for `--warm-up` entries. Then
-//! the run is cut into windows, and the median of the last third is compared with that of the first third. It may be
-//! [`MEMORY_BAR`], [`DISK_BAR`] or [`LATENCY_BAR`] times as high, plus a constant for what comes and goes by itself:
-//! a short run on a busy machine must not fail for that, and in a longer one every leak outgrows it. The archive
-//! grows until its oldest period is dropped (see `rowen bench disk`), so it is reported apart.
+//! Some data grows up to a limit: stored responses and finished jobs in the state, caches, and log segments retained
+//! for replay. To fill these first, clients send requests at full speed for `--warm-up` entries. The run is then
+//! divided into windows, and the median of the last third is compared with the median of the first third. The allowed
+//! ratios are [`MEMORY_BAR`], [`DISK_BAR`] and [`LATENCY_BAR`], plus a constant for normal fluctuation. The constant
+//! keeps short runs on a busy machine from failing, and any leak exceeds it in a longer run. The archive grows until
+//! its oldest period is deleted (see `rowen bench disk`), so it is reported separately.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -54,14 +54,16 @@ const WARM_UP_LIMIT: Duration = Duration::from_secs(1800);
 /// Arguments of `rowen bench soak`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// How long the steady load is watched.
+    /// Duration of the steady load, in minutes.
     #[arg(long, default_value_t = 2, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=10_080))]
     minutes: u64,
-    /// Requests a second, all clients together.
+    /// Total requests per second across all clients.
     #[arg(long, default_value_t = 100, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=10_000))]
     rate: u64,
-    /// Entries of the log before anything is compared. The segments for replay are full after
-    /// 220000; with fewer, disk is compared without them.
+    /// Number of log entries to write before measuring.
+    ///
+    /// The log segments retained for replay reach their full size after 220000 entries. With fewer entries, the disk
+    /// comparison excludes these segments.
     #[arg(long, default_value_t = 220_000, value_name = "N")]
     warm_up: u64,
     #[command(flatten)]

@@ -1,7 +1,7 @@
-//! `rowen bench submit`: from submission to the task's own first instruction.
+//! `rowen bench submit`: measures the latency from submission to the task's first instruction.
 //!
-//! Jobs are submitted one after the other on an idle local cluster, by the command line and by a client that is already
-//! connected. The task itself writes when it began, so the figure does not depend on how often this program looks.
+//! Jobs are submitted one at a time to an idle local cluster, both from the command line and from an already connected
+//! client. Each task records its own start time, so the result does not depend on a polling interval.
 
 use std::path::Path;
 use std::time::Duration;
@@ -22,7 +22,7 @@ const BAR_MS: f64 = 30.0;
 /// Arguments of `rowen bench submit`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// How many jobs each way.
+    /// Number of jobs for each submission method (command line and connected client).
     #[arg(long, default_value_t = 200, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000))]
     jobs: u32,
     #[command(flatten)]

@@ -1,4 +1,4 @@
-//! Clients that submit jobs without a break while something is broken, and the check that nothing is lost of what they were told.
+//! Clients that submit jobs continuously during a fault, and the check that no acknowledged submission was lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

@@ -1,6 +1,6 @@
-//! A thin gRPC client for both sides of a measurement: unary calls on one HTTP/2 connection, without retries,
-//! redirections or time limits. A full client takes as much CPU time for a call as the servers that are measured, and
-//! on a small machine the servers would lack it.
+//! A minimal gRPC client for both systems in a benchmark. It makes unary calls on one HTTP/2 connection, without
+//! retries, redirects or timeouts. A full client uses as much CPU per call as the servers under test, and would starve
+//! them on a small machine.
 
 use anyhow::{Context, Result};
 use bytes::{BufMut, Bytes, BytesMut};

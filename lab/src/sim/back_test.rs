@@ -1,9 +1,9 @@
-//! `rowen sim replay`: what a cluster would have done with other queue settings.
+//! `rowen sim replay`: simulates a real cluster's history with different queue settings.
 //!
-//! The log of a real cluster says which jobs came when, how long each gang ran, which nodes were lost and what
-//! operators asked for. All of that is simulated twice, with the old and with the new settings, so that the two
-//! differ in nothing else. What really happened is reported, too. A gang that still ran at the end of the log runs
-//! until the end here.
+//! The cluster's log provides job arrivals, gang run times, node failures and operator requests. This history is
+//! simulated twice, with the old and the new settings, so that the settings are the only difference. The report also
+//! includes the actual outcome. A gang that was still running at the end of the log runs until the end of the
+//! simulation.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! What a cluster looked like over time, for the plots of a report.
+//! Records a cluster's state over time, for the plots in a report.
 
 use rowen_experiment::{Line, Plot};
 use rowen_state::Cluster;

@@ -1,4 +1,4 @@
-//! Random choices that follow from a seed, the same on every machine.
+//! Seeded random choices that are identical on every machine.
 
 use rand_xoshiro::{
     SplitMix64,

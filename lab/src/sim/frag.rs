@@ -1,9 +1,9 @@
-//! `rowen sim frag`: how many GPUs each policy leaves unused when no more jobs fit.
+//! `rowen sim frag`: measures how many GPUs each policy leaves unused once no more jobs fit.
 //!
-//! It follows section 6 of "Beware of Fragmentation" (Weng et al., USENIX ATC 2023): jobs of one worker are drawn at
-//! random from a workload until all of them together ask for 100 % and then for 130 % of the GPUs. No job ends, and
-//! one that gets no place when it arrives is dropped, with or without GPUs. Each policy gets the same jobs on the same
-//! nodes, and what is free is counted here.
+//! The method follows section 6 of "Beware of Fragmentation" (Weng et al., USENIX ATC 2023). Single-worker jobs are
+//! sampled from a workload until they request 100% of the GPUs in total, and then 130%. Jobs never finish. A job that
+//! cannot be placed on arrival is dropped, whether or not it requests GPUs. Every policy receives the same jobs and
+//! nodes, and the simulation counts the free resources itself.
 
 mod books;
 mod place;

@@ -1,9 +1,9 @@
-//! `rowen sim guarantees`: whether a part of a large cluster is as good as a cluster of one's own.
+//! `rowen sim guarantees`: compares a guaranteed share of a large cluster with a private cluster.
 //!
-//! It is the test of HiveD (Zhao et al., OSDI 2020). Each virtual cluster is played alone, on as many nodes as it
-//! needs 95 % of the time. Then all are played together on all these nodes, and each is guaranteed its number of
-//! nodes. No job should wait longer there. For comparison the guarantee is also played as a number of GPUs anywhere,
-//! as usual quotas are.
+//! This is the experiment from HiveD (Zhao et al., OSDI 2020). Each virtual cluster is first simulated alone, on enough
+//! nodes to meet its demand 95% of the time. All virtual clusters are then simulated together on the combined nodes,
+//! each with a guarantee of its node count. No job should wait longer in the shared cluster. For comparison, the
+//! guarantee is also simulated as a conventional quota: a number of GPUs in any location.
 
 use std::{collections::BTreeMap, num::NonZeroUsize, thread};
 

@@ -1,13 +1,13 @@
-//! `rowen sim harvest`: how much of the GPU time that training leaves idle is served by fillers.
+//! `rowen sim harvest`: measures how much of the GPU time left idle by training is used for serving by fillers.
 //!
-//! The recorded demand of a cluster, its GPUs in use in each minute, is played as jobs of one GPU. Fillers take the
-//! other GPUs, and leave with their notice when a job needs one. An instance serves from when it is warm until it is
-//! told to leave. Now and then a node fails.
+//! A cluster's recorded demand (the GPUs in use each minute) is simulated as single-GPU jobs. Fillers run on the
+//! remaining GPUs and are preempted, with their grace period, when a job needs one. An instance serves from the end of
+//! its warm-up until its preemption notice. Nodes fail occasionally.
 //!
-//! The result is compared with the best that could be done if the future were known ([`Demand::best_gpu_ms`]), and
-//! with fillers without a planner ([`first_fit`]), which may take all idle GPUs or a fixed number.
+//! The result is compared with the optimum given perfect knowledge of the future ([`Demand::best_gpu_ms`]), and with
+//! fillers without a planner ([`first_fit`]), which may use either all idle GPUs or a fixed number.
 //!
-//! How many requests to models the fillers could serve is in [`requests`].
+//! [`requests`] estimates how many inference requests the fillers could serve.
 
 mod buyer;
 mod demand;

@@ -1,4 +1,4 @@
-//! `rowen sim jobs`: a trace of gang jobs on a fabric of equal nodes.
+//! `rowen sim jobs`: simulates a trace of gang jobs on a fabric of identical nodes.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,8 @@
-//! Simulations: a cluster in virtual time, and what `rowen sim` plays on it.
+//! A cluster in virtual time, and the `rowen sim` simulations that run on it.
 //!
-//! The decisions come from the production core (`rowen_server::Core`); its agents are simulated ([`World`]). Time
-//! moves from event to event, so the same input gives the same report, byte for byte. Other schedulers are imitated
-//! to compare with, and traces of real clusters are read here.
+//! The production core (`rowen_server::Core`) makes the decisions, and the agents are simulated ([`World`]). Time
+//! advances from event to event, so the same input produces a byte-identical report. This module also contains models
+//! of other schedulers for comparison, and parsers for traces of real clusters.
 
 mod back_test;
 mod curve;

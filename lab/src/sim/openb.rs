@@ -1,7 +1,7 @@
-//! Reads the Alibaba GPU trace of 2023 ("openb") from text: nodes, and jobs of one worker, which it calls pods.
+//! Parses the 2023 Alibaba GPU trace ("openb"), which lists nodes and single-worker jobs called pods.
 //!
-//! Columns are found by their names. Nodes have `cpu_milli, memory_mib, gpu, model`, jobs have `cpu_milli, memory_mib,
-//! num_gpu, gpu_milli` and, where some want certain models, `gpu_spec`.
+//! Columns are identified by name. Nodes have `cpu_milli, memory_mib, gpu, model`. Jobs have
+//! `cpu_milli, memory_mib, num_gpu, gpu_milli`, plus `gpu_spec` if some jobs require specific GPU models.
 
 use rowen_text::{Row, Table, TableError};
 

@@ -1,4 +1,4 @@
-//! The page of a report (`--html`): one HTML file with plots, which loads nothing else.
+//! Renders a report as one self-contained HTML file with plots (`--html`).
 
 use std::fmt::Write as _;
 

@@ -1,8 +1,8 @@
-//! Placement policies of others, to compare with. They are written from the paper "Beware of Fragmentation" (Weng et
-//! al., USENIX ATC 2023) and the documentation of its simulator, not from its code.
+//! Baseline placement policies, implemented from the paper "Beware of Fragmentation" (Weng et al., USENIX ATC 2023) and
+//! its simulator's documentation, not from the simulator's code.
 //!
-//! Each policy gives a score to every node on which a job fits ([`score`]). Slurm's and Kueue's rules for gangs in a
-//! fabric ([`rule`]) are here too; of equal domains they take the first in the order of the hierarchy.
+//! Each policy scores every node on which a job fits ([`score`]). This module also contains Slurm's and Kueue's
+//! topology-aware gang placement rules ([`rule`]), which break ties between domains in hierarchy order.
 
 mod best_fit;
 mod clustering;

@@ -1,8 +1,8 @@
-//! `rowen sim jobs --policies`: which gangs go first under different policies, and how long gangs take then.
+//! `rowen sim jobs --policies`: compares the scheduling order and gang completion times of different policies.
 //!
-//! Rowen is played by the production core. The other policies are written from their papers and run on an ideal
-//! cluster. All get the same gangs on the same nodes, and a preemption costs the same. Lower bounds and published
-//! results are reported beside them.
+//! Rowen's policy runs on the production core. The other policies are implemented from their papers and run on an
+//! idealized cluster. All policies receive the same gangs, nodes and preemption cost. The report also includes lower
+//! bounds and published results.
 
 mod bounds;
 mod live;

@@ -1,4 +1,4 @@
-//! The files that `rowen sim` reads: traces, and what others have published for them.
+//! Reads the input files of `rowen sim`: traces and their published results.
 
 use std::io::Read as _;
 use std::path::Path;

@@ -1,8 +1,9 @@
-//! `rowen sim spans`: over how many leafs, racks and spines gangs are spread, beside the rules of Slurm and Kueue.
+//! `rowen sim spans`: compares how many leaf switches, racks and spines gangs span under Rowen's, Slurm's and Kueue's
+//! placement rules.
 //!
-//! Rowen plays the trace. Then the other rules place the same gangs at the times at which Rowen started them, so that
-//! all have the same queueing delay. Reported is over how many domains gangs are spread, weighted by their GPU-hours
-//! and divided by the fewest domains that could hold them in an empty fabric.
+//! Rowen schedules the trace first. The other rules then place the same gangs at the same start times, so the queueing
+//! delay is identical. The report shows the number of domains that gangs span, weighted by GPU-hours and divided by the
+//! minimum for an empty fabric.
 
 mod touched;
 

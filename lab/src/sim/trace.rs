@@ -1,8 +1,9 @@
-//! Reads job traces from text.
+//! Parses job traces.
 //!
-//! Columns are found by their names in the header line. With `submission_time`, as in the Microsoft ITP traces of 2021, times are in seconds.
-//! With `submit_time` they are in milliseconds in Muri's simulator, and in seconds in that of Tiresias: where jobs would be over in no time, the unit
-//! must be said. Gavel's traces have no header: see [`gavel`].
+//! Columns are identified by their names in the header line. With `submission_time`, as in the 2021 Microsoft ITP
+//! traces, times are in seconds. `submit_time` is ambiguous: Muri's simulator uses milliseconds, and Tiresias's uses
+//! seconds. If milliseconds would make the jobs implausibly short, the user must specify the unit. Gavel's traces have
+//! no header; see [`gavel`].
 
 mod gavel;
 mod job;

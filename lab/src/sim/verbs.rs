@@ -1,4 +1,4 @@
-//! What can be typed after `rowen sim`, and what is done then.
+//! Defines and runs the `rowen sim` subcommands.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -31,43 +31,57 @@ pub struct Readers {
     pub queues: fn(&Path) -> Result<Vec<QueueChange>>,
 }
 
-/// Verbs of `sim`.
+/// Subcommands of `rowen sim`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// Replay a trace of gang jobs: waits, completion times, utilisation, spans. With policies: who
-    /// goes first, and what that does to completion times.
+    /// Simulate a trace of gang jobs.
+    ///
+    /// Reports wait times, completion times, utilization and topology spread. With --policies, compares scheduling
+    /// orders and their effect on completion times.
+    #[command(after_help = "Example:\n  rowen sim jobs trace.csv --nodes 16 --policies rowen,fifo")]
     Jobs(JobsArgs),
-    /// Fill a cluster with jobs of one worker: how many GPUs each policy leaves.
+    /// Compare GPU fragmentation across placement policies.
+    ///
+    /// Fills a cluster with single-worker jobs and reports how many GPUs each policy leaves unused.
+    #[command(after_help = "Example:\n  rowen sim frag nodes.csv pods.csv --seeds 3")]
     Frag(FragArgs),
-    /// Over how many leafs, racks and spines gangs are spread, beside the rules of Slurm and Kueue.
+    /// Compare how many leaf switches, racks and spines gangs span in Rowen, Slurm and Kueue.
+    #[command(after_help = "Example:\n  rowen sim spans trace.csv --fabric fabric.yaml")]
     Spans(SpansArgs),
-    /// Whether a guaranteed part of a cluster is as good as a cluster of one's own.
+    /// Compare a guaranteed share of a cluster with a private cluster of the same size.
+    #[command(after_help = "Example:\n  rowen sim guarantees team-a.csv team-b.csv")]
     Guarantees(GuaranteesArgs),
-    /// How much of the GPU time that training leaves idle is served by fillers, beside what could be had
-    /// at best.
+    /// Measure how much idle GPU time fillers use for serving, compared with the optimum.
+    #[command(after_help = "Example:\n  rowen sim harvest demand.csv --warm-up 300")]
     Harvest(HarvestArgs),
-    /// What a real cluster would have done with other queue settings, from its log.
+    /// Replay a real cluster's log with different queue settings.
+    #[command(
+        after_help = "Example:\n  rowen sim replay --data /var/lib/rowen --policy queues.txt"
+    )]
     Replay(ReplayArgs),
-    /// The workload of Kueue's scalability tests through three real replicas, not in virtual time.
+    /// Run Kueue's scalability workload on three real replicas, in real time.
+    #[command(after_help = "Example:\n  rowen sim kueue generator.yaml --speed 10")]
     Kueue(Box<KueueArgs>),
 }
 
-/// How traces are read.
+/// Options for reading traces.
 #[derive(Debug, Args)]
 struct TraceArgs {
-    /// What the times of a trace count, s or ms. Left out: seconds with the column `submission_time`,
-    /// milliseconds with `submit_time`; standard error says which was taken.
+    /// Time unit of the trace: s or ms [default: inferred from the columns]
+    ///
+    /// By default, `submission_time` implies seconds and `submit_time` implies milliseconds. The inferred unit is
+    /// printed on standard error.
     #[arg(long, value_name = "UNIT")]
     times: Option<Unit>,
 }
 
-/// How a report is shown.
+/// Options for printing a report.
 #[derive(Debug, Args)]
 struct ShowArgs {
     /// Print one JSON object instead of a table.
     #[arg(long)]
     json: bool,
-    /// Write the report as a page of its own, with plots.
+    /// Write the report to a standalone HTML page with plots.
     #[arg(long, value_name = "FILE")]
     html: Option<PathBuf>,
 }
@@ -75,33 +89,37 @@ struct ShowArgs {
 /// Arguments of `sim jobs`.
 #[derive(Debug, Args)]
 pub struct JobsArgs {
-    /// CSV with the columns `job_id, submission_time, duration, num_gpu`, times in seconds; or with
-    /// `submit_time` in the place of the second, times in milliseconds unless --times says otherwise; or a
-    /// trace of Gavel's.
+    /// Job trace: a CSV file or a Gavel trace.
+    ///
+    /// A CSV file has the columns `job_id, submission_time, duration, num_gpu`, with times in seconds. If it has
+    /// `submit_time` instead of `submission_time`, times are in milliseconds unless you pass --times.
     trace: PathBuf,
-    /// Nodes of the simulated cluster, in blocks of 16.
+    /// Number of simulated nodes, arranged in blocks of 16.
     #[arg(long, default_value_t = 8)]
     nodes: u32,
-    /// GPUs of each.
+    /// Number of GPUs per node.
     #[arg(long, default_value_t = 8)]
     gpus: u32,
-    /// A fabric file in the place of equal nodes.
+    /// Fabric file to simulate instead of identical nodes.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["nodes", "gpus", "policies"])]
     fabric: Option<String>,
-    /// Fill what the jobs leave with one-GPU fillers that get this notice.
+    /// Run single-GPU fillers with this grace period on idle GPUs.
     #[arg(long, value_name = "SECONDS")]
     filler_notice: Option<u64>,
-    /// Jobs have time limits of so many percent of how long they run; starts are planned by these.
+    /// Set each job's time limit to this percentage of its run time.
+    ///
+    /// The scheduler computes expected start times from these limits.
     #[arg(long, value_name = "PERCENT", conflicts_with = "policies", value_parser = clap::value_parser!(u32).range(101..=10_000))]
     time_limits: Option<u32>,
-    /// Compare these policies: rowen, rowen-unaware (of run times), srtf, srsf, tiresias-l, themis,
-    /// fifo.
+    /// Policies to compare: rowen, rowen-unaware, srtf, srsf, tiresias-l, themis or fifo.
+    ///
+    /// `rowen-unaware` is Rowen's policy without knowledge of run times.
     #[arg(long, value_name = "POLICY,…", value_delimiter = ',', conflicts_with = "filler_notice")]
     policies: Vec<Policy>,
-    /// What a gang runs longer for each time that it is preempted: checkpoint and restart.
+    /// Run time that each preemption adds to a gang, for checkpointing and restarting.
     #[arg(long, value_name = "SECONDS", default_value_t = 0, requires = "policies")]
     preemption_cost: u64,
-    /// CSV of published results to print beside: `policy, metric, TRACE…`.
+    /// CSV file of published results to compare with, with the columns `policy, metric, TRACE…`.
     #[arg(long, value_name = "FILE", requires = "policies")]
     published: Option<PathBuf>,
     #[command(flatten)]
@@ -113,14 +131,14 @@ pub struct JobsArgs {
 /// Arguments of `sim frag`.
 #[derive(Debug, Args)]
 pub struct FragArgs {
-    /// Nodes of the Alibaba GPU trace of 2023: `cpu_milli, memory_mib, gpu, model`.
+    /// Node list from the 2023 Alibaba GPU trace, with the columns `cpu_milli, memory_mib, gpu, model`.
     nodes: PathBuf,
-    /// Its pods, to draw from: `cpu_milli, memory_mib, num_gpu, gpu_milli, gpu_spec`.
+    /// Pod list to sample from, with the columns `cpu_milli, memory_mib, num_gpu, gpu_milli, gpu_spec`.
     pods: PathBuf,
-    /// Who says where pods go.
+    /// Placement policies to compare.
     #[arg(long, value_delimiter = ',', default_values_t = FragPolicy::ALL, value_name = "POLICY,…")]
     policies: Vec<FragPolicy>,
-    /// Runs of each policy, with jobs in other orders.
+    /// Number of runs per policy, each with a different job order.
     #[arg(long, default_value_t = 10, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000))]
     seeds: u32,
     #[command(flatten)]
@@ -130,9 +148,9 @@ pub struct FragArgs {
 /// Arguments of `sim spans`.
 #[derive(Debug, Args)]
 pub struct SpansArgs {
-    /// A trace as `sim jobs` reads it.
+    /// Job trace, in a format that `sim jobs` accepts.
     trace: PathBuf,
-    /// The fabric that it is played on; `rowen fabric import` makes such files of others.
+    /// Fabric file to simulate; use `rowen fabric import` to convert other formats.
     #[arg(long, value_name = "FILE")]
     fabric: String,
     #[command(flatten)]
@@ -146,7 +164,7 @@ pub struct SpansArgs {
 /// Arguments of `sim guarantees`.
 #[derive(Debug, Args)]
 pub struct GuaranteesArgs {
-    /// Traces as `sim jobs` reads them, one for each virtual cluster.
+    /// Job traces, one per virtual cluster, in a format that `sim jobs` accepts.
     #[arg(required = true)]
     traces: Vec<PathBuf>,
     #[command(flatten)]
@@ -160,30 +178,35 @@ pub struct GuaranteesArgs {
 /// Arguments of `sim harvest`.
 #[derive(Debug, Args)]
 pub struct HarvestArgs {
-    /// CSV files, one a cluster: a line a minute with `total_gpu_num, running_gpu_num`, as in the Helios
-    /// traces, or jobs as `sim jobs` reads them.
+    /// Demand traces in CSV format, one per cluster.
+    ///
+    /// Each file has either one line per minute with `total_gpu_num, running_gpu_num`, as in the Helios traces, or jobs
+    /// in a format that `sim jobs` accepts.
     #[arg(required_unless_present = "story")]
     demands: Vec<PathBuf>,
-    /// No traces but a tale: 16,384 GPUs that a training run needs for three days of each week, with fillers
-    /// and without.
+    /// Simulate a built-in scenario instead of traces.
+    ///
+    /// A training run needs all 16,384 GPUs for three days each week. The scenario is simulated with fillers, with spot
+    /// leases, and with neither.
     #[arg(long, conflicts_with_all = ["demands", "warm_up", "settle", "notice"])]
     story: bool,
-    /// From an instance's start until it serves; each is played.
+    /// Times from an instance's start until it serves; each value is simulated.
     #[arg(long, value_name = "SECONDS,…", value_delimiter = ',', default_values_t = [60, 300, 600], value_parser = clap::value_parser!(u64).range(0..=86_400))]
     warm_up: Vec<u64>,
-    /// Instances start only on GPUs that no job has had for so long; each is played. Left out: a fifth of
-    /// the warm-up, as in a filler's file.
+    /// Start instances only on GPUs that no job has used for this long [default: a fifth of the warm-up]
+    ///
+    /// Each value is simulated. The default is the same as in a filler file.
     #[arg(long, value_name = "SECONDS,…", value_delimiter = ',', value_parser = clap::value_parser!(u64).range(0..=86_400))]
     settle: Vec<u64>,
-    /// GPUs of the cluster where the file has jobs, of what they ask for in all but one minute of twenty;
-    /// each is played.
+    /// Cluster sizes for job traces, as a percentage of 95th-percentile GPU demand; each value is simulated.
     #[arg(long, value_name = "PERCENT,…", value_delimiter = ',', default_values_t = [80, 100, 120], value_parser = clap::value_parser!(u32).range(10..=1_000))]
     size: Vec<u32>,
-    /// What an instance is given before it must be gone.
+    /// Grace period of an instance.
     #[arg(long, value_name = "SECONDS", default_value_t = 30, value_parser = clap::value_parser!(u64).range(0..=3_600))]
     notice: u64,
-    /// Requests to models that the fillers host, again and again, in Azure's CSV format or in Mooncake's JSON
-    /// lines: how many of them are served at once.
+    /// Request trace for the fillers' models, in Azure's CSV or Mooncake's JSON Lines format (repeatable).
+    ///
+    /// The trace is replayed in a loop, and the report shows how many requests are served immediately.
     #[arg(long, value_name = "FILE", conflicts_with = "story")]
     requests: Vec<PathBuf>,
     #[command(flatten)]
@@ -195,24 +218,25 @@ pub struct HarvestArgs {
 /// Arguments of `sim replay`.
 #[derive(Debug, Args)]
 pub struct ReplayArgs {
-    /// Data folder of a stopped replica, or a copy of one; nothing is written to it.
+    /// Data directory of a stopped replica, or a copy of it; the directory is not modified.
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
-    /// Begin after this entry of the log; the oldest moment that it still reaches, unless said.
+    /// Start after this log entry [default: the oldest available]
     #[arg(long, value_name = "INDEX")]
     from: Option<u64>,
-    /// What is changed, a line for each queue, as after `rowen queue set`: `research --weight 3`.
+    /// File of queue settings to test.
+    ///
+    /// Each line contains the `rowen queue set` arguments for one queue, for example `research --weight 3`.
     #[arg(long, value_name = "FILE")]
     policy: PathBuf,
     #[command(flatten)]
     show: ShowArgs,
 }
 
-/// How much is asked for.
+/// The option that sets the offered load.
 #[derive(Debug, Args)]
 struct LoadArgs {
-    /// Jobs come closer together, or further apart, so that on average so many percent of the GPUs are
-    /// asked for.
+    /// Scale job arrival times so that average demand is this percentage of the GPUs.
     #[arg(long, value_name = "PERCENT", default_value_t = 80, value_parser = clap::value_parser!(u32).range(1..=200))]
     load: u32,
 }

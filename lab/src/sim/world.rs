@@ -1,5 +1,5 @@
-//! A cluster in virtual time: the core of one replica, its planner, and simulated agents. There is no consensus; an
-//! entry is applied at once.
+//! A cluster in virtual time, consisting of one replica's core, its planner, and simulated agents. There is no
+//! consensus: each entry is applied immediately.
 
 use std::collections::BTreeMap;
 

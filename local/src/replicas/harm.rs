@@ -1,4 +1,4 @@
-//! What goes wrong with machines: replicas and agents that freeze, lose power or lose their disk.
+//! Injects machine faults: replicas and agents that freeze, lose power or lose their disk.
 
 use std::fs::{self, OpenOptions};
 use std::io::Write as _;

@@ -1,5 +1,5 @@
-//! The last checks (no invariant is broken, no GPU had two owners, all GPU time is accounted for) and what the fillers
-//! earned.
+//! Final demo step: checks that all invariants hold, no GPU had two owners, and all GPU time is accounted for. It also
+//! reports the fillers' earnings.
 
 use anyhow::Result;
 use rowen_api::v1::ClusterStatus;

@@ -1,4 +1,4 @@
-//! SIGKILL to the control plane while a gang runs and submissions come in, and a new start.
+//! Demo step: kills the control plane with SIGKILL while a gang runs and jobs are being submitted, then restarts it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Two fillers take every idle GPU.
+//! Demo step: two fillers occupy every idle GPU.
 
 use std::time::{Duration, Instant};
 

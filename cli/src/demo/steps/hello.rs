@@ -1,4 +1,4 @@
-//! One worker on the empty cluster: how long from submission to running.
+//! Demo step: measures the time from submission to running for one worker on the empty cluster.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The steps of the demo, in their order.
+//! The demo's steps, in execution order.
 
 pub(super) mod books;
 mod control_plane_dies;

@@ -1,5 +1,5 @@
-//! A node of the running gang loses power: the gang stops, requeues whole and completes elsewhere;
-//! when the node is back, the gang that waited for it runs.
+//! Demo step: a node of the running gang loses power. The whole gang stops, is requeued, and completes on other nodes.
+//! When the node returns, the gang that was waiting for it starts.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};

@@ -1,5 +1,5 @@
-//! A training gang takes a block: only the fillers in its way end, with their notice, and then
-//! all its workers start at once.
+//! Demo step: a training gang is placed on a block. Only the fillers on its GPUs are preempted, with their grace
+//! period, and then all workers start together.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Idle nodes are sold, a gang takes the spot lease back, and the buyer gets an invoice.
+//! Demo step: idle nodes are leased to a buyer, a gang preempts the spot lease, and the buyer receives an invoice.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! While one gang runs on a block, another wants every node: it waits, and `why` says what it lacks.
+//! Demo step: while one gang runs on a block, a second gang requests every node. The second gang waits, and `why`
+//! reports the missing resources.
 
 use std::path::PathBuf;
 use std::time::Duration;

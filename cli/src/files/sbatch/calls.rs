@@ -1,4 +1,4 @@
-//! Programs of Slurm that a script calls and Rowen's nodes do not have.
+//! Detects calls in a script to Slurm programs that are not available on Rowen's nodes.
 
 /// Words before a command that are not the command.
 const BEFORE: [&str; 16] = [

@@ -1,5 +1,5 @@
-//! From the options of a script to the keys of a job file. A node of Slurm is a worker, a partition is a queue, and an
-//! account is a tenant.
+//! Maps a script's options to job file keys. A Slurm node becomes a worker, a partition becomes a queue, and an account
+//! becomes a tenant.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! From the words of `#SBATCH` lines to options with values, as getopt does it for `sbatch`: the last one wins.
+//! Parses the words of `#SBATCH` lines into options and values, as getopt does for `sbatch`. If an option is repeated,
+//! the last value wins.
 
 use std::collections::BTreeMap;
 

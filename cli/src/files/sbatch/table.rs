@@ -1,4 +1,4 @@
-//! Every option that `sbatch` has, in a script or not, and what Rowen makes of it.
+//! Lists every `sbatch` option, whether or not it is valid in a script, and how Rowen handles it.
 
 /// Whether an option has a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,6 +1,6 @@
-//! Values as Slurm writes them: times, memory, counts, GPUs, signals.
+//! Parses values in Slurm syntax: times, memory sizes, counts, GPUs and signals.
 //!
-//! The errors say what is wrong with the value; the caller knows the option and the line.
+//! Errors describe only the problem with the value. The caller adds the option and the line number.
 
 use jiff::tz::TimeZone;
 use nix::sys::signal::Signal;

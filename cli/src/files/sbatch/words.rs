@@ -1,4 +1,4 @@
-//! The `#SBATCH` lines of a script, cut into words as `sbatch` cuts them. What the words mean is not known here.
+//! Splits a script's `#SBATCH` lines into words using the rules of `sbatch`. The words are not interpreted here.
 
 /// One word, and the line that it stands on, from 1.
 #[derive(Clone, Debug, PartialEq, Eq)]

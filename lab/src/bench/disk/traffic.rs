@@ -1,6 +1,6 @@
-//! The log of a busy cluster, made without agents: jobs come, are planned, start, run and end; some are cancelled and
-//! some fail. The commands are those that the services and agents of a real cluster propose, and each follows from the
-//! state after the last.
+//! Generates the log of a busy cluster without agents. Jobs are submitted, planned, started and finished, and some are
+//! canceled or fail. The commands are the ones that a real cluster's services and agents propose, and each is derived
+//! from the state after the previous command.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,7 +1,7 @@
-//! A thousand agents in one process. Each has the connection and the core of a production agent, but launches nothing:
-//! its tasks only last for a random time.
+//! Runs a thousand agents in one process. Each uses the production agent's connection and core but launches no
+//! processes: its tasks simply finish after a random time.
 //!
-//! Nothing is written to disk either, since no agent is started again.
+//! The agents write nothing to disk, because they are never restarted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! What happened to each job, as its client and its node saw it. What the control plane says is checked against this.
+//! Records each job's events as observed by its client and its node. The control plane's reports are checked against
+//! this journal.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -1,9 +1,9 @@
-//! `rowen sim kueue`: the workload of Kueue's own scalability tests on three replicas, from the same generator file.
+//! `rowen sim kueue`: runs the workload of Kueue's scalability tests on three replicas, from the same generator file.
 //!
-//! A cohort of Kueue becomes a queue, and its cluster queues become queues below that. A pod becomes a worker.
-//! Kueue's jobs ask for CPU: the largest amount that divides every request and quota becomes one GPU. Jobs come and
-//! end when the file says, or `--speed` times as fast. Kueue's test has no nodes either: it marks admitted jobs as
-//! finished in time.
+//! A Kueue cohort becomes a queue, its cluster queues become child queues, and a pod becomes a worker. Kueue's jobs
+//! request CPU, so the greatest common divisor of all requests and quotas is mapped to one GPU. Jobs arrive and finish
+//! at the times in the file, accelerated by `--speed`. Kueue's test has no real nodes either: it marks admitted jobs as
+//! finished when their run time elapses.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -40,10 +40,11 @@ const SAMPLED: usize = 25;
 /// Arguments of `rowen sim kueue`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// A generator file of Kueue's performance tests: cohorts, queues, workloads, topology.
+    /// Generator file from Kueue's performance tests, with cohorts, queues, workloads and topology.
     generator: PathBuf,
-    /// Jobs come and end so many times as fast as the file says. At 1 the file's own intervals and quotas
-    /// take over a minute, however fast the scheduler is.
+    /// Speed up job arrivals and run times by this factor.
+    ///
+    /// At 1, the file's intervals and quotas take over a minute, regardless of the scheduler's speed.
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=100))]
     speed: u64,
     #[command(flatten)]

@@ -1,8 +1,8 @@
-//! Clients that submit one-GPU jobs without a break, several requests under way on each connection, each with one job
-//! or with several.
+//! Clients that continuously submit single-GPU jobs. Each connection has several requests in flight, and each request
+//! contains one or more jobs.
 //!
-//! A request keeps its id through all its retries. A client submits only while the journal has room, so that the
-//! number of jobs under way is bounded and the run can last as long as it wants.
+//! A request keeps its ID across retries. A client submits only while the journal has capacity, which bounds the number
+//! of unfinished jobs and allows runs of any length.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};

@@ -1,8 +1,8 @@
-//! Whether planning slows down the thread that applies commands: the slowest command alone, and while another thread
-//! plans.
+//! Measures whether planning slows down the thread that applies commands, by timing the slowest command with and
+//! without a concurrent planning thread.
 //!
-//! The planner has a copy of the state that shares its chunks with the original, so no thread waits for a lock. But the
-//! first change of a shared chunk must copy it. That is measured, in CPU time of the thread that applies.
+//! The planner's copy of the state shares chunks with the original, so no thread waits for a lock. However, the first
+//! write to a shared chunk must copy it. This cost is measured as the CPU time of the applying thread.
 
 use std::hint::black_box;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

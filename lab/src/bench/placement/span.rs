@@ -1,6 +1,7 @@
-//! Over how many domains the planner spreads a gang, beside the fewest that any placement could use.
+//! Counts the domains that a planned gang spans, and the minimum for any placement.
 //!
-//! It is counted from the nodes themselves, slowly and without the planner's index, and is not part of what is timed.
+//! The count is computed directly from the nodes, without the planner's index. It is slow and is excluded from the
+//! timing.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Clusters of any size and load, on which the planner is measured. They are built by real commands, from one seed.
+//! Builds clusters of any size and load for the planner benchmark, by applying real commands generated from one seed.
 
 use anyhow::{Result, ensure};
 use rand_xoshiro::{

@@ -1,4 +1,4 @@
-//! What is free on each node. It is counted here and not by the policies, so that none can claim more than there is.
+//! Tracks each node's free resources independently of the policies, so that no policy can allocate more than exists.
 
 use rowen_state::GpuMask;
 

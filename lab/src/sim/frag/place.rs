@@ -1,4 +1,4 @@
-//! What a policy is asked: where a job of one worker goes.
+//! The interface of a placement policy, which chooses where a single-worker job runs.
 
 use rowen_state::GpuMask;
 

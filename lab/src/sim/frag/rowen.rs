@@ -1,4 +1,4 @@
-//! The production core as a policy: each job is submitted and planned.
+//! Adapts the production core as a placement policy, by submitting and planning each job.
 
 use rowen_server::Core;
 use rowen_state::{

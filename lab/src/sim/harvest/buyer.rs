@@ -1,4 +1,4 @@
-//! A buyer for simulations, who leases as spot whatever is offered now.
+//! A simulated buyer that takes a spot lease on everything currently offered.
 
 use rowen_placement::{Begin, Inquiry, offers, quote};
 use rowen_state::{

@@ -1,4 +1,4 @@
-//! How many GPUs training uses in each minute, from the Helios traces or computed from a trace of jobs.
+//! The number of GPUs that training uses each minute, read from the Helios traces or computed from a job trace.
 
 use std::collections::VecDeque;
 

@@ -1,5 +1,5 @@
-//! Fillers without a planner, to compare with: jobs and fillers take the first free GPU, and a job without one takes
-//! that of a filler.
+//! A baseline without a planner. Jobs and fillers take the first free GPU, and a job preempts a filler if no GPU is
+//! free.
 
 use std::collections::VecDeque;
 

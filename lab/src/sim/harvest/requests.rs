@@ -1,9 +1,9 @@
-//! How many requests models could serve on the GPUs that fillers have. The requests of a trace are repeated for as
-//! long as the clusters were played.
+//! Estimates how many inference requests the fillers' GPUs could serve. A request trace is repeated for the duration of
+//! the cluster simulation.
 //!
-//! The work of a request is its number of tokens, read or written. All GPUs that serve work on the oldest requests.
-//! How fast a GPU is does not matter: reported is which part of their mean capacity may be asked for so that requests
-//! hardly ever wait.
+//! A request's cost is its number of input and output tokens. All serving GPUs process the oldest requests first. The
+//! result is independent of GPU speed: it is the fraction of mean capacity that can be requested while requests almost
+//! never wait.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,4 +1,4 @@
-//! What fillers served and what they cost, for Rowen and for fillers without a planner alike.
+//! Accounts for the fillers' serving time and cost, for both Rowen and the baseline without a planner.
 
 use crate::sim::{Pace, World};
 

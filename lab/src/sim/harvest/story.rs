@@ -1,8 +1,8 @@
-//! `rowen sim harvest --story`: some weeks of one fleet, with fillers, with spot leases, and without either.
+//! `rowen sim harvest --story`: simulates several weeks of one fleet with fillers, with spot leases, and with neither.
 //!
-//! Each week a large training run has the whole fleet for three days, in a window that its queue has reserved.
-//! Between two runs gangs of all sizes use 30 to 50 % of the fleet, and all end before the next run begins. Fillers
-//! have the rest, or a buyer who leases all whole nodes that are offered. No node fails.
+//! Each week, a large training run uses the whole fleet for three days, in a window reserved for its queue. Between
+//! runs, gangs of all sizes use 30% to 50% of the fleet and finish before the next run starts. The remaining GPUs are
+//! used by fillers, or by a buyer that leases every whole node on offer. No nodes fail.
 
 use rand_xoshiro::{
     SplitMix64,

@@ -1,4 +1,4 @@
-//! Best fit: the node on which least is left. Cores and GPUs count the same.
+//! Best fit: selects the node with the fewest remaining resources. Cores and GPUs have equal weight.
 
 use super::score::{Score, of_hundred, scaled};
 use crate::sim::{Single, frag::Node};

@@ -1,6 +1,6 @@
-//! GPU clustering, after Gandiva (Xiao et al., OSDI 2018): jobs that ask for the same number of GPUs are put on the
-//! same nodes. Best is the fullest node with only such jobs, then one with such and others, then an empty one, then
-//! any. For jobs without GPUs all nodes are equal.
+//! GPU clustering, based on Gandiva (Xiao et al., OSDI 2018): jobs that request the same number of GPUs share nodes.
+//! The policy prefers the fullest node with only such jobs, then a node with a mix of such jobs and others, then an
+//! empty node, then any node. All nodes score equally for jobs without GPUs.
 
 use super::score::Score;
 use crate::sim::{Single, frag::Node};

@@ -1,5 +1,5 @@
-//! Dot product, after Tetris (Grandl et al., SIGCOMM 2014): the product of what is left of a node and what the job
-//! asks, over cores and GPUs. As in the published simulator, the smallest product wins.
+//! Dot product, based on Tetris (Grandl et al., SIGCOMM 2014): multiplies a node's free cores and GPUs by the job's
+//! request. As in the published simulator, the smallest product wins.
 
 use super::score::{Score, of_hundred, scaled};
 use crate::sim::{Single, frag::Node};

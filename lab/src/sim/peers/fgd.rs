@@ -1,10 +1,11 @@
-//! Fragmentation gradient descent: a job goes where it makes the fewest GPUs useless for other jobs of the workload.
+//! Fragmentation gradient descent (FGD): places a job where it makes the fewest GPUs unusable for the rest of the
+//! workload.
 //!
-//! Useless for a job are (section 3 of the paper) all free GPUs of a node on which it does not fit, and elsewhere the
-//! free parts of GPUs that are too small for it. For a job without GPUs all are useless. The workload is known
-//! beforehand: the jobs that make up 95 % of it, and how often each comes. The published score is 100 / (1 + e^-x),
-//! rounded down, when x fewer GPUs are useless afterwards. So differences below about 0.04 GPUs are ties, which go to
-//! the first node, or GPU.
+//! Section 3 of the paper defines which GPUs are unusable for a job: all free GPUs on a node where the job does not fit
+//! and, on other nodes, free GPU fractions that are too small for it. For a job without GPUs, all GPUs are unusable.
+//! The workload is known in advance, as the jobs that make up 95% of it and their frequencies. If a placement reduces
+//! the unusable GPUs by x, the published score is 100 / (1 + e^-x), rounded down. Differences below about 0.04 GPUs are
+//! therefore ties, which the first node or GPU wins.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 

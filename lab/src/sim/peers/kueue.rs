@@ -1,6 +1,6 @@
-//! Kueue's topology-aware scheduling (its enhancement 2724) for a workload that prefers one leaf. It takes the lowest
-//! level of which one domain holds the whole workload, of several domains the one with least room, and within it
-//! level by level the fewest domains.
+//! Kueue's topology-aware scheduling (enhancement proposal 2724), for a workload that prefers a single leaf switch. The
+//! rule selects the lowest level at which one domain fits the whole workload, and the domain with the least free
+//! capacity at that level. Within that domain, it uses the fewest domains at each lower level.
 
 use rowen_topology::{DomainId, FlatIndex, Level};
 

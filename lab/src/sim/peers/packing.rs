@@ -1,5 +1,5 @@
-//! GPU packing, after "MLaaS in the wild" (Weng et al., NSDI 2022): best are GPUs that are partly used, then free
-//! GPUs on nodes in use, then free nodes. For jobs without GPUs all nodes are equal.
+//! GPU packing, based on "MLaaS in the wild" (Weng et al., NSDI 2022): prefers partly used GPUs, then free GPUs on
+//! nodes in use, then idle nodes. All nodes score equally for jobs without GPUs.
 
 use super::score::{Score, free_gpus};
 use crate::sim::{

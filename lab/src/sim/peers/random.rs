@@ -1,4 +1,4 @@
-//! Random fit: any node, and any GPU, on which the job fits.
+//! Random fit: selects a random node and GPU on which the job fits.
 
 use rowen_state::GpuMask;
 

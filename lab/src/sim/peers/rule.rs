@@ -1,4 +1,4 @@
-//! Rules by which other schedulers place a gang in a fabric.
+//! The topology-aware gang placement rules of other schedulers.
 
 use std::cmp::Reverse;
 

@@ -1,8 +1,8 @@
-//! Policies that give every node a score for a job.
+//! Policies that place a job by scoring every node.
 //!
-//! Scores are whole numbers, as in the published simulator. The job goes to the best node, and of equal ones to the
-//! first in the order of the cluster, which each run shuffles. That is part of the policies: FGD leaves a fifth more
-//! GPUs when ties are broken otherwise.
+//! Scores are integers, as in the published simulator. The highest-scoring node wins, and ties are broken by the
+//! cluster's node order, which is shuffled for each run. The tie-breaking rule is part of the policies: with a
+//! different rule, FGD leaves a fifth more GPUs unused.
 
 use rowen_state::GpuMask;
 

@@ -1,6 +1,6 @@
-//! Slurm's best fit for a tree of switches (`topology/tree` in its Topology Guide). It takes the lowest switch below
-//! which the whole job fits, of several the one with least room, and below that the fewest leafs. Nodes of a leaf are
-//! taken in their order.
+//! Slurm's best fit for a switch tree (`topology/tree` in its Topology Guide). The rule selects the lowest switch under
+//! which the whole job fits, preferring the switch with the least free capacity. It then uses the fewest leaf switches
+//! under that switch, and takes each leaf switch's nodes in order.
 
 use rowen_topology::{FlatIndex, Level};
 

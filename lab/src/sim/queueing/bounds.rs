@@ -1,4 +1,4 @@
-//! Lower bounds: times that no schedule of whole gangs can beat.
+//! Lower bounds on completion times for any schedule of whole gangs.
 
 use rowen_experiment::{ReportMaker, percentile};
 

@@ -1,4 +1,4 @@
-//! A gang on the ideal cluster, with all that the policies look at.
+//! A gang on the idealized cluster, with all the state that the policies use.
 
 use crate::sim::TraceJob;
 

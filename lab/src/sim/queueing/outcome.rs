@@ -1,4 +1,4 @@
-//! The cluster on which policies are compared, and what each did with the trace.
+//! The cluster on which policies are compared, and each policy's results for a trace.
 
 use rowen_experiment::ReportMaker;
 

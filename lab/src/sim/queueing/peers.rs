@@ -1,8 +1,8 @@
-//! Policies of other schedulers, each written from its paper, on an ideal cluster: a running gang can be paused and
-//! moved at any time. Gangs run whole, and no GPU is shared.
+//! Other schedulers' policies, each implemented from its paper. They run on an idealized cluster, where a running gang
+//! can be paused or moved at any time. Gangs run with all their workers, and GPUs are not shared.
 //!
-//! At every event the gangs are sorted by the policy and placed anew, first fit. One that does not fit waits, and the
-//! next is tried. A move costs nothing, a pause costs what the stage says.
+//! At every event, the gangs are sorted by the policy and placed again using first fit. A gang that does not fit waits,
+//! and the next gang is tried. Moves are free, and a pause incurs the preemption cost configured in `Stage`.
 
 use super::{
     live::{DEMOTED_AT_GPU_MS, Live},

@@ -1,4 +1,4 @@
-//! Rowen's own policy: the production core in virtual time, with a queue that an operator could set up like this.
+//! Rowen's policy: the production core in virtual time, with queue settings that an operator could configure.
 
 use rowen_state::{Command, JobOrder, JobSpec, JobState, QueueSpec, Shape};
 

@@ -1,7 +1,7 @@
-//! Reads results that others have published for a trace, from text.
+//! Parses published results for a trace.
 //!
-//! The format is that of Muri's results: a header `policy,metric,TRACE…`, then a line for each policy
-//! and metric, `JCT_s`, `99JCT_s` and `Makespan_s`, in seconds.
+//! The format is that of Muri's results: a `policy,metric,TRACE…` header, followed by one line per policy and metric.
+//! The metrics are `JCT_s`, `99JCT_s` and `Makespan_s`, in seconds.
 
 use rowen_experiment::ReportMaker;
 use rowen_text::{Table, TableError};

@@ -1,9 +1,9 @@
-//! Finish-time fairness, as Themis (NSDI 2020) defines it: a gang's time in the shared cluster, divided by its time
-//! in a cluster of its own with a fair share of the GPUs. The policy makes the worst value of all gangs as low as
-//! possible.
+//! Finish-time fairness, as defined by Themis (NSDI 2020): a gang's completion time in the shared cluster, divided by
+//! its completion time in a private cluster with a fair share of the GPUs. The policy minimizes the worst ratio across
+//! all gangs.
 //!
-//! Themis holds an auction among applications for that. Here gangs get shares of time by the linear program that
-//! Gavel (OSDI 2020) made of it.
+//! Themis achieves this with an auction among applications. This implementation assigns time shares using the linear
+//! program formulated by Gavel (OSDI 2020).
 
 use super::live::Live;
 

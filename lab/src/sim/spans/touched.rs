@@ -1,4 +1,4 @@
-//! Over how many domains gangs were spread, beside the fewest that could have held them.
+//! Counts the domains that gangs spanned, and the minimum number that could have held them.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,9 @@
-//! Job traces of Gavel (OSDI 2020), which were made from Microsoft's Philly trace. They have seven columns with tabs
-//! between them: first the type of a job, fifth its steps, sixth its arrival in seconds, last its GPUs.
+//! Parses the job traces of Gavel (OSDI 2020), which are derived from Microsoft's Philly trace. A trace has seven
+//! tab-separated columns. The first is the job type, the fifth the number of steps, the sixth the arrival time in
+//! seconds, and the last the number of GPUs.
 //!
-//! How long a job runs is not in the trace. It follows from the steps a second that Gavel measured for its type on one
-//! V100; two GPUs are taken to be twice as fast.
+//! The trace does not include run times. They are computed from the steps per second that Gavel measured for each job
+//! type on one V100, assuming that two GPUs are twice as fast.
 
 use super::job::{TraceError, TraceJob, millis};
 

@@ -1,4 +1,4 @@
-//! A job of a trace, whatever the format, and the errors that a trace can have.
+//! The format-independent representation of a job in a trace, and trace parsing errors.
 
 use rowen_text::TableError;
 
