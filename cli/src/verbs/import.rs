@@ -38,7 +38,7 @@ pub(crate) struct ImportArgs {
     /// Other hosts are omitted. If the input describes a single machine, list all machines that have the same hardware.
     #[arg(long, value_name = "HOSTS")]
     nodes: Option<String>,
-    /// Site name for all nodes [default: from the input or default]
+    /// Site name for all nodes [default: from the input or "default"]
     #[arg(long, value_name = "NAME")]
     site: Option<String>,
     /// Internal topology of each node, as nccl:FILE or nvidia-smi:FILE.
