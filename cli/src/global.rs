@@ -16,6 +16,7 @@ pub(crate) struct GlobalArgs {
         short = 'o',
         long = "output",
         global = true,
+        help_heading = "Global options",
         value_name = "FORMAT",
         default_value = "table"
     )]

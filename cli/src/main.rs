@@ -7,6 +7,7 @@ mod args;
 mod exit;
 mod files;
 mod global;
+mod help;
 mod logging;
 mod moment;
 mod otlp;

@@ -11,7 +11,7 @@ use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use rowen_text::lookalike;
 
-use crate::args::RowenArgs;
+use crate::{args::RowenArgs, help};
 
 /// Flags of `sbatch` and `srun`, and how `rowen submit` says the same.
 const SLURM: [(&[&str], &str); 22] = [
@@ -48,6 +48,11 @@ const SLURM: [(&[&str], &str); 22] = [
 /// Reads the command line, or ends the process with what is wrong with it.
 pub(crate) fn parse() -> RowenArgs {
     RowenArgs::try_parse().unwrap_or_else(|error| {
+        if let ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand =
+            error.kind()
+        {
+            help::grouped().try_get_matches().err().unwrap_or(error).exit();
+        }
         let words: Vec<_> =
             env::args_os().map(|word| word.to_string_lossy().into_owned()).collect();
         hinted(error, &words).exit()

@@ -15,20 +15,33 @@ pub struct ClusterArgs {
     /// [default: 127.0.0.1:7077].
     // ROWEN_ADDR is read in `addresses` and not by clap, which would also write it into the --addr that `rowen agent`
     // has for something else.
-    #[arg(long, global = true, value_name = "ADDR", value_delimiter = ',')]
+    #[arg(
+        long,
+        global = true,
+        help_heading = "Global options",
+        value_name = "ADDR",
+        value_delimiter = ','
+    )]
     pub addr: Vec<String>,
     /// Directory with your TLS files: `ca.crt`, `tls.crt` and `tls.key` [default: no TLS]
     ///
     /// With a token or a login, only `ca.crt` is required. Connections without TLS are accepted only by replicas that
     /// have no certificates, and only from the same machine.
-    #[arg(long, global = true, value_name = "FOLDER", env = "ROWEN_TLS", hide_env_values = true)]
+    #[arg(
+        long,
+        global = true,
+        help_heading = "Global options",
+        value_name = "FOLDER",
+        env = "ROWEN_TLS",
+        hide_env_values = true
+    )]
     pub tls: Option<PathBuf>,
     /// Read consistency: `linearizable`, `stale` or a log index [default: linearizable]
     ///
     /// A `linearizable` read includes all previously acknowledged changes. A `stale` read returns the state of the
     /// first replica that responds. With a log index, such as that of your last change, the response includes at least
     /// that entry. If you use this option, the response's log index is printed on standard error.
-    #[arg(long, global = true, value_name = "HOW", value_parser = freshness)]
+    #[arg(long, global = true, help_heading = "Global options", value_name = "HOW", value_parser = freshness)]
     pub read: Option<String>,
 }
 

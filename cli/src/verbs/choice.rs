@@ -28,7 +28,7 @@ const ALL: [JobState; 8] = [
 
 /// Job filters.
 #[derive(Clone, Debug, Default, Args)]
-#[command(next_help_heading = "Which jobs")]
+#[command(next_help_heading = "Job filters")]
 pub(super) struct ChoiceArgs {
     /// Select only your own jobs.
     #[arg(long, conflicts_with = "user")]
@@ -52,7 +52,7 @@ pub(super) struct ChoiceArgs {
 
 /// Job filters of `job set`. That command uses --name and --queue for the new values, so these two filters are renamed.
 #[derive(Debug, Args)]
-#[command(next_help_heading = "Which jobs")]
+#[command(next_help_heading = "Job filters")]
 pub(super) struct SetChoiceArgs {
     /// Select only your own jobs.
     #[arg(long, conflicts_with = "user")]
