@@ -1,4 +1,4 @@
-//! Compiles `proto/raft.proto` with protox: no system protoc is needed.
+//! Compiles `proto/raft.proto` with protox, so that the build does not need a system protoc.
 
 use std::{env, error::Error, fs, path::PathBuf};
 

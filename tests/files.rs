@@ -1,8 +1,8 @@
-//! Good and bad job, filler and fabric files against the real binary: one file, one case.
+//! Tests valid and invalid job, filler and fabric files against the real binary, with one file per case.
 //!
-//! A case is a file under `files/good` or `files/bad` whose name begins with its kind. What
-//! `rowen` says of it stands beside it, with `.expect` added; UPDATE_EXPECT=1 writes that.
-//! Nothing here needs a server, and none is asked: bad files must fail before that.
+//! A case is a file under `files/good` or `files/bad` whose name starts with its kind. The expected output of `rowen`
+//! is in a file of the same name with `.expect` appended. Set UPDATE_EXPECT=1 to regenerate it. No server is needed or
+//! contacted: invalid files must be rejected before any request is sent.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};

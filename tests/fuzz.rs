@@ -1,5 +1,5 @@
-//! Every fuzz target of the tree as it is, without libFuzzer: it compiles, and takes its corpus.
-//! Small changes of the corpora are tried by the crates' own tests.
+//! Checks, without libFuzzer, that every fuzz target in the repository compiles and runs on its corpus. Each crate's
+//! own tests cover small mutations of the corpora.
 
 use std::{fs, path::Path};
 

@@ -1,9 +1,9 @@
-//! The agent's folder. One agent at a time uses it, on one machine.
+//! The agent's data directory, which only one agent on one machine may use at a time.
 //!
-//! Owns its files `lock`, `machine` and `folder`. An agent that starts with another folder cannot know the tasks of
-//! this one, so the folder has an id that the leader hears. A folder that was copied to another machine tells of
-//! tasks that may still run on the first one, so the agent refuses it: only an operator knows which of the two
-//! machines is the right one.
+//! This module manages the files `lock`, `machine` and `folder`. An agent that starts with a different directory has no
+//! record of this directory's tasks, so each directory has an ID that is reported to the leader. The agent rejects a
+//! directory that was copied from another machine: the tasks recorded in it may still run on the original machine, and
+//! only an operator can decide which of the two machines is the real node.
 
 use std::{
     fs::{self, File},

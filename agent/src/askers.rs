@@ -1,7 +1,7 @@
-//! The tasks that may ask this agent something.
+//! Tracks the tasks that may send requests to this agent.
 //!
-//! Each has a secret, which stands in the address that it was given (`ROWEN_NOTICE_URL`). Owns which task has which
-//! secret. Never answers.
+//! Each task authenticates with a secret that is embedded in its `ROWEN_NOTICE_URL`. This module maps secrets to tasks;
+//! it does not answer requests.
 
 use std::{
     collections::BTreeMap,

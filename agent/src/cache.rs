@@ -1,8 +1,8 @@
-//! The files of fillers on this node's disk. Each is fetched once, and those that were not used for longest are deleted
+//! The node's disk cache for filler files. Each file is downloaded once, and the least recently used files are evicted
 //! first.
 //!
-//! An instance gets hard links to its files in its own folder. So its container and its user see nothing else of the
-//! cache, and the number of links tells which files are in use.
+//! An instance receives hard links to its files in its own directory. This hides the rest of the cache from the
+//! instance's container and user, and the link count shows which files are in use.
 
 mod source;
 

@@ -1,6 +1,6 @@
-//! The two clocks of the machine: CLOCK_BOOTTIME for decisions, unix time for people.
+//! Reads the machine's two clocks: CLOCK_BOOTTIME for decisions, and Unix time for display.
 //!
-//! `core` never reads them: it gets the time as an argument.
+//! `core` never reads a clock; it receives the time as an argument.
 
 use std::{fs, io};
 

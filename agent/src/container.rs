@@ -1,7 +1,7 @@
-//! A task that runs inside of an image.
+//! Converts a task's command into a container runtime command line.
 //!
-//! Owns turning its command into that of a container runtime. The operator names the runtime: one of those in
-//! `deploy/containers`, or a file of the same form. Never runs anything, and never looks at an image.
+//! The operator selects the runtime: either a definition from `deploy/containers` or a custom file in the same format.
+//! This module does not run commands or inspect images.
 
 use std::{
     collections::BTreeMap,

@@ -1,7 +1,7 @@
-//! The environment of a task's processes.
+//! Builds the environment of a task's processes.
 //!
-//! Owns every variable that Rowen sets, and says which programs read it. A pure function: the agent's own environment
-//! arrives as `base`.
+//! This module defines every variable that Rowen sets and documents which programs read it. It is a pure function: the
+//! agent's own environment is passed in as `base`.
 
 use std::{collections::BTreeMap, path::Path};
 

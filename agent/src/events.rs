@@ -1,13 +1,13 @@
-//! What the agent's loop hears of, and the queue in which that waits.
+//! Events for the agent's main loop, and their queue.
 //!
-//! There is one queue for everything that happens outside of the loop. It guarantees this:
+//! A single queue carries all events from outside the loop, with these guarantees:
 //!
-//! - No event is dropped. If the queue is full, the sender of an event waits for a place.
-//! - Places are given in the order in which they were asked for, and a sender asks for one at a time. So a sender that
-//!   floods the queue, for example a server that asks for many logs, mostly waits for itself. An event of another sender
-//!   waits for two full queues at most: the events that have places, and those that take the places of these.
-//! - The loop only receives. It never waits for a place, so a full queue cannot stop it.
-//! - A sender gets an error when the agent has ended.
+//! - No event is dropped. If the queue is full, the sender waits for a slot.
+//! - Slots are granted in request order, and each sender requests one at a time. A sender that floods the queue, for
+//!   example a server that requests many logs, therefore mostly delays itself. Another sender's event waits for at most
+//!   two full queues: the events already queued, and the events that take their slots.
+//! - The loop only receives. It never waits for a slot, so a full queue cannot block it.
+//! - Sending returns an error once the agent has stopped.
 
 use std::{collections::BTreeMap, io};
 

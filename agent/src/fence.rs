@@ -1,8 +1,8 @@
-//! The file `fence`: the highest term and epochs that this node has seen, which outlive the agent.
+//! The `fence` file, which persists the highest term and epochs that this node has seen across agent restarts.
 //!
-//! The file has two slots, which are overwritten in turn. A write that is cut short spoils only the newer slot, whose
-//! launch has not happened then. To replace the file by renaming was the obvious alternative, but it costs two journal
-//! commits before every launch, 20 ms on a busy disk, where overwriting costs one flush.
+//! The file has two slots that are overwritten alternately. An interrupted write corrupts only the newer slot, and the
+//! launch that depends on that slot has not happened yet. Replacing the file by renaming was rejected because it costs
+//! two journal commits before every launch (20 ms on a busy disk), whereas overwriting costs one flush.
 
 use std::{
     collections::BTreeMap,

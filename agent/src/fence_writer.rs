@@ -1,7 +1,8 @@
-//! The fence on its way to the disk.
+//! Writes the fencing state to disk in the background.
 //!
-//! Owns two promises. What `core` decides is done only when the fence that belongs to it is on disk. And the agent's
-//! loop does not wait for that: a busy disk takes seconds, in which the node lease has to be renewed all the same.
+//! This module provides two guarantees. First, an action from `core` is performed only after its fencing state is on
+//! disk. Second, the agent's main loop never blocks on the write: a busy disk can take seconds, and the node lease must
+//! still be renewed during that time.
 
 use std::{io, mem};
 

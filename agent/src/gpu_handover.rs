@@ -1,7 +1,8 @@
-//! GPUs between two owners: no task starts on one before the driver has said that the last one left nothing there.
+//! Checks GPUs between owners. No task starts on a GPU until the driver confirms that the previous owner left nothing
+//! on it.
 //!
-//! Owns asking the driver, and the rule by which a GPU counts as clean. `core` holds the launches back. GPUs that
-//! NVML does not know, simulated ones for example, are never asked about.
+//! This module queries the driver and defines when a GPU is clean; `core` delays the launches. GPUs unknown to NVML,
+//! for example simulated GPUs, are not checked.
 
 use std::{collections::BTreeMap, path::PathBuf};
 

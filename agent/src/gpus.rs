@@ -1,4 +1,4 @@
-//! The GPUs of this node: which there are, and in which state each is.
+//! Tracks this node's GPUs and the state of each.
 
 use std::{
     collections::BTreeMap,

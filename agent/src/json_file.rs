@@ -1,4 +1,4 @@
-//! Files of JSON that are replaced whole.
+//! Reads JSON files and replaces them atomically.
 
 use std::{
     fs::{self, File, Permissions},

@@ -1,6 +1,6 @@
-//! The leader, as this agent is connected with it.
+//! The agent's view of its connection to the leader.
 //!
-//! Owns what may be sent to it and when heartbeats are due. Never decides what a message means.
+//! This module tracks which messages may be sent and when heartbeats are due. It does not interpret messages.
 
 use rowen_api::v1::{AgentMessage, Welcome, agent_message::Kind};
 use rowen_tls::Connector;

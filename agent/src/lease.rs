@@ -1,7 +1,8 @@
-//! The node lease in a file, which shims read whether the agent runs or not.
+//! Stores the node lease in a file, so that shims can read it even when the agent is not running. The node lease
+//! expires when the heartbeat timeout passes without a renewal from the leader.
 //!
-//! The file has 16 bytes: the time at which the lease runs out, on CLOCK_BOOTTIME, and the same number inverted, by
-//! which a reader knows that it has not read half of a change. Never decides what follows when the lease runs out.
+//! The file has 16 bytes: the expiration time on CLOCK_BOOTTIME, followed by its bitwise inverse, which lets a reader
+//! detect a partial update. This module does not decide how to respond to an expired lease.
 
 use std::{
     fs::File,

@@ -1,7 +1,7 @@
-//! The node agent: finds GPUs, launches tasks, fences them and reports.
+//! The node agent, which discovers GPUs, launches and fences tasks, and reports to the leader.
 //!
-//! Owns everything that happens on one node. Never decides what runs there: the leader sends the whole desired state,
-//! [`core`] compares it with what runs, and the other modules perform the actions that follow.
+//! The agent manages everything on one node but makes no scheduling decisions. The leader sends the complete desired
+//! state, [`core`] compares it with the running tasks, and the other modules perform the resulting actions.
 
 pub mod core;
 

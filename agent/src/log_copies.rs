@@ -1,7 +1,7 @@
-//! Copies the logs of ended tasks into a folder of the operator, where they outlive the agent's own.
+//! Copies the logs of finished tasks to a directory chosen by the operator, where they outlive the agent's own logs.
 //!
-//! Owns what the copies are called. A task whose end the leader does not know yet is left alone. What was copied has a
-//! file `copied.logs` beside its logs, so that the next agent does not do it again.
+//! This module defines the names of the copies. It skips a task until the leader has recorded the task's exit. After
+//! copying, it creates a `copied.logs` marker next to the logs, so that a restarted agent does not copy them again.
 
 use std::{
     collections::BTreeSet,

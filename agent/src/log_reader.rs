@@ -1,6 +1,6 @@
-//! One log, read across its segments while a task writes it.
+//! Reads one log across its rotated segments while the task is writing it.
 //!
-//! Owns where in the log a reader is, and what is gone between two segments. Never writes it: shims do.
+//! This module tracks the read position and detects discarded output between segments. Only shims write logs.
 
 use std::{
     collections::BTreeMap,

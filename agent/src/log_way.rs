@@ -1,7 +1,7 @@
-//! The way of one log to the replica that asked for it.
+//! Sends one log to the replica that requested it.
 //!
-//! Each log has a connection of its own. All streams of one HTTP/2 connection share a window, and readers who pause
-//! would fill it: then neither heartbeats nor other readers would get anything.
+//! Each log uses a separate connection. All streams of an HTTP/2 connection share one flow-control window, so paused
+//! readers on a shared connection would fill the window and block both heartbeats and other readers.
 
 use rowen_api::v1::{
     AgentMessage, LogChunk, agent_message::Kind, agent_service_client::AgentServiceClient,

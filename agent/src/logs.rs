@@ -1,6 +1,6 @@
-//! Answers the leader's requests for logs, while the tasks write them.
+//! Serves the leader's log requests, including those for tasks that are still writing.
 //!
-//! Owns finding a task's logs. `log_reader` reads each of them, and `log_way` sends what it finds.
+//! This module locates a task's logs. `log_reader` reads each log, and `log_way` sends the output.
 
 use std::{
     collections::BTreeMap,

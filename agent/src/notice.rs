@@ -1,13 +1,14 @@
-//! The notice over HTTP, for tasks that would rather ask for it than watch a file.
+//! Serves preemption notices over HTTP, as an alternative to watching the notice file.
 //!
-//! Owns a port of the loopback, and on it an address for each task (`ROWEN_NOTICE_URL`):
+//! The server listens on a loopback port and provides a URL for each task (`ROWEN_NOTICE_URL`):
 //!
-//! - `GET` answers whether the task must end. With `?wait_ms=60000` the answer comes as soon as it must.
-//! - `POST` says that the task has done all it wants to do. Its GPUs are free then, before the notice is over.
-//! - `POST …/checkpoint` says, at any time, that the task has saved its work.
+//! - `GET` returns whether the task must stop. With `?wait_ms=60000`, the request waits and returns as soon as the task
+//!   must stop.
+//! - `POST` reports that the task is ready to stop, which releases its GPUs before the grace period ends.
+//! - `POST …/checkpoint` reports that the task has saved a checkpoint. A task can send it at any time.
 //!
-//! The program `rowen` uses the same port by HTTP/2, and [`relay`] passes on what it asks. Never decides that a task
-//! ends.
+//! The `rowen` CLI connects to the same port over HTTP/2, and [`relay`] forwards its requests. This module never
+//! decides to stop a task.
 
 use std::{
     io,

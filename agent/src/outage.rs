@@ -1,4 +1,4 @@
-//! Says in the agent's log why no server takes the node. Each reason is logged once in an outage.
+//! Logs why no server accepts this node. Each reason is logged once per outage.
 
 use std::{collections::BTreeSet, time::Duration};
 

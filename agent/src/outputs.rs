@@ -1,6 +1,7 @@
-//! The files that a job names for what it writes, with Slurm's patterns.
+//! Expands the Slurm filename patterns in a job's output file names.
 //!
-//! Owns their names, as values. The shim opens the files, because only it knows the home of the task's user.
+//! This module only computes the names. The shim opens the files, because only the shim resolves the home directory of
+//! the task's user.
 
 use std::{collections::BTreeMap, path::PathBuf};
 

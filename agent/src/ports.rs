@@ -1,7 +1,7 @@
-//! Ports of this node that are kept for tasks.
+//! Manages the ports that this node reserves for tasks.
 //!
-//! Owns reserving them (a reserved port is bound and does not listen), handing them over to tasks and taking them
-//! back. Never decides which gang gets which port: the leader picks one of those that the agent offers.
+//! A reserved port is bound but not listening. This module reserves ports, releases them to tasks and reclaims them. It
+//! does not assign ports to gangs: the leader chooses from the ports that the agent offers.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

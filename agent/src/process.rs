@@ -1,6 +1,6 @@
-//! Processes as /proc shows them: which live, and which descend from which.
+//! Reads process liveness and ancestry from /proc, and kills processes.
 //!
-//! Owns reading /proc and killing processes. Never decides when. The shim uses this too, so there is no tokio here.
+//! Callers decide when to kill. The shim also uses this module, so it must not depend on tokio.
 
 use std::{
     cell::LazyCell,

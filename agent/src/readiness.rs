@@ -1,6 +1,6 @@
-//! Whether an instance is ready to serve.
+//! Runs an instance's readiness probe repeatedly for as long as the instance runs.
 //!
-//! Owns asking it again and again, for as long as it runs. Never decides what follows from that.
+//! This module reports the results but does not act on them.
 
 use std::{collections::BTreeMap, net::Ipv6Addr, path::PathBuf, process::Stdio, time::Duration};
 

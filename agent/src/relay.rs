@@ -1,8 +1,8 @@
-//! Passes on what the program `rowen` asks the leader inside a task, so that a task needs neither an address nor a
-//! certificate of the cluster.
+//! Forwards requests from the `rowen` CLI inside a task to the leader, so that tasks need neither the cluster's address
+//! nor a certificate.
 //!
-//! Owns telling the leader which task asks. The leader knows whose job that is and what it may do. Never looks into a
-//! request.
+//! The relay identifies the calling task, and the leader derives the job's owner and permissions from that. The relay
+//! does not inspect requests.
 
 use std::sync::{Arc, Mutex, PoisonError};
 

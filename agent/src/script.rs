@@ -1,4 +1,4 @@
-//! Scripts that were submitted whole: where a task finds its script, and what runs it.
+//! Writes a submitted script to the task's directory and selects its interpreter.
 
 use std::{
     fs::{self, Permissions},

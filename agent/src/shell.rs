@@ -1,7 +1,7 @@
-//! The agent's loop: it owns all state, hears of everything that happens and does what `core` decides.
+//! The agent's main loop, which owns all state, receives all events and performs the actions from `core`.
 //!
-//! Owns the order of things: the fence is on disk before a launch, and a report is sent at once when something has
-//! changed. Never decides anything itself.
+//! The loop enforces ordering: the fencing state is on disk before a launch, and a report is sent immediately after a
+//! change. It makes no decisions itself.
 
 use std::{future::Future, pin::Pin, sync::Arc, time::Duration};
 

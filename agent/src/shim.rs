@@ -1,9 +1,12 @@
-//! The shim: one small process beside each task, which outlives the agent.
+//! The shim: a small supervisor process for each task, which keeps running if the agent exits.
 //!
-//! Owns the task's processes from launch until the last of them is gone: logs, stop, node lease and exit code. It has
-//! no tokio and is ready in about a millisecond. It ends a task only when it is told to, when the node lease runs out
-//! or when one of the task's processes has failed. It never talks to a server. Once a process of the task lives, the
-//! shim's loop waits for no disk: `files` and `pump` do that. If the shim dies or hangs, the `guard` ends the task.
+//! The shim manages the task from launch until its last process exits: it captures logs, handles stop requests,
+//! enforces the node lease and records the exit code. It does not use tokio and starts in about a millisecond. It stops
+//! a task only on request, when the node lease expires, or when one of the task's processes fails. It never contacts a
+//! server.
+//!
+//! While any process of the task is alive, the shim's loop never blocks on disk IO; `files` and `pump` perform that IO.
+//! If the shim dies or hangs, the `guard` terminates the task.
 
 mod cgroup;
 mod children;

@@ -1,6 +1,7 @@
-//! What the agent and a shim tell each other, all of it JSON.
+//! The JSON formats that the agent and a shim exchange.
 //!
-//! Owns what stands in the files of a task's folder (`spec.json`, `status.json`) and in the lines on its socket.
+//! This module defines the files in a task's directory (`spec.json`, `status.json`) and the messages on the shim's
+//! socket.
 
 use std::{
     collections::BTreeMap,

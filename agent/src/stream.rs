@@ -1,7 +1,7 @@
-//! The connection to the control plane.
+//! The agent's connection to the control plane: leader discovery, the gRPC stream and reconnection.
 //!
-//! Owns finding the leader, the gRPC stream and reconnecting. Passes messages on without looking into them, but for
-//! two: `Refused` says where to go instead and when, and `Welcome` says how long the server may be silent.
+//! Messages are forwarded without inspection, with two exceptions: `Refused` specifies where and when to reconnect, and
+//! `Welcome` specifies how long to wait for a message from the server.
 
 use std::{sync::Arc, time::Duration};
 

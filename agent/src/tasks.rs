@@ -1,7 +1,7 @@
-//! The tasks of this node: their folders, their shims and all that they are given.
+//! Manages this node's tasks, including their directories, shims and resources.
 //!
-//! Owns launching them, ordering their end and whatever is kept for them meanwhile. Never decides which task runs:
-//! `core` does.
+//! This module launches tasks, requests their termination and holds their resources while they run. `core` decides
+//! which tasks run.
 
 mod failures;
 mod found;

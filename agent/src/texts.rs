@@ -1,4 +1,4 @@
-//! What several tasks have in common, and the leader sends only once: scripts, and environments that were brought along.
+//! Stores data that several tasks share and that the leader sends only once: scripts and exported environments.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,7 @@
-//! Adds up what the tasks of this node use. Their processes are looked at now and then, and their GPUs whenever the driver
-//! is asked for their health. An agent that is started again begins anew, except for CPU time.
+//! Accumulates the resource usage of this node's tasks.
+//!
+//! Processes are sampled periodically, and GPUs are sampled at every health query to the driver. An agent restart
+//! resets all figures except CPU time.
 
 use std::{
     collections::BTreeMap,

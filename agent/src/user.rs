@@ -1,5 +1,4 @@
-//! Tasks that run as a user of their own. Such a user can read neither the agent's key nor the environment of other
-//! tasks.
+//! Runs tasks as a separate Unix user, which can read neither the agent's key nor the environment of other tasks.
 
 use std::{
     collections::BTreeMap,

@@ -1,4 +1,4 @@
-//! Conversions between the types of the protocol with the leader and those of this crate.
+//! Converts between the leader's protocol types and this crate's types.
 
 use std::collections::BTreeMap;
 

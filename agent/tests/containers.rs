@@ -1,8 +1,8 @@
-//! Tasks in an image, through the real shim. The runtime is bubblewrap, which starts on machines on which the others do not, and
-//! the image is a folder with the few programs that the tasks call.
+//! Tests containerized tasks with the real shim. The runtime is bubblewrap, which works on machines where other
+//! runtimes do not. The image is a directory with the few programs that the tasks need.
 //!
-//! With `ROWEN_TEST_RUNTIMES="apptainer enroot"` the same tasks run in those, too, if PATH has them. They do not start as root
-//! everywhere, so the tasks run as nobody.
+//! Set `ROWEN_TEST_RUNTIMES="apptainer enroot"` to also run the tests with those runtimes, if they are on the PATH.
+//! They do not start as root on every machine, so the tasks run as the user `nobody`.
 
 #![expect(clippy::unwrap_used, reason = "a test")]
 

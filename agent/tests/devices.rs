@@ -1,4 +1,4 @@
-//! A task cannot open the device files of GPUs that are not its own. The shim and the device files are real ones.
+//! Tests that a task can open only its own GPUs' device files. Uses the real shim and real device files.
 
 #[path = "task/skip.rs"]
 mod skip;

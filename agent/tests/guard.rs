@@ -1,4 +1,4 @@
-//! What ends a task when its shim cannot: killed, stopped, or behind a disk that hangs.
+//! Tests that a task is terminated even if its shim is killed, suspended or blocked on a hung disk.
 
 #![expect(clippy::unwrap_used, reason = "a test")]
 

@@ -1,5 +1,5 @@
-//! What the agent makes of the answers of NVML. The questions and the child process that asks them are the real ones;
-//! `nvml/library.rs` gives the answers.
+//! Tests how the agent interprets NVML results. The queries and the child process are real; `nvml/library.rs` supplies
+//! the responses.
 
 #![expect(clippy::unwrap_used, reason = "a test")]
 

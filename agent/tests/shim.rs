@@ -1,4 +1,4 @@
-//! The shim alone, with real processes: what it launches, how it ends it.
+//! Tests how the shim launches and terminates real processes, without an agent.
 
 #[path = "task/skip.rs"]
 mod skip;

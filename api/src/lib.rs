@@ -1,7 +1,7 @@
-//! The wire: messages and services generated from `proto/rowen/v1`, and what is said beside them.
+//! The wire protocol: messages and services generated from `proto/rowen/v1`, and the accompanying metadata keys.
 //!
-//! Owns the shapes that travel between processes and nothing else: no logic,
-//! no defaults, no checks. `server` and `agent` convert to the domain's types.
+//! This crate defines only the types that processes exchange. It contains no logic, defaults or validation. `server`
+//! and `agent` convert these types to domain types.
 
 /// Version 1 of the wire.
 #[expect(

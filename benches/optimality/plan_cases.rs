@@ -1,5 +1,5 @@
-//! Plans small cases for `run.py`: one JSON array of cases on standard input, one of answers on
-//! standard output. Goes through real commands and the real planner; never knows the optimum.
+//! Plans small scheduling cases for `run.py`. Reads a JSON array of cases from standard input and writes a JSON array
+//! of results to standard output. Uses real commands and the real planner, and has no access to the optimal solution.
 
 use std::collections::BTreeMap;
 use std::io::{Write, stdin, stdout};

@@ -1,5 +1,5 @@
-//! A second account of GPU time. After each entry it reads from the state who has how many GPUs, and adds that up
-//! over time. The ledger must give the same for every tenant, class and GPU model.
+//! Independent GPU time accounting. After each log entry, this module reads the GPU allocations from the state and
+//! integrates them over time. The ledger must match the result for every tenant, class and GPU model.
 
 use std::collections::BTreeMap;
 

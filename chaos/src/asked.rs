@@ -1,5 +1,6 @@
-//! Checks that a job gets what it asked for: its own words in the state, and GPUs, cores, memory and a place in the fabric as it
-//! wanted them. It is counted here in the plainest way, without the code of the planner and of apply.
+//! Checks that each job receives the resources it requested. The state must store the submitted spec, and the GPUs,
+//! cores, memory and topology of each allocation must satisfy it. The check uses simple counting and shares no code
+//! with the planner or with apply.
 
 use std::collections::BTreeMap;
 

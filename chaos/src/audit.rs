@@ -1,5 +1,5 @@
-//! Checks the audit against the log. Every request from outside has one line, however often it was sent, nothing else
-//! has one, and each line continues the chain.
+//! Checks the audit log against the Raft log. Each external request must produce exactly one audit line, even if it was
+//! retried. No other entry may produce a line, and each line must continue the chain.
 
 use rowen_server::Step;
 use rowen_state::{Cluster, Command, Entry, Feature, check_audit, codec};

@@ -1,5 +1,5 @@
-//! The calendar of a world. Operators reserve nodes for queues, and cancel some of these reservations. What was
-//! promised must be there when the window opens, or the state must have a breach.
+//! Simulates and checks reservations. Operators reserve nodes for queues and cancel some reservations. When a window
+//! opens, the reserved nodes must be available, or the state must record an SLA violation.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
-//! What must hold when the faults are over: everything converges, every job that fits has run, nothing that was
-//! acknowledged is lost, and the log replayed gives the same state. `at_end` lists these checks.
+//! Final checks that run after fault injection stops: the cluster converges, every job that fits has run, no
+//! acknowledged request is lost, and replaying the log produces the same state. `at_end` lists the checks.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! The clients of a world: what they ask, which replica they ask, and what they are told. Each client asks for one
-//! thing under one request id until it is answered. `draw_command` has the commands from which they choose.
+//! Simulated clients: their requests, their choice of replica and the responses they receive. Each client retries one
+//! request with the same request ID until it receives a response. `draw_command` lists the commands to choose from.
 
 use std::sync::{
     Arc,

@@ -1,5 +1,4 @@
-//! What every part of a world shares: time, chance, the events to come, the
-//! trace of what happened, and the findings.
+//! State shared by all parts of a simulation: time, randomness, pending events, the trace and detected violations.
 
 use std::{collections::VecDeque, fmt::Arguments, hash::Hasher};
 

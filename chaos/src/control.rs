@@ -1,5 +1,5 @@
-//! What must hold of the log. A state of its own is built here from the log's entries, and checked after each of
-//! them.
+//! Checks the invariants of the log. This module builds its own copy of the state from the log entries and checks it
+//! after each entry.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,6 @@
-//! Checks the course of jobs across one entry: what starts was allowed to, what is blocked has a cause, arrays keep their
-//! limits, and changes take effect. How a parent ended is read in the archive, and not where apply keeps it.
+//! Checks job state transitions across one log entry: started jobs were eligible, blocked jobs have a cause, arrays
+//! respect their limits, and updates take effect. A parent job's outcome is read from the archive, independently of the
+//! copy that apply maintains.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,7 @@
-//! In which phase a fault strikes. A fault that never struck while a gang was starting has tested nothing of starts.
+//! Records the phase in which each fault occurs. For example, a fault that never occurs while a gang is starting
+//! provides no coverage of gang startup.
 //!
-//! This file owns the words for phases and the table of faults by phase.
+//! This module defines the phase names and the table of faults by phase.
 
 use std::collections::BTreeMap;
 

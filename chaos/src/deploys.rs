@@ -1,4 +1,4 @@
-//! Draws what operators do with fillers, and how instances answer their probes. `served.rs` checks what comes of it.
+//! Generates random filler operations and readiness probe results. `served.rs` checks the outcomes.
 
 use rowen_state::{
     CachedFile, Cluster, Command, Feature, Filler, FillerEdit, FillerSpec, Patience, Serving,

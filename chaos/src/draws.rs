@@ -1,7 +1,7 @@
-//! Numbers the faults and operations that a seed draws. Each has random numbers of its own, which follow from the
-//! seed and from its number alone. So a run can be repeated without some of them, and the others stay as they were.
+//! Numbers the faults and operations that a seed generates. Each has its own random stream, derived only from the seed
+//! and its number, so a run can be repeated without some of them while the rest stay unchanged.
 //!
-//! This file owns numbering and dropping. It never decides what is drawn.
+//! This module only numbers and drops faults and operations; it does not choose them.
 
 use std::collections::BTreeSet;
 

@@ -1,21 +1,21 @@
-//! Which faults there are, how often each is drawn, and what it does.
+//! Defines the injected faults, their frequencies and their effects.
 //!
 //! To add a fault:
-//! 1. Write a method here, and give it a part of the range from which `machine_fault`, `network_fault`,
-//!    `replica_fault` or `disk_fault` draws. A seed is another world after that.
-//! 2. Take every chance from the `rng` that is handed in. It belongs to this one fault, so that `--drop` can leave
-//!    the fault out and all others stay as they were.
-//! 3. Call `count`, which puts the fault into the report and the timeline, and `context.note`, which puts it into the
-//!    trace.
-//! 4. If the fault lasts, let an `Event` in `message.rs` end it, and mend it in `World::heal` too.
-//! 5. If it can cost a replica entries that it had acknowledged, ask `may_weaken` first: Raft bears that of a
-//!    minority only.
 //!
-//! The shares of machine faults follow the training of Llama 3: 419 unexpected interruptions in 54 days on 16,384
-//! GPUs, of which 58.7 % were of GPUs and their memory, 8.4 % of the network and its cables, the rest of hosts,
-//! software and others (Grattafiori et al., "The Llama 3 Herd of Models", 2024, section 3.3.4). Here they come about
-//! 10^5 times as often. No rates are published for replicas: their faults are drawn so that every kind meets every
-//! phase.
+//! 1. Write a method here, and assign it part of the range that `machine_fault`, `network_fault`, `replica_fault` or
+//!    `disk_fault` samples from. This changes the simulation that each seed produces.
+//! 2. Take all randomness from the `rng` argument. It is specific to this fault, so `--drop` can omit the fault without
+//!    affecting the others.
+//! 3. Call `count` to add the fault to the report and the timeline, and `context.note` to add it to the trace.
+//! 4. If the fault has a duration, end it with an `Event` in `message.rs`, and also repair it in `World::heal`.
+//! 5. If the fault can make a replica lose acknowledged entries, check `may_weaken` first. Raft tolerates such a loss
+//!    only on a minority of replicas.
+//!
+//! The proportions of machine faults follow the Llama 3 training run, which had 419 unexpected interruptions in 54 days
+//! on 16,384 GPUs. GPUs and their memory caused 58.7%, the network and its cables 8.4%, and hosts, software and other
+//! causes the rest (Grattafiori et al., "The Llama 3 Herd of Models", 2024, section 3.3.4). The simulation injects them
+//! about 10^5 times as often. No failure rates are published for replicas, so their rates are chosen to make every kind
+//! of fault occur in every phase.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
-//! The replicas of a world. Each is a production replica in a simulated process, with a simulated disk, clock and
-//! network. This file starts and kills them. `faults.rs` and `operators.rs` decide when.
+//! The simulated Raft group. Each replica runs production code in a simulated process, with a simulated disk, clock and
+//! network. This module starts and kills replicas; `faults.rs` and `operators.rs` decide when.
 
 use std::sync::{Arc, atomic::AtomicUsize};
 

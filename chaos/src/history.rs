@@ -1,6 +1,6 @@
-//! What clients asked and what they were answered: one operation a line, as JSON.
+//! Records client requests and responses as JSON lines, one operation per line.
 //!
-//! This file owns the format, which `chaos linear` reads as well. It never judges a history.
+//! This module defines the format, which `chaos linear` also reads. It does not check histories.
 
 use std::io::{BufRead, Write};
 

@@ -1,5 +1,5 @@
-//! Messages for the loop of the world from the tasks that run beside it, such as replicas. These tasks only leave a
-//! message here. The loop acts on the messages in the order in which they came.
+//! Carries messages to the simulation loop from concurrent tasks, such as replicas. Those tasks only enqueue messages,
+//! and the loop handles them in arrival order.
 
 use std::{
     collections::VecDeque,

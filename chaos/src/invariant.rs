@@ -1,17 +1,18 @@
-//! The numbered list of what must hold. Every check names its invariant, and every violation is reported by it.
+//! The numbered list of invariants. Every check and every reported violation refers to one of them.
 //!
-//! To add a check, decide first when it can be made:
-//! - after each entry of the log: `check_commit` in `control.rs`;
-//! - when a task's processes start or end: `journal.rs`;
-//! - when a client is answered: `told` and `answers` in `clients.rs`;
-//! - every second, of what lasts: `look_around` in `world.rs`;
-//! - once, when all has come to rest: `at_end` in `checks.rs`.
+//! To add a check, first choose when it runs:
 //!
-//! Report the outcome by `Context::check`, which also counts that the check was made. For a new invariant, append a
-//! variant here with the next number, and list it in `ALL` and in `meaning`. Then plant a bug that breaks it
-//! (`planted/src/lib.rs` and `planted.rs`): a check that never caught anything shows nothing.
+//! - After each log entry: `check_commit` in `control.rs`.
+//! - When a task's processes start or exit: `journal.rs`.
+//! - When a client receives a response: `told` and `answers` in `clients.rs`.
+//! - Every second, for ongoing conditions: `look_around` in `world.rs`.
+//! - Once, after the cluster has converged: `at_end` in `checks.rs`.
 //!
-//! This file owns numbers, meanings and counts. It checks nothing itself.
+//! Report the result with `Context::check`, which also counts how often the check ran. For a new invariant, append a
+//! variant with the next number, and add it to `ALL` and `meaning`. Then plant a bug that violates it
+//! (`planted/src/lib.rs` and `planted.rs`), to demonstrate that the check can fail.
+//!
+//! This module defines the numbers, descriptions and counters. It performs no checks itself.
 
 use std::{collections::BTreeMap, fmt};
 

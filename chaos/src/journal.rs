@@ -1,5 +1,5 @@
-//! The journal of the simulated GPUs: which task's processes live on which GPU, in true time. Only simulated machines
-//! write it, so that its checks do not rely on the code under test.
+//! Records which tasks have live processes on each simulated GPU, in true simulation time. Only simulated machines
+//! write to this journal, so its checks do not depend on the code under test.
 
 use std::collections::{BTreeMap, BTreeSet};
 

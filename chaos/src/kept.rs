@@ -1,5 +1,5 @@
-//! Compares the archive of every replica with the records that apply gave away. No record that must be kept is
-//! missing, none is there that was never given away, and the story of a job is told whole.
+//! Compares each replica's archive with the records that apply emitted. The archive must contain every record within
+//! retention and no record that was never emitted, and each job's event history must be complete.
 
 use std::ops::Range;
 

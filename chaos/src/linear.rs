@@ -1,12 +1,13 @@
-//! Checks whether a history is linearizable: whether one order of its operations, with each between its call and its
-//! return, explains every answer.
+//! Checks whether a history is linearizable: whether some sequential order of its operations, with each taking effect
+//! between its call and its return, explains every response.
 //!
-//! The log indices of the whole history must rise with time. Beyond that, a history falls into parts (a job, a
-//! filler, a node's duty, a GPU), which are checked one by one, because linearizability is local. `partition.rs`
-//! finds the parts, `model.rs` says how a part behaves, and `search.rs` looks for the order.
+//! Log indexes must increase with time across the whole history. Because linearizability is a local property, the
+//! remaining checks run separately on each partition: a job, a filler, a node's scheduling status or a GPU.
+//! `partition.rs` splits the history, `model.rs` defines the behavior of a partition, and `search.rs` searches for a
+//! valid order.
 //!
-//! No crate does all of this. `todc-utils` knows neither unanswered operations nor a budget, `stateright`'s tester
-//! forgets what it has tried, and neither says which operations contradict each other.
+//! Existing crates do not cover these needs. `todc-utils` supports neither unanswered operations nor a search budget,
+//! `stateright`'s tester does not memoize visited states, and neither reports which operations conflict.
 
 mod model;
 mod partition;

@@ -1,7 +1,8 @@
-//! The logs that tasks write, agents pass on, and clients read while they are written.
+//! Simulates task logs, which agents forward and clients follow while tasks write them.
 //!
-//! Each line says who wrote it and which line it is. So a reader notices when one is missing or out of order. Where a
-//! log breaks off, it must say so. The files of a machine, and how they are cut into chunks, are not simulated.
+//! Each line contains its writer and its line number, so a reader can detect missing or reordered lines. An interrupted
+//! log must report the interruption. The log files on a machine, and the way they are split into chunks, are not
+//! simulated.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! One machine: its clock, its disk, the shims beside its tasks, and an agent that decides with the production
-//! `rowen_agent::core`. A machine knows only what it was told, never what the log says.
+//! A simulated machine: its clock, disk and task shims, and an agent that runs the production `rowen_agent::core`. A
+//! machine acts only on the messages it receives and has no access to the Raft log.
 
 mod reports;
 

@@ -1,11 +1,11 @@
-//! Runs Rowen's production code in a simulated world of faults, and checks what must hold of it. One seed decides
-//! everything that happens in a world, so a seed that failed can be replayed.
+//! Deterministic simulation testing: runs Rowen's production code under injected faults and checks its invariants. One
+//! seed determines everything in a simulation (a *world*), so any failure can be replayed.
 //!
-//! Replicas, planning and the decisions of agents are production code. Machines, tasks, disks, clocks, the network,
-//! clients and operators are simulated here. No other crate imports this one. Run it as `cargo xtask chaos sim
-//! --seeds 1..200`.
+//! Replicas, the planner and the agents' decision logic are production code. Machines, tasks, disks, clocks, the
+//! network, clients and operators are simulated. No other crate depends on this one. To run it, use
+//! `cargo xtask chaos sim --seeds 1..200`.
 //!
-//! The head of `faults.rs` says how to add a fault, and that of `invariant.rs` how to add a check.
+//! To add a fault, see the module documentation of `faults.rs`. To add a check, see `invariant.rs`.
 
 mod account;
 mod asked;

@@ -1,5 +1,5 @@
-//! The market of a world. In one world of four a buyer leases nodes at random, also ones that are not for sale, and the
-//! operator's commands for their hand-over are slow or fail. `Cluster::verify` checks what comes of it.
+//! Simulates the market. In one of four simulations, a buyer requests leases on random nodes, including nodes that are
+//! not for sale, and the operator's provisioning hooks are slow or fail. `Cluster::verify` checks the outcomes.
 
 use rowen_state::{
     BuyerSpec, Cluster, Command, Feature, Labels, LeaseKind, MarketRules, Order, Price, Trade,

@@ -1,5 +1,5 @@
-//! The messages between agents and replicas, and the events of a world. A new kind of event is a variant of
-//! [`Event`], with an arm in `World::carry_out`.
+//! Defines the messages between agents and replicas, and the simulation's events. To add an event, add a variant to
+//! [`Event`] and a match arm to `World::carry_out`.
 
 use rowen_agent::core::TaskKey;
 use rowen_state::{GpuMask, Owner, Part, TaskReport};

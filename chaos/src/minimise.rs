@@ -1,7 +1,6 @@
-//! Makes a failing seed smaller: leaves out faults and operations one after the other, as long as the same invariant
-//! still fails.
+//! Minimizes a failing run by removing faults and operations for as long as the same invariant still fails.
 //!
-//! This is delta debugging. It knows a run only by what was drawn and what was found.
+//! This is delta debugging. It uses only a run's generated faults and operations and its reported violations.
 
 use std::{collections::BTreeSet, fmt::Write as _};
 

@@ -1,6 +1,5 @@
-//! The network of a world. It decides whether a host reaches another, how long a message takes, and whether the
-//! message is lost or arrives twice. The two directions between hosts are drawn separately. What messages say is
-//! unknown here.
+//! The simulated network, which determines reachability, latency, message loss and duplication. Each direction between
+//! two hosts is randomized separately. This module does not inspect messages.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

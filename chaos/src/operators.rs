@@ -1,5 +1,5 @@
-//! The operators of a world, who look after its replicas. They found the group, start replicas that have stopped,
-//! replace those whose disk has failed, and take others out. They do nothing that a person or systemd would not do.
+//! Simulated operators, who maintain the replicas. They bootstrap the group, restart stopped replicas, replace replicas
+//! whose disks have failed, and remove others. They take only actions that a person or systemd would take.
 
 use std::{collections::BTreeSet, sync::Arc};
 

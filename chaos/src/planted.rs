@@ -1,7 +1,8 @@
-//! Tests the checks themselves: every planted bug must be caught, and reported by the invariant that it breaks.
+//! Tests the checks themselves: every planted bug must be detected and reported under the invariant that it violates.
 //!
-//! This file says what each bug breaks and how many seeds it may take. The bugs are listed in `planted/src/lib.rs`.
-//! Each stands as `if planted(Bug::…)` in the production code, where that mistake could have been made.
+//! This module defines which invariants each bug violates and how many seeds its detection may take.
+//! `planted/src/lib.rs` lists the bugs. Each bug is an `if planted(Bug::…)` branch in the production code, at the point
+//! where the mistake could be made.
 
 use std::{collections::BTreeMap, fmt, time::Duration};
 

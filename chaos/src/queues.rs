@@ -1,5 +1,5 @@
-//! The queues of a world. Operators define, change and remove them all the while, and jobs name them. As long as
-//! there is no queue, a job may name any.
+//! Generates queue operations. Operators continually create, update and remove queues, and jobs are submitted to them.
+//! While no queue exists, a job may use any queue name.
 
 use rowen_state::{
     Cluster, Command, Feature, GuaranteedShape, JobOrder, LabelRule, LabelTest, QueueSpec, Quota,

@@ -1,5 +1,5 @@
-//! What a range of seeds showed: a table for people, figures for machines, and
-//! the command that replays a seed that failed.
+//! Summarizes a range of seeds as a table or as machine-readable figures, with the command that replays each failed
+//! seed.
 
 use std::{collections::BTreeMap, fmt::Write as _, time::Duration};
 

@@ -1,8 +1,8 @@
-//! A cluster that is lost and goes on from a backup. All its replicas are gone for good. A new one with an empty disk
-//! is made from the newest backup, as `rowen cluster restore` does it, and others join it.
+//! Simulates the loss of a cluster and its recovery from a backup. All replicas are permanently lost. A new replica
+//! with an empty disk is created from the latest backup, as with `rowen cluster restore`, and other replicas join it.
 //!
-//! What was acknowledged after the backup is lost, and nothing else: the checks go back to the backup's index. Tasks
-//! that the lost cluster left running stay in the journal, which still checks that no other task starts on their
+//! Only requests acknowledged after the backup may be lost, so the checks roll back to the backup's log index. Tasks
+//! left running by the lost cluster remain in the journal, which continues to check that no other task starts on their
 //! GPUs.
 
 use std::collections::BTreeSet;

@@ -1,5 +1,5 @@
-//! Random numbers that follow from a seed (SplitMix64). They are the only source of chance in a world, so its seed
-//! alone repeats a run.
+//! A seeded random number generator (SplitMix64). It is the simulation's only source of randomness, so the seed alone
+//! reproduces a run.
 
 use rand_xoshiro::{
     SplitMix64,

@@ -1,5 +1,5 @@
-//! Checks across one entry that a model which is served stays served: who leaves has a successor or a cause, the ready list
-//! follows probes and nodes, and instances stand where their filler wants them.
+//! Checks filler availability across one log entry: each departing instance has a replacement or a reason to stop,
+//! endpoints reflect probe results and node state, and instances satisfy their filler's placement requirements.
 
 use std::collections::{BTreeMap, BTreeSet};
 

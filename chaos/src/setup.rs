@@ -1,5 +1,5 @@
-//! Draws from a seed what a world begins with and what is submitted to it: timings, the fabric, jobs, fillers, and
-//! how long their tasks live.
+//! Generates a simulation's initial configuration and workload from its seed: timings, the fabric, jobs, fillers and
+//! task durations.
 
 use std::collections::BTreeMap;
 

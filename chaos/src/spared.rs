@@ -1,7 +1,8 @@
-//! Checks that a gang evicts others only where it must: GPUs that come free anyway count first.
+//! Checks that a gang preempts other workloads only when necessary. GPUs that are already being released must be used
+//! first.
 //!
-//! GPUs are counted here in the plainest way, without the planner's code. Gangs that ask for more than GPUs inside
-//! one domain are left out, and so are states in which GPUs are kept for others.
+//! The check uses simple counting and shares no code with the planner. It skips gangs that require more than GPUs
+//! within one domain, and states in which GPUs are reserved for other workloads.
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,13 @@
-//! Situations that random operations hardly ever bring about. They are played in a world that has come to rest:
-//! a filler finds all GPUs taken by one that earns less, a gang cuts the minimum of a filler during a bad deployment, and
-//! a gang finds all cores taken by preemptible jobs. In other worlds a filler needs a file that one node has already,
-//! or a gang finds an instance leaving for a gang that was cancelled.
+//! Scripted scenarios that random operations rarely produce. They run after the simulation has converged:
+//!
+//! - A filler finds all GPUs occupied by a filler that earns less.
+//! - A gang pushes a filler below its minimum during a failing deployment.
+//! - A gang finds all cores occupied by preemptible jobs.
+//!
+//! Other simulations run one of these scenarios instead:
+//!
+//! - A filler needs a file that one node has already cached.
+//! - A gang arrives while an instance is being preempted for another gang that has since been canceled.
 
 use rowen_state::{
     Allocation, CachedFile, Cluster, Command, Feature, Filler, FillerSpec, JobSpec, LabelRule,

@@ -1,5 +1,5 @@
-//! Draws how users steer their jobs: arrays, dependencies, times to begin, jobs without GPUs, and later changes.
-//! `course.rs` checks what comes of it.
+//! Generates job control options: arrays, dependencies, start times, jobs without GPUs, and later updates. `course.rs`
+//! checks the outcomes.
 
 use rowen_state::{
     Cluster, Command, Condition, Dependency, Feature, Job, JobChange, JobSpec, JobState, NewLimit,

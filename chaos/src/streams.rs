@@ -1,6 +1,7 @@
-//! The streams between agents and replicas. Messages keep their order, and links may be cut. Either side believes a
-//! stream over a cut link to be open until it has waited long enough. What was sent meanwhile may still arrive when
-//! the link works again, because TCP repeats it: late, in its order, when the agent has long opened another stream.
+//! Simulates the streams between agents and replicas. Messages stay in order, and links can be cut. Each side treats a
+//! stream on a cut link as open until it times out. Messages sent in the meantime may still arrive after the link
+//! recovers, because TCP retransmits them. They arrive in order, but possibly long after the agent has opened a new
+//! stream.
 
 use std::collections::{BTreeMap, VecDeque};
 

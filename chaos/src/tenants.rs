@@ -1,4 +1,5 @@
-//! Two tenants share the cluster. Each asks for everything by which it could hear of the other's jobs, or end them.
+//! Checks tenant isolation. Two tenants share the cluster, and each sends every request that could reveal or stop the
+//! other's jobs.
 
 use std::collections::BTreeSet;
 

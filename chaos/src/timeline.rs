@@ -1,7 +1,6 @@
-//! Draws a run: a lane for the whole cluster, one for each agent and one for each GPU, with the tasks that ran there
-//! and the faults that struck.
+//! Renders a run as a timeline of tasks and faults, with one lane for the cluster, one per agent and one per GPU.
 //!
-//! This file owns the spans and marks of the drawing. No check uses it.
+//! This module manages the timeline's spans and markers. No check depends on it.
 
 use std::{collections::BTreeMap, fmt::Write as _};
 

@@ -1,5 +1,5 @@
-//! The log as the replicas have applied it. The first replica that applies an entry sets what the entry is and which
-//! state hash follows. All other replicas are compared with that. The code under test never reads it.
+//! The reference copy of the applied log. The first replica to apply an entry defines the entry's content and the
+//! resulting state hash, and all other replicas are compared against it. The code under test never reads this copy.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

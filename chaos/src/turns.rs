@@ -1,8 +1,9 @@
-//! Checks whose turn it is: no plan gives GPUs to a job or a filler while another one comes first and could have had the same GPUs.
-//! And a queue that has less than it is guaranteed gets GPUs back from those that borrowed them.
+//! Checks scheduling order. A plan must not give GPUs to a job or filler if another one is ahead of it and could have
+//! used the same GPUs. A queue below its guarantee must reclaim GPUs from borrowers.
 //!
-//! Only plain cases are judged, in the plainest way and without the planner's code: jobs that ask for whole GPUs anywhere, and fillers while
-//! nothing in the cluster is kept for anybody. The plan must have been made for exactly this state.
+//! The check shares no code with the planner and covers only simple cases: jobs that request whole GPUs without
+//! placement constraints, and fillers while nothing in the cluster is reserved. The plan must have been computed from
+//! exactly the state being checked.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! Two people and an operator submit jobs. The people try to end each other's jobs, and to read the environments of
-//! these.
+//! Checks user isolation. Two users and an operator submit jobs, and each user tries to stop the other's jobs and read
+//! their environments.
 
 use rowen_state::{Cluster, Command, Job};
 use tonic::Code;

@@ -1,8 +1,8 @@
-//! Clients that wait for a job as `rowen submit --wait` does. They watch it on a stream of one replica. When that
-//! breaks, they open another one elsewhere, from the index that they were shown last.
+//! Simulates clients that wait for a job as `rowen submit --wait` does. A client watches the job on a stream from one
+//! replica. If the stream breaks, the client resumes on another replica from the last index that it received.
 //!
-//! What they are shown is compared with the log: indices rise, what is shown at an index was true then, no change
-//! that lasts is left out, and every watcher sees the end.
+//! The updates are checked against the log: indexes increase, each update matches the state at its index, no lasting
+//! change is omitted, and every watcher sees the job finish.
 
 use futures::StreamExt as _;
 use rowen_api::v1::{self, job_service_server::JobService as _};

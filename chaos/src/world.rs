@@ -1,10 +1,10 @@
-//! Runs one world. Its seed draws the cluster, the workload and the faults. When the faults end, the world must come
-//! to rest: every job that fits has run, and nothing is left to do.
+//! Runs one simulation (a *world*). The seed determines the cluster, the workload and the faults. After fault injection
+//! stops, the cluster must converge: every job that fits has run, and no work remains.
 //!
-//! A world is one thread with one tokio runtime whose time is virtual. Replicas are tasks of this runtime and run as
-//! in production. Everything else is an [`Event`] in a queue. The one loop sleeps until the next event is due or
-//! until a replica has left a message in the [`Inbox`], and then acts on it: `arrived` and `carry_out` have an arm
-//! for each kind.
+//! A simulation uses one thread and one tokio runtime with virtual time. Replicas run as tasks on this runtime, as they
+//! do in production. Everything else is a queued [`Event`]. A single loop sleeps until the next event is due or a
+//! replica posts a message to the [`Inbox`], and then dispatches it. `arrived` and `carry_out` have a match arm for
+//! each kind.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,6 +1,5 @@
-//! The device flow (RFC 8628), as the command line goes through it: the provider gives a code, a
-//! person types it into a browser, and the provider gives a token. This module does not look into
-//! the token.
+//! The CLI's side of the device authorization flow (RFC 8628). The provider issues a code, the user enters it in a
+//! browser, and the provider returns a token. This module does not inspect the token.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Requests to a provider: HTTPS with the authorities that this machine trusts, small answers, no
-//! redirects.
+//! HTTPS requests to an identity provider. Requests use this machine's trusted CAs, limit the response size and do not
+//! follow redirects.
 
 use std::time::Duration;
 

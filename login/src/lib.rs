@@ -1,8 +1,7 @@
-//! People sign in at a provider of OpenID Connect. The command line shows a code, which they type
-//! into a browser. A replica then checks with the provider's keys what the provider has signed.
+//! OpenID Connect login. The CLI displays a code, which the user enters in a browser. A replica then verifies the
+//! resulting token with the provider's keys.
 //!
-//! This crate has both sides of that. What a person may do is decided elsewhere
-//! (`server/src/login.rs`).
+//! This crate implements both sides. Permissions are assigned in `server/src/login.rs`.
 
 mod device;
 mod http;

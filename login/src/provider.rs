@@ -1,4 +1,4 @@
-//! The provider, as its discovery document describes it, and what it signs.
+//! Reads an identity provider's discovery document and verifies the tokens that it signs.
 
 use std::{
     fmt::Display,

@@ -1,5 +1,4 @@
-//! Logins with tokens that a test's own key has signed. The provider's documents come from a socket
-//! of this process.
+//! Tests logins with tokens signed by a test key. An in-process server provides the provider's documents.
 
 use std::sync::{
     Arc,

@@ -1,9 +1,8 @@
-//! Bugs planted on purpose. Each is one of the mistakes against which Rowen has its invariants, and
-//! `cargo xtask chaos planted` shows that the checks catch it.
+//! Deliberately planted bugs. Each is a mistake that Rowen's invariants guard against, and `cargo xtask chaos planted`
+//! verifies that the checks detect it.
 //!
-//! This crate has the names of the bugs and chooses one. They exist only in a build with
-//! `--cfg rowen_planted`. In every other build [`planted`] is the constant `false`, and the code of
-//! the bugs is not compiled into the binary.
+//! This crate names the bugs and selects the active one. The bugs exist only in builds with `--cfg rowen_planted`. In
+//! all other builds, [`planted`] is the constant `false` and their code is not compiled into the binary.
 
 macro_rules! bugs {
     ($($(#[$doc:meta])* $bug:ident $name:literal,)*) => {

@@ -1,6 +1,6 @@
-//! Commits a second of a group over loopback TCP with real syncs, beside the disk's bare
-//! `fdatasync` rate: `cargo run --release -p rowen-raft --example commit [DIR]`. The state machine
-//! only counts; `rowen bench commit` measures with the real one.
+//! Measures a Raft group's commits per second over loopback TCP with real syncs, and compares them with the disk's raw
+//! `fdatasync` rate: `cargo run --release -p rowen-raft --example commit [DIR]`. The state machine is only a counter;
+//! use `rowen bench commit` to measure with the real one.
 
 #![expect(clippy::print_stdout, clippy::unwrap_used, reason = "a measuring program")]
 

@@ -1,21 +1,19 @@
-//! The archive: the records that the state machine returned for keeping, and the index up to which
-//! they were written. It is never the only copy, for it can be rebuilt from the log or from a peer.
-//! sled's `flush` does not fsync, so the log is purged only up to a checkpoint that this module has
-//! synced itself. The archive does not know what the records mean.
+//! The archive stores the records that the state machine emits, and the log index up to which they have been written.
+//! It is never the only copy, because it can be rebuilt from the log or from a peer. sled's `flush` does not fsync, so
+//! the log is purged only up to a checkpoint that this module has synced itself. Records are opaque to the archive.
 //!
-//! Each value carries the index of the entry that wrote it, so that copies can be merged in any
-//! order: the greater index wins. The index also says which *period* a record belongs to. A period
-//! is a folder with a sled database of its own, named after its first index. sled never gives disk
-//! space back, so old records are dropped with the folder of their period. Periods are bounded by
-//! indexes and not by time or size. So every replica with the same configuration holds the same
-//! records, and the records of a peer can be sorted into periods without asking how the peer has
-//! divided its own.
+//! Each value includes the index of the entry that wrote it, so copies can be merged in any order: the higher index
+//! wins. The index also determines the record's *period*. A period is a directory with its own sled database, named
+//! after its first index. sled never releases disk space, so old records are dropped by deleting their period's
+//! directory. Periods are bounded by index rather than by time or size. As a result, replicas with the same
+//! configuration hold the same records, and a peer's records can be assigned to periods regardless of how the peer
+//! divides its own.
 //!
-//! Records wait in memory until there are many, and go to sled in the order of their keys. sled
-//! writes a whole page anew for a few records that change in it, and records with neighbouring keys
-//! (those of one job) come at very different times. A killed process loses nothing by that, because
-//! the log still has every entry that no checkpoint covers. sled takes up to a fifth of a second
-//! for a write, so [`Archive::spill`] writes while new records come into memory.
+//! Records are buffered in memory and written to sled in large batches, in key order. Buffering helps because sled
+//! rewrites a whole page when a few of its records change, and records with adjacent keys (those of one job) arrive at
+//! very different times. Killing the process loses no data, because the log retains every entry after the last
+//! checkpoint. A sled write can take up to 200 ms, so [`Archive::spill`] writes while new records continue to be
+//! buffered.
 
 mod db;
 mod digest;

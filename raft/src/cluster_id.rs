@@ -1,7 +1,7 @@
-//! The id of the cluster that a replica belongs to. A replica sends it with every request, and
-//! answers only requests that carry its own. When the disk of a replica is replaced and a new
-//! cluster is set up at the old address, that cluster has a new id. So the new replica cannot vote
-//! or acknowledge in the name of the old one. It also learns that there is an older cluster.
+//! The ID of the cluster that a replica belongs to. A replica sends the ID with every request and rejects requests with
+//! a different ID. If a replica's disk is replaced and a new cluster is bootstrapped at the same address, that cluster
+//! has a new ID. The new replica therefore cannot vote or acknowledge entries on behalf of the old one, and it can
+//! detect that an older cluster exists.
 
 use std::{
     fmt, io,

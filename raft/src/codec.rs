@@ -1,8 +1,8 @@
-//! The one place where this crate's own files meet bincode: one frozen struct per (kind, schema),
-//! mapped to and from openraft's types, whose own serde forms are not stable. A schema is never
-//! changed; a new one is added with an explicit conversion, and `tests/golden/` keeps the bytes of
-//! each. Decoding has a size limit and refuses trailing bytes. Peer bytes never come here: they
-//! are protobuf (`transport`).
+//! The only bincode encoding for this crate's files. Each (kind, schema) pair has a frozen struct that is converted to
+//! and from openraft's types, because their own serde formats are not stable.
+//!
+//! Never change a schema. Add a new one with an explicit conversion; `tests/golden/` stores the bytes of each. Decoding
+//! enforces a size limit and rejects trailing bytes. Messages from peers use protobuf instead (see `transport`).
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! How one replica is set up, and whether that can work. No defaults are hidden elsewhere.
+//! A replica's configuration and its validation. All defaults are defined here.
 
 use std::path::PathBuf;
 

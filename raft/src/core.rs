@@ -1,11 +1,10 @@
-//! Requests to openraft's core, the task that runs the Raft protocol. Every request gets an answer
-//! here, also when the core ends meanwhile. What an answer means is the caller's business.
+//! Sends requests to openraft's core, the task that runs the Raft protocol. Every request receives a response, even if
+//! the core stops in the meantime. The caller interprets the response.
 //!
-//! openraft alone does not promise that. When the core ends, the first request that notices it
-//! waits for the end on behalf of all others. If that request is dropped too early, because its
-//! connection closed or its deadline passed, each later request panics. And a message that is sent
-//! while its receiver is being dropped stays in the channel, unread, as long as a sender exists:
-//! its sender would wait for the answer for ever.
+//! openraft alone does not guarantee this, for two reasons. First, when the core stops, the first request to notice
+//! waits for its exit on behalf of all others. If that request is dropped early, because its connection closed or its
+//! deadline passed, every later request panics. Second, a message that is sent while the receiver is being dropped
+//! remains unread in the channel for as long as any sender exists, so its sender would wait forever.
 
 use std::{
     future::Future,

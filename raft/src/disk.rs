@@ -1,6 +1,6 @@
-//! The few file operations that the log and the snapshots stand on, behind one small trait, so
-//! that tests and chaos can drop, tear, flip and fail them. [`RealDisk`] is the production one,
-//! [`crate::sim_disk::SimDisk`] the simulated one. Nothing here knows what the bytes mean.
+//! The file operations that the log and snapshots depend on. They are behind a small trait, so that tests and the chaos
+//! simulator can inject lost writes, torn writes, bit flips and errors. [`RealDisk`] is the production implementation,
+//! and [`crate::sim_disk::SimDisk`] is the simulated one. This module does not interpret file contents.
 
 use std::{
     any::Any,

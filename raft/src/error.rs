@@ -1,4 +1,4 @@
-//! What can go wrong, as the caller of this crate sees it.
+//! This crate's public error types.
 
 use crate::{ArchiveError, Member, SnapshotError, WalError};
 

@@ -1,5 +1,5 @@
-//! What the fuzz targets in `fuzz/` call: bytes in, no panic, and what was read means the same when
-//! it is written again. Not for anything else.
+//! Entry points used only by the fuzz targets in `fuzz/`. Arbitrary input must not cause a panic, and any decoded value
+//! must survive a round trip.
 
 use std::{path::Path, sync::Arc};
 

@@ -1,5 +1,5 @@
-//! For tests: `tests/golden/` holds the bytes of everything that is stored on disk, as hex. A
-//! format is never changed, because every build must read what an older one wrote.
+//! Golden-file test support. `tests/golden/` contains a hex dump of every on-disk format. A format must never change,
+//! because every build must be able to read the data of older builds.
 
 use std::{fs, path::Path};
 

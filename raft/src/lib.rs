@@ -1,12 +1,12 @@
-//! A durable Raft group over opaque bytes: log, vote and snapshots on disk, transport, membership.
-//! The crate does not know what the bytes mean. Its caller implements [`StateMachine`], which does.
+//! A durable Raft group over opaque bytes, with an on-disk log, vote and snapshots, a transport and membership changes.
+//! The caller implements [`StateMachine`] to interpret the bytes.
 //!
-//! [`Replica`] is the entry point. [`Replica::propose`] answers once the entry is synced on a
-//! majority of the replicas and applied on this one. The log and the vote are kept in a write-ahead
-//! log (`wal`), the records that the state machine returns in the [`Archive`]. The library openraft
-//! runs the Raft protocol; callers of this crate do not see it.
+//! [`Replica`] is the entry point. [`Replica::propose`] returns once the entry is synced on a majority of replicas and
+//! applied locally. The log and the vote are stored in a write-ahead log (`wal`), and the records that the state
+//! machine emits are stored in the [`Archive`]. The openraft library runs the Raft protocol but is not exposed to
+//! callers.
 //!
-//! [`read_offline`] reads the data folder of a stopped replica, [`seed`] makes one from a backup.
+//! [`read_offline`] reads a stopped replica's data directory, and [`seed`] creates a data directory from a backup.
 
 mod archive;
 mod cluster_id;

@@ -1,5 +1,5 @@
-//! The write-ahead log as openraft sees it. It adds one rule: no entry is purged before the archive
-//! has its records on disk.
+//! Adapts the write-ahead log to openraft's storage interface. It adds one rule: an entry is not purged until the
+//! archive has its records on disk.
 
 use std::{fmt::Debug, io, ops::RangeBounds, sync::Arc};
 

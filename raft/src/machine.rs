@@ -1,5 +1,5 @@
-//! The state machine and what drives it: committed entries are applied in order, their records go
-//! to the archive, and snapshots are built and installed. Nothing here decides about the log.
+//! The state machine interface and its driver, which applies committed entries in order, sends their records to the
+//! archive, and builds and installs snapshots. This module makes no decisions about the log.
 
 use std::{
     io,

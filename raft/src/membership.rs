@@ -1,5 +1,5 @@
-//! The members of the group, and changes to them, one at a time. Who should be a member is decided
-//! elsewhere.
+//! Lists the group's members and applies membership changes one at a time. The caller decides which replicas should be
+//! members.
 
 use std::collections::BTreeSet;
 

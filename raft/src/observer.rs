@@ -1,6 +1,5 @@
-//! The tasks that run beside a replica. One turns what openraft and the log report into leadership
-//! and failure. The other checks the archive and fetches from peers what it lacks. Neither decides
-//! anything.
+//! A replica's background tasks. One derives leadership and failure status from openraft and the log. The other
+//! verifies the archive and fetches missing records from peers. Neither makes policy decisions.
 
 use std::{
     sync::{Arc, OnceLock},

@@ -1,9 +1,7 @@
-//! Reads the data folder of a stopped replica, or a copy of one, without writing to it and without
-//! starting anything: the snapshots and the entries that are still there. `rowen replay` uses it.
-//! It does not know what an entry means.
+//! Reads the retained snapshots and entries from a stopped replica's data directory, or from a copy of it, for
+//! `rowen replay`. This module does not write to the directory, start a replica or interpret entries.
 //!
-//! Memory holds only the location of each entry, about 100 bytes an entry, and one segment at a
-//! time.
+//! It keeps only the location of each entry (about 100 bytes per entry) and one segment at a time in memory.
 
 use std::{
     collections::BTreeMap,

@@ -1,10 +1,9 @@
-//! Proposals on their way to the log. While a few batches are under way, new proposals wait, and
-//! then go together as the next batch: one append, one sync and one request to each peer for all of
-//! them. A lone proposal finds nothing under way and goes at once.
+//! Batches proposals before they reach the log. While a few batches are in flight, new proposals wait and then form the
+//! next batch, which needs only one append, one sync and one request per peer. If nothing is in flight, a proposal is
+//! sent immediately.
 //!
-//! Without this, the log would take each proposal the moment it comes, and under load every replica
-//! would pay for a hundred small batches instead of ten. On a replica that does not lead no
-//! proposal waits: openraft refuses it at once.
+//! Without batching, the log would accept each proposal on arrival, and under load every replica would process a
+//! hundred small batches instead of ten. Proposals never wait on a follower, because openraft rejects them immediately.
 
 use std::{
     sync::Arc,

@@ -1,6 +1,5 @@
-//! The mark in a data folder that no replica may serve it again, because its state differed from
-//! that of the majority. It is a file, so that it outlives the process, which its supervisor
-//! restarts at once. Offline tools can still read the folder.
+//! Marks a data directory as unusable because its state diverged from the majority's. The marker is a file, so that it
+//! persists when the supervisor restarts the process. Offline tools can still read the directory.
 
 use std::{
     path::{Path, PathBuf},

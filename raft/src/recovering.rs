@@ -1,33 +1,33 @@
-//! A replica that dropped the uncertain end of its log after a power cut, until it can be trusted
-//! again. It may have acknowledged the entries that it dropped, so it must not help to elect a
-//! leader that lacks them.
+//! The recovery state of a replica that discarded the uncertain tail of its log after a power failure. The replica may
+//! have acknowledged the discarded entries, so until it has recovered, it must not help elect a leader that lacks them.
 //!
-//! Why is it enough to wait? Say that the replica acknowledged entry (t, i), of term t at index i,
-//! and then dropped it.
-//! - It has forgotten no vote. A vote is answered only once two batches hold it (`wal::writer`),
-//!   and only the last batch can be uncertain. So the replica still refuses every leader older than
-//!   any that it ever voted for or followed, and its term is at least t.
-//! - It grants no vote and does not stand for election. So every leader elected meanwhile got its
-//!   majority from replicas that forgot nothing, and Raft's usual argument holds for them: if
-//!   (t, i) is committed, every leader of a later term has it. The leader of term t made it itself.
-//! - So a leader that this replica accepts has (t, i), or else (t, i) was not committed and never
-//!   will be. The leader of term t may count the old acknowledgement of (t, i) as long as it leads.
-//!   If it stops leading before this replica has entry i again, every majority that can elect the
-//!   next leader includes a replica that has (t, i), for this replica does not vote.
-//! - The replica can be trusted again when its log, on disk, is longer than the dropped end can
-//!   have made it. The entries that reach there came from such a leader, and by Raft's log matching
-//!   everything before them is that leader's too.
+//! To see why waiting is safe, suppose that the replica acknowledged entry (t, i), with term t and index i, and then
+//! discarded it:
 //!
-//! The mark file is on disk before the end of the log is erased, so that after a second crash at
-//! least one of the two is found. Acknowledging entries is safe all the while: what is acknowledged
-//! now is on disk.
+//! - The replica has not lost a vote. It responds to a vote request only after two batches contain the vote
+//!   (`wal::writer`), and only the last batch can be uncertain. It therefore still rejects every leader older than any
+//!   that it voted for or followed, and its term is at least t.
+//! - The replica neither grants votes nor becomes a candidate. Every leader elected in the meantime therefore won a
+//!   majority of replicas that lost nothing, and Raft's usual argument applies: if (t, i) is committed, every leader of
+//!   a later term has it. The leader of term t created the entry itself.
+//! - Consequently, either a leader that this replica accepts has (t, i), or (t, i) was not committed and never will be.
+//!   The leader of term t may count the old acknowledgment of (t, i) for as long as it leads. If it loses leadership
+//!   before this replica has entry i again, every majority that can elect the next leader includes a replica that has
+//!   (t, i), because this replica does not vote.
+//! - Recovery is complete when the replica's on-disk log extends beyond the last index that the discarded tail could
+//!   have contained. The entries at that point came from such a leader, and by Raft's log matching property, so did all
+//!   earlier entries.
 //!
-//! If so many replicas are in this state that the others are no majority, no leader can be elected,
-//! and an operator must decide: `accept_torn_tail` ends the state, or the cluster is restored from
-//! a backup. In a group of fewer than three voters that is always so, hence such a replica refuses
-//! to start instead. A replica that votes because the operator said so stands for election later
-//! than the others: if one of them lost nothing, that one must lead, or entries that it has and
-//! knows to be committed would be replaced.
+//! The marker file is written to disk before the tail is erased, so that after a second crash at least one of the two
+//! is found. The replica can safely acknowledge entries throughout recovery, because each newly acknowledged entry is
+//! on disk.
+//!
+//! If so many replicas are recovering that the rest do not form a majority, no leader can be elected. An operator must
+//! then either end the recovery state with `accept_torn_tail` or restore the cluster from a backup. This is always the
+//! case in a group with fewer than three voters, so there the replica refuses to start instead. A replica that votes
+//! because of the operator's override waits longer than the others before becoming a candidate. If another replica lost
+//! nothing, that replica must become the leader; otherwise, entries that it has recorded as committed would be
+//! overwritten.
 
 use std::{
     path::{Path, PathBuf},

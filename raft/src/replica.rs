@@ -1,6 +1,6 @@
-//! One replica of the group, put together from log, snapshots, archive, openraft and transport. It
-//! is what the rest of Rowen calls. It does not know what an entry means, and it never answers a
-//! read on the strength of a leader lease: a majority confirms each read.
+//! One replica of the Raft group, and the interface that the rest of Rowen uses. It combines the log, snapshots,
+//! archive, openraft and transport, and treats entries as opaque. Reads never rely on a leader lease: a majority
+//! confirms each read.
 
 use std::{
     collections::BTreeMap,

@@ -1,5 +1,5 @@
-//! Turns an empty data folder into that of a group with one member and a given state. This is how a
-//! backup is restored. A folder that holds anything is never touched.
+//! Restores a backup by initializing an empty data directory as a single-member group with a given state. A directory
+//! that is not empty is never modified.
 
 use std::{fs, io, path::Path, sync::Arc};
 

@@ -1,6 +1,6 @@
-//! What stands in for the machine under simulation: a process that can freeze and die, its clock,
-//! and the network between replicas. The disk is [`crate::sim_disk`]. In production none of these
-//! exist: [`spawn`] is then `tokio::spawn`, and [`blocking`] is `spawn_blocking`.
+//! Simulated replacements for the machine: a process that can be frozen or killed, its clock, and the network between
+//! replicas. The simulated disk is in [`crate::sim_disk`]. Production uses none of these: there, [`spawn`] is
+//! `tokio::spawn` and [`blocking`] is `spawn_blocking`.
 
 mod network;
 mod process;

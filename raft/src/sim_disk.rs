@@ -1,6 +1,6 @@
-//! A simulated disk, in memory: what was not synced can be lost or torn, a byte can flip, a sync
-//! can fail, a process can die in the middle of a write. Everything it decides comes from its seed.
-//! For tests and chaos; a replica in production never sees it.
+//! An in-memory simulated disk for tests and the chaos simulator; production replicas never use it. It can lose or tear
+//! unsynced writes, corrupt a byte, fail a sync, or kill a process in the middle of a write. All of its random choices
+//! derive from its seed.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

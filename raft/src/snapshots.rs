@@ -1,7 +1,9 @@
-//! Snapshot files: written to a temporary name, synced, renamed, the folder synced; checked by crc
-//! when read. Only the newest counts; a few older ones stay for an offline replay (`offline`). A
-//! damaged newest one is refused by name and never skipped: the log before it is gone. Does not
-//! know what is in a snapshot.
+//! Stores snapshot files, whose contents are opaque. A snapshot is written under a temporary name, synced and renamed,
+//! and then its directory is synced. Reads verify a CRC.
+//!
+//! A replica uses only the newest snapshot; a few older ones are kept for offline replay (`offline`). If the newest
+//! snapshot is corrupt, the error names the file. There is no fallback to an older snapshot, because the log before the
+//! newest one has been purged.
 
 use std::{
     path::{Path, PathBuf},

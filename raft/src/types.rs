@@ -1,5 +1,5 @@
-//! The types that openraft is told to work with, and their short names. Outside this crate only
-//! [`crate::ReplicaId`] and [`crate::Member`] are seen.
+//! openraft's type configuration and its aliases. Only [`crate::ReplicaId`] and [`crate::Member`] are visible outside
+//! this crate.
 
 use std::{fmt, sync::Arc};
 

@@ -1,8 +1,9 @@
-//! Accepts connections, keeps what is known of each caller, and decides how long a connection may last.
+//! Accepts connections, tracks each caller's identity and limits connection lifetimes.
 //!
-//! A caller without a certificate is a *stranger* until a request brings a token. If there are too many strangers, the
-//! address with the most of them loses its oldest one. So one address cannot keep all others out. A connection also
-//! ends when the certificate or a token of its caller expires or is revoked.
+//! A caller without a certificate is unauthenticated (a *stranger*) until a request presents a token. If there are too
+//! many unauthenticated connections, the server closes the oldest one from the address that has the most, so that one
+//! address cannot lock out the others. A connection is also closed when the caller's certificate or token expires or is
+//! revoked.
 
 use std::{
     collections::{BTreeMap, VecDeque},

@@ -1,8 +1,8 @@
-//! Spreads the agents that connect at once, as all of them do after a change of leader.
+//! Rate-limits agent connections, which all arrive at once after a leader change.
 //!
-//! The leader hands out moments that are a fixed time apart. If no moment is free when an agent comes, the agent is
-//! told when to come again, and that moment is kept for it. So thousands of agents come no faster than the leader can
-//! take them, and none is sent away twice. Does no IO: time is an argument, in milliseconds of the boot clock.
+//! The leader assigns time slots at fixed intervals. If no slot is free, it reserves a later slot and returns the retry
+//! time to the agent. Thousands of agents therefore connect no faster than the leader can handle, and none is deferred
+//! twice. This module performs no IO: the time is an argument, in milliseconds on the boot clock.
 
 use std::collections::BTreeMap;
 

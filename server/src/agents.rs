@@ -1,7 +1,7 @@
-//! The agents that are connected to this replica while it leads. There is one stream for each node.
+//! Tracks the agents connected to this replica while it is the leader, with one stream per node.
 //!
-//! A stream that is removed from the table also ends, and the agent connects again. If it stayed open, the node would
-//! keep its lease, but would never hear of new tasks.
+//! Removing a stream from the table also closes it, so that the agent reconnects. If the stream stayed open, the node
+//! would keep its lease but never receive new tasks.
 
 mod desired;
 mod usage;

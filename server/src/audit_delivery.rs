@@ -1,5 +1,5 @@
-//! Brings what is in the `audit_outbox.rs` of each replica into the log. Only the leader can write it there, so the
-//! other replicas send theirs to the leader.
+//! Writes the contents of each replica's audit outbox (`audit_outbox.rs`) to the Raft log. Only the leader can write to
+//! the log, so the other replicas forward their events to it.
 
 use std::{sync::Arc, time::Duration};
 

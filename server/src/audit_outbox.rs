@@ -1,5 +1,5 @@
-//! What this replica still has to add to the audit: requests that it denied, and actions that need no log entry of
-//! their own, such as a backup. `audit_delivery.rs` has the leader write them.
+//! Buffers this replica's pending audit events: denied requests, and actions that have no log entry of their own, such
+//! as backups. `audit_delivery.rs` passes them to the leader.
 
 use std::{collections::BTreeMap, sync::Mutex};
 

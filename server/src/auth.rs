@@ -1,7 +1,7 @@
-//! The one authorization point: every request to every service passes through it.
+//! The single authorization point for every request to every service.
 //!
-//! A table says which right each RPC needs. An RPC without a row is denied, and a test compares the table with the
-//! compiled descriptors. Who asks, and with which rights, is found out in `authentication.rs`.
+//! A table maps each RPC to its required permission. An RPC that is not in the table is denied, and a test compares the
+//! table with the compiled descriptors. `authentication.rs` determines the caller's identity and permissions.
 
 use std::{
     sync::Arc,

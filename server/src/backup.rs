@@ -1,8 +1,9 @@
-//! The backup file, which contains the state and the archive of a cluster.
+//! The backup file format, which contains a cluster's state and archive.
 //!
-//! It begins with a magic number. Frames follow, each with its kind (u8), its length (u32, little endian) and its
-//! bytes: the state in one or more frames, one frame for each record of the archive, and a last frame with the xxh3-128
-//! checksum of all bytes before it. A file without the last frame, or with a wrong checksum, is refused.
+//! The file starts with a magic number, followed by frames. Each frame has a kind (u8), a length (u32, little-endian)
+//! and a payload. One or more frames contain the state, one frame follows for each archive record, and the final frame
+//! contains the xxh3-128 checksum of all preceding bytes. A file with no final frame or with a wrong checksum is
+//! rejected.
 
 use rowen_raft::{Archive, ArchiveError, ArchiveRecord};
 use rowen_state::{Cluster, SnapshotError};

@@ -1,8 +1,7 @@
-//! The leader's clock, which gives each entry its time.
+//! The leader's clock, which timestamps each log entry.
 //!
-//! It adds the time that passes on this machine to the time of the last entry. So nothing happens if somebody sets the
-//! machine's wall clock back, or to next year. A new leader looks at the wall clock only if it has not followed the log
-//! of the previous leader.
+//! The clock adds this machine's elapsed time to the timestamp of the last entry, so setting the wall clock backward or
+//! far forward has no effect. A new leader reads the wall clock only if it was not following the previous leader's log.
 
 use std::{
     sync::Mutex,

@@ -1,5 +1,5 @@
-//! Limits on what one caller may have open at a replica at once: connections, requests, and questions that cost much.
-//! They keep one caller from leaving nothing for the others. Operators, replicas and agents have no limits.
+//! Per-caller limits on concurrent connections, requests and expensive queries, which prevent one caller from
+//! exhausting a replica's resources. Operators, replicas and agents are exempt.
 
 use std::{
     collections::BTreeMap,

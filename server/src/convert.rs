@@ -1,6 +1,5 @@
-//! Converts between the types of the protocol (`rowen_api`) and those of the state (`rowen_state`). They are different
-//! types on purpose: each can change without the other. Functions that end in `_to_proto` and `_from_proto` do the one
-//! and the other.
+//! Converts between protocol types (`rowen_api`) and state types (`rowen_state`). The types are deliberately separate,
+//! so that each can change independently. The suffixes `_to_proto` and `_from_proto` indicate a function's direction.
 
 mod access;
 mod agent;

@@ -1,5 +1,5 @@
-//! [`Core`]: the state and the planner together, without any IO. The same core runs in `rowen serve`, in `rowen sim`,
-//! and in the simulated worlds of the `chaos` crate.
+//! [`Core`] combines the state and the planner, and performs no IO. The same core runs in `rowen serve`, in `rowen sim`
+//! and in the `chaos` crate's simulations.
 
 use rowen_placement as placement;
 use rowen_state::{

@@ -1,5 +1,5 @@
-//! Makes an empty data folder that of a replica: of a new cluster, of a cluster that gets one more replica, or of a
-//! cluster restored from a backup. From then on a file in the folder says which replica it is.
+//! Initializes an empty data directory for a replica that bootstraps a new cluster, joins an existing cluster or
+//! restores a cluster from a backup. A file in the directory then records the replica's identity.
 
 use std::{
     collections::VecDeque,

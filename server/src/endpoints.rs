@@ -1,6 +1,7 @@
-//! Tells routers which instances of a filler they may call, over gRPC and plain HTTP. Every replica answers.
+//! Serves a filler's endpoints (the instances that routers may call) over gRPC and plain HTTP. Any replica can respond.
 //!
-//! A caller that names the version of its last answer gets the next one when the list has changed.
+//! If a request includes the version of the previous response, the replica waits for the list to change before it
+//! responds.
 
 use std::{sync::Arc, time::Duration};
 

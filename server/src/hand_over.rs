@@ -1,6 +1,7 @@
-//! Runs the operator's commands for nodes that go to a buyer or come back, until they are done. Only the leader does.
+//! Runs the operator's provisioning and deprovisioning hooks for leased nodes, and retries them until they succeed.
+//! Only the leader runs hooks.
 //!
-//! The log says for which nodes a command is done, so a new leader runs it again for the others.
+//! The log records the nodes for which a hook has completed, so a new leader reruns it for the remaining nodes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

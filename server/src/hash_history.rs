@@ -1,5 +1,5 @@
-//! The latest state hashes of this replica, and how far the other replicas were seen to have the same ones.
-//! `state_hashes.rs` compares them.
+//! Stores this replica's recent state hashes and the latest index at which each other replica matched them.
+//! `state_hashes.rs` performs the comparison.
 
 use std::{
     collections::{BTreeMap, VecDeque},

@@ -1,4 +1,4 @@
-//! Writes a backup every hour to the folder that the operator named, and keeps the newest ones.
+//! Writes a backup every hour to the configured directory, and keeps the most recent backups.
 
 use std::{
     fs::{self, File, OpenOptions},

@@ -1,5 +1,5 @@
-//! Plain HTTP on the port of the gRPC services: metrics for Prometheus, the endpoints of fillers, offers, and whether this replica is alive and ready.
-//! Also keeps `grpc.health.v1` up to date, which says the same over gRPC.
+//! Serves plain HTTP on the gRPC port: Prometheus metrics, filler endpoints, offers, and liveness and readiness checks.
+//! Also updates `grpc.health.v1`, which reports the replica's health over gRPC.
 
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},

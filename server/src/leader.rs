@@ -1,7 +1,8 @@
-//! The leader's loop. It makes plans, sends nodes what they should run, notices silent nodes, and moves the clock.
+//! The leader's loop, which runs the planner, sends nodes their desired state, detects unreachable nodes and advances
+//! the cluster clock.
 //!
-//! All that only the leader knows belongs to this loop. A replica that stops leading drops it, and the next leader
-//! derives everything again from the state.
+//! The loop owns all leader-only state. A replica discards that state when it loses leadership, and the next leader
+//! rebuilds it from the replicated state.
 
 use std::{
     ops::ControlFlow,

@@ -1,7 +1,7 @@
-//! Runs the operator's `on_lease_event` command for each lease event, in order. Only the leader does.
+//! Runs the operator's `on_lease_event` command for each lease event, in order. Only the leader runs the command.
 //!
-//! The events are billing records, and the state has the number of the last delivered one. A new leader continues
-//! there, so an event can be delivered twice.
+//! The events are billing records, and the state stores the number of the last delivered record. A new leader resumes
+//! from that number, so an event can be delivered twice.
 
 use std::{sync::Arc, time::Duration};
 

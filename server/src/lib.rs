@@ -1,8 +1,8 @@
-//! The control plane: the process behind `rowen serve`. It puts IO around a [`Core`] without IO: a log that replicas
-//! agree on, a clock, the leader's loop, the streams of agents, and the gRPC services.
+//! The control plane, which runs as `rowen serve`. This crate wraps the IO-free [`Core`] with a replicated log, a
+//! clock, the leader's loop, agent streams and the gRPC services.
 //!
-//! It has no scheduling rules of its own. The `state` crate says what is true, `placement` what should happen next, and
-//! `raft` keeps the log.
+//! It contains no scheduling rules. The `state` crate defines the cluster state, `placement` makes scheduling
+//! decisions, and `raft` stores the log.
 
 mod accept;
 mod account;

@@ -1,7 +1,8 @@
-//! Decides which nodes are silent, and which are lost. Only the leader knows when it last heard each node. What reaches
-//! the log is that a node has become silent or lost.
+//! Determines which nodes are unreachable and which are lost. Only the leader tracks each node's last heartbeat; the
+//! log records only that a node has become unreachable or lost.
 //!
-//! Does no IO: time is an argument, in milliseconds of a clock that also counts while the machine is suspended.
+//! This module performs no IO: the time is an argument, in milliseconds on a clock that keeps running while the machine
+//! is suspended.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
-//! People who sign in at a provider of OpenID Connect: what they may do, and for how long.
+//! Determines the permissions and login duration of users who sign in through an OpenID Connect provider.
 //!
-//! Does not check whether the provider has really signed a person in. That is done by the function [`SignIn`], which
-//! the caller of [`crate::serve`] brings.
+//! This module does not verify the provider's token. The caller of [`crate::serve`] supplies a [`SignIn`] function for
+//! that.
 
 use std::{pin::Pin, sync::Arc};
 

@@ -1,7 +1,7 @@
-//! Makes the Raft group follow the list of replicas in the state, one change at a time.
+//! Reconciles the Raft group's membership with the replica list in the state, one change at a time.
 //!
-//! Operators change the list by commands in the log. So a new leader finds it in the state, and goes on with a change
-//! that the previous leader began.
+//! Operators edit the list through commands in the log, so a new leader can read it from the state and finish a change
+//! that the previous leader started.
 
 use rowen_raft::{Member, MemberStatus, RaftError};
 use rowen_state::{Cluster, Command, ReplicaId};

@@ -1,7 +1,7 @@
-//! The metrics for Prometheus, on the state as this replica last saw it, and on the replica itself.
+//! Prometheus metrics for this replica and for its latest view of the cluster state.
 //!
-//! All values are computed from the state when they are asked for, so that they cannot drift from it. As in Kueue, jobs
-//! are *pending* until they have their GPUs, and *admitted* from then on.
+//! Values are computed from the state at scrape time, so they cannot drift from it. As in Kueue, a job is *pending*
+//! until it receives its GPUs, and *admitted* afterward.
 
 use std::{collections::BTreeMap, sync::atomic::AtomicU64};
 

@@ -1,4 +1,4 @@
-//! `GET /offers`: what is for sale, for programs that speak plain HTTP. Every replica answers.
+//! `GET /offers` lists the capacity for sale over plain HTTP. Any replica can respond.
 
 use std::{sync::Arc, time::Duration};
 

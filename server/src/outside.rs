@@ -1,5 +1,6 @@
-//! Finds out whether this replica is outside of the cluster that its callers mean. It is if it was taken out, or if it
-//! was founded anew at the address of a replica that an older cluster still has. Whatever it accepted would be lost.
+//! Detects whether this replica is outside the cluster that its callers intend to reach. This happens if the replica
+//! was removed, or if it bootstrapped a new cluster at an address that an older cluster still lists as a member. Any
+//! request that such a replica accepted would be lost.
 
 use rowen_state::ReplicaId;
 

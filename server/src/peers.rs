@@ -1,6 +1,6 @@
-//! Calls between replicas besides those of Raft. A replica asks the others for their state hashes, versions and
-//! timings, tells one to stop whose state differs, and sends the leader what the audit lacks. The calls go over gRPC,
-//! or over whatever a simulated world has instead.
+//! Calls between replicas that are not part of Raft. A replica uses them to query state hashes, versions and timings,
+//! to stop a replica whose state has diverged, and to forward audit events to the leader. The calls use gRPC, or a
+//! replacement in simulations.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,5 +1,5 @@
-//! Who asks: the name, the rights and the reach that the authorization point (`auth.rs`) gives every request. A service
-//! gets them with [`principal`]. What a principal may do with which job is decided in `rights.rs`.
+//! The caller's name, permissions and scope, which the authorization point (`auth.rs`) attaches to every request.
+//! Services retrieve them with [`principal`]. `rights.rs` defines the permissions for individual jobs.
 
 use std::{fmt, net::IpAddr};
 

@@ -1,4 +1,4 @@
-//! Runs a command of the operator in `sh`, with a text on its standard input and a time limit.
+//! Runs an operator's command in `sh`, with a string on standard input and a time limit.
 
 use std::{process::Stdio, time::Duration};
 

@@ -1,8 +1,9 @@
-//! Decides which changes of its desired state a node has to hear of at once.
+//! Decides which desired state changes must be sent to a node immediately.
 //!
-//! When a task has ended, it disappears from the node's desired state, and the agent has nothing to do but forget it.
-//! Such changes can wait. Under load they are half of all changes, and the next task for the same GPU usually follows
-//! within milliseconds, so one message brings both. Does no IO, and never decides what a node should run.
+//! When a task finishes, it is removed from the node's desired state, and the agent only has to discard its record.
+//! Such changes can be deferred. Under load they make up half of all changes, and the next task for the same GPU
+//! usually follows within milliseconds, so one message can carry both. This module performs no IO and does not decide
+//! which tasks a node runs.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,8 +1,8 @@
-//! Reads, which every replica can answer, whether it leads or not.
+//! Read consistency. Any replica can serve reads, whether or not it is the leader.
 //!
-//! A client says how fresh the answer must be in the metadata `rowen-read` of its request: `linearizable` (the
-//! default), `stale`, or a log index. The answer has the log index of the state it was read from in `rowen-index`.
-//! Tenants do not get that index.
+//! A client selects the consistency with the `rowen-read` request metadata: `linearizable` (the default), `stale`, or a
+//! log index. The `rowen-index` response metadata contains the log index of the state that was read. It is omitted for
+//! tenants.
 
 use std::{ops::Deref, sync::Arc, time::Duration};
 

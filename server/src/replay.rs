@@ -1,6 +1,6 @@
-//! Rebuilds the state at an earlier moment from the data folder of a stopped replica. It takes the newest snapshot
-//! before that moment, and applies the log after it with the same core that `rowen serve` runs. What happened to a job
-//! before the snapshot comes from the archive.
+//! Reconstructs an earlier state from a stopped replica's data directory. Replay loads the latest snapshot before the
+//! target point and applies the subsequent log entries with the same core that `rowen serve` uses. Job events from
+//! before the snapshot are read from the archive.
 
 use std::{collections::BTreeMap, path::Path};
 

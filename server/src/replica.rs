@@ -1,5 +1,5 @@
-//! A running replica without its sockets: the leader's loop, the streams of agents, and the services, on top of one
-//! [`Replica`] of Raft. [`crate::serve`] puts it behind sockets. The `chaos` crate runs it as it is.
+//! A running replica without its sockets: the leader's loop, agent streams and services on top of one Raft [`Replica`].
+//! [`crate::serve`] adds the sockets, and the `chaos` crate runs it directly.
 
 use std::{
     net::{IpAddr, Ipv4Addr},

@@ -1,9 +1,9 @@
-//! Puts the reports of agents into the log. Reports that come while one entry is written go into the next entry
-//! together. So a thousand agents that report at once cost a few entries and not a thousand, and a single report never
-//! waits for others to come.
+//! Writes agent reports to the log. Reports that arrive while an entry is being written are batched into the next
+//! entry. A thousand simultaneous reports therefore need only a few entries, and a single report never waits for a
+//! batch to fill.
 //!
-//! An agent gets the acknowledgement of its report after the entry is committed. There is one entry at a time, so
-//! reports of an agent are applied in the order in which it sent them. Their contents do not matter here.
+//! A report is acknowledged after its entry is committed. Only one entry is in flight at a time, so each agent's
+//! reports are applied in the order in which they were sent. This module does not interpret reports.
 
 use std::{collections::VecDeque, sync::Arc};
 

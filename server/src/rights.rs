@@ -1,4 +1,5 @@
-//! Who may do what with whose jobs, in one table. Which RPCs a caller may call at all is decided in `auth.rs`.
+//! The table of permitted job actions, by kind of caller and job ownership. `auth.rs` decides which RPCs a caller may
+//! use at all.
 
 use rowen_planted::{Bug, planted};
 use rowen_state::{Cluster, Job};

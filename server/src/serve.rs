@@ -1,4 +1,4 @@
-//! `rowen serve`: puts a replica behind its sockets, and serves until it is told to stop or until it fails.
+//! Implements `rowen serve`: exposes a replica on its sockets and serves requests until shutdown or failure.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,5 +1,5 @@
-//! [`Server`]: what all parts of a running replica share. It puts commands into the log and reads the state;
-//! `versions.rs` and `read.rs` add to both.
+//! [`Server`] holds the state shared by all parts of a running replica. It proposes commands to the log and reads the
+//! cluster state; `versions.rs` and `read.rs` extend these two functions.
 
 use std::sync::{Arc, OnceLock, atomic::AtomicU64};
 

@@ -1,4 +1,5 @@
-//! The gRPC services. Each checks a request, converts it from its wire type, and reads the state or proposes a command.
+//! The gRPC services. Each validates a request, converts it from its wire type, and then reads the state or proposes a
+//! command.
 
 mod access;
 mod agent;

@@ -1,7 +1,7 @@
 //! Compares the settings in `serve.toml` that must be equal on all replicas.
 //!
-//! The leader records a digest of each replica's settings in the state. So a new leader knows that it lacks a setting
-//! even if the replica that has it is down.
+//! The leader records a digest of each replica's settings in the state. A new leader can therefore detect that it lacks
+//! a setting even if the replica that has the setting is down.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

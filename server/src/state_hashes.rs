@@ -1,7 +1,7 @@
-//! Compares the state hashes of the replicas. The majority is right, and a replica that differs from it stops.
+//! Compares the replicas' state hashes. The majority is authoritative, and a replica that diverges from it stops.
 //!
-//! A difference means a bug or a faulty machine. The replica stops at once and says at which log index it differs: the
-//! longer it went on, the harder it would be to find the cause in the log.
+//! Divergence indicates a bug or faulty hardware. The replica stops immediately and reports the log index at which it
+//! differs, because the cause becomes harder to find the longer the replica runs.
 
 use std::collections::BTreeMap;
 

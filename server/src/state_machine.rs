@@ -1,5 +1,5 @@
-//! The state machine of the Raft group. It applies committed entries to the core. After each batch it publishes a new
-//! view for readers, and hands the leader's loop what follows from the entries.
+//! The Raft state machine, which applies committed entries to the core. After each batch, it publishes a new view for
+//! readers and passes the resulting effects to the leader's loop.
 
 use std::sync::{Arc, Mutex};
 

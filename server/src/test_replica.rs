@@ -1,4 +1,4 @@
-//! For tests: one replica with the production state machine, and without services or a leader's loop.
+//! Test fixture: one replica with the production state machine, but without services or the leader's loop.
 
 use std::{sync::Arc, time::Duration};
 

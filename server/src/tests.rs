@@ -1,4 +1,4 @@
-//! Tests that need several replicas. Three complete ones run in this process, and talk over loopback TCP.
+//! Tests that need several replicas. Three complete replicas run in this process and communicate over loopback TCP.
 
 use std::{
     path::Path,

@@ -1,7 +1,9 @@
-//! Which timing (node lease, heartbeat and so on) is in force. From cluster version 2 on it is in the state. Before
-//! that, each replica uses its own configuration.
+//! Determines the effective timing settings, such as the heartbeat timeout (node lease) and the heartbeat interval.
+//! From cluster version 2 onward, they are stored in the state. In earlier versions, each replica uses its own
+//! configuration.
 //!
-//! Puts the first timing into the state, and warns if the configuration says something else. `liveness.rs` uses it.
+//! This module writes the initial settings to the state and warns if the configuration differs from them. `liveness.rs`
+//! uses the settings.
 
 use rowen_raft::Member;
 use rowen_state::{Cluster, Command, Feature, Timing};

@@ -1,5 +1,5 @@
-//! What an operator has to look after: the cluster's clock, certificates that expire, backups, and nodes that may be at fault. The metrics have the
-//! figures, and `rowen status` says what there is to do.
+//! Detects conditions that need maintenance: a lagging cluster clock, expiring certificates, overdue backups and
+//! suspect nodes. The metrics expose the figures, and `rowen status` recommends actions.
 
 use std::{
     collections::BTreeMap,

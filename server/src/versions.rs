@@ -1,8 +1,9 @@
-//! The cluster version decides in which form entries are written. A new cluster begins at the newest one. An older
-//! cluster rises by one version when every replica reads the next, and until then commands that need it are refused.
+//! Manages the cluster version, which determines the format of log entries. A new cluster starts at the latest version.
+//! An older cluster upgrades by one version once every replica supports the next version. Until then, commands that
+//! require that version are rejected.
 //!
-//! All members of the Raft group are asked, also those without a vote. So no replica gets entries that its build cannot
-//! read, and until the rise every replica can still go back to its previous build.
+//! All members of the Raft group are queried, including learners. As a result, no replica receives entries that its
+//! build cannot read, and every replica can be rolled back to its previous build until the version upgrade.
 
 use rowen_state::{
     Command, Entry, RequestId,

@@ -1,5 +1,5 @@
-//! `rowen whatif`: turns the changes that an operator asks about into commands, and tries them on a copy of the state.
-//! That is the present one, or one that a replay has rebuilt. Nothing goes into the log.
+//! Implements `rowen whatif`: converts hypothetical changes into commands and applies them to a copy of the current
+//! state, or of a state reconstructed by replay. Nothing is written to the log.
 
 use rowen_api::v1::{self, change::Kind};
 use rowen_placement as placement;

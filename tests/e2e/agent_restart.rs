@@ -1,4 +1,4 @@
-//! An agent that dies takes nothing with it: the next one adopts what runs.
+//! Tests that tasks survive an agent crash and that the restarted agent adopts them.
 
 use std::time::Duration;
 

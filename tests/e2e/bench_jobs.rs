@@ -1,4 +1,4 @@
-//! `rowen bench jobs` with few agents: what it checks must hold, also when the leader is killed.
+//! Runs `rowen bench jobs` with a few agents. Its checks must pass even when the leader is killed.
 
 use std::process::Command;
 

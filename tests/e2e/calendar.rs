@@ -1,4 +1,4 @@
-//! The window of a reservation opens on time. Its fillers have left before, so that the queue's gang starts at once.
+//! Tests that a reservation window opens on time. Fillers stop beforehand, so that the queue's gang starts immediately.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! All checks of `rowen demo --crash` hold, and it leaves nothing behind. CI runs the plain demo too.
+//! Tests that `rowen demo --crash` passes all of its checks and cleans up afterward. CI also runs the plain demo.
 
 use std::process::{Command, Stdio};
 

@@ -1,4 +1,4 @@
-//! Real processes that share a GPU, and a gang that takes it back from all of them.
+//! Tests real processes that share a GPU, and a gang that preempts all of them.
 
 use std::path::Path;
 

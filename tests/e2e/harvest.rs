@@ -1,4 +1,4 @@
-//! An instance that is replaced goes on serving until the new one serves.
+//! Tests that an instance being replaced keeps serving until its replacement is ready.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

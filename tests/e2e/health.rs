@@ -1,4 +1,4 @@
-//! A gang leaves a GPU that becomes faulty, and `rowen whatif` says beforehand what a drain would do.
+//! Tests that a gang moves off a GPU that becomes faulty, and that `rowen whatif` predicts the effect of a drain.
 
 use serde_json::Value;
 

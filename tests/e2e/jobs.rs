@@ -1,4 +1,4 @@
-//! What a person types first: submit, wait, read the output, plan, why, cancel.
+//! Tests the basic job workflow: submit, wait, read the output, plan, why and cancel.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! Long logs, and people who take their time to read them.
+//! Tests long logs and slow readers.
 
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::process::{Command, Stdio};

@@ -1,7 +1,7 @@
-//! End to end: the real binary, real processes, a real disk.
+//! End-to-end tests with the real binary, real processes and a real disk.
 //!
-//! Every test runs `rowen` as a person would, and looks at what it prints, at its exit code and at /proc. The tests
-//! run in parallel, each with its own ports and directories; `slots.rs` limits how many.
+//! Each test runs `rowen` as a user would, and checks its output, its exit code and /proc. The tests run in parallel
+//! with separate ports and directories; `slots.rs` limits the concurrency.
 
 #![expect(clippy::unwrap_used, reason = "tests, and what only they use")]
 

@@ -1,5 +1,5 @@
-//! A queue is guaranteed a shape. When its gang comes, the gang of another queue that has borrowed the nodes leaves
-//! after its notice.
+//! Tests a queue's guaranteed shape. When the queue's gang arrives, another queue's gang that borrowed the nodes is
+//! preempted after its grace period.
 
 use crate::rig::{Dev, shared, text};
 

@@ -1,4 +1,4 @@
-//! `rowen dev --data` keeps its jobs, whether it ended by Ctrl-C or by SIGKILL.
+//! Tests that `rowen dev --data` preserves its jobs after Ctrl-C and after SIGKILL.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! What the tests share: running `rowen`, a cluster under `rowen dev`, and a look at /proc.
+//! Shared test helpers that run `rowen`, start a `rowen dev` cluster and inspect /proc.
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};

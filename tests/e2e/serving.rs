@@ -1,4 +1,5 @@
-//! A filler that is served: its secrets and files, a bad deployment, a probe that fails, and what routers are told.
+//! Tests serving with a filler: secrets and files, a bad deployment, a failing probe and the endpoints reported to
+//! routers.
 
 use std::{
     fs,

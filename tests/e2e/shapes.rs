@@ -1,4 +1,4 @@
-//! Gangs whose places change while they run: to a spare node, and out of another gang's way.
+//! Tests gangs that are relocated while running, either to a spare node or to make room for another gang.
 
 use serde_json::Value;
 

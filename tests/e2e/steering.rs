@@ -1,4 +1,4 @@
-//! Arrays, signals, changes and jobs without GPUs, as a user types them.
+//! Tests arrays, signals, job updates and jobs without GPUs through the CLI.
 
 use std::fs;
 

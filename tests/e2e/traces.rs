@@ -1,4 +1,4 @@
-//! Spans go where OTEL_EXPORTER_OTLP_ENDPOINT says.
+//! Tests that spans are exported to OTEL_EXPORTER_OTLP_ENDPOINT.
 
 use std::path::Path;
 use std::process::{Child, Command};

@@ -1,4 +1,4 @@
-//! Numbers as spreadsheets, Python and R write them, without a float in between.
+//! Parses numbers as spreadsheets, Python and R write them, without converting through floating point.
 
 /// The number as a whole number of the `places`th decimal: `12.5` is 12,500 with 3 places. What is finer is cut off. `None`: it is no number
 /// from 0 up, or too large.

@@ -1,4 +1,4 @@
-//! From the bytes of a file to its text: byte-order marks, UTF-16, line ends.
+//! Decodes a file's bytes into text, handling byte-order marks, UTF-16 and line endings.
 
 use std::{
     fs::File,

@@ -1,6 +1,8 @@
-//! Text files as people and their programs save them: what editors, Windows and spreadsheets add is taken away here, once for every reader.
+//! Reads text files and normalizes the artifacts that editors, Windows and spreadsheets add. All file parsers share
+//! this crate.
 //!
-//! [`read`] gives the text of a file. [`Table`] finds the columns of a CSV file by their names. What a text means is not known here.
+//! [`read`] returns a file's text, and [`Table`] looks up CSV columns by name. This crate does not interpret the
+//! contents.
 
 mod decimal;
 mod decode;

@@ -1,4 +1,5 @@
-//! Characters that look like those of a keyboard and are others, as web pages, chats and word processors put them into text that is copied.
+//! Detects characters that resemble keyboard characters but differ from them. They often appear in text copied from web
+//! pages, chats and word processors.
 
 /// What a character looks like, what it is, and what to type.
 const ALIKE: [(&[char], &str, &str); 6] = [

@@ -1,7 +1,8 @@
-//! Quotes that stand behind blanks, as in `1, "bert, large"`. The CSV library takes a quote for one only at the very beginning of a cell.
+//! Handles opening quotes that follow whitespace, as in `1, "bert, large"`. The CSV library recognizes an opening quote
+//! only at the very start of a cell.
 //!
-//! Such a quote changes places with the blanks before it, which are trimmed later. No byte is added or dropped, so the places of rows are
-//! those in the text.
+//! This module swaps the quote with the preceding whitespace, which is trimmed later. No bytes are added or removed, so
+//! row positions still match the original text.
 
 use std::io::{self, Read};
 

@@ -1,5 +1,5 @@
-//! Tables of CSV files, as Excel, pandas and R write them. The header is looked for below titles, and columns are found by their names, however
-//! these are spelled: `Num GPU` is `num_gpu`.
+//! Reads CSV tables as Excel, pandas and R write them. The header may follow title rows. Columns are matched by
+//! normalized name, so `Num GPU` matches `num_gpu`.
 
 use csv::{ReaderBuilder, StringRecord};
 

@@ -1,4 +1,4 @@
-//! The authority of a cluster, which signs all its certificates.
+//! The cluster's certificate authority (CA), which signs all of the cluster's certificates.
 
 use std::{
     fs::{self, File, OpenOptions},

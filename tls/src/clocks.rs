@@ -1,8 +1,7 @@
-//! The clocks of machines differ a little. So a certificate is accepted even if its time begins
-//! only in a moment.
+//! Tolerates clock skew between machines by accepting certificates whose validity starts slightly in the future.
 //!
-//! This module says how large the difference may be, and wraps the two checks of certificates to
-//! allow for it. webpki does all else.
+//! This module defines the allowed skew and wraps the client and server certificate verifiers to apply it. webpki
+//! performs all other checks.
 
 use std::{sync::Arc, time::Duration};
 

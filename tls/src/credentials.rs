@@ -1,4 +1,4 @@
-//! A certificate with its key, and the authorities that are trusted: a folder of three files.
+//! Loads credentials from a directory with three files: a certificate, its key and the trusted CAs.
 
 use std::{
     fs,

@@ -1,4 +1,4 @@
-//! The identity that a certificate names.
+//! The identity encoded in a certificate.
 
 use std::{fmt, path::Path, str::FromStr};
 

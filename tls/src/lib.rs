@@ -1,9 +1,9 @@
-//! The certificates of a cluster, and connections on which they are checked.
+//! The cluster's certificates, and the connections that verify them.
 //!
-//! A cluster has an [`Authority`] of its own. It gives each replica, agent, operator and tenant a
-//! certificate with one [`Identity`], a SPIFFE id. [`Credentials`] are such a certificate with its
-//! key in a folder. They are read again when the files change, so that no process must restart for
-//! new ones. Only TLS 1.3 is spoken. What the holder of a certificate may do is not decided here.
+//! Each cluster has its own CA ([`Authority`]), which issues every replica, agent, operator and tenant a certificate
+//! with one [`Identity`], a SPIFFE ID. [`Credentials`] are a certificate and its key in a directory. They are reloaded
+//! when the files change, so rotation requires no restart. Only TLS 1.3 is supported. This crate does not perform
+//! authorization.
 
 mod authority;
 mod clocks;

@@ -1,4 +1,4 @@
-//! Connections between two sides whose certificates are accepted, or not.
+//! Tests which certificates each side of a connection accepts or rejects.
 
 use std::{
     io,

@@ -1,5 +1,5 @@
-//! Keeps the certificate in a folder valid. The log says when it is about to expire. A command that the operator names
-//! can renew it, with whatever authority he has.
+//! Monitors the certificate in a directory and logs a warning when it is about to expire. The operator can configure a
+//! command that renews it with any CA.
 
 use std::{
     path::Path,

@@ -1,9 +1,8 @@
-//! Builds the chaos binary with flags that no other build has, and runs it.
+//! Builds the chaos binary with its special compiler flags, and runs it.
 //!
-//! `tokio_unstable` makes runs repeatable. `rowen_planted` compiles in the bugs that are planted on purpose, each of
-//! which acts only when it is asked for by name. Neither may reach the shipped binary. A cargo feature would, because
-//! cargo unifies the features of a workspace. That is why they are flags, and why this build has a target folder of
-//! its own.
+//! `tokio_unstable` makes runs reproducible. `rowen_planted` compiles in the planted bugs, each of which is active only
+//! when selected by name. Neither may reach the release binary. A Cargo feature would, because Cargo unifies features
+//! across a workspace, so this build uses flags and a separate target directory.
 
 use std::{
     path::Path,

@@ -1,4 +1,4 @@
-//! `cargo xtask check`: every check over the repository as it lies on the disk.
+//! `cargo xtask check` runs every repository check on the working tree.
 
 use std::process::ExitCode;
 

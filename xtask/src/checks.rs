@@ -1,5 +1,5 @@
-//! The checks, one file each. A check takes a repository as values and gives the
-//! mistakes it found.
+//! The repository checks, one per file. Each check takes an in-memory description of the repository and returns the
+//! problems that it found.
 
 pub(crate) mod blobs;
 pub(crate) mod circles;

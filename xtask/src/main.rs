@@ -1,7 +1,7 @@
-//! `cargo xtask`: what the repository checks about itself, and the chaos build.
+//! `cargo xtask`: repository checks and the chaos build.
 //!
-//! Owns rules about files, crates and documents that no compiler lint can hold.
-//! It changes no file that is tracked, but for the lists of `released --write`.
+//! This crate enforces rules about files, crates and documentation that compiler lints cannot express. It modifies no
+//! tracked files, except for the lists that `released --write` generates.
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "a tool for people at a terminal")]
 
 mod chaos;

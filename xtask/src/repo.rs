@@ -1,5 +1,5 @@
-//! The repository as values: its files and its crates. The checks look at these
-//! alone, so that a test can hand them a repository with a mistake in it.
+//! An in-memory description of the repository's files and crates. Checks read only this description, so a test can pass
+//! them a repository with a deliberate mistake.
 
 use std::{
     collections::BTreeSet,

@@ -1,5 +1,5 @@
-//! `shim TASK_DIR` and `probe-gpus` alone, so that this crate's tests need no
-//! other crate. `rowen` does the same; nothing else belongs here.
+//! A minimal binary with only the `shim TASK_DIR` and `probe-gpus` subcommands, so that this crate's tests do not
+//! depend on another crate. `rowen` provides the same subcommands. Add nothing else here.
 
 use std::{env, path::Path, process::ExitCode};
 

@@ -1,4 +1,4 @@
-//! Reads a file of a filler from where it comes: a path, or a URL.
+//! Reads a filler's file from its source, which is a path or a URL.
 
 use std::{error::Error, time::Duration};
 

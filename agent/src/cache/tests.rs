@@ -1,4 +1,4 @@
-//! The cache with real files, and with a server on this machine.
+//! Tests the cache with real files and a local server.
 
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 

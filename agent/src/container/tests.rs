@@ -1,4 +1,4 @@
-//! What runtimes are told, and how their own errors are known.
+//! Tests the command line of each container runtime, and the detection of runtime errors.
 
 use expect_test::{Expect, expect};
 

@@ -1,4 +1,4 @@
-//! The fence: which owners of each GPU this node has seen, so that it never starts an older one.
+//! Fencing state: records the newest owners seen for each GPU, so that the node never starts an older owner.
 
 use std::collections::BTreeMap;
 

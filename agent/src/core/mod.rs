@@ -1,7 +1,7 @@
-//! What the agent decides, without IO and without a clock.
+//! The agent's decision logic, which performs no IO and reads no clock.
 //!
-//! [`Core`] is told what happens and when, and returns the [`Action`]s that follow. The shell performs them; chaos
-//! does so in its place. Nothing in here launches, kills, writes or reads the time.
+//! [`Core`] receives events with their times and returns the resulting [`Action`]s. The shell performs the actions, or
+//! the chaos simulator does in tests. This module never launches or kills a process, or writes a file.
 
 mod fence;
 mod reconcile;

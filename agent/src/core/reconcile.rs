@@ -1,7 +1,7 @@
-//! The comparison of what should run with what runs.
+//! Reconciles the desired state with the tasks that are running.
 //!
-//! A pure function of its arguments: it returns actions and changes nothing. [`super::Core`] takes the actions as
-//! performed.
+//! Reconciliation is a pure function: it returns actions and modifies nothing. [`super::Core`] assumes that the actions
+//! are performed.
 
 use std::collections::{BTreeMap, BTreeSet};
 

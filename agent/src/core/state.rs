@@ -1,5 +1,5 @@
-//! What the node remembers between decisions: terms, the desired state, the node lease and what the leader has not
-//! acknowledged yet.
+//! The state that the node keeps between decisions: terms, the desired state, the node lease, and changes that the
+//! leader has not acknowledged yet.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Tasks: what the leader wants of them, and how far they are.
+//! Task types: the state that the leader requests for a task, and the task's current phase.
 
 use std::collections::BTreeMap;
 

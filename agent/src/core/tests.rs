@@ -1,4 +1,4 @@
-//! Decisions, as scripts: events go in, actions come out.
+//! Scripted tests of the agent's decisions. Each test supplies events and checks the resulting actions.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The agent's side of `probe-gpus`: runs it and reads what it prints.
+//! Runs `probe-gpus` from the agent and parses its output.
 
 use std::{path::Path, pin::pin, process::Stdio, time::Duration};
 

@@ -1,7 +1,7 @@
-//! GPUs as the CUDA driver lists them.
+//! Lists GPUs through the CUDA driver.
 //!
-//! Owns the unsafe calls into libcuda, which is loaded at run time. Never makes a CUDA context, which would hold
-//! memory on every GPU. Only the process `probe-gpus` calls this.
+//! This module contains the unsafe calls into libcuda, which is loaded at run time. It never creates a CUDA context,
+//! because that would allocate memory on every GPU. Only the `probe-gpus` process calls this module.
 
 use cudarc::driver::{result, sys};
 

@@ -1,4 +1,4 @@
-//! A GPU, as this node knows it and as the leader is told.
+//! The description of a GPU, as stored on this node and reported to the leader.
 
 use std::fmt;
 

@@ -1,7 +1,7 @@
-//! Which GPUs this node has, in which state they are and what they are used for.
+//! Discovers this node's GPUs, their health and their current use.
 //!
-//! Only a child process asks the drivers: a driver that is too old for a symbol makes the binding panic, and a broken
-//! one may crash. A node without GPUs, or without drivers, is no error: it has none.
+//! Drivers are queried only from a child process, because the binding panics if an old driver lacks a symbol, and a
+//! broken driver may crash. Missing GPUs or drivers are not an error: the node reports no GPUs.
 
 mod ask;
 mod cuda;

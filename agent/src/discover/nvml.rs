@@ -1,7 +1,7 @@
-//! GPUs as NVML lists them, with links and health.
+//! Lists GPUs, their links and their health through NVML.
 //!
-//! Owns the questions to NVML. A question that a GPU or its driver does not support is skipped: a GPU is in trouble
-//! only if NVML says so. Only the process `probe-gpus` calls this.
+//! Queries that a GPU or its driver does not support are skipped, so a GPU is unhealthy only if NVML reports a fault.
+//! Only the `probe-gpus` process calls this module.
 
 use std::{collections::BTreeMap, fs, os::unix::fs::MetadataExt, thread::sleep, time::Duration};
 

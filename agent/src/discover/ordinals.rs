@@ -1,7 +1,7 @@
-//! GPUs keep their ordinals for as long as the machine runs.
+//! Keeps GPU ordinals stable until the machine reboots.
 //!
-//! A running task is known by the ordinals of its GPUs. If GPUs were counted anew after one has fallen off the bus,
-//! the others would get new numbers, and the next agent could start a second task on a GPU that is in use.
+//! A running task's GPUs are identified by ordinal. If GPUs were renumbered after one fell off the bus, the remaining
+//! ordinals would shift, and a restarted agent could launch a second task on a GPU that is in use.
 
 use std::{io, path::Path};
 

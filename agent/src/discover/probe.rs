@@ -1,4 +1,4 @@
-//! The process `probe-gpus`, which asks CUDA and NVML in the agent's place and prints JSON.
+//! The `probe-gpus` process, which queries CUDA and NVML for the agent and prints the results as JSON.
 
 use std::{collections::BTreeMap, fs, io::Write, process::ExitCode};
 

@@ -1,4 +1,4 @@
-//! GPUs that are not there, for demos and tests, and the file with which a person gives them faults.
+//! Simulated GPUs for demos and tests, and the file that injects faults into them.
 
 use std::{collections::BTreeMap, fs, path::Path, time::Duration};
 

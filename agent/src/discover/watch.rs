@@ -1,7 +1,7 @@
-//! The state of the GPUs while the agent runs.
+//! Monitors GPU health while the agent runs.
 //!
-//! Owns a child process, `probe-gpus watch`, that listens to NVML's events and prints which GPUs are in trouble. If
-//! the driver crashes, it takes the child along and not the agent. Never decides what follows from a trouble.
+//! A child process, `probe-gpus watch`, listens for NVML events and prints the unhealthy GPUs. A driver crash therefore
+//! kills only the child, not the agent. This module does not decide how to respond to a fault.
 
 use std::{
     future::pending,

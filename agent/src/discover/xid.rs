@@ -1,6 +1,6 @@
-//! NVIDIA's XID errors: whether a GPU may be used after one, and until when it may not.
+//! Classifies NVIDIA XID errors: whether the GPU remains usable, and if not, when it can return to service.
 //!
-//! The driver reports most of them when a program has made a mistake. The GPU is in order then.
+//! Most XIDs indicate an application error and leave the GPU healthy.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The whole environment of a few processes.
+//! Tests the complete environment of several example processes.
 
 use std::{collections::BTreeMap, path::Path};
 

@@ -1,8 +1,8 @@
-//! The cgroups of a task: they limit its cores and its memory, and kill all of its processes at once.
+//! Manages a task's cgroups, which limit its CPU and memory and can kill all of its processes at once.
 //!
-//! Kernels have cgroups of version 2, where one folder does all of this, or of version 1, with a tree of folders for each
-//! controller, or both beside each other. A task gets a folder in each tree where the agent may make one. Nothing else
-//! depends on them: if a step fails, the task is ended by its process group all the same.
+//! A kernel may provide cgroup v2 (one directory for all controllers), cgroup v1 (one hierarchy per controller), or
+//! both. The task gets a directory in every hierarchy where the agent may create one. Nothing else depends on cgroups:
+//! if a step fails, the task is still terminated through its process group.
 
 use std::{
     fs, io,

@@ -1,7 +1,6 @@
-//! The processes of one task.
+//! Launches a task's processes, finds their descendants and sends them signals.
 //!
-//! Owns launching them, finding all that they have forked, and sending signals. Never decides when: `shim` does.
-//! Never waits for a disk while one of them lives.
+//! `shim` decides when to do so. This module never blocks on disk IO while any of the processes is alive.
 
 use std::{
     collections::BTreeMap,

@@ -1,7 +1,7 @@
-//! The shim's socket. An agent that connects hears the status of the task and may order its end.
+//! The shim's control socket, through which an agent receives the task's status and can stop the task.
 //!
-//! Owns the connections and their lines. The agent binds the socket and gives it to the shim as standard input, so
-//! that it can connect before the shim is up.
+//! This module manages the connections and their line-based messages. The agent binds the socket and passes it to the
+//! shim as standard input, so that the agent can connect before the shim is ready.
 
 use std::{
     fs,

@@ -1,18 +1,19 @@
 //! Prevents a task from opening the GPUs of other jobs.
 //!
-//! `CUDA_VISIBLE_DEVICES` is only a request: DeepSpeed's launcher, for one, replaces it. Slurm forbids a job to open the
-//! device files of other GPUs by a cgroup. Here the task gets a mount namespace of its own, in which these files cannot be
-//! opened. That needs no cgroup, so it works with each version of them and with none. Never decides which files these are.
+//! `CUDA_VISIBLE_DEVICES` is only advisory; for example, DeepSpeed's launcher overwrites it. Slurm uses a cgroup to
+//! deny access to the device files of other GPUs. Rowen instead gives the task its own mount namespace, in which those
+//! files cannot be opened. This works with either cgroup version or without cgroups. The caller chooses which files to
+//! hide.
 //!
 //! This assumes that CUDA omits a GPU whose device file it cannot open, and numbers the others from 0, as it does under
-//! Slurm's `ConstrainDevices`. That has not been verified on a machine with several GPUs: a cgroup makes `open` fail with
-//! EPERM and these mounts with EACCES, and NVIDIA's libraries may treat the two differently. Under Slurm, NVML omits such a
-//! GPU too, but its reference says that `nvmlDeviceGetCount` counts a GPU whose handle returns "no permission". If that
-//! applies to these mounts, NCCL fails at startup.
-//! docs/guides/containers.md shows how to check a node.
+//! Slurm's `ConstrainDevices`. That has not been verified on a machine with several GPUs: a cgroup makes `open` fail
+//! with EPERM and these mounts with EACCES, and NVIDIA's libraries may treat the two differently. Under Slurm, NVML
+//! omits such a GPU too, but its reference says that `nvmlDeviceGetCount` counts a GPU whose handle returns "no
+//! permission". If that applies to these mounts, NCCL fails at startup. docs/guides/containers.md shows how to check a
+//! node.
 //!
-//! `/dev/nvidiactl`, `/dev/nvidia-uvm` and `/dev/nvidia-caps` belong to no single GPU and stay open. A task that runs as root
-//! can undo the mounts. A GPU that is added later is open to tasks that are already running.
+//! `/dev/nvidiactl`, `/dev/nvidia-uvm` and `/dev/nvidia-caps` belong to no single GPU and remain accessible. A task
+//! that runs as root can undo the mounts. A GPU that is added later is accessible to tasks that are already running.
 
 use std::{fs::File, io, path::PathBuf, thread};
 

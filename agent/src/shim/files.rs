@@ -1,7 +1,7 @@
-//! The files with notice and status, written by a thread of its own.
+//! Writes the notice and status files on a dedicated thread.
 //!
-//! They are written in the order in which that was asked for. A disk that hangs or is full stops this thread, and
-//! keeps no signal from a task. Never decides what the files say.
+//! Files are written in request order. A hung or full disk blocks only this thread, so the task still receives its
+//! signals. The caller supplies the contents.
 
 use std::{
     io::{self, Read, Write},

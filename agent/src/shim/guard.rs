@@ -1,12 +1,15 @@
-//! The guard: a second process beside each task, which ends the task if its shim cannot.
+//! The guard: a second process for each task, which terminates the task if the shim cannot.
 //!
-//! It is the shim's parent and a subreaper. So if the shim is killed or crashes, all processes of the task become its
-//! own children, even daemons with an empty environment. It reads the node lease and nothing else from a disk, and
-//! has no connections. It never ends a task whose shim does its work and whose lease holds.
+//! The guard is the shim's parent and a subreaper. If the shim is killed or crashes, all of the task's processes are
+//! reparented to the guard, including daemons with an empty environment. The guard reads only the node lease from disk
+//! and has no connections. It never terminates a task while the shim is working and the lease is valid.
 //!
-//! Three other ways were rejected. One watchdog for the node could die for all tasks at once. PR_SET_PDEATHSIG alone
-//! is not inherited by grandchildren. Two processes that watch each other through pidfds would both stand beside the
-//! task, where they cannot find its daemons.
+//! Three alternatives were rejected:
+//!
+//! - A single watchdog per node would be a single point of failure for all tasks.
+//! - PR_SET_PDEATHSIG alone is not inherited by grandchildren.
+//! - Two processes that monitor each other through pidfds would not be ancestors of the task, so they could not find
+//!   its daemons.
 
 use std::{io, os::fd::AsFd, process::ExitCode};
 

@@ -1,8 +1,8 @@
-//! Which processes of a task are its program, if it runs in a container.
+//! Distinguishes a containerized task's own processes from those of the container runtime.
 //!
-//! The others belong to the container's runtime. `podman` and `conmon` wait for the program, and pass on its exit code;
-//! `squashfuse` serves the image. A signal that ended one of them would cut the program's checkpoint short, and one that they
-//! pass on would reach the program a second time. Never sends signals.
+//! `podman` and `conmon` wait for the program and forward its exit code, and `squashfuse` serves the image. Terminating
+//! one of these would interrupt the program's checkpoint, and a signal that they forward would reach the program twice.
+//! This module does not send signals.
 
 use std::{
     fs,

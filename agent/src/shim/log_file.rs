@@ -1,8 +1,9 @@
-//! A log that is rotated by size. Its first segment stays for good, because it has the settings of a job and its first
-//! error. Of the others the newest stay.
+//! A log file with size-based rotation. The first segment is always kept, because it contains the job's settings and
+//! first error. Among the later segments, only the newest are kept.
 //!
-//! Owns `NAME`, its older segments `NAME.1`, `NAME.2` and so on, and `NAME.index`, which counts what stood before each
-//! segment. The numbers rise and are never used twice, so a reader that follows the log knows which segment comes next.
+//! This module manages `NAME`, the rotated segments `NAME.1`, `NAME.2` and so on, and `NAME.index`, which records how
+//! much output preceded each segment. Segment numbers increase and are never reused, so a reader that follows the log
+//! can always identify the next segment.
 
 use std::{
     collections::BTreeMap,

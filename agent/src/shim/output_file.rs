@@ -1,7 +1,7 @@
-//! The files of the user into which a task writes beside its logs.
+//! Opens the user's output files, which a task writes in addition to its logs.
 //!
-//! Owns opening them, with the rights of the task's user. What cannot be written later is dropped: a full disk must not
-//! end the task.
+//! The files are opened with the permissions of the task's user. Output that cannot be written later is discarded,
+//! because a full disk must not terminate the task.
 
 use std::{
     collections::BTreeMap,

@@ -1,6 +1,6 @@
-//! What a process of a task runs: which program, in which folder and with which environment.
+//! Resolves the executable, working directory and environment of a task's process.
 //!
-//! Owns the words for all that can be missing. Never starts anything.
+//! This module also provides the error messages for anything that is missing. It does not start processes.
 
 use std::{
     collections::BTreeMap,

@@ -1,7 +1,7 @@
-//! Moves the output of a task from its pipes to its logs, on a thread of its own.
+//! Copies a task's output from its pipes to its logs on a dedicated thread.
 //!
-//! If the disk hangs, this thread stops, and with it the processes that write. They still get their signals. Never
-//! decides when it ends.
+//! If the disk hangs, this thread blocks, and so do the processes that write output, but they still receive signals.
+//! The caller decides when the thread stops.
 
 use std::{
     fs::File,

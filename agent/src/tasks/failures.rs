@@ -1,7 +1,7 @@
-//! Launches that fail by the fault of this node, one after another.
+//! Applies a backoff to consecutive launch failures caused by this node.
 //!
-//! They are no failures of the job. The leader queues it again and may send it straight back, so each failure is
-//! reported after a longer pause than the one before.
+//! These failures do not count against the job. The leader requeues the job and may immediately place it on this node
+//! again, so each failure is reported after a longer delay than the previous one.
 
 use std::{
     sync::{

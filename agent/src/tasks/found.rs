@@ -1,4 +1,4 @@
-//! Tasks that an agent finds when it starts.
+//! Recovers existing tasks when the agent starts.
 
 use std::{
     fs, io,

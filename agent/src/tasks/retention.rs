@@ -1,4 +1,7 @@
-//! Which finished tasks are forgotten, with their logs. Each user has room of his own, so a sweep of one never costs another a log.
+//! Selects the finished tasks to delete, along with their logs.
+//!
+//! Each user has a separate quota, so that one user's sweep does not use up another user's space. If the node's total
+//! limit is exceeded, the user with the most data loses logs first.
 
 use std::{
     collections::BTreeMap,

@@ -1,6 +1,6 @@
-//! A task through its shim: start it, hear of it, order its end.
+//! Controls a task through its shim: starts it, receives its status and requests its termination.
 //!
-//! What a shim does not do in time, the agent does. Never decides when a task starts or ends: `core` does.
+//! If the shim misses a deadline, the agent takes over. `core` decides when a task starts or stops.
 
 use std::{
     collections::BTreeMap,

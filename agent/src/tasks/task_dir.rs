@@ -1,4 +1,4 @@
-//! The folder of a task: its name, how the task in it ended, and when it is deleted.
+//! Manages a task's directory: its name, the recorded exit status and its deletion.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

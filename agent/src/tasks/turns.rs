@@ -1,8 +1,8 @@
-//! Agents that share one machine, as those of `rowen dev` do, take turns to start tasks. Hundreds of tasks that start at
-//! once would leave agents and replicas no CPU for longer than a node lease, and all tasks would be ended.
+//! Limits concurrent task launches among agents that share a machine, as in `rowen dev`. Starting hundreds of tasks at
+//! once would starve the agents and replicas of CPU until the node leases expired, which would terminate all tasks.
 //!
-//! A turn is a lock on a file, of which there is one for each core and one more. An agent has at most one turn, so an
-//! agent that was stopped leaves the others theirs.
+//! A launch slot (a turn) is a file lock. The number of lock files is the number of cores plus one. Each agent holds at
+//! most one lock, so a suspended agent cannot block the others.
 
 use std::{
     fs::{self, File, TryLockError},

@@ -1,4 +1,4 @@
-//! GPUs of an agent: when a task starts on one, and in which state they are.
+//! Tests GPU health reporting and the conditions under which a task starts on a GPU.
 
 use std::{
     fs,

@@ -1,4 +1,4 @@
-//! Logs on their way to a replica, and to the files that people find.
+//! Tests log delivery to a replica, to output files and to the operator's log directory.
 
 use std::{
     fs,

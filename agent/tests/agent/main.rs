@@ -1,4 +1,4 @@
-//! The whole agent against a scripted server: real stream, real processes.
+//! Tests the complete agent against a scripted server, with a real stream and real processes.
 
 #![expect(clippy::unwrap_used, reason = "a test")]
 

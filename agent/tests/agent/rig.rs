@@ -1,4 +1,4 @@
-//! An agent, and a server that says what the test tells it to.
+//! Test fixture: an agent and a scripted server.
 
 use std::{
     collections::VecDeque,

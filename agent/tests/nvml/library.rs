@@ -1,8 +1,8 @@
-//! A `libnvidia-ml.so.1` that gives the answers of a file in the place of a driver's. So the real questions to NVML run on machines
+//! A fake `libnvidia-ml.so.1` that reads its responses from a file, so that the real NVML queries can run on machines
 //! without a GPU.
 //!
-//! The file is read again at each call: a test changes it to change what the driver says. Calls that are not here fail as in a
-//! library that is too old for them.
+//! The file is reread on every call, so a test can edit it to change the driver's responses. Unimplemented functions
+//! fail as they would in a library that is too old to provide them.
 
 #![expect(unsafe_code, reason = "NVML's own interface")]
 #![expect(clippy::unwrap_used, reason = "a test")]

@@ -1,4 +1,4 @@
-//! One shim with its task in a folder of its own, for the tests of what it does.
+//! Test fixture: one shim and its task in a separate directory.
 
 #![expect(clippy::unwrap_used, reason = "a test")]
 

@@ -1,8 +1,8 @@
-//! How a part behaves when its operations come one after the other. The model is small enough to be seen to be right.
+//! The sequential specification of each partition, kept small enough to verify by inspection.
 //!
-//! This file owns the sequential meaning of answers. What Rowen does by itself (a gang starts, a job ends, a removed
-//! filler is gone) may happen before any operation. The model lets it happen when an answer shows it. It never looks
-//! at times.
+//! Transitions that Rowen makes on its own, such as starting a gang, finishing a job or deleting a removed filler, may
+//! occur before any operation. The model applies such a transition when a response reveals it. The model ignores
+//! timestamps.
 
 use rowen_state::{Code, Duty, FillerId, FillerState, JobState};
 

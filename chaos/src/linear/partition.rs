@@ -1,8 +1,7 @@
-//! The parts into which a history falls. No operation belongs to two of them.
+//! Splits a history into disjoint partitions.
 //!
-//! This file owns which part an operation belongs to. Ids come from answers. So a write that was never answered
-//! belongs to the part in which a read has seen its result. Names of jobs are unique to one submission, names of
-//! fillers are used again.
+//! IDs come from responses, so an unanswered write is assigned to the partition in which a read observed its result.
+//! Job names are unique to one submission, whereas filler names are reused.
 
 use std::{collections::BTreeMap, fmt};
 

@@ -1,7 +1,7 @@
-//! Searches for an order by the algorithm of Wing and Gong, with Lowe's memory of what was already tried.
+//! Searches for a linearization using the Wing and Gong algorithm with Lowe's memoization.
 //!
-//! This file decides which operation may come next, and finds the fewest operations that cannot be explained. It
-//! knows a part only through `model::step`.
+//! This module selects the operations that may come next, and minimizes the set of operations that no order explains.
+//! It accesses a partition's behavior only through `model::step`.
 
 use std::collections::HashSet;
 

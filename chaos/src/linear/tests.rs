@@ -1,5 +1,5 @@
-//! Tests the checker with small histories whose verdict is known, with tiny ones of which every order is tried, and
-//! with large ones in which one answer was changed.
+//! Tests the checker with small histories whose result is known, tiny histories checked by exhaustive search, and large
+//! histories with one altered response.
 
 use proptest::prelude::*;
 use rowen_state::{Code, Duty, FillerId, FillerState, JobId, JobState, NodeId};

@@ -1,4 +1,4 @@
-//! What a simulated agent finds out about its tasks, and tells the leader.
+//! Probes a simulated agent's tasks and builds its reports to the leader.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The bodies of records.
+//! Fuzzes the decoding of record bodies.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! A snapshot's file and its head.
+//! Fuzzes the parsing of a snapshot file and its header.
 
 #![no_main]
 

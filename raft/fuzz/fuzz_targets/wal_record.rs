@@ -1,4 +1,4 @@
-//! Records as they lie in a log segment.
+//! Fuzzes the parsing of records in a log segment.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Whole records with any content, replayed.
+//! Fuzzes log replay with well-formed records that have arbitrary content.
 
 #![no_main]
 

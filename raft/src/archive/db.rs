@@ -1,5 +1,5 @@
-//! The database under the archive: sled, or, on a simulated disk, a map that is written out whole
-//! at each flush. It does not know what a record is.
+//! The archive's storage backend: sled, or on a simulated disk, a map that is written in full at each flush. It does
+//! not interpret records.
 
 use std::{
     collections::BTreeMap,

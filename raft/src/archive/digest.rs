@@ -1,7 +1,6 @@
-//! Checks the archive against the state. The state keeps a digest that grows by every record that
-//! it returns for the archive. So over the entries of a period it must have grown by the sum over
-//! the records in that period. This module notes the digest at the beginning of each period and
-//! finds the period that does not match. It does not know what a record means.
+//! Verifies the archive against the state. The state maintains a digest and adds to it each record that it emits. The
+//! change in the digest over a period must therefore equal the sum over that period's records. This module saves the
+//! digest at the start of each period and identifies any period that does not match. It does not interpret records.
 
 use std::{collections::BTreeSet, ops::Range, sync::atomic::Ordering};
 

@@ -1,5 +1,5 @@
-//! The entries whose records an archive lacks, as ranges of indexes. Archives that lack different
-//! records can fill each other's gaps. Why records are missing is not known here.
+//! Tracks the ranges of log indexes whose records are missing from an archive. Archives with different gaps can repair
+//! each other. This module does not track why records are missing.
 
 use std::ops::Range;
 

@@ -1,5 +1,5 @@
-//! The archive of a stopped replica, read without a change to it: sled writes to whatever it opens,
-//! so each period is copied aside and the copy is opened, one after the other.
+//! Reads a stopped replica's archive without modifying it. sled writes to every database that it opens, so this module
+//! copies one period at a time and opens the copy.
 
 use std::{collections::BTreeMap, fs, io, ops::Range, path::Path, sync::Arc};
 

@@ -1,10 +1,8 @@
-//! How records lie in a period's database: packed, some dozens in key order under one key. sled
-//! takes as long for one key as for a whole pack, so a record costs a sixth of what it would cost
-//! under a key of its own.
+//! The record layout in a period's database. A *pack* stores a few dozen records, in key order, under one sled key.
+//! sled takes as long for a single record as for a whole pack, so packing reduces the cost per record to a sixth.
 //!
-//! A pack lies under the key of its first record and holds all records that come before the next
-//! pack. The very first pack has the empty key. This module does not read or write a database
-//! itself.
+//! A pack is stored under the key of its first record and contains all records that precede the next pack. The first
+//! pack uses the empty key. This module does not access the database itself.
 
 use std::io;
 

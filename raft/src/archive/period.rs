@@ -1,5 +1,5 @@
-//! One period of the archive: a database in a folder of its own, so that dropping it gives its
-//! space back. It knows neither the other periods nor which entries belong to it.
+//! One archive period: a database in its own directory, so that deleting the period frees its disk space. This module
+//! has no information about other periods or about which entries belong to this one.
 
 use std::{
     collections::BTreeMap,

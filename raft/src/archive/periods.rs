@@ -1,5 +1,5 @@
-//! The folders of the archive: which periods there are, which is written to, which are too old.
-//! Older periods are opened when they are read. What is missing from a period is not known here.
+//! Manages the archive's period directories: which periods exist, which one receives writes, and which have expired.
+//! Older periods are opened on demand. This module does not track missing records.
 
 use std::{
     collections::BTreeMap,

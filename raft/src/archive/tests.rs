@@ -1,4 +1,4 @@
-//! Periods: where records go, what is dropped, and what comes back from a peer.
+//! Tests archive periods: record assignment, retention, and repair from a peer.
 
 #![expect(clippy::single_range_in_vec_init, reason = "one gap of several there may be")]
 

@@ -1,5 +1,5 @@
-//! The network between simulated replicas: requests as values, below protobuf and HTTP/2. It only
-//! carries messages; [`Wire`] decides what becomes of each.
+//! The network between simulated replicas. It passes requests as values, bypassing protobuf and HTTP/2. [`Wire`]
+//! decides whether and when each message is delivered.
 
 use std::{
     collections::BTreeMap,

@@ -1,5 +1,5 @@
-//! A simulated process: the tasks that were spawned in it, whether they may run, and the clock
-//! of its machine. Knows nothing of what the tasks do.
+//! A simulated process, which tracks its spawned tasks, whether they may run, and its machine's clock. It is
+//! independent of the work that the tasks do.
 
 use std::{
     future::Future,

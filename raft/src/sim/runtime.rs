@@ -1,5 +1,5 @@
-//! openraft's runtime under simulation. It is tokio, except that a task which openraft spawns
-//! belongs to the simulated process in which it is spawned. Only the chaos build has it.
+//! openraft's async runtime for simulation, compiled only in the chaos build. It behaves like tokio, except that each
+//! task that openraft spawns belongs to the simulated process that spawned it.
 
 use std::{future::Future, io, time::Duration};
 

@@ -1,6 +1,5 @@
-//! The client's side: one connection for each peer and purpose, and a deadline for every request,
-//! taken from what openraft grants. A peer that does not answer in time is an error like any other;
-//! openraft backs off and asks again.
+//! The transport client. It uses one connection per peer and purpose, and gives every request a deadline derived from
+//! openraft's timeout. A timeout is an ordinary error: openraft backs off and retries.
 
 use std::{
     collections::BTreeMap,

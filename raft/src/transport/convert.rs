@@ -1,5 +1,5 @@
-//! Messages to openraft's types and back. A message of a peer is checked here: what is missing or
-//! impossible is refused with a sentence, never assumed.
+//! Converts between protobuf messages and openraft's types, and validates messages from peers. A missing or invalid
+//! field produces a descriptive error and is never replaced with a default.
 
 use std::collections::BTreeMap;
 

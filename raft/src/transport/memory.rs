@@ -1,5 +1,5 @@
-//! The requests between replicas without gRPC, for the simulated network. They are openraft's own
-//! values, and the [`TransportService`] of the peer answers them with the same checks as over gRPC.
+//! Sends requests between replicas over the simulated network, without gRPC. The requests are openraft's own values,
+//! and the peer's [`TransportService`] applies the same checks as it does over gRPC.
 
 use std::sync::Arc;
 

@@ -1,8 +1,9 @@
-//! The wire between replicas: gRPC with entries and snapshots as opaque bytes. `client` asks,
-//! `server` answers, `pipeline` keeps several requests on the way, `convert` maps messages to
-//! openraft's types, and `memory` stands in for gRPC in a simulation. Nothing is decided here: the
-//! transport carries what openraft says. A message names the replica it is meant for and the
-//! cluster it comes from, so that an address that changed hands is noticed.
+//! The transport between replicas: gRPC, with entries and snapshots as opaque bytes. `client` sends requests, `server`
+//! handles them, `pipeline` keeps several in flight, `convert` maps messages to openraft's types, and `memory` replaces
+//! gRPC in simulations.
+//!
+//! The transport only carries openraft's messages and makes no decisions. Each message identifies its target replica
+//! and source cluster, so that a reassigned address is detected.
 
 mod client;
 mod convert;

@@ -1,8 +1,7 @@
-//! Entries to one peer, several requests on the way at once: a request need not wait until the
-//! peer's disk has the one before it, so the peer syncs more of them together. One stream, by
-//! HTTP/2 or simulated, keeps requests and answers in order. When the stream ends, for whatever
-//! reason, the session ends and openraft begins another. After a failure openraft pauses first, by
-//! holding back the first request.
+//! Pipelines replication to one peer. A request is sent without waiting for the previous one to reach the peer's disk,
+//! so the peer can sync more requests at once. A single stream, HTTP/2 or simulated, keeps requests and responses in
+//! order. If the stream closes for any reason, the session ends and openraft starts another. After a failure, openraft
+//! backs off by delaying the first request.
 
 use std::{collections::VecDeque, pin::Pin, time::Duration};
 

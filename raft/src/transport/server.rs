@@ -1,5 +1,5 @@
-//! The server's side: it hands each request to openraft. It refuses requests that come from another
-//! cluster or are meant for another replica, and all requests once this replica has stopped.
+//! The transport server, which passes each request to openraft. It rejects requests from another cluster, requests
+//! addressed to another replica, and all requests after this replica has stopped.
 
 use std::{
     pin::Pin,

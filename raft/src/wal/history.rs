@@ -1,6 +1,5 @@
-//! Segments that the log no longer needs, kept for a while in `log/old/` so that an offline replay
-//! reaches back. A running replica never reads them: losing one costs a replay its reach, nothing
-//! else.
+//! Temporarily retains purged log segments in `log/old/`, so that offline replay can go further back. A running replica
+//! never reads them, so losing a segment only shortens the range that can be replayed.
 
 use std::{
     collections::VecDeque,

@@ -1,7 +1,7 @@
-//! The write-ahead log: entries and vote in segments of our own, one sync for all that waits.
-//! Speaks of entries and votes, not of Raft's rules; `log_store` is what openraft sees of it.
+//! The write-ahead log, which stores entries and the vote in a custom segment format and uses one sync for all pending
+//! writes. It implements no Raft rules; `log_store` adapts it to openraft.
 //!
-//! An operation is visible to readers when its call returns, and durable when its callback says so.
+//! An operation is visible to readers when its call returns, and durable when its callback reports success.
 
 pub(crate) mod history;
 pub(crate) mod record;

@@ -1,11 +1,11 @@
-//! The bytes of the log: how a record looks, how one is written, how a segment is read back.
-//! No IO and no decisions: what a bad record means is `recover`'s business.
+//! The log's binary format: encodes records and parses segments. This module performs no IO; `recover` decides how to
+//! handle an invalid record.
 //!
-//! A record is `length u32, crc u32, kind u8, schema u8, index u64, body`, little-endian; `length`
-//! is that of the body and the crc covers everything but itself. What one `pwrite` brought is one
-//! *batch*: a record of kind batch (`index` the batch's number, body the length of the records
-//! after it), then those records. A batch is written only when the one before it is on the medium,
-//! so the mere existence of batch N+1 proves that N was synced whole.
+//! A record is `length u32, crc u32, kind u8, schema u8, index u64, body`, in little-endian order. `length` is the
+//! length of the body, and the CRC covers every field except itself. Each `pwrite` writes one *batch*: a record of kind
+//! batch, followed by the batch's records. In the batch record, `index` is the batch number and the body is the length
+//! of the records that follow. A batch is written only after the previous batch is durable, so the existence of batch
+//! N+1 proves that batch N was completely synced.
 
 use crate::codec::MAX_BODY_BYTES;
 

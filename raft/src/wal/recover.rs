@@ -1,21 +1,21 @@
-//! Reads the log back when a replica starts, and decides what damage means.
+//! Reads the log when a replica starts, and classifies any damage.
 //!
-//! What can be told, and from what:
-//! - Damage before the last batch of the last segment is corruption: a batch is written only after
-//!   the one before it was synced. So is damage below the *synced mark*, a small file that is
-//!   written after every sync and before anybody is told, and is itself never synced on the way.
-//! - Damage above the mark while the machine has not lost its page cache since (same boot id) is a
-//!   write that a killed process left half done. The mark is exact then, so nobody was told, and
-//!   the batch is dropped.
-//! - Damage above the mark after a power cut cannot be told apart: the mark may be older than the
-//!   last sync, so the batch may have been torn in flight or acknowledged and flipped. It is
-//!   refused ([`WalError::TornTail`]); `accept_torn_tail` is the operator's word that it was torn.
+//! The classification uses the *synced mark*, a small file that is written after every sync and before any
+//! acknowledgment, but is not itself synced on the write path:
 //!
-//!   A member of a larger group drops it too and gives up its vote until the leader has sent it
-//!   again (`crate::recovering`, where it says why that is sound).
+//! - Damage before the last batch of the last segment is corruption, because a batch is written only after the previous
+//!   batch was synced. Damage before the synced mark is also corruption.
+//! - Damage after the mark, if the page cache has survived (the boot ID is unchanged), is a partial write by a killed
+//!   process. The mark is exact in this case, so the batch was never acknowledged and is discarded.
+//! - Damage after the mark following a power failure is ambiguous. The mark may predate the last sync, so the batch may
+//!   have been torn during the write, or acknowledged and later corrupted. Recovery fails with [`WalError::TornTail`],
+//!   unless the operator sets `accept_torn_tail` to confirm that the write was torn.
 //!
-//! A tail of zeros is an end. A disk that loses a whole last batch that it said was synced is seen
-//! only through the mark.
+//! In the ambiguous case, a member of a group with at least three voters discards the batch instead of failing, and
+//! does not vote until the leader has resent it. `crate::recovering` explains why this is safe.
+//!
+//! Trailing zeros indicate the end of the log. If a disk loses an entire final batch that it reported as synced, only
+//! the mark reveals the loss.
 
 use std::{path::Path, sync::Arc};
 

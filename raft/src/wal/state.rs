@@ -1,6 +1,6 @@
-//! What the log holds, in memory: where each entry lies, the newest entries themselves, the vote,
-//! how far it is purged and committed. Changed the moment an operation is accepted, which is
-//! before it is on disk; the writer fills in the locations afterwards. No IO.
+//! The log's in-memory state: the location of each entry, a cache of the newest entries, the vote, and the purged and
+//! committed positions. The state is updated when an operation is accepted, before the operation is on disk, and the
+//! writer fills in the locations afterward. This module performs no IO.
 
 use std::{
     collections::{BTreeMap, VecDeque},

@@ -1,6 +1,6 @@
-//! The synced mark: how far the log is known to be on the medium, and since which boot. Written
-//! after each sync and before anybody is told of it; not synced itself (see `recover` for what it
-//! can tell). Two slots in turn, so that a torn write leaves the other.
+//! The synced mark, which records how much of the log is known to be durable, and in which boot. The mark is written
+//! after each sync and before any acknowledgment, but is not itself synced; see `recover` for how it is interpreted.
+//! Writes alternate between two slots, so that a torn write leaves one slot intact.
 
 use std::{path::Path, sync::Arc};
 

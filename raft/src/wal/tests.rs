@@ -1,5 +1,5 @@
-//! The log against a simulated disk: what was acknowledged survives every way to die, damage is
-//! refused by name, a failed sync is final.
+//! Tests the log on a simulated disk: acknowledged writes survive every kind of crash, corruption produces a specific
+//! error, and a failed sync is permanent.
 
 use std::{
     collections::BTreeMap,

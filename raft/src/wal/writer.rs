@@ -1,6 +1,6 @@
-//! The one writer of the log: takes a job, drains the rest, one `pwrite`, one `fdatasync`, moves
-//! the synced mark, then tells everybody. After any failure it refuses all further writes for
-//! good: a repeated sync may succeed without having written anything.
+//! The log's single writer. It collects all pending jobs, issues one `pwrite` and one `fdatasync`, advances the synced
+//! mark, and then notifies the callers. After any failure it permanently rejects writes, because a retried sync may
+//! succeed without having written anything.
 
 use std::{path::PathBuf, sync::Arc};
 

@@ -1,4 +1,4 @@
-//! What the replica tests share: a state machine whose state tells every entry it saw.
+//! Shared helpers for the replica tests, including a state machine that records every applied entry.
 
 use std::{
     path::Path,

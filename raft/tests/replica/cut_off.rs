@@ -1,5 +1,5 @@
-//! A follower that was cut off for long and comes back deposes nobody: it asks whether it would be
-//! elected before it raises its term. In simulated time, on simulated disks and links.
+//! Tests pre-vote: a follower that returns from a long partition does not depose the leader, because it checks whether
+//! it could win an election before it increments its term. Uses simulated time, disks and links.
 
 use std::{
     sync::{Arc, Mutex},

@@ -1,5 +1,5 @@
-//! A replica whose core ends under load: every caller is told so, at once, and it can be
-//! shut down.
+//! Tests a replica whose core stops under load: every caller immediately receives an error, and the replica can still
+//! be shut down.
 
 use std::{sync::Arc, time::Duration};
 

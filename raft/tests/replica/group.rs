@@ -1,5 +1,5 @@
-//! Three replicas over loopback TCP: they elect, replicate, go on without a stopped leader, and a
-//! replica that was away catches up by snapshot, archive included.
+//! Tests three replicas over loopback TCP: election, replication, failover after the leader stops, and catch-up of a
+//! lagging replica by snapshot, including its archive.
 
 use std::{
     net::Ipv4Addr,

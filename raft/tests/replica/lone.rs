@@ -1,5 +1,5 @@
-//! One replica on a real disk: what it answered is still there after a restart, concurrent
-//! proposals share syncs, limits hold, a folder has one user.
+//! Tests a single replica on a real disk: acknowledged entries survive a restart, concurrent proposals share syncs,
+//! limits are enforced, and only one replica can open a data directory.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Whole replicas: alone on a real disk, alone on a simulated one, three over loopback TCP
-//! or a simulated network.
+//! Tests complete replicas: a single replica on a real or simulated disk, and three replicas over loopback TCP or a
+//! simulated network.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 

@@ -1,5 +1,5 @@
-//! A group that grows, loses and replaces members while it works: over loopback TCP, from one
-//! replica to three and on.
+//! Tests adding, removing and replacing members of a running group over loopback TCP, starting with one replica and
+//! growing to three and beyond.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Reading a data folder without a replica: what replay needs is there, as far back as it was
-//! promised and no further; the disk stays bounded; nothing is written.
+//! Tests reading a data directory without a replica: replay data is retained exactly as far back as configured, disk
+//! usage stays bounded, and nothing is written.
 
 use std::{collections::BTreeMap, path::Path};
 

@@ -1,5 +1,5 @@
-//! The power of all three replicas fails at the same moment under load, fifty times: what was not
-//! synced is lost or torn by chance, what was answered is there afterwards, once.
+//! Cuts power to all three replicas at once under load, fifty times. Unsynced writes are randomly lost or torn, and
+//! every acknowledged entry must be present exactly once afterward.
 
 use std::{
     collections::BTreeSet,

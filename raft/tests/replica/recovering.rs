@@ -1,5 +1,5 @@
-//! A replica of three whose last write is uncertain after a power cut: it comes back, does not
-//! vote before it has the leader's log again, then votes. A lone one stays refused.
+//! Tests recovery from an uncertain last write after a power failure. In a group of three, the replica restarts but
+//! does not vote until it has caught up with the leader's log. A single replica refuses to start.
 
 use std::{path::Path, sync::Arc, time::Duration};
 

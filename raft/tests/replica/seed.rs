@@ -1,4 +1,5 @@
-//! A restored folder: one member, the state of the backup, an archive, a log that goes on behind it.
+//! Tests a restored data directory: it has one member, the backup's state, an archive, and a log that continues from
+//! the backup.
 
 use crate::{
     common::{Keeper, config, eventually, member},

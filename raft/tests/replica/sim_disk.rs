@@ -1,5 +1,5 @@
-//! A whole replica on the simulated disk: power cuts lose nothing that was answered, a failed sync
-//! stops it for good, what a start goes by is there at the next one.
+//! Tests a complete replica on the simulated disk: power failures lose no acknowledged entry, a failed sync stops the
+//! replica permanently, and data that one startup relied on is still present at the next.
 
 use std::{path::Path, sync::Arc, time::Duration};
 

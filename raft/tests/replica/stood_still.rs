@@ -1,4 +1,4 @@
-//! A machine that stood still for longer than the leader's lease, but not long enough for a vote.
+//! Tests a machine that pauses for longer than the leader's lease, but not long enough to trigger an election.
 
 use std::time::Duration;
 

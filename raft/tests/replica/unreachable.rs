@@ -1,5 +1,5 @@
-//! What a leader does about a member that cannot be reached, over loopback TCP: it tries again now and then, at a
-//! pace that its disk, its log and the other machine do not notice.
+//! Tests the leader's backoff for an unreachable member over loopback TCP. Retries must be infrequent enough not to
+//! burden the leader's disk, its log or the other machine.
 
 use std::{
     io::{Read, Write},

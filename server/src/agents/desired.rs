@@ -1,4 +1,4 @@
-//! Sends a node everything that it should run. Scripts and environments that tasks have in common go before it, once.
+//! Sends a node its complete desired state. Scripts and environments that tasks share are sent first, and only once.
 
 use std::collections::BTreeSet;
 

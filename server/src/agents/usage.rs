@@ -1,4 +1,5 @@
-//! What running tasks have used. It comes with heartbeats, and stays in the leader's memory as they do.
+//! The resource usage of running tasks. Usage arrives with heartbeats and, like them, is kept only in the leader's
+//! memory.
 
 use rowen_state::{Allocation, NodeId, TaskReport, Usage};
 

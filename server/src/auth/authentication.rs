@@ -1,7 +1,7 @@
-//! Finds out who makes a request, and which rights that gives.
+//! Determines a caller's identity and permissions.
 //!
-//! A certificate or a token says who it is, and its role says which rights it has. A replica that runs without
-//! certificates accepts requests from its own machine alone, and allows them everything.
+//! A certificate or token identifies the caller, and its role determines the permissions. A replica that runs without
+//! certificates accepts only requests from its own machine, and grants them all permissions.
 
 use rowen_state::{
     Allocation, AllocationId, Cluster, Epoch, Feature, Owner, SecretHash, User, UserKind,

@@ -1,4 +1,4 @@
-//! Compares the table with a policy that was written independently of it: who may call what, by name.
+//! Compares the authorization table with an independently written policy that lists, by name, who may call each RPC.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Converts tokens, and lines for the audit that replicas send each other.
+//! Converts tokens and the audit events that replicas exchange.
 
 use rowen_api::v1;
 use rowen_state::{Binding, RequestId, Token, Witnessed};

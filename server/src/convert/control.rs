@@ -1,4 +1,4 @@
-//! Converts what steers the course of a job, and what its tasks have used.
+//! Converts job control options and task resource usage.
 
 use rowen_api::v1::{self, change_job_request::Change, job_settings::TimeLimit};
 use rowen_state::{

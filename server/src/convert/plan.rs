@@ -1,4 +1,4 @@
-//! Converts the answers of the planner.
+//! Converts the planner's results.
 
 use rowen_api::v1;
 use rowen_placement::{Becomes, DryRun, Explanation, LeaseChange, LeaseLoss, WhatIf};

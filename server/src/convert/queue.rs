@@ -1,4 +1,4 @@
-//! Converts queues, and the shapes that they are guaranteed.
+//! Converts queues and their guaranteed shapes.
 
 use rowen_api::v1;
 use rowen_state::{

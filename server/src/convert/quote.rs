@@ -1,6 +1,7 @@
 //! Converts inquiries, quotes and offers.
 //!
-//! The cluster keeps no quotes. The signed text that buys one has all of it, and the state checks every part again.
+//! The cluster does not store quotes. The signed string used to buy a quote contains all of its terms, and the state
+//! validates them again at purchase.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Converts reasons: why a job waits or has ended, for example.
+//! Converts reasons, for example why a job is waiting or has ended.
 
 use rowen_api::v1::{self, reason_field::Value};
 use rowen_state::{Field, Told};

@@ -1,6 +1,6 @@
 //! Chooses the user name of a person who has signed in.
 //!
-//! A person who has a binding keeps its name. Anyone else gets the first acceptable name that is free.
+//! A person with an existing binding keeps the bound name. Anyone else receives the first valid name that is not taken.
 
 use rowen_state::{Binding, Cluster};
 use sha2::{Digest as _, Sha256};

@@ -1,4 +1,4 @@
-//! `AccessService`: tokens, logins, revoked certificates, and the audit.
+//! `AccessService`: tokens, secrets, users, logins, certificate revocation and the audit log.
 
 use std::sync::Arc;
 

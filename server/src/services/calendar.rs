@@ -1,4 +1,4 @@
-//! `CalendarService`: reservations, and how many GPUs will be free when.
+//! `CalendarService`: reservations and future GPU availability.
 
 use std::sync::Arc;
 

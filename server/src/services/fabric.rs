@@ -1,4 +1,4 @@
-//! `FabricService`: the nodes and switches of the cluster, and which parts of them are faulty.
+//! `FabricService`: the cluster's nodes and switches, and their health.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! `JobService`: submits, lists, watches and ends jobs, and says why they wait.
+//! `JobService`: submits, lists, watches and cancels jobs, and explains why they are waiting.
 
 use std::{mem, sync::Arc, time::Duration};
 

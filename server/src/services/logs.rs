@@ -1,4 +1,4 @@
-//! Reads the logs of tasks. The node of each task sends a stream, and their lines are merged into one answer.
+//! Reads task logs by merging the streams from each task's node into one response.
 
 use std::sync::Arc;
 

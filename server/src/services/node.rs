@@ -1,4 +1,4 @@
-//! `NodeService`: lists nodes, and takes them out of service or back.
+//! `NodeService`: lists nodes, takes them out of service and returns them to service.
 
 use std::sync::Arc;
 

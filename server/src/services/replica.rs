@@ -1,4 +1,4 @@
-//! `ReplicaService`: what replicas ask each other besides the calls of Raft. `peers.rs` is the client.
+//! `ReplicaService`: calls between replicas that are not part of Raft. The client is in `peers.rs`.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What several services need: streams of answers, questions to the planner, and the errors of bad requests.
+//! Helpers shared by the services: response streams, planner queries and errors for invalid requests.
 
 use std::{fmt::Display, pin::Pin, sync::Arc};
 

@@ -1,4 +1,4 @@
-//! A backup taken while jobs run becomes a cluster that goes on.
+//! Tests that a backup taken while jobs are running can be restored to a working cluster.
 
 use std::fs;
 

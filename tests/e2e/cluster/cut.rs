@@ -1,5 +1,5 @@
-//! Nodes that the control plane does not hear, each for another reason. No GPU and no job ever has processes of two
-//! owners: these hold kernel locks, which would show it.
+//! Tests nodes that become unreachable for different reasons. No GPU or job may ever have processes from two owners at
+//! once. The processes hold kernel locks, which would reveal an overlap.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,4 +1,4 @@
-//! The commands that docs/guides/operations.md gives for emergencies, each run in the emergency that it is for.
+//! Runs each emergency command from docs/guides/operations.md in the situation that it is intended for.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! Hostile text in every field that a user controls never reaches another user's terminal unescaped.
+//! Tests that hostile text in any user-controlled field is escaped before it reaches another user's terminal.
 
 use std::{fs, process::Output};
 

@@ -1,4 +1,4 @@
-//! SIGKILL to the leader and to all replicas, under load: nothing acknowledged is lost.
+//! Tests that no acknowledged request is lost when the leader, or every replica, receives SIGKILL under load.
 
 use std::process::Command;
 

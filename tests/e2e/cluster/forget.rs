@@ -1,4 +1,5 @@
-//! An operator has pulled a node's plug and says so. Later the replica's folder alone tells what happened.
+//! Tests forgetting a node that an operator has powered off, and then replaying those events from only the replica's
+//! data directory.
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;

@@ -1,4 +1,5 @@
-//! All processes of a node are stopped for longer than its lease and the margin, and then go on.
+//! Suspends all of a node's processes for longer than the heartbeat timeout and the fencing delay, and then resumes
+//! them.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! A group of replicas and agents that a test starts, kills and looks at.
+//! Test fixture: a group of replicas and agents that a test can start, kill and inspect.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

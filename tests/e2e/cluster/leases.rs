@@ -1,4 +1,4 @@
-//! Leases with real processes: a buyer's token, OpenSSH, the operator's commands, and a control plane that is away.
+//! Tests leases with real processes: a buyer's token, OpenSSH, the operator's hooks and a control plane outage.
 
 use std::fs;
 use std::io::{Read, Write};

@@ -1,4 +1,4 @@
-//! Replicas come and go, and the leadership with them, while writes go on.
+//! Tests adding and removing replicas, and the resulting leader changes, while writes continue.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};

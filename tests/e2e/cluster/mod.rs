@@ -1,4 +1,4 @@
-//! Three replicas and their agents, set up by hand as an operator would, and then mistreated.
+//! Tests that set up three replicas and their agents as an operator would, and then inject failures.
 
 mod backup;
 mod cut;

@@ -1,4 +1,5 @@
-//! A pipeline needs neither the shell that submitted it nor one leader, and the operator's program hears of every end.
+//! Tests that a job pipeline outlives the submitting shell and leader changes, and that the operator's hook runs for
+//! every finished job.
 
 use std::collections::BTreeMap;
 use std::fs;

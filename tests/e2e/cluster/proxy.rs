@@ -1,5 +1,5 @@
-//! A link that a test can cut in each direction, as a network fails: no connection is closed, and bytes that are
-//! under way wait until the link is mended.
+//! A proxy that lets a test cut each direction of a link. As in a real network failure, connections stay open, and
+//! bytes in flight are delayed until the link is restored.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};

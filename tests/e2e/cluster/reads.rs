@@ -1,4 +1,4 @@
-//! Any replica answers reads. It has what was just written, or says that it is cut off.
+//! Tests that any replica serves reads: it either returns the latest write or reports that it is partitioned.
 
 use std::process::Output;
 

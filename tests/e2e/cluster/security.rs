@@ -1,4 +1,4 @@
-//! Three replicas with certificates: who is let in, who is not, and what the audit has of both.
+//! Tests three replicas with certificates: which callers are accepted or denied, and how the audit log records both.
 
 use std::fs;
 use std::path::Path;

@@ -1,5 +1,5 @@
-//! A gang of real processes loses a node. The worker from there begins anew on the spare node, the others where they
-//! were, and no two attempts ever live at once.
+//! Tests a gang of real processes that loses a node. The affected worker restarts on the spare node, the others restart
+//! in place, and two attempts never run at the same time.
 
 use serde_json::json;
 

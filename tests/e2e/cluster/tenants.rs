@@ -1,4 +1,4 @@
-//! A tenant gets the same answers whether there is another tenant or not. Only times may differ.
+//! Tests that a tenant receives the same responses, apart from times, whether or not another tenant exists.
 
 use std::collections::BTreeSet;
 

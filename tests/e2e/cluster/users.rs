@@ -1,4 +1,4 @@
-//! Two people, a program and an operator share one cluster: who sees and ends whose jobs.
+//! Tests who can view and stop which jobs when two users, a program and an operator share a cluster.
 
 use std::{fs, path::PathBuf, process::Command};
 

@@ -1,4 +1,4 @@
-//! The cluster version of a new cluster, and the timing that it keeps.
+//! Tests a new cluster's version and the timing settings that it stores.
 
 use rowen_state::codec::READS_VERSION;
 use serde_json::json;

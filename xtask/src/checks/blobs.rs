@@ -1,4 +1,4 @@
-//! No blob in the repository: data is fetched or made by the test that needs it.
+//! Rejects large files in the repository. A test that needs data must download or generate it.
 
 use crate::repo::Repo;
 

@@ -1,6 +1,6 @@
-//! Modules of a crate stand in layers: none imports another that imports it back, directly or round about. A circle is
-//! allowed where ARCHITECTURE.md lists it and says why. Looks at what files import, not at what tests do. A module that
-//! only passes a name on with `pub use` does not count as importing it, unless it also uses that name itself.
+//! Rejects direct and indirect import cycles between a crate's modules, unless ARCHITECTURE.md lists the cycle with a
+//! reason. Imports in tests are ignored. A `pub use` re-export counts as an import only if the module also uses the
+//! name itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 

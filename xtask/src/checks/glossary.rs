@@ -1,4 +1,4 @@
-//! docs/reference/glossary.md: one word, one meaning, in alphabetical order.
+//! Checks that the entries in docs/reference/glossary.md are unique and in alphabetical order.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,5 @@
-//! Each Rust file opens with `//!`: what it owns and what it never does.
+//! Checks that each Rust file starts with a `//!` comment, which should describe the file's responsibility and its
+//! limits.
 
 use crate::repo::Repo;
 

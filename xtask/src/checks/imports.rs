@@ -1,4 +1,4 @@
-//! The table in ARCHITECTURE.md lists exactly the imports that the crates have.
+//! Checks that the table in ARCHITECTURE.md exactly matches the dependencies between crates.
 
 use std::collections::{BTreeMap, BTreeSet};
 

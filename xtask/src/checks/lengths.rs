@@ -1,4 +1,4 @@
-//! A file of more than 800 lines holds two ideas, and is to be split.
+//! Rejects files longer than 800 lines. Such a file covers more than one topic and should be split.
 
 use crate::repo::Repo;
 

@@ -1,4 +1,4 @@
-//! Each crate inherits the workspace's lints: one that forgets to is unlinted.
+//! Checks that each crate inherits the workspace lints, which otherwise do not apply to it.
 
 use crate::repo::Repo;
 

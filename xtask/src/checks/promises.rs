@@ -1,4 +1,4 @@
-//! docs/concepts/promises.md: every bug that is planted on purpose stands beside the promise that it breaks.
+//! Checks that docs/concepts/promises.md lists every planted bug next to the guarantee that it violates.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! The replicated crates stay pure functions, and only `topology` uses the graph library.
+//! Checks that the replicated crates have no impure dependencies, and that only `topology` uses the graph library.
 
 use crate::repo::{Crate, Repo};
 

@@ -1,4 +1,4 @@
-//! Code asks for a named feature instead of comparing the cluster version with a number.
+//! Checks that code tests for a named feature instead of comparing the cluster version with a number.
 
 use crate::repo::Repo;
 

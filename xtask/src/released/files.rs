@@ -1,4 +1,4 @@
-//! The keys of the files that people write, as `rowen schema` has them.
+//! Lists the keys of user-written files, as reported by `rowen schema`.
 
 use std::collections::BTreeSet;
 

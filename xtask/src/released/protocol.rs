@@ -1,4 +1,4 @@
-//! The protocol: every RPC, field and value of an enum, as `api/proto` has them.
+//! Lists every RPC, field and enum value in `api/proto`.
 
 use std::{collections::BTreeSet, fs, path::Path};
 

@@ -1,7 +1,7 @@
-//! What programs see of a small cluster: answers in JSON, exit codes, metrics, a task's environment.
+//! Lists the machine-readable interface of a small cluster: JSON output, exit codes, metrics and a task's environment.
 //!
-//! `tests/released/session.sh` starts the cluster, asks it, and notes the answers in files. This module makes lists
-//! of them.
+//! `tests/released/session.sh` starts the cluster, queries it and saves the results to files. This module converts
+//! those files to lists.
 
 use std::{collections::BTreeSet, fs, path::Path, process::Command};
 

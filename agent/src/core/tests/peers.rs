@@ -1,4 +1,4 @@
-//! Workers of one attempt share their GPUs on a node, and share none with other jobs.
+//! Tests that workers of the same attempt share their GPUs on a node, but never with other jobs.
 
 use super::*;
 

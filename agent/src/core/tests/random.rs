@@ -1,4 +1,4 @@
-//! Any sequence of wishes, reports, exits and restarts: a GPU never has two owners.
+//! Property test: a GPU never has two owners under any sequence of desired states, reports, exits and restarts.
 
 use std::collections::{BTreeMap, BTreeSet};
 

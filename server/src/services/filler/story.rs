@@ -1,4 +1,4 @@
-//! Reads the story of a filler in the archive, from its newest line backwards.
+//! Reads a filler's event history from the archive, newest event first.
 
 use rowen_api::v1;
 use rowen_state::{Cluster, FillerEvent, FillerId, Happened, Reader, Words, codec};

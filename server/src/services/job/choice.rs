@@ -1,4 +1,4 @@
-//! Which jobs a caller means: its own, or those of a user, with a name or in a state.
+//! Filters jobs by user, name or state, or selects the caller's own jobs.
 
 use rowen_api::v1;
 use rowen_state::{Cluster, Job};

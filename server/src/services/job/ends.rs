@@ -1,6 +1,7 @@
-//! Runs the operator's program for each job that ends, in the order of the ends. Only the leader does.
+//! Runs the operator's hook for each finished job, in completion order. Only the leader runs the hook.
 //!
-//! The log says how far that has come, so a new leader goes on there. It may repeat the ends of the last second.
+//! Progress is recorded in the log, so a new leader resumes from that point. It may rerun the hook for jobs that
+//! finished in the last second.
 
 use std::{sync::Arc, time::Duration};
 

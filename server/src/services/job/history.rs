@@ -1,4 +1,4 @@
-//! Lists jobs that have ended, from the state and from the archive, the newest first.
+//! Lists finished jobs from the state and the archive, newest first.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Finds the logs of a job. There is one for each worker, on the node where the worker runs or ran.
+//! Locates a job's logs. Each worker has one log, on the node where it runs or ran.
 
 use rowen_api::v1;
 use rowen_state::{AttemptNodes, Cluster, Job, NodeId, Task, codec};

@@ -1,5 +1,5 @@
-//! Finds jobs in the state and in the archive, by the number or the name that a caller gives. A job that the caller may
-//! not see counts as missing.
+//! Looks up jobs by number or name in the state and the archive. A job that the caller may not view is reported as not
+//! found.
 
 use rowen_raft::Archive;
 use rowen_state::{

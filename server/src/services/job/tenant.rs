@@ -1,5 +1,6 @@
-//! Shows jobs as a caller may see them. A tenant sees its own jobs, with numbers of its own. It learns neither names
-//! nor numbers of other tenants' jobs, and no log indexes, which would show how busy the others are.
+//! Restricts job information to the caller's view. A tenant sees only its own jobs, with tenant-specific job numbers.
+//! The names and numbers of other tenants' jobs are hidden, as are log indexes, which would reveal other tenants'
+//! activity.
 
 use rowen_api::v1;
 use rowen_state::{Cluster, Job, JobEvent, JobId, Words, speaks_for};
