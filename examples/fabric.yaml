@@ -1,17 +1,18 @@
-# The demo's fabric: 4 racks × 4 nodes × 8 H100 GPUs, 128 GPUs in all.
+# The demo's fabric: 4 racks × 4 nodes × 8 H100 GPUs, 128 GPUs in total.
 #
-# Each node is an HGX machine (its 8 GPUs form one NVLink domain) with 8 NICs, one a rail. Racks 1
-# and 2 share one set of 8 leafs, racks 3 and 4 another: two blocks of 8 nodes. All leafs reach all
-# 4 spines, so the blocks form one pod.
+# Each node is an HGX machine whose 8 GPUs form one NVLink domain. It has 8 NICs, one per rail.
+# Racks 1 and 2 share one set of 8 leaf switches, and racks 3 and 4 share another, which makes two
+# blocks of 8 nodes. Every leaf switch connects to all 4 spine switches, so the blocks form one pod.
 #
-# Wherever a name is expected a host list may stand: spine[1-4]. Several racks in one list share
-# the nodes out evenly, in order. Check this file with `rowen fabric check examples/fabric.yaml`.
+# You can use a host list, such as spine[1-4], wherever a name is expected. If `rack` lists several
+# racks, the nodes are divided evenly among them, in order.
+# Check this file with `rowen fabric check examples/fabric.yaml`.
 
 site: lab
 spines: spine[1-4]
 
 leafs:
-  - names: leaf-a[0-7] # the place in a node's list of leafs is the rail: leaf-a0 is rail 0
+  - names: leaf-a[0-7] # the position in a node's `leafs` list is the rail number: leaf-a0 is rail 0
     spines: spine[1-4]
   - names: leaf-b[0-7]
     spines: spine[1-4]

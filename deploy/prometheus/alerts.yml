@@ -1,9 +1,9 @@
 # Alerts for Rowen. Every replica reports the whole cluster, so the rules take the `max` over the replicas.
-# Checked with: promtool check rules deploy/prometheus/alerts.yml
+# Check this file with: promtool check rules deploy/prometheus/alerts.yml
 groups:
   - name: rowen
     rules:
-      - alert: RowenStandsStill # a leader with a majority writes an entry each second
+      - alert: RowenStandsStill # a leader with a majority commits a log entry every second
         expr: max(changes(rowen_raft_applied_index[5m])) == 0 and count(rowen_raft_applied_index) > 0
         for: 1m
         labels: {severity: critical}
@@ -53,7 +53,8 @@ groups:
           summary: The clock of the cluster is {{ $value | humanizeDuration }} behind. Reservations begin late.
           fix: "`rowen cluster set-clock` sets it. Running jobs count the difference towards their time limits."
       - alert: RowenCertificateExpires
-        # Renewal is due 30 days before the end, or in the last third of a shorter certificate, and begins within an hour.
+        # Renewal is due 30 days before expiry, or in the last third of a shorter certificate's lifetime.
+        # It starts within an hour of that time.
         expr: >-
           min by (role) (rowen_certificate_expires_timestamp_seconds) - time() < 30 * 86400
           unless max by (role) (rowen_certificates_ending) == 0
@@ -75,7 +76,7 @@ groups:
         annotations:
           summary: Jobs of several users failed on a node and then ran elsewhere. `rowen status` names it.
       - alert: RowenFillerServesNothing
-        # A filler without a minimum may be left without GPUs. It counts only while its instances run or fail.
+        # A filler without a minimum may have no GPUs, so it alerts only while its instances are running or failing.
         expr: >
           max by (filler) (rowen_filler_ready_instances) == 0 and (
             max by (filler) (rowen_filler_min_instances + rowen_filler_unready_instances) > 0

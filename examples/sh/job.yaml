@@ -1,5 +1,5 @@
-# A gang in plain sh: three workers start together, say who they are, and rank 0 counts
-# the others in.
+# A gang in plain sh. Three workers start together and print their ranks, and rank 0 waits
+# until all of them have checked in.
 #   rowen submit --follow examples/sh/job.yaml
 name: hello
 workers: 3
@@ -10,7 +10,7 @@ notice: 5s
 command: |
   echo "rank $RANK of $WORLD_SIZE on $ROWEN_NODE: GPUs $ROWEN_GPUS ($CUDA_VISIBLE_DEVICES)"
   echo "rank $RANK rendezvous $MASTER_ADDR:$MASTER_PORT, hosts $SLURM_JOB_NODELIST"
-  # A folder that all workers see stands for a network: sh has none.
+  # sh has no networking, so the workers communicate through a shared directory.
   seats=${SHARED:-/tmp}/rowen-hello-$ROWEN_TENANT-$ROWEN_JOB_ID-$MASTER_PORT
   mkdir -p "$seats" && : > "$seats/$RANK"
   [ "$RANK" = 0 ] || exit 0

@@ -1,5 +1,5 @@
-# Two blocks of four GB200-like trays each: NVLink domains of two nodes, so that every level of the
-# hierarchy is there, and labels to choose by.
+# Two blocks of four GB200-like trays each. NVLink domains span two nodes, so the fabric has every level
+# of the topology hierarchy. The nodes have labels that jobs can select.
 #   rowen dev --fabric examples/shapes/fabric.yaml
 site: lab
 spines: spine[1-2]

@@ -1,0 +1,187 @@
+#!/usr/bin/env python3
+"""Runs the `sh` blocks of the README and the getting-started pages, and checks all relative Markdown links.
+
+Usage: ROWEN=path/to/rowen tests/docs/run.py [--links-only]
+
+A command must exit with 0, unless it has a comment with "exit code N". Variables and the working directory carry over
+to the next command on the same page, as in a terminal.
+"""
+
+import contextlib
+import json
+import os
+import re
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+from pathlib import Path
+from urllib.parse import unquote
+
+ROOT = Path(__file__).resolve().parents[2]
+PAGES = [ROOT / "README.md", *sorted(ROOT.glob("docs/getting-started/*.md"))]
+TIMEOUT_S = 60
+FENCE = re.compile(r"^ *```(\w*)\n(.*?)^ *```$", re.M | re.S)
+# A command with a here-document, or a line with its continuation lines.
+COMMAND = re.compile(r"^[^\n]*<<'(\w+)'\n.*?^\1$|^ *[^#\s](?:\\\n|[^\n])*", re.M | re.S)
+SKIPPED = re.compile(r"(sudo )?(cargo|apt-get) ")
+DAEMON = re.compile(r"rowen (dev|serve|agent)\b")
+
+
+class Failure(Exception):
+    """A page does not work as written."""
+
+
+def free_port():
+    # Below the ephemeral range, so that an outgoing connection cannot take the port before the replica binds it.
+    for port in range(21300, 21400):
+        with socket.socket() as probe, contextlib.suppress(OSError):
+            probe.bind(("127.0.0.1", port))
+            return port
+    raise Failure("no free port")
+
+
+def stop(process):
+    with contextlib.suppress(ProcessLookupError, subprocess.TimeoutExpired):
+        os.killpg(process.pid, signal.SIGTERM)
+        process.wait(20)
+    with contextlib.suppress(ProcessLookupError):
+        os.killpg(process.pid, signal.SIGKILL)
+    process.wait()
+
+
+class Terminal:
+    """Runs the commands of one page in `home`. `cleanup` stops their processes in reverse order."""
+
+    def __init__(self, home, cleanup):
+        self.home, self.cleanup, self.port = home, cleanup, free_port()
+        shutil.copytree(ROOT / "examples", home / "examples")
+        (home / "bin").mkdir()
+        (home / "bin/rowen").symlink_to(Path(os.environ["ROWEN"]).resolve(strict=True))
+        self.env = {
+            "PATH": f"{home}/bin:{os.environ['PATH']}",
+            "HOME": str(home),
+            "PWD": str(home),
+            "ROWEN_ADDR": f"127.0.0.1:{self.port}",
+        }
+
+    def spawn(self, script):
+        with open(self.home / "output", "a") as output:
+            return subprocess.Popen(
+                ["bash", "-a", "-o", "pipefail", "-c", script], cwd=self.env["PWD"], env=self.env,
+                stdin=subprocess.DEVNULL, stdout=output, stderr=output, start_new_session=True,
+            )
+
+    def run(self, command):
+        command = re.sub(r":7077\b", f":{self.port}", command)
+        if daemon := DAEMON.match(command):
+            return self.start(daemon[1], re.sub(r"\s+#.*", "", command).rstrip("& "))
+        documented = re.search(r"#.*exit code (\d+)", command)
+        expected = int(documented[1]) if documented else 0
+        process = self.spawn(f"trap 'env -0 > ~/env' EXIT\n{command}")
+        try:
+            code = process.wait(TIMEOUT_S)
+        finally:
+            stop(process)
+        if code != expected:
+            raise Failure(f"exited with {code}, expected {expected}")
+        self.env = dict(entry.split("=", 1) for entry in (self.home / "env").read_text().split("\0") if entry)
+
+    def start(self, kind, command):
+        if kind == "dev":
+            command += f" --listen 127.0.0.1:{self.port} --ready-file ~/ready"
+        process = self.spawn(f"exec {command}")
+        self.cleanup.callback(stop, process)
+        deadline = time.monotonic() + TIMEOUT_S
+        while not self.is_ready(kind, command):
+            if process.poll() is not None:
+                raise Failure(f"exited with {process.returncode} before it was ready")
+            if time.monotonic() > deadline:
+                raise Failure(f"not ready after {TIMEOUT_S} s")
+            time.sleep(0.2)
+
+    def is_ready(self, kind, command):
+        if kind == "dev":
+            return (self.home / "ready").exists()
+        listed = subprocess.run(
+            ["rowen", "node", "list", "-o", "json"], cwd=self.env["PWD"], env=self.env, capture_output=True,
+            timeout=TIMEOUT_S,
+        )
+        if kind == "serve" or listed.returncode != 0:
+            return listed.returncode == 0
+        name = re.search(r"--node (\S+)", command)[1]
+        return any(node["name"] == name and node["state"] == "up" for node in json.loads(listed.stdout)["nodes"])
+
+
+def check_page(page):
+    name = page.relative_to(ROOT)
+    blocks = [body for language, body in FENCE.findall(page.read_text()) if language == "sh"]
+    commands = [match[0].strip() for block in blocks for match in COMMAND.finditer(block)]
+    commands = [command for command in commands if not SKIPPED.match(command)]
+    if not commands:
+        return [f"{name}: no command to run"]
+    with tempfile.TemporaryDirectory(prefix="rowen-docs-") as home, contextlib.ExitStack() as cleanup:
+        terminal = Terminal(Path(home), cleanup)
+        for command in commands:
+            try:
+                terminal.run(command)
+            except (Failure, subprocess.TimeoutExpired) as error:
+                logs = [Path(home, "output"), *Path(terminal.env["PWD"]).glob("*.log")]
+                tails = [line for log in logs for line in log.read_text().splitlines()[-10:]]
+                return ["\n    ".join([f"{name}: `{command}`: {error}", *tails])]
+    print(f"{name}: {len(commands)} commands ok", flush=True)
+    return []
+
+
+def anchors(page):
+    """Returns the anchors that GitHub generates for the headings of a page."""
+    found = set()
+    for heading in re.findall(r"^#+ +(.*)", FENCE.sub("", page.read_text()), re.M):
+        slug = re.sub(r"\]\([^)]*\)|[^\w -]", "", heading.strip().lower()).replace(" ", "-")
+        anchor, repeats = slug, 0
+        while anchor in found:
+            repeats += 1
+            anchor = f"{slug}-{repeats}"
+        found.add(anchor)
+    return found
+
+
+def check_links():
+    listed = subprocess.check_output(["git", "ls-files", "-zco", "--exclude-standard", "*.md"], cwd=ROOT, text=True)
+    errors, count = [], 0
+    for name in filter(None, listed.split("\0")):
+        page = ROOT / name
+        prose = re.sub(r"`[^`\n]*`", "", FENCE.sub("", page.read_text()))
+        for link in re.findall(r"(?:\]\(|^\[[^\]^]+\]: +)([^)\s]+)", prose, re.M):
+            if re.match(r"[a-z]+:", link):
+                continue
+            count += 1
+            path, _, anchor = unquote(link).partition("#")
+            target = page.parent / path if path else page
+            if not target.exists():
+                errors.append(f"{name}: {link}: no such file")
+            elif anchor and target.suffix == ".md" and anchor not in anchors(target):
+                errors.append(f"{name}: {link}: no such heading")
+    print(f"{count} links checked", flush=True)
+    return errors if count else ["no links found"]
+
+
+def main():
+    if sys.argv[1:] != ["--links-only"] and (sys.argv[1:] or "ROWEN" not in os.environ):
+        sys.exit(__doc__)
+    # Exit through an exception, so that the background processes are stopped.
+    for number in (signal.SIGTERM, signal.SIGHUP):
+        signal.signal(number, lambda number, _: sys.exit(128 + number))
+    errors = check_links()
+    for page in [] if sys.argv[1:] else PAGES:
+        errors += check_page(page)
+    for error in errors:
+        print(f"error: {error}")
+    sys.exit(1 if errors else 0)
+
+
+if __name__ == "__main__":
+    main()
