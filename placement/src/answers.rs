@@ -1,5 +1,5 @@
-//! Answers to questions about the plan. Each replays a part of a planning cycle, or applies changes to a copy of the state, and changes
-//! nothing.
+//! Read-only queries about scheduling. Each query replays part of a planning cycle or applies changes to a copy of the
+//! state.
 
 pub(crate) mod dry_run;
 pub(crate) mod explain;

@@ -1,6 +1,7 @@
-//! What a gang or a filler's instance asks for. These are small values that compare, so that a plan works out each shape
-//! only once. What is long, groups and label rules, stands in a [`Catalogue`] and is named by its number there.
-//! Never looks at what is free.
+//! The resource request of a gang or filler instance, independent of current availability.
+//!
+//! Requests are small, comparable values, so a plan evaluates each shape only once. The large parts, groups and label
+//! rules, are stored in a [`Catalogue`] and referenced by index.
 
 use std::collections::BTreeMap;
 

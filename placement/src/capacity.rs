@@ -1,4 +1,5 @@
-//! What there is: the nodes of the view with a plan's moves on top, and what can be counted on them.
+//! Models cluster capacity: the nodes of the state view, a plan's tentative changes to them, and counts derived from
+//! both.
 
 pub(crate) mod census;
 pub(crate) mod cost_bounds;

@@ -1,4 +1,5 @@
-//! One planning cycle: the order in which gangs are tried and passes run, and the one place that writes down what passes found.
+//! Runs one planning cycle. This module defines the order of gangs and passes, and is the only place that records the
+//! results of the passes.
 
 mod guarantees;
 

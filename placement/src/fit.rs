@@ -1,4 +1,4 @@
-//! Where a gang fits: in which domain, and how many of its workers on which node. Reads a draft and never changes it.
+//! Chooses a domain for a gang and the number of workers on each node. This module reads a draft and never modifies it.
 
 use std::cmp::Reverse;
 

@@ -1,4 +1,4 @@
-//! What a gang gets: where it stands, who leaves for it, and what that does to a draft.
+//! The resources granted to a gang: its placement, the victims to evict, and the resulting changes to a draft.
 
 use std::collections::BTreeSet;
 

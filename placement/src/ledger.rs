@@ -1,4 +1,5 @@
-//! What a planning cycle has given so far. Passes read it, and only the cycle writes it.
+//! Records the resources that a planning cycle has granted so far. Passes read the ledger, and only the cycle writes
+//! it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

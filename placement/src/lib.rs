@@ -1,50 +1,60 @@
-//! Planning over an immutable view of the state: the same view always gives the same plan.
+//! The scheduler's planner. It computes a plan from an immutable view of the state, and the same view always produces
+//! the same plan.
 //!
-//! A planning cycle tries every queued gang in the order of the queues. For each it runs the passes in [`cycle`], the least disruptive one
-//! first, and then fillers get what is left. It reads the view and never writes the state, reads a clock or draws a random number.
+//! A planning cycle considers every queued gang in scheduling order. For each gang, it runs the passes in [`cycle`],
+//! starting with the least disruptive. Fillers (preemptible inference deployments) then use the remaining GPUs. The
+//! planner never writes the state, reads a clock or generates a random number.
 //!
-//! The modules stand in layers, and each imports only those above it in this list:
+//! The modules are layered. Each imports only the modules above it in this table:
 //!
-//! | module | what it knows |
+//! | Module | Responsibility |
 //! |---|---|
-//! | [`ask`] | what a gang asks for |
-//! | [`capacity`] | what there is, with the moves of a plan on top |
-//! | [`grant`] | what a gang gets |
-//! | [`timeline`] | when GPUs come free |
-//! | [`fit`], [`reason`] | where a gang fits, and why it does not |
-//! | [`queues`], [`remaining`] | whose turn it is |
-//! | [`ledger`], [`lifted`], [`trial`] | what a pass gets and gives back |
-//! | [`passes`] | one way each to find a place for a gang |
-//! | [`cycle`] | the order of all that, and the one place that writes down what passes found |
-//! | [`recall`], [`market`] | which spot leases a gang takes back, and what can be leased |
-//! | [`answers`] | what people ask: why a job waits, what would happen if |
+//! | [`ask`] | A gang's resource request |
+//! | [`capacity`] | Cluster capacity, including a plan's tentative changes |
+//! | [`grant`] | The resources granted to a gang |
+//! | [`timeline`] | The times at which GPUs become free |
+//! | [`fit`], [`reason`] | Where a gang fits, or why it does not |
+//! | [`queues`], [`remaining`] | Scheduling order |
+//! | [`ledger`], [`lifted`], [`trial`] | The inputs and outputs of a pass |
+//! | [`passes`] | Placement strategies, one per pass |
+//! | [`cycle`] | Running the passes in order, and the only place that records their results |
+//! | [`recall`], [`market`] | Reclaiming spot leases, and finding capacity to lease |
+//! | [`answers`] | User queries, such as why a job is waiting or what a change would do |
 //!
-//! # Which gang waits for which
-//! docs/concepts/scheduling.md states the rules that users rely on. The passes implement them as follows:
-//! - A gang that fits into a shape which its queue is guaranteed stands there, before any other gang is placed. Guests leave
-//!   ([`passes::cells`]). Next come the first gangs of each queue that a guarantee covers.
-//! - Nodes of reservations are booked first. A gang starts there only if its time limit ends before the reservation begins
+//! # Precedence between gangs
+//!
+//! docs/concepts/scheduling.md specifies the rules that users rely on. The passes implement them as follows:
+//!
+//! - A gang that fits in one of its queue's guaranteed shapes is placed there before any other gang is placed, and
+//!   evicts other work if necessary ([`passes::cells`]). Next are the first gangs of each queue that a guarantee
+//!   covers.
+//! - Nodes in calendar reservations are set aside first. A gang starts on them only if its time limit expires before
+//!   the reservation begins, unless the reservation is more than an hour away and can preempt the gang
 //!   ([`passes::window`]).
-//! - A gang that fits nowhere now does not stop later gangs. But the first ones of each queue are *booked*: time limits tell from when
-//!   their GPUs are free at the latest, and later gangs get these only if their own limits end before ([`passes::backfill`]). Where limits do
-//!   not tell, the first gang of a queue keeps what comes free, and only gangs with a limit may use it meanwhile. The limits of
-//!   queues are reserved in the same way.
-//! - Where a queue lets short jobs go first and evict longer ones, no start is planned for its gangs. Each takes what it needs when its turn
-//!   comes ([`passes::reclaim`]).
-//! - GPUs that come free anyway are counted before anything is evicted. A gang holds them, and waits for them no longer than for the
-//!   evictions that they save ([`passes::coming`]).
-//! - A gang that has failed pauses, and is then tried on other nodes first. Nodes on which jobs of several users failed get gangs last.
-//! - A gang that has to wait longer for allocations which are ending already *earmarks* their GPUs. Neither later gangs nor fillers get them,
-//!   so a short wait does not become a long one.
-//! - A gang that lost a node comes before all that wait, because its other places are kept until this plan.
-//! - A gang that runs with fewer workers than it asked for may get a larger attempt, after every gang that waits.
-//! - An array has rows for few of its waiting tasks. A plan ends when it has placed all of these, so that the array's next tasks
-//!   keep their turn.
-//! - Leased nodes are closed to all but their buyer, whose jobs are planned as in a cluster of their own. A gang that finds no room takes spot
-//!   leases back before it evicts other gangs ([`recall`]).
-//! - Jobs without GPUs come after all gangs, and evict nothing ([`passes::cpu`]).
-//! - Fillers come last. Anything that a gang could use now, with or without evictions, was given to it before. So no gang ever waits for a
-//!   filler longer than that filler's notice, unless the filler's minimum stands on the guarantee of a queue.
+//! - A gang that does not fit now does not block later gangs. However, the first waiting gangs of each queue receive a
+//!   backfill reservation, called a *booking* in the code. Time limits determine the latest time at which the reserved
+//!   GPUs become free, and a later gang may use them only if its own limit expires earlier ([`passes::backfill`]). If
+//!   that time is unknown, GPUs are set aside for the queue's first gang as they become free, and only gangs with a
+//!   time limit may use them in the meantime. Capacity under a queue's limits is reserved in the same way.
+//! - A queue that runs short jobs first and lets them preempt longer jobs has no backfill reservations. Each of its
+//!   gangs preempts the jobs in its way when it is next in order ([`passes::reclaim`]).
+//! - GPUs that are already being released are counted before anything is evicted. A gang claims them in a pending
+//!   placement, and waits no longer for them than it would for the evictions that they avoid ([`passes::coming`]).
+//! - A failed gang backs off, and is then retried on other nodes first. Nodes on which several users' jobs have failed
+//!   are used only if no other node fits.
+//! - A gang that must wait longer for allocations that are already stopping *earmarks* their GPUs. Later gangs and
+//!   fillers cannot use earmarked GPUs, so a short wait does not turn into a long one.
+//! - A gang that lost a node precedes all waiting gangs, because its remaining GPUs are kept for it until this plan.
+//! - A gang that runs with fewer workers than it requested may restart with more, after all waiting gangs are
+//!   considered.
+//! - Only a few waiting tasks of an array have rows in the job table. A plan ends once it has placed all of them, so
+//!   that the array's next tasks keep their position in the scheduling order.
+//! - Leased nodes run only their buyer's jobs, which are planned as if on a separate cluster. A gang that does not fit
+//!   reclaims spot leases before it preempts other gangs ([`recall`]).
+//! - Jobs without GPUs are placed after all gangs, and evict nothing ([`passes::cpu`]).
+//! - Fillers are placed last, after gangs have received everything that they can use now, with or without evictions. A
+//!   gang therefore never waits for a filler longer than the filler's grace period, unless the filler's minimum counts
+//!   against a queue's guarantee.
 
 mod answers;
 mod ask;

@@ -1,5 +1,6 @@
-//! Drafts for gangs that will have ended before some bookings begin: such a gang may use what is booked for later. Each of these
-//! drafts has everything that the cycle gave, and only the bookings that begin before a given time.
+//! Alternative drafts for backfilling. A gang that finishes before a backfill reservation begins may use the reserved
+//! GPUs. Each of these drafts contains all of the cycle's grants, but only the reservations that begin before a given
+//! time.
 
 use std::collections::BTreeSet;
 

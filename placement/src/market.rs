@@ -1,4 +1,4 @@
-//! What can be leased: quotes for a buyer who asks, and offers for all.
+//! Finds capacity to lease, as quotes for a specific buyer and as offers for all buyers.
 
 pub(crate) mod offers;
 pub(crate) mod quote;

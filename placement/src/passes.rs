@@ -1,4 +1,4 @@
-//! The planning passes, one file each. [`crate::cycle`] has the order in which they run.
+//! The planning passes, one per file. [`crate::cycle`] defines the order in which they run.
 
 pub(crate) mod allocate;
 pub(crate) mod backfill;

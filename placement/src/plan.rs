@@ -1,4 +1,4 @@
-//! Makes plans: the entry of the crate for the leader, the simulator and the tests.
+//! The crate's entry points for computing a plan, used by the leader, the simulator and the tests.
 
 use std::collections::BTreeMap;
 

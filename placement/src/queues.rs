@@ -1,4 +1,4 @@
-//! Queues within one planning cycle: their usage, and what their guarantees and limits still allow.
+//! Tracks each queue's usage, remaining guarantee and remaining limits during one planning cycle.
 
 mod limits;
 pub(crate) mod order;

@@ -1,7 +1,7 @@
-//! Why a gang does not fit, and how reasons name domains and jobs.
+//! Determines why a gang does not fit, and how reasons refer to domains and jobs.
 //!
-//! A reason is written to the log whenever it changes. So it contains nothing that changes all the time: no times, and GPUs of
-//! fillers and those that are coming free count as free.
+//! A reason is written to the log whenever it changes, so it must not contain volatile values. It includes no times,
+//! and it counts GPUs as free if fillers use them or if they are being released.
 
 use rowen_state::{AllocationId, Cluster, DomainOf, JobId, Owner, Why, level_word};
 use rowen_topology::{DomainId, FlatIndex, Level, NodePos};

@@ -1,6 +1,6 @@
-//! Finds a gang that could start if spot leases were taken back, and the cheapest leases that are enough for it.
+//! Finds a gang that could start if spot leases were reclaimed, and the cheapest set of leases that is sufficient.
 //!
-//! Passes know nothing of leases. They are run on the cluster as it would be with the nodes back.
+//! The passes do not handle leases. They run on a view of the cluster in which the leased nodes have been returned.
 
 use rowen_state::{Cluster, Decision, Feature, JobId, LeaseId, LeasePhase, NodeId};
 

@@ -1,8 +1,8 @@
-//! How much GPU time jobs still need. Queues in which short jobs go first order their jobs by it.
+//! Estimates the remaining GPU time of jobs, for queues that run the shortest jobs first.
 //!
-//! A time limit tells it. For a job without one, the run times of ended jobs of its queue with about as many GPUs do, together with
-//! how long the job has run already. Before any has ended, a job that has run longer is taken to need more. A guess is never
-//! written to the log.
+//! If a job has a time limit, the estimate uses that limit. Otherwise it uses the job's elapsed time and the run times
+//! of finished jobs of similar size in the same queue. If no such job has finished, a job that has run longer is
+//! assumed to need more time. Estimates are never written to the log.
 
 use std::{cell::OnceCell, collections::BTreeMap};
 

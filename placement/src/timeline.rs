@@ -1,11 +1,11 @@
-//! When GPUs come free: the one place where that is answered.
+//! Predicts when GPUs become free. No other module makes this prediction.
 //!
-//! It knows what time limits say of running gangs, and what the cycle has promised of each node ([`periods`]). GPUs of
-//! fillers always count as free, because fillers leave within their notice. It reads a draft and never changes it, and it never
-//! decides who goes first.
+//! The timeline combines the time limits of running gangs with the cycle's commitments on each node ([`periods`]). GPUs
+//! that fillers use always count as free, because fillers stop within their grace period. The timeline never modifies
+//! the draft or decides the scheduling order.
 //!
-//! A booking goes to the *first* domain and the first nodes that will do, not to the best fit. So a gang that starts
-//! beside a booking leaves it where it was, with the same start and the same GPUs.
+//! A backfill reservation uses the *first* suitable domain and nodes instead of the best fit. Backfilling a gang
+//! therefore changes neither the reservation's start time nor its GPUs.
 
 mod formed;
 pub(crate) mod periods;

@@ -1,8 +1,8 @@
-//! What a planning pass gets, and what it gives back.
+//! The inputs and outputs of a planning pass.
 //!
-//! A pass gets the [`Ledger`] to read, and a [`Trial`] on which it tries things out. If it finds a place for a gang it leaves the gang
-//! there on the draft and returns a [`Proposal`]. Otherwise it leaves the draft as it was. It changes nothing else: the cycle writes
-//! down what follows from a proposal. A pass may keep notes of its own on searches that were in vain.
+//! A pass receives a read-only [`Ledger`] and a [`Trial`] for tentative changes. If the pass finds a placement, it
+//! leaves the gang on the draft and returns a [`Proposal`]. Otherwise it leaves the draft unchanged. The cycle records
+//! the consequences of a proposal, so a pass changes nothing else, except that it may cache its own failed searches.
 
 use rowen_state::{Decision, Job, JobId};
 

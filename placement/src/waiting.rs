@@ -1,8 +1,9 @@
-//! What a planner remembers of the gangs that wait, so that it looks at them again only after something has changed that could let one
-//! of them start.
+//! Remembers waiting gangs between cycles, so that the planner reconsiders them only after a change that could let one
+//! start.
 //!
-//! A submitted job frees nothing, so gangs that waited before still wait. The next cycle tries only the new job, behind the few gangs
-//! for which GPUs are kept. Anything else that happens, the passing of time included, may let any gang start, and all are tried again.
+//! Submitting a job frees no resources, so gangs that were waiting still cannot start. The next cycle considers only
+//! the new job, after the few gangs for which GPUs are set aside. Any other event, including the passage of time, may
+//! let any gang start, so all gangs are reconsidered.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,7 @@
-//! Who may use the cluster from outside: tokens, and revoked certificates. From version 2 on.
+//! Access tokens and revoked certificates, which control external access to the cluster. Requires cluster version 2.
 //!
-//! The state only has the SHA-256 of a token's secret. A secret has 256 random bits, so no slower hash is needed.
+//! The state stores only the SHA-256 hash of a token's secret. A secret has 256 random bits, so a slower hash is
+//! unnecessary.
 
 use std::{collections::BTreeMap, str::FromStr};
 

@@ -1,5 +1,5 @@
-//! How a state goes on after a restore from a backup. The nodes find tasks that were started before the restore, and fence
-//! them.
+//! Prepares the state of a backup for use by the restored cluster. Nodes then detect and fence the tasks that were
+//! started before the restore.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Allocations: GPUs that were given to one owner, and the tasks that run on them.
+//! Allocations: the GPUs assigned to one owner, and the tasks that run on them.
 
 use serde::{Deserialize, Serialize};
 

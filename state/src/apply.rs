@@ -1,7 +1,7 @@
-//! The only code that changes the state: it takes one entry and gives one outcome.
+//! Applies one log entry to the state and returns its outcome. No other code changes the state.
 //!
-//! Each file has the handler of one command, or of a few that belong together. A handler checks everything first and
-//! changes the state afterwards, so a refused command has changed nothing.
+//! Each submodule handles one command or a few related commands. A handler performs all checks before it modifies the
+//! state, so a rejected command has no effect.
 
 mod access;
 mod arrays;

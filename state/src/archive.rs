@@ -1,4 +1,4 @@
-//! The lines that the state gives to the archive, and the keys under which they are found there.
+//! The records that the state writes to the archive, and their keys.
 
 use crate::{
     Cluster, JobId, Note, Outcome, Record,

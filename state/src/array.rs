@@ -1,7 +1,8 @@
-//! Job arrays: many equal jobs, the array's tasks, that differ in an index.
+//! Job arrays: sets of identical jobs, called array tasks, that differ only in their index.
 //!
-//! The array is a row of the job table that never gets GPUs. A task gets a row of its own shortly before it can start,
-//! and loses it when it ends. Two bits of the array then say that it has ended and whether it succeeded.
+//! The array itself is a row in the job table that is never assigned GPUs. An array task has its own row from shortly
+//! before it can start until it finishes. After that, two bits in the array record that the task finished and whether
+//! it succeeded.
 
 use std::{fmt, str::FromStr, sync::Arc};
 

@@ -1,8 +1,9 @@
-//! The audit. It has a line for everything that was asked from outside the cluster, whether it was done or denied, and
-//! one for each time that GPUs were checked between two owners. From version 2 on.
+//! The audit log. It has one line for every external request, whether accepted or denied, and one line for every GPU
+//! check between two owners. Requires cluster version 2.
 //!
-//! A line is one JSON object, with the SHA-256 of the line before it as `previous`. If the hash of any line is also
-//! kept elsewhere, `sha256sum` is enough to see whether a line before it was changed, left out or moved.
+//! Each line is a JSON object whose `previous` field is the SHA-256 hash of the preceding line. If the hash of a line
+//! is also stored elsewhere, `sha256sum` is enough to detect whether any earlier line was modified, removed or
+//! reordered.
 
 mod action;
 mod rejection;

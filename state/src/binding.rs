@@ -1,7 +1,8 @@
 //! Binds user names to identities at the login provider.
 //!
-//! Only the issuer and the subject identify a person (OpenID Connect Core, section 5.7). The first login binds a name to
-//! them, and the binding lasts until an operator releases it. The server chooses the name; this module checks it.
+//! Only the issuer and subject identify a person (OpenID Connect Core, section 5.7). The first login binds a name to
+//! that pair, and the binding lasts until an operator releases it. The server chooses the name, and this module
+//! validates it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

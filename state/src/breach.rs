@@ -1,4 +1,5 @@
-//! What a reservation lacks of what was promised. [`crate::Words`] makes sentences of it.
+//! The ways in which a reservation can fall short of its commitment, as structured data. [`crate::Words`] formats them
+//! as messages.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,9 +1,11 @@
-//! Cells: the domains that queues have now for the shapes that they are guaranteed.
+//! Cells: the domains that are currently assigned to queues for their guaranteed shapes.
 //!
-//! A queue that is guaranteed two NVLink domains has two cells, and each is such a domain. No node is in two cells.
-//! Fillers, and gangs of other queues, may run in a cell as *guests*: they leave with their notice when a gang of the
-//! queue wants the place. So a queue gets its shapes whenever it asks for them, but nothing is kept empty for it.
-//! Planning decides when a guest leaves; this module never does.
+//! For example, a queue that is guaranteed two NVLink domains has two cells, one per domain. A node belongs to at most
+//! one cell.
+//!
+//! Fillers and other queues' gangs may run in a cell as *guests*. They are evicted with their grace period when a gang
+//! of the owning queue needs the resources. A queue can therefore always obtain its shapes, although no nodes are kept
+//! idle for it. The planner, not this module, decides when to evict a guest.
 
 use std::{
     borrow::Cow,

@@ -1,4 +1,4 @@
-//! The whole replicated state, and the small changes that commands are made of.
+//! The complete replicated state, and the primitive updates from which commands are built.
 
 use std::{collections::BTreeMap, sync::Arc};
 

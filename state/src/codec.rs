@@ -1,13 +1,13 @@
-//! The one place that knows how state is written as bytes.
+//! The binary encoding of the state. No other module defines how the state is serialized.
 //!
-//! A record is `magic, kind, schema, reserved` and a bincode body. bincode does not describe itself: if the variants of
-//! an enum change places, old bytes decode as the wrong variant. So each (kind, schema) stands for one frozen format,
-//! enums are only appended to, trailing bytes are refused, sizes are limited, and `tests/golden/` holds the bytes of
-//! every schema ever written.
+//! A record consists of the header `magic, kind, schema, reserved` and a bincode body. bincode is not self-describing:
+//! if enum variants are reordered, old bytes decode as the wrong variant. Therefore, each (kind, schema) pair
+//! identifies one frozen format, enums are append-only, trailing bytes are rejected, sizes are limited, and
+//! `tests/golden/` contains the bytes of every schema ever written.
 //!
-//! The schema of a record is the cluster version for which it was written (`Meta::version`). All old schemas can be
-//! read. New records have the present version of the cluster, so that a replica of an older build never gets bytes that
-//! it cannot read. Versions 1 and 2 have their own types in `legacy/`. Later versions mark their new fields with
+//! A record's schema is the cluster version for which it was written (`Meta::version`). All older schemas remain
+//! readable. New records use the cluster's current version, so a replica that runs an older build never receives bytes
+//! that it cannot read. Versions 1 and 2 have their own types in `legacy/`. Later versions mark new fields with
 //! [`crate::Since`].
 
 use bincode::Options;

@@ -1,4 +1,4 @@
-//! The commands that the log can hold, and what applying them gives.
+//! The commands that log entries can contain, and the results of applying them.
 
 use rowen_topology::FabricRecord;
 use serde::{Deserialize, Serialize};

@@ -1,5 +1,5 @@
-//! What a user says about the course of a job: when it may start, what happens at its time limit, and later changes.
-//! From version 3 on.
+//! Job control settings: when a job may start, what happens at its time limit, and changes after submission. Requires
+//! cluster version 3.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,5 +1,5 @@
-//! Numbers of GPUs for every node, in columns. The planner goes over all nodes for each shape that is asked for, and a
-//! processor reads a column of many nodes at once.
+//! Per-node GPU counts in a columnar layout. The planner scans all nodes for each requested shape, and columns let the
+//! processor read many nodes at once.
 
 use std::ops::Range;
 

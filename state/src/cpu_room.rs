@@ -1,8 +1,9 @@
-//! What a node has for CPU jobs, which are jobs without GPUs.
+//! A node's capacity for CPU jobs, which are jobs without GPUs.
 //!
-//! Each GPU keeps its share of the node's cores and memory, so that no GPU stands idle for lack of them. Only a job that
-//! has the GPU and claims less leaves something over. A preemptible CPU job may use the shares, too, because it leaves
-//! when a gang needs them. Any other CPU job that would wait may borrow them, and is then preemptible for that attempt.
+//! A share of the node's cores and memory is set aside for each GPU, so that no GPU is idle for lack of them. Part of a
+//! share becomes available only if the job on that GPU requests less. A preemptible CPU job may also use these shares,
+//! because it is evicted when a gang needs them. Any other CPU job that would otherwise wait may borrow them, and is
+//! then preemptible for that attempt.
 
 use rowen_planted::{Bug, planted};
 

@@ -1,7 +1,8 @@
-//! Dependencies between jobs: what a child waits for, and whether its parent has done that or still can.
+//! Job dependencies: the condition that a dependent job (the child) waits for, and whether its parent has satisfied or
+//! can still satisfy that condition.
 //!
-//! The state keeps an ended parent until its children have started or ended. If the parent had ended before the child
-//! was submitted, the child's entry says how, because apply cannot read the archive.
+//! The state retains a finished parent until its children have started or finished. If the parent finished before the
+//! child was submitted, the child's log entry includes the parent's result, because apply cannot read the archive.
 
 use rowen_planted::{Bug, planted};
 use serde::{Deserialize, Serialize};

@@ -1,5 +1,5 @@
-//! What follows from the rest of the state, and is kept because planning and apply need it often: the flat index, the
-//! rooms that planning scans, names, and lists of jobs. Snapshots do not contain it.
+//! Data that is derived from the rest of the state and cached because the planner and apply use it often: the flat
+//! index, per-node capacity, name lookups and job lists. Snapshots do not include this data.
 
 use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
 

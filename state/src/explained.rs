@@ -1,4 +1,4 @@
-//! What planning answers if it is asked why a job waits. [`crate::Words`] makes sentences of it.
+//! The planner's explanation of why a job is waiting, as structured data. [`crate::Words`] formats it as messages.
 
 use rowen_topology::Level;
 

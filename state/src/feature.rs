@@ -1,8 +1,9 @@
-//! The table of everything that depends on the cluster version.
+//! The table of all behavior that depends on the cluster version.
 //!
-//! Replicas of different builds apply the same log during a rolling upgrade, so every change to what apply accepts,
-//! does or stores is a feature of a new version. That includes bug fixes. To add a feature, add a row to the open
-//! version and guard the change with [`crate::Cluster::has`]. Never compare a version with a number.
+//! Replicas of different builds apply the same log during a rolling upgrade. Every change to the commands that apply
+//! accepts, to its behavior or to the data that it stores must therefore be a feature of a new version. That includes
+//! bug fixes. To add a feature, add a row to the unreleased version and guard the change with [`crate::Cluster::has`].
+//! Never compare a version with a number.
 
 /// The newest cluster version that this build reads and writes.
 pub const READS_VERSION: u32 = Feature::ALL[Feature::ALL.len() - 1].since();

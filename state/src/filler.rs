@@ -1,4 +1,4 @@
-//! Fillers as the state keeps them.
+//! The stored representation of fillers, which are preemptible inference deployments.
 
 use std::sync::Arc;
 

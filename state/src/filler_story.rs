@@ -1,4 +1,4 @@
-//! The story of a filler: what happened to it and to its instances, as lines of the archive. From version 3 on.
+//! The event history of a filler and its instances, stored as archive records. Requires cluster version 3.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,5 @@
-//! A forecast of what gangs will want: as much as in the same hours of the last weeks. It also tells how often that would have been right.
+//! Forecasts the GPU demand of gangs from the peak usage in the same hours of recent weeks, or of recent days if there
+//! are fewer than two weeks of history. It also reports how often the forecast would have been correct in the past.
 
 const DAY: usize = 24;
 const WEEK: usize = 7 * DAY;

@@ -1,6 +1,7 @@
-//! The functions that the fuzz targets in `fuzz/` call; nothing else should. They read arbitrary bytes. That must not
-//! cause a panic, or take memory out of proportion to the number of bytes. What was read must mean the same when it is
-//! written and read again.
+//! Entry points for the fuzz targets in `fuzz/`. No other code should call them.
+//!
+//! Each function decodes arbitrary bytes. Decoding must not panic or use memory out of proportion to the input size,
+//! and a decoded value must be unchanged after it is encoded and decoded again.
 
 use std::fmt::Debug;
 

@@ -1,4 +1,5 @@
-//! The load: how many GPUs gangs had in each hour of some weeks. Planning makes forecasts from it. From version 2 on.
+//! Records the hourly GPU usage of gangs over several weeks, as input to the demand forecast. Requires cluster
+//! version 2.
 
 use std::collections::BTreeMap;
 

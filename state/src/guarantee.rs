@@ -1,6 +1,8 @@
-//! Guarantees: which running gangs a job may preempt, and how many GPUs can be sold without breaking a guarantee.
+//! The rules for guarantees: which running gangs a job may preempt, and how many GPUs can be sold without violating a
+//! guarantee.
 //!
-//! The planner chooses the victims. Apply checks its choice with these same rules, which docs/concepts/scheduling.md states.
+//! The planner chooses the victims, and apply validates that choice with the same rules. docs/concepts/scheduling.md
+//! specifies them.
 
 use std::collections::{BTreeMap, BTreeSet};
 

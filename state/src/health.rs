@@ -1,8 +1,8 @@
-//! Which GPUs and links of the fabric are faulty, and since when.
+//! Tracks which GPUs and links are faulty, and since when.
 //!
-//! If a part gets worse, that counts at once. If it gets better, it is trusted only after it has stayed so for a while,
-//! and for longer after each relapse. So a part that fails again and again is not used in between. What follows for
-//! jobs and nodes is decided in `apply/health.rs` and by the planner, never here.
+//! A degradation takes effect immediately. A recovery takes effect only after the part has been stable for a period
+//! that grows with each relapse, so a flapping part is not used between failures. `apply/health.rs` and the planner,
+//! not this module, decide the consequences for jobs and nodes.
 
 use imbl::OrdMap;
 use rowen_topology::{FaultyLink, LinkFault};

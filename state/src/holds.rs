@@ -1,4 +1,4 @@
-//! Marks GPUs as held for a gang, and releases holds.
+//! Marks GPUs as belonging to a gang's pending placement (a *hold* in the code), and releases pending placements.
 
 use rowen_planted::{Bug, planted};
 

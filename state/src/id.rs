@@ -1,4 +1,4 @@
-//! Ids, and the GPU mask. Ids come from counters in the state, never from a clock or a random source.
+//! ID types and the GPU mask. IDs come from counters in the state, never from a clock or a random source.
 
 use std::fmt;
 

@@ -1,5 +1,5 @@
-//! Keeps the script and the variables of a finished job for a day, so that the job can be requeued. They may contain
-//! secrets, so they never reach the archive.
+//! Retains a finished job's script and environment variables for a day, so that the job can be requeued. They may
+//! contain secrets, so they are never written to the archive.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! A job as the state keeps it, from its submission to its end.
+//! The stored representation of a job, from submission until it finishes.
 
 use std::sync::Arc;
 

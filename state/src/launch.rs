@@ -1,7 +1,8 @@
-//! Nodes that cannot launch tasks. Such a node is avoided at once, and taken out of service after repeated failures.
+//! Detects nodes that cannot launch tasks. Such a node is avoided immediately, and taken out of service after repeated
+//! failures.
 //!
-//! A launch can also fail because of the job, for example if its Unix user exists nowhere. Therefore, if a user's tasks
-//! fail on several nodes, these failures count only after one of the user's tasks has launched somewhere.
+//! A launch can also fail because of the job, for example if its Unix user does not exist on any node. Therefore, if a
+//! user's tasks fail on several nodes, the failures count only after one of the user's tasks has launched successfully.
 
 use serde::{Deserialize, Serialize};
 

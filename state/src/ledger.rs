@@ -1,7 +1,8 @@
-//! GPU time: each GPU has a meter, and the usage of tenants is counted by class and GPU model.
+//! GPU time accounting. Each GPU has a meter, and each tenant's usage is counted by class and GPU model.
 //!
-//! Apply derives both from the same events. So for every GPU allocated + idle + down = elapsed, and no millisecond is
-//! billed twice. A GPU may be shared, so time is counted in GPU-microseconds: thousandths of a GPU times milliseconds.
+//! Apply derives both from the same events, so allocated + idle + down = elapsed for every GPU, and no millisecond is
+//! billed twice. GPUs can be shared, so the unit is the GPU-microsecond: thousandths of a GPU multiplied by
+//! milliseconds.
 
 use rowen_planted::{Bug, planted};
 use serde::{Deserialize, Serialize};

@@ -1,10 +1,11 @@
-//! The replicated state machine: the whole state of a cluster, and the only code that changes it.
+//! The replicated state machine: the complete state of a cluster, and the only code that changes it.
 //!
-//! This crate owns commands, [`Cluster::apply`], the ledger, [`Cluster::verify`] and the snapshot. It never reads a
-//! clock, draws a random number, uses a float or iterates in hash order: the same log gives the same state hash on
-//! every replica, forever.
+//! This crate defines the commands, [`Cluster::apply`], the ledger, [`Cluster::verify`] and snapshots. It never reads a
+//! clock, generates a random number, uses floating point or iterates in hash order, so the same log always produces the
+//! same state hash on every replica.
 //!
-//! `planted(Bug::…)` switches on a bug that chaos tests plant on purpose. In a normal build it is the constant `false`.
+//! `planted(Bug::…)` enables a bug that the chaos tests inject deliberately. In a normal build, it is the constant
+//! `false`.
 
 mod access;
 mod after_restore;

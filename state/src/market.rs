@@ -1,6 +1,6 @@
-//! The market: whole nodes are leased to buyers for a time, and billed. From version 3 on.
+//! The market, which leases whole nodes to buyers for a period and bills them. Requires cluster version 3.
 //!
-//! This file has what an operator sets, and the commands. `apply/market.rs` carries them out.
+//! This module defines the operator's settings and the market commands. `apply/market.rs` executes the commands.
 
 mod billing;
 mod gpu_hours;

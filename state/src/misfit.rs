@@ -1,7 +1,7 @@
-//! Why apply did not carry out a decision of a plan.
+//! The reasons why apply rejects a decision in a plan.
 //!
-//! Apply checks each decision against the state as it is when the plan arrives. If the state has changed since the
-//! planner looked, a misfit is normal. If it has not, the planner and apply disagree, and that is a bug in Rowen.
+//! Apply validates each decision against the state at the time that the plan is committed. A rejection is normal if the
+//! state has changed since planning. Otherwise, the planner and apply disagree, which is a bug in Rowen.
 
 use std::fmt;
 

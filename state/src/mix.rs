@@ -1,7 +1,7 @@
-//! What jobs of one worker take of nodes, all together. This is the best guess of what the next ones will ask for.
+//! The combined resource usage of single-worker jobs, which is the best available prediction of future requests.
 //!
-//! It is derived from allocations, so neither the state hash nor snapshots contain it. Gangs of several workers do not
-//! count: they take whole nodes and leave nothing to fill.
+//! The data is derived from allocations, so it is not part of the state hash or of snapshots. Multi-worker gangs are
+//! excluded, because they use whole nodes and leave no fragments to fill.
 
 use crate::{Allocation, Owner, WHOLE_MILLI};
 

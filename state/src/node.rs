@@ -1,4 +1,4 @@
-//! A node, and which allocations have its GPUs.
+//! The stored representation of a node, including the allocations that use its GPUs.
 
 use rowen_planted::{Bug, planted};
 use rowen_topology::NodeRecord;

@@ -1,7 +1,8 @@
-//! What every node can give to new work, in rows by the node's position in the flat index. Planning scans nothing else.
+//! The capacity of each node for new work, in rows ordered by the node's position in the flat index. These rows are the
+//! only data that the planner scans.
 //!
-//! All of it is derived from nodes and allocations, so neither the state hash nor snapshots contain it. A clone shares
-//! all rows ([`crate::pages`]).
+//! The rows are derived from nodes and allocations, so they are not part of the state hash or of snapshots. Clones
+//! share all rows ([`crate::pages`]).
 
 use std::{ops::Range, sync::Arc};
 

@@ -1,5 +1,5 @@
-//! Node pools: the nodes on which the jobs of a queue may run. An operator describes them by labels, for example if the
-//! data of a tenant must not leave a place.
+//! Node pools, which restrict the nodes on which a queue's jobs may run. An operator defines a pool with labels, for
+//! example to keep a tenant's data in one location.
 
 use rowen_planted::{Bug, planted};
 

@@ -1,8 +1,8 @@
-//! Support for the reasons of cluster versions 1 and 2, which are stored as sentences: converting a reason to a
-//! sentence, comparing sentences, and filtering stored sentences for a tenant.
+//! Support for cluster versions 1 and 2, which store reasons as text. This module converts reasons to text, compares
+//! the text, and filters stored text for a tenant.
 //!
-//! Sentences that apply stores come from `legacy/text.rs`. A plan's sentences are written by the leader before the plan
-//! enters the log, so they use the current messages.
+//! The text that apply stores comes from `legacy/text.rs`. The leader formats a plan's text before the plan enters the
+//! log, so that text uses the current messages.
 
 use std::sync::Arc;
 

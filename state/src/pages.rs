@@ -1,5 +1,5 @@
-//! A table with a row for every node, by position. It consists of pages: a clone shares all of them, and a change
-//! copies only the page that the row is in.
+//! A paged, copy-on-write table with one row per node, indexed by position. Clones share all pages, and an update
+//! copies only the page that contains the row.
 
 use std::sync::Arc;
 

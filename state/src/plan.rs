@@ -1,4 +1,5 @@
-//! What a planning cycle proposes. Apply checks each decision again, against the state as it is when the plan arrives.
+//! The decisions that a planning cycle proposes. Apply revalidates each decision against the state at the time that the
+//! plan is committed.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! Who asks for an entry of the log.
+//! The identity of the user or component that requested a log entry.
 
 use std::{fmt, net::IpAddr};
 

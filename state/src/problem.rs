@@ -1,4 +1,4 @@
-//! Why apply rejects a value, as data. The messages are in `words/problem.rs`.
+//! The reasons why apply rejects a value, as structured data. The messages are in `words/problem.rs`.
 
 use rowen_topology::{FabricProblem, Level};
 use serde::{Deserialize, Serialize};

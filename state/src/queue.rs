@@ -1,12 +1,12 @@
-//! Queues: how much of the cluster each of them may have, how much it has, and how much it has used.
+//! Queues: their quotas, current usage and past usage.
 //!
-//! A queue has a *guarantee*, a *limit* and a *weight*. GPUs that it is guaranteed and does not use may be lent to
-//! other queues, and it gets them back when it asks for them. Whole domains can be guaranteed too: see [`crate::Cell`].
-//! It never has more than its limit. GPUs that are guaranteed to no queue are shared out by weight.
+//! A queue has a *guarantee*, a *limit* and a *weight*. Unused guaranteed GPUs may be lent to other queues, and are
+//! reclaimed on demand. Whole domains can also be guaranteed: see [`crate::Cell`]. A queue never exceeds its limit.
+//! GPUs that are not guaranteed to any queue are shared by weight.
 //!
-//! What a queue has also counts for the queues above it. What it has used counts less and less: half of it is forgotten
-//! in [`HALF_LIFE_MS`]. This is computed with integers only, so that all replicas get equal results. Planning decides
-//! which job goes next; this module never does.
+//! A queue's usage also counts toward its ancestors. Past usage decays with a half-life of [`HALF_LIFE_MS`]. The decay
+//! uses only integer arithmetic, so all replicas compute the same result. The planner, not this module, decides the
+//! scheduling order.
 
 use std::{collections::BTreeMap, str::FromStr};
 

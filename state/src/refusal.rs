@@ -1,4 +1,4 @@
-//! Why a command was refused. A refused command has changed nothing. [`crate::Words`] makes sentences of the reasons.
+//! The errors for rejected commands. A rejected command has no effect. [`crate::Words`] formats the errors as messages.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! A member of the Raft group as the state wants it. The leader changes the group accordingly.
+//! A desired member of the Raft group. The leader changes the group's membership to match the state.
 
 use serde::{Deserialize, Serialize};
 

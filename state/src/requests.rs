@@ -1,4 +1,4 @@
-//! Keeps the answers to recent requests by client, so that a request which is sent again is not carried out twice.
+//! Caches the responses to each client's recent requests, so that a retried request is not executed twice.
 
 use std::{collections::VecDeque, sync::Arc};
 

@@ -1,10 +1,13 @@
-//! The calendar: nodes that are promised for a time.
+//! The calendar, which reserves nodes for periods of time.
 //!
-//! A *reservation* has nodes and one or more *windows*. Before a window opens, nothing is placed on the nodes that
-//! would still run then, and fillers leave with their notice, so that the last GPU is free when it opens. While the
-//! window is open, the nodes belong to a queue and count as a cell of it (see [`Cell`]). A reservation without a queue
-//! is for maintenance: its nodes are out of service while the window is open. If something is missing that was
-//! promised, that is a *breach*, and it is written down.
+//! A *reservation* has nodes and one or more *windows*. Before a window opens, no gang that would still be running at
+//! its start is placed on the nodes. If the reservation evicts jobs or is for maintenance, this rule applies only in
+//! the last hour, and gangs placed earlier are preempted. Fillers are evicted early enough for their grace period, so
+//! that all GPUs are free when the window opens.
+//!
+//! While the window is open, the nodes belong to a queue and count as one of its cells (see [`Cell`]). A reservation
+//! without a queue is for maintenance: its nodes are out of service during the window. Any failure to deliver the
+//! reserved resources is recorded as an SLA violation, called a *breach* in the code.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,7 +1,8 @@
-//! Jobs that failed by themselves and may be started again: when that is, and which nodes get them last.
+//! Retries of jobs that failed on their own: when a job may restart, and which nodes it avoids.
 //!
-//! A node on which jobs of several users failed that then ran to their end elsewhere is *suspect*: it may be at fault, and not
-//! the jobs. It gets gangs last, until it is restarted or an operator says that it is in order.
+//! A node is *suspect* if several users' jobs failed on it and then completed elsewhere, which suggests that the node
+//! is at fault. Gangs use a suspect node only if no other node fits, until the node restarts, an operator clears it, or
+//! the failures are a day old.
 
 use std::collections::BTreeSet;
 

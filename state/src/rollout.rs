@@ -1,8 +1,9 @@
-//! How far the present specification of a filler is trusted, and how many instances of which specification may start.
-//! From version 3 on.
+//! The state of a filler's rolling update: how far the current spec has been validated, and how many instances of each
+//! spec may start. Requires cluster version 3.
 //!
-//! A new specification is tried with one instance, and all others go on with the last one that worked. After that
-//! instance serves, new ones start beside the old ones, and an old one is told to end for each new one that serves.
+//! A new spec is first tried on a single instance, while the other instances keep running the last working spec. Once
+//! that instance is serving, new instances start alongside the old ones. One old instance is stopped for each new
+//! instance that is serving.
 
 use std::{collections::BTreeMap, sync::Arc};
 

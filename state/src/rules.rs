@@ -1,8 +1,8 @@
-//! Checks for single values. The rules for jobs, fillers, queues and other records are made of them. The error says
-//! what to write instead.
+//! Validators for individual values, used to build the validation of jobs, fillers, queues and other records. Each
+//! error explains how to correct the value.
 //!
-//! This module does not know any kind of record. A program that reads a file asks for all errors at once, and `apply`
-//! refuses a command at the first one.
+//! This module is independent of any record type. A file parser collects all errors at once, whereas `apply` rejects a
+//! command at the first error.
 
 use std::{collections::BTreeMap, fmt};
 

@@ -1,8 +1,8 @@
 //! Checks the stored types against the schema of each released cluster version.
 //!
-//! bincode does not describe its data, so a changed field or a reordered variant would decode as something else. The
-//! files `tests/golden/schema.vN` are generated from the types. `UPDATE_GOLDEN=1` writes a missing file and never
-//! changes an existing one.
+//! bincode is not self-describing, so a changed field or a reordered variant would decode incorrectly. The files
+//! `tests/golden/schema.vN` are generated from the types. `UPDATE_GOLDEN=1` writes a missing file and never changes an
+//! existing one.
 
 use std::{fs, path::Path};
 

@@ -1,7 +1,7 @@
-//! Secrets: values that only tasks get to read. From version 3 on.
+//! Secrets, which are values that only tasks can read. Requires cluster version 3.
 //!
-//! The leader encrypts a value before it enters the log, with a key that is in no log, snapshot or backup. The state
-//! never looks inside.
+//! The leader encrypts a value before it enters the log, with a key that is not stored in any log, snapshot or backup.
+//! The state never decrypts the value.
 
 use std::collections::BTreeMap;
 

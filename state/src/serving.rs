@@ -1,5 +1,5 @@
-//! What a filler may ask for beyond its program and its GPUs: where its instances stand, when they count as hung, and
-//! which files and secrets they need. From version 3 on.
+//! Filler settings other than the command and GPUs: placement constraints, the thresholds for considering an instance
+//! hung, and required files and secrets. Requires cluster version 3.
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};

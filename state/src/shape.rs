@@ -1,7 +1,8 @@
-//! What a gang asks of the fabric beyond workers and a level: groups, spread, nodes and sizes.
+//! A gang's placement constraints other than its worker count and topology level: groups, spread, node selection and
+//! sizes.
 //!
-//! One structure describes segments, nested groups and all other rules about where workers may run. This module checks
-//! whether such rules make sense. It never looks for free GPUs.
+//! A single structure describes segments, nested groups and all other constraints on where workers may run. This module
+//! validates the constraints, and never searches for free GPUs.
 
 use std::collections::{BTreeMap, BTreeSet};
 

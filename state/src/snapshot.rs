@@ -1,4 +1,4 @@
-//! Writes the whole state as bytes, and reads it again.
+//! Serializes and deserializes snapshots of the complete state.
 
 use std::sync::Arc;
 

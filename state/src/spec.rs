@@ -1,4 +1,4 @@
-//! Jobs and fillers as users ask for them, and the limits for each value.
+//! The job and filler specs that users submit, and the limits for each value.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,7 @@
-//! Which values are records, which are rows of the state hash, and which type each has in which cluster version.
+//! Declares which types are stored as records, which are rows in the state hash, and which type represents each of them
+//! in each cluster version.
 //!
-//! The types of older versions themselves are in `legacy/`.
+//! The types for older versions are defined in `legacy/`.
 
 use rowen_topology::FabricRecord;
 use serde::{Serialize, de::DeserializeOwned};

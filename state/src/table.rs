@@ -1,4 +1,4 @@
-//! A persistent ordered map that knows the hash of its rows.
+//! A persistent ordered map that maintains a hash of its rows.
 
 use std::{
     collections::BTreeSet,

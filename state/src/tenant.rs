@@ -1,5 +1,7 @@
-//! What the state counts of each tenant. Its jobs have numbers of their own, so that these tell it nothing about the
-//! jobs of other tenants. And it cannot fill the cluster's list of jobs alone. From version 2 on.
+//! Per-tenant counters. Requires cluster version 2.
+//!
+//! Each tenant has its own job numbers, so the numbers reveal nothing about other tenants' jobs. A per-tenant limit
+//! prevents one tenant from filling the cluster's job table.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Long texts of jobs: scripts, and environments that were brought along. Jobs of a sweep have the same ones, so the state
-//! keeps each once, for as long as a job needs it. From version 3 on.
+//! Deduplicates the large strings of jobs: scripts and exported environments. Jobs in a sweep share these strings, so
+//! the state stores each string once for as long as any job needs it. Requires cluster version 3.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! The times from which it is computed when a lost node's GPUs are free again. They are in the state, because replicas
-//! that were configured differently could otherwise give a GPU back at different times.
+//! The timing settings that determine when a lost node's GPUs can be reused. They are part of the replicated state,
+//! because replicas with different configurations could otherwise release a GPU at different times.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,5 @@
-//! What tasks have used of their nodes, as agents measure it. Nothing is decided or billed by it. From version 3 on.
+//! The resource usage of tasks, as measured by agents. It does not affect scheduling or billing. Requires cluster
+//! version 3.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! Checks every invariant of the state from scratch. Tests, chaos and operators use it.
+//! Checks every invariant of the state from scratch. Used by tests, the chaos simulation and operators.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! Why a job waits, got its GPUs or ended, and why a filler has no more instances. Reasons only contain ids and
-//! numbers; [`crate::Words`] makes sentences of them for a given reader.
+//! The reasons why a job is waiting, was placed or ended, and why a filler does not have more instances. Reasons
+//! contain only IDs and numbers. [`crate::Words`] formats them as messages for a given reader.
 
 use rowen_topology::Level;
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! A span of time that comes once or again and again. Reservations and leases promise nodes for such windows.
+//! One-time or recurring time windows, for which reservations and leases commit nodes.
 
 use serde::{Deserialize, Serialize};
 

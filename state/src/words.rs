@@ -1,5 +1,7 @@
-//! The only place where reasons become sentences. They depend on the reader: a tenant is told nothing about jobs,
-//! queues and reservations of other tenants. What is no longer in the state has no name in any sentence.
+//! Formats reasons as user-facing messages. No other module does this.
+//!
+//! Messages depend on the reader: a tenant sees nothing about other tenants' jobs, queues or reservations. Messages
+//! never name objects that are no longer in the state.
 
 mod control;
 mod explained;

@@ -1,5 +1,7 @@
-//! Runs the fuzz targets on their corpora and on many small changes of them, without libFuzzer. The memory that a
-//! reader takes is counted. So this file has only one test: the memory of another would be counted as well.
+//! Runs the fuzz targets without libFuzzer, on their corpora and on many small mutations of them.
+//!
+//! The test measures each decoder's memory use. This file must contain only one test, because the allocations of any
+//! other test would also be counted.
 
 use std::{
     alloc::{GlobalAlloc, Layout, System},

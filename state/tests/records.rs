@@ -1,5 +1,5 @@
-//! Golden files: the bytes of every schema ever written decode to what they meant then, and
-//! what is no record is refused. `UPDATE_GOLDEN=1` writes missing files, never existing ones.
+//! Golden file tests: the bytes of every schema ever written must decode to their original values, and invalid records
+//! must be rejected. `UPDATE_GOLDEN=1` writes missing files and never changes existing ones.
 
 use std::{fmt::Debug, fs, path::PathBuf};
 

@@ -1,4 +1,5 @@
-//! Requests are carried out exactly once: the table of answers, and the bounds that refuse with `Exhausted`.
+//! Tests that requests are executed exactly once. Covers the response cache and the limits that reject a request with
+//! `Exhausted`.
 
 use rowen_state::{
     Cluster, Code, Command, Entry, FillerSpec, JobId, JobSpec, Refusal, Reply, RequestId, Resources,

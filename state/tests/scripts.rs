@@ -1,25 +1,32 @@
-//! Runs each `tests/scripts/*.txt`: blocks of commands, a line `----`, and what came of them.
-//! `UPDATE_EXPECT=1` writes what came of them. Adding a case is adding a file.
+//! Runs each script in `tests/scripts/*.txt`. A script consists of blocks of commands, each followed by a `----` line
+//! and the expected output. `UPDATE_EXPECT=1` rewrites the expected output. To add a test case, add a file.
 //!
 //! ```text
 //! fabric block a: n[1-2] x4              ; is a line break
 //! up n1 n2 [sick=0-1] [knows=ALLOCATION] [folder=WORD] [said=MS]
-//!                                         (agents come; a known allocation's tasks run)
+//!                                         (agents connect; the tasks of a known allocation are running)
 //! reboot|silent|lost|forget|cordon|drain|undrain n1 [came=INDEX]
 //! submit NAME workers=2 gpus=4 [notice=S limit=S restarts=N priority=N required=LEVEL]
-//! filler NAME gpus=1 max=4 [notice=S command=WORD]     (milli=250 for gpus: a share)
+//! filler NAME gpus=1 max=4 [notice=S command=WORD]     (milli=250 instead of gpus: a fraction of a GPU)
 //! cancel|requeue JOB          drain-filler|remove-filler FILLER
 //! start JOB n1:0-3 n2:0-3     hold JOB n1:0-3 evict ALLOCATION…     instance FILLER n1:0
 //! report ALLOCATION[/RANK] running|ready|exit=N|lost [epoch=INDEX said=WORD]
 //! rise VERSION
-//! restore                                (the cluster goes on from a backup of this moment)
-//! settle                                 (all leases from before have run out)
+//! restore                                (restores the cluster from a backup taken now)
+//! settle                                 (all earlier node leases have expired)
 //! health gpu|nvlink n1 0 | health rail n1 LEAF | health uplink LEAF SPINE  [left=MILLI by=agent mended=1]
-//! tick SECONDS                           (only this moves the clock)
+//! tick SECONDS                           (the only command that advances the clock)
 //! ```
-//! A GPU is shown as `.` (free), `x` (free, but unhealthy or on a node that takes nothing), `3` (allocation 3 has
-//! it), `3!` (allocation 3 has it and must end) or `3=250+4=500` (allocations 3 and 4 share it). `h2` behind that
-//! says that it is held for job 2.
+//!
+//! The output shows each GPU as one of the following:
+//!
+//! - `.`: free.
+//! - `x`: free, but unhealthy or on an unschedulable node.
+//! - `3`: assigned to allocation 3.
+//! - `3!`: assigned to allocation 3, which must stop.
+//! - `3=250+4=500`: shared by allocations 3 and 4.
+//!
+//! The suffix `h2` means that the GPU is part of job 2's pending placement.
 
 use std::{collections::BTreeMap, fs, path::Path};
 

@@ -1,4 +1,4 @@
-//! Every reason, with its code and its sentence for each kind of reader.
+//! Tests the code and message of every reason, for each kind of reader.
 
 use expect_test::expect_file;
 use rowen_state::{

@@ -1,8 +1,8 @@
-//! What a fabric with faulty links can still offer: GPUs at full speed, by domain.
+//! Computes how many GPUs in each domain still run at full speed when links are faulty.
 //!
-//! This is a pure function of the fabric and of the faults. The flat index keeps its ranges; only
-//! what its domains can offer falls. Faults of things that no longer exist are ignored. What is
-//! faulty is not decided here: it is reported to the cluster (`rowen fabric health set`).
+//! The result is a pure function of the fabric and the faults. Faults reduce the capacity of domains, but do not change
+//! their ranges in the flat index. Faults of parts that no longer exist are ignored. This module does not detect
+//! faults: they are reported to the cluster (`rowen fabric health set`).
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
-//! Every limit and every reference of a fabric, checked in one place.
+//! Validates all limits and references of a fabric, and never repairs errors.
 //!
-//! A record that came over the wire and one expanded from a file pass the same checks; only the
-//! spelling of the faulty field differs. Never repairs anything.
+//! The same checks apply to a record received over the network and to a record expanded from a file. Only the path of
+//! the invalid field differs in the error.
 
 use std::collections::{BTreeMap, BTreeSet};
 

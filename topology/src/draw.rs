@@ -1,6 +1,6 @@
-//! Text drawings of a fabric for people: cells by rack, and the hierarchy as an outline.
+//! Renders a fabric as text: a grid of GPUs by rack, and an outline of the hierarchy.
 //!
-//! Never chooses colours or symbols for owners: the caller says what stands in a cell.
+//! The caller supplies the character for each GPU. This module never chooses colors or symbols for owners.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

@@ -1,18 +1,19 @@
-//! Small fabrics drawn as text, so that a test's topology can be read in the test.
+//! Parses a compact text notation for small fabrics, so that a test can define its topology inline.
 //!
 //! ```text
-//! site lab                            # optional; what follows stands there (else: "lab")
-//! pod p0                              # optional; the blocks that follow share spine p0-spine
-//! block b0: node[1-4] x8              # 4 nodes of 8 GPUs on leaf b0-leaf
-//! block b1: n[5-6] x8 H200 + n7 x4    # another model; two kinds of nodes on one leaf
-//! loose: cloud[1-2] x1                # nodes without leafs
-//! nvlink nvl0: node[1-2]              # these share an NVLink domain (else: each its own)
-//! rack r1: node[1-4],n5               # these stand in this rack (else: in none)
-//! label tier=gold: node[1-2]          # these have this label
-//! power feed-a: node[1-2]             # any other word is a kind of failure domain
+//! site lab                            # optional; the site of the following lines (default: "lab")
+//! pod p0                              # optional; the following blocks share spine p0-spine
+//! block b0: node[1-4] x8              # 4 nodes with 8 GPUs each, on leaf switch b0-leaf
+//! block b1: n[5-6] x8 H200 + n7 x4    # another GPU model; two kinds of nodes on one leaf switch
+//! loose: cloud[1-2] x1                # nodes without leaf switches
+//! nvlink nvl0: node[1-2]              # these nodes share an NVLink domain (default: one per node)
+//! rack r1: node[1-4],n5               # these nodes are in this rack (default: no rack)
+//! label tier=gold: node[1-2]          # these nodes have this label
+//! power feed-a: node[1-2]             # any other keyword is a kind of failure domain
 //! ```
 //!
-//! GPUs are H100 unless said; each comes with 80 GiB of its own, 16 CPUs and 128 GiB of main memory.
+//! The default GPU model is H100. Each GPU has 80 GiB of memory, and adds 16 CPUs and 128 GiB of main memory to its
+//! node.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
-//! The fabric as a graph: what importers build, operators edit and people are shown.
+//! The fabric as a graph, which importers build, operators edit and Rowen displays.
 //!
-//! petgraph reuses the index of a removed vertex, so vertices carry an id of our own that is never
-//! given twice. Never on the hot path: that is the flat index.
+//! petgraph reuses the index of a removed vertex, so each vertex has a separate ID that is never reused. The scheduling
+//! hot path uses the flat index, never the graph.
 
 use std::collections::BTreeMap;
 

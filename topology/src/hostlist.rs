@@ -1,5 +1,5 @@
-//! Slurm's host list syntax: `node[1101-1118,1200]`, several brackets in a name, several names
-//! with commas between, leading zeros kept. Knows nothing of what the names name.
+//! Expands and compresses Slurm host lists, such as `node[1101-1118,1200]`. Supports several bracket groups per name
+//! and comma-separated names, and preserves leading zeros. The names are treated as opaque strings.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;

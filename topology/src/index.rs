@@ -1,8 +1,8 @@
-//! The flat index: the only view of the fabric that the hot path sees.
+//! The flat index, which is the only representation of the fabric that the scheduling hot path uses.
 //!
-//! Nodes stand in the order of the communication hierarchy, so every domain of every level is a
-//! contiguous range. Names and ranges are shared behind an `Arc`; a clone copies only the counts.
-//! Never decides anything, and never knows who owns a GPU: the state tells it how many are free.
+//! Nodes are ordered by the communication hierarchy, so every domain of every level is a contiguous range. Names and
+//! ranges are shared through an `Arc`, so a clone copies only the counts. The index makes no decisions and does not
+//! track GPU owners. The state supplies the numbers of free GPUs.
 
 use std::sync::Arc;
 

@@ -1,8 +1,8 @@
-//! The inventory file: how people write a fabric down, and how that expands to a record.
+//! The inventory file, in which operators describe a fabric, and its expansion to a record.
 //!
-//! One schema for YAML, TOML and JSON; the cli reads the file and suggests spellings. Wherever a
-//! name is expected a host list may stand (`node[1101-1118]`). Checks live in `check`; here only
-//! what the expansion itself can get wrong is reported.
+//! YAML, TOML and JSON share one schema. The CLI reads the file and suggests corrections for misspellings. A host list,
+//! such as `node[1101-1118]`, is accepted wherever a name is expected. This module reports only expansion errors, and
+//! `check` performs the remaining validation.
 
 use std::collections::BTreeMap;
 

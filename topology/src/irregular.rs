@@ -1,4 +1,4 @@
-//! What looks wrong in a fabric: reported in plain sentences, never hidden, never repaired.
+//! Detects irregularities in a fabric and reports them as plain-language messages. They are never hidden or repaired.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

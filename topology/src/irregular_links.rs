@@ -1,7 +1,6 @@
-//! What looks wrong in the wiring of rails, uplinks and their health: reported, never repaired.
+//! Detects irregularities in the wiring and health of rails and uplinks. They are reported, and never repaired.
 //!
-//! This module looks at what links carry and at their order; `irregular` looks at which things are
-//! connected.
+//! This module checks the bandwidth and order of links, whereas `irregular` checks connectivity.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,6 +1,6 @@
-//! The levels of the communication hierarchy and the small ids that the flat index deals in.
+//! The levels of the communication hierarchy, and the compact IDs that the flat index uses.
 //!
-//! None of these ids is ever stored: they are dense positions, valid for one index only.
+//! These IDs are never stored, because they are dense positions that are valid for only one index.
 
 use std::fmt;
 use std::str::FromStr;

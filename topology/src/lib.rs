@@ -1,9 +1,10 @@
-//! The fabric: what GPUs there are and how they hang together.
+//! Models the fabric: a cluster's GPUs and the network that connects them.
 //!
-//! Values in, values out. An [`Inventory`] is what people write; it expands to a [`FabricRecord`],
-//! which the replicated state stores; a [`Fabric`] (the graph) is made of a record for people and
-//! importers; a [`FlatIndex`] is derived from the graph and is all that the hot path sees.
-//! Never: IO, clocks, threads, hash maps.
+//! Operators write an [`Inventory`], which expands to the [`FabricRecord`] that the replicated state stores. A
+//! [`Fabric`] is the graph built from a record, for display and for importers. A [`FlatIndex`] is derived from the
+//! graph, and is the only representation that the scheduling hot path uses.
+//!
+//! The crate is pure: it uses no I/O, clocks, threads or hash maps.
 
 mod capacity;
 mod check;

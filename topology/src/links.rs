@@ -1,7 +1,7 @@
-//! What an inventory says of its links: bandwidth, cables side by side, health.
+//! The link attributes in an inventory: bandwidth, number of parallel cables, and health.
 //!
-//! The record that the cluster stores cannot hold any of it yet, so it lives in the inventory and
-//! in the graph. Never makes or removes a link: those follow from the nodes' and leafs' own lists.
+//! The record that the cluster stores has no fields for these attributes, so they exist only in the inventory and the
+//! graph. This module never adds or removes links, which are defined by the lists on nodes and leaf switches.
 
 use std::collections::{BTreeMap, BTreeSet};
 

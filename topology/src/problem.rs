@@ -1,4 +1,4 @@
-//! What can be wrong with a fabric record, as data, and the message for each case.
+//! The validation errors for a fabric record, as structured data, and their messages.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,7 +1,7 @@
-//! The fabric as the replicated state stores it: plain structs and ordered collections.
+//! The fabric as stored in the replicated state, using plain structs and ordered collections.
 //!
-//! The derives carry no serde attributes, since these structs also go through bincode, which
-//! cannot `flatten` or skip. Never holds anything derived: see [`FlatIndex`](crate::FlatIndex).
+//! The structs have no serde attributes, because they are also encoded with bincode, which cannot `flatten` or skip
+//! fields. They contain no derived data: see [`FlatIndex`](crate::FlatIndex).
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,7 @@
-//! The immutable part of the flat index: which domains there are, and where each node stands.
+//! The immutable part of the flat index: the domains, and each node's position in them.
 //!
-//! Derived from the graph once a record; shared by all clones of an index. Never counts anything.
+//! This data is derived from the graph once per record, and shared by all clones of an index. It does not track GPU
+//! availability.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -1,8 +1,9 @@
-//! NVIDIA topograph's node labels, understood where the inventory's own fields are left out.
+//! Interprets NVIDIA topograph's node labels as defaults for omitted inventory fields. This module never fetches
+//! labels.
 //!
-//! Keys as of topograph 0.x (`network.topology.nvidia.com/…`, four fixed tiers) and 1.x
-//! (`fabric.topograph.run/tier-N`, tier 0 next to the node), see
-//! <https://docs.nvidia.com/topograph/reference/node-labels-and-annotations>. Never fetches labels.
+//! It supports the keys of topograph 0.x (`network.topology.nvidia.com/…`, four fixed tiers) and 1.x
+//! (`fabric.topograph.run/tier-N`, where tier 0 is closest to the node). See
+//! <https://docs.nvidia.com/topograph/reference/node-labels-and-annotations>.
 
 use std::collections::{BTreeMap, BTreeSet};
 

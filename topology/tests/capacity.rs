@@ -1,4 +1,4 @@
-//! What faulty links leave of a fabric.
+//! Tests the capacity of a fabric with faulty links.
 #![expect(clippy::unwrap_used, reason = "helpers of tests, not marked #[test] themselves")]
 
 use proptest::prelude::*;

@@ -1,4 +1,4 @@
-//! Small drawings in, outlines, irregularities and distances out.
+//! Tests the outlines, irregularities and distances of small fabrics defined as text drawings.
 #![expect(clippy::unwrap_used, reason = "helpers of tests, not marked #[test] themselves")]
 
 use expect_test::{Expect, expect};

@@ -1,7 +1,7 @@
-//! A fabric of Rowen's own under the real `ibsim`, read back by the real `ibnetdiscover`.
+//! Simulates a generated fabric with the real `ibsim`, and imports the output of the real `ibnetdiscover`.
 //!
-//! Without the tools (Debian: `ibsim-utils`, `infiniband-diags`) it says SKIPPED and passes. Has
-//! no harness, so that what it says is seen.
+//! If the tools are not installed (Debian: `ibsim-utils`, `infiniband-diags`), the test prints SKIPPED and passes. It
+//! runs without the test harness so that this output is visible.
 #![expect(clippy::unwrap_used, clippy::print_stdout, reason = "a test of its own, without harness")]
 
 mod support;

@@ -1,4 +1,4 @@
-//! Importers: what they make of own-made samples, what they refuse, and that nothing breaks them.
+//! Tests the importers on synthetic samples: their output, their errors, and their robustness against malformed input.
 #![expect(clippy::unwrap_used, reason = "helpers of tests, not marked #[test] themselves")]
 
 mod support;

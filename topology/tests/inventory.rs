@@ -1,4 +1,4 @@
-//! Inventory files in, records or one-line errors out.
+//! Tests that inventory files expand to the expected records or produce one-line errors.
 #![expect(clippy::unwrap_used, reason = "helpers of tests, not marked #[test] themselves")]
 
 use expect_test::{Expect, expect};

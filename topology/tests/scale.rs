@@ -1,4 +1,4 @@
-//! The size the index is made for: 16,384 nodes, 131,072 GPUs.
+//! Tests the flat index and the importers at the target scale of 16,384 nodes and 131,072 GPUs.
 #![expect(clippy::unwrap_used, reason = "helpers of tests, not marked #[test] themselves")]
 
 mod support;

@@ -1,4 +1,4 @@
-//! Importers on text as tools and people really leave it: other versions, warnings, options, quotes.
+//! Tests the importers on the variations found in real input: other tool versions, warnings, options and quoting.
 #![expect(clippy::unwrap_used, reason = "helpers of tests, not marked #[test] themselves")]
 
 use rowen_topology::import::{Format, Imported, Options, import};

@@ -1,4 +1,4 @@
-//! A dry run of a submit: what would happen, as the queue is now. Nothing changes.
+//! Predicts the result of submitting a job to the current queue, without changing the state.
 
 use std::cmp::Reverse;
 

@@ -1,4 +1,4 @@
-//! Why a job waits, or where it is: the answer of `rowen why`.
+//! Implements `rowen why`, which explains why a job is waiting or where it runs.
 
 use rowen_state::{
     Change, Cluster, Constraint, Decision, Job, JobId, JobState, Note, PlannedStart, Start,

@@ -1,5 +1,5 @@
-//! Inventory: which GPUs can be sold now, for how long, and in which shapes. These are the GPUs that no gang has or gets, that are not
-//! reserved, that no gang waits for, and that gangs will not need if they want as much as they used to.
+//! Reports which GPUs can be sold now, for how long, and in which shapes. A GPU is for sale if it is not assigned to a
+//! gang, not reserved, and not needed by a waiting gang or by the demand forecast.
 
 use rowen_state::{Cluster, Forecast, GpuMask, HOUR_MS, Node, Reservation};
 use rowen_topology::{Level, ModelId, NodePos};

@@ -1,4 +1,4 @@
-//! The effect of a preview on leases: the difference between the state and a changed copy.
+//! Finds the leases that a preview affects, by comparing the state with a modified copy.
 
 use rowen_state::{Cluster, Lease, LeaseId};
 

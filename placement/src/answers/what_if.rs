@@ -1,5 +1,7 @@
-//! What would happen after changes: they are applied to a copy of the state, and plans are made and applied until there is nothing left to
-//! decide. Everything that is evicted uses its whole notice. The copy goes through the same apply and the same planner as the state.
+//! Predicts the effect of hypothetical changes.
+//!
+//! The changes are applied to a copy of the state. Plans are then made and applied until no decisions remain, using the
+//! same planner and apply code as the real state. Every evicted allocation is assumed to use its whole grace period.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! What has become of the GPUs of a domain that a claim cannot use: a number for each cause. Reasons name them.
+//! Counts, by cause, the GPUs in a domain that a request cannot use. The reasons for waiting jobs report these counts.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,7 @@
-//! What evictions cost at least on each node and in each domain. With these lower bounds a search for the cheapest victims
-//! looks at the fillers of few nodes only. They come from the dense rows, and the real cost may be higher.
+//! Lower bounds on the cost of evictions for each node and domain.
+//!
+//! The bounds let the search for the cheapest victims inspect the fillers of only a few nodes. They are computed from
+//! the view's dense per-node rows, so the actual cost may be higher.
 
 use rowen_state::Evictable;
 use rowen_topology::{FlatIndex, Level, NodePos};

@@ -1,7 +1,7 @@
-//! How many workers of a claim fit on each node and in each domain of each level.
+//! Counts how many workers of a request fit on each node and in each domain of each level.
 //!
-//! One pass over the dense rows of the view counts them. Afterwards only the few nodes that moved are counted again. Who is on a
-//! node is looked at only where GPUs are shared, or where the gang wants its nodes for itself.
+//! The initial count is one pass over the view's dense per-node rows. After that, only the nodes that the plan changed
+//! are recounted. A node's allocations are inspected only if its GPUs are shared or the gang requests exclusive nodes.
 
 use std::ops::Range;
 

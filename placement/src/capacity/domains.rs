@@ -1,4 +1,4 @@
-//! Questions to the shape of the fabric that several modules ask.
+//! Topology queries that several modules share.
 
 use rowen_topology::{DomainId, FlatIndex, Level, NodePos};
 

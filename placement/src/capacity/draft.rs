@@ -1,5 +1,7 @@
-//! A draft of a plan: the overlay, and what was counted on it. Counts are kept for the whole cycle and brought up to date
-//! with the few nodes that moved since. Many gangs ask for the same shape, so most questions are answered already.
+//! A draft plan, which consists of the capacity overlay and the counts cached for it.
+//!
+//! Counts are cached for the whole cycle and updated only for the nodes that have changed. Many gangs request the same
+//! shape, so most queries hit the cache.
 
 use std::{
     cell::OnceCell,

@@ -1,8 +1,10 @@
-//! Gangs whose workers stand in groups or are spread out: how many such workers each domain holds, and which of them go where.
+//! Computes how many workers each domain can hold for a gang with group or spread constraints, and assigns the workers
+//! to domains.
 //!
-//! Groups nest, so one count from the node up to the site is exact. A domain of a group's level holds as many whole groups as the
-//! inner groups of its parts make up. What is left over in a part is lost to the group. A spread limits the workers of a domain.
-//! All groups of a level have one size, so no other choice within a part could give its parent more.
+//! Groups nest, so a single count from the node level up to the site is exact. A domain at a group's level holds as
+//! many whole groups as can be formed from the inner groups of its subdomains. Leftover capacity in a subdomain is
+//! unusable for the group. A spread constraint caps the number of workers per domain. All groups of a level have the
+//! same size, so no other choice within a subdomain could increase the count of its parent.
 
 use std::cmp::Reverse;
 

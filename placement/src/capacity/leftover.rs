@@ -1,8 +1,9 @@
-//! What the rest of a node is worth to jobs of one worker that are still to come. A job of one worker goes to the node that loses
-//! least of that. This is not always the node where it fits tightest: a GPU that no job can use for lack of cores is as lost as
-//! one with a rest too small for any share.
+//! Estimates the value of a node's remaining capacity to future single-worker jobs.
 //!
-//! The jobs that run now ([`Mix`]) tell which jobs will come.
+//! A single-worker job is placed on the node that loses the least value. That is not always the tightest fit: a GPU
+//! without enough free cores is as unusable as a GPU whose remaining fraction is too small for any job.
+//!
+//! The currently running jobs ([`Mix`]) serve as the prediction of future jobs.
 
 use rowen_state::{Beside, Host, Mix, Room, WHOLE_MILLI};
 use rowen_topology::{FlatIndex, Level, ModelId, NodePos};

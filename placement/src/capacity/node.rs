@@ -1,5 +1,5 @@
-//! One node with the moves of a draft: what is free, who is on it, and what would be free without some of them.
-//! Knows nothing of other nodes.
+//! A single node with a draft's changes applied: its free resources, its allocations, and the resources that evicting
+//! some of them would free. This module does not consider other nodes.
 
 use std::ops::RangeInclusive;
 

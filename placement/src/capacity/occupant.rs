@@ -1,5 +1,5 @@
-//! An allocation as the owner of a part of one node: what would come free there without it, whether it can be
-//! evicted, and what that costs. Knows nothing of the moves of a plan.
+//! Describes an allocation's use of one node: the resources that removing it would free, whether it can be evicted, and
+//! the cost of the eviction. This module does not consider a plan's tentative changes.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,8 @@
-//! The view with the moves of a plan on top, and a way back.
+//! Layers a plan's tentative changes (*moves*) over the state view, with support for rollback.
 //!
-//! Planning scans the dense rows of the view's [`Rooms`]. The overlay has rows of its own for nodes that moved. It loads
-//! who is on a node only where a pass asks for that. It never decides anything: passes do, and roll back what did not work out.
+//! The planner scans the dense per-node rows of the view's [`Rooms`]. The overlay keeps its own rows for changed nodes,
+//! and loads a node's allocations only when a pass requests them. It makes no decisions: the passes decide, and roll
+//! back their failed attempts.
 
 mod moves;
 

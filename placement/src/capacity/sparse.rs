@@ -1,4 +1,5 @@
-//! A value for each node, of which few are ever needed. A plan for one small gang on a large fabric should not pay for all nodes.
+//! A lazily allocated per-node array, so that planning one small gang on a large fabric does not incur a cost for every
+//! node.
 
 use std::cell::OnceCell;
 

@@ -1,4 +1,4 @@
-//! The first part of a planning cycle: gangs that a guaranteed shape or a guaranteed number of GPUs covers.
+//! The first phase of a planning cycle, which places the gangs that a guaranteed shape or a GPU guarantee covers.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Offers: what is for sale now and later. Each node is offered for the first gap that it has between gangs, leases
+//! Lists the nodes that are for sale now or in the future. Each node is offered for its first gap between gangs, leases
 //! and reservations.
 
 use std::collections::{BTreeMap, BTreeSet};

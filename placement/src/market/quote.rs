@@ -1,4 +1,5 @@
-//! A quote: which nodes a buyer can have, from when, for how much, and what else would be cheaper or free.
+//! Computes a quote: the nodes available to a buyer, the start time, the price, and alternatives that are cheaper or
+//! available.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,5 @@
-//! Finds nodes for a lease. Dense rows rule out most nodes, and the state's own check judges the few that are taken.
+//! Finds nodes for a lease. A scan of the dense per-node rows eliminates most nodes, and the state's own check
+//! validates the few that are selected.
 
 use std::{cell::OnceCell, collections::BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Allocate: a gang starts on GPUs that are free now. Nothing that runs is disturbed.
+//! The allocate pass starts a gang on free GPUs, without disturbing running work.
 
 use rowen_state::{Choice, GpuMask, Why};
 use rowen_topology::Level;

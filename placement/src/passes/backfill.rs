@@ -1,9 +1,12 @@
-//! Backfill: gangs that wait get planned starts, and gangs with a time limit start before them on GPUs that are booked for
-//! later.
+//! The backfill pass computes expected start times for waiting gangs, and lets gangs with a time limit run on the
+//! reserved GPUs until then.
 //!
-//! The first gangs of each queue that cannot start are *booked*: time limits tell from when enough GPUs are free, and which. No gang
-//! gets them that would still run then. A booking is not written to the log. The next cycle finds it again, or a better one, and a
-//! gang that starts beside a booking never makes it later (see [`crate::timeline`]).
+//! The first gangs of each queue that cannot start receive a backfill reservation, called a *booking* in the code. Time
+//! limits determine which GPUs become free for the gang, and when. A gang that would still be running at that time
+//! cannot use those GPUs.
+//!
+//! Backfill reservations are not written to the log. The next cycle computes the same reservation or a better one, and
+//! a backfilled gang never delays it (see [`crate::timeline`]).
 
 use std::collections::BTreeSet;
 

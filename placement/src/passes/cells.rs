@@ -1,12 +1,14 @@
-//! Cells: a gang stands in a shape that its queue is guaranteed, as if the queue had it for itself. Everything else there is a guest,
-//! and leaves if the gang needs its place. A *cell* is one domain of such a shape.
+//! The cells pass places a gang in one of its queue's guaranteed shapes, as if the queue had exclusive use of the
+//! shape. A *cell* is one domain of such a shape. Any other work in a cell is a *guest*, and is evicted if the gang
+//! needs its resources.
 //!
-//! This comes before every other pass, for all queues, so that no gang is sent where it would have to leave again at once. Where a gang
-//! goes depends on the other gangs of its queue alone, not on guests, except that of equal cells the one with the fewest guests is taken. So
-//! a gang waits no longer than it would in a cluster of its own, and one notice.
+//! This pass runs for all queues before any other pass, so that no gang is placed where it would be preempted
+//! immediately. A gang's placement depends only on the other gangs of its queue. Guests only break ties: among equal
+//! cells, the cell with the fewest guests is chosen. A gang therefore waits at most one grace period longer than it
+//! would on a dedicated cluster.
 //!
-//! As in a cluster of its own, small gangs do not pass a large one for ever. Once it has waited long, later gangs of its queue leave it the
-//! nodes on which least is missing.
+//! As on a dedicated cluster, small gangs cannot starve a large gang. After the large gang has waited a long time,
+//! later gangs of its queue are kept off the nodes that are closest to fitting it.
 
 mod node;
 

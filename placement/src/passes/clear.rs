@@ -1,9 +1,9 @@
-//! Clear: fillers leave for a gang in groups, for one that is spread out, and for one that wants its nodes for itself.
-//! [`super::preempt`] does not know these. Gangs never leave here, and no filler does unless the whole gang then fits.
+//! The clear pass evicts fillers for a gang with group, spread or exclusivity constraints, which [`super::preempt`]
+//! does not handle. It never preempts gangs, and evicts fillers only if the whole gang then fits.
 //!
-//! First a search over the cost bounds of all nodes finds the lowest price for a GPU at which the gang fits anywhere. Of the domains that
-//! hold it at that price, those that lack least are laid out, and the cheapest is taken. There the gang is laid out once more without
-//! the victims that it does not need.
+//! The pass first searches the cost bounds of all nodes for the lowest price per GPU at which the gang fits anywhere.
+//! Among the domains that fit the gang at that price, it computes layouts for the domains with the smallest shortfall,
+//! and chooses the cheapest. It then recomputes that layout without any unnecessary victims.
 
 use std::collections::{BTreeMap, BTreeSet};
 

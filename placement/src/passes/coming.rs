@@ -1,13 +1,13 @@
-//! Coming: GPUs that come free anyway are counted before anything else is evicted.
+//! Counts the GPUs that are already being released before any further eviction is planned.
 //!
-//! An allocation that got its notice leaves even when no job waits for its GPUs any more, because that job was cancelled, for
-//! instance. Every pass that evicts looks for places as if such allocations had left already. The gang then holds what they leave
-//! behind.
+//! An allocation that has received its preemption notice stops even if its GPUs are no longer needed, for example
+//! because the waiting job was canceled. Every evicting pass therefore searches as if such allocations had already
+//! stopped. The gang then claims their resources in a pending placement.
 //!
-//! A gang is promised that fillers cost it no more than their notice. So it never waits longer for these GPUs than for the fillers that
-//! would leave in their place: a GPU that comes free in ten minutes is no reason to spare a filler that leaves in ten seconds. Where
-//! fillers could not make room at all, the longest notice of any filler counts. What takes longer still is kept by
-//! [`super::earmark`].
+//! Fillers must not delay a gang by more than their grace period. A gang therefore never waits longer for these GPUs
+//! than for the fillers that it would otherwise evict. For example, a GPU that becomes free in ten minutes does not
+//! save a filler that can stop in ten seconds. If evicting fillers cannot make room at all, the bound is the longest
+//! grace period of any filler. [`super::earmark`] handles GPUs that take longer.
 
 use std::collections::{BTreeMap, BTreeSet};
 

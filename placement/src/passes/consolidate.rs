@@ -1,8 +1,9 @@
-//! Consolidate: running gangs that accept it move, and so make room for a gang for which there are enough free GPUs, but only in pieces.
+//! The consolidate pass defragments the cluster. If enough GPUs are free for a waiting gang but they are scattered, it
+//! moves running gangs that have opted in.
 //!
-//! No gang moves unless the waiting gang then fits and each mover has a new place in the same plan, on free GPUs or where only fillers
-//! leave. The gangs that lose least by it move first, and one that is not needed stays. A gang that stands in a shape which its queue is
-//! guaranteed never moves.
+//! Gangs move only if the waiting gang then fits and the same plan gives each moved gang a new placement, on free GPUs
+//! or by evicting only fillers. The gangs that lose the least move first, and no gang moves unnecessarily. A gang in
+//! one of its queue's guaranteed shapes never moves.
 
 use std::collections::BTreeMap;
 

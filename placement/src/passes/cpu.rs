@@ -1,6 +1,8 @@
-//! Places jobs without GPUs, after all gangs. Such a job evicts nothing. It goes to nodes without GPUs first, then to nodes
-//! that other jobs are on, and of these to the one with most cores to spare. A job that would wait borrows the cores of
-//! idle GPUs if it may. The first job of each queue that still waits gets a backfill reservation.
+//! Places jobs without GPUs, after all gangs and without evicting anything.
+//!
+//! The pass prefers nodes without GPUs, then nodes that already run other jobs, and among these the node with the most
+//! spare cores. A job that would otherwise wait borrows the cores of idle GPUs, if it is allowed to. The first job of
+//! each queue that still cannot start receives a backfill reservation.
 
 use std::{
     cmp::Reverse,

@@ -1,7 +1,7 @@
-//! Earmark: GPUs that are coming free already are kept for the gang that is next.
+//! The earmark pass sets aside GPUs that are already being released for the next gang in scheduling order.
 //!
-//! Without this a later gang or a filler would take them while the last of them is still in use. Nothing is written to the log: the
-//! next cycle finds the same again, until the gang starts or holds.
+//! Otherwise, a later gang or a filler would take the first of these GPUs while the last is still in use. Earmarks are
+//! not written to the log. Each cycle recomputes them until the gang starts or has a pending placement.
 
 use rowen_state::{GpuMask, Why};
 

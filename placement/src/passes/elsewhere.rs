@@ -1,5 +1,5 @@
-//! Elsewhere: a gang that has failed starts again on other nodes, as long as these have room. All gangs keep away from nodes that are
-//! suspect, and from nodes that a lease takes before the gang's time limit.
+//! The elsewhere pass restarts a failed gang on different nodes, if they have room. It also steers all gangs away from
+//! suspect nodes, and from nodes on which a lease begins before the gang's time limit expires.
 
 use rowen_state::GpuMask;
 use rowen_topology::NodePos;

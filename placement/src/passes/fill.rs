@@ -1,8 +1,10 @@
-//! Fill: instances of fillers start on GPUs that no gang could use.
+//! The fill pass starts filler instances on GPUs that no gang can use.
 //!
-//! Every filler gets its minimum first, then the one that earns most for each GPU-hour gets what it may have. Where no GPU is
-//! free, instances of fillers that earn less are told to end ([`room`]). An instance goes to the node with the fewest free GPUs
-//! that holds it, of equal ones to the one in the fullest block. So whole nodes and whole blocks are filled last.
+//! Every filler first receives its minimum. Fillers then scale up as far as they are allowed, starting with the highest
+//! value per GPU-hour. If no GPU is free, instances of lower-value fillers are evicted ([`room`]).
+//!
+//! An instance is placed on the node with the fewest free GPUs that fits it, and ties favor the fullest block. Empty
+//! nodes and empty blocks are therefore filled last.
 
 mod census;
 mod nodes;

@@ -1,6 +1,8 @@
-//! Grow: a gang that runs with fewer workers than it asked for gets a larger attempt in the place of its present one. This comes after
-//! every gang that waits, and only where it is worth a restart: with twice as many workers or all of them, once the present attempt has
-//! run as long as its job says.
+//! The grow pass restarts a gang that runs with fewer workers than it requested as a larger attempt.
+//!
+//! The pass runs after all waiting gangs are considered. To justify the restart, the new attempt must have at least
+//! twice as many workers or all requested workers, and the current attempt must have run for the time that the job
+//! specifies.
 
 use rowen_state::{AllocationId, Cluster, Decision, Job, JobId, Why};
 

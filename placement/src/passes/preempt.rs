@@ -1,9 +1,9 @@
-//! Preempt: fillers leave for a gang that does not fit on what is free, but only if the whole gang then fits. Which other gangs leave is for
-//! [`super::reclaim`].
+//! The preempt pass evicts fillers for a gang that does not fit on free GPUs, but only if the whole gang then fits.
+//! [`super::reclaim`] handles the preemption of other gangs.
 //!
-//! The gang goes to the domain with the least total cost in micro-dollars. The cost is what the victims lose (see
-//! [`crate::capacity::occupant`]), the gang's own time until the last of them has left, and an extra for a wider domain. Which fillers
-//! leave there is decided in [`choose`].
+//! The pass chooses the domain with the lowest total cost in micro-dollars. The cost is the sum of the victims' losses
+//! (see [`crate::capacity::occupant`]), the gang's waiting time until the last victim stops, and a penalty for a wider
+//! domain. [`choose`] selects the fillers to evict in that domain.
 
 mod choose;
 mod search;

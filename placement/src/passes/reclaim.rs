@@ -1,8 +1,10 @@
-//! Reclaim: running gangs leave for a waiting one. There are two cases. A guarantee covers the waiting gang, and the
-//! others run in queues that borrowed. Or all are in one queue that lets gangs with a higher priority, or shorter ones, evict others.
+//! The reclaim pass preempts running gangs for a waiting gang. It applies in two cases:
 //!
-//! No gang leaves unless the whole waiting gang then fits, and none leaves that could be spared. Which gangs may be victims at all is said by
-//! [`Cluster::check_takes`], which apply asks again.
+//! - A guarantee covers the waiting gang, and the victims run in queues that have borrowed GPUs.
+//! - The gang and its victims are in the same queue, which allows higher-priority or shorter gangs to preempt others.
+//!
+//! Gangs are preempted only if the whole waiting gang then fits, and never unnecessarily. [`Cluster::check_takes`]
+//! defines which gangs are eligible victims, and apply repeats that check.
 
 mod gang;
 mod victims;

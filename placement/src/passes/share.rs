@@ -1,5 +1,5 @@
-//! Share: a part of one GPU for a job of one worker. It goes where it takes least from jobs to come ([`crate::capacity::leftover`]). Where
-//! nothing has room, fillers leave for it, each of which is needed.
+//! The share pass assigns a fraction of a GPU to a single-worker job. It chooses the GPU that costs future jobs the
+//! least capacity ([`crate::capacity::leftover`]). If no GPU has room, it evicts only as many fillers as necessary.
 
 use rowen_state::{AllocationId, GpuMask, Place, Why};
 use rowen_topology::{Level, NodePos};

@@ -1,8 +1,8 @@
-//! Shift: a gang that this same plan starts stands elsewhere, so that the next one starts, too.
+//! The shift pass relocates a gang that starts in the current plan, so that the next gang can also start.
 //!
-//! The best fit of one gang may be the only place for the next. The first one does not run yet, so moving it costs nothing. It loses
-//! nothing either: it still starts, and its workers are no further apart than before. No gang is shifted once a start is planned for a
-//! gang that waits, because the planned start depends on which gangs end where.
+//! The best fit for one gang may be the only fit for the next. The first gang is not running yet, so relocating it is
+//! free. It still starts, and its workers are no farther apart than before. Shifting stops once any waiting gang has an
+//! expected start time, because that time depends on which gangs finish on which nodes.
 
 use rowen_topology::{Level, NodePos};
 

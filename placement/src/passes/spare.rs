@@ -1,8 +1,10 @@
-//! Spare: empty nodes are kept beside a gang that asked for them, in case it loses one of its own. They are kept from other gangs only.
-//! Fillers run there meanwhile. They leave within their notice, which is over anyway before the gang can be sure that its node is lost.
+//! The spare pass sets aside empty nodes near a gang that requested spares, in case the gang loses a node.
 //!
-//! A gang never waits for its spare nodes. It gets them together with its places. Those that are not to be had then, or that were used,
-//! come after every gang that waits.
+//! Only other gangs are excluded from spare nodes. Fillers may run there, because their grace period elapses before the
+//! gang's node can be confirmed lost.
+//!
+//! A gang never waits for spare nodes. It receives them with its placement. Spares that are unavailable at that time,
+//! or that have been used, are assigned after all waiting gangs are considered.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 

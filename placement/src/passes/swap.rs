@@ -1,9 +1,9 @@
-//! Swap: a gang that lost a node gets another one in its place and keeps the others. This comes before every waiting gang, because what
-//! it keeps stands idle until the next attempt has all its places.
+//! The swap pass replaces a node that a gang has lost, while the gang keeps its other nodes. It runs before any waiting
+//! gang is considered, because the kept nodes are idle until the next attempt is fully placed.
 //!
-//! Its spare nodes are taken first, then the nearest node that will do, where fillers leave if need be. While the last attempt is still
-//! ending, a better node may come free. Once it has ended, the gang goes on with fewer workers if it accepts that, or it waits like any
-//! other.
+//! The pass uses the gang's spare nodes first, then the nearest suitable node, evicting fillers if necessary. While the
+//! previous attempt is still stopping, a better node may become free. If there is no replacement once that attempt has
+//! stopped, the gang continues with fewer workers if the job allows it. Otherwise it waits like any other gang.
 
 use std::{
     cmp::Reverse,

@@ -1,5 +1,8 @@
-//! Window: nodes of reservations and imminent leases are booked before anything else is placed. So only gangs start there that will have ended when the
-//! reservation begins. While it lasts, gangs of its queue stand there as in a guaranteed shape ([`super::cells`]).
+//! The window pass sets aside the nodes of calendar reservations and imminent leases before anything else is placed.
+//!
+//! A gang can start on these nodes only if it will finish before the reservation begins. A reservation that can preempt
+//! gangs sets its nodes aside only in the last hour. During the reservation, gangs of its queue use the nodes like a
+//! guaranteed shape ([`super::cells`]).
 
 use std::collections::BTreeMap;
 

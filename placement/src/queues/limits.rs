@@ -1,5 +1,6 @@
-//! Backfill reservations against limits. They do for a limit what [`crate::passes::backfill`] does for nodes: later jobs
-//! may use the limit only if they end before the waiting job starts, or if enough remains for it.
+//! Backfill reservations against limits, the counterpart of [`crate::passes::backfill`] for nodes. A later job may use
+//! capacity under a limit only if it finishes before the waiting job starts, or if enough capacity remains for the
+//! waiting job.
 
 use rowen_state::{End, Feature, JobId, JobSpec};
 use rowen_topology::NodePos;

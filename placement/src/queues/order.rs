@@ -1,8 +1,8 @@
-//! The scheduling order, as docs/concepts/scheduling.md states it.
+//! The scheduling order, as specified in docs/concepts/scheduling.md.
 //!
-//! Without queues, jobs are ordered by priority and age. Otherwise queues are ordered by [`Turn`], and then by fair share,
-//! level by level. Within a queue, priority decides, then the user's recent usage, then age. In a queue with the order
-//! `shortest`, the remaining GPU time decides after the priority.
+//! Without queues, jobs are ordered by priority and age. Otherwise, queues are ordered by [`Turn`] and then by fair
+//! share at each level of the queue tree. Within a queue, jobs are ordered by priority, then by the user's recent
+//! usage, then by age. A queue with the order `shortest` sorts by priority and then by remaining GPU time.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 

@@ -1,4 +1,4 @@
-//! The records behind backfill reservations against limits: the limits, the GPUs in use, and the reserved parts.
+//! Data structures for backfill reservations against limits: the limits, the GPUs in use, and the reserved amounts.
 
 use std::{cell::OnceCell, collections::BTreeMap};
 

@@ -1,5 +1,7 @@
-//! When gangs in groups, or spread out, can start. What is ready by some moment is counted as if it were free now. Later there is
-//! never less, so a binary search over the moments finds the first one that will do.
+//! Finds the earliest start time for a gang with group or spread constraints.
+//!
+//! Resources that are available by a given time are counted as if they were free now. Availability never decreases over
+//! time, so a binary search finds the first time at which the gang fits.
 
 use std::cmp::Reverse;
 

@@ -1,5 +1,5 @@
-//! What this cycle has promised of each node, and for how long: starts, which end by their time limits, and bookings
-//! for gangs that wait.
+//! The current cycle's commitments on each node, with their durations: gangs that start and run until their time
+//! limits, and backfill reservations for waiting gangs.
 
 use std::collections::{BTreeMap, BTreeSet};
 

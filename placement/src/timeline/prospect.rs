@@ -1,4 +1,5 @@
-//! One node over time, by time limits and by what the cycle has promised. Knows nothing of other nodes.
+//! Projects the availability of one node over time, from time limits and the cycle's commitments. This module does not
+//! consider other nodes.
 
 use rowen_state::{End, GpuMask, Host, JobId};
 

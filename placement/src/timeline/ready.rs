@@ -1,5 +1,5 @@
-//! When workers of a claim are ready on every node: worked out in one pass over dense rows, then brought up to date with the
-//! few nodes that move.
+//! Computes when each node can run workers of a request. The times are computed in one pass over the dense per-node
+//! rows, and then updated only for the nodes that change.
 
 use rowen_state::{Cluster, GpuMask, Host};
 use rowen_topology::{DomainId, Level, NodePos};

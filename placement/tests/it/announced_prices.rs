@@ -1,4 +1,4 @@
-//! Quotes and leases use the prices that are announced for the leased time.
+//! Tests that quotes and leases use the prices announced for the leased period.
 
 use rowen_placement::{Begin, Inquiry, quote};
 use rowen_state::{HOUR_MS, LeaseKind, Price, Step, Trade};

@@ -1,4 +1,4 @@
-//! Job arrays: their limit, their turn in the queue, and what they cost the state.
+//! Tests job arrays: their concurrency limit, their scheduling order, and the space that they use in the state.
 
 use rowen_state::{Cluster, Command, JobChange, JobSpec, JobState, Settings};
 

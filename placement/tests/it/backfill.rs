@@ -1,5 +1,5 @@
-//! Planned starts. Large gangs do not starve, and a gang that starts beside a booking never delays it. A slow
-//! simulator that tries every moment and every domain finds the same times.
+//! Tests expected start times: large gangs do not starve, and a backfilled gang never delays a backfill reservation. A
+//! brute-force simulator that tries every time and domain must find the same start times.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! Guaranteed shapes: a queue gets its domains whole after one notice, whatever ran there before.
+//! Tests guaranteed shapes: a queue receives its whole domains within one grace period, regardless of the work that was
+//! running there.
 
 use expect_test::expect;
 use proptest::prelude::*;

@@ -1,4 +1,4 @@
-//! Jobs that are held, get other settings, or reach their time limits.
+//! Tests holding jobs, changing their settings, and enforcing their time limits.
 
 use rowen_state::{
     Command, JobChange, JobSpec, JobState, LabelRule, LabelTest, NewLimit, QueueSpec,

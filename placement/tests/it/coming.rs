@@ -1,4 +1,5 @@
-//! GPUs that come free anyway are counted first. Where they are enough for a gang, it evicts nothing else.
+//! Tests that GPUs already being released are counted first. If they are sufficient for a gang, nothing else is
+//! evicted.
 
 use expect_test::{Expect, expect};
 use rowen_state::{

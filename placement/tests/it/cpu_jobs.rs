@@ -1,4 +1,4 @@
-//! Jobs without GPUs. A drawn node has 16 cores for each GPU, and 16 if it has none.
+//! Tests jobs without GPUs. A node in a test drawing has 16 cores per GPU, or 16 cores if it has no GPUs.
 
 use rowen_placement::explain;
 use rowen_state::{JobSpec, JobState, Resources};

@@ -1,4 +1,4 @@
-//! Jobs that wait for other jobs.
+//! Tests dependencies between jobs.
 
 use rowen_state::{Command, Condition, Dependency, JobId, JobSpec, JobState};
 

@@ -1,4 +1,4 @@
-//! Dry runs and explanations.
+//! Tests dry runs and the explanations of `rowen why`.
 
 use expect_test::expect;
 use rowen_state::{Command, JobId};

@@ -1,4 +1,5 @@
-//! Instances that gangs evict, fillers that are evicted too often, and how clusters of version 2 replace instances.
+//! Tests the eviction of filler instances by gangs, fillers that are evicted too often, and instance replacement in
+//! cluster version 2.
 
 use rowen_state::{
     AllocationId, Command, Decision, Filler, FillerSpec, GpuMask, Place, Plan, TaskPhase, Why,

@@ -1,4 +1,4 @@
-//! Shares of GPUs: where they go, and how whole GPUs come back from them.
+//! Tests the placement of fractional GPU requests, and reclaiming whole GPUs from them.
 
 use expect_test::{Expect, expect};
 use rowen_state::{FillerSpec, JobSpec, Resources};

@@ -1,4 +1,4 @@
-//! Which idle GPUs can be sold, for how long, and why not for longer.
+//! Tests which idle GPUs can be sold, for how long, and what limits that duration.
 
 use std::fmt::Write;
 

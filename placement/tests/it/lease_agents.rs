@@ -1,4 +1,4 @@
-//! A second agent for a leased node whose first agent may have left tasks running.
+//! Tests connecting a second agent for a leased node whose first agent may have left tasks running.
 
 use rowen_state::{
     Cluster, Command, Entry, Feature, GpuMask, JobState, LeaseKind, NodeId, NodeReport, Order, Step,

@@ -1,4 +1,4 @@
-//! Leases: quotes, the way of nodes to a buyer and back, the buyer's jobs, and gangs that take spot leases back.
+//! Tests leases: quotes, node provisioning and deprovisioning, the buyer's jobs, and gangs that reclaim spot leases.
 
 use rowen_placement::{Begin, Differs, Inquiry, Quoted, offers, plan, quote};
 use rowen_state::{

@@ -1,4 +1,4 @@
-//! Faulty links: a gang avoids slow nodes where it can, and is told of them where it cannot.
+//! Tests faulty links: a gang avoids slow nodes if possible, and otherwise its reason reports them.
 
 use expect_test::{Expect, expect};
 use rowen_state::{Command, Part, PartReport, Seer};

@@ -1,4 +1,4 @@
-//! Plans over worlds that real commands built.
+//! Integration tests that run the planner on cluster states built with real commands.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 

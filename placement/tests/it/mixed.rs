@@ -1,4 +1,4 @@
-//! Random worlds in which arrays, dependencies, changes and jobs without GPUs meet gangs of all shapes.
+//! Randomized tests that combine arrays, dependencies, job changes and jobs without GPUs with gangs of all shapes.
 
 use proptest::prelude::*;
 use rowen_placement::{dry_run, explain, plan};

@@ -1,5 +1,5 @@
-//! A month of random leases beside gangs, fillers and failures. Every invoice must equal the ledger, and what
-//! `tools/invoice_check.py` makes of the exported records.
+//! Simulates a month of random leases with gangs, fillers and failures. Every invoice must match both the ledger and
+//! the result of running `tools/invoice_check.py` on the exported records.
 
 use std::{
     collections::BTreeSet,

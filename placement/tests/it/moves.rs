@@ -1,4 +1,4 @@
-//! A gang finds room only in pieces, and gangs that may be moved make room for it.
+//! Tests defragmentation: movable gangs make room for a gang when the free GPUs are scattered.
 
 use expect_test::expect;
 use rowen_state::{Command, JobId, JobSpec, JobState};

@@ -1,4 +1,4 @@
-//! Queues in which short jobs go first: which jobs these are, and which leave for others.
+//! Tests queues that run the shortest jobs first: how jobs are ranked, and which jobs are preempted.
 
 use rowen_state::{Command, JobId, JobOrder, JobSpec, JobState, QueueSpec};
 

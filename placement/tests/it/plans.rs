@@ -1,4 +1,4 @@
-//! Plans of small drawn worlds, as pictures and sentences.
+//! Tests plans for small example clusters against expected diagrams and messages.
 
 use expect_test::{Expect, expect};
 use rowen_state::{Command, GpuMask, JobSpec, JobState};

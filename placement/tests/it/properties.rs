@@ -1,5 +1,5 @@
-//! Random worlds: every plan is carried out, disturbs no more than it must, and finds what an
-//! exhaustive search finds.
+//! Property tests on random clusters: every plan is accepted, disrupts no more work than necessary, and agrees with an
+//! exhaustive search.
 
 use proptest::prelude::*;
 use rowen_placement::plan;

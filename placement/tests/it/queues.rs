@@ -1,4 +1,4 @@
-//! Queues: which is next, what each may have, and which gangs leave for others.
+//! Tests queues: their scheduling order, guarantees, limits and preemption.
 
 use expect_test::expect;
 use proptest::prelude::*;

@@ -1,4 +1,4 @@
-//! A cluster that goes on from a backup: no job runs twice.
+//! Tests that no job runs twice after a cluster is restored from a backup.
 
 use rowen_state::{GpuMask, JobState, Timing};
 

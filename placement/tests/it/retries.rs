@@ -1,4 +1,5 @@
-//! A gang that has failed pauses, and starts again on other nodes first. A node on which gangs of several users failed gets gangs last.
+//! Tests retries: a failed gang backs off and then prefers other nodes. A node on which several users' gangs have
+//! failed is used only if no other node fits.
 
 use rowen_state::{Command, Duty, JobId, JobSpec, JobState, NodeId, TaskPhase};
 

@@ -1,4 +1,5 @@
-//! Instances that are replaced for a new file, a drained node or other numbers: none leaves for a successor that does not serve.
+//! Tests the replacement of filler instances after a spec change, a node drain or scaling. No instance is stopped in
+//! favor of a replacement that is not serving.
 
 use rowen_state::{
     Allocation, Command, FillerEdit, FillerSpec, InstanceReport, JobId, Probe, Stage, StopReason,

@@ -1,4 +1,4 @@
-//! Sales rules, shrinking leases, credits for faults, and the market after a restore.
+//! Tests sales rules, shrinking leases, credits for faults, and the market after a restore.
 
 use rowen_placement::{Inquiry, LeaseLoss, dry_run, offers, what_if};
 use rowen_state::{

@@ -1,4 +1,5 @@
-//! Where instances stand and whether they are listed: probes, silent and bad nodes, values, guarantees, spread, labels, files.
+//! Tests the placement of filler instances and their listing as endpoints. Covers probes, unreachable and failing
+//! nodes, filler values, guarantees, spread, labels and files.
 
 use rowen_state::{
     CachedFile, Command, FillerEdit, FillerSpec, InstanceReport, LabelRule, LabelTest, QueueSpec,

@@ -1,5 +1,5 @@
-//! Groups, spread, locality wait, nodes and sizes: drawn cases, and random ones that are compared with an obvious
-//! validator and an exhaustive search.
+//! Tests groups, spread, locality waits, node selection and gang sizes. Covers fixed examples, and random cases that
+//! are checked against a simple validator and an exhaustive search.
 
 use expect_test::{Expect, expect};
 use proptest::prelude::*;

@@ -1,4 +1,4 @@
-//! Gangs of one plan that make room for each other.
+//! Tests relocating a gang within a plan to make room for another gang in the same plan.
 
 use expect_test::{Expect, expect};
 use rowen_state::{JobSpec, LabelRule, LabelTest, NodeFilter, Shape};

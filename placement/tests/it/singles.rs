@@ -1,4 +1,4 @@
-//! Jobs of one worker go where they leave most room for the jobs to come.
+//! Tests that single-worker jobs are placed where they leave the most room for future jobs.
 
 use expect_test::{Expect, expect};
 use rowen_state::{Command, JobSpec, Resources};

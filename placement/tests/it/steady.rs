@@ -1,4 +1,4 @@
-//! What must not happen over time: a log that fills by itself, plans without end, overflow.
+//! Tests long-term stability: the log does not grow on its own, planning terminates, and values do not overflow.
 
 use proptest::prelude::*;
 use rand_xoshiro::{

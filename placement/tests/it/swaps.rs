@@ -1,5 +1,5 @@
-//! A gang loses a node and keeps the others: onto a spare node, onto a free one, with fewer workers,
-//! or through the queue.
+//! Tests a gang that loses one node and keeps the others. The gang continues on a spare node, on a free node or with
+//! fewer workers, or it is requeued.
 
 use expect_test::{Expect, expect};
 use rowen_state::{

@@ -1,4 +1,4 @@
-//! What planning answers, as people read it.
+//! Test helpers that render the planner's results as the text that users see.
 
 use rowen_state::{
     AllocationId, Asks, Cluster, Constraint, Decision, Filler, JobId, JobSpec, Place, PlannedStart,

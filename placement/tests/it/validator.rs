@@ -1,5 +1,5 @@
-//! A slow, obvious check of a plan against the state that it was made for: decision by decision,
-//! GPU by GPU. Shares nothing with apply or with the planner.
+//! A slow, simple validator that checks each decision and GPU of a plan against the state that the plan was computed
+//! for. It shares no code with apply or the planner.
 
 use std::collections::{BTreeMap, BTreeSet};
 

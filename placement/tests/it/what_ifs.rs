@@ -1,4 +1,4 @@
-//! What changes would lead to. They are tried on a copy, and the state itself stays as it is.
+//! Tests what-if previews, which apply changes to a copy and leave the state unchanged.
 
 use expect_test::{Expect, expect};
 use rowen_placement::{WhatIf, what_if};

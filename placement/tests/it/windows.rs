@@ -1,4 +1,4 @@
-//! The calendar: what runs on a reserved node before its window opens, while it is open, and after.
+//! Tests calendar reservations: which work runs on a reserved node before, during and after its window.
 
 use expect_test::expect;
 use proptest::prelude::*;

@@ -1,4 +1,4 @@
-//! A world for tests: a drawn fabric, and a state to which only real commands are applied.
+//! The test fixture: a fabric defined by a text drawing, and a state that is modified only through real commands.
 
 use rowen_placement::plan;
 use rowen_state::{

@@ -1,7 +1,7 @@
 //! Checks the scheduler against docs/concepts/scheduling.md on random workloads in virtual time.
 //!
-//! The checker is written from that page. It reads stored rows of the state, and shares no code with the planner.
-//! Set `ROWEN_WORKLOADS` to a range of seeds, such as `0..2000`, to run other workloads than the default sample.
+//! The checker is written from that page. It reads the state's stored rows and shares no code with the planner. To run
+//! workloads other than the default sample, set `ROWEN_WORKLOADS` to a range of seeds, such as `0..2000`.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 

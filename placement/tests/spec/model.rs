@@ -1,4 +1,4 @@
-//! The terms of docs/concepts/scheduling.md, computed in the most direct way from the rows of the state.
+//! Computes the terms defined in docs/concepts/scheduling.md as directly as possible from the state's rows.
 
 use std::{cmp::Reverse, fmt};
 

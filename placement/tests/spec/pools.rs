@@ -1,5 +1,5 @@
 //! Checks the queue flags that restrict who may submit and where jobs run: tenants, priorities, node pools and
-//! guaranteed shapes. A flag is decisive if the same script has another outcome without it.
+//! guaranteed shapes. A flag is *decisive* if the same script has a different outcome without it.
 
 use rowen_placement::plan;
 use rowen_state::{

@@ -1,4 +1,5 @@
-//! The rules of docs/concepts/scheduling.md. Each check applies only where the page leaves no choice, and counts how often it did.
+//! Checks the rules in docs/concepts/scheduling.md. Each check applies only when the page allows a single outcome, and
+//! counts how often it applied.
 
 use std::collections::BTreeMap;
 

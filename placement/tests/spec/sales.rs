@@ -1,5 +1,5 @@
-//! Checks sales against docs/guides/leases.md. A seed gives the market's settings and a script of actions. A setting is decisive
-//! if the same script has another outcome without it.
+//! Checks sales against docs/guides/leases.md. A seed determines the market settings and a script of actions. A setting
+//! is *decisive* if the same script has a different outcome without it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

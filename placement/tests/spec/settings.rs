@@ -1,4 +1,4 @@
-//! Finds the queue settings that are decisive: without one of them, the next plan would start other jobs.
+//! Finds the *decisive* queue settings. A setting is decisive if the next plan would start different jobs without it.
 
 use rowen_placement::plan;
 use rowen_state::{Cluster, Command, Decision, Entry, JobId, JobOrder, QueueSpec};

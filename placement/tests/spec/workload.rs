@@ -1,4 +1,4 @@
-//! Draws a small cluster, its queues, and what users and buyers ask of it.
+//! Generates a small random cluster, its queues, and requests from users and buyers.
 
 use rand_xoshiro::{
     Xoshiro256PlusPlus,

@@ -1,4 +1,4 @@
-//! Runs one workload: applies commands, acts as the agents and the operator's hooks, and calls the rules.
+//! Runs one workload: applies commands, simulates the agents and the operator's hooks, and checks the rules.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Answers to commands.
+//! Fuzzes the decoding of command responses.
 
 #![no_main]
 

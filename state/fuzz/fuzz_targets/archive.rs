@@ -1,4 +1,4 @@
-//! Values of the archive.
+//! Fuzzes the decoding of archive records.
 
 #![no_main]
 

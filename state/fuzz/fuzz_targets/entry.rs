@@ -1,4 +1,4 @@
-//! Entries of the log.
+//! Fuzzes the decoding of log entries.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Snapshots of the whole state.
+//! Fuzzes the decoding of state snapshots.
 
 #![no_main]
 

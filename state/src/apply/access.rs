@@ -1,4 +1,4 @@
-//! Adding and removing tokens, and revoking certificates.
+//! Adds and removes tokens, and revokes certificates.
 
 use std::sync::Arc;
 

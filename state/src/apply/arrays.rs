@@ -1,4 +1,5 @@
-//! Gives the tasks of an array their rows when their turn is near, and ends the array with its last task.
+//! Creates job table rows for array tasks shortly before they can start, and finishes an array when its last task
+//! finishes.
 
 use rowen_planted::{Bug, planted};
 

@@ -1,4 +1,4 @@
-//! Binding user names to identities at the login provider, and releasing them.
+//! Binds user names to identities at the login provider, and releases the bindings.
 
 use std::sync::Arc;
 

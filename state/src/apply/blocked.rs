@@ -1,5 +1,5 @@
-//! Jobs that may not start yet, whatever is free: they are on hold, or wait for a time or for other jobs. The planner
-//! does not see them.
+//! Tracks jobs that cannot start regardless of free resources, because they are held or wait for a start time or a
+//! dependency. These jobs are hidden from the planner.
 
 use rowen_planted::{Bug, planted};
 

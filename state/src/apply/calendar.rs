@@ -1,5 +1,5 @@
-//! Adding and cancelling reservations, and the course of their windows: the notice before one opens, its opening and
-//! its close.
+//! Adds and cancels reservations, and manages their windows: it sends preemption notices in advance, opens each window,
+//! and closes it.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
-//! Changes of a job after its submission: hold, release, new settings and signals. A change of an array is one of all its
-//! tasks that have not ended.
+//! Modifies submitted jobs: holds, releases, setting changes and signals. A change to an array applies to all of its
+//! unfinished tasks.
 
 use std::{collections::BTreeSet, sync::Arc};
 

@@ -1,4 +1,4 @@
-//! Replacing the fabric: nodes are added, changed and removed. Nodes that are in use must keep their GPUs.
+//! Replaces the fabric, which adds, changes and removes nodes. Nodes that are in use must keep their GPUs.
 
 use std::collections::{BTreeMap, BTreeSet};
 

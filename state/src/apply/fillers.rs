@@ -1,4 +1,4 @@
-//! What operators do with fillers: deploy, promote, roll back, scale, drain and remove them.
+//! Handles the operator commands that deploy, promote, roll back, scale, drain and remove fillers.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! How a gang starts, and how its attempt ends. Either happens to the whole gang.
+//! Starts and stops the attempts of a gang. Both operations always apply to the whole gang.
 
 use rowen_planted::{Bug, planted};
 

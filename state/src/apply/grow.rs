@@ -1,10 +1,11 @@
-//! Replacing the running attempt of a gang by another one: a larger one, or one elsewhere, to make room for another
-//! gang.
+//! Replaces a gang's running attempt, either with a larger attempt or with an attempt on other GPUs to make room for
+//! another gang.
 //!
-//! An attempt never changes its size or its places, so that all of a gang starts or nothing, and ranks and fencing stay
-//! simple. The GPUs of the next attempt are held before the present one gets its notice. GPUs of the present attempt
-//! may be among them. So the job never loses its place. Planning decides when a replacement is worth it; this module
-//! never does.
+//! An attempt never changes its size or placement. This keeps gang starts all-or-nothing, and keeps ranks and fencing
+//! simple. The next attempt's GPUs, which may include GPUs of the current attempt, are claimed in a pending placement
+//! before the current attempt receives its preemption notice. The job is therefore never left without a placement.
+//!
+//! The planner, not this module, decides whether a replacement is worthwhile.
 
 use crate::{
     AllocationId, Cluster, Hold, JobId, JobState, Misfit, NodeId, Note, Outcome, Place, StopReason,

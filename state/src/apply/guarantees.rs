@@ -1,7 +1,7 @@
-//! The minimum of a filler on the guarantee of a queue. From version 3 on.
+//! Protects a filler's minimum instances with a queue's guarantee. Requires cluster version 3.
 //!
-//! Such instances count among the GPUs that the queue uses, and no gang evicts them. They have that protection only on
-//! nodes that are not promised otherwise: as a guaranteed shape, to a reservation, or as a spare node.
+//! These instances count toward the queue's GPU usage, and gangs cannot evict them. The protection applies only on
+//! nodes that are not otherwise committed, for example to a guaranteed shape, to a reservation or as a spare node.
 
 use rowen_planted::{Bug, planted};
 

@@ -1,4 +1,4 @@
-//! GPUs and links become faulty or are mended, and the jobs and fillers that use them are ended if they have to be.
+//! Records faults and recoveries of GPUs and links, and stops the affected jobs and fillers if necessary.
 
 use std::{collections::BTreeSet, sync::Arc};
 

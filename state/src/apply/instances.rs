@@ -1,4 +1,4 @@
-//! The life of a filler's instance: it starts, gets ready, is evicted for another filler, and ends.
+//! The lifecycle of a filler instance: start, readiness, eviction for another filler, and termination.
 
 use rowen_planted::{Bug, planted};
 

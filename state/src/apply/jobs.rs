@@ -1,4 +1,4 @@
-//! Submitting, cancelling and requeuing jobs.
+//! Submits, cancels and requeues jobs.
 
 use std::sync::Arc;
 

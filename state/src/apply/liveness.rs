@@ -1,4 +1,4 @@
-//! An agent connects, a node falls silent, or a node is lost.
+//! Handles changes in node liveness: an agent connects, a node becomes unreachable, or a node is declared lost.
 
 use rowen_planted::{Bug, hash_order, planted};
 

@@ -1,4 +1,4 @@
-//! The commands of the market: prices, rules and buyers, and buying, extending and ending leases.
+//! Handles the market commands, which set prices, rules and buyers, and which buy, extend and end leases.
 
 mod accounts;
 mod course;

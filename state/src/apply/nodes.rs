@@ -1,4 +1,4 @@
-//! Cordon, drain, undrain: what the operator wants of a node.
+//! Handles the operator commands that cordon, drain and undrain a node.
 
 use super::Answer;
 use crate::{

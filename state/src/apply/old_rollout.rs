@@ -1,5 +1,5 @@
-//! How clusters of versions 1 and 2 replace the instances of a filler. Their logs must give the same state for ever, so
-//! nothing here may change. `rollout.rs` does this work from version 3 on.
+//! Replaces filler instances in cluster versions 1 and 2. Do not change this behavior: logs of those versions must
+//! always produce the same state. `rollout.rs` handles version 3 and later.
 
 use crate::{
     AllocationId, Cluster, Feature, FillerId, FillerSpec, FillerState, Former, Outcome, StopReason,

@@ -1,4 +1,5 @@
-//! Checks whether the places of a decision still fit the state, and starts gangs whose held GPUs have become clear.
+//! Validates a decision's placement against the current state, and starts gangs once the GPUs of their pending
+//! placements are free.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Carrying out a plan: each decision is checked again, and stands or falls alone.
+//! Commits a plan. Each decision is revalidated, and is accepted or rejected independently of the others.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! What agents report of instances beside their phases: whether the readiness probe fails, and which files the node has.
-//! An instance whose probe fails for too long is replaced. From version 3 on.
+//! Processes the readiness probe results and the lists of cached files that agents report for filler instances. An
+//! instance whose probe fails for too long is replaced. Requires cluster version 3.
 
 use rowen_planted::{Bug, planted};
 

@@ -1,4 +1,4 @@
-//! Setting and removing queues, and which queues a job may be submitted to.
+//! Creates, updates and removes queues, and checks which queues a job may be submitted to.
 
 use super::Answer;
 use crate::{

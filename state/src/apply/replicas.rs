@@ -1,4 +1,4 @@
-//! Admitting replicas to the Raft group and removing them. Ids come from a counter, so none is given twice.
+//! Adds replicas to the Raft group and removes them. IDs come from a counter, so they are never reused.
 
 use super::Answer;
 use crate::{Absent, Cluster, Counted, FieldError, Problem, Refusal, Replica, ReplicaId, Reply};

@@ -1,4 +1,4 @@
-//! What agents report of their tasks.
+//! Processes the task status reports from agents.
 
 use rowen_planted::{Bug, planted};
 

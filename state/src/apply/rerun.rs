@@ -1,7 +1,7 @@
-//! Runs a finished job, or finished tasks of an array, again as a new job.
+//! Reruns a finished job, or finished tasks of an array, as a new job.
 //!
-//! The new job has its own ID, because the archive, dependent jobs and the operator's hook have already recorded the end
-//! of the old one.
+//! The new job has its own ID, because the archive, dependent jobs and the operator's hook have already recorded the
+//! end of the original job.
 
 use std::sync::Arc;
 

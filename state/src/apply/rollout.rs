@@ -1,6 +1,8 @@
-//! Tells instances to end whose successors serve, and those of which a filler has too many. From version 3 on.
+//! Stops filler instances whose replacements are serving, and instances in excess of a filler's count. Requires cluster
+//! version 3.
 //!
-//! The planner starts successors. This file only counts, at the end of each entry that has changed something of a filler.
+//! The planner starts the replacements. This module only compares instance counts, at the end of each entry that
+//! affects a filler.
 
 use rowen_planted::{Bug, planted};
 

@@ -1,4 +1,4 @@
-//! Setting and removing secrets, and checking those that a job or a filler names.
+//! Sets and removes secrets, and validates the secrets that a job or filler references.
 
 use super::Answer;
 use crate::{

@@ -1,5 +1,5 @@
-//! Checks whether the places of a decision have the shape that the gang asks for: its groups, its spread and its nodes.
-//! The rules are those of [`crate::Shape`]. This module never looks for better places.
+//! Validates a decision's placement against the gang's group, spread and node constraints, as defined by
+//! [`crate::Shape`]. This module never searches for a better placement.
 
 use std::collections::{BTreeMap, BTreeSet};
 

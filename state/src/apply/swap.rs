@@ -1,9 +1,9 @@
-//! A gang has lost some of its places. Its next attempt gets the others again, and new ones instead of those that were
-//! lost.
+//! Handles a gang that has lost part of its placement. The next attempt keeps the surviving GPUs and receives
+//! replacements for the rest.
 //!
-//! As when a gang grows ([`super::grow`]), the places of the next attempt are held while the present one ends. That has
-//! ended only when none of its tasks can run any more, not even on the lost node. Planning chooses the new places; this
-//! module keeps the others, checks them all and starts the gang.
+//! As when a gang grows ([`super::grow`]), the next attempt has a pending placement while the current attempt stops. An
+//! attempt counts as stopped only when none of its tasks can still be running, even on the lost node. The planner
+//! chooses the replacements. This module keeps the surviving GPUs, validates the whole placement and starts the gang.
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,11 @@
-//! What a tick does. It warns and ends jobs at their time limits, unblocks jobs whose time to begin has come,
-//! and releases holds whose victims have not left in
-//! time. It trusts mended parts of the fabric again, moves cells away from nodes that are out of service, and opens and
-//! closes the windows of the calendar, and looks after leased nodes. It ends instances whose probes have failed for too long.
+//! Handles a tick, the log entry that drives time-based work. A tick:
+//!
+//! - Warns and stops jobs at their time limits, and unblocks jobs whose start time has arrived.
+//! - Releases pending placements whose victims have not stopped in time.
+//! - Returns recovered GPUs and links to service, and moves cells off nodes that are out of service.
+//! - Opens and closes calendar windows, and updates leased nodes.
+//! - Stops filler instances whose probes have failed for too long.
+//! - Drops the expired inputs of finished jobs.
 
 use rowen_planted::{Bug, hash_order, planted};
 

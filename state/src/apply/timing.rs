@@ -1,5 +1,5 @@
-//! Changing the timing in force. The earlier timing is remembered until every lease that was granted under it has run
-//! out.
+//! Changes the cluster's timing settings. The previous settings are retained until every node lease granted under them
+//! has expired.
 
 use super::Answer;
 use crate::{Cluster, InForce, Refusal, Reply, Timing};

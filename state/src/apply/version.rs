@@ -1,4 +1,5 @@
-//! Raising the cluster version, one step at a time, after every replica has said that it can read the next one.
+//! Upgrades the cluster version one step at a time, after every replica has confirmed that it can read the next
+//! version.
 
 use super::Answer;
 use crate::{

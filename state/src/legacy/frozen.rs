@@ -1,5 +1,5 @@
-//! How the formats of older cluster versions are written down. Each type is a list of its fields. [`frozen!`] makes the
-//! type from it, and the conversion to the next version and back.
+//! Defines the stored formats of older cluster versions. Each type is declared as a list of fields, from which
+//! [`frozen!`] generates the type and its conversions to and from the next version.
 
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -1,5 +1,5 @@
-//! The formats of cluster version 1. They are frozen. Only those are here that differ from version 2. A log that the
-//! first release founded begins with this version.
+//! The frozen formats of cluster version 1, limited to the types that differ from version 2. The log of a cluster that
+//! the first release bootstrapped begins in version 1.
 
 use std::{collections::BTreeMap, sync::Arc};
 

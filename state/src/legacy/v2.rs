@@ -1,7 +1,7 @@
-//! The formats of cluster version 2, which the first release writes. They are frozen: the lists of fields here never
-//! change. What newer versions have added or changed stands beside them (see `frozen.rs`).
+//! The frozen formats of cluster version 2, which the first release writes. Never change these field lists. Additions
+//! and changes in newer versions are declared next to them (see `frozen.rs`).
 //!
-//! What the fields mean is said at the present structs, which have the names that are used here.
+//! The fields are documented on the current structs of the same names.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,5 +1,5 @@
-//! Billing records: what happened to each lease, and the GPU time that it is billed for. They are rows of the state, so
-//! every replica and every backup has them, and they are kept by time.
+//! Billing records: the events of each lease, and the GPU time billed for it. Records are rows in the state, so every
+//! replica and backup contains them. Retention is based on time.
 
 use jiff::{Timestamp, ToSpan, tz::TimeZone};
 use rowen_planted::{Bug, planted};

@@ -1,5 +1,6 @@
-//! GPU-hours for buyers who want less than a node: their jobs in one queue are billed for the time that they have GPUs,
-//! at the on-demand price. The time is summed up by model and price, and goes into billing records once a day.
+//! GPU-hour billing for buyers who need less than a node. Their jobs in a designated queue are billed at the on-demand
+//! price for the time that they hold GPUs. The time is summed by model and price, and written to billing records once a
+//! day.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! An invoice: the billing records of one buyer and one month, summed up by lease and price.
+//! Invoices, which sum one buyer's billing records for one month by lease and price.
 
 use std::collections::BTreeMap;
 

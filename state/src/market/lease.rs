@@ -1,4 +1,4 @@
-//! A lease, the order that buys it, and how far each of its nodes is on the way to the buyer and back.
+//! Leases, the orders that buy them, and the provisioning and deprovisioning status of each leased node.
 
 use std::collections::{BTreeMap, BTreeSet};
 

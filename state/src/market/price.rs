@@ -1,4 +1,5 @@
-//! The price book, and what a span of time costs. All money is in micro-dollars, and all times of day are UTC.
+//! The price book, and the cost calculation for a period. All amounts are in micro-dollars, and all times of day are in
+//! UTC.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

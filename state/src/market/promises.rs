@@ -1,4 +1,4 @@
-//! Which nodes are promised to leases at what time, and whether a node can be promised to one more.
+//! Tracks when each node is committed to a lease, and checks whether a node can be committed to another lease.
 
 use imbl::{OrdMap, OrdSet};
 use rowen_planted::{Bug, planted};

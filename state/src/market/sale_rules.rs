@@ -1,4 +1,4 @@
-//! The operator's rules for what is sold, and the checks that quotes, offers and purchases share.
+//! The operator's sales rules, and the checks shared by quotes, offers and purchases.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
-//! States that are made for the planner, so that it needs to know little of leases: the nodes of a buyer as a cluster
-//! of their own, and the cluster as it would be with spot leases taken back.
+//! Derived states that keep most lease logic out of the planner: a buyer's nodes as a separate cluster, and the cluster
+//! as it would be after spot leases are reclaimed.
 
 use std::{collections::BTreeSet, sync::Arc};
 

@@ -1,7 +1,7 @@
-//! Attributes the jobs and secrets that were stored before [`Feature::DistinctUsers`].
+//! Determines the owners of jobs and secrets that were stored before [`Feature::DistinctUsers`].
 //!
-//! Before that feature, a token without a user stored its own name as its user, so its data cannot be distinguished
-//! from that of a person with the same name. The tokens and jobs in the state are the only evidence. If a person has the
+//! Before that feature, a token without a user stored its own name as the user, so its data is indistinguishable from
+//! the data of a person with the same name. The tokens and jobs in the state are the only evidence. If a person has the
 //! name, the person keeps the secrets. Otherwise the token keeps them.
 
 use std::{

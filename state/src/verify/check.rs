@@ -1,4 +1,4 @@
-//! The names of the invariants that [`super`] checks, each with a sentence that says what must hold.
+//! The name and a one-sentence description of each invariant that [`super`] checks.
 
 /// Invariants, each with its sentence.
 macro_rules! checks {

@@ -1,4 +1,4 @@
-//! Tests the checks: for every invariant a fault is planted, which its check must find.
+//! Tests the invariant checks by injecting, for each invariant, a fault that its check must detect.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The sentences about arrays, dependencies and jobs without GPUs.
+//! Messages about arrays, dependencies and jobs without GPUs.
 
 use super::{Asks, Field, Name, Reader, Told, Words, say};
 use crate::{

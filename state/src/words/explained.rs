@@ -1,4 +1,4 @@
-//! Sentences for what planning answers if it is asked about a job.
+//! Messages for the planner's explanation of a job's status.
 
 use super::{Asks, Name, Reader, Told, Words, level_word, say};
 use crate::{

@@ -1,4 +1,4 @@
-//! The story of a filler, in words.
+//! Messages for a filler's event history.
 
 use super::{Told, Words, say};
 use crate::{Happened, User};

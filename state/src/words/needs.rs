@@ -1,4 +1,4 @@
-//! What a job or a filler asks for, in words.
+//! Describes the resource request of a job or filler as text.
 
 use rowen_topology::{Level, hostlist};
 

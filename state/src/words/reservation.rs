@@ -1,4 +1,4 @@
-//! Sentences for what a reservation lacks.
+//! Messages for the ways in which a reservation falls short of its commitment.
 
 use super::{Told, Words, say};
 use crate::{Barred, Missing, old_words};

@@ -1,4 +1,4 @@
-//! The sentence for each cause.
+//! The message for each reason of a job or filler.
 
 use jiff::Timestamp;
 

@@ -1,4 +1,4 @@
-//! What must hold of a step beyond `verify()`: compares the state before and after it.
+//! Checks the properties of a step that `verify()` cannot, by comparing the state before and after the step.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Counts of what the sequences reached.
+//! Counts the situations that the random sequences have covered.
 
 use std::{collections::BTreeMap, fmt};
 

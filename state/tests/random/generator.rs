@@ -1,4 +1,4 @@
-//! Draws the next command from the seed and the state, so that sequences reach deep states.
+//! Generates the next random command from the seed and the current state, so that sequences reach deep states.
 
 use rowen_state::{
     AllocationId, Cluster, Code, Command, Decision, Entry, Epoch, GpuMask, Liveness, NodeId,

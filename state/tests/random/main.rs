@@ -1,6 +1,6 @@
-//! Random sequences of commands keep every invariant; replay and snapshots give the same state.
+//! Tests that random command sequences preserve every invariant, and that log replay and snapshots reproduce the state.
 //!
-//! A failure prints its seed; `ROWEN_SEED=n cargo test -p rowen-state --test random` runs it alone.
+//! A failure prints its seed. To run only that seed, use `ROWEN_SEED=n cargo test -p rowen-state --test random`.
 
 mod checks;
 mod coverage;

@@ -1,10 +1,10 @@
-//! Replays the logs of released versions, and compares the state hash after each entry. A build that computes another
-//! hash would be quarantined during a rolling upgrade.
+//! Replays the logs of released versions, and compares the state hash after each entry. A build that computes a
+//! different hash would be quarantined during a rolling upgrade.
 //!
-//! A file `tests/golden/logs.vN` has several logs, and is never rewritten. A log is its initial cluster version (u32,
-//! absent in `logs.v2`) and a count (u32), followed by each entry's index (u64), length (u32), bytes and state hash
-//! (u128), all little endian. An entry that repeats the previous index replaces that entry. This lets one log try many
-//! rejected commands on the same state.
+//! Each file `tests/golden/logs.vN` contains several logs, and is never rewritten. A log consists of its initial
+//! cluster version (u32, absent in `logs.v2`) and a count (u32), followed by each entry's index (u64), length (u32),
+//! bytes and state hash (u128), all little endian. An entry that repeats the previous index replaces that entry. This
+//! lets one log try many rejected commands on the same state.
 //!
 //! `logs.v2` was written by 0.1.0, from random sequences. `logs.v3` was written by 0.2.0, from the tests of `state` and
 //! `placement` and from commands with randomly changed fields. It covers versions 2 and 3.

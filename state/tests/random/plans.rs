@@ -1,5 +1,5 @@
-//! Plans: a small greedy planner whose decisions must all be accepted on the state that they were made for, and
-//! decisions that make no sense, of which none may be accepted.
+//! Generates plans for the random tests. A small greedy planner produces valid decisions, which must all be accepted on
+//! the state that they were computed for. Invalid decisions must all be rejected.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Random numbers that follow from a seed (SplitMix64), so that it alone repeats a sequence.
+//! A seeded random number generator (SplitMix64), so that the seed alone reproduces a sequence.
 
 use rand_xoshiro::{
     SplitMix64,

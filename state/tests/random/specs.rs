@@ -1,4 +1,4 @@
-//! Random fabrics, jobs and fillers, valid and not.
+//! Generates random fabrics, jobs and fillers, both valid and invalid.
 
 use rowen_state::{
     Cluster, FillerSpec, Group, GuaranteedShape, JobOrder, JobSpec, NodeFilter, Packing, Probe,

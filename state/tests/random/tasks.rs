@@ -1,4 +1,4 @@
-//! Reports on tasks as agents would make them now.
+//! Generates the task reports that agents would send in the current state.
 
 use rowen_state::{AllocationId, Cluster, TaskReport};
 

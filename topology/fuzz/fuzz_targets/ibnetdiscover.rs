@@ -1,4 +1,4 @@
-//! Any text as a file for the importer of `ibnetdiscover`.
+//! Fuzzes the `ibnetdiscover` importer with arbitrary text.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Any text as a file for the importer of `nccl`.
+//! Fuzzes the `nccl` importer with arbitrary text.
 
 #![no_main]
 

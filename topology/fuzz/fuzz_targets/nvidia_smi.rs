@@ -1,4 +1,4 @@
-//! Any text as a file for the importer of `nvidia_smi`.
+//! Fuzzes the `nvidia_smi` importer with arbitrary text.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Any text as a file for the importer of `slurm`.
+//! Fuzzes the `slurm` importer with arbitrary text.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Any text as a file for the importer of `topograph`.
+//! Fuzzes the `topograph` importer with arbitrary text.
 
 #![no_main]
 

@@ -1,7 +1,7 @@
-//! What a machine has, as far as the caller or the text said it. The rest is assumed, and always
-//! listed as assumed.
+//! A machine's hardware, as specified by the caller or the imported file. Missing values are assumed, and are always
+//! reported as assumptions.
 //!
-//! Dumps of a network list switches and cables, but no GPUs.
+//! Network dumps list switches and cables, but no GPUs.
 
 use std::collections::BTreeMap;
 

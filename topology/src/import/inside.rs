@@ -1,8 +1,7 @@
-//! The inside of one machine: its GPUs and NICs, and how they reach each other.
+//! The internal topology of one machine: its GPUs, its NICs, and the paths between them.
 //!
-//! What NCCL's XML and `nvidia-smi topo -m` tell comes together here. An inventory takes only the
-//! [`Hardware`] from it. The rest is shown and checked, and it says which NIC each GPU is nearest
-//! to.
+//! The importers for NCCL's XML and `nvidia-smi topo -m` both produce this representation. An inventory uses only the
+//! [`Hardware`]. The rest is displayed and checked, and identifies the nearest NIC for each GPU.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write as _};

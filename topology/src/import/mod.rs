@@ -1,9 +1,11 @@
-//! Importers: what other systems say of a fabric, as Rowen's own inventory.
+//! Importers that convert the topology formats of other systems to a Rowen inventory.
 //!
-//! One file a format. Each takes text and gives an inventory that expands, the links it could
-//! measure, and remarks on what looks wrong or was left out; a file it cannot read is refused with
-//! line, field and fix. Never opens a file, never guesses in silence: what a format does not tell
-//! (GPUs, CPUs, memory) is listed as assumed.
+//! Each format has its own module. An importer takes text and returns a valid inventory, the link data that it could
+//! determine, and remarks about anomalies and skipped items. If the text cannot be parsed, the error includes the line,
+//! the field and a fix.
+//!
+//! Importers never open files or guess silently. Values that a format does not provide (GPUs, CPUs, memory) are
+//! reported as assumptions.
 
 mod hardware;
 mod ib;

@@ -1,4 +1,4 @@
-//! Small rules about names: which are usable, how people sort them, what a rack's hosts share.
+//! Helpers for names: validation, natural sort order, and the common prefix of a rack's hosts.
 
 use std::cmp::Ordering;
 

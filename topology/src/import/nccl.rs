@@ -1,8 +1,8 @@
-//! NCCL's topology of a machine, as `NCCL_TOPO_DUMP_FILE` writes it and clouds ship it. Machines that NVLink joins are in one file: each of their
-//! CPUs says by its `host_hash` to which it belongs.
+//! Imports NCCL's XML topology of a machine, as written to `NCCL_TOPO_DUMP_FILE` or supplied by cloud providers.
+//! Machines connected by NVLink share one file, in which each CPU's `host_hash` identifies its machine.
 //!
-//! CPUs hold PCIe bridges, GPUs and NICs; NVLinks name what they lead to. Reads no graph dumps:
-//! those say which way NCCL goes, not what there is.
+//! CPU elements contain PCIe bridges, GPUs and NICs, and NVLink elements name their targets. Graph dumps are not
+//! supported, because they describe the routes that NCCL chose instead of the hardware.
 
 use std::collections::{BTreeMap, BTreeSet};
 

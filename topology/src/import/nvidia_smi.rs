@@ -1,7 +1,7 @@
-//! The matrix of `nvidia-smi topo -m`: how the GPUs and NICs of one machine reach each other.
+//! Imports the matrix printed by `nvidia-smi topo -m`, which describes the paths between one machine's GPUs and NICs.
 //!
-//! Takes the whole output, its legend and terminal colours included. Knows no models: the matrix
-//! does not name them.
+//! The importer accepts the complete output, including the legend and terminal colors. It cannot determine device
+//! models, because the matrix does not list them.
 
 use std::collections::{BTreeMap, BTreeSet};
 

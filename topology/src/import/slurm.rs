@@ -1,9 +1,9 @@
-//! Slurm's topology, of the tree and of the block plugin: a `topology.conf`, what `scontrol show topology` prints, or a `topology.yaml`, which
-//! `slurm_yaml` reads.
+//! Imports the topology of Slurm's tree and block plugins from a `topology.conf`, the output of
+//! `scontrol show topology`, or a `topology.yaml` (parsed by `slurm_yaml`).
 //!
-//! `tree` says what becomes of a tree. A block becomes a leaf of its own. The `BlockSizes` after
-//! the first are the sizes of groups of neighbouring blocks that Slurm plans with. They do not tell
-//! what is connected, so they are only remarked on. An `Include` is never followed.
+//! The `tree` module converts trees. Each block becomes a separate leaf switch. The `BlockSizes` values after the first
+//! are the sizes of the groups of neighboring blocks that Slurm schedules with. They do not describe connectivity, so
+//! they only produce a remark. `Include` directives are never followed.
 
 use std::collections::{BTreeMap, BTreeSet};
 

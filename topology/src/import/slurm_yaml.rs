@@ -1,4 +1,5 @@
-//! Slurm's `topology.yaml`: several topologies, of which one is the cluster's own. Only trees and blocks say what is near what.
+//! Parses Slurm's `topology.yaml`, which lists several topologies and marks one as the cluster default. Only tree and
+//! block topologies are imported, because only they describe which nodes are close to each other.
 
 use serde::Deserialize;
 use serde_saphyr::Spanned;

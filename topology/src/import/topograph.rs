@@ -1,8 +1,8 @@
-//! Models of NVIDIA topograph: a tree of switches, and blocks of nodes on the lowest of them.
+//! Imports NVIDIA topograph models, which consist of a switch tree with blocks of nodes on the lowest switches.
 //!
-//! `tree` says what becomes of the tree. An accelerator's `sub-domain`, else its `domain`, is
-//! the NVLink domain; labels of zone and region that a switch bears are failure domains of all
-//! nodes below it. Reads the models of topograph 0.3 and later (`switches`, `blocks`).
+//! The `tree` module converts the tree. The NVLink domain is the accelerator's `sub-domain` if set, and otherwise its
+//! `domain`. A switch's zone and region labels become failure domains of all nodes below it. The importer supports the
+//! models of topograph 0.3 and later (`switches`, `blocks`).
 
 use std::collections::BTreeMap;
 

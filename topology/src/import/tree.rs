@@ -1,9 +1,12 @@
-//! A tree of switches with nodes at its leafs, as a record.
+//! Converts a switch tree to a fabric record, independently of the source format.
 //!
-//! A tree may be of any height: the switches with nodes become leafs, those above them spines, and
-//! each tier above a kind of failure domain (`tier-3`). The trees' roots are the sites where there
-//! are several, since nothing leads from one tree to another, and where there is a third tier,
-//! since that is how topograph's labels are read too. Knows nothing of how the tree was written.
+//! A tree may have any height. Switches with nodes become leaf switches, and their parents become spines. Each tier
+//! between the spines and the root becomes a kind of failure domain, such as `tier-3`.
+//!
+//! Unless the caller specifies a site, the roots become sites in two cases:
+//!
+//! - There are several roots, because separate trees are not connected.
+//! - There is a third tier, for consistency with the interpretation of topograph's labels.
 
 use std::collections::{BTreeMap, BTreeSet};
 

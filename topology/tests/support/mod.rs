@@ -1,4 +1,4 @@
-//! Fabrics made to measure, and writers of other systems' formats, for the tests of importers.
+//! Helpers for the importer tests: fabric generators, and writers for the formats of other systems.
 #![expect(dead_code, reason = "each test uses a part")]
 
 use std::collections::BTreeMap;

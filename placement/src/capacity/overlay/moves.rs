@@ -1,4 +1,5 @@
-//! The moves: what is given to gangs and fillers, kept for them, or taken back.
+//! The operations that change the overlay: assigning resources to gangs and fillers, setting resources aside for them,
+//! and releasing resources.
 
 use std::cell::OnceCell;
 

@@ -1,5 +1,5 @@
-//! One node of a guaranteed shape, as the queue sees it to which the shape is guaranteed: what is free for the queue's gangs, and which
-//! guests would have to leave. Knows nothing of other nodes.
+//! One node of a guaranteed shape, from the perspective of the queue that owns the shape: the resources available to
+//! the queue's gangs, and the guests that would have to be evicted. This module does not consider other nodes.
 
 use std::{cmp::Reverse, collections::BTreeSet};
 

@@ -1,4 +1,4 @@
-//! How many instances each filler has, with the starts and the evictions of the plan under way.
+//! Counts each filler's instances, including the starts and evictions in the current plan.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Which nodes and GPUs will do for instances of a filler, in the order in which they are filled.
+//! Lists the nodes and GPUs that are eligible for a filler's instances, in fill order.
 
 use rowen_planted::{Bug, planted};
 use rowen_state::{Allocation, Backoff, CachedFile, Cluster, Filler, GpuMask, Revision};

@@ -1,7 +1,9 @@
-//! Makes room for instances of a filler where no GPU is free: instances of fillers that earn less leave, or some of its own.
+//! Makes room for a filler's instances when no GPU is free, by evicting instances of lower-value fillers or some of the
+//! filler's own instances.
 //!
-//! Nothing is held in the state meanwhile. Each cycle first counts the GPUs that are coming free, and keeps fillers that come
-//! later from them. So no instance is told to end for GPUs that come free anyway.
+//! The state records no pending placement for these instances. Instead, each cycle first counts the GPUs that are
+//! already being released and withholds them from fillers later in the order. No instance is therefore evicted when
+//! such GPUs are sufficient.
 
 use std::collections::{BTreeMap, BTreeSet};
 

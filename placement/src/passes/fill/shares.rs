@@ -1,5 +1,7 @@
-//! Instances that need a part of a GPU. Each goes to the shared GPU with the least room that holds it, else to a free GPU of the node
-//! with the fewest, so that whole GPUs, nodes and blocks stay free.
+//! Places instances that request a fraction of a GPU.
+//!
+//! Each instance uses the fullest shared GPU that fits it, or else a free GPU on the node with the fewest free GPUs.
+//! This keeps whole GPUs, nodes and blocks free.
 
 use rowen_state::{GpuMask, Place, WHOLE_MILLI};
 use rowen_topology::NodePos;

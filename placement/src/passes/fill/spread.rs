@@ -1,7 +1,7 @@
-//! Spreads the minimum of a filler over failure domains, so that one fault takes as few of its instances as possible.
+//! Spreads a filler's minimum across failure domains, so that a single failure affects as few instances as possible.
 //!
-//! Nodes are tried in rounds, and each round allows more instances in one domain. A filler whose domains are full gets its
-//! instances all the same.
+//! Nodes are tried in rounds, and each round allows more instances per domain. Spreading is best effort: the instances
+//! start even if full domains prevent an even spread.
 
 use std::collections::{BTreeMap, BTreeSet};
 

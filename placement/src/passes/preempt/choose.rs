@@ -1,7 +1,8 @@
-//! Which fillers leave a domain so that it holds a gang. Every one of them is needed.
+//! Selects the fillers to evict so that a gang fits in a domain. The result contains no unnecessary victims.
 //!
-//! Most nodes have at most one instance, and then the dense rows of the view tell everything about it. Who is on a node is loaded only
-//! where there are several, and only if no other node is surely cheaper. Nothing moves here.
+//! Most nodes run at most one instance, which the view's dense per-node rows describe completely. A node's allocations
+//! are loaded only if it runs several instances and no other node is certain to be cheaper. This module does not modify
+//! the draft.
 
 use std::{
     cmp::{Ordering, Reverse},

@@ -1,4 +1,4 @@
-//! What a search for the cheapest domain looks at.
+//! The inputs to the search for the domain with the cheapest evictions.
 
 use crate::{
     ask::Ask,

@@ -1,4 +1,4 @@
-//! A running gang that may have to leave or to move, and what it would lose.
+//! A running gang that is a candidate for preemption or a move, and the work that it would lose.
 
 use rowen_state::{Allocation, Cluster, Job};
 

@@ -1,4 +1,4 @@
-//! Which running gangs a waiting job may preempt, and in which order.
+//! Lists the running gangs that a waiting job may preempt, in order of preference.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 

@@ -1,4 +1,4 @@
-//! A buyer's account: approvals of large purchases, the billing address, and the low-credit event.
+//! Manages buyer accounts: approvals of large purchases, the billing address, and the low-credit event.
 
 use crate::{
     Absent, Buyer, Cluster, Fact, Feature, NoSale, Principal, Refusal, Standing,

@@ -1,4 +1,5 @@
-//! The course of a lease through its phases. Every entry moves the clock, so every entry ends with a look at what is due.
+//! Advances leases through their phases. Every log entry advances the clock, so due transitions are processed at the
+//! end of every entry.
 
 use rowen_planted::{Bug, planted};
 

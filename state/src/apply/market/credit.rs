@@ -1,4 +1,4 @@
-//! Stops the jobs of a buyer who pays by the GPU-hour and has no credit left.
+//! Stops the jobs of a buyer who pays by the GPU-hour and has run out of credit.
 
 use crate::{Allocation, BuyerId, Cluster, HeldBy, Job, JobId, Outcome, Owner, StopReason, Why};
 

@@ -1,7 +1,7 @@
-//! Credits the time in which the control plane was unavailable.
+//! Credits buyers for the time during which the control plane was unavailable.
 //!
-//! While anything is billed, the leader writes several entries in each heartbeat timeout. A longer gap between two entries is
-//! therefore an outage, or the correction of a clock that fell behind in one.
+//! While anything is being billed, the leader writes several entries per heartbeat timeout. A longer gap between two
+//! entries is therefore either an outage or the correction of a clock that fell behind during an outage.
 
 use crate::{Cluster, Feature, LeaseId, Node, NodeId, Tenure};
 

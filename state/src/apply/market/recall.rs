@@ -1,4 +1,5 @@
-//! A gang takes spot leases back. Its GPUs are held as for any gang that waits for others to leave.
+//! Reclaims spot leases for a gang. The gang receives a pending placement, as it does when it waits for any other
+//! victims to stop.
 
 use std::collections::BTreeSet;
 

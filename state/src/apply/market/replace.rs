@@ -1,4 +1,4 @@
-//! Finds another node for a lease in the place of one that has failed.
+//! Finds a replacement for a failed node of a lease.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! The market after a restore. The backup does not know what was sold after it was written.
+//! Adjusts the market after a restore, because the backup has no record of sales made after it was written.
 
 use std::sync::Arc;
 

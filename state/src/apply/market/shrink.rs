@@ -1,4 +1,4 @@
-//! Shrinks a spot lease. The reclaimed nodes become a lease of their own, which then ends like any other.
+//! Shrinks a spot lease. The reclaimed nodes are split into a separate lease, which then ends like any other lease.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,5 @@
-//! The SSH server of a leased node, and its keys. It starts while the buyer has the node, and restarts if it stops.
+//! Manages the SSH server of a leased node and its keys. The server runs while the node is assigned to the buyer, and
+//! is restarted if it stops.
 
 use crate::{
     AllocationId, Cluster, Effect, Feature, FieldError, LeaseId, LeasePhase, Liveness, Node,

@@ -1,4 +1,5 @@
-//! The way of one node to a buyer and back: it is cleared, handed over, held, left and handed back.
+//! The lifecycle of a node's assignment to a buyer (its *tenure*): the node is cleared, provisioned, used by the buyer,
+//! vacated and deprovisioned.
 
 use crate::{
     Allocation, AllocationId, Cluster, Effect, Feature, JobId, LeaseId, LeaseKind, LeasePhase,

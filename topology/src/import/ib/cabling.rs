@@ -1,8 +1,7 @@
-//! Which switches are leafs and which are spines, and which hosts hang on which leafs, told from
-//! the cables.
+//! Uses the cabling to classify switches as leaf or spine, and to find the leaf switches of each host.
 //!
-//! A switch with hosts is a leaf, and one with leafs alone is a spine. A spine into which a service
-//! machine is plugged is still a spine. Rails and racks are not known here.
+//! A switch with hosts is a leaf switch, and a switch that connects only to leaf switches is a spine. A spine with a
+//! service machine attached is still a spine. This module does not handle rails or racks.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,10 +1,11 @@
-//! `ibnetdiscover` dumps: which machines, leafs, spines and rails there are, from the cabling.
+//! Imports `ibnetdiscover` dumps, inferring machines, leaf switches, spines and rails from the cabling.
 //!
-//! Hosts are plugged into leafs with their HCAs (InfiniBand adapters), and spines have leafs alone.
-//! The rail of a leaf is the HCA that most of its hosts have there. A rack is the hosts that hang
-//! together on the same leafs. Machines that have no name, or too few HCAs to be compute nodes, are
-//! left out and remarked on. `parse` reads the text, `cabling` finds the tiers, `rails` the rails
-//! and racks; here the record is put together.
+//! Hosts connect to leaf switches through their HCAs (InfiniBand adapters), and spines connect only to leaf switches. A
+//! leaf switch's rail is determined by the HCA that most of its hosts connect to it. Hosts that share the same leaf
+//! switches form a rack. Machines without a name, or with too few HCAs to be compute nodes, are skipped with a remark.
+//!
+//! `parse` reads the text, `cabling` identifies the switch tiers, and `rails` identifies rails and racks. This module
+//! assembles the record.
 
 mod cabling;
 mod parse;

@@ -1,6 +1,6 @@
-//! The text of an `ibnetdiscover` dump: devices, and the cables between their ports.
+//! Parses an `ibnetdiscover` dump into devices and the cables between their ports.
 //!
-//! Reads lines, draws no conclusion: what is a leaf or a rail is found in `cabling`.
+//! The parser infers no topology: `cabling` identifies leaf switches, and `rails` identifies rails.
 
 use std::collections::{BTreeMap, BTreeSet};
 

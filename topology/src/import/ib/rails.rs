@@ -1,8 +1,8 @@
-//! Rails and racks, as most hosts of a leaf have them, and the hosts that differ.
+//! Infers rails and racks from the wiring of the majority of each leaf switch's hosts.
 //!
-//! A leaf serves the rail of the HCA that most of its hosts have plugged in there. Leafs that most
-//! of their hosts share belong together, and those hosts are a rack. A host that differs is not
-//! moved: `Fabric::irregularities` reports it.
+//! A leaf switch serves the rail of the HCA that most of its hosts connect to it. Leaf switches that share most of
+//! their hosts form a group, and those hosts form a rack. A host with different wiring is not reassigned:
+//! `Fabric::irregularities` reports it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
