@@ -5,7 +5,7 @@
 use rowen_api::v1::{AgentMessage, Welcome, agent_message::Kind};
 use rowen_tls::Connector;
 
-use crate::{log_way::Way, stream::Outbox};
+use crate::{log_upload::Way, stream::Outbox};
 
 /// The health of the GPUs is sent again after this, in case a message about it was lost.
 const HEALTH_MS: u64 = 60_000;

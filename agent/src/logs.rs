@@ -1,6 +1,6 @@
 //! Serves the leader's log requests, including those for tasks that are still writing.
 //!
-//! This module locates a task's logs. `log_reader` reads each log, and `log_way` sends the output.
+//! This module locates a task's logs. `log_reader` reads each log, and `log_upload` sends the output.
 
 use std::{
     collections::BTreeMap,
@@ -20,7 +20,7 @@ use tokio::sync::mpsc;
 use crate::{
     json_file,
     log_reader::{Log, Part},
-    log_way::Way,
+    log_upload::Way,
     spec::{self, Spec},
     tasks::task_dir,
     wire,

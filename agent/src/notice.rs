@@ -38,14 +38,13 @@ use tokio::{
 };
 
 use crate::{
-    agent_dir,
-    askers::{Askers, Refused},
-    clock,
+    agent_dir, clock,
     core::TaskKey,
     events::Event,
     json_file,
     relay::{Upstream, relay},
     spec::{self, Notice, Order, StopLine},
+    task_auth::{Askers, Refused},
     tasks::Stops,
 };
 

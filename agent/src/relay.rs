@@ -20,7 +20,7 @@ use tonic::{
 };
 use tower::ServiceExt;
 
-use crate::{askers::Askers, stream::CONNECT_LIMIT};
+use crate::{stream::CONNECT_LIMIT, task_auth::Askers};
 
 /// The connection to the replica that leads, as far as the agent knows.
 #[derive(Clone, Default)]

@@ -261,7 +261,7 @@ fn asked_again(log: &[(u64, Entry)], mut whole: Core, mut restored: Core) -> Opt
     None
 }
 
-/// Whether a queued job starts without any further request. `course.rs` checks that a blocked job has a cause.
+/// Whether a queued job starts without any further request. `lifecycle.rs` checks that a blocked job has a cause.
 fn will_start(cluster: &Cluster, job: &Job) -> bool {
     // The fabric never gets empty while the minimum of a filler stands on a guarantee.
     let gets_empty = cluster.allocations().values().all(|one| one.service.guaranteed.is_none());

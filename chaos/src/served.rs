@@ -8,7 +8,7 @@ use rowen_state::{
     Happened, Liveness, Node, Stage, StopReason, TaskPhase, codec,
 };
 
-use crate::{course::first, spared::has_gpus_kept};
+use crate::{lifecycle::first, spared::has_gpus_kept};
 
 /// The state before and after an entry, and the archive after it.
 pub(crate) struct Served<'a> {

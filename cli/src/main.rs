@@ -12,7 +12,7 @@ mod logging;
 mod moment;
 mod otlp;
 mod output;
-mod slips;
+mod suggestions;
 mod verbs;
 
 mod demo;
@@ -37,7 +37,7 @@ fn main() -> ExitCode {
     if let Some(code) = internal() {
         return code;
     }
-    let args = slips::parse();
+    let args = suggestions::parse();
     verbs::run(args).unwrap_or_else(|error| fail(&error))
 }
 

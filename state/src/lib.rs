@@ -44,7 +44,6 @@ mod ledger;
 mod legacy;
 mod market;
 mod meta;
-mod misfit;
 mod mix;
 mod node;
 mod node_capacity;
@@ -52,6 +51,7 @@ mod node_pools;
 mod old_words;
 mod pages;
 mod plan;
+mod plan_rejection;
 mod principal;
 mod problem;
 mod queue;
@@ -126,11 +126,11 @@ pub use market::{
     TenureStage, Trade, Wish, micros,
 };
 pub use meta::{Ends, Meta};
-pub use misfit::{Misfit, Rejected};
 pub use mix::Mix;
 pub use node::{Duty, GpuSlot, Liveness, Node, Share};
 pub use node_capacity::{Beside, End, Evictable, Host, Room, Rooms};
 pub use plan::{Decision, Place, Plan};
+pub use plan_rejection::{Misfit, Rejected};
 pub use principal::{Principal, Standing, user_of};
 pub use problem::Problem;
 pub use queue::{HALF_LIFE_MS, JobOrder, ModelGpus, Queue, QueueSpec, Quota, of_model};

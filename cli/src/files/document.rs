@@ -16,7 +16,7 @@ use rowen_text::about_line;
 use super::format::{format_of, of_ending};
 use super::sbatch::{self, Flags, Script};
 use super::schema::Schema;
-use super::{FileError, Format, Kind, Problem, doubts, explain, lines, typed};
+use super::{FileError, Format, Kind, Problem, explain, lines, lints, typed};
 
 /// No file may be larger. A fabric of 65,536 nodes listed one by one is about half of it.
 const MAX_BYTES: u64 = 32 << 20;
@@ -170,10 +170,10 @@ impl Source {
             Some(_) => Vec::new(),
             None => self.unexpanded(&["working_dir", "output", "error"]),
         };
-        doubts::lookalikes(&self.tree, "", &mut found);
+        lints::lookalikes(&self.tree, "", &mut found);
         let mut notes = self.warnings(found);
         if let Some(script) = &self.script {
-            let slip = doubts::in_script(&script.text).map(|problem| problem.to_string());
+            let slip = lints::in_script(&script.text).map(|problem| problem.to_string());
             let texts = script.notes.iter().chain(&slip);
             notes.extend(texts.map(|text| format!("{}: {text}", self.name)));
         }
@@ -182,7 +182,7 @@ impl Source {
 
     /// Those of `keys` whose paths hold something that only a shell would fill in, such as `$HOME`.
     pub(crate) fn unexpanded(&self, keys: &[&str]) -> Vec<Problem> {
-        doubts::unexpanded(&self.tree, keys)
+        lints::unexpanded(&self.tree, keys)
     }
 
     /// The first of `problems` as warnings, in the order of their lines.

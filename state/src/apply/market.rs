@@ -1,8 +1,8 @@
 //! Handles the market commands, which set prices, rules and buyers, and which buy, extend and end leases.
 
 mod accounts;
-mod course;
 mod credit;
+mod lifecycle;
 mod outage;
 mod recall;
 mod replace;
