@@ -172,6 +172,7 @@ enum Action {
     },
     Submit(Box<JobSpec>),
     CancelJobs,
+    /// The first leased node from this one on fails. If there is none, this one fails.
     FailNode(u32),
     Wait {
         ms: u64,
@@ -202,7 +203,7 @@ fn script(rng: &mut Workload) -> Vec<Action> {
             Action::Submit(Box::new(spec))
         }
         10..=12 => Action::CancelJobs,
-        13 => Action::FailNode(rng.between(1, 6) as u32),
+        13..=14 => Action::FailNode(rng.between(1, 6) as u32),
         _ => {
             Action::Wait { ms: rng.pick(&[5, 5, 60, 600]) * MINUTE_MS, hooks_work: rng.chance(85) }
         }
@@ -338,8 +339,10 @@ impl Market<'_> {
                 self.agents(true);
             }
             Action::FailNode(node) => {
-                let (node, came) =
-                    self.cluster.nodes().get(NodeId(*node)).map(|one| (one.id, one.came)).unwrap();
+                let nodes = self.cluster.nodes();
+                let leased = nodes.values().find(|one| one.id.0 >= *node && one.sold.is_some());
+                let failed = leased.or(nodes.get(NodeId(*node))).unwrap();
+                let (node, came) = (failed.id, failed.came);
                 self.apply(Command::NodeLost { node, came });
                 self.wait(2 * MINUTE_MS, true);
                 self.apply(node_up(node));
