@@ -72,16 +72,19 @@ impl Cluster {
     fn launch_failed(&mut self, id: JobId, node: NodeId, cause: &str, outcome: &mut Outcome) {
         let job = self.jobs.get_mut(id).expect("its allocation names it");
         job.retry.get_or_insert_default().avoid(node);
-        if job.stopping.is_some() {
-            return; // Another worker of this attempt was already counted.
-        }
+        // Another worker of this attempt may have been counted already.
+        let is_counted = job.stopping.is_some();
         let (tenant, user, own) = (job.spec.tenant.clone(), job.spec.user.clone(), job.allocation);
-        if let Some(attempt) = own.and_then(|own| self.allocations.get(own)).cloned() {
+        let attempt = own.filter(|_| !is_counted).and_then(|own| self.allocations.get(own));
+        if let Some(attempt) = attempt.cloned() {
             self.refund_hours(&attempt);
         }
         // A buyer without a Unix user must not take a node from everyone else.
         if self.buyer_named(&tenant).is_some() && cause.starts_with("task-user:") {
             return self.buyer_cannot_launch(node, cause);
+        }
+        if is_counted {
+            return;
         }
         let all = &mut *self.meta.launch_failures;
         match all

@@ -329,3 +329,45 @@ fn hourly() -> (World, rowen_state::JobId) {
     world.pass(0);
     (world, job)
 }
+
+#[test]
+fn a_restore_wipes_the_nodes_of_a_lease_that_has_expired_since_the_backup() {
+    let mut world = World::selling("block a: n1 x8");
+    let id = world.lease_now(&ask(LeaseKind::OnDemand, 1, 60), |order| order.keys.push(KEY.into()));
+    world.submit(crate::leases::own_job("acme", 1, 8));
+    world.pass(0);
+    world.agents();
+    let unix_s = (world.now_ms + 5 * HOUR_MS) / 1_000;
+    world.cluster = world.cluster.clone().reincarnate("r1:7077", unix_s, TIMING, 10_000).0;
+    assert_eq!(world.cluster.verify(), []);
+    world.agents();
+    world.pass(1_000);
+    let leases = world.cluster.leases();
+    assert!(leases.get(id).is_none_or(|lease| !lease.phase.takes()));
+    let steps = world.cluster.awaited_steps();
+    let steps = steps.map(|(lease, step, _)| (leases.get(lease).unwrap().tenant.as_str(), step));
+    assert_eq!(steps.collect::<Vec<_>>(), [("", Step::HandBack)]);
+}
+
+#[test]
+fn each_node_on_which_a_gang_cannot_launch_is_credited_unless_ssh_works() {
+    // The SSH server starts on only one of the nodes.
+    for (has_ssh, credited_gpus) in [(false, 16), (true, 8)] {
+        let mut world = World::selling("block a: n[1-2] x8");
+        world.lease_now(&ask(LeaseKind::OnDemand, 2, 60), |order| {
+            order.keys.extend(has_ssh.then(|| KEY.to_owned()))
+        });
+        if has_ssh {
+            world.ssh_reports(TaskPhase::Running);
+        }
+        world.submit(crate::leases::own_job("acme", 2, 8));
+        world.pass(0);
+        let mut reports = world.task_reports(|_, _| Some(TaskPhase::Lost));
+        for report in &mut reports {
+            report.message = "it could not be launched: task-user: no such user".into();
+        }
+        world.apply(Command::Report(reports));
+        world.pass(10_000);
+        assert_eq!(world.credited_gpu_s(), credited_gpus * 10);
+    }
+}

@@ -368,6 +368,14 @@ impl v1::market_service_server::MarketService for MarketApi {
         let v1::ChangeLeaseKeysRequest { request, id, add, revoke } = request.into_inner();
         let view = self.0.read().await?;
         let lease = own_lease(&view, &principal, id)?;
+        // A key logs in as the lease's user. A lease that an operator bought has the tenant as its user.
+        let by = principal.in_log(&view);
+        if by.is_tenant() && !add.is_empty() && ![&by.user, &lease.tenant].contains(&&lease.user) {
+            self.0.audit.denied(principal.to_string(), "add a key to another user's lease".into());
+            return Err(Status::permission_denied(format!(
+                "only the user who bought lease {id} or an operator can add keys to it"
+            )));
+        }
         add.iter().try_for_each(|key| ssh_key::fingerprint(key).map(drop)).map_err(invalid)?;
         let mut revoked = Vec::new();
         for named in revoke {

@@ -62,6 +62,9 @@ impl Cluster {
             .filter(|_| stage != Some(TenureStage::Clearing))
             .map(|lease| &lease.tenant);
         let mut owners = node.owners().into_iter().filter_map(|id| self.allocations.get(id));
+        if self.lease_on(node).is_some_and(Lease::is_unknown) {
+            return owners.all(|one| one.stop.is_some());
+        }
         owners.all(|one| self.is_leased(one).then_some(&one.tenant) == tenant)
     }
 

@@ -91,6 +91,30 @@ fn a_user_has_his_jobs_to_himself() {
     // A token without a user may do all that its role allows, as it could before there were users.
     assert_eq!(program.asks(&["job", "cancel", "train"]).0, 0);
     group.wait_state(&own, "cancelled");
+
+    // Running a finished job again uses its owner's identity.
+    let denied = viewer.asks(&["token", "list"]).0;
+    assert_eq!(program.asks(&["job", "requeue", &own]).0, denied);
+    assert_eq!(ben.asks(&["job", "requeue", &own]).0, 0);
+}
+
+#[test]
+fn only_the_user_of_a_lease_adds_keys_to_it() {
+    let _slot = shared();
+    let folder = tempfile::tempdir().unwrap();
+    let mut group = Group::start_secure(folder.path(), 1);
+    group.start_agents(1);
+    let Some(key) = super::leases::key(folder.path()) else { return };
+    group.ok(&["price", "set", "H100", "--kind", "reserved", "--per-gpu-hour", "1"]);
+    group.ok(&["buyer", "set", "acme", "--credit", "1000"]);
+    let buyer =
+        |user| Asker::new(&group, user, &["--role", "buyer", "--tenant", "acme", "--user", user]);
+    let (ann, ben) = (buyer("ann"), buyer("ben"));
+    let quoted = ann.json(&["quote", "--gpus", "8", "--for", "1h", "--start", "+1h"]);
+    ann.json(&["lease", "buy", quoted["quote"]["body"]["quote"].as_str().unwrap()]);
+    let add = ["lease", "keys", "1", "--add", &format!("{key}.pub")];
+    assert_eq!(ben.asks(&add).0, ben.asks(&["token", "list"]).0);
+    ann.json(&add);
 }
 
 #[test]

@@ -39,6 +39,13 @@ pub(super) async fn if_finished(
         None => Rerun::Whole,
         Some(task) => Rerun::Task(task.index),
     };
+    // The new job runs with the owner's Unix user, variables and secrets.
+    if principal.kind() != Kind::Operator && view.user_of_job(&job) != principal.user {
+        server.audit.denied(principal.to_string(), "requeue another user's finished job".into());
+        return Err(Status::permission_denied(
+            "only the job's user or an operator can requeue a finished job",
+        ));
+    }
     if !may_submit(&view, principal, &job) {
         server
             .audit

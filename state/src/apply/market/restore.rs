@@ -5,8 +5,8 @@ use std::sync::Arc;
 use rowen_topology::Level;
 
 use crate::{
-    BuyerId, Cluster, Labels, Lease, LeaseId, LeaseKind, LeasePhase, Ledger, Node, NodeId, Outcome,
-    Windows,
+    BuyerId, Cluster, Fact, Labels, Lease, LeaseId, LeaseKind, LeasePhase, Ledger, Node, NodeId,
+    Outcome, Windows,
 };
 
 /// Numbers skip ahead by this much for each second since the backup, which is more than a cluster can use. The skip
@@ -36,6 +36,7 @@ impl Cluster {
         self.leases.insert(id, lease);
         self.list_lease(id);
         for node in nodes {
+            self.take_from_expired_lease(node, outcome);
             self.clear_for_lease(node, id, false, outcome);
             self.tend_node(node, outcome);
         }
@@ -45,9 +46,26 @@ impl Cluster {
     fn may_have_lost_lease(&self, node: &Node, at_ms: u64) -> bool {
         let promises = self.promises_of(node.id);
         let has_price = self.market.prices.iter().any(|price| price.model == node.gpu_model);
-        node.sold.is_none()
+        let is_over = |lease: &Lease| !lease.phase.takes() || lease.windows.end_ms() <= at_ms;
+        self.lease_on(node).is_none_or(is_over)
             && (has_price && self.sale_rules().sells(node) || !promises.is_empty())
             && promises.iter().all(|promise| promise.span.within(at_ms, at_ms + 1).next().is_none())
+    }
+
+    /// Ends the lease that has a node in the backup, because the cluster clock may not have reached its end yet.
+    fn take_from_expired_lease(&mut self, node: NodeId, outcome: &mut Outcome) {
+        let lease = self.nodes.get(node).and_then(|node| self.lease_on(node));
+        let Some(&Lease { id, kind, phase, .. }) = lease else { return };
+        if phase.takes() {
+            self.note_lease(id, Fact::End);
+            self.enter(
+                id,
+                if kind == LeaseKind::Reserved { LeasePhase::Owed } else { LeasePhase::Over },
+            );
+        }
+        self.tend_node(node, outcome);
+        self.drop_tenure(node);
+        self.write_breach(id);
     }
 
     /// An ended lease without a buyer. It stands for all lost leases while their nodes are deprovisioned.

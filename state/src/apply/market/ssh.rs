@@ -69,7 +69,10 @@ impl Cluster {
         };
         let until_ms = Some(self.meta.now_ms + RELAUNCH_MS);
         let tenure = self.tenure_mut(id);
-        *tenure.fault_until_ms = until_ms.max(*tenure.fault_until_ms);
+        // The buyer still has the node if its SSH server runs.
+        if tenure.live_ssh().is_none_or(|ssh| ssh.port.is_none()) {
+            *tenure.fault_until_ms = until_ms.max(*tenure.fault_until_ms);
+        }
         let lease = self.leases.get_mut(lease).expect("it outlives its tenures");
         (lease.failures, lease.last_failure) =
             (lease.failures.saturating_add(1), clip(cause.to_owned()));
