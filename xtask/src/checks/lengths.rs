@@ -5,14 +5,16 @@ use crate::repo::Repo;
 const MOST_LINES: usize = 800;
 /// Endings of the files that people write and read.
 const ENDINGS: [&str; 6] = [".rs", ".proto", ".md", ".py", ".sh", ".toml"];
+/// The one generated file that has such an extension.
+const GENERATED: &str = "docs/reference/cli.md";
 
-/// Every written file; generated ones (Cargo.lock) and data end otherwise.
+/// Checks the files that are written by hand.
 pub(crate) fn check(repo: &Repo) -> Vec<String> {
     let written =
         repo.files.iter().filter(|file| ENDINGS.iter().any(|ending| file.path.ends_with(ending)));
     let counted = written.map(|file| (&file.path, file.text.lines().count()));
     counted
-        .filter(|(_, lines)| *lines > MOST_LINES)
+        .filter(|(path, lines)| *lines > MOST_LINES && *path != GENERATED)
         .map(|(path, lines)| format!("{path}: {lines} lines; split it below {MOST_LINES}"))
         .collect()
 }
