@@ -10,8 +10,8 @@ use std::process::{Command, Output};
 use expect_test::expect_file;
 
 datatest_stable::harness! {
-    { test = bad, root = "../tests/files/bad", pattern = r"(job|filler|fabric)-[^/]*\.(toml|yaml|json|txt|sbatch)$" },
-    { test = good, root = "../tests/files/good", pattern = r"(job|filler|fabric)-[^/]*\.(toml|yaml|json|sbatch)$" },
+    { test = bad, root = "../../tests/files/bad", pattern = r"(job|filler|fabric)-[^/]*\.(toml|yaml|json|txt|sbatch)$" },
+    { test = good, root = "../../tests/files/good", pattern = r"(job|filler|fabric)-[^/]*\.(toml|yaml|json|sbatch)$" },
 }
 
 /// Exit code 2, nothing on standard output, one line a problem that begins with the file's name;

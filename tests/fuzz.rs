@@ -51,9 +51,9 @@ targets! {
 
 #[test]
 fn every_target_takes_its_corpus() {
-    let cli = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests");
     for (path, run) in TARGETS {
-        let target = cli.join(path);
+        let target = tests.join(path);
         let (name, fuzz) = (target.file_stem().unwrap(), target.ancestors().nth(2).unwrap());
         let corpus = fs::read_dir(fuzz.join("corpus").join(name)).unwrap();
         let inputs = corpus.map(|file| run(&fs::read(file.unwrap().path()).unwrap()));
@@ -64,7 +64,7 @@ fn every_target_takes_its_corpus() {
 /// A new target must be in the list above, and a program of its package.
 #[test]
 fn no_target_is_left_out() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let mut found = 0;
     for member in fs::read_dir(root).unwrap() {
         let fuzz = member.unwrap().path().join("fuzz");

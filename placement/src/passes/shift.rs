@@ -15,7 +15,7 @@ use crate::{
     trial::{Proposal, Shifted, Trial},
 };
 
-/// So many tries fit into one cycle. With more, hardly another gang starts (`benches/optimality/run.sh`).
+/// So many tries fit into one cycle. With more, hardly another gang starts (`dev/benches/optimality/run.sh`).
 const TRIES: u32 = 16;
 /// Gangs on more nodes than this are not shifted, because a try should cost no more than a decision.
 const NODES: usize = 64;

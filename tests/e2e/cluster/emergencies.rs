@@ -9,7 +9,7 @@ use super::group::Group;
 use crate::rig::{shared, text, wait};
 
 const PAGE: &str =
-    include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/guides/operations.md"));
+    include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/guides/operations.md"));
 
 /// Runs the commands of a section, with what stands for the names on the page. The last command starts a replica if there is a
 /// number for it.

@@ -205,7 +205,7 @@ fn the_example_scripts_prepare_and_wipe_a_node() {
     run.args(["60", "unshare", "--mount", "--propagation", "private", "sh", "-ec", script])
         .current_dir(folder.path());
     let done = run
-        .env("HOOK", concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/market/hook.py"))
+        .env("HOOK", concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/market/hook.py"))
         .output()
         .unwrap();
     let expected = "done n1\nfailed\ndone n1\ndone n1\nkilled\nshared/other\ndone n1";

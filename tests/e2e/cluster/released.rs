@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use super::group::Group;
 use crate::rig::{shared, wait};
 
-const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/e2e/released");
+const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/e2e/released");
 
 #[test]
 fn a_data_directory_of_0_1_0_opens() {

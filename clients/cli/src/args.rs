@@ -1,0 +1,365 @@
+//! Defines the top-level command line: `rowen NOUN SUBCOMMAND`, plus shortcuts for the most common commands.
+//!
+//! Each subcommand's arguments are defined in `verbs`, next to its implementation.
+
+use clap::{Parser, Subcommand};
+
+use crate::global::GlobalArgs;
+use crate::verbs::{
+    agent::AgentArgs,
+    audit::AuditVerb,
+    buyer::BuyerVerb,
+    calendar::CalendarArgs,
+    cert::CertVerb,
+    choice::JobIdsArgs,
+    cluster::ClusterVerb,
+    completion::CompletionArgs,
+    debug::DebugVerb,
+    fabric::FabricVerb,
+    filler::FillerVerb,
+    inventory::InventoryArgs,
+    invoice::{InvoiceArgs, UsageVerb},
+    job::{JobIdArgs, JobVerb},
+    lease::LeaseVerb,
+    logs::LogsArgs,
+    market::MarketArgs,
+    node::NodeVerb,
+    price::PriceVerb,
+    queue::QueueArgs,
+    quote::QuoteArgs,
+    replay::ReplayArgs,
+    schema::SchemaArgs,
+    secret::SecretVerb,
+    serve::RunArgs,
+    session::WatchArgs,
+    submit::{PlanArgs, SubmitArgs},
+    token::TokenVerb,
+    user::UserVerb,
+    whatif::WhatIfArgs,
+};
+use crate::{demo, dev};
+
+/// Rowen gang-schedules training jobs on GPU clusters and runs inference on the idle GPUs.
+#[derive(Debug, Parser)]
+#[command(
+    name = "rowen",
+    version,
+    propagate_version = false,
+    arg_required_else_help = true,
+    disable_help_subcommand = true,
+    after_help = "Exit codes: 0 success, 1 failure, 2 usage error, 3 accepted but cannot be placed now,\n\
+                  4 permission denied, 5 conflict, 124 wait timed out, 125 Rowen itself failed during --wait."
+)]
+pub(crate) struct RowenArgs {
+    /// Options accepted by every subcommand.
+    #[command(flatten)]
+    pub(crate) global: GlobalArgs,
+    /// The subcommand to run.
+    #[command(subcommand)]
+    pub(crate) verb: Verb,
+}
+
+/// The top-level subcommands: command groups, standalone commands, and shortcuts.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Verb {
+    /// Submit a job (shortcut for `job submit`).
+    #[command(
+        after_help = "Example:\n  rowen submit --workers 2 --gpus 8 --time-limit 2h -- python train.py"
+    )]
+    Submit(SubmitArgs),
+    /// Preview a job's placement and preemptions (shortcut for `job plan`).
+    #[command(after_help = "Example:\n  rowen plan train.yaml --workers 16")]
+    Plan(PlanArgs),
+    /// List jobs (shortcut for `job list`), or manage queues.
+    #[command(visible_alias = "jobs", after_help = "Example:\n  rowen queue --me")]
+    Queue(QueueArgs),
+    /// Explain why a job is waiting (shortcut for `job why`).
+    #[command(after_help = "Example:\n  rowen why 42")]
+    Why(JobIdArgs),
+    /// Preview the effect of draining nodes, canceling jobs or submitting jobs.
+    ///
+    /// The cluster is not changed. Drains are applied first, then undrains, cancellations and submissions.
+    #[command(
+        name = "whatif",
+        alias = "what-if",
+        after_help = "Example:\n  rowen whatif --drain node7 --submit train.yaml"
+    )]
+    WhatIf(WhatIfArgs),
+    /// Print a job's logs (shortcut for `job logs`).
+    #[command(after_help = "Example:\n  rowen logs 42 --follow")]
+    Logs(LogsArgs),
+    /// Cancel jobs (shortcut for `job cancel`).
+    #[command(after_help = "Example:\n  rowen cancel 42 43")]
+    Cancel(JobIdsArgs),
+    /// Manage training jobs, whose workers start together or not at all.
+    #[command(subcommand, arg_required_else_help = true)]
+    Job(JobVerb),
+    /// Manage nodes.
+    #[command(subcommand, arg_required_else_help = true)]
+    Node(NodeVerb),
+    /// Manage the fabric: the topology of GPUs, nodes, racks and switches.
+    #[command(subcommand, arg_required_else_help = true)]
+    Fabric(FabricVerb),
+    /// Manage fillers: preemptible inference deployments that run on idle GPUs.
+    ///
+    /// A filler's instances are preempted when a job needs their GPUs.
+    #[command(subcommand, arg_required_else_help = true)]
+    Filler(FillerVerb),
+    /// Show, create or cancel node reservations.
+    #[command(after_help = "Example:\n  rowen calendar --watch")]
+    Calendar(CalendarArgs),
+    /// Show how many GPUs can be sold, and for how long.
+    ///
+    /// A GPU can be sold if no training job uses or reserves it.
+    #[command(after_help = "Example:\n  rowen inventory --for 6h,1d")]
+    Inventory(InventoryArgs),
+    /// Show the nodes that can be leased, now and later.
+    #[command(after_help = "Example:\n  rowen offers")]
+    Offers(WatchArgs),
+    /// Get the price and start time of a lease of whole nodes.
+    #[command(after_help = "Example:\n  rowen quote --shape 4xnode --for 8h")]
+    Quote(QuoteArgs),
+    /// Manage leases: whole nodes that a buyer rents for a period.
+    #[command(subcommand, arg_required_else_help = true)]
+    Lease(LeaseVerb),
+    /// Show a buyer's invoice for a month.
+    #[command(after_help = "Example:\n  rowen invoice --tenant acme --month 2026-12")]
+    Invoice(InvoiceArgs),
+    /// Export billing records for a billing system.
+    #[command(subcommand, arg_required_else_help = true)]
+    Usage(UsageVerb),
+    /// Manage lease prices.
+    #[command(subcommand, arg_required_else_help = true)]
+    Price(PriceVerb),
+    /// Manage buyers: tenants that are allowed to lease nodes.
+    #[command(subcommand, arg_required_else_help = true)]
+    Buyer(BuyerVerb),
+    /// Show or change the market rules, which apply to all sales.
+    #[command(after_help = "Example:\n  rowen market")]
+    Market(MarketArgs),
+    /// Show the status of the control plane and a summary of GPU usage.
+    #[command(after_help = "Example:\n  rowen status --watch")]
+    Status(WatchArgs),
+    /// Set up, maintain and back up the control plane.
+    #[command(subcommand, arg_required_else_help = true)]
+    Cluster(ClusterVerb),
+    /// Manage the TLS certificates that identify replicas, agents and users.
+    #[command(subcommand, arg_required_else_help = true)]
+    Cert(CertVerb),
+    /// Manage access tokens, which scripts use instead of certificates.
+    #[command(subcommand, arg_required_else_help = true)]
+    Token(TokenVerb),
+    /// Manage the user names that are bound to identities at the login provider.
+    #[command(subcommand)]
+    User(UserVerb),
+    /// Manage secrets: environment variable values that only tasks can read.
+    #[command(subcommand, arg_required_else_help = true)]
+    Secret(SecretVerb),
+    /// Sign in with your browser, if the cluster has a login provider.
+    #[command(after_help = "Example:\n  rowen login")]
+    Login,
+    /// Sign out.
+    #[command(after_help = "Example:\n  rowen logout")]
+    Logout,
+    /// Show your identity and permissions in the cluster.
+    #[command(name = "whoami", after_help = "Example:\n  rowen whoami")]
+    WhoAmI,
+    /// Export and verify the audit log of changes and denied requests.
+    #[command(subcommand, arg_required_else_help = true)]
+    Audit(AuditVerb),
+    /// Collect diagnostic information for troubleshooting.
+    #[command(subcommand, arg_required_else_help = true)]
+    Debug(DebugVerb),
+    /// Run a complete cluster on this machine, with simulated GPUs.
+    #[command(after_help = "Example:\n  rowen dev --nodes 4")]
+    Dev(Box<dev::Args>),
+    /// Run a half-minute demo in which a training job preempts fillers.
+    ///
+    /// The demo runs real processes on simulated GPUs.
+    #[command(after_help = "Example:\n  rowen demo --crash")]
+    Demo(Box<demo::Args>),
+    /// Run benchmarks.
+    ///
+    /// Build with `cargo build --profile dist` first. That profile is more optimized than the release profile.
+    Bench(Box<rowen_lab::bench::Args>),
+    /// Simulate job traces in virtual time, using the production scheduler.
+    #[command(subcommand, arg_required_else_help = true)]
+    Sim(rowen_lab::sim::Verb),
+    /// Rebuild and verify an earlier cluster state from a replica's data directory.
+    #[command(after_help = "Example:\n  rowen replay --data /var/lib/rowen --job 42")]
+    Replay(ReplayArgs),
+    /// Report that the current job has just written a checkpoint (run inside a task).
+    #[command(after_help = "Example:\n  rowen checkpoint")]
+    Checkpoint,
+    /// Run a control plane replica.
+    #[command(after_help = "Example:\n  rowen serve --config serve.toml")]
+    Serve(RunArgs),
+    /// Run a node's agent.
+    #[command(
+        after_help = "Example:\n  rowen agent --server head1:7077 --node node7 --dir /var/lib/rowen-agent --tls /etc/rowen/tls"
+    )]
+    Agent(AgentArgs),
+    /// Print the JSON Schema of job, filler or fabric files.
+    #[command(after_help = "Example:\n  rowen schema job")]
+    Schema(SchemaArgs),
+    /// Print a shell completion script.
+    #[command(after_help = "Example:\n  rowen completion bash")]
+    Completion(CompletionArgs),
+    /// Print Rowen's version.
+    #[command(after_help = "Example:\n  rowen version")]
+    Version,
+    /// Supervise one task independently of the agent (internal; dispatched before this parser).
+    #[command(hide = true)]
+    Shim,
+    /// Query the GPU libraries in a separate process (internal; dispatched before this parser).
+    #[command(hide = true)]
+    ProbeGpus,
+    /// Run one rank of the demo's gang (internal).
+    #[command(hide = true)]
+    DemoWorker,
+    /// Run one instance of the demo's filler (internal).
+    #[command(hide = true)]
+    DemoFiller,
+    /// Stop the processes that a killed `dev` or `demo` left behind (internal).
+    #[command(hide = true)]
+    ClusterGuard,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::CommandFactory as _;
+
+    fn parse(line: &str) -> Result<RowenArgs, clap::Error> {
+        RowenArgs::try_parse_from(line.split_whitespace())
+    }
+
+    #[test]
+    fn the_parser_is_sound() {
+        RowenArgs::command().debug_assert();
+    }
+
+    /// Each line parses, and its short form parses to the same.
+    #[test]
+    fn short_forms_mean_the_long_ones() {
+        let pairs = [
+            ("rowen submit job.toml --wait", "rowen job submit job.toml --wait"),
+            ("rowen plan job.toml", "rowen job plan job.toml"),
+            ("rowen queue -a", "rowen job list --all"),
+            ("rowen jobs", "rowen job ls"),
+            ("rowen why 7", "rowen job why 7"),
+            ("rowen logs 7 -f -r 2 -n 10", "rowen job logs 7 --follow --rank 2 --tail 10"),
+            ("rowen cancel 7 8", "rowen job cancel 7 8"),
+        ];
+        let inner = |args: RowenArgs| {
+            let text = match &args.verb {
+                Verb::Queue(QueueArgs { verb: None, jobs }) => format!("{jobs:?}"),
+                verb => format!("{verb:?}"),
+            };
+            let from = text.find("Args").expect("each of these verbs has arguments");
+            text[from..].trim_end_matches(')').to_owned()
+        };
+        for (short, long) in pairs {
+            assert_eq!(inner(parse(short).unwrap()), inner(parse(long).unwrap()), "{short}");
+        }
+    }
+
+    #[test]
+    fn accepted() {
+        let lines = [
+            "rowen submit --name x -n 4 -g 8 -t 2h --required block -- python3 train.py --lr 1",
+            "rowen submit - --format yaml --set workers=4 --set env.A=b --parsable",
+            "rowen submit job.toml --follow --timeout 90s",
+            "rowen submit -n 8 train.sbatch data.txt -- --lr 1",
+            "rowen submit --env A --env B=1 --env-all --container i:1 --output a/%j --error b -o json -- x",
+            "rowen --addr a:1,b:2 -o json status",
+            "rowen status --addr a:1 -o yaml --watch",
+            "rowen job validate a.toml b.yaml",
+            "rowen node list -w -o wide",
+            "rowen node drain node[1-4] node9 -m fans",
+            "rowen node uncordon node1",
+            "rowen fabric show -w",
+            "rowen fabric check fabric.yaml",
+            "rowen fabric import --from slurm topology.conf --gpus 8 --to fabric.yaml",
+            "rowen fabric import --from ibnetdiscover - --nodes n[1-8] --inside nccl:topo.xml",
+            "rowen filler deploy chat.yaml --set instances.max=2",
+            "rowen filler rm chat",
+            "rowen calendar -w",
+            "rowen calendar reserve night --queue lab --shape 2xblock:32 --start 22:00 --for 8h --every 1d",
+            "rowen calendar reserve fans --nodes n[1-4] --for 2h",
+            "rowen calendar cancel fans",
+            "rowen sim harvest --story",
+            "rowen serve --config rowen.toml",
+            "rowen serve --config rowen.toml --accept-torn-tail",
+            "rowen node forget node1 --i-checked",
+            "rowen cluster init --config rowen.toml",
+            "rowen cluster join --config rowen.toml --peer a:1,b:1",
+            "rowen cluster status -o yaml",
+            "rowen cluster remove 2",
+            "rowen cluster transfer-leader --to 3",
+            "rowen cluster backup rowen.backup --force",
+            "rowen cluster restore rowen.backup --config rowen.toml",
+            "rowen agent --server a:1,b:1 --node n1 --dir /d --addr h --simulate-gpus 8",
+            "rowen schema job",
+            "rowen completion bash",
+            "rowen version",
+        ];
+        for line in lines {
+            parse(line).unwrap_or_else(|error| panic!("{line}: {error}"));
+        }
+    }
+
+    /// Each command that the page for users of Slurm names.
+    #[test]
+    fn the_page_for_users_of_slurm_is_right() {
+        let page = include_str!("../../../docs/guides/slurm.md");
+        let commands = page.split('`').filter(|text| text.starts_with("rowen "));
+        let commands: Vec<_> = commands.collect();
+        assert!(commands.len() > 15, "{commands:?}");
+        for line in commands {
+            parse(line).unwrap_or_else(|error| panic!("{line}: {error}"));
+        }
+    }
+
+    #[test]
+    fn refused_as_usage() {
+        let lines = [
+            "rowen submit job.toml --timeout 90",
+            "rowen queue --frobnicate",
+            "rowen job",
+            "rowen node drain",
+            "rowen calendar reserve night --shape 2xblock:32",
+            "rowen calendar reserve night --shape 2xblock --nodes n1 --for 8h",
+            "rowen calendar reserve night --shape 2xblock --for 8h --start soon",
+            "rowen sim harvest",
+            "rowen sim harvest --story demand.csv",
+            "rowen cluster",
+            "rowen cluster join --config rowen.toml",
+            "rowen fabric import topology.conf",
+            "rowen fabric import --from lshw x",
+            "rowen cluster remove 0",
+            "rowen cluster transfer-leader --to x",
+            "rowen cluster restore rowen.backup",
+            "rowen job set 7",
+            "rowen logs 7 --stdout --stderr",
+            "rowen status -o xml",
+            "rowen agent --server a:1 --node n1 --dir /d --simulate-gpus 65",
+            "rowen agent --node n1 --dir /d",
+        ];
+        for line in lines {
+            let error = parse(line).expect_err(line);
+            assert_eq!(error.exit_code(), 2, "{line}");
+        }
+    }
+
+    /// `agent --addr` is where its tasks are reached, and no ROWEN_ADDR gets into it.
+    #[test]
+    fn the_agent_has_an_address_of_its_own() {
+        let args = parse("rowen agent --server s:1 --node n --dir /d --addr host").unwrap();
+        let Verb::Agent(agent) = args.verb else { panic!("{:?}", args.verb) };
+        assert_eq!(agent.addr, ["host"]);
+        let args = parse("rowen agent --server s:1 --node n --dir /d").unwrap();
+        let Verb::Agent(agent) = args.verb else { panic!("{:?}", args.verb) };
+        assert_eq!(agent.addr, Vec::<String>::new());
+    }
+}

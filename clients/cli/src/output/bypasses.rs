@@ -1,0 +1,50 @@
+//! Checks that no command prints without escaping. Clippy already rejects `println!` and `eprintln!`.
+
+use std::{fs, path::Path};
+
+/// Calls that can print unescaped text.
+const CALLS: [&str; 5] = ["io::stdout", "io::stderr", "stdout()", "stderr()", "already_escaped("];
+
+/// The files that may use them, and why that is safe.
+const REVIEWED: [(&str, &str); 10] = [
+    ("clients/cli/src/demo/screen.rs", "it shows only the demo's own cluster"),
+    ("clients/cli/src/logging.rs", "its formatters escape each event"),
+    ("clients/cli/src/main.rs", "it only tests for a terminal"),
+    ("clients/cli/src/output/bypasses.rs", "this test"),
+    ("clients/cli/src/output/cells.rs", "it escapes the names in each row"),
+    ("clients/cli/src/output/mod.rs", "it only tests for a terminal"),
+    ("clients/cli/src/output/table.rs", "it escapes each cell"),
+    ("clients/cli/src/verbs/lease.rs", "it only tests for a terminal"),
+    ("clients/cli/src/verbs/log_sink.rs", "task logs are printed unchanged"),
+    ("clients/client/src/print.rs", "it accepts only escaped text"),
+];
+
+fn find(root: &Path, directory: &Path, found: &mut Vec<String>) {
+    for entry in fs::read_dir(directory).unwrap() {
+        let path = entry.unwrap().path();
+        if path.is_dir() {
+            find(root, &path, found);
+        } else if path.extension().is_some_and(|extension| extension == "rs") {
+            let source = fs::read_to_string(&path).unwrap();
+            let uses = CALLS.iter().any(|call| source.contains(call));
+            if uses && !path.ends_with("clients/client/src/printable.rs") {
+                found.push(path.strip_prefix(root).unwrap().display().to_string());
+            }
+        }
+    }
+}
+
+#[test]
+fn only_reviewed_files_bypass_the_escaper() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap();
+    let mut found = Vec::new();
+    for directory in ["clients/cli/src", "clients/client/src"] {
+        find(root, &root.join(directory), &mut found);
+    }
+    found.sort();
+    assert_eq!(
+        found,
+        REVIEWED.map(|(file, _)| file),
+        "print with `Output::emit`, `line` or `note`"
+    );
+}

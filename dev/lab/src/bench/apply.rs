@@ -1,0 +1,114 @@
+//! `rowen bench apply`: measures the per-job cost of decoding, applying and planning on one thread, without disk or
+//! network.
+//!
+//! A simulated cluster runs the jobs once and records its log. The benchmark then applies that log again, as the leader
+//! would. This work executes exactly the same instructions in every run, so `dev/benches/instructions/run.sh` counts them
+//! and compares the count with `dev/benches/instructions/budget`.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use nix::time::{ClockId, clock_gettime};
+use rowen_experiment::{Check, Figure, Report};
+use rowen_server::{Core, Planner};
+
+use rowen_state::{Command, Entry, Replan, codec};
+
+use super::common::Common;
+use super::placement::world::{NODE_GPUS, fabric, gang};
+use crate::sim::{Pace, World};
+
+const NODES: u32 = 128;
+/// Time between two submissions: so little that half of the jobs wait for others, and each plan has a queue.
+const APART_MS: u64 = 250;
+
+/// Arguments of `rowen bench apply`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Number of jobs to submit, place, run and finish.
+    #[arg(long, default_value_t = 1_000, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    jobs: u32,
+    #[command(flatten)]
+    pub(super) common: Common,
+}
+
+pub(super) fn measure(args: &Args) -> Result<Report> {
+    let (core, log) = draw(args.jobs)?;
+    let begun = cpu_time()?;
+    let done = carry_out(core, &log)?;
+    let used = cpu_time()?.saturating_sub(begun);
+    let case = format!("jobs={}", args.jobs);
+    let us = used.as_secs_f64() * 1e6 / f64::from(args.jobs);
+    let figures = vec![
+        Figure::new("apply_and_plan", &*case, us, "us/job"),
+        Figure::new("entries", case, log.len() as f64 / f64::from(args.jobs), "1/job"),
+    ];
+    let checks = vec![Check {
+        name: "the log gives the same plans again".into(),
+        ok: done.other_plans == 0,
+        detail: format!("{} plans, {} others", done.plans, done.other_plans),
+    }];
+    Ok(Report::new("bench apply", 1, figures, checks))
+}
+
+/// Entries of a log, each with its index.
+type Log = Vec<(u64, Vec<u8>)>;
+
+/// A cluster before its first job, and the log of all its jobs.
+fn draw(jobs: u32) -> Result<(Core, Log)> {
+    let mut world = World::new(fabric(NODES)?, Pace::default());
+    let core = world.core().clone();
+    world.keep_log();
+    for number in 0..jobs {
+        // Gangs of 1 to 128 GPUs, the small ones more often, for 1 to 100 seconds.
+        let drawn = number.wrapping_mul(2_654_435_761) >> 8;
+        let workers = 1 << (drawn % 16).min((drawn >> 4) % 5);
+        let gpus = if workers == 1 { 1 << ((drawn >> 8) % 4) } else { NODE_GPUS };
+        let duration_ms = 1_000 * u64::from(1 + (drawn >> 12) % 100);
+        let mut spec = gang(workers * gpus, gpus, None);
+        spec.name = format!("job-{number}");
+        world.submit(u64::from(number) * APART_MS, spec, duration_ms);
+    }
+    world.run(&|_| ());
+    ensure!(world.failures().is_empty(), "{}", world.failures().join("; "));
+    let version = world.cluster().meta().version;
+    let entries = world.log().iter().map(|(index, entry)| {
+        // A client asks for it, as in production, where such entries are audited.
+        let mut entry = entry.clone();
+        if let Command::SubmitJob(_) = entry.command {
+            entry.principal = "operator/bench@127.0.0.1".into();
+        }
+        Ok((*index, codec::encode(version, entry)?))
+    });
+    Ok((core, entries.collect::<Result<_>>()?))
+}
+
+struct Done {
+    plans: u64,
+    /// Plans that differ from those in the log.
+    other_plans: u64,
+}
+
+/// The work whose instructions are counted. `dev/benches/instructions/run.sh` finds it by this name.
+#[inline(never)]
+fn carry_out(mut core: Core, log: &[(u64, Vec<u8>)]) -> Result<Done> {
+    let (mut planner, mut replan) = (Planner::default(), Replan::All);
+    let mut done = Done { plans: 0, other_plans: 0 };
+    for (index, bytes) in log {
+        let entry: Entry = codec::decode(bytes)?;
+        if let Command::CommitPlan(logged) = &entry.command {
+            let plan = planner.plan(core.cluster(), std::mem::take(&mut replan));
+            done.plans += 1;
+            done.other_plans +=
+                u64::from(!matches!(plan, Some(Command::CommitPlan(plan)) if plan == *logged));
+        }
+        let step = core.apply_entry(*index, &entry);
+        replan = replan.max(step.replan);
+    }
+    Ok(done)
+}
+
+fn cpu_time() -> Result<Duration> {
+    let now = clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).context("the thread's clock")?;
+    Ok(now.into())
+}

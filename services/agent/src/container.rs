@@ -1,0 +1,247 @@
+//! Converts a task's command into a container runtime command line.
+//!
+//! The operator selects the runtime: either a definition from `deploy/containers` or a custom file in the same format.
+//! This module does not run commands or inspect images.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    path::{Path, PathBuf},
+};
+
+use anyhow::{Context, ensure};
+use rowen_api::v1::DesiredTask;
+use serde::{Deserialize, Serialize};
+
+/// The runtimes that come with Rowen.
+const KNOWN: [(&str, &str); 3] = [
+    ("enroot", include_str!("../../../deploy/containers/enroot")),
+    ("apptainer", include_str!("../../../deploy/containers/apptainer")),
+    ("podman", include_str!("../../../deploy/containers/podman")),
+];
+
+/// The image has its own values of these, unless the job sets them. The runtime itself needs those of the node. USER and
+/// LOGNAME are not among them: PyTorch asks for the name of a user whom the image may not know.
+const OF_IMAGE: [&str; 6] = ["PATH", "HOME", "SHELL", "LANG", "TMPDIR", "LD_LIBRARY_PATH"];
+
+type Env = BTreeMap<String, String>;
+
+/// The command line of a container runtime, with places to fill in.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Runtime {
+    /// As the operator named it.
+    pub name: String,
+    /// The lines of its file that say something.
+    pub lines: Vec<String>,
+}
+
+/// The image of a task, and what its runtime has to know.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Container {
+    /// As the job names it.
+    pub image: String,
+    /// `None`: the operator has named none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub runtime: Option<Runtime>,
+    /// UUIDs of the GPUs that the task's job has on this node, unless they are simulated.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub gpus: Vec<String>,
+    /// What the job sets of the variables that would be the image's.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub own: Env,
+}
+
+impl Runtime {
+    /// One that comes with Rowen, by its name, or one that a file describes.
+    pub fn open(name: &str) -> anyhow::Result<Runtime> {
+        Runtime::open_with(name, |file| Ok(fs::read_to_string(file)?))
+    }
+
+    /// The same, where `read` gives the text of a file. The command line knows more encodings than the agent.
+    pub fn open_with(
+        name: &str,
+        read: impl FnOnce(&Path) -> anyhow::Result<String>,
+    ) -> anyhow::Result<Runtime> {
+        let text = match KNOWN.iter().find(|(known, _)| *known == name) {
+            Some((_, text)) => (*text).to_owned(),
+            None => read(Path::new(name)).with_context(|| {
+                format!(
+                    "{name} is neither enroot, apptainer nor podman, nor a file that can be read"
+                )
+            })?,
+        };
+        let lines = text.lines().map(str::trim);
+        let lines = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
+        let runtime = Runtime { name: name.to_owned(), lines: lines.map(str::to_owned).collect() };
+        for place in ["{image}", "{command}"] {
+            let named =
+                runtime.lines.iter().any(|line| line.split_whitespace().any(|w| w == place));
+            ensure!(
+                named,
+                "{name} has no word {place}; docs/guides/containers.md has the form of such a file"
+            );
+        }
+        Ok(runtime)
+    }
+
+    /// Whether the runtime itself has failed, and not the program in the image: then it ends with one of its own codes, and its
+    /// last words begin in its own way. These are returned. `err` is all that was printed.
+    pub(crate) fn refusal(&self, code: i32, err: &str) -> Option<String> {
+        let last = err.trim_end().lines().next_back()?;
+        let mut marks =
+            self.lines.iter().filter_map(|line| line.strip_prefix('!')?.trim().split_once(' '));
+        let fits = |(codes, mark): (&str, &str)| {
+            let said = last.strip_prefix(mark.trim())?;
+            codes.split(',').any(|one| one.parse() == Ok(code)).then(|| said.trim().to_owned())
+        };
+        marks.find_map(fits)
+    }
+}
+
+/// The image of a task, if it names one. Then its processes get what the runtime needs of the `node`'s environment.
+/// `gpus` are the UUIDs of the GPUs to expose in the container.
+pub(crate) fn choose(
+    processes: &mut [Env],
+    task: &DesiredTask,
+    runtime: Option<&Runtime>,
+    gpus: Vec<String>,
+    node: &Env,
+) -> Option<Container> {
+    if task.container.is_empty() {
+        return None;
+    }
+    for env in processes {
+        for name in OF_IMAGE {
+            env.remove(name);
+            env.extend(node.get_key_value(name).map(|(name, value)| (name.clone(), value.clone())));
+        }
+    }
+    let own = task.env.iter().filter(|(name, _)| OF_IMAGE.contains(&name.as_str()));
+    Some(Container {
+        image: task.container.clone(),
+        runtime: runtime.cloned(),
+        gpus,
+        own: own.map(|(name, value)| (name.clone(), value.clone())).collect(),
+    })
+}
+
+/// Where a task runs. All of it has the same path in the image as on the node.
+pub(crate) struct Place<'a> {
+    /// The folder in which it starts.
+    pub(crate) dir: &'a Path,
+    /// Folders of the node that it sees.
+    pub(crate) folders: Vec<PathBuf>,
+    /// A script that goes to the folder that is its first argument, and runs the others.
+    pub(crate) enter: PathBuf,
+}
+
+impl Container {
+    /// What to run so that `command` runs in the image with the variables of `env`, and the environment of that itself.
+    pub(crate) fn wrap(
+        &self,
+        command: &[String],
+        env: &Env,
+        place: &Place<'_>,
+    ) -> Result<(Vec<String>, Env), String> {
+        let runtime = self.runtime.as_ref().ok_or_else(|| {
+            "container: this node runs no containers; start its agent with --container-runtime, or leave out the image"
+                .to_owned()
+        })?;
+        let (mut words, mut outer) = (Vec::new(), env.clone());
+        for line in runtime.lines.iter().filter(|line| !line.starts_with('!')) {
+            for place in self.repeated(line, env, place) {
+                for word in line.split_whitespace() {
+                    if word == "{command}" {
+                        words.extend_from_slice(command);
+                        continue;
+                    }
+                    let filled = fill(word, &place);
+                    // As in a shell, `NAME=VALUE` before the program is for its environment.
+                    match filled.split_once('=').filter(|_| words.is_empty()) {
+                        Some((name, value)) => set(&mut outer, name, value),
+                        None => words.push(filled),
+                    }
+                }
+            }
+        }
+        Ok((words, outer))
+    }
+
+    /// What a line says, by the names of its places: once, or once for each variable, folder or GPU that it asks for.
+    fn repeated(&self, line: &str, env: &Env, place: &Place<'_>) -> Vec<BTreeMap<&str, String>> {
+        let gpus = if self.gpus.is_empty() { "void".to_owned() } else { self.gpus.join(",") };
+        let once = BTreeMap::from([
+            ("image", self.image.clone()),
+            ("dir", place.dir.display().to_string()),
+            ("enter", place.enter.display().to_string()),
+            ("gpus", gpus),
+        ]);
+        let with = |more: Vec<(&'static str, String)>| {
+            once.clone().into_iter().chain(more).collect::<BTreeMap<_, _>>()
+        };
+        let asks = |names: &[&str]| names.iter().any(|name| line.contains(&format!("{{{name}}}")));
+        if asks(&["variable", "name", "value"]) {
+            let variable = |(name, value, is_own): (&String, &String, bool)| {
+                // The runtime has the others in its own environment, where no other user of the node can read them.
+                let variable = if is_own { format!("{name}={value}") } else { name.clone() };
+                with(vec![("variable", variable), ("name", name.clone()), ("value", value.clone())])
+            };
+            let others =
+                env.iter().filter(|(name, _)| is_name(name) && !OF_IMAGE.contains(&name.as_str()));
+            let all = others.map(|(name, value)| (name, value, false));
+            return all
+                .chain(self.own.iter().map(|(name, value)| (name, value, true)))
+                .map(variable)
+                .collect();
+        }
+        if asks(&["folder"]) {
+            return place
+                .folders
+                .iter()
+                .map(|one| with(vec![("folder", one.display().to_string())]))
+                .collect();
+        }
+        if asks(&["gpu"]) {
+            return self.gpus.iter().map(|gpu| with(vec![("gpu", gpu.clone())])).collect();
+        }
+        vec![once]
+    }
+}
+
+/// With a `?` behind the name, the value of the job counts.
+fn set(env: &mut Env, name: &str, value: &str) {
+    match name.strip_suffix('?') {
+        Some(name) => drop(env.entry(name.to_owned()).or_insert_with(|| value.to_owned())),
+        None => drop(env.insert(name.to_owned(), value.to_owned())),
+    }
+}
+
+/// Shells export functions under names that no runtime takes.
+fn is_name(name: &str) -> bool {
+    let is_word = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
+    name.bytes().all(is_word) && !name.starts_with(|first: char| first.is_ascii_digit())
+}
+
+/// Replaces each `{name}` that is known. What it puts in is not looked at again.
+fn fill(word: &str, places: &BTreeMap<&str, String>) -> String {
+    let mut out = String::new();
+    let mut rest = word;
+    while let Some((before, after)) = rest.split_once('{') {
+        out.push_str(before);
+        let known = after.split_once('}').and_then(|(name, tail)| Some((places.get(name)?, tail)));
+        match known {
+            Some((value, tail)) => {
+                out.push_str(value);
+                rest = tail;
+            }
+            None => {
+                out.push('{');
+                rest = after;
+            }
+        }
+    }
+    out + rest
+}
+
+#[cfg(test)]
+mod tests;
