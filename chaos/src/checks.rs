@@ -1,6 +1,23 @@
 //! Final checks that run after fault injection stops: the cluster converges, every job that fits has run, no
 //! acknowledged request is lost, and replaying the log produces the same state. `at_end` lists the checks.
 
+pub(crate) mod accounting;
+pub(crate) mod archive;
+pub(crate) mod audit;
+pub(crate) mod history;
+pub(crate) mod invariant;
+pub(crate) mod journal;
+pub(crate) mod lifecycle;
+pub(crate) mod linear;
+pub(crate) mod log;
+pub(crate) mod ordering;
+pub(crate) mod preemption;
+pub(crate) mod reference_log;
+pub(crate) mod resources;
+pub(crate) mod serving;
+pub(crate) mod tenants;
+pub(crate) mod users;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_server::{Core, desired_tasks};
@@ -10,14 +27,17 @@ use rowen_state::{
 use rowen_topology::{DomainId, Level};
 
 use crate::{
-    calendar,
-    clients::Operation,
-    control::job_of,
-    invariant::{Finding, Invariant},
-    linear::{self, Verdict},
-    message::Killed,
-    setup::{self, Timing},
-    world::World,
+    checks::{
+        invariant::{Finding, Invariant},
+        linear::{self, Verdict},
+        log::job_of,
+    },
+    workload::{calendar, clients::Operation},
+    world::{
+        World,
+        message::Killed,
+        setup::{self, Timing},
+    },
 };
 
 /// How often a replica may ask another one that is down, within one second. Between heartbeats, entries and votes
@@ -35,7 +55,7 @@ pub(crate) fn at_rest(world: &World) -> bool {
                 && !will_start(cluster, cluster.jobs().get(id).expect("listed"))
         })
         && !calendar::is_on(cluster)
-        && !crate::market::is_on(cluster)
+        && !crate::workload::market::is_on(cluster)
         && unfilled(cluster).is_none()
 }
 
@@ -367,5 +387,5 @@ fn unfilled(cluster: &Cluster) -> Option<String> {
         })?;
         Some(format!("{} could have an instance on {}", filler.spec.name, node.name))
     });
-    beside_free_gpus.or_else(|| crate::served::outbid_in_vain(cluster))
+    beside_free_gpus.or_else(|| crate::checks::serving::outbid_in_vain(cluster))
 }

@@ -7,50 +7,11 @@
 //!
 //! To add a fault, see the module documentation of `faults.rs`. To add a check, see `invariant.rs`.
 
-mod account;
-mod asked;
-mod audit;
-mod calendar;
 mod checks;
-mod clients;
-mod context;
-mod control;
-mod coverage;
-mod deploys;
-mod draws;
-mod faults;
-mod group;
-mod history;
-mod inbox;
-mod invariant;
-mod journal;
-mod kept;
-mod lifecycle;
-mod linear;
-mod logs;
-mod machine;
-mod market;
-mod message;
-mod minimise;
-mod net;
-mod operators;
+mod minimize;
 mod planted;
-mod queues;
 mod report;
-mod restore;
-mod rng;
-mod scenarios;
-mod served;
-mod setup;
-mod spared;
-mod steering;
-mod streams;
-mod tenants;
-mod timeline;
-mod truth;
-mod turns;
-mod users;
-mod watches;
+mod workload;
 mod world;
 
 use std::{
@@ -67,12 +28,13 @@ use anyhow::{Context as _, ensure};
 use clap::{Parser, Subcommand};
 
 use crate::{
-    draws::Draw,
-    history::History,
-    invariant::{Finding, Invariant},
-    linear::Verdict,
+    checks::{
+        history::History,
+        invariant::{Finding, Invariant},
+        linear::Verdict,
+    },
     report::Summary,
-    world::{Options, Outcome},
+    world::{Options, Outcome, draws::Draw},
 };
 
 /// The allocator of the shipped binary. A run is about a tenth faster with it.
@@ -129,7 +91,7 @@ struct Sim {
     #[arg(long, requires = "seed")]
     timeline: Option<PathBuf>,
     /// How many lines of the trace's end are printed.
-    #[arg(long, requires = "seed", default_value_t = context::TAIL)]
+    #[arg(long, requires = "seed", default_value_t = world::context::TAIL)]
     tail: usize,
     /// How many seconds of the run's end `--timeline` draws.
     #[arg(long, default_value_t = 180)]
@@ -175,7 +137,7 @@ impl Sim {
 struct Dropped(BTreeSet<Draw>);
 
 fn parse_drop(text: &str) -> Result<Dropped, String> {
-    draws::parse(text).map(Dropped)
+    world::draws::parse(text).map(Dropped)
 }
 
 fn main() -> anyhow::Result<ExitCode> {
@@ -210,7 +172,7 @@ fn sim(args: &Sim) -> anyhow::Result<ExitCode> {
         let outcome = one(seed);
         show(args, &outcome)?;
         if args.minimise && !outcome.findings.is_empty() {
-            write!(std::io::stdout(), "{}", minimised(args, seed, minimise::RUNS))?;
+            write!(std::io::stdout(), "{}", minimised(args, seed, minimize::RUNS))?;
         }
         summary.add(outcome);
     } else {
@@ -229,14 +191,14 @@ fn sim(args: &Sim) -> anyhow::Result<ExitCode> {
         write!(out, "{}{}", summary.table(wall), summary.failures())?;
     }
     if let Some(seed) = summary.first_failed().filter(|_| args.seed.is_none()) {
-        let least = minimised(args, seed, minimise::FEW_RUNS);
+        let least = minimised(args, seed, minimize::FEW_RUNS);
         write!(std::io::stderr(), "\nseed {seed}, made small:\n{least}")?;
     }
     Ok(exit(summary.is_good()))
 }
 
 fn minimised(args: &Sim, seed: u64, runs: u32) -> String {
-    let least = minimise::minimise(&args.options(seed), runs, run_options);
+    let least = minimize::minimise(&args.options(seed), runs, run_options);
     least.map_or("it does not fail a second time\n".into(), |least| least.report())
 }
 
@@ -302,7 +264,7 @@ fn hunt(args: &PlantedArgs) -> anyhow::Result<ExitCode> {
 fn linear(path: &Path) -> anyhow::Result<ExitCode> {
     let file = File::open(path).with_context(|| format!("file: {}", path.display()))?;
     let history = History::read(BufReader::new(file)).context(path.display().to_string())?;
-    let (verdict, stats) = linear::check(&history, linear::BUDGET);
+    let (verdict, stats) = checks::linear::check(&history, checks::linear::BUDGET);
     let mut out = std::io::stdout().lock();
     match &verdict {
         Verdict::Ok => writeln!(out, "linearizable: {stats:?}")?,

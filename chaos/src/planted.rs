@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, fmt, time::Duration};
 use rowen_experiment::{Report, percentile, side_by_side};
 use rowen_planted::Bug;
 
-use crate::{cpu_time, invariant::Invariant, run};
+use crate::{checks::invariant::Invariant, cpu_time, run};
 
 /// Within how many seeds a bug must be caught, from each starting seed.
 pub(crate) const WITHIN: u64 = 200;

@@ -1,13 +1,16 @@
 //! Summarizes a range of seeds as a table or as machine-readable figures, with the command that replays each failed
 //! seed.
 
+pub(crate) mod coverage;
+pub(crate) mod timeline;
+
 use std::{collections::BTreeMap, fmt::Write as _, time::Duration};
 
 use rowen_experiment::Report;
 
 use crate::{
-    coverage,
-    invariant::{Checked, Invariant},
+    checks::invariant::{Checked, Invariant},
+    report::coverage,
     world::{Coverage, Outcome},
 };
 
@@ -138,7 +141,7 @@ impl Summary {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
+    use crate::checks::{
         history::{History, Op},
         invariant::Finding,
     };

@@ -6,6 +6,19 @@
 //! replica posts a message to the [`Inbox`], and then dispatches it. `arrived` and `carry_out` have a match arm for
 //! each kind.
 
+pub(crate) mod context;
+pub(crate) mod draws;
+pub(crate) mod faults;
+pub(crate) mod group;
+pub(crate) mod inbox;
+pub(crate) mod machine;
+pub(crate) mod message;
+pub(crate) mod net;
+pub(crate) mod restore;
+pub(crate) mod rng;
+pub(crate) mod setup;
+pub(crate) mod streams;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
@@ -16,28 +29,31 @@ use rowen_topology::FabricRecord;
 use tokio::time::{Instant, sleep_until};
 
 use crate::{
-    checks,
-    clients::Operation,
-    context::Context,
-    control::Control,
-    coverage,
-    draws::{Draw, Draws},
-    group::Group,
-    history::History,
-    inbox::{Arrived, Inbox},
-    invariant::{Checked, Finding},
-    logs::Readers,
-    machine::Machine,
-    market::Trader,
-    message::{Event, MachineAt, ReplicaAt},
-    net::Net,
-    restore::Restores,
-    rng::Rng,
-    setup::{self, Timing},
-    streams::Streams,
-    timeline::{Lane, Timeline},
-    truth::Truth,
-    watches::Watches,
+    checks::{
+        self,
+        history::History,
+        invariant::{Checked, Finding},
+        log::Control,
+        reference_log::Truth,
+    },
+    report::{
+        coverage,
+        timeline::{Lane, Timeline},
+    },
+    workload::{clients::Operation, logs::Readers, market::Trader, watches::Watches},
+    world::{
+        context::Context,
+        draws::{Draw, Draws},
+        group::Group,
+        inbox::{Arrived, Inbox},
+        machine::Machine,
+        message::{Event, MachineAt, ReplicaAt},
+        net::Net,
+        restore::Restores,
+        rng::Rng,
+        setup::{self, Timing},
+        streams::Streams,
+    },
 };
 
 /// A world that is not at rest this long after its faults ended counts as stuck.

@@ -42,7 +42,7 @@ pub use rerun::Rerun;
 
 use crate::{
     Cluster, Command, Entry, Feature, JobId, Meta, Outcome, Refusal, Replan, Reply, Standing,
-    cluster::ENDED_JOBS, requests::Seen, words::NoMessages,
+    cluster::ENDED_JOBS, reasons::messages::NoMessages, requests::Seen,
 };
 
 /// The most by which one entry may move the clock. Otherwise a single leader whose clock is far in the future would end

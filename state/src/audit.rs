@@ -15,7 +15,7 @@ use sha2::{Digest, Sha256};
 
 use crate::{
     Cluster, Command, Entry, Feature, Outcome, Refusal, Reply, Witnessed, cluster::clip,
-    legacy::text,
+    format::legacy::text,
 };
 
 /// The end of the audit so far: the number and the hash of its last line.

@@ -13,14 +13,15 @@ use crate::{
     Load, Market, Meta, Mix, Node, NodeId, Note, Outcome, Owner, Queue, QueueId, Replan, Replica,
     ReplicaId, Reservation, ReservationId, Secret, SecretId, Share, SharedText, StopReason, Table,
     TaskPhase, TextId, WHOLE_MILLI,
+    accounting::{ledger::UsageKey, tenant::Tenant},
     codec::{self, READS_VERSION, Row},
-    derived::{Derived, usage_hash},
-    health::{self, Health, Part, Parts},
-    ledger::UsageKey,
-    node_capacity::Rooms,
-    queue::Charge,
+    index::{
+        derived::{Derived, usage_hash},
+        node_capacity::Rooms,
+    },
+    nodes::health::{self, Health, Part, Parts},
+    queues::queue::Charge,
     requests::Requests,
-    tenant::Tenant,
 };
 
 /// How many ended jobs the state keeps. Older ones are only in the archive.

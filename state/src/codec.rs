@@ -14,8 +14,8 @@ use bincode::Options;
 use serde::{Serialize, de::DeserializeOwned};
 use xxhash_rust::xxh3::xxh3_128;
 
-pub use crate::feature::{READS_VERSION, RELEASED_VERSION};
-use crate::since::in_version;
+pub use crate::format::feature::{READS_VERSION, RELEASED_VERSION};
+use crate::format::since::in_version;
 
 /// The size with which a buffer for hashing begins. It is enough for most rows, so that the buffer does not have to
 /// grow.

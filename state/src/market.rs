@@ -24,8 +24,8 @@ pub use promises::{Promise, Wish};
 pub use sale_rules::SaleRules;
 
 use crate::{
-    BuyerId, Cluster, Feature, FieldError, LeaseId, NodeId, Problem, Since, Table, codec, rules,
-    spec::DAY_MS,
+    BuyerId, Cluster, Feature, FieldError, LeaseId, NodeId, Problem, Since, Table, codec,
+    jobs::spec::DAY_MS, rules,
 };
 
 /// The queue of jobs that run on the nodes which their tenant has leased. No queue of an operator can have this name.

@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeMap, fmt};
 
-use crate::{Feature, Problem, words};
+use crate::{Feature, Problem, reasons::messages};
 use serde::{Deserialize, Serialize};
 
 /// The longest name, in bytes: that of a DNS label.
@@ -70,7 +70,7 @@ impl FieldError {
 
     /// An error with free text. Apply must use [`FieldError::invalid`], because its errors are hashed.
     pub fn new(field: &str, problem: impl Into<String>, fix: impl Into<String>) -> Self {
-        words::assert_outside_apply();
+        messages::assert_outside_apply();
         let wrong = Wrong::Said { problem: problem.into(), fix: fix.into() };
         FieldError { field: field.into(), wrong }
     }
@@ -95,7 +95,7 @@ impl Wrong {
         match self {
             Wrong::Range { value, unit, .. } => format!("is {}", unit.words(*value)),
             Wrong::Said { problem, .. } => problem.clone(),
-            Wrong::Invalid(problem) => words::problem::describe(problem, None).0,
+            Wrong::Invalid(problem) => messages::problem::describe(problem, None).0,
         }
     }
 
@@ -109,7 +109,7 @@ impl Wrong {
                 format!("choose {} to {}", unit.words(*low), unit.words(*high))
             }
             Wrong::Said { fix, .. } => fix.clone(),
-            Wrong::Invalid(problem) => words::problem::describe(problem, None).1,
+            Wrong::Invalid(problem) => messages::problem::describe(problem, None).1,
         }
     }
 }
@@ -123,7 +123,7 @@ impl fmt::Display for Wrong {
 impl Unit {
     /// A number with this unit, as people write it.
     fn words(self, count: u64) -> String {
-        words::assert_outside_apply();
+        messages::assert_outside_apply();
         let times = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1_000, "s")];
         let sizes = [(1 << 20, "TiB"), (1 << 10, "GiB")];
         let (units, smallest): (&[(u64, &str)], &str) = match self {

@@ -7,7 +7,8 @@ use rowen_topology::DomainId;
 use crate::{
     Allocation, AllocationId, Cell, Class, Cluster, Feature, FillerId, FillerState, GpuSlot, Job,
     JobId, JobState, Liveness, Node, NodeId, Owner, Part, Queue, QueueId, StopReason, TaskPhase,
-    Text, TextId, WHOLE_MILLI, codec::READS_VERSION, health::Parts, ledger::UsageKey,
+    Text, TextId, WHOLE_MILLI, accounting::ledger::UsageKey, codec::READS_VERSION,
+    nodes::health::Parts,
 };
 
 mod check;

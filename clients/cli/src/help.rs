@@ -112,7 +112,10 @@ mod tests {
             let lines: Vec<&str> = help.trim_end().lines().map(str::trim_end).collect();
             page += &format!("\n## {name}\n\n```text\n{}\n```\n", lines.join("\n"));
         }
-        expect_test::expect_file![concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/cli.md")]
-            .assert_eq(&page);
+        expect_test::expect_file![concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/../../docs/reference/cli.md"
+        )]
+        .assert_eq(&page);
     }
 }

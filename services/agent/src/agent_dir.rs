@@ -14,7 +14,7 @@ use std::{
 use anyhow::Context;
 use nix::fcntl::{Flock, FlockArg};
 
-use crate::{clock, json_file, lease::LeaseFile};
+use crate::{clock, fencing::lease::LeaseFile, json_file};
 
 /// The file that tasks on a sold node read in the place of the node lease.
 pub(crate) const ENDLESS_LEASE: &str = "endless-lease";

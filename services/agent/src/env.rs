@@ -58,7 +58,7 @@ pub fn build(task: &DesiredTask, node: &Node<'_>, dir: &Path, port: u16, local: 
     rowen(&mut env, task, node, port);
     share(&mut env, task.gpu_milli);
     if !task.cache.is_empty() {
-        set(&mut env, "ROWEN_CACHE", dir.join(crate::cache::FOLDER).display());
+        set(&mut env, "ROWEN_CACHE", dir.join(crate::launch::cache::FOLDER).display());
     }
     env.extend(task.hints.clone());
     env.extend(task.env.clone());

@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 use crate::{
     core::{Ordinal, Phase, TaskKey},
     discover::{Load, Usage},
-    fence::FenceFile,
+    fencing::fence::FenceFile,
     stream::Link,
 };
 

@@ -1,5 +1,7 @@
 //! Tracks this node's GPUs and the state of each.
 
+pub(crate) mod handover;
+
 use std::{
     collections::BTreeMap,
     fs,
@@ -16,7 +18,7 @@ use crate::{
     core::Ordinal,
     discover::{self, Gpu},
     events::Event,
-    gpu_handover::Handover,
+    gpus::handover::Handover,
     shim,
 };
 

@@ -6,41 +6,23 @@
 pub mod core;
 
 mod events;
+mod fencing;
+mod launch;
 mod shell;
+mod task_api;
 
 mod agent_dir;
-mod fence;
-mod fence_writer;
-mod lease;
 
-mod leader;
-mod log_copies;
-mod log_reader;
-mod log_upload;
 mod logs;
-mod outage;
 pub mod stream;
 pub mod wire;
 
 pub mod discover;
-mod gpu_handover;
 mod gpus;
 
-mod cache;
 pub mod container;
 pub mod env;
-mod limits;
-mod notice;
-mod outputs;
-mod ports;
-mod readiness;
-mod relay;
-mod root_buyers;
-mod script;
-mod task_auth;
 mod tasks;
-mod texts;
-mod usage;
 pub mod user;
 
 mod process;
@@ -54,7 +36,7 @@ use std::path::PathBuf;
 
 use rowen_tls::Connector;
 
-pub use outputs::{is_of_one_job, unfilled_letters};
+pub use launch::outputs::{is_of_one_job, unfilled_letters};
 pub use process::power_off;
 pub use shell::run;
 

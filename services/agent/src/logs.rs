@@ -2,6 +2,10 @@
 //!
 //! This module locates a task's logs. `log_reader` reads each log, and `log_upload` sends the output.
 
+pub(crate) mod copies;
+pub(crate) mod reader;
+pub(crate) mod upload;
+
 use std::{
     collections::BTreeMap,
     fs,
@@ -19,8 +23,10 @@ use tokio::sync::mpsc;
 
 use crate::{
     json_file,
-    log_reader::{Log, Part},
-    log_upload::Way,
+    logs::{
+        reader::{Log, Part},
+        upload::Way,
+    },
     spec::{self, Spec},
     tasks::task_dir,
     wire,

@@ -17,15 +17,11 @@ use crate::{
     core::{Action, Core, Fence, Ordinal, Phase, StaleTerm, Task, TaskKey},
     discover::{self, Gpu},
     events::{self, Event},
-    fence::FenceFile,
-    fence_writer::FenceWriter,
+    fencing::{fence::FenceFile, lease::LeaseFile, writer::FenceWriter},
     gpus::Gpus,
     json_file,
-    leader::Leader,
-    lease::LeaseFile,
-    log_copies,
-    logs::Reads,
-    stream::{self, Link},
+    logs::{Reads, copies},
+    stream::{self, Link, leader::Leader},
     tasks::{self, Found, Tasks},
     wire,
 };
@@ -40,13 +36,13 @@ const RESEND_MS: u64 = 1000;
 /// Runs the agent until `shutdown` resolves. Its tasks go on: their shims do not need the agent, but before long they
 /// need a renewed node lease.
 pub async fn run(config: Config, shutdown: impl Future<Output = ()>) -> anyhow::Result<()> {
-    crate::limits::set_for_tasks(); // for readiness probes, which run without a shim
+    crate::launch::limits::set_for_tasks(); // for readiness probes, which run without a shim
     let mut beside = JoinSet::new(); // ends with this function
     if let Some(own) = config.connector.credentials() {
         beside.spawn(rowen_tls::keep_valid(own.clone(), config.renew_certificate.clone()));
     }
     if let Some(folder) = config.copy_logs.clone() {
-        beside.spawn(log_copies::run(config.dir.join("tasks"), folder));
+        beside.spawn(copies::run(config.dir.join("tasks"), folder));
     }
     tokio::pin!(shutdown);
     let mut seen = None;
@@ -149,7 +145,7 @@ impl Shell {
             fence: FenceWriter::new(fence_file, term, dir.boot_id.clone(), events.clone()),
             lease,
             holds_lease: false,
-            buyer_access: crate::root_buyers::access(&config).await,
+            buyer_access: crate::launch::root_buyers::access(&config).await,
             gpus,
             tasks: Tasks::new(config.clone(), dir.clone(), count, found, events)?,
             leader: Leader::default(),

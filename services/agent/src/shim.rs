@@ -50,9 +50,8 @@ use self::{
 use crate::{
     clock,
     core::LAUNCH_FAILED,
-    json_file,
-    lease::{LeaseReader, LeaseWatch},
-    process,
+    fencing::lease::{LeaseReader, LeaseWatch},
+    json_file, process,
     spec::{self, Notice, Order, ProcessId, ShimPhase, Spec, Status, StopLine},
 };
 

@@ -3,6 +3,9 @@
 //! Messages are forwarded without inspection, with two exceptions: `Refused` specifies where and when to reconnect, and
 //! `Welcome` specifies how long to wait for a message from the server.
 
+pub(crate) mod leader;
+pub(crate) mod outage;
+
 use std::{sync::Arc, time::Duration};
 
 use anyhow::{Context, bail};
@@ -21,7 +24,7 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
-use crate::outage::Outage;
+use crate::stream::outage::Outage;
 
 const BACKOFF_MIN_MS: u64 = 50;
 const BACKOFF_MAX_MS: u64 = 2000;

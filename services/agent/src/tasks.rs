@@ -3,6 +3,9 @@
 //! This module launches tasks, requests their termination and holds their resources while they run. `core` decides
 //! which tasks run.
 
+pub(crate) mod readiness;
+pub(crate) mod usage;
+
 mod failures;
 mod found;
 mod lease_files;
@@ -33,20 +36,23 @@ pub(crate) use self::{
 use crate::{
     Config,
     agent_dir::AgentDir,
-    cache::{self, Cache},
     clock, container,
     core::{Core, Phase, StopAt, Task, TaskKey},
     env,
     events::Event,
     gpus::Gpus,
     json_file,
-    notice::Notices,
-    outputs,
-    ports::Ports,
-    readiness, root_buyers, script, shim,
+    launch::{
+        blobs::Texts,
+        cache::{self, Cache},
+        outputs,
+        ports::Ports,
+        root_buyers, script,
+    },
+    shim,
     spec::{self, Order, OwnerKind, Spec, StopLine},
-    texts::Texts,
-    usage::Meters,
+    task_api::notice::Notices,
+    tasks::{readiness, usage::Meters},
     user, wire,
 };
 

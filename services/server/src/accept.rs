@@ -27,11 +27,13 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, transport::server::Connected};
 
 use crate::{
-    clock::unix_s,
-    connection_limits::{Limited, Limits, Permit, most_connections},
+    auth::{
+        limits::{Limited, Limits, Permit, most_connections},
+        principal::{Principal, Proof},
+    },
+    consensus::state_machine::Views,
+    leader::clock::unix_s,
     lock,
-    principal::{Principal, Proof},
-    state_machine::Views,
 };
 
 /// How long the TLS handshake may take, and after it the first request.

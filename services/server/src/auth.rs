@@ -3,6 +3,14 @@
 //! A table maps each RPC to its required permission. An RPC that is not in the table is denied, and a test compares the
 //! table with the compiled descriptors. `authentication.rs` determines the caller's identity and permissions.
 
+pub(crate) mod account;
+pub(crate) mod limits;
+pub(crate) mod login;
+pub(crate) mod principal;
+pub(crate) mod rights;
+pub(crate) mod root_buyers;
+pub(crate) mod secrets;
+
 use std::{
     sync::Arc,
     task::{Context, Poll},
@@ -17,16 +25,19 @@ use tracing::{Instrument as _, instrument::Instrumented};
 
 use crate::{
     accept::Caller,
-    config::Config,
-    connection_limits::{Limited, Permit},
-    endpoints, offers, outside,
-    principal::{
-        Principal,
-        Right::{
-            self, Ask, Buy, Join, Operate, PlanJobs, ReadAudit, ReadCluster, ReadJobs, ReadMarket,
-            ReadUsage, Replicate, Report, SubmitJobs,
+    auth::{
+        limits::{Limited, Permit},
+        principal::{
+            Principal,
+            Right::{
+                self, Ask, Buy, Join, Operate, PlanJobs, ReadAudit, ReadCluster, ReadJobs,
+                ReadMarket, ReadUsage, Replicate, Report, SubmitJobs,
+            },
         },
     },
+    config::Config,
+    consensus::membership_check,
+    http::{endpoints, offers},
     server::Server,
 };
 
@@ -272,7 +283,7 @@ where
             }
         };
         if let Some(why) = self.server.outside.get()
-            && outside::refuses(request.uri().path())
+            && membership_check::refuses(request.uri().path())
         {
             return refuse(Status::unavailable(why)); // the client asks the next replica
         }

@@ -1,6 +1,10 @@
 //! Serves plain HTTP on the gRPC port: Prometheus metrics, filler endpoints, offers, and liveness and readiness checks.
 //! Also updates `grpc.health.v1`, which reports the replica's health over gRPC.
 
+pub(crate) mod endpoints;
+pub(crate) mod metrics;
+pub(crate) mod offers;
+
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
@@ -16,7 +20,11 @@ use rowen_raft::task;
 use tonic::service::Routes;
 use tonic_health::{ServingStatus, server::HealthReporter};
 
-use crate::{endpoints, metrics, offers, outside, server::Server, upkeep::Upkeep};
+use crate::{
+    consensus::membership_check,
+    maintenance::Upkeep,
+    server::Server,
+};
 
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 /// How often the replica checks whether it is ready.
@@ -66,7 +74,7 @@ async fn scraped(State(server): State<Arc<Server>>) -> Response {
 pub(crate) async fn watch_health(server: Arc<Server>, reporter: HealthReporter) {
     loop {
         let mut why = unready(&server).await;
-        outside::look(&server, why.is_some()).await;
+        membership_check::look(&server, why.is_some()).await;
         if let Some(outside) = server.outside.get() {
             why = Some(outside.clone());
         }

@@ -4,6 +4,13 @@
 //! The loop owns all leader-only state. A replica discards that state when it loses leadership, and the next leader
 //! rebuilds it from the replicated state.
 
+pub(crate) mod admission;
+pub(crate) mod agents;
+pub(crate) mod clock;
+pub(crate) mod liveness;
+pub(crate) mod push_filter;
+pub(crate) mod reports;
+
 use std::{
     ops::ControlFlow,
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -20,17 +27,16 @@ use tokio::{
 };
 
 use crate::{
-    clock::{Pace, boot_ms},
+    auth::principal::Principal,
+    consensus::{members, state_hashes, state_machine::Pending, timing, versions},
     convert,
     core::Planner,
-    liveness::Watch,
-    members,
-    principal::Principal,
-    push_filter::PushFilter,
+    leader::{
+        clock::{Pace, boot_ms},
+        liveness::Watch,
+        push_filter::PushFilter,
+    },
     server::{Done, Server},
-    state_hashes,
-    state_machine::Pending,
-    timing, versions,
 };
 
 /// An agent's heartbeat or hello. Before it is answered, a majority of the replicas has to confirm that this one leads.

@@ -5,70 +5,38 @@
 //! decisions, and `raft` stores the log.
 
 mod accept;
-mod account;
-mod admission;
-mod agents;
-mod audit_delivery;
-mod audit_outbox;
+mod audit;
 mod auth;
-pub mod backup;
-mod clock;
 mod config;
-mod connection_limits;
+mod consensus;
 pub mod convert;
 mod core;
-mod data_folder;
-mod endpoints;
-mod hand_over;
-mod hash_history;
-mod hourly_backups;
+mod hooks;
 mod http;
 mod leader;
-mod lease_events;
-mod lease_keys;
-mod liveness;
-mod login;
-mod market_warnings;
-mod members;
-mod metrics;
-mod offers;
-mod outside;
-mod peers;
-mod principal;
-mod program;
-mod push_filter;
-mod read;
-mod replay;
+mod maintenance;
+mod market;
 mod replica;
-mod reports;
-mod rights;
-mod root_buyers;
-mod secrets;
 mod serve;
 mod server;
 mod services;
-mod shared_settings;
-mod ssh_key;
-mod state_hashes;
-mod state_machine;
+mod storage;
 #[cfg(test)]
 mod test_replica;
 #[cfg(test)]
 mod tests;
-mod timing;
-mod upkeep;
-mod versions;
 mod what_if;
 
+pub use auth::login::{GroupRole, Login, SignIn, SignedIn};
 pub use config::{Config, Timing};
+pub use consensus::peers::PeerCalls;
 pub use core::{Answer, Core, Planner, Step, desired_tasks};
-pub use data_folder::{init, join, restore};
-pub use login::{GroupRole, Login, SignIn, SignedIn};
-pub use peers::PeerCalls;
-pub use replay::{Recorded, Replay, Story, recorded, replay};
 pub use replica::{RunningReplica, SimulatedFeed, SimulatedStateMachine};
 pub use serve::serve;
 pub use services::job::ends::EndJson;
+pub use storage::backup;
+pub use storage::data_dir::{init, join, restore};
+pub use storage::replay::{Recorded, Replay, Story, recorded, replay};
 pub use what_if::what_if;
 
 /// Locks, even after a task panicked with the lock held. One request that fails must not make all others fail.

@@ -20,18 +20,20 @@ use tokio::{
 use tonic::{Request, Status};
 
 use crate::{
-    agents::Sessions,
-    audit_outbox::AuditOutbox,
-    backup,
-    clock::Clock,
+    audit::outbox::AuditOutbox,
+    auth::{
+        login::SignIn,
+        principal::{Principal, Right, Scope},
+    },
     config::Config,
-    data_folder, leader,
-    login::SignIn,
-    peers::{PeerCalls, Peers},
-    principal::{Principal, Right, Scope},
+    consensus::{
+        peers::{PeerCalls, Peers},
+        state_machine::{ClusterStateMachine, Feed},
+    },
+    leader::{self, agents::Sessions, clock::Clock},
     server::Server,
     services::{AgentApi, ClusterApi, JobApi, ReplicaApi, job::ends},
-    state_machine::{ClusterStateMachine, Feed},
+    storage::{backup, data_dir},
 };
 
 /// How many `job history` searches read the archive at once. They all share one disk.
@@ -193,7 +195,7 @@ impl RunningReplica {
         config: &Config,
         times: (u64, u64),
     ) -> Result<(), String> {
-        let restored = data_folder::restore_on(Arc::new(disk), raft, bytes, config, times).await;
+        let restored = data_dir::restore_on(Arc::new(disk), raft, bytes, config, times).await;
         restored.map_err(|error| format!("{error:#}"))
     }
 

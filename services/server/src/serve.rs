@@ -10,17 +10,24 @@ use tonic::service::Routes;
 use tower::layer::util::{Identity as Bare, Stack};
 
 use crate::{
-    accept, audit_delivery,
-    auth::Authorization,
+    accept,
+    audit::delivery,
+    auth::{Authorization, login::SignIn},
     config::Config,
-    data_folder::{self, Identity},
-    hand_over, hourly_backups, http, lease_events,
-    login::SignIn,
-    members,
-    peers::{self, Peers},
+    consensus::{
+        members,
+        peers::{self, Peers},
+        shared_settings, timing,
+    },
+    http,
+    market::{events, provisioning},
     replica::{RunningReplica, failure},
     server::Server,
-    services, shared_settings, timing,
+    services,
+    storage::{
+        data_dir::{self, Identity},
+        hourly_backups,
+    },
 };
 
 /// How long a replica that stops may take to deliver the last lines of the audit.
@@ -41,7 +48,7 @@ pub async fn serve(
     let listener = TcpListener::bind(config.listen).await.with_context(|| {
         format!("listen: cannot listen on {}; choose another address", config.listen)
     })?;
-    let identity = data_folder::identify(&config)?;
+    let identity = data_dir::identify(&config)?;
     let credentials = config.tls.as_deref().map(Credentials::open).transpose()?.map(Arc::new);
     match &credentials {
         Some(credentials) => drop(credentials.server()?),
@@ -51,7 +58,7 @@ pub async fn serve(
         ),
     }
     let connector = Connector::new(credentials.clone());
-    let (replica, feed) = data_folder::open(&config, identity, &connector).await?;
+    let (replica, feed) = data_dir::open(&config, identity, &connector).await?;
     let (own, members) = (config.address(), replica.members());
     let listed = members.iter().find(|status| status.member.id == replica.id());
     if let Some(listed) = listed.map(|status| &status.member.addr).filter(|addr| **addr != own) {
@@ -70,10 +77,10 @@ pub async fn serve(
     let compared = server.clone();
     let mut beside = JoinSet::new();
     beside.spawn(async move { timing::compare(&compared).await });
-    beside.spawn(audit_delivery::run(server.clone()));
+    beside.spawn(delivery::run(server.clone()));
     beside.spawn(services::job::ends::run(server.clone(), end_json));
-    beside.spawn(hand_over::run(server.clone()));
-    beside.spawn(lease_events::run(server.clone()));
+    beside.spawn(provisioning::run(server.clone()));
+    beside.spawn(events::run(server.clone()));
     beside.spawn(shared_settings::run(server.clone()));
     beside.spawn(hourly_backups::run(server.clone()));
     beside.spawn(http::watch_health(server.clone(), reporter));
@@ -104,7 +111,7 @@ pub async fn serve(
         why = failure(&mut failed) => Err(anyhow::anyhow!("the replica stopped itself: {why}")),
         why = failure(&mut stopped) => Err(anyhow::anyhow!("the replica stopped itself: {why}")),
     };
-    let _ = tokio::time::timeout(LAST_WORDS, audit_delivery::deliver(&server)).await;
+    let _ = tokio::time::timeout(LAST_WORDS, delivery::deliver(&server)).await;
     hand_over(&replica).await;
     // This ends the streams of agents. All other streams get half a second.
     server.sessions.close();

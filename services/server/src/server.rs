@@ -15,16 +15,12 @@ use tonic::{Status, metadata::MetadataValue};
 use tracing::Instrument as _;
 
 use crate::{
-    agents::Sessions,
-    audit_outbox::AuditOutbox,
-    clock::Clock,
+    audit::outbox::AuditOutbox,
+    auth::{limits::Limits, login::SignIn, principal::Principal},
     config::{Config, Timing},
-    connection_limits::Limits,
+    consensus::{peers::Peers, state_machine::Feed},
     core::Answer,
-    login::SignIn,
-    peers::Peers,
-    principal::Principal,
-    state_machine::Feed,
+    leader::{agents::Sessions, clock::Clock},
 };
 
 /// The shared part of one running replica.
@@ -53,7 +49,7 @@ pub(crate) struct Server {
     pub(crate) failed_commands: AtomicU64,
     /// When the newest hourly backup was written, in Unix time, or since when there is none. 0: none is to be written.
     pub(crate) backup_s: AtomicU64,
-    /// Why this replica does not belong to the cluster that its callers mean: see `outside.rs`. Then it takes no requests.
+    /// Why this replica does not belong to the cluster that its callers mean: see `consensus/membership_check.rs`. Then it takes no requests.
     pub(crate) outside: OnceLock<String>,
     /// Why this replica must stop. `None`: it need not.
     pub(crate) stopped: watch::Sender<Option<String>>,

@@ -7,9 +7,9 @@ use rowen_state::{Cluster, Command, Entry, JobId, Reply, codec};
 use tempfile::TempDir;
 
 use crate::{
+    consensus::state_machine::{ClusterStateMachine, Feed},
     convert,
     core::Answer,
-    state_machine::{ClusterStateMachine, Feed},
 };
 
 pub(crate) struct TestReplica {

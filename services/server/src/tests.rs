@@ -28,15 +28,14 @@ use tonic::service::Routes;
 
 use crate::{
     accept,
+    auth::principal::Principal,
     config::{Config, Timing},
+    consensus::{peers::Peers, state_machine::ClusterStateMachine},
     convert, http,
-    peers::Peers,
-    principal::Principal,
     replica::{RunningReplica, failure},
     serve::{self, hand_over},
     server::Server,
     services,
-    state_machine::ClusterStateMachine,
 };
 
 /// How long a test waits before it fails. It is long, because test machines may be very busy.

@@ -7,7 +7,11 @@ use rowen_state::{Cluster, Command, JobId, NodeId, Reader, Words};
 use rowen_topology::{Level, NodePos, NodeRecord, hostlist};
 use tonic::Status;
 
-use crate::{account, convert, principal::Principal, server::refusal_status};
+use crate::{
+    auth::{account, principal::Principal},
+    convert,
+    server::refusal_status,
+};
 
 /// Most changes in one request.
 const CHANGES: usize = 256;

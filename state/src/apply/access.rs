@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::Answer;
 use crate::{
     Absent, Cluster, Counted, FieldError, Problem, Refusal, Reply, SecretHash, Token,
-    access::{REVOKED, TOKENS},
+    identity::access::{REVOKED, TOKENS},
 };
 
 const DAY_S: u64 = 86_400;

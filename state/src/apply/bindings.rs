@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use super::Answer;
-use crate::{Absent, Binding, Cluster, Counted, Refusal, Reply, binding::BINDINGS, cluster::clip};
+use crate::{
+    Absent, Binding, Cluster, Counted, Refusal, Reply, cluster::clip, identity::binding::BINDINGS,
+};
 
 impl Cluster {
     pub(super) fn bind_user(&mut self, binding: &Binding) -> Answer {

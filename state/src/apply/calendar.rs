@@ -9,8 +9,10 @@ use super::Answer;
 use crate::{
     Absent, AllocationId, Cluster, Counted, Duty, Feature, FieldError, JobId, Missing, Node,
     NodeId, Out, Outcome, Owner, Phase, Problem, Refusal, Reply, Reservation, ReservationId,
-    ReservationSpec, StopReason, Why, old_words, reservation::RESERVATIONS, spec::MAX_NOTICE_MS,
-    windows::LATE_MS,
+    ReservationSpec, StopReason, Why,
+    format::stored_text,
+    jobs::spec::MAX_NOTICE_MS,
+    queues::{reservation::RESERVATIONS, windows::LATE_MS},
 };
 
 /// How long a reservation stays in the state after its last window.
@@ -263,7 +265,7 @@ impl Cluster {
     fn aside(&self, window: ReservationId) -> (String, Option<ReservationId>) {
         match self.reservations.get(window) {
             Some(one) if !self.has(Feature::StructuredReasons) => {
-                (old_words::set_aside(&one.spec.name), None)
+                (stored_text::set_aside(&one.spec.name), None)
             }
             _ => (String::new(), Some(window)),
         }

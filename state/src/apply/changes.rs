@@ -9,7 +9,7 @@ use super::Answer;
 use crate::{
     Cluster, Effect, End, Feature, FieldError, HeldBy, Job, JobChange, JobId, JobSpec, JobState,
     NewLimit, NodeId, Note, Outcome, Principal, Problem, Refusal, Reply, Settings, Signal,
-    Standing, Start, StopReason, TaskOf, Wait, Why, why::MOVED_MS,
+    Standing, Start, StopReason, TaskOf, Wait, Why, reasons::why::MOVED_MS,
 };
 
 /// So many signals of an attempt are kept for nodes that have not heard of them yet.

@@ -6,7 +6,8 @@ use rowen_topology::{FabricRecord, NodeRecord};
 
 use super::Answer;
 use crate::{
-    Cluster, FieldError, Node, NodeId, Outcome, Problem, Refusal, Replan, Reply, node::declared,
+    Cluster, FieldError, Node, NodeId, Outcome, Problem, Refusal, Replan, Reply,
+    nodes::node::declared,
 };
 
 impl Cluster {

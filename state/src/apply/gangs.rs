@@ -4,7 +4,7 @@ use rowen_planted::{Bug, planted};
 
 use crate::{
     Allocation, AllocationId, Asker, AttemptNodes, Cluster, Feature, JobId, JobState, Loss, Moment,
-    NodeId, Note, Outcome, Owner, Place, StopReason, Task, TaskPhase, Why, queue::Charge,
+    NodeId, Note, Outcome, Owner, Place, StopReason, Task, TaskPhase, Why, queues::queue::Charge,
 };
 
 impl Cluster {

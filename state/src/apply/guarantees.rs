@@ -7,7 +7,7 @@ use rowen_planted::{Bug, planted};
 
 use crate::{
     Allocation, AllocationId, Cluster, FieldError, FillerId, FillerSpec, ModelGpus, NodeId,
-    Outcome, Place, Problem, QueueId, Replan, ReservationId, queue::Charge,
+    Outcome, Place, Problem, QueueId, Replan, ReservationId, queues::queue::Charge,
 };
 
 impl Cluster {

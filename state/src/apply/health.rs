@@ -9,8 +9,8 @@ use crate::{
     Absent, Cluster, Counted, GpuMask, NodeId, Outcome, Owner, Part, PartReport, Refusal, Replan,
     Reply, Seer, StopReason, Why,
     cluster::clip,
-    health::{self, FAULTS, WHOLE_MILLI},
-    old_words,
+    format::stored_text,
+    nodes::health::{self, FAULTS, WHOLE_MILLI},
 };
 
 impl Cluster {
@@ -87,7 +87,7 @@ impl Cluster {
             if left_milli == WHOLE_MILLI && !known {
                 continue; // nothing is or was wrong with it, as almost always
             }
-            let reason = old_words::unfit(self.meta.version);
+            let reason = stored_text::unfit(self.meta.version);
             let report = PartReport { part, left_milli, mended: false, seer: Seer::Agent, reason };
             if self.health.hear(&report, report.reason.clone(), self.meta.now_ms) {
                 changed.push(report.part);
@@ -178,7 +178,7 @@ impl Cluster {
             gpus.map(part).collect::<Vec<_>>()
         };
         for part in self.nodes.values().flat_map(sick).collect::<Vec<_>>() {
-            let reason = old_words::unfit(self.meta.version);
+            let reason = stored_text::unfit(self.meta.version);
             let report =
                 PartReport { part, left_milli: 0, mended: false, seer: Seer::Agent, reason };
             self.health.hear(&report, report.reason.clone(), self.meta.now_ms);

@@ -5,8 +5,8 @@ use rowen_planted::{Bug, planted};
 use super::gangs::new_task;
 use crate::{
     Allocation, AllocationId, AttemptNodes, Cluster, Effect, Failure, Feature, FillerId, Happened,
-    Headcount, Misfit, Outcome, Owner, Place, Revision, StopReason, TaskPhase, retry::pause_ms,
-    rollout::FIRST_PAUSE_MS,
+    Headcount, Misfit, Outcome, Owner, Place, Revision, StopReason, TaskPhase,
+    fillers::rollout::FIRST_PAUSE_MS, jobs::retry::pause_ms,
 };
 
 /// The end of an instance that ran at least so long does not count towards the back-off of its filler.

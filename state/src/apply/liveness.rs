@@ -5,7 +5,7 @@ use rowen_planted::{Bug, hash_order, planted};
 use super::Answer;
 use crate::{
     Absent, AllocationId, Cluster, Effect, Feature, Liveness, Loss, Node, NodeId, NodeReport, Out,
-    Outcome, Owner, Refusal, Reply, SshEnd, StopReason, TaskPhase, Why, old_words,
+    Outcome, Owner, Refusal, Reply, SshEnd, StopReason, TaskPhase, Why, format::stored_text,
 };
 
 impl Cluster {
@@ -203,7 +203,7 @@ impl Cluster {
         outcome: &mut Outcome,
     ) {
         let node = self.nodes.get(id).expect("the caller looked it up");
-        let message = old_words::lost(self.meta.version, how);
+        let message = stored_text::lost(self.meta.version, how);
         for owner in node.owners() {
             let allocation = self.allocations.get(owner).expect("an owner is live");
             let gang = match allocation.owner {

@@ -3,7 +3,7 @@
 
 use crate::{
     AllocationId, Cluster, Feature, FillerId, FillerSpec, FillerState, Former, Outcome, StopReason,
-    rollout::ROLLED_OF,
+    fillers::rollout::ROLLED_OF,
 };
 
 impl Cluster {

@@ -6,7 +6,7 @@ use super::Answer;
 use crate::{
     AllocationId, Cluster, Decision, Feature, FillerId, Headcount, Hold, JobId, JobState, Misfit,
     NodeId, Note, Outcome, Owner, Place, Plan, Rejected, Reply, Revision, StopReason, Why,
-    old_words::begins_again, queue::Charge,
+    format::stored_text::begins_again, queues::queue::Charge,
 };
 
 impl Cluster {

@@ -3,7 +3,7 @@
 use super::Answer;
 use crate::{
     Absent, Cluster, Counted, Feature, FieldError, Job, Problem, Queue, QueueId, QueueSpec,
-    Refusal, Reply, Reservation, queue::QUEUES,
+    Refusal, Reply, Reservation, queues::queue::QUEUES,
 };
 
 /// The queue of jobs that name none.

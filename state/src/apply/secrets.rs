@@ -3,7 +3,8 @@
 use super::Answer;
 use crate::{
     Absent, Cluster, Counted, FieldError, Principal, Problem, Refusal, Reply, SECRET_BYTES, Secret,
-    SecretId, SecretRefs, check_secret_name, cluster::clip, rules::length, secret::SECRETS,
+    SecretId, SecretRefs, check_secret_name, cluster::clip, identity::secret::SECRETS,
+    rules::length,
 };
 
 /// Encryption makes a value longer by less than this.

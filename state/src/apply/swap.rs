@@ -11,7 +11,7 @@ use rowen_topology::Level;
 
 use crate::{
     AllocationId, Cluster, Feature, Hold, JobId, JobState, Misfit, NodeId, Note, Outcome, Place,
-    Replan, StopReason, Task, TaskPhase, Why, queue::Charge,
+    Replan, StopReason, Task, TaskPhase, Why, queues::queue::Charge,
 };
 
 impl Cluster {

@@ -3,7 +3,8 @@
 
 use super::Answer;
 use crate::{
-    Cluster, Command, Feature, Refusal, ReplicaId, Reply, codec::READS_VERSION, queue::Charge,
+    Cluster, Command, Feature, Refusal, ReplicaId, Reply, codec::READS_VERSION,
+    queues::queue::Charge,
 };
 
 impl Cluster {

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{DAY_MS, LeaseKind, Ledger, Tariff, line, month_end_ms};
 use crate::{
-    AllocationId, BuyerId, Epoch, FieldError, LeaseId, NodeId, Problem, Since, Windows, rules,
-    windows::LATE_MS,
+    AllocationId, BuyerId, Epoch, FieldError, LeaseId, NodeId, Problem, Since, Windows,
+    queues::windows::LATE_MS, rules,
 };
 
 const MIN_TERM_MS: u64 = 10_000;

@@ -9,7 +9,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::{DAY_MS, Market, line};
-use crate::{FieldError, HOUR_MS, Problem, Since, Windows, rules, spec::MAX_NOTICE_MS};
+use crate::{FieldError, HOUR_MS, Problem, Since, Windows, jobs::spec::MAX_NOTICE_MS, rules};
 
 /// A whole in basis points, which are hundredths of a percent.
 const WHOLE_BP: u64 = 10_000;

@@ -7,7 +7,7 @@ use rowen_topology::NodePos;
 use super::{Lease, LeaseKind, LeasePhase, Step, TenureStage};
 use crate::{
     Allocation, BuyerId, Cluster, End, Feature, Job, JobId, JobSpec, LeaseId, Node, NodeId, Owner,
-    Windows, pages::Lists, reservation::CLEAR_MS, spec::MAX_NOTICE_MS,
+    Windows, index::pages::Lists, jobs::spec::MAX_NOTICE_MS, queues::reservation::CLEAR_MS,
 };
 
 /// That a node is promised to a lease.

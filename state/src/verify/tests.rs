@@ -10,7 +10,7 @@ use crate::{
     LEASED_QUEUE, Lease, LeaseId, LeaseKind, Liveness, NodeId, NodeReport, Order, Part, Phase,
     Place, Plan, Price, Queue, QueueId, QueueSpec, Quota, Reply, Reservation, ReservationId,
     ReservationSpec, Resources, Seer, Stop, StopReason, TaskPhase, TaskReport, Timing, Trade, Why,
-    Windows, ledger::UsageKey,
+    Windows, accounting::ledger::UsageKey,
 };
 
 use super::Check;

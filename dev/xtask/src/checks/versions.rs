@@ -6,7 +6,7 @@ use crate::repo::Repo;
 const SOURCES: [&str; 4] = ["state/src/", "placement/src/", "services/server/src/", "chaos/src/"];
 
 /// These files select a format by its number.
-const FORMATS: [&str; 2] = ["state/src/schema.rs", "state/src/stored.rs"];
+const FORMATS: [&str; 2] = ["state/src/format/schema.rs", "state/src/format/stored.rs"];
 
 /// Finds comparisons such as `version >= 3`, and matches on the version.
 pub(crate) fn check(repo: &Repo) -> Vec<String> {
@@ -20,7 +20,7 @@ pub(crate) fn check(repo: &Repo) -> Vec<String> {
             compares(line) || (!is_format && line.contains("match ") && line.ends_with("version {"))
         };
         for (number, _) in (1..).zip(file.text.lines()).filter(|(_, line)| is_bare(line)) {
-            found.push(format!("{}:{number}: use a row of state/src/feature.rs", file.path));
+            found.push(format!("{}:{number}: use a row of state/src/format/feature.rs", file.path));
         }
     }
     found
@@ -43,13 +43,13 @@ mod tests {
     fn a_comparison_with_a_number_is_found() {
         let code = "if reads < version {}\nif version == needs {}\nif self.meta.version >= 3 {}\n";
         let found = check(&repo(&[("state/src/a.rs", code), ("docs/a.md", code)]));
-        assert_eq!(found, ["state/src/a.rs:3: use a row of state/src/feature.rs"]);
+        assert_eq!(found, ["state/src/a.rs:3: use a row of state/src/format/feature.rs"]);
     }
 
     #[test]
     fn a_match_on_the_version_is_found_outside_the_formats() {
         let code = "match self.meta.version {\n";
-        let found = check(&repo(&[("state/src/a.rs", code), ("state/src/stored.rs", code)]));
-        assert_eq!(found, ["state/src/a.rs:1: use a row of state/src/feature.rs"]);
+        let found = check(&repo(&[("state/src/a.rs", code), ("state/src/format/stored.rs", code)]));
+        assert_eq!(found, ["state/src/a.rs:1: use a row of state/src/format/feature.rs"]);
     }
 }

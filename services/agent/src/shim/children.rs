@@ -33,7 +33,9 @@ use super::{
     pump::{Pipe, Pump},
 };
 use crate::{
-    clock, limits, process,
+    clock,
+    launch::limits,
+    process,
     spec::{ProcessId, Spec},
 };
 

@@ -27,7 +27,7 @@ use nix::{
 
 use crate::{
     clock,
-    lease::{LeaseReader, LeaseWatch},
+    fencing::lease::{LeaseReader, LeaseWatch},
     process,
     spec::ProcessId,
 };

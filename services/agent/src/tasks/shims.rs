@@ -28,11 +28,12 @@ use super::{
     turns::{Turn, Turns},
 };
 use crate::{
-    cache::Cache,
     clock,
     core::{LAUNCH_FAILED, Phase, TaskKey},
     events::Event,
-    json_file, process, root_buyers,
+    json_file,
+    launch::{cache::Cache, root_buyers},
+    process,
     spec::{self, Order, Spec, Status},
     user, wire,
 };

@@ -11,7 +11,7 @@ use tonic::codegen::http;
 
 use crate::{
     accept::Caller,
-    principal::{
+    auth::principal::{
         Principal, Proof,
         Right::{
             self, Buy, Join, Operate, PlanJobs, ReadAudit, ReadCluster, ReadJobs, ReadMarket,

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use rowen_api::v1;
 use rowen_state::{Cluster, Lease, Node};
 
-use crate::lease_keys::SshKey;
+use crate::market::keys::SshKey;
 
 /// Adds the authorized keys and the lease's other nodes to the task. A task that has not started also gets the private
 /// keys.

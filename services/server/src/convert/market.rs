@@ -9,7 +9,7 @@ use rowen_state::{
 use rowen_topology::hostlist;
 
 use super::on_wire;
-use crate::{lease_keys::SshKey, ssh_key};
+use crate::market::{keys::SshKey, ssh_key};
 
 pub(crate) fn price_from_proto(price: v1::Price) -> Result<Price, FieldError> {
     let hour = |hour: u32| u8::try_from(hour).unwrap_or(u8::MAX);

@@ -16,7 +16,7 @@ use super::{
     given, node_name, on_wire,
     queue::{shape_from_proto, shape_to_proto},
 };
-use crate::lease_keys;
+use crate::market::keys;
 
 /// The most nodes that the text of a quote may name.
 const MAX_NODES: usize = 65_536;
@@ -81,7 +81,7 @@ pub(crate) fn quote_to_proto(view: &Cluster, differs: Option<Differs>, quote: Qu
     v1::Quote {
         node_types: types.into_iter().map(node_type_to_proto).collect(),
         body: Some(v1::BuyLeaseRequest {
-            quote: lease_keys::sign_quote(view, &text_of(&order)),
+            quote: keys::sign_quote(view, &text_of(&order)),
             ..Default::default()
         }),
         kind: order.kind.as_str().into(),
@@ -151,7 +151,7 @@ pub(crate) fn order_from_proto(
     asked: v1::BuyLeaseRequest,
 ) -> Result<Order, FieldError> {
     let read = || {
-        let mut parts = lease_keys::verify_quote(view, &asked.quote)?.split('.');
+        let mut parts = keys::verify_quote(view, &asked.quote)?.split('.');
         let (kind, level) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
         let numbers: Vec<u64> = parts
             .by_ref()
@@ -196,7 +196,7 @@ pub(crate) fn order_from_proto(
         )
     })?;
     order.validate()?;
-    order.keys.iter().try_for_each(|key| crate::ssh_key::fingerprint(key).map(drop))?;
+    order.keys.iter().try_for_each(|key| crate::market::ssh_key::fingerprint(key).map(drop))?;
     Ok(order)
 }
 

@@ -10,10 +10,12 @@ use tonic::{Request, Response, Status};
 
 use super::shared::{Answers, answers, archive_status, invalid};
 use crate::{
-    clock::unix_s,
+    auth::{
+        login::replaced_by,
+        principal::{Principal, Proof, principal},
+    },
     convert,
-    login::replaced_by,
-    principal::{Principal, Proof, principal},
+    leader::clock::unix_s,
     server::Server,
 };
 
@@ -82,7 +84,8 @@ impl v1::access_service_server::AccessService for AccessApi {
             return Err(Status::invalid_argument(why));
         }
         let view = self.0.read().await?; // the key of the leader counts, because the leader decrypts
-        let key = crate::secrets::Key::read(&self.0.config).map_err(Status::failed_precondition)?;
+        let key =
+            crate::auth::secrets::Key::read(&self.0.config).map_err(Status::failed_precondition)?;
         let id = rowen_state::SecretId { owner: principal.in_log(&view).secret_owner(), name };
         let command = Command::SetSecret { sealed: key.seal(&id, &value), name: id.name };
         let done = self.0.propose(&principal, request, command).await?;

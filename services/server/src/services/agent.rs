@@ -18,15 +18,17 @@ use tonic::{Code, Request, Response, Status, Streaming};
 use super::shared::{Answers, answers};
 use crate::{
     accept::Caller,
-    admission::enough_per_s,
-    agents::{Machine, QUEUE},
-    clock::boot_ms,
+    auth::principal::Principal,
+    consensus::timing,
     convert,
-    leader::{self, Renewal, Verdict},
-    principal::Principal,
-    reports::{self, Report},
+    leader::{
+        self, Renewal, Verdict,
+        admission::enough_per_s,
+        agents::{Machine, QUEUE},
+        clock::boot_ms,
+        reports::{self, Report},
+    },
     server::Server,
-    timing,
 };
 
 /// How long a new stream may take to bring the agent's hello.

@@ -7,7 +7,7 @@ use rowen_state::Command;
 use tonic::{Request, Response, Status};
 
 use super::shared::{invalid, planned, sent};
-use crate::{convert, principal::principal, server::Server, upkeep::Upkeep};
+use crate::{auth::principal::principal, convert, maintenance::Upkeep, server::Server};
 
 pub(super) struct CalendarApi(pub(super) Arc<Server>);
 

@@ -10,14 +10,13 @@ use tonic::{Request, Response, Status};
 
 use super::shared::{Answers, answers, in_turn, invalid};
 use crate::{
-    backup::{self, BackupError},
-    convert, market_warnings, members,
-    principal::principal,
-    root_buyers,
+    auth::{principal::principal, root_buyers},
+    consensus::{members, shared_settings, timing, versions},
+    convert,
+    maintenance::Upkeep,
+    market::warnings,
     server::{Done, Server},
-    shared_settings, timing,
-    upkeep::Upkeep,
-    versions,
+    storage::backup::{self, BackupError},
 };
 
 pub(crate) struct ClusterApi(pub(crate) Arc<Server>);
@@ -220,7 +219,7 @@ fn status(server: &Server, view: &Cluster) -> v1::ClusterStatus {
         upkeep: [
             Upkeep::of(server, view).tasks(),
             root_buyers::warnings(server, view),
-            market_warnings::warnings(view),
+            warnings::warnings(view),
             shared_settings::warnings(view),
         ]
         .concat(),

@@ -8,7 +8,7 @@ use rowen_topology::Fabric;
 use tonic::{Request, Response, Status};
 
 use super::shared::{invalid, sent};
-use crate::{convert, principal::principal, server::Server};
+use crate::{auth::principal::principal, convert, server::Server};
 
 pub(super) struct FabricApi(pub(super) Arc<Server>);
 

@@ -16,9 +16,9 @@ use super::{
     shared::{Answers, archive_status, in_turn, invalid, sent},
 };
 use crate::{
+    auth::principal::{Principal, principal},
     convert,
-    endpoints::{self, no_filler},
-    principal::{Principal, principal},
+    http::endpoints::{self, no_filler},
     server::{Done, Server},
 };
 

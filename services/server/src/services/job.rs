@@ -16,11 +16,13 @@ use tonic::{Code, Request, Response, Status};
 
 use super::shared::{Answers, answers, invalid, planned, sent};
 use crate::{
-    account,
-    connection_limits::Limited,
+    auth::{
+        account,
+        limits::Limited,
+        principal::{Principal, principal},
+        rights::{Deed, Kind},
+    },
     convert,
-    principal::{Principal, principal},
-    rights::{Deed, Kind},
     server::{Done, Server},
     what_if::what_if_for,
 };
@@ -421,7 +423,7 @@ impl JobApi {
         if !after.is_empty() {
             spec.control.after = Box::pin(self.parents(principal, &spec.tenant, &after)).await?;
         }
-        crate::root_buyers::check_job(&self.0, &spec)?;
+        crate::auth::root_buyers::check_job(&self.0, &spec)?;
         let Done { index, reply } = self.0.propose(principal, id, Command::SubmitJob(spec)).await?;
         let Reply::Job(id) = reply else {
             return Err(Status::internal("submit answered otherwise"));

@@ -10,9 +10,11 @@ use tonic::Status;
 
 use super::shared::{Answers, answers};
 use crate::{
-    connection_limits::{Limited, Permit},
+    auth::{
+        limits::{Limited, Permit},
+        principal::Principal,
+    },
     convert,
-    principal::Principal,
     server::Server,
 };
 

@@ -12,12 +12,13 @@ use tonic::{Request, Response, Status};
 
 use super::shared::{invalid, planned, sent};
 use crate::{
+    auth::{
+        principal::{Principal, principal},
+        root_buyers,
+    },
     convert::{self, given},
-    lease_keys,
-    principal::{Principal, principal},
-    root_buyers,
+    market::{keys, ssh_key},
     server::{Done, Server, refusal_status},
-    ssh_key,
 };
 
 /// Billing records in one answer.
@@ -126,7 +127,7 @@ impl v1::market_service_server::MarketService for MarketApi {
         let (principal, request) = (principal(&request)?, request.into_inner());
         let price = convert::price_from_proto(sent("price", request.price)?).map_err(invalid)?;
         let price = Price { voids_quotes: request.void_quotes.into(), ..price };
-        lease_keys::ensure_secret(&self.0).await?;
+        keys::ensure_secret(&self.0).await?;
         self.trade(&principal, request.request, Trade::SetPrice(price)).await
     }
 

@@ -8,8 +8,8 @@ use tonic::{Request, Response, Status};
 
 use super::shared::invalid;
 use crate::{
+    auth::principal::{Principal, principal},
     convert,
-    principal::{Principal, principal},
     server::Server,
 };
 

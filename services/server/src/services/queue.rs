@@ -7,7 +7,7 @@ use rowen_state::{Command, HALF_LIFE_MS};
 use tonic::{Request, Response, Status};
 
 use super::shared::{invalid, sent};
-use crate::{convert, principal::principal, server::Server};
+use crate::{auth::principal::principal, convert, server::Server};
 
 pub(super) struct QueueApi(pub(super) Arc<Server>);
 

@@ -6,7 +6,13 @@ use rowen_api::v1;
 use tonic::{Request, Response, Status};
 
 use super::shared::{invalid, sent};
-use crate::{audit_delivery, convert, root_buyers, server::Server, shared_settings, state_hashes};
+use crate::{
+    audit::delivery,
+    auth::root_buyers,
+    consensus::{shared_settings, state_hashes},
+    convert,
+    server::Server,
+};
 
 pub(crate) struct ReplicaApi(pub(crate) Arc<Server>);
 
@@ -39,7 +45,7 @@ impl v1::replica_service_server::ReplicaService for ReplicaApi {
         let v1::WitnessRequest { request, all } = request.into_inner();
         let id = convert::request_id(request).map_err(invalid)?;
         let id = sent("request", id)?;
-        audit_delivery::write(&self.0, id, convert::witnessed_from_proto(all)).await?;
+        delivery::write(&self.0, id, convert::witnessed_from_proto(all)).await?;
         Ok(Response::new(v1::WitnessResponse {}))
     }
 

@@ -10,7 +10,10 @@ use tokio::{sync::Semaphore, task::JoinError};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use crate::{connection_limits::Limited, principal::Principal, server::Server};
+use crate::{
+    auth::{limits::Limited, principal::Principal},
+    server::Server,
+};
 
 /// The stream that a call answers with.
 pub(super) type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;

@@ -4,7 +4,7 @@
 use crate::{
     AllocationId, Cluster, Effect, Feature, FieldError, LeaseId, LeasePhase, Liveness, Node,
     NodeId, NodeReport, Order, Outcome, Principal, Problem, Refusal, Since, Ssh, SshEnd, Task,
-    TaskPhase, TaskReport, TenureStage, cluster::clip, legacy::text,
+    TaskPhase, TaskReport, TenureStage, cluster::clip, format::legacy::text,
 };
 
 /// The pause before a server that has ended is started again.

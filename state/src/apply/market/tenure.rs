@@ -4,7 +4,7 @@
 use crate::{
     Allocation, AllocationId, Cluster, Effect, Feature, JobId, LeaseId, LeaseKind, LeasePhase,
     Loss, Node, NodeId, Out, Outcome, Owner, Replan, Step, StopReason, Tenure, TenureStage, Why,
-    audit::step_name, cluster::clip, reservation::CLEAR_MS,
+    audit::step_name, cluster::clip, queues::reservation::CLEAR_MS,
 };
 
 impl Cluster {

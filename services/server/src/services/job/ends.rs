@@ -13,7 +13,7 @@ use tonic::Status;
 
 use super::lookup;
 use crate::{
-    convert, principal::Principal, program, server::Server, services::shared::archive_status,
+    auth::principal::Principal, convert, hooks, server::Server, services::shared::archive_status,
 };
 
 /// The time between two log entries that record the leader's progress.
@@ -28,7 +28,7 @@ pub(crate) async fn run(server: Arc<Server>, json: EndJson) {
     tell_all(&server, |job| async move {
         // After a restore from a backup, the id of a job may be given again.
         let input = json(&format!("{}-{}", job.id, job.ended_ms), &job);
-        program::notify("on_job_end", program, &format!("job {}", job.id), &input).await;
+        hooks::notify("on_job_end", program, &format!("job {}", job.id), &input).await;
     })
     .await;
 }
@@ -58,7 +58,7 @@ async fn tell_some<F: Future<Output = ()>>(
     while told < last && began.elapsed() < PAUSE {
         told = if planted(Bug::EndsSkipped) { last } else { told + 1 };
         let is_recent = |job: &Job| {
-            job.ended_ms.is_some_and(|at_ms| at_ms + program::OLDEST_EVENT_MS > view.now_ms())
+            job.ended_ms.is_some_and(|at_ms| at_ms + hooks::OLDEST_EVENT_MS > view.now_ms())
         };
         let Some(job) = ended(server, view, told)?.filter(is_recent) else { continue };
         let mut answer = convert::job_to_proto(view, &job, Words::new(view, Reader::Everything));

@@ -9,8 +9,7 @@ use tonic::Status;
 
 use super::{choice::Choice, lookup, tenant::Seen};
 use crate::{
-    connection_limits::Permit,
-    principal::Principal,
+    auth::{limits::Permit, principal::Principal},
     server::Server,
     services::shared::{archive_status, in_turn},
 };

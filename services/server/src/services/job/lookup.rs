@@ -9,7 +9,7 @@ use rowen_state::{
 use tonic::Status;
 
 use super::tenant::Seen;
-use crate::{rights::Kind, services::shared::archive_status};
+use crate::{auth::rights::Kind, services::shared::archive_status};
 
 /// How many lines of a job's story `GetJob` sends. They are the newest.
 const STORY_LINES: usize = 100;

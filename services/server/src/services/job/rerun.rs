@@ -9,10 +9,12 @@ use super::{
     tenant::{Seen, is_buyer},
 };
 use crate::{
+    auth::{
+        principal::Principal,
+        rights::{Deed, Kind},
+        root_buyers,
+    },
     convert,
-    principal::Principal,
-    rights::{Deed, Kind},
-    root_buyers,
     server::Server,
     services::shared::invalid,
 };

@@ -6,9 +6,11 @@ use rowen_api::v1;
 use rowen_state::{Cluster, Job, JobEvent, JobId, Words, speaks_for};
 
 use crate::{
+    auth::{
+        principal::{Principal, Right},
+        rights::Deed,
+    },
     convert,
-    principal::{Principal, Right},
-    rights::Deed,
 };
 
 /// Replaces values that only the job's user and operators may see.

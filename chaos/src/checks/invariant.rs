@@ -1,0 +1,321 @@
+//! The numbered list of invariants. Every check and every reported violation refers to one of them.
+//!
+//! To add a check, first choose when it runs:
+//!
+//! - After each log entry: `check_commit` in `checks/log.rs`.
+//! - When a task's processes start or exit: `journal.rs`.
+//! - When a client receives a response: `told` and `answers` in `clients.rs`.
+//! - Every second, for ongoing conditions: `look_around` in `world.rs`.
+//! - Once, after the cluster has converged: `at_end` in `checks.rs`.
+//!
+//! Report the result with `Context::check`, which also counts how often the check ran. For a new invariant, append a
+//! variant with the next number, and add it to `ALL` and `meaning`. Then plant a bug that violates it
+//! (`dev/planted/src/lib.rs` and `planted.rs`), to demonstrate that the check can fail.
+//!
+//! This module defines the numbers, descriptions and counters. It performs no checks itself.
+
+use std::{collections::BTreeMap, fmt};
+
+use rowen_state::Check;
+use serde::Serialize;
+
+/// Something that must hold in every world. [`Invariant::meaning`] says what.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[repr(u8)]
+pub(crate) enum Invariant {
+    /// An assertion of the code under test that guards no other invariant.
+    Assertion = 0,
+    OneAllocation = 1,
+    OneOwner = 2,
+    EpochsRise = 3,
+    NotTooEarly = 4,
+    AllOrNone = 5,
+    NothingLost = 6,
+    Once = 7,
+    EndedStays = 8,
+    Notice = 9,
+    LastOwnerGone = 10,
+    TimeAddsUp = 11,
+    WindowsHeld = 12,
+    CountersAgree = 13,
+    OwnAlone = 14,
+    SameHash = 15,
+    SnapshotReplays = 16,
+    Linearizable = 17,
+    StreamsOrdered = 18,
+    Bounded = 19,
+    NothingTruncated = 20,
+    OnQuorum = 21,
+    Audited = 22,
+    Converges = 23,
+    /// The run itself: a seed gives the same trace twice.
+    Repeatable = 24,
+    Spared = 25,
+    PlansFit = 26,
+    AsAsked = 27,
+    InTurn = 28,
+    StaysServed = 29,
+    SoldRightly = 30,
+}
+
+impl Invariant {
+    /// All invariants, in the order of their numbers.
+    pub(crate) const ALL: [Invariant; 31] = [
+        Invariant::Assertion,
+        Invariant::OneAllocation,
+        Invariant::OneOwner,
+        Invariant::EpochsRise,
+        Invariant::NotTooEarly,
+        Invariant::AllOrNone,
+        Invariant::NothingLost,
+        Invariant::Once,
+        Invariant::EndedStays,
+        Invariant::Notice,
+        Invariant::LastOwnerGone,
+        Invariant::TimeAddsUp,
+        Invariant::WindowsHeld,
+        Invariant::CountersAgree,
+        Invariant::OwnAlone,
+        Invariant::SameHash,
+        Invariant::SnapshotReplays,
+        Invariant::Linearizable,
+        Invariant::StreamsOrdered,
+        Invariant::Bounded,
+        Invariant::NothingTruncated,
+        Invariant::OnQuorum,
+        Invariant::Audited,
+        Invariant::Converges,
+        Invariant::Repeatable,
+        Invariant::Spared,
+        Invariant::PlansFit,
+        Invariant::AsAsked,
+        Invariant::InTurn,
+        Invariant::StaysServed,
+        Invariant::SoldRightly,
+    ];
+
+    /// The number by which reports and findings name the invariant.
+    pub(crate) fn number(self) -> u8 {
+        self as u8
+    }
+
+    /// What must hold, in one line.
+    pub(crate) fn meaning(self) -> &'static str {
+        match self {
+            Invariant::Assertion => "no assertion of the code itself fails",
+            Invariant::OneAllocation => {
+                "no GPU is in two live allocations at any index, or in shares of 1000 at most"
+            }
+            Invariant::OneOwner => {
+                "no GPU has two owners' processes at once but sharers', by its own journal"
+            }
+            Invariant::EpochsRise => "epochs only rise at a device",
+            Invariant::NotTooEarly => {
+                "what is reassigned was left by its old owner for certain: GPUs, and a gang's name"
+            }
+            Invariant::AllOrNone => "a gang runs whole or not at all, but for its bound",
+            Invariant::NothingLost => "no acknowledged submission, cancel or drain is lost",
+            Invariant::Once => "a retried request happens once",
+            Invariant::EndedStays => "what has ended stays ended, across restarts",
+            Invariant::Notice => "every eviction has its notice",
+            Invariant::LastOwnerGone => {
+                "no process of the last owner lives on a GPU when the next starts"
+            }
+            Invariant::TimeAddsUp => "allocated + idle + down = elapsed; usage is counted once",
+            Invariant::WindowsHeld => "a reservation is honoured, or a breach is written down",
+            Invariant::CountersAgree => "queues and ledger count what an account of its own counts",
+            Invariant::OwnAlone => "a tenant sees and touches its own jobs alone",
+            Invariant::SameHash => "equal state hash at equal index on every replica",
+            Invariant::SnapshotReplays => {
+                "a snapshot and the log after it give the full replay, the archive all that it gave away"
+            }
+            Invariant::Linearizable => "operations are linearizable",
+            Invariant::StreamsOrdered => "watch and log streams are ordered, without gaps",
+            Invariant::Bounded => "logs, queues and memory stay within their bounds",
+            Invariant::NothingTruncated => {
+                "corruption is repaired or refused, never truncated away"
+            }
+            Invariant::OnQuorum => "what is acknowledged is on a quorum's disks",
+            Invariant::Audited => {
+                "each change from outside has one line in the audit, whose chain is whole"
+            }
+            Invariant::Converges => {
+                "after the faults: one leader, converged, every feasible job placed in time"
+            }
+            Invariant::Repeatable => "a seed gives the same trace twice",
+            Invariant::Spared => {
+                "nobody is told to leave for a gang that what comes free anyway has room for"
+            }
+            Invariant::PlansFit => {
+                "a plan that meets the state it was made for is carried out whole"
+            }
+            Invariant::AsAsked => {
+                "a job gets the GPUs, cores, place, port, restarts and time that it asked for"
+            }
+            Invariant::InTurn => {
+                "jobs and fillers get GPUs in the order that queues, priorities and values say"
+            }
+            Invariant::SoldRightly => {
+                "a node is sold once at a time and billed once, and what a lease lacks is a breach"
+            }
+            Invariant::StaysServed => {
+                "an instance leaves only for a successor or a cause, and is listed only while it answers"
+            }
+        }
+    }
+
+    /// The invariant that a violation found by `Cluster::verify` breaks.
+    pub(crate) fn of_verify(check: Check) -> Invariant {
+        match check {
+            Check::OneOwner
+            | Check::ShareAsAsked
+            | Check::SlotsAgree
+            | Check::OnNodes
+            | Check::OneHold
+            | Check::HoldsAgree
+            | Check::HoldSchedulable
+            | Check::OwnerKnows
+            | Check::InstancesListed => Invariant::OneAllocation,
+            Check::NothingOnLost => Invariant::NotTooEarly,
+            Check::EpochsFromLog => Invariant::EpochsRise,
+            Check::AllOrNothing
+            | Check::AttemptAllocated
+            | Check::AttemptOwns
+            | Check::RunsWhole
+            | Check::LiveTask => Invariant::AllOrNone,
+            Check::EndedTimed | Check::RemovedGoes => Invariant::EndedStays,
+            Check::StoppingReasoned | Check::StoppingNoticed => Invariant::Notice,
+            Check::SoldOnce
+            | Check::BuyerAlone
+            | Check::TenuresCounted
+            | Check::BreachWritten
+            | Check::BilledOnce => Invariant::SoldRightly,
+            Check::MarketDerived => Invariant::SnapshotReplays,
+            Check::IdsOnce => Invariant::Once,
+            Check::PortOnce
+            | Check::RestartsAsked
+            | Check::ExclusiveAlone
+            | Check::SparesAsked
+            | Check::BlockedWaits
+            | Check::TasksOfArray
+            | Check::ParentKept
+            | Check::SparesFree => Invariant::AsAsked,
+            Check::MeterFollows | Check::TimeAddsUp | Check::MetersAgree => Invariant::TimeAddsUp,
+            Check::WindowOfQueue | Check::PromisedOnce => Invariant::WindowsHeld,
+            Check::QueueUse
+            | Check::QueueLimit
+            | Check::UserUse
+            | Check::UserLimit
+            | Check::TextsCounted
+            | Check::TenantJobs => Invariant::CountersAgree,
+            Check::HoldOfHolding | Check::HoldWaits => Invariant::Converges,
+            // These compare parts of the state that are stored or derived with parts that are computed anew.
+            Check::FaultsInFabric
+            | Check::WorstCounts
+            | Check::UnfitByFault
+            | Check::SharesVersioned
+            | Check::SparesDerived
+            | Check::QueueNames
+            | Check::QueueTree
+            | Check::QueuesVersioned
+            | Check::CellEach
+            | Check::CellAsGuaranteed
+            | Check::OneCell
+            | Check::ReservationsVersioned
+            | Check::TextsShared
+            | Check::VersionRead
+            | Check::UnsureWait
+            | Check::TimingVersioned
+            | Check::TimingKept
+            | Check::TimingFromLog
+            | Check::LoadRecorded
+            | Check::DigestsFresh
+            | Check::IndexDerived
+            | Check::QueueDerived
+            | Check::TimedDerived
+            | Check::EndedDerived
+            | Check::GrowingDerived
+            | Check::LackingDerived
+            | Check::MovableDerived
+            | Check::ExclusiveDerived
+            | Check::StoppingDerived
+            | Check::MixDerived
+            | Check::NamesDerived
+            | Check::PlacesDerived
+            | Check::HomesDerived
+            | Check::ImpairedDerived => Invariant::SnapshotReplays,
+        }
+    }
+
+    /// The invariant that an assertion guards, found by a piece of the assertion's message.
+    pub(crate) fn of_panic(message: &str) -> Invariant {
+        let guards = [
+            ("has owners", Invariant::OneAllocation),
+            ("changed hands", Invariant::OneAllocation),
+            ("was applied before", Invariant::SameHash),
+        ];
+        let guarded = guards.iter().find(|(words, _)| message.contains(words));
+        guarded.map_or(Invariant::Assertion, |(_, invariant)| *invariant)
+    }
+}
+
+impl fmt::Display for Invariant {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "invariant {} ({})", self.number(), self.meaning())
+    }
+}
+
+/// An invariant that did not hold.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Finding {
+    pub(crate) invariant: Invariant,
+    /// Where, and what was found.
+    pub(crate) what: String,
+}
+
+impl Finding {
+    pub(crate) fn new(invariant: Invariant, what: impl Into<String>) -> Finding {
+        Finding { invariant, what: what.into() }
+    }
+}
+
+impl fmt::Display for Finding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.invariant, self.what)
+    }
+}
+
+/// How often each invariant was checked. One that was never checked holds for no reason.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Checked(pub(crate) BTreeMap<Invariant, u64>);
+
+impl Checked {
+    pub(crate) fn add(&mut self, invariant: Invariant, times: u64) {
+        *self.0.entry(invariant).or_default() += times;
+    }
+
+    pub(crate) fn merge(&mut self, other: &Checked) {
+        other.0.iter().for_each(|(invariant, times)| self.add(*invariant, *times));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_list_is_in_order_and_whole() {
+        let numbers: Vec<u8> = Invariant::ALL.iter().map(|invariant| invariant.number()).collect();
+        assert!(numbers.windows(2).all(|pair| pair[0] < pair[1]), "{numbers:?}");
+        assert_eq!(numbers, (0..=Invariant::SoldRightly.number()).collect::<Vec<u8>>());
+    }
+
+    #[test]
+    fn what_verify_and_assertions_say_is_named() {
+        assert_eq!(Invariant::of_verify(Check::OneOwner).number(), 1);
+        assert_eq!(Invariant::of_verify(Check::QueueUse).number(), 13);
+        assert_eq!(Invariant::of_verify(Check::QueueDerived).number(), 16);
+        assert_eq!(Invariant::of_panic("GPU 3 of n1 has owners").number(), 1);
+        assert_eq!(Invariant::of_panic("attempt to subtract with overflow").number(), 0);
+    }
+}

@@ -1,0 +1,434 @@
+//! Checks the invariants of the log. This module builds its own copy of the state from the log entries and checks it
+//! after each entry.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rowen_server::{Core, Step};
+use rowen_state::{
+    AllocationId, Cluster, Command, Entry, Feature, Job, JobId, JobSpec, JobState, Owner, Refusal,
+    Rejected, Reply, RequestId, codec,
+};
+
+use crate::{
+    checks::{
+        accounting::Account,
+        audit::Audit,
+        invariant::Invariant,
+        lifecycle::Course,
+        ordering, preemption,
+        reference_log::{Fresh, News},
+        resources::Asked,
+        serving::Served,
+    },
+    workload::{calendar::Windows, watches::Look},
+    world::{World, group::WALL_MS},
+};
+
+/// The reason that a shim gives when it ends its task because the agent has heard of no leader for too long.
+pub(crate) const LEASE_RAN_OUT: &str = "the node lease ran out";
+/// The invariants that `verify_now` checks.
+const VERIFIED: [Invariant; 10] = [
+    Invariant::OneAllocation,
+    Invariant::NotTooEarly,
+    Invariant::AllOrNone,
+    Invariant::EndedStays,
+    Invariant::Notice,
+    Invariant::TimeAddsUp,
+    Invariant::CountersAgree,
+    Invariant::SnapshotReplays,
+    Invariant::AsAsked,
+    Invariant::SoldRightly,
+];
+
+/// A state with fewer rows is verified after each entry. Each further `VERIFY_ROWS` rows let one more entry pass in
+/// between.
+const VERIFY_ROWS: u64 = 100;
+
+/// The log so far, and what follows from it.
+#[derive(Debug, Default)]
+pub(crate) struct Control {
+    pub(crate) core: Core,
+    /// Every entry since `began`, so that the state can be built again from there.
+    pub(crate) entries: Vec<(u64, Entry)>,
+    /// The state before the first of these entries. It is empty, or that of the backup after a restore.
+    pub(crate) began: Core,
+    /// The index at which each client's request stands in the log for the first time.
+    requests: BTreeMap<RequestId, u64>,
+    ended: BTreeMap<JobId, JobState>,
+    /// What watchers of each job are shown, and from which index on.
+    looks: BTreeMap<JobId, Vec<(u64, Look)>>,
+    /// What the last look of each job was made from. While that stays as it is, no new look is made.
+    noted: BTreeMap<JobId, (JobState, u32, u64)>,
+    /// The records that apply gave away for the archives: by key, with the index of the entry that wrote each.
+    pub(crate) kept: BTreeMap<Vec<u8>, (u64, Vec<u8>)>,
+    /// When, in true time, the log first said that an allocation is to end.
+    pub(crate) stopped_ms: BTreeMap<AllocationId, u64>,
+    /// Jobs that were refused rightly: their tenant had no queue of that name, the queue does not allow their priority,
+    /// or a restore may have lost their parent.
+    pub(crate) unwelcome: BTreeSet<String>,
+    account: Account,
+    audit: Audit,
+    windows: Windows,
+    asked: Asked,
+}
+
+impl Control {
+    /// The index of a request in the log.
+    pub(crate) fn index_of(&self, request: &RequestId) -> Option<u64> {
+        self.requests.get(request).copied()
+    }
+
+    /// The index of the entry that submitted a job.
+    pub(crate) fn submitted_index(&self, job: JobId) -> Option<u64> {
+        self.looks.get(&job)?.first().map(|(index, _)| *index)
+    }
+
+    /// Whether the queue that a job names takes it, and no restore has lost a parent of it.
+    fn is_welcome(&self, spec: &JobSpec) -> bool {
+        let (cluster, backup) = (self.core.cluster(), self.began.cluster().meta());
+        let line = cluster.queue_line(&spec.queue).into_iter();
+        let most = line.filter_map(|queue| queue.spec.max_priority).min();
+        let mut parents = spec.control.after.iter().map(|one| one.parent.job);
+        cluster.check_queue(&spec.queue, &spec.tenant).is_ok()
+            && most.is_none_or(|most| spec.priority <= most)
+            && (cluster.meta().incarnation == 1 || parents.all(|job| job.0 <= backup.last_job))
+    }
+
+    /// What a job looked like after the entry at `index`.
+    pub(crate) fn look(&self, job: JobId, index: u64) -> Option<&Look> {
+        let looks = self.looks.get(&job)?;
+        looks.iter().rfind(|(from, _)| *from <= index).map(|(_, look)| look)
+    }
+
+    /// The cluster was restored. Everything goes on from this state, and with these records in the archives.
+    pub(crate) fn go_back(&mut self, cluster: &Cluster, kept: BTreeMap<Vec<u8>, (u64, Vec<u8>)>) {
+        let index = cluster.applied();
+        let snapshot = cluster.to_snapshot().expect("a small state");
+        self.began = Core::default();
+        self.began.restore(&snapshot).expect("it was just written");
+        self.core = self.began.clone();
+        self.account = Account::of(cluster);
+        self.audit = Audit::default();
+        self.windows = Windows::of(cluster);
+        self.asked.go_back(JobId(cluster.meta().last_job));
+        self.entries.clear();
+        self.kept = kept;
+        self.requests.retain(|_, at| *at <= index);
+        for looks in self.looks.values_mut() {
+            looks.retain(|(from, _)| *from <= index);
+        }
+        self.looks.retain(|_, looks| !looks.is_empty());
+        self.noted.clear();
+        let ended = cluster.jobs().values().filter(|job| job.state.ended());
+        self.ended = ended.map(|job| (job.id, job.state)).collect();
+        let stops = |id| cluster.allocations().get(id).is_some_and(|a| a.stop.is_some());
+        self.stopped_ms.retain(|id, _| stops(*id));
+    }
+
+    fn note_looks(&mut self, index: u64) {
+        let Control { core, ended, looks, noted, .. } = self;
+        for (id, job) in core.cluster().jobs().iter().filter(|(id, _)| !ended.contains_key(id)) {
+            let now = (job.state, job.attempt, job.reason_index);
+            if noted.insert(id, now) == Some(now) {
+                continue;
+            }
+            let (looks, look) = (looks.entry(id).or_default(), Look::of(core.cluster(), job));
+            if looks.last().is_none_or(|(_, last)| *last != look) {
+                looks.push((index, look));
+            }
+        }
+    }
+}
+
+impl World {
+    /// Takes over what replicas have applied since the last call, and checks each new entry.
+    pub(crate) fn applied(&mut self) {
+        let News { fresh, wrong, compared, restored } = self.truth.news();
+        self.context.checked.add(Invariant::SameHash, compared);
+        self.context.checked.add(Invariant::SnapshotReplays, restored);
+        for finding in wrong {
+            self.context.finding(finding.invariant, finding.what);
+        }
+        for Fresh { index, entry, state_hash } in fresh {
+            self.check_evictions(&entry);
+            let before = self.control.core.cluster().clone();
+            let step = self.control.core.apply_entry(index, &entry);
+            // The difference between the time that the leader gave the entry and true time.
+            let off_ms = entry.at_ms as i64 - (WALL_MS + self.context.now_ms) as i64;
+            let (word, answer) = (word(&entry.command), &step.answer);
+            self.context.note(format_args!("#{index} {off_ms:+} ms {word}: {answer:?}"));
+            if self.control.core.cluster().state_hash() != state_hash {
+                let what = format!("the log replayed gives another state at #{index}");
+                self.context.finding(Invariant::SameHash, what);
+            }
+            self.control.account.go_on(self.control.core.cluster());
+            self.check_audit(&entry, &step);
+            self.check_plan(&before, index, &entry, &step.answer);
+            let Control { core, asked, .. } = &mut self.control;
+            let found = asked.go_on(core.cluster(), &entry.command, &step.answer);
+            self.context.check(Invariant::AsAsked, found);
+            if matches!(entry.command, Command::Tick) {
+                self.check_calendar();
+                self.check_limits();
+            }
+            if let Command::SubmitJob(spec) = &entry.command
+                && step.answer.is_err()
+                && !self.control.is_welcome(spec)
+            {
+                self.control.unwelcome.insert(spec.name.clone());
+            }
+            if let Some(request) = &entry.request {
+                self.control.requests.entry(request.clone()).or_insert(index);
+            }
+            for record in step.records {
+                self.control.kept.insert(record.key, (index, record.value));
+            }
+            self.check_course(&before, &entry, step.answer.is_ok());
+            self.control.entries.push((index, entry));
+            self.control.note_looks(index);
+            self.note_stops();
+            self.check_commit(index);
+        }
+    }
+
+    fn check_course(&mut self, before: &Cluster, entry: &Entry, is_done: bool) {
+        let Control { core, kept, requests, .. } = &self.control;
+        let after = core.cluster();
+        let is_new =
+            entry.request.as_ref().is_none_or(|id| requests.get(id) == Some(&after.applied()));
+        let found =
+            Course { before, after, kept }.check((is_done && is_new).then_some(&entry.command));
+        self.context.check(Invariant::AsAsked, found);
+        if is_done && is_new {
+            let found = Served { before, after, kept, done: &entry.command }.check();
+            self.context.check(Invariant::StaysServed, found);
+        }
+        let found = self.untold_end(before);
+        self.context.check(Invariant::AsAsked, found);
+    }
+
+    /// A job whose end counts as told since the last entry, although the operator's program has not heard of it. Ends
+    /// that an archive may have dropped by now are not judged.
+    fn untold_end(&self, before: &Cluster) -> Option<String> {
+        let Control { core, kept, .. } = &self.control;
+        let mut numbers = before.meta().ends?.told + 1..=core.cluster().meta().ends?.told;
+        numbers.find_map(|number| {
+            let (index, id) = kept.get(&Cluster::end_key(number))?;
+            let id: JobId = codec::decode(id).expect("apply wrote it");
+            let is_kept = index + self.timing.archive_period_entries > before.applied();
+            (is_kept && !self.truth.is_end_told(id.0))
+                .then(|| format!("the operator's program has not heard of the end of job {id}"))
+        })
+    }
+
+    fn check_audit(&mut self, entry: &Entry, step: &Step) {
+        let Control { core, audit, requests, .. } = &mut self.control;
+        let repeats = entry.request.as_ref().is_some_and(|id| requests.contains_key(id));
+        let found = audit.go_on(core.cluster(), (entry, repeats), step);
+        self.context.check(Invariant::Audited, found);
+    }
+
+    /// A plan that was made for exactly this state must be carried out whole. Decisions of an older one may have
+    /// become impossible. The time is part of the state: a window may have come too near before the plan got its entry.
+    fn check_plan(
+        &mut self,
+        before: &Cluster,
+        index: u64,
+        entry: &Entry,
+        answer: &Result<Reply, Refusal>,
+    ) {
+        let (Command::CommitPlan(plan), Ok(reply)) = (&entry.command, answer) else { return };
+        if plan.based_on + 1 != index {
+            return;
+        }
+        self.context.checked.add(Invariant::PlansFit, plan.decisions.len() as u64);
+        if reply.rejected().is_empty() {
+            return;
+        }
+        let at_once = Entry { at_ms: before.now_ms(), ..entry.clone() };
+        let Some(Ok(reply)) = before.clone().apply(index, &at_once).answer else { return };
+        for Rejected { decision, why } in reply.rejected() {
+            let upto = &plan.decisions[..=*decision as usize];
+            let what = format!("{why}, says apply of the last of {upto:?}");
+            self.context.finding(Invariant::PlansFit, what);
+        }
+    }
+
+    /// Only the evictions of a plan that was made for exactly this state are checked. An older one cannot know which
+    /// GPUs have come free since.
+    fn check_evictions(&mut self, entry: &Entry) {
+        let cluster = self.control.core.cluster();
+        let Command::CommitPlan(plan) = &entry.command else { return };
+        if plan.based_on == cluster.applied() {
+            let (checked, found) = preemption::check(cluster, plan);
+            self.context.checked.add(Invariant::Spared, checked);
+            found.into_iter().for_each(|what| self.context.finding(Invariant::Spared, what));
+            let (checked, found) =
+                ordering::check(cluster, plan, entry.at_ms.max(cluster.now_ms()));
+            self.context.checked.add(Invariant::InTurn, checked);
+            found.into_iter().for_each(|what| self.context.finding(Invariant::InTurn, what));
+        }
+    }
+
+    fn check_calendar(&mut self) {
+        let (opened, wrong) = self.control.windows.go_on(self.control.core.cluster());
+        self.context.checked.add(Invariant::WindowsHeld, opened);
+        for what in wrong {
+            self.context.finding(Invariant::WindowsHeld, what);
+        }
+    }
+
+    /// After a tick no job runs beyond its time limit.
+    fn check_limits(&mut self) {
+        let cluster = self.control.core.cluster();
+        let running = cluster.jobs().values().filter(|job| job.state == JobState::Running);
+        let limited = running.filter_map(|job| Some((job.id, job.limit_ms()?)));
+        for (job, limit_ms) in limited {
+            let late_ms = cluster.now_ms().saturating_sub(limit_ms);
+            let found = (late_ms > 0).then(|| format!("job {job} runs {late_ms} ms too long"));
+            self.context.check(Invariant::AsAsked, found);
+        }
+    }
+
+    fn note_stops(&mut self) {
+        let Control { core, stopped_ms, .. } = &mut self.control;
+        for allocation in core.cluster().allocations().values().filter(|a| a.stop.is_some()) {
+            stopped_ms.entry(allocation.id).or_insert(self.context.now_ms);
+        }
+    }
+
+    /// A large state is verified only after every few entries: what is wrong in it is still wrong then.
+    fn verify(&mut self, index: u64) {
+        let rows = self.operations.len() + self.control.core.cluster().jobs().len();
+        if index.is_multiple_of(1 + rows as u64 / VERIFY_ROWS) {
+            self.verify_now();
+        }
+    }
+
+    /// Checks what must hold of the whole state.
+    pub(crate) fn verify_now(&mut self) {
+        for invariant in VERIFIED {
+            self.context.checked.add(invariant, 1);
+        }
+        for violation in self.control.core.cluster().verify() {
+            let invariant = Invariant::of_verify(violation.check);
+            self.context.finding(invariant, format!("verify: {violation}"));
+        }
+        if let Some(what) = self.control.account.differs(self.control.core.cluster()) {
+            self.context.finding(Invariant::CountersAgree, format!("the ledger: {what}"));
+        }
+    }
+
+    /// Checks what must hold after each entry.
+    fn check_commit(&mut self, index: u64) {
+        self.verify(index);
+        let World { control, context, machines, .. } = self;
+        let cluster = control.core.cluster();
+        let ended = |job: &&Job| job.state.ended() && job.reason_index == index;
+        let says = |job: &&Job| job.spec.env.values().any(|value| !value.is_empty());
+        let has_values = cluster.jobs().values().filter(ended).find(says);
+        if let Some(job) = has_values.filter(|_| cluster.has(Feature::SharedTexts)) {
+            let what = format!("the archive has values of variables of job {}", job.id);
+            context.finding(Invariant::OwnAlone, what);
+        }
+        for allocation in cluster.allocations().values().filter(|a| a.epoch.index == index) {
+            if let Owner::Gang { job, .. } = allocation.owner
+                && let Some(job) = cluster.jobs().get(job)
+                && job.pauses_until_ms(cluster.now_ms()).is_some()
+            {
+                let what = format!("job {} starts again at #{index}, while it pauses", job.id);
+                context.finding(Invariant::AsAsked, what);
+            }
+            if let Some(what) = control.asked.check(cluster, allocation) {
+                context.finding(Invariant::AsAsked, format!("{what}, at #{index}"));
+            }
+            for task in &allocation.tasks {
+                let machine = machines.iter().position(|machine| machine.node == task.node);
+                let machine = machine.expect("the fabric stays");
+                let node = cluster.nodes().get(task.node).expect("the fabric stays");
+                let sick = task.gpus.without(node.mask(|slot| slot.healthy));
+                if !node.schedulable() || !sick.is_empty() {
+                    let what = format!(
+                        "bound where nothing may go: allocation {} at #{index} on {} ({:?}, {:?}, sick {sick:?})",
+                        allocation.id, node.name, node.liveness, node.duty
+                    );
+                    context.finding(Invariant::NothingLost, what);
+                }
+                // Other sharers may still run on the GPU, as long as the state counts their shares.
+                let counted = |id: u64| {
+                    let other = cluster.allocations().get(AllocationId(id));
+                    other.is_some_and(|other| other.resources.is_share())
+                };
+                let mut living = context.journal.living_on(machine, task.gpus);
+                living.retain(|other| {
+                    !(allocation.resources.is_share() && counted(other.allocation))
+                });
+                if let Some(other) = living.first() {
+                    let what = format!(
+                        "bound too early: allocation {} at #{index} has GPUs of machine {machine} where {other:?} still runs",
+                        allocation.id
+                    );
+                    context.finding(Invariant::NotTooEarly, what);
+                }
+            }
+        }
+        for (machine, key) in context.journal.all_living() {
+            let allocation = cluster.allocations().get(AllocationId(key.allocation));
+            let task = allocation.and_then(|allocation| allocation.tasks.get(key.rank as usize));
+            if !task.is_some_and(|task| task.phase.live()) {
+                let what = format!(
+                    "let go too early at #{index}: {key:?} still runs on machine {machine}"
+                );
+                context.finding(Invariant::NotTooEarly, what);
+            }
+        }
+        for (id, job) in cluster.jobs().iter() {
+            let ended = control.ended.get(&id).copied();
+            if ended.is_some_and(|ended| ended != job.state) {
+                let what =
+                    format!("ended is not ended: job {id} was {ended:?}, now {:?}", job.state);
+                context.finding(Invariant::EndedStays, what);
+            }
+            if job.state.ended() && ended.is_none() {
+                control.ended.insert(id, job.state);
+                let ran = context.journal.done(id, job.attempt);
+                let whole = job.spec.shape.admits_size(job.spec.workers, ran);
+                if job.state == JobState::Completed && !whole && job.array.is_none() {
+                    let what = format!(
+                        "completed unfinished: job {id}: {ran} of {} workers ran to their end",
+                        job.spec.workers
+                    );
+                    context.finding(Invariant::AllOrNone, what);
+                }
+            }
+        }
+    }
+}
+
+/// A command in a word or two, for the trace.
+fn word(command: &Command) -> String {
+    match command {
+        Command::Report(reports) => {
+            let told = reports.iter().map(|r| format!("{}/{} {:?}", r.allocation, r.rank, r.phase));
+            format!("report {}", told.collect::<Vec<_>>().join(", "))
+        }
+        Command::CommitPlan(plan) => {
+            format!("plan of {} decisions on #{}", plan.decisions.len(), plan.based_on)
+        }
+        Command::SubmitJob(spec) => {
+            format!("submit {} {} × {}", spec.name, spec.workers, spec.resources.place_gpus())
+        }
+        Command::SetFabric(_) => "fabric".into(),
+        Command::DeployFiller(spec) => format!("deploy {}", spec.name),
+        Command::NodeUp(report) => format!("node {} up, boot {}", report.node, report.boot_id),
+        other => format!("{other:?}"),
+    }
+}
+
+/// The job that an answer speaks of.
+pub(crate) fn job_of(answer: &Result<Reply, rowen_state::Code>) -> Option<JobId> {
+    match answer {
+        Ok(Reply::Job(id)) => Some(*id),
+        _ => None,
+    }
+}

@@ -1,0 +1,382 @@
+//! Checks scheduling order. A plan must not give GPUs to a job or filler if another one is ahead of it and could have
+//! used the same GPUs. A queue below its guarantee must reclaim GPUs from borrowers.
+//!
+//! The check shares no code with the planner and covers only simple cases: jobs that request whole GPUs without
+//! placement constraints, and fillers while nothing in the cluster is reserved. The plan must have been computed from
+//! exactly the state being checked.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rowen_state::{
+    Allocation, AllocationId, Cluster, Decision, Filler, FillerId, FillerState, Job, JobId,
+    JobOrder, JobState, Node, Owner, Place, Plan, Queue, Resources, Shape, Why,
+};
+use rowen_topology::Level;
+
+use crate::checks::{preemption::keeps_gpus, serving::outbid_in_vain};
+
+/// How many decisions were checked, and what is wrong with them. The leader made the plan at `now_ms`, which is later than the state's own
+/// time.
+pub(crate) fn check(cluster: &Cluster, plan: &Plan, now_ms: u64) -> (u64, Vec<String>) {
+    let (mut checked, mut found) = (0, early(cluster, plan, now_ms));
+    if cluster.has_cells() {
+        return (checked, found); // guests and owners of a guaranteed shape do not have the same places
+    }
+    let kept = keeps_gpus(cluster, None);
+    let turns = Turns::new(cluster, plan);
+    for decision in &plan.decisions {
+        match decision {
+            Decision::Start { job, places, .. } => {
+                let Some(job) = cluster.jobs().get(*job) else { continue };
+                checked += 1;
+                let passed = turns.waiting.iter().find(|other| turns.passes(job, places, other));
+                found.extend(passed.map(|other| {
+                    let (spec, theirs) = (&job.spec, &other.spec);
+                    format!(
+                        "job {} starts on {places:?}, and job {} comes first, which says {:?}: {theirs:?} before {spec:?}",
+                        job.id, other.id, other.reason
+                    )
+                }));
+            }
+            Decision::Wait { job, .. } if !kept => {
+                let Some(job) = cluster.jobs().get(*job) else { continue };
+                checked += 1;
+                found.extend(turns.borrower(job).map(|other| {
+                    let Allocation { id, owner, .. } = other;
+                    format!("job {} waits below its guarantee; {owner:?} borrows ({id})", job.id)
+                }));
+            }
+            _ => {}
+        }
+    }
+    if kept {
+        return (checked, found);
+    }
+    let (more, wrong) = fillers(cluster, plan);
+    found.extend(wrong);
+    found.extend(wrong_waits(cluster, plan));
+    (checked + more, found)
+}
+
+/// A gang or a filler that a plan leaves waiting, although it could evict what is in its way. Only plans that give nothing
+/// are judged, and only while no allocation is leaving.
+fn wrong_waits(cluster: &Cluster, plan: &Plan) -> Option<String> {
+    let only_says = |one: &Decision| match one {
+        Decision::Wait { reason, .. } => !reason.keeps(),
+        _ => matches!(one, Decision::Unfilled { .. }),
+    };
+    if !plan.decisions.iter().all(only_says) || cluster.stopping().next().is_some() {
+        return None;
+    }
+    plan.decisions.iter().find_map(|decision| match decision {
+        Decision::Wait { job, reason } if matches!(reason.why, Why::NoRoom { .. }) => {
+            let waits = fits_without_preemptible(cluster, cluster.jobs().get(*job)?);
+            waits.then(|| format!("job {job} waits, although only what it may evict is in its way"))
+        }
+        Decision::Unfilled { .. } => outbid_in_vain(cluster),
+        _ => None,
+    })
+}
+
+/// Whether a gang that asks for cores and may stand anywhere has room once the preemptible jobs have left.
+fn fits_without_preemptible(cluster: &Cluster, job: &Job) -> bool {
+    let (spec, claim) = (&job.spec, &job.spec.resources);
+    let is_plain = claim.gpus > 0
+        && claim.cpus > 0
+        && spec.required.is_none_or(|level| level == Level::Site)
+        && spec.shape.nodes == Default::default()
+        && spec.shape.groups.is_empty()
+        && spec.shape.spread.is_empty()
+        && spec.shape.spares == 0
+        && job.retry.is_none()
+        && !cluster.is_unsure_of(job.id);
+    let workers_on = |node: &Node| {
+        let all = node.owners().into_iter().filter_map(|id| cluster.allocations().get(id));
+        let staying = all.filter(|one| !one.resources.preemptible);
+        let cpus: u32 = staying.map(|one| one.resources.cpus * cluster.tasks_on(node, one)).sum();
+        let gpus = node.free().or(cluster.reclaimable(node)).count();
+        // Drawn jobs ask for memory in proportion to cores, and cores run out first.
+        (gpus / claim.gpus).min(node.cpus.unwrap_or(0).saturating_sub(cpus) / claim.cpus)
+    };
+    let will_do = |node: &&Node| {
+        node.schedulable()
+            && !cluster.is_taken_whole(node, &[])
+            && claim.gpu_model.as_ref().is_none_or(|model| *model == node.gpu_model)
+    };
+    is_plain
+        && cluster.nodes().values().filter(will_do).map(workers_on).sum::<u32>() >= spec.workers
+}
+
+/// Attempts that are replaced before they have run for as long as their jobs said, and gangs that leave for others before their queues
+/// allow it.
+fn early(cluster: &Cluster, plan: &Plan, now_ms: u64) -> Vec<String> {
+    let mut found = Vec::new();
+    // A gang that gets other places leaves its own to the others, after the time that its job says.
+    let replaced: BTreeSet<JobId> = plan
+        .decisions
+        .iter()
+        .filter_map(|decision| match decision {
+            Decision::Grow { job, .. } | Decision::Move { job, .. } => Some(*job),
+            _ => None,
+        })
+        .collect();
+    for decision in &plan.decisions {
+        let after = |job: &JobId, after_ms: fn(&Shape) -> Option<u64>| {
+            let job = cluster.jobs().get(*job)?;
+            Some((job.id, job.running_ms? + after_ms(&job.spec.shape)?))
+        };
+        let early = match decision {
+            Decision::Grow { job, .. } => after(job, |shape| shape.grow_after_ms),
+            Decision::Move { job, .. } => after(job, |shape| shape.move_after_ms),
+            _ => None,
+        };
+        if let Some((job, at_ms)) = early.filter(|(_, at_ms)| now_ms < *at_ms) {
+            found.push(format!("job {job} is replaced {} ms too early", at_ms - now_ms));
+        }
+        if cluster.has_cells() || !cluster.reservations().is_empty() {
+            continue; // guests leave whenever the queue asks that is guaranteed a shape, or has reserved the nodes
+        }
+        for victim in victims(decision).iter().filter_map(|id| cluster.allocations().get(*id)) {
+            let Owner::Gang { job, .. } = victim.owner else { continue };
+            let queue = cluster.jobs().get(job).map(|job| job.spec.queue.as_str());
+            let queue = queue.and_then(|name| cluster.queue_named(name));
+            let least_ms = queue.map_or(0, |queue| queue.spec.min_run_ms);
+            let leaves =
+                victim.stop.is_none() && !victim.resources.preemptible && !replaced.contains(&job);
+            if leaves && now_ms < victim.bound_ms + least_ms {
+                found.push(format!("job {job} leaves before it has had {least_ms} ms"));
+            }
+        }
+    }
+    found
+}
+
+fn victims(decision: &Decision) -> &[AllocationId] {
+    match decision {
+        Decision::Hold { victims, .. }
+        | Decision::Grow { victims, .. }
+        | Decision::Move { victims, .. }
+        | Decision::Swap { victims, .. } => victims,
+        _ => &[],
+    }
+}
+
+/// What a plan left undecided, and what it gives.
+struct Turns<'a> {
+    cluster: &'a Cluster,
+    /// Jobs that ask for nothing but whole GPUs, and get none by the plan.
+    waiting: Vec<&'a Job>,
+    /// GPUs that the plan gives to each queue.
+    given: BTreeMap<&'a str, u64>,
+    /// GPUs of all that leaves already, and of what the plan makes leave.
+    leaving: u64,
+}
+
+impl<'a> Turns<'a> {
+    fn new(cluster: &'a Cluster, plan: &'a Plan) -> Self {
+        let mut got: BTreeSet<JobId> = BTreeSet::new();
+        let mut given: BTreeMap<&str, u64> = BTreeMap::new();
+        for decision in &plan.decisions {
+            let (job, places) = match decision {
+                Decision::Start { job, places, .. }
+                | Decision::Hold { job, places, .. }
+                | Decision::Grow { job, places, .. }
+                | Decision::Move { job, places, .. }
+                | Decision::Swap { job, places, .. } => (job, places),
+                _ => continue,
+            };
+            got.insert(*job);
+            if let Some(job) = cluster.jobs().get(*job) {
+                *given.entry(&job.spec.queue).or_default() += gpus(places);
+            }
+        }
+        let asks_little = |job: &&Job| {
+            let (shape, claim) = (&job.spec.shape, &job.spec.resources);
+            !got.contains(&job.id)
+                && !cluster.is_unsure_of(job.id)
+                && job.retry.is_none()
+                && job.hold.is_none()
+                && shape.groups.is_empty()
+                && shape.spread.is_empty()
+                && shape.nodes == Default::default()
+                && claim.gpu_milli.is_none()
+                && claim.cpus == 0
+                && claim.memory_mib == 0
+        };
+        let waiting = cluster.queue().filter(asks_little).collect();
+        let told = plan.decisions.iter().flat_map(|one| victims(one).iter().copied());
+        let leaving: BTreeSet<AllocationId> =
+            cluster.stopping().map(|one| one.id).chain(told).collect();
+        let leaving = leaving.into_iter().map(|id| cluster.gpus_of_allocation(id)).sum();
+        Turns { cluster, waiting, given, leaving }
+    }
+
+    /// Whether `other` comes before the job and could have had its places.
+    fn passes(&self, job: &Job, places: &[Place], other: &Job) -> bool {
+        let (spec, theirs) = (&job.spec, &other.spec);
+        let fits = theirs.workers as usize <= places.len()
+            && theirs.resources.gpus <= spec.resources.gpus
+            && theirs.resources.gpu_model == spec.resources.gpu_model
+            && spec.resources.gpu_milli.is_none()
+            && theirs.required <= spec.required
+            && ends_by(theirs.time_limit_ms, spec.time_limit_ms);
+        fits && self.comes_first(job, other)
+    }
+
+    fn comes_first(&self, job: &Job, other: &Job) -> bool {
+        let (spec, theirs) = (&job.spec, &other.spec);
+        if self.cluster.queues().is_empty() {
+            return (theirs.priority, job.turn(), job.id) > (spec.priority, other.turn(), other.id);
+        }
+        let own = self.cluster.queue_named(&spec.queue);
+        if spec.queue == theirs.queue {
+            let fifo = own.is_some_and(|queue| queue.spec.order == JobOrder::Fifo);
+            let older = theirs.priority == spec.priority
+                && (other.turn(), other.id) < (job.turn(), job.id)
+                && fifo;
+            // Another user may have as many GPUs already as one user may have.
+            return spec.user == theirs.user && (theirs.priority > spec.priority || older);
+        }
+        if !self.cluster.reservations().is_empty() {
+            return false; // the job may stand on nodes that are reserved for its queue
+        }
+        let above = |queue: &Queue| queue.used_of("") >= queue.spec.quota.guarantee_gpus;
+        own.is_some_and(|own| own.spec.parent.is_none() && above(own)) && self.is_below(other)
+    }
+
+    /// Whether a job's queue has less than it is guaranteed, also with the job.
+    fn is_below(&self, job: &Job) -> bool {
+        let Some(queue) = self.cluster.queue_named(&job.spec.queue) else { return false };
+        let given = self.given.get(job.spec.queue.as_str()).copied().unwrap_or(0);
+        let wants = u64::from(job.spec.workers * job.spec.resources.gpus);
+        // A limit may be reserved for an earlier job of the queue, and limits come before guarantees.
+        let has_limit = queue.spec.quota.limit_gpus.or(queue.spec.user_limit_gpus).is_some();
+        let is_rival = |other: &Job| {
+            other.id != job.id
+                && other.spec.queue == job.spec.queue
+                && other.spec.priority >= job.spec.priority
+        };
+        !(has_limit && self.cluster.queue().any(is_rival))
+            && queue.spec.parent.is_none()
+            && queue.spec.by_model.is_empty()
+            && queue.user_limit_passed(&job.spec.user, given + wants).is_none()
+            && queue.used_of("") + given + wants <= queue.spec.quota.guarantee_gpus
+            && !queue.over
+    }
+
+    /// A gang that has what the job's queue is guaranteed, and could leave. Only jobs of one worker are judged, because there the gang's
+    /// own GPUs on one node are enough.
+    fn borrower(&self, job: &Job) -> Option<&'a Allocation> {
+        let cluster = self.cluster;
+        let is_plain = self.waiting.iter().any(|other| other.id == job.id)
+            && job.spec.workers == 1
+            && job.spec.resources.gpu_model.is_none()
+            && job.spec.required.is_none();
+        if !is_plain || !self.is_below(job) {
+            return None;
+        }
+        cluster.allocations().values().find(|one| {
+            let Owner::Gang { job: theirs, .. } = one.owner else { return false };
+            let Some(theirs) = cluster.jobs().get(theirs) else { return false };
+            let Some(queue) = cluster.queue_named(&theirs.spec.queue) else { return false };
+            let rest = queue.used_of("").saturating_sub(cluster.gpus_of_allocation(one.id));
+            let may_leave = matches!(theirs.state, JobState::Starting | JobState::Running)
+                && !one.resources.is_share()
+                && queue.spec.name != job.spec.queue
+                && queue.spec.parent.is_none()
+                && one.stop.is_none()
+                && rest >= queue.spec.quota.guarantee_gpus + self.leaving
+                && cluster.now_ms() >= one.bound_ms + queue.spec.min_run_ms;
+            let enough = |node: &Node| {
+                let here = one.tasks.iter().filter(|task| task.node == node.id && !task.released);
+                let healthy = node.mask(|slot| slot.healthy);
+                let gpus: u32 = here.map(|task| task.gpus.and(healthy).count()).sum();
+                node.schedulable() && gpus >= job.spec.resources.gpus
+            };
+            may_leave
+                && one.tasks.iter().any(|task| cluster.nodes().get(task.node).is_some_and(enough))
+        })
+    }
+}
+
+fn gpus(places: &[Place]) -> u64 {
+    places.iter().map(|place| u64::from(place.gpus.count())).sum()
+}
+
+/// Whether a job with one time limit ends at least as soon as one with the other.
+fn ends_by(limit_ms: Option<u64>, other_ms: Option<u64>) -> bool {
+    other_ms.is_none_or(|other_ms| limit_ms.is_some_and(|limit_ms| limit_ms <= other_ms))
+}
+
+/// No filler gets more than its minimum while another lacks its own, and none gets an instance that another would earn more with.
+fn fillers(cluster: &Cluster, plan: &Plan) -> (u64, Vec<String>) {
+    let (mut checked, mut found) = (0, Vec::new());
+    let victims: BTreeSet<AllocationId> = plan
+        .decisions
+        .iter()
+        .flat_map(|one| match one {
+            Decision::MakeRoom { victims, .. } => victims,
+            one => victims(one),
+        })
+        .copied()
+        .collect();
+    // A filler whose instances are being replaced may have more for a while, and gets back first what they leave.
+    let is_plain = |filler: &Filler| filler.is_steady() && filler.rollout.owed == 0;
+    let stay = |filler: &Filler| {
+        let live = filler.instances.iter().filter_map(|id| cluster.allocations().get(*id));
+        live.filter(|one| one.stop.is_none() && !victims.contains(&one.id)).count() as u32
+    };
+    // Fillers of which instances leave may have too many evictions by this plan.
+    let may_have = |filler: &Filler| match victims.is_empty() {
+        true => filler.may_have(cluster.now_ms()),
+        false => filler.spec.min_instances,
+    };
+    let mut have: BTreeMap<FillerId, u32> =
+        cluster.fillers().iter().map(|(id, filler)| (id, stay(filler))).collect();
+    let mut after = have.clone();
+    let started = plan.decisions.iter().filter_map(|decision| match decision {
+        Decision::StartInstance { filler, place } => Some((*filler, place)),
+        _ => None,
+    });
+    let started: Vec<(FillerId, &Place)> = started.collect();
+    for (filler, _) in &started {
+        *after.entry(*filler).or_default() += 1;
+    }
+    for (id, place) in started {
+        let Some(filler) = cluster.fillers().get(id).filter(|one| is_plain(one)) else { continue };
+        let had = have.insert(id, have[&id] + 1).unwrap_or(0);
+        checked += 1;
+        if had >= filler.spec.max_instances {
+            found.push(format!("filler {} gets more than its most", filler.spec.name));
+        }
+        let beyond = had >= filler.spec.min_instances;
+        let first = cluster.fillers().values().find(|other| {
+            let lacks = after[&other.id] < other.spec.min_instances;
+            let more = after[&other.id] < may_have(other);
+            let earns_more = other.spec.value_micros > filler.spec.value_micros;
+            let waits_less = other.spec.settle_ms <= filler.spec.settle_ms || lacks;
+            other.id != id
+                && is_plain(other)
+                && other.spec.serving.labels.is_empty()
+                && !other.rollout.backoff.pauses(place.node, cluster.now_ms())
+                && other.state == FillerState::Active
+                && other.backoff_until_ms <= cluster.now_ms()
+                && asks_no_more(&other.spec.resources, &filler.spec.resources)
+                && waits_less
+                && ((lacks && beyond) || (earns_more && beyond && more) || (earns_more && lacks))
+        });
+        if let Some(first) = first {
+            let (name, other) = (&filler.spec.name, &first.spec.name);
+            found.push(format!("filler {name} gets {place:?}, and {other} comes first"));
+        }
+    }
+    (checked, found)
+}
+
+fn asks_no_more(one: &Resources, other: &Resources) -> bool {
+    one.place_gpus() <= other.place_gpus()
+        && one.taken_milli() <= other.taken_milli()
+        && (one.gpu_model.is_none() || one.gpu_model == other.gpu_model)
+        && one.cpus <= other.cpus
+        && one.memory_mib <= other.memory_mib
+}

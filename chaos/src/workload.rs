@@ -1,0 +1,12 @@
+//! The simulated users and operators, and the requests that they send.
+
+pub(crate) mod calendar;
+pub(crate) mod clients;
+pub(crate) mod deploys;
+pub(crate) mod job_control;
+pub(crate) mod logs;
+pub(crate) mod market;
+pub(crate) mod operators;
+pub(crate) mod queues;
+pub(crate) mod scenarios;
+pub(crate) mod watches;

@@ -1,0 +1,574 @@
+//! Simulated clients: their requests, their choice of replica and the responses they receive. Each client retries one
+//! request with the same request ID until it receives a response. `draw_command` lists the commands to choose from.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicUsize, Ordering},
+};
+
+use rowen_api::v1::{
+    self, cluster_service_server::ClusterService as _, job_service_server::JobService as _,
+};
+use rowen_server::RunningReplica;
+use rowen_state::{
+    Code, Command, Duty, FillerId, JobId, JobSpec, JobState, NodeId, ReplicaId, Reply, RequestId,
+    Text, codec::READS_VERSION,
+};
+use tonic::Status;
+
+use crate::{
+    checks::{
+        history::{Answer, Op},
+        invariant::Invariant,
+        tenants::{Heard, Visit},
+        users,
+    },
+    workload::{calendar, job_control, queues},
+    world::{
+        World,
+        draws::Drawn,
+        group::MAX_PENDING_BYTES,
+        inbox::Arrived,
+        message::{Event, ReplicaAt},
+        net::Host,
+        rng::Rng,
+        setup,
+    },
+};
+
+/// A client asks again after this.
+const RETRY_MS: u64 = 3_000;
+
+/// What one client asks for, and its answer.
+#[derive(Debug)]
+pub(crate) struct Operation {
+    /// The operation's place in the history. `None`: histories do not record operations of its kind.
+    pub(crate) call: Option<usize>,
+    pub(crate) want: Want,
+    pub(crate) answer: Option<Result<Reply, Code>>,
+    /// A restore went back to a state from before this operation, so its answer no longer counts.
+    pub(crate) lost: bool,
+    /// The leader, as this client was told.
+    leader: Option<ReplicaAt>,
+}
+
+/// What a client can ask for.
+#[derive(Clone, Debug)]
+pub(crate) enum Want {
+    Write(Box<Command>),
+    /// An operator changes the timing in force.
+    Timing(v1::TimingChange),
+    /// A replica with the previous build asks to join a cluster whose version it cannot read. It is asked once, and
+    /// must be refused.
+    JoinOld,
+    /// A read, which is asked once. If it is lost, it stays open in the history. `anywhere`: any replica may answer,
+    /// as it does for users. Otherwise only the leader may.
+    Read {
+        op: Op,
+        anywhere: bool,
+    },
+    /// A job with the story of its events, from any replica. It is asked once.
+    Story(JobId),
+    /// A tenant or a person asks about jobs that may belong to others. It is asked once.
+    Visit(Visit),
+}
+
+/// The answer of a replica.
+#[derive(Clone, Debug)]
+pub(crate) enum Told {
+    Done {
+        reply: Reply,
+        index: u64,
+    },
+    Seen {
+        answer: Answer,
+        index: u64,
+    },
+    /// A replica with the previous build was admitted.
+    LetIn,
+    Story {
+        job: JobId,
+        told: Box<v1::Job>,
+    },
+    Visited {
+        visit: Visit,
+        heard: Result<Heard, tonic::Code>,
+    },
+    /// The request was refused, or its outcome is unknown. The log says which.
+    Failed {
+        code: tonic::Code,
+        leader: Option<String>,
+    },
+}
+
+impl Operation {
+    /// The command that was asked for, if it is one.
+    pub(crate) fn command(&self) -> Option<&Command> {
+        match &self.want {
+            Want::Write(command) => Some(command),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn is_timing(&self) -> bool {
+        matches!(self.want, Want::Timing(_))
+    }
+
+    /// Whether the client no longer waits.
+    pub(crate) fn is_over(&self) -> bool {
+        self.answer.is_some() || self.want.is_asked_once()
+    }
+}
+
+impl Want {
+    fn is_asked_once(&self) -> bool {
+        matches!(self, Want::Read { .. } | Want::Story(_) | Want::Visit(_) | Want::JoinOld)
+    }
+}
+
+pub(crate) fn request_id(operation: usize) -> RequestId {
+    RequestId { client: format!("client-{operation}"), seq: 1 }
+}
+
+impl World {
+    /// Draws what the next client asks for, and when the one after it comes.
+    pub(crate) fn operate(&mut self) {
+        if self.healed {
+            return;
+        }
+        let (_, mut rng, on) = self.draws.next(Drawn::Operation);
+        let in_ms = rng.between(100, 9_000);
+        self.context.later(in_ms, Event::Operate);
+        if !on {
+            return;
+        }
+        if rng.chance(40)
+            && let Some(op) = self.draw_read(&mut rng)
+        {
+            let anywhere = rng.chance(60);
+            self.want(Want::Read { op, anywhere });
+        }
+        if rng.chance(8)
+            && let Some(job) = self.draw_job(&mut rng)
+        {
+            self.want(Want::Story(job));
+        }
+        if rng.chance(20)
+            && let Some(visit) = self.draw_visit(&mut rng)
+        {
+            self.want(Want::Visit(visit));
+        }
+        if rng.chance(25)
+            && let Some(change) = job_control::change(self.control.core.cluster(), &mut rng)
+        {
+            self.begin(change);
+        }
+        if let Some(command) = self.draw_command(&mut rng) {
+            self.begin(command);
+        }
+    }
+
+    pub(crate) fn begin(&mut self, command: Command) {
+        self.want(Want::Write(Box::new(command)));
+    }
+
+    fn want(&mut self, want: Want) {
+        let op = match &want {
+            Want::Write(command) => Op::of(command),
+            Want::Read { op, .. } => Some(op.clone()),
+            Want::Timing(_) | Want::Story(_) | Want::Visit(_) | Want::JoinOld => None,
+        };
+        let client = self.operations.len() as u64;
+        let call = op.map(|op| self.history.called(client, op, self.context.now_ms));
+        self.operations.push(Operation { call, want, answer: None, lost: false, leader: None });
+        self.ask(self.operations.len() - 1);
+    }
+
+    /// Sends a request. It is sent again under the same request id until there is an answer, unless its kind is asked
+    /// once.
+    pub(crate) fn ask(&mut self, operation: usize) {
+        let known = &self.operations[operation];
+        if known.answer.is_some() {
+            return;
+        }
+        let active = self.group.active();
+        let drawn = self.context.rng.pick(&active).expect("a group is never empty");
+        let replica = known.leader.unwrap_or(drawn);
+        self.send_ask(operation, replica);
+        if !self.operations[operation].want.is_asked_once() {
+            self.context.later(RETRY_MS, Event::Retry { operation });
+        }
+    }
+
+    fn send_ask(&mut self, operation: usize, replica: ReplicaAt) {
+        let there = Host::Replica(self.group.seats[replica].id);
+        for us in self.group.net().fate_us(Host::Client, there) {
+            self.context.later(us.div_ceil(1_000), Event::Ask { operation, replica });
+        }
+    }
+
+    /// A request arrives at a replica.
+    pub(crate) fn asked(&mut self, operation: usize, replica: ReplicaAt) {
+        let seat = &self.group.seats[replica];
+        let (Some(shell), Some(process)) = (&seat.shell, &seat.process) else {
+            self.operations[operation].leader = None;
+            return;
+        };
+        let (shell, inbox) = (shell.clone(), self.inbox.clone());
+        let want = self.operations[operation].want.clone();
+        let waiting_bytes = Arc::clone(&seat.waiting_bytes);
+        process.spawn(async move {
+            let told = match want {
+                Want::Write(command) => {
+                    let _waiting = Waiting::new(waiting_bytes, &command);
+                    let by = users::of(&command);
+                    let request = request_id(operation);
+                    let done = match by {
+                        Some(user) => shell.propose_as(user, request, *command).await,
+                        None => shell.propose(request, *command).await,
+                    };
+                    match done {
+                        Ok((index, reply)) => Told::Done { reply, index },
+                        Err(status) => failed(&status),
+                    }
+                }
+                Want::Timing(change) => set_timing(&shell, request_id(operation), change).await,
+                Want::JoinOld => join_old(&shell, request_id(operation)).await,
+                Want::Read { op, anywhere } => {
+                    let view =
+                        if anywhere { shell.read_anywhere().await } else { shell.read().await };
+                    match view {
+                        Ok(view) => {
+                            let answer = op.look(&view).expect("it reads");
+                            Told::Seen { answer, index: view.applied() }
+                        }
+                        Err(status) => failed(&status),
+                    }
+                }
+                Want::Story(job) => {
+                    let request = v1::GetJobRequest { id: job.to_string(), at_leader: false };
+                    match shell.jobs().get_job(RunningReplica::authorized(request)).await {
+                        Ok(told) => Told::Story { job, told: Box::new(told.into_inner()) },
+                        Err(status) => failed(&status),
+                    }
+                }
+                Want::Visit(visit) => {
+                    let heard = visit.ask(&shell, operation).await.map_err(|status| status.code());
+                    Told::Visited { visit, heard }
+                }
+            };
+            drop(shell);
+            inbox.push(Arrived::Answered { operation, replica, told });
+        });
+    }
+
+    /// Checks that what a replica has taken and not answered is bounded.
+    pub(crate) fn check_waiting(&mut self) {
+        for at in 0..self.group.seats.len() {
+            let seat = &self.group.seats[at];
+            let bytes = seat.waiting_bytes.load(Ordering::Relaxed);
+            if bytes == 0 || seat.process.is_none() {
+                continue;
+            }
+            let over = bytes > MAX_PENDING_BYTES;
+            let what = || format!("replica {at}: requests of {bytes} bytes wait to be answered");
+            self.context.check(Invariant::Bounded, over.then(what));
+        }
+    }
+
+    /// A replica answers.
+    pub(crate) fn answers(&mut self, operation: usize, replica: ReplicaAt, told: Told) {
+        if replica < self.restores.first_seat {
+            return; // it belongs to a cluster that was lost
+        }
+        if let Told::Story { job, told } = &told {
+            return self.check_story(replica, *job, told);
+        }
+        if let Told::Visited { visit, heard } = &told {
+            return self.check_visit(replica, visit, heard);
+        }
+        let here = Host::Replica(self.group.seats[replica].id);
+        for us in self.group.net().fate_us(here, Host::Client) {
+            let told = told.clone();
+            self.context.later(us.div_ceil(1_000), Event::Told { operation, replica, told });
+        }
+    }
+
+    /// The answer arrives at the client.
+    pub(crate) fn told(&mut self, operation: usize, replica: ReplicaAt, told: Told) {
+        let now_ms = self.context.now_ms;
+        if replica < self.restores.first_seat || self.operations[operation].lost {
+            return; // it comes from a cluster that was lost
+        }
+        match told {
+            Told::Story { .. } | Told::Visited { .. } => {}
+            Told::LetIn => {
+                let what = "a replica was let in that cannot read what the cluster writes";
+                self.context.finding(Invariant::NothingLost, what);
+            }
+            Told::Seen { answer, index } => {
+                if let Some(call) = self.operations[operation].call {
+                    self.history.returned(call, now_ms, answer, index);
+                }
+            }
+            Told::Done { reply, index } => {
+                self.operations[operation].leader = Some(replica);
+                self.check_on_quorum(index);
+                self.answered(operation, Ok(reply), index);
+            }
+            Told::Failed { code, leader } => {
+                let refused = refusal_of(code);
+                match (refused, self.control.index_of(&request_id(operation))) {
+                    (Some(code), Some(index)) => self.answered(operation, Err(code), index),
+                    _ => {
+                        let leader = leader.and_then(|addr| self.group.at_addr(&addr));
+                        self.operations[operation].leader = leader;
+                        if let Some(leader) = leader.filter(|leader| *leader != replica) {
+                            self.send_ask(operation, leader);
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    fn answered(&mut self, operation: usize, answer: Result<Reply, Code>, index: u64) {
+        let known = &mut self.operations[operation];
+        self.context.checked.add(Invariant::Once, 1);
+        if known.answer.as_ref().is_some_and(|known| *known != answer) {
+            let what = format!("asked twice, answered {:?} and {answer:?}", known.answer);
+            return self.context.finding(Invariant::Once, what);
+        }
+        if known.answer.replace(answer.clone()).is_some() {
+            return;
+        }
+        if let Some(call) = known.call {
+            let answer = match &answer {
+                Ok(reply) => Answer::from(&Ok(reply.clone())),
+                Err(code) => Answer::Refused(*code),
+            };
+            self.history.returned(call, self.context.now_ms, answer, index);
+        }
+        let Some(command) = known.command().cloned() else { return };
+        match (command, answer) {
+            // A drain whose request was lost may reach the log after the faults ended.
+            (Command::CordonNode { node, .. } | Command::DrainNode { node, .. }, _)
+                if self.healed =>
+            {
+                self.begin(Command::UndrainNode(node));
+            }
+            (Command::SubmitJob(spec), Ok(Reply::Job(job))) if spec.control.array.is_none() => {
+                self.may_watch(job)
+            }
+            (Command::CancelJob(job), Ok(_)) if !self.healed => self.submit_again(job),
+            (Command::AdmitReplica { addr, .. }, answer) => self.admitted(&addr, answer),
+            _ => {}
+        }
+    }
+
+    /// Half of those who cancel a job had forgotten something: they submit it again at once.
+    fn submit_again(&mut self, job: JobId) {
+        let cluster = self.control.core.cluster();
+        let Some(job) = cluster.jobs().get(job) else { return };
+        let mut spec = JobSpec::clone(&job.spec);
+        // They have their script themselves, and do not know where the cluster keeps it.
+        for text in [&mut spec.run.script, &mut spec.run.environment].into_iter().flatten() {
+            if let Text::Stored(id) = text {
+                *text =
+                    Text::Whole(cluster.text(*id).map(|text| text.to_string()).unwrap_or_default());
+            }
+        }
+        if self.context.rng.chance(50) {
+            self.jobs += 1;
+            let name = format!("job-{}", self.jobs);
+            self.begin(Command::SubmitJob(JobSpec { name, ..spec }));
+        }
+    }
+
+    fn draw_read(&mut self, rng: &mut Rng) -> Option<Op> {
+        let cluster = self.control.core.cluster();
+        let jobs = self.single_jobs();
+        let fillers = cluster.fillers().values().map(|filler| filler.spec.name.clone());
+        let fillers: Vec<String> = fillers.collect();
+        let machine = rng.between(0, self.machines.len() as u64 - 1) as usize;
+        let node = self.machines[machine].node;
+        Some(match rng.between(0, 9) {
+            0..=3 => Op::ReadJob { job: rng.pick(&jobs)? },
+            4 | 5 => Op::ReadFiller { name: rng.pick(&fillers)? },
+            6 | 7 => Op::ReadNode { node },
+            _ => Op::ReadGpu { node, gpu: self.some_gpu(machine, rng)? },
+        })
+    }
+
+    fn draw_job(&self, rng: &mut Rng) -> Option<JobId> {
+        rng.pick(&self.single_jobs())
+    }
+
+    /// The jobs that are neither arrays nor their tasks. Histories have a model of these.
+    fn single_jobs(&self) -> Vec<JobId> {
+        let jobs = self.control.core.cluster().jobs().values();
+        jobs.filter(|job| job.array.is_none() && job.task_of.is_none()).map(|job| job.id).collect()
+    }
+
+    fn draw_command(&mut self, rng: &mut Rng) -> Option<Command> {
+        let cluster = self.control.core.cluster();
+        let jobs = cluster.jobs().values().filter(|job| job.task_of.is_none());
+        let live: Vec<JobId> = jobs.filter(|job| !job.state.ended()).map(|job| job.id).collect();
+        let fillers: Vec<FillerId> = cluster.fillers().iter().map(|(id, _)| id).collect();
+        let nodes: Vec<NodeId> = cluster.nodes().iter().map(|(id, _)| id).collect();
+        let out = cluster.nodes().values().filter(|node| node.duty != Duty::InService);
+        let out: Vec<NodeId> = out.map(|node| node.id).collect();
+        let reason = String::from("chaos");
+        Some(match rng.between(0, 99) {
+            0..=49 => {
+                self.jobs += 1;
+                let spec = setup::job(self.jobs, rng, cluster.meta().version);
+                let spec = job_control::job(spec, cluster, rng);
+                Command::SubmitJob(JobSpec { queue: queues::of_job(cluster, rng), ..spec })
+            }
+            50..=57 => Command::CancelJob(rng.pick(&live)?),
+            58..=60 => Command::RequeueJob(rng.pick(&live)?),
+            61..=63 => queues::draw(cluster, rng)?,
+            64..=65 => calendar::draw(cluster, rng)?,
+            66..=75 => crate::workload::deploys::draw(cluster, rng),
+            76..=78 => Command::DrainFiller(rng.pick(&fillers)?),
+            79..=80 => Command::RemoveFiller(rng.pick(&fillers)?),
+            81..=84 => Command::CordonNode { node: rng.pick(&nodes)?, reason },
+            85..=88 => Command::DrainNode { node: rng.pick(&nodes)?, reason },
+            89..=91 => {
+                self.change_members(rng);
+                return None;
+            }
+            92..=93 if self.will_restore() => return None,
+            92..=93 => {
+                self.want(Want::Timing(self.timing.change(rng)));
+                return None;
+            }
+            94 => {
+                if cluster.meta().version == READS_VERSION {
+                    self.want(Want::JoinOld);
+                }
+                return None;
+            }
+            95 => {
+                self.flood(rng);
+                return None;
+            }
+            _ => Command::UndrainNode(rng.pick(&out)?),
+        })
+    }
+
+    /// A script submits many large jobs at once. None is valid, because they would take up the rest of the run.
+    fn flood(&mut self, rng: &mut Rng) {
+        self.count("flood of requests", None);
+        self.context.note(format_args!("a flood of requests"));
+        for _ in 0..rng.between(8, 16) {
+            self.jobs += 1;
+            let version = self.control.core.cluster().meta().version;
+            let mut spec = setup::job(self.jobs, rng, version);
+            spec.workers = 0;
+            spec.env.insert("DATA".into(), "x".repeat(rng.between(8, 24) as usize * 1_024));
+            self.begin(Command::SubmitJob(spec));
+        }
+    }
+
+    /// An operator adds a replica, or takes one out.
+    fn change_members(&mut self, rng: &mut Rng) {
+        let active = self.group.active();
+        if self.restores.small || !self.group_is_whole() {
+            return;
+        }
+        match rng.chance(50) {
+            true if active.len() < 6 => self.replace(None),
+            _ if active.len() > 3 => {
+                if let Some(at) = rng.pick(&active) {
+                    self.retire(at);
+                }
+            }
+            _ => self.replace(rng.pick(&active)),
+        }
+    }
+
+    /// Jobs that have not ended.
+    pub(crate) fn unended(&self) -> impl Iterator<Item = (JobId, JobState)> {
+        let jobs = self.control.core.cluster().jobs().values();
+        jobs.filter(|job| !job.state.ended()).map(|job| (job.id, job.state))
+    }
+
+    /// The operator takes a replica out of the group.
+    pub(crate) fn retire(&mut self, at: ReplicaAt) {
+        let seat = &mut self.group.seats[at];
+        seat.retired = true;
+        let id = ReplicaId(seat.id);
+        self.count("replica taken out", None);
+        self.context.note(format_args!("r{at}: taken out"));
+        self.begin(Command::RemoveReplica(id));
+    }
+}
+
+/// A request that a replica has taken, until it is answered.
+struct Waiting {
+    all_bytes: Arc<AtomicUsize>,
+    bytes: usize,
+}
+
+impl Waiting {
+    /// Counts the bytes that the request's entry has at least.
+    fn new(all_bytes: Arc<AtomicUsize>, command: &Command) -> Waiting {
+        let bytes = match command {
+            Command::SubmitJob(spec) => spec.env.values().map(String::len).sum(),
+            _ => 0,
+        };
+        all_bytes.fetch_add(bytes, Ordering::Relaxed);
+        Waiting { all_bytes, bytes }
+    }
+}
+
+impl Drop for Waiting {
+    fn drop(&mut self) {
+        self.all_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
+pub(crate) fn on_the_wire(id: RequestId) -> v1::RequestId {
+    v1::RequestId { client: id.client, seq: id.seq }
+}
+
+async fn join_old(shell: &RunningReplica, id: RequestId) -> Told {
+    let request = Some(on_the_wire(id));
+    let (addr, reads_version) = ("old:7077".to_owned(), READS_VERSION - 1);
+    let request = v1::AdmitReplicaRequest { request, addr, reads_version };
+    match shell.cluster().admit_replica(RunningReplica::authorized(request)).await {
+        Ok(_) => Told::LetIn,
+        Err(status) => failed(&status),
+    }
+}
+
+async fn set_timing(shell: &RunningReplica, id: RequestId, change: v1::TimingChange) -> Told {
+    let request = Some(on_the_wire(id));
+    let request = v1::SetTimingRequest { request, change: Some(change) };
+    match shell.cluster().set_timing(RunningReplica::authorized(request)).await {
+        Ok(set) => Told::Done { reply: Reply::Done, index: set.into_inner().index },
+        Err(status) => failed(&status),
+    }
+}
+
+fn failed(status: &Status) -> Told {
+    // A cluster of an older version refuses what it does not know before it reaches the log. That is no final answer:
+    // a copy of the request may come after the cluster has risen, and is carried out.
+    let may_come = status.message().contains("upgrade every replica first");
+    let code = if may_come { tonic::Code::Unavailable } else { status.code() };
+    Told::Failed { code, leader: rowen_api::leader(status).map(str::to_owned) }
+}
+
+/// The refusal for which a status stands, if the command is in the log.
+fn refusal_of(code: tonic::Code) -> Option<Code> {
+    Some(match code {
+        tonic::Code::InvalidArgument => Code::Invalid,
+        tonic::Code::NotFound => Code::NotFound,
+        tonic::Code::FailedPrecondition => Code::Conflict,
+        tonic::Code::ResourceExhausted => Code::Exhausted,
+        tonic::Code::Aborted => Code::Expired,
+        _ => return None,
+    })
+}

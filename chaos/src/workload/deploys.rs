@@ -1,0 +1,94 @@
+//! Generates random filler operations and readiness probe results. `checks/serving.rs` checks the outcomes.
+
+use rowen_state::{
+    CachedFile, Cluster, Command, Feature, Filler, FillerEdit, FillerSpec, Patience, Serving,
+};
+
+use crate::{
+    workload::queues,
+    world::{rng::Rng, setup},
+};
+
+/// The command of a file whose instances end at once.
+pub(crate) const TYPO: &str = "typo";
+/// The command of a file whose instances never pass their probe.
+pub(crate) const DEAF: &str = "deaf";
+
+/// A deployment, or a change of a filler that is there.
+pub(crate) fn draw(cluster: &Cluster, rng: &mut Rng) -> Command {
+    let version = cluster.meta().version;
+    let mut spec = setup::filler(rng, version);
+    if !Feature::Rollouts.is_in(version) {
+        return Command::DeployFiller(spec);
+    }
+    let all: Vec<&Filler> = cluster.fillers().values().collect();
+    let Some(filler) = rng.pick(&all).filter(|_| rng.chance(55)) else {
+        spec.warm_up_ms /= 10;
+        if rng.chance(50) {
+            spec.max_instances = rng.between(1, 4) as u32;
+            spec.min_instances = rng.between(0, spec.max_instances.into()) as u32;
+        }
+        spec.serving = Box::new(serving(cluster, rng));
+        return Command::DeployFiller(spec);
+    };
+    let program =
+        rng.pick(&["serve", "serve2", "serve3", "serve4", TYPO, DEAF]).expect("not empty");
+    let next = FillerSpec { command: vec![program.into()], ..(*filler.spec).clone() };
+    let edit = match rng.between(0, 9) {
+        0..=3 => return Command::DeployFiller(next),
+        4 | 5 => FillerEdit::Canary(Box::new(next)),
+        6 => FillerEdit::Promote,
+        7 => FillerEdit::Rollback,
+        _ => FillerEdit::Scale { max: rng.between(1, 6) as u32, min: None },
+    };
+    Command::ChangeFiller { filler: filler.id, edit }
+}
+
+fn serving(cluster: &Cluster, rng: &mut Rng) -> Serving {
+    let file =
+        CachedFile { from: "/models/m".into(), name: "m".into(), size_bytes: None, sha256: None };
+    let has_queue = !cluster.queues().is_empty() && rng.chance(30);
+    Serving {
+        labels: if rng.chance(15) { vec![queues::in_the_east()] } else { Vec::new() },
+        spread: rng.chance(35).then(|| "node".to_owned()),
+        queue: has_queue.then(|| queues::of_job(cluster, rng)),
+        patience: Patience {
+            replace_after_ms: Some(rng.between(2_000, 15_000)),
+            start_limit_ms: Some(rng.between(20_000, 40_000)),
+            ..Patience::default()
+        },
+        cache: if rng.chance(40) { vec![file] } else { Vec::new() },
+        ..Serving::default()
+    }
+}
+
+/// When an instance passes its probe, in true time.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Answers {
+    from_ms: u64,
+    /// It hangs from the first of these times until the second.
+    hangs_ms: (u64, u64),
+}
+
+impl Answers {
+    pub(crate) fn draw(program: &str, now_ms: u64, rng: &mut Rng) -> Answers {
+        let from_ms = if [TYPO, DEAF].contains(&program) {
+            u64::MAX
+        } else {
+            now_ms + rng.between(500, 12_000)
+        };
+        let hangs_ms = if rng.chance(10) {
+            from_ms.saturating_add(rng.between(1_000, 30_000))
+        } else {
+            u64::MAX
+        };
+        Answers {
+            from_ms,
+            hangs_ms: (hangs_ms, hangs_ms.saturating_add(rng.between(1_000, 30_000))),
+        }
+    }
+
+    pub(crate) fn passes(self, now_ms: u64) -> bool {
+        now_ms >= self.from_ms && !(self.hangs_ms.0..self.hangs_ms.1).contains(&now_ms)
+    }
+}

@@ -1,0 +1,318 @@
+//! Simulated operators, who maintain the replicas. They bootstrap the group, restart stopped replicas, replace replicas
+//! whose disks have failed, and remove others. They take only actions that a person or systemd would take.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use rowen_raft::{Member, ReplicaId};
+use rowen_server::RunningReplica;
+use rowen_state::{Code, Command, Reply, codec::READS_VERSION};
+
+use crate::{
+    checks::invariant::Invariant,
+    world::{
+        World,
+        group::address,
+        message::{Event, ReplicaAt},
+        rng::Rng,
+    },
+};
+
+/// The most replicas that a group may have.
+const REPLICAS_MAX: usize = 7;
+/// How often the operators look after the replicas.
+const TEND_MS: u64 = 2_000;
+/// One of so many acknowledgements is compared with the disks, because reading whole logs takes long.
+const SAMPLED: u64 = 8;
+
+impl World {
+    /// Sets up the first replicas.
+    pub(crate) fn found(&mut self) {
+        let mut rng = self.own_rng();
+        let count = rng.pick(&[3, 3, 3, 5, 5, 7]).expect("not empty");
+        for id in 1..=count {
+            self.group.seat(id, self.context.now_ms, &mut rng);
+        }
+        let members = self
+            .group
+            .seats
+            .iter()
+            .map(|seat| Member { id: ReplicaId(seat.id), addr: seat.addr.clone() });
+        let members: Vec<Member> = members.collect();
+        self.begin_old(&mut rng);
+        for at in 0..self.group.seats.len() {
+            let founders = (at == 0).then(|| members.clone());
+            self.group.start(at, founders, &mut rng);
+        }
+    }
+
+    /// In some clusters some or all replicas begin with the previous build, and are upgraded one by one.
+    fn begin_old(&mut self, rng: &mut Rng) {
+        if !rng.chance(40) {
+            return;
+        }
+        for at in 0..self.group.seats.len() {
+            if rng.chance(70) {
+                self.group.seats[at].reads = READS_VERSION - 1;
+                let in_ms = rng.between(10_000, 150_000);
+                self.context.later(in_ms, Event::Upgrade { replica: at });
+            }
+        }
+    }
+
+    /// The operator stops a replica and starts it with the newer build.
+    pub(crate) fn upgrade(&mut self, at: ReplicaAt) {
+        if self.group.seats[at].reads == READS_VERSION {
+            return;
+        }
+        self.count("replica upgraded", None);
+        self.context.note(format_args!("r{at}: is upgraded"));
+        let mut rng = self.own_rng();
+        self.kill_replica(at, false, &mut rng);
+        self.group.seats[at].reads = READS_VERSION;
+    }
+
+    pub(crate) fn own_rng(&mut self) -> Rng {
+        Rng::new(self.context.rng.next())
+    }
+
+    pub(crate) fn start_replica(&mut self, at: ReplicaAt) {
+        if self.group.seats[at].id == 0 && self.group.seats[at].process.is_none() {
+            return self.make(); // a restored cluster may still need its first replica
+        }
+        let seat = &self.group.seats[at];
+        let unnamed = seat.id == 0; // it asked to join and has no id yet
+        let gone = seat.retired && !self.is_member(at);
+        if seat.process.is_some() || seat.damaged || unnamed || gone {
+            return;
+        }
+        // A fault may have ordered a misdirected write that has not happened yet. It is called off here: once the
+        // replica has started, new damage would look as if no fault had caused it.
+        seat.disk.steady();
+        let mut rng = self.own_rng();
+        // The first replica founds the group. It tries that at every start until the log has an entry.
+        let founding = at == 0 && self.control.entries.is_empty();
+        let founders = (founding && self.restores.first_seat == 0).then(|| {
+            let seats = self.group.seats.iter();
+            seats.map(|seat| Member { id: ReplicaId(seat.id), addr: seat.addr.clone() }).collect()
+        });
+        self.group.start(at, founders, &mut rng);
+    }
+
+    fn is_member(&self, at: ReplicaAt) -> bool {
+        let id = ReplicaId(self.group.seats[at].id);
+        let members = self.group.members();
+        members.is_empty() || members.iter().any(|status| status.member.id == id)
+    }
+
+    /// A replica is up.
+    pub(crate) fn opened(&mut self, at: ReplicaAt, life: u64, shell: Arc<RunningReplica>) {
+        let seat = &mut self.group.seats[at];
+        if seat.life != life || seat.process.is_none() {
+            return;
+        }
+        let metrics = shell.replica().metrics();
+        seat.shell = Some(shell);
+        let (last, matched) = (metrics.last_log.unwrap_or(0), seat.matched);
+        self.context.note(format_args!("r{at}: up, log to #{last}"));
+        self.context.checked.add(Invariant::NothingTruncated, 1);
+        if last < matched && !metrics.recovering {
+            let what = format!("replica {at} had #{matched} on disk and is up with #{last}");
+            self.context.finding(Invariant::NothingTruncated, what);
+        }
+        if self.weakened == Some(at) && life > 1 {
+            self.weakened = None; // the replica has read its disk, so the damage can do no more harm
+        }
+    }
+
+    /// A replica does not start.
+    pub(crate) fn refused(&mut self, at: ReplicaAt, life: u64, why: &str) {
+        if self.group.seats[at].life != life {
+            return;
+        }
+        self.context.note(format_args!("r{at}: refuses to start: {why}"));
+        self.ends(at, why);
+    }
+
+    /// A replica stopped itself.
+    pub(crate) fn ended(&mut self, at: ReplicaAt, life: u64, why: &str) {
+        if self.group.seats[at].life != life || self.group.seats[at].process.is_none() {
+            return;
+        }
+        self.context.note(format_args!("r{at}: stopped itself: {why}"));
+        if why.contains("panicked") || why.contains("the majority's is") {
+            self.context.finding(Invariant::of_panic(why), format!("replica {at}: {why}"));
+        }
+        self.ends(at, why);
+    }
+
+    fn ends(&mut self, at: ReplicaAt, why: &str) {
+        let power_cut = self.group.seats[at].dying.take().unwrap_or(false);
+        let mut rng = self.own_rng();
+        self.kill_replica(at, power_cut, &mut rng);
+        // Parts of the messages for a corrupt log or snapshot, a torn end of the log, and a snapshot that is older
+        // than the first entry of the log.
+        let damage =
+            ["corrupt", "--accept-torn-tail", "restore this replica", "Cannot re-apply logs"];
+        if damage.iter().any(|word| why.contains(word)) {
+            // The disk may have been corrupted by a fault. `weakened` no longer says so when the replica is to leave
+            // the group.
+            if self.weakened != Some(at) && !self.group.seats[at].retired {
+                let what = format!("replica {at} refuses a disk that nobody touched: {why}");
+                self.context.finding(Invariant::NothingTruncated, what);
+            }
+            self.group.seats[at].damaged = true;
+            self.count("replica refused its disk", None);
+        }
+    }
+
+    /// A replica whose process was to die in the middle of a write dies now at the latest.
+    pub(crate) fn dies(&mut self, at: ReplicaAt, power_cut: bool) {
+        let mut rng = self.own_rng();
+        self.group.seats[at].dying = None;
+        self.kill_replica(at, power_cut, &mut rng);
+    }
+
+    pub(crate) fn thaw(&mut self, at: ReplicaAt, life: u64) {
+        let seat = &self.group.seats[at];
+        if let Some(process) = seat.process.as_ref().filter(|_| seat.life == life) {
+            process.thaw();
+            self.context.note(format_args!("r{at}: thawed"));
+        }
+    }
+
+    pub(crate) fn mend_disk(&mut self, at: ReplicaAt) {
+        let disk = &self.group.seats[at].disk;
+        disk.fill(false);
+        disk.fail_syncs(false);
+        let most = std::time::Duration::from_millis(2);
+        disk.slow(most / 4, most);
+    }
+
+    /// Asks for one more replica, which replaces `old` if that is given.
+    pub(crate) fn replace(&mut self, old: Option<ReplicaAt>) {
+        if !self.replacing.is_empty() {
+            return;
+        }
+        let addr = address(self.group.seats.len());
+        let mut rng = self.own_rng();
+        let at = self.group.seat(0, self.context.now_ms, &mut rng);
+        self.group.seats[at].retired = true; // until it has an id
+        self.count(if old.is_some() { "replica replaced" } else { "replica added" }, None);
+        self.context.note(format_args!("{addr} is to join in the place of {old:?}"));
+        self.replacing.insert(addr.clone(), old);
+        self.begin(Command::AdmitReplica { id: None, addr });
+    }
+
+    /// The new replica has its id, or was refused.
+    pub(crate) fn admitted(&mut self, addr: &str, answer: Result<Reply, Code>) {
+        let old = self.replacing.remove(addr).flatten();
+        let Some(at) = self.group.at_addr(addr) else { return };
+        if let Ok(Reply::Replica(id)) = answer {
+            self.group.seats[at].id = id.0;
+            self.group.seats[at].retired = false;
+            self.start_replica(at);
+            if let Some(old) = old.filter(|old| !self.group.seats[*old].retired) {
+                self.retire(old);
+            }
+        }
+    }
+
+    /// The operator looks after the group.
+    pub(crate) fn tend(&mut self) {
+        self.context.later(TEND_MS, Event::Tend);
+        self.grow_again();
+        if self.healed {
+            self.mend_links(); // the last report of a link may have been overtaken by an older one
+        }
+        let damaged = self.group.active().into_iter().find(|at| self.group.seats[*at].damaged);
+        match damaged {
+            // The group has no room for one more replica, so the damaged one leaves first.
+            Some(at) if self.group.active().len() >= REPLICAS_MAX => self.retire(at),
+            Some(at) => self.replace(Some(at)),
+            None => {}
+        }
+        if let Some(at) = self.weakened {
+            let seat = &self.group.seats[at];
+            if seat.retired {
+                self.weakened = None;
+            } else if seat.shell.is_some() && (self.healed || self.context.rng.chance(10)) {
+                let mut rng = self.own_rng();
+                self.kill_replica(at, false, &mut rng);
+            }
+        }
+        if self.group.leader().is_some() {
+            for at in 0..self.group.seats.len() {
+                let seat = &self.group.seats[at];
+                if seat.retired && seat.process.is_some() && !self.is_member(at) {
+                    self.context.note(format_args!("r{at}: is turned off"));
+                    self.group.kill(at, false);
+                    self.streams_end(at);
+                    self.watches_end(at);
+                    self.readers_end(at);
+                }
+            }
+        }
+    }
+
+    /// The faults are over. Disks, networks and processes work again, and stopped replicas start.
+    pub(crate) fn mend_replicas(&mut self) {
+        self.group.net().calm();
+        for at in 0..self.group.seats.len() {
+            self.mend_disk(at);
+            self.upgrade(at);
+            let seat = &mut self.group.seats[at];
+            if let Some(process) = &seat.process {
+                process.thaw();
+            }
+            if seat.dying.take().is_some() {
+                let mut rng = self.own_rng();
+                self.kill_replica(at, true, &mut rng);
+            }
+            self.context.later(100, Event::StartReplica { replica: at });
+        }
+    }
+
+    /// A vote must be on the voter's disk before the voter tells of it.
+    pub(crate) fn check_vote(&mut self, voter: u64, term: u64, candidate: u64) {
+        let at = self.group.seats.iter().rposition(|seat| seat.id == voter);
+        let at = at.expect("a replica that votes has a seat");
+        let seat = &self.group.seats[at];
+        // The disk may be corrupt. `weakened` no longer says so when the replica is to leave the group.
+        if self.weakened == Some(at) || seat.damaged || seat.retired {
+            return;
+        }
+        self.context.checked.add(Invariant::OnQuorum, 1);
+        let on_disk = self.group.durable_vote(at);
+        let other = |whom: Option<u64>| whom.is_some_and(|whom| whom != candidate);
+        if on_disk.is_none_or(|(kept, whom)| kept < term || (kept == term && other(whom))) {
+            let what = format!(
+                "replica {at} voted for {candidate} in term {term}, and has {on_disk:?} on disk"
+            );
+            self.context.finding(Invariant::OnQuorum, what);
+        }
+    }
+
+    /// What was acknowledged is on the disks of a majority.
+    pub(crate) fn check_on_quorum(&mut self, index: u64) {
+        let members = self.group.members();
+        let active = self.group.active();
+        let voters: BTreeSet<u64> =
+            members.iter().filter(|status| status.voter).map(|status| status.member.id.0).collect();
+        let wanted: BTreeSet<u64> = active.iter().map(|at| self.group.seats[*at].id).collect();
+        // An entry from before the last change of voters was on the disks of a majority of the voters of that time.
+        let leader = self.group.leader().map(|(leader, _)| leader.replica().metrics());
+        let since = leader.and_then(|leader| leader.members_since);
+        let settled = voters == wanted && members.len() == voters.len() && since <= Some(index);
+        if !settled || self.weakened.is_some() || self.context.rng.between(1, SAMPLED) > 1 {
+            return;
+        }
+        self.context.checked.add(Invariant::OnQuorum, 1);
+        let has = |at: &&ReplicaAt| self.group.durable_last(**at) >= Some(index);
+        let on = active.iter().filter(has).count();
+        if on <= active.len() / 2 {
+            let what =
+                format!("#{index} was acknowledged and is on {on} of {} disks", active.len());
+            self.context.finding(Invariant::OnQuorum, what);
+        }
+    }
+}

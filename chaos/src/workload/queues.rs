@@ -1,0 +1,75 @@
+//! Generates queue operations. Operators continually create, update and remove queues, and jobs are submitted to them.
+//! While no queue exists, a job may use any queue name.
+
+use rowen_state::{
+    Cluster, Command, Feature, GuaranteedShape, JobOrder, LabelRule, LabelTest, QueueSpec, Quota,
+};
+use rowen_topology::Level;
+
+use crate::{checks::tenants::TENANTS, world::rng::Rng};
+
+const NAMES: [&str; 4] = ["main", "research", "vision", "night"];
+
+/// What an operator does with queues. `None`: the cluster's version has no queues.
+pub(crate) fn draw(cluster: &Cluster, rng: &mut Rng) -> Option<Command> {
+    if !cluster.has(Feature::Queues) {
+        return None;
+    }
+    let names = names(cluster);
+    Some(match rng.pick(&names).filter(|_| rng.chance(25)) {
+        Some(name) => Command::RemoveQueue(name), // refused while jobs or queues need it
+        None => Command::SetQueue(spec(rng)),
+    })
+}
+
+/// The queue that a job names. Now and then it does not exist.
+pub(crate) fn of_job(cluster: &Cluster, rng: &mut Rng) -> String {
+    let drawn = rng.pick(&NAMES).expect("not empty").to_owned();
+    if rng.chance(5) { drawn } else { rng.pick(&names(cluster)).unwrap_or(drawn) }
+}
+
+fn names(cluster: &Cluster) -> Vec<String> {
+    cluster.queues().values().map(|queue| queue.spec.name.clone()).collect()
+}
+
+fn spec(rng: &mut Rng) -> QueueSpec {
+    let name = |rng: &mut Rng| rng.pick(&NAMES).expect("not empty").to_owned();
+    let quota = quota(rng);
+    let models: &[&str] = if rng.chance(20) { &["H100"] } else { &[] };
+    let spec = QueueSpec {
+        max_priority: rng.chance(15).then(|| rng.between(0, 2) as u32),
+        user_limit_gpus: rng.chance(20).then(|| rng.between(1, 8)),
+        name: name(rng),
+        // A queue that is its own parent, directly or in a ring, is refused.
+        parent: rng.chance(25).then(|| name(rng)),
+        tenant: if rng.chance(15) { rng.pick(&TENANTS).map(str::to_owned) } else { None },
+        labels: if rng.chance(10) { vec![in_the_east()] } else { Vec::new() },
+        quota,
+        by_model: models.iter().map(|model| ((*model).to_owned(), self::quota(rng))).collect(),
+        lend_gpus: rng.chance(30).then(|| rng.between(0, quota.guarantee_gpus)),
+        weight: rng.between(1, 5) as u32,
+        order: rng.pick(&JobOrder::ALL).expect("not empty"),
+        preempts: rng.chance(50),
+        min_run_ms: if rng.chance(50) { 0 } else { 5_000 },
+        shapes: if rng.chance(15) { vec![shape(rng)] } else { Vec::new() },
+    };
+    spec.validate().expect("a drawn queue is valid");
+    spec
+}
+
+pub(crate) fn in_the_east() -> LabelRule {
+    LabelRule { key: "hall".into(), test: LabelTest::In(vec!["east".into()]) }
+}
+
+/// Whole domains, or some nodes of each. A queue that wants more than the fabric has is refused.
+fn shape(rng: &mut Rng) -> GuaranteedShape {
+    let level = rng.pick(&[Level::Block, Level::Nvlink, Level::Node]).expect("not empty");
+    let nodes = (!rng.chance(50)).then(|| rng.between(1, 2) as u32);
+    GuaranteedShape { count: rng.between(1, 2) as u32, level, nodes }
+}
+
+fn quota(rng: &mut Rng) -> Quota {
+    let guarantee_gpus = rng.between(0, 12);
+    let limit_gpus = rng.chance(40).then(|| guarantee_gpus + rng.between(0, 12));
+    Quota { guarantee_gpus, limit_gpus }
+}

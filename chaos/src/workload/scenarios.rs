@@ -1,0 +1,207 @@
+//! Scripted scenarios that random operations rarely produce. They run after the simulation has converged:
+//!
+//! - A filler finds all GPUs occupied by a filler that earns less.
+//! - A gang pushes a filler below its minimum during a failing deployment.
+//! - A gang finds all cores occupied by preemptible jobs.
+//!
+//! Other simulations run one of these scenarios instead:
+//!
+//! - A filler needs a file that one node has already cached.
+//! - A gang arrives while an instance is being preempted for another gang that has since been canceled.
+
+use rowen_state::{
+    Allocation, CachedFile, Cluster, Command, Feature, Filler, FillerSpec, JobSpec, LabelRule,
+    LabelTest, Probe, Resources,
+};
+
+use crate::{
+    checks::{invariant::Invariant, preemption::keeps_gpus},
+    workload::deploys::DEAF,
+    world::{World, setup},
+};
+
+/// Percentage of worlds in which they are played.
+const PLAYED_PERCENT: u64 = 40;
+/// How long the first side gets to take everything.
+const HEAD_START_MS: u64 = 3_000;
+/// Within this time a command is applied, and so is the plan that follows it.
+const PLANNED_MS: u64 = 500;
+/// Within so many seconds a notice is over, or an instance is ready.
+const SLOW_S: u64 = 12;
+/// For so many seconds in a row a trial may be seen to keep a GPU. The planner needs far less than one.
+const KEPT_S: u32 = 4;
+
+impl World {
+    /// Returns whether anything was played. If so, the world has to come to rest again.
+    pub(crate) async fn may_squeeze(&mut self) -> bool {
+        let cluster = self.control.core.cluster();
+        if !cluster.has(Feature::Rollouts) {
+            return false;
+        }
+        if !self.context.rng.chance(PLAYED_PERCENT) {
+            return match self.context.rng.chance(PLAYED_PERCENT) {
+                true => self.leave_a_file().await,
+                false => self.cancel_a_hold().await,
+            };
+        }
+        let nodes = cluster.nodes().values();
+        let nodes: Vec<_> = nodes.map(|node| (node.name.clone(), node.cpus.unwrap_or(1))).collect();
+
+        let cheap = self.plain_filler("cheap", 1, (0, 100));
+        self.begin(Command::DeployFiller(cheap.clone()));
+        self.go_on_for(HEAD_START_MS).await;
+        let dear = self.plain_filler("dear", 9_000_000, (1, 1));
+        self.begin(Command::DeployFiller(dear));
+        self.go_on_for(SLOW_S * 1_000).await;
+        self.cut_minimum(FillerSpec { min_instances: 100, command: vec![DEAF.into()], ..cheap })
+            .await;
+
+        for (name, cpus) in nodes {
+            let mut spec =
+                self.small_job(Resources { cpus, preemptible: true, ..Resources::default() });
+            spec.shape.nodes.only.extend([name]);
+            self.begin(Command::SubmitJob(spec));
+        }
+        self.go_on_for(HEAD_START_MS).await;
+        let gang = self.small_job(Resources { gpus: 1, cpus: 1, ..Resources::default() });
+        self.begin(Command::SubmitJob(JobSpec { required: None, ..gang }));
+        true
+    }
+
+    /// A filler takes all GPUs. A gang evicts an instance and is cancelled, and the next gang comes while that instance
+    /// is still leaving. Returns false in a world that keeps GPUs for others, where evictions are not judged.
+    async fn cancel_a_hold(&mut self) -> bool {
+        let cluster = self.control.core.cluster();
+        if keeps_gpus(cluster, None) || cluster.has_cells() {
+            return false;
+        }
+        let mut cheap = self.plain_filler("cheap", 1, (0, 100));
+        (cheap.notice_ms, cheap.withdraw_ms) = (10_000, 3_000);
+        self.begin(Command::DeployFiller(cheap));
+        self.go_on_for(SLOW_S * 1_000).await;
+        let [first, next] = [(); 2].map(|()| JobSpec {
+            required: None,
+            ..self.small_job(Resources { gpus: 1, ..Resources::default() })
+        });
+        let name = first.name.clone();
+        self.begin(Command::SubmitJob(first));
+        self.go_on_for(PLANNED_MS).await;
+        let first = self.control.core.cluster().jobs().values().find(|job| job.spec.name == name);
+        if let Some(id) = first.map(|job| job.id) {
+            self.begin(Command::CancelJob(id));
+            self.go_on_for(PLANNED_MS).await;
+            self.begin(Command::SubmitJob(next));
+        }
+        true
+    }
+
+    /// A filler fetches a file to a node that the planner would not choose first, and is removed. The next filler needs
+    /// the same file. Returns whether the first one was deployed.
+    async fn leave_a_file(&mut self) -> bool {
+        let file = CachedFile {
+            from: "/models/left".into(),
+            name: "left".into(),
+            size_bytes: None,
+            sha256: None,
+        };
+        let mut next = self.plain_filler("next", 9_000_000, (1, 1));
+        (next.serving.cache, next.notice_ms, next.withdraw_ms, next.warm_up_ms) =
+            (vec![file], 0, 0, 0);
+        let mut first = FillerSpec { name: "first".into(), ..next.clone() };
+        first.serving.labels =
+            vec![LabelRule { key: "hall".into(), test: LabelTest::NotIn(vec!["east".into()]) }];
+        self.begin(Command::DeployFiller(first));
+        self.go_on_for(SLOW_S * 1_000).await;
+        let first = self.control.core.cluster().filler_named("first").map(|one| one.id);
+        let Some(first) = first else { return false };
+        self.begin(Command::RemoveFiller(first));
+        self.go_on_for(HEAD_START_MS).await;
+        self.begin(Command::DeployFiller(next));
+        true
+    }
+
+    /// Deploys a file that never gets ready. Once an instance tries it, a gang asks for the node of an earlier instance.
+    async fn cut_minimum(&mut self, spec: FillerSpec) {
+        let name = spec.name.clone();
+        self.begin(Command::DeployFiller(spec));
+        self.go_on_for(SLOW_S * 1_000).await;
+        let cluster = self.control.core.cluster();
+        let Some(trial) = Trial::of(cluster, &name) else { return };
+        let mut nodes = trial.earlier.iter().map(|one| one.tasks[0].node);
+        let node = nodes.find(|node| *node != trial.instance.tasks[0].node);
+        let Some(node) = node.and_then(|node| cluster.nodes().get(node)) else { return };
+        let (node, id, had) = (node.name.clone(), trial.instance.id, trial.earlier.len());
+        // Of a minimum that has grown since the trial began, nothing is promised.
+        let had = had.min(trial.filler.rollout.tried_beside as usize);
+        let mut gang = self.small_job(Resources { gpus: 1, ..Resources::default() });
+        gang.shape.nodes.only.extend([node]);
+        self.begin(Command::SubmitJob(gang));
+
+        let mut kept_s = 0;
+        for _ in 0..2 * SLOW_S {
+            self.go_on_for(1_000).await;
+            let cluster = self.control.core.cluster();
+            let keeps = Trial::of(cluster, &name).is_some_and(|trial| {
+                trial.instance.id == id
+                    && trial.earlier.len() < had
+                    && trial.could_give_way(cluster)
+            });
+            kept_s = if keeps { kept_s + 1 } else { 0 };
+            let what =
+                || format!("{name} lacks its minimum, and allocation {id} keeps a GPU for a trial");
+            self.context.check(Invariant::StaysServed, (kept_s > KEPT_S).then(what));
+        }
+    }
+
+    fn plain_filler(
+        &mut self,
+        name: &str,
+        value_micros: u64,
+        (min, max): (u32, u32),
+    ) -> FillerSpec {
+        FillerSpec {
+            name: name.into(),
+            resources: Resources { gpus: 1, ..Resources::default() },
+            min_instances: min,
+            max_instances: max,
+            value_micros,
+            readiness: Some(Probe { period_ms: 100, ..Probe::default() }),
+            ..setup::filler(&mut self.own_rng(), 1)
+        }
+    }
+}
+
+/// The instance that tries the new file of a filler.
+struct Trial<'a> {
+    filler: &'a Filler,
+    instance: &'a Allocation,
+    /// The instances of earlier files that stay.
+    earlier: Vec<&'a Allocation>,
+}
+
+impl<'a> Trial<'a> {
+    /// The trial of the filler of this name.
+    fn of(cluster: &'a Cluster, name: &str) -> Option<Self> {
+        let filler =
+            cluster.fillers().values().find(|one| one.spec.name == name && one.is_on_trial())?;
+        let staying = cluster.instances_of(filler).filter(|one| one.stays());
+        let (earlier, new): (Vec<_>, Vec<_>) = staying.partition(|one| filler.is_former(one));
+        Some(Trial { filler, instance: new.first()?, earlier })
+    }
+
+    /// Whether the earlier file could start on its GPU now, and has no other GPU to wait for.
+    fn could_give_way(&self, cluster: &Cluster) -> bool {
+        let (node, now_ms) = (self.instance.tasks[0].node, cluster.now_ms());
+        let may_start = self.filler.rollout.worked.as_ref().is_some_and(|worked| {
+            let failed = &worked.backoff.nodes;
+            worked.until_ms <= now_ms
+                && !failed.contains_key(&node)
+                && failed.values().all(|(_, until_ms)| *until_ms <= now_ms)
+        });
+        may_start
+            && !keeps_gpus(cluster, None)
+            && !cluster.has_cells()
+            && cluster.stopping().next().is_none()
+            && cluster.nodes().get(node).is_some_and(|node| node.schedulable())
+    }
+}

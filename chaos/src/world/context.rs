@@ -1,0 +1,105 @@
+//! State shared by all parts of a simulation: time, randomness, pending events, the trace and detected violations.
+
+use std::{collections::VecDeque, fmt::Arguments, hash::Hasher};
+
+use fnv::FnvHasher;
+use rowen_experiment::Events;
+
+use crate::{
+    checks::{
+        invariant::{Checked, Finding, Invariant},
+        journal::Journal,
+    },
+    report::timeline::{Lane, Timeline},
+    world::{
+        message::{Event, Killed},
+        rng::Rng,
+    },
+};
+
+/// How many lines of the trace are kept to be shown with a finding. `--tail` may ask for more.
+pub(crate) const TAIL: usize = 60;
+/// How many findings are kept. One is enough to fail.
+const FINDINGS: usize = 20;
+
+/// A world does not begin at 0, because a node lease of 0 means that there never was one.
+const START_MS: u64 = 1_000_000;
+
+/// Time, chance, events, trace and findings of a world.
+#[derive(Debug)]
+pub(crate) struct Context {
+    pub(crate) now_ms: u64,
+    /// The time at which the world began.
+    pub(crate) start_ms: u64,
+    pub(crate) rng: Rng,
+    pub(crate) events: Events<Event>,
+    pub(crate) journal: Journal,
+    /// Tasks killed since the world last looked.
+    pub(crate) killed: Vec<Killed>,
+    pub(crate) findings: Vec<Finding>,
+    pub(crate) checked: Checked,
+    pub(crate) timeline: Timeline,
+    pub(crate) tail: VecDeque<String>,
+    tail_lines: usize,
+    digest: u64,
+}
+
+impl Context {
+    pub(crate) fn new(seed: u64, tail_lines: usize) -> Context {
+        Context {
+            now_ms: START_MS,
+            start_ms: START_MS,
+            rng: Rng::new(seed),
+            events: Events::default(),
+            journal: Journal::default(),
+            killed: Vec::new(),
+            findings: Vec::new(),
+            checked: Checked::default(),
+            timeline: Timeline::default(),
+            tail: VecDeque::new(),
+            tail_lines: tail_lines.max(1),
+            digest: FnvHasher::default().finish(),
+        }
+    }
+
+    /// Something will happen `in_ms` from now.
+    pub(crate) fn later(&mut self, in_ms: u64, event: Event) {
+        self.events.add(self.now_ms + in_ms, event);
+    }
+
+    /// Something happened: a line of the trace.
+    pub(crate) fn note(&mut self, what: Arguments<'_>) {
+        let line = format!("{:>9} {what}", self.now_ms);
+        // FNV-1a is cheap, and the same on every machine.
+        let mut digest = FnvHasher::with_key(self.digest);
+        digest.write(line.as_bytes());
+        self.digest = digest.finish();
+        if self.tail.len() == self.tail_lines {
+            self.tail.pop_front();
+        }
+        self.tail.push_back(line);
+    }
+
+    /// An invariant does not hold.
+    pub(crate) fn finding(&mut self, invariant: Invariant, what: impl Into<String>) {
+        let finding = Finding::new(invariant, what);
+        self.note(format_args!("FOUND {finding}"));
+        self.timeline.mark(Lane::Control, finding.to_string(), self.now_ms);
+        if self.findings.len() < FINDINGS {
+            self.findings.push(finding);
+        }
+    }
+
+    /// Counts a check of an invariant. `found` is what is wrong; `None`: the invariant holds.
+    pub(crate) fn check(&mut self, invariant: Invariant, found: Option<String>) {
+        self.checked.add(invariant, 1);
+        if let Some(what) = found {
+            self.finding(invariant, what);
+        }
+    }
+
+    /// The digest of the whole trace. Two runs of a seed must have the same.
+    pub(crate) fn digest(&self) -> u64 {
+        self.digest
+    }
+}

@@ -1,0 +1,465 @@
+//! The simulated Raft group. Each replica runs production code in a simulated process, with a simulated disk, clock and
+//! network. This module starts and kills replicas; `faults.rs` and `operators.rs` decide when.
+
+use std::sync::{Arc, atomic::AtomicUsize};
+
+use rowen_api::v1;
+use rowen_raft::{
+    Member, MemberStatus, Replica, ReplicaConfig, ReplicaId,
+    sim::{self, MachineClock, MemoryNetwork, Process},
+    sim_disk::SimDisk,
+};
+use rowen_server::{Config, PeerCalls, RunningReplica, SimulatedStateMachine};
+use rowen_state::codec::READS_VERSION;
+use tonic::Status;
+
+use crate::{
+    checks::reference_log::{Truth, Watched},
+    world::{
+        inbox::{Arrived, Inbox},
+        message::ReplicaAt,
+        net::{Host, Net},
+        rng::Rng,
+        setup::Timing,
+    },
+};
+
+/// A follower may lag behind by this many entries and still counts as up to date, because ticks are written all the
+/// time.
+const ON_THE_WAY: u64 = 8;
+
+/// `MAX_PENDING_BYTES` bounds the proposals that a replica has not answered yet. It is small, so that a few large
+/// requests reach it.
+const MAX_ENTRY_BYTES: usize = 64 << 10;
+pub(crate) const MAX_PENDING_BYTES: usize = MAX_ENTRY_BYTES + 1_024;
+
+/// The Unix time at which `Context::now_ms` would be 0.
+pub(crate) const WALL_MS: u64 = 1_700_000_000_000;
+
+/// All replicas that ever existed in this world. [`ReplicaAt`] is the place of one in `seats`.
+pub(crate) struct Group {
+    pub(crate) seats: Vec<Seat>,
+    network: Arc<MemoryNetwork>,
+    net: Net,
+    inbox: Inbox,
+    truth: Truth,
+    timing: Timing,
+    phones: Phones,
+}
+
+/// One replica: its machine, its disk, and its process, if one runs.
+pub(crate) struct Seat {
+    /// The replica's id in the group. 0: it has none yet.
+    pub(crate) id: u64,
+    pub(crate) addr: String,
+    pub(crate) disk: SimDisk,
+    pub(crate) clock: MachineClock,
+    pub(crate) process: Option<Process>,
+    pub(crate) shell: Option<Arc<RunningReplica>>,
+    /// Counts the starts of its process.
+    pub(crate) life: u64,
+    /// The disk cannot be used any more, so the replica must be replaced.
+    pub(crate) damaged: bool,
+    /// The replica is not to be in the group: the operator has taken it out, or it has no id yet.
+    pub(crate) retired: bool,
+    /// `Some`: the process is going to die in the middle of a write. The value says whether its power fails as well.
+    pub(crate) dying: Option<bool>,
+    /// The last entry that the leader knew to be on its disk when its process ended.
+    pub(crate) matched: u64,
+    /// Bytes of the requests that clients have sent to its process and that are not answered yet.
+    pub(crate) waiting_bytes: Arc<AtomicUsize>,
+    /// The newest cluster version that the build on it reads.
+    pub(crate) reads: u32,
+}
+
+impl Group {
+    pub(crate) fn new(net: Net, inbox: Inbox, truth: Truth, timing: Timing) -> Group {
+        let network = MemoryNetwork::new(Arc::new(net.clone()));
+        let phones = Phones { net: net.clone(), lines: Arc::default() };
+        Group { seats: Vec::new(), network, net, inbox, truth, timing, phones }
+    }
+
+    /// Adds a machine with an empty disk, for a replica of this id.
+    pub(crate) fn seat(&mut self, id: u64, now_ms: u64, rng: &mut Rng) -> ReplicaAt {
+        let half_ppm = self.timing.drift_ppm * 9 / 20;
+        let drift_ppm = rng.between(0, 2 * half_ppm) as i64 - half_ppm as i64;
+        let boot_ms = rng.between(1_000, 100_000_000);
+        self.seats.push(Seat {
+            id,
+            addr: address(self.seats.len()),
+            disk: SimDisk::new(rng.next()),
+            clock: MachineClock::new(boot_ms, WALL_MS + now_ms, drift_ppm),
+            process: None,
+            shell: None,
+            life: 0,
+            damaged: false,
+            retired: false,
+            dying: None,
+            matched: 0,
+            waiting_bytes: Arc::default(),
+            reads: READS_VERSION,
+        });
+        self.seats.len() - 1
+    }
+
+    /// Replaces the disk by an empty one.
+    pub(crate) fn empty(&mut self, at: ReplicaAt, seed: u64) {
+        self.seats[at].disk = SimDisk::new(seed);
+    }
+
+    /// Starts the replica's process. With `founders`, it founds a group of these members unless it has one.
+    pub(crate) fn start(&mut self, at: ReplicaAt, founders: Option<Vec<Member>>, rng: &mut Rng) {
+        let (slow_us, timing) = (rng.between(50, 8_000), self.timing);
+        let seat = &mut self.seats[at];
+        seat.life += 1;
+        seat.waiting_bytes = Arc::default();
+        let process = Process::new(rng.next(), seat.clock.clone());
+        seat.process = Some(process.clone());
+        seat.disk.slow(
+            std::time::Duration::from_micros(slow_us / 4),
+            std::time::Duration::from_micros(slow_us),
+        );
+        let opening = Opening {
+            replica: at,
+            life: seat.life,
+            reads: seat.reads,
+            addr: seat.addr.clone(),
+            config: raft_config(seat.id, &timing),
+            disk: seat.disk.clone(),
+            network: Arc::clone(&self.network),
+            process: process.clone(),
+            inbox: self.inbox.clone(),
+            truth: self.truth.clone(),
+            phones: self.phones.clone(),
+            timing,
+            founders,
+        };
+        process.spawn(opening.run());
+    }
+
+    /// Kills the process. With a power cut, its disk may also lose what was not synced.
+    pub(crate) fn kill(&mut self, at: ReplicaAt, power_cut: bool) {
+        let matched = self.matched(at);
+        let seat = &mut self.seats[at];
+        let Some(process) = seat.process.take() else { return };
+        process.kill();
+        self.network.hang_up(&seat.addr);
+        self.phones.hang_up(&seat.addr);
+        seat.shell = None;
+        seat.matched = matched.max(seat.matched);
+        if power_cut {
+            seat.disk.cut_power();
+            seat.clock.reboot();
+        } else {
+            seat.disk.kill_process();
+        }
+    }
+
+    /// The last entry that the leader knows to be on the replica's disk for good. Entries that are not committed do
+    /// not count, because another leader may take them away.
+    fn matched(&self, at: ReplicaAt) -> u64 {
+        let id = ReplicaId(self.seats[at].id);
+        let Some((leader, _)) = self.leader() else { return 0 };
+        let members = leader.replica().members();
+        let matched = members.iter().find(|status| status.member.id == id).and_then(|s| s.matched);
+        matched.min(leader.replica().metrics().committed).unwrap_or(0)
+    }
+
+    /// The replica that leads and may plan, with its place. If several believe to lead, the newest term counts.
+    pub(crate) fn leader(&self) -> Option<(&Arc<RunningReplica>, ReplicaAt)> {
+        let shells = self.seats.iter().enumerate();
+        let leading = shells.filter_map(|(at, seat)| {
+            let shell = seat.shell.as_ref()?;
+            let leadership = shell.replica().leadership().borrow().clone();
+            leadership.ready.then_some((leadership.term, shell, at))
+        });
+        leading.max_by_key(|(term, _, at)| (*term, *at)).map(|(_, shell, at)| (shell, at))
+    }
+
+    /// The members, as the leader knows them.
+    pub(crate) fn members(&self) -> Vec<MemberStatus> {
+        self.leader().map(|(shell, _)| shell.replica().members()).unwrap_or_default()
+    }
+
+    /// Whether a change of voters is under way. Until it ends, the group needs a majority of the old voters as well.
+    pub(crate) fn is_between(&self) -> bool {
+        self.leader().is_some_and(|(shell, _)| shell.replica().is_between())
+    }
+
+    /// The places of all replicas that are to be in the group.
+    pub(crate) fn active(&self) -> Vec<ReplicaAt> {
+        (0..self.seats.len()).filter(|at| !self.seats[*at].retired).collect()
+    }
+
+    /// How many of them cannot be relied on. A replica may be damaged, it may be down, so that the end of its log is
+    /// unknown, or it may not vote until it has caught up.
+    pub(crate) fn unreliable(&self) -> usize {
+        let weak = |at: &ReplicaAt| {
+            let seat = &self.seats[*at];
+            let whole = seat.shell.as_ref().is_some_and(|s| !s.replica().metrics().recovering);
+            seat.damaged || !whole
+        };
+        self.active().iter().filter(|at| weak(at)).count()
+    }
+
+    pub(crate) fn at_addr(&self, addr: &str) -> Option<ReplicaAt> {
+        self.seats.iter().position(|seat| seat.addr == addr)
+    }
+
+    /// An error unless all replicas are up, vote, follow one leader and have applied nearly all of the log.
+    pub(crate) fn converged(&self) -> Result<(), String> {
+        let Some((leader, _)) = self.leader() else {
+            let up = |at: ReplicaAt| {
+                self.seats[at].shell.as_ref().map(|shell| shell.replica().metrics())
+            };
+            let all: Vec<_> = self.active().into_iter().map(|at| (at, up(at))).collect();
+            return Err(format!("nobody leads: {all:?}"));
+        };
+        let term = leader.replica().metrics().term;
+        let last = self.truth.last();
+        let members = leader.replica().members();
+        for at in self.active() {
+            let seat = &self.seats[at];
+            let Some(shell) = &seat.shell else { return Err(format!("replica {at} is down")) };
+            let metrics = shell.replica().metrics();
+            let behind = metrics.applied.unwrap_or(0) + ON_THE_WAY < last;
+            if metrics.term != term || behind || metrics.recovering {
+                return Err(format!("replica {at} is behind #{last} of term {term}: {metrics:?}"));
+            }
+            let status = members.iter().find(|status| status.member.id.0 == seat.id);
+            if !status.is_some_and(|status| status.voter) {
+                return Err(format!("replica {at} does not vote"));
+            }
+        }
+        if leader.replica().is_between() {
+            return Err("a change of voters was begun and is not ended".into());
+        }
+        match members.len() == self.active().len() {
+            true => Ok(()),
+            false => Err(format!("{} members, {} are wanted", members.len(), self.active().len())),
+        }
+    }
+
+    /// The last entry that a power cut would leave on its disk.
+    pub(crate) fn durable_last(&self, at: ReplicaAt) -> Option<u64> {
+        let seat = &self.seats[at];
+        sim::durable_last(&seat.disk, &raft_config(seat.id, &self.timing))
+    }
+
+    /// How many bytes its log takes on the disk.
+    pub(crate) fn log_bytes(&self, at: ReplicaAt) -> usize {
+        let disk = &self.seats[at].disk;
+        let files = disk.paths().into_iter().filter(|path| path.starts_with("/rowen/log"));
+        files.filter_map(|path| disk.contents(&path)).map(|bytes| bytes.len()).sum()
+    }
+
+    /// The vote that a power cut would leave on its disk: term and candidate. No candidate: the replica already
+    /// follows that term's leader.
+    pub(crate) fn durable_vote(&self, at: ReplicaAt) -> Option<(u64, Option<u64>)> {
+        let seat = &self.seats[at];
+        let vote = sim::durable_vote(&seat.disk, &raft_config(seat.id, &self.timing));
+        vote.map(|(term, candidate)| (term, candidate.map(|id| id.0)))
+    }
+
+    pub(crate) fn net(&self) -> &Net {
+        &self.net
+    }
+}
+
+/// The address on which the replica at a place listens.
+pub(crate) fn address(at: ReplicaAt) -> String {
+    format!("r{at}:7077")
+}
+
+pub(crate) fn raft_config(id: u64, timing: &Timing) -> ReplicaConfig {
+    ReplicaConfig {
+        heartbeat_ms: timing.raft_heartbeat_ms,
+        election_min_ms: timing.raft_heartbeat_ms * 4,
+        election_max_ms: timing.raft_heartbeat_ms * 8,
+        snapshot_timeout_ms: 20_000,
+        snapshot_every: timing.snapshot_every,
+        keep_log: timing.keep_log,
+        retain_entries: timing.retain_entries,
+        segment_bytes: timing.segment_bytes,
+        max_entry_bytes: MAX_ENTRY_BYTES,
+        max_pending_bytes: MAX_PENDING_BYTES,
+        archive_period_entries: timing.archive_period_entries,
+        archive_retain: timing.archive_retain,
+        ..ReplicaConfig::new(ReplicaId(id), "/rowen")
+    }
+}
+
+pub(crate) fn server_config(id: u64, addr: &str, timing: &Timing) -> Config {
+    Config {
+        replica: Some(id),
+        data: "/rowen".into(),
+        listen: std::net::SocketAddr::from(([127, 0, 0, 1], 7077)),
+        advertise: Some(addr.to_owned()),
+        tls: None,
+        renew_certificate: None,
+        backups: None,
+        bootstrap: false,
+        agents_per_s: timing.agents_per_s,
+        archive_retain: timing.archive_retain,
+        login: None,
+        accept_torn_tail: false,
+        timing: rowen_server::Timing {
+            node_lease_ms: timing.node_lease_ms,
+            heartbeat_ms: timing.heartbeat_ms,
+            kill_ms: timing.kill_ms,
+            drift_ppm: timing.drift_ppm,
+            tick_ms: timing.tick_ms,
+        },
+        hand_over: None,
+        hand_back: None,
+        on_lease_event: None,
+        public_offers: false,
+        on_job_end: None,
+        secret_key: None,
+        public_endpoints: false,
+    }
+}
+
+/// All that a replica's process needs when it starts.
+struct Opening {
+    replica: ReplicaAt,
+    life: u64,
+    reads: u32,
+    addr: String,
+    config: ReplicaConfig,
+    disk: SimDisk,
+    network: Arc<MemoryNetwork>,
+    process: Process,
+    inbox: Inbox,
+    truth: Truth,
+    phones: Phones,
+    timing: Timing,
+    founders: Option<Vec<Member>>,
+}
+
+impl Opening {
+    async fn run(self) {
+        let Opening { replica, life, inbox, .. } = &self;
+        let (replica, life, inbox) = (*replica, *life, inbox.clone());
+        let truth = self.truth.clone();
+        match self.open().await {
+            Ok(shell) => {
+                inbox.push(Arrived::Opened { replica, life, shell: Arc::clone(&shell) });
+                let ends = async {
+                    let why = shell.ended().await;
+                    inbox.push(Arrived::Ended { replica, life, why });
+                };
+                futures::future::join(ends, shell.tell_ends(|job| truth.end_is_told(job))).await;
+            }
+            Err(why) => inbox.push(Arrived::Refused { replica, life, why }),
+        }
+    }
+
+    async fn open(self) -> Result<Arc<RunningReplica>, String> {
+        let (machine, feed) = SimulatedStateMachine::new();
+        let watched =
+            Watched { machine, replica: self.replica, reads: self.reads, truth: self.truth };
+        let id = self.config.id.0;
+        let opened =
+            Replica::open_on(self.config, watched, Arc::new(self.disk), Arc::clone(&self.network));
+        let replica = opened.await.map_err(|error| error.to_string())?;
+        self.network.listen(&self.addr, &replica, &self.process);
+        if let Some(founders) = self.founders
+            && !replica.is_initialized().await.map_err(|error| error.to_string())?
+        {
+            replica.initialize(founders).await.map_err(|error| error.to_string())?;
+        }
+        let config = server_config(id, &self.addr, &self.timing);
+        let phones = Phones { net: self.phones.net.clone(), ..self.phones.clone() };
+        let calls = Arc::new(Phone { from: id, reads: self.reads, phones });
+        let shell = Arc::new(RunningReplica::simulate(config, replica, feed, calls));
+        self.phones.listen(&self.addr, id, &shell, &self.process);
+        Ok(shell)
+    }
+}
+
+/// Carries what servers ask each other: state hashes, and to stop a replica that differs. Raft's own messages go
+/// through [`MemoryNetwork`].
+#[derive(Clone)]
+struct Phones {
+    net: Net,
+    lines: Arc<std::sync::Mutex<std::collections::BTreeMap<String, Line>>>,
+}
+
+#[derive(Clone)]
+struct Line {
+    id: u64,
+    shell: Arc<RunningReplica>,
+    process: Process,
+}
+
+struct Phone {
+    from: u64,
+    reads: u32,
+    phones: Phones,
+}
+
+impl Phones {
+    fn listen(&self, addr: &str, id: u64, shell: &Arc<RunningReplica>, process: &Process) {
+        let line = Line { id, shell: Arc::clone(shell), process: process.clone() };
+        self.lines.lock().expect("no holder panics").insert(addr.to_owned(), line);
+    }
+
+    fn hang_up(&self, addr: &str) {
+        self.lines.lock().expect("no holder panics").remove(addr);
+    }
+}
+
+impl Phone {
+    async fn ask<T, F>(
+        &self,
+        peer: &Member,
+        call: impl FnOnce(Arc<RunningReplica>) -> F,
+    ) -> Result<T, Status>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, Status>> + Send + 'static,
+    {
+        let line = self.phones.lines.lock().expect("no holder panics").get(&peer.addr).cloned();
+        let line = line.ok_or_else(|| Status::unavailable("nobody listens there"))?;
+        let (here, there) = (Host::Replica(self.from), Host::Replica(line.id));
+        let way = |from, to| {
+            let copies = self.phones.net.fate_us(from, to);
+            copies.first().copied().ok_or_else(|| Status::deadline_exceeded("no answer"))
+        };
+        let (there_us, back_us) = (way(here, there)?, way(there, here)?);
+        tokio::time::sleep(std::time::Duration::from_micros(there_us)).await;
+        let answer = line.process.spawn(call(line.shell));
+        let answer = tokio::time::timeout(std::time::Duration::from_millis(500), answer).await;
+        tokio::time::sleep(std::time::Duration::from_micros(back_us)).await;
+        match answer {
+            Ok(Ok(answer)) => answer,
+            _ => Err(Status::unavailable("no answer in time")),
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl PeerCalls for Phone {
+    async fn about(&self, peer: &Member, index: u64) -> Result<v1::Checkpoint, Status> {
+        use v1::replica_service_server::ReplicaService;
+        let request = RunningReplica::authorized(v1::GetCheckpointRequest { index });
+        let call = |shell: Arc<RunningReplica>| async move {
+            shell.peers().get_checkpoint(request).await.map(tonic::Response::into_inner)
+        };
+        self.ask(peer, call).await
+    }
+
+    async fn quarantine(&self, peer: &Member, why: v1::QuarantineRequest) -> Result<(), Status> {
+        use v1::replica_service_server::ReplicaService;
+        let request = RunningReplica::authorized(why);
+        let call = |shell: Arc<RunningReplica>| async move {
+            shell.peers().quarantine(request).await.map(drop)
+        };
+        self.ask(peer, call).await
+    }
+
+    fn reads_version(&self) -> u32 {
+        self.reads
+    }
+}

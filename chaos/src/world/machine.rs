@@ -1,0 +1,769 @@
+//! A simulated machine: its clock, disk and task shims, and an agent that runs the production `rowen_agent::core`. A
+//! machine acts only on the messages it receives and has no access to the Raft log.
+
+mod reports;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rowen_agent::{
+    core::{
+        Action, Core, Desired, Fence, LAUNCH_FAILED, Ordinal, Phase, StopAt, Task, TaskKey, Wanted,
+    },
+    stream::patience_ms,
+};
+use rowen_state::{GpuMask, NodeId, Owner};
+
+use self::reports::report;
+use crate::{
+    checks::{invariant::Invariant, log::LEASE_RAN_OUT},
+    report::timeline::Lane,
+    workload::{
+        deploys::{Answers, TYPO},
+        logs::{Logs, Writer},
+    },
+    world::{
+        context::Context,
+        message::{DesiredTask, Event, Killed, MachineAt, ToAgent, ToLeader},
+        setup::{Life, Timing},
+    },
+};
+
+/// The agent looks at its clock this often.
+const TURN_MS: u64 = 500;
+/// After this time without an answer the agent sends a report again. The production agent waits as long.
+const RESEND_MS: u64 = 1_000;
+/// A new stream on which the leader says nothing for this long is given up. The production agent waits as long.
+const CONNECT_MS: u64 = 2_000;
+/// Percentage of messages with the desired state that arrive twice.
+const AGAIN_PERCENT: u64 = 4;
+/// Tolerance for rounded times, and for shims that wake up late.
+const SLACK_MS: u64 = 200;
+/// A shim looks at the node lease this often.
+const LEASE_CHECK_MS: u64 = 100;
+
+/// A simulated machine with GPUs.
+#[derive(Debug)]
+pub(crate) struct Machine {
+    pub(crate) at: MachineAt,
+    pub(crate) node: NodeId,
+    pub(crate) gpus: u32,
+    pub(crate) link: Link,
+    pub(crate) powered: bool,
+    pub(crate) agent: Option<Agent>,
+    /// GPUs that the driver does not show.
+    pub(crate) sick: GpuMask,
+    /// The agent is frozen until this time.
+    pub(crate) frozen_until_ms: u64,
+    /// The whole machine is suspended until this time: nothing on it moves but its clock. 0: it is not suspended.
+    pub(crate) frozen_ms: u64,
+    /// By how many millionths the clock runs too fast.
+    drift_ppm: i64,
+    boot: u32,
+    booted_ms: u64,
+    lives: u64,
+    disk: Disk,
+    shims: BTreeMap<TaskKey, Shim>,
+    /// What its tasks wrote.
+    pub(crate) logs: Logs,
+}
+
+/// Which directions of the link work. A stream needs both.
+#[derive(Debug)]
+pub(crate) struct Link {
+    pub(crate) up: bool,
+    pub(crate) down: bool,
+    /// When the last message of each direction arrives. Later messages arrive after it, because a stream keeps its
+    /// order.
+    up_last_ms: u64,
+    down_last_ms: u64,
+}
+
+/// What outlives the agent. After a loss of power only the fence is left of it.
+#[derive(Debug, Default)]
+struct Disk {
+    fence: Fence,
+    lease_ms: u64,
+    acked: BTreeSet<TaskKey>,
+    /// The keys of the files that the node keeps.
+    cached: BTreeSet<u128>,
+}
+
+/// A running agent.
+#[derive(Debug)]
+pub(crate) struct Agent {
+    pub(crate) life: u64,
+    pub(crate) session: Option<u64>,
+    /// The leader's address, as a replica told the agent.
+    pub(crate) go_to: Option<String>,
+    /// Counts up with each connection, so that the agent tries one replica after the other.
+    pub(crate) tried: usize,
+    /// When it last heard anything, or connected.
+    heard_ms: u64,
+    core: Core,
+    welcomed: bool,
+    /// How often the leader wants a heartbeat.
+    heartbeat_ms: u64,
+    /// How long the leader may stay silent before the agent looks for another.
+    patience_ms: u64,
+    heartbeat_at_ms: u64,
+    /// The leader's last word on each task. It has more than `core` looks at.
+    told: BTreeMap<TaskKey, DesiredTask>,
+    /// Whether each instance has passed its last probe.
+    probed: BTreeMap<TaskKey, bool>,
+}
+
+/// A task's processes and the shim beside them.
+#[derive(Debug)]
+struct Shim {
+    owner: Owner,
+    gpus: GpuMask,
+    share_milli: u32,
+    notice_ms: u64,
+    phase: Phase,
+    /// When its processes will be up. `life` says how they end by themselves.
+    up_at_ms: u64,
+    life: Life,
+    /// `None`: it has no probe.
+    answers: Option<Answers>,
+    dies_at_ms: u64,
+    code: i32,
+    /// The processes hang in the driver until this time, and not even SIGKILL ends them.
+    stuck_until_ms: u64,
+    stop: Option<StopAt>,
+    /// When it was decided, in true time, that the task must end. Its notice counts from there.
+    ordered_ms: u64,
+    terminated: bool,
+    killed: bool,
+    /// `losing`: the node lease has run out. `lost`: SIGTERM was sent for that reason, so the task is lost and has
+    /// not failed.
+    losing: bool,
+    lost: bool,
+    wake_ms: u64,
+}
+
+impl Machine {
+    pub(crate) fn new(at: MachineAt, node: NodeId, gpus: u32, drift_ppm: i64) -> Machine {
+        Machine {
+            at,
+            node,
+            gpus,
+            link: Link { up: true, down: true, up_last_ms: 0, down_last_ms: 0 },
+            powered: true,
+            agent: None,
+            sick: GpuMask::default(),
+            frozen_until_ms: 0,
+            frozen_ms: 0,
+            drift_ppm,
+            boot: 1,
+            booted_ms: 0,
+            lives: 0,
+            disk: Disk::default(),
+            shims: BTreeMap::new(),
+            logs: Logs::default(),
+        }
+    }
+
+    /// CLOCK_BOOTTIME of this machine.
+    fn local_ms(&self, true_ms: u64) -> u64 {
+        let elapsed = i128::from(true_ms - self.booted_ms);
+        let drifted = elapsed + elapsed * i128::from(self.drift_ppm) / 1_000_000;
+        u64::try_from(drifted).expect("a drift is small")
+    }
+
+    /// The first true millisecond at which its clock reads `local_ms` or later.
+    fn true_ms(&self, local_ms: u64) -> u64 {
+        let local = i128::from(local_ms.min(1 << 50));
+        let elapsed = local * 1_000_000 / (1_000_000 + i128::from(self.drift_ppm));
+        self.booted_ms + u64::try_from(elapsed).expect("times are positive") + 2
+    }
+
+    /// Tasks whose processes live, or are about to start.
+    pub(crate) fn living(&self) -> BTreeSet<TaskKey> {
+        self.shims.iter().filter(|(_, shim)| !shim.phase.ended()).map(|(key, _)| *key).collect()
+    }
+
+    /// Suspends the machine: everything on it stands still but its clock.
+    pub(crate) fn freeze(&mut self, until_ms: u64, context: &mut Context) {
+        self.frozen_ms = self.frozen_ms.max(until_ms);
+        for (key, shim) in self.shims.iter().filter(|(_, shim)| shim.phase == Phase::Running) {
+            context.journal.excuse(self.at, *key, shim.owner);
+        }
+    }
+
+    /// Whether a task runs on the machine that has only a share of a GPU.
+    pub(crate) fn shares_gpus(&self) -> bool {
+        self.shims.values().any(|shim| shim.phase == Phase::Running && shim.share_milli > 0)
+    }
+
+    /// All running tasks hang in a driver, and nothing can end them until this time.
+    pub(crate) fn hang_tasks(&mut self, until_ms: u64, context: &mut Context) {
+        for (key, shim) in self.shims.iter_mut().filter(|(_, shim)| shim.phase == Phase::Running) {
+            shim.stuck_until_ms = shim.stuck_until_ms.max(until_ms);
+            context.journal.excuse(self.at, *key, shim.owner);
+        }
+    }
+
+    /// How many ended tasks the agent still remembers although the leader has acknowledged them and no longer wants
+    /// them.
+    pub(crate) fn leftovers(&self) -> usize {
+        let Some(agent) = &self.agent else { return 0 };
+        let over = agent.core.tasks().iter().filter(|(key, task)| {
+            !task.lives() && self.disk.acked.contains(key) && !agent.told.contains_key(key)
+        });
+        over.count()
+    }
+
+    /// Kills the agent. The shims go on.
+    pub(crate) fn kill_agent(&mut self, context: &mut Context) {
+        context.timeline.end(Lane::Agent(self.at), context.now_ms);
+        self.logs.hang_up();
+        if let Some(session) = self.agent.take().and_then(|agent| agent.session) {
+            self.close(session, context);
+        }
+    }
+
+    /// The replica hears that a stream has ended: at once, or by its keepalive where the link is cut.
+    fn close(&self, session: u64, context: &mut Context) {
+        let heard = self.link.up && self.powered;
+        let in_ms =
+            if heard { context.rng.between(1, 30) } else { context.rng.between(10_000, 20_000) };
+        context.later(in_ms, Event::Closed { session });
+    }
+
+    /// The machine boots now.
+    pub(crate) fn booted(&mut self, context: &Context) {
+        self.booted_ms = context.now_ms - 10;
+    }
+
+    /// The power fails. All processes are gone at once, and memory and leases with them.
+    pub(crate) fn power_off(&mut self, context: &mut Context) {
+        self.powered = false;
+        self.kill_agent(context);
+        self.frozen_ms = 0;
+        self.frozen_until_ms = 0;
+        let keys: Vec<TaskKey> = self.living().into_iter().collect();
+        for key in keys {
+            self.exit(key, 137, context);
+        }
+        self.shims.clear();
+        self.disk.acked.clear();
+    }
+
+    pub(crate) fn power_on(&mut self, context: &mut Context) {
+        self.powered = true;
+        self.boot += 1;
+        self.booted(context);
+        self.disk.lease_ms = 0;
+    }
+
+    /// The agent starts, and takes over the tasks that it finds.
+    pub(crate) fn start_agent(&mut self, context: &mut Context) {
+        if !self.powered || self.agent.is_some() {
+            return;
+        }
+        self.lives += 1;
+        let tasks = self.shims.iter().map(|(key, shim)| (*key, found(shim))).collect();
+        let mut core = Core::new(self.disk.fence.clone(), tasks, self.disk.lease_ms);
+        self.disk.acked.iter().for_each(|key| core.acknowledged(*key));
+        context.timeline.begin(Lane::Agent(self.at), "agent".into(), context.now_ms);
+        self.agent = Some(Agent {
+            life: self.lives,
+            session: None,
+            go_to: None,
+            tried: self.at,
+            heard_ms: 0,
+            core,
+            welcomed: false,
+            heartbeat_ms: 0,
+            patience_ms: 0,
+            heartbeat_at_ms: 0,
+            told: BTreeMap::new(),
+            probed: BTreeMap::new(),
+        });
+        context.later(1, Event::Connect { machine: self.at, life: self.lives });
+        context.later(TURN_MS, Event::Turn { machine: self.at, life: self.lives });
+    }
+
+    /// A stream was opened: the agent says who it is.
+    pub(crate) fn hello(&mut self, session: u64, context: &mut Context) {
+        let said_ms = self.local_ms(context.now_ms).max(1);
+        let healthy = GpuMask::first(self.gpus).without(self.sick);
+        let Some(agent) = &mut self.agent else { return };
+        (agent.session, agent.welcomed) = (Some(session), false);
+        agent.heard_ms = said_ms;
+        let node = self.node;
+        let tasks = agent.core.tasks().iter();
+        let hello = ToLeader::Hello {
+            term: agent.core.term(),
+            boot: self.boot,
+            said_ms,
+            healthy,
+            tasks: tasks
+                .map(|(key, task)| {
+                    agent.with_probe(report(node, *key, &task.at_hello()), *key, &self.disk)
+                })
+                .collect(),
+        };
+        self.send(session, hello, context);
+    }
+
+    /// The agent reports the health of its GPUs, if it is connected to the leader.
+    pub(crate) fn say_health(&mut self, context: &mut Context) {
+        let sick = self.sick;
+        let welcomed = self.agent.as_ref().filter(|agent| agent.welcomed);
+        if let Some(session) = welcomed.and_then(|agent| agent.session) {
+            self.send(session, ToLeader::GpuHealth { sick }, context);
+        }
+    }
+
+    /// The stream is gone: the agent looks for the leader again.
+    pub(crate) fn hangup(&mut self, session: u64, context: &mut Context) {
+        let in_ms = context.rng.between(50, 1_000);
+        self.leave(session, in_ms, context);
+    }
+
+    /// The agent closes the stream, and connects again after `in_ms`.
+    fn leave(&mut self, session: u64, in_ms: u64, context: &mut Context) {
+        let Some(agent) = self.agent.as_mut().filter(|agent| agent.session == Some(session)) else {
+            return;
+        };
+        (agent.session, agent.welcomed) = (None, false);
+        let life = agent.life;
+        self.logs.hang_up();
+        self.close(session, context);
+        context.later(in_ms, Event::Connect { machine: self.at, life });
+    }
+
+    /// The agent hears a message of the leader.
+    pub(crate) fn hear(
+        &mut self,
+        session: u64,
+        message: ToAgent,
+        timing: &Timing,
+        context: &mut Context,
+    ) {
+        let local_ms = self.local_ms(context.now_ms);
+        let Some(agent) = self.agent.as_mut().filter(|agent| agent.session == Some(session)) else {
+            return;
+        };
+        agent.heard_ms = local_ms;
+        let stale = match message {
+            ToAgent::Refused { leader, retry_after_ms } => {
+                agent.go_to = Some(leader).filter(|leader| !leader.is_empty());
+                return match retry_after_ms {
+                    0 => self.hangup(session, context),
+                    // The agent must not come earlier, because the leader has planned its connection for that time.
+                    least_ms => {
+                        let in_ms = context.rng.between(least_ms, least_ms + least_ms / 10);
+                        self.leave(session, in_ms, context);
+                    }
+                };
+            }
+            ToAgent::ReadLog { read, writer, follow } => {
+                self.logs.read(read, writer, follow);
+                None
+            }
+            ToAgent::StopLog { read } => {
+                self.logs.stop(read);
+                None
+            }
+            ToAgent::Welcome { term, node_lease_ms, heartbeat_ms } => {
+                let done = agent.core.welcome(term, node_lease_ms);
+                agent.welcomed = done.is_ok();
+                agent.heartbeat_ms = heartbeat_ms;
+                agent.patience_ms = patience_ms(heartbeat_ms, node_lease_ms);
+                agent.heartbeat_at_ms = 0;
+                done.err()
+            }
+            ToAgent::HeartbeatAck { seq, term } => match agent.core.heartbeat_ack(seq, term) {
+                Ok(expires_ms) => {
+                    self.disk.lease_ms = expires_ms.unwrap_or(self.disk.lease_ms);
+                    None
+                }
+                Err(stale) => Some(stale),
+            },
+            ToAgent::ReportAck { seq } => {
+                self.disk.acked.extend(agent.core.report_ack(seq));
+                None
+            }
+            ToAgent::Desired { generation, term, tasks } => {
+                let wanted = tasks.iter().map(|task| (task.key, wanted(task, local_ms))).collect();
+                match agent.core.desire(Desired { generation, term, tasks: wanted }) {
+                    Ok(taken) => {
+                        if taken {
+                            agent.told = tasks.into_iter().map(|task| (task.key, task)).collect();
+                        }
+                        None
+                    }
+                    Err(stale) => Some(stale),
+                }
+            }
+        };
+        if stale.is_some() {
+            self.hangup(session, context);
+        }
+        self.turn(timing, context);
+    }
+
+    /// A shim tells the agent how far its task is.
+    pub(crate) fn news(&mut self, key: TaskKey, timing: &Timing, context: &mut Context) {
+        let (Some(agent), Some(shim)) = (&mut self.agent, self.shims.get(&key)) else { return };
+        agent.core.observe(key, shim.phase.clone());
+        self.turn(timing, context);
+    }
+
+    /// The agent acts on what it knows. This runs after every event that tells it something.
+    pub(crate) fn turn(&mut self, timing: &Timing, context: &mut Context) {
+        let local_ms = self.local_ms(context.now_ms);
+        let Some(agent) = &mut self.agent else { return };
+        agent.probe(&self.shims, context.now_ms);
+        let actions = agent.core.reconcile(local_ms);
+        // The fence is on disk before any launch, as `Action::Persist` demands. That holds for a new term as well.
+        self.disk.fence = agent.core.fence();
+        for action in actions {
+            match action {
+                Action::Persist => {}
+                Action::Launch(key) => self.launch(key, timing, context),
+                Action::Stop(key, stop) => self.stop(key, stop, timing, context),
+                Action::Refuse(key, phase) => {
+                    context
+                        .note(format_args!("m{} refuses {}: {phase:?}", self.at, key.allocation));
+                }
+            }
+        }
+        self.tell(local_ms, context);
+        self.forget();
+        self.lose_patience(local_ms, context);
+    }
+
+    /// The agent leaves a replica that has been silent for too long.
+    fn lose_patience(&mut self, local_ms: u64, context: &mut Context) {
+        let Some(agent) = &self.agent else { return };
+        let patience_ms = if agent.welcomed { agent.patience_ms } else { CONNECT_MS };
+        if let Some(session) = agent.session
+            && local_ms > agent.heard_ms + patience_ms
+        {
+            self.hangup(session, context);
+        }
+    }
+
+    fn launch(&mut self, key: TaskKey, timing: &Timing, context: &mut Context) {
+        let agent = self.agent.as_ref().expect("it has just decided");
+        let told = agent.told.get(&key).expect("only desired tasks are launched").clone();
+        if told.share_milli > 0 {
+            // All other tasks on this GPU must be known to the leader. A task that it no longer counts must be gone.
+            let others = context.journal.all_on(self.at, told.gpus);
+            let stranger = others.into_iter().find(|other| !agent.told.contains_key(other));
+            context.checked.add(Invariant::LastOwnerGone, 1);
+            if let Some(other) = stranger {
+                let what =
+                    format!("a share beside a stranger: {key:?} beside {other:?} on m{}", self.at);
+                context.finding(Invariant::LastOwnerGone, what);
+            }
+        }
+        let mut life = Life::draw(told.owner, key.rank, &mut context.rng);
+        if told.program == TYPO {
+            (life.runs_ms, life.code) = (200, 127);
+        }
+        let answers =
+            told.has_probe.then(|| Answers::draw(&told.program, context.now_ms, &mut context.rng));
+        self.disk.cached.extend(&told.files);
+        let up_at_ms = context.now_ms + context.rng.between(10, 400);
+        self.shims.insert(
+            key,
+            Shim {
+                owner: told.owner,
+                gpus: told.gpus,
+                share_milli: told.share_milli,
+                notice_ms: told.notice_ms,
+                phase: Phase::Starting,
+                up_at_ms,
+                life,
+                answers,
+                dies_at_ms: u64::MAX,
+                code: life.code,
+                stuck_until_ms: 0,
+                stop: None,
+                ordered_ms: u64::MAX,
+                terminated: false,
+                killed: false,
+                losing: false,
+                lost: false,
+                wake_ms: 0,
+            },
+        );
+        self.shim(key, timing, context);
+    }
+
+    fn stop(&mut self, key: TaskKey, stop: StopAt, timing: &Timing, context: &mut Context) {
+        let term_ms = self.true_ms(stop.term_at_ms);
+        if let Some(shim) = self.shims.get_mut(&key) {
+            order(shim, stop, context.now_ms.min(term_ms));
+            self.shim(key, timing, context);
+        }
+    }
+
+    /// A shim's turn: its task comes up, ends by itself, or is ended.
+    pub(crate) fn shim(&mut self, key: TaskKey, timing: &Timing, context: &mut Context) {
+        let now_ms = context.now_ms;
+        let local_ms = self.local_ms(now_ms);
+        let lease_ms = self.disk.lease_ms;
+        let over_ms = self.true_ms(lease_ms);
+        let Some(shim) = self.shims.get_mut(&key) else { return };
+        if shim.phase.ended() {
+            return;
+        }
+        if shim.phase == Phase::Starting {
+            if now_ms < shim.up_at_ms {
+                let up_at_ms = shim.up_at_ms;
+                return self.wake(key, up_at_ms, context);
+            }
+            if local_ms >= lease_ms {
+                shim.lost = true;
+                return self.exit(key, LAUNCH_FAILED, context);
+            }
+            shim.phase = Phase::Running;
+            shim.dies_at_ms = now_ms.saturating_add(shim.life.runs_ms);
+            let wrong =
+                context.journal.begin(self.at, (shim.gpus, shim.share_milli), key, shim.owner);
+            let whose = match shim.owner {
+                Owner::Gang { job, attempt } => format!("job {job}, attempt {attempt}"),
+                Owner::Instance { filler, number } => format!("filler {filler}, instance {number}"),
+            };
+            let TaskKey { allocation, rank, .. } = key;
+            context.note(format_args!("m{} runs {allocation} rank {rank} of {whose}", self.at));
+            context.timeline.runs(self.at, shim.gpus, shim.owner, now_ms);
+            if let Some(writer) = writer(shim.owner, key) {
+                self.logs.begin(writer, now_ms);
+            }
+            context.checked.add(Invariant::OneOwner, 1);
+            context.checked.add(Invariant::LastOwnerGone, 1);
+            context.checked.add(Invariant::EpochsRise, 1);
+            context.checked.add(Invariant::EndedStays, 1);
+            wrong.into_iter().for_each(|wrong| context.finding(wrong.invariant, wrong.what));
+            self.tell_agent(key, context);
+        }
+        let shim = self.shims.get_mut(&key).expect("looked up above");
+        if now_ms >= shim.dies_at_ms {
+            if now_ms >= shim.stuck_until_ms {
+                let code = shim.code;
+                return self.exit(key, code, context);
+            }
+            shim.dies_at_ms = shim.stuck_until_ms;
+        }
+        if local_ms >= lease_ms {
+            shim.losing = true;
+            let reason = LEASE_RAN_OUT.to_owned();
+            let kill_at_ms = lease_ms + shim.notice_ms;
+            order(shim, StopAt { term_at_ms: lease_ms, kill_at_ms, reason }, now_ms.min(over_ms));
+        }
+        let was_killed = shim.killed;
+        advance(shim, local_ms, now_ms, timing, context);
+        if shim.killed && !was_killed {
+            let slack_ms = SLACK_MS + shim.notice_ms / 500;
+            let had_notice = now_ms + slack_ms >= shim.ordered_ms + shim.notice_ms;
+            context.killed.push(Killed { machine: self.at, key, had_notice });
+        }
+        self.wake_again(key, context);
+    }
+
+    /// When a shim has something to do next.
+    fn wake_again(&mut self, key: TaskKey, context: &mut Context) {
+        let shim = &self.shims[&key];
+        let mut next_ms = shim.dies_at_ms;
+        if self.local_ms(context.now_ms) < self.disk.lease_ms {
+            let late_ms = context.rng.between(0, LEASE_CHECK_MS);
+            next_ms = next_ms.min(self.true_ms(self.disk.lease_ms) + late_ms);
+        }
+        if let Some(stop) = &shim.stop {
+            if !shim.terminated {
+                next_ms = next_ms.min(self.true_ms(stop.term_at_ms.min(stop.kill_at_ms)));
+            }
+            if !shim.killed {
+                next_ms = next_ms.min(self.true_ms(stop.kill_at_ms));
+            }
+        }
+        self.wake(key, next_ms.max(context.now_ms + 1), context);
+    }
+
+    fn wake(&mut self, key: TaskKey, at_ms: u64, context: &mut Context) {
+        let shim = self.shims.get_mut(&key).expect("the caller has it");
+        let sooner = shim.wake_ms <= context.now_ms || at_ms < shim.wake_ms;
+        if sooner && at_ms < u64::MAX {
+            shim.wake_ms = at_ms;
+            context.events.add(at_ms, Event::Shim { machine: self.at, key });
+        }
+    }
+
+    fn exit(&mut self, key: TaskKey, code: i32, context: &mut Context) {
+        let shim = self.shims.get_mut(&key).expect("the caller has it");
+        let started = shim.phase != Phase::Starting;
+        let done = started && code == 0 && !shim.terminated;
+        let message = shim.stop.as_ref().map_or("", |stop| stop.reason.as_str()).to_owned();
+        shim.phase = match shim.lost {
+            true => Phase::Lost { message },
+            false => Phase::Exited { code, message },
+        };
+        if started {
+            context.journal.end(self.at, shim.gpus, key, shim.owner, done);
+            context.timeline.ended(self.at, shim.gpus, context.now_ms);
+            if let Some(writer) = writer(shim.owner, key) {
+                self.logs.end(writer, context.now_ms);
+            }
+        }
+        context
+            .note(format_args!("m{} ended {} rank {}: {code}", self.at, key.allocation, key.rank));
+        self.tell_agent(key, context);
+        if context.rng.chance(4) {
+            context.later(0, Event::Crash { machine: self.at });
+        }
+    }
+
+    fn tell_agent(&mut self, key: TaskKey, context: &mut Context) {
+        if let Some(agent) = &self.agent {
+            let in_ms = context.rng.between(1, 40);
+            context.later(in_ms, Event::News { machine: self.at, life: agent.life, key });
+        }
+    }
+
+    /// The agent sends the heartbeats, reports and log lines that are due.
+    fn tell(&mut self, local_ms: u64, context: &mut Context) {
+        let Some(agent) = self.agent.as_mut().filter(|agent| agent.welcomed) else { return };
+        let Some(session) = agent.session else { return };
+        if local_ms >= agent.heartbeat_at_ms {
+            agent.heartbeat_at_ms = local_ms + agent.heartbeat_ms;
+            let (seq, generation) = agent.core.heartbeat(local_ms);
+            let saves = agent.core.tasks().keys().next().copied().filter(|_| context.rng.chance(2));
+            self.send(session, ToLeader::Heartbeat { seq, generation }, context);
+            if let Some(key) = saves {
+                self.send(session, ToLeader::Checkpoint { key }, context);
+            }
+        }
+        let agent = self.agent.as_mut().expect("it was here");
+        if let Some((seq, keys)) = agent.core.report(local_ms, RESEND_MS) {
+            let tasks = keys.into_iter().filter_map(|key| {
+                Some(agent.with_probe(
+                    report(self.node, key, agent.core.task(&key)?),
+                    key,
+                    &self.disk,
+                ))
+            });
+            let tasks = tasks.collect();
+            self.send(session, ToLeader::Report { seq, tasks }, context);
+        }
+        for chunk in self.logs.chunks(context.now_ms) {
+            self.send(session, chunk, context);
+        }
+    }
+
+    /// Removes ended tasks from the disk once the agent has forgotten them and the leader has acknowledged them.
+    fn forget(&mut self) {
+        let Some(agent) = &self.agent else { return };
+        let acked = &self.disk.acked;
+        self.shims.retain(|key, _| agent.core.task(key).is_some() || !acked.contains(key));
+        let shims = &self.shims;
+        self.disk.acked.retain(|key| shims.contains_key(key));
+    }
+
+    /// Sends a message to the leader. Messages arrive in the order in which they were sent.
+    fn send(&mut self, session: u64, message: ToLeader, context: &mut Context) {
+        let machine = self.at;
+        let arrives_ms = context.now_ms + context.rng.between(1, 30);
+        self.link.up_last_ms = arrives_ms.max(self.link.up_last_ms);
+        context.events.add(self.link.up_last_ms, Event::Up { machine, session, message });
+    }
+
+    /// Sends a message of the leader to the agent, in order as well. Over a cut link nothing arrives, and before long
+    /// the agent notices that.
+    pub(crate) fn send_down(&mut self, session: u64, message: ToAgent, context: &mut Context) {
+        let machine = self.at;
+        if !self.link.down {
+            let in_ms = context.rng.between(500, 6_000);
+            return context.later(in_ms, Event::Hangup { machine, session });
+        }
+        let arrives_ms = context.now_ms + context.rng.between(1, 30);
+        self.link.down_last_ms = arrives_ms.max(self.link.down_last_ms);
+        // Now and then an old desired state arrives once more, after newer ones. No stream does that, but the agent
+        // must not rely on it.
+        if matches!(message, ToAgent::Desired { .. }) && context.rng.chance(AGAIN_PERCENT) {
+            let again_ms = self.link.down_last_ms + context.rng.between(50, 5_000);
+            let message = message.clone();
+            context.events.add(again_ms, Event::Down { machine, session, message });
+        }
+        context.events.add(self.link.down_last_ms, Event::Down { machine, session, message });
+    }
+}
+
+/// The writer of a gang's log. `None`: instances of fillers write no log here.
+fn writer(owner: Owner, key: TaskKey) -> Option<Writer> {
+    match owner {
+        Owner::Gang { job, attempt } => Some(Writer { job, attempt, rank: key.rank }),
+        Owner::Instance { .. } => None,
+    }
+}
+
+/// Sends SIGTERM and SIGKILL when they are due.
+fn advance(shim: &mut Shim, local_ms: u64, now_ms: u64, timing: &Timing, context: &mut Context) {
+    let Some(stop) = &shim.stop else { return };
+    let killing = local_ms >= stop.kill_at_ms;
+    if !shim.terminated && (killing || local_ms >= stop.term_at_ms) {
+        shim.terminated = true;
+        shim.lost = shim.losing;
+        if let Some((after_ms, code)) = shim.life.on_term {
+            let dies_at_ms = now_ms + after_ms;
+            if dies_at_ms < shim.dies_at_ms {
+                (shim.dies_at_ms, shim.code) = (dies_at_ms, code);
+            }
+        }
+    }
+    if killing && !shim.killed {
+        shim.killed = true;
+        let dies_at_ms = now_ms + context.rng.between(1, timing.kill_ms * 9 / 10);
+        if dies_at_ms < shim.dies_at_ms {
+            (shim.dies_at_ms, shim.code) = (dies_at_ms, 137);
+        }
+    }
+}
+
+/// Tells a shim to end its task. If it was already told to, the earlier times count.
+fn order(shim: &mut Shim, stop: StopAt, decided_ms: u64) {
+    shim.ordered_ms = shim.ordered_ms.min(decided_ms);
+    shim.stop = Some(match shim.stop.take() {
+        None => stop,
+        Some(known) => StopAt {
+            term_at_ms: known.term_at_ms.min(stop.term_at_ms),
+            kill_at_ms: known.kill_at_ms.min(stop.kill_at_ms),
+            reason: known.reason,
+        },
+    });
+}
+
+fn found(shim: &Shim) -> Task {
+    Task {
+        gpus: shim.gpus.iter().map(Ordinal).collect(),
+        share_milli: shim.share_milli,
+        notice_ms: shim.notice_ms,
+        is_firm: false,
+        is_ssh: false,
+        phase: shim.phase.clone(),
+        stopping: shim.stop.clone(),
+        port: 0,
+    }
+}
+
+fn wanted(task: &DesiredTask, local_ms: u64) -> Wanted {
+    let stop = task.stop.map(|(term_in_ms, kill_in_ms)| StopAt {
+        term_at_ms: local_ms + term_in_ms.min(kill_in_ms),
+        kill_at_ms: local_ms + kill_in_ms,
+        reason: "the leader says so".to_owned(),
+    });
+    let gpus = task.gpus.iter().map(Ordinal).collect();
+    Wanted {
+        gpus,
+        share_milli: task.share_milli,
+        notice_ms: task.notice_ms,
+        is_firm: false,
+        is_ssh: false,
+        stop,
+    }
+}

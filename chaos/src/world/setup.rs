@@ -1,0 +1,290 @@
+//! Generates a simulation's initial configuration and workload from its seed: timings, the fabric, jobs, fillers and
+//! task durations.
+
+use std::collections::BTreeMap;
+
+use rowen_api::v1;
+use rowen_state::{
+    Feature, FillerSpec, Group, JobSpec, Owner, Probe, Resources, Shape, Spread, Text,
+};
+use rowen_topology::{FabricRecord, Level, drawing};
+
+use crate::{checks::tenants::TENANTS, world::rng::Rng};
+
+/// The timings and sizes of a cluster. They are small, so that leases run out and snapshots are taken within minutes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Timing {
+    pub(crate) node_lease_ms: u64,
+    pub(crate) heartbeat_ms: u64,
+    pub(crate) kill_ms: u64,
+    pub(crate) drift_ppm: u64,
+    pub(crate) tick_ms: u64,
+    /// The heartbeat between replicas.
+    pub(crate) raft_heartbeat_ms: u64,
+    /// A snapshot is built after this many entries. `keep_log` entries before it stay in the log.
+    pub(crate) snapshot_every: u64,
+    pub(crate) keep_log: u64,
+    /// How many entries before the newest snapshot an offline replay can reach back.
+    pub(crate) retain_entries: u64,
+    pub(crate) segment_bytes: u64,
+    /// Entries in one period of the archive, and how many periods are kept.
+    pub(crate) archive_period_entries: u64,
+    pub(crate) archive_retain: u64,
+    /// How many agents may connect per second. `None`: the leader decides.
+    pub(crate) agents_per_s: Option<u64>,
+}
+
+impl Timing {
+    pub(crate) fn draw(rng: &mut Rng) -> Timing {
+        let heartbeat_ms = rng.between(1_000, 3_000);
+        Timing {
+            node_lease_ms: heartbeat_ms * rng.between(4, 8),
+            heartbeat_ms,
+            kill_ms: rng.between(500, 2_000),
+            drift_ppm: 1_000,
+            tick_ms: rng.between(1_000, 3_000),
+            raft_heartbeat_ms: rng.between(200, 1_000),
+            snapshot_every: rng.between(30, 400),
+            keep_log: rng.between(5, 100),
+            retain_entries: if rng.chance(50) { 0 } else { rng.between(5, 100) },
+            segment_bytes: rng.between(1, 8) * 8_192,
+            archive_period_entries: rng.between(40, 500),
+            archive_retain: rng.between(2, 6),
+            agents_per_s: rng.chance(50).then(|| rng.between(1, 30)),
+        }
+    }
+}
+
+/// The longest node lease that the timing of any world grants.
+pub(crate) const LONGEST_LEASE_MS: u64 = 36_000;
+
+impl Timing {
+    /// The timing with which the cluster is founded.
+    pub(crate) fn initial(&self) -> rowen_state::Timing {
+        let Timing { node_lease_ms, heartbeat_ms, kill_ms, drift_ppm, .. } = *self;
+        rowen_state::Timing { node_lease_ms, heartbeat_ms, kill_ms, drift_ppm }
+    }
+
+    /// A change of the timing that an operator asks for. Kill time and drift never go below the drawn ones, because
+    /// the simulated machines need as much.
+    pub(crate) fn change(&self, rng: &mut Rng) -> v1::TimingChange {
+        let heartbeat_ms = rng.between(700, 4_000);
+        let own = |rng: &mut Rng, value| rng.chance(70).then_some(value);
+        v1::TimingChange {
+            node_lease_ms: Some(heartbeat_ms * rng.between(3, 9)),
+            heartbeat_ms: Some(heartbeat_ms),
+            kill_ms: {
+                let ms = rng.between(self.kill_ms, 3 * self.kill_ms);
+                own(rng, ms)
+            },
+            drift_ppm: {
+                let ppm = rng.between(self.drift_ppm, 5 * self.drift_ppm);
+                own(rng, ppm)
+            },
+        }
+    }
+}
+
+/// How a task's processes will live.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Life {
+    /// How long they run until they end by themselves.
+    pub(crate) runs_ms: u64,
+    /// The exit code with which they end by themselves.
+    pub(crate) code: i32,
+    /// How long after SIGTERM they end, and with which exit code. `None`: they ignore SIGTERM.
+    pub(crate) on_term: Option<(u64, i32)>,
+}
+
+impl Life {
+    pub(crate) fn draw(owner: Owner, rank: u32, rng: &mut Rng) -> Life {
+        let on_term = match rng.between(0, 9) {
+            0 | 1 => None,
+            // A well-behaved trainer writes its checkpoint and exits with 0.
+            2 | 3 => Some((rng.between(50, 5_000), 0)),
+            _ => Some((rng.between(10, 3_000), 143)),
+        };
+        match owner {
+            Owner::Gang { job, attempt } => {
+                let life = own_end(job.0, rank);
+                // After some attempts little work is left, so a job that is queued again at its time limit ends, too.
+                let runs_ms = if attempt > 4 { life.runs_ms.min(5_000) } else { life.runs_ms };
+                Life { on_term, runs_ms, ..life }
+            }
+            Owner::Instance { .. } if rng.chance(10) => {
+                Life { runs_ms: rng.between(1_000, 60_000), code: 1, on_term }
+            }
+            Owner::Instance { .. } => Life { runs_ms: u64::MAX, code: 0, on_term },
+        }
+    }
+}
+
+/// How a worker ends by itself. This follows from its job alone, so that the checks at the end know it too.
+fn own_end(job: u64, rank: u32) -> Life {
+    let mut rng = Rng::new(job.wrapping_mul(31) ^ 0x6a6f_6200);
+    // Some workers end before the leader has heard that they run.
+    let runs_ms = if rng.chance(10) { rng.between(1, 80) } else { rng.between(500, 90_000) };
+    let fails = fails(job) && rank == 0;
+    Life { runs_ms, code: i32::from(fails), on_term: None }
+}
+
+/// The environment of every job holds a value that begins with this. Other users must never see it.
+pub(crate) const SECRET: &str = "secret-";
+
+/// Whether a job's own program fails, whatever happens around it.
+pub(crate) fn fails(job: u64) -> bool {
+    Rng::new(job).chance(8)
+}
+
+/// A fabric of one to three blocks with 2 to 3 nodes each. A node has 1 to 8 GPUs. With `cpu_node` there is one more node without any.
+pub(crate) fn fabric(rng: &mut Rng, cpu_node: bool) -> FabricRecord {
+    let mut text = String::new();
+    let mut name = 0;
+    for block in 1..=rng.between(1, 3) {
+        let nodes = (0..rng.between(2, 3)).map(|_| {
+            name += 1;
+            let model = if rng.chance(85) { "H100" } else { "H200" };
+            format!("n{name} x{} {model}", rng.between(1, 8))
+        });
+        text += &format!("block b{block}: {}\n", nodes.collect::<Vec<_>>().join(" + "));
+        if rng.chance(40) {
+            text += &format!("nvlink v{block}: n{},n{name}\n", name - 1);
+        }
+        if block == 1 {
+            text += &format!("label hall=east: n[1-{name}]\n"); // some queues may use only these nodes
+        }
+    }
+    if cpu_node {
+        text += &format!("block cpu: n{} x0\n", name + 1);
+    }
+    drawing::parse(&text).expect("a drawn fabric is valid")
+}
+
+/// A job. It may ask for more than the fabric has.
+pub(crate) fn job(number: usize, rng: &mut Rng, version: u32) -> JobSpec {
+    let levels = [None, None, None, Some(Level::Site), Some(Level::Block), Some(Level::Node)];
+    let spec = JobSpec {
+        user: String::new(),
+        run: Default::default(),
+        name: format!("job-{number}"),
+        tenant: rng.pick(&TENANTS).expect("not empty").into(),
+        queue: "main".into(),
+        priority: rng.between(0, 3) as u32,
+        workers: rng.between(1, 4) as u32,
+        processes_per_worker: 1,
+        resources: resources(rng, 4),
+        required: rng.pick(&levels).flatten(),
+        preferred: None,
+        command: vec!["train".into()],
+        env: BTreeMap::from([("TOKEN".into(), format!("{SECRET}{number}"))]),
+        working_dir: None,
+        time_limit_ms: rng.chance(10).then(|| rng.between(20_000, 60_000)),
+        notice_ms: rng.between(0, 15) * 1_000,
+        restarts: rng.between(0, 2) as u32,
+        checkpoint_interval_ms: None,
+        shape: Default::default(),
+        control: Box::default(),
+        account: None.into(),
+    };
+    let mut spec = if Feature::JobShapes.is_in(version) {
+        JobSpec { shape: shape(spec.workers, rng), ..spec }
+    } else {
+        spec
+    };
+    if spec.workers == 1 && spec.shape.nodes.exclusive.is_none() && spec.shape.spares == 0 {
+        spec.resources = share_or(spec.resources, 60, rng, version); // a notebook needs only a part of a GPU
+    }
+    if Feature::SharedTexts.is_in(version) && rng.chance(30) {
+        // Few texts, so that jobs share them.
+        let text = |rng: &mut Rng| Text::Whole(format!("#!/bin/sh\n# {}", rng.between(1, 3)));
+        spec.run.script = Some(text(rng));
+        spec.run.environment = rng.chance(50).then(|| text(rng));
+    }
+    if rng.chance(20) {
+        // A node has 16 cores for each GPU, so some jobs leave GPUs without cores.
+        spec.resources.cpus = rng.between(1, 40) as u32;
+        spec.resources.memory_mib = u64::from(spec.resources.cpus) << 12;
+    }
+    if spec.validate().is_err() {
+        (spec.shape.groups, spec.shape.spread) = (Vec::new(), Vec::new()); // not beside every level
+    }
+    spec.validate().expect("a drawn job is valid");
+    spec
+}
+
+/// Parts of a job's shape that make the planner move GPUs about: nodes or NVLink domains for one job alone, small
+/// attempts that a larger one replaces, and spare nodes.
+fn shape(workers: u32, rng: &mut Rng) -> Shape {
+    let mut shape = Shape::default();
+    let alone = [Level::Node, Level::Nvlink];
+    shape.nodes.exclusive = if rng.chance(15) { rng.pick(&alone) } else { None };
+    shape.spares = if rng.chance(20) { rng.between(1, 2) as u32 } else { 0 };
+    if workers > 1 && rng.chance(40) {
+        shape.min_workers = Some(rng.between(1, u64::from(workers) - 1) as u32);
+        shape.grow_after_ms = Some(rng.between(1, 10) * 1_000);
+    }
+    shape.move_after_ms = rng.chance(30).then(|| rng.between(1, 20) * 1_000);
+    if workers.is_multiple_of(2) && shape.min_workers.is_none() && rng.chance(40) {
+        let level = rng.pick(&[Level::Node, Level::Nvlink, Level::Block]).expect("not empty");
+        shape.groups = vec![Group { workers: 2, level, preferred: false }];
+    } else if workers > 1 && rng.chance(20) {
+        shape.spread = vec![Spread { workers: rng.between(1, 2) as u32, level: Level::Node }];
+    }
+    shape
+}
+
+/// A filler with one of three names.
+pub(crate) fn filler(rng: &mut Rng, version: u32) -> FillerSpec {
+    let notice_ms = rng.between(0, 10) * 1_000;
+    let resources = resources(rng, 2);
+    let resources = share_or(resources, 50, rng, version);
+    let spec = FillerSpec {
+        name: format!("filler-{}", rng.between(1, 3)),
+        tenant: "serving".into(),
+        model: String::new(),
+        resources,
+        min_instances: u32::from(notice_ms.is_multiple_of(2_000)),
+        max_instances: rng.between(1, 20) as u32,
+        value_micros: rng.between(1, 4) * 1_000_000,
+        warm_up_ms: rng.between(0, 60_000),
+        notice_ms,
+        withdraw_ms: notice_ms / 3,
+        settle_ms: if Feature::FillerSettling.is_in(version) && notice_ms.is_multiple_of(3_000) {
+            notice_ms
+        } else {
+            0
+        },
+        evictions_per_h: Some((notice_ms / 1_000 % 4) as u32)
+            .filter(|times| Feature::FillerSettling.is_in(version) && *times > 0),
+        readiness: rng.chance(50).then(|| Probe { period_ms: 100, ..Probe::default() }),
+        command: vec!["serve".into()],
+        env: BTreeMap::new(),
+        working_dir: None,
+        ranks: false,
+        container: None,
+        serving: Box::default(),
+    };
+    spec.validate().expect("a drawn filler is valid");
+    spec
+}
+
+fn resources(rng: &mut Rng, most: u64) -> Resources {
+    let models = [None, None, None, Some("H100"), Some("H200")];
+    Resources {
+        gpus: rng.between(1, most) as u32,
+        gpu_model: rng.pick(&models).flatten().map(str::to_owned),
+        cpus: 0,
+        memory_mib: 0,
+        gpu_milli: None,
+        preemptible: false,
+    }
+}
+
+/// With a chance of `chance` percent, a share of one GPU in the place of `resources`.
+fn share_or(resources: Resources, chance: u64, rng: &mut Rng, version: u32) -> Resources {
+    let sizes = [100, 250, 400, 500, 700, 999];
+    match Feature::SharedGpus.is_in(version) && rng.chance(chance) {
+        true => Resources { gpus: 0, gpu_milli: rng.pick(&sizes), ..resources },
+        false => resources,
+    }
+}

@@ -1,0 +1,9 @@
+//! Prepares the files, ports and limits that a task needs before it starts.
+
+pub(crate) mod blobs;
+pub(crate) mod cache;
+pub(crate) mod limits;
+pub(crate) mod outputs;
+pub(crate) mod ports;
+pub(crate) mod root_buyers;
+pub(crate) mod script;

@@ -1,0 +1,161 @@
+//! Copies the logs of finished tasks to a directory chosen by the operator, where they outlive the agent's own logs.
+//!
+//! This module defines the names of the copies. It skips a task until the leader has recorded the task's exit. After
+//! copying, it creates a `copied.logs` marker next to the logs, so that a restarted agent does not copy them again.
+
+use std::{
+    collections::BTreeSet,
+    fs::{self, DirBuilder, File},
+    io::{self, Write},
+    os::unix::fs::{DirBuilderExt, OpenOptionsExt, lchown},
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use rowen_api::v1::LogGap;
+use tokio::time::sleep;
+
+use crate::{
+    json_file,
+    logs::reader::{Log, Part},
+    spec::{self, OwnerKind, Spec},
+};
+
+/// Present once the logs of a task are copied. Files with `.log` in their names stay when the disk is full.
+const COPIED_FILE: &str = "copied.logs";
+/// Ended tasks are looked for this often.
+const LOOK: Duration = Duration::from_secs(2);
+/// Folders of one name. There are several if a number was given again, after the cluster was restored from a backup.
+const SAME_NAME_MAX: u32 = 100;
+
+/// Copies for as long as the agent runs.
+pub(crate) async fn run(tasks: PathBuf, folder: PathBuf) {
+    let mut copies = Copies { tasks, folder, done: BTreeSet::new(), is_failing: false };
+    loop {
+        let look = tokio::task::spawn_blocking(move || {
+            copies.look();
+            copies
+        });
+        let Ok(back) = look.await else { return };
+        copies = back;
+        sleep(LOOK).await;
+    }
+}
+
+struct Copies {
+    tasks: PathBuf,
+    folder: PathBuf,
+    /// Names of the folders of tasks that need no look any more.
+    done: BTreeSet<std::ffi::OsString>,
+    /// The last copy failed, and that was said.
+    is_failing: bool,
+}
+
+impl Copies {
+    fn look(&mut self) {
+        let mut there = BTreeSet::new();
+        for entry in fs::read_dir(&self.tasks).into_iter().flatten().flatten() {
+            let (name, dir) = (entry.file_name(), entry.path());
+            let is_done = self.done.contains(&name) || dir.join(COPIED_FILE).exists();
+            if is_done || dir.join(spec::ACKED_FILE).exists() && self.copy(&dir) {
+                there.insert(name);
+            }
+        }
+        self.done = there;
+    }
+
+    /// Returns whether the logs of a task are copied now. If not, that is tried again at the next look.
+    fn copy(&mut self, dir: &Path) -> bool {
+        let copied = copy(dir, &self.folder).and_then(|()| fs::write(dir.join(COPIED_FILE), ""));
+        let was_failing = std::mem::replace(&mut self.is_failing, copied.is_err());
+        match &copied {
+            Err(error) if !was_failing => {
+                let (task, folder) = (dir.display(), self.folder.display());
+                tracing::warn!("cannot copy the logs of {task} to {folder}: {error}; trying again");
+            }
+            _ => {}
+        }
+        copied.is_ok()
+    }
+}
+
+/// Copies the logs of one task.
+fn copy(dir: &Path, folder: &Path) -> io::Result<()> {
+    let spec: Spec = json_file::read(&dir.join(spec::SPEC_FILE))?;
+    let (of, part) = match spec.owner.kind {
+        OwnerKind::Job => (spec.owner.id.to_string(), "attempt"),
+        OwnerKind::Lease => (format!("lease-{}", spec.owner.id), "ssh"),
+        OwnerKind::Filler => (format!("filler-{}", spec.owner.name), "instance"),
+    };
+    let prefix = format!("{part}-{}-rank-{}", spec.owner.part, spec.rank);
+    let mut streams = Vec::new();
+    for entry in fs::read_dir(dir)?.flatten() {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let stream =
+            name.strip_suffix(".log").filter(|_| entry.metadata().is_ok_and(|file| file.len() > 0));
+        streams.extend(stream.map(str::to_owned));
+    }
+    if streams.is_empty() {
+        return Ok(());
+    }
+    fs::create_dir_all(folder)?;
+    let own = own_folder(folder, &of, &spec)?;
+    streams.into_iter().try_for_each(|stream| {
+        let log = Log::open(dir, stream.clone(), 0)?;
+        write(log, &own.join(format!("{prefix}.{stream}.log")), &spec)
+    })
+}
+
+/// The folder for a job, which belongs to the user of its tasks.
+fn own_folder(folder: &Path, name: &str, spec: &Spec) -> io::Result<PathBuf> {
+    for again in 1..=SAME_NAME_MAX {
+        let own = match again {
+            1 => folder.join(name),
+            _ => folder.join(format!("{name}.{again}")),
+        };
+        match DirBuilder::new().mode(0o700).create(&own) {
+            Ok(()) => {
+                if let Some(user) = &spec.user {
+                    lchown(&own, Some(user.uid), Some(user.gid))
+                        .inspect_err(|_| drop(fs::remove_dir(&own)))?;
+                }
+                return Ok(own);
+            }
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+            Err(error) => return Err(error),
+        }
+        // One of another user has the logs of another job.
+        if as_he(spec, || fs::read_dir(&own).map(drop)).is_ok() {
+            return Ok(own);
+        }
+    }
+    Err(io::Error::other(format!("too many folders with the name {name}")))
+}
+
+/// Writes a log into a new file that takes the place of an older one. The user could have put a link there, so it is
+/// done with his rights.
+fn write(mut log: Log, path: &Path, spec: &Spec) -> io::Result<()> {
+    as_he(spec, || {
+        let temporary = path.with_extension("part");
+        let _ = fs::remove_file(&temporary);
+        let mut file = File::options().write(true).create_new(true).mode(0o600).open(&temporary)?;
+        while let Some(part) = log.next(true) {
+            match part {
+                Part::Text(text) => file.write_all(&text)?,
+                Part::Gap(LogGap { lines: 0, bytes }) => {
+                    writeln!(file, "[rowen: about {} MiB are gone here]", bytes >> 20)?;
+                }
+                Part::Gap(gap) => writeln!(file, "[rowen: {} lines are gone here]", gap.lines)?,
+            }
+        }
+        fs::rename(&temporary, path)
+    })
+}
+
+/// Calls `act` with the rights of the task's user.
+fn as_he<T: Send>(spec: &Spec, act: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
+    match &spec.user {
+        Some(user) => user.sees(act)?,
+        None => act(),
+    }
+}

@@ -1,0 +1,294 @@
+//! Serves preemption notices over HTTP, as an alternative to watching the notice file.
+//!
+//! The server listens on a loopback port and provides a URL for each task (`ROWEN_NOTICE_URL`):
+//!
+//! - `GET` returns whether the task must stop. With `?wait_ms=60000`, the request waits and returns as soon as the task
+//!   must stop.
+//! - `POST` reports that the task is ready to stop, which releases its GPUs before the grace period ends.
+//! - `POST …/checkpoint` reports that the task has saved a checkpoint. A task can send it at any time.
+//!
+//! The `rowen` CLI connects to the same port over HTTP/2, and [`relay`] forwards its requests. This module never
+//! decides to stop a task.
+
+use std::{
+    io,
+    net::{Ipv4Addr, TcpListener},
+    path::Path,
+    pin::pin,
+    sync::Arc,
+    time::Duration,
+};
+
+use axum::{
+    Json, Router,
+    extract::{Path as UrlPath, Query, State},
+    http::StatusCode,
+    routing::{get, post},
+};
+use hyper_util::{
+    rt::{TokioExecutor, TokioIo, TokioTimer},
+    server::conn::auto::Builder,
+    service::TowerToHyperService,
+};
+use serde::Deserialize;
+use tokio::{
+    sync::{Semaphore, mpsc},
+    task::AbortHandle,
+    time::{Instant, sleep, timeout},
+};
+
+use crate::{
+    agent_dir, clock,
+    core::TaskKey,
+    events::Event,
+    json_file,
+    spec::{self, Notice, Order, StopLine},
+    task_api::{
+        auth::{Askers, Refused},
+        relay::{Upstream, relay},
+    },
+    tasks::Stops,
+};
+
+/// The server that tasks ask. It ends with the agent.
+pub(crate) struct Notices {
+    port: u16,
+    askers: Askers,
+    /// The leader, for requests that are not for the agent.
+    pub(crate) upstream: Upstream,
+    server: AbortHandle,
+}
+
+/// Connections at a time. The agent needs file descriptors for other things, too.
+const CONNECTIONS: usize = 1_024;
+/// This many of them may be of `rowen` inside tasks. The others stay free for notices.
+const RELAYED: usize = 256;
+/// After this long `rowen` has to connect anew for its next request, so that others get a connection.
+const VISIT: Duration = Duration::from_secs(60);
+/// A client has this long to send its request.
+const PATIENCE: Duration = Duration::from_secs(10);
+/// While a request waits for the notice, its file is looked at this often.
+const LOOK: Duration = Duration::from_millis(50);
+/// A request waits no longer than this.
+const WAIT_MAX_MS: u64 = 600_000;
+
+#[derive(Deserialize)]
+struct Wait {
+    #[serde(default)]
+    wait_ms: u64,
+}
+
+impl Notices {
+    /// Starts the server, on the port of the address `known` if that is free: tasks that an earlier agent launched ask
+    /// there.
+    pub(crate) fn start(known: Option<&str>, events: mpsc::Sender<Event>) -> io::Result<Notices> {
+        let listen = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port));
+        let listener =
+            known.and_then(|url| listen(port_of(url)?).ok()).map_or_else(|| listen(0), Ok)?;
+        listener.set_nonblocking(true)?;
+        let port = listener.local_addr()?.port();
+        let listener = tokio::net::TcpListener::from_std(listener)?;
+        let (askers, upstream) = (Askers::default(), Upstream::default());
+        let checkpoints = Router::new().route("/notice/{secret}/checkpoint", post(checkpoint));
+        let routes = Router::new().route("/notice/{secret}", get(notice).post(done));
+        let routes = routes.with_state(askers.clone());
+        let relayed = Router::new().fallback(relay).with_state((askers.clone(), upstream.clone()));
+        let routes = routes.merge(checkpoints.with_state((askers.clone(), events)));
+        let server = tokio::spawn(serve(listener, routes, relayed));
+        Ok(Notices { port, askers, upstream, server: server.abort_handle() })
+    }
+
+    /// An address for a task that is about to start.
+    pub(crate) fn new_url(&self) -> io::Result<String> {
+        let secret = agent_dir::new_id()?;
+        Ok(format!("http://{}:{}/notice/{}", Ipv4Addr::LOCALHOST, self.port, secret))
+    }
+
+    /// From now on the task may ask at that address.
+    pub(crate) fn serve(&self, url: &str, key: TaskKey, dir: &Path, stops: &Stops) {
+        let Some((_, secret)) = url.rsplit_once('/') else { return };
+        self.askers.add(secret, key, dir, stops);
+    }
+}
+
+/// HTTP/1 goes to `routes`. HTTP/2, which gRPC uses, goes to `relayed`.
+async fn serve(listener: tokio::net::TcpListener, routes: Router, relayed: Router) {
+    let seats = Arc::new(Semaphore::new(CONNECTIONS));
+    let relay_seats = Arc::new(Semaphore::new(RELAYED));
+    while let Ok(seat) = seats.clone().acquire_owned().await {
+        let Ok((stream, _)) = listener.accept().await else {
+            sleep(LOOK).await; // for example because no file descriptor is free
+            continue;
+        };
+        let (routes, relayed) = (routes.clone(), relayed.clone());
+        let relay_seats = relay_seats.clone();
+        tokio::spawn(async move {
+            let _seat = seat;
+            let mut first = [0; 3];
+            let Ok(Ok(_)) = timeout(PATIENCE, stream.peek(&mut first)).await else { return };
+            let http = Builder::new(TokioExecutor::new());
+            if first != *b"PRI" {
+                let mut http = http.http1_only();
+                http.http1().timer(TokioTimer::new()).header_read_timeout(PATIENCE);
+                let routes = TowerToHyperService::new(routes);
+                let _ = http.serve_connection(TokioIo::new(stream), routes).await;
+                return;
+            }
+            let Ok(_seat) = relay_seats.try_acquire() else { return };
+            let (http, relayed) = (http.http2_only(), TowerToHyperService::new(relayed));
+            let mut visit = pin!(http.serve_connection(TokioIo::new(stream), relayed));
+            if timeout(VISIT, visit.as_mut()).await.is_err() {
+                visit.as_mut().graceful_shutdown();
+                let _ = visit.await;
+            }
+        });
+    }
+}
+
+impl Drop for Notices {
+    fn drop(&mut self) {
+        self.server.abort();
+    }
+}
+
+fn port_of(url: &str) -> Option<u16> {
+    url.strip_prefix("http://")?.split_once('/')?.0.rsplit_once(':')?.1.parse().ok()
+}
+
+fn none() -> Notice {
+    let (not_before_unix_ms, deadline_unix_ms) = (0, 0);
+    Notice { action: "none".into(), not_before_unix_ms, deadline_unix_ms, reason: String::new() }
+}
+
+fn read(dir: &Path) -> Option<Notice> {
+    json_file::read(&dir.join(spec::NOTICE_FILE)).ok()
+}
+
+async fn notice(
+    State(askers): State<Askers>,
+    UrlPath(secret): UrlPath<String>,
+    Query(wait): Query<Wait>,
+) -> Result<Json<Notice>, Refused> {
+    let until = Instant::now() + Duration::from_millis(wait.wait_ms.min(WAIT_MAX_MS));
+    let (asker, _) = askers.find(&secret)?;
+    let full = (
+        StatusCode::TOO_MANY_REQUESTS,
+        "this task has too many waiting requests; let one of them end first\n",
+    );
+    let _wait = asker.waits.try_acquire().map_err(|_| full)?;
+    loop {
+        let (asker, _) = askers.find(&secret)?;
+        match read(&asker.dir) {
+            Some(notice) => return Ok(Json(notice)),
+            None if Instant::now() >= until => return Ok(Json(none())),
+            None => sleep(LOOK).await,
+        }
+    }
+}
+
+async fn done(
+    State(askers): State<Askers>,
+    UrlPath(secret): UrlPath<String>,
+) -> Result<StatusCode, Refused> {
+    let (asker, stops) = askers.find(&secret)?;
+    if read(&asker.dir).is_none() {
+        return Err((StatusCode::CONFLICT, "this task was not told to end; it can simply exit\n"));
+    }
+    let now = clock::boottime_ms();
+    // This fails only if the task ends just now.
+    let _ = stops.send(Order::Stop(StopLine {
+        term_at_ms: now,
+        kill_at_ms: now,
+        reason: String::new(),
+    }));
+    Ok(StatusCode::ACCEPTED)
+}
+
+async fn checkpoint(
+    State((askers, events)): State<(Askers, mpsc::Sender<Event>)>,
+    UrlPath(secret): UrlPath<String>,
+) -> Result<StatusCode, Refused> {
+    if let Some(key) = askers.has_saved(&secret)? {
+        // If the client hangs up, this function is dropped. The spawned task still sends the event.
+        let _ = tokio::spawn(async move { events.send(Event::WorkSaved(key)).await }).await;
+    }
+    Ok(StatusCode::ACCEPTED)
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::{
+        io::{AsyncReadExt, AsyncWriteExt},
+        net::TcpStream,
+    };
+
+    use super::*;
+    use crate::{core::Epoch, events};
+
+    /// Status and body.
+    async fn ask(method: &str, url: &str) -> (u16, String) {
+        let (host, path) = url.strip_prefix("http://").unwrap().split_once('/').unwrap();
+        let mut stream = TcpStream::connect(host).await.unwrap();
+        let head =
+            format!("{method} /{path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
+        stream.write_all(head.as_bytes()).await.unwrap();
+        let mut answer = String::new();
+        stream.read_to_string(&mut answer).await.unwrap();
+        let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+        (head.split(' ').nth(1).unwrap().parse().unwrap(), body.to_owned())
+    }
+
+    #[tokio::test]
+    async fn a_task_asks_and_says_that_it_is_done() {
+        let dir = tempfile::tempdir().unwrap();
+        let (events, mut queue) = events::queue();
+        let notices = Notices::start(None, events).unwrap();
+        let (url, (stops, mut orders)) = (notices.new_url().unwrap(), mpsc::unbounded_channel());
+        assert_eq!(ask("GET", &url).await.0, 404, "not launched yet");
+        let epoch = Epoch { incarnation: 1, index: 7 };
+        let key = TaskKey { allocation: 3, rank: 0, epoch };
+        notices.serve(&url, key, dir.path(), &stops);
+        let (status, body) = ask("GET", &url).await;
+        assert!(status == 200 && body.contains(r#""action":"none""#), "{status} {body}");
+        assert_eq!(ask("POST", &url).await.0, 409, "nobody wants it to end");
+        assert_eq!(ask("POST", &format!("{url}/chekpoint")).await.0, 404, "a mistake is told");
+        assert_eq!(ask("POST", &format!("{url}/checkpoint")).await.0, 202);
+        assert!(matches!(queue.try_recv(), Ok(Event::WorkSaved(of)) if of == key));
+        assert_eq!(ask("POST", &format!("{url}/checkpoint")).await.0, 202);
+        assert!(queue.try_recv().is_err(), "that is no news");
+        let (waits, said) = (
+            format!("{url}?wait_ms=60000"),
+            Notice {
+                action: "stop".into(),
+                not_before_unix_ms: 1,
+                deadline_unix_ms: 2,
+                reason: "why".into(),
+            },
+        );
+        let waiting = tokio::spawn(async move { ask("GET", &waits).await });
+        sleep(LOOK * 3).await;
+        assert!(!waiting.is_finished());
+        json_file::write(&dir.path().join(spec::NOTICE_FILE), &said).unwrap();
+        let (status, body) = waiting.await.unwrap();
+        assert_eq!((status, serde_json::from_str::<Notice>(&body).unwrap()), (200, said));
+        assert_eq!(ask("POST", &url).await.0, 202);
+        let order = orders.recv().await.unwrap();
+        assert!(matches!(order, Order::Stop(stop) if stop.kill_at_ms <= clock::boottime_ms()));
+        drop(stops);
+        assert_eq!(ask("GET", &url).await.0, 404, "the task has ended");
+    }
+
+    #[tokio::test]
+    async fn the_next_agent_answers_where_the_last_one_did() {
+        let (events, _) = events::queue();
+        let first = Notices::start(None, events.clone()).unwrap();
+        let url = first.new_url().unwrap();
+        drop(first);
+        // The server lets go of the port a moment later.
+        sleep(Duration::from_millis(50)).await;
+        let next = Notices::start(Some(&url), events.clone()).unwrap();
+        assert_eq!(Some(next.port), port_of(&url));
+        let other = Notices::start(Some(&url), events).unwrap();
+        assert_ne!(other.port, next.port, "another is better than none");
+    }
+}

@@ -1,0 +1,88 @@
+//! Forwards requests from the `rowen` CLI inside a task to the leader, so that tasks need neither the cluster's address
+//! nor a certificate.
+//!
+//! The relay identifies the calling task, and the leader derives the job's owner and permissions from that. The relay
+//! does not inspect requests.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use axum::{
+    body::Body,
+    extract::{Request, State},
+    http::{HeaderValue, Response, header},
+};
+use http_body_util::BodyExt;
+use rowen_api::{LEADER_KEY, TASK_KEY};
+use rowen_tls::Connector;
+use tonic::{
+    Status,
+    transport::{Channel, Endpoint},
+};
+use tower::ServiceExt;
+
+use crate::{stream::CONNECT_LIMIT, task_api::auth::Askers};
+
+/// The connection to the replica that leads, as far as the agent knows.
+#[derive(Clone, Default)]
+pub(crate) struct Upstream(Arc<Mutex<Option<Channel>>>);
+
+impl Upstream {
+    /// From now on requests go to `server`. They have a connection of their own, made for the first of them, so that
+    /// what a task does on it cannot end the agent's own.
+    pub(crate) fn lead_to(&self, server: &str, connector: &Connector) {
+        let endpoint = Endpoint::from_shared(format!("http://{server}")).ok();
+        let channel = endpoint.map(|endpoint| {
+            connector.connect_lazy(&endpoint.connect_timeout(CONNECT_LIMIT).tcp_nodelay(true))
+        });
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = channel;
+    }
+
+    fn channel(&self) -> Option<Channel> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
+/// Answers a gRPC request of a task. The request carries the secret from the task's address for notices.
+pub(crate) async fn relay(
+    State((askers, upstream)): State<(Askers, Upstream)>,
+    request: Request,
+) -> Response<Body> {
+    let answer = ask(&askers, &upstream, request).await;
+    answer.unwrap_or_else(Status::into_http)
+}
+
+async fn ask(
+    askers: &Askers,
+    upstream: &Upstream,
+    request: Request,
+) -> Result<Response<Body>, Status> {
+    let mut request = request.map(tonic::body::Body::new);
+    let headers = request.headers_mut();
+    let secret = headers.remove(header::AUTHORIZATION);
+    let secret = secret.as_ref().and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
+    let secret = secret
+        .ok_or_else(|| Status::unauthenticated("this address answers only tasks of this node"))?;
+    let (asker, _) = askers.find(secret).map_err(|(_, why)| Status::unauthenticated(why.trim()))?;
+    let seat = asker.waits.clone().try_acquire_owned();
+    let seat = seat.map_err(|_| {
+        Status::resource_exhausted(
+            "this task has too many requests under way; let one of them end first",
+        )
+    })?;
+    let task = format!(
+        "{}.{}.{}",
+        asker.key.allocation, asker.key.epoch.incarnation, asker.key.epoch.index
+    );
+    headers.insert(TASK_KEY, HeaderValue::from_str(&task).expect("numbers are ASCII"));
+    let away = || Status::unavailable("this node has no connection to the cluster now; try again");
+    let channel = upstream.channel().ok_or_else(away)?;
+    let answer = channel.oneshot(request).await.map_err(|_| away())?;
+    let mut answer = answer.map(|body| {
+        Body::new(body.map_frame(move |frame| {
+            let _held = &seat; // the request counts until all of the answer is sent
+            frame
+        }))
+    });
+    answer.headers_mut().remove(LEADER_KEY); // the task cannot go there
+    Ok(answer)
+}

@@ -1,0 +1,305 @@
+//! Runs an instance's readiness probe repeatedly for as long as the instance runs.
+//!
+//! This module reports the results but does not act on them.
+
+use std::{collections::BTreeMap, net::Ipv6Addr, path::PathBuf, process::Stdio, time::Duration};
+
+use axum::{
+    body::Bytes,
+    http::{Request, Uri, header},
+};
+use http_body_util::Empty;
+use hyper_util::{client::legacy::Client, rt::TokioExecutor};
+use nix::{
+    sys::signal::{Signal, killpg},
+    unistd::Pid,
+};
+use tokio::{
+    net::TcpStream,
+    time::{Instant, sleep, timeout},
+};
+
+use crate::{launch::cache::cause, shim, spec::ProbeSpec, user::TaskUser};
+
+/// A try that hangs is given up after this, unless the probe says otherwise.
+const TRY: Duration = Duration::from_secs(5);
+/// So many failed tries in a row are told, unless the probe says otherwise.
+const FAILURES: u32 = 3;
+/// What a failing probe gets is told at most this often, because each time is an entry of the log.
+const RETELL: Duration = Duration::from_secs(5);
+/// A probe that passes is asked at most this often. A short period is meant to find the end of the warm-up soon, and would
+/// keep a node with many instances busy.
+const WHILE_PASSING: Duration = Duration::from_secs(1);
+
+/// The instance, and how to ask it.
+pub(crate) struct Target {
+    pub(crate) probe: ProbeSpec,
+    pub(crate) host: String,
+    pub(crate) port: u16,
+    pub(crate) env: BTreeMap<String, String>,
+    /// The user that the instance, and a command that asks it, run as.
+    pub(crate) user: Option<TaskUser>,
+    pub(crate) dir: PathBuf,
+    /// Device files that a command must not open, as the instance must not.
+    pub(crate) hidden: Vec<PathBuf>,
+}
+
+/// Asks an instance for ever. `tell` hears when it passes, and when it has failed often enough, with what the probe got.
+pub(crate) async fn watch<F: Future<Output = ()>>(
+    target: Target,
+    tell: impl Fn(Result<(), String>) -> F,
+) {
+    let period = Duration::from_millis(target.probe.period_ms.max(10));
+    let most = if target.probe.failures == 0 { FAILURES } else { target.probe.failures };
+    let (mut failures, mut told, mut told_at) = (0_u32, None, Instant::now());
+    loop {
+        let begun = Instant::now();
+        let got = ask(&target).await;
+        // Unless the file names a number, a try that hangs counts as all those that would have been made meanwhile.
+        let tries = match target.probe.failures {
+            0 => {
+                u32::try_from(begun.elapsed().as_millis() / period.as_millis()).unwrap_or(u32::MAX)
+            }
+            _ => 1,
+        };
+        failures = if got.is_ok() { 0 } else { failures.saturating_add(tries.max(1)) };
+        let is_news = match (&told, &got) {
+            (Some(Err(before)), Err(now)) => before != now && told_at.elapsed() >= RETELL,
+            (_, Err(_)) => failures >= most,
+            (told, Ok(())) => *told != Some(Ok(())),
+        };
+        let pause = if got.is_ok() { period.max(WHILE_PASSING) } else { period };
+        if is_news {
+            tell(got.clone()).await;
+            (told, told_at) = (Some(got), Instant::now());
+        }
+        sleep(pause).await;
+    }
+}
+
+/// One try. The error says what was asked, and what came.
+async fn ask(target: &Target) -> Result<(), String> {
+    let probe = &target.probe;
+    let limit = if probe.timeout_ms == 0 { TRY } else { Duration::from_millis(probe.timeout_ms) };
+    if !probe.exec.is_empty() {
+        return runs(target, limit).await.map_err(|got| format!("its command {got}"));
+    }
+    let (host, port) =
+        (target.host.as_str(), if probe.port == 0 { target.port } else { probe.port });
+    let tried = async {
+        match probe.path.is_empty() {
+            true => Ok(TcpStream::connect((host, port)).await.map(drop)?),
+            false => answers(target, port).await,
+        }
+    };
+    let got = match timeout(limit, tried).await {
+        Ok(Ok(())) => return Ok(()),
+        Ok(Err(error)) => cause(&*error).to_string(),
+        Err(_) => format!("no answer within {limit:?}"),
+    };
+    let got = match got.starts_with("Connection refused") {
+        true if probe.port == 0 => {
+            "connection refused (the instance should listen on $ROWEN_PORT)".to_owned()
+        }
+        true => "connection refused".to_owned(),
+        false => got,
+    };
+    let verb = if probe.path.is_empty() { "connect to" } else { "GET" };
+    Err(format!("{verb} {host}:{port}{}: {got}", probe.path))
+}
+
+/// It has to answer a GET with a status of 2xx. Redirections are not followed.
+async fn answers(target: &Target, port: u16) -> anyhow::Result<()> {
+    let host = match target.host.parse::<Ipv6Addr>() {
+        Ok(addr) => format!("[{addr}]"),
+        Err(_) => target.host.clone(),
+    };
+    let path = escaped(&target.probe.path);
+    let slash = if path.starts_with('/') { "" } else { "/" };
+    let uri = Uri::builder().scheme("http").authority(format!("{host}:{port}"));
+    let request = Request::get(uri.path_and_query(format!("{slash}{path}")).build()?)
+        .header(header::USER_AGENT, "rowen")
+        .header(header::CONNECTION, "close")
+        .body(Empty::<Bytes>::new())?;
+    let mut client = Client::builder(TokioExecutor::new());
+    // Small servers may look for `Host` and not for `host`, and may answer with headers of any form.
+    client.http1_title_case_headers(true).http1_ignore_invalid_headers_in_responses(true);
+    client.pool_max_idle_per_host(0);
+    let status = client.build_http().request(request).await?.status();
+    anyhow::ensure!(status.is_success(), "{status}");
+    Ok(())
+}
+
+/// The path as a request may carry it. People write characters like `"` and spaces in it that a URL must escape.
+fn escaped(path: &str) -> String {
+    let escape = |byte: u8| match byte {
+        b' ' | b'"' | b'#' | b'<' | b'>' | b'`' | b'{' | b'}' => format!("%{byte:02X}"),
+        b'!'..=b'~' => char::from(byte).to_string(),
+        _ => format!("%{byte:02X}"),
+    };
+    path.bytes().map(escape).collect()
+}
+
+async fn runs(target: &Target, limit: Duration) -> Result<(), String> {
+    let cannot_start = |error| format!("cannot be started: {error}");
+    let exec = &target.probe.exec;
+    let mut command = tokio::process::Command::new(&exec[0]);
+    command.args(&exec[1..]).env_clear().envs(&target.env);
+    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    let hidden = target.hidden.clone();
+    #[expect(unsafe_code, reason = "system calls, between fork and exec")]
+    unsafe {
+        command.pre_exec(move || shim::hide(&hidden)); // before the user is changed, who may not mount
+    }
+    match &target.user {
+        Some(user) => user.runs(command.as_std_mut(), &target.dir).map_err(cannot_start)?,
+        None => drop(command.current_dir(&target.dir)),
+    }
+    let mut child = command.process_group(0).kill_on_drop(true).spawn().map_err(cannot_start)?;
+    let group = child.id().map(Group);
+    if let Ok(ended) = timeout(limit, child.wait()).await {
+        let status = ended.map_err(cannot_start)?;
+        return if status.success() { Ok(()) } else { Err(format!("ended with {status}")) };
+    }
+    drop(group);
+    // A process that hangs in the driver survives SIGKILL. It is waited for, but the instance must leave the ready list.
+    let _ = timeout(limit, child.wait()).await;
+    Err(format!("did not end within {limit:?}"))
+}
+
+/// The process group of a command. It can use the instance's GPUs, and no shim ends it, so all of it is killed when
+/// the try is over.
+struct Group(u32);
+
+impl Drop for Group {
+    fn drop(&mut self) {
+        let _ = killpg(Pid::from_raw(self.0 as i32), Signal::SIGKILL);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::{
+        io::{AsyncReadExt, AsyncWriteExt},
+        net::TcpListener,
+    };
+
+    use super::*;
+    use crate::process;
+
+    fn http(listener: &TcpListener, path: &str) -> Target {
+        let addr = listener.local_addr().unwrap();
+        let probe = ProbeSpec { path: path.into(), port: 0, ..ProbeSpec::default() };
+        let (env, dir, hidden) = (BTreeMap::new(), PathBuf::new(), Vec::new());
+        let host = addr.ip().to_string();
+        Target { probe, host, port: addr.port(), env, user: None, dir, hidden }
+    }
+
+    /// What the instance is asked.
+    async fn request(stream: &mut TcpStream) -> String {
+        let mut text = Vec::new();
+        while !text.ends_with(b"\r\n\r\n") {
+            text.push(stream.read_u8().await.unwrap());
+        }
+        String::from_utf8(text).unwrap()
+    }
+
+    #[tokio::test]
+    async fn an_instance_is_ready_when_it_answers_with_2xx() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let check = async |answer: &str, expect: bool| {
+            let target = http(&listener, "health?deep=1");
+            let serve = async {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                let request = request(&mut stream).await;
+                assert!(request.starts_with("GET /health?deep=1 HTTP/1.1\r\n"), "{request}");
+                assert!(request.contains(&format!("\r\nHost: 127.0.0.1:{}\r\n", target.port)));
+                stream.write_all(answer.as_bytes()).await.unwrap();
+            };
+            let (passed, ()) = tokio::join!(ask(&target), serve);
+            assert_eq!(passed.is_ok(), expect, "{answer}");
+        };
+        check("HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\n", true).await;
+        check("HTTP/1.0 204 No Content\r\nno header\r\n\r\n", true).await;
+        check("HTTP/1.1 302 Found\r\nlocation: /\r\n\r\n", false).await;
+        check("HTTP/1.1 503 Service Unavailable\r\n\r\n", false).await;
+        check("SSH-2.0-OpenSSH_9.6\r\n\r\n", false).await;
+        check("", false).await;
+    }
+
+    /// The server fails once, which is forgiven, then three times, and then answers again.
+    #[tokio::test]
+    async fn an_instance_is_asked_for_as_long_as_it_runs() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut target = http(&listener, "/health");
+        target.probe.period_ms = 200;
+        let (port, (sender, mut told)) = (target.port, tokio::sync::mpsc::unbounded_channel());
+        tokio::spawn(watch(target, move |got| {
+            sender.send(got).unwrap();
+            std::future::ready(())
+        }));
+        for status in [200, 503, 200, 503, 503, 503, 200] {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            request(&mut stream).await;
+            stream.write_all(format!("HTTP/1.1 {status} X\r\n\r\n").as_bytes()).await.unwrap();
+        }
+        let failed = Err(format!("GET 127.0.0.1:{port}/health: 503 Service Unavailable"));
+        for expect in [Ok(()), failed, Ok(())] {
+            assert_eq!(told.recv().await, Some(expect));
+        }
+        drop(listener);
+        assert!(told.recv().await.unwrap().unwrap_err().ends_with("should listen on $ROWEN_PORT)"));
+    }
+
+    #[test]
+    fn every_path_that_a_file_can_say_is_asked_for() {
+        assert_eq!(escaped("/health?deep=1&of=%20a"), "/health?deep=1&of=%20a");
+        assert_eq!(escaped("/is it?q={\"deep\":1}"), "/is%20it?q=%7B%22deep%22:1%7D");
+        for character in ('\u{0}'..='\u{2ff}').chain(['中']) {
+            let path = escaped(&format!("/{character}?{character}"));
+            let uri = Uri::builder().scheme("http").authority("a:1").path_and_query(&*path).build();
+            assert!(uri.is_ok(), "{character:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_try_that_is_given_up_leaves_no_connection() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let target = http(&listener, "/");
+        let mut stream = tokio::select! {
+            _ = ask(&target) => panic!("there was no answer"),
+            stream = async {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                request(&mut stream).await;
+                stream
+            } => stream,
+        };
+        assert_eq!(stream.read(&mut [0]).await.unwrap(), 0);
+    }
+
+    #[tokio::test]
+    async fn nothing_of_a_try_that_hangs_stays() {
+        let dir = tempfile::tempdir().unwrap();
+        let mark = dir.path().to_string_lossy().into_owned();
+        let script = "sleep 300 & sleep 300 | cat";
+        let target = Target {
+            probe: ProbeSpec {
+                path: String::new(),
+                port: 0,
+                exec: ["sh", "-c", script].map(str::to_owned).into(),
+                ..ProbeSpec::default()
+            },
+            host: String::new(),
+            port: 0,
+            user: None,
+            env: [("ROWEN_TASK_DIR".into(), mark), ("PATH".into(), "/usr/bin:/bin".into())].into(),
+            dir: dir.path().to_owned(),
+            hidden: Vec::new(),
+        };
+        let hangs = timeout(Duration::from_millis(500), ask(&target)).await;
+        assert!(hangs.is_err());
+        while !process::strays(dir.path(), &[]).is_empty() {
+            sleep(Duration::from_millis(5)).await; // for ever, if one is left
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! Writes the contents of each replica's audit outbox (`audit/outbox.rs`) to the Raft log. Only the leader can write to
+//! the log, so the other replicas forward their events to it.
+
+use std::{sync::Arc, time::Duration};
+
+use rowen_state::{Command, RequestId, Witnessed};
+use tonic::{Code, Status};
+
+use crate::{auth::principal::Principal, convert, random_id, server::Server};
+
+/// Between two deliveries. However many requests are denied, they make one entry in this time.
+const PERIOD: Duration = Duration::from_secs(5);
+
+/// Delivers every few seconds, and never returns.
+pub(crate) async fn run(server: Arc<Server>) {
+    loop {
+        tokio::time::sleep(PERIOD).await;
+        deliver(&server).await;
+    }
+}
+
+/// Returns when the audit has everything that is in the outbox now.
+pub(crate) async fn deliver(server: &Server) {
+    let all = server.audit.take();
+    if all.is_empty() {
+        return;
+    }
+    // All tries have the same id, so that it is written only once.
+    let request = match random_id("audit") {
+        Ok(client) => RequestId { client, seq: 1 },
+        Err(error) => return tracing::error!("the audit lacks {all:?}: {error:#}"),
+    };
+    while let Err(status) = pass_on(server, &request, &all).await {
+        if !matches!(status.code(), Code::Unavailable | Code::Unknown | Code::Cancelled) {
+            return tracing::warn!("the audit lacks {all:?}: {}", status.message());
+        }
+        tokio::time::sleep(PERIOD).await;
+    }
+}
+
+async fn pass_on(server: &Server, id: &RequestId, all: &[Witnessed]) -> Result<(), Status> {
+    let leadership = server.replica.leadership().borrow().clone();
+    match leadership.leader.filter(|_| !leadership.is_leader) {
+        None => write(server, id.clone(), all.to_vec()).await,
+        Some(leader) => {
+            let request = convert::witness_request(id.clone(), all.to_vec());
+            server.peers.witness(&leader, request).await
+        }
+    }
+}
+
+/// Puts the lines into the log. Only the leader can do that.
+pub(crate) async fn write(
+    server: &Server,
+    id: RequestId,
+    all: Vec<Witnessed>,
+) -> Result<(), Status> {
+    let command = Command::Witness(all);
+    server.propose(&Principal::own("leader"), Some(id), command).await.map(drop)
+}

@@ -1,0 +1,60 @@
+//! Decides whether the tenant that a job names is really its tenant, or only an accounting label.
+//!
+//! Queues, leases, credit, limits, visibility and Unix users all depend on `JobSpec::tenant`. Every path that accepts a
+//! job from a caller must therefore pass it through [`assign`].
+
+use rowen_state::{Cluster, Feature, FieldError, JobSpec, LEASED_QUEUE};
+use tonic::Status;
+
+use crate::auth::{principal::Principal, rights::Kind};
+
+/// Gives a job the caller's own tenant. If the job names another tenant, that name becomes its accounting label. Only
+/// operators can submit jobs for other tenants.
+pub(crate) fn assign(principal: &Principal, spec: &mut JobSpec) {
+    let is_granted = principal.granted_tenant.as_ref() == Some(&spec.tenant);
+    if principal.kind() == Kind::Operator || is_granted {
+        return;
+    }
+    let named = std::mem::replace(&mut spec.tenant, own_tenant(principal).to_owned());
+    *spec.account =
+        Some(named).filter(|named| *named != spec.tenant && named != JobSpec::NO_TENANT);
+}
+
+/// Validates a job after [`assign`]. A cluster that cannot store labels yet accepts the job without its label.
+pub(crate) fn validate(view: &Cluster, spec: &mut JobSpec) -> Result<(), FieldError> {
+    spec.validate()?;
+    if !view.has(Feature::AccountLabels) {
+        *spec.account = None;
+    }
+    // No job borrows cores in such a cluster, so none needs to opt out.
+    *spec.control.never_preemptible &= view.has(Feature::BorrowedCores);
+    Ok(())
+}
+
+/// Rejects a queue that is reserved for a tenant other than the caller's. `named` is the tenant in the job.
+pub(crate) fn check_queue(
+    view: &Cluster,
+    principal: &Principal,
+    queue: &str,
+    named: &str,
+) -> Result<(), Status> {
+    let own = own_tenant(principal);
+    let is_open = match queue {
+        LEASED_QUEUE => view.buyer_named(own).is_some(),
+        queue => view.tenant_of_queue(queue).is_none_or(|owner| owner == own),
+    };
+    if is_open {
+        return Ok(());
+    }
+    let limit =
+        principal.tenant().map_or("has no tenant".into(), |own| format!("submits for {own} alone"));
+    Err(Status::permission_denied(format!(
+        "queue: cannot use {queue}: {} {limit}, and naming {named} grants no access; choose another \
+         queue, or ask an operator for a token of that tenant",
+        principal.name
+    )))
+}
+
+fn own_tenant(principal: &Principal) -> &str {
+    principal.tenant().unwrap_or(JobSpec::NO_TENANT)
+}

@@ -1,0 +1,198 @@
+//! The caller's name, permissions and scope, which the authorization point (`auth.rs`) attaches to every request.
+//! Services retrieve them with [`principal`]. `rights.rs` defines the permissions for individual jobs.
+
+use std::{fmt, net::IpAddr};
+
+use rowen_state::{Cluster, Reader, SecretHash, Standing, Token, User, UserKind, user_of};
+use tonic::{Request, Status};
+
+use crate::leader::clock::unix_s;
+
+/// What a request may need. The table in `auth.rs` names one for each RPC.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Right {
+    /// No right at all: load balancers ask whether a replica is healthy.
+    Ask,
+    /// To speak for a node, as its agent does.
+    Report,
+    /// To take part in the Raft group.
+    Replicate,
+    /// To add a replica to the cluster.
+    Join,
+    /// To see jobs and their logs.
+    ReadJobs,
+    /// To ask where a job would be placed.
+    PlanJobs,
+    /// To submit jobs and to cancel them.
+    SubmitJobs,
+    /// To see how much is used, and by which tenants.
+    ReadUsage,
+    /// To see everything else, except for the audit.
+    ReadCluster,
+    /// To change everything else.
+    Operate,
+    /// To read the audit.
+    ReadAudit,
+    /// To see prices, offers, leases and bills.
+    ReadMarket,
+    /// To ask for quotes, and to buy, extend and end leases.
+    Buy,
+}
+
+impl Right {
+    /// The word used on screens.
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Right::Ask => "ask",
+            Right::Report => "report",
+            Right::Replicate => "replicate",
+            Right::Join => "join",
+            Right::ReadJobs => "read-jobs",
+            Right::PlanJobs => "plan-jobs",
+            Right::SubmitJobs => "submit-jobs",
+            Right::ReadUsage => "read-usage",
+            Right::ReadCluster => "read-cluster",
+            Right::Operate => "operate",
+            Right::ReadAudit => "read-audit",
+            Right::ReadMarket => "read-market",
+            Right::Buy => "buy",
+        }
+    }
+}
+
+/// The part of the cluster that a principal's rights reach.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Scope {
+    All,
+    /// The jobs of one tenant.
+    Tenant(String),
+    /// The node of that name.
+    Node(String),
+}
+
+/// How a caller has shown who it is. A token or a certificate can be revoked while the connection lasts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Proof {
+    /// No proof was needed.
+    None,
+    Token(SecretHash),
+    /// The identity in the certificate, and the unix time at which it was issued, in seconds.
+    Certificate(String, u64),
+}
+
+impl Proof {
+    /// Whether it is still valid.
+    pub(crate) fn holds(&self, view: &Cluster) -> bool {
+        match self {
+            Proof::None => true,
+            Proof::Token(secret) => valid_token(view, secret).is_some(),
+            Proof::Certificate(identity, issued_s) => !view.is_revoked(identity, *issued_s),
+        }
+    }
+}
+
+/// The token with that secret, unless it has expired. Two clocks decide: the log's, which stands still on a replica
+/// that is cut off from the others, and this machine's.
+pub(crate) fn valid_token<'v>(view: &'v Cluster, secret: &SecretHash) -> Option<&'v Token> {
+    view.token(secret).filter(|token| unix_s() < token.expires_ms.div_ceil(1_000))
+}
+
+/// Who asks.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Principal {
+    /// `ROLE/NAME`, or the part of this replica that acts by itself, such as `planner`.
+    pub(crate) name: String,
+    /// The person or the program that jobs belong to which this principal submits.
+    pub(crate) user: User,
+    /// A person may cancel only his own jobs.
+    pub(crate) is_person: bool,
+    /// For a request from inside a task: the tenant that an operator has given to the task's job.
+    pub(crate) granted_tenant: Option<String>,
+    /// The address of a caller from outside.
+    pub(crate) from: Option<IpAddr>,
+    pub(crate) rights: &'static [Right],
+    pub(crate) scope: Scope,
+    pub(crate) proof: Proof,
+}
+
+impl Principal {
+    /// A part of this replica that acts by itself, such as its planner.
+    pub(crate) fn own(name: &str) -> Self {
+        Principal {
+            name: name.into(),
+            user: User::new(None, UserKind::Person, user_of(name)),
+            is_person: false,
+            granted_tenant: None,
+            from: None,
+            rights: &[],
+            scope: Scope::All,
+            proof: Proof::None,
+        }
+    }
+
+    /// The agent of a node, after its stream was accepted.
+    pub(crate) fn agent(node: &str) -> Self {
+        Principal::own(&format!("agent/{node}"))
+    }
+
+    /// Whether `auth/limits.rs` limits what it has open at once. That holds for callers who only use the cluster,
+    /// and not for the operators, replicas and agents that run it.
+    pub(crate) fn is_limited(&self) -> bool {
+        let runs_it = [Right::Report, Right::Replicate, Right::Operate];
+        !self.rights.is_empty() && !self.rights.iter().any(|right| runs_it.contains(right))
+    }
+
+    /// The form in which the log keeps it.
+    pub(crate) fn in_log(&self, view: &Cluster) -> rowen_state::Principal {
+        let runs_it =
+            [Right::Replicate, Right::Operate].iter().any(|right| self.rights.contains(right));
+        let standing = match &self.scope {
+            Scope::Tenant(tenant) => Standing::Tenant(tenant.clone()),
+            _ if runs_it => Standing::RunsIt,
+            _ => rowen_state::Principal::from(self.to_string()).standing,
+        };
+        let (name, user) = (self.name.clone(), view.logged_user(&self.user, self.tenant()));
+        rowen_state::Principal {
+            name,
+            standing,
+            user,
+            from: self.from.map(|from| from.to_string()),
+        }
+    }
+
+    /// A log index as this principal is told it. A tenant gets 0, because the index would show how much the others do.
+    pub(crate) fn shown_index(&self, index: u64) -> u64 {
+        if self.tenant().is_some() { 0 } else { index }
+    }
+
+    /// Whose names a sentence for this principal may contain.
+    pub(crate) fn reader(&self) -> Reader<'_> {
+        self.tenant().map_or(Reader::Everything, Reader::Tenant)
+    }
+
+    /// The only tenant whose jobs it reaches. `None`: it reaches the jobs of all tenants.
+    pub(crate) fn tenant(&self) -> Option<&str> {
+        match &self.scope {
+            Scope::Tenant(tenant) => Some(tenant),
+            Scope::All | Scope::Node(_) => None,
+        }
+    }
+}
+
+/// `ROLE/NAME@ADDRESS`, as the audit shows it. What comes from this replica itself has no address.
+impl fmt::Display for Principal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.from {
+            Some(from) => write!(f, "{}@{from}", self.name),
+            None => f.write_str(&self.name),
+        }
+    }
+}
+
+/// The principal that the authorization point found for a request.
+pub(crate) fn principal<T>(request: &Request<T>) -> Result<Principal, Status> {
+    let found = request.extensions().get::<Principal>().cloned();
+    found.ok_or_else(|| {
+        Status::permission_denied("the request did not pass the authorization point")
+    })
+}

@@ -1,0 +1,117 @@
+//! The table of permitted job actions, by kind of caller and job ownership. `auth.rs` decides which RPCs a caller may
+//! use at all.
+
+use rowen_planted::{Bug, planted};
+use rowen_state::{Cluster, Job};
+
+use crate::auth::principal::{Principal, Right};
+
+/// What can be done with a job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Deed {
+    /// See the job, what happened to it, and its logs.
+    See,
+    /// See its script and the values of its environment variables, which may hold secrets.
+    SeeEnv,
+    /// Cancel, requeue, change or signal it.
+    End,
+}
+
+/// The kinds of callers that the table distinguishes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    /// An operator of the cluster.
+    Operator,
+    /// A person who has signed in, or who has a personal token.
+    User,
+    /// A token or a certificate that names no person. It may also cancel other users' jobs, as far as its role and its
+    /// tenant reach.
+    Program,
+}
+
+/// Whose job it is, as the caller sees it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Whose {
+    /// The caller's own.
+    Own,
+    /// Another user's, which the caller may see.
+    Others,
+    /// Another tenant's, of which the caller may know nothing.
+    Hidden,
+}
+
+impl Deed {
+    /// The table itself.
+    pub(crate) fn is_allowed(self, kind: Kind, whose: Whose) -> bool {
+        match (self, kind, whose) {
+            (Deed::See, _, Whose::Hidden) => planted(Bug::TenantSeesAll),
+            (_, _, Whose::Hidden) => false,
+            (_, Kind::Operator, _) | (_, _, Whose::Own) | (Deed::See, _, Whose::Others) => true,
+            (Deed::SeeEnv, Kind::User | Kind::Program, Whose::Others) => planted(Bug::EnvShown),
+            (Deed::End, Kind::Program, Whose::Others) => true,
+            (Deed::End, Kind::User, Whose::Others) => planted(Bug::UserEndsOthers),
+        }
+    }
+}
+
+impl Principal {
+    /// Whether this caller may do that with a job.
+    pub(crate) fn may(&self, view: &Cluster, deed: Deed, job: &Job) -> bool {
+        // A job that ended before the cluster had tenants has no number, and no tenant may see it.
+        let is_known = |tenant| job.spec.tenant == tenant && job.number > 0;
+        let allows = |whose| deed.is_allowed(self.kind(), whose);
+        if !self.tenant().is_none_or(is_known) {
+            return allows(Whose::Hidden);
+        }
+        allows(Whose::Others) || (allows(Whose::Own) && self.owns(view, job))
+    }
+
+    /// The column of the table for this caller.
+    pub(crate) fn kind(&self) -> Kind {
+        match (self.rights.contains(&Right::Operate), self.is_person) {
+            (true, _) => Kind::Operator,
+            (false, true) => Kind::User,
+            (false, false) => Kind::Program,
+        }
+    }
+
+    /// Whether a job belongs to this caller's user. An ended job may be older than the distinction between tokens and
+    /// people, so it also counts for the token or certificate that submitted it. It no longer contains any values.
+    pub(crate) fn owns(&self, view: &Cluster, job: &Job) -> bool {
+        (job.state.ended() && !self.is_person && job.user == self.name)
+            || view.user_of_job(job) == self.user
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use expect_test::expect;
+
+    use super::*;
+
+    /// Checks every cell. `tests/e2e/cluster/users.rs` checks that the services ask the table.
+    #[test]
+    fn who_may_do_what_with_whose_jobs() {
+        let mut text = String::new();
+        for kind in [Kind::Operator, Kind::User, Kind::Program] {
+            for whose in [Whose::Own, Whose::Others, Whose::Hidden] {
+                let deeds = [Deed::See, Deed::SeeEnv, Deed::End];
+                let may = deeds.into_iter().filter(|deed| deed.is_allowed(kind, whose));
+                let may: Vec<String> = may.map(|deed| format!("{deed:?}")).collect();
+                text += &format!("{kind:?} {whose:?}: {}\n", may.join(" "));
+            }
+        }
+        expect![[r#"
+            Operator Own: See SeeEnv End
+            Operator Others: See SeeEnv End
+            Operator Hidden: 
+            User Own: See SeeEnv End
+            User Others: See
+            User Hidden: 
+            Program Own: See SeeEnv End
+            Program Others: See End
+            Program Hidden: 
+        "#]]
+        .assert_eq(&text);
+    }
+}

@@ -1,0 +1,12 @@
+//! The Raft group: its state machine, membership, reads and consistency checks.
+
+pub(crate) mod hash_history;
+pub(crate) mod members;
+pub(crate) mod membership_check;
+pub(crate) mod peers;
+pub(crate) mod read;
+pub(crate) mod shared_settings;
+pub(crate) mod state_hashes;
+pub(crate) mod state_machine;
+pub(crate) mod timing;
+pub(crate) mod versions;

@@ -1,0 +1,278 @@
+//! Reconciles the Raft group's membership with the replica list in the state, one change at a time.
+//!
+//! Operators edit the list through commands in the log, so a new leader can read it from the state and finish a change
+//! that the previous leader started.
+
+use rowen_raft::{Member, MemberStatus, RaftError};
+use rowen_state::{Cluster, Command, ReplicaId};
+use tonic::Status;
+
+use crate::{auth::principal::Principal, server::Server};
+
+/// A learner (a member without a vote) that lacks at most this many entries gets its vote. The rest reaches it while
+/// its promotion is committed.
+const CAUGHT_UP_ENTRIES: u64 = 1_000;
+/// A replica counts as silent after this many unanswered calls. One alone may be due to a busy machine.
+const ASKED_TIMES: usize = 3;
+
+/// A change that brings the group nearer to the list.
+#[derive(Debug, PartialEq, Eq)]
+enum Change {
+    /// Ends a change that the previous leader began. Until then the group needs a majority of its old voters and one of
+    /// its new voters for every decision.
+    End,
+    /// Adds a member of the group to the list. Groups of early versions are older than their lists.
+    Record(Member),
+    AddLearner(Member),
+    Promote(rowen_raft::ReplicaId),
+    Remove(rowen_raft::ReplicaId),
+    /// The leader is to be removed. It hands over to this replica, which then removes it.
+    HandOver(rowen_raft::ReplicaId),
+}
+
+fn next_change(
+    wanted: &Cluster,
+    members: &[MemberStatus],
+    own: rowen_raft::ReplicaId,
+    last_log: u64,
+) -> Option<Change> {
+    let listed = |id: rowen_raft::ReplicaId| wanted.replicas().contains(ReplicaId(id.0));
+    if let Some(member) = unrecorded(wanted, members).next() {
+        return Some(Change::Record(member));
+    }
+    let present = |id: ReplicaId| members.iter().any(|status| status.member.id.0 == id.0);
+    if let Some(new) = wanted.replicas().values().find(|replica| !present(replica.id)) {
+        let id = rowen_raft::ReplicaId(new.id.0);
+        return Some(Change::AddLearner(Member { id, addr: new.addr.clone() }));
+    }
+    let caught_up = |status: &&MemberStatus| {
+        !status.voter
+            && status.matched.is_some_and(|matched| matched + CAUGHT_UP_ENTRIES >= last_log)
+    };
+    if let Some(learner) = members.iter().filter(|status| listed(status.member.id)).find(caught_up)
+    {
+        return Some(Change::Promote(learner.member.id));
+    }
+    let gone = members.iter().find(|status| !listed(status.member.id))?;
+    // The replica that takes its place gets its vote first. Otherwise, of three, two would be left, and neither of them
+    // could fail.
+    if gone.voter && members.iter().any(|status| !status.voter && listed(status.member.id)) {
+        return None;
+    }
+    if gone.member.id != own {
+        return Some(Change::Remove(gone.member.id));
+    }
+    successor(members, own).map(Change::HandOver)
+}
+
+/// Whether the group has exactly the members in the list, with or without a vote.
+pub(crate) fn settled(wanted: &Cluster, members: &[MemberStatus]) -> bool {
+    let listed = |status: &MemberStatus| wanted.replicas().contains(ReplicaId(status.member.id.0));
+    members.len() == wanted.replicas().len() && members.iter().all(listed)
+}
+
+/// Members of the group that were never in the list, by id. Ids come from a counter in the state. An id above the
+/// counter was never listed; an id below it that is not in the list was removed.
+fn unrecorded(wanted: &Cluster, members: &[MemberStatus]) -> impl Iterator<Item = Member> + use<> {
+    let last = wanted.meta().last_replica;
+    let mut unknown: Vec<Member> = members
+        .iter()
+        .filter(|status| status.member.id.0 > last)
+        .map(|status| status.member.clone())
+        .collect();
+    unknown.sort_by_key(|member| member.id);
+    unknown.into_iter()
+}
+
+/// Adds all members of the group to the list. It has to be complete before a new replica gets its id, or two could have
+/// the same.
+pub(crate) async fn record(server: &Server) -> Result<(), Status> {
+    let view = server.read().await?;
+    for member in unrecorded(&view, &server.replica.members()) {
+        record_one(server, member).await?;
+    }
+    Ok(())
+}
+
+/// Refuses to remove `gone` if too few of the other voters answer. Without a majority the group could decide nothing
+/// any more, not even to add the replica again.
+pub(crate) async fn check_removal(server: &Server, gone: ReplicaId) -> Result<(), Status> {
+    record(server).await?;
+    let view = server.view();
+    if !view.replicas().contains(gone) {
+        return Ok(()); // apply refuses it, or knows that it was removed by the same request
+    }
+    let (staying, silent) = silent_without(server, &view, gone).await;
+    match keeps_majority(staying, silent.len()) {
+        true => Ok(()),
+        false => Err(Status::failed_precondition(format!(
+            "replica {gone} must stay for now: of the {staying} voters that would be left, \
+             {silent:?} do not answer, so there would be no majority; start or remove those \
+             first"
+        ))),
+    }
+}
+
+/// The number of voters that there would be without `gone`, and the ids of those that do not answer.
+async fn silent_without(server: &Server, view: &Cluster, gone: ReplicaId) -> (usize, Vec<u64>) {
+    let mut silent = staying_voters(view, &server.replica.members(), gone);
+    let staying = silent.len();
+    for _ in 0..ASKED_TIMES {
+        let answers = server.peers.versions_read(server.replica.id(), &silent).await;
+        silent.retain(|status| answers.contains(&(ReplicaId(status.member.id.0), None)));
+    }
+    (staying, silent.iter().map(|status| status.member.id.0).collect())
+}
+
+fn staying_voters(wanted: &Cluster, group: &[MemberStatus], gone: ReplicaId) -> Vec<MemberStatus> {
+    let stays = |status: &&MemberStatus| {
+        let id = ReplicaId(status.member.id.0);
+        status.voter && id != gone && wanted.replicas().contains(id)
+    };
+    group.iter().filter(stays).cloned().collect()
+}
+
+fn keeps_majority(staying: usize, silent: usize) -> bool {
+    silent == 0 || silent * 2 < staying
+}
+
+async fn record_one(server: &Server, member: Member) -> Result<(), Status> {
+    let command = Command::AdmitReplica { id: Some(ReplicaId(member.id.0)), addr: member.addr };
+    server.commit(&Principal::own("leader"), None, command).await.map(drop)
+}
+
+/// The voter that has most of the log, except for `own`.
+pub(crate) fn successor(
+    members: &[MemberStatus],
+    own: rowen_raft::ReplicaId,
+) -> Option<rowen_raft::ReplicaId> {
+    let others = members.iter().filter(|status| status.voter && status.member.id != own);
+    others.max_by_key(|status| status.matched).map(|status| status.member.id)
+}
+
+/// Makes the next change, if one is due. Does nothing on a replica that does not lead.
+pub(crate) async fn step(server: &Server) {
+    let view = server.view();
+    let replica = &server.replica;
+    let last_log = replica.metrics().last_log.unwrap_or(0);
+    let next = || next_change(&view, &replica.members(), replica.id(), last_log);
+    let change = if replica.is_between() { Some(Change::End) } else { next() };
+    let Some(change) = change else { return };
+    tracing::info!(?change, "changing the group");
+    let result = match change {
+        Change::End => replica.end_change().await,
+        Change::Record(member) => record_one(server, member)
+            .await
+            .map_err(|status| RaftError::Members(status.message().to_owned())),
+        Change::AddLearner(member) => replica.add_learner(member).await,
+        Change::Promote(id) => replica.promote(id).await,
+        // This was checked when the operator asked for it, but another replica may have died since then.
+        Change::Remove(id) => match silent_without(server, &view, ReplicaId(id.0)).await {
+            (staying, silent) if keeps_majority(staying, silent.len()) => replica.remove(id).await,
+            (_, silent) => Err(RaftError::Members(format!("{silent:?} do not answer"))),
+        },
+        Change::HandOver(to) => replica.transfer_leadership(to).await,
+    };
+    if let Err(error) = result {
+        tracing::warn!(%error, "cannot change the group of replicas; trying again");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rowen_state::{Entry, codec};
+
+    use super::*;
+    use crate::core::Core;
+
+    const OWN: rowen_raft::ReplicaId = rowen_raft::ReplicaId(1);
+
+    fn member(id: u64, voter: bool, matched: u64) -> MemberStatus {
+        let id = rowen_raft::ReplicaId(id);
+        let member = Member { id, addr: format!("10.0.0.{}:7077", id.0) };
+        MemberStatus { member, voter, matched: Some(matched) }
+    }
+
+    fn core_after(commands: Vec<Command>) -> Core {
+        let mut core = Core::default();
+        for (at, command) in commands.into_iter().enumerate() {
+            let principal = "test".to_owned();
+            let entry = Entry { at_ms: 1_000, principal: principal.into(), request: None, command };
+            let bytes = codec::encode(1, entry).unwrap();
+            core.apply(at as u64 + 1, &bytes).unwrap().answer.unwrap();
+        }
+        core
+    }
+
+    fn admit(id: Option<u64>, host: u64) -> Command {
+        Command::AdmitReplica { id: id.map(ReplicaId), addr: format!("10.0.0.{host}:7077") }
+    }
+
+    fn next(core: &Core, members: &[MemberStatus]) -> Option<Change> {
+        next_change(core.cluster(), members, OWN, 5_000)
+    }
+
+    #[test]
+    fn members_that_were_never_listed_are_listed_first_and_none_is_taken_out() {
+        let group = [member(2, true, 5_000), member(1, true, 5_000)];
+        let record = |at: usize| Some(Change::Record(group[at].member.clone()));
+        assert_eq!(next(&core_after(vec![]), &group), record(1));
+        assert_eq!(next(&core_after(vec![admit(Some(1), 1)]), &group), record(0));
+        let both = core_after(vec![admit(Some(1), 1), admit(Some(2), 2)]);
+        assert_eq!(next(&both, &group), None);
+    }
+
+    #[test]
+    fn a_removal_leaves_a_majority_that_answers() {
+        let group =
+            [member(1, true, 9), member(2, true, 9), member(3, true, 9), member(4, false, 9)];
+        let admitted = (1..=4).map(|id| admit(Some(id), id)).collect();
+        let core = core_after(admitted);
+        let staying = |gone| staying_voters(core.cluster(), &group, ReplicaId(gone)).len();
+        assert_eq!((staying(2), staying(4)), (2, 3), "a learner has no vote to lose");
+        assert!(!keeps_majority(2, 1), "replica 3 is dead, and 2 is to go");
+        assert!(keeps_majority(2, 0), "the dead one goes");
+        assert!(keeps_majority(3, 1));
+        assert!(!keeps_majority(4, 2));
+        assert!(keeps_majority(0, 0), "a learner follows the last voter once it has caught up");
+    }
+
+    #[test]
+    fn one_learns_then_votes_and_one_that_was_taken_out_leaves() {
+        let mut commands = vec![admit(Some(1), 1), admit(None, 2)];
+        let joined = core_after(commands.clone());
+        let alone = [member(1, true, 5_000)];
+        assert!(matches!(next(&joined, &alone), Some(Change::AddLearner(new)) if new.id.0 == 2));
+        let behind = [member(1, true, 5_000), member(2, false, 10)];
+        assert_eq!(next(&joined, &behind), None, "it catches up");
+        let ready = [member(1, true, 5_000), member(2, false, 4_990)];
+        assert_eq!(next(&joined, &ready), Some(Change::Promote(rowen_raft::ReplicaId(2))));
+        let both = [member(1, true, 5_000), member(2, true, 5_000)];
+        commands.push(Command::RemoveReplica(ReplicaId(1)));
+        let handed = Some(Change::HandOver(rowen_raft::ReplicaId(2)));
+        assert_eq!(next(&core_after(commands.clone()), &both), handed);
+        commands.pop();
+        commands.push(Command::RemoveReplica(ReplicaId(2)));
+        let removed = Some(Change::Remove(rowen_raft::ReplicaId(2)));
+        assert_eq!(next(&core_after(commands), &both), removed);
+    }
+
+    /// In chaos seed 2126 a replica was removed before its replacement had a vote. One of the two that stayed had just
+    /// died, and nothing could be decided any more, although two of three replicas were up.
+    #[test]
+    fn nobody_leaves_before_who_comes_in_his_place_votes() {
+        let mut commands: Vec<_> = (1..=4).map(|id| admit(Some(id), id)).collect();
+        commands.push(Command::RemoveReplica(ReplicaId(3)));
+        let core = core_after(commands);
+        let group = |new_votes| {
+            let new = if new_votes { 5_000 } else { 10 };
+            [1, 2, 3]
+                .map(|id| member(id, true, 5_000))
+                .into_iter()
+                .chain([member(4, new_votes, new)])
+        };
+        assert_eq!(next(&core, &group(false).collect::<Vec<_>>()), None);
+        let gone = Some(Change::Remove(rowen_raft::ReplicaId(3)));
+        assert_eq!(next(&core, &group(true).collect::<Vec<_>>()), gone);
+    }
+}

@@ -1,0 +1,113 @@
+//! Compares the settings in `serve.toml` that must be equal on all replicas.
+//!
+//! The leader records a digest of each replica's settings in the state. A new leader can therefore detect that it lacks
+//! a setting even if the replica that has the setting is down.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use rowen_state::{Cluster, Command, Feature, Replica, ReplicaId};
+use sha2::{Digest, Sha256};
+use tokio::time::sleep;
+
+use crate::{auth::principal::Principal, config::Config, market::keys, server::Server};
+
+const PERIOD: Duration = Duration::from_secs(1);
+
+/// A digest of each shared setting that differs from its default.
+pub(crate) fn digests(config: &Config) -> BTreeMap<String, u64> {
+    let text = |value: &Option<String>| value.clone().map(String::into_bytes);
+    let key = config.secret_key.as_ref().and_then(|file| std::fs::read(file).ok());
+    let is_default = config.archive_retain == rowen_raft::ARCHIVE_RETAIN;
+    let values = [
+        ("archive_retain", (!is_default).then(|| config.archive_retain.to_le_bytes().to_vec())),
+        ("hand_back", text(&config.hand_back)),
+        ("hand_over", text(&config.hand_over)),
+        ("login", text(&config.login.as_ref().map(|login| format!("{login:?}")))),
+        ("on_job_end", text(&config.on_job_end)),
+        ("on_lease_event", text(&config.on_lease_event)),
+        ("secret_key", key.map(|bytes| bytes.trim_ascii().to_vec())),
+    ];
+    let digest = |(name, value): (&str, Option<Vec<u8>>)| {
+        // The name goes first, because the plain hash of the key file is the encryption key.
+        let hash = Sha256::new().chain_update(name).chain_update(value?).finalize();
+        Some((name.to_owned(), u64::from_le_bytes(*hash.first_chunk()?)))
+    };
+    values.into_iter().filter_map(digest).collect()
+}
+
+/// Whether the replicas disagree about a setting.
+pub(crate) fn differs(view: &Cluster, name: &str) -> bool {
+    view.replicas()
+        .values()
+        .map(|replica| replica.settings.get(name))
+        .collect::<BTreeSet<_>>()
+        .len()
+        > 1
+}
+
+/// Whether a replica other than this one has a setting.
+pub(crate) fn is_set_elsewhere(server: &Server, view: &Cluster, name: &str) -> bool {
+    let is_other = |replica: &&Replica| replica.id.0 != server.replica.id().0;
+    view.replicas().values().filter(is_other).any(|replica| replica.settings.contains_key(name))
+}
+
+/// A warning for each setting about which the replicas disagree.
+pub(crate) fn warnings(view: &Cluster) -> Vec<String> {
+    let names: BTreeSet<&String> =
+        view.replicas().values().flat_map(|one| one.settings.keys()).collect();
+    let warning = |name: &String| {
+        let mut groups: BTreeMap<Option<&u64>, Vec<String>> = BTreeMap::new();
+        for replica in view.replicas().values() {
+            groups.entry(replica.settings.get(name)).or_default().push(replica.id.to_string());
+        }
+        let mut values = ["one value"].into_iter().chain(std::iter::repeat("another"));
+        let groups = groups.into_iter().map(|(digest, ids)| {
+            let value = digest.and_then(|_| values.next()).unwrap_or("not set");
+            format!("{value} on replica {}", ids.join(", "))
+        });
+        let groups = groups.collect::<Vec<_>>().join("; ");
+        format!(
+            "`{name}` in serve.toml differs between replicas ({groups}); make it equal and restart them"
+        )
+    };
+    names.into_iter().filter(|name| differs(view, name)).map(warning).collect()
+}
+
+/// Records the settings of all replicas while this replica leads. Runs as long as the replica does.
+pub(crate) async fn run(server: Arc<Server>) {
+    let mut logged = Vec::new();
+    loop {
+        if server.clock.now_ms().is_some() && server.view().has(Feature::ReplicaSettings) {
+            record(&server).await;
+            // A cluster that was upgraded with prices has no secret yet.
+            if !server.view().market().prices.is_empty() {
+                let _ = keys::ensure_secret(&server).await; // The next round tries again.
+            }
+        }
+        let now = warnings(&server.view());
+        now.iter().filter(|one| !logged.contains(*one)).for_each(|one| tracing::warn!("{one}"));
+        logged = now;
+        sleep(PERIOD).await;
+    }
+}
+
+async fn record(server: &Server) {
+    for member in server.replica.members().into_iter().map(|status| status.member) {
+        let settings = match member.id == server.replica.id() {
+            true => digests(&server.config),
+            false => match server.peers.about(&member, 0).await {
+                Ok(about) => about.settings,
+                Err(_) => continue, // Its last report stays.
+            },
+        };
+        let id = ReplicaId(member.id.0);
+        if server.view().replicas().get(id).is_some_and(|known| *known.settings != settings) {
+            let command = Command::SetReplicaSettings { id, settings };
+            let _ = server.propose(&Principal::own("leader"), None, command).await; // The next round tries again.
+        }
+    }
+}

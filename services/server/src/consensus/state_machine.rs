@@ -1,0 +1,154 @@
+//! The Raft state machine, which applies committed entries to the core. After each batch, it publishes a new view for
+//! readers and passes the resulting effects to the leader's loop.
+
+use std::sync::{Arc, Mutex};
+
+use rowen_raft::{Applied, ArchiveRecord, StateMachine};
+use rowen_state::{Cluster, Effect, Feature, Replan, codec};
+use tokio::sync::{Notify, watch};
+
+use crate::{consensus::hash_history::HashHistory, core::Core, lock};
+
+/// Always has the state after the last batch, and wakes its readers when there is a new one.
+pub(crate) type Views = watch::Receiver<Arc<Cluster>>;
+
+/// What the rest of the replica gets from its state machine.
+#[derive(Clone, Debug)]
+pub(crate) struct Feed {
+    /// Readers clone the `Arc`, and may keep it as long as they like.
+    pub(crate) views: Views,
+    /// Work for the leader's loop. It waits here while this replica does not lead; there is never more than one effect
+    /// a node.
+    pub(crate) work: Arc<Work>,
+    /// For the comparison with the other replicas.
+    pub(crate) state_hashes: Arc<HashHistory>,
+}
+
+/// Collects effects, and how much has to be planned anew, until the leader's loop takes them.
+#[derive(Debug, Default)]
+pub(crate) struct Work {
+    pending: Mutex<Pending>,
+    wake: Notify,
+}
+
+/// What the leader's loop takes at once.
+#[derive(Debug, Default)]
+pub(crate) struct Pending {
+    pub(crate) effects: Vec<Effect>,
+    pub(crate) replan: Replan,
+}
+
+impl Work {
+    /// Takes all that was collected, and waits if there is nothing.
+    pub(crate) async fn take(&self) -> Pending {
+        loop {
+            let pending = std::mem::take(&mut *lock(&self.pending));
+            if pending.replan > Replan::No || !pending.effects.is_empty() {
+                return pending;
+            }
+            self.wake.notified().await;
+        }
+    }
+
+    /// Asks for a new plan.
+    pub(crate) fn replan(&self, replan: Replan) {
+        self.add(Vec::new(), replan);
+    }
+
+    fn add(&self, effects: Vec<Effect>, replan: Replan) {
+        if effects.is_empty() && replan == Replan::No {
+            return;
+        }
+        let mut pending = lock(&self.pending);
+        pending.effects.extend(effects);
+        pending.effects.sort_unstable();
+        pending.effects.dedup(); // so there are never more than nodes, even if this replica does not lead
+        pending.replan = pending.replan.max(replan);
+        drop(pending);
+        self.wake.notify_one();
+    }
+}
+
+/// Implements [`StateMachine`] for the production core.
+pub(crate) struct ClusterStateMachine {
+    core: Core,
+    /// From entries that no published view contains yet. The leader's loop gets it after the view, or it would act on
+    /// an older state.
+    unseen: Pending,
+    views: watch::Sender<Arc<Cluster>>,
+    work: Arc<Work>,
+    state_hashes: Arc<HashHistory>,
+}
+
+impl ClusterStateMachine {
+    pub(crate) fn new() -> (ClusterStateMachine, Feed) {
+        let core = Core::default();
+        let (sender, views) = watch::channel(Arc::new(core.cluster().clone()));
+        let work = Arc::new(Work::default());
+        let state_hashes = Arc::new(HashHistory::default());
+        let machine = ClusterStateMachine {
+            core,
+            unseen: Pending::default(),
+            views: sender,
+            work: work.clone(),
+            state_hashes: state_hashes.clone(),
+        };
+        (machine, Feed { views, work, state_hashes })
+    }
+
+    pub(crate) fn cluster(&self) -> &Cluster {
+        self.core.cluster()
+    }
+
+    fn publish(&mut self) {
+        self.views.send_replace(Arc::new(self.core.cluster().clone()));
+        let Pending { effects, replan } = std::mem::take(&mut self.unseen);
+        self.work.add(effects, replan);
+    }
+}
+
+impl StateMachine for ClusterStateMachine {
+    fn apply(&mut self, index: u64, entry: &[u8]) -> Applied {
+        // If it skipped the entry, its state would differ from the other replicas' from then on.
+        let step = self.core.apply(index, entry).unwrap_or_else(|error| {
+            tracing::error!(index, %error, "this build of rowen cannot read an entry of the log, \
+                                            so the replica stops; start it with a newer build");
+            panic!("{error}");
+        });
+        self.state_hashes.note(index, || self.core.cluster().state_hash());
+        self.unseen.effects.extend(step.effects);
+        self.unseen.replan = self.unseen.replan.max(step.replan);
+        let records = step.records.into_iter();
+        Applied {
+            reply: codec::encode(self.core.cluster().meta().version, step.answer)
+                .expect("an answer is small"),
+            records: records
+                .map(|record| ArchiveRecord { key: record.key, value: record.value })
+                .collect(),
+        }
+    }
+
+    fn applied(&mut self, _index: u64) {
+        self.publish();
+    }
+
+    fn snapshot(&self) -> Box<dyn FnOnce() -> Vec<u8> + Send> {
+        let cluster = self.core.cluster().clone();
+        Box::new(move || cluster.to_snapshot().expect("the state fits the snapshot's limit"))
+    }
+
+    fn restore(&mut self, _index: u64, snapshot: &[u8]) -> Result<(), String> {
+        self.core.restore(snapshot).map_err(|error| error.to_string())?;
+        self.publish();
+        Ok(())
+    }
+
+    fn archive_digest(&self) -> Option<u128> {
+        let meta = self.core.cluster().meta();
+        (Feature::ArchiveDigest.is_in(meta.version)).then_some(meta.archive_digest)
+    }
+
+    fn record_digest(&self) -> fn(&ArchiveRecord) -> u128 {
+        |record| rowen_state::record_digest(&record.key, &record.value)
+    }
+}

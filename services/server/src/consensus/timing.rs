@@ -1,0 +1,105 @@
+//! Determines the effective timing settings, such as the heartbeat timeout (node lease) and the heartbeat interval.
+//! From cluster version 2 onward, they are stored in the state. In earlier versions, each replica uses its own
+//! configuration.
+//!
+//! This module writes the initial settings to the state and warns if the configuration differs from them. `liveness.rs`
+//! uses the settings.
+
+use rowen_raft::Member;
+use rowen_state::{Cluster, Command, Feature, Timing};
+use tonic::Status;
+
+use crate::{auth::principal::Principal, convert, server::Server};
+
+/// The timing in force in `view`.
+pub(crate) fn in_force(server: &Server, view: &Cluster) -> Timing {
+    view.meta().timing.map_or(server.timing().initial(), |in_force| in_force.timing)
+}
+
+/// Puts the leader's own timing into the state, if the state has none yet. The leader first has to know which leases
+/// the other replicas may have granted with their configurations.
+pub(crate) async fn begin(server: &Server) {
+    if !is_due(server) {
+        return;
+    }
+    // If a replica does not answer, all are asked again later.
+    let Ok(granted) = widest_granted(server).await else { return };
+    if let Err(status) = put_first(server, granted).await {
+        tracing::warn!(%status, "cannot store the cluster's timing; trying again");
+    }
+}
+
+/// The same for an operator, who gets an error if it cannot be done now.
+pub(crate) async fn begin_now(server: &Server) -> Result<(), Status> {
+    if !is_due(server) {
+        return Ok(());
+    }
+    let granted = widest_granted(server).await?;
+    put_first(server, granted).await
+}
+
+fn is_due(server: &Server) -> bool {
+    let view = server.view();
+    view.has(Feature::ClusterTiming) && view.meta().timing.is_none()
+}
+
+/// The longest times that any replica may have granted. Fails if a replica does not answer, because it may have granted
+/// longer ones.
+async fn widest_granted(server: &Server) -> Result<Timing, Status> {
+    let own = server.replica.id();
+    let group = server.replica.members();
+    let others = group.iter().filter(|status| status.member.id != own);
+    let answers = others.map(|status| async {
+        let answer = server.peers.about(&status.member, 0).await;
+        let timing = answer.ok().and_then(|about| about.timing);
+        timing.ok_or_else(|| does_not_answer(&status.member))
+    });
+    let mut granted = server.timing().initial();
+    for timing in futures::future::join_all(answers).await {
+        granted = granted.widest(convert::timing_from_proto(timing?));
+    }
+    Ok(granted)
+}
+
+fn does_not_answer(member: &Member) -> Status {
+    let (id, addr) = (member.id.0, &member.addr);
+    Status::failed_precondition(format!(
+        "replica {id} at {addr} does not answer, and may have granted longer node leases; start \
+         it or run `rowen cluster remove {id}`, then try again"
+    ))
+}
+
+async fn put_first(server: &Server, granted: Timing) -> Result<(), Status> {
+    let command = Command::SetTiming { timing: server.timing().initial(), granted: Some(granted) };
+    let done = server.propose(&Principal::own("leader"), None, command).await?;
+    tracing::info!(index = done.index, "the cluster's timing is stored");
+    Ok(())
+}
+
+/// Warns about each configured value that differs from the timing in the state, once for every timing that comes into
+/// force. Never returns while the replica runs.
+pub(crate) async fn compare(server: &Server) {
+    let mut views = server.feed.views.clone();
+    let mut compared = 0;
+    loop {
+        let in_force = views.borrow_and_update().meta().timing;
+        if let Some(in_force) = in_force.filter(|in_force| in_force.since != compared) {
+            compared = in_force.since;
+            let configured = server.timing().initial().fields();
+            for ((field, own), (_, cluster)) in configured.into_iter().zip(in_force.timing.fields())
+            {
+                if own != cluster {
+                    tracing::warn!(
+                        own,
+                        cluster,
+                        "timing.{field}: the configuration file differs from the cluster, whose \
+                         value counts; correct the file, or run `rowen cluster set-timing`"
+                    );
+                }
+            }
+        }
+        if views.changed().await.is_err() {
+            return;
+        }
+    }
+}

@@ -1,0 +1,113 @@
+//! Manages the cluster version, which determines the format of log entries. A new cluster starts at the latest version.
+//! An older cluster upgrades by one version once every replica supports the next version. Until then, commands that
+//! require that version are rejected.
+//!
+//! All members of the Raft group are queried, including learners. As a result, no replica receives entries that its
+//! build cannot read, and every replica can be rolled back to its previous build until the version upgrade.
+
+use rowen_state::{
+    Command, Entry, RequestId,
+    codec::{self, CodecError},
+};
+use tonic::Status;
+
+use crate::{
+    auth::principal::Principal,
+    consensus::{members, peers::reads},
+    server::{Done, Server},
+};
+
+impl Server {
+    /// Puts a command into the log and waits until it is applied here. If the command needs a newer cluster version,
+    /// and every replica reads that one, the cluster rises first.
+    pub(crate) async fn propose(
+        &self,
+        principal: &Principal,
+        request: Option<RequestId>,
+        command: Command,
+    ) -> Result<Done, Status> {
+        let needs = command.since();
+        let leads = self.clock.now_ms().is_some(); // if not, `commit` says which replica does
+        if leads && needs > self.view().meta().version {
+            Box::pin(rise_to(self, needs)).await?; // boxed, because it is large and rarely needed
+        }
+        self.commit(principal, request, command).await
+    }
+}
+
+async fn rise_to(server: &Server, needs: u32) -> Result<(), Status> {
+    let mut version = server.view().meta().version;
+    while needs > version {
+        step(server).await;
+        let risen = server.view().meta().version;
+        if risen == version {
+            return Err(Status::failed_precondition(
+                CodecError::Older { version, needs }.to_string(),
+            ));
+        }
+        version = risen;
+    }
+    Ok(())
+}
+
+/// Begins the log of a new cluster with the newest version that all its members read, before anything else is proposed.
+/// If a member does not answer, the cluster begins at version 1 and rises later, step by step.
+pub(crate) async fn found(server: &Server) {
+    if server.view().applied() > 0 {
+        return;
+    }
+    let answers = server.peers.versions_read(server.replica.id(), &server.replica.members()).await;
+    let Some(to) = answers.iter().map(|(_, reads)| *reads).min().flatten() else { return };
+    let command = Command::RaiseVersion { to, asked: answers.iter().map(|(id, _)| *id).collect() };
+    // This leader's clock does not run yet. The next entry sets the state's clock.
+    let principal = Principal::own("leader").in_log(&server.view());
+    let entry = Entry { at_ms: 0, principal, request: None, command };
+    let bytes = codec::encode(to, entry).expect("a short entry");
+    match server.replica.propose(bytes).await {
+        Ok(_) => tracing::info!(version = to, "a new cluster begins"),
+        Err(error) => tracing::warn!(%error, "the new cluster begins at version 1, and rises"),
+    }
+}
+
+/// Raises the cluster version by one if every member reads the next. Does nothing on a replica that does not lead.
+pub(crate) async fn step(server: &Server) {
+    let to = server.view().meta().version + 1;
+    if to > server.peers.reads_version() {
+        return;
+    }
+    // Apply checks the rise against the list of replicas in the state, so that has to be complete.
+    if let Err(status) = members::record(server).await {
+        tracing::debug!(%status, "the members could not be listed; asked again");
+        return;
+    }
+    let (view, group) = (server.view(), server.replica.members());
+    if !members::settled(&view, &group) {
+        return;
+    }
+    let answers = server.peers.versions_read(server.replica.id(), &group).await;
+    let behind = answers.iter().find(|(_, reads)| reads.is_none_or(|reads| reads < to));
+    if let Some((id, reads)) = behind {
+        tracing::debug!(to, replica = id.0, ?reads, "the cluster version waits for a replica");
+        return;
+    }
+    let asked = answers.iter().map(|(id, _)| *id).collect();
+    let command = Command::RaiseVersion { to, asked };
+    match server.commit(&Principal::own("leader"), None, command).await {
+        Ok(_) => tracing::info!(version = to, "every replica reads it: the cluster version rises"),
+        Err(status) => {
+            tracing::warn!(%status, "cannot raise the cluster version; trying again")
+        }
+    }
+}
+
+/// Refuses a new replica that could not read what the cluster writes. `said`: the newest version that it reads.
+pub(crate) fn admits(server: &Server, said: u32) -> Result<(), Status> {
+    let (version, reads) = (server.view().meta().version, reads(said));
+    if reads < version {
+        return Err(Status::failed_precondition(format!(
+            "cluster version is {version}, but the replica that joins reads only up to {reads}; \
+             join with a newer build"
+        )));
+    }
+    Ok(())
+}

@@ -1,0 +1,140 @@
+//! Serves a filler's endpoints (the instances that routers may call) over gRPC and plain HTTP. Any replica can respond.
+//!
+//! If a request includes the version of the previous response, the replica waits for the list to change before it
+//! responds.
+
+use std::{sync::Arc, time::Duration};
+
+use axum::{
+    Extension, Json,
+    extract::{Path, Query, State},
+    http::{StatusCode, header::CACHE_CONTROL},
+    response::{IntoResponse, Response},
+};
+use prost::Message as _;
+use rowen_api::v1;
+use rowen_state::{Allocation, Cluster, Filler, Liveness};
+use serde::Deserialize;
+use tokio::time::{Instant, sleep, timeout_at};
+use tonic::Status;
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::{auth::principal::Principal, server::Server};
+
+/// No caller waits longer, so that one whose token was revoked has to show it again.
+const LONGEST_WAIT: Duration = Duration::from_secs(60);
+/// The list is made at most this often for one caller, however many entries are applied.
+const LOOK: Duration = Duration::from_millis(20);
+
+/// The endpoints of a filler, as soon as they have another version than the request names, or its time is over.
+pub(crate) async fn next(
+    server: &Server,
+    principal: &Principal,
+    asked: &v1::GetEndpointsRequest,
+) -> Result<v1::Endpoints, Status> {
+    let deadline = Instant::now() + Duration::from_millis(asked.wait_ms).min(LONGEST_WAIT);
+    let tenant = principal.tenant().filter(|_| !server.config.public_endpoints);
+    let mut views = server.feed.views.clone();
+    loop {
+        let view = views.borrow_and_update().clone();
+        let filler = view.filler_named(&asked.name);
+        let filler = filler.filter(|filler| tenant.is_none_or(|own| own == filler.spec.tenant));
+        let found = of(&view, filler.ok_or_else(|| no_filler(&asked.name))?);
+        drop(view);
+        if found.version != asked.version {
+            return Ok(found);
+        }
+        let changed = async {
+            sleep(LOOK).await;
+            views.changed().await
+        };
+        if !matches!(timeout_at(deadline, changed).await, Ok(Ok(()))) {
+            return Ok(found);
+        }
+    }
+}
+
+pub(crate) fn no_filler(name: &str) -> Status {
+    Status::not_found(format!("there is no filler {name}; `rowen filler list` shows them"))
+}
+
+fn of(view: &Cluster, filler: &Filler) -> v1::Endpoints {
+    let (name, model) = (filler.spec.name.clone(), filler.spec.model.clone());
+    let mut all = v1::Endpoints { filler: name, model, ..Default::default() };
+    for instance in view.instances_of(filler).filter(|one| filler.is_ready(one)) {
+        let list =
+            if filler.lists(instance, view.now_ms()) { &mut all.ready } else { &mut all.leaving };
+        list.extend(endpoint(view, filler, instance));
+    }
+    v1::Endpoints { version: format!("{:016x}", xxh3_64(&all.encode_to_vec())), ..all }
+}
+
+/// `None`: it cannot be reached.
+fn endpoint(view: &Cluster, filler: &Filler, instance: &Allocation) -> Option<v1::Endpoint> {
+    let (task, stop) = (&instance.tasks[0], instance.stop);
+    let node = view.nodes().get(task.node).filter(|node| node.liveness == Liveness::Up)?;
+    let sigterm_ms = stop.map(|stop| stop.since_ms + stop.withdraw_ms);
+    let withdraw_ms = filler.spec_of(instance).withdraw_ms;
+    let drained_ms = instance.service.drained_ms.map(|since_ms| since_ms + filler.drain_limit_ms());
+    Some(v1::Endpoint {
+        instance: instance.owner.number()?,
+        node: node.name.clone(),
+        host: node.addr.clone(),
+        port: task.port?.into(),
+        leaves_unix_ms: sigterm_ms.map(|at_ms| at_ms.saturating_sub(withdraw_ms)).or(drained_ms),
+        sigterm_unix_ms: sigterm_ms,
+        sigkill_unix_ms: stop.map(|stop| stop.deadline_ms),
+    })
+}
+
+/// The query of `GET /v1/fillers/NAME/endpoints`.
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct Asked {
+    version: String,
+    wait_ms: u64,
+    /// A replica that cannot reach a majority answers all the same.
+    stale: bool,
+}
+
+/// `GET /v1/fillers/NAME/endpoints`.
+pub(crate) async fn get(
+    State(server): State<Arc<Server>>,
+    Extension(principal): Extension<Principal>,
+    Path(name): Path<String>,
+    Query(Asked { version, wait_ms, stale }): Query<Asked>,
+) -> Response {
+    let asked = v1::GetEndpointsRequest { name, version, wait_ms };
+    let mut unready = server.unready.subscribe();
+    let unavailable =
+        |why: &str| (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")).into_response();
+    // What is known may be a second old, and a leader may have been elected since.
+    let known = unready.borrow_and_update().clone().filter(|_| !stale);
+    if let Some(why) = known
+        && (server.outside.get().is_some() || server.linear().await.is_err())
+    {
+        return unavailable(&why);
+    }
+    let cut_off = async {
+        loop {
+            unready.changed().await.ok()?;
+            if let Some(why) = unready.borrow_and_update().clone() {
+                return Some(why);
+            }
+        }
+    };
+    let found = tokio::select! {
+        Some(why) = cut_off, if !stale => return unavailable(&why),
+        found = next(&server, &principal, &asked) => found,
+    };
+    match found {
+        Ok(found) => ([(CACHE_CONTROL, "no-store")], Json(found)).into_response(),
+        Err(status) => (StatusCode::NOT_FOUND, format!("{}\n", status.message())).into_response(),
+    }
+}
+
+/// Whether a path is that of some filler's endpoints.
+pub(crate) fn is_path(path: &str) -> bool {
+    let name = path.strip_prefix("/v1/fillers/").and_then(|rest| rest.strip_suffix("/endpoints"));
+    name.is_some_and(|name| !name.is_empty() && !name.contains('/'))
+}

@@ -1,0 +1,457 @@
+//! Prometheus metrics for this replica and for its latest view of the cluster state.
+//!
+//! Values are computed from the state at scrape time, so they cannot drift from it. As in Kueue, a job is *pending*
+//! until it receives its GPUs, and *admitted* afterward.
+
+use std::{collections::BTreeMap, sync::atomic::AtomicU64};
+
+use prometheus_client::{
+    encoding::text,
+    metrics::{counter::Counter, family::Family, gauge::Gauge},
+    registry::{Metric, Registry},
+};
+use rowen_raft::ReplicaMetrics;
+use rowen_state::{
+    Billed, Class, Cluster, Duty, Filler, FillerState, Lease, LeaseKind, Liveness, Node,
+};
+
+use crate::{convert, maintenance::Upkeep};
+
+type Labels = Vec<(&'static str, String)>;
+
+/// What Raft does not know of the replica.
+pub(crate) struct Own {
+    pub(crate) is_leader: bool,
+    /// Whether it takes requests.
+    pub(crate) is_ready: bool,
+    /// See [`crate::server::Server::disagreements`].
+    pub(crate) disagreements: u64,
+    /// See [`crate::server::Server::failed_commands`].
+    pub(crate) failed_commands: u64,
+    pub(crate) upkeep: Upkeep,
+}
+
+/// In the format of OpenMetrics 1.0.
+pub(crate) fn text(view: &Cluster, replica: &ReplicaMetrics, own: &Own) -> String {
+    let mut metrics = Metrics(Registry::with_prefix("rowen"));
+    metrics.fleet(view);
+    metrics.queues(view);
+    metrics.fillers(view);
+    metrics.market(view);
+    metrics.replica(view, replica, own);
+    let mut out = String::new();
+    text::encode(&mut out, &metrics.0).expect("a string takes everything");
+    out
+}
+
+struct Metrics(Registry);
+
+impl Metrics {
+    /// Adds up the values of rows with equal labels.
+    fn gauge(&mut self, name: &str, help: &str, rows: impl IntoIterator<Item = (Labels, f64)>) {
+        let family = Family::<Labels, Gauge<f64, AtomicU64>>::default();
+        for (labels, value) in rows {
+            family.get_or_create(&labels).inc_by(value);
+        }
+        self.add(name, help, family);
+    }
+
+    /// The same for values that never fall.
+    fn counter(&mut self, name: &str, help: &str, rows: impl IntoIterator<Item = (Labels, f64)>) {
+        let family = Family::<Labels, Counter<f64, AtomicU64>>::default();
+        for (labels, value) in rows {
+            family.get_or_create(&labels).inc_by(value);
+        }
+        self.add(name, help, family);
+    }
+
+    fn add(&mut self, name: &str, help: &str, metric: impl Metric) {
+        self.0.register(name, help, metric);
+    }
+
+    fn fleet(&mut self, view: &Cluster) {
+        let nodes = || view.nodes().values();
+        let rows = nodes().map(|node| (vec![("state", node_state(node).to_owned())], 1.0));
+        self.gauge("nodes", "Nodes by state; only ready ones get new tasks", rows);
+        let gpus = nodes().flat_map(|node| node.gpus.iter().map(move |gpu| (node, gpu)));
+        let rows = gpus.flat_map(|(node, gpu)| {
+            let split = Class::ALL.into_iter().zip(gpu.meter.split_milli);
+            split.filter(|(_, milli)| *milli > 0).map(move |(class, milli)| {
+                let model = ("gpu_model", node.gpu_model.clone());
+                (vec![("class", class.as_str().to_owned()), model], f64::from(milli) / 1e3)
+            })
+        });
+        self.gauge("gpus", "GPUs by what uses them; a shared GPU counts in parts", rows);
+        let times = Class::ALL.into_iter().zip(view.gpu_time_us());
+        let rows = times.map(|(class, gpu_us)| {
+            (vec![("class", class.as_str().to_owned())], gpu_us as f64 / 1e6)
+        });
+        self.counter("gpu_seconds", "GPU time by what used it", rows);
+        let usage = view.usage().into_iter().map(|(key, gpu_us)| {
+            let class = ("class", key.class.as_str().to_owned());
+            let labels = vec![class, ("gpu_model", key.gpu_model), ("tenant", key.tenant)];
+            (labels, gpu_us as f64 / 1e6)
+        });
+        self.counter("tenant_gpu_seconds", "GPU time that each tenant has used", usage);
+    }
+
+    fn queues(&mut self, view: &Cluster) {
+        let queue = |name: &str| vec![("queue", name.to_owned())];
+        let pending = || view.jobs().values().filter(|job| job.is_eligible());
+        let rows = pending().map(|job| (queue(&job.spec.queue), 1.0));
+        self.gauge("pending_jobs", "Jobs that wait for GPUs", rows);
+        let gpus = pending().map(|job| {
+            let each = &job.spec.resources;
+            let milli = f64::from(each.place_gpus()) * f64::from(each.taken_milli());
+            (queue(&job.spec.queue), f64::from(job.spec.workers) * milli / 1e3)
+        });
+        self.gauge("pending_gpus", "GPUs that waiting jobs ask for", gpus);
+        let now_ms = view.now_ms();
+        let queues = view.queues().values();
+        let mut since_ms: BTreeMap<&str, u64> =
+            queues.map(|one| (one.spec.name.as_str(), now_ms)).collect();
+        for job in pending() {
+            let first_ms = since_ms.entry(&job.spec.queue).or_insert(now_ms);
+            *first_ms = job.queued_ms.min(*first_ms);
+        }
+        let longest = since_ms
+            .into_iter()
+            .map(|(name, since_ms)| (queue(name), now_ms.saturating_sub(since_ms) as f64 / 1e3));
+        self.gauge(
+            "longest_pending_seconds",
+            "How long the longest-waiting job of the queue has waited",
+            longest,
+        );
+        let admitted = view.jobs().values().filter(|job| job.state.has_gpus());
+        let rows = admitted.map(|job| (queue(&job.spec.queue), 1.0));
+        self.gauge("admitted_active_jobs", "Jobs that have GPUs", rows);
+        let idle = view.jobs().values().filter_map(|job| {
+            let own = view.allocations().get(job.allocation?)?;
+            let gpus: u32 = own.tasks.iter().map(|task| task.idle_gpus().count()).sum();
+            Some((queue(&job.spec.queue), f64::from(gpus * own.resources.taken_milli()) / 1e3))
+        });
+        self.gauge("unused_gpus", "GPUs that jobs have and have not used for an hour", idle);
+        let used =
+            view.queues().values().map(|one| (queue(&one.spec.name), one.used_of("") as f64));
+        self.gauge(
+            "queue_gpus",
+            "GPUs that a queue's jobs have, with those of the queues below it",
+            used,
+        );
+    }
+
+    fn fillers(&mut self, view: &Cluster) {
+        let each = |value: &dyn Fn(&Filler) -> u64| {
+            let row = |filler: &Filler| {
+                (vec![("filler", filler.spec.name.clone())], value(filler) as f64)
+            };
+            view.fillers().values().map(row).collect::<Vec<_>>()
+        };
+        self.gauge(
+            "filler_instances",
+            "Instances of a filler",
+            each(&|one| one.instances.len() as u64),
+        );
+        for (name, help, states) in [
+            ("filler_ready_instances", "Instances on the ready list", &["ready"][..]),
+            (
+                "filler_warming_instances",
+                "Instances that have not been ready yet",
+                &["pending", "warming"],
+            ),
+            (
+                "filler_unready_instances",
+                "Instances that were ready, and whose probes fail",
+                &["unready"],
+            ),
+        ] {
+            let count = |filler: &Filler| {
+                let all =
+                    view.instances_of(filler).map(|one| convert::instance_state(view, filler, one));
+                all.filter(|state| states.contains(state)).count() as u64
+            };
+            self.gauge(name, help, each(&count));
+        }
+        let asked = |filler: &Filler, count: u32| {
+            if filler.state == FillerState::Active { count.into() } else { 0 }
+        };
+        let (least, most) = (
+            each(&|one| asked(one, one.spec.min_instances)),
+            each(&|one| asked(one, one.spec.max_instances)),
+        );
+        self.gauge("filler_min_instances", "The minimum of a filler; 0 while it is drained", least);
+        self.gauge(
+            "filler_wanted_instances",
+            "The maximum of a filler; 0 while it is drained",
+            most,
+        );
+        self.counter(
+            "filler_evictions",
+            "Instances that gangs have evicted",
+            each(&|one| one.evictions),
+        );
+        self.counter(
+            "filler_restarts",
+            "Instances that failed or hung",
+            each(&|one| one.rollout.restarts),
+        );
+        let evictions = [(Labels::new(), view.meta().evictions as f64)];
+        self.counter(
+            "evictions",
+            "Evictions: allocations that ended early because a gang needed their GPUs",
+            evictions,
+        );
+        let breaches = view
+            .reservations()
+            .values()
+            .map(|one| (vec![("reservation", one.spec.name.clone())], one.breaches as f64));
+        self.counter(
+            "reservation_breaches",
+            "Windows of a reservation in which something promised was missing",
+            breaches,
+        );
+    }
+
+    fn market(&mut self, view: &Cluster) {
+        let by_kind = |value: &dyn Fn(&Lease) -> f64| {
+            let label = |kind: LeaseKind| vec![("kind", kind.as_str().to_owned())];
+            let each = view
+                .leases()
+                .values()
+                .filter(|lease| lease.phase.serves())
+                .map(|lease| (label(lease.kind), value(lease)));
+            LeaseKind::ALL
+                .map(|kind| (label(kind), 0.0))
+                .into_iter()
+                .chain(each)
+                .collect::<Vec<_>>()
+        };
+        self.gauge(
+            "leased_gpus",
+            "GPUs that buyers should have now",
+            by_kind(&|lease| lease.gpus.into()),
+        );
+        let help = "GPUs that buyers should have now and that are not in service";
+        self.gauge("lease_breach_gpus", help, by_kind(&|lease| lease.missing_gpus().into()));
+        let rate = |lease: &Lease| lease.micros_an_hour(view.now_ms()) as f64 / 1e6;
+        self.gauge(
+            "lease_dollars_per_hour",
+            "What leases earn now, before credits",
+            by_kind(&rate),
+        );
+        let billed = [Billed::Usage, Billed::Shortfall, Billed::Credit].map(|billed| {
+            let priced_ms =
+                view.buyers().values().map(|buyer| buyer.ledger.priced_ms[billed as usize]).sum();
+            (
+                vec![("charge", billed.as_str().to_owned())],
+                rowen_state::micros(priced_ms) as f64 / 1e6,
+            )
+        });
+        self.counter(
+            "billed_dollars",
+            "What is in billing records; credits are taken off invoices",
+            billed,
+        );
+        let late = view
+            .moving_nodes()
+            .filter(|node| node.sold.as_ref().is_some_and(|tenure| tenure.is_late));
+        self.gauge(
+            "nodes_late",
+            "Nodes whose hand-back takes longer than its limit",
+            [(Labels::new(), late.count() as f64)],
+        );
+    }
+
+    fn replica(&mut self, view: &Cluster, replica: &ReplicaMetrics, own: &Own) {
+        let mut one = |name: &str, help: &str, value: u64| {
+            self.gauge(name, help, [(Labels::new(), value as f64)]);
+        };
+        one("ready", "Whether this replica takes requests", own.is_ready.into());
+        one("raft_is_leader", "Whether this replica leads", own.is_leader.into());
+        one("raft_members", "Replicas of the cluster", replica.members.len() as u64);
+        one("raft_term", "The newest Raft term that this replica has seen", replica.term);
+        one(
+            "raft_last_log_index",
+            "Index of the last entry in this replica's log",
+            replica.last_log.unwrap_or(0),
+        );
+        one(
+            "raft_committed_index",
+            "Index of the last entry that is known to be on a majority of the replicas",
+            replica.committed.unwrap_or(0),
+        );
+        one(
+            "raft_applied_index",
+            "Index of the last entry that this replica has applied",
+            replica.applied.unwrap_or(0),
+        );
+        one(
+            "raft_snapshot_index",
+            "Index of the last entry that the newest snapshot covers",
+            replica.snapshot.unwrap_or(0),
+        );
+        one(
+            "raft_recovering",
+            "Whether this replica is fetching the part of its log that it lost in a power cut",
+            replica.recovering.into(),
+        );
+        one(
+            "cluster_version",
+            "The cluster version, which is the format of the log",
+            view.meta().version.into(),
+        );
+        let disagreements = [(Labels::new(), own.disagreements as f64)];
+        let help = "Decisions of the planner that were refused although the state had not \
+                    changed: a fault of Rowen";
+        self.counter("planner_disagreements", help, disagreements);
+        let failed = [(Labels::new(), own.failed_commands as f64)];
+        self.counter(
+            "lease_command_failures",
+            "Hand-overs and hand-backs that have failed",
+            failed,
+        );
+        let syncs = [(Labels::new(), replica.sync_count as f64)];
+        self.counter("raft_syncs", "How often the log was synced to disk", syncs);
+        let behind = [(Labels::new(), own.upkeep.clock_behind_s as f64)];
+        let help = "How far the clock of the cluster is behind that of this replica's machine";
+        self.gauge("clock_behind_seconds", help, behind);
+        let written = own.upkeep.backup_s.map(|written_s| (Labels::new(), written_s as f64));
+        let help = "When this replica last wrote an hourly backup, or since when there is none";
+        self.gauge("backup_timestamp_seconds", help, written);
+        let suspects = [(Labels::new(), own.upkeep.suspects.len() as f64)];
+        let help = "Nodes on which jobs of several users failed that then ran elsewhere";
+        self.gauge("nodes_suspect", help, suspects);
+        let ends = own.upkeep.first_ends().into_iter();
+        let ends =
+            ends.map(|(role, end_s)| (vec![("role", role.as_str().to_owned())], end_s as f64));
+        self.gauge(
+            "certificate_expires_timestamp_seconds",
+            "When the first certificate expires, of this replica and of the agents connected to it",
+            ends,
+        );
+        let ending = own.upkeep.ending().into_iter();
+        let ending = ending
+            .map(|(role, count)| (vec![("role", role.as_str().to_owned())], f64::from(count)));
+        self.gauge("certificates_ending", "Certificates that should be renewed now, of this replica and of the agents connected to it", ending);
+        let version = vec![("version", env!("CARGO_PKG_VERSION").to_owned())];
+        self.gauge("build_info", "The version of Rowen that this replica runs", [(version, 1.0)]);
+    }
+}
+
+/// Only nodes that are `ready` get new tasks.
+fn node_state(node: &Node) -> &'static str {
+    match (node.liveness, node.duty) {
+        _ if node.sold.is_some() => "leased",
+        (Liveness::Unknown, _) => "never_came",
+        (Liveness::Lost, _) => "lost",
+        (Liveness::Silent, _) => "silent",
+        (Liveness::Up, Duty::InService) => "ready",
+        (Liveness::Up, _) => "cordoned",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use rowen_api::v1;
+    use rowen_state::{Command, Entry, NodeId, QueueSpec, ReservationSpec};
+    use rowen_topology::drawing;
+
+    use super::*;
+
+    /// The metrics of a cluster with a job, a filler, a queue and a reservation.
+    fn scraped() -> String {
+        let resources = Some(v1::Resources { gpus: 2, ..Default::default() });
+        let filler = v1::FillerSpec {
+            name: "chat".into(),
+            tenant: "lab".into(),
+            resources: resources.clone(),
+            max_instances: 1,
+            command: vec!["true".into()],
+            ..Default::default()
+        };
+        let job = v1::JobSpec {
+            name: "train".into(),
+            queue: "lab".into(),
+            workers: 3,
+            resources,
+            command: vec!["true".into()],
+            ..Default::default()
+        };
+        let mut cluster = Cluster::newest();
+        let mut apply = |command| {
+            let (index, at_ms) = (cluster.applied() + 1, 1_000_000);
+            let entry = Entry { at_ms, principal: "test".into(), request: None, command };
+            cluster.apply(index, &entry).answer.unwrap().unwrap();
+        };
+        apply(Command::SetFabric(drawing::parse("block a: n1 x2\nblock b: n2 x2").unwrap()));
+        apply(Command::SetQueue(QueueSpec::named("lab")));
+        apply(Command::DeployFiller(convert::filler_spec_from_proto(filler).unwrap()));
+        apply(Command::SubmitJob(convert::job_spec_from_proto(job).unwrap()));
+        apply(Command::Reserve(ReservationSpec {
+            name: "disks".into(),
+            queue: None,
+            shape: None,
+            nodes: vec![NodeId(1)],
+            start_ms: Some(9_000_000),
+            duration_ms: 600_000,
+            every_ms: None,
+            keep_empty_ms: 0,
+            evicts: true,
+        }));
+        let replica = ReplicaMetrics { term: 7, ..Default::default() };
+        let upkeep = Upkeep::sample();
+        text(
+            &cluster,
+            &replica,
+            &Own { is_leader: true, is_ready: true, disagreements: 0, failed_commands: 0, upkeep },
+        )
+    }
+
+    #[test]
+    fn what_is_asked_for_is_there() {
+        let text = scraped();
+        for line in [
+            "rowen_nodes{state=\"never_came\"} 2.0",
+            "rowen_gpus{class=\"down\",gpu_model=\"H100\"} 4.0",
+            "rowen_filler_instances{filler=\"chat\"} 0.0",
+            "rowen_filler_ready_instances{filler=\"chat\"} 0.0",
+            "rowen_filler_wanted_instances{filler=\"chat\"} 1.0",
+            "rowen_filler_restarts_total{filler=\"chat\"} 0.0",
+            "rowen_evictions_total 0.0",
+            "rowen_planner_disagreements_total 0.0",
+            "rowen_pending_jobs{queue=\"lab\"} 1.0",
+            "rowen_pending_gpus{queue=\"lab\"} 6.0",
+            "rowen_longest_pending_seconds{queue=\"lab\"} 0.0",
+            "rowen_raft_term 7.0",
+        ] {
+            assert!(text.lines().any(|own| own == line), "{line} is missing of\n{text}");
+        }
+        assert!(text.ends_with("# EOF\n"));
+    }
+
+    /// With an old name, a dashboard would show an empty plot, and an alert would never fire.
+    #[test]
+    fn what_ships_in_deploy_asks_for_nothing_else() {
+        let text = scraped();
+        let families = text.lines().filter_map(|line| line.strip_prefix("# TYPE "));
+        let names: BTreeSet<String> = families
+            .map(|line| {
+                let (name, kind) = line.split_once(' ').unwrap();
+                if kind == "counter" { format!("{name}_total") } else { name.to_owned() }
+            })
+            .collect();
+        for file in [
+            include_str!("../../../../deploy/prometheus/alerts.yml"),
+            include_str!("../../../../deploy/grafana/rowen.json"),
+        ] {
+            let words = file.split(|c: char| !c.is_ascii_lowercase() && c != '_');
+            let asked: BTreeSet<&str> =
+                words.filter(|word| word.starts_with("rowen_") && *word != "rowen_").collect();
+            assert!(asked.len() >= 5, "{asked:?}");
+            let unknown: Vec<_> = asked.iter().filter(|name| !names.contains(**name)).collect();
+            assert!(unknown.is_empty(), "{unknown:?}; there are {names:?}");
+        }
+    }
+}

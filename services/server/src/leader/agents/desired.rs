@@ -1,0 +1,80 @@
+//! Sends a node its complete desired state. Scripts and environments that tasks share are sent first, and only once.
+
+use std::collections::BTreeSet;
+
+use rowen_api::v1::{Desired, DesiredTask, ServerMessage, Text, server_message::Kind};
+use rowen_state::{AllocationId, Cluster, NodeId, TaskPhase, TextId};
+
+use super::Sessions;
+use crate::{auth::secrets, config::Config, consensus::shared_settings, convert};
+
+/// Why a task fails whose agent is too old for it.
+const TOO_OLD: &str = "the agent of this node is older than the control plane, and knows no scripts, containers, \
+                       output files, cached files and secrets yet; update it";
+
+impl Sessions {
+    /// Sends `desired` to the agent of a node, if that is connected.
+    pub(crate) fn desire(
+        &self,
+        config: &Config,
+        view: &Cluster,
+        node: NodeId,
+        mut desired: Desired,
+    ) {
+        desired.tasks.retain_mut(|task| add_secrets(config, view, task));
+        let mut attached = self.attached();
+        let Some(session) = attached.nodes.get_mut(&node) else { return };
+        if !session.machine.takes_texts {
+            desired
+                .tasks
+                .iter_mut()
+                .filter(|task| is_new(task))
+                .for_each(|task| fail(task, TOO_OLD));
+        }
+        let keys = desired.tasks.iter().flat_map(|task| [&task.script, &task.environment]);
+        let named: BTreeSet<Vec<u8>> = keys.filter(|key| !key.is_empty()).cloned().collect();
+        let new = named.difference(&session.texts).filter(|_| session.machine.takes_texts);
+        let texts = new.filter_map(|key| {
+            let id = TextId(key.as_slice().try_into().ok()?);
+            Some(Kind::Text(Text { key: key.clone(), text: view.text(id)?.to_string() }))
+        });
+        let kinds: Vec<Kind> = texts.chain([Kind::Desired(desired)]).collect();
+        session.texts = named;
+        let mut sent = kinds.into_iter().map(|kind| ServerMessage { kind: Some(kind) });
+        if sent.any(|message| session.sender.try_send(Ok(message)).is_err()) {
+            tracing::warn!(%node, "an agent does not read its messages; closing its connection");
+            attached.nodes.remove(&node);
+        }
+    }
+}
+
+/// Gives a task that is still to be launched the values of its secrets. Returns false if the task has to wait for a
+/// leader that has the right key.
+fn add_secrets(config: &Config, view: &Cluster, task: &mut DesiredTask) -> bool {
+    let own = view.allocations().get(AllocationId(task.allocation));
+    let own = own.filter(|own| own.tasks[task.rank as usize].phase == TaskPhase::Bound);
+    let Some(refs) = own.and_then(|own| convert::secrets_of(view, own)) else { return true };
+    match secrets::values(config, view, refs) {
+        Ok(values) => task.secrets = values,
+        Err(_) if shared_settings::differs(view, "secret_key") => return false,
+        Err(why) => fail(task, &why),
+    }
+    true
+}
+
+/// Makes a task say in its log why it cannot run, and end as one does that could not be launched.
+fn fail(task: &mut DesiredTask, why: &str) {
+    task.command =
+        ["sh", "-c", r#"echo "rowen: $0" >&2; exit 125"#, why].map(str::to_owned).to_vec();
+    (task.script, task.container, task.cache, task.secrets) = Default::default();
+}
+
+/// Whether the first release's agent would run something else than was asked for.
+fn is_new(task: &DesiredTask) -> bool {
+    let names = [&task.container, &task.output, &task.error];
+    let keys = [&task.script, &task.environment];
+    names.iter().any(|name| !name.is_empty())
+        || keys.iter().any(|key| !key.is_empty())
+        || !task.cache.is_empty()
+        || !task.secrets.is_empty()
+}

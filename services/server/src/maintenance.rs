@@ -1,0 +1,176 @@
+//! Detects conditions that need maintenance: a lagging cluster clock, expiring certificates, overdue backups and
+//! suspect nodes. The metrics expose the figures, and `rowen status` recommends actions.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
+
+use rowen_state::Cluster;
+use rowen_tls::{Certificate, Role};
+
+use crate::{
+    leader::{clock::unix_s, liveness},
+    server::Server,
+};
+
+/// If the clock is less than this behind, that may be due to the machine's own clock.
+const CLOCK_BEHIND_S: u64 = 60;
+/// A backup is written every hour, so one of this age means that none can be written.
+const BACKUP_OLD_H: u64 = 24;
+/// So many certificates are named at once.
+const NAMED: usize = 3;
+
+/// The figures, as this replica sees them.
+#[derive(Debug, Default)]
+pub(crate) struct Upkeep {
+    now_s: u64,
+    /// How far the cluster's clock is behind that of this machine.
+    pub(crate) clock_behind_s: u64,
+    /// Those of this replica and of the agents that are connected to it. The leader has all agents.
+    certificates: Vec<Arc<Certificate>>,
+    /// When the newest hourly backup was written, in Unix time. `None`: no folder is set for them.
+    pub(crate) backup_s: Option<u64>,
+    /// Nodes that may be at fault for failed jobs, each with a sentence about the evidence.
+    pub(crate) suspects: Vec<(String, String)>,
+    /// After a restore: how long a new leader waits before it starts the jobs of the backup.
+    restore_wait_ms: Option<u64>,
+}
+
+impl Upkeep {
+    pub(crate) fn of(server: &Server, view: &Cluster) -> Upkeep {
+        let now_s = unix_s();
+        let mut certificates = server.sessions.certificates();
+        certificates.extend(server.peers.certificate());
+        certificates.sort_by_key(|one| one.expires_s);
+        let clock_behind_s = match view.now_ms() {
+            0 => 0, // a new cluster has no time yet
+            now_ms => now_s.saturating_sub(now_ms / 1_000),
+        };
+        let backup_s = Some(server.backup_s.load(Relaxed)).filter(|written_s| *written_s > 0);
+        let suspects = view.suspects().into_iter();
+        let suspects = suspects.filter_map(|node| {
+            let name = &view.nodes().get(node)?.name;
+            let evidence = match view.launch_failures(node) {
+                0 => format!(
+                    "jobs of {} users failed on {name} and then ran elsewhere",
+                    view.suspected_by(node)
+                ),
+                times => format!("{name} could not launch its last {times} task(s)"),
+            };
+            Some((name.clone(), evidence))
+        });
+        Upkeep {
+            now_s,
+            clock_behind_s,
+            certificates,
+            backup_s,
+            suspects: suspects.collect(),
+            restore_wait_ms: liveness::restore_wait_ms(view),
+        }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn sample() -> Upkeep {
+        let identity = "replica/c1".parse().unwrap();
+        let certificate = Certificate { identity, issued_s: 0, expires_s: 1 };
+        Upkeep { certificates: vec![Arc::new(certificate)], backup_s: Some(1), ..Upkeep::default() }
+    }
+
+    /// The Unix time at which the first certificate of each role expires.
+    pub(crate) fn first_ends(&self) -> BTreeMap<Role, u64> {
+        let ends = self.certificates.iter().map(|one| (one.identity.role, one.expires_s));
+        ends.rev().collect() // they are in the order of their ends, and the last one that is put in stays
+    }
+
+    /// How many certificates of each role should be renewed now.
+    pub(crate) fn ending(&self) -> BTreeMap<Role, u32> {
+        let mut counts = BTreeMap::new();
+        for one in &self.certificates {
+            *counts.entry(one.identity.role).or_insert(0) += u32::from(one.is_ending(self.now_s));
+        }
+        counts
+    }
+
+    /// What there is to do about the clock, as a sentence.
+    pub(crate) fn clock(&self) -> Option<String> {
+        let is_late = self.clock_behind_s > CLOCK_BEHIND_S;
+        is_late.then(|| {
+            format!(
+                "the clock of the cluster is {} s behind, so reservations begin late; set it with \
+                 `rowen cluster set-clock`",
+                self.clock_behind_s
+            )
+        })
+    }
+
+    /// What there is to do, in sentences.
+    pub(crate) fn tasks(&self) -> Vec<String> {
+        let mut tasks = Vec::from_iter(self.clock());
+        let ending = self.certificates.iter().filter(|one| one.is_ending(self.now_s));
+        let ending: Vec<String> = ending.map(|one| one.end(self.now_s)).collect();
+        tasks.extend(ending.iter().take(NAMED).cloned());
+        if ending.len() > NAMED {
+            tasks.push(format!("{} more certificates expire soon", ending.len() - NAMED));
+        }
+        let backup_h =
+            self.backup_s.map_or(0, |written_s| self.now_s.saturating_sub(written_s) / 3_600);
+        if backup_h >= BACKUP_OLD_H {
+            tasks.push(format!(
+                "this replica has written no backup for {backup_h} hours; its log says why"
+            ));
+        }
+        tasks.extend(self.suspects.iter().take(NAMED).map(|(node, evidence)| {
+            format!("{evidence}; see what is wrong with it, and run `rowen node undrain {node}` when it is in order")
+        }));
+        tasks.extend(self.restore_wait_ms.map(|wait_ms| {
+            format!(
+                "the cluster was restored from a backup; the jobs in that backup start {} minutes after the current \
+                 leader was elected, when no earlier attempt can still be running",
+                wait_ms.div_ceil(60_000)
+            )
+        }));
+        tasks
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DAY_S: u64 = 86_400;
+
+    fn certificate(identity: &str, ends_in_days: u64) -> Arc<Certificate> {
+        let expires_s = 1_000 * DAY_S + ends_in_days * DAY_S;
+        let identity = identity.parse().unwrap();
+        Arc::new(Certificate { identity, issued_s: expires_s - 365 * DAY_S, expires_s })
+    }
+
+    #[test]
+    fn what_there_is_to_do_is_said_and_the_rest_is_not() {
+        let mut certificates: Vec<_> =
+            (1..=4).map(|n| certificate(&format!("agent/n{n}"), n)).collect();
+        certificates.push(certificate("replica/c1", 100));
+        let backup_s = Some(999 * DAY_S + 1);
+        let mut upkeep = Upkeep {
+            now_s: 1_000 * DAY_S,
+            clock_behind_s: 59,
+            certificates,
+            backup_s,
+            suspects: vec![],
+            restore_wait_ms: None,
+        };
+        let ends = upkeep.first_ends();
+        assert_eq!((ends[&Role::Agent], ends[&Role::Replica]), (1_001 * DAY_S, 1_100 * DAY_S));
+        assert_eq!(upkeep.ending(), BTreeMap::from([(Role::Agent, 4), (Role::Replica, 0)]));
+        let tasks = upkeep.tasks();
+        assert_eq!(tasks[0], "the certificate of agent/n1 expires in 24 hours");
+        assert_eq!(tasks[3..], ["1 more certificates expire soon"]);
+        upkeep.certificates.drain(..4);
+        assert_eq!(upkeep.tasks(), Vec::<String>::new());
+        upkeep.clock_behind_s = 8 * 3_600;
+        assert!(upkeep.tasks()[0].contains("28800 s behind"));
+        upkeep.backup_s = Some(999 * DAY_S);
+        assert!(upkeep.tasks()[1].contains("no backup for 24 hours"));
+    }
+}

@@ -1,0 +1,7 @@
+//! The parts of the market that need keys, hooks or other IO.
+
+pub(crate) mod events;
+pub(crate) mod keys;
+pub(crate) mod provisioning;
+pub(crate) mod ssh_key;
+pub(crate) mod warnings;

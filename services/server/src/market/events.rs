@@ -1,0 +1,45 @@
+//! Runs the operator's `on_lease_event` command for each lease event, in order. Only the leader runs the command.
+//!
+//! The events are billing records, and the state stores the number of the last delivered record. A new leader resumes
+//! from that number, so an event can be delivered twice.
+
+use std::{sync::Arc, time::Duration};
+
+use rowen_state::{BillingRecord, Command, Feature, Trade};
+use tokio::time::sleep;
+
+use crate::{auth::principal::Principal, hooks, server::Server};
+
+/// How long the leader waits after a failed proposal.
+const PAUSE: Duration = Duration::from_secs(1);
+/// How often the leader looks for new records.
+const POLL: Duration = Duration::from_millis(250);
+
+/// Runs as long as the replica does.
+pub(crate) async fn run(server: Arc<Server>) {
+    let Some(program) = &server.config.on_lease_event else { return };
+    loop {
+        let view = server.view();
+        let (delivered, last) = (*view.meta().events_delivered, view.meta().last_billing);
+        if delivered >= last || !view.has(Feature::LeaseEvents) || server.clock.now_ms().is_none() {
+            drop(view);
+            sleep(POLL).await;
+            continue;
+        }
+        let is_due = |one: &&BillingRecord| {
+            one.fact.is_lease_event() && one.at_ms + hooks::OLDEST_EVENT_MS > view.now_ms()
+        };
+        let next = view.billing(None, delivered).find(is_due).cloned();
+        if let Some(record) = &next {
+            let tenant = view.buyers().get(record.buyer).map_or("", |buyer| &buyer.spec.tenant);
+            let (event, input) = (format!("record {}", record.number), record.event(tenant) + "\n");
+            hooks::notify("on_lease_event", program, &event, &input).await;
+        }
+        let command =
+            Command::Trade(Box::new(Trade::EventsDelivered(next.map_or(last, |one| one.number))));
+        match server.propose(&Principal::own("leader"), None, command).await {
+            Ok(done) => drop(server.caught_up(done.index).await),
+            Err(_) => sleep(PAUSE).await,
+        }
+    }
+}

@@ -1,0 +1,134 @@
+//! Derives keys from the market's secret: the signatures of quotes, and the SSH keys of leases.
+//!
+//! Every replica derives the same keys, so they survive a change of leader and are not stored.
+
+use aws_lc_rs::{
+    hmac,
+    signature::{Ed25519KeyPair, KeyPair},
+};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use rowen_state::{Cluster, Command, Feature, Lease, Trade};
+use tonic::Status;
+
+use crate::{auth::principal::Principal, server::Server};
+
+const KIND: &str = "ssh-ed25519";
+
+/// Gives the market its secret, unless it has one or the cluster version cannot store it.
+pub(crate) async fn ensure_secret(server: &Server) -> Result<(), Status> {
+    let view = server.view();
+    if view.market().secret.is_some() || !view.has(Feature::SaleRules) {
+        return Ok(());
+    }
+    let mut secret = [0; 32];
+    aws_lc_rs::rand::fill(&mut secret)
+        .map_err(|_| Status::internal("cannot generate random bytes"))?;
+    let command = Command::Trade(Box::new(Trade::SetSecret(secret)));
+    server.propose(&Principal::own("leader"), None, command).await.map(drop)
+}
+
+fn derive(view: &Cluster, purpose: &str) -> Option<hmac::Tag> {
+    let key = hmac::Key::new(hmac::HMAC_SHA256, view.market().secret.as_ref()?);
+    Some(hmac::sign(&key, purpose.as_bytes()))
+}
+
+/// Appends a signature to the text of a quote. Without a secret, as in cluster version 3, the text stays as it is.
+pub(crate) fn sign_quote(view: &Cluster, text: &str) -> String {
+    let Some(tag) = derive(view, &format!("quote {text}")) else { return text.to_owned() };
+    let hex: String = tag.as_ref()[..12].iter().map(|byte| format!("{byte:02x}")).collect();
+    format!("{text}.{hex}")
+}
+
+/// Removes the signature from a quote. `None`: this cluster did not issue the quote.
+pub(crate) fn verify_quote<'q>(view: &Cluster, quote: &'q str) -> Option<&'q str> {
+    let text = if view.market().secret.is_some() { quote.rsplit_once('.')?.0 } else { quote };
+    let expected = sign_quote(view, text);
+    aws_lc_rs::constant_time::verify_slices_are_equal(expected.as_bytes(), quote.as_bytes())
+        .ok()?;
+    Some(text)
+}
+
+/// An Ed25519 key pair in OpenSSH's formats.
+pub(crate) struct SshKey {
+    seed: hmac::Tag,
+    public: Vec<u8>,
+}
+
+impl SshKey {
+    /// The host key of all nodes of a lease.
+    pub(crate) fn host(view: &Cluster, lease: &Lease) -> Option<SshKey> {
+        SshKey::derive(view, &format!("host key {}", lease.original()))
+    }
+
+    /// The key with which the nodes of a lease log in to each other.
+    pub(crate) fn peer(view: &Cluster, lease: &Lease) -> Option<SshKey> {
+        SshKey::derive(view, &format!("peer key {}", lease.original()))
+    }
+
+    fn derive(view: &Cluster, purpose: &str) -> Option<SshKey> {
+        let seed = derive(view, purpose)?;
+        let pair =
+            Ed25519KeyPair::from_seed_unchecked(seed.as_ref()).expect("the seed has 32 bytes");
+        Some(SshKey { seed, public: pair.public_key().as_ref().to_vec() })
+    }
+
+    /// The public key as a line of `authorized_keys`.
+    pub(crate) fn public(&self) -> String {
+        format!("{KIND} {}", STANDARD.encode(self.blob()))
+    }
+
+    /// The unencrypted private key file, as described in OpenSSH's `PROTOCOL.key`.
+    pub(crate) fn private(&self) -> String {
+        let pair = [self.seed.as_ref(), &self.public].concat();
+        // The two check numbers only have to be equal. The last field is the comment.
+        let mut secret = [&[0; 8][..], &self.blob(), &fields(&[&pair, b""])].concat();
+        secret.extend(1..=(secret.len().next_multiple_of(8) - secret.len()) as u8);
+        let (header, count) = (fields(&[b"none", b"none", b""]), 1u32.to_be_bytes());
+        let file =
+            [&b"openssh-key-v1\0"[..], &header, &count, &fields(&[&self.blob(), &secret])].concat();
+        let label = "OPENSSH PRIVATE KEY-----";
+        format!("-----BEGIN {label}\n{}\n-----END {label}", STANDARD.encode(file))
+    }
+
+    fn blob(&self) -> Vec<u8> {
+        fields(&[KIND.as_bytes(), &self.public])
+    }
+}
+
+fn fields(all: &[&[u8]]) -> Vec<u8> {
+    all.iter()
+        .flat_map(|field| {
+            (field.len() as u32).to_be_bytes().into_iter().chain(field.iter().copied())
+        })
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use rowen_state::Entry;
+
+    use super::*;
+
+    fn with_secret(byte: u8) -> Cluster {
+        let (mut cluster, command) =
+            (Cluster::newest(), Command::Trade(Box::new(Trade::SetSecret([byte; 32]))));
+        cluster.apply(1, &Entry { at_ms: 1, principal: "leader".into(), request: None, command });
+        cluster
+    }
+
+    #[test]
+    fn only_an_unchanged_quote_of_this_cluster_is_accepted() {
+        let (cluster, text) = (with_secret(1), "spot.node.1d4c0.1-2");
+        let quote = sign_quote(&cluster, text);
+        assert_eq!(verify_quote(&cluster, &quote), Some(text));
+        assert_eq!(verify_quote(&with_secret(2), &quote), None);
+        for at in 0..quote.len() {
+            assert_eq!(verify_quote(&cluster, &quote[..at]), None);
+            assert_eq!(
+                verify_quote(&cluster, &format!("{}z{}", &quote[..at], &quote[at + 1..])),
+                None
+            );
+        }
+        assert_eq!(verify_quote(&Cluster::at_version(3), text), Some(text));
+    }
+}

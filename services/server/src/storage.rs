@@ -1,0 +1,6 @@
+//! The data directory, backups and offline replay.
+
+pub mod backup;
+pub(crate) mod data_dir;
+pub(crate) mod hourly_backups;
+pub(crate) mod replay;

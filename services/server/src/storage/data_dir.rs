@@ -1,0 +1,319 @@
+//! Initializes an empty data directory for a replica that bootstraps a new cluster, joins an existing cluster or
+//! restores a cluster from a backup. A file in the directory then records the replica's identity.
+
+use std::{
+    collections::VecDeque,
+    fs::{self, File},
+    io::Write as _,
+    path::Path,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context, bail};
+use rowen_api::v1::{self, cluster_service_client::ClusterServiceClient};
+use rowen_raft::{
+    ArchiveRecord, ClusterId, Member, Replica, ReplicaConfig, ReplicaId, dial_by,
+    disk::{Disk, RealDisk},
+};
+use rowen_state::{MAX_NODE_LEASE_MS, Timing, codec::READS_VERSION};
+use rowen_tls::{Authority, Connector};
+use serde::{Deserialize, Serialize};
+use tonic::{Code, Response, Status, transport::Endpoint};
+
+use crate::{
+    config::Config,
+    consensus::state_machine::{ClusterStateMachine, Feed},
+    leader::clock::unix_s,
+    random_id,
+    storage::backup,
+};
+
+const FILE: &str = "identity.toml";
+/// How long a new replica goes on asking while the cluster has no leader.
+const PATIENCE: Duration = Duration::from_secs(10);
+const PAUSE: Duration = Duration::from_millis(200);
+const CONNECT: Duration = Duration::from_secs(2);
+/// How long one replica may take to answer before the next is asked.
+const TRY: Duration = Duration::from_secs(3);
+
+/// Which replica a data folder belongs to. It is written once and never changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Identity {
+    /// The replica's id in the Raft group.
+    pub(crate) replica: u64,
+    /// The cluster's id. Clusters of the first release have none; it is left out for them, so that that release can
+    /// still read the file.
+    #[serde(default, skip_serializing_if = "ClusterId::is_unnamed")]
+    pub(crate) cluster: ClusterId,
+    /// It was the first replica of its cluster. All others wait until a leader connects to them.
+    pub(crate) founder: bool,
+}
+
+impl Identity {
+    /// The identity of the first replica of a new cluster.
+    fn founder(config: &Config) -> anyhow::Result<Identity> {
+        Ok(Identity {
+            replica: config.replica.unwrap_or(1),
+            cluster: ClusterId::random()?,
+            founder: true,
+        })
+    }
+
+    /// The folder's identity, if it has one.
+    pub(crate) fn load(dir: &Path) -> anyhow::Result<Option<Identity>> {
+        let path = dir.join(FILE);
+        match fs::read_to_string(&path) {
+            Ok(text) => {
+                let identity = toml::from_str(&text);
+                Ok(Some(identity.with_context(|| format!("{} is damaged", path.display()))?))
+            }
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error).with_context(|| path.display().to_string()),
+        }
+    }
+
+    /// Writes another file, syncs it, renames it, and syncs the folder. So a crash never leaves half an identity.
+    pub(crate) fn save(self, dir: &Path) -> anyhow::Result<()> {
+        fs::create_dir_all(dir)
+            .with_context(|| format!("data: cannot create {}", dir.display()))?;
+        let aside = dir.join(format!("{FILE}.new"));
+        let mut file = File::create(&aside).with_context(|| aside.display().to_string())?;
+        file.write_all(toml::to_string(&self)?.as_bytes())?;
+        file.sync_all()?;
+        fs::rename(&aside, dir.join(FILE))?;
+        File::open(dir)?.sync_all()?;
+        Ok(())
+    }
+}
+
+/// Makes an empty data folder the first replica of a new cluster.
+pub async fn init(config: &Config) -> anyhow::Result<u64> {
+    config.validate().map_err(anyhow::Error::msg)?;
+    refuse_used(config)?;
+    found_authority(config)?;
+    let identity = Identity::founder(config)?;
+    identity.save(&config.data)?;
+    let (replica, _) = open(config, identity, &Connector::default()).await?;
+    replica.shutdown().await;
+    Ok(identity.replica)
+}
+
+/// Makes an empty data folder that of one more replica of the cluster that answers at one of `peers`. The replica gets
+/// the log, and its vote, once it is served.
+pub async fn join(config: &Config, peers: &[String]) -> anyhow::Result<u64> {
+    config.validate().map_err(anyhow::Error::msg)?;
+    refuse_used(config)?;
+    let connector = Connector::open(config.tls.as_deref())?;
+    let admitted = admit(config.address(), peers, &connector).await?;
+    let v1::AdmitReplicaResponse { id, cluster, .. } = admitted;
+    let cluster = match cluster.as_str() {
+        "" => ClusterId::default(),
+        id => id.parse().context(
+            "the peer did not send a valid cluster id; check that it is a replica of Rowen",
+        )?,
+    };
+    Identity { replica: id, cluster, founder: false }.save(&config.data)?;
+    Ok(id)
+}
+
+/// Makes an empty data folder that of the first replica of a cluster that goes on from a backup. The cluster's
+/// incarnation rises, so that an allocation from before the restore is never mistaken for a later one.
+///
+/// `longest_lease`: the longest node lease that an agent may still have. The backup cannot know which leases were
+/// granted after it was made. Nodes that do not come back keep their GPUs for that long.
+pub fn restore(config: &Config, bytes: &[u8], longest_lease: Duration) -> anyhow::Result<u64> {
+    config.validate().map_err(anyhow::Error::msg)?;
+    let longest_ms = u64::try_from(longest_lease.as_millis()).unwrap_or(u64::MAX);
+    if longest_ms > MAX_NODE_LEASE_MS {
+        bail!(
+            "longest-lease: is {longest_ms} ms; no cluster grants more than 1h: give at most that"
+        );
+    }
+    refuse_used(config)?;
+    let since = (unix_s(), config.timing.initial(), longest_ms);
+    let Reborn { index, snapshot, records, member } = reborn(bytes, config.address(), since)?;
+    let id = member.id;
+    // The restored cluster gets an id of its own. Replicas of the old one that still run somewhere cannot join it.
+    let identity = Identity { replica: id.0, ..Identity::founder(config)? };
+    let raft = raft_config(config, identity);
+    rowen_raft::seed(&raft, index, &snapshot, records.into_iter(), member)?;
+    identity.save(&config.data)?;
+    Ok(id.0)
+}
+
+/// Does what [`restore`] does to an empty disk of a simulated world, whose wall clock shows `unix_s`. Sets the id of
+/// the replica in `raft`.
+pub(crate) async fn restore_on(
+    disk: Arc<dyn Disk>,
+    raft: &mut ReplicaConfig,
+    bytes: &[u8],
+    config: &Config,
+    (unix_s, longest_ms): (u64, u64),
+) -> anyhow::Result<()> {
+    let since = (unix_s, config.timing.initial(), longest_ms);
+    let Reborn { index, snapshot, records, member } = reborn(bytes, config.address(), since)?;
+    raft.id = member.id;
+    rowen_raft::seed_on(disk, raft, (index, &snapshot), records.into_iter(), member).await?;
+    Ok(())
+}
+
+/// What the first replica of a restored cluster begins with.
+struct Reborn {
+    index: u64,
+    snapshot: Vec<u8>,
+    records: Vec<ArchiveRecord>,
+    member: Member,
+}
+
+fn reborn(
+    bytes: &[u8],
+    addr: String,
+    (unix_s, timing, longest_ms): (u64, Timing, u64),
+) -> anyhow::Result<Reborn> {
+    let backup = backup::read(bytes)?;
+    let (cluster, id, written) = backup.cluster.reincarnate(&addr, unix_s, timing, longest_ms);
+    let written =
+        written.into_iter().map(|record| ArchiveRecord { key: record.key, value: record.value });
+    let records = backup.records.into_iter().chain(written).collect();
+    let member = Member { id: ReplicaId(id.0), addr };
+    let (index, snapshot) = (cluster.applied(), cluster.to_snapshot()?);
+    Ok(Reborn { index, snapshot, records, member })
+}
+
+/// Opens the folder's replica. The first replica of a new cluster begins the Raft group, unless it has done so already.
+pub(crate) async fn open(
+    config: &Config,
+    identity: Identity,
+    connector: &Connector,
+) -> anyhow::Result<(Replica, Feed)> {
+    let (machine, feed) = ClusterStateMachine::new();
+    let id = ReplicaId(identity.replica);
+    let (disk, connector) = (Arc::new(RealDisk::default()), connector.clone());
+    let dial = dial_by(move |endpoint| connector.connect_lazy(endpoint));
+    let replica = Replica::open_on(raft_config(config, identity), machine, disk, dial)
+        .await
+        .with_context(|| format!("data: cannot open {}", config.data.display()))?;
+    if identity.founder && !replica.is_initialized().await? {
+        replica.initialize(vec![Member { id, addr: config.address() }]).await?;
+    }
+    Ok((replica, feed))
+}
+
+fn raft_config(config: &Config, identity: Identity) -> ReplicaConfig {
+    ReplicaConfig {
+        cluster: identity.cluster,
+        archive_retain: config.archive_retain,
+        accept_torn_tail: config.accept_torn_tail,
+        ..ReplicaConfig::new(ReplicaId(identity.replica), config.data.clone())
+    }
+}
+
+/// Which replica the folder belongs to. With `bootstrap`, an empty folder becomes that of a new cluster's first
+/// replica.
+pub(crate) fn identify(config: &Config) -> anyhow::Result<Identity> {
+    if let Some(identity) = Identity::load(&config.data)? {
+        if config.replica.is_some_and(|replica| replica != identity.replica) {
+            bail!(
+                "replica: the folder {} is replica {}'s; leave `replica` out of the file",
+                config.data.display(),
+                identity.replica
+            );
+        }
+        return Ok(identity);
+    }
+    if !config.bootstrap {
+        bail!(
+            "data: {} holds no replica; make one with `rowen cluster init` or `rowen cluster join`",
+            config.data.display()
+        );
+    }
+    found_authority(config)?;
+    let identity = Identity::founder(config)?;
+    identity.save(&config.data)?;
+    Ok(identity)
+}
+
+/// Makes the certificate authority of a new cluster, and certificates for its first replica and its first operator.
+/// Files that exist already are kept.
+fn found_authority(config: &Config) -> anyhow::Result<()> {
+    let Some(dir) = config.tls.as_deref().filter(|dir| !dir.join("tls.crt").exists()) else {
+        return Ok(());
+    };
+    let authority = match dir.join("ca.key").exists() {
+        true => Authority::open(dir)?,
+        false => Authority::create(dir)?,
+    };
+    let name = config.address().replace([':', '[', ']'], "-");
+    let replica = rowen_tls::Identity::new(rowen_tls::Role::Replica, name.trim_matches('-'))?;
+    authority.issue(&replica, rowen_tls::DEFAULT_DAYS, dir)?;
+    let operator = rowen_tls::Identity::new(rowen_tls::Role::Operator, "first")?;
+    authority.issue(&operator, rowen_tls::DEFAULT_DAYS, &dir.join("operator"))
+}
+
+fn refuse_used(config: &Config) -> anyhow::Result<()> {
+    let used = match fs::read_dir(&config.data) {
+        Ok(mut entries) => entries.next().is_some(),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => false,
+        Err(error) => return Err(error).with_context(|| config.data.display().to_string()),
+    };
+    if used {
+        bail!(
+            "data: {} is not empty; choose another folder, or move it away",
+            config.data.display()
+        );
+    }
+    Ok(())
+}
+
+/// Asks the cluster to admit this replica, and gets its id. All tries have the same request id, so that they add one
+/// replica and not several.
+async fn admit(
+    addr: String,
+    peers: &[String],
+    connector: &Connector,
+) -> anyhow::Result<v1::AdmitReplicaResponse> {
+    let mut next: VecDeque<String> = peers.iter().cloned().collect();
+    let request = v1::RequestId { client: random_id("join")?, seq: 1 };
+    let deadline = Instant::now() + PATIENCE;
+    while let Some(peer) = next.pop_front() {
+        let status = match tokio::time::timeout(TRY, ask(&peer, &addr, &request, connector)).await {
+            Ok(Ok(admitted)) => return Ok(admitted),
+            Ok(Err(status)) => status,
+            Err(_) => Status::unavailable("it does not answer"), // the peer hangs, or is cut off from the others
+        };
+        if status.code() != Code::Unavailable || Instant::now() >= deadline {
+            bail!("peer: {peer} did not admit this replica: {}", status.message());
+        }
+        next.push_back(peer);
+        match rowen_api::leader(&status) {
+            Some(leader) => next.push_front(leader.to_owned()),
+            None => tokio::time::sleep(PAUSE).await, // there is no leader now, or the peer is down
+        }
+    }
+    bail!("peer: name at least one replica of the cluster")
+}
+
+async fn ask(
+    peer: &str,
+    addr: &str,
+    id: &v1::RequestId,
+    connector: &Connector,
+) -> Result<v1::AdmitReplicaResponse, Status> {
+    let unavailable = |error: tonic::transport::Error| {
+        let cause = std::error::Error::source(&error).map(ToString::to_string);
+        Status::unavailable(cause.unwrap_or_else(|| error.to_string()))
+    };
+    let endpoint = Endpoint::from_shared(format!("http://{peer}"))
+        .map_err(|_| Status::invalid_argument("it is no address; give host:port"))?
+        .connect_timeout(CONNECT);
+    let channel = connector.connect(&endpoint).await.map_err(unavailable)?;
+    let mut client = ClusterServiceClient::new(channel);
+    let request = v1::AdmitReplicaRequest {
+        request: Some(id.clone()),
+        addr: addr.to_owned(),
+        reads_version: READS_VERSION,
+    };
+    client.admit_replica(request).await.map(Response::into_inner)
+}

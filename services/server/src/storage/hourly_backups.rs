@@ -1,0 +1,155 @@
+//! Writes a backup every hour to the configured directory, and keeps the most recent backups.
+
+use std::{
+    fs::{self, File, OpenOptions},
+    io::Write as _,
+    os::unix::fs::OpenOptionsExt as _,
+    path::Path,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::{Duration, UNIX_EPOCH},
+};
+
+use jiff::Timestamp;
+use rowen_raft::{Replica, task};
+use rowen_state::Cluster;
+use tokio::time::sleep;
+
+use crate::{leader::clock::unix_s, server::Server, storage::backup};
+
+const EVERY_S: u64 = 3_600;
+/// How many backups of this replica are kept.
+const KEPT: usize = 24;
+/// After a failure, the next try comes after this time.
+const AGAIN: Duration = Duration::from_secs(60);
+
+/// A replica that has just started knows no leader yet. So it asks this often, with a pause between, before it warns.
+const TRIES: u32 = 20;
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// Runs as long as the replica does.
+pub(crate) async fn run(server: Arc<Server>) {
+    let Some(folder) = server.config.backups.clone() else { return };
+    let own = format!("rowen-{}-", server.replica.id().0);
+    let newest_s =
+        list(&folder, &own).ok().and_then(|files| written_s(&folder.join(files.last()?)));
+    let mut last_s = newest_s.unwrap_or(0);
+    // If there is none, it counts from now on how long there has been none.
+    server.backup_s.store(newest_s.unwrap_or_else(unix_s), Relaxed);
+    loop {
+        sleep(Duration::from_secs((last_s + EVERY_S).saturating_sub(unix_s()))).await;
+        let written = match patiently(PAUSE, || server.linear()).await {
+            Err(status) => Err(anyhow::anyhow!("{}", status.message())),
+            Ok(()) => {
+                let (view, replica) = (server.view(), server.replica.clone());
+                let (folder, own) = (folder.clone(), own.clone());
+                let written = task::blocking(move || write(&folder, &own, &view, &replica)).await;
+                written.map_err(anyhow::Error::from).flatten()
+            }
+        };
+        match written {
+            Ok(()) => {
+                last_s = unix_s();
+                server.backup_s.store(last_s, Relaxed);
+            }
+            Err(error) => {
+                let folder = folder.display();
+                tracing::warn!(
+                    "cannot write the hourly backup to {folder}, trying again: {error:#}"
+                );
+                sleep(AGAIN).await;
+            }
+        }
+    }
+}
+
+/// Asks until the answer is good, [`TRIES`] times at most.
+async fn patiently<E, F>(pause: Duration, mut ask: impl FnMut() -> F) -> Result<(), E>
+where
+    F: Future<Output = Result<(), E>>,
+{
+    for _ in 1..TRIES {
+        if ask().await.is_ok() {
+            return Ok(());
+        }
+        sleep(pause).await;
+    }
+    ask().await
+}
+
+/// Writes a backup of `view`, which gets its name when it is whole, and removes the oldest ones.
+fn write(folder: &Path, own: &str, view: &Cluster, replica: &Replica) -> anyhow::Result<()> {
+    fs::create_dir_all(folder)?;
+    let now = Timestamp::from_second(unix_s().cast_signed())?;
+    let name = format!("{own}{}.backup", now.strftime("%Y-%m-%dT%H-%M-%SZ"));
+    let aside = folder.join(format!("{own}unfinished"));
+    // It has the values of `env` of all jobs.
+    let mut options = OpenOptions::new();
+    let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(&aside)?;
+    backup::write(view, replica.archive(), |chunk| Ok(file.write_all(&chunk)?))?;
+    file.sync_all()?;
+    fs::rename(&aside, folder.join(name))?;
+    File::open(folder)?.sync_all()?;
+    let files = list(folder, own)?;
+    for old in &files[..files.len().saturating_sub(KEPT)] {
+        fs::remove_file(folder.join(old))?;
+    }
+    Ok(())
+}
+
+/// The backups whose names begin with `own`, the oldest first.
+fn list(folder: &Path, own: &str) -> std::io::Result<Vec<String>> {
+    let mut names = Vec::new();
+    for entry in fs::read_dir(folder)? {
+        let name = entry?.file_name().to_string_lossy().into_owned();
+        if name.starts_with(own) && name.ends_with(".backup") {
+            names.push(name);
+        }
+    }
+    names.sort();
+    Ok(names)
+}
+
+/// When the file was written, in Unix time.
+fn written_s(file: &Path) -> Option<u64> {
+    let written = fs::metadata(file).ok()?.modified().ok()?;
+    Some(written.duration_since(UNIX_EPOCH).ok()?.as_secs())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_replica::TestReplica;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_backup_replaces_the_oldest_of_the_same_replica() {
+        let replica = TestReplica::start().await;
+        replica.submit().await;
+        let temporary = tempfile::tempdir().unwrap();
+        let folder = temporary.path().join("backups");
+        fs::create_dir(&folder).unwrap();
+        let old = |hour| format!("rowen-1-2026-12-01T{hour:02}-00-00Z.backup");
+        (0..24).for_each(|hour| fs::write(folder.join(old(hour)), "").unwrap());
+        let others = ["rowen-11-2026-12-01T00-00-00Z.backup", "notes.txt"];
+        others.iter().for_each(|other| fs::write(folder.join(other), "").unwrap());
+
+        write(&folder, "rowen-1-", &replica.view(), &replica.raft).unwrap();
+        let left = list(&folder, "rowen-1-").unwrap();
+        assert_eq!((left.len(), left[0].as_str()), (KEPT, old(1).as_str()));
+        assert!(others.iter().all(|other| folder.join(other).exists()));
+        let newest = folder.join(&left[KEPT - 1]);
+        let backup = backup::read(&fs::read(&newest).unwrap()).unwrap();
+        assert_eq!(backup.cluster.state_hash(), replica.view().state_hash());
+        assert!(unix_s() - written_s(&newest).unwrap() < 60);
+        assert!(write(&newest, "rowen-1-", &replica.view(), &replica.raft).is_err(), "no folder");
+        replica.raft.shutdown().await;
+    }
+
+    #[tokio::test]
+    async fn an_election_is_waited_for_and_a_longer_lack_of_a_leader_is_not() {
+        for (failures, expect) in [(0, Ok(())), (TRIES - 1, Ok(())), (TRIES, Err("no leader"))] {
+            let mut answers = (0..failures).map(|_| Err("no leader"));
+            let ask = || std::future::ready(answers.next().unwrap_or(Ok(())));
+            assert_eq!(patiently(Duration::ZERO, ask).await, expect);
+        }
+    }
+}

@@ -1,0 +1,6 @@
+//! Fillers: their stored form, serving settings, rolling updates and event history.
+
+pub(crate) mod filler;
+pub(crate) mod history;
+pub(crate) mod rollout;
+pub(crate) mod serving;

@@ -1,0 +1,82 @@
+//! The event history of a filler and its instances, stored as archive records. Requires cluster version 3.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Allocation, Cluster, Feature, FillerId, NodeId, Outcome, Owner, StopReason};
+
+/// A line of a filler's story.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FillerEvent {
+    /// When it happened, unix time.
+    pub at_ms: u64,
+    /// The number and the node of the instance. `None`: it happened to the whole filler.
+    pub instance: Option<(u64, NodeId)>,
+    /// What happened.
+    pub what: Happened,
+}
+
+/// What happened to a filler or to one of its instances. `by` is the user who asked for it.
+#[expect(missing_docs, reason = "each variant has its sentence in `reasons/messages/filler.rs`")]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Happened {
+    Deployed { by: String, canary: bool },
+    Promoted { by: String },
+    RolledBack { by: String },
+    Scaled { by: String, min: u32, max: u32 },
+    Drained { by: String },
+    Proven,
+    Started { fallback: bool },
+    Ready { after_ms: u64 },
+    ProbeFails(String),
+    ProbePasses,
+    Told(StopReason),
+    Ended { code: i32, message: String },
+    Lost(String),
+}
+
+impl Cluster {
+    /// How the archive's keys of a filler's story begin. The newest line has the first key, because a story has no end,
+    /// and is read from there.
+    pub fn filler_story_prefix(id: FillerId) -> Vec<u8> {
+        [b"filler/", &id.0.to_be_bytes()[..]].concat()
+    }
+
+    /// The archive's key of the node on which an instance ran. The value is [`crate::AttemptNodes`].
+    pub fn instance_key(id: FillerId, number: u64) -> Vec<u8> {
+        [b"instance/", &id.0.to_be_bytes()[..], &number.to_be_bytes()].concat()
+    }
+
+    /// Adds a line about the whole filler to its story.
+    pub(crate) fn tell_filler(&self, id: FillerId, what: Happened, outcome: &mut Outcome) {
+        self.add_to_story(id, None, what, outcome);
+    }
+
+    /// Adds a line about an instance to the story of its filler. Other allocations get none.
+    pub(crate) fn tell_instance(
+        &self,
+        instance: &Allocation,
+        what: Happened,
+        outcome: &mut Outcome,
+    ) {
+        if let Owner::Instance { filler, number } = instance.owner {
+            self.add_to_story(filler, Some((number, instance.tasks[0].node)), what, outcome);
+        }
+    }
+
+    fn add_to_story(
+        &self,
+        id: FillerId,
+        instance: Option<(u64, NodeId)>,
+        what: Happened,
+        outcome: &mut Outcome,
+    ) {
+        if !self.has(Feature::Rollouts) {
+            return;
+        }
+        let mut key = Cluster::filler_story_prefix(id);
+        key.extend_from_slice(&(!self.meta.applied).to_be_bytes());
+        key.extend_from_slice(&(!(outcome.records.len() as u32)).to_be_bytes());
+        let event = FillerEvent { at_ms: self.meta.now_ms, instance, what };
+        outcome.records.push(self.record(key, event));
+    }
+}

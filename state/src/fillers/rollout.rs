@@ -1,0 +1,294 @@
+//! The state of a filler's rolling update: how far the current spec has been validated, and how many instances of each
+//! spec may start. Requires cluster version 3.
+//!
+//! A new spec is first tried on a single instance, while the other instances keep running the last working spec. Once
+//! that instance is serving, new instances start alongside the old ones. One old instance is stopped for each new
+//! instance that is serving.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use rowen_planted::{Bug, planted};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Allocation, AllocationId, Cluster, Feature, Filler, FillerSpec, FillerState, NodeId,
+    jobs::retry::pause_ms,
+};
+
+/// After a new deployment one of so many instances is replaced at a time, so a quarter of them. This is the default of
+/// Kubernetes, too.
+pub(crate) const ROLLED_OF: u32 = 4;
+/// The pause after a first failure.
+pub(crate) const FIRST_PAUSE_MS: u64 = 1_000;
+/// An instance without a probe counts as serving when it has run for its warm-up, and at least for so long. A mistyped
+/// command runs for a moment, too.
+const UNPROBED_MS: u64 = 5_000;
+/// After failures on so many nodes in a row, the cause is taken to be the specification, and no node is tried for a while.
+const NODES_IN_A_ROW: u32 = 3;
+/// Failures are remembered of so many nodes, for so long.
+const FAILED_NODES: (usize, u64) = (256, 3_600_000);
+/// After an instance that served has failed, no other instance leaves for its specification for so long.
+const HALT_MS: u64 = 600_000;
+
+/// What is known of the specifications of a filler.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rollout {
+    /// How far the present specification is trusted.
+    pub stage: Stage,
+    /// The last specification that worked before the present one.
+    pub worked: Option<Worked>,
+    /// Where the present specification has failed.
+    pub backoff: Backoff,
+    /// An instance of the present specification was started, or an old one has left for it.
+    pub tried: bool,
+    /// So many earlier instances ran beside the one that tries the present specification, at most.
+    pub tried_beside: u32,
+    /// So many instances may start before those of other fillers, because instances of this one left for them.
+    pub owed: u32,
+    /// When an instance of the present specification last failed after it had served.
+    pub crashed_ms: Option<u64>,
+    /// Some instances may be on drained nodes.
+    pub drains: bool,
+    /// The warm-up of the present specification as it was measured, and when that was.
+    pub measured: Option<(u64, u64)>,
+    /// How many instances have failed or hung since the filler was created.
+    pub restarts: u64,
+}
+
+/// How far the present specification of a filler is trusted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Stage {
+    /// An instance of it has served.
+    #[default]
+    Proven,
+    /// No instance of it has served yet, and the filler has no other one that works.
+    Fresh,
+    /// One instance tries it. The others run the last specification that worked.
+    Trial,
+    /// It is on trial until an operator promotes it.
+    Canary,
+}
+
+/// The last specification of a filler that worked.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Worked {
+    /// The specification.
+    pub spec: Arc<FillerSpec>,
+    /// Where it has failed.
+    pub backoff: Backoff,
+    /// No instance of it starts before this time.
+    pub until_ms: u64,
+}
+
+/// One of the two specifications with which an instance can start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Revision {
+    /// The one that was deployed last.
+    Present,
+    /// The last one that worked, while the present one is on trial.
+    Fallback,
+}
+
+/// The nodes on which instances of one specification have failed.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Backoff {
+    /// For each node, how often in a row, and until when no instance starts there.
+    pub nodes: BTreeMap<NodeId, (u32, u64)>,
+    /// On how many more nodes instances have failed since the last one got ready.
+    pub streak: u32,
+}
+
+impl Backoff {
+    /// Counts a failure. Returns until when no instance starts on any node.
+    pub(crate) fn failed(&mut self, node: NodeId, now_ms: u64) -> Option<u64> {
+        self.nodes.retain(|_, (_, until_ms)| now_ms < *until_ms + FAILED_NODES.1);
+        let is_new = !self.nodes.contains_key(&node);
+        if is_new && self.nodes.len() >= FAILED_NODES.0 {
+            let oldest = self.nodes.iter().min_by_key(|(_, (_, until_ms))| *until_ms);
+            let oldest = *oldest.expect("there are many").0;
+            self.nodes.remove(&oldest);
+        }
+        let (times, until_ms) = self.nodes.entry(node).or_default();
+        *times += 1;
+        *until_ms = now_ms + pause_ms(FIRST_PAUSE_MS, *times);
+        self.streak += u32::from(is_new);
+        let beyond = self.streak.checked_sub(NODES_IN_A_ROW).filter(|_| is_new)?;
+        Some(now_ms + pause_ms(FIRST_PAUSE_MS, beyond + 1))
+    }
+
+    /// Whether no instance starts on a node now.
+    pub fn pauses(&self, node: NodeId, now_ms: u64) -> bool {
+        let pauses = self.nodes.get(&node).is_some_and(|(_, until_ms)| now_ms < *until_ms);
+        pauses && !planted(Bug::FailedNodeAgain)
+    }
+
+    /// How often instances have failed on a node lately.
+    pub fn failures_on(&self, node: NodeId, now_ms: u64) -> u32 {
+        let recent =
+            self.nodes.get(&node).filter(|(_, until_ms)| now_ms < until_ms + FAILED_NODES.1);
+        recent.map_or(0, |(times, _)| *times)
+    }
+}
+
+/// How many instances of a filler stay: they were not told to end, and their nodes are not drained.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Headcount {
+    /// Those that run the present specification.
+    pub present: u32,
+    /// Those that run another one.
+    pub earlier: u32,
+}
+
+impl Headcount {
+    /// All of them.
+    pub fn all(self) -> u32 {
+        self.present + self.earlier
+    }
+
+    /// Counts one more instance.
+    pub fn add(&mut self, revision: Revision) {
+        match revision {
+            Revision::Present => self.present += 1,
+            Revision::Fallback => self.earlier += 1,
+        }
+    }
+
+    /// Stops counting an instance of `filler` that stayed until now.
+    pub fn remove(&mut self, filler: &Filler, instance: &Allocation) {
+        match filler.is_former(instance) && self.earlier > 0 {
+            true => self.earlier -= 1,
+            false => self.present -= 1,
+        }
+    }
+}
+
+impl Allocation {
+    /// Whether an instance was not told to end, and does not wait for a successor on a drained node either.
+    pub fn stays(&self) -> bool {
+        self.stop.is_none() && self.service.drained_ms.is_none()
+    }
+}
+
+impl Filler {
+    /// Whether the present specification is only tried, and the last one that worked does the serving.
+    pub fn is_on_trial(&self) -> bool {
+        matches!(self.rollout.stage, Stage::Trial | Stage::Canary)
+    }
+
+    /// Whether all instances run the present specification, and none waits for a successor.
+    pub fn is_steady(&self) -> bool {
+        self.former.is_empty() && !self.is_on_trial() && !self.rollout.drains
+    }
+
+    /// A specification, and where it has failed. `None`: no instance of it may start now.
+    pub fn startable(
+        &self,
+        revision: Revision,
+        now_ms: u64,
+    ) -> Option<(&Arc<FillerSpec>, &Backoff)> {
+        let (spec, backoff, until_ms) = match (revision, &self.rollout.worked) {
+            (Revision::Present, _) => (&self.spec, &self.rollout.backoff, self.backoff_until_ms),
+            (Revision::Fallback, Some(worked)) if self.is_on_trial() => {
+                (&worked.spec, &worked.backoff, worked.until_ms)
+            }
+            (Revision::Fallback, _) => return None,
+        };
+        (self.state == FillerState::Active && until_ms <= now_ms).then_some((spec, backoff))
+    }
+
+    /// The specification that an instance runs. `None`: no more instances start with that one.
+    pub fn revision_of(&self, instance: &Allocation) -> Option<Revision> {
+        if !self.is_former(instance) {
+            return Some(Revision::Present);
+        }
+        let worked = self.rollout.worked.as_ref().filter(|_| self.is_on_trial())?;
+        (!worked.spec.runs_differently(self.spec_of(instance))).then_some(Revision::Fallback)
+    }
+
+    /// How many more instances of a specification may start, if the filler is to have `wanted`. While instances are
+    /// replaced, it may have a quarter more.
+    pub fn room_for(&self, revision: Revision, has: Headcount, wanted: u32, now_ms: u64) -> u32 {
+        let on_trial = self.is_on_trial() && !planted(Bug::TrialUnlimited);
+        match revision {
+            Revision::Present if on_trial => 1_u32.saturating_sub(has.present),
+            Revision::Present => {
+                let replaces = has.earlier > 0 && !self.is_halted(now_ms);
+                let beside = if replaces { self.batch(has) } else { 0 };
+                wanted.saturating_sub(has.present).min((wanted + beside).saturating_sub(has.all()))
+            }
+            Revision::Fallback if on_trial => wanted.saturating_sub(has.earlier),
+            Revision::Fallback => 0,
+        }
+    }
+
+    /// Whether the filler has lost instances of its minimum since the one started that tries a specification.
+    pub fn has_lost_minimum(&self, has: Headcount) -> bool {
+        self.is_on_trial() && has.earlier < self.spec.min_instances.min(self.rollout.tried_beside)
+    }
+
+    /// Whether no instance of the minimum may leave for a trial. A trial that a gang has evicted leaves the minimum no
+    /// fewer instances than it did the first time.
+    pub fn spares_minimum(&self, has: Headcount) -> bool {
+        let beside = self.rollout.tried_beside;
+        self.is_on_trial() && beside > 0 && beside >= self.spec.min_instances.min(has.earlier)
+    }
+
+    /// Whether the present specification has had a chance, even if it is to get another one.
+    pub fn was_ever_tried(&self) -> bool {
+        self.rollout.tried || self.rollout.tried_beside > 0
+    }
+
+    /// Whether an instance tries a specification and is not ready, so that it leaves its GPUs to the minimum.
+    pub fn gives_way(&self, instance: &Allocation) -> bool {
+        self.is_on_trial() && !self.is_former(instance) && !self.is_ready(instance)
+    }
+
+    /// How many instances are replaced at a time.
+    pub fn batch(&self, has: Headcount) -> u32 {
+        has.all().min(self.spec.max_instances).div_ceil(ROLLED_OF)
+    }
+
+    /// Whether an instance of the present specification has lately failed after it had served.
+    pub fn is_halted(&self, now_ms: u64) -> bool {
+        self.rollout.crashed_ms.is_some_and(|at_ms| now_ms < at_ms + HALT_MS)
+    }
+
+    /// Whether an instance is ready, and can be relied on to take the place of another.
+    pub fn serves(&self, instance: &Allocation, now_ms: u64) -> bool {
+        let spec = self.spec_of(instance);
+        let from_ms = match spec.readiness {
+            Some(_) => 0,
+            None => instance.tasks[0].since_ms + spec.warm_up_ms.max(UNPROBED_MS),
+        };
+        self.is_ready(instance) && from_ms <= now_ms
+    }
+
+    /// How long an instance takes until it is ready: as measured, or else as the specification says.
+    pub fn warm_up_ms(&self) -> u64 {
+        self.rollout.measured.map_or(self.spec.warm_up_ms, |(warm_up_ms, _)| warm_up_ms)
+    }
+}
+
+impl Cluster {
+    /// The live instances of a filler, oldest first.
+    pub fn instances_of<'a>(&'a self, filler: &'a Filler) -> impl Iterator<Item = &'a Allocation> {
+        filler.instances.iter().filter_map(|id: &AllocationId| self.allocations.get(*id))
+    }
+
+    /// Counts the instances of a filler that stay. A steady filler may have 100,000, and they are not looked at.
+    pub fn headcount(&self, filler: &Filler) -> Headcount {
+        if filler.is_steady() || !self.has(Feature::Rollouts) {
+            let leaving = self.leavers_of(filler.id).count();
+            return Headcount { present: (filler.instances.len() - leaving) as u32, earlier: 0 };
+        }
+        let mut has = Headcount::default();
+        for instance in self.instances_of(filler).filter(|one| one.stays()) {
+            has.add(if filler.is_former(instance) {
+                Revision::Fallback
+            } else {
+                Revision::Present
+            });
+        }
+        has
+    }
+}

@@ -1,0 +1,200 @@
+//! Declares which types are stored as records, which are rows in the state hash, and which type represents each of them
+//! in each cluster version.
+//!
+//! The types for older versions are defined in `legacy/`.
+
+use rowen_topology::FabricRecord;
+use serde::{Serialize, de::DeserializeOwned};
+
+use crate::{
+    Access, Allocation, AttemptNodes, Entry, Filler, FillerEvent, Health, Job, JobEvent, JobId,
+    Load, Meta, Node, Part, Queue, Refusal, Replica, Reply, RequestId, Reservation, Tenant,
+    UsageKey,
+    codec::{self, Body, CodecError, Kind, Row, Stored},
+    command::Command,
+    format::{
+        legacy::{frozen::Frozen, v1, v2},
+        snapshot::Snapshot,
+    },
+};
+
+/// A value that has a type for each cluster version.
+trait Shaped: Serialize + DeserializeOwned {
+    type V1: Frozen<Self::V2> + Serialize + DeserializeOwned;
+    type V2: Frozen<Self> + Serialize + DeserializeOwned;
+
+    fn put(self, schema: u8, body: Body) -> Result<Vec<u8>, CodecError> {
+        let older = CodecError::Older { version: schema.into(), needs: u32::from(schema) + 1 };
+        match schema {
+            1 => body.put(&Self::V2::of(self).and_then(Self::V1::of).ok_or(older)?),
+            2 => body.put(&Self::V2::of(self).ok_or(older)?),
+            _ => body.put(&self),
+        }
+    }
+
+    fn take(kind: Kind, schema: u8, body: &[u8]) -> Result<Self, CodecError> {
+        Ok(match schema {
+            1 => codec::take::<Self::V1>(kind, schema, body)?.next().next(),
+            2 => codec::take::<Self::V2>(kind, schema, body)?.next(),
+            _ => codec::take(kind, schema, body)?,
+        })
+    }
+
+    /// Adds the bytes for the state hash. See [`codec::canonical_in`] for values that the version cannot express.
+    fn hashed(&self, version: u32, into: &mut Vec<u8>)
+    where
+        Self: Clone,
+    {
+        let v2 = || Self::V2::of(self.clone());
+        let legacy = match version {
+            1 => v2().and_then(Self::V1::of).map(|v1| codec::canonical(&v1, into)),
+            2 => v2().map(|v2| codec::canonical(&v2, into)),
+            _ => None,
+        };
+        if legacy.is_none() {
+            codec::canonical_in(version, self, into);
+        }
+    }
+}
+
+/// In older versions these types have the names that they have now.
+macro_rules! shaped {
+    ($($value:ident),* $(,)?) => {$(
+        impl Shaped for $value {
+            type V1 = v1::$value;
+            type V2 = v2::$value;
+        }
+    )*};
+}
+
+/// Values that go into the state hash.
+macro_rules! rows {
+    ($($row:ident),* $(,)?) => {
+        shaped! { $($row),* }
+        $(impl Row for $row {
+            fn canonical(&self, version: u32, into: &mut Vec<u8>) {
+                self.hashed(version, into);
+            }
+        })*
+    };
+}
+
+rows! {
+    Access, Allocation, FabricRecord, Filler, Health, Job, Load, Meta, Node, Part, Queue, Replica, RequestId,
+    Reservation, Tenant, UsageKey,
+}
+shaped! { Entry, JobEvent, Snapshot }
+
+/// Rows that have no separate types for versions 1 and 2.
+macro_rules! plain_rows {
+    ($($row:ty),*) => {$(
+        impl Row for $row {
+            fn canonical(&self, version: u32, into: &mut Vec<u8>) {
+                codec::canonical_in(version, self, into);
+            }
+        }
+    )*};
+}
+
+plain_rows! { u64, u128, &str, crate::Secret, crate::Market, crate::Buyer, crate::Lease, crate::BillingRecord }
+
+impl Shaped for Result<Reply, Refusal> {
+    type V1 = Result<v1::Reply, v1::Refusal>;
+    type V2 = Result<v2::Reply, v2::Refusal>;
+}
+
+impl Row for Result<Reply, Refusal> {
+    fn canonical(&self, version: u32, into: &mut Vec<u8>) {
+        self.hashed(version, into);
+    }
+}
+
+impl Stored for Entry {
+    const KIND: Kind = Kind::Entry;
+
+    /// The entry that raises the cluster version is already written in the new one. So a build that cannot read the new
+    /// version fails at this entry, and not at some later one.
+    fn schema(&self, version: u32) -> u8 {
+        match self.command {
+            Command::RaiseVersion { to, .. } => to as u8,
+            _ => version as u8,
+        }
+    }
+
+    fn write(self, schema: u8, body: Body) -> Result<Vec<u8>, CodecError> {
+        let (version, needs) = (u32::from(schema), self.command.since());
+        if needs > version {
+            return Err(CodecError::Older { version, needs });
+        }
+        self.put(schema, body)
+    }
+
+    fn read(schema: u8, body: &[u8]) -> Result<Entry, CodecError> {
+        let entry = Entry::take(Kind::Entry, schema, body)?;
+        match entry.command {
+            Command::RaiseVersion { to, .. } if to != u32::from(schema) => {
+                Err(CodecError::Body(format!("the rise to version {to} in {schema}")))
+            }
+            _ => Ok(entry),
+        }
+    }
+}
+
+impl Stored for Snapshot {
+    const KIND: Kind = Kind::Snapshot;
+
+    fn write(self, schema: u8, body: Body) -> Result<Vec<u8>, CodecError> {
+        self.put(schema, body)
+    }
+
+    fn read(schema: u8, body: &[u8]) -> Result<Snapshot, CodecError> {
+        let snapshot = Snapshot::take(Kind::Snapshot, schema, body)?;
+        match snapshot.meta.version {
+            version if version == u32::from(schema) => Ok(snapshot),
+            version => Err(CodecError::Body(format!("a state of version {version} in {schema}"))),
+        }
+    }
+}
+
+impl Stored for Result<Reply, Refusal> {
+    const KIND: Kind = Kind::Answer;
+
+    fn write(self, _: u8, body: Body) -> Result<Vec<u8>, CodecError> {
+        body.put(&self)
+    }
+
+    fn read(schema: u8, body: &[u8]) -> Result<Self, CodecError> {
+        codec::take(Kind::Answer, schema, body)
+    }
+}
+
+/// Lines of the archive.
+macro_rules! lines {
+    ($($line:ty),*) => {$(
+        impl Stored for $line {
+            const KIND: Kind = Kind::Archive;
+
+            fn write(self, schema: u8, body: Body) -> Result<Vec<u8>, CodecError> {
+                self.put(schema, body)
+            }
+
+            fn read(schema: u8, body: &[u8]) -> Result<$line, CodecError> {
+                Shaped::take(Kind::Archive, schema, body)
+            }
+        }
+    )*};
+}
+
+/// Lines that have no separate types for versions 1 and 2.
+macro_rules! unchanged {
+    ($($line:ty),*) => {$(
+        impl Shaped for $line {
+            type V1 = $line;
+            type V2 = $line;
+        }
+    )*};
+}
+
+// A line of the audit is stored as text, because the next line contains its hash.
+unchanged! { AttemptNodes, FillerEvent, JobId, String }
+lines! { AttemptNodes, FillerEvent, Job, JobEvent, JobId, String }

@@ -1,0 +1,307 @@
+//! Support for cluster versions 1 and 2, which store reasons as text. This module converts reasons to text, compares
+//! the text, and filters stored text for a tenant.
+//!
+//! The text that apply stores comes from `legacy/text.rs`. The leader formats a plan's text before the plan enters the
+//! log, so that text uses the current messages.
+
+use std::sync::Arc;
+
+use jiff::{civil::DateTime, tz::TimeZone};
+
+use crate::{
+    Cluster, Decision, Feature, Filler, Job, JobId, Loss, Missing, Note, Plan, PlannedStart, Start,
+    Wait, Why,
+    cluster::clip,
+    format::legacy::text,
+    identity::principal::user_of,
+    reasons::messages::{Asks, Reader, Words},
+};
+
+/// This stands before the cause in the reason of a job whose attempt is being ended.
+const STOPPING: &str = "stopping: ";
+/// This stands between the cause why a gang waits and its planned start.
+const STARTS: &str = "; starts by ";
+const TIME: &str = "%Y-%m-%d %H:%M:%S UTC";
+const TIME_BYTES: usize = "2026-11-22 14:05:00 UTC".len();
+/// The longest reason that is proposed, in bytes. The state keeps 512 bytes of a text. So a longer reason would never
+/// equal the stored one, and would be proposed again and again.
+const REASON_BYTES: usize = 480;
+
+impl Cluster {
+    /// A note as the cluster's version stores it. `in_story`: it is for a line of the job's story, and not for its
+    /// reason.
+    pub(crate) fn worded(&self, id: JobId, note: Note, in_story: bool) -> Note {
+        if self.has(Feature::StructuredReasons) {
+            return note;
+        }
+        let job = self.jobs.get(id).expect("the job exists");
+        Note::Said(clip(text::note(self, job, &note, in_story)))
+    }
+
+    /// Whether the job's reason already says what `wait` says.
+    pub fn is_told(&self, job: &Job, wait: &Wait) -> bool {
+        match &job.reason {
+            Note::Waits(before) => wait.is_known(before, self.meta.now_ms),
+            Note::Said(before) if !self.has(Feature::StructuredReasons) => {
+                says_nothing_new(before, &self.waits(job, wait), self.meta.now_ms)
+            }
+            _ => false,
+        }
+    }
+
+    /// Whether the filler's reason already says that `why` is why it has no more instances.
+    pub fn is_told_of(&self, filler: &Filler, why: Option<&Why>) -> bool {
+        match &filler.reason {
+            Some(Why::Said(before)) if !self.has(Feature::StructuredReasons) => {
+                why.is_some_and(|why| *before == self.unfilled(filler, why))
+            }
+            before => before.as_ref() == why,
+        }
+    }
+
+    /// What a reservation lacks, as the cluster's version stores it.
+    pub(crate) fn missing_in_words(&self, missing: Missing) -> Missing {
+        if self.has(Feature::StructuredReasons) {
+            return missing;
+        }
+        Missing::Said(text::missing(self, &missing))
+    }
+
+    /// A plan as the cluster's version writes it.
+    pub fn plan_in_words(&self, mut plan: Plan) -> Plan {
+        if !self.has(Feature::StructuredReasons) {
+            plan.decisions.iter_mut().for_each(|decision| self.decision_in_words(decision));
+        }
+        plan
+    }
+
+    fn decision_in_words(&self, decision: &mut Decision) {
+        let jobs = &self.jobs;
+        match decision {
+            Decision::Wait { job, reason } => {
+                if let Some(job) = jobs.get(*job) {
+                    let why = Why::Said(self.waits(job, reason));
+                    *reason = Wait { why, start: Start::Unknown };
+                }
+            }
+            Decision::Unfilled { filler, reason: Some(why) } => {
+                if let Some(filler) = self.fillers.get(*filler) {
+                    *why = Why::Said(self.unfilled(filler, why));
+                }
+            }
+            Decision::Start { job, why, .. }
+            | Decision::Hold { job, why, .. }
+            | Decision::Grow { job, why, .. }
+            | Decision::Swap { job, why, .. }
+            | Decision::Move { job, why, .. }
+            | Decision::Yield { job, why, .. } => {
+                let Some(job) = jobs.get(*job) else { return };
+                let text = match &*why {
+                    Why::Grows { from, to } => format!("from {from} to {to} workers"),
+                    Why::MovesFor(other) => format!("for job {other}"),
+                    why => {
+                        let words = Words::new(self, Reader::Everything);
+                        words.why(why, Asks::Job(&job.spec)).sentence
+                    }
+                };
+                *why = Why::Said(bounded(text, REASON_BYTES));
+            }
+            Decision::Unfilled { reason: None, .. }
+            | Decision::StartFallback { .. }
+            | Decision::MakeRoom { .. }
+            | Decision::Recall { .. }
+            | Decision::StartInstance { .. }
+            | Decision::Spare { .. } => {}
+        }
+    }
+
+    fn waits(&self, job: &Job, wait: &Wait) -> String {
+        let words = Words::new(self, Reader::Everything);
+        let why = words.why(&wait.why, Asks::Job(&job.spec)).sentence;
+        let all = words.wait(wait, Asks::Job(&job.spec)).sentence;
+        let start = &all[why.len()..];
+        bounded(why, REASON_BYTES - start.len()) + start
+    }
+
+    fn unfilled(&self, filler: &Filler, why: &Why) -> String {
+        let words = Words::new(self, Reader::Everything);
+        bounded(words.why(why, Asks::Filler(&filler.spec)).sentence, REASON_BYTES)
+    }
+
+    /// At the rise to version 3: each job gets the user who submitted it. So users still find their jobs after they
+    /// have logged in again.
+    pub(crate) fn name_users(&mut self) {
+        let jobs: Vec<(JobId, String)> =
+            self.jobs.iter().map(|(id, job)| (id, user_of(&job.user).to_owned())).collect();
+        for (id, user) in jobs {
+            let job = self.jobs.get_mut(id).expect("just listed");
+            Arc::make_mut(&mut job.spec).user = user;
+        }
+        self.recount_queues();
+    }
+
+    /// At the rise to version 3: a node that a window of the calendar has taken out of service gets its `set_aside`.
+    /// Before, only the text of its reason told that.
+    pub(crate) fn adopt_set_aside(&mut self) {
+        let open =
+            self.reservations.values().filter(|one| one.is_open() && one.spec.queue.is_none());
+        let nodes =
+            open.flat_map(|one| one.nodes().map(|node| (node, one.id, set_aside(&one.spec.name))));
+        for (node, window, reason) in nodes.collect::<Vec<_>>() {
+            if self.nodes.get(node).is_some_and(|node| node.reason == reason) {
+                let node = self.nodes.get_mut(node).expect("looked up above");
+                (node.set_aside, node.reason) = (Some(window), String::new());
+            }
+        }
+    }
+}
+
+/// The message of a lost task. It is empty from version 3 on, because the phase of the task says enough.
+pub(crate) fn lost(version: u32, how: &Loss) -> &str {
+    if Feature::StructuredReasons.is_in(version) { "" } else { text::loss(how) }
+}
+
+/// The reason for the fault of a GPU that an agent does not report as healthy. It is empty from version 3 on.
+pub(crate) fn unfit(version: u32) -> String {
+    if Feature::StructuredReasons.is_in(version) { String::new() } else { text::UNFIT.into() }
+}
+
+/// The reason of a node that a window of the calendar has taken out of service.
+pub(crate) fn set_aside(reservation: &str) -> String {
+    format!("reservation {reservation}")
+}
+
+/// Why a gang gets another attempt. In a plan of version 2 this is a text without its verb, which is `how`.
+pub(crate) fn begins_again(how: &str, why: &Why) -> Why {
+    match why {
+        Why::Said(text) => Why::Said(format!("{how} {text}")),
+        why => why.clone(),
+    }
+}
+
+/// The cause in a job's reason, without [`STOPPING`].
+pub(crate) fn cause(reason: &str) -> &str {
+    reason.trim_start_matches(STOPPING)
+}
+
+/// Cuts a reason that has become too long because of the names in it.
+fn bounded(mut reason: String, most_bytes: usize) -> String {
+    if reason.len() > most_bytes {
+        reason.truncate(reason.floor_char_boundary(most_bytes));
+        reason.push('…');
+    }
+    reason
+}
+
+/// Whether a reason says nothing new after the one before it. A planned start that has hardly moved is nothing new.
+fn says_nothing_new(old: &str, new: &str, now_ms: u64) -> bool {
+    if old == new {
+        return true;
+    }
+    let (Some((old_why, old)), Some((new_why, new))) = (split(old), split(new)) else {
+        return false;
+    };
+    old_why == new_why && !old.moves_to(new.by_ms, now_ms)
+}
+
+/// Splits a reason into the cause and the planned start. `None`: it has no planned start.
+fn split(reason: &str) -> Option<(&str, PlannedStart)> {
+    let (why, when) = reason.rsplit_once(STARTS)?;
+    let time = DateTime::strptime(TIME, when.get(..TIME_BYTES)?).ok()?;
+    let time = TimeZone::UTC.to_timestamp(time).ok()?;
+    let by_ms = u64::try_from(time.as_millisecond()).ok()?;
+    Some((why, PlannedStart { by_ms, after: None }))
+}
+
+/// An old text as a reader may see it. `about`: the job that it is about, if there is one. For a tenant, ids of its own
+/// jobs become its own numbers for them. If the text names a job, a queue or a reservation of another tenant, a general
+/// sentence takes its place.
+pub(crate) fn for_reader(
+    view: &Cluster,
+    reader: Reader<'_>,
+    text: &str,
+    about: Option<&Job>,
+) -> String {
+    let Reader::Tenant(own) = reader else { return text.to_owned() };
+    let filter = Filter { view, own, about };
+    let own_words = filter.in_own_words(&without_index(text));
+    own_words.unwrap_or_else(|| "others have what it needs, or go first".into())
+}
+
+struct Filter<'a> {
+    view: &'a Cluster,
+    own: &'a str,
+    about: Option<&'a Job>,
+}
+
+impl Filter<'_> {
+    fn is_own(&self, job: &Job) -> bool {
+        job.spec.tenant == self.own && job.number > 0
+    }
+
+    fn in_own_words(&self, text: &str) -> Option<String> {
+        let (mut said, mut before, mut of_jobs) = (String::new(), "", false);
+        let mut names_queue = false;
+        for piece in text.split_inclusive(|c| !is_of_name(c)) {
+            let word = piece.trim_end_matches(|c| !is_of_name(c)).trim_matches(['.', '-']);
+            if word.is_empty() {
+                said += piece;
+                continue;
+            }
+            if let (true, Ok(id)) = (of_jobs, word.parse().map(JobId)) {
+                let about = self.about.filter(|job| job.id == id);
+                let job = about.or_else(|| self.view.jobs().get(id));
+                let job = job.filter(|job| self.is_own(job))?;
+                said += &piece.replacen(word, &job.number.to_string(), 1);
+                continue;
+            }
+            let owner = match before {
+                "queue" | "queues" if names_queue => self.tenant_of_queue(word),
+                "reservation" => self.tenant_of_reservation(word),
+                _ => "",
+            };
+            if !["", self.own].contains(&owner) {
+                return None;
+            }
+            // In a list of jobs, a number may be followed by its queue in brackets. That does not end the list. A path
+            // may contain the word `job` too, but no space follows it there.
+            let in_brackets = word == "queue" || before == "queue";
+            let is_spaced = piece.ends_with(' ');
+            of_jobs = ["job", "jobs"].contains(&word) && is_spaced || of_jobs && in_brackets;
+            // "Its queue may have 8 GPUs" speaks of a queue that it does not name.
+            names_queue = !["a", "its", "no", "the", "their"].contains(&before);
+            before = if is_spaced { word } else { "" };
+            said += piece;
+        }
+        Some(said)
+    }
+
+    /// The tenant that a queue belongs to. A removed queue counts as another tenant's, unless the job was in it.
+    fn tenant_of_queue(&self, name: &str) -> &str {
+        let is_gone = self.view.queue_named(name).is_none();
+        let is_own = self.about.is_some_and(|job| job.spec.queue == name);
+        if is_gone && !is_own {
+            return "-";
+        }
+        self.view.tenant_of_queue(name).unwrap_or_default()
+    }
+
+    /// The tenant whose queue has a reservation. If the reservation is gone from the state, it counts as another
+    /// tenant's.
+    fn tenant_of_reservation(&self, name: &str) -> &str {
+        let mut all = self.view.reservations().values();
+        let found = all.find(|reservation| reservation.spec.name == name);
+        let queue = found.map(|reservation| reservation.spec.queue.as_deref().unwrap_or_default());
+        queue.map_or("-", |queue| self.view.tenant_of_queue(queue).unwrap_or_default())
+    }
+}
+
+fn is_of_name(c: char) -> bool {
+    c.is_alphanumeric() || "._-".contains(c)
+}
+
+/// Removes the log index of a plan from a text. It only helps those who can replay the log.
+fn without_index(text: &str) -> String {
+    let (head, rest) = text.split_once(" (plan at index ").unwrap_or((text, ""));
+    format!("{head}{}", rest.split_once(')').map_or("", |(_, rest)| rest))
+}

@@ -1,0 +1,161 @@
+//! Access tokens and revoked certificates, which control external access to the cluster. Requires cluster version 2.
+//!
+//! The state stores only the SHA-256 hash of a token's secret. A secret has 256 random bits, so a slower hash is
+//! unnecessary.
+
+use std::{collections::BTreeMap, str::FromStr};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Cluster, FieldError, Problem, Since, codec, identity::binding::Bindings, rules};
+
+/// How many valid tokens there may be.
+pub(crate) const TOKENS: usize = 4_096;
+/// How many identities may have revoked certificates.
+pub(crate) const REVOKED: usize = 65_536;
+/// The longest time for which a token can be valid.
+const MAX_TOKEN_MS: u64 = 366 * 86_400_000;
+
+/// SHA-256 of a token's secret.
+pub type SecretHash = [u8; 32];
+
+/// What a user or a program outside of the cluster may do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Role {
+    /// It may look, but change nothing.
+    Viewer,
+    /// It may also submit jobs and end them.
+    Submitter,
+    /// It may run the cluster.
+    Operator,
+    /// It may look, and read the audit.
+    Auditor,
+    /// It may see what was used and by whom, but no jobs.
+    Billing,
+    /// It may buy leases for its tenant, run jobs on them, and see its invoices.
+    Buyer,
+}
+
+impl Role {
+    /// All roles.
+    pub const ALL: [Role; 6] =
+        [Role::Viewer, Role::Submitter, Role::Operator, Role::Auditor, Role::Billing, Role::Buyer];
+
+    /// The word used on the command line and on screens.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Role::Viewer => "viewer",
+            Role::Submitter => "submitter",
+            Role::Operator => "operator",
+            Role::Auditor => "auditor",
+            Role::Billing => "billing",
+            Role::Buyer => "buyer",
+        }
+    }
+}
+
+impl FromStr for Role {
+    type Err = FieldError;
+
+    fn from_str(text: &str) -> Result<Role, FieldError> {
+        let named = Role::ALL.into_iter().find(|role| role.as_str() == text);
+        let fix = "choose viewer, submitter, operator, billing, auditor or buyer";
+        named.ok_or_else(|| FieldError::new("role", format!("{text:?} is none"), fix))
+    }
+}
+
+/// What a user or a program may do that knows a certain secret.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Token {
+    /// Its name, which no other valid token has.
+    pub name: String,
+    /// What it allows.
+    pub role: Role,
+    /// The tenant whose jobs it is for. `None`: it is for the jobs of all tenants.
+    pub tenant: Option<String>,
+    /// When it ceases to be valid, unix time.
+    pub expires_ms: u64,
+    /// The user that it belongs to. `None`: the token is a user of its own. Then it may end all jobs that its role and
+    /// its tenant allow, as all tokens could before there were users.
+    pub user: Option<String>,
+}
+
+impl Token {
+    /// Checks a token that is added at `now_ms`, and returns the first error.
+    pub fn validate(&self, now_ms: u64) -> Result<(), FieldError> {
+        rules::name("name", &self.name)?;
+        if let Some(user) = &self.user {
+            rules::name("user", user)?;
+        }
+        if let Some(tenant) = &self.tenant {
+            rules::name("tenant", tenant)?;
+            if !matches!(self.role, Role::Viewer | Role::Submitter | Role::Buyer) {
+                return Err(FieldError::invalid(
+                    "tenant",
+                    Problem::RoleHasNoTenant { role: self.role.as_str().to_owned() },
+                ));
+            }
+        }
+        if self.role == Role::Buyer && self.tenant.is_none() {
+            return Err(FieldError::invalid("tenant", Problem::BuyerNeedsTenant));
+        }
+        rules::time("expires", self.expires_ms.saturating_sub(now_ms), 1, MAX_TOKEN_MS)
+    }
+}
+
+/// All tokens, revoked certificates and bindings of user names.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Access {
+    pub(crate) tokens: BTreeMap<SecretHash, Token>,
+    /// By identity (`ROLE/NAME`): its certificates that were issued up to this time are void. In seconds of unix time.
+    pub(crate) revoked: BTreeMap<String, u64>,
+    pub(crate) bindings: Since<4, Bindings>,
+}
+
+impl Access {
+    pub(crate) fn hash(&self, version: u32) -> u128 {
+        codec::hash(version, b"access", &[self])
+    }
+
+    /// All tokens. Expired ones stay among them until the next token is added.
+    pub fn tokens(&self) -> impl Iterator<Item = &Token> {
+        self.tokens.values()
+    }
+
+    /// The tokens that logins have issued, and their users.
+    pub fn logins(&self) -> impl Iterator<Item = (&Token, crate::User)> {
+        let logins =
+            self.tokens.iter().filter(|(secret, token)| token.login_name(secret).is_some());
+        logins.map(|(secret, token)| (token, token.acts_as(secret)))
+    }
+}
+
+impl Cluster {
+    /// Tokens and revocations.
+    pub fn access(&self) -> &Access {
+        &self.access
+    }
+
+    /// The token with this secret, if it is valid now.
+    pub fn token(&self, secret: &SecretHash) -> Option<&Token> {
+        self.access.tokens.get(secret).filter(|token| self.meta.now_ms < token.expires_ms)
+    }
+
+    /// By `replica/NAME`: certificates that were issued up to this time are void. In seconds of unix time.
+    pub fn revoked_replicas(&self) -> BTreeMap<String, u64> {
+        let from_first = self.access.revoked.range("replica/".to_owned()..);
+        let replicas = from_first.take_while(|(identity, _)| identity.starts_with("replica/"));
+        replicas.map(|(identity, until_s)| (identity.clone(), *until_s)).collect()
+    }
+
+    /// Certificates of `identity` (`ROLE/NAME`) that were issued up to this time are void. In seconds of unix time.
+    /// `None`: none was revoked.
+    pub fn revoked_until_s(&self, identity: &str) -> Option<u64> {
+        self.access.revoked.get(identity).copied()
+    }
+
+    /// Whether a certificate of `identity` (`ROLE/NAME`), issued at `issued_s`, is void.
+    pub fn is_revoked(&self, identity: &str, issued_s: u64) -> bool {
+        self.revoked_until_s(identity).is_some_and(|until_s| issued_s <= until_s)
+    }
+}

@@ -1,0 +1,335 @@
+//! Data that is derived from the rest of the state and cached because the planner and apply use it often: the flat
+//! index, per-node capacity, name lookups and job lists. Snapshots do not include this data.
+
+use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
+
+use imbl::{OrdMap, OrdSet};
+use rowen_planted::{Bug, planted};
+use rowen_topology::{FabricRecord, FlatIndex, Impaired, Level, NodePos};
+
+use crate::{
+    Access, AllocationId, Cluster, Feature, FillerId, Job, JobId, JobState, Mix, NodeId, Owner,
+    QueueId, ReservationId, Why,
+    accounting::ledger::UsageKey,
+    cluster::gpu_ms,
+    codec,
+    index::{
+        node_capacity::{self, Rooms, Rows},
+        pages::Lists,
+    },
+    market::Listed,
+};
+
+/// The place of a job in the queue: its priority, [`Job::turn`] and its id.
+type Turn = (Reverse<u32>, JobId, JobId);
+
+fn turn(job: &Job) -> Turn {
+    (Reverse(job.spec.priority), job.turn(), job.id)
+}
+
+/// Adds a row to a list or takes it out. Returns whether the list has changed.
+fn put<T: Ord + Clone>(list: &mut OrdSet<T>, row: T, belongs: bool) -> bool {
+    match belongs {
+        _ if list.contains(&row) == belongs => false,
+        true => list.insert(row).is_none(),
+        false => list.remove(&row).is_some(),
+    }
+}
+
+/// Everything that is derived from the rest of the state.
+#[derive(Clone, Debug)]
+pub(crate) struct Derived {
+    pub(crate) index: FlatIndex,
+    /// What each node can give to new work, by its position in the index.
+    pub(crate) rooms: Rooms,
+    pub(crate) pos_of: OrdMap<NodeId, NodePos>,
+    pub(crate) by_name: OrdMap<String, NodeId>,
+    pub(crate) fillers_by_name: OrdMap<String, FillerId>,
+    pub(crate) queues_by_name: OrdMap<String, QueueId>,
+    /// The nodes of cells and of open windows, each with its queue.
+    pub(crate) cells: OrdMap<NodeId, QueueId>,
+    /// The nodes of each reservation that is not over.
+    pub(crate) reserved: OrdSet<(NodeId, ReservationId)>,
+    /// Queued jobs that wait for nothing but GPUs.
+    pub(crate) queue: OrdSet<Turn>,
+    /// Queued jobs without GPUs that wait for nothing but cores and memory.
+    pub(crate) cpu_queue: OrdSet<Turn>,
+    /// The rows of the live tasks of arrays, by array and index.
+    pub(crate) tasks: OrdMap<(JobId, u32), JobId>,
+    /// Each parent with each child that has neither started nor ended.
+    pub(crate) children: OrdSet<(JobId, JobId)>,
+    /// Jobs that wait for their begin time, and array tasks in backoff, by the time that they wait for.
+    pub(crate) begins: OrdSet<(u64, JobId)>,
+    /// Jobs that the present entry may have blocked or unblocked. It is empty between entries.
+    pub(crate) due: BTreeSet<JobId>,
+    /// Tasks of arrays that the present entry has ended. It is empty between entries.
+    pub(crate) ended_tasks: Vec<JobId>,
+    /// Ended jobs that may be forgotten, oldest first.
+    pub(crate) ended: OrdSet<(u64, JobId)>,
+    /// The sum of their weights: see [`crate::JobSpec`].
+    pub(crate) ended_weight: u64,
+    /// Finished jobs that keep their inputs, by the time at which they finished.
+    pub(crate) with_inputs: OrdSet<(u64, JobId)>,
+    /// Jobs that may change with time alone: they run with a time limit, or GPUs are held for them.
+    pub(crate) timed: OrdSet<JobId>,
+    /// Running jobs that have fewer workers than they asked for, and may grow.
+    pub(crate) growing: OrdSet<JobId>,
+    /// Running jobs that may be moved.
+    pub(crate) movable: OrdSet<JobId>,
+    /// Jobs that have kept some places of their last attempt, and lack the others.
+    pub(crate) lacking: OrdSet<JobId>,
+    /// The job that each spare node is kept for.
+    pub(crate) spares: OrdMap<NodeId, JobId>,
+    /// Gangs with fewer spare nodes than they asked for.
+    pub(crate) sparing: OrdSet<JobId>,
+    /// Live jobs that want their nodes, or the NVLink domains of these, for themselves.
+    pub(crate) exclusive: OrdSet<(Level, JobId)>,
+    /// Allocations that were told to end.
+    pub(crate) stopping: OrdSet<AllocationId>,
+    /// Instances whose readiness probes fail.
+    pub(crate) failing: OrdSet<AllocationId>,
+    /// Fillers of which the present entry may have made instances superfluous. It is empty between entries.
+    pub(crate) due_fillers: BTreeSet<FillerId>,
+    /// What jobs of one worker take of nodes, all together.
+    pub(crate) mix: Mix,
+    pub(crate) market: Listed,
+    /// This hash and the next five values go into the state hash. They change together with the market, the fabric, the
+    /// tokens, the usage, the tenants and the secrets.
+    pub(crate) market_hash: u128,
+    pub(crate) fabric_hash: u128,
+    pub(crate) access_hash: u128,
+    pub(crate) usage_digest: u128,
+    pub(crate) tenants_digest: u128,
+    pub(crate) secrets_digest: u128,
+    /// Nodes that faulty links slow down, by position.
+    pub(crate) impaired: Arc<Vec<Impaired>>,
+}
+
+impl Cluster {
+    /// Updates the index and the rooms after a node has changed.
+    pub(crate) fn refresh_index(&mut self, id: NodeId) {
+        let (Some(pos), Some(node)) = (self.pos_of(id), self.nodes.get(id)) else { return };
+        let rows = Rows::of(self, node);
+        let (count, index) = (rows.count, &mut self.derived.index);
+        index.set_in_service(pos, count.schedulable);
+        index.set_node(pos, count.free.into(), count.evictable.into());
+        self.derived.rooms.set(pos, rows);
+    }
+
+    /// Updates the rooms of an allocation's nodes after its owner has changed: a time limit has begun, or instances
+    /// have another value.
+    pub(crate) fn refresh_rooms_of(&mut self, id: AllocationId) {
+        let Some(allocation) = self.allocations.get(id) else { return };
+        let owner = allocation.owner;
+        let mut nodes: Vec<_> = allocation.tasks.iter().map(|task| task.node).collect();
+        nodes.dedup(); // workers on one node have consecutive ranks
+        for node in &nodes {
+            self.refresh_index(*node);
+        }
+        if let Owner::Gang { job, .. } = owner {
+            self.touch_around(job, nodes);
+        }
+    }
+
+    /// Updates every list of jobs after a job has changed. Apart from this, only `forget_ended` and `unqueue` change them.
+    pub(crate) fn list_job(&mut self, id: JobId) {
+        let job = self.jobs.get(id).expect("the job exists");
+        let (spec, ended) = (&job.spec, job.state.ended());
+        let runs = job.state == JobState::Running;
+        let is_timed = job.state == JobState::Holding || (runs && spec.time_limit_ms.is_some());
+        let is_small = runs && self.is_small(job);
+        let waits = job.state == JobState::Queued && job.is_eligible();
+        let buyer = spec
+            .is_leased()
+            .then(|| self.buyer_named(&spec.tenant))
+            .flatten()
+            .map(|buyer| buyer.id);
+        let lists = &mut self.derived;
+        put(&mut lists.timed, id, is_timed);
+        if job.inputs.is_some() {
+            lists.with_inputs.insert((job.ended_ms.unwrap_or(0), id));
+        }
+        if let Some(buyer) = buyer {
+            put(&mut lists.market.jobs, (buyer, id), !ended);
+            put(&mut lists.market.waiting, (buyer, id), waits || is_small);
+        } else {
+            let queue =
+                if spec.resources.is_cpu_only() { &mut lists.cpu_queue } else { &mut lists.queue };
+            put(queue, turn(job), waits);
+            put(&mut lists.growing, id, is_small);
+            put(&mut lists.movable, id, runs && spec.shape.move_after_ms.is_some());
+        }
+        put(&mut lists.lacking, id, job.hold.as_ref().is_some_and(|hold| hold.lacks > 0));
+        put(&mut lists.sparing, id, job.lacks_spares());
+        if let Some(level) = spec.shape.nodes.exclusive {
+            put(&mut lists.exclusive, (level, id), !ended);
+        }
+        if let Some(task) = job.task_of {
+            match ended {
+                true => lists.tasks.remove(&(task.array, task.index)),
+                false => lists.tasks.insert((task.array, task.index), id),
+            };
+            if let Some(retry) = &job.retry {
+                let pauses =
+                    job.blocked && !ended && matches!(job.reason.why(), Some(Why::Failed { .. }));
+                put(&mut lists.begins, (retry.from_ms, id), pauses);
+            }
+            return;
+        }
+        if let Some(at_ms) = spec.control.begin_ms {
+            put(
+                &mut lists.begins,
+                (at_ms, id),
+                matches!(job.reason.why(), Some(Why::Begins { .. })),
+            );
+        }
+        let parents = spec.control.after.iter().filter(|one| one.ended.is_none());
+        let mut changed: Vec<JobId> = parents.map(|one| one.parent.job).collect();
+        changed
+            .retain(|parent| put(&mut lists.children, (*parent, id), !ended && job.attempt == 0));
+        changed.into_iter().chain(ended.then_some(id)).for_each(|id| self.list_ended(id));
+    }
+
+    /// An ended job may be forgotten unless a child still waits to start.
+    fn list_ended(&mut self, id: JobId) {
+        let Some(job) = self.jobs.get(id).filter(|job| job.state.ended()) else { return };
+        let may_go = self.derived.children.is_empty() || self.children(id).next().is_none();
+        let may_go = may_go || planted(Bug::ParentForgotten);
+        let lists = &mut self.derived;
+        match put(&mut lists.ended, (job.reason_index, id), may_go) {
+            true if may_go => lists.ended_weight += job.spec.weight(),
+            true => lists.ended_weight -= job.spec.weight(),
+            false => {}
+        }
+    }
+
+    /// Takes a job out of the queue before its priority changes.
+    pub(crate) fn unqueue(&mut self, id: JobId) {
+        let turn = turn(self.jobs.get(id).expect("the job exists"));
+        self.derived.queue.remove(&turn);
+        self.derived.cpu_queue.remove(&turn);
+    }
+
+    /// Computes the derived parts of the state hash anew. They come first, because a restored state is checked against
+    /// its hash before anything else is derived from it.
+    pub(crate) fn rehash_derived(&mut self) {
+        let version = self.meta.version;
+        self.derived.fabric_hash = fabric_hash(&self.fabric, version);
+        self.derived.market_hash = self.market.hash(version);
+        self.derived.access_hash = self.access.hash(version);
+        let usage = self.usage.iter().map(|(key, gpu_us)| usage_hash(version, key, *gpu_us));
+        self.derived.usage_digest = usage.fold(0, u128::wrapping_add);
+        let tenants = self.tenants.iter().map(|(name, tenant)| tenant.hash(version, name));
+        self.derived.tenants_digest = tenants.fold(0, u128::wrapping_add);
+        self.derived.secrets_digest =
+            self.secrets.values().map(|secret| secret.hash(version)).fold(0, u128::wrapping_add);
+    }
+
+    /// Derives everything anew, after a change of the fabric or a restore.
+    pub(crate) fn rebuild_derived(&mut self) {
+        let mut derived = Derived::empty(&self.fabric, self.meta.version);
+        derived.by_name = self.nodes.iter().map(|(id, node)| (node.name.clone(), id)).collect();
+        let node_at: Vec<NodeId> = (0..derived.index.node_count())
+            .map(|pos| {
+                let record = &self.fabric.nodes[derived.index.node_record(NodePos(pos))];
+                derived.by_name[&record.name]
+            })
+            .collect();
+        derived.pos_of = (0..).map(NodePos).zip(&node_at).map(|(pos, id)| (*id, pos)).collect();
+        let machine =
+            |id: &NodeId| (*id, node_capacity::whole(self.nodes.get(*id).expect("listed")));
+        derived.rooms = Rooms::new(node_at.iter().map(machine).collect());
+        derived.fillers_by_name =
+            self.fillers.iter().map(|(id, filler)| (filler.spec.name.clone(), id)).collect();
+        derived.queues_by_name =
+            self.queues.iter().map(|(id, queue)| (queue.spec.name.clone(), id)).collect();
+        let spares =
+            self.jobs.iter().flat_map(|(id, job)| job.spares.iter().map(move |node| (*node, id)));
+        derived.spares = spares.collect();
+        let stopping = self.allocations.iter().filter(|(_, allocation)| allocation.stop.is_some());
+        derived.stopping = stopping.map(|(id, _)| id).collect();
+        let failing = self.allocations.values().filter(|one| one.service.failing.is_some());
+        derived.failing = failing.map(|one| one.id).collect();
+        derived.due_fillers = std::mem::take(&mut self.derived.due_fillers);
+        derived.mix = Mix::of(self.allocations.values());
+        derived.due = std::mem::take(&mut self.derived.due);
+        derived.ended_tasks = std::mem::take(&mut self.derived.ended_tasks);
+        self.derived = derived;
+        self.derive_market();
+        for id in self.jobs.iter().map(|(id, _)| id).collect::<Vec<_>>() {
+            self.list_job(id);
+        }
+        self.derive_reserved();
+        self.derive_cells();
+        self.rehash_derived();
+        self.derive_impaired();
+        for id in self.nodes.iter().map(|(id, _)| id).collect::<Vec<_>>() {
+            self.refresh_index(id);
+        }
+    }
+}
+
+impl Derived {
+    pub(crate) fn empty(fabric: &FabricRecord, version: u32) -> Self {
+        // The default fabric stands for none: an operator cannot set it.
+        let index = if *fabric == FabricRecord::default() {
+            FlatIndex::default()
+        } else {
+            FlatIndex::build(fabric).expect("a fabric in the state was checked")
+        };
+        Derived {
+            market: Listed {
+                promises: Lists::new(index.node_count() as usize),
+                ..Listed::default()
+            },
+            market_hash: crate::Market::default().hash(version),
+            index,
+            rooms: Rooms::new(Vec::new()),
+            pos_of: OrdMap::new(),
+            by_name: OrdMap::new(),
+            fillers_by_name: OrdMap::new(),
+            queues_by_name: OrdMap::new(),
+            cells: OrdMap::new(),
+            reserved: OrdSet::new(),
+            queue: OrdSet::new(),
+            cpu_queue: OrdSet::new(),
+            tasks: OrdMap::new(),
+            children: OrdSet::new(),
+            begins: OrdSet::new(),
+            due: BTreeSet::new(),
+            ended_tasks: Vec::new(),
+            ended: OrdSet::new(),
+            ended_weight: 0,
+            with_inputs: OrdSet::new(),
+            timed: OrdSet::new(),
+            growing: OrdSet::new(),
+            movable: OrdSet::new(),
+            lacking: OrdSet::new(),
+            spares: OrdMap::new(),
+            sparing: OrdSet::new(),
+            exclusive: OrdSet::new(),
+            stopping: OrdSet::new(),
+            failing: OrdSet::new(),
+            due_fillers: BTreeSet::new(),
+            secrets_digest: 0,
+            mix: Mix::default(),
+            fabric_hash: fabric_hash(fabric, version),
+            access_hash: Access::default().hash(version),
+            usage_digest: 0,
+            tenants_digest: 0,
+            impaired: Arc::default(),
+        }
+    }
+}
+
+fn fabric_hash(fabric: &FabricRecord, version: u32) -> u128 {
+    codec::hash(version, &[], &[fabric])
+}
+
+/// What a line of the usage ledger adds to the digest of all lines.
+pub(crate) fn usage_hash(version: u32, key: &UsageKey, gpu_us: u128) -> u128 {
+    match Feature::SharedGpus.is_in(version) {
+        false => codec::hash(version, &[5], &[key, &gpu_ms(gpu_us)]),
+        true => codec::hash(version, &[5], &[key, &gpu_us]),
+    }
+}

@@ -1,0 +1,454 @@
+//! The capacity of each node for new work, in rows ordered by the node's position in the flat index. These rows are the
+//! only data that the planner scans.
+//!
+//! The rows are derived from nodes and allocations, so they are not part of the state hash or of snapshots. Clones
+//! share all rows ([`crate::index::pages`]).
+
+use std::{ops::Range, sync::Arc};
+
+use imbl::OrdMap;
+use rowen_planted::{Bug, planted};
+use rowen_topology::NodePos;
+
+use crate::{
+    Allocation, AllocationId, Cluster, Columns, Count, GpuMask, JobId, JobSpec, Node, NodeId,
+    Owner,
+    index::{
+        counts::Counts,
+        pages::{Lists, Pages},
+    },
+};
+
+/// Cores and memory. What the fabric does not say is [`Host::UNCOUNTED`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Host {
+    /// Cores. They are negative while more is claimed than there is: on a node with held GPUs, the claims of the
+    /// victims and of the gang both count.
+    pub cpus: i64,
+    /// Memory. It may be negative for the same reason as the cores.
+    pub memory_mib: i64,
+}
+
+impl Host {
+    /// The fabric does not say how much there is, so claims are not limited.
+    pub const UNCOUNTED: i64 = i64::MAX;
+
+    /// Adds cores and memory, or takes them away if the numbers are negative. What is uncounted stays so.
+    #[must_use]
+    pub fn plus(self, cpus: i64, memory_mib: i64) -> Host {
+        let add = |have, more| if have == Host::UNCOUNTED { have } else { have + more };
+        Host { cpus: add(self.cpus, cpus), memory_mib: add(self.memory_mib, memory_mib) }
+    }
+}
+
+impl Default for Host {
+    fn default() -> Self {
+        Host { cpus: Host::UNCOUNTED, memory_mib: Host::UNCOUNTED }
+    }
+}
+
+/// What a node can give to new work at once.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Room {
+    /// GPUs that may be given now.
+    pub free: GpuMask,
+    /// Cores and memory that are not claimed.
+    pub host: Host,
+}
+
+/// What is left of a GPU that has sharers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Beside {
+    /// The ordinal of the GPU.
+    pub gpu: u32,
+    /// What is left of it, in thousandths. It may be 0.
+    pub room_milli: u32,
+}
+
+/// What a node could give if its fillers were evicted, and bounds on what that would cost.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Evictable {
+    /// GPUs of these instances.
+    pub gpus: GpuMask,
+    /// Cores that they claim.
+    pub cpus: u32,
+    /// Memory that they claim.
+    pub memory_mib: u64,
+    /// How many GPUs the largest of them has. A share counts as one GPU, and so does a preemptible job without any.
+    pub largest: u32,
+    /// The lowest value among them, in micro-dollars for an hour on one GPU.
+    pub value_micros: u64,
+    /// The shortest warm-up among them.
+    pub warm_up_ms: u64,
+    /// The shortest notice among them.
+    pub notice_ms: u64,
+    /// When the youngest of them was bound.
+    pub bound_ms: u64,
+    /// The instance, if there is only one. Then the bounds are what its eviction costs.
+    pub only: Option<AllocationId>,
+}
+
+/// It is assumed that all tasks of a gang are up so long after it was bound.
+const START_MS: u64 = 60_000;
+
+/// What comes free on a node when a gang reaches its time limit, or when a lease ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct End {
+    /// The job of the gang. The default id for a lease.
+    pub job: JobId,
+    /// GPUs that come free.
+    pub gpus: GpuMask,
+    /// Cores that come free.
+    pub cpus: u64,
+    /// Memory that comes free.
+    pub memory_mib: u64,
+    /// The time limit and the notice after it, together.
+    length_ms: u64,
+    /// When all tasks of the gang were up. If they are not yet: when it was bound, or when its held GPUs are clear at
+    /// the latest.
+    from_ms: u64,
+    up: bool,
+    /// For a spot lease, how long it takes to reclaim the node. `u64::MAX` for anything else.
+    reclaim_ms: u64,
+}
+
+impl End {
+    /// When this comes free at the latest, unix time. If the gang is not up yet, that is an estimate, and it is put off
+    /// in ever longer steps: if it moved with the clock, it would change at every tick.
+    pub fn at_ms(&self, now_ms: u64) -> u64 {
+        let mut start_ms = if self.up { 0 } else { START_MS };
+        while !self.up && self.from_ms + start_ms < now_ms {
+            start_ms *= 2;
+        }
+        (self.from_ms + start_ms + self.length_ms).min(now_ms.saturating_add(self.reclaim_ms))
+    }
+
+    /// How long it takes to reclaim the node, if a spot lease has it.
+    pub fn reclaim_ms(&self) -> Option<u64> {
+        (self.reclaim_ms < u64::MAX).then_some(self.reclaim_ms)
+    }
+
+    /// When a gang that is bound now has given its GPUs back at the latest. `None`: it has no time limit.
+    pub fn of_new(job: &JobSpec, now_ms: u64) -> Option<u64> {
+        length_ms(job).map(|length_ms| now_ms + START_MS + length_ms)
+    }
+}
+
+impl Cluster {
+    /// When an allocation has given its GPUs back at the latest. An instance could be told to end now. `None`: it is a
+    /// gang without a time limit.
+    pub fn gone_by(&self, allocation: &Allocation) -> Option<u64> {
+        let job = match (allocation.stop, allocation.owner) {
+            (Some(stop), _) => return Some(stop.deadline_ms),
+            (None, Owner::Instance { .. }) => return Some(self.now_ms() + allocation.notice_ms),
+            (None, Owner::Gang { job, .. }) => self.jobs().get(job)?,
+        };
+        let from_ms = job.running_ms.unwrap_or(allocation.bound_ms + START_MS);
+        Some(from_ms + length_ms(&job.spec)?)
+    }
+}
+
+/// The time limit and the notice after it, together. `None`: the job has no time limit.
+fn length_ms(job: &JobSpec) -> Option<u64> {
+    job.time_limit_ms.map(|limit_ms| limit_ms + job.notice_ms)
+}
+
+/// What every node can give to new work, by position in the flat index.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Rooms {
+    counts: Counts,
+    rooms: Pages<Room>,
+    evictable: Pages<Evictable>,
+    ends: Lists<End>,
+    /// GPUs with sharers, by the position of their node. Few nodes have any.
+    shared: OrdMap<u32, Arc<[Beside]>>,
+    /// Each node with all its cores and memory. Only a change of the fabric changes them.
+    machines: Arc<Vec<(NodeId, Host)>>,
+    /// Whether all nodes have equal cores and memory.
+    alike: bool,
+}
+
+impl Rooms {
+    pub(crate) fn new(machines: Vec<(NodeId, Host)>) -> Rooms {
+        Rooms {
+            counts: Counts::new(machines.len()),
+            rooms: Pages::new(machines.len(), Room::default()),
+            evictable: Pages::new(machines.len(), Evictable::default()),
+            ends: Lists::new(machines.len()),
+            shared: OrdMap::new(),
+            alike: machines.windows(2).all(|pair| pair[0].1 == pair[1].1),
+            machines: Arc::new(machines),
+        }
+    }
+
+    /// The node at a position.
+    pub fn node(&self, pos: NodePos) -> NodeId {
+        self.machines[pos.0 as usize].0
+    }
+
+    /// All cores and memory of the node at each position.
+    pub fn machines(&self) -> &[(NodeId, Host)] {
+        &self.machines
+    }
+
+    /// Whether all nodes have equal cores and memory.
+    pub fn are_alike(&self) -> bool {
+        self.alike
+    }
+
+    /// The counts of all nodes in columns, a page at a time.
+    pub fn columns(&self) -> impl Iterator<Item = Columns<'_>> {
+        self.counts.columns()
+    }
+
+    /// The counts of some nodes.
+    pub fn counts_of(&self, nodes: Range<u32>) -> impl Iterator<Item = (NodePos, Count)> {
+        self.counts.of(nodes)
+    }
+
+    /// What each node can give at once, a page at a time.
+    pub fn rooms(&self) -> impl Iterator<Item = &[Room]> {
+        self.rooms.runs()
+    }
+
+    /// What evictions would give on each node, a page at a time.
+    pub fn evictables(&self) -> impl Iterator<Item = &[Evictable]> {
+        self.evictable.runs()
+    }
+
+    /// What evictions would give on some nodes.
+    pub fn evictables_of(
+        &self,
+        nodes: impl Iterator<Item = NodePos>,
+    ) -> impl Iterator<Item = (NodePos, Evictable)> {
+        nodes.map(|pos| (pos, self.evictable(pos)))
+    }
+
+    /// The counts of one node.
+    pub fn count(&self, pos: NodePos) -> Count {
+        self.counts.get(pos)
+    }
+
+    /// What one node can give at once.
+    pub fn room(&self, pos: NodePos) -> Room {
+        *self.rooms.get(pos)
+    }
+
+    /// What evictions on one node would give.
+    pub fn evictable(&self, pos: NodePos) -> Evictable {
+        *self.evictable.get(pos)
+    }
+
+    /// What comes free on one node by time limits.
+    pub fn ends(&self, pos: NodePos) -> &[End] {
+        self.ends.get(pos)
+    }
+
+    /// GPUs of a node that have sharers, and what is left of them.
+    pub fn shared(&self, pos: NodePos) -> &[Beside] {
+        self.shared.get(&pos.0).map(AsRef::as_ref).unwrap_or_default()
+    }
+
+    /// GPUs that have sharers, for each node that has any, by position.
+    pub fn all_shared(&self) -> impl Iterator<Item = (NodePos, &[Beside])> {
+        self.shared.iter().map(|(pos, gpus)| (NodePos(*pos), gpus.as_ref()))
+    }
+
+    /// What comes free on each node by time limits, by position.
+    pub fn all_ends(&self) -> impl Iterator<Item = &[End]> {
+        self.ends.iter()
+    }
+
+    /// The length of all lists that [`Rooms::all_ends`] gives, together.
+    pub fn count_ends(&self) -> usize {
+        self.ends.count()
+    }
+
+    /// Replaces the rows of a node.
+    pub(crate) fn set(&mut self, pos: NodePos, rows: Rows) {
+        let Rows { count, room, evictable, ends, shared } = rows;
+        self.counts.set(pos, count);
+        self.rooms.set(pos, room);
+        self.evictable.set(pos, evictable);
+        self.ends.set(pos, ends);
+        if !shared.is_empty() {
+            self.shared.insert(pos.0, shared.into());
+        } else if !self.shared.is_empty() {
+            self.shared.remove(&pos.0);
+        }
+    }
+}
+
+/// All rows of one node.
+pub(crate) struct Rows {
+    pub(crate) count: Count,
+    room: Room,
+    evictable: Evictable,
+    ends: Vec<End>,
+    shared: Vec<Beside>,
+}
+
+impl Rows {
+    /// Computes the rows of a node from the state.
+    pub(crate) fn of(cluster: &Cluster, node: &Node) -> Rows {
+        let schedulable = node.schedulable();
+        let sick = node.mask(|slot| !slot.healthy).count() as u8;
+        let ends = match schedulable {
+            true => ends_on(cluster, node),
+            false => lease_end(cluster, node).into_iter().collect(),
+        };
+        let is_open = !cluster.is_taken_whole(node, &[]) && cluster.spare_of(node.id).is_none();
+        let (room, evictable, shared) = match schedulable {
+            true if is_open => {
+                let shared = node.shared().map(|(gpu, room_milli)| Beside { gpu, room_milli });
+                (room_of(cluster, node), evictable_on(cluster, node), shared.collect())
+            }
+            // The node is closed to others: a gang has it for itself, or it is a spare node. Its cores still count, for
+            // gangs that can come when it is open again.
+            true => {
+                let closed = Room { free: GpuMask::NONE, ..room_of(cluster, node) };
+                (closed, Evictable::default(), Vec::new())
+            }
+            false => Default::default(),
+        };
+        let count = Count {
+            sick,
+            schedulable,
+            evictable: evictable.gpus.count() as u8,
+            ..Count::default()
+        };
+        Rows { count: count.of_room(room), room, evictable, ends, shared }
+    }
+}
+
+/// All cores and memory of a node.
+pub(crate) fn whole(node: &Node) -> Host {
+    let counted = |total: Option<u64>| {
+        total.and_then(|total| i64::try_from(total).ok()).unwrap_or(Host::UNCOUNTED)
+    };
+    Host { cpus: counted(node.cpus.map(u64::from)), memory_mib: counted(node.memory_mib) }
+}
+
+impl Cluster {
+    /// What a node can give to those that may use it although it is closed to others: fillers on a spare node, and the
+    /// gang for which it is kept.
+    pub fn room_beside(&self, node: &Node) -> Room {
+        room_of(self, node)
+    }
+}
+
+fn room_of(cluster: &Cluster, node: &Node) -> Room {
+    let (cpus, memory_mib) = cluster.claimed(node);
+    Room { free: node.free(), host: whole(node).plus(-i64::from(cpus), -(memory_mib as i64)) }
+}
+
+fn evictable_on(cluster: &Cluster, node: &Node) -> Evictable {
+    let mut sum = Evictable { gpus: cluster.reclaimable(node), ..Evictable::default() };
+    let (mut value_micros, mut warm_up_ms, mut notice_ms) = (u64::MAX, u64::MAX, u64::MAX);
+    for id in node.owners() {
+        let Some(allocation) = cluster.allocations().get(id) else { continue };
+        let filler = match allocation.owner {
+            Owner::Instance { filler, .. } => cluster.fillers().get(filler),
+            Owner::Gang { .. }
+                if allocation.resources.preemptible && !planted(Bug::PreemptibleStays) =>
+            {
+                None
+            }
+            Owner::Gang { .. } => continue,
+        };
+        if allocation.stop.is_some() || allocation.service.guaranteed.is_some() {
+            continue;
+        }
+        let tasks = cluster.tasks_on(node, allocation);
+        sum.only = (sum.largest == 0 && filler.is_some()).then_some(id);
+        sum.cpus += allocation.resources.cpus * tasks;
+        sum.memory_mib += allocation.resources.memory_mib * u64::from(tasks);
+        sum.largest = sum.largest.max(allocation.resources.place_gpus()).max(1);
+        sum.bound_ms = sum.bound_ms.max(allocation.bound_ms);
+        notice_ms = notice_ms.min(allocation.notice_ms);
+        let spec = filler.map(|filler| &filler.spec);
+        let value = spec.map_or(0, |spec| allocation.resources.earned_micros(spec.value_micros));
+        value_micros = value_micros.min(value);
+        warm_up_ms = warm_up_ms.min(filler.map_or(0, crate::Filler::warm_up_ms));
+    }
+    if sum.largest > 0 {
+        (sum.value_micros, sum.warm_up_ms, sum.notice_ms) = (value_micros, warm_up_ms, notice_ms);
+    }
+    sum
+}
+
+/// What comes free on a node by the time limits of gangs. They may be on the node, have GPUs held there, or keep others
+/// from its NVLink domain.
+fn ends_on(cluster: &Cluster, node: &Node) -> Vec<End> {
+    let (around, _) = cluster.shut_by(node);
+    let owners = node.owners().into_iter().chain(around);
+    let owners = owners.filter_map(|id| cluster.allocations().get(id));
+    let running = owners.filter_map(|allocation| end_of(cluster, node, allocation));
+    let holders = node.holders().into_iter().filter_map(|id| cluster.jobs().get(id));
+    let held = holders.filter_map(|job| {
+        let gpus = node.mask(|slot| slot.healthy && slot.held == Some(job.id));
+        let from_ms = job.hold.as_ref()?.deadline_ms;
+        end(&job.spec, job.id, gpus, gpus.count(), from_ms, false)
+    });
+    running.chain(held).collect()
+}
+
+fn end_of(cluster: &Cluster, node: &Node, allocation: &Allocation) -> Option<End> {
+    let Owner::Gang { job, .. } = allocation.owner else { return None };
+    if allocation.resources.gpus == 0 {
+        return None; // its end frees no whole GPU
+    }
+    let job = cluster.jobs().get(job).filter(|_| allocation.stop.is_none())?;
+    let usable = |slot: &crate::GpuSlot| slot.healthy && slot.held.is_none();
+    // If the gang has the node for itself, all of the node comes free with it.
+    let alone = job.spec.shape.nodes.exclusive.is_some();
+    let theirs =
+        |slot: &crate::GpuSlot| slot.owner == Some(allocation.id) || (alone && slot.is_unowned());
+    let gpus = node.mask(|slot| theirs(slot) && usable(slot));
+    let claims = node.mask(|slot| slot.owner == Some(allocation.id)).count();
+    let from_ms = job.running_ms.unwrap_or(allocation.bound_ms);
+    end(&job.spec, job.id, gpus, claims, from_ms, job.running_ms.is_some())
+}
+
+fn end(
+    spec: &JobSpec,
+    job: JobId,
+    gpus: GpuMask,
+    claims: u32,
+    from_ms: u64,
+    up: bool,
+) -> Option<End> {
+    let length_ms = length_ms(spec)?;
+    let workers = u64::from(claims / spec.resources.place_gpus());
+    (!spec.resources.is_share()).then(|| End {
+        job,
+        gpus,
+        cpus: u64::from(spec.resources.cpus) * workers,
+        memory_mib: spec.resources.memory_mib * workers,
+        length_ms,
+        from_ms,
+        up,
+        reclaim_ms: u64::MAX,
+    })
+}
+
+/// When a leased node has been deprovisioned. `None`: the node is not leased, has failed, is overdue, or is already
+/// promised to a job.
+fn lease_end(cluster: &Cluster, node: &Node) -> Option<End> {
+    let (tenure, lease) = node.sold.as_deref().zip(cluster.lease_on(node))?;
+    let is_buyers = |job: &JobId| cluster.jobs().get(*job).is_some_and(|job| job.spec.is_leased());
+    if tenure.is_late || !node.works(lease.removes_agent) || !node.holders().iter().all(is_buyers) {
+        return None;
+    }
+    let is_spot = !tenure.is_firm && !tenure.returns();
+    Some(End {
+        job: JobId::default(),
+        gpus: node.mask(|_| true),
+        cpus: 0,
+        memory_mib: 0,
+        length_ms: lease.hand_back_ms,
+        from_ms: if tenure.returns() { tenure.left_ms } else { lease.end_ms() },
+        up: true,
+        reclaim_ms: if is_spot { lease.notice_ms + lease.hand_back_ms } else { u64::MAX },
+    })
+}

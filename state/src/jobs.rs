@@ -1,0 +1,12 @@
+//! Jobs: their stored form, constraints, dependencies and retries.
+
+pub(crate) mod array;
+pub(crate) mod blobs;
+pub(crate) mod dependency;
+pub(crate) mod inputs;
+pub(crate) mod job;
+pub(crate) mod job_control;
+pub(crate) mod retry;
+pub(crate) mod shape;
+pub(crate) mod spec;
+pub(crate) mod usage;

@@ -1,0 +1,157 @@
+//! Job control settings: when a job may start, what happens at its time limit, and changes after submission. Requires
+//! cluster version 3.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    ArraySpec, Condition, Dependency, FieldError, JobSpec, ParentEnd, Problem, Since,
+    jobs::spec::MAX_DURATION_MS,
+    rules::{Problems, range, time},
+};
+
+/// The most dependencies of one job.
+pub const MAX_PARENTS: usize = 1_000;
+/// The most of them that are looked at for each task of an array.
+const MAX_PAIRED: usize = 8;
+
+/// When a job may start, how many tasks it stands for, and what happens at its time limit.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Control {
+    /// The job is an array with these indexes.
+    pub array: Option<ArraySpec>,
+    /// It starts only when all of these are met.
+    pub after: Vec<Dependency>,
+    /// It stays in the queue if a dependency can never be met. Otherwise it is cancelled.
+    pub keep_waiting: bool,
+    /// It starts no earlier than this, unix time.
+    pub begin_ms: Option<u64>,
+    /// It is put on hold when it is submitted.
+    pub held: bool,
+    /// At its time limit it is queued again, and does not fail.
+    pub requeue_at_limit: bool,
+    /// The signal that tells it to save its work.
+    pub warning: Option<Warning>,
+    /// A CPU job waits for cores of its own instead of borrowing those of idle GPUs.
+    pub never_preemptible: Since<4, bool>,
+    /// If the job reruns some tasks of an array: all indexes of that array, which the tasks' variables describe.
+    pub whole_array: Since<4, Option<Box<ArraySpec>>>,
+}
+
+/// A signal for the tasks of a job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Signal {
+    /// Its number on Linux.
+    pub number: u32,
+    /// It goes to the processes that the job's command has started, and not to the command itself.
+    pub to_children: bool,
+}
+
+impl Signal {
+    pub(crate) fn check(self) -> Result<(), FieldError> {
+        range("signal", self.number.into(), 1, 31)
+    }
+}
+
+/// A signal that comes before SIGTERM.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Warning {
+    /// The signal.
+    pub signal: Signal,
+    /// It comes so long before the time limit.
+    pub before_ms: u64,
+}
+
+/// The signals that an attempt was sent. They are a part of what its nodes should run, so none is lost with a leader.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Signals {
+    /// The newest ones, each with a number that rises from 1. A node delivers each number once.
+    pub sent: Vec<(u32, Signal)>,
+    /// The time limit of which it was last warned.
+    pub warned_of_ms: Option<u64>,
+}
+
+/// Who put a job on hold.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum HeldBy {
+    /// Its user, who can release it.
+    User,
+    /// An operator. Only an operator can release it.
+    Operator,
+}
+
+/// A change of a job, of an array or of one of its tasks.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum JobChange {
+    /// It ends.
+    Cancel,
+    /// It stops, and is queued again.
+    Requeue,
+    /// It does not start until it is released.
+    Hold,
+    /// It may start again.
+    Release,
+    /// It gets other settings.
+    Set(Settings),
+    /// Its tasks get a signal.
+    Signal(Signal),
+}
+
+/// New settings of a job. What is `None` stays as it is.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Settings {
+    /// Its name.
+    pub name: Option<String>,
+    /// Its queue. This can only change while it waits.
+    pub queue: Option<String>,
+    /// Its priority.
+    pub priority: Option<u32>,
+    /// Its time limit.
+    pub time_limit: Option<NewLimit>,
+    /// How many tasks of an array may run at once. 0 removes the limit.
+    pub throttle: Since<4, Option<u32>>,
+}
+
+/// A new time limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum NewLimit {
+    /// So many milliseconds. `None`: no limit.
+    To(Option<u64>),
+    /// So many milliseconds more than it has.
+    More(u64),
+}
+
+impl Control {
+    pub(crate) fn check(&self, spec: &JobSpec, found: &mut Problems) {
+        found.check(self.array.as_ref().map_or(Ok(()), ArraySpec::check));
+        if self.after.len() > MAX_PARENTS {
+            found.check(Err(FieldError::invalid(
+                "after",
+                Problem::TooManyDependencies { limit: MAX_PARENTS },
+            )));
+        }
+        if self.after.iter().filter(|one| one.parent.condition == Condition::Same).count()
+            > MAX_PAIRED
+        {
+            found.check(Err(FieldError::invalid(
+                "after",
+                Problem::TooManyPairedDependencies { limit: MAX_PAIRED },
+            )));
+        }
+        let Some(Warning { signal, before_ms }) = self.warning else { return };
+        found.check(signal.check());
+        found.check(time("signal", before_ms, 0, MAX_DURATION_MS));
+        if spec.time_limit_ms.is_some_and(|limit_ms| before_ms >= limit_ms) {
+            found.check(Err(FieldError::invalid("signal", Problem::SignalBeforeStart)));
+        }
+    }
+
+    /// About how much the state keeps for it, with two bits for each task of an array.
+    pub(crate) fn len_bytes(&self) -> usize {
+        let bits = |array: &ArraySpec| array.count() as usize / 4;
+        let parent = |one: &Dependency| match &one.ended {
+            Some(ParentEnd::Tasks(array)) => 32 + bits(&array.spec),
+            _ => 32,
+        };
+        self.array.as_ref().map_or(0, bits) + self.after.iter().map(parent).sum::<usize>()
+    }
+}

@@ -1,0 +1,8 @@
+//! Nodes: their stored form, health, pools and GPU allocations.
+
+pub(crate) mod allocation;
+pub(crate) mod health;
+pub(crate) mod holds;
+pub(crate) mod launch;
+pub(crate) mod node;
+pub(crate) mod pools;

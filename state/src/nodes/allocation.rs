@@ -1,0 +1,262 @@
+//! Allocations: the GPUs assigned to one owner, and the tasks that run on them.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    AllocationId, Epoch, FillerId, GpuMask, JobId, NodeId, QueueId, Resources, Usage,
+    accounting::ledger::Class,
+};
+
+/// The owner of an allocation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Owner {
+    /// An attempt of a gang.
+    Gang {
+        /// The job of the gang.
+        job: JobId,
+        /// The number of the attempt, from 1.
+        attempt: u32,
+    },
+    /// An instance of a filler.
+    Instance {
+        /// The filler.
+        filler: FillerId,
+        /// The number of the instance among those of its filler, from 1.
+        number: u64,
+    },
+}
+
+impl Owner {
+    /// The number of an instance among those of its filler, from 1. `None`: it is a gang.
+    pub fn number(self) -> Option<u64> {
+        match self {
+            Owner::Instance { number, .. } => Some(number),
+            Owner::Gang { .. } => None,
+        }
+    }
+
+    /// The filler of an instance. `None`: it is a gang.
+    pub fn filler(self) -> Option<FillerId> {
+        match self {
+            Owner::Instance { filler, .. } => Some(filler),
+            Owner::Gang { .. } => None,
+        }
+    }
+
+    /// What the time of its GPUs is booked as.
+    pub fn class(self) -> Class {
+        match self {
+            Owner::Gang { .. } => Class::Gang,
+            Owner::Instance { .. } => Class::Filler,
+        }
+    }
+}
+
+/// How far a task is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TaskPhase {
+    /// It was given its GPUs, but its agent has not reported yet that it runs.
+    Bound,
+    /// Its processes are up.
+    Running,
+    /// Its readiness probe has passed.
+    Ready,
+    /// None of its processes lives any more.
+    Exited {
+        /// 128 + signal when killed, 125 when it could not be launched.
+        code: i32,
+    },
+    /// It ended through no fault of its own: its node was lost or restarted, or its agent lost it or could not launch
+    /// it.
+    Lost,
+}
+
+impl TaskPhase {
+    /// Whether a process of it may live.
+    pub fn live(self) -> bool {
+        matches!(self, TaskPhase::Bound | TaskPhase::Running | TaskPhase::Ready)
+    }
+
+    /// Whether its processes were seen up and have not ended.
+    pub fn up(self) -> bool {
+        matches!(self, TaskPhase::Running | TaskPhase::Ready)
+    }
+}
+
+/// One worker of a gang, or an instance of a filler.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Task {
+    /// The node on which it runs.
+    pub node: NodeId,
+    /// Its GPUs on that node.
+    pub gpus: GpuMask,
+    /// How far it is.
+    pub phase: TaskPhase,
+    /// When it entered this phase.
+    pub since_ms: u64,
+    /// The port on which an instance serves.
+    pub port: Option<u16>,
+    /// Whether its GPUs were given back to the node.
+    pub released: bool,
+    /// What its agent said about its end.
+    pub message: String,
+    /// What it had used when it ended, or when its idle GPUs last changed.
+    pub usage: Option<Box<Usage>>,
+}
+
+impl Task {
+    /// Its GPUs that have done nothing for an hour, while it runs.
+    pub fn idle_gpus(&self) -> GpuMask {
+        let usage = self.usage.as_ref().filter(|_| self.phase.live());
+        usage.map_or(GpuMask::NONE, |usage| usage.idle_gpus.and(self.gpus))
+    }
+}
+
+/// Why an allocation was told to end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StopReason {
+    /// A gang needs the GPUs.
+    Evicted {
+        /// The job of that gang.
+        by: JobId,
+    },
+    /// The job was cancelled.
+    Cancelled,
+    /// A user or an operator asked for a new start of the job.
+    Requeued,
+    /// A task of the gang failed.
+    TaskFailed,
+    /// A node of the gang was lost or restarted.
+    NodeLost,
+    /// The operator drains the node.
+    NodeDrained,
+    /// The job has reached its time limit.
+    TimeLimit,
+    /// The filler was drained or removed, or may have fewer instances now.
+    Withdrawn,
+    /// The filler was deployed again, and its instances have to run something else.
+    Redeployed,
+    /// The job gets another attempt, with more workers or elsewhere.
+    Resized,
+    /// One of its GPUs is down.
+    GpuDown,
+    /// A window of the calendar begins on its nodes.
+    Reserved,
+    /// A filler that earns more needs the GPUs of the instance.
+    Outbid {
+        /// That filler.
+        by: FillerId,
+    },
+    /// The instance had been ready, and its probe has failed for too long since.
+    Hung,
+    /// The instance did not get ready within its limit.
+    NeverReady,
+    /// The instance tries a specification and is not ready, and the minimum of its filler needs the GPUs.
+    GivesWay,
+    /// A lease begins on its node.
+    Leased,
+    /// The lease of its node ends.
+    LeaseEnds,
+}
+
+impl StopReason {
+    /// Whether an instance was given up because of its probe.
+    pub(crate) fn is_failed_probe(self) -> bool {
+        matches!(self, StopReason::Hung | StopReason::NeverReady)
+    }
+
+    /// Whether the job goes on, so that its next attempt may keep places of this one.
+    pub(crate) fn may_keep_places(self) -> bool {
+        use StopReason::{GpuDown, NodeDrained, NodeLost, Resized, TaskFailed};
+        matches!(self, NodeLost | NodeDrained | GpuDown | Resized | TaskFailed)
+    }
+
+    /// Whether a part of a gang was lost through no fault of its own.
+    pub(crate) fn is_loss(self) -> bool {
+        matches!(self, StopReason::NodeLost | StopReason::NodeDrained | StopReason::GpuDown)
+    }
+}
+
+/// Says that an allocation was told to end, and when it has to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Stop {
+    /// Why it was told to end.
+    pub reason: StopReason,
+    /// When it was told.
+    pub since_ms: u64,
+    /// When SIGKILL comes.
+    pub deadline_ms: u64,
+    /// How long SIGTERM comes after `since_ms`, in milliseconds.
+    pub withdraw_ms: u64,
+}
+
+/// GPUs that were given to one owner.
+///
+/// All GPUs of a gang come back when its last task has ended, so that a gang which is queued again finds its nodes.
+/// Only those of a lost node come back earlier, when its margin has passed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Allocation {
+    /// Its id.
+    pub id: AllocationId,
+    /// The attempt or the instance that has the GPUs.
+    pub owner: Owner,
+    /// The tenant that pays.
+    pub tenant: String,
+    /// Fences it on its nodes: what was said of another epoch is dropped.
+    pub epoch: Epoch,
+    /// When it was bound.
+    pub bound_ms: u64,
+    /// What each task claims.
+    pub resources: Resources,
+    /// The time from being told to end to SIGKILL, as it was promised when the allocation was bound.
+    pub notice_ms: u64,
+    /// Its tasks, by rank.
+    pub tasks: Vec<Task>,
+    /// A port for rendezvous on the node of rank 0. `None`: the node had none left.
+    pub port: Option<u16>,
+    /// This is set when it was told to end.
+    pub stop: Option<Stop>,
+    /// How an instance serves, or who pays for a gang. From version 3 on.
+    pub service: Service,
+}
+
+/// How an instance of a filler serves, or who pays for a gang.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Service {
+    /// Its readiness probe fails.
+    pub failing: Option<Box<Failing>>,
+    /// Since then its node is drained, and it waits for its successor.
+    pub drained_ms: Option<u64>,
+    /// It stands on the guarantee of this queue, and no gang evicts it.
+    pub guaranteed: Option<QueueId>,
+    /// It is a gang for which this buyer pays by the GPU-hour.
+    pub billed_to: Option<crate::BuyerId>,
+}
+
+/// A readiness probe that fails.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Failing {
+    /// When its agent first said so.
+    pub since_ms: u64,
+    /// What the probe got.
+    pub got: String,
+}
+
+impl Allocation {
+    /// Whether it is an instance of a filler that leaves for any gang.
+    pub fn is_evictable(&self) -> bool {
+        matches!(self.owner, Owner::Instance { .. }) && self.service.guaranteed.is_none()
+    }
+
+    /// Whether any process of it may live.
+    pub fn live(&self) -> bool {
+        self.tasks.iter().any(|task| task.phase.live())
+    }
+
+    /// GPU-microseconds that a task has used until now. In a millisecond these are a thousand for each whole GPU, and
+    /// for a share as many as it has thousandths.
+    pub fn task_us(&self, task: &Task, now_ms: u64) -> u128 {
+        let milli = u64::from(task.gpus.count()) * u64::from(self.resources.taken_milli());
+        u128::from(now_ms.saturating_sub(self.bound_ms)) * u128::from(milli)
+    }
+}

@@ -1,0 +1,7 @@
+//! Queues and reservations, which divide the cluster among tenants.
+
+pub(crate) mod cell;
+pub(crate) mod guarantee;
+pub(crate) mod queue;
+pub(crate) mod reservation;
+pub(crate) mod windows;

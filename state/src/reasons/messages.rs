@@ -1,0 +1,391 @@
+//! Formats reasons as user-facing messages. No other module does this.
+//!
+//! Messages depend on the reader: a tenant sees nothing about other tenants' jobs, queues or reservations. Messages
+//! never name objects that are no longer in the state.
+
+mod control;
+mod explained;
+mod filler;
+mod guard;
+mod needs;
+pub(crate) mod problem;
+mod refusal;
+mod reservation;
+mod why;
+
+pub(crate) use guard::{NoMessages, assert_outside_apply};
+pub use needs::Asks;
+
+use std::fmt;
+
+use rowen_topology::Level;
+
+use crate::{
+    Cluster, DomainOf, Job, JobId, Node, NodeId, Note, QueueId, ReservationId, ReservationSpec,
+    Ssh, SshEnd, format::stored_text,
+};
+
+/// Who reads a sentence.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reader<'a> {
+    /// A reader who may see the whole cluster.
+    Everything,
+    /// A reader who belongs to this tenant.
+    Tenant(&'a str),
+}
+
+/// A reason for a certain reader: a sentence for people, and a code with fields for programs.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Told {
+    /// A word for the reason, which never changes. Empty: there is nothing to say.
+    pub code: &'static str,
+    /// A word for what happened to the job, which never changes either. Empty: the reason is not a job's.
+    pub event: &'static str,
+    /// The numbers and names in the reason that the reader may know.
+    pub fields: Vec<(&'static str, Field)>,
+    /// The sentence.
+    pub sentence: String,
+}
+
+/// A value in a reason.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Field {
+    /// A number, whose unit is in the name of the field.
+    Number(i64),
+    /// A name, or a text that came from outside.
+    Text(String),
+    /// Numbers of jobs.
+    Numbers(Vec<i64>),
+}
+
+impl Field {
+    fn number(value: u64) -> Field {
+        Field::Number(value.try_into().unwrap_or(i64::MAX))
+    }
+}
+
+impl Told {
+    fn new<const N: usize>(
+        code: &'static str,
+        fields: [(&'static str, Option<Field>); N],
+        sentence: String,
+    ) -> Told {
+        let known = fields.into_iter().filter_map(|(name, field)| Some((name, field?)));
+        Told { code, event: "", fields: known.collect(), sentence }
+    }
+
+    fn with(self, words: impl FnOnce(&str) -> String) -> Told {
+        Told { sentence: words(&self.sentence), ..self }
+    }
+}
+
+/// A value that can be a field. `None`: the reader may not know it.
+trait AsField {
+    fn field(&self) -> Option<Field>;
+}
+
+/// Makes a [`Told`]: `say!("code", "sentence with {name}", name = value)`. Each value becomes a field, and the sentence
+/// may contain it. If a variable has the name of the field, the value can be left out.
+macro_rules! say {
+    ($code:literal, $sentence:literal $(, $name:ident $(= $value:expr)?)* $(,)?) => {{
+        $($(let $name = $value;)?)*
+        let fields = [$((stringify!($name), $crate::reasons::messages::AsField::field(&$name))),*];
+        $crate::reasons::messages::Told::new($code, fields, format!($sentence))
+    }};
+}
+use say;
+
+/// A name in a sentence. It is also a field if the reader may know it.
+struct Name {
+    words: String,
+    field: Option<Field>,
+}
+
+impl Name {
+    fn known(words: String, name: &str) -> Name {
+        Name { words, field: Some(Field::Text(name.to_owned())) }
+    }
+
+    fn hidden(words: &str) -> Name {
+        Name { words: words.to_owned(), field: None }
+    }
+}
+
+impl fmt::Display for Name {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.words)
+    }
+}
+
+impl AsField for Name {
+    fn field(&self) -> Option<Field> {
+        self.field.clone()
+    }
+}
+
+impl AsField for str {
+    fn field(&self) -> Option<Field> {
+        (!self.is_empty()).then(|| Field::Text(self.to_owned()))
+    }
+}
+
+impl AsField for String {
+    fn field(&self) -> Option<Field> {
+        self.as_str().field()
+    }
+}
+
+impl AsField for &String {
+    fn field(&self) -> Option<Field> {
+        self.as_str().field()
+    }
+}
+
+impl AsField for Option<String> {
+    fn field(&self) -> Option<Field> {
+        self.as_ref()?.field()
+    }
+}
+
+impl AsField for Option<Field> {
+    fn field(&self) -> Option<Field> {
+        self.clone()
+    }
+}
+
+impl AsField for u64 {
+    fn field(&self) -> Option<Field> {
+        Some(Field::number(*self))
+    }
+}
+
+impl AsField for i32 {
+    fn field(&self) -> Option<Field> {
+        Some(Field::Number((*self).into()))
+    }
+}
+
+impl AsField for u32 {
+    fn field(&self) -> Option<Field> {
+        Some(Field::Number((*self).into()))
+    }
+}
+
+/// Makes sentences for one reader.
+#[derive(Clone, Copy, Debug)]
+pub struct Words<'a> {
+    view: &'a Cluster,
+    reader: Reader<'a>,
+}
+
+impl<'a> Words<'a> {
+    /// Sentences about the state `view`, for `reader`.
+    pub fn new(view: &'a Cluster, reader: Reader<'a>) -> Self {
+        assert_outside_apply();
+        Words { view, reader }
+    }
+
+    /// Whether the reader may know of jobs, queues and reservations of a tenant. `None`: they belong to no tenant, and
+    /// all readers may know of them.
+    fn knows(&self, tenant: Option<&str>) -> bool {
+        match self.reader {
+            Reader::Everything => true,
+            Reader::Tenant(own) => tenant.is_none_or(|tenant| tenant == own),
+        }
+    }
+
+    /// The job's reason: why it waits, or how it ended.
+    pub fn reason(&self, job: &Job) -> Told {
+        let of_array = self.array(job).or_else(|| self.skipped_tasks(job));
+        of_array.unwrap_or_else(|| self.note(&job.reason, Some(job), false))
+    }
+
+    /// A line of a job's story. `None`: the job itself is no longer known.
+    pub fn event(&self, job: Option<&Job>, note: &Note) -> Told {
+        self.note(note, job, true)
+    }
+
+    /// The words for a note. `in_story`: they also say what happened, and not only why.
+    pub(crate) fn note(&self, note: &Note, job: Option<&Job>, in_story: bool) -> Told {
+        Told { event: note.event(), ..self.told(note, job, in_story) }
+    }
+
+    fn told(&self, note: &Note, job: Option<&Job>, in_story: bool) -> Told {
+        let asks = job.map_or(Asks::Forgotten, |job| Asks::Job(&job.spec));
+        let why = |why| self.why(why, asks);
+        let (told, happened) = match note {
+            Note::Said(text) => {
+                let sentence = stored_text::for_reader(self.view, self.reader, text, job);
+                return Told::new("said", [], sentence);
+            }
+            Note::Submitted | Note::MayStart if !in_story => {
+                return say!("next_plan", "waits for the next plan");
+            }
+            Note::Submitted => return needs::submitted(asks),
+            Note::MayStart => return say!("may_start", "may start from now on"),
+            Note::Changed { by, change } => {
+                let change = control::change(change);
+                return match self.asker(by) {
+                    Some(by) => say!("changed", "{change}, by {by}", change, by),
+                    None => say!("changed", "{change}", change),
+                };
+            }
+            Note::IdleGpus(node) => {
+                let node = self.node(*node);
+                return say!("idle_gpus", "GPUs on {node} have done nothing for an hour", node);
+            }
+            Note::LeavesForLease { at_ms } => {
+                let at = why::time(*at_ms);
+                let mut told = say!(
+                    "leaves_for_lease",
+                    "will be preempted at {at}, because a lease takes its nodes",
+                    at
+                );
+                told.fields.push(("preempted_at_ms", Field::number(*at_ms)));
+                return told;
+            }
+            Note::Runs if !in_story => return Told::default(),
+            Note::Runs => return say!("runs", "all tasks are up"),
+            Note::Stops(cause) => return why(cause).with(|why| format!("stopping: {why}")),
+            Note::QueuedAgain(cause) => {
+                return why(cause).with(|why| format!("queued again: {why}"));
+            }
+            Note::Keeps { places, of } => {
+                return say!(
+                    "keeps_places",
+                    "keeps {places} of {of} places for its next attempt",
+                    places = *places,
+                    of = *of
+                );
+            }
+            Note::CancelledLate(by) => {
+                let late = "cancelled while it was stopping";
+                return match self.asker(by) {
+                    Some(by) => say!("cancelled", "{late}, by {by}", by),
+                    None => say!("cancelled", "{late}"),
+                };
+            }
+            Note::Waits(wait) => (self.wait(wait, asks), "waits".into()),
+            Note::Holds { others, why: cause } => {
+                let leave = match others {
+                    0 => String::new(),
+                    1 => " that another leaves".into(),
+                    more => format!(" that {more} others leave"),
+                };
+                (why(cause), format!("holds GPUs{leave}"))
+            }
+            Note::Bound { attempt, why: cause } => (why(cause), format!("attempt {attempt} bound")),
+            Note::Released(cause) => (why(cause), "the hold was released".into()),
+            Note::NextReleased(cause) => {
+                (why(cause), "the hold of its next attempt was released".into())
+            }
+            Note::Complete(cause) => (why(cause), "its next attempt has all its places".into()),
+            Note::NextHolds(cause) => (why(cause), "its next attempt has GPUs held".into()),
+            Note::Ended(cause) => return why(cause),
+        };
+        if in_story { told.with(|why| format!("{happened}: {why}")) } else { told }
+    }
+
+    /// Why the SSH server of a leased node stopped.
+    pub fn ssh_error(&self, ssh: &Ssh) -> String {
+        match *ssh.end {
+            None | Some(SshEnd::Lost) => ssh.said.clone(),
+            Some(SshEnd::NotInstalled) => "the node has no sshd".into(),
+            Some(SshEnd::Exited { code }) => {
+                format!("sshd exited with code {code} {}", ssh.said).trim_end().into()
+            }
+            Some(SshEnd::NodeRestarted) => "the node has restarted".into(),
+            Some(SshEnd::NodeLost) => "the node is lost".into(),
+        }
+    }
+
+    /// Why a node is out of service, or gets gangs last. Empty: no reason is known, or it is in order.
+    pub fn out_of_service(&self, node: &Node) -> String {
+        if let Some(tenure) = node.sold.as_ref().filter(|_| node.reason.is_empty()) {
+            let state = if tenure.is_late { ", whose hand-back is late" } else { "" };
+            return format!("lease {}{state}", tenure.lease);
+        }
+        match node.set_aside {
+            Some(window) => self.reservation(window).to_string(),
+            None if node.schedulable() => match self.view.suspected_by(node.id) {
+                0 => String::new(),
+                users => format!(
+                    "jobs of {users} users failed here and then ran elsewhere, so gangs get it last"
+                ),
+            },
+            None => node.reason.clone(),
+        }
+    }
+
+    fn job(&self, id: JobId) -> Name {
+        let number = match self.reader {
+            Reader::Everything => id.0,
+            Reader::Tenant(own) => {
+                let job = self.view.jobs().get(id);
+                match job.filter(|job| job.spec.tenant == own && job.number > 0) {
+                    Some(job) => job.number,
+                    None => return Name::hidden("another tenant's job"),
+                }
+            }
+        };
+        let task = self.view.jobs().get(id).and_then(|job| job.task_of);
+        Name { words: self.numbered(number, task), field: Some(Field::number(number)) }
+    }
+
+    /// A job by its number, or a task of an array as `job 12_3`.
+    fn numbered(&self, number: u64, task: Option<crate::TaskOf>) -> String {
+        match (task, self.reader) {
+            (Some(task), Reader::Everything) => format!("job {}_{}", task.array, task.index),
+            (Some(task), Reader::Tenant(_)) => format!("job {}_{}", task.number, task.index),
+            (None, _) => format!("job {number}"),
+        }
+    }
+
+    fn queue(&self, id: QueueId) -> Name {
+        match self.view.queues().get(id).map(|queue| queue.spec.name.as_str()) {
+            Some(name) if self.knows(self.view.tenant_of_queue(name)) => {
+                Name::known(format!("queue {name}"), name)
+            }
+            _ => Name::hidden("another queue"),
+        }
+    }
+
+    /// The tenant that a reservation belongs to. `None`: all tenants may know of it, as of maintenance.
+    fn tenant_of(&self, spec: &ReservationSpec) -> Option<&str> {
+        self.view.tenant_of_queue(spec.queue.as_ref()?)
+    }
+
+    fn reservation(&self, id: ReservationId) -> Name {
+        match self.view.reservations().get(id).map(|one| &one.spec) {
+            Some(spec) if self.knows(self.tenant_of(spec)) => {
+                Name::known(format!("reservation {}", spec.name), &spec.name)
+            }
+            _ => Name::hidden("a reservation"),
+        }
+    }
+
+    fn node(&self, id: NodeId) -> Name {
+        match self.view.nodes().get(id) {
+            Some(node) => Name::known(node.name.clone(), &node.name),
+            None => Name::hidden("a node that is gone"),
+        }
+    }
+
+    fn domain(&self, DomainOf { level, node }: DomainOf) -> Name {
+        match self.view.domain_of(node, level) {
+            Some(id) => {
+                let name = &self.view.index().domain(id).name;
+                Name::known(format!("{} {name}", level_word(level)), name)
+            }
+            None => Name::hidden("a place that is gone"),
+        }
+    }
+}
+
+/// The word for a level in a sentence.
+pub fn level_word(level: Level) -> &'static str {
+    match level {
+        Level::Nvlink => "NVLink domain",
+        level => level.as_str(),
+    }
+}

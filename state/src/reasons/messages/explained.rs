@@ -1,0 +1,222 @@
+//! Messages for the planner's explanation of a job's status.
+
+use super::{Asks, Name, Reader, Told, Words, level_word, say};
+use crate::{
+    Change, Constraint, Filler, Job, JobState, Note, StopReason, Summary, Taken,
+    format::stored_text,
+};
+
+impl Words<'_> {
+    /// What a job does, and why.
+    pub fn summary(&self, job: &Job, summary: &Summary) -> Told {
+        let name = self.own(job);
+        let said = |told: Told, how: &str| told.with(|why| format!("{name} {how}: {why}"));
+        match summary {
+            Summary::AsItIs => self.as_it_is(job),
+            Summary::MayGrow { workers, worth, after_s } => say!(
+                "may_grow",
+                "{name} runs with {workers} of {all} workers; it grows when it could have {worth} and \
+                 no gang that waits takes them, no sooner than in {after_s} s",
+                workers = *workers,
+                all = job.spec.workers,
+                worth = *worth,
+                after_s = *after_s,
+            ),
+            Summary::GoesNext(Some(why)) => {
+                said(self.why(why, Asks::Job(&job.spec)), "goes with the next plan")
+            }
+            Summary::GoesNext(None) => {
+                say!("next_plan", "{name} goes with the next plan: the plan before it is full")
+            }
+            Summary::Waits(wait) => said(self.wait(wait, Asks::Job(&job.spec)), "waits"),
+        }
+    }
+
+    /// The name of the job that is asked about. It comes from the job itself, which may have left the state.
+    fn own(&self, job: &Job) -> String {
+        let number = match self.reader {
+            Reader::Everything => job.id.0,
+            Reader::Tenant(_) => job.number,
+        };
+        self.numbered(number, job.task_of)
+    }
+
+    /// Why a filler has no more instances.
+    pub fn unfilled(&self, filler: &Filler) -> Told {
+        let why = filler.reason.as_ref();
+        why.map_or_else(Told::default, |why| self.why(why, Asks::Filler(&filler.spec)))
+    }
+
+    /// What a task is told when it has to end.
+    pub fn stop(&self, reason: StopReason) -> String {
+        let text = match reason {
+            StopReason::Evicted { by } => match self.reader {
+                Reader::Everything => return format!("job {by} needs the GPUs"),
+                Reader::Tenant(_) => "another job needs the GPUs",
+            },
+            StopReason::Cancelled => "cancelled",
+            StopReason::Requeued => "requeued by request",
+            StopReason::TaskFailed => "a worker failed",
+            StopReason::NodeLost => "a node of the gang was lost",
+            StopReason::NodeDrained => "the node is drained",
+            StopReason::TimeLimit => "the time limit is over",
+            StopReason::Withdrawn => "the filler is withdrawn",
+            StopReason::Redeployed => "the filler was deployed anew",
+            StopReason::Resized => "the gang starts again with more workers, or elsewhere",
+            StopReason::GpuDown => "a GPU of it is down",
+            StopReason::Leased => "the node is leased from now on",
+            StopReason::LeaseEnds => "the lease of the node ends",
+            StopReason::Reserved => "the node is reserved from now on",
+            StopReason::Outbid { by } => match self.view.fillers().get(by) {
+                Some(by) if self.knows(Some(&by.spec.tenant)) => {
+                    return format!("filler {} earns more and needs the GPUs", by.spec.name);
+                }
+                _ => "a filler that earns more needs the GPUs",
+            },
+            StopReason::Hung => "its readiness probe has failed for too long",
+            StopReason::NeverReady => "it did not get ready in time",
+            StopReason::GivesWay => "it tries a new file, and the filler's minimum needs the GPUs",
+        };
+        text.to_owned()
+    }
+
+    /// What an instance of a filler is told when it has to end.
+    pub fn instance_stop(&self, reason: StopReason) -> String {
+        match reason {
+            StopReason::NodeLost => "its node is silent".to_owned(),
+            reason => self.stop(reason),
+        }
+    }
+
+    /// Why the attempt of a job is being ended.
+    pub fn stopped(&self, job: &Job) -> Told {
+        match &job.reason {
+            Note::Stops(why) => self.why(why, Asks::Job(&job.spec)),
+            Note::Said(text) => {
+                let cause = stored_text::cause(text);
+                let sentence = stored_text::for_reader(self.view, self.reader, cause, Some(job));
+                Told { sentence, ..self.reason(job) }
+            }
+            _ => self.reason(job),
+        }
+    }
+
+    fn as_it_is(&self, job: &Job) -> Told {
+        let state = match job.state {
+            JobState::Queued => "waits",
+            JobState::Holding => "has GPUs held for it",
+            JobState::Starting => "is starting",
+            JobState::Running => "runs",
+            JobState::Stopping => "is stopping",
+            JobState::Completed => "has completed",
+            JobState::Failed => "has failed",
+            JobState::Cancelled => "was cancelled",
+        };
+        let lease = self.view.preempted_for_lease_ms(job).map_or(String::new(), |at_ms| {
+            format!(
+                "; a lease takes its nodes, so it will be preempted at {}",
+                super::why::time(at_ms)
+            )
+        });
+        let (name, more) = (self.own(job), self.next_attempt(job) + &self.spares(job) + &lease);
+        self.stopped(job).with(|why| match why {
+            "" => format!("{name} {state}{more}"),
+            why => format!("{name} {state}: {why}{more}"),
+        })
+    }
+
+    fn next_attempt(&self, job: &Job) -> String {
+        let held =
+            job.hold.as_ref().filter(|_| job.state.waits() || job.state == JobState::Stopping);
+        match held.map(|hold| (hold.places.len(), hold.lacks)) {
+            Some((_, 0)) if job.allocation.is_some() => {
+                "; the next attempt has all its places".into()
+            }
+            None | Some((_, 0)) => String::new(),
+            Some((has, lacks)) => {
+                format!("; the next attempt keeps {has} places and needs {lacks} more")
+            }
+        }
+    }
+
+    /// `; it has 1 of 2 spare nodes so far: n5`. This is empty for a gang that asked for none.
+    fn spares(&self, job: &Job) -> String {
+        let asked = job.spec.shape.spares;
+        if asked == 0 || job.state.ended() {
+            return String::new();
+        }
+        let names: Vec<String> = job.spares.iter().map(|id| self.node(*id).to_string()).collect();
+        let few = if names.len() < asked as usize { " so far" } else { "" };
+        let list = if names.is_empty() { String::new() } else { format!(": {}", names.join(", ")) };
+        format!("; it has {} of {asked} spare nodes{few}{list}", names.len())
+    }
+
+    /// The changes that would let a job start. Each of them is enough.
+    pub fn changes(&self, changes: &[Change]) -> String {
+        let words = |change: &Change| match *change {
+            Change::Level { new, old } => {
+                format!("{} instead of {}", level_word(new), level_word(old))
+            }
+            Change::FewerWorkers(1) => "1 fewer worker".into(),
+            Change::FewerWorkers(fewer) => format!("{fewer} fewer workers"),
+            Change::TimeLimit { limit_s } => format!("a time limit of {limit_s} s at most"),
+            Change::EndOf { job, in_s } => {
+                let job: Name = self.job(job);
+                format!("the end of {job} (by its time limit in {in_s} s)")
+            }
+        };
+        changes.iter().map(words).collect::<Vec<_>>().join(", or ")
+    }
+}
+
+impl Constraint {
+    /// A word for programs, which never changes.
+    pub fn code(self) -> &'static str {
+        match self {
+            Constraint::Fabric => "fabric",
+            Constraint::NoNodes => "no_nodes",
+            Constraint::Gpus(_) => "gpus",
+            Constraint::ComingFree => "coming_free",
+            Constraint::NextPlan => "next_plan",
+            Constraint::Notice => "notice",
+            Constraint::LastAttempt => "last_attempt",
+            Constraint::Replacement => "replacement",
+            Constraint::Queue => "queue",
+            Constraint::LocalityWait => "locality_wait",
+            Constraint::Pause => "pause",
+        }
+    }
+
+    /// The words for people.
+    pub fn words(self) -> &'static str {
+        match self {
+            Constraint::Fabric => "the size and kind of the fabric",
+            Constraint::NoNodes => "a fabric",
+            Constraint::Gpus(taken) => taken.map_or("GPUs", held_back),
+            Constraint::ComingFree => "GPUs that are coming free",
+            Constraint::NextPlan => "the next plan",
+            Constraint::Notice => "the grace period of preempted work",
+            Constraint::LastAttempt => "the end of the attempt before",
+            Constraint::Replacement => "a node in the place of the lost one",
+            Constraint::Queue => "what its queue may have",
+            Constraint::LocalityWait => "its locality wait",
+            Constraint::Pause => "its pause after a failure",
+        }
+    }
+}
+
+fn held_back(taken: Taken) -> &'static str {
+    match taken {
+        Taken::ByGangs => "GPUs that gangs have",
+        Taken::ByGuaranteed => "what other queues are guaranteed",
+        Taken::Kept => "GPUs kept for a gang ahead",
+        Taken::Leased => "leases",
+        Taken::Reserved => "the calendar",
+        Taken::Down => "GPUs that are down or out of service",
+        Taken::InPieces => "fragmentation",
+        Taken::WithoutHost => "cores or memory",
+        Taken::BesideOthers => "nodes that others are on",
+        Taken::BesideGroups => "whole groups",
+        Taken::BehindFaults => "faulty links",
+    }
+}

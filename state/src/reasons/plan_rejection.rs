@@ -1,0 +1,149 @@
+//! The reasons why apply rejects a decision in a plan.
+//!
+//! Apply validates each decision against the state at the time that the plan is committed. A rejection is normal if the
+//! state has changed since planning. Otherwise, the planner and apply disagree, which is a bug in Rowen.
+
+use std::fmt;
+
+use rowen_topology::Level;
+use serde::{Deserialize, Serialize};
+
+use crate::{AllocationId, FillerId, JobId, NodeId, Place, QueueId, ReservationId};
+
+/// A decision of a plan that was not carried out.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rejected {
+    /// The position of the decision in the plan, from 0.
+    pub decision: u32,
+    /// Why it was not carried out.
+    pub why: Misfit,
+}
+
+impl Rejected {
+    /// What a cluster of version 2 says about so many rejected decisions: only how many there were.
+    pub(crate) fn unsaid(count: u32) -> Vec<Rejected> {
+        let some = (count > 0).then_some(Rejected { decision: 0, why: Misfit::Unsaid { count } });
+        some.into_iter().collect()
+    }
+
+    /// How many decisions this stands for.
+    pub(crate) fn count(&self) -> u32 {
+        if let Misfit::Unsaid { count } = self.why { count } else { 1 }
+    }
+}
+
+/// Why a decision does not fit the state.
+#[expect(missing_docs, reason = "each variant has its sentence below")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Misfit {
+    Unsaid { count: u32 },
+    JobGone(JobId),
+    NotQueued(JobId),
+    NotRunning(JobId),
+    MayStillRun(JobId),
+    NothingHeld(JobId),
+    LacksNothing(JobId),
+    NotToGrow(JobId),
+    NotToMove(JobId),
+    NoMoreSpares(JobId),
+    WrongSize { places: u32, job: JobId },
+    SpansDomains(Level),
+    TooClose { workers: u32, level: Level },
+    NodeGone(NodeId),
+    NodeUnsuitable(NodeId),
+    NodeElsewhere { node: NodeId, level: Level },
+    NodeTaken(NodeId),
+    SpareNode { node: NodeId, job: JobId },
+    GpusTaken(Place),
+    LacksCores(NodeId),
+    LacksMemory(NodeId),
+    Reserved { node: NodeId, by: ReservationId },
+    NamedTwice,
+    NobodyLeaves,
+    AllocationGone(AllocationId),
+    NotInTheWay(AllocationId),
+    MayNotLeave(AllocationId),
+    NotAGuest(AllocationId),
+    LeavesAlready(JobId),
+    MinimumRun(JobId),
+    MayNotEvict(JobId),
+    QueueGone,
+    OverLimit { queue: QueueId, limit_gpus: u64 },
+    OverUserLimit { queue: QueueId, limit_gpus: u64 },
+    Guaranteed(QueueId),
+    NotGuaranteed,
+    FillerGone(FillerId),
+    FillerRests(FillerId),
+    FillerFull(FillerId),
+    Leased(NodeId),
+}
+
+impl fmt::Display for Misfit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        crate::reasons::messages::assert_outside_apply();
+        match self {
+            Misfit::Unsaid { count } => {
+                write!(f, "{count} were rejected; a cluster of version 2 does not say why")
+            }
+            Misfit::JobGone(job) => write!(f, "there is no job {job}"),
+            Misfit::NotQueued(job) => write!(f, "job {job} is not queued"),
+            Misfit::NotRunning(job) => write!(f, "job {job} does not run"),
+            // If a hold is released for this reason, the job stores this sentence. Clusters of version 2 have it in
+            // their state hash, so it must not change.
+            Misfit::MayStillRun(job) => {
+                write!(f, "an attempt of job {job} that the backup does not know may run")
+            }
+            Misfit::NothingHeld(job) => write!(f, "nothing is held for job {job}"),
+            Misfit::LacksNothing(job) => write!(f, "job {job} lacks no places"),
+            Misfit::NotToGrow(job) => write!(f, "job {job} may not grow to that size, or not yet"),
+            Misfit::NotToMove(job) => write!(f, "job {job} may not move there, or not yet"),
+            Misfit::NoMoreSpares(job) => write!(f, "job {job} gets no more spare nodes"),
+            Misfit::WrongSize { places, job } => {
+                write!(f, "{places} places do not suit the workers of job {job}")
+            }
+            Misfit::SpansDomains(level) => write!(f, "the places span more than one {level}"),
+            Misfit::TooClose { workers, level } => {
+                write!(f, "{workers} workers are in one {level}")
+            }
+            Misfit::NodeGone(node) => write!(f, "there is no node {node}"),
+            Misfit::NodeUnsuitable(node) => write!(f, "node {node} is not one that is asked for"),
+            Misfit::NodeElsewhere { node, level } => {
+                write!(f, "node {node} is in another {level} than the job")
+            }
+            Misfit::NodeTaken(node) => write!(f, "another gang has node {node}, or all of it"),
+            Misfit::SpareNode { node, job } => {
+                write!(f, "node {node} is a spare node of job {job}")
+            }
+            Misfit::GpusTaken(Place { node, gpus }) => {
+                write!(f, "GPUs {gpus:?} of node {node} are not free")
+            }
+            Misfit::LacksCores(node) => write!(f, "node {node} lacks cores"),
+            Misfit::LacksMemory(node) => write!(f, "node {node} lacks memory"),
+            Misfit::Reserved { node, by } => write!(f, "node {node} is kept for reservation {by}"),
+            Misfit::Leased(node) => write!(f, "node {node} is kept for a lease"),
+            Misfit::NamedTwice => write!(f, "an allocation or a node is named twice"),
+            Misfit::NobodyLeaves => write!(f, "a hold for which nobody leaves is a start"),
+            Misfit::AllocationGone(id) => write!(f, "allocation {id} is gone"),
+            Misfit::NotInTheWay(id) => write!(f, "allocation {id} is not in the way"),
+            Misfit::MayNotLeave(id) => write!(f, "allocation {id} cannot be evicted for this"),
+            Misfit::NotAGuest(id) => write!(f, "allocation {id} is no guest there"),
+            Misfit::LeavesAlready(job) => write!(f, "job {job} is being stopped already"),
+            Misfit::MinimumRun(job) => write!(f, "job {job} has not had its minimum run"),
+            Misfit::MayNotEvict(job) => write!(f, "nothing allows job {job} to be evicted"),
+            Misfit::QueueGone => write!(f, "its queue is not defined"),
+            Misfit::OverLimit { queue, limit_gpus } => {
+                write!(f, "queue {queue} may have {limit_gpus} GPUs")
+            }
+            Misfit::OverUserLimit { queue, limit_gpus } => {
+                write!(f, "one user may have {limit_gpus} GPUs of queue {queue}")
+            }
+            Misfit::Guaranteed(queue) => write!(f, "queue {queue} is guaranteed what it has"),
+            Misfit::NotGuaranteed => write!(f, "the queue is not guaranteed all of those nodes"),
+            Misfit::FillerGone(filler) => write!(f, "there is no filler {filler}"),
+            Misfit::FillerRests(filler) => write!(f, "filler {filler} starts nothing now"),
+            Misfit::FillerFull(filler) => {
+                write!(f, "filler {filler} has all the instances that it may have now")
+            }
+        }
+    }
+}

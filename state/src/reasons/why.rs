@@ -1,0 +1,640 @@
+//! The reasons why a job is waiting, was placed or ended, and why a filler does not have more instances. Reasons
+//! contain only IDs and numbers. [`crate::Words`] formats them as messages for a given reader.
+
+use rowen_topology::Level;
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    HeldBy, JobChange, JobId, NodeId, Parent, QueueId, ReservationId, TaskCounts,
+    format::stored_text,
+};
+
+/// What is said of a job. Its newest note is its reason, and each line of its story is one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Note {
+    /// A sentence that was stored while the cluster had version 1 or 2.
+    Said(String),
+    /// It was submitted, and no plan has looked at it yet.
+    Submitted,
+    /// It waits.
+    Waits(Wait),
+    /// GPUs are held for it until others have left them.
+    Holds {
+        /// How many allocations leave.
+        others: u32,
+        /// Why the job gets these GPUs.
+        why: Why,
+    },
+    /// An attempt was given its GPUs.
+    Bound {
+        /// The number of the attempt, from 1.
+        attempt: u32,
+        /// Why the job got these GPUs.
+        why: Why,
+    },
+    /// All of its tasks are up.
+    Runs,
+    /// Its attempt is being ended.
+    Stops(Why),
+    /// It is queued again.
+    QueuedAgain(Why),
+    /// Its hold was released.
+    Released(Why),
+    /// The hold for its next attempt was released, while the present attempt is still ending.
+    NextReleased(Why),
+    /// An attempt that ends leaves some of its places to the next one.
+    Keeps {
+        /// How many places the next attempt keeps.
+        places: u32,
+        /// How many places the old attempt had.
+        of: u32,
+    },
+    /// Its next attempt has all its places.
+    Complete(Why),
+    /// Its last attempt has ended, but the GPUs for the next one are not clear yet.
+    NextHolds(Why),
+    /// It was cancelled while its attempt was being ended for another reason.
+    CancelledLate(Asker),
+    /// It has ended for good.
+    Ended(Why),
+    /// Nothing blocks it any more.
+    MayStart,
+    /// A user or an operator has changed it.
+    Changed {
+        /// Who did.
+        by: Asker,
+        /// What was changed.
+        change: Box<JobChange>,
+    },
+    /// It has GPUs on this node that have done nothing for an hour.
+    IdleGpus(NodeId),
+    /// A lease will take one of its nodes before its time limit ends.
+    LeavesForLease {
+        /// When its grace period begins, unix time.
+        at_ms: u64,
+    },
+}
+
+/// Why a job waits, and until when.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Wait {
+    /// Why it waits.
+    pub why: Why,
+    /// What is known about its start.
+    pub start: Start,
+}
+
+/// When a waiting job starts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Start {
+    /// Neither time limits nor the calendar tell.
+    Unknown,
+    /// It starts when enough GPUs have come free. Until then these are kept for it.
+    Kept,
+    /// It starts at a certain time at the latest.
+    By(PlannedStart),
+}
+
+/// The latest time at which a gang starts, as far as time limits tell.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PlannedStart {
+    /// That time, unix time.
+    pub by_ms: u64,
+    /// The job whose time limit has to end for that. `None`: the gang waits for cores or memory.
+    pub after: Option<JobId>,
+}
+
+/// A cause. New ones are only added at the end.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Why {
+    /// A sentence that was stored while the cluster had version 1 or 2.
+    Said(String),
+
+    // These are causes why a job waits.
+    /// The cluster was restored from a backup, and an attempt that the backup does not know may still run.
+    MayStillRun,
+    /// Its queue, or one above that, would have more than its limit.
+    OverLimit {
+        /// The queue with the limit.
+        queue: QueueId,
+        /// The GPU model that the limit is for. `None`: it is for all models together.
+        gpu_model: Option<String>,
+        /// The limit.
+        limit_gpus: u64,
+        /// How many GPUs the job needs.
+        more_gpus: u64,
+    },
+    /// Its user would have more GPUs of a queue than one user may have.
+    OverUserLimit {
+        /// The queue with the limit.
+        queue: QueueId,
+        /// The limit for one user.
+        limit_gpus: u64,
+        /// How many GPUs the job needs.
+        more_gpus: u64,
+    },
+    /// Another queue does not lend the GPUs that it is guaranteed.
+    NotLent {
+        /// The queue that does not lend them.
+        queue: QueueId,
+        /// How many GPUs it keeps.
+        gpus: u64,
+    },
+    /// Its queue may have no more GPUs than those of its guaranteed shapes, and gangs of the queue itself are in the
+    /// way there.
+    OwnShapesTaken(QueueId),
+    /// There is no fabric yet.
+    NoNodes,
+    /// No GPU has room for the share that it asks for.
+    NoShare,
+    /// No domain has enough GPUs now.
+    NoRoom {
+        /// The domain with the most room.
+        nearest: DomainOf,
+        /// How many GPUs that domain could give.
+        has_gpus: u64,
+        /// GPUs that the job needs.
+        needs_gpus: u64,
+        /// Why the job cannot have the other GPUs there, with a number for each cause.
+        taken: Vec<(Taken, u64)>,
+        /// Whether the job still waits for the level that it prefers. A coarser one will do after that.
+        for_level: bool,
+    },
+    /// This domain has room for it as soon as what is ending there already has ended.
+    ComesFree(DomainOf),
+    /// It would not fit even if nothing else ran.
+    TooLarge {
+        /// The domain that could hold most of it.
+        largest: DomainOf,
+        /// How many of its workers that domain could hold.
+        holds: u64,
+        /// How many workers the job has.
+        workers: u32,
+    },
+    /// No node has the GPU model that is asked for.
+    NoSuchModel,
+    /// No node has the models and labels that are asked for.
+    NoSuchLabels,
+    /// No node has so many GPUs as one worker needs.
+    TooManyGpus {
+        /// How many GPUs the largest node has.
+        most_gpus: u32,
+    },
+    /// No node has the cores and memory that one worker needs.
+    NoSuchHost,
+    /// It has lost a node, and no other node can take its place.
+    NotReplaced,
+
+    // These are causes why a job was given its GPUs.
+    /// The GPUs were free.
+    Free {
+        /// The domain that they are in.
+        at: DomainOf,
+        /// Why this domain was chosen.
+        choice: Choice,
+        /// How many more such workers still have room there.
+        room_left: u64,
+    },
+    /// A GPU had room for the share that it asked for.
+    FreeShare {
+        /// The node of that GPU.
+        node: NodeId,
+        /// The GPU's ordinal.
+        gpu: u32,
+        /// Whether other jobs or fillers have shares of it.
+        shared: bool,
+    },
+    /// Fillers leave for it.
+    FillersLeave {
+        /// The domain that they leave.
+        at: DomainOf,
+        /// The GPU, if the job only gets a share of one.
+        gpu: Option<u32>,
+        /// How many instances leave.
+        fillers: u32,
+        /// What their eviction costs, in cents.
+        loss_cents: u64,
+        /// When the last of them has left, from now.
+        within_ms: u64,
+        /// How many others there were told to leave before.
+        others: u32,
+    },
+    /// All GPUs that it needs come free anyway.
+    AllLeave {
+        /// The domain that they are in.
+        at: DomainOf,
+        /// When the last one is free, from now.
+        within_ms: u64,
+    },
+    /// Its queue is guaranteed these nodes, and guests have to leave them.
+    Guaranteed {
+        /// The domain that they are in.
+        at: DomainOf,
+        /// How many guests leave.
+        guests: u32,
+        /// When the last guest has left, from now.
+        within_ms: u64,
+    },
+    /// Other jobs are evicted. If any of them stayed, there would not be enough room.
+    JobsEvicted {
+        /// The domain that they leave.
+        at: DomainOf,
+        /// The first of these jobs.
+        jobs: Vec<JobId>,
+        /// How many more there are.
+        more: u32,
+        /// When the last of them has left, from now.
+        within_ms: u64,
+    },
+    /// Other jobs get an attempt elsewhere, to make room.
+    JobsMove {
+        /// The domain that they leave.
+        at: DomainOf,
+        /// The first of these jobs.
+        jobs: Vec<JobId>,
+        /// How many more there are.
+        more: u32,
+        /// When the last of them has left, from now.
+        within_ms: u64,
+    },
+    /// The GPUs that were held for it are clear.
+    Clear {
+        /// How long after the beginning of the hold that was.
+        after_ms: u64,
+        /// Log index of the plan that made the hold.
+        plan: u64,
+    },
+    /// Other nodes take the place of lost ones. Each pair is a new node and the one that it replaces.
+    Replaced(Vec<(NodeId, NodeId)>),
+    /// It goes on with the workers that it has left.
+    Fewer {
+        /// How many workers that are.
+        workers: u32,
+        /// How many it had.
+        of: u32,
+    },
+
+    // These are causes why an attempt ends.
+    /// A worker failed.
+    WorkerFailed {
+        /// The rank of the worker.
+        rank: u32,
+        /// The node on which it ran.
+        node: NodeId,
+        /// Its exit code. This is 128 + signal if it was killed.
+        exit_code: i32,
+        /// What its agent said about it.
+        message: String,
+    },
+    /// A worker was lost through no fault of the job.
+    WorkerLost {
+        /// The rank of the worker.
+        rank: u32,
+        /// The node on which it ran.
+        node: NodeId,
+        /// How it was lost.
+        how: Loss,
+    },
+    /// A node of the job is not heard any more.
+    NodeLost(NodeId),
+    /// A node of the job takes nothing new.
+    NodeOut {
+        /// The node.
+        node: NodeId,
+        /// Why it takes nothing new.
+        how: Out,
+    },
+    /// A GPU of the job is down.
+    GpuDown {
+        /// The node of that GPU.
+        node: NodeId,
+        /// The GPU's ordinal.
+        gpu: u32,
+        /// What the agent or an operator said about it.
+        message: String,
+    },
+    /// It has reached its time limit.
+    TimeLimit {
+        /// The limit.
+        limit_s: u64,
+    },
+    /// Another job needs the GPUs.
+    EvictedFor(JobId),
+    /// A window of the calendar begins on its nodes.
+    WindowBegins(ReservationId),
+    /// It ran with fewer workers than it had asked for, and begins again with more.
+    Grows {
+        /// How many workers it had.
+        from: u32,
+        /// How many workers it gets.
+        to: u32,
+    },
+    /// It begins again elsewhere, to make room for this job.
+    MovesFor(JobId),
+    /// A user or an operator asked for a new start.
+    Requeued(Asker),
+    /// A user or an operator cancelled it.
+    Cancelled {
+        /// Who cancelled it.
+        by: Asker,
+        /// What the job did at that time.
+        when: Moment,
+    },
+    /// All of its tasks ended with exit code 0.
+    Completed,
+
+    // These are causes why a hold is released.
+    /// An allocation that had to leave is still there, long after its notice.
+    StillThere,
+    /// A held node cannot take the job any more.
+    NodeUnfit(NodeId),
+    /// After a restore, an attempt of the job may run that the backup does not know.
+    UnknownAttempt(JobId),
+    /// Another queue is guaranteed the GPUs that were held.
+    NotGuaranteed,
+
+    // These are causes why a filler has no more instances.
+    /// The filler is being drained.
+    Drained,
+    /// Its last instances failed, so it pauses.
+    Pauses,
+    /// It was evicted as often within an hour as it may be, so it only has its minimum.
+    OftenEvicted {
+        /// How often that is.
+        times: u32,
+    },
+    /// No node has room for another instance.
+    NoNodeFree {
+        /// Whether some nodes have room, but are kept empty for a reservation.
+        some_reserved: bool,
+    },
+
+    // These are causes why a job waits.
+    /// It has failed, and pauses before it is started again.
+    Failed {
+        /// How often it has failed.
+        times: u32,
+        /// When the pause ends, unix time.
+        until_ms: u64,
+    },
+    /// It was put on hold.
+    OnHold(HeldBy),
+    /// Its time to begin has not come.
+    Begins {
+        /// That time, unix time.
+        at_ms: u64,
+    },
+    /// Its parent has not done yet what the job waits for.
+    Awaits(Parent),
+    /// Its parent can no longer do that.
+    NeverSatisfied(Parent),
+    /// Other tasks of its array come first.
+    ArrayTurn,
+    /// It has no GPUs, and finds no cores or memory.
+    NoCores(Lack),
+
+    /// A job without GPUs starts, with its first worker on this node.
+    FreeCores(NodeId),
+    /// A hold is released because the job has got other settings.
+    Changed,
+    /// All tasks of an array have ended.
+    Tasks(TaskCounts),
+    /// A task of an array never started, because the task of the parent array did not complete.
+    Skipped,
+
+    // These are more causes why a filler has no more instances.
+    /// Instances that were told to end make room for it.
+    MakesRoom,
+    /// The GPUs that it could use are those of other fillers, which may keep them.
+    OtherFillers,
+    /// No GPU is free for another instance to try its new specification, and no more old instances leave for that.
+    TrialWaits,
+    /// The lease of this node ends, or the node is replaced.
+    LeaseEnds(NodeId),
+    /// Its buyer has no credit left, or its GPUs have no price any more.
+    NoCredit,
+    /// Leased nodes come back for it.
+    LeasesReturn {
+        /// The notice of the buyers and the time limit of the hand-back.
+        within_ms: u64,
+    },
+    /// A CPU job starts on the cores of this node's idle GPUs, and is preemptible for this attempt.
+    BorrowedCores(NodeId),
+    /// The GPUs that a limit still allows are reserved for this earlier job.
+    LimitReserved(JobId),
+    /// This job borrows the guarantee of the waiting job's queue, but has not had its minimum run time.
+    AwaitsMinimumRun(JobId),
+    /// The free cores or memory are reserved for this earlier job.
+    CoresReserved(JobId),
+}
+
+/// Why a job without GPUs finds no cores or memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Lack {
+    /// Other jobs have them.
+    Taken,
+    /// They are free, but are the shares of GPUs.
+    KeptForGpus,
+    /// The nodes that the job may use do not have so many.
+    Never,
+}
+
+/// A domain, given by its level and one of its nodes. Its name can only be found while that node is in the fabric.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DomainOf {
+    /// The level of the domain.
+    pub level: Level,
+    /// A node in it.
+    pub node: NodeId,
+}
+
+/// Why a gang got just these GPUs of all free ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Choice {
+    /// They are in the tightest domain that holds the gang.
+    Tightest,
+    /// What is left there is worth most to later jobs.
+    LeavesMost,
+    /// Its queue is at its limit, and other gangs of the queue give back enough GPUs there.
+    QueueGivesUp,
+}
+
+/// Why a gang cannot have certain GPUs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Taken {
+    /// Other gangs have them.
+    ByGangs,
+    /// Gangs have them whose queues are guaranteed them.
+    ByGuaranteed,
+    /// They are kept for a gang that goes before it.
+    Kept,
+    /// They are reserved on the calendar.
+    Reserved,
+    /// They are faulty, or their node is not heard or out of service.
+    Down,
+    /// The node has a few free GPUs, but not enough for one more worker.
+    InPieces,
+    /// The node has no cores or no memory left.
+    WithoutHost,
+    /// The gang wants the node for itself, but others are on it.
+    BesideOthers,
+    /// Workers on them would not make up a whole group.
+    BesideGroups,
+    /// Their links are too slow.
+    BehindFaults,
+    /// Their node is leased.
+    Leased,
+}
+
+/// How a worker was lost.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Loss {
+    /// Its node was lost.
+    NodeLost,
+    /// Its node restarted.
+    NodeRestarted,
+    /// Its agent connected again and did not know it any more.
+    Forgotten,
+    /// Its agent reported it as lost, with this message.
+    Reported(String),
+}
+
+/// Why a node takes nothing new.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Out {
+    /// It is not heard any more.
+    Silent,
+    /// An operator cordoned it.
+    Cordoned,
+    /// An operator drains it.
+    Drained,
+    /// A window of the calendar takes it out of service.
+    SetAside,
+    /// It is closed for a lease.
+    Leased,
+}
+
+/// What a job did when it was cancelled.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Moment {
+    /// It waited.
+    Waiting,
+    /// GPUs were held for it.
+    Holding,
+    /// It ran.
+    Running,
+}
+
+/// Who asked for something: ROLE/NAME. It is empty if a part of the cluster did.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Asker(pub String);
+
+impl Note {
+    /// Why the attempt of a job ends, if this is the job's reason at that time.
+    pub(crate) fn cause(&self) -> Why {
+        match self {
+            Note::Said(reason) => Why::Said(stored_text::cause(reason).to_owned()),
+            Note::CancelledLate(by) => Why::Cancelled { by: by.clone(), when: Moment::Running },
+            note => note.why().cloned().unwrap_or(Why::Completed),
+        }
+    }
+
+    /// A word for what happened. Programs rely on it, so it never changes.
+    pub fn event(&self) -> &'static str {
+        match self {
+            Note::Said(_) => "said",
+            Note::Submitted => "submitted",
+            Note::Waits(_) => "waits",
+            Note::Holds { .. } => "holds",
+            Note::Bound { .. } => "bound",
+            Note::Runs => "runs",
+            Note::Stops(_) => "stops",
+            Note::QueuedAgain(_) => "queued_again",
+            Note::Released(_) => "released",
+            Note::NextReleased(_) => "next_released",
+            Note::Keeps { .. } => "keeps_places",
+            Note::Complete(_) => "next_complete",
+            Note::NextHolds(_) => "next_holds",
+            Note::CancelledLate(_) => "cancelled_late",
+            Note::Ended(_) => "ended",
+            Note::MayStart => "may_start",
+            Note::Changed { .. } => "changed",
+            Note::IdleGpus(_) => "idle_gpus",
+            Note::LeavesForLease { .. } => "leaves_for_lease",
+        }
+    }
+
+    /// The cause that the note contains, if it has one.
+    pub fn why(&self) -> Option<&Why> {
+        match self {
+            Note::Waits(Wait { why, .. })
+            | Note::Holds { why, .. }
+            | Note::Bound { why, .. }
+            | Note::Stops(why)
+            | Note::QueuedAgain(why)
+            | Note::Released(why)
+            | Note::NextReleased(why)
+            | Note::Complete(why)
+            | Note::NextHolds(why)
+            | Note::Ended(why) => Some(why),
+            Note::Said(_)
+            | Note::Submitted
+            | Note::Runs
+            | Note::Keeps { .. }
+            | Note::MayStart
+            | Note::Changed { .. }
+            | Note::IdleGpus(_)
+            | Note::LeavesForLease { .. }
+            | Note::CancelledLate(_) => None,
+        }
+    }
+}
+
+/// A planned start that moves is only reported again if it moves by more than this, and by more than a tenth of the
+/// time that is left.
+pub(crate) const MOVED_MS: u64 = 60_000;
+
+impl Wait {
+    /// Whether GPUs are kept for the job while it waits.
+    pub fn keeps(&self) -> bool {
+        self.start != Start::Unknown || matches!(self.why, Why::ComesFree(_))
+    }
+
+    /// Whether it says nothing new after `before`. A planned start that has hardly moved is nothing new.
+    pub(crate) fn is_known(&self, before: &Wait, now_ms: u64) -> bool {
+        let starts = match (before.start, self.start) {
+            (Start::By(before), Start::By(new)) => !before.moves_to(new.by_ms, now_ms),
+            (before, new) => before == new,
+        };
+        starts && before.why == self.why
+    }
+}
+
+impl PlannedStart {
+    /// Whether a new time for the start is worth an entry in the log. It always is if the old one has passed.
+    pub(crate) fn moves_to(self, by_ms: u64, now_ms: u64) -> bool {
+        let passed = self.by_ms < now_ms && self.by_ms < by_ms;
+        let bound_ms = MOVED_MS.max(by_ms.saturating_sub(now_ms) / 10);
+        passed || self.by_ms.abs_diff(by_ms) > bound_ms
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_start_that_moved_is_said_anew() {
+        let wait = |by_ms, after| {
+            let start = Start::By(PlannedStart { by_ms, after: Some(JobId(after)) });
+            Wait { why: Why::NoShare, start }
+        };
+        let old = wait(1_000_000, 7);
+        assert!(wait(1_060_000, 8).is_known(&old, 0), "within a minute");
+        assert!(!wait(1_200_000, 7).is_known(&old, 0), "three minutes later");
+        assert!(wait(9_600_000, 7).is_known(&wait(9_000_000, 7), 0), "a tenth");
+        assert!(!wait(1_001_000, 7).is_known(&old, 1_000_500), "its time has passed");
+        let unknown = Wait { start: Start::Unknown, ..old.clone() };
+        assert!(!unknown.is_known(&old, 0) && !old.is_known(&unknown, 0));
+    }
+}
