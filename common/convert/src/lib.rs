@@ -1,0 +1,1 @@
+//! Converts job and filler specs from protocol types to state types.

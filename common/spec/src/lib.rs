@@ -1,0 +1,1 @@
+//! Parses and validates job files, filler files and batch scripts.

@@ -1,0 +1,1 @@
+//! The JSON types that users see, with their JSON Schemas.
