@@ -87,8 +87,11 @@ impl Provider {
     /// Asks for a code that a person has to type in.
     pub async fn begin(&self) -> Result<DeviceCode, LoginError> {
         let document = self.document().await?;
-        let none =
-            || self.failed("does not offer the device flow; allow it there for Rowen's client");
+        let none = || {
+            self.failed(
+                "the device flow is not supported; enable it for Rowen's client at the provider",
+            )
+        };
         let url = document.device_authorization_endpoint.as_ref().ok_or_else(none)?;
         let scopes = ["openid"].into_iter().chain(self.settings.scopes.iter().map(String::as_str));
         let scopes = scopes.collect::<Vec<_>>().join(" ");
@@ -120,7 +123,7 @@ impl Provider {
                     return Ok(ProviderTokens { id_token, access_token });
                 }
                 Ok(Answer::Good(Tokens { id_token: None, .. })) => {
-                    let why = "the provider sent no ID token, which says who signed in";
+                    let why = "the provider sent no ID token to identify the user";
                     return Err(LoginError::Refused(why.into()));
                 }
                 Ok(Answer::Error { error, error_description }) => match error.as_str() {
@@ -138,7 +141,7 @@ impl Provider {
                 }
             }
         }
-        Err(LoginError::Refused("the code was typed in too late; run `rowen login` again".into()))
+        Err(LoginError::Refused("the code has expired; run `rowen login` again".into()))
     }
 
     async fn ask_for_token(

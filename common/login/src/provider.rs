@@ -182,7 +182,7 @@ pub struct Provider {
 impl Provider {
     /// A provider that was not asked anything yet.
     pub fn new(settings: Settings) -> Result<Provider, LoginError> {
-        let http = Http::new().map_err(|error| settings.failed(error))?;
+        let http = Http::new(&settings.issuer).map_err(|error| settings.failed(error))?;
         Ok(Provider {
             settings,
             http,
@@ -238,7 +238,7 @@ impl Provider {
         let info: UserInfo = info.map_err(|error| self.failed(error))?;
         match info.sub == sub {
             true => Ok(Some(info.about)),
-            false => Err(LoginError::Refused("its access token belongs to another person".into())),
+            false => Err(LoginError::Refused("the access token belongs to another person".into())),
         }
     }
 
@@ -275,10 +275,10 @@ impl Provider {
             Audience::Several(all) => all.iter().any(|one| one != own),
         };
         if is_for_others || claims.party.as_ref().is_some_and(|party| party != own) {
-            return refused("its token is meant for another application, too");
+            return refused("the ID token is also intended for another application");
         }
         if claims.issued_s as u64 + FRESH_S <= get_current_timestamp() {
-            return refused("its token is too old; run `rowen login` again");
+            return refused("the ID token is too old; run `rowen login` again");
         }
         Ok(claims)
     }
@@ -317,7 +317,7 @@ impl Provider {
             self.http.get(&url, None).await.map_err(|error| self.failed(error))?;
         if document.issuer != *issuer {
             return Err(self.failed(format_args!(
-                "calls itself {}; write that as `login.issuer`",
+                "the discovery document names the issuer {}; set `login.issuer` to that value",
                 document.issuer
             )));
         }

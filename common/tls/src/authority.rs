@@ -1,9 +1,9 @@
 //! The cluster's certificate authority (CA), which signs all of the cluster's certificates.
 
 use std::{
-    fs::{self, File, OpenOptions},
+    fs::{self, File, Permissions},
     io::Write,
-    os::unix::fs::OpenOptionsExt,
+    os::unix::fs::PermissionsExt,
     path::Path,
     time::{Duration, SystemTime},
 };
@@ -38,7 +38,10 @@ impl Authority {
     /// Creates an authority in a folder that has none. Its files are `ca.crt` and `ca.key`.
     pub fn create(dir: &Path) -> anyhow::Result<Authority> {
         if dir.join(CA_KEY_FILE).exists() || dir.join(CA_FILE).exists() {
-            bail!("{} has an authority; choose another folder, or use that one", dir.display());
+            bail!(
+                "{} already contains a CA; use that CA or choose another directory",
+                dir.display()
+            );
         }
         let mut params = named("Rowen cluster authority")?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -55,11 +58,13 @@ impl Authority {
     pub fn open(dir: &Path) -> anyhow::Result<Authority> {
         let read = |file: &str| {
             let path = dir.join(file);
-            let why = || format!("cannot read {}; is the authority kept there?", path.display());
+            let why = || {
+                format!("cannot read {}; check that the directory contains the CA", path.display())
+            };
             fs::read_to_string(&path).with_context(why)
         };
         let (certificate, key) = (read(CA_FILE)?, read(CA_KEY_FILE)?);
-        let damaged = || format!("{}: the authority's files are damaged", dir.display());
+        let damaged = || format!("{}: the CA's files are corrupt", dir.display());
         let key = KeyPair::from_pem(&key).with_context(damaged)?;
         let issuer = Issuer::from_ca_cert_pem(&certificate, key).with_context(damaged)?;
         Ok(Authority { certificate, issuer })
@@ -120,16 +125,16 @@ pub fn write_secret(path: &Path, text: &str) -> anyhow::Result<()> {
     replace(path, text, 0o600)
 }
 
-/// Writes a new file beside the old one and renames it, so that a reader sees one of the two whole.
+/// Replaces a file atomically and durably. The new file has `mode`, less the umask, from the moment it is created.
 fn replace(path: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
-    let aside = path.with_extension("new");
+    let dir = path.parent().filter(|dir| *dir != Path::new("")).unwrap_or(Path::new("."));
     let write = || -> std::io::Result<()> {
-        let _ = fs::remove_file(&aside); // a leftover keeps its own mode
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&aside)?;
+        let permissions = Permissions::from_mode(mode);
+        let mut file = tempfile::Builder::new().permissions(permissions).tempfile_in(dir)?;
         file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&aside, path)?;
-        File::open(path.parent().unwrap_or(Path::new(".")))?.sync_all()
+        file.as_file().sync_all()?;
+        file.persist(path)?;
+        File::open(dir)?.sync_all()
     };
     write().with_context(|| format!("cannot write {}", path.display()))
 }

@@ -99,7 +99,7 @@ impl Connector {
     }
 
     async fn secure(self, uri: Uri) -> io::Result<TokioIo<Secured>> {
-        let addr = uri.authority().ok_or_else(|| io::Error::other("there is no address"))?;
+        let addr = uri.authority().ok_or_else(|| io::Error::other("the URI has no address"))?;
         Ok(TokioIo::new(self.stream(addr.as_str()).await?))
     }
 
@@ -107,13 +107,17 @@ impl Connector {
     /// is, if the credentials have a certificate. It is an error if the connector has no
     /// credentials.
     pub async fn stream(&self, addr: &str) -> io::Result<Secured> {
-        let own = self.own.as_ref().ok_or_else(|| io::Error::other("there are no credentials"))?;
+        let own = self
+            .own
+            .as_ref()
+            .ok_or_else(|| io::Error::other("no TLS credentials are configured"))?;
         let stream = TcpStream::connect(addr).await?;
         stream.set_nodelay(true)?;
-        let name = ServerName::try_from(SERVER_NAME).expect("it is a DNS name");
+        let name = ServerName::try_from(SERVER_NAME).expect("SERVER_NAME is a valid DNS name");
         let stream = TlsConnector::from(own.client()).connect(name, stream).await?;
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
-        let peer = chain.first().ok_or_else(|| io::Error::other("there is no certificate"))?;
+        let peer =
+            chain.first().ok_or_else(|| io::Error::other("the replica sent no certificate"))?;
         let peer = Certificate::read(peer).map_err(io::Error::other)?;
         let (peer, issued_s) = (peer.identity.to_string(), peer.issued_s);
         let (refusal, revoked) = (self.refusal.clone(), self.revoked.clone());
@@ -163,8 +167,8 @@ impl AsyncRead for Secured {
                 // TLS has one alert for a certificate that has expired and for one that is not
                 // valid yet.
                 AlertDescription::CertificateExpired => format!(
-                    "{alert:?}: by the replica's clock, the certificate is not valid now; compare \
-                     the clocks of both machines"
+                    "{alert:?}: the certificate is not valid at the replica's current time; \
+                     compare the clocks of both machines"
                 ),
                 _ => format!("{alert:?}"),
             });

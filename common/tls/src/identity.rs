@@ -68,7 +68,7 @@ impl Identity {
         let fits = (1..=MAX_NAME_BYTES).contains(&name.len()) && name.bytes().all(allowed);
         ensure!(
             fits && name != "." && name != "..",
-            "name: {name:?} cannot stand in a certificate; use 1 to 255 letters, digits, `.`, `_`, `-`"
+            "name: {name:?} is not valid in a certificate; use 1 to 255 letters, digits, `.`, `_`, `-`"
         );
         Ok(Identity { role, name: name.to_owned() })
     }
@@ -90,10 +90,7 @@ impl FromStr for Identity {
 
     fn from_str(text: &str) -> anyhow::Result<Identity> {
         let Some((role, name)) = text.split_once('/') else {
-            bail!(
-                "{text:?} is not the name of a certificate; write ROLE/NAME, for example \
-                 agent/node-7"
-            );
+            bail!("{text:?} is not a certificate name; use ROLE/NAME, for example agent/node-7");
         };
         Identity::new(role.parse()?, name)
     }
@@ -129,7 +126,9 @@ impl Certificate {
             _ => None,
         });
         let [uri] = uris.collect::<Vec<_>>()[..] else {
-            bail!("the certificate has not exactly one URI; issue one with `rowen cert issue`");
+            bail!(
+                "the certificate must contain exactly one URI; issue one with `rowen cert issue`"
+            );
         };
         let identity = uri.strip_prefix(TRUST_DOMAIN).with_context(|| {
             format!(

@@ -172,3 +172,17 @@ async fn a_command_renews_a_certificate_in_time() {
     let new = credentials.certificate().unwrap();
     assert_eq!(new.end(now_s), "the certificate of agent/n1 expires in 365 days");
 }
+
+#[test]
+fn a_secret_replaces_a_readable_file_and_is_private() {
+    use std::{fs, os::unix::fs::PermissionsExt};
+
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("secret");
+    fs::write(&path, "old").unwrap();
+    fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
+    crate::write_secret(&path, "new").unwrap();
+    assert_eq!(fs::read_to_string(&path).unwrap(), "new");
+    assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
+}

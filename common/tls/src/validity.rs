@@ -55,7 +55,7 @@ pub async fn keep_valid(credentials: Arc<Credentials>, renew: Option<String>) {
         if let Some(own) = ending {
             let renewed = match &renew {
                 Some(command) => renewed(&credentials, command).await,
-                None => Err("write a new one over it, with `rowen cert issue`, say".to_owned()),
+                None => Err("replace it, for example with `rowen cert issue`".to_owned()),
             };
             let day = (left_s > 0).then_some(left_s / 86_400);
             match renewed {
@@ -76,7 +76,7 @@ async fn renewed(credentials: &Credentials, command: &str) -> Result<(), String>
     sleep(SEEN).await;
     match credentials.certificate() {
         Some(own) if own.is_ending(unix_s()) => {
-            Err(format!("`{command}` has run, but has written no newer certificate"))
+            Err(format!("`{command}` succeeded but did not write a newer certificate"))
         }
         _ => Ok(()),
     }
@@ -87,13 +87,13 @@ async fn run(command: &str, dir: &Path) -> Result<(), String> {
     shell.args(["-c", command]).env("ROWEN_TLS", dir).stdin(Stdio::null()).kill_on_drop(true);
     let limit_s = COMMAND_LIMIT.as_secs();
     let ended = timeout(COMMAND_LIMIT, shell.output()).await;
-    let ended = ended.map_err(|_| format!("it took longer than {limit_s} s"))?;
+    let ended = ended.map_err(|_| format!("timed out after {limit_s} s"))?;
     let ended = ended.map_err(|error| error.to_string())?;
     if ended.status.success() {
         return Ok(());
     }
     let said = String::from_utf8_lossy(&ended.stderr);
-    let last = said.lines().rfind(|line| !line.trim().is_empty()).unwrap_or("it said nothing");
+    let last = said.lines().rfind(|line| !line.trim().is_empty()).unwrap_or("no error output");
     Err(format!("{}, {last}", ended.status))
 }
 

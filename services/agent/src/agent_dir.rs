@@ -13,8 +13,9 @@ use std::{
 
 use anyhow::Context;
 use nix::fcntl::{Flock, FlockArg};
+use tempfile::NamedTempFile;
 
-use crate::{clock, fencing::lease::LeaseFile, json_file};
+use crate::{clock, fencing::lease::LeaseFile};
 
 /// The file that tasks on a sold node read in the place of the node lease.
 pub(crate) const ENDLESS_LEASE: &str = "endless-lease";
@@ -49,8 +50,8 @@ impl AgentDir {
         let path = fs::canonicalize(path)?;
         let lock = lock(&path)?;
         check(&path, &Machine { id: known(MACHINE_ID), product: known(PRODUCT_UUID) })?;
-        let id = folder_id(&path).context("dir: cannot write the id of the folder")?;
-        let boot_id = clock::boot_id().context("cannot read the boot id of the machine")?;
+        let id = folder_id(&path).context("dir: cannot write the directory ID")?;
+        let boot_id = clock::boot_id().context("cannot read the machine's boot ID")?;
         Ok(AgentDir { _lock: lock, tasks: path.join("tasks"), path, id, boot_id })
     }
 
@@ -70,7 +71,10 @@ impl AgentDir {
 fn lock(dir: &Path) -> anyhow::Result<Flock<File>> {
     let file = File::options().write(true).create(true).truncate(false).open(dir.join("lock"))?;
     Flock::lock(file, FlockArg::LockExclusiveNonblock).map_err(|(_, error)| {
-        anyhow::anyhow!("dir: another agent runs in {} ({error})", dir.display())
+        anyhow::anyhow!(
+            "dir: another agent is using {} ({error}); stop it or pass a different --dir",
+            dir.display()
+        )
     })
 }
 
@@ -95,7 +99,7 @@ fn folder_id(dir: &Path) -> io::Result<String> {
 
 /// An id that nothing else has, and that cannot be guessed.
 pub(crate) fn new_id() -> io::Result<String> {
-    Ok(fs::read_to_string("/proc/sys/kernel/random/uuid")?.trim().to_string())
+    procfs::sys::kernel::random::uuid().map_err(io::Error::other)
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -120,8 +124,9 @@ fn check(dir: &Path, here: &Machine) -> anyhow::Result<()> {
         (false, false) => return Ok(keep(dir, &there, here)?),
     };
     anyhow::bail!(
-        "dir: {dir} belongs to machine {was}, this is {is}: a copied or cloned folder; \
-         pass an empty --dir, or remove {dir}/machine if the folder moved here for good",
+        "dir: {dir} belongs to machine {was}, but this machine is {is}, so the directory was \
+         copied or cloned; pass an empty --dir, or remove {dir}/machine if the directory was \
+         moved here permanently",
         dir = dir.display(),
     );
 }
@@ -152,13 +157,12 @@ fn read(path: &Path) -> io::Result<Option<String>> {
     }
 }
 
-/// The file is on disk and synced when this returns.
+/// Replaces a file atomically and durably. Only its owner can read it.
 fn write(dir: &Path, name: &str, text: &str) -> io::Result<()> {
-    let aside = dir.join(format!("{name}.new"));
-    let mut file = json_file::private_file(&aside)?;
+    let mut file = NamedTempFile::new_in(dir)?;
     file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(&aside, dir.join(name))?;
+    file.as_file().sync_all()?;
+    file.persist(dir.join(name))?;
     File::open(dir)?.sync_all()
 }
 
@@ -209,12 +213,18 @@ mod tests {
         assert_eq!(
             error,
             format!(
-                "dir: {path} belongs to machine m1, this is m2: a copied or cloned folder; pass an \
-                 empty --dir, or remove {path}/machine if the folder moved here for good"
+                "dir: {path} belongs to machine m1, but this machine is m2, so the directory was copied \
+             or cloned; pass an empty --dir, or remove {path}/machine if the directory was \
+             moved here permanently"
             )
         );
         // A clone of an image has the same id of the system and other hardware.
-        assert!(check("m1", "p2").unwrap_err().to_string().contains("machine p1, this is p2"));
+        assert!(
+            check("m1", "p2")
+                .unwrap_err()
+                .to_string()
+                .contains("machine p1, but this machine is p2")
+        );
         fs::remove_file(dir.path().join("machine")).unwrap();
         check("m2", "p2").unwrap();
     }

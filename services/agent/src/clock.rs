@@ -2,7 +2,7 @@
 //!
 //! `core` never reads a clock; it receives the time as an argument.
 
-use std::{fs, io};
+use std::io;
 
 use nix::time::{ClockId, clock_gettime};
 
@@ -19,7 +19,7 @@ pub fn unix_ms() -> u64 {
 
 /// Changes with every boot of the machine.
 pub fn boot_id() -> io::Result<String> {
-    Ok(fs::read_to_string("/proc/sys/kernel/random/boot_id")?.trim().to_string())
+    procfs::sys::kernel::random::boot_id().map_err(io::Error::other)
 }
 
 fn read_ms(clock: ClockId) -> u64 {

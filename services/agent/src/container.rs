@@ -3,13 +3,15 @@
 //! The operator selects the runtime: either a definition from `deploy/containers` or a custom file in the same format.
 //! This module does not run commands or inspect images.
 
+mod syntax;
+
 use std::{
     collections::BTreeMap,
     fs,
     path::{Path, PathBuf},
 };
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use rowen_api::v1::DesiredTask;
 use serde::{Deserialize, Serialize};
 
@@ -66,22 +68,11 @@ impl Runtime {
             Some((_, text)) => (*text).to_owned(),
             None => read(Path::new(name)).with_context(|| {
                 format!(
-                    "{name} is neither enroot, apptainer nor podman, nor a file that can be read"
+                    "cannot read {name}; specify enroot, apptainer or podman, or the path of a runtime file"
                 )
             })?,
         };
-        let lines = text.lines().map(str::trim);
-        let lines = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
-        let runtime = Runtime { name: name.to_owned(), lines: lines.map(str::to_owned).collect() };
-        for place in ["{image}", "{command}"] {
-            let named =
-                runtime.lines.iter().any(|line| line.split_whitespace().any(|w| w == place));
-            ensure!(
-                named,
-                "{name} has no word {place}; docs/guides/containers.md has the form of such a file"
-            );
-        }
-        Ok(runtime)
+        Ok(Runtime { name: name.to_owned(), lines: syntax::lines(name, &text)? })
     }
 
     /// Whether the runtime itself has failed, and not the program in the image: then it ends with one of its own codes, and its
@@ -144,7 +135,8 @@ impl Container {
         place: &Place<'_>,
     ) -> Result<(Vec<String>, Env), String> {
         let runtime = self.runtime.as_ref().ok_or_else(|| {
-            "container: this node runs no containers; start its agent with --container-runtime, or leave out the image"
+            "container: this node has no container runtime; start its agent with \
+             --container-runtime, or omit the image"
                 .to_owned()
         })?;
         let (mut words, mut outer) = (Vec::new(), env.clone());

@@ -5,8 +5,8 @@
 
 use std::{collections::BTreeMap, path::Path};
 
+pub use rowen_api::NOTICE_URL;
 use rowen_api::v1::{DesiredTask, Owner, OwnerKind, Rendezvous};
-
 use rowen_topology::hostlist;
 
 use crate::spec::NOTICE_FILE;
@@ -15,8 +15,6 @@ use crate::spec::NOTICE_FILE;
 pub const INHERITED: [&str; 9] =
     ["PATH", "HOME", "USER", "LOGNAME", "SHELL", "LANG", "TZ", "TMPDIR", "LD_LIBRARY_PATH"];
 
-/// The variable with the address at which a task asks for its notice.
-pub const NOTICE_URL: &str = "ROWEN_NOTICE_URL";
 /// The variables that no job can set, because they keep a task on its GPUs and in its folder.
 pub(crate) const FENCING: [&str; 5] =
     ["ROWEN_EPOCH", "ROWEN_TASK_DIR", "ROWEN_NOTICE_FILE", NOTICE_URL, "CUDA_VISIBLE_DEVICES"];

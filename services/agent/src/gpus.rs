@@ -60,8 +60,7 @@ impl Gpus {
         };
         let gpus = discover::keep_ordinals(dir, same_boot, found).with_context(|| {
             format!(
-                "dir: {}/gpus cannot be used, so the numbers of the GPUs are unknown; restart the \
-                 machine",
+                "dir: cannot use {}/gpus, so the GPU indexes are unknown; restart the machine",
                 dir.display()
             )
         })?;
@@ -70,7 +69,7 @@ impl Gpus {
         if let Err(why) = &minors
             && !why.is_empty()
         {
-            tracing::warn!(why, "tasks can open the GPUs of others");
+            tracing::warn!(why, "GPU isolation is unavailable, so tasks can open other jobs' GPUs");
         }
         Ok(Gpus::new(gpus.into_iter().map(discover::wire).collect(), minors, handover))
     }
@@ -123,7 +122,12 @@ impl Gpus {
         for said in health.gpus {
             let gpu = self.driver.iter_mut().find(|gpu| gpu.ordinal == said.ordinal);
             let Some(gpu) = gpu.filter(|gpu| gpu.health != said.trouble) else { continue };
-            tracing::warn!(gpu = gpu.ordinal, was = gpu.health, now = said.trouble, "GPU health");
+            tracing::warn!(
+                gpu = gpu.ordinal,
+                was = gpu.health,
+                now = said.trouble,
+                "GPU health changed"
+            );
             (gpu.healthy, gpu.health) = (said.trouble.is_empty(), said.trouble);
             any = true;
         }
@@ -148,7 +152,7 @@ fn minors(gpus: &[Gpu]) -> Result<BTreeMap<u32, u32>, String> {
     }
     let minor = |gpu: &Gpu| Some((gpu.ordinal, gpu.minor?));
     let minors: Option<BTreeMap<u32, u32>> = gpus.iter().map(minor).collect();
-    let minors = minors.ok_or("NVML does not tell which device file belongs to which GPU")?;
+    let minors = minors.ok_or("NVML does not report the device file of each GPU")?;
     shim::obstacle().map_or(Ok(minors), Err)
 }
 
@@ -170,9 +174,7 @@ fn device_files(folder: &Path, own: &[u32]) -> Vec<PathBuf> {
 async fn find_anew(config: &Config, same_boot: bool) -> Vec<Gpu> {
     let limit = if same_boot { SIGHT } else { discover::PROBE_LIMIT };
     let Ok(found) = timeout(limit, discover::discover(&config.shim)).await else {
-        tracing::warn!(
-            "the GPU driver does not answer; the agent starts without GPUs, and asks again"
-        );
+        tracing::warn!("the GPU driver is not responding; starting without GPUs and retrying");
         return Vec::new();
     };
     found.note.iter().for_each(|note| tracing::info!("{note}"));

@@ -29,6 +29,7 @@ pub(crate) fn share<T: Serialize>(path: &Path, value: &T) -> io::Result<()> {
 fn replace<T: Serialize>(path: &Path, value: &T, mode: u32) -> io::Result<()> {
     let mut bytes = serde_json::to_vec(value)?;
     bytes.push(b'\n');
+    // The name is fixed rather than random, because shims are often killed and must not leave files that accumulate.
     let temporary = path.with_extension("tmp");
     let write = || {
         let mut file = private_file(&temporary)?;

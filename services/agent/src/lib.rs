@@ -3,32 +3,36 @@
 //! The agent manages everything on one node but makes no scheduling decisions. The leader sends the complete desired
 //! state, [`core`] compares it with the running tasks, and the other modules perform the resulting actions.
 
+// The reconciliation logic, and the event loop that drives it.
 pub mod core;
-
 mod events;
-mod fencing;
-mod launch;
 mod shell;
-mod task_api;
 
-mod agent_dir;
-
+// Communication with the leader.
 mod logs;
 pub mod stream;
 pub mod wire;
 
+// The node's persistent state and GPUs.
+mod agent_dir;
 pub mod discover;
+mod fencing;
 mod gpus;
 
+// Preparing, starting and tracking tasks.
 pub mod container;
 pub mod env;
+mod launch;
+mod task_api;
 mod tasks;
 pub mod user;
 
+// The process that supervises each task, and the files that it shares with the agent.
 mod process;
 pub mod shim;
 pub mod spec;
 
+// Utilities.
 pub mod clock;
 pub mod json_file;
 
@@ -36,28 +40,27 @@ use std::path::PathBuf;
 
 use rowen_tls::Connector;
 
-pub use launch::outputs::{is_of_one_job, unfilled_letters};
 pub use process::power_off;
 pub use shell::run;
 
-/// What an agent is told at its start.
+/// The agent's configuration.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// Its name in the fabric.
+    /// The node's name in the fabric.
     pub node: String,
-    /// Replicas to try, `host:port`, in turn.
+    /// The replicas to try in turn, as `host:port`.
     pub servers: Vec<String>,
-    /// How to reach them.
+    /// The connector for those replicas.
     pub connector: Connector,
     /// A command that renews the certificate: see [`rowen_tls::keep_valid`].
     pub renew_certificate: Option<String>,
-    /// The folder that belongs to this agent alone. It has the fence, the node lease and a folder for each task.
+    /// The agent's private data directory, with the fence, the node lease and a directory for each task.
     pub dir: PathBuf,
-    /// Where other nodes reach the tasks of this one.
+    /// The address at which other nodes reach this node's tasks.
     pub addr: String,
-    /// Simulate GPUs instead of looking for them.
+    /// Simulate GPUs instead of discovering them.
     pub simulate: Option<Simulate>,
-    /// Executable run as `<shim> shim <task dir>` and `<shim> probe-gpus`.
+    /// The executable to run as `<shim> shim <task dir>` and `<shim> probe-gpus`.
     pub shim: PathBuf,
     /// A rule for the user that each task runs as: see [`user::Name::of`].
     pub task_user: String,
@@ -65,27 +68,27 @@ pub struct Config {
     pub allow_root_buyers: bool,
     /// Names of programs that may use a GPU between two owners, if they run as root.
     pub gpu_services: Vec<String>,
-    /// A file with NVIDIA's catalogue of XID errors, in the form that [`discover::Catalogue`] reads. `None`: that of this build.
+    /// A catalog of XID errors in the format of [`discover::Catalogue`]. Defaults to the built-in catalog.
     pub xids: Option<PathBuf>,
-    /// Runs tasks in images. `None`: this node runs none.
+    /// The container runtime. Without one, tasks that name an image fail.
     pub container_runtime: Option<container::Runtime>,
-    /// Put tasks into cgroups where the agent may make some.
+    /// Put tasks into cgroups if the agent has permission to create them.
     pub cgroup: bool,
-    /// Where the logs of ended tasks are copied to.
+    /// The directory to which the logs of finished tasks are copied.
     pub copy_logs: Option<PathBuf>,
-    /// How many bytes the files of fillers may have on this node. `None`: half of the disk.
+    /// The size limit of the cache for filler files. Defaults to half of the disk.
     pub cache_bytes: Option<u64>,
-    /// A folder through which the agents of one machine take turns to start tasks.
+    /// A directory through which the agents of one machine take turns to start tasks.
     pub turns: Option<PathBuf>,
 }
 
 /// Simulated GPUs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Simulate {
-    /// How many.
+    /// The number of GPUs.
     pub gpus: u16,
-    /// Their model.
+    /// The GPU model.
     pub model: String,
-    /// Memory of each.
+    /// The memory of each GPU.
     pub memory_mib: u64,
 }

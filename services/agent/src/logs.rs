@@ -1,6 +1,6 @@
 //! Serves the leader's log requests, including those for tasks that are still writing.
 //!
-//! This module locates a task's logs. `log_reader` reads each log, and `log_upload` sends the output.
+//! This module locates a task's logs. [`reader`] reads each log, and [`upload`] sends the output.
 
 pub(crate) mod copies;
 pub(crate) mod reader;
@@ -63,7 +63,8 @@ impl Reads {
         // The thread has the other reference, and drops it at its end.
         self.0.retain(|_, reading| Arc::strong_count(&reading.stopped) > 1);
         if self.0.len() >= READS_MAX {
-            let error = format!("{READS_MAX} logs of this node are being read; try again later");
+            let error =
+                format!("this node is already serving {READS_MAX} log streams; try again later");
             return Err(LogChunk { read: request.read, end: true, error, ..LogChunk::default() });
         }
         let stopped = Arc::new(AtomicBool::new(false));
@@ -114,7 +115,7 @@ fn read(
         |error: String| LogChunk { read: request.read, end: true, error, ..LogChunk::default() };
     let Some(dir) = find(tasks, request) else {
         send(end(format!(
-            "rank {}: no such task on this node, or its logs are deleted",
+            "rank {}: no such task on this node, or its logs were deleted",
             request.rank
         )));
         return;
@@ -210,7 +211,7 @@ mod tests {
         let mut reads = Reads((0..).zip(under_way.iter().map(reading)).collect());
         let request = ReadLog { read: 1_000, ..ReadLog::default() };
         let refusal = reads.start(Path::new("/"), request.clone(), way()).unwrap_err();
-        let expect = "256 logs of this node are being read; try again later";
+        let expect = "this node is already serving 256 log streams; try again later";
         assert_eq!((refusal.read, refusal.end, refusal.error.as_str()), (1_000, true, expect));
         reads.stop(7);
         assert!(under_way[7].load(Ordering::Relaxed));

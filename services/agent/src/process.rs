@@ -13,8 +13,9 @@ use std::{
 
 use nix::{
     sys::signal::{Signal, kill},
-    unistd::{Pid, SysconfVar, sysconf},
+    unistd::Pid,
 };
+use procfs::{FromRead, process::StatFlags};
 
 use crate::{
     json_file,
@@ -34,44 +35,29 @@ pub(crate) struct Stat {
     stopped: bool,
     /// The kernel is taking it down. Its memory may be gone already while its files, a GPU among them, are still open.
     exiting: bool,
-    threads: u32,
+    threads: i64,
     start_ticks: u64,
     /// Its own time on cores and that of the children that it has waited for.
     cpu_ticks: u64,
     resident_pages: u64,
 }
 
-/// PF_EXITING of the kernel's include/linux/sched.h.
-const EXITING: u32 = 4;
-
-/// `None`: there is no such process.
+/// Returns `None` if the process does not exist.
 pub(crate) fn stat(pid: i32) -> Option<Stat> {
-    let text = fs::read(format!("/proc/{pid}/stat")).ok()?;
-    let text = String::from_utf8_lossy(&text);
-    // The second field is the name in parentheses, which may itself have spaces and parentheses.
-    let mut fields = text.rsplit_once(')')?.1.split_ascii_whitespace();
-    let state = fields.next()?;
-    let (ended, stopped) = (matches!(state, "Z" | "X"), state == "T");
-    let parent = fields.next()?.parse().ok()?;
-    let group = fields.next()?.parse().ok()?;
-    let flags: u32 = fields.nth(3)?.parse().ok()?;
-    let cpu_ticks =
-        fields.by_ref().skip(4).take(4).filter_map(|ticks| ticks.parse::<u64>().ok()).sum();
-    let threads = fields.nth(2)?.parse().ok()?;
-    let start_ticks = fields.nth(1)?.parse().ok()?;
-    let resident_pages = fields.nth(1)?.parse().ok()?;
-    let zombie = ended && threads <= 1;
-    let exiting = flags & EXITING != 0 && !zombie;
+    // `procfs::process::Process` would also open the process's directory, which slows down scans of all processes.
+    let stat = procfs::process::Stat::from_file(format!("/proc/{pid}/stat")).ok()?;
+    let zombie = matches!(stat.state, 'Z' | 'X') && stat.num_threads <= 1;
+    let children_ticks = u64::try_from(stat.cutime + stat.cstime).unwrap_or(0);
     Some(Stat {
-        parent,
-        group,
+        parent: stat.ppid,
+        group: stat.pgrp,
         zombie,
-        stopped,
-        exiting,
-        threads,
-        start_ticks,
-        cpu_ticks,
-        resident_pages,
+        stopped: stat.state == 'T',
+        exiting: stat.flags & StatFlags::PF_EXITING.bits() != 0 && !zombie,
+        threads: stat.num_threads,
+        start_ticks: stat.starttime,
+        cpu_ticks: stat.utime + stat.stime + children_ticks,
+        resident_pages: stat.rss,
     })
 }
 
@@ -92,12 +78,8 @@ pub(crate) fn group(pid: i32) -> Option<i32> {
 
 /// Whether a process was started before a time on CLOCK_BOOTTIME. The kernel counts in ticks, and the last one is left out.
 pub(crate) fn is_older(pid: i32, at_ms: u64) -> bool {
-    let ticks = at_ms * setting(SysconfVar::CLK_TCK, 100) / 1_000;
+    let ticks = at_ms * procfs::ticks_per_second() / 1_000;
     stat(pid).is_some_and(|stat| stat.start_ticks < ticks)
-}
-
-fn setting(name: SysconfVar, usual: u64) -> u64 {
-    sysconf(name).ok().flatten().map_or(usual, |value| value as u64)
 }
 
 /// Whether a signal has stopped it.
@@ -116,8 +98,7 @@ pub(crate) fn descendants(root: i32) -> Vec<i32> {
 pub(crate) fn used_below<'a>(
     tasks: impl Iterator<Item = (&'a Path, ProcessId)>,
 ) -> Vec<(u64, u64)> {
-    let (ticks_per_s, page_bytes) =
-        (setting(SysconfVar::CLK_TCK, 100), setting(SysconfVar::PAGE_SIZE, 4_096));
+    let (ticks_per_s, page_bytes) = (procfs::ticks_per_second(), procfs::page_size());
     let all = LazyCell::new(stats);
     let used = |(dir, shim): (&Path, ProcessId)| {
         let own = stat(shim.pid).filter(|own| own.start_ticks == shim.start_ticks)?;
@@ -382,10 +363,7 @@ mod tests {
             .env("ROWEN_TASK_DIR", dir.path())
             .spawn()
             .unwrap();
-        let pages = |pid: &i32| {
-            let statm = fs::read_to_string(format!("/proc/{pid}/statm")).unwrap_or_default();
-            statm.split(' ').nth(1).map_or(0, |pages| pages.parse::<u64>().unwrap())
-        };
+        let pages = |pid: &i32| stat(*pid).map_or(0, |stat| stat.resident_pages);
         let large = |pids: &[i32]| pids.iter().any(|pid| pages(pid) > 290_000_000 / 4096);
         let mut pids = marked(dir.path(), false);
         while !large(&pids) {

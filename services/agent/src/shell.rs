@@ -47,7 +47,7 @@ pub async fn run(config: Config, shutdown: impl Future<Output = ()>) -> anyhow::
     tokio::pin!(shutdown);
     let mut seen = None;
     while let Some(gpus) = serve(config.clone(), seen, shutdown.as_mut()).await? {
-        tracing::info!("more GPUs can be used now; the agent starts again with them");
+        tracing::info!("more GPUs are available; restarting the agent to use them");
         seen = Some(gpus);
     }
     Ok(())
@@ -114,7 +114,7 @@ impl Shell {
         let (mut fence_file, fence, fenced_boot) =
             FenceFile::open(&dir.path).with_context(|| {
                 format!(
-                    "dir: {}/fence is damaged, so no task can start safely; restart the machine \
+                    "dir: {}/fence is corrupt, so no task can start safely; restart the machine \
                      and pass an empty --dir",
                     dir.path.display()
                 )
@@ -170,7 +170,7 @@ impl Shell {
             }
             Event::Link(Link::Message(message)) => match self.on_message(message.kind) {
                 Err(stale) if stale.is::<StaleTerm>() => {
-                    tracing::warn!(%stale, "leaving a replica that does not lead any more");
+                    tracing::warn!(%stale, "disconnecting from a replica that is no longer the leader");
                     self.leader.hang_up();
                 }
                 done => done?,
@@ -283,8 +283,8 @@ impl Shell {
         let held_lease = std::mem::replace(&mut self.holds_lease, self.core.holds_lease(now));
         if held_lease && !self.holds_lease {
             tracing::warn!(
-                "the node lease has run out: no leader has answered this agent in time. The tasks \
-                 of this node are being ended, because the cluster may start them elsewhere"
+                "the node lease expired because no leader responded in time; terminating this \
+                 node's tasks, which the cluster may restart elsewhere"
             );
         }
         let actions = self.fence.decide(&mut self.core, now);
@@ -324,7 +324,7 @@ impl Shell {
                     self.core.observe_port(key, port);
                 }
                 Action::Stop(key, stop) => self.tasks.stop(key, stop),
-                Action::Refuse(key, phase) => tracing::info!(?key, ?phase, "refused a task"),
+                Action::Refuse(key, phase) => tracing::info!(?key, ?phase, "rejected a task"),
             }
         }
     }

@@ -102,7 +102,7 @@ fn run_shim(spec: Spec, guard: ProcessId, mut lease: LeaseReader) -> io::Result<
     let lost = !held;
     let launched = match held {
         true => launch(&mut children, &spec),
-        false => Err("the node lease had run out before the task could start".to_string()),
+        false => Err("the node lease expired before the task could start".to_string()),
     };
     // These threads start after the launch, which must be quick. If the system has no thread left, this process ends
     // and the guard ends the task.
@@ -246,7 +246,7 @@ impl Shim {
         let fds: Vec<BorrowedFd<'_>> = fds.chain(self.clients.fds()).collect();
         let mut polled: Vec<PollFd<'_>> =
             fds.into_iter().map(|fd| PollFd::new(fd, PollFlags::POLLIN)).collect();
-        let timeout = PollTimeout::try_from(timeout_ms).expect("at most a second");
+        let timeout = PollTimeout::try_from(timeout_ms).expect("the timeout is at most one second");
         if poll(&mut polled, timeout).is_err() {
             // The system may be out of memory. The shim goes on, because the task does.
             std::thread::sleep(std::time::Duration::from_millis(KILL_CHECK_MS));
@@ -258,7 +258,7 @@ impl Shim {
         while let Ok(Some(signal)) = signals.read_signal() {
             let reason = match i32::try_from(signal.ssi_signo) {
                 Ok(number) if number == Signal::SIGCHLD as i32 => continue,
-                Ok(number) if number == guard::GUARD_GONE as i32 => "its guard died",
+                Ok(number) if number == guard::GUARD_GONE as i32 => "the task's guard process died",
                 _ => "the machine is shutting down",
             };
             let now = clock::boottime_ms();
@@ -284,9 +284,9 @@ impl Shim {
             if exit.code != 0 && self.failure.is_none() {
                 let message = match (self.children.lacked_memory(), self.spec.memory_mib) {
                     (false, _) => exit.message(self.spec.processes.len()),
-                    (true, 0) => "out of memory: the node had none left".to_string(),
+                    (true, 0) => "out of memory: the node's memory was exhausted".to_string(),
                     (true, asked_mib) => {
-                        format!("out of memory: the job asked for {asked_mib} MiB a worker")
+                        format!("out of memory: the job requested {asked_mib} MiB per worker")
                     }
                 };
                 self.failure = Some((exit.code, message));
@@ -364,7 +364,7 @@ impl Shim {
     }
 
     fn status(&self, phase: ShimPhase, exit_code: i32, message: String) -> Status {
-        let own = i32::try_from(std::process::id()).expect("pids fit");
+        let own = i32::try_from(std::process::id()).expect("a PID fits in i32");
         let shim: ProcessId = process::identify(own);
         let processes = self.children.launched().to_vec();
         let guard = Some(self.guard);

@@ -4,7 +4,7 @@
 set -eu
 files=$1
 cd "$ROWEN_TASK_DIR"
-sshd=$(PATH=$PATH:/usr/sbin:/usr/local/sbin command -v sshd) || { echo "this node has no sshd" >&2; exit 127; }
+sshd=$(PATH=$PATH:/usr/sbin:/usr/local/sbin command -v sshd) || { echo "sshd is not installed on this node; install the OpenSSH server" >&2; exit 127; }
 if [ -n "${ROWEN_HOST_KEY:-}" ]; then
   (umask 077 && printf '%s\n' "$ROWEN_HOST_KEY" >host_key && printf '%s\n' "$ROWEN_PEER_KEY" >peer_key)
   unset ROWEN_HOST_KEY ROWEN_PEER_KEY

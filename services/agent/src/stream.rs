@@ -142,7 +142,7 @@ pub async fn run<E: From<Link>>(
                 // HTTP/2 tells only that the connection is lost, and not that the certificate was refused.
                 let refusal = connector
                     .take_refusal()
-                    .map(|why| format!("it refuses the certificate of this node: {why}"));
+                    .map(|why| format!("the replica rejected this node's certificate: {why}"));
                 let why = refusal.unwrap_or_else(|| match error.root_cause().to_string() {
                     cause if cause == error.to_string() => cause,
                     cause => format!("{error}: {cause}"),
@@ -186,9 +186,9 @@ async fn attach<E: From<Link>>(
     let certificate = || connector.credentials().and_then(|own| own.certificate());
     let shown = certificate();
     let up = links.send(Link::Up(outbox).into()).await;
-    up.ok().context("the agent is ending")?;
+    up.ok().context("the agent is shutting down")?;
     let mut client = AgentServiceClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
-    let answer = timeout(CONNECT_LIMIT, client.attach(out)).await.context("no answer")?;
+    let answer = timeout(CONNECT_LIMIT, client.attach(out)).await.context("no response")?;
     let mut messages = match answer {
         Ok(answer) => answer.into_inner(),
         Err(status) if status.code() == Code::Unauthenticated => {
@@ -201,9 +201,9 @@ async fn attach<E: From<Link>>(
     loop {
         let message = tokio::select! {
             message = timeout(silence, messages.message()) => message,
-            () = end.notified() => return Ok(refused("the agent hung up")),
+            () = end.notified() => return Ok(refused("the agent closed the connection")),
         };
-        let Some(message) = message.context("silent for too long")?? else { break };
+        let Some(message) = message.context("timed out waiting for a message")?? else { break };
         match &message.kind {
             Some(Kind::Refused(refused)) if refused.r#final => {
                 return Ok(End::Final(refused.why.clone()));
@@ -233,7 +233,11 @@ async fn attach<E: From<Link>>(
             return Ok(End::Leader(server.to_owned())); // the server ends connections whose certificates expire
         }
     }
-    Ok(if welcomed { End::Served } else { refused("closed without a word") })
+    Ok(if welcomed {
+        End::Served
+    } else {
+        refused("the replica closed the connection without a response")
+    })
 }
 
 fn refused(why: &str) -> End {
@@ -251,7 +255,7 @@ pub fn patience_ms(heartbeat_ms: u64, node_lease_ms: u64) -> u64 {
 /// A new connection to the server.
 pub(crate) async fn connect(server: &str, connector: &Connector) -> anyhow::Result<Channel> {
     let endpoint = Endpoint::from_shared(format!("http://{server}"))
-        .with_context(|| format!("server: {server} is no HOST:PORT"))?
+        .with_context(|| format!("server: invalid address {server}; use HOST:PORT"))?
         .connect_timeout(CONNECT_LIMIT)
         .tcp_nodelay(true)
         .http2_keep_alive_interval(Duration::from_secs(5))
@@ -271,7 +275,7 @@ fn up_to_a_tenth_more(ms: u64) -> Duration {
 }
 
 fn random_below(bound: u64) -> u64 {
-    getrandom::u64().expect("Linux gives random bytes to every process") % bound.max(1)
+    getrandom::u64().expect("the kernel provides random bytes") % bound.max(1)
 }
 
 #[cfg(test)]

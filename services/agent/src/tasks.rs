@@ -52,7 +52,7 @@ use crate::{
     shim,
     spec::{self, Order, OwnerKind, Spec, StopLine},
     task_api::notice::Notices,
-    tasks::{readiness, usage::Meters},
+    tasks::usage::Meters,
     user, wire,
 };
 
@@ -124,11 +124,11 @@ impl Tasks {
         let mut living = found.iter().filter(|found| found.task.lives());
         let known_url = living.find_map(|found| notice_url(&found.spec));
         let notices = Notices::start(known_url, events.clone())
-            .context("cannot listen on the loopback, where tasks ask for their notice")?;
+            .context("cannot listen on the loopback interface to serve preemption notices")?;
         let ports = Ports::reserve(&config.addr, gpus, port_seed(&config.node));
         let turns = config.turns.as_deref().map(turns::Turns::open).transpose();
         let mut tasks = Tasks {
-            turns: turns.context("turns: cannot open the folder")?,
+            turns: turns.context("turns: cannot open the directory")?,
             ports: ports.context("addr: cannot reserve ports")?,
             inherited: inherited(),
             cgroups: cgroups(&config, &dir),
@@ -211,7 +211,7 @@ impl Tasks {
         let (dir, spec, ports) = match self.prepare(key, core, gpus) {
             Ok(prepared) => prepared,
             Err(error) => {
-                let message = format!("it could not be launched: {error:#}");
+                let message = format!("the task could not be launched: {error:#}");
                 self.failures.tell(key, message, self.events.clone());
                 return 0;
             }
@@ -237,12 +237,13 @@ impl Tasks {
         core: &Core,
         gpus: &Gpus,
     ) -> anyhow::Result<(PathBuf, Spec, Vec<u16>)> {
-        let task = self.wanted.get(&key).context("no longer wanted")?;
+        let task = self.wanted.get(&key).context("no longer assigned to this node")?;
         if let Some(gpu) = task.gpus.iter().find(|gpu| !gpus.uuids().contains_key(gpu)) {
             anyhow::bail!("gpus: {gpu} is not on this node, which has {}", gpus.uuids().len());
         }
         let owner = wire::owner(task.owner.as_ref());
-        let notice_url = self.notices.new_url().context("an address for its notice")?;
+        let notice_url =
+            self.notices.new_url().context("cannot create the preemption notice URL")?;
         let mut ports = Vec::new();
         let mut port = 0;
         if owner.kind != OwnerKind::Job {
@@ -252,7 +253,9 @@ impl Tasks {
             ports.extend(u16::try_from(rendezvous.port));
         }
         let dir = task_dir::create(&self.dir.tasks, &owner, task.rank);
-        let dir = dir.inspect_err(|_| self.ports.take_back(port)).context("task folder")?;
+        let dir = dir
+            .inspect_err(|_| self.ports.take_back(port))
+            .context("cannot create the task directory")?;
         // The SSH server of a lease has no GPUs of its own, so that the buyer's jobs can have them. It sees all.
         let is_ssh = owner.kind == OwnerKind::Lease;
         let seeing = is_ssh.then(|| v1::DesiredTask {
@@ -262,11 +265,13 @@ impl Tasks {
         let seeing = seeing.as_ref().unwrap_or(task);
         let command = match self.texts.get(&task.script)? {
             _ if is_ssh => {
-                lease_files::write(&dir, task).context("its keys")?;
+                lease_files::write(&dir, task).context("cannot write the SSH keys")?;
                 script::command(include_str!("ssh.sh"), &[dir.display().to_string()], &dir)
-                    .context("its script")?
+                    .context("cannot write the script")?
             }
-            Some(text) => script::command(text, &task.command, &dir).context("its script")?,
+            Some(text) => {
+                script::command(text, &task.command, &dir).context("cannot write the script")?
+            }
             None => task.command.clone(),
         };
         // NCCL connects the workers on one node through CUDA IPC, for which each must be able to open the others' GPUs.
@@ -304,7 +309,7 @@ impl Tasks {
             processes: locals.map(|local| env::build(seeing, &node, &dir, port, local)).collect(),
             notice_ms: task.notice_ms,
             lease_file: if task.firm {
-                self.dir.endless_lease_file().context("its node lease")?
+                self.dir.endless_lease_file().context("cannot write the node lease")?
             } else {
                 self.dir.lease_file()
             },
@@ -473,7 +478,10 @@ fn cgroups(config: &Config, dir: &AgentDir) -> shim::Parents {
         false => shim::Parents { unlimited: Some("--no-cgroup"), ..shim::Parents::default() },
     };
     if let Some(why) = cgroups.unlimited {
-        tracing::warn!(why, "a task may use more cores and memory than its job asked for");
+        tracing::warn!(
+            why,
+            "CPU and memory limits are not enforced, so a task can use more than its job requested"
+        );
     }
     cgroups
 }

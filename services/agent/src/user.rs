@@ -115,8 +115,8 @@ pub fn find(Name { name, is_person, first_uid }: &Name) -> anyhow::Result<Accoun
     let uid = user.uid.as_raw();
     ensure!(
         uid >= *first_uid,
-        "task-user: {name} has the user id {uid} on this node; tasks may run only as users from \
-         {first_uid} on"
+        "task-user: {name} has UID {uid} on this node; tasks can run only as users with UID \
+         {first_uid} or higher"
     );
     let groups = match is_person {
         true => getgrouplist(&CString::new(name.as_str())?, user.gid)?,
@@ -147,7 +147,7 @@ pub fn prepare(
         chown(task, None, Some(user.gid))?;
         fs::set_permissions(task, Permissions::from_mode(0o2710))
     };
-    made().with_context(|| format!("task-user: cannot make a folder for {name}"))?;
+    made().with_context(|| format!("task-user: cannot create a directory for {name}"))?;
     let home = if *is_person { &user.dir } else { &own };
     for env in processes {
         env.insert("ROWEN_TASK_DIR".to_owned(), own.display().to_string());
@@ -198,7 +198,7 @@ impl TaskUser {
             Ok(look())
         };
         // The thread ends with these rights, so they need not be given back.
-        thread::scope(|scope| scope.spawn(as_he).join().expect("looking does not panic"))
+        thread::scope(|scope| scope.spawn(as_he).join().expect("the file operation does not panic"))
     }
 }
 
@@ -225,9 +225,9 @@ mod tests {
     fn users_of_the_machine_are_refused() {
         let found = |rule, user| find(&Name::of(rule, "root", user).unwrap());
         let refused = |rule, user| found(rule, user).unwrap_err().to_string();
-        assert!(refused("{user}", "root").contains("users from 1000 on"));
-        assert!(refused("{user}", "daemon").contains("users from 1000 on"));
-        assert!(refused("{tenant}", "ann").contains("users from 1 on"));
+        assert!(refused("{user}", "root").contains("UID 1000 or higher"));
+        assert!(refused("{user}", "daemon").contains("UID 1000 or higher"));
+        assert!(refused("{tenant}", "ann").contains("UID 1 or higher"));
         assert!(refused("{user}", "no-such-user").contains("no user no-such-user"));
         assert!(found("root", "ann").is_ok(), "an operator may want that");
     }

@@ -219,7 +219,10 @@ fn what_keeps_an_image_from_running_is_named() {
         assert_eq!(exit_code, 125, "{message}");
         assert!(message.contains(expect), "{message}");
     };
-    check(&no_runtime, "this node runs no containers; start its agent with --container-runtime");
+    check(
+        &no_runtime,
+        "this node has no container runtime; start its agent with --container-runtime",
+    );
     let with = |name: &str, image: &str| {
         let runtime = Runtime::open(name).unwrap();
         let image = image.to_owned();

@@ -57,8 +57,8 @@ fn a_killed_guard_ends_the_task_by_its_shim() {
     task.says(STATUS_FILE, "exited");
     let status = task.status();
     assert!(status.lost, "{status:?}");
-    assert_eq!(status.message, "killed by SIGKILL: its guard died");
-    task.says(NOTICE_FILE, "its guard died");
+    assert_eq!(status.message, "killed by SIGKILL: the task's guard process died");
+    task.says(NOTICE_FILE, "the task's guard process died");
     assert!(!task.child.wait().unwrap().success());
     gone(&[shim.pid.to_string()]);
 }

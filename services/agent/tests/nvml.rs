@@ -63,12 +63,11 @@ fn each_gpu_is_judged_alone() {
     check(json!({}), "");
     check(json!({ "memory_mib": null }), ""); // unified memory, or a driver before R510
     check(json!({ "uncorrected_ecc": 3 }), ""); // contained: it goes on
-    let mig =
-        "it is in MIG mode, and Rowen gives away whole GPUs; `nvidia-smi -mig 0` ends that mode";
+    let mig = "MIG mode is not supported; disable it with `nvidia-smi -mig 0`";
     check(json!({ "mig": true }), mig);
-    let replace = "a row of its memory could not be remapped; replace the GPU";
+    let replace = "memory row remapping failed; replace the GPU";
     check(json!({ "fields": { REMAPPED_FAILURE: 1 } }), replace);
-    let reset = "its driver asks for a reset of the GPU";
+    let reset = "the driver requires a GPU reset";
     check(json!({ "fields": { RECOVERY_ACTION: 1 } }), reset);
     // A GPU that has neither field is older than row remapping.
     let old = "3 uncorrected ECC errors since the driver was loaded";
@@ -84,7 +83,7 @@ fn a_gpu_that_does_not_answer_is_named() {
     assert_eq!(found.gpus.len(), 1);
     assert_eq!(found.gpus[0].minor, Some(5), "its device file is /dev/nvidia5");
     let note = found.note.unwrap();
-    assert!(note.starts_with("GPU 0 is left out: "), "{note}");
+    assert!(note.starts_with("skipping GPU 0: "), "{note}");
 }
 
 /// The troubles of both GPUs after each event.

@@ -166,7 +166,7 @@ fn a_file_that_cannot_be_written_ends_the_task_at_its_start() {
     };
     check("/dev/null/log", "", "output: /dev/null/log cannot be written: ");
     check("log", "/no/dir", "output: working_dir: /no/dir does not exist on this node");
-    check("~/log", "", "output: ~ is the home of the task's user, and HOME is not set");
+    check("~/log", "", "output: cannot expand ~ because HOME is not set");
     // A disk without room ends nothing.
     let (status, _) = start("echo text", LONG_MS, |spec| {
         spec.outputs = [("stdout".to_owned(), PathBuf::from("/dev/full"))].into();

@@ -132,8 +132,46 @@ fn a_runtime_that_fails_is_told_from_a_program_that_fails() {
 #[test]
 fn a_file_that_runs_no_image_is_refused() {
     let file = tempfile::NamedTempFile::new().unwrap();
-    fs::write(file.path(), "# ours\nchroot {imge}\n{command}\n").unwrap();
+    fs::write(file.path(), "# ours\nchroot /image\n{command}\n").unwrap();
     let refused = |name: &str| Runtime::open(name).unwrap_err().to_string();
-    assert!(refused(file.path().to_str().unwrap()).contains("has no word {image}"));
-    assert!(refused("dokcer").contains("neither enroot, apptainer nor podman"));
+    assert!(refused(file.path().to_str().unwrap()).contains("must contain {image}"));
+    assert!(refused("dokcer").contains("enroot, apptainer or podman"));
+}
+
+#[test]
+fn syntax_that_would_become_literal_arguments_is_rejected() {
+    let open = |line: &str| {
+        let text = format!("# A comment.\nrun\n{line}\n{{image}} {{command}}\n");
+        Runtime::open_with("file", |_| Ok(text)).map_err(|error| format!("{error:#}"))
+    };
+    for (line, cause) in [
+        ("--nv # GPUs", "trailing comments"),
+        ("! 1 Error: # failures", "trailing comments"),
+        ("--nv \\", "backslash"),
+        (r"--bind=/a\ b", "backslash"),
+        (r#"--bind="/a b""#, "quoting"),
+        ("--bind '/a'", "quoting"),
+        ("--bind=$HOME", "expansion"),
+        ("--bind=~/data", "expansion"),
+        ("--nv 2>/dev/null", "operators"),
+        ("--nv && true", "operators"),
+        ("--bind={folders}", "unknown placeholder"),
+        ("--run={command}", "separate word"),
+        ("--bind={folder} --device={gpu}", "repeated"),
+        ("--bind={folder} {command}", "repeated"),
+        ("! 125, 126 Error:", "failure rule"),
+        ("! 125", "failure rule"),
+    ] {
+        let error = open(line).unwrap_err();
+        assert!(error.starts_with("file:3: ") && error.contains(cause), "{line}: {error}");
+    }
+    for line in [
+        "  # it's indented",
+        "--label=a#b",
+        r#"--entrypoint=["/init"]"#,
+        r"--mount=/a\040b",
+        "! 1 can't",
+    ] {
+        assert!(open(line).is_ok(), "{line}");
+    }
 }

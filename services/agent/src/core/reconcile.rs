@@ -168,12 +168,14 @@ fn refusal(fence: &BTreeMap<Ordinal, Seen>, key: &TaskKey, wanted: &Wanted) -> O
         return Some(Phase::Lost { message: format!("GPU {} has a newer owner", gpu.0) });
     }
     if wanted.gpus.is_empty() && fence.get(&NO_GPU).is_some_and(|seen| seen.newest >= key.epoch) {
-        return Some(Phase::Lost { message: "it was started on this node before".to_string() });
+        return Some(Phase::Lost {
+            message: "the task was already started on this node".to_string(),
+        });
     }
     // It never started here, and is not launched only to be ended.
     wanted.stop.as_ref().map(|_| Phase::Exited {
         code: LAUNCH_FAILED,
-        message: "ended before it started".to_string(),
+        message: "stopped before it started".to_string(),
     })
 }
 
@@ -213,7 +215,7 @@ fn stop(
     let mut add = |stop: StopAt| order = Some(earlier(order.take(), stop));
     if let Some(desired) = desired {
         match desired.tasks.get(key) {
-            None => add(on_notice(now, "no longer wanted on this node")),
+            None => add(on_notice(now, "no longer assigned to this node")),
             Some(wanted) => {
                 let told = wanted.stop.as_ref().map(|stop| whole_notice(stop, task, now));
                 told.into_iter().for_each(&mut add);

@@ -13,7 +13,7 @@ use super::{
 
 /// A message of an older leader, which the agent does not obey.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("term {got} is older than {highest}, which this node has seen")]
+#[error("term {got} is older than this node's latest term, {highest}")]
 pub struct StaleTerm {
     /// Of the message.
     pub got: u64,
@@ -169,7 +169,7 @@ impl Core {
             }
         }
         for key in late {
-            let message = "an earlier task would not leave its GPUs".to_string();
+            let message = "a previous task did not release the GPUs".to_string();
             self.note_new(key, Phase::Lost { message });
             self.unacknowledged.insert(key, 0);
         }

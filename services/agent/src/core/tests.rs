@@ -211,7 +211,7 @@ fn stops_what_is_not_wanted_and_waits_for_its_gpus() {
             at 10 → persist; launch a7.0@5
             running a7@5 →
             want 1 2 a8@9[1,2] → Ok(true)
-            at 20 → persist; stop a7.0@5 20-70: no longer wanted on this node
+            at 20 → persist; stop a7.0@5 20-70: no longer assigned to this node
             at 21 →
             exited a7@5 0 →
             at 30 → launch a8.0@9
@@ -311,7 +311,7 @@ fn what_waits_too_long_for_its_gpus_is_tried_elsewhere() {
             at 10 → persist; launch a7.0@5
             running a7@5 →
             want 1 2 a8@9[0] → Ok(true)
-            at 20 → persist; stop a7.0@5 20-70: no longer wanted on this node
+            at 20 → persist; stop a7.0@5 20-70: no longer assigned to this node
             at 60069 →
             report 60069 → 1: a7.0@5
             at 60070 →
@@ -387,12 +387,12 @@ fn no_task_starts_beside_one_that_the_leader_does_not_know() {
             at 10 → persist; launch a7.0@5
             running a7@5 →
             want 1 2 a8@6[0=100] → Ok(true)
-            at 20 → persist; stop a7.0@5 20-70: no longer wanted on this node
+            at 20 → persist; stop a7.0@5 20-70: no longer assigned to this node
             exited a7@5 143 →
             at 30 → launch a8.0@6
             running a8@6 →
             want 1 3 a9@7[0=100] → Ok(true)
-            at 40 → persist; stop a8.0@6 40-90: no longer wanted on this node
+            at 40 → persist; stop a8.0@6 40-90: no longer assigned to this node
             exited a8@6 143 →
             at 50 → launch a9.0@7
             running a9@7 →
@@ -605,9 +605,9 @@ fn older_epochs_terms_and_generations_are_refused() {
             want 2 7 a8@9[0] → Ok(true)
             at 10 → persist; launch a8.0@9
             exited a8@9 0 →
-            want 1 8 a7@5[0] → Err("term 1 is older than 2, which this node has seen")
-            welcome 1 1000 → Err("term 1 is older than 2, which this node has seen")
-            ack 1 1 → Err("term 1 is older than 2, which this node has seen")
+            want 1 8 a7@5[0] → Err("term 1 is older than this node's latest term, 2")
+            welcome 1 1000 → Err("term 1 is older than this node's latest term, 2")
+            ack 1 1 → Err("term 1 is older than this node's latest term, 2")
             want 2 6 → Ok(false)
             want 2 8 a7@5[0] a9@9[0] → Ok(true)
             at 20 → refuse a7.0@5 as lost: GPU 0 has a newer owner; launch a9.0@9
@@ -682,7 +682,7 @@ fn what_should_end_before_it_started_is_not_started() {
         beat 0 → (1, 0)
         ack 1 1 → Ok(Some(1000))
         want 1 1 a7@5[0]!100-200 → Ok(true)
-        at 10 → persist; refuse a7.0@5: ended before it started
+        at 10 → persist; refuse a7.0@5: stopped before it started
         report 11 → 1: a7.0@5
     "#]],
     );
@@ -714,7 +714,7 @@ fn a_restarted_agent_keeps_what_runs_until_a_leader_speaks() {
             at 20 →
             report 21 → 1: a7.0@5; a8.0@6
             want 1 1 a7@5[0] → Ok(true)
-            at 22 → stop a8.0@6 22-72: no longer wanted on this node
+            at 22 → stop a8.0@6 22-72: no longer assigned to this node
             restart →
             at 1000 → stop a7.0@5 1000-1050: the node lease ran out
         "#]],
@@ -735,6 +735,6 @@ fn a_task_without_gpus_is_launched_once_even_if_the_agent_has_forgotten_it() {
     let mut next = Core::new(core.fence(), BTreeMap::new(), 1_000);
     assert_eq!(
         actions(&mut next, "want 2 1 a2@6[] a3@7[]"),
-        "persist; refuse a2.0@6 as lost: it was started on this node before; launch a3.0@7"
+        "persist; refuse a2.0@6 as lost: the task was already started on this node; launch a3.0@7"
     );
 }

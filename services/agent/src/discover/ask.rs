@@ -39,13 +39,13 @@ async fn ask<T: DeserializeOwned>(exe: &Path, words: &[&str]) -> Result<T, Strin
             // A process that hangs in the driver survives SIGKILL. To return only when it is gone keeps the caller
             // from starting a second one beside it.
             let _ = output.await;
-            return Err(format!("the probe hung for {} s", PROBE_LIMIT.as_secs()));
+            return Err(format!("GPU discovery timed out after {} s", PROBE_LIMIT.as_secs()));
         }
     };
     let output = output.map_err(|error| format!("{} could not be run: {error}", exe.display()))?;
     serde_json::from_slice(&output.stdout).map_err(|_| {
         let said = String::from_utf8_lossy(&output.stderr);
-        let last = said.lines().last().unwrap_or("nothing");
-        format!("the probe ended with {} and said: {last}", output.status)
+        let last = said.lines().last().unwrap_or("no error output");
+        format!("GPU discovery failed with {}: {last}", output.status)
     })
 }

@@ -78,7 +78,7 @@ fn linked(from: sys::CUdevice, to: sys::CUdevice) -> bool {
 
 /// The uuid as NVML and CUDA_VISIBLE_DEVICES write it.
 fn format_uuid(bytes: [u8; 16]) -> String {
-    let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+    let hex = hex::encode(bytes);
     let (a, b, c, d, e) = (&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]);
     format!("GPU-{a}-{b}-{c}-{d}-{e}")
 }

@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 
 /// The trouble of a GPU begins like this if NVML finds no fault in it but CUDA cannot use it. CUDA is asked only when
 /// the agent starts, so what NVML says later does not end this trouble.
-pub(super) const UNSEEN: &str = "CUDA does not see it";
+pub(super) const UNSEEN: &str = "not visible to CUDA";
 /// The trouble of a GPU that was there earlier, since the machine was booted.
-pub(super) const GONE: &str = "the driver no longer lists it";
+pub(super) const GONE: &str = "no longer listed by the driver";
 
 /// What was found.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -21,8 +21,7 @@ use super::gpu::{Gpu, Load, Program, Usage, bus_id, ordered};
 /// NVML counts at most this many NVLinks of a GPU.
 const LINKS_MAX: u32 = 36;
 /// The trouble of a GPU in MIG mode. Programs see one of its parts only, and CUDA may hide the other GPUs of the node from them.
-pub(super) const MIG: &str =
-    "it is in MIG mode, and Rowen gives away whole GPUs; `nvidia-smi -mig 0` ends that mode";
+pub(super) const MIG: &str = "MIG mode is not supported; disable it with `nvidia-smi -mig 0`";
 
 /// GPUs that do not answer are left out, and `left_out` gets the reasons. `Err` says why NVML cannot be asked.
 pub(super) fn look(left_out: &mut Vec<String>) -> Result<Vec<Gpu>, String> {
@@ -32,7 +31,7 @@ pub(super) fn look(left_out: &mut Vec<String>) -> Result<Vec<Gpu>, String> {
     for index in 0..nvml.device_count().map_err(failed)? {
         match nvml.device_by_index(index).and_then(|device| describe(&device)) {
             Ok(gpu) => gpus.push(gpu),
-            Err(error) => left_out.push(format!("GPU {index} is left out: {error}")),
+            Err(error) => left_out.push(format!("skipping GPU {index}: {error}")),
         }
     }
     Ok(ordered(through_switches(gpus)))
@@ -217,13 +216,15 @@ fn trouble(device: &Device<'_>, action: Option<u64>) -> Option<String> {
     }
     let remapped = field(device, field_id::NVML_FI_DEV_REMAPPED_FAILURE);
     if remapped.is_some_and(|failed| failed > 0) {
-        return Some("a row of its memory could not be remapped; replace the GPU".to_owned());
+        return Some("memory row remapping failed; replace the GPU".to_owned());
     }
     match action {
         None | Some(0) => {}
-        Some(2) => return Some("its driver asks for a restart of the machine".to_owned()),
-        Some(3) => return Some("its driver asks to end all traffic between GPUs".to_owned()),
-        Some(_) => return Some("its driver asks for a reset of the GPU".to_owned()),
+        Some(2) => return Some("the driver requires a reboot of the machine".to_owned()),
+        Some(3) => {
+            return Some("the driver requires all peer-to-peer GPU traffic to stop".to_owned());
+        }
+        Some(_) => return Some("the driver requires a GPU reset".to_owned()),
     }
     if action.is_some() || remapped.is_some() {
         // Such a GPU goes on after an error that it has contained, and new work may start while a row waits to be remapped.
@@ -235,7 +236,7 @@ fn trouble(device: &Device<'_>, action: Option<u64>) -> Option<String> {
         return Some(format!("{uncorrected} uncorrected ECC errors since the driver was loaded"));
     }
     if device.are_pages_pending_retired().unwrap_or(false) {
-        return Some("memory pages wait to be retired; reset the GPU".to_string());
+        return Some("memory pages are pending retirement; reset the GPU".to_string());
     }
     None
 }

@@ -45,7 +45,7 @@ fn watch() -> ExitCode {
     let mut xids = Xids { catalogue, last: BTreeMap::new() };
     let ended = nvml::watch(LOOK_MS, |event, gpus| {
         let seen = xids.judge(event, gpus);
-        let line = serde_json::to_string(&seen).expect("strings always serialise");
+        let line = serde_json::to_string(&seen).expect("strings always serialize");
         writeln!(std::io::stdout(), "{line}").is_ok()
     });
     if ended.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
@@ -96,7 +96,7 @@ fn merge(nvml: Found, cuda: Found) -> Discovery {
             Discovery { gpus: Vec::new(), note: Some(format!("no GPU: {nvml}; {cuda}")) }
         }
         (Ok(gpus), Err(cuda)) if cuda == cuda::MISSING => {
-            Discovery { note: Some(format!("only NVML finds the GPUs: {cuda}")), gpus }
+            Discovery { note: Some(format!("only NVML detects the GPUs: {cuda}")), gpus }
         }
         // No program could use a GPU, for example because the NVLink switches are not set up yet.
         (Ok(mut gpus), Err(cuda)) => {
@@ -105,7 +105,7 @@ fn merge(nvml: Found, cuda: Found) -> Discovery {
             Discovery { gpus, note: Some(cuda) }
         }
         (Err(nvml), Ok(gpus)) => Discovery {
-            note: Some(format!("only CUDA finds the GPUs, so their health is unknown: {nvml}")),
+            note: Some(format!("only CUDA detects the GPUs, so their health is unknown: {nvml}")),
             gpus,
         },
         (Ok(mut gpus), Ok(usable)) => {
@@ -179,7 +179,7 @@ mod tests {
     fn a_gpu_that_cuda_does_not_see_is_in_trouble() {
         let found = merge(Ok(vec![gpu("GPU-aa"), gpu("GPU-bb")]), Ok(vec![gpu("gpu-AA")]));
         let trouble: Vec<_> = found.gpus.iter().map(|gpu| gpu.trouble.as_str()).collect();
-        assert_eq!(trouble, ["", "CUDA does not see it"]);
+        assert_eq!(trouble, ["", "not visible to CUDA"]);
         assert!(!wire(found.gpus[1].clone()).healthy);
     }
 }

@@ -134,6 +134,6 @@ mod tests {
         };
         let health = health(&gpus, &[seen("gpu-2", "XID 79"), seen("GPU-0", "")]);
         let said: Vec<_> = health.gpus.iter().map(|gpu| gpu.trouble.as_str()).collect();
-        assert_eq!(said, ["", "the driver no longer lists it", "XID 79"]);
+        assert_eq!(said, ["", "no longer listed by the driver", "XID 79"]);
     }
 }

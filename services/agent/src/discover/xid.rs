@@ -31,7 +31,7 @@ pub(super) enum Verdict {
 
 impl Default for Catalogue {
     fn default() -> Self {
-        Catalogue::parse(OWN).expect("a test reads it")
+        Catalogue::parse(OWN).expect("the built-in XID catalog is valid")
     }
 }
 
@@ -49,8 +49,9 @@ impl Catalogue {
             let resolution = words.next().filter(|word| is_resolution(word));
             let (Some(xid), Some(resolution)) = (xid, resolution) else {
                 return Err(format!(
-                    "line {number}: {line}: write a number, NVIDIA's immediate resolution and what \
-                     happened, as in: 79 RESTART_BM the GPU has fallen off the bus"
+                    "line {number}: {line}: expected an XID number, NVIDIA's immediate \
+                     resolution and a description, for example: 79 RESTART_BM the GPU has \
+                     fallen off the bus"
                 ));
             };
             let what = words.next().unwrap_or("").trim().to_owned();
@@ -82,8 +83,8 @@ impl Catalogue {
             "RESET_GPU" => "reset the GPU",
             "RESTART_BM" => "restart the machine",
             "RESTART_VM" => "restart the virtual machine",
-            "CHECK_MECHANICALS" => "check its power and its seat",
-            "UPDATE_SWFW" => "update driver and firmware",
+            "CHECK_MECHANICALS" => "check the GPU's power cables and seating",
+            "UPDATE_SWFW" => "update the driver and firmware",
             _ => return format!("XID {xid}{what}"),
         };
         format!("XID {xid}{what}; {advice}")
@@ -119,6 +120,6 @@ mod tests {
         let newer = Catalogue::parse("\u{feff}# newer\r\n\r\n79 IGNORE\r\n").unwrap();
         assert_eq!((newer.verdict(79), newer.trouble(79)), (Verdict::Sound, "XID 79".to_owned()));
         let error = Catalogue::parse("79 IGNORE\nXid 80: restart\n").unwrap_err();
-        assert!(error.starts_with("line 2: Xid 80: restart: write a number"), "{error}");
+        assert!(error.starts_with("line 2: Xid 80: restart: expected an XID number"), "{error}");
     }
 }

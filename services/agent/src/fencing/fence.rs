@@ -55,7 +55,7 @@ impl FenceFile {
             let mut held = Vec::new();
             io::Read::read_to_end(&mut &file, &mut held)?;
             if held.iter().any(|byte| *byte != 0) {
-                return Err(io::Error::other("it was cut short"));
+                return Err(io::Error::other("the file is truncated"));
             }
             file.write_all_at(&vec![0; SLOT_BYTES * 2], 0)?;
             file.sync_all()?;
@@ -71,7 +71,7 @@ impl FenceFile {
             Slot::Empty | Slot::Torn => None,
         });
         let saved = whole.max_by_key(|saved| saved.sequence);
-        let saved = saved.ok_or_else(|| io::Error::other("no slot of it reads well"))?;
+        let saved = saved.ok_or_else(|| io::Error::other("the file has no valid slot"))?;
         let epoch = |(incarnation, index)| Epoch { incarnation, index };
         let seen = |(gpu, pair): (u32, (u64, u64))| {
             let whole = epoch(saved.whole.get(&gpu).copied().unwrap_or(pair));
@@ -97,7 +97,10 @@ impl FenceFile {
         let json = serde_json::to_string(&saved)?;
         let mut slot = format!("{MAGIC} {:08x} {json}\n", crc32fast::hash(json.as_bytes()));
         if slot.len() > SLOT_BYTES {
-            return Err(io::Error::other(format!("{} GPUs do not fit", fence.epochs.len())));
+            return Err(io::Error::other(format!(
+                "the epochs of {} GPUs do not fit in the fence file",
+                fence.epochs.len()
+            )));
         }
         slot.extend(std::iter::repeat_n(' ', SLOT_BYTES - slot.len()));
         let offset = self.sequence % SLOTS * SLOT_BYTES as u64;
@@ -201,11 +204,11 @@ mod tests {
         file.save(&fence(1), "boot").unwrap();
         file.file.write_all_at(b"x", SLOT_BYTES as u64 + 40).unwrap();
         let error = FenceFile::open(dir.path()).unwrap_err().to_string();
-        assert_eq!(error, "no slot of it reads well");
+        assert_eq!(error, "the file has no valid slot");
         file.save(&fence(2), "boot").unwrap();
         file.file.set_len(SLOT_BYTES as u64).unwrap();
         let error = FenceFile::open(dir.path()).unwrap_err().to_string();
-        assert_eq!(error, "it was cut short");
+        assert_eq!(error, "the file is truncated");
         file.file.set_len(0).unwrap();
         FenceFile::open(dir.path()).unwrap();
     }

@@ -63,8 +63,7 @@ impl FenceWriter {
 
     /// The fence is on disk, or could not be written. Returns what may be done now.
     pub(crate) fn written(&mut self, file: io::Result<FenceFile>) -> anyhow::Result<Vec<Action>> {
-        let why = "cannot write the file `fence`, without which no task may start; check the disk \
-                   of --dir";
+        let why = "cannot write the file `fence`, so no task can start; check the disk that contains --dir";
         self.file = Some(file.context(why)?);
         Ok(mem::take(&mut self.waiting))
     }

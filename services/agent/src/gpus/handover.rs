@@ -96,7 +96,7 @@ impl Handover {
         for gpu in &gpus {
             self.left.entry(*gpu).or_insert_with(|| {
                 (self.pause_ms, self.next_ms) = (PAUSE_MIN_MS, now);
-                (now, "the driver has not said yet whether it is clean".to_owned())
+                (now, "waiting for the driver to confirm that the GPU is clean".to_owned())
             });
         }
         if gpus.is_empty() || self.is_looking || now < self.next_ms {
@@ -137,7 +137,7 @@ impl Handover {
                         tracing::warn!(
                             gpu = gpu.0,
                             left,
-                            "a GPU is not clean after its last task; it gets no other until it is"
+                            "a GPU is not clean after its last task; no task will start on it until it is clean"
                         );
                         *before = left;
                     }
@@ -175,10 +175,9 @@ fn check(
     known: &mut Known,
     services: &[String],
 ) -> Result<&'static str, String> {
-    let found =
-        found.as_ref().map_err(|why| format!("cannot find out what still uses it: {why}"))?;
+    let found = found.as_ref().map_err(|why| format!("cannot list the GPU's processes: {why}"))?;
     let usage = found.iter().find(|usage| usage.uuid.eq_ignore_ascii_case(&known.uuid));
-    let usage = usage.ok_or("cannot find out what still uses it: the driver does not say")?;
+    let usage = usage.ok_or("cannot list the GPU's processes: the driver does not report them")?;
     let is_service = |program: &&Program| program.uid == 0 && services.contains(&program.name);
     let (stay, left): (Vec<_>, Vec<_>) = usage.programs.iter().partition(is_service);
     if !left.is_empty() {
@@ -187,12 +186,12 @@ fn check(
     }
     // The memory that a service uses may change at any time.
     let Some(memory_mib) = usage.memory_mib.filter(|_| stay.is_empty()) else {
-        return Ok("clean: no program left");
+        return Ok("clean: no processes remain");
     };
     let more_mib = memory_mib.saturating_sub(*known.idle_mib.get_or_insert(memory_mib));
     match more_mib > SLACK_MIB {
-        true => Err(format!("{more_mib} MiB of its memory were not given back")),
-        false => Ok("clean: no program and no memory left"),
+        true => Err(format!("{more_mib} MiB of GPU memory were not released")),
+        false => Ok("clean: no processes or allocated memory remain"),
     }
 }
 
@@ -213,19 +212,19 @@ mod tests {
 
     #[test]
     fn clean_is_without_programs_and_with_its_memory_back() {
-        let clean = "clean: no program and no memory left";
+        let clean = "clean: no processes or allocated memory remain";
         for memory_mib in [4, 600, 856] {
             assert_eq!(says(Some(600), Some(memory_mib), &[]), clean);
         }
-        assert_eq!(says(Some(600), Some(857), &[]), "257 MiB of its memory were not given back");
+        assert_eq!(says(Some(600), Some(857), &[]), "257 MiB of GPU memory were not released");
         assert_eq!(says(None, Some(9_000), &[]), clean, "nobody knows what it was before");
-        assert_eq!(says(Some(600), None, &[]), "clean: no program left");
+        assert_eq!(says(Some(600), None, &[]), "clean: no processes remain");
     }
 
     #[test]
     fn only_a_service_of_roots_may_stay() {
         let stay = [program("health-daemon-o", 0)];
-        assert_eq!(says(Some(0), Some(9_000), &stay), "clean: no program left");
+        assert_eq!(says(Some(0), Some(9_000), &stay), "clean: no processes remain");
         let left = [program("python3", 0), program("health-daemon-o", 1001)];
         let said = "still used by python3 (process 7), health-daemon-o (process 7)";
         assert_eq!(says(Some(0), Some(0), &left), said);
@@ -246,7 +245,7 @@ mod tests {
         assert!(handover.has_news(11_000));
         assert_eq!(handover.troubles()[&Ordinal(0)], "still used by a (process 7)");
         assert_eq!(handover.looked(vec![Ordinal(0)], &look(vec![]), 12_000), [Ordinal(0)]);
-        assert_eq!(handover.found(&[0]), "clean: no program and no memory left");
+        assert_eq!(handover.found(&[0]), "clean: no processes or allocated memory remain");
         assert_eq!(handover.found(&[0, 1]), "");
         handover.look(vec![], 12_000);
         assert!(handover.has_news(12_000) && handover.troubles().is_empty());

@@ -27,7 +27,8 @@ impl Texts {
         if key.is_empty() {
             return Ok(None);
         }
-        let text = self.0.get(key).context("the leader has not sent its script or environment")?;
+        let text =
+            self.0.get(key).context("the leader has not sent the task's script or environment")?;
         Ok(Some(text))
     }
 

@@ -68,7 +68,7 @@ impl Cache {
         let mut missing = Vec::new();
         // Files that are linked first cannot be deleted to make room for the others.
         for KeyedFile { key, file } in files {
-            let file = file.as_ref().context("cache: the leader named no file")?;
+            let file = file.as_ref().context("cache: the leader sent an entry without a file")?;
             let link = task_dir.join(FOLDER).join(&file.name);
             if !self.link(key, &link).with_context(|| format!("cache: {}", file.name))? {
                 missing.push((key, file, link));
@@ -107,19 +107,21 @@ impl Cache {
         }
         let size_bytes = file.size_bytes.or(told_bytes);
         let mut room_bytes = self.make_room(size_bytes.unwrap_or(0)).await?;
-        let part = Part(self.dir.join(PART));
-        let _ = fs::remove_file(&part.0); // of an agent that was killed
-        let (mut into, mut bytes) = ((File::create(&part.0)?, Sha256::new()), 0);
+        // The name is fixed, so that a large file left by a killed agent is replaced.
+        let _ = fs::remove_file(self.dir.join(PART));
+        let part = tempfile::Builder::new().prefix(PART).rand_bytes(0).tempfile_in(&self.dir)?;
+        let (output, part) = part.into_parts();
+        let (mut into, mut bytes) = ((output, Sha256::new()), 0);
         let begun = Instant::now();
         while let Some(chunk) = source.next().await? {
             bytes += chunk.len() as u64;
             let took_s = begun.elapsed().as_secs();
             ensure!(
                 took_s < SLOW_AFTER_S || bytes / took_s >= SLOWEST,
-                "it comes with less than {SLOWEST} bytes a second"
+                "the download is slower than {SLOWEST} bytes per second"
             );
             if file.size_bytes.is_some_and(|size_bytes| bytes > size_bytes) {
-                bail!("it has more bytes than `size` says");
+                bail!("the file is larger than `size`");
             }
             if bytes > room_bytes {
                 room_bytes = self.make_room(bytes).await?;
@@ -132,14 +134,14 @@ impl Cache {
         }
         check_size(file, bytes)?;
         let (written, digest) = into;
-        let found: String = digest.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
+        let found = hex::encode(digest.finalize());
         ensure!(
             file.sha256.is_empty() || file.sha256 == found,
-            "its SHA-256 is {found}, and not what `sha256` says"
+            "the file's SHA-256 is {found}, which does not match `sha256`"
         );
         written.set_permissions(Permissions::from_mode(0o444))?;
         spawn_blocking(move || written.sync_all()).await??;
-        Ok(fs::rename(&part.0, self.dir.join(key))?)
+        Ok(part.persist(self.dir.join(key))?)
     }
 
     /// Deletes files that no instance uses until one of `bytes` fits, the oldest first. Returns how large it may be then.
@@ -155,7 +157,8 @@ impl Cache {
             let in_use = has - files.iter().map(|(_, file)| file.len()).sum::<u64>();
             ensure!(
                 in_use.saturating_add(bytes) <= limit,
-                "{bytes} bytes do not fit: the cache of this node may have {limit}, and {in_use} are in use; see --cache-size of its agent"
+                "{bytes} bytes do not fit: this node's cache limit is {limit} bytes, and \
+                 {in_use} are in use; increase the agent's --cache-size"
             );
             for (key, file) in files {
                 if has + bytes <= limit {
@@ -178,18 +181,9 @@ pub(crate) fn release(task_dir: &Path) {
 fn check_size(file: &CachedFile, bytes: u64) -> anyhow::Result<()> {
     match file.size_bytes {
         Some(size_bytes) if size_bytes != bytes => {
-            bail!("it has {bytes} bytes, and `size` says {size_bytes}")
+            bail!("the file has {bytes} bytes, but `size` is {size_bytes}")
         }
         _ => Ok(()),
-    }
-}
-
-/// A file that is deleted unless it was renamed.
-struct Part(PathBuf);
-
-impl Drop for Part {
-    fn drop(&mut self) {
-        let _ = fs::remove_file(&self.0);
     }
 }
 

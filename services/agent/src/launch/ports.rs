@@ -43,7 +43,8 @@ impl Ports {
     pub(crate) fn reserve(addr: &str, gpus: usize, seed: u64) -> io::Result<Self> {
         let range = (LOWEST, ephemeral_start().max(LOWEST + 1000) - 1);
         let span = u64::from(range.1 - range.0);
-        let start = u16::try_from(seed % span).expect("less than the span of ports");
+        let start =
+            u16::try_from(seed % span).expect("the remainder is smaller than the port range");
         let mut ports = Ports {
             addr: resolve(addr),
             range,

@@ -125,17 +125,18 @@ fn own_folder(folder: &Path, name: &str, spec: &Spec) -> io::Result<PathBuf> {
             Err(error) => return Err(error),
         }
         // One of another user has the logs of another job.
-        if as_he(spec, || fs::read_dir(&own).map(drop)).is_ok() {
+        if as_task_user(spec, || fs::read_dir(&own).map(drop)).is_ok() {
             return Ok(own);
         }
     }
-    Err(io::Error::other(format!("too many folders with the name {name}")))
+    Err(io::Error::other(format!("too many directories named {name}")))
 }
 
 /// Writes a log into a new file that takes the place of an older one. The user could have put a link there, so it is
-/// done with his rights.
+/// done with the user's permissions.
 fn write(mut log: Log, path: &Path, spec: &Spec) -> io::Result<()> {
-    as_he(spec, || {
+    as_task_user(spec, || {
+        // The name is fixed, so that the next attempt replaces a partial copy left by a killed agent.
         let temporary = path.with_extension("part");
         let _ = fs::remove_file(&temporary);
         let mut file = File::options().write(true).create_new(true).mode(0o600).open(&temporary)?;
@@ -153,7 +154,7 @@ fn write(mut log: Log, path: &Path, spec: &Spec) -> io::Result<()> {
 }
 
 /// Calls `act` with the rights of the task's user.
-fn as_he<T: Send>(spec: &Spec, act: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
+fn as_task_user<T: Send>(spec: &Spec, act: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
     match &spec.user {
         Some(user) => user.sees(act)?,
         None => act(),

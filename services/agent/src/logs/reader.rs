@@ -195,7 +195,8 @@ fn tail(path: &Path, parts: &mut [(u64, File)], lines: u32) -> io::Result<Start>
         }
         while end > 0 {
             let start = end.saturating_sub(CHUNK_BYTES as u64);
-            let mut data = vec![0; usize::try_from(end - start).expect("one chunk")];
+            let mut data =
+                vec![0; usize::try_from(end - start).expect("a chunk's length fits in usize")];
             file.seek(SeekFrom::Start(start))?;
             file.read_exact(&mut data)?;
             for (index, _) in data.iter().enumerate().rev().filter(|(_, byte)| **byte == b'\n') {

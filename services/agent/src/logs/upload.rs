@@ -29,11 +29,17 @@ impl Way {
                 Ok(channel) => {
                     let chunks = ReceiverStream::new(chunks);
                     if let Err(status) = AgentServiceClient::new(channel).send_log(chunks).await {
-                        tracing::debug!(server, why = status.message(), "a log broke off");
+                        tracing::debug!(
+                            server,
+                            why = status.message(),
+                            "a log upload was interrupted"
+                        );
                     }
                     return;
                 }
-                Err(error) => tracing::debug!("a log is sent between heartbeats: {error:#}"),
+                Err(error) => tracing::debug!(
+                    "sending a log over the heartbeat connection instead: {error:#}"
+                ),
             }
         }
         while let Some(chunk) = chunks.recv().await {

@@ -11,6 +11,7 @@ use std::{
 };
 
 use nix::unistd::{AccessFlags, access};
+use procfs::{FromBufRead, MountEntry, ProcessCGroup, ProcessCGroups};
 
 use crate::{process, spec::Spec};
 
@@ -135,12 +136,12 @@ impl Parents {
                     folders.push(home.join(&name));
                     limited.extend(controllers);
                 }
-                Ok(_) => unlimited = Some("the agent may not write to its cgroup"),
+                Ok(_) => unlimited = Some("the agent lacks permission to write to its cgroup"),
                 Err(why) => unlimited = Some(why),
             }
         }
         let is_limited = ["cpu", "memory"].iter().all(|name| limited.iter().any(|own| own == name));
-        let why = unlimited.unwrap_or("the kernel offers no cgroups here that could do it");
+        let why = unlimited.unwrap_or("the required cgroup controllers are not available");
         Parents { folders, unlimited: (!is_limited).then_some(why) }
     }
 }
@@ -157,7 +158,7 @@ fn below(own: &Path) -> Result<(PathBuf, Vec<String>), &'static str> {
         Some(parent) if name == AGENT => parent,
         _ if name.to_string_lossy().ends_with(".service") => {
             return Err(
-                "its systemd unit lacks DelegateSubgroup=rowen-agent, or systemd is older than 254",
+                "the agent's systemd unit lacks DelegateSubgroup=rowen-agent, or systemd is older than 254",
             );
         }
         _ => own,
@@ -193,34 +194,28 @@ impl Tree {
     }
 }
 
-/// What /proc says of mounts, and of the cgroups of a process.
+/// Finds the hierarchies, given the contents of /proc/self/mounts and /proc/self/cgroup.
 fn trees(mounts: &str, cgroups: &str) -> Vec<Tree> {
-    let mount_of = |controllers: &[String]| {
-        mounts.lines().find_map(|line| {
-            let fields: Vec<&str> = line.split(' ').collect();
-            let [_, target, kind, options, ..] = fields[..] else { return None };
-            let fits = match controllers {
-                [] => kind == "cgroup2",
-                [first, ..] => kind == "cgroup" && options.split(',').any(|option| option == first),
-            };
-            fits.then(|| PathBuf::from(target))
-        })
-    };
-    let tree = |line: &str| {
-        let (_, line) = line.split_once(':')?;
-        let (names, path) = line.split_once(':')?;
-        let names = names.split(',').filter(|name| !name.is_empty());
-        let controllers: Vec<String> = names.map(str::to_owned).collect();
+    // A node can have thousands of mounts, so only the relevant lines are parsed.
+    let lines = mounts.lines().filter(|line| line.contains(" cgroup"));
+    let parsed = lines.filter_map(|line| Vec::<MountEntry>::from_buf_read(line.as_bytes()).ok());
+    let mounts: Vec<MountEntry> = parsed.flatten().collect();
+    let tree = |ProcessCGroup { controllers, pathname, .. }| {
         let is_of_use = |name: &String| name == "cpu" || name == "memory";
         if !controllers.is_empty() && !controllers.iter().any(is_of_use) {
             return None;
         }
-        let mount = mount_of(&controllers)?;
-        let path = path.trim_start_matches('/');
+        let mount = mounts.iter().find(|mount| match controllers.first() {
+            None => mount.fs_vfstype == "cgroup2",
+            Some(first) => mount.fs_vfstype == "cgroup" && mount.fs_mntops.contains_key(first),
+        })?;
+        let mount = PathBuf::from(&mount.fs_file);
+        let path = pathname.trim_start_matches('/');
         let home = if path.is_empty() { mount.clone() } else { mount.join(path) };
         Some(Tree { mount, home, controllers })
     };
-    cgroups.lines().filter_map(tree).collect()
+    let cgroups = ProcessCGroups::from_buf_read(cgroups.as_bytes());
+    cgroups.into_iter().flatten().filter_map(tree).collect()
 }
 
 #[cfg(test)]

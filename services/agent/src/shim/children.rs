@@ -114,13 +114,13 @@ impl Children {
     pub(super) fn launch(&mut self, spec: &Spec) -> Result<(), String> {
         limits::set_for_tasks();
         hide(&spec.hidden).map_err(|error| {
-            format!("gpus: those of others could not be kept from it on this node: {error}")
+            format!("gpus: cannot isolate the task from other jobs' GPUs on this node: {error}")
         })?;
         self.cgroups = Some(Cgroups::enter(spec));
         self.contained = spec.container.is_some();
         // All logs are opened before any process is started. If the disk hangs here, nothing runs yet.
         let logs: Result<Vec<Logs>, String> = program::prepare(spec)
-            .map_err(|error| format!("task folder: {error}"))
+            .map_err(|error| format!("task directory: {error}"))
             .and_then(|()| (0..spec.processes.len()).map(|local| open_logs(spec, local)).collect());
         let mut pipes = Vec::new();
         let launched = logs.and_then(|logs| {
@@ -166,7 +166,7 @@ impl Children {
     }
 
     fn note(&mut self, child: &Child, local: usize) {
-        let pid = i32::try_from(child.id()).expect("pids fit");
+        let pid = i32::try_from(child.id()).expect("a PID fits in i32");
         self.group.get_or_insert(pid);
         self.mains.insert(pid, local);
         self.launched.push(process::identify(pid));
@@ -398,5 +398,5 @@ fn end_with_shim(command: &mut Command) {
 }
 
 fn below() -> Vec<i32> {
-    process::descendants(i32::try_from(std::process::id()).expect("pids fit"))
+    process::descendants(i32::try_from(std::process::id()).expect("a PID fits in i32"))
 }

@@ -58,9 +58,9 @@ pub(crate) fn obstacle() -> Option<String> {
     match thread::spawn(is_hidden).join() {
         Ok(Ok(true)) => None,
         Ok(Err(error)) if error.kind() == io::ErrorKind::PermissionDenied => {
-            Some("the agent may not mount anything here; run it as root".to_owned())
+            Some("the agent lacks permission to create mounts; run it as root".to_owned())
         }
         Ok(Err(error)) => Some(format!("mounting failed: {error}")),
-        _ => Some("the kernel does not forbid device files by a mount".to_owned()),
+        _ => Some("the kernel does not block device files on a nodev mount".to_owned()),
     }
 }

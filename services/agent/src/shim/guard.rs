@@ -61,7 +61,7 @@ pub(super) fn split(lease: LeaseReader, notice_ms: u64) -> io::Result<Side> {
         ForkResult::Child => {
             prctl::set_pdeathsig(GUARD_GONE)?;
             if unistd::getppid() != guard {
-                return Err(io::Error::other("the guard is gone"));
+                return Err(io::Error::other("the guard process has exited"));
             }
             Ok(Side::Shim(process::identify(guard.as_raw()), lease))
         }
@@ -105,7 +105,7 @@ fn watch(shim: Pid, lease: LeaseReader, notice_ms: u64) -> io::Result<ExitCode> 
             _ => KILL_LOOK_MS,
         };
         let mut polled = [PollFd::new(ended.as_fd(), PollFlags::POLLIN)];
-        let timeout = PollTimeout::try_from(timeout_ms).expect("at most a second");
+        let timeout = PollTimeout::try_from(timeout_ms).expect("the timeout is at most one second");
         let _ = poll(&mut polled, timeout);
     }
 }

@@ -55,8 +55,9 @@ pub(super) fn open(spec: &Spec, name: &str, local: usize) -> Result<Option<File>
 fn place(spec: &Spec, env: &BTreeMap<String, String>, file: &Path) -> Result<PathBuf, String> {
     let in_home = |path: &Path| match path.strip_prefix("~") {
         Ok(rest) => {
-            let home =
-                env.get("HOME").ok_or("~ is the home of the task's user, and HOME is not set");
+            let home = env
+                .get("HOME")
+                .ok_or("cannot expand ~ because HOME is not set; use an absolute path");
             home.map(|home| Path::new(home).join(rest))
         }
         Err(_) => Ok(path.to_path_buf()),
@@ -65,7 +66,7 @@ fn place(spec: &Spec, env: &BTreeMap<String, String>, file: &Path) -> Result<Pat
     if file.is_absolute() {
         return Ok(file);
     }
-    let here = std::env::current_dir().map_err(|error| format!("task folder: {error}"))?;
+    let here = std::env::current_dir().map_err(|error| format!("task directory: {error}"))?;
     let folder = match (spec.working_dir.as_str(), &spec.user) {
         ("", Some(_)) => user::folder(&here),
         ("", None) => here,

@@ -53,15 +53,15 @@ pub(super) fn find(spec: &Spec, local: usize) -> Result<Program, String> {
     let mut env = spec.processes[local].clone();
     env.extend(secrets.filter(|(name, _)| !crate::env::FENCING.contains(&name.as_str())));
     let env = &env;
-    let here = std::env::current_dir().map_err(|error| format!("task folder: {error}"))?;
+    let here = std::env::current_dir().map_err(|error| format!("task directory: {error}"))?;
     let dir = match spec.working_dir.as_str() {
         "" if spec.user.is_some() => user::folder(&here),
         "" => here.clone(),
         dir => match dir.strip_prefix('~') {
             Some(rest) => {
-                let home = env
-                    .get("HOME")
-                    .ok_or("working_dir: ~ is the home of the task's user, and HOME is not set")?;
+                let home = env.get("HOME").ok_or(
+                    "working_dir: cannot expand ~ because HOME is not set; use an absolute path",
+                )?;
                 PathBuf::from(format!("{home}{rest}"))
             }
             None => PathBuf::from(dir),
@@ -73,7 +73,7 @@ pub(super) fn find(spec: &Spec, local: usize) -> Result<Program, String> {
             Err(format!("working_dir: {} does not exist on this node", dir.display()))
         }
         None => {
-            let name = spec.command.first().ok_or("command: empty; name a program")?;
+            let name = spec.command.first().ok_or("command: empty; specify a program")?;
             let file = resolve(name, env.get("PATH").map_or("", String::as_str), &dir)?;
             Ok(Program { file, words: spec.command.clone(), env: env.clone(), dir })
         }
@@ -97,10 +97,10 @@ fn contained(
     dir: PathBuf,
 ) -> Result<Program, String> {
     if spec.command.is_empty() {
-        return Err("command: empty; name a program".to_owned());
+        return Err("command: empty; specify a program".to_owned());
     }
     if container.image.starts_with('-') {
-        return Err(format!("container: {} is an option and no image", container.image));
+        return Err(format!("container: {} is an option, not an image", container.image));
     }
     // A folder that is not on the node may be in the image.
     let on_node = dir.is_dir();
@@ -116,13 +116,14 @@ fn contained(
         || [".sif", ".sqsh"].iter().any(|end| image.ends_with(end));
     if is_file && !outer.join(image).exists() {
         return Err(format!(
-            "container: {image} does not exist on this node, or its user may not see it; put it where all nodes have it"
+            "container: {image} does not exist on this node, or the task's user cannot access \
+             it; make it available on all nodes"
         ));
     }
-    let name = words.first().ok_or("container: the runtime's file names no program")?;
+    let name = words.first().ok_or("container: the runtime file does not specify a program")?;
     let path = env.get("PATH").map_or("", String::as_str);
     let file = resolve(name, path, &outer).map_err(|_| {
-        format!("container: {name} is not installed on this node; PATH of its agent is {path:?}")
+        format!("container: {name} is not installed on this node; the agent's PATH is {path:?}")
     })?;
     Ok(Program { file, words, env, dir: outer })
 }
@@ -163,13 +164,13 @@ pub(super) fn cannot_start(spec: &Spec, name: &str, file: &Path, error: &io::Err
     }
     match error.raw_os_error() {
         Some(code) if code == Errno::ENOEXEC as i32 => {
-            format!("command: {name} is no program; a script needs a #! line")
+            format!("command: {name} is not in an executable format; a script needs a #! line")
         }
         Some(code) if code == Errno::EACCES as i32 => {
-            format!("command: {name} may not be executed; chmod +x it")
+            format!("command: {name} is not executable; run `chmod +x` on it")
         }
         Some(code) if code == Errno::E2BIG as i32 => {
-            format!("command: arguments and environment of {name} are too long")
+            format!("command: the arguments and environment of {name} are too long")
         }
         _ => format!("command: {name} could not be started: {error}"),
     }
@@ -191,10 +192,11 @@ fn missing_interpreter(file: &Path) -> Option<String> {
     let interpreter = line.split([' ', '\t']).find(|word| !word.is_empty())?;
     Some(match interpreter.ends_with('\r') {
         true => format!(
-            "has line ends of Windows, so it asks for the interpreter {interpreter:?}; convert it with dos2unix"
+            "has Windows line endings, so it requires the interpreter {interpreter:?}; convert it with dos2unix"
         ),
         false => format!(
-            "asks for the interpreter {interpreter:?}, which is missing or cannot run on this node; correct its #! line"
+            "requires the interpreter {interpreter:?}, which is missing or cannot run on this \
+             node; correct its #! line"
         ),
     })
 }
@@ -214,7 +216,10 @@ mod tests {
         };
         check("#!/bin/bassh\necho\n", r#"the interpreter "/bin/bassh", which is missing"#);
         check("#! /bin/bassh -e\r\n", r#"the interpreter "/bin/bassh", which is missing"#);
-        check("#!/bin/sh\r\necho\r\n", r#"Windows, so it asks for the interpreter "/bin/sh\r""#);
+        check(
+            "#!/bin/sh\r\necho\r\n",
+            r#"Windows line endings, so it requires the interpreter "/bin/sh\r""#,
+        );
         check("\x7fELF", "needs a loader");
         assert_eq!(missing_interpreter(&folder.path().join("gone")), None);
     }

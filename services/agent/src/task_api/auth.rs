@@ -44,7 +44,8 @@ pub(crate) struct Asker {
 /// Status and text of an answer that says no.
 pub(crate) type Refused = (StatusCode, &'static str);
 
-const UNKNOWN: Refused = (StatusCode::NOT_FOUND, "no task that runs here has this address\n");
+const UNKNOWN: Refused =
+    (StatusCode::NOT_FOUND, "this URL does not belong to a task running on this node\n");
 
 impl Askers {
     /// From now on the task may ask.

@@ -173,7 +173,7 @@ async fn notice(
     let (asker, _) = askers.find(&secret)?;
     let full = (
         StatusCode::TOO_MANY_REQUESTS,
-        "this task has too many waiting requests; let one of them end first\n",
+        "this task has too many pending requests; wait for one to finish\n",
     );
     let _wait = asker.waits.try_acquire().map_err(|_| full)?;
     loop {
@@ -192,7 +192,10 @@ async fn done(
 ) -> Result<StatusCode, Refused> {
     let (asker, stops) = askers.find(&secret)?;
     if read(&asker.dir).is_none() {
-        return Err((StatusCode::CONFLICT, "this task was not told to end; it can simply exit\n"));
+        return Err((
+            StatusCode::CONFLICT,
+            "this task has not received a preemption notice; to stop, it can exit\n",
+        ));
     }
     let now = clock::boottime_ms();
     // This fails only if the task ends just now.

@@ -60,13 +60,14 @@ async fn ask(
     let headers = request.headers_mut();
     let secret = headers.remove(header::AUTHORIZATION);
     let secret = secret.as_ref().and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
-    let secret = secret
-        .ok_or_else(|| Status::unauthenticated("this address answers only tasks of this node"))?;
+    let secret = secret.ok_or_else(|| {
+        Status::unauthenticated("this address serves only tasks running on this node")
+    })?;
     let (asker, _) = askers.find(secret).map_err(|(_, why)| Status::unauthenticated(why.trim()))?;
     let seat = asker.waits.clone().try_acquire_owned();
     let seat = seat.map_err(|_| {
         Status::resource_exhausted(
-            "this task has too many requests under way; let one of them end first",
+            "this task has too many requests in progress; wait for one to finish",
         )
     })?;
     let task = format!(
@@ -74,7 +75,7 @@ async fn ask(
         asker.key.allocation, asker.key.epoch.incarnation, asker.key.epoch.index
     );
     headers.insert(TASK_KEY, HeaderValue::from_str(&task).expect("numbers are ASCII"));
-    let away = || Status::unavailable("this node has no connection to the cluster now; try again");
+    let away = || Status::unavailable("this node is not connected to the cluster; try again");
     let channel = upstream.channel().ok_or_else(away)?;
     let answer = channel.oneshot(request).await.map_err(|_| away())?;
     let mut answer = answer.map(|body| {

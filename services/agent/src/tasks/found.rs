@@ -65,7 +65,7 @@ pub(crate) fn find(tasks: &Path, boot_id: &str, same_boot: bool) -> io::Result<V
             Err(error) => {
                 return Err(io::Error::new(
                     error.kind(),
-                    format!("{} cannot be read ({error}); mend or remove it", dir.display()),
+                    format!("cannot read {} ({error}); fix or remove it", dir.display()),
                 ));
             }
         };
@@ -125,7 +125,7 @@ fn kill_strays(tasks: &Path, found: &[Found], deadline: Instant) {
         }
         if Instant::now() >= deadline {
             // It is not known which GPUs they use. The driver is asked before a task starts on one.
-            return tracing::error!(?left, "processes of earlier tasks survive SIGKILL");
+            return tracing::error!(?left, "processes of previous tasks survived SIGKILL");
         }
         thread::sleep(Duration::from_millis(5));
     }

@@ -4,12 +4,13 @@
 
 use std::{
     fs::{self, Permissions},
-    io,
+    io::{self, Write},
     os::unix::fs::PermissionsExt,
     path::Path,
 };
 
 use rowen_api::v1::{DesiredTask, LeaseAccess};
+use tempfile::NamedTempFile;
 
 /// Brings the files in `dir` up to date.
 pub(super) fn write(dir: &Path, task: &DesiredTask) -> io::Result<()> {
@@ -26,18 +27,20 @@ pub(super) fn write(dir: &Path, task: &DesiredTask) -> io::Result<()> {
             peer.name, peer.addr, peer.ssh_port
         )
     });
-    replace(&dir.join("ssh_peers"), hosts)?;
-    replace(&dir.join("hostfile"), peers.iter().map(|peer| peer.name.clone()))?;
-    replace(&dir.join("authorized_keys"), authorized_keys.into_iter())
+    replace(dir, "ssh_peers", hosts)?;
+    replace(dir, "hostfile", peers.iter().map(|peer| peer.name.clone()))?;
+    replace(dir, "authorized_keys", authorized_keys.into_iter())
 }
 
-fn replace(path: &Path, lines: impl Iterator<Item = String>) -> io::Result<()> {
+fn replace(dir: &Path, name: &str, lines: impl Iterator<Item = String>) -> io::Result<()> {
+    let path = dir.join(name);
     let text: String = lines.map(|line| line + "\n").collect();
-    if fs::read_to_string(path).is_ok_and(|old| old == text) {
+    if fs::read_to_string(&path).is_ok_and(|old| old == text) {
         return Ok(());
     }
-    let temporary = path.with_extension("tmp");
-    fs::write(&temporary, text)?;
-    fs::set_permissions(&temporary, Permissions::from_mode(0o644))?;
-    fs::rename(temporary, path)
+    let mut file = NamedTempFile::new_in(dir)?;
+    file.write_all(text.as_bytes())?;
+    file.as_file().set_permissions(Permissions::from_mode(0o644))?;
+    file.persist(path)?;
+    Ok(())
 }

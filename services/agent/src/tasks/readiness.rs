@@ -2,18 +2,16 @@
 //!
 //! This module reports the results but does not act on them.
 
-use std::{collections::BTreeMap, net::Ipv6Addr, path::PathBuf, process::Stdio, time::Duration};
-
-use axum::{
-    body::Bytes,
-    http::{Request, Uri, header},
+use std::{
+    collections::BTreeMap, net::Ipv6Addr, path::PathBuf, process::Stdio, sync::LazyLock,
+    time::Duration,
 };
-use http_body_util::Empty;
-use hyper_util::{client::legacy::Client, rt::TokioExecutor};
+
 use nix::{
     sys::signal::{Signal, killpg},
     unistd::Pid,
 };
+use reqwest::{Client, header, redirect::Policy};
 use tokio::{
     net::TcpStream,
     time::{Instant, sleep, timeout},
@@ -30,6 +28,21 @@ const RETELL: Duration = Duration::from_secs(5);
 /// A probe that passes is asked at most this often. A short period is meant to find the end of the warm-up soon, and would
 /// keep a node with many instances busy.
 const WHILE_PASSING: Duration = Duration::from_secs(1);
+
+/// The client for all HTTP probes. It uses no proxy, loads no CA certificates and keeps no connections open.
+static CLIENT: LazyLock<Client> = LazyLock::new(|| {
+    Client::builder()
+        .no_proxy()
+        .tls_certs_only([])
+        .redirect(Policy::none())
+        .pool_max_idle_per_host(0)
+        .user_agent("rowen")
+        // Small servers may require `Host` rather than `host`, and may send malformed headers.
+        .http1_title_case_headers()
+        .http1_ignore_invalid_headers_in_responses(true)
+        .build()
+        .expect("the client's configuration is constant and valid")
+});
 
 /// The instance, and how to ask it.
 pub(crate) struct Target {
@@ -82,7 +95,7 @@ async fn ask(target: &Target) -> Result<(), String> {
     let probe = &target.probe;
     let limit = if probe.timeout_ms == 0 { TRY } else { Duration::from_millis(probe.timeout_ms) };
     if !probe.exec.is_empty() {
-        return runs(target, limit).await.map_err(|got| format!("its command {got}"));
+        return runs(target, limit).await.map_err(|got| format!("the probe command {got}"));
     }
     let (host, port) =
         (target.host.as_str(), if probe.port == 0 { target.port } else { probe.port });
@@ -95,7 +108,7 @@ async fn ask(target: &Target) -> Result<(), String> {
     let got = match timeout(limit, tried).await {
         Ok(Ok(())) => return Ok(()),
         Ok(Err(error)) => cause(&*error).to_string(),
-        Err(_) => format!("no answer within {limit:?}"),
+        Err(_) => format!("no response within {limit:?}"),
     };
     let got = match got.starts_with("Connection refused") {
         true if probe.port == 0 => {
@@ -108,7 +121,7 @@ async fn ask(target: &Target) -> Result<(), String> {
     Err(format!("{verb} {host}:{port}{}: {got}", probe.path))
 }
 
-/// It has to answer a GET with a status of 2xx. Redirections are not followed.
+/// Sends a GET request, which passes if the status is 2xx. Redirects are not followed.
 async fn answers(target: &Target, port: u16) -> anyhow::Result<()> {
     let host = match target.host.parse::<Ipv6Addr>() {
         Ok(addr) => format!("[{addr}]"),
@@ -116,16 +129,8 @@ async fn answers(target: &Target, port: u16) -> anyhow::Result<()> {
     };
     let path = escaped(&target.probe.path);
     let slash = if path.starts_with('/') { "" } else { "/" };
-    let uri = Uri::builder().scheme("http").authority(format!("{host}:{port}"));
-    let request = Request::get(uri.path_and_query(format!("{slash}{path}")).build()?)
-        .header(header::USER_AGENT, "rowen")
-        .header(header::CONNECTION, "close")
-        .body(Empty::<Bytes>::new())?;
-    let mut client = Client::builder(TokioExecutor::new());
-    // Small servers may look for `Host` and not for `host`, and may answer with headers of any form.
-    client.http1_title_case_headers(true).http1_ignore_invalid_headers_in_responses(true);
-    client.pool_max_idle_per_host(0);
-    let status = client.build_http().request(request).await?.status();
+    let request = CLIENT.get(format!("http://{host}:{port}{slash}{path}"));
+    let status = request.header(header::CONNECTION, "close").send().await?.status();
     anyhow::ensure!(status.is_success(), "{status}");
     Ok(())
 }
@@ -133,7 +138,7 @@ async fn answers(target: &Target, port: u16) -> anyhow::Result<()> {
 /// The path as a request may carry it. People write characters like `"` and spaces in it that a URL must escape.
 fn escaped(path: &str) -> String {
     let escape = |byte: u8| match byte {
-        b' ' | b'"' | b'#' | b'<' | b'>' | b'`' | b'{' | b'}' => format!("%{byte:02X}"),
+        b' ' | b'"' | b'#' | b'\\' | b'<' | b'>' | b'`' | b'{' | b'}' => format!("%{byte:02X}"),
         b'!'..=b'~' => char::from(byte).to_string(),
         _ => format!("%{byte:02X}"),
     };
@@ -159,12 +164,12 @@ async fn runs(target: &Target, limit: Duration) -> Result<(), String> {
     let group = child.id().map(Group);
     if let Ok(ended) = timeout(limit, child.wait()).await {
         let status = ended.map_err(cannot_start)?;
-        return if status.success() { Ok(()) } else { Err(format!("ended with {status}")) };
+        return if status.success() { Ok(()) } else { Err(format!("failed with {status}")) };
     }
     drop(group);
     // A process that hangs in the driver survives SIGKILL. It is waited for, but the instance must leave the ready list.
     let _ = timeout(limit, child.wait()).await;
-    Err(format!("did not end within {limit:?}"))
+    Err(format!("did not finish within {limit:?}"))
 }
 
 /// The process group of a command. It can use the instance's GPUs, and no shim ends it, so all of it is killed when
@@ -227,6 +232,31 @@ mod tests {
         check("", false).await;
     }
 
+    /// Reruns itself in a child process that has a failing proxy and no CA certificates.
+    #[tokio::test]
+    async fn a_probe_needs_no_certificates_and_ignores_the_proxy() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let target = http(&listener, "/");
+        let is_child = std::env::var_os("TEST_CHILD").is_some();
+        let status = if is_child { "200 OK" } else { "502 Bad Gateway" };
+        tokio::spawn(async move {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            request(&mut stream).await;
+            stream.write_all(format!("HTTP/1.1 {status}\r\n\r\n").as_bytes()).await.unwrap();
+        });
+        if is_child {
+            assert_eq!(ask(&target).await, Ok(()));
+            return;
+        }
+        let name = "tasks::readiness::tests::a_probe_needs_no_certificates_and_ignores_the_proxy";
+        let mut child = tokio::process::Command::new(std::env::current_exe().unwrap());
+        child.args(["--exact", name]).env_clear().env("TEST_CHILD", "1");
+        child.env("HTTP_PROXY", format!("http://127.0.0.1:{}", target.port));
+        child.env("SSL_CERT_FILE", "/dev/null");
+        let output = String::from_utf8(child.output().await.unwrap().stdout).unwrap();
+        assert!(output.contains("ok. 1 passed"), "{output}");
+    }
+
     /// The server fails once, which is forgiven, then three times, and then answers again.
     #[tokio::test]
     async fn an_instance_is_asked_for_as_long_as_it_runs() {
@@ -257,8 +287,9 @@ mod tests {
         assert_eq!(escaped("/is it?q={\"deep\":1}"), "/is%20it?q=%7B%22deep%22:1%7D");
         for character in ('\u{0}'..='\u{2ff}').chain(['中']) {
             let path = escaped(&format!("/{character}?{character}"));
-            let uri = Uri::builder().scheme("http").authority("a:1").path_and_query(&*path).build();
-            assert!(uri.is_ok(), "{character:?}");
+            let url = reqwest::Url::parse(&format!("http://a:1{path}")).unwrap();
+            assert!(url.as_str().parse::<axum::http::Uri>().is_ok(), "{character:?}");
+            assert_eq!(url.fragment(), None, "{character:?}");
         }
     }
 

@@ -56,7 +56,7 @@ pub(super) fn surplus(
         let most =
             kept.iter_mut().filter(|(_, tasks)| tasks.len() > 1).max_by_key(|(bytes, _)| *bytes);
         let Some((bytes, tasks)) = most else { break };
-        let (dir, oldest) = tasks.pop().expect("more than one");
+        let (dir, oldest) = tasks.pop().expect("the list has more than one task");
         *bytes -= oldest.bytes;
         all -= oldest.bytes;
         gone.push(dir.clone());

@@ -40,7 +40,7 @@ use crate::{
 
 /// Exit code of a task whose shim died, or whose machine was restarted.
 pub(super) const KILLED: i32 = 137;
-pub(super) const SHIM_DIED: &str = "its shim died";
+pub(super) const SHIM_DIED: &str = "the task's shim died";
 
 /// Processes have this long to die of SIGKILL before it is sent anew.
 const ORPHAN_LIMIT: Duration = Duration::from_secs(10);
@@ -103,13 +103,13 @@ pub(super) fn launch(
             Err(_) if events.is_closed() => {}
             // The task fails instead of being lost, because a lost job is retried forever at the buyer's expense.
             Err(error) if error.is::<root_buyers::Refused>() => {
-                tracing::warn!(?key, %error, "refused a task");
+                tracing::warn!(?key, %error, "rejected a task");
                 let _ = fs::remove_dir_all(&dir);
                 let end = Phase::Exited { code: LAUNCH_FAILED, message: error.to_string() };
                 let _ = events.send(Event::Task(key, end)).await;
             }
             Err(error) => {
-                let message = format!("it could not be launched: {error:#}");
+                let message = format!("the task could not be launched: {error:#}");
                 match dir.join(spec::SPEC_FILE).exists() {
                     true => task_dir::record_end(&dir, LAUNCH_FAILED, &message, true),
                     false => drop(fs::remove_dir_all(&dir)), // no shim was started there
@@ -136,7 +136,7 @@ async fn fetch(
             Ok(()) => return Ok(()),
             Err(error) => format!("{error:#}"),
         },
-        _ = orders.recv() => "it was told to end while its files were fetched".to_owned(),
+        _ = orders.recv() => "the task was stopped while its files were being downloaded".to_owned(),
     };
     Err(Phase::Exited { code: LAUNCH_FAILED, message })
 }
@@ -151,7 +151,7 @@ async fn turn(
     let stop = async { while let Some(Order::Signal { .. }) = orders.recv().await {} };
     tokio::select! {
         biased;
-        () = stop => Err(Phase::Lost { message: "ended before it started".to_owned() }),
+        () = stop => Err(Phase::Lost { message: "stopped before it started".to_owned() }),
         turn = timeout(START_LIMIT, turns.next()) => Ok(turn.ok()),
     }
 }
@@ -168,7 +168,7 @@ async fn start(
     if let Some(name) = user {
         let who = tokio::task::spawn_blocking(move || user::find(&name));
         let who = timeout(START_LIMIT, who).await;
-        found = Some(who.context("task-user: the name service does not answer")???);
+        found = Some(who.context("task-user: the name service is not responding")???);
     }
     if refuses_root && root_buyers::is_root(found.as_ref()) {
         return Err(root_buyers::Refused.into());
@@ -176,13 +176,12 @@ async fn start(
     if spec.owner.kind == crate::spec::OwnerKind::Lease {
         found.iter().try_for_each(user::Account::check_shell)?;
     }
-    anyhow::ensure!(!events.is_closed(), "the agent has ended");
+    anyhow::ensure!(!events.is_closed(), "the agent has shut down");
     let start = move || {
         if let Some(user) = found {
             spec.user = Some(user::prepare(&user, &dir, &mut spec.processes)?);
         }
-        let stream =
-            start_shim(&shim, &dir, &spec, &secrets).context("its shim could not be started")?;
+        let stream = start_shim(&shim, &dir, &spec, &secrets).context("cannot start the shim")?;
         if let Some(turn) = turn {
             turn.end_when_started(&stream);
         }
@@ -262,7 +261,7 @@ pub(super) async fn follow(
                     if let Order::Stop(stop) = &order {
                         late.kill_at_ms = late.kill_at_ms.min(stop.kill_at_ms);
                     }
-                    let mut line = serde_json::to_vec(&order).expect("plain fields");
+                    let mut line = serde_json::to_vec(&order).expect("an order always serializes");
                     line.push(b'\n');
                     if writer.write_all(&line).await.is_err() {
                         break;
@@ -302,10 +301,11 @@ impl Late {
     /// Why the shim is given up, if it is.
     fn reason(&self, now: u64) -> Option<String> {
         if self.begun.is_some_and(|begun| begun.elapsed() >= self.start_limit) {
-            return Some(format!("it did not start within {} s", self.start_limit.as_secs()));
+            return Some(format!("the task did not start within {} s", self.start_limit.as_secs()));
         }
-        (now >= self.kill_at_ms.saturating_add(OVERDUE_MS))
-            .then(|| "its shim did not end it in time; the agent did".to_string())
+        (now >= self.kill_at_ms.saturating_add(OVERDUE_MS)).then(|| {
+            "the agent killed the task because its shim did not stop it in time".to_string()
+        })
     }
 }
 
@@ -320,8 +320,7 @@ pub(super) fn bury(dir: &Path, why: &str, by_force: bool) -> Phase {
     }
     let mut ending = process::Ending::default();
     while !process::kill_orphans(dir, &mut ending, ORPHAN_LIMIT) {
-        tracing::warn!(task = %dir.display(), "processes of a task survive SIGKILL; no other task \
-                                               gets their GPUs");
+        tracing::warn!(task = %dir.display(), "processes of a task survived SIGKILL; their GPUs are unavailable to other tasks");
     }
     process::remove_cgroups(dir);
     if let Some(end) = task_dir::end_of(dir) {
@@ -372,7 +371,7 @@ mod tests {
         let (_stops, orders) = mpsc::unbounded_channel();
         let limit = Duration::from_millis(300);
         follow(wire::key_of(&spec), task.clone(), stream, orders, events, limit).await;
-        let expect = Phase::Lost { message: "it did not start within 0 s".to_string() };
+        let expect = Phase::Lost { message: "the task did not start within 0 s".to_string() };
         let told = queue.recv().await;
         assert!(matches!(&told, Some(Event::Task(_, phase)) if *phase == expect), "{told:?}");
         assert_eq!(task_dir::end_of(&task), Some(expect));

@@ -36,7 +36,10 @@ pub(crate) fn create(tasks: &Path, owner: &OwnerSpec, rank: u32) -> io::Result<P
             made => return made.map(|()| dir),
         }
     }
-    Err(io::Error::other(format!("{name}: too many folders of that name in {}", tasks.display())))
+    Err(io::Error::other(format!(
+        "{name}: too many directories with that name in {}",
+        tasks.display()
+    )))
 }
 
 /// The name of a task's folder, without the number that may follow.
@@ -79,7 +82,7 @@ pub(super) fn record_end(dir: &Path, exit_code: i32, message: &str, lost: bool) 
         peak_memory_mib: 0,
     };
     if let Err(error) = json_file::write(&dir.join(spec::STATUS_FILE), &status) {
-        tracing::warn!(task = %dir.display(), %error, "cannot save how a task ended");
+        tracing::warn!(task = %dir.display(), %error, "cannot save a task's exit status");
     }
 }
 
@@ -111,8 +114,7 @@ pub(super) fn clean_up(
     newest.sort_unstable();
     for (_, dir) in newest.iter().rev().take_while(|_| is_full(tasks)) {
         if keep_logs(dir) {
-            tracing::warn!(task = %dir.display(), "the disk is full: deleted the files of an \
-                                                   ended task, except for its logs");
+            tracing::warn!(task = %dir.display(), "the disk is full: deleted the files of a finished task, except for its logs");
         }
     }
 }

@@ -75,7 +75,7 @@ async fn an_agent_starts_on_clean_gpus() {
     let (_leader, hello) = server.attached().await;
     assert!(!daemons.iter().any(|pid| alive(*pid)), "found before anything was launched");
     assert_eq!(hello.running.len(), 1);
-    assert_eq!(hello.running[0].message, "its shim died");
+    assert_eq!(hello.running[0].message, "the task's shim died");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -253,10 +253,11 @@ async fn a_probe_that_crashes_takes_nothing_with_it_and_says_one_line() {
     };
     check(
         "echo a panic >&2; echo in libcuda >&2; kill -SEGV $$",
-        "no GPU: the probe ended with signal: 11 (SIGSEGV) and said: in libcuda",
+        "no GPU: GPU discovery failed with signal: 11 (SIGSEGV): in libcuda",
     )
     .await;
-    check("echo not JSON", "no GPU: the probe ended with exit status: 0 and said: nothing").await;
+    check("echo not JSON", "no GPU: GPU discovery failed with exit status: 0: no error output")
+        .await;
     let missing = look(&dir.path().join("none")).await.note.unwrap();
     assert!(missing.contains("could not be run") && missing.lines().count() == 1, "{missing}");
 }

@@ -66,7 +66,7 @@ async fn a_task_gets_the_cores_and_the_memory_that_it_asked_for() {
     leader.want(1, vec![hungry, DesiredTask { cpus: 1, gpus: vec![1], ..job(2, throttled) }]).await;
     let mut said = [leader.phase(TaskPhase::Exited).await, leader.phase(TaskPhase::Exited).await];
     said.sort_by_key(|report| report.allocation);
-    let expect = (137, "out of memory: the job asked for 64 MiB a worker");
+    let expect = (137, "out of memory: the job requested 64 MiB per worker");
     assert_eq!((said[0].exit_code, said[0].message.as_str()), expect);
     assert_eq!(said[1].exit_code, 0);
     let own = fs::read_to_string(agent.task("j2-a1-r0").join("stdout.log")).unwrap();
@@ -236,7 +236,7 @@ async fn a_dead_shim_takes_its_task_with_it() {
     let shim = nix::unistd::Pid::from_raw(status.shim.pid);
     nix::sys::signal::kill(shim, nix::sys::signal::Signal::SIGKILL).unwrap();
     let report = leader.phase(TaskPhase::Lost).await;
-    assert_eq!((report.exit_code, report.message.as_str()), (0, "its shim died"));
+    assert_eq!((report.exit_code, report.message.as_str()), (0, "the task's shim died"));
     assert!(!alive(status.processes[0].pid));
     assert_eq!(rowen_agent::power_off(agent.dir.path()), 0, "nothing is left");
 }
@@ -260,7 +260,10 @@ async fn a_stopped_shim_and_guard_do_not_keep_a_task_from_its_end() {
     send(status.shim, nix::sys::signal::Signal::SIGSTOP);
     leader.want(2, vec![stopping(&task, 100)]).await;
     let report = leader.phase(TaskPhase::Lost).await;
-    assert_eq!(report.message, "its shim did not end it in time; the agent did");
+    assert_eq!(
+        report.message,
+        "the agent killed the task because its shim did not stop it in time"
+    );
     assert!(!alive(status.processes[0].pid) && !alive(status.shim.pid));
     assert_eq!(rowen_agent::power_off(agent.dir.path()), 0, "nothing is left");
 }
@@ -278,7 +281,8 @@ async fn a_launch_that_fails_by_this_node_is_no_failure_of_the_job() {
     for id in 1..=4 {
         leader.want(id, vec![job(id, "sleep 300")]).await;
         let report = leader.phase(TaskPhase::Lost).await;
-        let expect = "it could not be launched: task folder: Not a directory";
+        let expect =
+            "the task could not be launched: cannot create the task directory: Not a directory";
         assert!(report.message.starts_with(expect), "{}", report.message);
     }
     // Each waits longer: 0, 200, 400 and 800 ms.
@@ -296,7 +300,7 @@ async fn a_folder_of_another_machine_is_refused() {
     fs::write(dir.path().join("machine"), "0123456789abcdef0123456789abcdef\n").unwrap();
     let run = rowen_agent::run(config(dir.path(), &server.addr), std::future::pending::<()>());
     let end = timeout(LIMIT, run).await.unwrap().unwrap_err().to_string();
-    assert!(end.contains("belongs to machine 0123456789abcdef0123456789abcdef, this is"), "{end}");
+    assert!(end.contains("belongs to machine 0123456789abcdef0123456789abcdef, but"), "{end}");
     assert!(end.contains("pass an empty --dir"), "{end}");
 }
 
@@ -463,5 +467,5 @@ async fn one_agent_a_folder() {
     let second =
         rowen_agent::run(config(agent.dir.path(), &server.addr), std::future::pending::<()>());
     let end = second.await.unwrap_err().to_string();
-    assert!(end.contains("another agent runs in"), "{end}");
+    assert!(end.contains("another agent is using"), "{end}");
 }
