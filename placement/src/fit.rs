@@ -191,7 +191,7 @@ fn spread_into(
         let nodes = draft.nodes_of(domain).map(|pos| (pos, counts.at(pos)));
         return on.extend(nodes.filter(|(_, counts)| *counts > 0));
     }
-    let level = domain.level.finer().expect("a node was dealt with above");
+    let level = domain.level.finer().expect("the node level is handled above");
     let parts = index.children(domain).map(|ordinal| DomainId { level, ordinal });
     let mut parts: Vec<(u64, u32, DomainId)> = parts
         .map(|part| (counts.within(part), part))
@@ -203,7 +203,8 @@ fn spread_into(
     while workers > 0 {
         let tight = parts.partition_point(|(room, ..)| *room < workers);
         let Some((room, ..)) = parts.get(tight).copied() else {
-            let (room, _, part) = parts.pop().expect("the domain holds them, so its parts do");
+            let (room, _, part) =
+                parts.pop().expect("the workers fit in the domain, so they fit in its subdomains");
             spread_into(draft, counts, part, room, on);
             workers -= room;
             continue;

@@ -217,7 +217,7 @@ impl<'a> Timeline<'a> {
             }
             let prospect = self.prospect(draft, pos);
             let ready = kept(&ask.claim, pos, prospect.gpus_at(start_ms), here as u32);
-            let grant = ready.expect("so many workers are ready by then");
+            let grant = ready.expect("enough workers are ready by then");
             after = after.or_else(|| prospect.ends_at(start_ms, grant.gpus));
             on.push(grant);
             missing -= here;

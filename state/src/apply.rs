@@ -58,7 +58,7 @@ impl Cluster {
     /// # Panics
     /// When `index` was applied before: that would be a bug of the log.
     pub fn apply(&mut self, index: u64, entry: &Entry) -> Outcome {
-        assert!(index > self.meta.applied, "entry {index} was applied before");
+        assert!(index > self.meta.applied, "entry {index} was already applied");
         let _no_messages = NoMessages::enter();
         self.meta.applied = index;
         let mut outcome = Outcome::default();

@@ -54,7 +54,7 @@ pub struct AuditLine {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AuditError {
     /// One of them is not a line of an audit.
-    #[error("line {at} is no line of an audit: {why}")]
+    #[error("line {at} is not an audit log entry: {why}")]
     NoLine {
         /// The position of the line in what was read, from 1.
         at: usize,
@@ -63,7 +63,8 @@ pub enum AuditError {
     },
     /// A line does not follow the one before it.
     #[error(
-        "line {at} (number {number}) does not follow the one before it: that was changed, or some are missing or moved"
+        "the hash chain is broken at line {at} (entry {number}): the previous entry was modified, or entries are \
+         missing or out of order"
     )]
     Broken {
         /// The position of the line in what was read, from 1.
@@ -73,7 +74,7 @@ pub enum AuditError {
     },
     /// The last line does not have the expected hash.
     #[error(
-        "the last line has the hash {found}, and not {anchor}: it was changed, or later ones are missing"
+        "the last entry has hash {found}, expected {anchor}: it was modified, or later entries are missing"
     )]
     Anchor {
         /// The hash of the last line.
@@ -204,8 +205,10 @@ impl Cluster {
             outcome: clip(became),
             previous: head.hex(),
         };
-        let (number, mut line) =
-            (line.number, serde_json::to_string(&line).expect("numbers and strings are JSON"));
+        let (number, mut line) = (
+            line.number,
+            serde_json::to_string(&line).expect("numbers and strings serialize to JSON"),
+        );
         if self.has(Feature::EscapedAudit) {
             line = escape_controls(line);
         }

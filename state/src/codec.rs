@@ -7,7 +7,7 @@
 //!
 //! A record's schema is the cluster version for which it was written (`Meta::version`). All older schemas remain
 //! readable. New records use the cluster's current version, so a replica that runs an older build never receives bytes
-//! that it cannot read. Versions 1 and 2 have their own types in `legacy/`. Later versions mark new fields with
+//! that it cannot read. Versions 1 and 2 have their types in `format/legacy/`. Later versions mark new fields with
 //! [`crate::Since`].
 
 use bincode::Options;
@@ -106,7 +106,8 @@ pub enum CodecError {
     },
     /// The record was written by a newer build.
     #[error(
-        "record kind {kind} is of cluster version {found}, this build reads up to {newest}; start a newer rowen here"
+        "record kind {kind} has cluster version {found}, but this build supports only up to {newest}; upgrade rowen \
+         on this machine"
     )]
     Newer {
         /// The record's kind.
@@ -127,10 +128,10 @@ pub enum CodecError {
         needs: u32,
     },
     /// The record is larger than its kind may be.
-    #[error("record of {0} bytes is over its limit")]
+    #[error("record of {0} bytes exceeds the size limit")]
     TooLarge(usize),
     /// The body does not decode.
-    #[error("record body: {0}")]
+    #[error("invalid record body: {0}")]
     Body(String),
 }
 
@@ -194,7 +195,7 @@ pub(crate) fn canonical_in<T: Serialize + ?Sized>(version: u32, value: &T, into:
 
 /// Adds the canonical bytes of a value that is the same in all versions, such as a key or a digest.
 pub(crate) fn canonical<T: Serialize + ?Sized>(value: &T, into: &mut Vec<u8>) {
-    unlimited().serialize_into(&mut *into, value).expect("a row of the state always serialises");
+    unlimited().serialize_into(&mut *into, value).expect("a state row always serializes");
 }
 
 /// The hash of `head` and of rows, as a cluster of this version computes it.

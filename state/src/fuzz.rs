@@ -46,7 +46,11 @@ pub fn snapshot(bytes: &[u8]) {
     let again = cluster.to_snapshot().expect("what was read can be written");
     let restored = Cluster::from_snapshot(&again).expect("what was written can be read");
     assert_eq!(restored.state_hash(), cluster.state_hash());
-    assert_eq!(restored.to_snapshot().expect("as before"), again, "a state has one form");
+    assert_eq!(
+        restored.to_snapshot().expect("encoding succeeded above"),
+        again,
+        "a state has one form"
+    );
 }
 
 fn read<T: Stored>(bytes: &[u8]) -> Option<T> {
@@ -61,5 +65,5 @@ fn write_again<T: Stored + Clone + PartialEq + Debug>(bytes: &[u8], value: &T, h
     }
     let restored: T = codec::decode(&again).expect("what was written can be read");
     assert_eq!(restored, *value);
-    assert_eq!(codec::encode(version, restored).expect("as before"), again);
+    assert_eq!(codec::encode(version, restored).expect("encoding succeeded above"), again);
 }

@@ -93,7 +93,7 @@ impl Wrong {
     /// What is wrong, without what to do.
     pub fn problem(&self) -> String {
         match self {
-            Wrong::Range { value, unit, .. } => format!("is {}", unit.words(*value)),
+            Wrong::Range { value, unit, .. } => format!("{} is out of range", unit.words(*value)),
             Wrong::Said { problem, .. } => problem.clone(),
             Wrong::Invalid(problem) => messages::problem::describe(problem, None).0,
         }
@@ -103,10 +103,10 @@ impl Wrong {
     pub fn fix(&self) -> String {
         match self {
             Wrong::Range { low: 0, high, unit, .. } => {
-                format!("choose at most {}", unit.words(*high))
+                format!("use at most {}", unit.words(*high))
             }
             Wrong::Range { low, high, unit, .. } => {
-                format!("choose {} to {}", unit.words(*low), unit.words(*high))
+                format!("use a value from {} to {}", unit.words(*low), unit.words(*high))
             }
             Wrong::Said { fix, .. } => fix.clone(),
             Wrong::Invalid(problem) => messages::problem::describe(problem, None).1,
@@ -284,15 +284,35 @@ mod tests {
     use super::*;
 
     #[test]
+    fn an_invalid_variable_is_blamed_on_its_name_or_its_value() {
+        let problem = |name: &str, value: &str| {
+            let (env, mut found) = ([(name.into(), value.into())].into(), Problems::default());
+            process(None, &env, None, crate::codec::READS_VERSION, &mut found);
+            first(found.all()).unwrap_err().wrong.problem()
+        };
+        assert!(problem("A", "x\0y").contains("value"));
+        assert!(problem("A=B", "x").contains("name"));
+    }
+
+    #[test]
     fn bounds_are_said_in_the_units_in_which_people_write_them() {
         let said = |unit, value, low, high| {
             bounds("field", unit, value, low, high).unwrap_err().to_string()
         };
-        assert_eq!(said(Unit::One, 7, 1, 5), "field: is 7; choose 1 to 5");
-        assert_eq!(said(Unit::Ms, 90_000_000, 0, 86_400_000), "field: is 25h; choose at most 1d");
-        assert_eq!(said(Unit::Ms, 0, 60_000, 5_400_000), "field: is 0ms; choose 1m to 90m");
-        assert_eq!(said(Unit::Mib, 3 << 20, 1, 1 << 20), "field: is 3TiB; choose 1MiB to 1TiB");
+        assert_eq!(said(Unit::One, 7, 1, 5), "field: 7 is out of range; use a value from 1 to 5");
+        assert_eq!(
+            said(Unit::Ms, 90_000_000, 0, 86_400_000),
+            "field: 25h is out of range; use at most 1d"
+        );
+        assert_eq!(
+            said(Unit::Ms, 0, 60_000, 5_400_000),
+            "field: 0ms is out of range; use a value from 1m to 90m"
+        );
+        assert_eq!(
+            said(Unit::Mib, 3 << 20, 1, 1 << 20),
+            "field: 3TiB is out of range; use a value from 1MiB to 1TiB"
+        );
         let dollars = said(Unit::MicroDollar, 2_500_000, 0, 1_000_000);
-        assert_eq!(dollars, "field: is $2.5; choose at most $1");
+        assert_eq!(dollars, "field: $2.5 is out of range; use at most $1");
     }
 }

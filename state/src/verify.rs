@@ -84,7 +84,7 @@ impl Cluster {
                 let part = Part::Gpu { node: node.name.clone(), gpu };
                 let counts = self.health.counts_milli(&part) >= WHOLE_MILLI;
                 findings.check(slot.healthy == counts, Check::UnfitByFault, || {
-                    format!("{part}: {}, its fault: {:?}", slot.healthy, self.health_of(&part))
+                    format!("{part}: {}, fault: {:?}", slot.healthy, self.health_of(&part))
                 });
             }
         }
@@ -433,7 +433,7 @@ impl Cluster {
         ];
         for (what, counter, newest) in last {
             findings.check(newest <= Some(counter), Check::IdsOnce, || {
-                format!("the {what} counter stands at {counter}, there is {newest:?}")
+                format!("the {what} counter is {counter}, but the newest ID is {newest:?}")
             });
         }
         let counted = self.tenants().filter(|(_, tenant)| tenant.live_jobs > 0);
@@ -441,7 +441,7 @@ impl Cluster {
             counted.map(|(name, tenant)| (name, tenant.live_jobs)).collect();
         let live = if !self.has(Feature::Tenants) { BTreeMap::new() } else { self.live_jobs() };
         findings.check(counted == live, Check::TenantJobs, || {
-            format!("{counted:?}, there are {live:?}")
+            format!("counted {counted:?}, found {live:?}")
         });
     }
 
@@ -462,7 +462,7 @@ impl Cluster {
         let kept: BTreeMap<TextId, u32> =
             self.texts.iter().map(|(id, text)| (id, text.jobs)).collect();
         findings.check(kept == needed, Check::TextsShared, || {
-            format!("{kept:?}, needed are {needed:?}")
+            format!("stored {kept:?}, needed {needed:?}")
         });
         let mut bytes: BTreeMap<&str, u64> = BTreeMap::new();
         for text in self.texts.values() {
@@ -472,7 +472,7 @@ impl Cluster {
         let counted: BTreeMap<&str, u64> =
             counted.map(|(name, tenant)| (name, tenant.text_bytes)).collect();
         findings.check(counted == bytes, Check::TextsCounted, || {
-            format!("{counted:?}, there are {bytes:?}")
+            format!("counted {counted:?}, found {bytes:?}")
         });
     }
 
@@ -511,7 +511,8 @@ impl Cluster {
         }
         let (had, said) = (self.had_milli(self.allocations.values()), self.last_load_milli());
         let recorded = !self.has(Feature::LoadHistory) || had == said;
-        findings.check(recorded, Check::LoadRecorded, || format!("{had:?}, recorded are {said:?}"));
+        findings
+            .check(recorded, Check::LoadRecorded, || format!("in use {had:?}, recorded {said:?}"));
         let metered = self.gpu_time_us();
         let mut billed = [0u128; 4];
         for (UsageKey { class, .. }, gpu_us) in &self.usage {
@@ -562,15 +563,15 @@ impl Cluster {
             "free or reclaimable counts differ from a fresh index".into()
         });
         findings.check(fresh.derived.queue == self.derived.queue, Check::QueueDerived, || {
-            format!("{:?} against {:?}", self.derived.queue, fresh.derived.queue)
+            format!("{:?} differs from {:?}", self.derived.queue, fresh.derived.queue)
         });
         findings.check(fresh.derived.timed == self.derived.timed, Check::TimedDerived, || {
-            format!("{:?} against {:?}", self.derived.timed, fresh.derived.timed)
+            format!("{:?} differs from {:?}", self.derived.timed, fresh.derived.timed)
         });
         let ended = fresh.derived.ended == self.derived.ended
             && fresh.derived.ended_weight == self.derived.ended_weight;
         findings.check(ended, Check::EndedDerived, || {
-            format!("{:?} against {:?}", self.derived.ended, fresh.derived.ended)
+            format!("{:?} differs from {:?}", self.derived.ended, fresh.derived.ended)
         });
         let waiting = fresh.derived.cpu_queue == self.derived.cpu_queue
             && fresh.derived.tasks == self.derived.tasks

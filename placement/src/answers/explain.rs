@@ -89,7 +89,7 @@ pub fn explain(view: &Cluster, job: &Job) -> Explanation {
 }
 
 fn holding(view: &Cluster, job: &Job, base: Explanation) -> Explanation {
-    let hold = job.hold.as_ref().expect("the caller looked");
+    let hold = job.hold.as_ref().expect("the caller looked it up");
     let constraint = match (hold.lacks, job.allocation.is_some()) {
         (0, false) => Constraint::Notice,
         (0, true) => Constraint::LastAttempt,

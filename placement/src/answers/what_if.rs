@@ -129,7 +129,7 @@ impl World {
     fn apply_at(&mut self, at_ms: u64, command: Command) -> Result<Reply, Refusal> {
         let entry = Entry { at_ms, principal: "what-if".into(), request: None, command };
         let outcome = self.cluster.apply(self.cluster.applied() + 1, &entry);
-        outcome.answer.expect("apply answers")
+        outcome.answer.expect("apply returns a reply")
     }
 
     /// Plans, and ends what has to end, until neither changes anything. Whether it came so far.

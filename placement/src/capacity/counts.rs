@@ -450,7 +450,7 @@ pub(crate) mod tests {
     fn apply(cluster: &mut Cluster, command: Command) {
         let (index, at_ms) = (cluster.applied() + 1, 1_000_000);
         let entry = Entry { at_ms, principal: "test".into(), request: None, command };
-        let answer = cluster.apply(index, &entry).answer.expect("apply always answers");
+        let answer = cluster.apply(index, &entry).answer.expect("apply returns a reply");
         assert!(answer.is_ok(), "{answer:?}");
     }
 
@@ -500,7 +500,10 @@ pub(crate) mod tests {
     pub(crate) fn cluster() -> Cluster {
         let mut cluster = Cluster::new(1);
         let inventory = Inventory { nodes: (0..600).map(nodes).collect(), ..Default::default() };
-        apply(&mut cluster, Command::SetFabric(inventory.expand().expect("a sound inventory")));
+        apply(
+            &mut cluster,
+            Command::SetFabric(inventory.expand().expect("the inventory is valid")),
+        );
         let ids: Vec<_> = cluster.nodes().iter().map(|(id, _)| id).collect();
         for node in &ids {
             apply(

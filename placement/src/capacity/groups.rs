@@ -139,7 +139,7 @@ impl Units {
         };
         let missing = fill(&mut parts, missing, unit);
         let missing = fill(&mut parts, missing, 1); // in what is left beside whole units
-        assert_eq!(missing, 0, "the domain holds them, so its parts do");
+        assert_eq!(missing, 0, "the workers fit in the domain, so they fit in its subdomains");
         for part in parts.into_iter().filter(|part| part.given > 0) {
             self.lay_into(draft, part.part, part.given, on);
         }

@@ -31,7 +31,7 @@ impl<T: Default> Sparse<T> {
 
     pub(crate) fn get_or_init_mut(&mut self, pos: NodePos) -> &mut T {
         self.get_or_init(pos);
-        self.get_mut(pos).expect("made just above")
+        self.get_mut(pos).expect("created above")
     }
 
     /// The values of all pages that were made.

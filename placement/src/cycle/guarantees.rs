@@ -104,7 +104,7 @@ impl<'a> Cycle<'a> {
                 break;
             }
             if let Some(verdict) = self.early.remove(&id) {
-                self.decide(self.ledger.view.jobs().get(id).expect("it waits"), verdict);
+                self.decide(self.ledger.view.jobs().get(id).expect("the job is queued"), verdict);
                 written.insert(id);
             }
         }

@@ -42,7 +42,9 @@ fn soonest(node: &DraftNode, count: u32) -> GpuMask {
     let others = node.gpus_of(|fate| fate != Fate::Staying);
     for pool in [of(Fate::Leaving), node.free, of(Fate::Evictable), others] {
         let (pool, rest) = (pool.without(chosen), count - chosen.count());
-        chosen = chosen.or(pool.lowest(rest.min(pool.count())).expect("no more than there are"));
+        chosen = chosen.or(pool
+            .lowest(rest.min(pool.count()))
+            .expect("the count does not exceed the available GPUs"));
     }
     chosen
 }

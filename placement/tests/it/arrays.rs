@@ -42,7 +42,7 @@ fn single_tasks_are_held_and_cancelled_before_their_turn() {
     world.change(id, Some(3), JobChange::Cancel).unwrap();
     assert_eq!(
         world.change(id, Some(3), JobChange::Hold).unwrap_err(),
-        "job 1_3 has ended already"
+        "job_ended: job 1_3 has already ended"
     );
     world.run();
     world.finish_task(id, 1, 0);

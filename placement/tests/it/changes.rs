@@ -35,12 +35,12 @@ fn only_an_operator_releases_what_an_operator_holds() {
     world.principal = ANN;
     world.change(id, None, JobChange::Hold).unwrap();
     assert!(
-        world.change(id, None, JobChange::Release).unwrap_err().starts_with("an operator holds")
+        world.change(id, None, JobChange::Release).unwrap_err().starts_with("held_by_operator:")
     );
     world.principal = "operator/eve";
     world.change(id, None, JobChange::Release).unwrap();
     world.run();
-    assert_eq!(world.said(id), "may begin at 1970-01-01 01:16:40 UTC");
+    assert_eq!(world.said(id), "not eligible to start before 1970-01-01 01:16:40 UTC");
     pass(&mut world, HOUR_MS);
     world.run();
     assert_eq!(world.job(id).state, JobState::Running);
@@ -66,11 +66,11 @@ fn a_job_that_changes_its_queue_gets_the_nodes_and_the_limits_of_the_new_one() {
             ..Settings::default()
         })
     };
-    assert!(world.change(id, None, to("west", 6)).unwrap_err().contains("allows 5 at most"));
+    assert!(world.change(id, None, to("west", 6)).unwrap_err().contains("maximum of 5"));
     world.change(id, None, to("west", 5)).unwrap();
     world.run();
     assert_eq!(world.picture(), "n1  ..\nn2  11\n");
-    assert!(world.change(id, None, to("default", 5)).unwrap_err().contains("has started"));
+    assert!(world.change(id, None, to("default", 5)).unwrap_err().starts_with("job_started:"));
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn more_time_ends_at_a_reservation_and_for_users_at_a_planned_start() {
     world.change(id, None, more(HOUR_MS)).unwrap();
     world.submit(for_an_hour());
     world.run();
-    assert!(world.change(id, None, more(HOUR_MS)).unwrap_err().contains("planned start"));
+    assert!(world.change(id, None, more(HOUR_MS)).unwrap_err().starts_with("time_promised:"));
     world.principal = "operator/eve";
     world.change(id, None, more(HOUR_MS)).unwrap();
     world.apply(Command::SetQueue(QueueSpec::named("east")));
@@ -97,7 +97,7 @@ fn more_time_ends_at_a_reservation_and_for_users_at_a_planned_start() {
         keep_empty_ms: Default::default(),
         evicts: false,
     }));
-    assert!(world.change(id, None, more(7 * HOUR_MS)).unwrap_err().contains("are reserved"));
+    assert!(world.change(id, None, more(7 * HOUR_MS)).unwrap_err().starts_with("time_reserved:"));
     pass(&mut world, 3 * HOUR_MS - 1);
     assert_eq!(world.job(id).state, JobState::Running);
     pass(&mut world, 1);

@@ -22,10 +22,7 @@ fn every_gpu_keeps_its_share_unless_its_job_claims_less() {
         world.submit(spec)
     });
     world.run();
-    assert!(
-        world.said(ten).contains("belong to idle GPUs")
-            && world.said(huge).starts_with("can never start")
-    );
+    assert_eq!((world.code(ten), world.code(huge)), ("cores_kept_for_gpus", "no_such_host"));
     world.submit(job(1, 6, false));
     world.run();
     let last = world.submit(job(1, 16, false));

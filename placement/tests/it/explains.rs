@@ -266,3 +266,19 @@ fn why_says_with_which_time_limit_it_would_start() {
     };
     assert!(fits(limit_s) && !fits(limit_s + 1), "{change}");
 }
+
+#[test]
+fn a_plan_and_a_submission_reject_the_same_node_names() {
+    let mut world = World::new("block a: node[1-2] x8");
+    for (name, exists) in [("node1", true), ("node01", false), ("node*", false)] {
+        let (mut only, mut exclude) = (gang(1, 8, None), gang(1, 8, None));
+        only.shape.nodes.only.insert(name.into());
+        exclude.shape.nodes.exclude.insert(name.into());
+        for (field, spec) in [("nodes.only", only), ("nodes.exclude", exclude)] {
+            let rejected = world.cluster.check_node_names(&spec).err().map(|error| error.field);
+            assert_eq!(rejected.as_deref(), (!exists).then_some(field), "{name}");
+            let submitted = world.try_apply(rowen_state::Command::SubmitJob(spec));
+            assert_eq!(submitted.is_ok(), exists, "{name}");
+        }
+    }
+}

@@ -213,7 +213,7 @@ fn a_filler_that_is_evicted_too_often_starts_no_more_than_its_minimum() {
     world.finish(job, 0);
     world.settle();
     assert_eq!(world.picture(), "n1  w.\nn2  ..\n");
-    let reason = "was evicted 4 times within the hour: has its minimum for now";
+    let reason = "evicted 4 times in the last hour; limited to its minimum instances for now";
     assert_eq!(unfilled(&world.cluster, deployed(&world)), reason);
     world.now_ms += 15 * 60_000;
     world.apply(Command::Tick);

@@ -177,7 +177,10 @@ fn a_buyers_jobs_run_on_his_nodes_alone_and_end_with_the_lease() {
     assert!(world.nodes_of(own).iter().all(|node| world.lease(id).nodes.contains(node)));
     assert_eq!([large, foreign].map(|job| world.job(job).state), [JobState::Queued; 2]);
     assert!(
-        world.try_apply(Command::SubmitJob(own_job("lab", 1, 1))).unwrap_err().contains("no buyer")
+        world
+            .try_apply(Command::SubmitJob(own_job("lab", 1, 1)))
+            .unwrap_err()
+            .contains("is not a buyer")
     );
 
     world.agents();
@@ -191,10 +194,7 @@ fn a_buyers_jobs_run_on_his_nodes_alone_and_end_with_the_lease() {
     );
     world.node_up(node, rowen_state::GpuMask::first(8));
     world.pass(58 * MINUTE_MS);
-    assert_eq!(
-        (world.job(own).state, world.said(own).contains("the lease of")),
-        (JobState::Stopping, true)
-    );
+    assert_eq!((world.job(own).state, world.code(own)), (JobState::Stopping, "lease_ends"));
     world.agents();
     world.pass(2 * MINUTE_MS);
     world.hand(Step::HandBack);
@@ -278,7 +278,7 @@ fn jobs_and_fillers_use_the_nodes_of_a_reserved_lease_until_their_notice() {
         keep_empty_ms: 0,
         evicts: true,
     };
-    assert!(world.try_apply(Command::Reserve(window)).unwrap_err().contains("n1 is leased then"));
+    assert!(world.try_apply(Command::Reserve(window)).unwrap_err().contains("n1 is leased"));
     world.finish(short, 0);
     world.pass(117 * MINUTE_MS - 4_000);
     assert_eq!(world.cluster.stopping().count(), 0);
@@ -347,28 +347,24 @@ fn a_purchase_is_checked_again() {
         let refused = world.buy_order(order).unwrap_err();
         assert!(refused.contains(why), "{refused}");
     };
-    check(
-        &mut world,
-        Order { tenant: "poor".into(), ..order.clone() },
-        "it costs $29.36, and $20.00",
-    );
-    check(&mut world, Order { amount_micros: 1, ..order.clone() }, "not the one that was agreed");
+    check(&mut world, Order { tenant: "poor".into(), ..order.clone() }, "costs $29.36, and $20.00");
+    check(&mut world, Order { amount_micros: 1, ..order.clone() }, "other_price:");
     check(
         &mut world,
         Order { keys: vec!["command=\"rm\" ssh-rsa AAAA".into()], ..order.clone() },
-        "no public key",
+        "not an SSH public key",
     );
     world.principal = "tenant/poor@192.0.2.1";
-    check(&mut world, order.clone(), "there is no buyer acme");
+    check(&mut world, order.clone(), "no_such_buyer:");
     world.principal = "operator";
     world.now_ms += 1;
     world.trade(Trade::SetPrice(price(&world, LeaseKind::OnDemand, 5_000_000))).unwrap();
     let id = world.buy_order(order.clone()).unwrap();
     assert_eq!(world.lease(id).amount_micros, 8 * 3_670_000, "the price of the quote holds");
-    check(&mut world, order.clone(), "not free");
+    check(&mut world, order.clone(), "nodes_taken:");
     world.hand(Step::HandOver);
     let extend = |max_micros| Trade::Extend { lease: id, more_ms: HOUR_MS, max_micros };
-    assert!(world.trade(extend(Some(4_000_000))).unwrap_err().contains("above the maximum"));
+    assert!(world.trade(extend(Some(4_000_000))).unwrap_err().starts_with("above_max:"));
     world.trade(extend(None)).unwrap();
     world.pass(3 * HOUR_MS);
     assert_eq!(
@@ -485,12 +481,12 @@ fn jobs_are_billed_by_the_gpu_hour_until_the_credit_is_used() {
         (JobState::Running, vec![(Billed::Usage, 54 * 60, 54 * 3_670_000)])
     );
     world.pass(HOUR_MS / 4);
-    assert!(world.said(job).contains("no credit left"), "{}", world.said(job));
+    assert_eq!(world.code(job), "no_credit");
     world.agents();
     world.pass(48 * HOUR_MS);
     assert_eq!([job, waiting].map(|job| world.job(job).state), [JobState::Queued; 2]);
     assert_eq!(world.cluster.buyer_named("acme").unwrap().owed_micros, 200_015_000);
-    assert!(world.try_apply(Command::SubmitJob(spec)).unwrap_err().contains("credit is used up"));
+    assert!(world.try_apply(Command::SubmitJob(spec)).unwrap_err().starts_with("credit_used:"));
 }
 
 /// All ask the same state, and then all buy. Those who lose ask again.

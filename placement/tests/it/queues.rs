@@ -58,7 +58,7 @@ fn a_queue_keeps_to_its_limit_and_to_that_of_its_parent() {
     .assert_eq(&world.plan());
     settle(&mut world);
     let why = explain(&world.cluster, JobId(2));
-    assert_eq!(why.binding_constraint, "what its queue may have");
+    assert_eq!(why.binding_constraint, rowen_state::Constraint::Queue.words());
     assert_eq!(world.plan(), "", "it is not said again");
     // Apply refuses to exceed the limit, even if a plan asks for it.
     let places = vec![rowen_state::Place {

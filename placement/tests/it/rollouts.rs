@@ -3,11 +3,10 @@
 
 use rowen_state::{
     Allocation, Command, FillerEdit, FillerSpec, InstanceReport, JobId, Probe, Stage, StopReason,
-    TaskPhase,
+    TaskPhase, Why,
 };
 
 use crate::fillers::{deployed, down, drain, listed, up};
-use crate::told::unfilled;
 use crate::world::{World, filler, gang};
 
 /// A filler with a probe, whose instances run `program`.
@@ -121,7 +120,7 @@ fn a_file_that_fails_takes_no_more_with_it_and_the_last_one_that_worked_comes_ba
     say(&mut world, &[5], FAILED, None);
     after(&mut world, 600_000);
     assert_eq!(programs(&world), "aaaa");
-    assert!(unfilled(&world.cluster, deployed(&world)).starts_with("no GPU is free to try"));
+    assert_eq!(deployed(&world).reason, Some(Why::TrialWaits));
 
     let job = world.submit(gang(1, 4, None));
     (0..2).for_each(|_| world.run());
@@ -131,7 +130,7 @@ fn a_file_that_fails_takes_no_more_with_it_and_the_last_one_that_worked_comes_ba
     assert_eq!(programs(&world), "aaaa");
     assert_eq!(edit(&mut world, FillerEdit::Rollback), Ok(()));
     assert_eq!((listed(&world).as_str(), deployed(&world).is_steady()), ("8 9 10 11", true));
-    assert!(edit(&mut world, FillerEdit::Rollback).unwrap_err().starts_with("no earlier file"));
+    assert!(edit(&mut world, FillerEdit::Rollback).unwrap_err().starts_with("no_earlier_file:"));
 }
 
 /// Two instances of a minimum of two serve, and a third one tries a file that never gets ready.
@@ -164,7 +163,7 @@ fn a_trial_leaves_its_gpu_to_the_minimum_that_a_gang_has_evicted() {
     down(&mut world);
     (0..3).for_each(|_| world.run());
     assert_eq!(programs(&world), "aa");
-    assert!(unfilled(&world.cluster, deployed(&world)).starts_with("no GPU is free to try"));
+    assert_eq!(deployed(&world).reason, Some(Why::TrialWaits));
     world.finish(job, 0);
     world.settle();
     assert_eq!(programs(&world), "aax");
@@ -176,7 +175,7 @@ fn a_trial_that_a_gang_has_evicted_takes_no_gpu_of_the_minimum() {
     gang_on(&mut world, "n2", 3);
     (0..3).for_each(|_| world.run());
     assert_eq!((programs(&world), listed(&world)), ("aa".into(), "1 2".into()));
-    assert!(unfilled(&world.cluster, deployed(&world)).starts_with("no GPU is free to try"));
+    assert_eq!(deployed(&world).reason, Some(Why::TrialWaits));
 }
 
 #[test]
@@ -235,8 +234,8 @@ fn a_file_that_crashes_after_it_got_ready_replaces_no_more() {
 fn a_canary_waits_to_be_promoted() {
     let mut world = serving("block a: n1 x4\n", web("a", 2, 2));
     let canary = |program| FillerEdit::Canary(Box::new(web(program, 2, 2)));
-    assert!(edit(&mut world, canary("a")).unwrap_err().starts_with("a canary needs a new file"));
-    assert!(edit(&mut world, FillerEdit::Promote).unwrap_err().contains("has no canary"));
+    assert!(edit(&mut world, canary("a")).unwrap_err().starts_with("nothing_to_try:"));
+    assert!(edit(&mut world, FillerEdit::Promote).unwrap_err().starts_with("no_canary:"));
     edit(&mut world, canary("x")).unwrap();
     world.run();
     after(&mut world, 3_600_000);

@@ -61,7 +61,7 @@ fn back_off_counts_by_node_until_three_nodes_have_failed() {
     assert_eq!(world.picture(), "n1  .\nn2  w\nn3  .\nn4  .\n");
     say(&mut world, &[2], FAILED, None);
     say(&mut world, &[3], FAILED, None);
-    assert_eq!(unfilled(&world.cluster, deployed(&world)), "pauses: its last instances failed");
+    assert_eq!(unfilled(&world.cluster, deployed(&world)), "backing off after instance failures");
     after(&mut world, 1_000);
     assert_eq!(world.picture(), "n1  .\nn2  .\nn3  .\nn4  w\n");
 }
@@ -109,7 +109,7 @@ fn a_filler_that_gets_nothing_says_that_others_have_the_gpus() {
     world.deploy(web("a", 1, 1));
     world.settle();
     assert!(
-        unfilled(&world.cluster, deployed(&world)).contains("those of fillers that earn as much")
+        unfilled(&world.cluster, deployed(&world)).contains("fillers that earn at least as much")
     );
 }
 
@@ -126,7 +126,7 @@ fn no_gang_takes_a_minimum_that_stands_on_a_guarantee() {
     world.apply(Command::SetQueue(QueueSpec::named("default")));
     world.apply(guarantee(1));
     let refused = world.try_apply(Command::DeployFiller(spec.clone())).unwrap_err();
-    assert!(refused.contains("the minimums of its fillers need 2"), "{refused}");
+    assert!(refused.contains("its fillers need 2"), "{refused}");
     world.apply(guarantee(2));
     world.deploy(spec);
     world.run();
@@ -136,7 +136,10 @@ fn no_gang_takes_a_minimum_that_stands_on_a_guarantee() {
     assert_eq!(world.picture(), "n1  ww22\n");
     assert_eq!(world.cluster.queue_named("models").unwrap().used_of(""), 2);
     assert!(
-        world.try_apply(Command::RemoveQueue("models".into())).unwrap_err().contains("filler web")
+        world
+            .try_apply(Command::RemoveQueue("models".into()))
+            .unwrap_err()
+            .starts_with("queue_has_filler:")
     );
 
     world.finish(small, 0);

@@ -50,12 +50,16 @@ impl World {
         self.try_apply(command).unwrap()
     }
 
+    /// An error is `CODE: MESSAGE`.
     pub(crate) fn try_apply(&mut self, command: Command) -> Result<Reply, String> {
         self.index += 1;
         let entry =
             Entry { at_ms: self.now_ms, principal: self.principal.into(), request: None, command };
         let outcome = self.cluster.apply(self.index, &entry);
-        outcome.answer.unwrap().map_err(|refusal| words(&self.cluster).refusal(&refusal).sentence)
+        outcome.answer.unwrap().map_err(|refusal| {
+            let told = words(&self.cluster).refusal(&refusal);
+            format!("{}: {}", told.code, told.sentence)
+        })
     }
 
     pub(crate) fn node_up(&mut self, node: NodeId, healthy: GpuMask) {
@@ -187,6 +191,11 @@ impl World {
 
     pub(crate) fn job(&self, id: JobId) -> &Job {
         self.cluster.jobs().get(id).unwrap()
+    }
+
+    /// The code of the reason why a job waits or ended.
+    pub(crate) fn code(&self, id: JobId) -> &'static str {
+        words(&self.cluster).reason(self.job(id)).code
     }
 
     /// The sentence that says why a job waits or ended.

@@ -97,7 +97,7 @@ impl Cluster {
                 self.loads.insert(hour, load);
                 self.forget_loads(hour);
             }
-            let load = self.loads.get_mut(hour).expect("it was there or is new");
+            let load = self.loads.get_mut(hour).expect("the entry exists or was just inserted");
             let used = load.used.entry(model).or_default();
             let last_milli = charge.of(used.last_milli, milli);
             *used = Used { last_milli, most_milli: used.most_milli.max(last_milli) };

@@ -128,7 +128,7 @@ impl Cluster {
     }
 
     pub(super) fn set_stage(&mut self, id: FillerId, stage: Stage) {
-        self.fillers.get_mut(id).expect("the caller knows it").rollout.stage = stage;
+        self.fillers.get_mut(id).expect("the caller looked it up").rollout.stage = stage;
         self.derived.due_fillers.insert(id);
     }
 
@@ -160,7 +160,7 @@ impl Cluster {
     /// Gives a filler another specification, or the same one again. Its back-off is forgotten either way.
     fn redeploy(&mut self, id: FillerId, spec: FillerSpec, outcome: &mut Outcome) {
         self.forget_unused_files(id);
-        let filler = self.fillers.get(id).expect("the caller knows it");
+        let filler = self.fillers.get(id).expect("the caller looked it up");
         let (before, is_new) = (filler.rollout.stage, filler.spec.runs_differently(&spec));
         let stage = match self.stage_after(filler, &spec) {
             Stage::Trial if !is_new => before, // a canary stays one
@@ -213,7 +213,7 @@ impl Cluster {
 
     /// Updates the rooms of all nodes with instances of a filler, after the value of their GPUs may have changed.
     pub(super) fn refresh_rooms_of_filler(&mut self, id: FillerId) {
-        for instance in self.fillers.get(id).expect("the caller knows it").instances.clone() {
+        for instance in self.fillers.get(id).expect("the caller looked it up").instances.clone() {
             self.refresh_rooms_of(instance);
         }
     }
@@ -224,7 +224,7 @@ impl Cluster {
         let filler = self.fillers.get(id).expect("the index of names is derived");
         let numbers: Vec<u64> =
             self.instances_of(filler).filter_map(|one| one.owner.number()).collect();
-        let filler = self.fillers.get_mut(id).expect("it was there just now");
+        let filler = self.fillers.get_mut(id).expect("looked up above");
         let mut after = 0;
         filler.former.retain(|former| {
             let own = std::mem::replace(&mut after, former.last_number) + 1..=former.last_number;

@@ -104,7 +104,7 @@ impl Cluster {
         why: &Why,
         outcome: &mut Outcome,
     ) {
-        let job = self.jobs.get_mut(id).expect("its allocation names it");
+        let job = self.jobs.get_mut(id).expect("an allocation's owner exists");
         let Some(allocation) = job.allocation else { return };
         if job.stopping.is_none() {
             job.stopping = Some(reason);
@@ -122,12 +122,12 @@ impl Cluster {
     /// the job that waits for the GPUs waits no longer.
     fn warn_of_stop(&mut self, id: JobId, reason: StopReason, outcome: &mut Outcome) {
         use StopReason::{Cancelled, TaskFailed, TimeLimit};
-        let job = self.jobs.get(id).expect("it was just told to stop");
+        let job = self.jobs.get(id).expect("the allocation was just marked as stopping");
         let (Some(warning), Some(own)) = (job.spec.control.warning, job.allocation) else { return };
         if matches!(reason, Cancelled | TaskFailed | TimeLimit) || job.is_warned() {
             return;
         }
-        let own = self.allocations.get_mut(own).expect("the job names it");
+        let own = self.allocations.get_mut(own).expect("the job's allocation exists");
         if let Some(stop) = own.stop.as_mut() {
             stop.withdraw_ms = warning.before_ms.min(own.notice_ms / 2);
         }
@@ -136,7 +136,8 @@ impl Cluster {
 
     /// Updates a gang after the phase of one of its tasks has changed.
     pub(super) fn gang_changed(&mut self, id: AllocationId, outcome: &mut Outcome) {
-        let allocation = self.allocations.get(id).expect("a report was matched with it");
+        let allocation =
+            self.allocations.get(id).expect("the report was matched to this allocation");
         let Owner::Gang { job: job_id, .. } = allocation.owner else { return };
         let failed = allocation.tasks.iter().position(|task| match task.phase {
             TaskPhase::Exited { code } => code != 0,
@@ -145,7 +146,7 @@ impl Cluster {
         let lost = allocation.tasks.iter().position(|task| task.phase == TaskPhase::Lost);
         let all_came = allocation.tasks.iter().all(|task| task.phase != TaskPhase::Bound);
         let live = allocation.live();
-        let job = self.jobs.get(job_id).expect("its allocation names it");
+        let job = self.jobs.get(job_id).expect("an allocation's owner exists");
         if job.state == JobState::Starting && all_came && failed.is_none() && lost.is_none() {
             self.gang_is_up(job_id, outcome);
         }
@@ -211,7 +212,7 @@ impl Cluster {
         }
         let allocation = self.forget_allocation(id).expect("checked by the caller");
         let mut nodes: Vec<NodeId> = self.reach(&allocation).into_iter().collect();
-        let job = self.jobs.get_mut(job_id).expect("its allocation names it");
+        let job = self.jobs.get_mut(job_id).expect("an allocation's owner exists");
         job.allocation = None;
         // Workers fail when they lose a peer, often before it is known that the peer's node is gone. So if an attempt
         // has lost a worker, no failure in it counts as the job's own.

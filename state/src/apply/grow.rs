@@ -25,7 +25,7 @@ impl Cluster {
     ) -> Result<(), Misfit> {
         let own = self.attempt_of(id)?;
         let leaving = self.check_next(id, places, victims)?;
-        let spec = &self.jobs.get(id).expect("it runs").spec;
+        let spec = &self.jobs.get(id).expect("the job is running").spec;
         self.check_limits(spec, &self.held_beside(id, places))?;
 
         let deadline_ms = self.evict_for(id, victims, outcome);
@@ -57,7 +57,7 @@ impl Cluster {
     /// Whether a larger attempt may replace the running one now.
     pub(super) fn may_grow(&self, id: JobId, workers: usize) -> Result<(), Misfit> {
         let own = self.attempt_of(id)?;
-        let job = self.jobs.get(id).expect("it runs");
+        let job = self.jobs.get(id).expect("the job is running");
         let tasks = self.allocations.get(own).map_or(0, |own| own.tasks.len());
         let is_due = job.grows_ms().is_some_and(|due_ms| self.meta.now_ms >= due_ms);
         if is_due && workers > tasks { Ok(()) } else { Err(Misfit::NotToGrow(id)) }
@@ -66,7 +66,7 @@ impl Cluster {
     /// Whether an attempt of the same size on other GPUs may replace the running one now.
     pub(super) fn may_move(&self, id: JobId, places: &[Place]) -> Result<(), Misfit> {
         let own = self.attempt_of(id)?;
-        let job = self.jobs.get(id).expect("it runs");
+        let job = self.jobs.get(id).expect("the job is running");
         if job.moves_ms().is_none_or(|due_ms| self.meta.now_ms < due_ms) {
             return Err(Misfit::NotToMove(id));
         }
@@ -87,7 +87,8 @@ impl Cluster {
         self.set_job_state(id, JobState::Holding);
         self.say(id, Note::NextHolds(why), outcome);
         let now_ms = self.meta.now_ms;
-        let hold = self.jobs.get_mut(id).and_then(|job| job.hold.as_mut()).expect("by the caller");
+        let hold =
+            self.jobs.get_mut(id).and_then(|job| job.hold.as_mut()).expect("checked by the caller");
         hold.deadline_ms = hold.deadline_ms.max(now_ms); // on a lost node the old attempt may have ended later
         let nodes: Vec<NodeId> = hold.places.iter().map(|place| place.node).collect();
         nodes.iter().for_each(|node| self.nodes.touch(*node)); // planning reads the deadline from the rows of the nodes

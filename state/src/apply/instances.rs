@@ -141,7 +141,7 @@ impl Cluster {
     /// an instance that was evicted just now serves on until the new one is ready.
     pub(super) fn serve_on(&mut self, id: FillerId) {
         let now_ms = self.meta.now_ms;
-        let filler = self.fillers.get(id).expect("the caller knows it");
+        let filler = self.fillers.get(id).expect("the caller looked it up");
         let least = filler.spec.min_instances as usize;
         if !self.has(Feature::InstanceReplacement) || least == 0 || self.derived.stopping.is_empty()
         {
@@ -169,7 +169,7 @@ impl Cluster {
         let now_ms = self.meta.now_ms;
         let Some(instance) = self.allocations.get(id) else { return };
         let Owner::Instance { filler, .. } = instance.owner else { return };
-        let filler = self.fillers.get(filler).expect("its allocation names it");
+        let filler = self.fillers.get(filler).expect("an allocation's owner exists");
         if !filler.lists(instance, now_ms) {
             return;
         }
@@ -189,9 +189,10 @@ impl Cluster {
         (served, since_ms): (bool, u64),
         outcome: &mut Outcome,
     ) {
-        let allocation = self.allocations.get(id).expect("a report was matched with it");
+        let allocation =
+            self.allocations.get(id).expect("the report was matched to this allocation");
         let Some(filler_id) = allocation.owner.filler() else { return };
-        let filler = self.fillers.get(filler_id).expect("its allocation names it");
+        let filler = self.fillers.get(filler_id).expect("an allocation's owner exists");
         if !allocation.tasks[0].phase.live() {
             self.instance_ended(id, served, outcome);
         } else if self.has(Feature::InstanceReplacement) && filler.is_ready(allocation) {
@@ -205,7 +206,7 @@ impl Cluster {
     /// next instance of an earlier specification is replaced, unless instances of the present one have failed.
     fn succeed(&mut self, id: FillerId, successor: AllocationId, outcome: &mut Outcome) {
         let now_ms = self.meta.now_ms;
-        let filler = self.fillers.get(id).expect("its allocation names it");
+        let filler = self.fillers.get(id).expect("an allocation's owner exists");
         let successor = self.allocations.get(successor).filter(|one| one.stop.is_none());
         let Some(successor) = successor else { return };
         let proven = !filler.is_former(successor) && filler.failures == 0;
@@ -228,7 +229,7 @@ impl Cluster {
     ) {
         let now_ms = self.meta.now_ms;
         let instance = self.allocations.get(instance).expect("the caller looked it up");
-        let filler = self.fillers.get(id).expect("its allocation names it");
+        let filler = self.fillers.get(id).expect("an allocation's owner exists");
         if !self.has(Feature::Rollouts) || filler.spec_of(instance).readiness.is_none() {
             return;
         }
@@ -281,7 +282,7 @@ impl Cluster {
         self.end_guarantee(id);
         self.release_task(id, 0, outcome);
         self.forget_allocation(id);
-        let filler = self.fillers.get_mut(filler_id).expect("its allocation names it");
+        let filler = self.fillers.get_mut(filler_id).expect("an allocation's owner exists");
         filler.instances.retain(|instance| *instance != id);
         let oldest = filler.instances.first().and_then(|id| self.allocations.get(*id));
         let oldest = oldest.and_then(|oldest| oldest.owner.number()).unwrap_or(u64::MAX);
@@ -294,7 +295,7 @@ impl Cluster {
     fn try_again(&mut self, id: AllocationId) {
         let instance = self.allocations.get(id).expect("the caller looked it up");
         let filler = instance.owner.filler().and_then(|id| self.fillers.get_mut(id));
-        let filler = filler.expect("its allocation names it");
+        let filler = filler.expect("an allocation's owner exists");
         if filler.is_on_trial() && !filler.is_former(instance) && filler.failures == 0 {
             filler.rollout.tried = false;
         }
@@ -304,7 +305,7 @@ impl Cluster {
     fn ran_well(&mut self, id: AllocationId) {
         let instance = self.allocations.get(id).expect("the caller looked it up");
         let filler = instance.owner.filler().and_then(|id| self.fillers.get_mut(id));
-        let filler = filler.expect("its allocation names it");
+        let filler = filler.expect("an allocation's owner exists");
         let revision = filler.revision_of(instance);
         if revision == Some(Revision::Present) {
             filler.failures = 0;
@@ -321,7 +322,7 @@ impl Cluster {
         let (now_ms, version) = (self.meta.now_ms, self.meta.version);
         let instance = self.allocations.get(id).expect("the caller looked it up");
         let filler = instance.owner.filler().and_then(|id| self.fillers.get_mut(id));
-        let filler = filler.expect("its allocation names it");
+        let filler = filler.expect("an allocation's owner exists");
         let (revision, node) = (filler.revision_of(instance), failure.node);
         if revision == Some(Revision::Present) {
             filler.failures += 1;

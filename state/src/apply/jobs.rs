@@ -24,7 +24,7 @@ impl Cluster {
         self.check_hours(spec)?;
         self.check_job_count()?;
         self.check_parents(spec)?;
-        if let Some(name) = spec.shape.nodes.names().find(|name| self.node_named(name).is_none()) {
+        if let Some(name) = self.unknown_node(spec) {
             return Err(Absent::NodeNamed(clip(name.clone())).into());
         }
         self.check_priority(spec, principal)?;
@@ -64,6 +64,20 @@ impl Cluster {
         self.set_job_state(id, JobState::Queued);
         self.say(id, Note::Submitted, outcome);
         Ok(Reply::Job(id))
+    }
+
+    /// Checks that every node that a job includes or excludes by name exists, as a submission does. Apply must not call
+    /// this method, because the error contains free text.
+    pub fn check_node_names(&self, spec: &JobSpec) -> Result<(), FieldError> {
+        let Some(name) = self.unknown_node(spec) else { return Ok(()) };
+        let field =
+            if spec.shape.nodes.only.contains(name) { "nodes.only" } else { "nodes.exclude" };
+        let problem = Refusal::from(Absent::NodeNamed(clip(name.clone()))).to_string();
+        Err(FieldError::new(field, problem, "run `rowen node list` to list the nodes"))
+    }
+
+    fn unknown_node<'a>(&self, spec: &'a JobSpec) -> Option<&'a String> {
+        spec.shape.nodes.names().find(|name| self.node_named(name).is_none())
     }
 
     pub(super) fn check_job_count(&self) -> Result<(), Refusal> {

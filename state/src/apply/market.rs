@@ -155,7 +155,7 @@ impl Cluster {
     fn buy(&mut self, order: &Order, by: &Principal) -> Result<LeaseId, Refusal> {
         let lease = self.lease_for(order, by)?;
         let (id, amount_micros) = (lease.id, lease.amount_micros);
-        let buyer = self.buyers.get(lease.buyer).expect("buyers stay");
+        let buyer = self.buyers.get(lease.buyer).expect("buyers are never removed");
         let uses_approval =
             self.check_approval(buyer, (order.amount_micros, order.amount_micros), by)?;
         self.meta.last_lease = id.0;
@@ -317,7 +317,7 @@ impl Cluster {
             amount_micros,
             labels: Box::new(labels.clone()),
         };
-        let buyer = self.buyers.get_mut(*buyer).expect("buyers stay");
+        let buyer = self.buyers.get_mut(*buyer).expect("buyers are never removed");
         buyer.owed_micros += i128::from(amount_micros);
         if uses_approval {
             *buyer.approved_micros = 0;
@@ -353,7 +353,7 @@ impl Cluster {
         self.sale_rules().check_open()?;
         self.sale_rules()
             .check_max_term(windows.end_ms() - lease.start_ms.max(self.meta.now_ms))?;
-        let buyer = self.buyers.get(lease.buyer).expect("buyers stay");
+        let buyer = self.buyers.get(lease.buyer).expect("buyers are never removed");
         if !buyer.spec.kinds.contains(&lease.kind) {
             return Err(NoSale::Kind(lease.kind).into());
         }

@@ -69,7 +69,7 @@ impl Cluster {
 
     /// Gives notice to the oldest `most` instances that run an earlier specification.
     pub(super) fn roll(&mut self, id: FillerId, most: usize, outcome: &mut Outcome) {
-        let filler = self.fillers.get(id).expect("the caller knows it");
+        let filler = self.fillers.get(id).expect("the caller looked it up");
         let number = |id: &AllocationId| self.allocations.get(*id)?.owner.number();
         let (mut go, mut after) = (Vec::new(), 0);
         for Former { spec, last_number } in &filler.former {

@@ -193,7 +193,7 @@ impl Cluster {
             hash_order(&mut holders);
         }
         for id in holders {
-            let job = self.jobs.get(id).expect("a holder is a live job");
+            let job = self.jobs.get(id).expect("a pending placement belongs to a live job");
             let Some(hold) = &job.hold else { continue };
             let gone = hold.victims.iter().all(|victim| !self.allocations.contains(*victim));
             let claim = &job.spec.resources;

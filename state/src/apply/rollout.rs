@@ -31,14 +31,14 @@ impl Cluster {
     /// Lets an instance on a drained node wait for its successor. One that is not ready ends at once.
     pub(super) fn drain_instance(&mut self, id: AllocationId, outcome: &mut Outcome) {
         let instance = self.allocations.get(id).expect("it is on its node");
-        let filler = instance.owner.filler().expect("the caller saw that it is an instance");
+        let filler = instance.owner.filler().expect("the caller checked that it is an instance");
         if !self.has(Feature::Rollouts) || planted(Bug::DrainBreaksFirst) {
             return self.stop(id, StopReason::NodeDrained, outcome);
         }
         if instance.stays() {
             let service = &mut self.allocations.get_mut(id).expect("looked up above").service;
             service.drained_ms = Some(self.meta.now_ms);
-            let row = self.fillers.get_mut(filler).expect("its allocation names it");
+            let row = self.fillers.get_mut(filler).expect("an allocation's owner exists");
             // The next plan says anew whether there is room for a successor.
             (row.rollout.drains, row.reason) = (true, None);
             self.tend_soon(filler);

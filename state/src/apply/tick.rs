@@ -33,7 +33,7 @@ impl Cluster {
         }
         for id in timed {
             self.warn_of_limit(id, outcome);
-            let job = self.jobs.get(id).expect("a timed job is live");
+            let job = self.jobs.get(id).expect("a job with a deadline is live");
             match job.state {
                 JobState::Running if job.limit_ms().is_some_and(|limit_ms| now_ms >= limit_ms) => {
                     let limit_ms = job.spec.time_limit_ms.unwrap_or(0);
@@ -60,7 +60,7 @@ impl Cluster {
 
     /// Sends a job the signal that it wants before its time limit, once.
     fn warn_of_limit(&mut self, id: JobId, outcome: &mut Outcome) {
-        let job = self.jobs.get(id).expect("a timed job is live");
+        let job = self.jobs.get(id).expect("a job with a deadline is live");
         let (Some(warning), Some(limit_ms)) = (job.spec.control.warning, job.limit_ms()) else {
             return;
         };

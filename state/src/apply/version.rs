@@ -34,7 +34,10 @@ impl Cluster {
         }
         // The entry is written in the new version. A build that cannot read that version has already failed to read the
         // entry.
-        assert!(to <= READS_VERSION, "this build reads versions up to {READS_VERSION}, not {to}");
+        assert!(
+            to <= READS_VERSION,
+            "this build supports cluster versions up to {READS_VERSION}, not {to}"
+        );
         (version + 1..=to).for_each(|next| self.rise(next));
         if self.is_new() && self.has(Feature::SaleRules) {
             *std::sync::Arc::make_mut(&mut self.market).rules.sales =

@@ -105,7 +105,7 @@ impl Backoff {
         let is_new = !self.nodes.contains_key(&node);
         if is_new && self.nodes.len() >= FAILED_NODES.0 {
             let oldest = self.nodes.iter().min_by_key(|(_, (_, until_ms))| *until_ms);
-            let oldest = *oldest.expect("there are many").0;
+            let oldest = *oldest.expect("the list is not empty").0;
             self.nodes.remove(&oldest);
         }
         let (times, until_ms) = self.nodes.entry(node).or_default();

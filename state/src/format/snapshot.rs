@@ -50,10 +50,10 @@ pub enum SnapshotError {
     #[error(transparent)]
     Codec(#[from] CodecError),
     /// The fabric in the snapshot is not valid.
-    #[error("fabric of the snapshot: {0}")]
+    #[error("invalid fabric in the snapshot: {0}")]
     Fabric(String),
     /// The restored state does not have the hash of the state that was saved.
-    #[error("the snapshot restores to state hash {restored:032x}, it was taken of {taken:032x}")]
+    #[error("the snapshot restores to state hash {restored:032x}, expected {taken:032x}")]
     Hash {
         /// The hash of the restored state.
         restored: u128,

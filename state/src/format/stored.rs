@@ -133,7 +133,7 @@ impl Stored for Entry {
         let entry = Entry::take(Kind::Entry, schema, body)?;
         match entry.command {
             Command::RaiseVersion { to, .. } if to != u32::from(schema) => {
-                Err(CodecError::Body(format!("the rise to version {to} in {schema}")))
+                Err(CodecError::Body(format!("the upgrade to version {to} in {schema}")))
             }
             _ => Ok(entry),
         }

@@ -225,7 +225,9 @@ pub(crate) fn for_reader(
     let Reader::Tenant(own) = reader else { return text.to_owned() };
     let filter = Filter { view, own, about };
     let own_words = filter.in_own_words(&without_index(text));
-    own_words.unwrap_or_else(|| "others have what it needs, or go first".into())
+    own_words.unwrap_or_else(|| {
+        "waiting for resources that other tenants are using or have reserved".into()
+    })
 }
 
 struct Filter<'a> {

@@ -59,8 +59,8 @@ impl FromStr for Role {
 
     fn from_str(text: &str) -> Result<Role, FieldError> {
         let named = Role::ALL.into_iter().find(|role| role.as_str() == text);
-        let fix = "choose viewer, submitter, operator, billing, auditor or buyer";
-        named.ok_or_else(|| FieldError::new("role", format!("{text:?} is none"), fix))
+        let fix = "use viewer, submitter, operator, billing, auditor or buyer";
+        named.ok_or_else(|| FieldError::new("role", format!("{text:?} is not a valid role"), fix))
     }
 }
 

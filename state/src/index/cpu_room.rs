@@ -112,12 +112,12 @@ impl Cluster {
         if gpu_ms == 0 || !self.has(Feature::HostFairShare) {
             return;
         }
-        let spec = self.jobs.get(job).expect("its allocation names it").spec.clone();
+        let spec = self.jobs.get(job).expect("an allocation's owner exists").spec.clone();
         let line: Vec<_> = self.queue_line(&spec.queue).iter().map(|queue| queue.id).collect();
         for queue in line {
             self.queues
                 .get_mut(queue)
-                .expect("it is in the line")
+                .expect("the job is queued")
                 .spend(&spec.user, gpu_ms, now_ms);
         }
     }

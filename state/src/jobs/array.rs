@@ -149,8 +149,8 @@ impl FromStr for ArraySpec {
 
     fn from_str(text: &str) -> Result<ArraySpec, FieldError> {
         let wrong = || {
-            let fix = "write 0-31, 1,3,5 or 1-7:2, and %10 behind it for 10 at once";
-            FieldError::new("array", format!("{text:?} is no list of indexes"), fix)
+            let fix = "use a form such as 0-31, 1,3,5 or 1-7:2, and append %10 to run at most 10 tasks at a time";
+            FieldError::new("array", format!("{text:?} is not a valid list of indexes"), fix)
         };
         let (list, at_once) = text.split_once('%').unwrap_or((text, "0"));
         let at_once: u32 = at_once.trim().parse().map_err(|_| wrong())?;

@@ -309,8 +309,8 @@ impl Cluster {
         let lease = self.leases.get_mut(id).expect("the caller looked it up");
         lease.ledger.priced_ms[billed as usize] += priced_ms;
         let buyer = lease.buyer;
-        self.buyers.get_mut(buyer).expect("buyers stay").ledger.priced_ms[billed as usize] +=
-            priced_ms;
+        self.buyers.get_mut(buyer).expect("buyers are never removed").ledger.priced_ms
+            [billed as usize] += priced_ms;
         self.write_fact(
             buyer,
             Some(id),

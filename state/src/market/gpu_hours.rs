@@ -93,7 +93,8 @@ impl Cluster {
     /// A task of a buyer has got so many thousandths of GPUs, or has given them back if the number is negative.
     pub(crate) fn meter_hours(&mut self, id: BuyerId, model: String, milli: i64) {
         self.count_hours(id);
-        let in_use = &mut self.buyers.get_mut(id).expect("buyers stay").job_time.in_use;
+        let in_use =
+            &mut self.buyers.get_mut(id).expect("buyers are never removed").job_time.in_use;
         let has = in_use.entry(model).or_default();
         *has = has.saturating_add_signed(milli);
         in_use.retain(|_, has| *has > 0);
@@ -104,7 +105,7 @@ impl Cluster {
     pub(crate) fn count_hours(&mut self, id: BuyerId) {
         let (now_ms, market) = (self.meta.now_ms, self.market.clone());
         loop {
-            let time = &mut self.buyers.get_mut(id).expect("buyers stay").job_time;
+            let time = &mut self.buyers.get_mut(id).expect("buyers are never removed").job_time;
             if time.is_idle() {
                 (time.from_ms, time.counted_ms) = (now_ms, now_ms);
                 return self.list_hours(id);
@@ -128,7 +129,7 @@ impl Cluster {
 
     /// Writes the records of the time that is counted.
     pub(crate) fn bill_hours(&mut self, id: BuyerId) {
-        let buyer = self.buyers.get_mut(id).expect("buyers stay");
+        let buyer = self.buyers.get_mut(id).expect("buyers are never removed");
         let (from_ms, to_ms) = (buyer.job_time.from_ms, buyer.job_time.counted_ms);
         let mut facts = Vec::new();
         for (model, price_micros, gpu_ms) in buyer.job_time.rows() {
@@ -146,7 +147,7 @@ impl Cluster {
     pub(crate) fn skip_hours(&mut self, id: BuyerId, at_ms: u64) {
         self.count_hours(id);
         self.bill_hours(id);
-        let time = &mut self.buyers.get_mut(id).expect("buyers stay").job_time;
+        let time = &mut self.buyers.get_mut(id).expect("buyers are never removed").job_time;
         (time.from_ms, time.counted_ms) = (at_ms, at_ms);
         self.list_hours(id);
     }
@@ -157,7 +158,7 @@ impl Cluster {
         self.count_hours(id);
         let milli = u128::from(attempt.resources.gpu_milli.unwrap_or(WHOLE_MILLI.into()));
         let prices = self.market.prices_at(self.meta.now_ms);
-        let time = &mut self.buyers.get_mut(id).expect("buyers stay").job_time;
+        let time = &mut self.buyers.get_mut(id).expect("buyers are never removed").job_time;
         let span = (attempt.bound_ms.max(time.from_ms), self.meta.now_ms);
         for task in attempt.tasks.iter().filter(|task| !task.released) {
             let model = &self.nodes.get(task.node).expect("a task is on a node").gpu_model;

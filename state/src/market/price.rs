@@ -46,8 +46,10 @@ impl FromStr for LeaseKind {
 
     fn from_str(text: &str) -> Result<LeaseKind, FieldError> {
         let named = LeaseKind::ALL.into_iter().find(|kind| kind.as_str() == text);
-        let fix = "choose spot, on-demand or reserved";
-        named.ok_or_else(|| FieldError::new("kind", format!("{text:?} is no kind of lease"), fix))
+        let fix = "use spot, on-demand or reserved";
+        named.ok_or_else(|| {
+            FieldError::new("kind", format!("{text:?} is not a valid lease kind"), fix)
+        })
     }
 }
 

@@ -97,7 +97,7 @@ impl Health {
     /// What is wrong, in the reporter's own words.
     pub fn words(&self) -> &str {
         match self.reason.as_str() {
-            "" if self.seer == Seer::Agent => "its agent found it unfit when it came",
+            "" if self.seer == Seer::Agent => "reported unhealthy when the agent connected",
             reason => reason,
         }
     }

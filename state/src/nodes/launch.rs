@@ -62,7 +62,7 @@ impl Cluster {
             return self.launch_failed(job, report.node, cause, outcome);
         }
         if report.phase != TaskPhase::Lost {
-            let spec = &self.jobs.get(job).expect("its allocation names it").spec;
+            let spec = &self.jobs.get(job).expect("an allocation's owner exists").spec;
             self.meta.launch_failures.retain_mut(|one| {
                 one.is_confirmed |= (&one.tenant, &one.user) == (&spec.tenant, &spec.user);
                 one.node != report.node
@@ -71,7 +71,7 @@ impl Cluster {
     }
 
     fn launch_failed(&mut self, id: JobId, node: NodeId, cause: &str, outcome: &mut Outcome) {
-        let job = self.jobs.get_mut(id).expect("its allocation names it");
+        let job = self.jobs.get_mut(id).expect("an allocation's owner exists");
         job.retry.get_or_insert_default().avoid(node);
         // Another worker of this attempt may have been counted already.
         let is_counted = job.stopping.is_some();

@@ -71,8 +71,13 @@ impl FromStr for JobOrder {
 
     fn from_str(text: &str) -> Result<JobOrder, FieldError> {
         let named = JobOrder::ALL.into_iter().find(|order| order.as_str() == text);
-        let unknown =
-            || FieldError::new("order", format!("{text:?} is no order"), "choose fifo or shortest");
+        let unknown = || {
+            FieldError::new(
+                "order",
+                format!("{text:?} is not a valid order"),
+                "use fifo or shortest",
+            )
+        };
         named.ok_or_else(unknown)
     }
 }
@@ -582,7 +587,7 @@ impl Cluster {
         let line = self.queue_line(&spec.queue);
         let line: Vec<QueueId> = line.iter().map(|queue| queue.id).collect();
         for id in line {
-            let queue = self.queues.get_mut(id).expect("it is in the line");
+            let queue = self.queues.get_mut(id).expect("the job is queued");
             queue.change(gpus, charge, now_ms);
             if Feature::Users.is_in(self.meta.version) {
                 queue.user_uses(&spec.user, gpus.values().sum(), charge, now_ms);
@@ -596,7 +601,7 @@ impl Cluster {
         let line = self.queues.get(id).map(|queue| self.queue_line(&queue.spec.name));
         let line: Vec<QueueId> = line.iter().flatten().map(|queue| queue.id).collect();
         for id in line {
-            let queue = self.queues.get_mut(id).expect("it is in the line");
+            let queue = self.queues.get_mut(id).expect("the job is queued");
             queue.change(gpus, charge, self.meta.now_ms);
             queue.over |= charge == Charge::Taken && queue.is_over();
         }
@@ -608,7 +613,7 @@ impl Cluster {
         let Some(job) = self.jobs.get(job).filter(|_| !self.queues.is_empty()) else { return };
         let line = self.queue_line(&job.spec.queue).into_iter();
         for id in line.filter(|queue| queue.is_over()).map(|queue| queue.id).collect::<Vec<_>>() {
-            self.queues.get_mut(id).expect("it is in the line").over = true;
+            self.queues.get_mut(id).expect("the job is queued").over = true;
         }
     }
 

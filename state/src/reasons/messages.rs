@@ -2,6 +2,9 @@
 //!
 //! Messages depend on the reader: a tenant sees nothing about other tenants' jobs, queues or reservations. Messages
 //! never name objects that are no longer in the state.
+//!
+//! Cluster versions 1 and 2 store the planner's messages as text, which `format/stored_text.rs` parses. In those
+//! messages, keep `; starts by TIME` and the forms `job ID`, `queue NAME` and `reservation NAME`.
 
 mod control;
 mod explained;
@@ -219,10 +222,10 @@ impl<'a> Words<'a> {
                 return Told::new("said", [], sentence);
             }
             Note::Submitted | Note::MayStart if !in_story => {
-                return say!("next_plan", "waits for the next plan");
+                return say!("next_plan", "waiting for the next scheduling cycle");
             }
             Note::Submitted => return needs::submitted(asks),
-            Note::MayStart => return say!("may_start", "may start from now on"),
+            Note::MayStart => return say!("may_start", "eligible to start"),
             Note::Changed { by, change } => {
                 let change = control::change(change);
                 return match self.asker(by) {
@@ -232,20 +235,20 @@ impl<'a> Words<'a> {
             }
             Note::IdleGpus(node) => {
                 let node = self.node(*node);
-                return say!("idle_gpus", "GPUs on {node} have done nothing for an hour", node);
+                return say!("idle_gpus", "GPUs on {node} have been idle for an hour", node);
             }
             Note::LeavesForLease { at_ms } => {
                 let at = why::time(*at_ms);
                 let mut told = say!(
                     "leaves_for_lease",
-                    "will be preempted at {at}, because a lease takes its nodes",
+                    "will be preempted at {at}, when its nodes are leased",
                     at
                 );
                 told.fields.push(("preempted_at_ms", Field::number(*at_ms)));
                 return told;
             }
             Note::Runs if !in_story => return Told::default(),
-            Note::Runs => return say!("runs", "all tasks are up"),
+            Note::Runs => return say!("runs", "all tasks are running"),
             Note::Stops(cause) => return why(cause).with(|why| format!("stopping: {why}")),
             Note::QueuedAgain(cause) => {
                 return why(cause).with(|why| format!("queued again: {why}"));
@@ -253,34 +256,36 @@ impl<'a> Words<'a> {
             Note::Keeps { places, of } => {
                 return say!(
                     "keeps_places",
-                    "keeps {places} of {of} places for its next attempt",
+                    "keeps {places} of {of} worker slots for its next attempt",
                     places = *places,
                     of = *of
                 );
             }
             Note::CancelledLate(by) => {
-                let late = "cancelled while it was stopping";
+                let late = "cancelled while stopping";
                 return match self.asker(by) {
                     Some(by) => say!("cancelled", "{late}, by {by}", by),
                     None => say!("cancelled", "{late}"),
                 };
             }
-            Note::Waits(wait) => (self.wait(wait, asks), "waits".into()),
+            Note::Waits(wait) => (self.wait(wait, asks), "waiting".into()),
             Note::Holds { others, why: cause } => {
                 let leave = match others {
                     0 => String::new(),
-                    1 => " that another leaves".into(),
-                    more => format!(" that {more} others leave"),
+                    1 => " until 1 allocation stops".into(),
+                    more => format!(" until {more} allocations stop"),
                 };
-                (why(cause), format!("holds GPUs{leave}"))
+                (why(cause), format!("placement pending{leave}"))
             }
-            Note::Bound { attempt, why: cause } => (why(cause), format!("attempt {attempt} bound")),
-            Note::Released(cause) => (why(cause), "the hold was released".into()),
+            Note::Bound { attempt, why: cause } => {
+                (why(cause), format!("attempt {attempt} scheduled"))
+            }
+            Note::Released(cause) => (why(cause), "pending placement released".into()),
             Note::NextReleased(cause) => {
-                (why(cause), "the hold of its next attempt was released".into())
+                (why(cause), "pending placement of the next attempt released".into())
             }
-            Note::Complete(cause) => (why(cause), "its next attempt has all its places".into()),
-            Note::NextHolds(cause) => (why(cause), "its next attempt has GPUs held".into()),
+            Note::Complete(cause) => (why(cause), "next attempt fully placed".into()),
+            Note::NextHolds(cause) => (why(cause), "placement of the next attempt pending".into()),
             Note::Ended(cause) => return why(cause),
         };
         if in_story { told.with(|why| format!("{happened}: {why}")) } else { told }
@@ -290,19 +295,19 @@ impl<'a> Words<'a> {
     pub fn ssh_error(&self, ssh: &Ssh) -> String {
         match *ssh.end {
             None | Some(SshEnd::Lost) => ssh.said.clone(),
-            Some(SshEnd::NotInstalled) => "the node has no sshd".into(),
+            Some(SshEnd::NotInstalled) => "sshd is not installed on the node".into(),
             Some(SshEnd::Exited { code }) => {
                 format!("sshd exited with code {code} {}", ssh.said).trim_end().into()
             }
-            Some(SshEnd::NodeRestarted) => "the node has restarted".into(),
-            Some(SshEnd::NodeLost) => "the node is lost".into(),
+            Some(SshEnd::NodeRestarted) => "the node restarted".into(),
+            Some(SshEnd::NodeLost) => "the node was lost".into(),
         }
     }
 
     /// Why a node is out of service, or gets gangs last. Empty: no reason is known, or it is in order.
     pub fn out_of_service(&self, node: &Node) -> String {
         if let Some(tenure) = node.sold.as_ref().filter(|_| node.reason.is_empty()) {
-            let state = if tenure.is_late { ", whose hand-back is late" } else { "" };
+            let state = if tenure.is_late { ", deprovisioning overdue" } else { "" };
             return format!("lease {}{state}", tenure.lease);
         }
         match node.set_aside {
@@ -310,7 +315,7 @@ impl<'a> Words<'a> {
             None if node.schedulable() => match self.view.suspected_by(node.id) {
                 0 => String::new(),
                 users => format!(
-                    "jobs of {users} users failed here and then ran elsewhere, so gangs get it last"
+                    "jobs of {users} users failed here but ran elsewhere; used only if no other node fits"
                 ),
             },
             None => node.reason.clone(),
@@ -367,7 +372,7 @@ impl<'a> Words<'a> {
     fn node(&self, id: NodeId) -> Name {
         match self.view.nodes().get(id) {
             Some(node) => Name::known(node.name.clone(), &node.name),
-            None => Name::hidden("a node that is gone"),
+            None => Name::hidden("a removed node"),
         }
     }
 
@@ -377,9 +382,14 @@ impl<'a> Words<'a> {
                 let name = &self.view.index().domain(id).name;
                 Name::known(format!("{} {name}", level_word(level)), name)
             }
-            None => Name::hidden("a place that is gone"),
+            None => Name::hidden("a removed domain"),
         }
     }
+}
+
+/// The suffix of a noun that follows `count`.
+fn plural(count: u64) -> &'static str {
+    if count == 1 { "" } else { "s" }
 }
 
 /// The word for a level in a sentence.

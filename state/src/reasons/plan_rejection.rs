@@ -83,66 +83,74 @@ impl fmt::Display for Misfit {
         crate::reasons::messages::assert_outside_apply();
         match self {
             Misfit::Unsaid { count } => {
-                write!(f, "{count} were rejected; a cluster of version 2 does not say why")
+                write!(f, "{count} decisions were rejected; cluster version 2 does not record why")
             }
             Misfit::JobGone(job) => write!(f, "there is no job {job}"),
             Misfit::NotQueued(job) => write!(f, "job {job} is not queued"),
-            Misfit::NotRunning(job) => write!(f, "job {job} does not run"),
-            // If a hold is released for this reason, the job stores this sentence. Clusters of version 2 have it in
-            // their state hash, so it must not change.
+            Misfit::NotRunning(job) => write!(f, "job {job} is not running"),
             Misfit::MayStillRun(job) => {
-                write!(f, "an attempt of job {job} that the backup does not know may run")
+                write!(
+                    f,
+                    "an attempt of job {job} that started after the backup may still be running"
+                )
             }
-            Misfit::NothingHeld(job) => write!(f, "nothing is held for job {job}"),
-            Misfit::LacksNothing(job) => write!(f, "job {job} lacks no places"),
-            Misfit::NotToGrow(job) => write!(f, "job {job} may not grow to that size, or not yet"),
-            Misfit::NotToMove(job) => write!(f, "job {job} may not move there, or not yet"),
-            Misfit::NoMoreSpares(job) => write!(f, "job {job} gets no more spare nodes"),
+            Misfit::NothingHeld(job) => write!(f, "job {job} has no pending placement"),
+            Misfit::LacksNothing(job) => write!(f, "job {job} is already fully placed"),
+            Misfit::NotToGrow(job) => write!(f, "job {job} cannot grow to that size now"),
+            Misfit::NotToMove(job) => write!(f, "job {job} cannot move there now"),
+            Misfit::NoMoreSpares(job) => write!(f, "job {job} cannot have more spare nodes"),
             Misfit::WrongSize { places, job } => {
-                write!(f, "{places} places do not suit the workers of job {job}")
+                write!(f, "{places} worker slots do not match the workers of job {job}")
             }
-            Misfit::SpansDomains(level) => write!(f, "the places span more than one {level}"),
+            Misfit::SpansDomains(level) => write!(f, "the placement spans more than one {level}"),
             Misfit::TooClose { workers, level } => {
-                write!(f, "{workers} workers are in one {level}")
+                write!(f, "{workers} workers in one {level} exceed the spread limit")
             }
             Misfit::NodeGone(node) => write!(f, "there is no node {node}"),
-            Misfit::NodeUnsuitable(node) => write!(f, "node {node} is not one that is asked for"),
+            Misfit::NodeUnsuitable(node) => write!(f, "node {node} does not match the request"),
             Misfit::NodeElsewhere { node, level } => {
-                write!(f, "node {node} is in another {level} than the job")
+                write!(f, "node {node} is not in the same {level} as the job")
             }
-            Misfit::NodeTaken(node) => write!(f, "another gang has node {node}, or all of it"),
+            Misfit::NodeTaken(node) => write!(
+                f,
+                "node {node} is used by another job, and one of the jobs needs it exclusively"
+            ),
             Misfit::SpareNode { node, job } => {
                 write!(f, "node {node} is a spare node of job {job}")
             }
             Misfit::GpusTaken(Place { node, gpus }) => {
                 write!(f, "GPUs {gpus:?} of node {node} are not free")
             }
-            Misfit::LacksCores(node) => write!(f, "node {node} lacks cores"),
-            Misfit::LacksMemory(node) => write!(f, "node {node} lacks memory"),
-            Misfit::Reserved { node, by } => write!(f, "node {node} is kept for reservation {by}"),
-            Misfit::Leased(node) => write!(f, "node {node} is kept for a lease"),
-            Misfit::NamedTwice => write!(f, "an allocation or a node is named twice"),
-            Misfit::NobodyLeaves => write!(f, "a hold for which nobody leaves is a start"),
-            Misfit::AllocationGone(id) => write!(f, "allocation {id} is gone"),
-            Misfit::NotInTheWay(id) => write!(f, "allocation {id} is not in the way"),
-            Misfit::MayNotLeave(id) => write!(f, "allocation {id} cannot be evicted for this"),
-            Misfit::NotAGuest(id) => write!(f, "allocation {id} is no guest there"),
-            Misfit::LeavesAlready(job) => write!(f, "job {job} is being stopped already"),
-            Misfit::MinimumRun(job) => write!(f, "job {job} has not had its minimum run"),
-            Misfit::MayNotEvict(job) => write!(f, "nothing allows job {job} to be evicted"),
-            Misfit::QueueGone => write!(f, "its queue is not defined"),
+            Misfit::LacksCores(node) => write!(f, "node {node} does not have enough free cores"),
+            Misfit::LacksMemory(node) => write!(f, "node {node} does not have enough free memory"),
+            Misfit::Reserved { node, by } => write!(f, "node {node} belongs to reservation {by}"),
+            Misfit::Leased(node) => write!(f, "node {node} is reserved for a lease"),
+            Misfit::NamedTwice => write!(f, "an allocation or a node is listed twice"),
+            Misfit::NobodyLeaves => {
+                write!(f, "the pending placement does not wait for any allocation")
+            }
+            Misfit::AllocationGone(id) => write!(f, "allocation {id} no longer exists"),
+            Misfit::NotInTheWay(id) => write!(f, "allocation {id} does not block the placement"),
+            Misfit::MayNotLeave(id) => {
+                write!(f, "allocation {id} cannot be evicted for this placement")
+            }
+            Misfit::NotAGuest(id) => write!(f, "allocation {id} does not borrow those nodes"),
+            Misfit::LeavesAlready(job) => write!(f, "job {job} is already stopping"),
+            Misfit::MinimumRun(job) => write!(f, "job {job} has not reached its minimum run time"),
+            Misfit::MayNotEvict(job) => write!(f, "no preemption rule allows evicting job {job}"),
+            Misfit::QueueGone => write!(f, "the job's queue does not exist"),
             Misfit::OverLimit { queue, limit_gpus } => {
-                write!(f, "queue {queue} may have {limit_gpus} GPUs")
+                write!(f, "queue {queue} is limited to {limit_gpus} GPUs")
             }
             Misfit::OverUserLimit { queue, limit_gpus } => {
-                write!(f, "one user may have {limit_gpus} GPUs of queue {queue}")
+                write!(f, "queue {queue} is limited to {limit_gpus} GPUs per user")
             }
-            Misfit::Guaranteed(queue) => write!(f, "queue {queue} is guaranteed what it has"),
+            Misfit::Guaranteed(queue) => write!(f, "queue {queue} is within its guarantee"),
             Misfit::NotGuaranteed => write!(f, "the queue is not guaranteed all of those nodes"),
             Misfit::FillerGone(filler) => write!(f, "there is no filler {filler}"),
-            Misfit::FillerRests(filler) => write!(f, "filler {filler} starts nothing now"),
+            Misfit::FillerRests(filler) => write!(f, "filler {filler} cannot start instances now"),
             Misfit::FillerFull(filler) => {
-                write!(f, "filler {filler} has all the instances that it may have now")
+                write!(f, "filler {filler} is at its current instance limit")
             }
         }
     }

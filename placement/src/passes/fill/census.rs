@@ -134,7 +134,7 @@ impl<'a> Census<'a> {
     /// Stops counting an instance that this plan tells to end.
     pub(super) fn leaves(&mut self, instance: &Allocation) {
         let filler = instance.owner.filler().and_then(|id| self.view.fillers().get(id));
-        let filler = filler.expect("the caller saw that it is an instance");
+        let filler = filler.expect("the caller checked that it is an instance");
         self.evicted.insert(instance.id);
         let row = self.row_mut(filler.id);
         row.has.remove(filler, instance);

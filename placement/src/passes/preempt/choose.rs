@@ -61,7 +61,11 @@ pub(super) fn choose(search: &Search<'_, '_>, domain: DomainId) -> Option<Choice
         }
         match bid.of {
             Of::Only if taken => {
-                debug_assert!(search.owners_agree(&bid), "the rows of {:?} lie", bid.pos);
+                debug_assert!(
+                    search.owners_agree(&bid),
+                    "the cost rows of {:?} are inconsistent",
+                    bid.pos
+                );
                 victims.push(search.only(bid.pos));
             }
             Of::Only => bids.push(Reverse(Bid { more: missing, ..bid })),
@@ -122,7 +126,7 @@ impl Search<'_, '_> {
         let evictable = self.draft.rooms().evictable(pos);
         Victim {
             pos,
-            allocation: evictable.only.expect("the rows told that there is one"),
+            allocation: evictable.only.expect("the cost rows show that a solution exists"),
             loss_micros: bounded(loss_of_only(&evictable, self.draft.view.now_ms())),
             notice_ms: evictable.notice_ms,
             only: true,

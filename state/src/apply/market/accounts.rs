@@ -55,7 +55,7 @@ impl Cluster {
             return;
         }
         for id in self.buyers.dirty() {
-            let buyer = self.buyers.get_mut(id).expect("buyers stay");
+            let buyer = self.buyers.get_mut(id).expect("buyers are never removed");
             let limit = i128::from(buyer.spec.credit_micros);
             let left = (limit - buyer.owes_micros()).max(0);
             let is_low = left * LOW_DIVISOR < limit;

@@ -8,7 +8,7 @@ impl Cluster {
     pub(super) fn tick_hours(&mut self, outcome: &mut Outcome) {
         for id in self.derived.market.metered.iter().copied().collect::<Vec<BuyerId>>() {
             self.count_hours(id);
-            let buyer = self.buyers.get(id).expect("buyers stay");
+            let buyer = self.buyers.get(id).expect("buyers are never removed");
             let in_use = &buyer.job_time.in_use;
             if in_use.is_empty()
                 || self.may_use_hours(buyer, in_use.keys().map(String::as_str)).is_ok()
@@ -24,7 +24,7 @@ impl Cluster {
                 _ => None,
             };
             for job in self.allocations.values().filter_map(job).collect::<Vec<JobId>>() {
-                self.jobs.get_mut(job).expect("its allocation names it").on_hold =
+                self.jobs.get_mut(job).expect("an allocation's owner exists").on_hold =
                     Some(HeldBy::Operator);
                 self.stop_gang(job, StopReason::Requeued, &Why::NoCredit, outcome);
             }

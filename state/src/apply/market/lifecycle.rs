@@ -57,8 +57,10 @@ impl Cluster {
 
     /// Takes one step of a lease that is due.
     fn advance_lease(&mut self, id: LeaseId) {
-        let (now_ms, lease) =
-            (self.meta.now_ms, self.leases.get(id).expect("the lists are derived"));
+        let (now_ms, lease) = (
+            self.meta.now_ms,
+            self.leases.get(id).expect("the lease indexes match the lease table"),
+        );
         match lease.phase {
             LeasePhase::Planned => self.enter(id, LeasePhase::Preparing),
             LeasePhase::Preparing => {
@@ -97,11 +99,14 @@ impl Cluster {
             match phase {
                 LeasePhase::Planned => {
                     lease.start_ms =
-                        lease.windows.after(this.meta.now_ms).expect("the caller looked")
+                        lease.windows.after(this.meta.now_ms).expect("the caller looked it up")
                 }
                 LeasePhase::Over => {
                     let unbilled = i128::from(lease.amount_micros) - lease.ledger.micros();
-                    this.buyers.get_mut(lease.buyer).expect("buyers stay").owed_micros -= unbilled;
+                    this.buyers
+                        .get_mut(lease.buyer)
+                        .expect("buyers are never removed")
+                        .owed_micros -= unbilled;
                 }
                 _ => {}
             }

@@ -24,7 +24,7 @@ impl Cluster {
         let promising: Vec<LeaseId> =
             self.derived.market.promising.iter().map(|(_, id)| *id).collect();
         for id in promising {
-            let lease = self.leases.get(id).expect("the lists are derived");
+            let lease = self.leases.get(id).expect("the lease indexes match the lease table");
             let was_unusable = |node: &&Node| {
                 node.sold.as_deref().is_some_and(|tenure| {
                     tenure.lease == id && tenure.is_sound && !self.outlasts_outage(node, tenure)

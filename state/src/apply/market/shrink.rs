@@ -34,7 +34,7 @@ impl Cluster {
             let unbilled = (i128::from(lease.amount_micros) - lease.ledger.micros())
                 .clamp(0, lease.amount_micros.into());
             let share = unbilled * i128::from(part.gpus) / i128::from(lease.gpus);
-            this.buyers.get_mut(lease.buyer).expect("buyers stay").owed_micros -=
+            this.buyers.get_mut(lease.buyer).expect("buyers are never removed").owed_micros -=
                 share - i128::from(part.amount_micros);
             lease.gpus -= part.gpus;
             lease.sound_gpus -= part.sound_gpus;

@@ -74,7 +74,7 @@ impl Cluster {
         if tenure.live_ssh().is_none_or(|ssh| ssh.port.is_none()) {
             *tenure.fault_until_ms = until_ms.max(*tenure.fault_until_ms);
         }
-        let lease = self.leases.get_mut(lease).expect("it outlives its tenures");
+        let lease = self.leases.get_mut(lease).expect("a lease outlives its node assignments");
         (lease.failures, lease.last_failure) =
             (lease.failures.saturating_add(1), clip(cause.to_owned()));
     }

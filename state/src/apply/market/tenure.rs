@@ -23,8 +23,10 @@ impl Cluster {
             self.begin_tenure(id, outcome);
         }
         let Some(tenure) = self.tenure(id) else { return };
-        let (now_ms, lease) =
-            (self.meta.now_ms, self.leases.get(tenure.lease).expect("it outlives its tenures"));
+        let (now_ms, lease) = (
+            self.meta.now_ms,
+            self.leases.get(tenure.lease).expect("a lease outlives its node assignments"),
+        );
         let (hand_back_ms, is_ending) = (lease.hand_back_ms, lease.phase == LeasePhase::Ending);
         let is_unknown = lease.is_unknown();
         match tenure.stage {
@@ -37,7 +39,7 @@ impl Cluster {
             TenureStage::Held if is_ending => drop(self.tell_buyer(id, outcome)),
             _ => {}
         }
-        let node = self.nodes.get(id).expect("it has a tenure");
+        let node = self.nodes.get(id).expect("the node is assigned to a lease");
         let tenure = node.sold.as_deref().expect("looked up above");
         let is_empty = !self.runs_something(node) && tenure.live_ssh().is_none();
         let is_late =
@@ -59,7 +61,8 @@ impl Cluster {
             self.tenure_mut(id).is_late = true;
             self.release_holds_on(id, Out::Leased, outcome);
             let why = Why::NodeOut { node: id, how: Out::Leased };
-            for job in self.shut_by(self.nodes.get(id).expect("it has a tenure")).1 {
+            for job in self.shut_by(self.nodes.get(id).expect("the node is assigned to a lease")).1
+            {
                 self.release_hold(job, &why, outcome);
             }
         }
@@ -144,7 +147,7 @@ impl Cluster {
         let Some(tenure) = self.nodes.get_mut(id).and_then(|node| node.sold.take()) else { return };
         let lease = tenure.lease;
         self.change_lease(lease, |this| {
-            this.leases.get_mut(lease).expect("it outlives its tenures").tenures -= 1
+            this.leases.get_mut(lease).expect("a lease outlives its node assignments").tenures -= 1
         });
         self.derived.market.moving.remove(&id);
     }

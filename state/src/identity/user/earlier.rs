@@ -136,7 +136,7 @@ impl Cluster {
             spec.user = stored;
             if let Some(owners) = heirs.get(&spec.run.secrets.owner) {
                 let owner = owners.get(&user.secret_owner()).or(owners.first());
-                spec.run.secrets.owner.clone_from(owner.expect("an entry has an heir"));
+                spec.run.secrets.owner.clone_from(owner.expect("an entry has a successor"));
             }
         }
         for (earlier, owners) in &heirs {

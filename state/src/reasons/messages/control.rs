@@ -88,13 +88,7 @@ impl Words<'_> {
         let condition = parent.condition.as_str().to_owned();
         let index = parent.index.map(|index| Field::number(index.into()));
         match never {
-            false => say!(
-                "dependency",
-                "depends on {job}, which has yet to {verb}",
-                job,
-                index,
-                condition
-            ),
+            false => say!("dependency", "waiting for {job} to {verb}", job, index, condition),
             true => say!(
                 "dependency_never_satisfied",
                 "can never start: it depends on {job}, which did not {verb}",
@@ -130,15 +124,19 @@ pub(super) fn tasks(counts: TaskCounts) -> Told {
 pub(super) fn no_cores(lack: Lack, asks: Asks<'_>) -> Told {
     let needs = asks.for_all(false);
     match lack {
-        Lack::Taken => say!("no_cores", "needs {needs}; no node in service has that left", needs),
+        Lack::Taken => say!("no_cores", "needs {needs}; no node in service has enough free", needs),
         Lack::KeptForGpus => say!(
             "cores_kept_for_gpus",
-            "needs {needs}; the free cores belong to idle GPUs, and only a job with one worker that may be preempted can \
+            "needs {needs}; the free cores are reserved for idle GPUs, and only a preemptible job with one worker can \
              borrow them (see --preemptible)",
             needs
         ),
         Lack::Never => {
-            say!("no_such_host", "can never start: needs {needs}, more than its nodes have", needs)
+            say!(
+                "no_such_host",
+                "can never start: needs {needs}, more than any eligible node has",
+                needs
+            )
         }
     }
 }

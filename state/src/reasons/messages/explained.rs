@@ -15,18 +15,22 @@ impl Words<'_> {
             Summary::AsItIs => self.as_it_is(job),
             Summary::MayGrow { workers, worth, after_s } => say!(
                 "may_grow",
-                "{name} runs with {workers} of {all} workers; it grows when it could have {worth} and \
-                 no gang that waits takes them, no sooner than in {after_s} s",
+                "{name} is running with {workers} of {all} workers; it can grow in {after_s} s at the earliest, if \
+                 there is room for {worth} workers that no queued job needs",
                 workers = *workers,
                 all = job.spec.workers,
                 worth = *worth,
                 after_s = *after_s,
             ),
-            Summary::GoesNext(Some(why)) => {
-                said(self.why(why, Asks::Job(&job.spec)), "goes with the next plan")
-            }
+            Summary::GoesNext(Some(why)) => said(
+                self.why(why, Asks::Job(&job.spec)),
+                "will be placed in the next scheduling cycle",
+            ),
             Summary::GoesNext(None) => {
-                say!("next_plan", "{name} goes with the next plan: the plan before it is full")
+                say!(
+                    "next_plan",
+                    "{name} will be placed in the next scheduling cycle: the current cycle is full"
+                )
             }
             Summary::Waits(wait) => said(self.wait(wait, Asks::Job(&job.spec)), "waits"),
         }
@@ -57,16 +61,16 @@ impl Words<'_> {
             StopReason::Cancelled => "cancelled",
             StopReason::Requeued => "requeued by request",
             StopReason::TaskFailed => "a worker failed",
-            StopReason::NodeLost => "a node of the gang was lost",
-            StopReason::NodeDrained => "the node is drained",
-            StopReason::TimeLimit => "the time limit is over",
-            StopReason::Withdrawn => "the filler is withdrawn",
-            StopReason::Redeployed => "the filler was deployed anew",
-            StopReason::Resized => "the gang starts again with more workers, or elsewhere",
-            StopReason::GpuDown => "a GPU of it is down",
-            StopReason::Leased => "the node is leased from now on",
-            StopReason::LeaseEnds => "the lease of the node ends",
-            StopReason::Reserved => "the node is reserved from now on",
+            StopReason::NodeLost => "one of the job's nodes was lost",
+            StopReason::NodeDrained => "the node is being drained",
+            StopReason::TimeLimit => "the time limit was reached",
+            StopReason::Withdrawn => "the filler is being drained, removed or scaled down",
+            StopReason::Redeployed => "the filler was redeployed",
+            StopReason::Resized => "the job is restarting with more workers or on other nodes",
+            StopReason::GpuDown => "one of its GPUs is down",
+            StopReason::Leased => "a lease of the node is starting",
+            StopReason::LeaseEnds => "the lease of the node is ending",
+            StopReason::Reserved => "a reservation of the node is starting",
             StopReason::Outbid { by } => match self.view.fillers().get(by) {
                 Some(by) if self.knows(Some(&by.spec.tenant)) => {
                     return format!("filler {} earns more and needs the GPUs", by.spec.name);
@@ -74,8 +78,10 @@ impl Words<'_> {
                 _ => "a filler that earns more needs the GPUs",
             },
             StopReason::Hung => "its readiness probe has failed for too long",
-            StopReason::NeverReady => "it did not get ready in time",
-            StopReason::GivesWay => "it tries a new file, and the filler's minimum needs the GPUs",
+            StopReason::NeverReady => "it did not become ready in time",
+            StopReason::GivesWay => {
+                "it runs an unproven revision, and the filler needs the GPUs for its minimum instances"
+            }
         };
         text.to_owned()
     }
@@ -83,7 +89,7 @@ impl Words<'_> {
     /// What an instance of a filler is told when it has to end.
     pub fn instance_stop(&self, reason: StopReason) -> String {
         match reason {
-            StopReason::NodeLost => "its node is silent".to_owned(),
+            StopReason::NodeLost => "its node is unreachable".to_owned(),
             reason => self.stop(reason),
         }
     }
@@ -104,9 +110,9 @@ impl Words<'_> {
     fn as_it_is(&self, job: &Job) -> Told {
         let state = match job.state {
             JobState::Queued => "waits",
-            JobState::Holding => "has GPUs held for it",
+            JobState::Holding => "has a pending placement",
             JobState::Starting => "is starting",
-            JobState::Running => "runs",
+            JobState::Running => "is running",
             JobState::Stopping => "is stopping",
             JobState::Completed => "has completed",
             JobState::Failed => "has failed",
@@ -114,7 +120,7 @@ impl Words<'_> {
         };
         let lease = self.view.preempted_for_lease_ms(job).map_or(String::new(), |at_ms| {
             format!(
-                "; a lease takes its nodes, so it will be preempted at {}",
+                "; it will be preempted at {}, when its nodes are leased",
                 super::why::time(at_ms)
             )
         });
@@ -129,12 +135,10 @@ impl Words<'_> {
         let held =
             job.hold.as_ref().filter(|_| job.state.waits() || job.state == JobState::Stopping);
         match held.map(|hold| (hold.places.len(), hold.lacks)) {
-            Some((_, 0)) if job.allocation.is_some() => {
-                "; the next attempt has all its places".into()
-            }
+            Some((_, 0)) if job.allocation.is_some() => "; the next attempt is fully placed".into(),
             None | Some((_, 0)) => String::new(),
             Some((has, lacks)) => {
-                format!("; the next attempt keeps {has} places and needs {lacks} more")
+                format!("; the next attempt keeps {has} worker slots and needs {lacks} more")
             }
         }
     }
@@ -159,10 +163,10 @@ impl Words<'_> {
             }
             Change::FewerWorkers(1) => "1 fewer worker".into(),
             Change::FewerWorkers(fewer) => format!("{fewer} fewer workers"),
-            Change::TimeLimit { limit_s } => format!("a time limit of {limit_s} s at most"),
+            Change::TimeLimit { limit_s } => format!("a time limit of {limit_s} s or less"),
             Change::EndOf { job, in_s } => {
                 let job: Name = self.job(job);
-                format!("the end of {job} (by its time limit in {in_s} s)")
+                format!("the end of {job} (time limit in {in_s} s)")
             }
         };
         changes.iter().map(words).collect::<Vec<_>>().join(", or ")
@@ -190,33 +194,33 @@ impl Constraint {
     /// The words for people.
     pub fn words(self) -> &'static str {
         match self {
-            Constraint::Fabric => "the size and kind of the fabric",
-            Constraint::NoNodes => "a fabric",
+            Constraint::Fabric => "cluster size and node types",
+            Constraint::NoNodes => "no nodes in the fabric",
             Constraint::Gpus(taken) => taken.map_or("GPUs", held_back),
-            Constraint::ComingFree => "GPUs that are coming free",
-            Constraint::NextPlan => "the next plan",
+            Constraint::ComingFree => "GPUs being released",
+            Constraint::NextPlan => "the next scheduling cycle",
             Constraint::Notice => "the grace period of preempted work",
-            Constraint::LastAttempt => "the end of the attempt before",
-            Constraint::Replacement => "a node in the place of the lost one",
-            Constraint::Queue => "what its queue may have",
-            Constraint::LocalityWait => "its locality wait",
-            Constraint::Pause => "its pause after a failure",
+            Constraint::LastAttempt => "the previous attempt, which is stopping",
+            Constraint::Replacement => "a replacement for the lost node",
+            Constraint::Queue => "queue limits",
+            Constraint::LocalityWait => "locality wait",
+            Constraint::Pause => "backoff after a failure",
         }
     }
 }
 
 fn held_back(taken: Taken) -> &'static str {
     match taken {
-        Taken::ByGangs => "GPUs that gangs have",
-        Taken::ByGuaranteed => "what other queues are guaranteed",
-        Taken::Kept => "GPUs kept for a gang ahead",
+        Taken::ByGangs => "GPUs used by other jobs",
+        Taken::ByGuaranteed => "guarantees of other queues",
+        Taken::Kept => "GPUs reserved for an earlier job",
         Taken::Leased => "leases",
-        Taken::Reserved => "the calendar",
+        Taken::Reserved => "calendar reservations",
         Taken::Down => "GPUs that are down or out of service",
         Taken::InPieces => "fragmentation",
         Taken::WithoutHost => "cores or memory",
-        Taken::BesideOthers => "nodes that others are on",
-        Taken::BesideGroups => "whole groups",
+        Taken::BesideOthers => "partly used nodes",
+        Taken::BesideGroups => "group size",
         Taken::BehindFaults => "faulty links",
     }
 }

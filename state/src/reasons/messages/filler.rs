@@ -22,28 +22,28 @@ impl Words<'_> {
             Happened::Scaled { by, min, max } => {
                 say!(
                     "scaled",
-                    "scaled to {min} to {max} instances by {by}",
+                    "scaled to between {min} and {max} instances by {by}",
                     by = name(by),
                     min = *min,
                     max = *max
                 )
             }
             Happened::Drained { by } => say!("drained", "drained by {by}", by = name(by)),
-            Happened::Proven => say!("proven", "the new file serves"),
+            Happened::Proven => say!("proven", "the new revision is serving"),
             Happened::Started { fallback: false } => say!("started", "started"),
             Happened::Started { fallback: true } => {
-                say!("started_fallback", "started with the last file that worked")
+                say!("started_fallback", "started with the last working revision")
             }
             Happened::Ready { after_ms } => {
                 say!("ready", "ready after {after_ms} ms", after_ms = *after_ms)
             }
-            Happened::ProbeFails(got) => say!("probe_fails", "its probe fails: {got}", got),
-            Happened::ProbePasses => say!("probe_passes", "its probe passes again"),
+            Happened::ProbeFails(got) => say!("probe_fails", "readiness probe failed: {got}", got),
+            Happened::ProbePasses => say!("probe_passes", "readiness probe passed again"),
             Happened::Told(reason) => {
-                say!("told", "told to end: {why}", why = self.instance_stop(*reason))
+                say!("told", "stopping: {why}", why = self.instance_stop(*reason))
             }
             Happened::Ended { code, message } => {
-                let ended = say!("ended", "ended with {exit_code}", exit_code = *code);
+                let ended = say!("ended", "exited with code {exit_code}", exit_code = *code);
                 ended.with(|ended| format!("{ended}{}", after(message)))
             }
             Happened::Lost(how) => {

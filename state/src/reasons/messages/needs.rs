@@ -2,7 +2,7 @@
 
 use rowen_topology::{Level, hostlist};
 
-use super::{Told, level_word, say};
+use super::{Told, level_word, plural, say};
 use crate::{FillerSpec, Group, JobSpec, LabelRule, LabelTest, NodeFilter, Resources};
 
 /// The job or the filler that a reason is about. Some sentences say what it asks for.
@@ -47,7 +47,7 @@ impl Asks<'_> {
             Asks::Filler(spec) => {
                 &NodeFilter { labels: spec.serving.labels.clone(), ..Default::default() }
             }
-            Asks::Forgotten => return "what it asked for".into(),
+            Asks::Forgotten => return "the requested resources".into(),
         };
         let model = match &asked.gpu_model {
             Some(model) => format!("{model} "),
@@ -56,8 +56,8 @@ impl Asks<'_> {
         };
         let alone = match nodes.exclusive {
             None => "",
-            Some(Level::Node) => " on nodes of its own",
-            Some(_) => " in NVLink domains of its own",
+            Some(Level::Node) => " on exclusive nodes",
+            Some(_) => " in exclusive NVLink domains",
         };
         let named = [("on", &nodes.only), ("not on", &nodes.exclude)].into_iter();
         let named = named.filter(|(_, names)| !names.is_empty()).map(|(word, names)| {
@@ -70,7 +70,7 @@ impl Asks<'_> {
         }
         if asked.is_cpu_only() {
             let cores =
-                if asked.cpus > 1 { format!("{} cores", asked.cpus) } else { "a core".into() };
+                if asked.cpus > 1 { format!("{} cores", asked.cpus) } else { "1 core".into() };
             return match asked.memory_mib {
                 0 => format!("{cores}{rules}"),
                 mib => format!("{cores} and {mib} MiB{rules}"),
@@ -97,7 +97,7 @@ impl Asks<'_> {
             words += &grouped(group, at == 0, for_level);
         }
         for spread in &shape.spread {
-            words += &format!(", at most {} in one {}", spread.workers, level_word(spread.level));
+            words += &format!(", at most {} per {}", spread.workers, level_word(spread.level));
         }
         words
     }
@@ -115,8 +115,8 @@ fn rule(rule: &LabelRule) -> String {
     match &rule.test {
         LabelTest::In(values) => format!("with {} {}", rule.key, values.join(" or ")),
         LabelTest::NotIn(values) => format!("without {} {}", rule.key, values.join(" or ")),
-        LabelTest::Exists => format!("with a label {}", rule.key),
-        LabelTest::Missing => format!("without a label {}", rule.key),
+        LabelTest::Exists => format!("with label {}", rule.key),
+        LabelTest::Missing => format!("without label {}", rule.key),
     }
 }
 
@@ -132,12 +132,13 @@ pub(super) fn submitted(asks: Asks<'_>) -> Told {
     match asked.gpu_milli {
         Some(gpu_milli) => say!(
             "submitted",
-            "submitted: {workers} × {gpu_milli} of 1000 of a GPU",
+            "submitted: {workers} × {gpu_milli}/1000 of a GPU",
             workers,
             gpu_milli,
         ),
         None => {
-            say!("submitted", "submitted: {workers} × {gpus} GPUs", workers, gpus = asked.gpus,)
+            let s = plural(asked.gpus.into());
+            say!("submitted", "submitted: {workers} × {gpus} GPU{s}", workers, gpus = asked.gpus)
         }
     }
 }

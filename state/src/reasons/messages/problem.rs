@@ -8,363 +8,400 @@ pub(crate) fn describe(problem: &Problem, words: Option<&Words<'_>>) -> (String,
     assert_outside_apply();
     match problem {
         Problem::TooLong { bytes, limit } => {
-            pair(format!("has {bytes} bytes"), format!("use at most {limit}"))
+            pair(format!("is {bytes} bytes long"), format!("use at most {limit} bytes"))
         }
-        Problem::EmptyCommand => pair("is empty", "name the program to run"),
+        Problem::EmptyCommand => pair("is empty", "specify the program to run"),
         Problem::CommandTooLong { bytes, limit } => pair(
-            format!("with env it is {bytes} bytes"),
-            format!("stay below {limit}: put long scripts in a file"),
+            format!("is {bytes} bytes long, including env"),
+            format!("use at most {limit} bytes, or put the script in a file"),
         ),
-        Problem::NulByte => pair("holds a NUL byte", "remove it"),
+        Problem::NulByte => pair("contains a NUL byte", "remove it"),
         Problem::TooManyVariables { count, limit } => {
             pair(format!("has {count} variables"), format!("use at most {limit}"))
         }
+        Problem::InvalidVariable { name } if name.is_empty() || name.contains(['=', '\0']) => pair(
+            format!("{name:?} is not a valid variable name"),
+            "use a non-empty name without '=' or NUL",
+        ),
+        // The stored problem does not distinguish the name from the value. The name is valid, so the value is not.
         Problem::InvalidVariable { name } => {
-            pair(format!("{name:?} cannot be set"), "use a name without '=' or NUL")
+            pair(format!("the value of {name:?} contains a NUL byte"), "remove the NUL byte")
         }
         Problem::RelativePath { path } => {
-            pair(format!("{path:?} is relative"), "give an absolute path")
+            pair(format!("{path:?} is a relative path"), "use an absolute path")
         }
         Problem::RoleHasNoTenant { role } => pair(
-            format!("is given beside the role {role}"),
-            "leave it out, or choose viewer, submitter or buyer",
+            format!("cannot be set for the {role} role"),
+            "omit it, or use the viewer, submitter or buyer role",
         ),
-        Problem::BuyerNeedsTenant => pair("is missing", "say for which tenant the buyer buys"),
-        Problem::InvalidIdentity { identity } => {
-            pair(format!("{identity:?} is nobody"), "write ROLE/NAME, agent/node-7 say")
+        Problem::BuyerNeedsTenant => {
+            pair("is required for the buyer role", "specify the buyer's tenant")
         }
+        Problem::InvalidIdentity { identity } => pair(
+            format!("{identity:?} is not a valid identity"),
+            "use ROLE/NAME, for example agent/node-7",
+        ),
         Problem::ReservationQueueMissing { queue } => {
-            pair("does not exist", format!("add it with `rowen queue set {queue}`"))
+            pair("does not exist", format!("create it with `rowen queue set {queue}`"))
         }
         Problem::StartTooSoon { earliest_s } => pair(
             "is too soon",
-            format!("begin in {earliest_s} s or later: so long is the notice of who may be there"),
+            format!(
+                "start at least {earliest_s} s from now, so that running work gets its grace period"
+            ),
         ),
-        Problem::ArrayOnHold => pair("its whole array is on hold", "release the array"),
-        Problem::TooManyTaskChanges => {
-            pair("too many tasks of its array were changed one by one", "change the whole array")
-        }
+        Problem::ArrayOnHold => pair("the task's whole array is on hold", "release the array"),
+        Problem::TooManyTaskChanges => pair(
+            "too many tasks of this array have been changed individually",
+            "change the whole array instead",
+        ),
         Problem::NotAnArray => {
-            pair("applies only to a whole array", "name the array without a task index")
+            pair("applies only to a whole array", "specify the array without a task index")
         }
         Problem::InputsDropped => pair(
             "the script and variables of the finished job are no longer kept",
             "submit the job again",
         ),
         Problem::NoFailedTasks => {
-            pair("is not an array with failed or cancelled tasks", "leave out --failed")
+            pair("is not an array with failed or cancelled tasks", "omit --failed")
         }
-        Problem::OnlySpotShrinks => pair("only a spot lease can shrink", "leave it out"),
+        Problem::OnlySpotShrinks => pair("only a spot lease can shrink", "omit it"),
         Problem::KeysNotManaged => {
             pair("Rowen does not run the SSH server of this lease", "change the keys on the nodes")
         }
-        Problem::NoTimeLimitToExtend => pair("the job has none to add to", "leave out the +"),
-        Problem::PaidQueueChange => {
-            pair("cannot change to or from one that is paid for", "submit the job again")
+        Problem::NoTimeLimitToExtend => {
+            pair("the job has no time limit to extend", "omit the + to set one")
         }
+        Problem::PaidQueueChange => pair(
+            "cannot move a job to or from a paid queue",
+            "submit the job again in the other queue",
+        ),
         Problem::UnknownFailureDomain { kind } => pair(
-            format!("the fabric has no {kind:?}"),
-            "write node, rack, nvlink, block, pod, site, or a key of failure_domains in the fabric",
+            format!("the fabric has no failure domain {kind:?}"),
+            "use node, rack, nvlink, block, pod, site, or a key of the fabric's failure_domains",
         ),
         Problem::FillerMinimumsOverGuarantee { queue, guaranteed, needed } => pair(
             format!(
-                "{queue} is guaranteed {guaranteed} GPUs, and the minimums of its fillers need {needed}"
+                "{queue} is guaranteed {guaranteed} GPUs, but its fillers need {needed} for their minimum instances"
             ),
             format!("lower instances.min, or run `rowen queue set {queue} --guarantee {needed}`"),
         ),
         Problem::PriorityOverLimit { priority, queue, limit } => pair(
-            format!("is {priority}; queue {queue} allows {limit} at most"),
-            format!("choose 0 to {limit}"),
+            format!("{priority} exceeds the maximum of {limit} for queue {queue}"),
+            format!("use a value from 0 to {limit}"),
         ),
         Problem::UnknownGpuModel { model } => pair(
-            format!("no node has GPUs of the model {model:?}"),
-            "name one that `rowen inventory` shows",
+            format!("no node has GPU model {model:?}"),
+            "run `rowen inventory` to list the models",
         ),
-        Problem::RepeatingLease => pair("has repeated windows", "buy another lease for more"),
-        Problem::OperatorsOnly => pair("is for operators", "leave it out"),
+        Problem::RepeatingLease => pair("has recurring windows", "buy another lease instead"),
+        Problem::OperatorsOnly => pair("can be set only by operators", "omit it"),
         Problem::TenantIsNotBuyer { queue, tenant } => pair(
-            format!("{queue} is for leased nodes, and tenant {tenant} is no buyer"),
-            "choose another queue, or say whose job it is",
+            format!("{queue} is for leased nodes, and tenant {tenant} is not a buyer"),
+            "use another queue or another tenant",
         ),
         Problem::QueueOfOtherTenant { queue, tenant } => pair(
-            format!("{queue} is not tenant {tenant}'s"),
-            "choose another queue, or say whose job it is",
+            format!("{queue} does not belong to tenant {tenant}"),
+            "use another queue or another tenant",
         ),
         Problem::InvalidAddress { addr } => {
-            pair(format!("{addr:?} is no address"), "give host:port")
+            pair(format!("{addr:?} is not a valid address"), "use HOST:PORT")
         }
         Problem::UnknownSecret { name } => pair(
-            format!("you have no secret {name}"),
-            format!("set it with `rowen secret set {name}`"),
+            format!("you have no secret named {name}"),
+            format!("create it with `rowen secret set {name}`"),
         ),
         Problem::OverlappingRanges => {
-            pair("has ranges that overlap", "begin each after the end of the last")
+            pair("has overlapping ranges", "start each range after the end of the previous one")
         }
         Problem::DuplicateIndex { index } => {
-            pair(format!("has index {index} twice"), "name each index once")
+            pair(format!("lists index {index} twice"), "list each index once")
         }
         Problem::TooManyInterleavedRanges { limit } => pair(
-            format!("has ranges that interleave in over {limit} pieces"),
-            "submit an array for each range",
+            format!("has interleaved ranges that split into more than {limit} pieces"),
+            "submit a separate array for each range",
         ),
         Problem::TooManyRanges { limit } => {
-            pair("has too many commas", format!("write {limit} ranges at most"))
+            pair("has too many ranges", format!("use at most {limit}"))
         }
-        Problem::DescendingRange => pair("does not count upward", "write it like 1-7 or 1-7:2"),
+        Problem::DescendingRange => {
+            pair("has a range that is not ascending", "use a form such as 1-7 or 1-7:2")
+        }
         Problem::IndexTooHigh { limit } => {
-            pair("has too high an index", format!("stay within 0 to {limit}"))
+            pair("has an index that is too large", format!("use indexes from 0 to {limit}"))
         }
         Problem::TooManyTasks { count, limit } => {
-            pair(format!("has {count} tasks"), format!("submit {limit} at most"))
+            pair(format!("has {count} tasks"), format!("submit at most {limit}"))
         }
-        Problem::ZeroThrottle => pair("lets no task run", "leave out %0"),
-        Problem::DuplicateShape { shape } => {
-            pair(format!("names {shape} beside another of the kind"), "add them up")
-        }
+        Problem::ZeroThrottle => pair("a throttle of 0 allows no task to run", "omit %0"),
+        Problem::DuplicateShape { shape } => pair(
+            format!("{shape} duplicates another shape of the same kind"),
+            "combine them into one",
+        ),
         Problem::LimitBelowShapes { limit, gpus } => pair(
             format!("{limit} is less than the {gpus} GPUs of the guaranteed shapes"),
             "raise the limit or guarantee fewer shapes",
         ),
         Problem::TooManyDependencies { limit } => {
-            pair("names too many jobs", format!("name {limit} at most, or make an array of them"))
+            pair("lists too many jobs", format!("list at most {limit}, or submit them as an array"))
         }
         Problem::TooManyPairedDependencies { limit } => {
-            pair("has same: too often", format!("write it {limit} times at most"))
+            pair("has too many same: dependencies", format!("use at most {limit}"))
         }
         Problem::SignalBeforeStart => pair(
-            "would come before the job has started",
-            "write a time behind @ that is shorter than the time limit",
+            "would be sent before the job starts",
+            "use a time after @ that is shorter than the time limit",
         ),
         Problem::PairedJobIsNotArray => pair(
-            "same: pairs the tasks of two arrays, and this job is no array",
-            "write ok: to wait for all tasks",
+            "same: pairs the tasks of two arrays, but this job is not an array",
+            "use ok: to wait for all tasks",
         ),
-        Problem::PairedTaskMissing { index } => {
-            pair(format!("the other array has no task {index}"), "give both the same indexes")
-        }
+        Problem::PairedTaskMissing { index } => pair(
+            format!("the other array has no task {index}"),
+            "use the same indexes in both arrays",
+        ),
         Problem::PartCount { count, limit } => {
-            pair(format!("has {count} parts"), format!("send 1 to {limit}"))
+            pair(format!("lists {count} parts"), format!("list 1 to {limit}"))
         }
-        Problem::HealthAboveFull { left_milli, part } => {
-            pair(format!("{left_milli} of {part} is more than all"), "send 0 to 1000")
-        }
-        Problem::PartialGpuHealth { left_milli, part } => {
-            pair(format!("{left_milli} of {part}: a GPU is up or down"), "send 0 or 1000")
-        }
-        Problem::ControlCharacter => pair("has a control character", "write one line of text"),
-        Problem::DuplicateNode => pair("has a node twice", "buy what a quote names"),
-        Problem::ReservedLeasesOnly => pair("is only for reserved leases", "add --kind reserved"),
-        Problem::InvalidSshKey => {
-            pair("is no public key of SSH", "give a file such as ~/.ssh/id_ed25519.pub")
-        }
-        Problem::SpotLeasesOnly => pair("is only for spot leases", "leave it out"),
-        Problem::InvalidHours => {
-            pair("is no part of a day", "name two different hours from 0 to 23, as in 22-6")
-        }
-        Problem::InvalidDiscount => pair("is no part of the price", "give 0.01 to 99.99 %"),
-        Problem::LabelsTooLong { bytes, limit } => pair(
-            format!("have {bytes} bytes"),
-            format!("say it with at most {limit}: give the nodes one label for all of it"),
+        Problem::HealthAboveFull { left_milli, part } => pair(
+            format!("health {left_milli} is out of range for {part}"),
+            "use a value from 0 to 1000",
         ),
-        Problem::EmptyModelName => pair("has no name", "name a GPU model"),
+        Problem::PartialGpuHealth { left_milli, part } => pair(
+            format!(
+                "health {left_milli} is not valid for {part}, because a GPU is either up or down"
+            ),
+            "use 0 or 1000",
+        ),
+        Problem::ControlCharacter => {
+            pair("contains a control character", "use a single line of text")
+        }
+        Problem::DuplicateNode => pair("lists a node twice", "use the nodes of a quote"),
+        Problem::ReservedLeasesOnly => {
+            pair("applies only to reserved leases", "add --kind reserved")
+        }
+        Problem::InvalidSshKey => {
+            pair("is not an SSH public key", "use a file such as ~/.ssh/id_ed25519.pub")
+        }
+        Problem::SpotLeasesOnly => pair("applies only to spot leases", "omit it"),
+        Problem::InvalidHours => pair(
+            "is not a valid range of hours",
+            "use two different hours from 0 to 23, for example 22-6",
+        ),
+        Problem::InvalidDiscount => pair("is out of range", "use a percentage from 0.01 to 99.99"),
+        Problem::LabelsTooLong { bytes, limit } => pair(
+            format!("are {bytes} bytes long"),
+            format!("use at most {limit} bytes, for example by giving the nodes one common label"),
+        ),
+        Problem::EmptyModelName => pair("has an empty model name", "specify a GPU model"),
         Problem::LimitBelowGuarantee { limit, guarantee } => pair(
             format!("{limit} is less than the guarantee of {guarantee}"),
             "raise the limit or lower the guarantee",
         ),
         Problem::TenantHasNoQueue { tenant } => pair(
-            format!("{tenant} has no queue"),
-            format!("give it one with `rowen queue set QUEUE --tenant {tenant}`"),
+            format!("tenant {tenant} has no queue"),
+            format!("create one with `rowen queue set QUEUE --tenant {tenant}`"),
         ),
         Problem::NodesAndShape => {
-            pair("are named beside a shape", "name nodes, or ask for a shape")
+            pair("cannot be combined with a shape", "specify either nodes or a shape")
         }
         Problem::NoNodesOrShape => {
-            pair("is missing", "ask for one, as in 2xblock:16, or name nodes")
+            pair("is missing", "specify nodes, or a shape such as 2xblock:16")
         }
         Problem::InvalidSecretName => {
-            pair("is no name of a secret", "use letters, digits, '.', '_' or '-'")
+            pair("is not a valid secret name", "use letters, digits, '.', '_' or '-'")
         }
-        Problem::InvalidSecretVariable => pair("cannot be set", "use a name without '='"),
-        Problem::ValueAndSecret => pair("has a value and a secret", "leave out one"),
+        Problem::InvalidSecretVariable => {
+            pair("is not a valid variable name", "use a name without '='")
+        }
+        Problem::ValueAndSecret => pair("has both a value and a secret", "remove one of them"),
         Problem::InvalidSource { source } => pair(
-            format!("{source:?} cannot be fetched"),
-            "write a URL with http:// or https://, or a whole path",
+            format!("{source:?} is not a valid source"),
+            "use an http:// or https:// URL, or an absolute path",
         ),
         Problem::InvalidFileName { name } => pair(
-            format!("{name:?} is no name of a file"),
-            "write one like model.gguf; of a folder, name each file",
+            format!("{name:?} is not a valid file name"),
+            "use a name such as model.gguf, and list each file of a directory separately",
         ),
         Problem::DuplicateFileName { name } => {
-            pair(format!("two files are called {name}"), "give each its own")
+            pair(format!("two files are named {name}"), "give each file a unique name")
         }
         Problem::InvalidChecksum => {
-            pair("is no SHA-256", "write the 64 digits that sha256sum prints")
+            pair("is not a SHA-256 checksum", "use the 64 hex digits that sha256sum prints")
         }
-        Problem::ModelAndModels => pair("stands beside resources.gpu_model", "keep one of them"),
-        Problem::TooManyModels { count } => pair(format!("are {count}"), "name at most 16"),
-        Problem::EmptyModelInList => pair("holds an empty name", "remove it"),
+        Problem::ModelAndModels => {
+            pair("cannot be combined with resources.gpu_model", "remove one of them")
+        }
+        Problem::TooManyModels { count } => {
+            pair(format!("lists {count} models"), "list at most 16")
+        }
+        Problem::EmptyModelInList => pair("contains an empty name", "remove it"),
         Problem::ExclusiveLevelTooCoarse { level } => {
-            pair(format!("would keep a whole {level} for one gang"), "choose node or nvlink")
+            pair(format!("cannot reserve a whole {level} for one job"), "use node or nvlink")
         }
-        Problem::TooManyRules { count } => pair(format!("are {count}"), "write at most 16"),
-        Problem::RuleWithoutKey => pair("a rule names no key", "name the label it is about"),
+        Problem::TooManyRules { count } => pair(format!("has {count} rules"), "use at most 16"),
+        Problem::RuleWithoutKey => pair("a rule has no key", "specify the label to match"),
         Problem::RuleValueCount { key, count } => {
-            pair(format!("{key} has {count} values"), "name 1 to 64")
+            pair(format!("{key} has {count} values"), "list 1 to 64")
         }
-        Problem::LocalityWaitWithoutPreference => {
-            pair("waits for nothing", "add topology.preferred, or a preferred group")
-        }
+        Problem::LocalityWaitWithoutPreference => pair(
+            "has no effect without a preferred level",
+            "set topology.preferred, or add a preferred group",
+        ),
         Problem::GrowthWithoutMinimum => {
-            pair("stands without min_workers", "add min_workers, or leave it out")
+            pair("requires min_workers", "set min_workers, or omit this field")
         }
         Problem::TooManyGroups { count } => {
-            pair(format!("are {count} deep"), "use each level once")
+            pair(format!("are nested {count} levels deep"), "use each level at most once")
         }
         Problem::GroupCoarserThanRequired { level } => pair(
             format!("{level} is coarser than the required level"),
-            "the gang is inside one such domain already",
+            "use a finer level, or remove the group",
         ),
         Problem::GroupsOutOfOrder { level } => pair(
-            format!("{level} stands inside a level as fine"),
-            "list them outer to inner, each level finer",
+            format!("{level} is not finer than the level of the enclosing group"),
+            "list groups from the coarsest level to the finest",
         ),
         Problem::GroupExceedsNode { workers, gpus } => pair(
-            format!("{workers} workers of {gpus} GPUs cannot share one node"),
-            "choose nvlink or a coarser level",
+            format!("{workers} workers with {gpus} GPUs each do not fit on one node"),
+            "use nvlink or a coarser level",
         ),
         Problem::DuplicateSpread { level } => {
-            pair(format!("says twice how many go in one {level}"), "keep one")
+            pair(format!("limits the workers per {level} twice"), "remove one of the limits")
         }
-        Problem::SpreadSplitsGroup { workers, level, group } => {
-            pair(format!("{workers} in one {level} splits groups of {group}"), "allow whole groups")
-        }
+        Problem::SpreadSplitsGroup { workers, level, group } => pair(
+            format!("a limit of {workers} workers per {level} would split groups of {group}"),
+            "raise the limit to fit whole groups",
+        ),
         Problem::SpreadInsideOneDomain { workers, level } => pair(
-            format!("{workers} in one {level} cannot be all inside one"),
-            "ask for a coarser level",
+            format!(
+                "a limit of {workers} workers per {level} conflicts with placing the whole job in one {level}"
+            ),
+            "require or prefer a coarser level",
         ),
         Problem::UnevenGroups { workers, group } => pair(
-            format!("{workers} workers are not whole groups of {group}"),
-            format!("choose a number that {group} divides"),
+            format!("{workers} workers cannot be divided into groups of {group}"),
+            format!("use a multiple of {group}"),
         ),
         Problem::PreemptibleWithGpus => pair(
-            "is for jobs without GPUs",
-            "leave it out; queues say which jobs give up their GPUs",
+            "applies only to jobs without GPUs",
+            "omit it, because queues control the preemption of GPU jobs",
         ),
         Problem::FractionAndWholeGpus { gpus } => pair(
-            format!("stands beside {gpus} whole GPUs"),
-            "leave out gpus for a share of one, or gpu_milli for whole ones",
+            format!("cannot be combined with {gpus} whole GPUs"),
+            "omit gpus for a fraction of a GPU, or omit gpu_milli for whole GPUs",
         ),
-        Problem::EmptyGpuModel => pair("is empty", "leave it out for any model"),
+        Problem::EmptyGpuModel => pair("is empty", "omit it to allow any model"),
         Problem::EmptyOrNul => {
-            pair("is empty or holds a NUL byte", "leave it out, or write a name")
+            pair("is empty or contains a NUL byte", "specify a name, or omit it")
         }
-        Problem::BinaryScript => pair("is no text", "submit a script in a shell's language"),
+        Problem::BinaryScript => pair("is not a text file", "submit a shell script"),
         Problem::UnsupportedOnLease => pair(
-            "has no spare nodes, and no NVLink domains for one job alone",
-            "leave these out on leased nodes",
+            "does not support spare nodes or exclusive NVLink domains",
+            "omit these options on leased nodes",
         ),
         Problem::PreferredCoarserThanRequired { preferred, required } => pair(
             format!("{preferred} is coarser than the required level {required}"),
-            format!("choose {required} or a finer level"),
+            format!("use {required} or a finer level"),
         ),
         Problem::JobExceedsNode { workers, gpus } => pair(
-            format!("{workers} workers of {gpus} GPUs cannot share one node"),
+            format!("{workers} workers with {gpus} GPUs each do not fit on one node"),
             "require a coarser level",
         ),
-        Problem::NeedsGpus => pair("is for jobs with GPUs", "leave it out, or ask for GPUs"),
+        Problem::NeedsGpus => pair("applies only to jobs with GPUs", "omit it, or request GPUs"),
         Problem::PreemptibleGang => {
-            pair("is for jobs of one worker", "ask for one worker, or submit an array")
+            pair("applies only to jobs with one worker", "request one worker, or submit an array")
         }
         Problem::FractionForGang { workers } => pair(
-            format!("is asked for by {workers} workers"),
-            "ask for one worker, or for whole GPUs",
+            format!("a GPU fraction cannot be used with {workers} workers"),
+            "request one worker, or whole GPUs",
         ),
         Problem::FractionWithExclusive => {
-            pair("is a share, and nodes.exclusive wants nobody beside it", "leave out one of them")
+            pair("a GPU fraction cannot be combined with nodes.exclusive", "remove one of them")
         }
         Problem::FractionWithSpares => {
-            pair("is a share, and nodes.spares keeps whole nodes for it", "leave out one of them")
+            pair("a GPU fraction cannot be combined with nodes.spares", "remove one of them")
         }
         Problem::ModelNameTooLong => pair("is longer than 256 bytes", "shorten it"),
-        Problem::RelativeProbePath => pair("is not a path", "begin it with /"),
-        Problem::StoredScript => pair("is no text", "submit the script itself"),
+        Problem::RelativeProbePath => pair("is not an absolute URL path", "start it with /"),
+        Problem::StoredScript => pair("refers to a stored script", "submit the text of the script"),
         Problem::ScriptQuota { tenant, needed_mib, limit_mib } => pair(
-            format!("of all jobs of {tenant} that wait or run would have {needed_mib} MiB"),
             format!(
-                "stay below {limit_mib} MiB: let jobs share a script, or name its file in the command"
+                "the queued and running jobs of tenant {tenant} would use {needed_mib} MiB, above the limit of \
+                 {limit_mib} MiB"
             ),
+            "reuse one script across jobs, or run a script file as the command",
         ),
         Problem::MissingName => pair(
             "is missing",
-            "use 1 to 63 lower-case letters, digits, '.', '_' or '-', with a letter or digit at both ends",
+            "use 1 to 63 lowercase letters, digits, '.', '_' or '-', starting and ending with a letter or digit",
         ),
         Problem::InvalidName { name } => pair(
-            format!("{name:?} is not a name"),
-            "use 1 to 63 lower-case letters, digits, '.', '_' or '-', with a letter or digit at both ends",
+            format!("{name:?} is not a valid name"),
+            "use 1 to 63 lowercase letters, digits, '.', '_' or '-', starting and ending with a letter or digit",
         ),
         Problem::MissingJobName => pair(
             "is missing",
-            "use 1 to 63 letters, digits and . _ - : + = @, with a letter or digit at both ends",
+            "use 1 to 63 letters, digits or . _ - : + = @, starting and ending with a letter or digit",
         ),
         Problem::InvalidJobName { name } => pair(
-            format!("{name:?} is not a name"),
-            "use 1 to 63 letters, digits and . _ - : + = @, with a letter or digit at both ends",
+            format!("{name:?} is not a valid name"),
+            "use 1 to 63 letters, digits or . _ - : + = @, starting and ending with a letter or digit",
         ),
-        Problem::UnknownParent { parent } => pair(
-            format!("there is no queue {parent}"),
-            "name a queue that exists and is not below it",
-        ),
+        Problem::UnknownParent { parent } => {
+            pair(format!("there is no queue {parent}"), "use an existing queue as the parent")
+        }
         Problem::QueueCycle { parent, queue } => pair(
-            format!("{parent} is below {queue}"),
-            "name a queue that exists and is not below it",
+            format!("{parent} is a descendant of {queue}"),
+            "use a parent that does not create a cycle",
         ),
         Problem::QueuesTooDeep { limit } => pair(
-            format!("more than {limit} queues would stand above one another"),
-            "name a queue that exists and is not below it",
+            format!("queues would be nested more than {limit} levels deep"),
+            "use a parent closer to the top level",
         ),
         Problem::TimingTooHigh { value, limit } => {
-            pair(format!("is {value}"), format!("choose at most {limit}"))
+            pair(format!("{value} is too large"), format!("use at most {limit}"))
         }
         Problem::TimingOutOfRange { value, low, high } => {
-            pair(format!("is {value}"), format!("choose {low} to {high}"))
+            pair(format!("{value} is out of range"), format!("use a value from {low} to {high}"))
         }
         Problem::InvalidHeartbeat { value, node_lease_ms } => pair(
-            format!("is {value}"),
-            format!("choose 1 to a third of node_lease_ms ({node_lease_ms})"),
+            format!("{value} is out of range"),
+            format!("use a value from 1 to a third of node_lease_ms ({node_lease_ms})"),
         ),
         Problem::UnknownQueue { queue, choices, has_more } => {
             let (choices, more) = (choices.join(", "), if *has_more { " …" } else { "" });
             pair(
                 format!("there is no queue {queue}"),
-                format!("choose {choices}{more}, or add it with `rowen queue set {queue}`"),
+                format!("use one of {choices}{more}, or create it with `rowen queue set {queue}`"),
             )
         }
         Problem::AmbiguousQueue { tenant, queues } => pair(
-            format!("{tenant} has {} queues", queues.len()),
-            format!("name one of {}, or put them below one", queues.join(", ")),
+            format!("tenant {tenant} has {} queues", queues.len()),
+            format!("specify one of {}, or give them a common parent", queues.join(", ")),
         ),
         Problem::ShapeDoesNotFit { shape, domains, guaranteed } => {
             let mut problem =
-                format!("{shape} does not fit; the fabric has {domains} of that level");
+                format!("{shape} does not fit; the fabric has {domains} domains at that level");
             for (at, (queue, shapes)) in guaranteed.iter().enumerate() {
                 let shapes: Vec<String> = shapes.iter().map(ToString::to_string).collect();
                 let separator = if at == 0 { ':' } else { ';' };
                 problem +=
                     &format!("{separator} queue {queue} is guaranteed {}", shapes.join(", "));
             }
-            pair(problem, "guarantee less here or there")
+            pair(problem, "guarantee fewer shapes to this queue or to others")
         }
         Problem::ShapeUnavailable { cause } => pair(
             words.map_or("is not available at that time".into(), |words| {
                 words.missing(cause).sentence
             }),
-            "ask for less or for another time, or say that it evicts",
+            "request fewer nodes or another time, or allow the reservation to evict jobs",
         ),
         Problem::NodeUnavailable { cause } => pair(
             words.map_or("are not available at that time".into(), |words| {
                 words.barred(cause).sentence
             }),
-            "choose others, or another time",
+            "choose other nodes or another time",
         ),
         Problem::Fabric { cause } => cause.describe(),
     }

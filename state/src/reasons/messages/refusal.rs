@@ -39,94 +39,139 @@ fn sentence(refusal: &Refusal, job: impl Fn(JobId) -> String) -> String {
         Refusal::Fabric(error) => error.to_string(),
         Refusal::Absent(what) => absent(what),
         Refusal::TokenExists(name) => {
-            format!("there is a token {name} already; remove it first")
+            format!("token {name} already exists; remove it first")
         }
-        Refusal::UserBound(user) => format!("cannot sign in as {user}: the name belongs to another person; run `rowen login` again"),
+        Refusal::UserBound(user) => format!(
+            "cannot sign in as {user}: the name belongs to another person; run `rowen login` again"
+        ),
         Refusal::SecretExists => {
-            "the secret is another token's; make a new one".into()
+            "another token already uses this secret; generate a new secret".into()
         }
         Refusal::ReservationExists(name) => {
-            format!("there is a reservation {name} already; cancel it first")
+            format!("reservation {name} already exists; cancel it first")
         }
 
         Refusal::TooMany { what, limit } => too_many(*what, *limit),
         Refusal::TenantHasMany { tenant, limit } => format!(
-                "tenant {tenant} has {limit} jobs that wait or run, or fewer with long commands; cancel some"
-            ),
-        Refusal::ManyClients => "too many clients have asked within two minutes; reuse one client id, or ask again later"
-                .into(),
-        Refusal::Forgotten => "this request is too old to be answered again and was not carried out now; look at the state, then ask anew"
-                .into(),
+            "tenant {tenant} has reached its limit of {limit} queued and running jobs (a job with a long command \
+                 counts as several); cancel some jobs"
+        ),
+        Refusal::ManyClients => {
+            "too many clients have sent requests in the last two minutes; reuse one client ID, or try again later"
+                .into()
+        }
+        Refusal::Forgotten => {
+            "this request is too old to be retried safely and was not run again; check whether it \
+            took effect before you send a new one"
+                .into()
+        }
 
         Refusal::JobGone(id) => format!("there is no {}", job(*id)),
-        Refusal::JobEnded(id) => format!("{} has ended", job(*id)),
+        Refusal::JobEnded(id) => format!("{} has already ended", job(*id)),
         Refusal::JobWaits(id) => {
-            format!("{} does not run: it waits already", job(*id))
+            format!("{} is not running: it is still queued", job(*id))
         }
         Refusal::JobStarted(id) => {
-            format!("{} has started; this is for jobs that wait", job(*id))
+            format!("{} has already started; this change applies only to queued jobs", job(*id))
         }
         Refusal::HeldByOperator(id) => {
-            format!("an operator holds {}; ask one to release it", job(*id))
+            format!("{} was put on hold by an operator; ask an operator to release it", job(*id))
         }
         Refusal::TaskEnded { array, index } => {
-            format!("{}_{index} has ended already", job(*array))
+            format!("{}_{index} has already ended", job(*array))
         }
-        Refusal::TimeReserved { job: id, more_s } => format!("nodes of {} are reserved after it; it can have {more_s}s more", job(*id)),
-        Refusal::TimePromised(id) => format!("{} would run past the planned start of another job; ask an operator", job(*id)),
-        Refusal::JobStops(id) => format!("{} is stopping already", job(*id)),
-        Refusal::FillerLeaves(name) => format!("filler {name} is being removed; deploy it again when it is gone"),
-        Refusal::NothingToTry(name) => format!("a canary needs a new file and ready instances of {name} to run beside; deploy without --canary"),
+        Refusal::TimeReserved { job: id, more_s } => format!(
+            "cannot extend {} that far: its nodes are reserved afterward; extend it by at most {more_s}s",
+            job(*id)
+        ),
+        Refusal::TimePromised(id) => format!(
+            "{} would run past the expected start time of another job; ask an operator to extend it",
+            job(*id)
+        ),
+        Refusal::JobStops(id) => format!("{} is already stopping", job(*id)),
+        Refusal::FillerLeaves(name) => format!(
+            "filler {name} is being removed; deploy it again after its instances have stopped"
+        ),
+        Refusal::NothingToTry(name) => format!(
+            "a canary requires a changed spec and ready instances of filler {name}; deploy without --canary"
+        ),
         Refusal::NoCanary(name) => {
             format!("filler {name} has no canary; deploy one with --canary")
         }
         Refusal::NoEarlierFile(name) => {
-            format!("no earlier file of filler {name} has served; deploy one")
+            format!(
+                "filler {name} has no earlier working revision to roll back to; deploy a spec instead"
+            )
         }
-        Refusal::QueueHasFiller { queue, filler } => format!("filler {filler} stands on queue {queue}; deploy it without the queue first"),
+        Refusal::QueueHasFiller { queue, filler } => format!(
+            "filler {filler} uses queue {queue}; redeploy it without the queue first"
+        ),
 
-        Refusal::QueueHasQueue { queue, below } => format!("queue {below} is below {queue}; move or remove it first"),
-        Refusal::QueueHasReservation { queue, reservation } => format!("reservation {reservation} is for queue {queue}; cancel it first"),
+        Refusal::QueueHasQueue { queue, below } => format!(
+            "queue {below} is a child of {queue}; move or remove it first"
+        ),
+        Refusal::QueueHasReservation { queue, reservation } => format!(
+            "reservation {reservation} is for queue {queue}; cancel it first"
+        ),
         Refusal::QueueHasJob { queue, job: id, tenant } => {
             let of = tenant.as_ref().map_or(String::new(), |tenant| format!(" of tenant {tenant}"));
             let job = job(*id);
-            format!("{job}{of} is in queue {queue}; cancel it or wait until it has ended")
+            format!("{job}{of} is in queue {queue}; cancel it or wait for it to end")
         }
 
-        Refusal::NodeInUse(node) => format!("nodes: {node} has allocations and would be taken out or changed; drain it first"),
-        Refusal::JobNotAlone(id) => format!("nvlink_domain: {} would not be alone in its own; wait for it", job(*id)),
+        Refusal::NodeInUse(node) => format!(
+            "nodes: cannot remove or change {node} while it has allocations; run `rowen node drain {node}` first"
+        ),
+        Refusal::JobNotAlone(id) => format!(
+            "nvlink_domain: {} would have to share its exclusive NVLink domain; wait for it to end",
+            job(*id)
+        ),
         Refusal::OldReport(node) => {
-            format!("{node} has said something newer since")
+            format!("stale report: {node} has since sent a newer one")
         }
         Refusal::OtherAgent(node) => format!(
-                "an agent with another directory still has tasks on {node}; restart the agent with its original --dir, or stop those tasks and run `rowen node forget {node} --i-checked`"
-            ),
-        Refusal::NodeCameAgain(node) => format!("{node} has come again since"),
+            "an agent with another directory still has tasks on {node}; restart the agent with its original \
+                 --dir, or stop those tasks and run `rowen node forget {node} --i-checked`"
+        ),
+        Refusal::NodeCameAgain(node) => format!("{node} has reconnected in the meantime"),
         Refusal::NodeHeard(node) => {
-            format!("{node} is heard, so it is not off; drain it instead")
+            format!(
+                "cannot forget node {node}: it is still sending heartbeats; use `rowen node drain {node}`"
+            )
         }
 
         Refusal::AddressExists { replica, addr } => format!(
-                "addr: replica {replica} has {addr}; take it out first: rowen cluster remove {replica}"
-            ),
-        Refusal::ReplicaIdUsed(id) => format!("replica id {id} was given before; no id is given twice"),
-        Refusal::LastReplica => {
-            "it is the last replica; its data would be gone".into()
+            "addr: replica {replica} already uses {addr}; remove it first with `rowen cluster remove {replica}`"
+        ),
+        Refusal::ReplicaIdUsed(id) => {
+            format!("replica ID {id} has already been used, and IDs cannot be reused")
         }
-        Refusal::ReplicaNotAsked(id) => format!("replica {id} has joined meanwhile; ask it which version it reads"),
+        Refusal::LastReplica => {
+            "cannot remove the last replica: the cluster's data would be lost".into()
+        }
+        Refusal::ReplicaNotAsked(id) => {
+            format!("replica {id} joined during the version check; try again")
+        }
         Refusal::OldVersion { version, needs } => {
             let error = CodecError::Older { version: *version, needs: *needs };
             error.to_string()
         }
-        Refusal::NotNextVersion { version, to } => format!("cluster version is {version}; {} is next, not {to}", version + 1),
+        Refusal::NotNextVersion { version, to } => format!(
+            "cannot upgrade from cluster version {version} to {to}: the next version is {}",
+            version + 1
+        ),
         Refusal::NoSale(why) => no_sale(*why),
-        Refusal::NoTiming => "the cluster has no timing yet; its leader sets the first as soon as every replica answers; \
-             set it again after `rowen cluster status` shows one"
-                .into(),
-        Refusal::OtherTiming { since } => {
-            format!("the timing set at index {since} is not in force")
+        Refusal::NoTiming => {
+            "the cluster's timing is not initialized yet, because the leader has not reached every \
+            replica; try again when `rowen cluster status` shows the timing"
+                .into()
         }
-        Refusal::ClockJumps { by_s } => format!("the clock would jump by {by_s} s; set the replica's clock right"),
+        Refusal::OtherTiming { since } => {
+            format!("the timing set at log index {since} is no longer in effect")
+        }
+        Refusal::ClockJumps { by_s } => format!(
+            "the cluster clock would jump by {by_s} s; correct the replica's system clock"
+        ),
     }
 }
 
@@ -134,28 +179,32 @@ fn no_sale(why: NoSale) -> String {
     let dollars = |cents: u64| format!("${}.{:02}", cents / 100, cents % 100);
     match why {
         NoSale::Kind(kind) => {
-            format!("this buyer may not buy {} leases; ask the operator", kind.as_str())
+            format!(
+                "this buyer is not allowed to buy {} leases; contact the operator",
+                kind.as_str()
+            )
         }
-        NoSale::Expired => "the quote has expired; ask for a new one".into(),
-        NoSale::Taken => "the nodes are not free for that time; ask for a new quote".into(),
-        NoSale::SoldOut => "the operator sells no more GPUs at present".into(),
-        NoSale::NoPrice => "the price book has no price for all of that time".into(),
-        NoSale::OtherPrice => {
-            "the price is not the one that was agreed to; ask for a new quote".into()
-        }
+        NoSale::Expired => "the quote has expired; request a new quote".into(),
+        NoSale::Taken => "the nodes are not available for that period; request a new quote".into(),
+        NoSale::SoldOut => "no more GPUs are for sale at the moment".into(),
+        NoSale::NoPrice => "no price is set for part or all of that period".into(),
+        NoSale::OtherPrice => "the price differs from the quoted price; request a new quote".into(),
         NoSale::Credit { left_micros, amount_micros } => {
             let (cost, left) =
                 (dollars(amount_micros.div_ceil(10_000)), dollars(left_micros / 10_000));
             format!(
-                "it costs {cost}, and {left} of the credit is left; buy less, or ask the operator"
+                "insufficient credit: the purchase costs {cost}, and {left} is left; buy less, or ask the operator \
+                 for more credit"
             )
         }
-        NoSale::AboveMax => "the price is above the maximum that was named".into(),
+        NoSale::AboveMax => "the price is above the maximum that you specified".into(),
         NoSale::AllNotice => {
-            "a spot lease must be longer than its notice; ask for more time".into()
+            "a spot lease must be longer than its grace period; request a longer term".into()
         }
         NoSale::TooSoon { least_s } => {
-            format!("the nodes cannot be handed over so soon; begin in {least_s} s or later")
+            format!(
+                "the nodes cannot be provisioned that soon; start at least {least_s} s from now"
+            )
         }
         NoSale::Guaranteed { left_gpus } => format!(
             "only {left_gpus} GPUs can be sold for that time, because the rest is guaranteed to the cluster's own \
@@ -169,13 +218,13 @@ fn no_sale(why: NoSale) -> String {
             "the market is closed; an operator can open it with `rowen market open`".into()
         }
         NoSale::TermTooShort { least_ms } => {
-            format!("the minimum term is {}; ask for more time", term(least_ms))
+            format!("the minimum term is {}; request a longer term", term(least_ms))
         }
         NoSale::TermTooLong { most_ms } => {
-            format!("the maximum term is {}; ask for less time", term(most_ms))
+            format!("the maximum term is {}; request a shorter term", term(most_ms))
         }
         NoSale::StartTooFar { most_ms } => {
-            format!("a lease can start at most {} ahead; ask for an earlier start", term(most_ms))
+            format!("a lease can start at most {} ahead; request an earlier start", term(most_ms))
         }
         NoSale::NeedsApproval { above_micros, amount_micros } => format!(
             "a lease of more than {} needs approval; ask the operator to run `rowen buyer set TENANT --approve {}`, \
@@ -190,8 +239,10 @@ fn no_sale(why: NoSale) -> String {
             "the nodes need {} between two windows to be wiped and prepared; raise --every, or ask for one long window",
             term(gap_ms)
         ),
-        NoSale::CreditUsed => "the credit is used up; ask the operator".into(),
-        NoSale::Ended => "the lease has ended, or its notice runs".into(),
+        NoSale::CreditUsed => {
+            "the buyer has no credit left; ask the operator for more credit".into()
+        }
+        NoSale::Ended => "the lease has ended or is in its grace period".into(),
     }
 }
 
@@ -209,9 +260,9 @@ fn absent(what: &Absent) -> String {
     let name = match what {
         Absent::Node(id) => format!("node {id}"),
         Absent::NodeNamed(name) => format!("node {name}"),
-        Absent::Gpu { node, gpu } => format!("GPU {gpu} in {node}"),
-        Absent::Leaf(name) => format!("leaf {name}"),
-        Absent::Link { of, to } => format!("link of {of} to {to}"),
+        Absent::Gpu { node, gpu } => format!("GPU {gpu} on {node}"),
+        Absent::Leaf(name) => format!("leaf switch {name}"),
+        Absent::Link { of, to } => format!("link from {of} to {to}"),
         Absent::Filler(id) => format!("filler {id}"),
         Absent::Queue(name) => format!("queue {name}"),
         Absent::Reservation(name) => format!("reservation {name}"),
@@ -226,28 +277,34 @@ fn absent(what: &Absent) -> String {
 }
 
 fn too_many(what: Counted, limit: u64) -> String {
-    let there_are = |things, verb| format!("there are {limit} {things} already; {verb} some");
+    let there_are = |things, verb| format!("the limit of {limit} {things} is reached; {verb} some");
     match what {
         Counted::Jobs => {
-            format!("{limit} jobs wait or run already; cancel some or wait")
+            format!(
+                "the limit of {limit} queued and running jobs is reached; cancel some, or try again later"
+            )
         }
         Counted::Fillers => there_are("fillers", "remove"),
         Counted::Queues => there_are("queues", "remove"),
         Counted::Reservations => there_are("reservations", "cancel"),
-        Counted::Faults => format!("{limit} parts are faulty already; mend some, or take them out"),
+        Counted::Faults => format!(
+            "the limit of {limit} faulty GPUs and links is reached; repair some, or remove them from the fabric"
+        ),
         Counted::Tokens => there_are("tokens", "remove"),
         Counted::Secrets => there_are("secrets", "remove"),
         Counted::Bindings => {
             format!("the limit of {limit} users is reached; remove some with `rowen user release`")
         }
-        Counted::Prices => format!("the price book has {limit} lines already"),
-        Counted::Buyers => format!("there are {limit} buyers already"),
+        Counted::Prices => format!("the limit of {limit} prices is reached"),
+        Counted::Buyers => format!("the limit of {limit} buyers is reached"),
         Counted::Leases => {
-            format!("there are {limit} leases already; wait until old ones are gone")
+            format!(
+                "the limit of {limit} leases is reached; try again after ended leases have been removed"
+            )
         }
-        Counted::Revoked => format!("{limit} are revoked already"),
+        Counted::Revoked => format!("the limit of {limit} revoked identities is reached"),
         Counted::Replicas => {
-            format!("the cluster has {limit} replicas already; remove one first")
+            format!("the limit of {limit} replicas is reached; remove one first")
         }
     }
 }

@@ -10,7 +10,9 @@ impl Words<'_> {
             Missing::Said(text) => {
                 Told::new("said", [], stored_text::for_reader(self.view, self.reader, text, None))
             }
-            Missing::NodeGone(id) => say!("node_gone", "node {id} is gone", id = id.0),
+            Missing::NodeGone(id) => {
+                say!("node_gone", "node {id} was removed from the fabric", id = id.0)
+            }
 
             Missing::NodeOut(node) => {
                 say!("node_out", "{node} is out of service", node = self.node(*node))
@@ -20,7 +22,8 @@ impl Words<'_> {
                 let why = first.map_or(String::new(), |why| format!("; {why}"));
                 say!(
                     "no_room",
-                    "{shape} is not to be had then, only {found}: {free} of {nodes} nodes are free{why}",
+                    "cannot reserve {shape} at that time: only {found} available, with {free} of {nodes} nodes \
+                     free{why}",
                     shape = shape.to_string(),
                     found = *found,
                     free = *free,
@@ -29,19 +32,23 @@ impl Words<'_> {
             }
 
             Missing::Late { late_ms } => {
-                say!("late", "it opened {late_ms} ms late", late_ms = *late_ms)
+                say!("late", "started {late_ms} ms late", late_ms = *late_ms)
             }
             Missing::NodeWasOut(node) => {
                 say!("node_was_out", "{node} was out of service", node = self.node(*node))
             }
             Missing::JobStayed { job, node } => say!(
                 "job_stayed",
-                "{job} was still on {node}",
+                "{job} was still running on {node}",
                 job = self.job(*job),
                 node = self.node(*node),
             ),
             Missing::FillerStayed(node) => {
-                say!("filler_stayed", "a filler was still on {node}", node = self.node(*node))
+                say!(
+                    "filler_stayed",
+                    "a filler was still running on {node}",
+                    node = self.node(*node)
+                )
             }
         }
     }
@@ -52,13 +59,13 @@ impl Words<'_> {
             Barred::NoNode(id) => say!("no_such_node", "there is no node {id}", id = id.0),
             Barred::Reserved { node, by } => say!(
                 "reserved",
-                "{node} is in {reservation} then",
+                "{node} belongs to {reservation} at that time",
                 node = self.node(node),
                 reservation = self.reservation(by),
             ),
             Barred::Closed { node, queue } => say!(
                 "closed",
-                "{node} is closed to {queue}",
+                "{node} is outside the node pool of {queue}",
                 node = self.node(node),
                 queue = self.queue(queue),
             ),
@@ -68,12 +75,15 @@ impl Words<'_> {
                 node = self.node(node),
                 queue = self.queue(queue),
             ),
-            Barred::Leased(node) => say!("leased", "{node} is leased then", node = self.node(node)),
+            Barred::Leased(node) => {
+                say!("leased", "{node} is leased at that time", node = self.node(node))
+            }
             Barred::Busy { node, job, ends } => {
-                let when = if ends { "may still run then" } else { "no time limit ends" };
+                let when =
+                    if ends { "may still be running at that time" } else { "has no time limit" };
                 say!(
                     "busy",
-                    "{node} has {job}, which {when}",
+                    "{node} is used by {job}, which {when}",
                     node = self.node(node),
                     job = self.job(job),
                 )

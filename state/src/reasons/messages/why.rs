@@ -2,7 +2,7 @@
 
 use jiff::Timestamp;
 
-use super::{AsField, Asks, Field, Name, Reader, Told, Words, control, say};
+use super::{AsField, Asks, Field, Name, Reader, Told, Words, control, plural, say};
 use crate::{
     Asker, Choice, HeldBy, JobId, Loss, Moment, NodeId, Out, PlannedStart, Start, Taken, Wait, Why,
     accounting::tenant::speaks_for,
@@ -14,7 +14,7 @@ impl Words<'_> {
         let mut told = self.why(&wait.why, asks);
         match wait.start {
             Start::Unknown => {}
-            Start::Kept => told.sentence += "; GPUs that come free are kept for it",
+            Start::Kept => told.sentence += "; GPUs are reserved for it as they become free",
             Start::By(PlannedStart { by_ms, after }) => {
                 told.sentence += &format!("; starts by {} at the latest", time(by_ms));
                 told.fields.push(("start_by_ms", Field::number(by_ms)));
@@ -36,13 +36,12 @@ impl Words<'_> {
 
             Why::MayStillRun => say!(
                 "may_still_run",
-                "the cluster was restored from a backup, and an attempt started since that backup may still \
-                 run; it waits until every lease of before has run out"
+                "the cluster was restored from a backup; waiting for node leases granted before the restore to expire"
             ),
             Why::Failed { times, until_ms } => {
                 let mut told = say!(
                     "failed",
-                    "it failed {often} and is started again at {at}, on other nodes if they have room",
+                    "failed {often}; retrying at {at}, on other nodes if possible",
                     often = if *times == 1 { "once".to_owned() } else { format!("{times} times") },
                     at = time(*until_ms),
                 );
@@ -54,17 +53,17 @@ impl Words<'_> {
             }
             // A tenant is not told what the queues of others may have.
             Why::OverLimit { queue, .. } if self.queue(*queue).field.is_none() => {
-                say!("over_limit", "a queue above its own may have no more")
+                say!("over_limit", "a parent queue is at its GPU limit")
             }
             Why::NotLent { queue, .. } if self.queue(*queue).field.is_none() => {
-                say!("not_lent", "another queue does not lend what it is guaranteed")
+                say!("not_lent", "another queue does not lend its guaranteed GPUs")
             }
             Why::OverLimit { queue, gpu_model, limit_gpus, more_gpus } => {
                 let model =
                     gpu_model.as_ref().map_or_else(String::new, |model| format!("{model} "));
                 say!(
                     "over_limit",
-                    "{queue} may have {limit_gpus} {model}GPUs: {more_gpus} more would be too many",
+                    "{queue} is limited to {limit_gpus} {model}GPUs; {more_gpus} more would exceed the limit",
                     queue = self.queue(*queue),
                     gpu_model = gpu_model.clone(),
                     limit_gpus = *limit_gpus,
@@ -73,20 +72,20 @@ impl Words<'_> {
             }
             Why::OverUserLimit { queue, limit_gpus, more_gpus } => say!(
                 "over_user_limit",
-                "one user may have {limit_gpus} GPUs of {queue}: {more_gpus} more would be too many",
+                "{queue} is limited to {limit_gpus} GPUs per user; {more_gpus} more would exceed the limit",
                 queue = self.queue(*queue),
                 limit_gpus = *limit_gpus,
                 more_gpus = *more_gpus,
             ),
             Why::NotLent { queue, gpus } => say!(
                 "not_lent",
-                "{queue} is guaranteed {gpus} GPUs more and does not lend them",
+                "{queue} does not lend {gpus} of its guaranteed GPUs",
                 queue = self.queue(*queue),
                 gpus = *gpus,
             ),
             Why::OwnShapesTaken(queue) => say!(
                 "own_shapes_taken",
-                "{queue} may have no more than it is guaranteed, and its own gangs are in the way there",
+                "{queue} is limited to its guaranteed shapes, and its own jobs are using them",
                 queue = self.queue(*queue),
             ),
             Why::OnHold(HeldBy::User) => say!("held_by_user", "on hold until `rowen job release`"),
@@ -95,24 +94,25 @@ impl Words<'_> {
             }
             Why::Begins { at_ms } => {
                 let at = time(*at_ms);
-                say!("begin_time", "may begin at {at}", at_ms = *at_ms)
+                say!("begin_time", "not eligible to start before {at}", at_ms = *at_ms)
             }
             Why::Awaits(parent) => self.parent(parent, false),
             Why::NeverSatisfied(parent) => self.parent(parent, true),
-            Why::ArrayTurn => say!("array_turn", "its turn in its array has not come"),
+            Why::ArrayTurn => say!("array_turn", "waiting for earlier tasks of its array"),
             Why::Tasks(counts) => control::tasks(*counts),
-            Why::Skipped => say!("skipped", "the task that it depends on did not complete"),
-            Why::Changed => say!("changed", "the job has other settings now"),
+            Why::Skipped => say!("skipped", "the array task it depends on did not complete"),
+            Why::Changed => say!("changed", "the job's settings changed"),
             Why::NoCores(lack) => control::no_cores(*lack, asks),
             Why::FreeCores(node) => {
-                say!("free_cores", "{node} has most to spare", node = self.node(*node))
+                say!("free_cores", "{node} has the most spare capacity", node = self.node(*node))
             }
             Why::NoNodes if is_leased => {
                 say!("no_nodes", "its tenant has no active lease; buy one with `rowen quote`")
             }
             Why::TooLarge { largest, holds, workers } if is_leased => say!(
                 "too_large",
-                "needs {needs}; its tenant's leased nodes in {largest} hold only {holds} of {workers} workers; lease more nodes",
+                "needs {needs}; its tenant's leased nodes in {largest} fit only {holds} of {workers} workers; lease \
+                 more nodes",
                 needs = asks.for_all(false),
                 largest = self.domain(*largest),
                 holds = *holds,
@@ -121,18 +121,22 @@ impl Words<'_> {
             Why::NoNodes => say!("no_nodes", "the fabric has no nodes yet"),
             Why::NoShare => say!(
                 "no_share",
-                "needs {needs}; no GPU that is free, shared or a filler's has room for it",
+                "needs {needs}; no free, shared or filler GPU has room",
                 needs = asks.for_all(false),
             ),
             Why::NoRoom { nearest, has_gpus, needs_gpus, taken, for_level } => {
-                let wait = if *for_level { " while its locality wait lasts" } else { "" };
-                let of = |(what, gpus): &(Taken, u64)| format!("{} {gpus}", taken_words(*what).0);
+                let wait = if *for_level { " until its locality wait expires" } else { "" };
+                let of = |(what, gpus): &(Taken, u64)| format!("{gpus} {}", taken_words(*what).0);
                 let parts: Vec<String> = taken.iter().map(of).collect();
-                let colon = if parts.is_empty() { "" } else { ": " };
-                let rest = parts.join(", ");
+                let rest = if parts.is_empty() {
+                    String::new()
+                } else {
+                    format!(" ({})", parts.join(", "))
+                };
                 let mut told = say!(
                     "no_room",
-                    "needs {needs}{wait}; the nearest, {nearest}, can give {has_gpus} of {needs_gpus} GPUs{colon}{rest}",
+                    "needs {needs}{wait}; only {has_gpus} of {needs_gpus} GPUs available in {nearest}, the best \
+                     match{rest}",
                     needs = asks.for_all(*for_level),
                     nearest = self.domain(*nearest),
                     has_gpus = *has_gpus,
@@ -144,13 +148,14 @@ impl Words<'_> {
             }
             Why::ComesFree(at) => say!(
                 "comes_free",
-                "needs {needs}: {at} holds it once what already ends there has ended",
+                "needs {needs}; waiting for stopping tasks to exit in {at}",
                 needs = asks.for_all(false),
                 at = self.domain(*at),
             ),
             Why::TooLarge { largest, holds, workers } => say!(
                 "too_large",
-                "can never start: needs {needs}; the largest, {largest}, holds {holds} of {workers} workers when empty",
+                "can never start: needs {needs}; the largest match, {largest}, fits only {holds} of {workers} workers \
+                 when empty",
                 needs = asks.for_all(false),
                 largest = self.domain(*largest),
                 holds = *holds,
@@ -158,18 +163,18 @@ impl Words<'_> {
             ),
             Why::NoSuchModel => say!(
                 "no_such_model",
-                "{never}no node has the GPU model asked for; there are {models}",
+                "{never}no node has the requested GPU model (available: {models})",
                 models = self.models(),
             ),
             Why::NoSuchLabels => say!(
                 "no_such_labels",
-                "{never}no node will do for {needs}; the models are {models}",
+                "{never}no node matches {needs} (GPU models: {models})",
                 needs = asks.for_one(),
                 models = self.models(),
             ),
             Why::TooManyGpus { most_gpus } => say!(
                 "too_many_gpus",
-                "{never}no node has {needs}, the largest has {most_gpus}",
+                "{never}no node has {needs}; the largest has {most_gpus}",
                 needs = asks.for_one(),
                 most_gpus = *most_gpus,
             ),
@@ -181,43 +186,44 @@ impl Words<'_> {
                 memory_mib = asks.resources().memory_mib,
             ),
             Why::NotReplaced => {
-                say!("not_replaced", "no node can take the place of the one that it lost")
+                say!("not_replaced", "no node is available to replace the lost node")
             }
 
             Why::Free { at, choice, room_left } => {
                 let choice = match choice {
-                    Choice::Tightest => "the tightest fit",
-                    Choice::LeavesMost => "it leaves most to jobs to come",
-                    Choice::QueueGivesUp => "where its queue gives up as much",
+                    Choice::Tightest => "tightest fit",
+                    Choice::LeavesMost => "least fragmentation",
+                    Choice::QueueGivesUp => "its queue releases as many GPUs there",
                 };
+                let s = plural(*room_left);
                 say!(
                     "free",
-                    "free GPUs in {at}, {choice}: room for {room_left} more such workers is left there",
+                    "free GPUs in {at} ({choice}), leaving room for {room_left} more worker{s}",
                     at = self.domain(*at),
                     room_left = *room_left,
                 )
             }
             Why::FreeShare { node, gpu, shared } => {
-                let how = if *shared { "beside its sharers" } else { "a free one" };
+                let how = if *shared { "shared" } else { "free" };
                 say!(
                     "free_share",
-                    "GPU {gpu} of node {node}, {how}: it leaves most to jobs to come",
+                    "GPU {gpu} of node {node} ({how}, least fragmentation)",
                     node = self.node(*node),
                     gpu = *gpu,
                 )
             }
             Why::FillersLeave { at, gpu, fillers, loss_cents, within_ms, others } => {
                 let gpu = gpu.map_or_else(String::new, |gpu| format!("GPU {gpu} of "));
-                let leave = if *fillers == 1 { "filler leaves" } else { "fillers leave" };
+                let s = plural(u64::from(*fillers));
                 let loss = format!("${}.{:02}", loss_cents / 100, loss_cents % 100);
                 let others_leave = match others {
                     0 => String::new(),
-                    1 => "; 1 other there leaves anyway".into(),
-                    more => format!("; {more} others there leave anyway"),
+                    1 => "; 1 more is already stopping".into(),
+                    more => format!("; {more} more are already stopping"),
                 };
                 let mut told = say!(
                     "fillers_leave",
-                    "{gpu}{at}: {fillers} {leave}, losing {loss}, within {within_ms} ms{others_leave}",
+                    "{gpu}{at}: evicts {fillers} filler instance{s} within {within_ms} ms, losing {loss}{others_leave}",
                     at = self.domain(*at),
                     fillers = *fillers,
                     within_ms = *within_ms,
@@ -227,15 +233,15 @@ impl Words<'_> {
             }
             Why::AllLeave { at, within_ms } => say!(
                 "all_leave",
-                "{at}: its GPUs come free anyway, within {within_ms} ms",
+                "{at}: stopping tasks release the GPUs within {within_ms} ms",
                 at = self.domain(*at),
                 within_ms = *within_ms,
             ),
             Why::Guaranteed { at, guests, within_ms } => {
                 let leave = match guests {
-                    0 => String::from("nobody has to leave"),
-                    1 => format!("1 guest leaves within {within_ms} ms"),
-                    count => format!("{count} guests leave within {within_ms} ms"),
+                    0 => String::from("nothing to evict"),
+                    1 => format!("evicts 1 borrower within {within_ms} ms"),
+                    count => format!("evicts {count} borrowers within {within_ms} ms"),
                 };
                 say!(
                     "guaranteed",
@@ -249,7 +255,7 @@ impl Words<'_> {
                 let (who, numbers) = self.jobs(jobs, *more, true);
                 say!(
                     "jobs_evicted",
-                    "{at}: {who} evicted, none of them could be spared, within {within_ms} ms",
+                    "{at}: evicts {who} within {within_ms} ms",
                     at = self.domain(*at),
                     jobs = numbers,
                     within_ms = *within_ms,
@@ -257,10 +263,9 @@ impl Words<'_> {
             }
             Why::JobsMove { at, jobs, more, within_ms } => {
                 let (who, numbers) = self.jobs(jobs, *more, false);
-                let verb = if jobs.len() == 1 { "moves" } else { "move" };
                 say!(
                     "jobs_move",
-                    "{at}: {who} {verb} elsewhere to make room, within {within_ms} ms",
+                    "{at}: moves {who} to other nodes within {within_ms} ms",
                     at = self.domain(*at),
                     jobs = numbers,
                     within_ms = *within_ms,
@@ -271,11 +276,15 @@ impl Words<'_> {
                     Reader::Everything => format!(" (plan at index {plan})"),
                     Reader::Tenant(_) => String::new(), // log indices tell how busy others are
                 };
-                say!("clear", "its GPUs are clear after {after_ms} ms{plan}", after_ms = *after_ms)
+                say!(
+                    "clear",
+                    "its GPUs became free after {after_ms} ms{plan}",
+                    after_ms = *after_ms
+                )
             }
             Why::Replaced(nodes) => {
                 let pair = |(new, old): &(NodeId, NodeId)| {
-                    format!("{} in the place of {}", self.node(*new), self.node(*old))
+                    format!("{} replaces {}", self.node(*new), self.node(*old))
                 };
                 say!(
                     "replaced",
@@ -284,14 +293,19 @@ impl Words<'_> {
                 )
             }
             Why::Fewer { workers, of } => {
-                say!("fewer", "{workers} of {of} workers are left", workers = *workers, of = *of)
+                say!(
+                    "fewer",
+                    "continues with {workers} of {of} workers",
+                    workers = *workers,
+                    of = *of
+                )
             }
 
             Why::WorkerFailed { rank, node, exit_code, message } => {
                 let said = said(message);
                 say!(
                     "worker_failed",
-                    "worker {rank} on {node} ended with {exit_code}{said}",
+                    "worker {rank} on {node} exited with code {exit_code}{said}",
                     rank = *rank,
                     node = self.node(*node),
                     exit_code = *exit_code,
@@ -300,28 +314,29 @@ impl Words<'_> {
             }
             Why::WorkerLost { rank, node, how } => {
                 let how = match how {
-                    Loss::NodeLost => ": its node was lost".into(),
-                    Loss::NodeRestarted => ": its node restarted".into(),
-                    Loss::Forgotten => ": its agent lost it".into(),
-                    Loss::Reported(message) => format!(" was lost{}", said(message)),
+                    Loss::NodeLost => ": node unreachable".into(),
+                    Loss::NodeRestarted => ": node restarted".into(),
+                    Loss::Forgotten => ": the agent has no record of it".into(),
+                    Loss::Reported(message) => said(message),
                 };
                 say!(
                     "worker_lost",
-                    "worker {rank} on {node}{how}",
+                    "worker {rank} on {node} was lost{how}",
                     rank = *rank,
                     node = self.node(*node),
                 )
             }
             Why::NodeLost(node) => say!("node_lost", "{node} was lost", node = self.node(*node)),
             Why::NodeOut { node, how } => {
-                let how = match how {
-                    Out::Silent => "silent",
-                    Out::Cordoned => "cordoned",
-                    Out::Drained => "drained",
-                    Out::SetAside => "set aside",
-                    Out::Leased => "leased",
+                // `how` is a field for programs, so its values never change.
+                let (how, state) = match how {
+                    Out::Silent => ("silent", "unreachable"),
+                    Out::Cordoned => ("cordoned", "cordoned"),
+                    Out::Drained => ("drained", "being drained"),
+                    Out::SetAside => ("set aside", "in a maintenance window"),
+                    Out::Leased => ("leased", "leased"),
                 };
-                say!("node_out", "{node} is {how}", node = self.node(*node), how = how.to_owned())
+                say!("node_out", "{node} is {state}", node = self.node(*node), how = how.to_owned())
             }
             Why::GpuDown { node, gpu, message } => {
                 let said = said(message);
@@ -340,13 +355,17 @@ impl Words<'_> {
                 say!("evicted", "evicted for {job}", job = self.job(*job))
             }
             Why::WindowBegins(one) => {
-                say!("window_begins", "{reservation} begins", reservation = self.reservation(*one))
+                say!(
+                    "window_begins",
+                    "{reservation} is starting",
+                    reservation = self.reservation(*one)
+                )
             }
             Why::Grows { from, to } => {
-                say!("grows", "grows from {from} to {to} workers", from = *from, to = *to)
+                say!("grows", "growing from {from} to {to} workers", from = *from, to = *to)
             }
             Why::MovesFor(job) => {
-                say!("moves", "moves to make room for {job}", job = self.job(*job))
+                say!("moves", "moving to make room for {job}", job = self.job(*job))
             }
             Why::Requeued(by) => match self.asker(by) {
                 Some(by) => say!("requeued", "requeued by {by}", by),
@@ -354,47 +373,49 @@ impl Words<'_> {
             },
             Why::Cancelled { by, when } => {
                 let when = match when {
-                    Moment::Waiting => " while it waited",
+                    Moment::Waiting => " while queued",
                     Moment::Holding => " before it started",
                     Moment::Running => "",
                 };
                 match self.asker(by) {
-                    Some(by) => say!("cancelled", "cancelled{when}, by {by}", by),
+                    Some(by) => say!("cancelled", "cancelled by {by}{when}", by),
                     None => say!("cancelled", "cancelled{when}"),
                 }
             }
-            Why::Completed => say!("completed", "every task ended with 0"),
+            Why::Completed => say!("completed", "all tasks exited with code 0"),
 
-            Why::StillThere => say!("still_there", "an evicted filler did not end in time"),
+            Why::StillThere => say!("still_there", "an evicted filler did not exit in time"),
             Why::NodeUnfit(node) => {
-                say!("node_unfit", "{node} can no longer take it", node = self.node(*node))
+                say!("node_unfit", "{node} can no longer run the job", node = self.node(*node))
             }
             Why::UnknownAttempt(job) => say!(
                 "unknown_attempt",
-                "an attempt of {job} that the backup does not know may run",
+                "an attempt of {job} that started after the backup may still be running",
                 job = self.job(*job),
             ),
-            Why::NotGuaranteed => say!("not_guaranteed", "a queue is guaranteed what was held"),
+            Why::NotGuaranteed => {
+                say!("not_guaranteed", "the GPUs are guaranteed to another queue")
+            }
 
-            Why::Drained => say!("drained", "is being drained"),
-            Why::Pauses => say!("pauses", "pauses: its last instances failed"),
+            Why::Drained => say!("drained", "draining"),
+            Why::Pauses => say!("pauses", "backing off after instance failures"),
             Why::MakesRoom => {
-                say!("makes_room", "waits for the GPUs of instances that are leaving")
+                say!("makes_room", "waiting for stopping instances to release their GPUs")
             }
             Why::OtherFillers => say!(
                 "other_fillers",
-                "the GPUs that it could use are those of fillers that earn as much, or need them for their minimum"
+                "suitable GPUs are used by fillers that earn at least as much or are at their minimum"
             ),
             Why::LeaseEnds(node) => {
-                say!("lease_ends", "the lease of {node} ends", node = self.node(*node))
+                say!("lease_ends", "the lease of {node} is ending", node = self.node(*node))
             }
             Why::NoCredit => say!(
                 "no_credit",
-                "its buyer has no credit left, or its GPUs are no longer sold; an operator can release it"
+                "the buyer has no credit left, or the GPUs are no longer for sale; an operator can release the job"
             ),
             Why::LeasesReturn { within_ms } => say!(
                 "leases_return",
-                "leased nodes are handed back within {within_s} s",
+                "reclaims leased nodes within {within_s} s",
                 within_s = within_ms.div_ceil(1_000),
             ),
             Why::BorrowedCores(node) => say!(
@@ -404,7 +425,7 @@ impl Words<'_> {
             ),
             Why::LimitReserved(job) => say!(
                 "limit_reserved",
-                "the GPUs that its queue may still use are reserved for {job}, which is ahead of it",
+                "the rest of its queue's GPU limit is reserved for {job}, which is ahead of it",
                 job = self.job(*job),
             ),
             Why::AwaitsMinimumRun(job) => say!(
@@ -419,21 +440,21 @@ impl Words<'_> {
             ),
             Why::TrialWaits => say!(
                 "trial_waits",
-                "no GPU is free to try the new file again; deploy it again to have an instance leave for it"
+                "no free GPU to retry the new revision; deploy it again to replace a running instance"
             ),
             Why::OftenEvicted { times } => say!(
                 "often_evicted",
-                "was evicted {times} times within the hour: has its minimum for now",
+                "evicted {times} times in the last hour; limited to its minimum instances for now",
                 times = *times,
             ),
             Why::NoNodeFree { some_reserved } => {
                 let host = if asks.for_host() { ", cores and memory" } else { "" };
                 let settled = match asks.settle_s() {
                     0 => String::new(),
-                    settle_s => format!(" that no gang has had for {settle_s} s"),
+                    settle_s => format!(" and unused by jobs for {settle_s} s"),
                 };
                 let aside = match some_reserved {
-                    true => ", those aside that are kept empty for a reservation",
+                    true => ", except nodes kept empty for a reservation",
                     false => "",
                 };
                 say!(
@@ -501,19 +522,19 @@ pub(super) fn time(unix_ms: u64) -> String {
     time.strftime("%Y-%m-%d %H:%M:%S UTC").to_string()
 }
 
-/// The words before a number of GPUs, and the name of the field with that number.
+/// The words after a number of GPUs, and the name of the field with that number.
 fn taken_words(what: Taken) -> (&'static str, &'static str) {
     match what {
-        Taken::ByGangs => ("gangs have", "gang_gpus"),
-        Taken::ByGuaranteed => ("used by queues that are guaranteed them:", "guaranteed_gpus"),
-        Taken::Kept => ("kept for a gang ahead:", "kept_gpus"),
-        Taken::Reserved => ("reserved on the calendar:", "reserved_gpus"),
-        Taken::Leased => ("leased:", "leased_gpus"),
-        Taken::Down => ("down, silent or out of service:", "down_gpus"),
-        Taken::InPieces => ("in pieces too small:", "in_pieces_gpus"),
-        Taken::WithoutHost => ("without cores or memory:", "without_host_gpus"),
-        Taken::BesideOthers => ("on nodes that others are on:", "beside_others_gpus"),
-        Taken::BesideGroups => ("left over beside whole groups:", "beside_groups_gpus"),
-        Taken::BehindFaults => ("behind faulty links:", "behind_faults_gpus"),
+        Taken::ByGangs => ("used by jobs", "gang_gpus"),
+        Taken::ByGuaranteed => ("used by jobs within their guarantee", "guaranteed_gpus"),
+        Taken::Kept => ("reserved for an earlier job", "kept_gpus"),
+        Taken::Reserved => ("reserved on the calendar", "reserved_gpus"),
+        Taken::Leased => ("leased", "leased_gpus"),
+        Taken::Down => ("down or out of service", "down_gpus"),
+        Taken::InPieces => ("fragmented", "in_pieces_gpus"),
+        Taken::WithoutHost => ("short of cores or memory", "without_host_gpus"),
+        Taken::BesideOthers => ("on partly used nodes", "beside_others_gpus"),
+        Taken::BesideGroups => ("outside whole groups", "beside_groups_gpus"),
+        Taken::BehindFaults => ("behind faulty links", "behind_faults_gpus"),
     }
 }
