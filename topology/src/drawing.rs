@@ -67,7 +67,7 @@ impl Page {
                 self.each(body, |node| node.rack = (*name).to_owned())?;
             }
             (["label", pair], Some(body)) if pair.contains('=') => {
-                let (key, value) = pair.split_once('=').expect("it was just found there");
+                let (key, value) = pair.split_once('=').expect("the line contains =");
                 self.each(body, |node| {
                     node.labels.insert(key.to_owned(), value.to_owned());
                 })?;
@@ -75,7 +75,7 @@ impl Page {
             ([kind, name], Some(body)) => self.each(body, |node| {
                 node.failure_domains.insert((*kind).to_owned(), (*name).to_owned());
             })?,
-            _ => return Err((format!("cannot read {line:?}"), "write block NAME: node[1-8] x8")),
+            _ => return Err((format!("cannot parse {line:?}"), "use block NAME: node[1-8] x8")),
         }
         Ok(())
     }
@@ -95,13 +95,13 @@ impl Page {
     fn nodes(&mut self, body: &str, leafs: &[String]) -> Result<(), LineError> {
         for kind in body.split(" + ") {
             let words: Vec<&str> = kind.split_whitespace().collect();
-            let fix = "write nodes, GPUs and perhaps a model: node[1-8] x8 H100";
+            let fix = "specify nodes, a GPU count and an optional model: node[1-8] x8 H100";
             let [names, gpus, model @ ..] = words.as_slice() else {
-                return Err((format!("cannot read {kind:?}"), fix));
+                return Err((format!("cannot parse {kind:?}"), fix));
             };
             let gpus = gpus.strip_prefix('x').and_then(|n| n.parse().ok());
             let (Some(gpus), [] | [_]) = (gpus, model) else {
-                return Err((format!("cannot read {kind:?}"), fix));
+                return Err((format!("cannot parse {kind:?}"), fix));
             };
             let model = model.first().unwrap_or(&"H100");
             for name in expand(names)? {
@@ -115,7 +115,7 @@ impl Page {
     fn each(&mut self, body: &str, set: impl Fn(&mut NodeRecord)) -> Result<(), LineError> {
         for name in expand(body)? {
             let Some(&at) = self.node_at.get(&name) else {
-                return Err((format!("unknown node {name:?}"), "draw its block first"));
+                return Err((format!("unknown node {name:?}"), "define its block first"));
             };
             set(&mut self.record.nodes[at]);
         }
@@ -124,7 +124,7 @@ impl Page {
 }
 
 fn expand(list: &str) -> Result<Vec<String>, LineError> {
-    hostlist::expand(list).map_err(|error| (error.to_string(), "write names like node[1-8,12]"))
+    hostlist::expand(list).map_err(|error| (error.to_string(), "use a host list such as node[1-8,12]"))
 }
 
 fn node(name: String, site: &str, leafs: &[String], gpus: u16, model: &str) -> NodeRecord {

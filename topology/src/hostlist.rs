@@ -14,13 +14,13 @@ const MAX_DIGITS: usize = 18;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HostlistError {
     /// Nothing between two commas, or nothing at all.
-    #[error("an empty name in {list:?}")]
+    #[error("empty name in {list:?}")]
     EmptyName {
         /// The whole list.
         list: String,
     },
     /// A bracket without its partner.
-    #[error("a bracket without its partner in {list:?}")]
+    #[error("unmatched bracket in {list:?}")]
     Unbalanced {
         /// The whole list.
         list: String,
@@ -32,13 +32,13 @@ pub enum HostlistError {
         range: String,
     },
     /// A range whose end lies before its start.
-    #[error("the range {range:?} runs backwards")]
+    #[error("the range {range:?} is descending")]
     Backwards {
         /// The range.
         range: String,
     },
     /// The list stands for more than [`MAX_NAMES`] names.
-    #[error("the list stands for more than {MAX_NAMES} names")]
+    #[error("the list expands to more than {MAX_NAMES} names")]
     TooMany,
 }
 
@@ -283,17 +283,17 @@ mod tests {
     #[test]
     fn refused() {
         let problem = |list: &str| expand(list).unwrap_err().to_string();
-        assert_eq!(problem(""), "an empty name in \"\"");
-        assert_eq!(problem("a,,b"), "an empty name in \"a,,b\"");
-        assert_eq!(problem("n[1-2"), "a bracket without its partner in \"n[1-2\"");
-        assert_eq!(problem("n1-2]"), "a bracket without its partner in \"n1-2]\"");
-        assert_eq!(problem("n[[1]]"), "a bracket without its partner in \"n[[1]]\"");
+        assert_eq!(problem(""), "empty name in \"\"");
+        assert_eq!(problem("a,,b"), "empty name in \"a,,b\"");
+        assert_eq!(problem("n[1-2"), "unmatched bracket in \"n[1-2\"");
+        assert_eq!(problem("n1-2]"), "unmatched bracket in \"n1-2]\"");
+        assert_eq!(problem("n[[1]]"), "unmatched bracket in \"n[[1]]\"");
         assert_eq!(problem("n[]"), "\"\" is not a number or a range");
         assert_eq!(problem("n[a-b]"), "\"a-b\" is not a number or a range");
         assert_eq!(problem("n[1-]"), "\"1-\" is not a number or a range");
         assert_eq!(problem("n[1-010]"), "\"1-010\" is not a number or a range");
-        assert_eq!(problem("n[8-1]"), "the range \"8-1\" runs backwards");
-        let many = "the list stands for more than 65536 names";
+        assert_eq!(problem("n[8-1]"), "the range \"8-1\" is descending");
+        let many = "the list expands to more than 65536 names";
         assert_eq!(problem("n[1-65537]"), many);
         assert_eq!(problem("n[1-999999999999999999]"), many);
         assert_eq!(problem("n[1-300][1-300]"), many);

@@ -311,7 +311,7 @@ pub(crate) fn names(field: &str, list: &str) -> Result<Vec<String>, InventoryErr
     hostlist::expand(list).map_err(|error| InventoryError {
         field: field.to_owned(),
         problem: error.to_string(),
-        fix: "write names like node[1-8,12]".to_owned(),
+        fix: "use a host list such as node[1-8,12]".to_owned(),
     })
 }
 
@@ -322,8 +322,8 @@ fn bounded(field: &str, len: usize, most: usize) -> Result<(), InventoryError> {
     }
     Err(InventoryError {
         field: field.to_owned(),
-        problem: format!("{len} names up to here"),
-        fix: format!("at most {most} are possible"),
+        problem: format!("too many names ({len} so far)"),
+        fix: format!("the limit is {most}"),
     })
 }
 
@@ -347,8 +347,8 @@ fn shared_out(
     if !count.is_multiple_of(values.len()) {
         return Err(InventoryError {
             field: field.to_owned(),
-            problem: format!("{count} nodes cannot be shared out evenly over {}", values.len()),
-            fix: "name as many as divide the nodes, or split the group".to_owned(),
+            problem: format!("cannot divide {count} nodes evenly among {} names", values.len()),
+            fix: "list a number of names that divides the node count, or split the group".to_owned(),
         });
     }
     let each = count / values.len();
@@ -363,7 +363,7 @@ fn one_each(field: &str, list: Option<&str>, count: usize) -> Result<Vec<String>
         return Err(InventoryError {
             field: field.to_owned(),
             problem: format!("{} addresses for {count} nodes", values.len()),
-            fix: "write one a node, for example 10.0.0.[1-8]".to_owned(),
+            fix: "list one address per node, for example 10.0.0.[1-8]".to_owned(),
         });
     }
     Ok(values)

@@ -120,47 +120,50 @@ impl fmt::Display for Irregularity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Irregularity::LeafLacksSpines { leaf, spines } => {
-                write!(f, "leaf {leaf} does not reach {spines}, which most of its siblings do")
+                write!(f, "leaf {leaf} is not connected to {spines}, unlike most of its siblings")
             }
             Irregularity::LeafWithoutSpines { leaf } => {
-                write!(f, "leaf {leaf} reaches no spine, though others do")
+                write!(f, "leaf {leaf} is not connected to any spine, unlike other leaf switches")
             }
             Irregularity::NodesLackRails { rack, nodes, rails } => {
                 let rails: Vec<String> = rails.iter().map(u8::to_string).collect();
                 let rails = rails.join(", ");
-                write!(f, "in rack {rack}, {nodes} without rail {rails}, which most others have")
+                write!(f, "in rack {rack}, rail {rails} is missing on {nodes}, but present on most \
+                     other nodes")
             }
             Irregularity::RackMatesDiffer { rack, nodes, leafs, most } => {
                 write!(
                     f,
-                    "in rack {rack}, the leafs of {nodes} are {leafs}, those of others {most}"
+                    "in rack {rack}, the leaf switches of {nodes} are {leafs}, but other nodes \
+                     use {most}"
                 )
             }
             Irregularity::NvlinkAcrossBlocks { domain, leafs } => {
                 let leafs = leafs.join(" and ");
-                write!(f, "NVLink domain {domain} reaches over several blocks: {leafs}")
+                write!(f, "NVLink domain {domain} spans several blocks: {leafs}")
             }
             Irregularity::LeafAcrossSites { leaf, sites } => {
                 write!(f, "leaf {leaf} has nodes in several sites: {}", sites.join(", "))
             }
             Irregularity::UnusedLeaf { leaf } => write!(f, "leaf {leaf} has no nodes"),
-            Irregularity::UnusedSpine { spine } => write!(f, "no leaf reaches spine {spine}"),
+            Irregularity::UnusedSpine { spine } => write!(f, "spine {spine} is not connected to any leaf switch"),
             Irregularity::NicsSwapped { nodes, rails } => {
                 let rails: Vec<String> = rails.iter().map(u8::to_string).collect();
                 let rails = rails.join(", ");
-                write!(f, "the NICs of {nodes} are swapped: one after the other on rails {rails}")
+                write!(f, "the NICs of {nodes} are swapped: in NIC order, they are on rails {rails}")
             }
             Irregularity::RackLacksLeaf { rack, rail, leaf } => {
-                write!(f, "rack {rack} has no leaf for rail {rail}")?;
+                write!(f, "rack {rack} has no leaf switch for rail {rail}")?;
                 match leaf {
-                    Some(leaf) => write!(f, ", by its siblings' names {leaf}"),
+                    Some(leaf) => write!(f, " (probably {leaf}, based on the names of its siblings)"),
                     None => Ok(()),
                 }
             }
             Irregularity::ThinUplink { leaf, spines, gbps, most_gbps } => {
                 write!(
                     f,
-                    "leaf {leaf} reaches {spines} at {gbps} Gb/s, where most have {most_gbps}"
+                    "leaf {leaf} is connected to {spines} at {gbps} Gb/s, but most links run at \
+                     {most_gbps}"
                 )
             }
             Irregularity::Unhealthy { leaf, others, health } => {
@@ -168,7 +171,7 @@ impl fmt::Display for Irregularity {
                     Health::Down => "down",
                     Health::Up | Health::Degraded => "degraded",
                 };
-                write!(f, "the link of leaf {leaf} to {others} is {health}")
+                write!(f, "the link from leaf {leaf} to {others} is {health}")
             }
         }
     }
@@ -312,6 +315,6 @@ impl Fabric {
 
     pub(crate) fn names<'a>(&self, ids: impl IntoIterator<Item = &'a VertexId>) -> String {
         let names: Vec<String> = ids.into_iter().map(|id| self.name(*id).to_owned()).collect();
-        if names.is_empty() { "no leafs".to_owned() } else { compress(&names) }
+        if names.is_empty() { "no leaf switches".to_owned() } else { compress(&names) }
     }
 }

@@ -75,7 +75,7 @@ impl FromStr for Level {
 
 /// A word that is no level.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is not a level; write site, pod, block, nvlink or node")]
+#[error("invalid level {text:?}; use site, pod, block, nvlink or node")]
 pub struct UnknownLevel {
     /// The word.
     pub text: String,

@@ -59,8 +59,8 @@ pub(crate) fn apply(fabric: &mut Fabric, groups: &[LinkGroup]) -> Result<(), Inv
                 ("spine", known.find(&path("spines"), spines, &known.spines, "spine")?, "spines")
             }
             _ => {
-                let problem = "exactly one of nodes and spines is the other end".to_owned();
-                let fix = "write nodes: or spines:".to_owned();
+                let problem = "exactly one of nodes and spines is required".to_owned();
+                let fix = "specify either nodes: or spines:".to_owned();
                 return Err(InventoryError { field: path("nodes"), problem, fix });
             }
         };
@@ -75,8 +75,8 @@ pub(crate) fn apply(fabric: &mut Fabric, groups: &[LinkGroup]) -> Result<(), Inv
             });
         }
         if touched == 0 {
-            let problem = format!("no such {kind} is connected to any of these leafs");
-            let fix = "name leafs and what is connected to them".to_owned();
+            let problem = format!("no such {kind} is connected to any of these leaf switches");
+            let fix = "list leaf switches and the nodes or spines that are connected to them".to_owned();
             return Err(InventoryError { field: path(field), problem, fix });
         }
     }
@@ -116,7 +116,7 @@ impl Known {
         let unknown = |name: &String| InventoryError {
             field: field.to_owned(),
             problem: format!("unknown {what} {name:?}"),
-            fix: format!("name a {what} of this inventory"),
+            fix: format!("use a {what} that this inventory defines"),
         };
         let list = names(field, list)?;
         list.iter().map(|name| map.get(name).copied().ok_or_else(|| unknown(name))).collect()

@@ -34,53 +34,53 @@ impl FabricProblem {
     pub fn describe(&self) -> (String, String) {
         match self {
             Self::TooManyItems { count, limit } => {
-                pair(format!("{count} of them"), format!("at most {limit} are possible"))
+                pair(format!("too many entries ({count})"), format!("the limit is {limit}"))
             }
-            Self::NoNodes => pair("the fabric has no nodes", "name at least one node"),
+            Self::NoNodes => pair("the fabric has no nodes", "add at least one node"),
             Self::InvalidRail { rail } => {
-                pair(format!("rail {rail} is out of range"), "write 0 to 63")
+                pair(format!("rail {rail} is out of range"), "use 0 to 63")
             }
             Self::TooManyModels { limit } => {
-                pair(format!("more than {limit} GPU models"), "spell equal models alike")
+                pair(format!("more than {limit} GPU models"), "use the same spelling for identical models")
             }
-            Self::NoGpuModel => pair("no GPU model", "name the GPU model, for example H100"),
+            Self::NoGpuModel => pair("the GPU model is missing", "specify a model, for example H100"),
             Self::GpuCount { count, limit } => pair(
-                format!("{count} GPUs in a node"),
-                format!("write 1 to {limit}, or leave out `gpu`"),
+                format!("{count} GPUs per node is out of range"),
+                format!("use 1 to {limit}, or omit `gpu`"),
             ),
             Self::CpuCount { count, limit } => {
-                pair(format!("{count} CPUs in a node"), format!("write 1 to {limit}"))
+                pair(format!("{count} CPUs per node is out of range"), format!("use 1 to {limit}"))
             }
             Self::MemorySize { mib, limit } => {
-                pair(format!("{mib} MiB of memory"), format!("write 1 to {limit}"))
+                pair(format!("{mib} MiB of memory is out of range"), format!("use 1 to {limit}"))
             }
             Self::TooManyPairs { count, limit } => {
-                pair(format!("{count} entries"), format!("keep at most {limit}"))
+                pair(format!("too many entries ({count})"), format!("keep at most {limit}"))
             }
             Self::BuiltInFailureDomain { kind } => pair(
-                format!("{kind} is a failure domain by itself"),
-                format!("use the node's own field {kind}"),
+                format!("{kind} is a built-in failure domain"),
+                format!("set the node's {kind} field instead"),
             ),
             Self::TooManyLinks { count, limit } => {
-                pair(format!("{count} of them"), format!("keep at most {limit}"))
+                pair(format!("too many entries ({count})"), format!("keep at most {limit}"))
             }
             Self::UnknownSwitch { kind, name, list } => pair(
                 format!("unknown {kind} {name:?}"),
                 format!("add it to {list} or correct the name"),
             ),
             Self::Duplicate { kind, name } => {
-                pair(format!("{kind} {name:?} is named twice"), "keep one")
+                pair(format!("duplicate {kind} {name:?}"), "remove the duplicate")
             }
-            Self::EmptyName => pair("an empty name", "write a name"),
+            Self::EmptyName => pair("the name is empty", "specify a name"),
             Self::InvalidCharacter { character, name } => pair(
-                format!("the character {character:?} in the name {name:?}"),
+                format!("invalid character {character:?} in the name {name:?}"),
                 "use letters, digits and - _ . / : @",
             ),
             Self::TooLong { bytes, limit } => {
-                pair(format!("{bytes} bytes"), format!("shorten it to {limit}"))
+                pair(format!("too long ({bytes} bytes)"), format!("use at most {limit} bytes"))
             }
             Self::ControlCharacter { character } => {
-                pair(format!("the control character {character:?}"), "leave it out")
+                pair(format!("contains the control character {character:?}"), "remove it")
             }
         }
     }

@@ -328,6 +328,6 @@ fn levels_are_words() {
     }
     assert_eq!("nvlink-domain".parse(), Ok(Level::Nvlink));
     let error = "rail".parse::<Level>().unwrap_err().to_string();
-    assert_eq!(error, "\"rail\" is not a level; write site, pod, block, nvlink or node");
+    assert_eq!(error, "invalid level \"rail\"; use site, pod, block, nvlink or node");
     assert!(Level::Site < Level::Node);
 }

@@ -230,7 +230,7 @@ fn the_nodes_that_were_asked_for() {
     let error = import(Format::Slurm, SLURM_TREE, &options("n99")).unwrap_err();
     assert_eq!(
         error.to_string(),
-        "nodes: no node is called \"n99\" in this text; correct the name or leave it out"
+        "nodes: node \"n99\" is not in the file; correct or remove the name"
     );
 }
 

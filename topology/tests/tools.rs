@@ -50,10 +50,10 @@ fn of_several_topologies_the_one_in_force_is_taken() {
     let two = tree("old", false) + &tree("new", true);
     assert_eq!(places(Format::Slurm, &two), ["n1 on new-leaf"]);
     let (_, imported) = read(Format::Slurm, &two);
-    assert_eq!(imported.remarks[0].to_string(), "old is another topology: new is imported");
+    assert_eq!(imported.remarks[0].to_string(), "old was skipped; only topology new was imported");
     assert_eq!(places(Format::Slurm, &(flat.to_owned() + &tree("old", false))), ["n1 on old-leaf"]);
     let error = import(Format::Slurm, flat, &Options::default()).unwrap_err().to_string();
-    assert!(error.starts_with("all name no switches and no blocks; flat,"), "{error}");
+    assert!(error.starts_with("no switches or blocks are defined in all; flat,"), "{error}");
 }
 
 /// Two hosts with two HCAs each, on two leafs.
@@ -103,7 +103,7 @@ fn adapters_under_their_pci_names_have_the_same_rails() {
         let rails: Vec<_> =
             record.leafs.iter().map(|leaf| (leaf.name.as_str(), leaf.rail)).collect();
         assert_eq!(rails, [("leaf-1", Some(0)), ("leaf-2", Some(1))], "{names:?}");
-        assert!(imported.remarks[0].to_string().contains("named by their PCI addresses"));
+        assert!(imported.remarks[0].to_string().contains("named by PCI address"));
     }
 }
 
@@ -139,12 +139,12 @@ fn a_dump_of_several_hosts_gives_several_nodes() {
         record.nodes.iter().map(|node| (node.name.as_str(), node.gpu_count, node.cpus)).collect();
     assert_eq!(nodes, [("node1", 2, 16), ("node2", 2, 16)]);
     assert_eq!(record.nodes[0].nvlink_domain, record.nodes[1].nvlink_domain);
-    assert!(imported.assumed.contains(&"the names node[1-2]".to_owned()), "{:?}", imported.assumed);
+    assert!(imported.assumed.contains(&"node names node[1-2]".to_owned()), "{:?}", imported.assumed);
     let named = Options { nodes: Some("t[1-3]".into()), ..Options::default() };
     let error = import(Format::Nccl, &text, &named).unwrap_err().to_string();
     assert_eq!(
         error,
-        "3 nodes are named, and 2 machines are described; name as many, in their order"
+        "3 nodes are listed, but the file describes 2 machines; list one node per machine, in file order"
     );
 }
 
@@ -156,12 +156,79 @@ fn cpus_are_counted_by_the_highest_number() {
         let (record, imported) =
             read(Format::Nccl, &format!("<system version=\"1\">{cpus}</system>"));
         let is_assumed =
-            imported.assumed.iter().any(|text| text.contains("CPUs a node, by the highest number"));
+            imported.assumed.iter().any(|text| text.contains("CPU affinities"));
         (record.nodes[0].cpus, is_assumed)
     };
     assert_eq!(xml(&["0000ffff,00000000"]), (48, true));
-    assert_eq!(xml(&["ffffffff", "ffffffff"]), (32, false), "two NUMA nodes with one mask");
+    assert_eq!(xml(&["ffffffff", "ffffffff"]), (32, true), "two NUMA nodes with one mask");
     let matrix = "\tGPU0\tGPU1\tCPU Affinity\tNUMA Affinity\tGPU NUMA ID\n\
                   GPU0\t X \tNV12\t48-63,176-191\t3\t\tN/A\nGPU1\tNV12\t X \t112-127,240-255\t7\t\tN/A\n";
     assert_eq!(read(Format::NvidiaSmi, matrix).0.nodes[0].cpus, 256);
+}
+
+#[test]
+fn a_truncated_affinity_list_is_not_used() {
+    let cpus = |first: &str, second: &str| {
+        let matrix = format!(
+            "GPU0 GPU1 CPU Affinity NUMA Affinity\nGPU0 X NV18 {first} 0\nGPU1 NV18 X {second} 1\n"
+        );
+        let imported = read(Format::NvidiaSmi, &matrix).1;
+        assert!(imported.assumed.iter().any(|text| text.contains("CPUs per node")));
+        let cpus = imported.inside.unwrap().hardware().cpus;
+        assert_eq!(imported.remarks.len(), usize::from(cpus.is_none()));
+        cpus
+    };
+    assert_eq!(cpus("0,2,4,6,8,10", "1,3,5,7,9,11"), None);
+    assert_eq!(cpus("0,4,8,12,16,", "1,5,9,13,17,"), None);
+    assert_eq!(cpus("0", "0"), None);
+    assert_eq!(cpus("0,2,4,6,8,10,12,14", "1,3,5,7,9,11,13,15"), Some(16));
+    assert_eq!(cpus("0-5", "6-11"), Some(12));
+}
+
+#[test]
+fn a_cycle_is_reported_at_one_of_its_switches() {
+    let error = |text: &str| import(Format::Slurm, text, &Options::default()).unwrap_err();
+    let cycle = error(
+        "SwitchName=leaf Nodes=n1\nSwitchName=a Switches=leaf,b\n\
+         SwitchName=b Switches=c\nSwitchName=c Switches=a\n",
+    );
+    assert_eq!(cycle.line, Some(2));
+    assert!(cycle.problem.ends_with(": a -> b -> c -> a"), "{cycle}");
+    assert!(error("SwitchName=a Switches=a\n").problem.ends_with(": a -> a"));
+
+    let chain: String = (0..20).map(|at| format!("SwitchName=s{at} Switches=s{}\n", at + 1)).collect();
+    assert!(error(&format!("{chain}SwitchName=s20 Switches=s0\n")).problem.contains("cycle"));
+    assert!(error(&format!("{chain}SwitchName=s20 Nodes=n1\n")).problem.contains("tiers"));
+}
+
+#[test]
+fn a_markdown_code_fence_is_named() {
+    let yaml = "- topology: t\n  tree:\n    switches:\n    - { switch: a, nodes: n1 }\n";
+    read(Format::Slurm, yaml);
+    for (format, text, line) in [
+        (Format::Slurm, format!("```yaml\n{yaml}```\n"), 1),
+        (Format::Slurm, format!("{yaml}```\n"), 5),
+        (Format::Slurm, "SwitchName=a Nodes=n1\n```\n".to_owned(), 2),
+        (Format::Nccl, "```xml\n<system/>\n```\n".to_owned(), 1),
+    ] {
+        let error = import(format, &text, &Options::default()).unwrap_err();
+        assert_eq!(error.line, Some(line), "{error}");
+        assert!(error.problem.contains("code fence"), "{error}");
+    }
+}
+
+#[test]
+fn gpu_models_are_recognized_by_their_pci_device_id() {
+    // Workstation and consumer GPUs have the class of a VGA controller.
+    for (class, device, model, gib) in [
+        ("0x030200", "0x2324", "H800-SXM5-80GB", 79),
+        ("0x030200", "0x26ba", "L20", 44),
+        ("0x030000", "0x2684", "RTX-4090", 23),
+        ("0x030000", "0x2230", "RTX-A6000", 47),
+    ] {
+        let cpu = cpu("", 0, "ffff").replace("0x030200", class).replace("0x20b2", device);
+        let (record, _) = read(Format::Nccl, &format!("<system version=\"1\">{cpu}</system>"));
+        let node = &record.nodes[0];
+        assert_eq!((node.gpu_model.as_str(), node.gpu_memory_mib >> 10), (model, gib));
+    }
 }

@@ -52,16 +52,16 @@ impl Hardware {
             assumed.push(format!("GPU model {}", node.gpu_model));
         }
         if self.gpu_count.is_none() {
-            assumed.push(format!("{} GPUs a node", node.gpu_count));
+            assumed.push(format!("{} GPUs per node", node.gpu_count));
         }
         if self.gpu_memory_mib.is_none() {
-            assumed.push(format!("{} MiB of memory a GPU", node.gpu_memory_mib));
+            assumed.push(format!("{} MiB of memory per GPU", node.gpu_memory_mib));
         }
         if self.cpus.is_none() {
-            assumed.push(format!("{} CPUs a node", node.cpus));
+            assumed.push(format!("{} CPUs per node", node.cpus));
         }
         if self.memory_mib.is_none() {
-            assumed.push(format!("{} MiB of main memory a node", node.memory_mib));
+            assumed.push(format!("{} MiB of main memory per node", node.memory_mib));
         }
         assumed
     }

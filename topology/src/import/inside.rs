@@ -23,24 +23,14 @@ pub struct Inside {
     pub gpu_paths: Vec<Vec<Path>>,
     /// By GPU, then by NIC.
     pub nic_paths: Vec<Vec<Path>>,
-    /// Hardware threads, where the text tells of some.
-    pub cpus: Option<Cpus>,
+    /// The number of hardware threads, estimated from the CPU affinities of the devices.
+    pub cpus: Option<u32>,
 }
 
-/// How many hardware threads a machine has, by those that its description names.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Cpus {
-    /// As many as the highest number says.
-    pub count: u32,
-    /// Whether some of them are not named. Only those near a GPU or a NIC are, so there may be more.
-    pub some_unnamed: bool,
-}
-
-impl Cpus {
-    pub(super) fn of(named: &BTreeSet<u32>) -> Option<Cpus> {
-        let count = named.last()? + 1;
-        Some(Cpus { count, some_unnamed: named.len() < count as usize })
-    }
+/// Estimates the number of hardware threads from the highest CPU number in the affinities. This is a lower bound,
+/// because affinities list only the CPUs near a device.
+pub(super) fn cpu_count(listed: &BTreeSet<u32>) -> Option<u32> {
+    listed.last().map(|highest| highest + 1)
 }
 
 /// A GPU or a NIC.
@@ -123,9 +113,15 @@ impl Inside {
             gpu_count: u16::try_from(self.gpus.len()).ok(),
             gpu_memory_mib: self.gpus.iter().map(|gpu| gpu.memory_mib).min().flatten(),
             nic_model: all(|nic| nic.model.clone(), &self.nics),
-            cpus: self.cpus.map(|cpus| cpus.count),
+            cpus: self.cpus,
             memory_mib: None,
         }
+    }
+
+    /// Describes the CPU count of [`Inside::hardware`] as an assumption. A caller that uses the count must report this.
+    pub fn assumed_cpus(&self) -> Option<String> {
+        let cpus = self.cpus?;
+        Some(format!("{cpus} CPUs per node, estimated from the CPU affinities; use --cpus to override"))
     }
 
     /// The NIC that each GPU is nearest to; of equally near ones those that serve fewest GPUs, so
@@ -191,9 +187,9 @@ impl Inside {
         match (joined, pairs.iter().min(), pairs.iter().max()) {
             (0, _, _) => "no NVLink between GPUs".to_owned(),
             (_, Some(least), Some(most)) if least == most => {
-                format!("each GPU reaches each other over {least} NVLinks")
+                format!("every pair of GPUs is connected by {least} NVLinks")
             }
-            _ => format!("{joined} of {} pairs of GPUs are joined by NVLink", pairs.len()),
+            _ => format!("{joined} of {} GPU pairs are connected by NVLink", pairs.len()),
         }
     }
 
@@ -210,14 +206,14 @@ impl Inside {
         for (a, b, path) in self.pairs() {
             let back = self.gpu_paths[b][a];
             if back != path {
-                let text = format!("reaches {} by {path} and is reached by {back}", name(b));
+                let text = format!("has path {path} to {}, but the reverse path is {back}", name(b));
                 remarks.push(Remark::new(name(a), text));
             }
         }
         let links = |gpu: usize| -> u32 { self.gpu_paths[gpu].iter().map(|p| p.nvlinks()).sum() };
         let most = (0..self.gpus.len()).map(links).max().unwrap_or(0);
         for gpu in (0..self.gpus.len()).filter(|gpu| links(*gpu) < most) {
-            let text = format!("has NVLinks for {} where others have {most}", links(gpu));
+            let text = format!("has {} NVLink connections, but other GPUs have {most}", links(gpu));
             remarks.push(Remark::new(name(gpu), text));
         }
         let nearest: Vec<Option<Path>> =
@@ -225,7 +221,7 @@ impl Inside {
         let best = nearest.iter().flatten().min().copied();
         for (gpu, path) in nearest.iter().enumerate().filter(|(_, path)| **path != best) {
             if let (Some(path), Some(best)) = (path, best) {
-                let text = format!("has its nearest NIC over {path}, others over {best}");
+                let text = format!("reaches its nearest NIC over {path}, but other GPUs use {best}");
                 remarks.push(Remark::new(name(gpu), text));
             }
         }
@@ -244,19 +240,19 @@ pub(super) fn imported(
     let count = machines.len();
     if let Some(names) = wanted.as_ref().filter(|names| count > 1 && names.len() != count) {
         let problem =
-            format!("{} nodes are named, and {count} machines are described", names.len());
-        return Err(ImportError::whole(problem, "name as many, in their order"));
+            format!("{} nodes are listed, but the file describes {count} machines", names.len());
+        return Err(ImportError::whole(problem, "list one node per machine, in file order"));
     }
     let names = wanted.unwrap_or_else(|| {
         let names: Vec<String> = (1..=count).map(|number| format!("node{number}")).collect();
         assumed.push(match count {
-            1 => "a single machine called node1".to_owned(),
-            _ => format!("the names {}", hostlist::compress(&names)),
+            1 => "a single machine named node1".to_owned(),
+            _ => format!("node names {}", hostlist::compress(&names)),
         });
         names
     });
     if names.len() > hostlist::MAX_NAMES {
-        return Err(ImportError::whole("too many nodes", "name fewer"));
+        return Err(ImportError::whole("too many nodes", "list fewer nodes"));
     }
     let described = machines.iter().map(|machine| machine.described(options));
     let described = described.collect::<Result<Vec<Hardware>, ImportError>>()?;
@@ -267,12 +263,9 @@ pub(super) fn imported(
         node.nvlink_domain = (count > 1).then(|| "nvlink1".to_owned());
         nodes.push(node);
     }
-    let first = &machines[0];
     assumed.splice(0..0, described[0].assumed());
-    if let (Some(cpus), None) = (first.cpus.filter(|cpus| cpus.some_unnamed), options.hardware.cpus)
-    {
-        assumed
-            .push(format!("{} CPUs a node, by the highest number that the file names", cpus.count));
+    if options.hardware.cpus.is_none() {
+        assumed.extend(machines[0].assumed_cpus());
     }
     let record = FabricRecord { nodes, ..FabricRecord::default() };
     remarks.extend(machines.iter().flat_map(Inside::remarks));
@@ -286,7 +279,7 @@ impl Inside {
         for (what, list) in [("GPUs", &self.gpus), ("NICs", &self.nics)] {
             if list.len() > MAX_DEVICES {
                 let problem = format!("{} {what} in one machine", list.len());
-                let fix = format!("at most {MAX_DEVICES} are possible");
+                let fix = format!("the limit is {MAX_DEVICES}");
                 return Err(ImportError::whole(problem, fix));
             }
         }

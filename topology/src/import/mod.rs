@@ -80,7 +80,7 @@ pub struct Imported {
     /// What looks wrong in the text or was left out. What looks wrong in the fabric itself is
     /// found by [`Fabric::irregularities`](crate::Fabric::irregularities).
     pub remarks: Vec<Remark>,
-    /// What neither the text nor the caller said, and what was assumed for it: `8 GPUs a node`.
+    /// What neither the text nor the caller said, and what was assumed for it: `8 GPUs per node`.
     pub assumed: Vec<String>,
     /// The inside of the machine, of those formats that tell it.
     pub inside: Option<inside::Inside>,
@@ -162,7 +162,7 @@ impl From<InventoryError> for ImportError {
 pub fn import(format: Format, text: &str, options: &Options) -> Result<Imported, ImportError> {
     if text.len() > MAX_BYTES {
         let problem = format!("larger than {} MiB", MAX_BYTES >> 20);
-        return Err(ImportError::whole(problem, "split it"));
+        return Err(ImportError::whole(problem, "split the file"));
     }
     let mut imported = match format {
         Format::Slurm => slurm::import(text, options),
@@ -170,12 +170,29 @@ pub fn import(format: Format, text: &str, options: &Options) -> Result<Imported,
         Format::Topograph => topograph::import(text, options),
         Format::Nccl => nccl::import(text, options),
         Format::NvidiaSmi => nvidia_smi::import(text, options),
-    }?;
+    }
+    .map_err(|error| blame_code_fence(format, text, error))?;
     imported.remarks.sort();
     imported.remarks.dedup();
     // This checks names and limits, and that the links of the inventory connect something.
     imported.inventory.fabric()?;
     Ok(imported)
+}
+
+/// Replaces a syntax error with its likely cause if the text was copied from Markdown together with its code fence.
+fn blame_code_fence(format: Format, text: &str, error: ImportError) -> ImportError {
+    // The importer for `nvidia-smi` ignores all lines around the matrix.
+    if error.line.is_none() || format == Format::NvidiaSmi {
+        return error;
+    }
+    let is_fence = |line: &str| ["```", "~~~"].iter().any(|fence| line.trim().starts_with(fence));
+    match (1..).zip(text.lines()).find(|(_, line)| is_fence(line)) {
+        Some((line, _)) => {
+            let fix = "remove the opening and closing fence lines";
+            ImportError::at(line, "", "unexpected Markdown code fence", fix)
+        }
+        None => error,
+    }
 }
 
 /// What a reader of YAML says, on one line.
@@ -197,7 +214,7 @@ fn wanted_nodes(options: &Options) -> Result<Option<Vec<String>>, ImportError> {
             line: None,
             field: "nodes".to_owned(),
             problem: error.to_string(),
-            fix: "write names like node[1-8,12]".to_owned(),
+            fix: "use a host list such as node[1-8,12]".to_owned(),
         })
     };
     options.nodes.as_ref().map(expand).transpose()
@@ -214,8 +231,8 @@ fn keep_wanted(record: &mut FabricRecord, options: &Options) -> Result<(), Impor
         Some(missing) => Err(ImportError {
             line: None,
             field: "nodes".to_owned(),
-            problem: format!("no node is called {missing:?} in this text"),
-            fix: "correct the name or leave it out".to_owned(),
+            problem: format!("node {missing:?} is not in the file"),
+            fix: "correct or remove the name".to_owned(),
         }),
         None => Ok(()),
     }

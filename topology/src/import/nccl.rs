@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use roxmltree::{Document, Node, ParsingOptions};
 
-use super::inside::{self, Cpus, Device, Inside, Path};
+use super::inside::{self, Device, Inside, Path};
 use super::{ImportError, Imported, Options, Remark};
 
 /// Elements of one file: a machine has some hundreds.
@@ -18,24 +18,24 @@ const MAX_DEPTH: usize = 32;
 const MAX_BYTES: usize = 4 << 20;
 /// CPUs have smaller numbers than this.
 const MAX_CPUS: u32 = 65_536;
-const FIX: &str = "give what NCCL_TOPO_DUMP_FILE writes";
+const FIX: &str = "use the file that NCCL writes to NCCL_TOPO_DUMP_FILE";
 
 pub(super) fn import(text: &str, options: &Options) -> Result<Imported, ImportError> {
     if text.len() > MAX_BYTES {
-        let problem = format!("larger than {} MiB, for one machine", MAX_BYTES >> 20);
+        let problem = format!("larger than {} MiB, the limit for one machine", MAX_BYTES >> 20);
         return Err(ImportError::whole(problem, FIX));
     }
     let parsing = ParsingOptions { nodes_limit: MAX_ELEMENTS, ..ParsingOptions::default() };
     let document = Document::parse_with_options(text, parsing).map_err(|error| {
-        ImportError::at(error.pos().row.into(), "", format!("not XML: {error}"), FIX)
+        ImportError::at(error.pos().row.into(), "", format!("invalid XML: {error}"), FIX)
     })?;
     let root = document.root_element();
     if root.tag_name().name() == "graphs" {
-        let problem = "this is a dump of NCCL's graph, not of its topology";
+        let problem = "this is an NCCL graph dump, not a topology dump";
         return Err(ImportError::at(line_of(root), "graphs", problem, FIX));
     }
     if root.tag_name().name() != "system" {
-        let problem = "the outermost element is not system";
+        let problem = "the root element must be <system>";
         return Err(ImportError::at(line_of(root), root.tag_name().name(), problem, FIX));
     }
     let mut hosts: Vec<(&str, Machine)> = Vec::new();
@@ -54,8 +54,8 @@ pub(super) fn import(text: &str, options: &Options) -> Result<Imported, ImportEr
     let classless: usize = hosts.iter().map(|(_, machine)| machine.classless).sum();
     if hosts.iter().all(|(_, machine)| machine.gpus.is_empty()) {
         let problem = match classless {
-            0 => "no GPU: no pci element of class 0x0302".to_owned(),
-            n => format!("{n} pci elements without class: nothing tells which are GPUs"),
+            0 => "no GPU found: no pci element has class 0x0302".to_owned(),
+            n => format!("cannot identify the GPUs: {n} pci elements have no class"),
         };
         return Err(ImportError::at(line_of(root), "pci", problem, FIX));
     }
@@ -65,7 +65,7 @@ pub(super) fn import(text: &str, options: &Options) -> Result<Imported, ImportEr
     if let [Inside { gpus, .. }] = &insides[..]
         && let [only] = &gpus[..]
     {
-        let text = "is the only GPU: NCCL leaves out what its run did not use. Dump a run with a rank for each GPU";
+        let text = "is the only GPU; NCCL omits unused GPUs, so dump a run with one rank per GPU";
         remarks.push(Remark::new(&only.name, text));
     }
     inside::imported(insides, options, remarks)
@@ -99,7 +99,7 @@ impl Machine {
             for (place, digit) in (0..).zip(digits) {
                 let bits =
                     digit.to_digit(16).filter(|_| place < MAX_CPUS / 4).ok_or_else(|| {
-                        let problem = format!("{mask:?} is not a mask");
+                        let problem = format!("{mask:?} is not a valid CPU mask");
                         ImportError::at(line_of(cpu), "affinity", problem, FIX)
                     })?;
                 let set = (0..4).filter(|bit| bits & (1 << bit) != 0);
@@ -116,7 +116,7 @@ impl Machine {
         way: &mut Vec<String>,
     ) -> Result<(), ImportError> {
         if way.len() > MAX_DEPTH {
-            let problem = format!("more than {MAX_DEPTH} bridges behind each other");
+            let problem = format!("more than {MAX_DEPTH} nested PCI bridges");
             return Err(ImportError::at(line_of(parent), "pci", problem, FIX));
         }
         for child in elements(parent) {
@@ -139,7 +139,7 @@ impl Machine {
         way: &mut Vec<String>,
     ) -> Result<(), ImportError> {
         let bus = pci.attribute("busid").ok_or_else(|| {
-            ImportError::at(line_of(pci), "busid", "missing", "write the PCI address")
+            ImportError::at(line_of(pci), "busid", "missing", "specify the PCI address")
         })?;
         let class = pci.attribute("class").unwrap_or_default();
         let gpu = elements(pci).find(|child| child.tag_name().name() == "gpu");
@@ -192,7 +192,7 @@ impl Machine {
             for (target, links_there, is_gpu) in &gpu.nvlinks {
                 match at_of.get(target.as_str()) {
                     Some(&other) if other == at => {
-                        let text = format!("names itself as the end of {links_there} NVLinks");
+                        let text = format!("lists itself as the target of {links_there} NVLinks");
                         remarks.push(Remark::new(&gpu.device.name, text));
                     }
                     Some(&other) => *links[at].entry(other).or_default() += links_there,
@@ -206,7 +206,8 @@ impl Machine {
         }
         if links.iter().all(BTreeMap::is_empty) && switched.iter().all(|count| *count == 0) {
             let text =
-                "lists no NVLink between GPUs, because NCCL gets that from the driver when it runs";
+                "lists no NVLinks between GPUs, because NCCL queries the driver for them at run \
+                 time";
             remarks.push(Remark::new("the file", text));
         }
         let between = |a: usize, b: usize| {
@@ -225,7 +226,7 @@ impl Machine {
                     nic_path(a).map(|(a, nic)| over_pci(&self.gpus[a].way, &nic.way)).collect()
                 })
                 .collect(),
-            cpus: Cpus::of(&self.cpus),
+            cpus: inside::cpu_count(&self.cpus),
             gpus: self.gpus.iter().map(|gpu| gpu.device.clone()).collect(),
             nics: self.nics.iter().map(|nic| nic.device.clone()).collect(),
         }
@@ -278,11 +279,16 @@ fn model(device: &str) -> Option<(&'static str, u64)> {
         "0x20b2" => ("A100-SXM4-80GB", 81_920),
         "0x20b5" => ("A100-PCIE-80GB", 81_920),
         "0x20f1" => ("A100-PCIE-40GB", 40_960),
+        "0x2230" => ("RTX-A6000", 49_140),
         "0x2237" => ("A10G", 24_576),
+        "0x2322" => ("H800-PCIE-80GB", 81_559),
+        "0x2324" => ("H800-SXM5-80GB", 81_559),
         "0x2330" => ("H100-SXM5-80GB", 81_559),
         "0x2331" => ("H100-PCIE-80GB", 81_559),
         "0x2335" => ("H200-SXM5-141GB", 143_771),
         "0x2342" => ("GH200-480GB", 97_871),
+        "0x2684" => ("RTX-4090", 24_564),
+        "0x26ba" => ("L20", 46_068),
         "0x2901" => ("B200", 183_359),
         "0x2941" => ("GB200", 189_471),
         _ => return None,
@@ -300,14 +306,14 @@ fn number(node: Node<'_, '_>, name: &str) -> Result<Option<u32>, ImportError> {
         return Ok(None);
     }
     let bad = |_| {
-        let problem = format!("{text:?} is not a whole number");
-        ImportError::at(line_of(node), name, problem, "write a number")
+        let problem = format!("{text:?} is not an integer");
+        ImportError::at(line_of(node), name, problem, "use an integer")
     };
     text.parse().map(Some).map_err(bad)
 }
 
 fn unknown(node: Node<'_, '_>, expected: &str) -> ImportError {
-    let problem = format!("not {expected}");
+    let problem = format!("expected {expected}");
     ImportError::at(line_of(node), node.tag_name().name(), problem, FIX)
 }
 

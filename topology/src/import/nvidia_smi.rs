@@ -5,14 +5,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::inside::{self, Cpus, Device, Inside, Path};
-use super::{ImportError, Imported, Options};
+use super::inside::{self, Device, Inside, Path};
+use super::{ImportError, Imported, Options, Remark};
 
-const FIX: &str = "give the unchanged output of nvidia-smi topo -m";
+const FIX: &str = "use the unmodified output of nvidia-smi topo -m";
 /// Columns of one matrix.
 const MAX_COLUMNS: usize = 128;
 /// The numbers of CPUs are smaller than this.
 const MAX_CPU: u32 = 65_536;
+/// `nvidia-smi` truncates a list of individual CPUs to this many entries or fewer.
+const TRUNCATED_CPUS: usize = 6;
 
 pub(super) fn import(text: &str, options: &Options) -> Result<Imported, ImportError> {
     let plain = without_escapes(text);
@@ -20,10 +22,10 @@ pub(super) fn import(text: &str, options: &Options) -> Result<Imported, ImportEr
     let (_, header) = lines
         .by_ref()
         .find(|(_, line)| line.split_whitespace().next().is_some_and(|word| word == "GPU0"))
-        .ok_or_else(|| ImportError::whole("no header line that begins with GPU0", FIX))?;
+        .ok_or_else(|| ImportError::whole("no header line starts with GPU0", FIX))?;
     let columns: Vec<&str> = header.split_whitespace().take_while(|word| *word != "CPU").collect();
     if columns.len() > MAX_COLUMNS {
-        return Err(ImportError::whole(format!("{} columns", columns.len()), FIX));
+        return Err(ImportError::whole(format!("too many columns ({})", columns.len()), FIX));
     }
     let mut rows: BTreeMap<&str, Row> = BTreeMap::new();
     let mut legend: BTreeMap<&str, &str> = BTreeMap::new();
@@ -36,7 +38,7 @@ pub(super) fn import(text: &str, options: &Options) -> Result<Imported, ImportEr
             [first, cells @ ..] if columns.contains(first) => {
                 let row = Row::read(line, first, cells, columns.len())?;
                 if rows.insert(first, row).is_some() {
-                    return Err(ImportError::at(line, *first, "a row twice", FIX));
+                    return Err(ImportError::at(line, *first, "duplicate row", FIX));
                 }
             }
             _ => {}
@@ -45,34 +47,46 @@ pub(super) fn import(text: &str, options: &Options) -> Result<Imported, ImportEr
     if let Some(missing) = columns.iter().find(|column| !rows.contains_key(*column)) {
         return Err(ImportError::whole(format!("no row for {missing}"), FIX));
     }
-    inside::imported(vec![machine(&columns, &rows, &legend)], options, Vec::new())
+    let mut machine = machine(&columns, &rows, &legend);
+    let mut remarks = Vec::new();
+    if let Some((name, _)) = rows.iter().find(|(_, row)| row.is_truncated) {
+        machine.cpus = None;
+        if options.hardware.cpus.is_none() {
+            let text = "has a CPU affinity list that appears truncated; use --cpus to set the CPU count";
+            remarks.push(Remark::new(*name, text));
+        }
+    }
+    inside::imported(vec![machine], options, remarks)
 }
 
 /// One device's row.
 struct Row {
     paths: Vec<Path>,
     cpus: BTreeSet<u32>,
+    /// Whether `cpus` appears to be only the start of the affinity list.
+    is_truncated: bool,
     numa: Option<u32>,
 }
 
 impl Row {
     fn read(line: u64, name: &str, cells: &[&str], columns: usize) -> Result<Row, ImportError> {
         if cells.len() < columns {
-            let problem = format!("{} cells for {columns} columns", cells.len());
+            let problem = format!("found {} cells, expected {columns}", cells.len());
             return Err(ImportError::at(line, name, problem, FIX));
         }
         let (cells, rest) = cells.split_at(columns);
         let read = |cell: &&str| {
             Path::read(cell).ok_or_else(|| {
-                let problem = format!("{cell:?} is no kind of path");
-                ImportError::at(line, name, problem, "write X, NV#, PIX, PXB, PHB, NODE or SYS")
+                let problem = format!("unknown path type {cell:?}");
+                ImportError::at(line, name, problem, "use X, NV#, PIX, PXB, PHB, NODE or SYS")
             })
         };
         let paths = cells.iter().map(read).collect::<Result<_, _>>()?;
         // The rows of NICs have neither CPUs nor a NUMA node, and a GPU without them has N/A there.
         let cpus = rest.first().map(|list| cpu_list(list)).unwrap_or_default();
         let numa = rest.get(1).and_then(|word| word.split(['-', ',']).next()?.parse().ok());
-        Ok(Row { paths, cpus, numa })
+        let is_truncated = !cpus.is_empty() && rest.first().is_some_and(|list| is_truncated(list));
+        Ok(Row { paths, cpus, is_truncated, numa })
     }
 }
 
@@ -92,7 +106,7 @@ fn machine(columns: &[&str], rows: &BTreeMap<&str, Row>, legend: &BTreeMap<&str,
     Inside {
         gpu_paths: paths(&gpus),
         nic_paths: paths(&nics),
-        cpus: Cpus::of(&cpus),
+        cpus: inside::cpu_count(&cpus),
         gpus: gpus.iter().map(device).collect(),
         nics: nics.iter().map(device).collect(),
     }
@@ -110,6 +124,13 @@ fn cpu_list(text: &str) -> BTreeSet<u32> {
         }
     }
     cpus
+}
+
+/// Where CPU numbers alternate between sockets, the list has no ranges and `nvidia-smi` prints only its start, for
+/// example `0,2,4,6,8,10`. Nothing marks the truncation, so every short list without a range is suspect.
+fn is_truncated(list: &str) -> bool {
+    list.ends_with([',', '-', '.'])
+        || (!list.contains('-') && list.split(',').count() <= TRUNCATED_CPUS)
 }
 
 /// `nvidia-smi` underlines its header even into a file.

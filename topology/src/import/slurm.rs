@@ -13,7 +13,7 @@ use super::{ImportError, Imported, Options, Remark, keep_wanted, names, site_of}
 use crate::hostlist::{self, MAX_NAMES};
 use crate::{FabricRecord, Inventory, LeafRecord};
 
-const EXAMPLE: &str = "write SwitchName=leaf1 Nodes=node[1-8] or BlockName=b1 Nodes=node[1-8]";
+const EXAMPLE: &str = "use SwitchName=leaf1 Nodes=node[1-8] or BlockName=b1 Nodes=node[1-8]";
 
 pub(super) fn import(text: &str, options: &Options) -> Result<Imported, ImportError> {
     let mut remarks = Vec::new();
@@ -28,12 +28,12 @@ pub(super) fn import(text: &str, options: &Options) -> Result<Imported, ImportEr
         }
         (true, false) => blocks(&file, options, &mut remarks)?,
         (true, true) => {
-            return Err(ImportError::whole("no switch and no block is described", EXAMPLE));
+            return Err(ImportError::whole("the file defines no switches or blocks", EXAMPLE));
         }
         (false, false) => {
             let line = file.blocks[0].line;
-            let problem = "switches and blocks in one file";
-            let fix = "a topology.conf is of one plugin: keep one kind";
+            let problem = "the file defines both switches and blocks";
+            let fix = "a topology.conf configures one plugin, so keep only one kind";
             return Err(ImportError::at(line, "BlockName", problem, fix));
         }
     };
@@ -59,8 +59,8 @@ impl File {
             let mut row = Row::read(line, &words)?;
             if let Some(sizes) = row.block_sizes.take() {
                 if file.block_sizes.replace((line, sizes)).is_some() {
-                    let fix = "keep one";
-                    return Err(ImportError::at(line, "BlockSizes", "given twice", fix));
+                    let fix = "remove the duplicate";
+                    return Err(ImportError::at(line, "BlockSizes", "specified twice", fix));
                 }
                 continue;
             }
@@ -79,21 +79,21 @@ impl File {
     /// Adds the switches or blocks of a line.
     pub(super) fn add(&mut self, line: u64, mut row: Row) -> Result<(), ImportError> {
         let Some((key, list)) = row.names.take() else {
-            let problem = "neither SwitchName nor BlockName";
+            let problem = "SwitchName or BlockName is missing";
             return Err(ImportError::at(line, "", problem, EXAMPLE));
         };
         self.children += (row.switches.len() + row.nodes.len()) * list.len();
         // This comes before anything is copied, because one short line can stand for billions of names.
         if self.names.len() + list.len() > MAX_SWITCHES || self.children > MAX_CHILDREN {
-            let problem = "too many switches or children up to here";
-            let fix = format!("at most {MAX_SWITCHES} and {MAX_CHILDREN} are possible");
+            let problem = "too many switches or children";
+            let fix = format!("the limits are {MAX_SWITCHES} switches and {MAX_CHILDREN} children");
             return Err(ImportError::at(line, key, problem, fix));
         }
         let target = if key == "BlockName" { &mut self.blocks } else { &mut self.switches };
         for name in list {
             if !self.names.insert(name.clone()) {
-                let problem = format!("{name:?} is described twice");
-                return Err(ImportError::at(line, key, problem, "keep one line"));
+                let problem = format!("{name:?} is defined twice");
+                return Err(ImportError::at(line, key, problem, "remove one of the lines"));
             }
             let (switches, nodes) = (row.switches.clone(), row.nodes.clone());
             target.push(Switch { line, name, switches, nodes });
@@ -132,7 +132,7 @@ impl Row {
         for (word, value) in pairs(line, words)? {
             let key = word.to_ascii_lowercase();
             if !seen.insert(key.clone()) {
-                return Err(ImportError::at(line, key, "given twice on one line", "keep one"));
+                return Err(ImportError::at(line, key, "specified twice on one line", "remove the duplicate"));
             }
             match key.as_str() {
                 "switchname" if row.names.is_none() => {
@@ -164,7 +164,7 @@ fn pairs(line: u64, words: &str) -> Result<Vec<(&str, &str)>, ImportError> {
     let mut rest = words.trim();
     while !rest.is_empty() {
         let word = rest.split_whitespace().next().unwrap_or_default();
-        let unlike = || ImportError::at(line, word, "not of the form Key=value", EXAMPLE);
+        let unlike = || ImportError::at(line, word, "expected Key=value", EXAMPLE);
         let (key, after) = rest.split_once('=').ok_or_else(unlike)?;
         let (key, after) = (key.trim_end(), after.trim_start());
         if key.is_empty() || key.contains(char::is_whitespace) {
@@ -172,7 +172,7 @@ fn pairs(line: u64, words: &str) -> Result<Vec<(&str, &str)>, ImportError> {
         }
         let (value, after) = match after.strip_prefix('"') {
             Some(quoted) => quoted.split_once('"').ok_or_else(|| {
-                ImportError::at(line, key, "a quote that never ends", "close it, or leave both out")
+                ImportError::at(line, key, "unterminated quote", "add the closing quote, or remove the opening quote")
             })?,
             None => after.split_at(after.find(char::is_whitespace).unwrap_or(after.len())),
         };
@@ -183,19 +183,19 @@ fn pairs(line: u64, words: &str) -> Result<Vec<(&str, &str)>, ImportError> {
 }
 
 fn unknown(line: u64, key: &str) -> ImportError {
-    let problem = "not a key of topology.conf here";
-    let fix = "the keys are SwitchName, Switches, Nodes, LinkSpeed, BlockName, BlockSizes";
+    let problem = "unexpected key";
+    let fix = "valid keys are SwitchName, Switches, Nodes, LinkSpeed, BlockName and BlockSizes";
     ImportError::at(line, key, problem, fix)
 }
 
 pub(super) fn expand(line: u64, field: &str, value: &str) -> Result<Vec<String>, ImportError> {
-    let fix = "write names like node[1-8,12]";
+    let fix = "use a host list such as node[1-8,12]";
     let list = hostlist::expand(value)
         .map_err(|error| ImportError::at(line, field, error.to_string(), fix))?;
     match list.iter().find(|name| !names::usable(name)) {
         Some(bad) => {
             let fix = "use letters, digits and - _ . / : @";
-            Err(ImportError::at(line, field, format!("the name {bad:?} cannot be used"), fix))
+            Err(ImportError::at(line, field, format!("invalid name {bad:?}"), fix))
         }
         None => Ok(list),
     }
@@ -206,15 +206,15 @@ pub(super) fn block_sizes(line: u64, value: &str) -> Result<Vec<usize>, ImportEr
     let mut sizes: Vec<usize> = Vec::new();
     for size in value.split(',').map(str::trim) {
         let bad = |problem: String| {
-            let fix = "write the base block's nodes, then its multiples by powers of two: 8,16,32";
+            let fix = "list the base block size, then its power-of-two multiples, for example 8,16,32";
             ImportError::at(line, "BlockSizes", problem, fix)
         };
         let number = size.parse().ok().filter(|n| (1..=MAX_NAMES).contains(n));
-        let number = number.ok_or_else(|| bad(format!("{size:?} is no number of nodes")))?;
+        let number = number.ok_or_else(|| bad(format!("{size:?} is not a valid node count")))?;
         if let (Some(first), Some(last)) = (sizes.first(), sizes.last()) {
             let fits = number > *last && number % first == 0 && (number / first).is_power_of_two();
             if !fits {
-                return Err(bad(format!("{number} does not follow {last}")));
+                return Err(bad(format!("{number} cannot follow {last}")));
             }
         }
         sizes.push(number);
@@ -251,11 +251,11 @@ fn blocks(
     let base = file.block_sizes.as_ref().and_then(|(_, sizes)| sizes.first().copied());
     for block in &file.blocks {
         if !block.switches.is_empty() {
-            let problem = "a block has no switches";
-            return Err(ImportError::at(block.line, "Switches", problem, "write Nodes="));
+            let problem = "a block cannot contain switches";
+            return Err(ImportError::at(block.line, "Switches", problem, "use Nodes="));
         }
         if block.nodes.is_empty() {
-            remarks.push(Remark::new(&block.name, "is a block without nodes: left out"));
+            remarks.push(Remark::new(&block.name, "is a block without nodes and was skipped"));
             continue;
         }
         if let Some(base) = base.filter(|base| *base > block.nodes.len()) {
@@ -267,8 +267,8 @@ fn blocks(
         record.leafs.push(leaf);
         for name in &block.nodes {
             if let Some(first) = place_of.insert(name, &block.name) {
-                let problem = format!("{name:?} is in block {first} already");
-                return Err(ImportError::at(block.line, "Nodes", problem, "keep it in one block"));
+                let problem = format!("{name:?} is already in block {first}");
+                return Err(ImportError::at(block.line, "Nodes", problem, "list it in only one block"));
             }
             let mut node = options.hardware.node(name.clone(), site_of(options));
             node.leafs = vec![block.name.clone()];
@@ -280,8 +280,8 @@ fn blocks(
     {
         let sizes: Vec<String> = above.iter().map(usize::to_string).collect();
         let text = format!(
-            "{} say how to plan, and nothing of cables: the blocks keep their order, and get no \
-             switch above them",
+            "{} describe scheduling, not cabling: the blocks keep their order and have no parent \
+             switch",
             sizes.join(", ")
         );
         remarks.push(Remark::new("BlockSizes", text));

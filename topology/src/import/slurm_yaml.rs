@@ -7,7 +7,7 @@ use serde_saphyr::Spanned;
 use super::slurm::{File, Row, block_sizes, expand};
 use super::{ImportError, Remark, yaml_error};
 
-const FIX: &str = "a topology.yaml is a list of topologies with tree: or block:";
+const FIX: &str = "a topology.yaml must be a list of topologies with tree: or block:";
 
 #[derive(Deserialize)]
 struct Topology {
@@ -69,13 +69,14 @@ pub(super) fn read(text: &str, remarks: &mut Vec<Remark>) -> Result<File, Import
     let ranked = all.iter().filter_map(|one| Some((rank(&one)?, one)));
     let Some((_, chosen)) = ranked.min_by_key(|(rank, _)| *rank) else {
         let names: Vec<&str> = all.iter().map(|one| one.topology.as_str()).collect();
-        let problem = format!("{} name no switches and no blocks", names.join(", "));
-        let fix = "flat, ring and torus3d topologies do not tell what is near what: import the fabric itself";
+        let problem = format!("no switches or blocks are defined in {}", names.join(", "));
+        let fix = "flat, ring and torus3d topologies do not describe locality, so import the fabric \
+             from another source";
         return Err(ImportError::whole(problem, fix));
     };
     let others = all.iter().filter(|one| one.topology != chosen.topology);
     remarks.extend(others.map(|one| {
-        Remark::new(&one.topology, format!("is another topology: {} is imported", chosen.topology))
+        Remark::new(&one.topology, format!("was skipped; only topology {} was imported", chosen.topology))
     }));
     let mut file = File::default();
     for Spanned { value, referenced, .. } in chosen.tree.iter().flat_map(|tree| &tree.switches) {

@@ -13,7 +13,7 @@ use super::tree::{self, MAX_CHILDREN, MAX_SWITCHES, Switch};
 use super::{ImportError, Imported, Options, Remark, keep_wanted, names, yaml_error};
 use crate::{Inventory, NodeRecord, hostlist};
 
-const FIX: &str = "a model has switches: and blocks: with nodes:";
+const FIX: &str = "a topograph model must contain switches: and blocks: with nodes:";
 /// What labels like `topology.kubernetes.io/zone` begin with.
 const KUBERNETES: &str = "topology.kubernetes.io/";
 /// The keys of an accelerator's domain, as models have them and as topograph labels nodes.
@@ -147,12 +147,12 @@ impl<'a> Plan<'a> {
         entry: Option<&'a SwitchEntry>,
     ) -> Result<(), ImportError> {
         if !names::usable(name) {
-            let problem = format!("the name {name:?} cannot be used");
+            let problem = format!("invalid name {name:?}");
             let fix = "use letters, digits and - _ . / : @";
             return Err(ImportError::at(line, "switches", problem, fix));
         }
         if self.switches.len() == MAX_SWITCHES {
-            let fix = format!("at most {MAX_SWITCHES} are possible");
+            let fix = format!("the limit is {MAX_SWITCHES}");
             return Err(ImportError::at(line, "switches", "too many switches", fix));
         }
         let (switches, nodes) = (Vec::new(), Vec::new());
@@ -169,16 +169,16 @@ impl<'a> Plan<'a> {
     ) -> Result<(), ImportError> {
         for list in &block.value.nodes {
             let line = list.referenced.line();
-            let fix = "write names like node[1-8]";
+            let fix = "use a host list such as node[1-8]";
             let bad = |problem: String| ImportError::at(line, "nodes", problem, fix);
             let nodes = hostlist::expand(&list.value).map_err(|error| bad(error.to_string()))?;
             *children += nodes.len();
             if *children > MAX_CHILDREN {
-                return Err(bad("too many nodes up to here".to_owned()));
+                return Err(bad("too many nodes".to_owned()));
             }
             for node in nodes {
                 if !names::usable(&node) {
-                    return Err(bad(format!("the name {node:?} cannot be used")));
+                    return Err(bad(format!("invalid name {node:?}")));
                 }
                 if self.block_of.insert(node.clone(), &block.value).is_some() {
                     return Err(bad(format!("node {node:?} is in two blocks")));
@@ -202,8 +202,8 @@ impl<'a> Plan<'a> {
         for (domain, parts) in parts {
             let parts = hostlist::compress(&parts);
             let text = format!(
-                "is an accelerator domain of several parts: {parts} are imported as NVLink domains, \
-                 itself as failure domain"
+                "is an accelerator domain with sub-domains: {parts} were imported as NVLink \
+                 domains, and the parent as a failure domain"
             );
             remarks.push(Remark::new(domain, text));
         }

@@ -9,6 +9,7 @@
 //! - There is a third tier, for consistency with the interpretation of topograph's labels.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::iter::successors;
 
 use super::{ImportError, Options, Remark, site_of};
 use crate::{FabricRecord, LeafRecord, NodeRecord};
@@ -17,7 +18,7 @@ use crate::{FabricRecord, LeafRecord, NodeRecord};
 pub(super) const MAX_SWITCHES: usize = 32_768;
 /// The most children in one file, over all switches. Each takes the memory of a name.
 pub(super) const MAX_CHILDREN: usize = 1 << 20;
-/// The most tiers of a tree. A deeper one is taken for a circle.
+/// The maximum number of tiers in a tree.
 const MAX_TIERS: usize = 16;
 
 /// A switch, or a block, and what hangs on it.
@@ -70,8 +71,8 @@ pub(super) fn record(
         for name in &switch.nodes {
             if let Some(&known) = place_of.get(name.as_str()) {
                 if record.nodes[known].leafs.last() == Some(&switch.name) {
-                    let problem = format!("{name:?} is named twice");
-                    return Err(ImportError::at(switch.line, fields.nodes, problem, "keep one"));
+                    let problem = format!("{name:?} is listed twice");
+                    return Err(ImportError::at(switch.line, fields.nodes, problem, "remove the duplicate"));
                 }
                 record.nodes[known].leafs.push(switch.name.clone());
                 continue;
@@ -91,7 +92,7 @@ pub(super) fn record(
         }
     }
     if record.nodes.is_empty() {
-        let fix = format!("add {} to the switches at the bottom", fields.nodes);
+        let fix = format!("add {} to the leaf switches", fields.nodes);
         return Err(ImportError::whole("no switch has nodes", fix));
     }
     Ok(record)
@@ -110,45 +111,70 @@ impl Tree {
         for (at, switch) in switches.iter().enumerate() {
             let line = switch.line;
             if !switch.nodes.is_empty() && !switch.switches.is_empty() {
-                let problem = format!("switch {} has nodes and switches", switch.name);
-                let fix = "give the nodes a leaf switch of their own below it";
+                let problem = format!("switch {} has both nodes and child switches", switch.name);
+                let fix = "move the nodes to a separate leaf switch below it";
                 return Err(ImportError::at(line, fields.nodes, problem, fix));
             }
             for child in &switch.switches {
                 let Some(&child_at) = at_of.get(child.as_str()) else {
                     let problem = format!("unknown switch {child:?}");
-                    let fix = format!("describe {child} on a line of its own or correct the name");
+                    let fix = format!("define {child} on its own line, or correct the name");
                     return Err(ImportError::at(line, fields.switches, problem, fix));
                 };
                 if parents[child_at].last() == Some(&at) {
-                    let problem = format!("{child:?} is named twice");
-                    return Err(ImportError::at(line, fields.switches, problem, "keep one"));
+                    let problem = format!("{child:?} is listed twice");
+                    return Err(ImportError::at(line, fields.switches, problem, "remove the duplicate"));
                 }
                 parents[child_at].push(at);
             }
         }
         let tree = Tree { parents };
-        for (at, switch) in switches.iter().enumerate() {
-            if tree.way_up(at).len() > MAX_TIERS {
-                let problem = format!(
-                    "switch {} is above itself, or deeper than {MAX_TIERS} tiers",
-                    switch.name
-                );
-                let fix = "take one entry of the circle out";
-                return Err(ImportError::at(switch.line, fields.switches, problem, fix));
-            }
+        match (0..switches.len()).find(|at| tree.way_up(*at).len() > MAX_TIERS) {
+            Some(at) => Err(tree.too_deep(at, switches, fields)),
+            None => Ok(tree),
         }
-        Ok(tree)
+    }
+
+    /// The error for a switch with too many ancestors. The switch may be below a cycle without being part of it.
+    fn too_deep(&self, from: usize, switches: &[Switch], fields: &Fields) -> ImportError {
+        let Some(cycle) = self.cycle_above(from) else {
+            let Switch { name, line, .. } = &switches[from];
+            let problem = format!("switch {name} is more than {MAX_TIERS} tiers deep");
+            return ImportError::at(*line, "", problem, "remove tiers above it");
+        };
+        let name = |at: &usize| switches[*at].name.as_str();
+        let mut names: Vec<&str> = cycle.iter().take(MAX_TIERS).map(name).collect();
+        if cycle.len() > MAX_TIERS {
+            names.push("...");
+        }
+        let (parent, child) = (names[0], name(&cycle[1 % cycle.len()]));
+        let problem = format!("the switches form a cycle: {} -> {parent}", names.join(" -> "));
+        let fix = format!("remove one link, for example {child} from the children of {parent}");
+        ImportError::at(switches[cycle[0]].line, fields.switches, problem, fix)
+    }
+
+    /// The cycle that following first parents from a switch leads to. Each member is the parent of the next.
+    fn cycle_above(&self, from: usize) -> Option<Vec<usize>> {
+        let ancestors = |at| successors(Some(at), |at: &usize| self.parents[*at].first().copied());
+        // A path that is longer than the number of switches has entered a cycle.
+        let member = ancestors(from).nth(self.parents.len())?;
+        let mut cycle = vec![member];
+        cycle.extend(ancestors(member).skip(1).take_while(|at| *at != member));
+        cycle.reverse();
+        // Start with the member that is defined first, so that the error does not depend on `from`.
+        let first = (0..cycle.len()).min_by_key(|place| cycle[*place])?;
+        cycle.rotate_left(first);
+        Some(cycle)
     }
 
     fn remark(&self, switches: &[Switch], remarks: &mut Vec<Remark>) {
         for (at, switch) in switches.iter().enumerate() {
             if switch.nodes.is_empty() && switch.switches.is_empty() {
-                remarks.push(Remark::new(&switch.name, "has neither nodes nor switches: left out"));
+                remarks.push(Remark::new(&switch.name, "has no nodes or child switches and was skipped"));
             }
             if self.parents[at].len() > 1 && switch.nodes.is_empty() {
                 let first = &switches[self.parents[at][0]].name;
-                let text = format!("is below several switches; only {first} is used");
+                let text = format!("has several parent switches; only {first} is used");
                 remarks.push(Remark::new(&switch.name, text));
             }
         }

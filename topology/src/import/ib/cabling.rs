@@ -69,8 +69,8 @@ impl<'a> Cabling<'a> {
         let switches = dump.devices.iter().filter(|device| device.kind == Kind::Switch).count();
         if switches == 0 {
             let hcas = dump.devices.len();
-            let problem = format!("no switch, and {hcas} HCAs without a connection");
-            let fix = "run ibnetdiscover on a host whose port is up, and give all it prints";
+            let problem = format!("the dump contains no switches and {hcas} unconnected HCAs");
+            let fix = "run ibnetdiscover on a host whose port is up, and import its complete output";
             return Err(ImportError::whole(problem, fix));
         }
         let mut cabling = Cabling {
@@ -87,8 +87,8 @@ impl<'a> Cabling<'a> {
         }
         cabling.find_tiers(dump, remarks);
         if cabling.hosts.is_empty() {
-            let fix = "give the nodes names (the HCAs' node descriptions), or correct --nodes";
-            return Err(ImportError::whole("no HCA on any switch names a host", fix));
+            let fix = "set host names in the HCAs' node descriptions, or correct --nodes";
+            return Err(ImportError::whole("no connected HCA has a host name", fix));
         }
         cabling.hang(dump, remarks);
         Ok(cabling)
@@ -188,7 +188,7 @@ impl<'a> Cabling<'a> {
         let shared = self.hosts.extract_if(.., |host| host.hcas.len() > MAX_HCAS);
         for Host { name, hcas } in shared {
             let text = format!(
-                "names {} HCAs: several machines bear this name, all are left out",
+                "is the host name of {} HCAs, so several machines share it; all were skipped",
                 hcas.len()
             );
             remarks.push(Remark::new(name, text));
@@ -196,8 +196,8 @@ impl<'a> Cabling<'a> {
         let missing = wanted.iter().flatten().find(|name| !at_of.contains_key(*name));
         match missing {
             Some(name) => {
-                let problem = format!("no HCA of the dump names the host {name:?}");
-                let fix = "correct the name or leave it out";
+                let problem = format!("no HCA in the dump has the host name {name:?}");
+                let fix = "correct or remove the name";
                 Err(ImportError { field: "nodes".to_owned(), ..ImportError::whole(problem, fix) })
             }
             None => Ok(()),
@@ -224,7 +224,7 @@ impl<'a> Cabling<'a> {
                 (hca.prefix, hca.number) = (String::new(), at.unwrap_or(0) as u32);
             }
         }
-        let text = "are named by their PCI addresses: their order is taken for that of the rails";
+        let text = "are named by PCI address; their order is assumed to be the rail order";
         remarks.push(Remark::new("HCAs", text));
     }
 
@@ -252,8 +252,8 @@ impl<'a> Cabling<'a> {
             let on: Vec<&str> = switches.iter().map(|switch| self.names[*switch]).collect();
             let (own, on) = (host.hcas.len(), on.join(", "));
             let text = format!(
-                "has {own} HCAs where others on {on} have {most}: left out as a service machine; \
-                 to keep it, name it in --nodes"
+                "has {own} HCAs, but other hosts on {on} have {most}; it was skipped as a \
+                 service host (list it in --nodes to keep it)"
             );
             remarks.push(Remark::new(&host.name, text));
         }
@@ -294,15 +294,15 @@ impl<'a> Cabling<'a> {
             let spine = near(at).any(|other| leafs.contains(&other));
             self.tier.insert(at, if spine { Tier::Spine } else { Tier::Beyond });
             if !spine {
-                let text = "has no host and reaches no leaf: left out, because only leafs and spines \
-                            are imported";
+                let text = "is not connected to a host or leaf switch and was skipped; only leaf and \
+                     spine switches are imported";
                 remarks.push(Remark::new(self.names[at], text));
             }
         }
         for &leaf in &leafs {
             for other in near(leaf).filter(|other| *other > leaf && leafs.contains(other)) {
                 let text = format!(
-                    "has a direct cable to the leaf {}, with no spine between them",
+                    "is cabled directly to leaf {}, with no spine between them",
                     self.names[other]
                 );
                 remarks.push(Remark::new(self.names[leaf], text));
@@ -315,7 +315,7 @@ impl<'a> Cabling<'a> {
         let leafs: BTreeSet<usize> = self.leafs().collect();
         for host in &mut self.hosts {
             for hca in host.hcas.extract_if(.., |hca| !leafs.contains(&hca.switch)) {
-                let text = format!("has an HCA on the spine {}: not used", self.names[hca.switch]);
+                let text = format!("has an HCA on spine {}, which was ignored", self.names[hca.switch]);
                 remarks.push(Remark::new(&host.name, text));
             }
         }

@@ -26,7 +26,7 @@ pub(super) fn import(text: &str, options: &Options) -> Result<Imported, ImportEr
     let mut remarks = Vec::new();
     if dump.warnings > 0 {
         let text = format!(
-            "printed {} warnings: some switches or cables may be missing here",
+            "printed {} warnings, so some switches or cables may be missing",
             dump.warnings
         );
         remarks.push(Remark::new("ibnetdiscover", text));
@@ -97,7 +97,7 @@ fn links(cabling: &Cabling<'_>, remarks: &mut Vec<Remark>) -> Vec<LinkGroup> {
             if let Some(gbps) = slow {
                 let most = usual[usize::from(!down)].unwrap_or_default();
                 let text = format!(
-                    "has a cable of {gbps} Gb/s to {}, where most have {most}",
+                    "has a {gbps} Gb/s link to {}, but most links run at {most}",
                     cabling.switch_name(leaf)
                 );
                 remarks.push(Remark::new(&name, text));

@@ -8,7 +8,7 @@ use super::super::ImportError;
 
 /// Ports have numbers of one byte; extended ones of a chassis do too.
 const MAX_PORT: u32 = 255;
-const FIX: &str = "give the unchanged output of ibnetdiscover";
+const FIX: &str = "use the unmodified output of ibnetdiscover";
 
 /// A whole dump.
 #[derive(Default)]
@@ -95,8 +95,8 @@ impl<'a> Reader<'a> {
             _ if is_place_in_source(first) => self.dump.warnings += 1,
             _ if text.contains("ibnetdiscover") => {}
             "SW" | "CA" | "RT" => {
-                let problem = "this is its report of ports";
-                let fix = "run ibnetdiscover without -p, and give what it prints";
+                let problem = "this is a port report, not a topology dump";
+                let fix = "run ibnetdiscover without -p";
                 return Err(ImportError::at(line, first, problem, fix));
             }
             _ => self.key(line, text)?,
@@ -108,7 +108,7 @@ impl<'a> Reader<'a> {
     fn key(&mut self, line: u64, text: &str) -> Result<(), ImportError> {
         let Some((key, value)) = text.split_once('=') else {
             let word: String = text.chars().take(40).collect();
-            return Err(ImportError::at(line, "", format!("cannot read {word:?}"), FIX));
+            return Err(ImportError::at(line, "", format!("cannot parse {word:?}"), FIX));
         };
         match key {
             "devid" => {
@@ -119,7 +119,7 @@ impl<'a> Reader<'a> {
             "vendid" | "sysimgguid" | "switchguid" | "caguid" | "rtguid" => {}
             _ => {
                 let key: String = key.chars().take(40).collect();
-                return Err(ImportError::at(line, key, "not a key of a dump", FIX));
+                return Err(ImportError::at(line, key, "unknown key", FIX));
             }
         }
         Ok(())
@@ -130,11 +130,11 @@ impl<'a> Reader<'a> {
         let word = if kind == Kind::Switch { "Switch" } else { "Ca" };
         let (head, comment) = text.split_once('#').unwrap_or((text, ""));
         let id = quoted(head).filter(|id| !id.is_empty());
-        let id = id.ok_or_else(|| ImportError::at(line, word, "no GUID in quotes", FIX))?;
+        let id = id.ok_or_else(|| ImportError::at(line, word, "expected a quoted GUID", FIX))?;
         let at = self.dump.devices.len();
         if self.at_of.insert(id, at).is_some() {
             let problem = format!("{id:?} is listed twice");
-            return Err(ImportError::at(line, word, problem, "give one dump, not two"));
+            return Err(ImportError::at(line, word, problem, "import one dump at a time"));
         }
         let description = quoted(comment).unwrap_or_default();
         let devid = self.devid.take();
@@ -146,12 +146,12 @@ impl<'a> Reader<'a> {
     /// `[1](e09d) "S-2c5e"[65] # lid 193 lmc 0 "MF0;leaf:MQM9701/U1" lid 73 4xNDR`.
     fn port(&mut self, line: u64, text: &'a str) -> Result<(), ImportError> {
         let bad = |problem: &str| ImportError::at(line, "port", problem, FIX);
-        let near = self.current.ok_or_else(|| bad("a port before any Switch or Ca line"))?;
+        let near = self.current.ok_or_else(|| bad("appears before any Switch or Ca line"))?;
         let (head, comment) = split_comment(text);
-        let near_port = number(head).ok_or_else(|| bad("no port number in brackets"))?;
-        let far = quoted(head).ok_or_else(|| bad("no GUID of the far end in quotes"))?;
+        let near_port = number(head).ok_or_else(|| bad("expected a port number in brackets"))?;
+        let far = quoted(head).ok_or_else(|| bad("expected the quoted GUID of the remote device"))?;
         let after = head.rfind('"').map_or("", |at| &head[at + 1..]);
-        let far_port = number(after).ok_or_else(|| bad("no port number of the far end"))?;
+        let far_port = number(after).ok_or_else(|| bad("expected the remote port number"))?;
         let near = (near, near_port);
         self.ports.push(Port { line, near, far: (far, far_port), comment });
         Ok(())

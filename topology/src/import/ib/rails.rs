@@ -73,7 +73,7 @@ impl Wiring {
         let mut found: BTreeMap<usize, (usize, BTreeSet<u16>, BTreeSet<usize>)> = BTreeMap::new();
         for hca in &cabling.nameless {
             let Some(&group) = self.group_of_leaf.get(&hca.switch) else {
-                let text = format!("has an HCA without a host name on port {}: left out", hca.port);
+                let text = format!("has an HCA without a host name on port {}, which was skipped", hca.port);
                 remarks.push(Remark::new(cabling.switch_name(hca.switch), text));
                 continue;
             };
@@ -92,8 +92,8 @@ impl Wiring {
             let member = if rack.is_empty() { leafs.clone() } else { format!("rack {rack}") };
             let ports = ports.join(", ");
             let text = format!(
-                "has {count} HCAs without a host name on {leafs}, ports {ports}: their machines \
-                 are left out until they have names"
+                "has {count} HCAs without a host name on {leafs}, ports {ports}; their machines \
+                 were skipped"
             );
             remarks.push(Remark::new(member, text));
         }
@@ -235,7 +235,7 @@ fn crossed_ports(cabling: &Cabling<'_>, remarks: &mut Vec<Remark>) {
         let Some(hca) = differs(host) else { continue };
         let leaf = cabling.switch_name(hca.switch);
         let (port, usual) = (hca.switch_port, usual(host));
-        let text = format!("sits on port {port} of {leaf} and on port {usual} of its other leafs");
+        let text = format!("is on port {port} of {leaf}, but on port {usual} of its other leaf switches");
         remarks.push(Remark::new(&cabling.hosts[host].name, text));
     }
 }
