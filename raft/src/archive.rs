@@ -61,7 +61,7 @@ pub struct ArchiveRecord {
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveError {
     /// sled refused.
-    #[error("archive {}: {source}; remove that folder and it is fetched from a peer", dir.display())]
+    #[error("archive {}: {source}; remove that directory to fetch it again from a peer", dir.display())]
     Sled {
         /// Where it lies.
         dir: PathBuf,
@@ -321,7 +321,7 @@ impl Archive {
         for start in notes.periods.iter().filter(lost) {
             tracing::warn!(
                 start,
-                "a part of the archive is missing; fetching it from another replica"
+                "part of the archive is missing; fetching it from another replica"
             );
             archive.periods.begin_anew(*start)?;
             let end = archive.periods.end_of(*start);
@@ -360,7 +360,7 @@ impl Archive {
 
     /// Keeps records of the newest period in memory.
     fn take(&self, records: impl IntoIterator<Item = Indexed>, writing: &mut Writing) {
-        let mut waiting = self.waiting.write().expect("no holder of this lock panics");
+        let mut waiting = self.waiting.write().expect("the lock is not poisoned");
         for Indexed { index, record } in records {
             self.add(writing, &record);
             writing.waiting_bytes += record.key.len() + record.value.len();
@@ -414,7 +414,7 @@ impl Archive {
         tracing::warn!(
             from = next,
             upto,
-            "the archive lacks records; fetching them from another replica"
+            "the archive is missing records; fetching them from another replica"
         );
         self.write_out(&mut writing)?;
         writing.miss(next..upto + 1);
@@ -555,8 +555,7 @@ impl Archive {
     /// own open.
     pub(crate) fn close(&self) {
         if let Err(error) = self.spill() {
-            tracing::warn!(%error, "cannot write the newest records of the archive; they will be \
-                                    made again from the log");
+            tracing::warn!(%error, "cannot write the latest archive records; they will be rebuilt from the log");
         }
         self.periods.close();
     }
@@ -570,7 +569,7 @@ impl Archive {
     /// Moves the waiting records from `new` to `leaving`, where readers still find them. The caller
     /// holds `turn`.
     fn take_leave(&self, writing: &mut Writing) -> Result<Leaving, ArchiveError> {
-        let mut waiting = self.waiting.write().expect("no holder of this lock panics");
+        let mut waiting = self.waiting.write().expect("the lock is not poisoned");
         let mut records = std::mem::take(&mut waiting.new);
         if !waiting.leaving.is_empty() {
             // An earlier write to the database failed and left these.
@@ -603,12 +602,12 @@ impl Archive {
         leaving.period.write(records, &notes)?;
         // Only now are they dropped from memory, so that a reader finds each record in one of the
         // two places.
-        self.waiting.write().expect("no holder of this lock panics").leaving = Arc::default();
+        self.waiting.write().expect("the lock is not poisoned").leaving = Arc::default();
         Ok(())
     }
 
     fn waiting(&self) -> RwLockReadGuard<'_, Waiting> {
-        self.waiting.read().expect("no holder of this lock panics")
+        self.waiting.read().expect("the lock is not poisoned")
     }
 
     /// The period to write to for an entry whose period begins at `start`. If that is later than
@@ -657,8 +656,7 @@ impl Archive {
         error: &ArchiveError,
         writing: &mut Turn,
     ) -> Result<(), ArchiveError> {
-        tracing::warn!(%error, start, "a part of the archive is damaged; fetching it from another \
-                                       replica");
+        tracing::warn!(%error, start, "part of the archive is corrupt; fetching it from another replica");
         self.periods.set_aside(start)?;
         self.note_gap(start..self.periods.end_of(start), writing)
     }
@@ -670,7 +668,7 @@ impl Archive {
     }
 
     fn writing(&self) -> MutexGuard<'_, Writing> {
-        self.writing.lock().expect("no holder of this lock panics")
+        self.writing.lock().expect("the lock is not poisoned")
     }
 
     fn turn(&self) -> Turn<'_> {
@@ -679,6 +677,6 @@ impl Archive {
     }
 
     fn lock_turn(&self) -> MutexGuard<'_, ()> {
-        self.turn.lock().expect("no holder of this lock panics")
+        self.turn.lock().expect("the lock is not poisoned")
     }
 }

@@ -52,7 +52,7 @@ impl ClusterId {
     fn of(metadata: &MetadataMap) -> Result<ClusterId, Status> {
         let Some(value) = metadata.get(KEY) else { return Ok(ClusterId::default()) };
         let id = value.to_str().ok().and_then(|text| text.parse().ok());
-        id.ok_or_else(|| Status::invalid_argument(format!("{KEY}: is no cluster id")))
+        id.ok_or_else(|| Status::invalid_argument(format!("{KEY}: invalid cluster ID")))
     }
 }
 
@@ -126,13 +126,12 @@ impl WithinCluster {
             return Ok(());
         }
         let why = format!(
-            "this replica belongs to cluster {own}, and the one that connects to it belongs to \
-             {other}"
+            "this replica belongs to cluster {own}, but the connecting replica belongs to {other}"
         );
         if self.other.set(other).is_ok() {
             tracing::error!(
-                "{why}, which still lists this address; if this machine got a new disk, run \
-                 `rowen cluster remove` there, then `rowen cluster join` here"
+                "{why}, which still lists this address; if this machine's disk was replaced, run \
+                 `rowen cluster remove` on that cluster, then `rowen cluster join` here"
             );
         }
         Err(Status::failed_precondition(why))

@@ -24,13 +24,13 @@ pub(crate) const MAX_BODY_BYTES: usize = 64 << 20;
 #[derive(Debug, thiserror::Error)]
 pub enum CodecError {
     /// Written by a newer Rowen, or damaged.
-    #[error("unknown schema {0}, this build knows up to {SCHEMA}")]
+    #[error("unknown schema {0}; this build supports up to {SCHEMA}")]
     Schema(u8),
     /// The bytes are not the struct that the schema says.
-    #[error("not decodable: {0}")]
+    #[error("cannot decode: {0}")]
     Body(#[from] bincode::Error),
     /// Decodable, yet not possible.
-    #[error("impossible content: {0}")]
+    #[error("invalid content: {0}")]
     Content(String),
 }
 
@@ -43,7 +43,7 @@ fn options() -> impl Options {
 }
 
 fn write<T: Serialize>(value: &T) -> Vec<u8> {
-    options().serialize(value).expect("plain structs under the size limit always serialise")
+    options().serialize(value).expect("plain structs under the size limit always serialize")
 }
 
 fn read<T: DeserializeOwned>(schema: u8, bytes: &[u8]) -> Result<T, CodecError> {
@@ -337,7 +337,7 @@ mod tests {
                 assert!(cut.is_err(), "{name}: cut to {length}");
             }
             let newer = rewrite(&record(2, &body)).unwrap_err().to_string();
-            assert_eq!(newer, "unknown schema 2, this build knows up to 1");
+            assert_eq!(newer, "unknown schema 2; this build supports up to 1");
         }
         // A length of 2^42 is refused before anything is allocated.
         let mut huge = write_entry(&Entry {

@@ -88,18 +88,18 @@ impl ReplicaConfig {
     pub(crate) fn check(&self) -> Result<(), OpenError> {
         let refuse = |field, fix: String| Err(OpenError::Config { field, fix });
         if self.max_entry_bytes == 0 || self.max_entry_bytes > MAX_ENTRY_BYTES {
-            return refuse("max_entry_bytes", format!("set 1 to {MAX_ENTRY_BYTES}"));
+            return refuse("max_entry_bytes", format!("use 1 to {MAX_ENTRY_BYTES}"));
         }
         if self.max_pending_bytes < self.max_entry_bytes + 1024
             || u32::try_from(self.max_pending_bytes).is_err()
         {
             let least = self.max_entry_bytes + 1024;
-            return refuse("max_pending_bytes", format!("set {least} to {}", u32::MAX));
+            return refuse("max_pending_bytes", format!("use {least} to {}", u32::MAX));
         }
         if self.segment_bytes < 4096 {
-            return refuse("segment_bytes", "set at least 4096".into());
+            return refuse("segment_bytes", "use at least 4096".into());
         }
-        let zero = |field| refuse(field, "set at least 1".into());
+        let zero = |field| refuse(field, "use at least 1".into());
         if self.archive_period_entries == 0 {
             return zero("archive_period_entries");
         }
@@ -107,7 +107,7 @@ impl ReplicaConfig {
             return zero("archive_retain");
         }
         if self.snapshot_every == 0 {
-            return refuse("snapshot_every", "set at least 1".into());
+            return refuse("snapshot_every", "use at least 1".into());
         }
         Ok(())
     }

@@ -143,7 +143,7 @@ impl<T: Send + 'static> Future for ToItsEnd<T> {
     type Output = T;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
-        let mut request = self.request.take().expect("not polled after its answer");
+        let mut request = self.request.take().expect("the future is not polled after completion");
         let answer = request.as_mut().poll(context);
         if answer.is_pending() {
             self.request = Some(request);

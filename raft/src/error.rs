@@ -14,13 +14,13 @@ pub enum OpenError {
         fix: String,
     },
     /// Another process has the folder.
-    #[error("{dir} is in use by another process: stop it, or choose another folder")]
+    #[error("{dir} is in use by another process; stop that process, or choose another directory")]
     Locked {
         /// Which folder.
         dir: String,
     },
     /// The folder is in quarantine: its state differed from that of the majority of replicas.
-    #[error("{dir} is in quarantine: {why}")]
+    #[error("{dir} is quarantined: {why}")]
     Quarantined {
         /// Which folder.
         dir: String,
@@ -45,7 +45,7 @@ pub enum OpenError {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RaftError {
     /// The group has members and a log already.
-    #[error("the group is already initialised")]
+    #[error("the Raft group is already initialized")]
     AlreadyInitialized,
     /// The list of members cannot be used.
     #[error("members: {0}")]
@@ -72,7 +72,7 @@ pub enum ProposeError {
         leader: Option<Member>,
     },
     /// The entry is larger than allowed; nothing was written.
-    #[error("the entry has {bytes} bytes, at most {max} are allowed")]
+    #[error("the entry is {bytes} bytes, but the limit is {max}")]
     TooLarge {
         /// Its size.
         bytes: usize,
@@ -80,23 +80,23 @@ pub enum ProposeError {
         max: usize,
     },
     /// Too much waits for the log already; nothing was written. Try again later.
-    #[error("too many changes are waiting to be written ({pending_bytes} bytes): try again later")]
+    #[error("too many writes are pending ({pending_bytes} bytes); try again later")]
     Busy {
         /// How much waits.
         pending_bytes: usize,
     },
     /// Leadership was lost meanwhile: the entry may or may not be committed. Ask again under the
     /// same client sequence number.
-    #[error("the leader changed, and the outcome is unknown: ask again{}", leader_hint(.leader.as_ref()))]
+    #[error("the leader changed, and the outcome is unknown; retry the request{}", leader_hint(.leader.as_ref()))]
     Unknown {
         /// The new leader, where it is known.
         leader: Option<Member>,
     },
     /// No majority confirmed the leadership in time, so a read could return an old state.
-    #[error("no majority of the replicas answers")]
+    #[error("cannot reach a majority of the replicas")]
     NoQuorum,
     /// This replica has not applied as much as a read wants to see.
-    #[error("this replica has applied the log up to {applied}, not to {index}")]
+    #[error("this replica has applied the log up to index {applied}, but index {index} is required")]
     Behind {
         /// How far it is.
         applied: u64,

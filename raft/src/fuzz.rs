@@ -20,7 +20,7 @@ pub fn wal_record(bytes: &[u8]) {
     while let Parsed::Record(record) = record::parse(bytes, offset) {
         let mut again = Vec::new();
         record::push(&mut again, record.kind, record.schema, record.index, record.body);
-        assert_eq!(again, bytes[offset..offset + record.len()], "a record has one form");
+        assert_eq!(again, bytes[offset..offset + record.len()], "a record has only one encoding");
         offset += record.len();
     }
     replay(bytes);
@@ -57,7 +57,7 @@ pub fn snapshot(bytes: &[u8]) {
     snapshots::parse(Path::new("fuzz"), bytes.to_vec()).ok();
     if let Ok(head) = codec::read_snapshot_head(codec::SCHEMA, bytes) {
         let again = codec::read_snapshot_head(codec::SCHEMA, &codec::write_snapshot_head(&head));
-        let again = again.expect("what was written can be read");
+        let again = again.expect("an encoded value can be decoded");
         assert_eq!((again.meta, again.body_crc), (head.meta, head.body_crc));
     }
 }
@@ -67,7 +67,7 @@ pub fn codec(bytes: &[u8]) {
     let schema = codec::SCHEMA;
     if let Ok(entry) = codec::read_entry(schema, bytes) {
         let again = codec::read_entry(schema, &codec::write_entry(&entry));
-        assert_eq!(again.expect("what was written can be read"), entry);
+        assert_eq!(again.expect("an encoded value can be decoded"), entry);
     }
     if let Ok(vote) = codec::read_vote(schema, bytes) {
         assert_eq!(codec::write_vote(&vote), bytes);
@@ -81,21 +81,21 @@ pub fn codec(bytes: &[u8]) {
 fn replay(bytes: &[u8]) {
     let disk = SimDisk::new(1);
     let path = Path::new("0000000000000001.wal");
-    let file: Arc<dyn DiskFile> = disk.create(path).expect("a simulated disk has room");
+    let file: Arc<dyn DiskFile> = disk.create(path).expect("the simulated disk has free space");
     for keeps_purged in [false, true] {
         let mut replay = Replay { keeps_purged, ..Replay::default() };
         let Ok(scan) = replay.segment(1, path, &file, bytes) else { continue };
         assert!(scan.end as usize <= bytes.len());
         let mut last = None;
         for slot in replay.content.range(0, u64::MAX) {
-            let at = slot.at.expect("it lies in the file");
+            let at = slot.at.expect("the record is in the file");
             let Parsed::Record(record) = record::parse(bytes, at.offset as usize) else {
-                panic!("no record where one was read")
+                panic!("a previously read record is missing")
             };
-            let entry = codec::read_entry(record.schema, record.body).expect("read before");
+            let entry = codec::read_entry(record.schema, record.body).expect("the record was decoded before");
             assert_eq!(entry.log_id, slot.id);
             let index = slot.id.index();
-            assert!(last.is_none_or(|last| index == last + 1), "entries without a hole");
+            assert!(last.is_none_or(|last| index == last + 1), "entries are contiguous");
             last = Some(index);
         }
     }

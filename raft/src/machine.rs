@@ -228,7 +228,7 @@ impl RaftStateMachine<TypeConfig> for Applier {
     ) -> Result<(), io::Error> {
         let index = meta.last_log_id.map_or(0, |id| id.index());
         self.machine().restore(index, &snapshot).map_err(|why| {
-            io::Error::other(format!("the snapshot at {index} cannot be restored: {why}"))
+            io::Error::other(format!("cannot restore the snapshot at index {index}: {why}"))
         })?;
         self.snapshots.save(meta, &snapshot)?;
         if meta.last_log_id.is_some() {
@@ -279,7 +279,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
         let work = self.work.get_mut().unwrap_or_else(std::sync::PoisonError::into_inner).take();
-        let work = work.ok_or_else(|| io::Error::other("a builder builds one snapshot"))?;
+        let work = work.ok_or_else(|| io::Error::other("this builder has already built its snapshot"))?;
         if !self.may_block {
             return work.run();
         }

@@ -127,17 +127,16 @@ pub(crate) async fn repair_archive(
         asked += 1;
         let from = peer.id.0;
         match fetch_archive(&peers, from, &peer.addr, &archive).await {
-            Ok(true) => tracing::info!(from, "the archive is whole again"),
+            Ok(true) => tracing::info!(from, "the archive is complete again"),
             Ok(false) => {
                 tracing::warn!(
                     from,
-                    "the archive still lacks records, which this replica does not have either; \
-                     asking another"
+                    "the archive is still missing records that the peer does not have either; \
+                     trying another replica"
                 )
             }
             Err(error) => {
-                tracing::warn!(from, %error, "cannot fetch the missing records of the archive; \
-                                              asking another replica")
+                tracing::warn!(from, %error, "cannot fetch the missing archive records; trying another replica")
             }
         }
     }
@@ -157,7 +156,7 @@ async fn check_archive(archive: &Arc<Archive>) {
     let checked = sim::blocking(move || archive.check_next()).await;
     match checked {
         Ok(Ok(_)) => {} // `check_next` has logged what differs
-        Ok(Err(error)) => tracing::warn!(%error, "the archive could not be checked"),
-        Err(error) => tracing::warn!(%error, "the archive could not be checked"),
+        Ok(Err(error)) => tracing::warn!(%error, "cannot check the archive"),
+        Err(error) => tracing::warn!(%error, "cannot check the archive"),
     }
 }

@@ -136,7 +136,7 @@ impl OfflineLog {
         let until = until.or(self.committed()).unwrap_or(0);
         let refuse = |fix: String| Err(OpenError::Config { field: "until", fix });
         if until > last {
-            return refuse(format!("the log ends at {last}: set at most that"));
+            return refuse(format!("the log ends at index {last}; use that index or a lower one"));
         }
         let base = self.snapshots.iter().rfind(|file| file.index <= until).map(|file| file.index);
         let from = base.map_or(0, |index| index + 1);
@@ -177,9 +177,9 @@ impl OfflineLog {
         let joins = |file: &&SnapshotFile| first.is_some_and(|first| first <= file.index + 1);
         match self.snapshots.iter().find(joins).or(self.snapshots.last()) {
             Some(file) => {
-                format!("older entries are gone; set {} to {:?}", file.index, self.last_index())
+                format!("older entries were purged; set {} to {:?}", file.index, self.last_index())
             }
-            None => "older entries are gone and there is no snapshot".into(),
+            None => "older entries were purged, and there is no snapshot".into(),
         }
     }
 
@@ -213,7 +213,7 @@ impl OfflineEntries<'_> {
     /// The entry at the next index. `None`: it is one of openraft's own.
     fn read(&mut self) -> Result<Option<Vec<u8>>, OpenError> {
         let slot = self.log.content.range(self.next, self.next + 1).next();
-        let at = slot.and_then(|slot| slot.at).expect("within what `replay` looked at");
+        let at = slot.and_then(|slot| slot.at).expect("`replay` has scanned this entry");
         let path = &self.log.segments[&at.segment];
         if self.segment.as_ref().is_none_or(|(number, _)| *number != at.segment) {
             let bytes = fs::read(path).map_err(WalError::io("read", path))?;
@@ -222,7 +222,7 @@ impl OfflineEntries<'_> {
         let (_, bytes) = self.segment.as_ref().expect("read above");
         let corrupt = |why: String| WalError::corrupt(path, at.offset, why);
         let Parsed::Record(record) = record::parse(bytes, at.offset as usize) else {
-            return Err(corrupt("it changed while it was read".into()).into());
+            return Err(corrupt("the file changed while it was being read".into()).into());
         };
         let entry = codec::read_entry(record.schema, record.body)
             .map_err(|error| corrupt(error.to_string()))?;

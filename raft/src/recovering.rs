@@ -96,8 +96,8 @@ impl Recovering {
                 let wal = opened?;
                 if options.accept_torn_tail && recovering.is_active() {
                     tracing::warn!(
-                        "--accept-torn-tail: the dropped end of the log counts as never \
-                         acknowledged, and this replica votes again"
+                        "--accept-torn-tail: treating the discarded log tail as unacknowledged; \
+                         this replica can vote again"
                     );
                     recovering.end()?;
                     recovering.accepted = true;
@@ -112,8 +112,8 @@ impl Recovering {
         let upto = last + bytes / LEAST_ENTRY_BYTES + 1;
         recovering.begin(recovering.upto.max(upto))?;
         tracing::warn!(error = %torn, upto,
-            "dropped the damaged end of the log; this replica does not vote until the leader has \
-             sent it again");
+            "discarded the corrupt log tail; this replica will not vote until the leader has \
+             resent it");
         let wal = Wal::open(disk, WalOptions { accept_torn_tail: true, ..options })?;
         Ok((wal, recovering))
     }
@@ -153,15 +153,15 @@ impl Recovering {
         }
         // The metrics count entries that the log has accepted, but that may not be on disk yet.
         if let Err(error) = wal.flushed().await {
-            tracing::warn!(%error, "the log cannot be written, so this replica goes on without a vote");
+            tracing::warn!(%error, "cannot write to the log; this replica remains unable to vote");
             return;
         }
         if let Err(error) = self.end() {
-            tracing::error!(%error, "this replica goes on without a vote");
+            tracing::error!(%error, "this replica remains unable to vote");
             return;
         }
         raft.runtime_config().elect(true);
-        tracing::info!(upto = self.upto, "the log is whole again; this replica votes");
+        tracing::info!(upto = self.upto, "the log is complete again; this replica can vote");
     }
 
     fn begin(&mut self, upto: u64) -> Result<(), WalError> {
@@ -198,7 +198,7 @@ fn read_mark(disk: &dyn Disk, dir: &Path) -> Result<Option<u64>, WalError> {
     let bytes = recover::read_all(&*file, &path)?;
     match record::parse(&bytes, 0) {
         Parsed::Record(record) if record.kind == Kind::File => Ok(Some(record.index)),
-        _ => Err(WalError::corrupt(&path, 0, "not the mark of a dropped tail".into())),
+        _ => Err(WalError::corrupt(&path, 0, "invalid recovery marker".into())),
     }
 }
 

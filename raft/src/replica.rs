@@ -322,13 +322,13 @@ impl Replica {
             .map(|member| (member.id.0, BasicNode { addr: member.addr }))
             .collect();
         if members.len() != count {
-            return Err(RaftError::Members("an id is given twice".into()));
+            return Err(RaftError::Members("duplicate replica ID".into()));
         }
         let initialized = self.inner.core.ask(|raft| async move { raft.initialize(members).await });
         initialized.await.map_err(|error| match error {
             CoreError::APIError(InitializeError::NotAllowed(_)) => RaftError::AlreadyInitialized,
             CoreError::APIError(InitializeError::NotInMembers(_)) => {
-                RaftError::Members(format!("{} itself is missing", self.inner.id))
+                RaftError::Members(format!("{} itself is not listed", self.inner.id))
             }
             CoreError::Fatal(fatal) => RaftError::Stopped(self.why_stopped(&fatal)),
         })
@@ -538,11 +538,11 @@ impl Replica {
         self.inner.wal.close().await;
         self.inner.snapshots.close();
         self.inner.archive.close();
-        let tasks = std::mem::take(&mut *self.inner.tasks.lock().expect("no holder panics"));
+        let tasks = std::mem::take(&mut *self.inner.tasks.lock().expect("the lock is not poisoned"));
         for task in tasks {
             task.abort();
         }
-        self.inner.lock.lock().expect("no holder panics").take();
+        self.inner.lock.lock().expect("the lock is not poisoned").take();
     }
 
     /// Why this replica stopped: the first cause, where it is known. openraft's own error is often

@@ -39,7 +39,7 @@ pub fn seed(
     let fail = |error: io::Error| WalError::io("make", dir)(error);
     disk.create_dir(dir).map_err(fail)?;
     if fs::read_dir(dir).map_err(fail)?.next().is_some() {
-        let fix = format!("{} is not empty: choose another folder", dir.display());
+        let fix = format!("{} is not empty; choose another directory", dir.display());
         return Err(OpenError::Config { field: "dir", fix });
     }
     // The log writes on a thread of its own, so nothing here needs a tokio runtime.
@@ -56,7 +56,7 @@ pub async fn seed_on(
 ) -> Result<(), OpenError> {
     config.check()?;
     if member.id != config.id {
-        let fix = format!("the member is {}, the folder's {}", member.id, config.id);
+        let fix = format!("the member is {}, but the directory belongs to {}", member.id, config.id);
         return Err(OpenError::Config { field: "id", fix });
     }
     let dir = config.dir.as_path();
@@ -81,7 +81,7 @@ pub async fn seed_on(
 pub(crate) fn check_finished(disk: &dyn Disk, dir: &Path) -> Result<(), OpenError> {
     let names = disk.list(dir).map_err(WalError::io("list", dir))?;
     if names.iter().any(|name| name == UNFINISHED) {
-        let fix = format!("{} is half restored: empty it and restore again", dir.display());
+        let fix = format!("{} is partially restored; empty it and restore again", dir.display());
         return Err(OpenError::Config { field: "dir", fix });
     }
     Ok(())

@@ -193,11 +193,11 @@ impl Snapshots {
     }
 
     fn writing(&self) -> MutexGuard<'_, bool> {
-        self.writing.lock().expect("no holder of this lock panics")
+        self.writing.lock().expect("the lock is not poisoned")
     }
 
     fn kept(&self) -> MutexGuard<'_, Kept> {
-        self.kept.lock().expect("no holder of this lock panics")
+        self.kept.lock().expect("the lock is not poisoned")
     }
 }
 
@@ -245,7 +245,7 @@ pub(crate) fn parse(path: &Path, mut bytes: Vec<u8>) -> Result<Snapshot, Snapsho
         .map_err(|error| corrupt(&error.to_string()))?;
     let body = bytes.split_off(body_at);
     if body.len() as u64 != head.body_bytes {
-        return Err(corrupt("cut short"));
+        return Err(corrupt("truncated"));
     }
     if crc32fast::hash(&body) != head.body_crc {
         return Err(corrupt("crc mismatch"));

@@ -304,7 +304,7 @@ fn read(disk: &dyn Disk, path: &Path) -> io::Result<BTreeMap<Vec<u8>, Vec<u8>>> 
 
 fn take(rest: &mut &[u8]) -> io::Result<Vec<u8>> {
     let cut_short =
-        || io::Error::new(io::ErrorKind::InvalidData, "the simulated archive is cut short");
+        || io::Error::new(io::ErrorKind::InvalidData, "the simulated archive is truncated");
     let (length, after) = rest.split_first_chunk().ok_or_else(cut_short)?;
     let length = u32::from_le_bytes(*length) as usize;
     let (part, after) = after.split_at_checked(length).ok_or_else(cut_short)?;

@@ -64,8 +64,8 @@ impl Archive {
         if sum.is_some_and(|sum| sum != digest) {
             tracing::error!(
                 ?entries,
-                "new records of the archive do not have the checksum in the state; fetching them \
-                 from another replica"
+                "new archive records do not match the checksum in the state; fetching them from \
+                 another replica"
             );
             // The gap is written to disk together with the records: if they are lost, the log
             // supplies these entries once more.
@@ -129,7 +129,7 @@ impl Archive {
     }
 
     fn come_to(&self, case: &Case) -> Result<u128, ArchiveError> {
-        let digest = self.record_digest.get().expect("asked before");
+        let digest = self.record_digest.get().expect("checked above");
         let Some(period) = self.open_or_set_aside(case.start)? else { return Ok(0) };
         let mut sum = 0u128;
         for item in period.scan(b"") {
@@ -154,7 +154,7 @@ impl Archive {
         if !writing.trust.distrusted.insert(start) {
             tracing::error!(
                 start,
-                "a part of the archive does not have the checksum in the state, here and on \
+                "part of the archive does not match the checksum in the state, here or on \
                  another replica; keeping it"
             );
             writing.sums.remove(&start);
@@ -162,7 +162,7 @@ impl Archive {
         }
         tracing::error!(
             start,
-            "a part of the archive does not have the checksum in the state; fetching it from \
+            "part of the archive does not match the checksum in the state; fetching it from \
              another replica"
         );
         if case.is_newest && self.periods.newest()?.start == start {

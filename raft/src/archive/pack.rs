@@ -23,7 +23,7 @@ pub(super) fn read(mut pack: &[u8]) -> io::Result<Vec<Row<'_>>> {
     let mut rows = Vec::new();
     while !pack.is_empty() {
         let (row, rest) = first(pack).ok_or_else(|| {
-            io::Error::new(io::ErrorKind::InvalidData, "a pack of records is cut short")
+            io::Error::new(io::ErrorKind::InvalidData, "a record pack is truncated")
         })?;
         rows.push(row);
         pack = rest;
@@ -34,10 +34,10 @@ pub(super) fn read(mut pack: &[u8]) -> io::Result<Vec<Row<'_>>> {
 fn first(pack: &[u8]) -> Option<(Row<'_>, &[u8])> {
     let (head, rest) = pack.split_first_chunk::<HEAD_BYTES>()?;
     let length = |at: usize| {
-        let bytes = head[at..at + 4].try_into().expect("four bytes");
+        let bytes = head[at..at + 4].try_into().expect("the slice has 4 bytes");
         u32::from_le_bytes(bytes) as usize
     };
-    let index = u64::from_le_bytes(head[8..].try_into().expect("eight bytes"));
+    let index = u64::from_le_bytes(head[8..].try_into().expect("the slice has 8 bytes"));
     let (key, rest) = rest.split_at_checked(length(0))?;
     let (value, rest) = rest.split_at_checked(length(4))?;
     Some(((key, index, value), rest))

@@ -78,7 +78,7 @@ impl Period {
         let periods = read(PERIODS)?.unwrap_or_default();
         let periods = periods
             .chunks_exact(8)
-            .map(|start| u64::from_be_bytes(start.try_into().expect("eight bytes")));
+            .map(|start| u64::from_be_bytes(start.try_into().expect("the slice has 8 bytes")));
         Ok(Notes {
             next: read(APPLIED)?.and_then(number),
             missing: read(GAP)?.map(|stored| missing(&stored)),
@@ -298,15 +298,15 @@ fn missing(stored: &[u8]) -> Missing {
     if let Ok(upto) = stored.try_into() {
         return Missing::before(u64::from_be_bytes(upto).saturating_add(1));
     }
-    let number = |bytes: &[u8]| u64::from_be_bytes(bytes.try_into().expect("eight bytes"));
+    let number = |bytes: &[u8]| u64::from_be_bytes(bytes.try_into().expect("the slice has 8 bytes"));
     stored.chunks_exact(16).map(|ends| number(&ends[..8])..number(&ends[8..])).collect()
 }
 
 fn sums(stored: &[u8]) -> Sums {
     let each = stored.chunks_exact(24).map(|pair| {
         let (start, sum) = pair.split_at(8);
-        let start = u64::from_be_bytes(start.try_into().expect("eight bytes"));
-        (start, u128::from_be_bytes(sum.try_into().expect("sixteen bytes")))
+        let start = u64::from_be_bytes(start.try_into().expect("the slice has 8 bytes"));
+        (start, u128::from_be_bytes(sum.try_into().expect("the slice has 16 bytes")))
     });
     each.collect()
 }

@@ -72,9 +72,8 @@ impl Periods {
             let opened = open_newest(&place, dir, start);
             match opened.and_then(|period| period.notes().map(|_| period)) {
                 Err(error) if error.is_damage() => {
-                    tracing::warn!(%error, start, "the newest part of the archive is damaged; its \
-                                                   records will come from the log or another \
-                                                   replica");
+                    tracing::warn!(%error, start, "the latest part of the archive is corrupt; its records will be \
+                         recovered from the log or another replica");
                     put_aside(&place, dir, start, DAMAGED)?;
                 }
                 opened => break opened?,
@@ -133,7 +132,7 @@ impl Periods {
 
     /// The newest period, the one that is written to.
     pub(super) fn newest(&self) -> Result<Arc<Period>, ArchiveError> {
-        let newest = self.newest.read().expect("no holder of this lock panics");
+        let newest = self.newest.read().expect("the lock is not poisoned");
         newest.clone().ok_or(ArchiveError::Closed)
     }
 
@@ -170,10 +169,10 @@ impl Periods {
         begun.write([], &notes(kept))?;
         begun.sync()?;
         self.place.sync(&self.dir)?;
-        tracing::info!(start, dropped = gone.len(), "a new period of the archive");
+        tracing::info!(start, dropped = gone.len(), "started a new archive period");
         let slot = Slot { open: None, written: Arc::downgrade(&last) };
         self.older().insert(last.start, slot);
-        *self.newest.write().expect("no holder of this lock panics") = Some(Arc::clone(&begun));
+        *self.newest.write().expect("the lock is not poisoned") = Some(Arc::clone(&begun));
         drop(last);
         for start in gone {
             // The folder is renamed first, so that a half removed one does not look like a period.
@@ -208,12 +207,11 @@ impl Periods {
     /// Closes all databases.
     pub(super) fn close(&self) {
         self.older().clear();
-        let newest = self.newest.write().expect("no holder of this lock panics").take();
+        let newest = self.newest.write().expect("the lock is not poisoned").take();
         if let Some(newest) = newest
             && let Err(error) = newest.flush()
         {
-            tracing::warn!(%error, "cannot write the newest records of the archive; they will be \
-                                    made again from the log");
+            tracing::warn!(%error, "cannot write the latest archive records; they will be rebuilt from the log");
         }
     }
 
@@ -238,7 +236,7 @@ impl Periods {
     }
 
     fn older(&self) -> MutexGuard<'_, BTreeMap<u64, Slot>> {
-        self.older.lock().expect("no holder of this lock panics")
+        self.older.lock().expect("the lock is not poisoned")
     }
 }
 

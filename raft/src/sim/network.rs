@@ -162,7 +162,7 @@ type Answers<A> = Result<BoxStream<'static, Result<A, Status>>, Status>;
 
 fn refused(wire: &dyn Wire, from: ReplicaId, to: ReplicaId) -> Status {
     wire.refused(from, to);
-    Status::unavailable("nobody listens there")
+    Status::unavailable("connection refused")
 }
 
 /// Gives `items` in their order, each when it has arrived. After a lost one none arrives: the other end waits

@@ -258,7 +258,7 @@ impl MachineClock {
 impl ClockState {
     fn elapsed_ms(&self) -> u64 {
         let elapsed_us = Instant::now().duration_since(self.at).as_micros();
-        let elapsed_us = i128::try_from(elapsed_us).expect("a run is shorter than an age");
+        let elapsed_us = i128::try_from(elapsed_us).expect("the simulated time does not overflow");
         let shown_us = elapsed_us + elapsed_us * i128::from(self.drift_ppm) / 1_000_000;
         u64::try_from(shown_us / 1_000).unwrap_or(0)
     }

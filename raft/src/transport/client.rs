@@ -129,13 +129,13 @@ impl Peers {
     }
 
     fn client(&self, addr: &str, purpose: Purpose) -> Result<Client, String> {
-        let mut channels = self.channels.lock().expect("no holder of this lock panics");
+        let mut channels = self.channels.lock().expect("the lock is not poisoned");
         let key = (addr.to_string(), purpose);
         let channel = match channels.get(&key) {
             Some(channel) => channel.clone(),
             None => {
                 let Network::Grpc(dial) = &self.network else {
-                    return Err("no gRPC under simulation".into());
+                    return Err("gRPC is not available in simulation".into());
                 };
                 let channel = dial(addr).map_err(|error| format!("{addr}: {error}"))?;
                 channels.insert(key, channel.clone());
@@ -227,7 +227,7 @@ impl Peer {
         match &self.way {
             Way::Grpc(Ok(client)) => Ok(client.clone()),
             Way::Grpc(Err(why)) => Err(RPCError::Unreachable(Unreachable::from_string(why))),
-            Way::Memory(_) => unreachable!("every request looks at the way first"),
+            Way::Memory(_) => unreachable!("every request resolves the route first"),
         }
     }
 
@@ -288,7 +288,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
         if Instant::now() < self.asked_from {
-            let why = "it could not be reached just now";
+            let why = "the peer was unreachable on a recent attempt";
             return Err(RPCError::Unreachable(Unreachable::from_string(why)));
         }
         let deadline = self.deadline(RPCTypes::AppendEntries, option.soft_ttl());
@@ -448,7 +448,7 @@ pub(crate) async fn fetch_archive(
     archive: &Archive,
 ) -> io::Result<bool> {
     let (times_torn, wanted) = (archive.times_torn(), archive.missing()?);
-    let silent = |_| io::Error::new(io::ErrorKind::TimedOut, "the peer says nothing");
+    let silent = |_| io::Error::new(io::ErrorKind::TimedOut, "the peer did not respond");
     let asked = tokio::time::timeout(ARCHIVE_PATIENCE, archive_parts(peers, target, addr, &wanted));
     let mut parts = asked.await.map_err(silent)?.map_err(io::Error::other)?;
     let mut lacks = None;

@@ -94,7 +94,7 @@ where
             match self.next_event().await {
                 Event::Request(Some(rpc)) => {
                     self.sent.push_back(Instant::now());
-                    let requests = self.requests.as_ref().expect("only then is the input polled");
+                    let requests = self.requests.as_ref().expect("the input is polled only while requests are open");
                     // The channel is never full, because at most DEPTH requests are on the way. If
                     // it is closed, the answers tell why.
                     requests.try_send(rpc).ok();
@@ -106,7 +106,7 @@ where
                     return Some(answer.map_err(|status| rpc_error(&status)));
                 }
                 Event::Answer(None) => {
-                    let why = Status::unavailable("the peer ended the stream");
+                    let why = Status::unavailable("the peer closed the stream");
                     return Some(Err(RPCError::Network(NetworkError::new(&why))));
                 }
                 Event::Late => return Some(Err(self.deadline.passed())),

@@ -64,7 +64,7 @@ impl TransportService {
     pub(super) fn check_election(&self, to: u64) -> Result<(), Status> {
         self.check(to)?;
         if self.recovering.is_active() {
-            let why = format!("replica {} lost the end of its log: no votes yet", self.own_id);
+            let why = format!("replica {} lost its log tail and cannot vote yet", self.own_id);
             return Err(Status::unavailable(why));
         }
         Ok(())
@@ -73,7 +73,7 @@ impl TransportService {
 
 fn check_target(own_id: u64, to: u64) -> Result<(), Status> {
     if to != own_id {
-        let why = format!("this is replica {own_id}, not {to}: correct its address");
+        let why = format!("this is replica {own_id}, not {to}; correct the address of replica {to}");
         return Err(Status::failed_precondition(why));
     }
     Ok(())
@@ -172,10 +172,10 @@ impl RaftTransport for TransportService {
             Ok((read, _)) => Ok(Response::new(proto::ReadIndexResponse { index: read.index() })),
             Err(RaftError::Fatal(fatal)) => Err(stopped(fatal)),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(_))) => {
-                Err(Status::failed_precondition("this replica does not lead"))
+                Err(Status::failed_precondition("this replica is not the leader"))
             }
             Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => {
-                Err(Status::aborted("no majority of the replicas answers"))
+                Err(Status::aborted("cannot reach a majority of the replicas"))
             }
         }
     }
@@ -238,21 +238,21 @@ async fn receive_body(
     header: &proto::SnapshotHeader,
 ) -> Result<Vec<u8>, Status> {
     if header.length > SNAPSHOT_BYTES {
-        let why = format!("a snapshot of {} bytes; at most {SNAPSHOT_BYTES}", header.length);
+        let why = format!("the snapshot is {} bytes, but the limit is {SNAPSHOT_BYTES}", header.length);
         return Err(Status::resource_exhausted(why));
     }
     let mut body = Vec::new();
     while let Some(part) = next_part(parts).await? {
         let Part::Chunk(chunk) = part else {
-            return Err(Status::invalid_argument("a second header"));
+            return Err(Status::invalid_argument("duplicate snapshot header"));
         };
         if (body.len() + chunk.len()) as u64 > header.length {
-            return Err(Status::invalid_argument("more bytes than the header said"));
+            return Err(Status::invalid_argument("the snapshot is larger than its header declares"));
         }
         body.extend_from_slice(&chunk);
     }
     if body.len() as u64 != header.length || crc32fast::hash(&body) != header.crc {
-        return Err(Status::data_loss("the snapshot did not arrive whole"));
+        return Err(Status::data_loss("the snapshot is incomplete or corrupt"));
     }
     Ok(body)
 }

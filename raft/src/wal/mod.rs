@@ -64,9 +64,9 @@ pub enum WalError {
     /// The last write before a power cut is damaged, and whether it had been acknowledged is
     /// unknown.
     #[error(
-        "{}, offset {offset}: the last write before the power cut is damaged ({why}), and it may \
-         have been acknowledged: join again with an empty folder, restore a backup, or \
-         drop it with --accept-torn-tail",
+        "{}, offset {offset}: the last write before a power failure is corrupt ({why}) and may \
+         have been acknowledged; rejoin with an empty data directory, restore a backup, or \
+         discard the write with --accept-torn-tail",
         file.display()
     )]
     TornTail {
@@ -90,7 +90,7 @@ pub enum WalError {
         source: Arc<io::Error>,
     },
     /// The caller broke the order of the log.
-    #[error("entry {got} does not follow the log, which goes on at {expected}")]
+    #[error("entry {got} is out of order: the next log index is {expected}")]
     OutOfOrder {
         /// The next index of the log.
         expected: u64,
@@ -130,7 +130,7 @@ pub(crate) struct Shared {
 
 impl Shared {
     pub(crate) fn content(&self) -> MutexGuard<'_, LogContent> {
-        self.content.lock().expect("no holder of this lock panics")
+        self.content.lock().expect("the lock is not poisoned")
     }
 
     pub(crate) fn count_sync(&self) {
@@ -171,7 +171,7 @@ impl Wal {
             thread::Builder::new()
                 .name("rowen-wal".into())
                 .spawn(move || writer.run(queue))
-                .map_err(WalError::io("start the writer of", &shared.options.dir))?;
+                .map_err(WalError::io("start the writer for", &shared.options.dir))?;
         }
         Ok(Wal { shared, jobs })
     }
@@ -314,7 +314,7 @@ impl Wal {
         let find = |slot: &state::Slot| match (&slot.entry, slot.at) {
             (Some(entry), _) => Found::Cached(entry.clone()),
             (None, Some(at)) => {
-                let segment = content.segments.get(&at.segment).expect("entries outlive purging");
+                let segment = content.segments.get(&at.segment).expect("the segment of an unpurged entry exists");
                 Found::OnDisk(Arc::clone(&segment.file), at)
             }
             (None, None) => unreachable!("an entry leaves the cache only once it is on disk"),
@@ -331,7 +331,7 @@ impl Wal {
             Parsed::Record(record) => codec::read_entry(record.schema, record.body)
                 .map_err(|error| corrupt(error.to_string()).into()),
             Parsed::Bad(why) => Err(corrupt(why.into()).into()),
-            Parsed::End => Err(corrupt("zeros where an entry was".into()).into()),
+            Parsed::End => Err(corrupt("found zeros instead of an entry".into()).into()),
         }
     }
 }

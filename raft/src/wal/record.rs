@@ -89,18 +89,18 @@ pub(crate) fn parse(bytes: &[u8], offset: usize) -> Parsed<'_> {
     }
     let length = u32_at(header, 0) as usize;
     if length > MAX_BODY_BYTES {
-        return Parsed::Bad("impossible length");
+        return Parsed::Bad("invalid length");
     }
     let Some(record) = rest.get(..HEADER_BYTES + length) else {
-        return Parsed::Bad("longer than the file");
+        return Parsed::Bad("the record extends past the end of the file");
     };
     if checksum(record) != u32_at(header, 4) {
         return Parsed::Bad("crc mismatch");
     }
     let Some(kind) = Kind::from_byte(header[8]) else {
-        return Parsed::Bad("unknown kind");
+        return Parsed::Bad("unknown record type");
     };
-    let index = u64::from_le_bytes(header[10..18].try_into().expect("eight bytes"));
+    let index = u64::from_le_bytes(header[10..18].try_into().expect("the slice has 8 bytes"));
     Parsed::Record(Record { kind, schema: header[9], index, body: &record[HEADER_BYTES..] })
 }
 
@@ -111,7 +111,7 @@ pub(crate) fn batch_bytes(record: &Record<'_>) -> Option<usize> {
 }
 
 fn u32_at(bytes: &[u8], offset: usize) -> u32 {
-    u32::from_le_bytes(bytes[offset..offset + 4].try_into().expect("four bytes"))
+    u32::from_le_bytes(bytes[offset..offset + 4].try_into().expect("the slice has 4 bytes"))
 }
 
 fn checksum(record: &[u8]) -> u32 {

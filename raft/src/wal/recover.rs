@@ -73,7 +73,7 @@ pub(crate) fn recover(disk: &dyn Disk, options: &WalOptions) -> Result<Recovered
                     judge(&damage, &mark, disk, options, &path, &bytes, replay.next_batch())?;
                 }
                 tracing::warn!(file = %path.display(), offset = damage.batch_start, why = damage.why,
-                    "dropped the damaged end of the log, which was never acknowledged");
+                    "discarded the corrupt log tail, which was never acknowledged");
                 erase(&*file, &path, damage.batch_start, &bytes)?;
                 damage.batch_start
             }
@@ -117,7 +117,7 @@ impl Recovered {
         let end = self.tail.as_ref().map_or((0, 0), |tail| (tail.segment, tail.end));
         if self.mark.synced > end && !planted(Bug::CorruptionTruncated) {
             let (segment, offset) = self.mark.synced;
-            let why = format!("records are missing: it was synced up to offset {offset}");
+            let why = format!("records are missing: the file was synced up to offset {offset}");
             let at = if segment == end.0 { end.1 } else { 0 };
             return Err(WalError::corrupt(&dir.join(segment_name(segment)), at, why));
         }
@@ -237,7 +237,7 @@ impl Replay {
     ) -> Result<Scan, WalError> {
         let first_batch = read_segment_head(number, path, bytes)?;
         if self.next_batch.is_some_and(|next| next != first_batch) {
-            let why = format!("begins with batch {first_batch}, expected {}", self.next_batch());
+            let why = format!("starts with batch {first_batch}, expected {}", self.next_batch());
             return Err(WalError::corrupt(path, 0, why));
         }
         self.next_batch = Some(first_batch);
@@ -275,14 +275,14 @@ impl Replay {
             Parsed::Bad(why) => return Err((offset, why)),
             Parsed::End => {
                 let stray = bytes[offset..].iter().position(|byte| *byte != 0);
-                return stray.map_or(Ok(None), |at| Err((offset + at, "bytes after the end")));
+                return stray.map_or(Ok(None), |at| Err((offset + at, "unexpected data after the last record")));
             }
         };
         let Some(length) = record::batch_bytes(&head) else {
-            return Err((offset, "a record outside a batch"));
+            return Err((offset, "record outside a batch"));
         };
         if head.index != self.next_batch() {
-            return Err((offset, "a batch out of order"));
+            return Err((offset, "batch out of order"));
         }
         let mut at = offset + head.len();
         let end = at + length;
@@ -293,7 +293,7 @@ impl Replay {
                     records.push((at, record));
                     at += record.len();
                 }
-                Parsed::Record(_) => return Err((at, "a record beyond its batch")),
+                Parsed::Record(_) => return Err((at, "record extends past its batch")),
                 Parsed::End => return Err((at, "zeros inside a batch")),
                 Parsed::Bad(why) => return Err((at, why)),
             }
@@ -315,7 +315,7 @@ impl Replay {
             Kind::Entry => {
                 let entry = codec::read_entry(record.schema, record.body).map_err(undecodable)?;
                 let index = entry.log_id.index();
-                let held = content.segments.get_mut(&segment).expect("inserted before its records");
+                let held = content.segments.get_mut(&segment).expect("the segment is inserted before its records");
                 held.max_index = held.max_index.max(Some(index));
                 if content.purged.is_some_and(|purged| index <= purged.index()) {
                     return Ok(());
@@ -323,7 +323,7 @@ impl Replay {
                 // A gap is fine only where older segments are gone; `check_end` looks at that.
                 match content.next_index() {
                     Some(next) if index != next && content.first_index().is_some() => {
-                        return Err(bad(format!("entry {index} where {next} was expected")));
+                        return Err(bad(format!("found entry {index}, expected {next}")));
                     }
                     _ => {}
                 }
@@ -355,7 +355,7 @@ impl Replay {
                 content.committed = Some(id);
             }
             Kind::Batch | Kind::File | Kind::Synced => {
-                return Err(bad("a record of a kind that does not belong into a batch".into()));
+                return Err(bad("unexpected record type in a batch".into()));
             }
         }
         Ok(())
@@ -367,15 +367,15 @@ fn read_segment_head(number: u64, path: &Path, bytes: &[u8]) -> Result<u64, WalE
     match record::parse(bytes, 0) {
         Parsed::Record(Record { kind: Kind::File, index, body, .. }) if body.starts_with(MAGIC) => {
             if index != number {
-                return bad("the file's name and its head disagree");
+                return bad("the file name does not match the segment header");
             }
             match body[MAGIC.len()..].try_into() {
                 Ok(first_batch) => Ok(u64::from_le_bytes(first_batch)),
-                Err(_) => bad("a segment head of the wrong length"),
+                Err(_) => bad("invalid segment header length"),
             }
         }
         Parsed::Record(_) => bad("not a segment"),
-        Parsed::End => bad("the segment head is missing"),
+        Parsed::End => bad("the segment header is missing"),
         Parsed::Bad(why) => bad(why),
     }
 }

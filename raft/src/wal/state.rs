@@ -98,7 +98,7 @@ impl LogContent {
     /// Drops the entries from `index` on.
     pub(crate) fn truncate_from(&mut self, index: u64) {
         while self.slots.back().is_some_and(|slot| slot.id.index() >= index) {
-            let slot = self.slots.pop_back().expect("looked at above");
+            let slot = self.slots.pop_back().expect("checked above");
             self.cached_bytes -= slot.weight;
         }
         self.uncached = self.uncached.min(self.slots.len());
@@ -111,7 +111,7 @@ impl LogContent {
         }
         self.purged = Some(upto);
         while self.slots.front().is_some_and(|slot| slot.id.index() <= upto.index()) {
-            let slot = self.slots.pop_front().expect("looked at above");
+            let slot = self.slots.pop_front().expect("checked above");
             self.cached_bytes -= slot.weight;
             self.uncached = self.uncached.saturating_sub(1);
         }
@@ -151,7 +151,7 @@ impl LogContent {
         let mut dead = Vec::new();
         let purged = purged.map(|id| id.index());
         while self.segments.len() > 1 {
-            let oldest = self.segments.first_entry().expect("more than one");
+            let oldest = self.segments.first_entry().expect("there are multiple entries");
             if oldest.get().max_index > purged {
                 break;
             }

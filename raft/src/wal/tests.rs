@@ -158,7 +158,7 @@ async fn an_entry_out_of_order_changes_nothing() {
     let before = Content::of(&wal);
     let refused = append(&wal, vec![entry(1, 2, 10), entry(1, 4, 10)]).await;
     let why = refused.unwrap_err().to_string();
-    assert_eq!(why, "entry 4 does not follow the log, which goes on at 3");
+    assert_eq!(why, "entry 4 is out of order: the next log index is 3");
     assert_eq!(Content::of(&wal), before);
 }
 

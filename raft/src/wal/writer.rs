@@ -139,7 +139,7 @@ impl Writer {
 
     fn fail(&mut self, error: &WalError) {
         if self.failed.is_none() {
-            tracing::error!(%error, "the log cannot be written any more; this replica must stop");
+            tracing::error!(%error, "cannot write to the log; this replica must stop");
             self.failed = Some(error.clone());
             self.shared.fail(error);
         }
@@ -182,7 +182,7 @@ impl Writer {
         let records_at = bytes.len() as u64;
         bytes.append(&mut batch.records);
 
-        let tail = self.tail.as_mut().expect("rolled above where there was none");
+        let tail = self.tail.as_mut().expect("a tail segment was created above");
         let start = tail.end;
         let end = start + bytes.len() as u64;
         fill_ahead(tail, end, self.shared.options.segment_bytes)?;
@@ -212,7 +212,7 @@ impl Writer {
                 let at = Location { segment, offset: start + placed.offset, len: placed.len };
                 content.place(placed.index, placed.ticket, at);
             }
-            let held = content.segments.get_mut(&segment).expect("the tail is never dead");
+            let held = content.segments.get_mut(&segment).expect("the tail segment is never removed");
             held.max_index = held.max_index.max(batch.placed.iter().map(|p| p.index).max());
             content.shrink_cache(self.shared.options.cache_bytes);
             if batch.purged.is_some() {
@@ -227,7 +227,7 @@ impl Writer {
     fn retire(&mut self, dead: Vec<(u64, Segment)>, keep_from: u64) -> Result<(), WalError> {
         let disk = &*self.shared.disk;
         for (number, Segment { file, max_index }) in dead {
-            tracing::debug!(segment = number, max_index, "no longer needed by the log");
+            tracing::debug!(segment = number, max_index, "log segment is no longer needed");
             let bytes = file.len().map_err(WalError::io("stat", &self.shared.options.dir))?;
             self.history.retire(disk, number, max_index, bytes, keep_from)?;
         }

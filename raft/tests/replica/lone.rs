@@ -162,7 +162,7 @@ async fn settings_that_cannot_work_are_refused_by_name() {
     let mut wrong = config(1, dir.path());
     wrong.max_entry_bytes = 1 << 30;
     let why = Replica::open(wrong, Keeper::default()).await.err().unwrap().to_string();
-    assert_eq!(why, "max_entry_bytes: set 1 to 16777216");
+    assert_eq!(why, "max_entry_bytes: use 1 to 16777216");
     let mut wrong = config(1, dir.path());
     wrong.election_min_ms = 10;
     let why = Replica::open(wrong, Keeper::default()).await.err().unwrap().to_string();

@@ -83,7 +83,7 @@ async fn replay_reaches_back_over_purged_segments() {
     assert!(log.snapshots().len() > 1 && log.snapshots().len() < 9, "{:?}", log.snapshots());
     assert!(log.committed() >= Some(indexes[1_400]) && log.damage().is_none());
     let too_old = rebuild(dir.path(), Some(3)).err().unwrap().to_string();
-    assert!(too_old.starts_with("until: older entries are gone; set "), "{too_old}");
+    assert!(too_old.starts_with("until: older entries were purged; set "), "{too_old}");
     let too_new = rebuild(dir.path(), Some(9_999)).err().unwrap().to_string();
     assert!(too_new.starts_with("until: the log ends at "), "{too_new}");
     drop(log);

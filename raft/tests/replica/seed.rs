@@ -47,7 +47,7 @@ async fn a_seeded_folder_opens_as_a_group_of_one() {
     assert_eq!(keeper.len(), 3, "it goes on like any other");
     replica.shutdown().await;
     let again = seed(&config, 1, &state, records(0), address).unwrap_err().to_string();
-    assert!(again.contains("is not empty: choose another folder"), "{again}");
+    assert!(again.contains("is not empty; choose another directory"), "{again}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -55,7 +55,7 @@ async fn a_half_seeded_folder_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let config = config(1, &dir.path().join("data"));
     let wrong = seed(&config, 5, b"", records(0), member(2, "127.0.0.1:1")).unwrap_err();
-    assert_eq!(wrong.to_string(), "id: the member is replica 2, the folder's replica 1");
+    assert_eq!(wrong.to_string(), "id: the member is replica 2, but the directory belongs to replica 1");
     seed(&config, 5, &snapshot(&[]), records(0), member(1, "127.0.0.1:1")).unwrap();
     // As if it had died before the end.
     std::fs::write(config.dir.join("UNFINISHED"), b"").unwrap();
