@@ -8,50 +8,50 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: No majority of the replicas answers. Nothing is placed, and tasks end when their node leases run out.
-          fix: Start the replicas that are down; `rowen cluster status --read stale` lists all of them.
+          summary: The cluster has lost quorum. Scheduling has stopped, and tasks stop when their node leases expire.
+          fix: Start the replicas that are down; `rowen cluster status --read stale` lists all replicas.
       - alert: RowenNoMetrics
         expr: absent(rowen_raft_applied_index)
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: Prometheus gets no metrics from any replica. Its token has expired or was removed, or no replica can be reached.
-          fix: "If `rowen status` answers, read the error of the targets in Prometheus. `rowen token create` makes a new token."
+          summary: Prometheus cannot scrape any replica. Its token has expired or was removed, or all replicas are unreachable.
+          fix: "If `rowen status` works, check the target errors in Prometheus. Create a new token with `rowen token create`."
       - alert: RowenReplicaMissing
         expr: count(rowen_raft_term) < max(rowen_raft_members)
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: A replica is down, or Prometheus does not reach it. One more failure may stop the cluster.
-          fix: "Find it with `rowen cluster status`, and start it again."
+          summary: A replica is down, or Prometheus cannot reach it. One more failure may stop the cluster.
+          fix: "Find the replica with `rowen cluster status`, and restart it."
       - alert: RowenReplicaNotReady
         expr: rowen_ready == 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} takes no requests."
-          fix: "`/readyz` on that replica says why."
+          summary: "{{ $labels.instance }} is not accepting requests."
+          fix: "Check `/readyz` on that replica for the reason."
       - alert: RowenReplicaBehind
         expr: scalar(max(rowen_raft_applied_index)) - rowen_raft_applied_index > 10000
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is {{ $value }} entries behind."
-          fix: Look at its disk and its network.
+          fix: Check the replica's disk and network.
       - alert: RowenNodesLost
         expr: max by (state) (rowen_nodes{state=~"lost|silent"}) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} nodes are {{ $labels.state }}."
-          fix: "`rowen node list` names them. Check their power, their network and the agent."
+          fix: "Find the nodes with `rowen node list`. Check their power, network and agent."
       - alert: RowenClockBehind
         expr: max(rowen_clock_behind_seconds) > 60
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The clock of the cluster is {{ $value | humanizeDuration }} behind. Reservations begin late.
-          fix: "`rowen cluster set-clock` sets it. Running jobs count the difference towards their time limits."
+          summary: The cluster clock is {{ $value | humanizeDuration }} behind. Reservations start late.
+          fix: "Correct it with `rowen cluster set-clock`. The difference counts against the time limits of running jobs."
       - alert: RowenCertificateExpires
         # Renewal is due 30 days before expiry, or in the last third of a shorter certificate's lifetime.
         # It starts within an hour of that time.
@@ -61,20 +61,20 @@ groups:
         for: 3h
         labels: {severity: warning}
         annotations:
-          summary: "The certificate of a {{ $labels.role }} expires in {{ $value | humanizeDuration }}. After that, the cluster refuses it."
-          fix: "`rowen status` names it. Write a new one over it, or set `renew_certificate`."
+          summary: "The certificate of a {{ $labels.role }} expires in {{ $value | humanizeDuration }}. After that, the cluster rejects it."
+          fix: "Find the certificate with `rowen status`. Replace its file, or set `renew_certificate`."
       - alert: RowenBackupOld
         expr: time() - max(rowen_backup_timestamp_seconds) > 86400
         labels: {severity: warning}
         annotations:
           summary: No replica has written a backup for {{ $value | humanizeDuration }}.
-          fix: The logs of the replicas say why. `backups` in `serve.toml` names the folder.
+          fix: Check the replicas' logs for the cause. `backups` in `serve.toml` sets the backup directory.
       - alert: RowenNodeSuspect
         expr: max(rowen_nodes_suspect) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: Jobs of several users failed on a node and then ran elsewhere. `rowen status` names it.
+          summary: Jobs of several users failed on a node and then ran elsewhere. Find the node with `rowen status`.
       - alert: RowenFillerServesNothing
         # A filler without a minimum may have no GPUs, so it alerts only while its instances are running or failing.
         expr: >
@@ -85,43 +85,43 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "No instance of filler {{ $labels.filler }} is ready."
-          fix: "`rowen filler show {{ $labels.filler }}` says why. `rowen filler rollback` goes back to the last file that worked."
+          fix: "Run `rowen filler show {{ $labels.filler }}` for the reason. `rowen filler rollback` restores the last working revision."
       - alert: RowenReservationBreached
         expr: max by (reservation) (increase(rowen_reservation_breaches_total[1h])) > 0
         labels: {severity: warning}
         annotations:
-          summary: "Reservation {{ $labels.reservation }} did not get everything that it was promised."
-          fix: "`rowen calendar` says what was missing."
+          summary: "Reservation {{ $labels.reservation }} did not receive all of its reserved capacity."
+          fix: "Run `rowen calendar` to see the missing capacity."
       - alert: RowenLeaseBreached
         expr: max(sum without (kind) (rowen_lease_breach_gpus)) > 0
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: Buyers lack GPUs that they were promised. The time is credited to them.
-          fix: "`rowen lease list` shows which leases lack GPUs, and `rowen lease show ID` which nodes."
+          summary: Leased GPUs are unavailable. Buyers are credited for the downtime.
+          fix: "Find the affected leases with `rowen lease list`, and their nodes with `rowen lease show ID`."
       - alert: RowenHandOverFails
         expr: sum(increase(rowen_lease_command_failures_total[10m])) > 2
         labels: {severity: warning}
         annotations:
-          summary: Hand-overs or hand-backs of leased nodes fail again and again.
-          fix: "The leader's log has the lease, and what the command printed on standard error. `rowen lease show ID` has the last failure."
+          summary: Provisioning or deprovisioning hooks for leased nodes are failing repeatedly.
+          fix: "Check the leader's log for the lease ID and the hook's standard error. `rowen lease show ID` shows the last failure."
       - alert: RowenNodesNotHandedBack
         expr: max(rowen_nodes_late) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: Nodes are out of service, because their hand-back has not ended.
-          fix: "`rowen node list` names their leases. Mend the command `hand_back`. Without one, declare a dead node with `rowen node forget`."
+          summary: Nodes are out of service because their deprovisioning has not finished.
+          fix: "Find their leases with `rowen node list`, and fix the `hand_back` hook. If no hook is configured, mark a dead node with `rowen node forget`."
       - alert: RowenJobsWaitBesideIdleGpus
         expr: max(rowen_longest_pending_seconds) > 3600 and max(sum without (gpu_model, class) (rowen_gpus{class="idle"}) - sum without (kind) (rowen_leased_gpus)) > 64
         for: 30m
         labels: {severity: info}
         annotations:
-          summary: A job has waited for an hour beside idle GPUs.
-          fix: "`rowen job list` and `rowen job why ID` name what holds it back."
+          summary: A job has been pending for an hour while GPUs are idle.
+          fix: "Find the job with `rowen job list`, and run `rowen job why ID` for the reason."
       - alert: RowenPlannerDisagrees
         expr: max(increase(rowen_planner_disagreements_total[1h])) > 0
         labels: {severity: warning}
         annotations:
-          summary: Decisions of the planner were refused though nothing had changed. Jobs may wait longer than they need.
-          fix: This is a fault of Rowen. Report it with the leader's log lines that say "planner and apply disagree".
+          summary: Scheduling decisions were rejected although the state had not changed. Jobs may wait longer than necessary.
+          fix: This is a bug in Rowen. Report it with the leader's log lines that contain "planner and apply disagree".
