@@ -51,7 +51,7 @@ impl Core {
     pub fn apply_entry(&mut self, index: u64, entry: &Entry) -> Step {
         let outcome = self.cluster.apply(index, entry);
         Step {
-            answer: outcome.answer.expect("apply always answers"),
+            answer: outcome.answer.expect("apply always returns a reply"),
             records: outcome.records,
             effects: outcome.effects,
             replan: outcome.replan,

@@ -18,15 +18,16 @@ const PRINTED_BYTES: usize = 4 << 20;
 /// The time limit of an event hook.
 const HOOK_LIMIT: Duration = Duration::from_secs(60);
 /// After this many failures an event is skipped, so that it does not block later ones.
-const HOOK_TRIES: u32 = 3;
+pub(crate) const HOOK_TRIES: u32 = 3;
 /// Hooks skip older events, which are from a time when no hook was configured.
 pub(crate) const OLDEST_EVENT_MS: u64 = 7 * 86_400_000;
 
-/// Runs the hook that is configured as `setting` for one event, with retries. `event` names the event in the log.
-pub(crate) async fn notify(setting: &str, program: &str, event: &str, input: &str) {
+/// Runs a hook for one event, with retries. Calls `failed` with the number and the error of each failed attempt, so
+/// that the caller can log it with its own fields.
+pub(crate) async fn notify(program: &str, input: &str, failed: impl Fn(u32, anyhow::Error)) {
     for attempt in 1..=HOOK_TRIES {
         let Err(error) = run(program, input, HOOK_LIMIT, None).await else { return };
-        tracing::warn!(event, attempt, of = HOOK_TRIES, "{setting} failed: {error:#}");
+        failed(attempt, error);
         sleep(Duration::from_secs(1)).await;
     }
 }

@@ -79,14 +79,14 @@ pub(crate) async fn run(server: Arc<Server>, mut renewals: mpsc::Receiver<Renewa
     loop {
         let state = leadership.borrow_and_update().clone();
         if state.ready {
-            tracing::info!(term = state.term, "this replica leads");
+            tracing::info!(term = state.term, "this replica is now the leader");
             versions::found(&server).await;
             let term = Term::begin(server.clone(), state.term, pace.expect(boot_ms()));
             let ended = term.run(&mut leadership, &mut renewals).await;
             pace.led(server.clock.now_ms(), boot_ms());
             server.clock.stop();
             server.sessions.close();
-            tracing::info!(term = state.term, "this replica leads no more");
+            tracing::info!(term = state.term, "this replica is no longer the leader");
             if ended.is_break() {
                 return;
             }
@@ -214,7 +214,7 @@ impl Term {
                 (planner, plan)
             });
             let Ok((mut planner, plan)) = planned.await else {
-                tracing::error!("the planner panicked; nothing is placed until the state changes");
+                tracing::error!("the planner panicked; scheduling is paused until the state changes");
                 return Planner::default();
             };
             let Some(command) = plan else { return planner };
@@ -229,7 +229,7 @@ impl Term {
                     (accepted, rejected.len())
                 }
                 failed => {
-                    tracing::warn!(?failed, "a plan was not carried out; planning again");
+                    tracing::warn!(?failed, "a plan was not applied; replanning");
                     (0, 1)
                 }
             };
@@ -314,7 +314,7 @@ impl Term {
         let server = self.server.clone();
         task::spawn(async move {
             if let Err(status) = server.propose(&Principal::own("leader"), None, command).await {
-                tracing::warn!(%status, "cannot record a change of the cluster");
+                tracing::warn!(%status, "cannot record a cluster change");
             }
         })
     }
@@ -336,8 +336,7 @@ fn log_rejected(rejected: &[Rejected], index: u64, is_fault: bool) {
         match is_fault {
             true => tracing::error!(index, decision, %why, "planner and apply disagree"),
             false => {
-                tracing::info!(index, decision, %why, "a decision of the plan does not fit any \
-                                                       more, and is dropped")
+                tracing::info!(index, decision, %why, "dropped a scheduling decision that is no longer valid")
             }
         }
     }

@@ -97,7 +97,7 @@ impl Upkeep {
         let is_late = self.clock_behind_s > CLOCK_BEHIND_S;
         is_late.then(|| {
             format!(
-                "the clock of the cluster is {} s behind, so reservations begin late; set it with \
+                "the cluster clock is {} s behind, so reservations start late; correct it with \
                  `rowen cluster set-clock`",
                 self.clock_behind_s
             )
@@ -117,11 +117,13 @@ impl Upkeep {
             self.backup_s.map_or(0, |written_s| self.now_s.saturating_sub(written_s) / 3_600);
         if backup_h >= BACKUP_OLD_H {
             tasks.push(format!(
-                "this replica has written no backup for {backup_h} hours; its log says why"
+                "this replica has not written a backup for {backup_h} hours; check its log for \
+                 the cause"
             ));
         }
         tasks.extend(self.suspects.iter().take(NAMED).map(|(node, evidence)| {
-            format!("{evidence}; see what is wrong with it, and run `rowen node undrain {node}` when it is in order")
+            format!("{evidence}; investigate the node, and run `rowen node undrain {node}` when it \
+                 is fixed")
         }));
         tasks.extend(self.restore_wait_ms.map(|wait_ms| {
             format!(
@@ -171,6 +173,6 @@ mod tests {
         upkeep.clock_behind_s = 8 * 3_600;
         assert!(upkeep.tasks()[0].contains("28800 s behind"));
         upkeep.backup_s = Some(999 * DAY_S);
-        assert!(upkeep.tasks()[1].contains("no backup for 24 hours"));
+        assert!(upkeep.tasks()[1].contains("backup for 24 hours"));
     }
 }

@@ -58,6 +58,7 @@ async fn group<M: StateMachine>(
             listen,
             advertise: None,
             tls: None,
+            public_tls: None,
             renew_certificate: None,
             backups: None,
             bootstrap: false,
@@ -80,7 +81,8 @@ async fn group<M: StateMachine>(
             RunningReplica::start(config, replica.clone(), feed, peers, None);
         let routes = services::add(Routes::new(replica.service()), &server, agents);
         let incoming = accept::incoming(listener, None, server.feed.views.clone());
-        let router = serve::limited(&server).add_routes(http::add(routes, &server));
+        let routes = http::add(routes, &server, axum::Router::new());
+        let router = serve::limited(&server).add_routes(routes);
         tokio::spawn(router.serve_with_incoming(incoming));
         servers.push(server);
     }

@@ -54,11 +54,11 @@ fn read(
 ) -> Result<Asked, Status> {
     if request.changes.is_empty() || request.changes.len() > CHANGES {
         let count = request.changes.len();
-        return Err(Status::invalid_argument(format!("changes: are {count}; send 1 to {CHANGES}")));
+        return Err(Status::invalid_argument(format!("changes: has {count} entries; send 1 to {CHANGES}")));
     }
     let mut asked = Asked { commands: Vec::new(), drained: Vec::new() };
     for (at, change) in request.changes.into_iter().enumerate() {
-        let empty = || Status::invalid_argument(format!("changes[{at}]: is empty; send one"));
+        let empty = || Status::invalid_argument(format!("changes[{at}]: is empty; specify a change"));
         match change.kind.ok_or_else(empty)? {
             Kind::Drain(name) => {
                 for (node, name) in nodes_of(view, &name)? {
@@ -99,9 +99,9 @@ fn find(view: &Cluster, text: &str) -> Result<JobId, Status> {
         .filter(|job| job.spec.name == text && job.task_of.is_none() && !job.state.ended());
     match named.collect::<Vec<_>>()[..] {
         [job] => Ok(job.id),
-        [] => Err(Status::not_found(format!("there is no live job {text}"))),
+        [] => Err(Status::not_found(format!("no active job matches {text}"))),
         _ => Err(Status::invalid_argument(format!(
-            "cancel: several live jobs are called {text}; use a number from `rowen job list`"
+            "cancel: several active jobs are named {text}; use a job ID from `rowen job list`"
         ))),
     }
 }
@@ -128,7 +128,7 @@ fn nodes_of(view: &Cluster, name: &str) -> Result<Vec<(NodeId, String)>, Status>
         }
     }
     Err(Status::not_found(format!(
-        "there is no node, rack or domain {name}; `rowen node list` shows them"
+        "node, rack or domain {name} not found; run `rowen node list` to see all nodes"
     )))
 }
 
@@ -150,7 +150,8 @@ fn fails_together<'v>(view: &'v Cluster, name: &str) -> Result<Vec<&'v String>, 
         && let Some(other) = sites.find(|site| *site != first)
     {
         return Err(Status::invalid_argument(format!(
-            "{name}: there is one in {first} and one in {other}; write {first}/{name}"
+            "{name}: exists in both {first} and {other}; qualify the name, for example \
+             {first}/{name}"
         )));
     }
     Ok(records.into_iter().map(|record| &record.name).collect())

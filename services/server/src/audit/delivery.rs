@@ -28,11 +28,11 @@ pub(crate) async fn deliver(server: &Server) {
     // All tries have the same id, so that it is written only once.
     let request = match random_id("audit") {
         Ok(client) => RequestId { client, seq: 1 },
-        Err(error) => return tracing::error!("the audit lacks {all:?}: {error:#}"),
+        Err(error) => return tracing::error!("cannot write audit events {all:?}: {error:#}"),
     };
     while let Err(status) = pass_on(server, &request, &all).await {
         if !matches!(status.code(), Code::Unavailable | Code::Unknown | Code::Cancelled) {
-            return tracing::warn!("the audit lacks {all:?}: {}", status.message());
+            return tracing::warn!("cannot write audit events {all:?}: {}", status.message());
         }
         tokio::time::sleep(PERIOD).await;
     }

@@ -38,8 +38,8 @@ impl Limited {
         match self {
             Limited::Connections => "connections",
             Limited::Requests => "requests",
-            Limited::Questions => "long questions",
-            Limited::Logs(_) => "logs of a node",
+            Limited::Questions => "long-running queries",
+            Limited::Logs(_) => "log streams per node",
         }
     }
 }
@@ -78,7 +78,8 @@ impl Limits {
         if *taken >= what.most() {
             let what = what.word();
             return Err(Status::resource_exhausted(format!(
-                "{who} has {taken} {what} under way at this replica; end some, or wait"
+                "{who} has reached the limit of {taken} {what} on this replica; close some, or \
+                 wait for them to finish"
             )));
         }
         *taken += 1;
@@ -113,7 +114,8 @@ mod tests {
         let take = |principal: &Principal| limits.take(Limited::Questions, principal);
         let mut taken: Vec<Permit> = (0..8).map(|_| take(&tenant("lab")).unwrap()).collect();
         let refused = take(&tenant("lab")).unwrap_err();
-        let why = "lab has 8 long questions under way at this replica; end some, or wait";
+        let why = "lab has reached the limit of 8 long-running queries on this replica; close some, or \
+                   wait for them to finish";
         assert_eq!(refused.message(), why);
         assert!(
             take(&tenant("fab")).is_ok()

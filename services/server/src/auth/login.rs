@@ -47,7 +47,7 @@ pub struct Login {
 pub struct GroupRole {
     /// The group's name at the provider.
     pub group: String,
-    /// viewer, submitter, operator, billing or auditor.
+    /// viewer, submitter, operator, auditor, billing or buyer.
     pub role: String,
     /// The only tenant whose jobs the group reaches. Left out: it reaches all tenants' jobs.
     #[serde(default)]
@@ -96,27 +96,28 @@ impl Login {
         if !self.issuer.starts_with("https://")
             && !is_local.iter().any(|here| self.issuer.starts_with(here))
         {
-            return Err(format!("login.issuer: {:?} is no https URL; give one", self.issuer));
+            return Err(format!("login.issuer: {:?} is not an https URL; use the provider's https issuer URL", self.issuer));
         }
         if !(1..=24 * 31).contains(&self.hours) {
-            return Err(format!("login.hours: is {}; choose 1 to {}", self.hours, 24 * 31));
+            return Err(format!("login.hours: {} is out of range; use 1 to {}", self.hours, 24 * 31));
         }
         if self.roles.is_empty() {
-            return Err("login.roles: is empty, so nobody could sign in; name a group".into());
+            return Err("login.roles: is empty, so nobody can log in; add a group".into());
         }
         if self.user_claim.as_deref() == Some("") {
-            return Err("login.user_claim: is empty; name a claim, or remove the setting".into());
+            return Err("login.user_claim: is empty; specify a claim, or remove the setting".into());
         }
         if let Some(domain) = &self.user_domain
             && (domain.is_empty() || domain.contains('@'))
         {
             return Err(format!(
-                "login.user_domain: {domain:?} is not a domain; write it like example.com"
+                "login.user_domain: {domain:?} is not a domain; use a name such as example.com"
             ));
         }
         if self.user_domain.is_some() && self.user_claim.is_none() {
             return Err(
-                "login.user_domain: needs login.user_claim; name a claim that people cannot edit"
+                "login.user_domain: requires login.user_claim; specify a claim that users cannot \
+                 edit"
                     .into(),
             );
         }
@@ -249,7 +250,7 @@ mod tests {
     fn what_cannot_be_is_said_at_the_start() {
         let wrong = |role, tenant| login(role, tenant).validate().unwrap_err();
         assert!(wrong("king", "").starts_with("login.roles of gpu-admins: role: "));
-        assert!(wrong("operator", "lab").contains("tenant: is given beside the role operator"));
+        assert!(wrong("operator", "lab").starts_with("login.roles of gpu-admins: tenant: "));
         let domain = Login { user_domain: Some("@example.com".into()), ..login("viewer", "") };
         assert!(domain.validate().unwrap_err().starts_with("login.user_domain: "));
         let domain = Login { user_domain: Some("example.com".into()), ..domain };

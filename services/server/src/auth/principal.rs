@@ -193,6 +193,6 @@ impl fmt::Display for Principal {
 pub(crate) fn principal<T>(request: &Request<T>) -> Result<Principal, Status> {
     let found = request.extensions().get::<Principal>().cloned();
     found.ok_or_else(|| {
-        Status::permission_denied("the request did not pass the authorization point")
+        Status::permission_denied("the request bypassed authorization")
     })
 }

@@ -43,7 +43,7 @@ impl Key {
             ));
         }
         let key = RandomizedNonceKey::new(&AES_256_GCM, &Sha256::digest(bytes));
-        Ok(Key(key.expect("a SHA-256 is as long as the key")))
+        Ok(Key(key.expect("a SHA-256 digest has the length of the key")))
     }
 
     /// The encrypted value, with its nonce at the end.

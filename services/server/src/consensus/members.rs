@@ -106,9 +106,8 @@ pub(crate) async fn check_removal(server: &Server, gone: ReplicaId) -> Result<()
     match keeps_majority(staying, silent.len()) {
         true => Ok(()),
         false => Err(Status::failed_precondition(format!(
-            "replica {gone} must stay for now: of the {staying} voters that would be left, \
-             {silent:?} do not answer, so there would be no majority; start or remove those \
-             first"
+            "cannot remove replica {gone}: {staying} voters would remain, and {silent:?} are \
+             unreachable, so there would be no quorum; start or remove those replicas first"
         ))),
     }
 }
@@ -158,7 +157,7 @@ pub(crate) async fn step(server: &Server) {
     let next = || next_change(&view, &replica.members(), replica.id(), last_log);
     let change = if replica.is_between() { Some(Change::End) } else { next() };
     let Some(change) = change else { return };
-    tracing::info!(?change, "changing the group");
+    tracing::info!(?change, "changing the Raft membership");
     let result = match change {
         Change::End => replica.end_change().await,
         Change::Record(member) => record_one(server, member)
@@ -169,12 +168,12 @@ pub(crate) async fn step(server: &Server) {
         // This was checked when the operator asked for it, but another replica may have died since then.
         Change::Remove(id) => match silent_without(server, &view, ReplicaId(id.0)).await {
             (staying, silent) if keeps_majority(staying, silent.len()) => replica.remove(id).await,
-            (_, silent) => Err(RaftError::Members(format!("{silent:?} do not answer"))),
+            (_, silent) => Err(RaftError::Members(format!("replicas {silent:?} are unreachable"))),
         },
         Change::HandOver(to) => replica.transfer_leadership(to).await,
     };
     if let Err(error) = result {
-        tracing::warn!(%error, "cannot change the group of replicas; trying again");
+        tracing::warn!(%error, "cannot change the Raft membership; retrying");
     }
 }
 

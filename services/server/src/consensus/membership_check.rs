@@ -22,8 +22,8 @@ pub(crate) async fn look(server: &Server, is_cut_off: bool) {
     }
     let why = match founded_anew(server) {
         None if is_cut_off && taken_out(server).await => Some(format!(
-            "replica {} was taken out of the cluster; stop it. To bring this machine back, empty its data folder and \
-             run `rowen cluster join`",
+            "replica {} was removed from the cluster; stop it. To add this machine again, empty \
+             its data directory and run `rowen cluster join`",
             server.replica.id().0
         )),
         why => why,
@@ -41,9 +41,10 @@ fn founded_anew(server: &Server) -> Option<String> {
     let is_alone = view.replicas().len() == 1 && view.meta().last_replica == own.0;
     is_alone.then(|| {
         format!(
-            "this replica is the only one of cluster {}, and the older cluster {older} has its address in its list. So \
-             this replica takes no jobs and no nodes. Stop it, empty its data folder, run `rowen cluster remove ID` \
-             there and `rowen cluster join` here",
+            "this replica is the only member of cluster {}, but the older cluster {older} lists \
+             its address, so it accepts no jobs or nodes. Stop it, empty its data directory, \
+             then run `rowen cluster remove ID` on the older cluster and `rowen cluster join` \
+             here",
             server.replica.cluster()
         )
     })

@@ -110,7 +110,7 @@ fn freshness(metadata: &MetadataMap) -> Result<Freshness, Status> {
             Ok(Freshness::AtLeast(text.parse().expect("it was parsed above")))
         }
         _ => Err(Status::invalid_argument(format!(
-            "{READ_KEY}: is {value:?}; choose linearizable, stale or a log index"
+            "{READ_KEY}: invalid value {value:?}; use linearizable, stale or a log index"
         ))),
     }
 }
@@ -118,11 +118,11 @@ fn freshness(metadata: &MetadataMap) -> Result<Freshness, Status> {
 fn read_status(error: &ProposeError) -> Status {
     match error {
         ProposeError::NoQuorum => Status::unavailable(
-            "no majority of the replicas answers; try again, or add --read stale to see what this \
-             replica knows",
+            "cannot reach a majority of the replicas; try again, or add --read stale to read \
+             this replica's local state",
         ),
         ProposeError::Behind { .. } => Status::deadline_exceeded(format!(
-            "{error} after {} s; ask another replica, or this one later",
+            "{error} after {} s; use another replica, or try again later",
             PATIENCE.as_secs()
         )),
         error => propose_status(error),
@@ -147,7 +147,7 @@ mod tests {
         for wrong in ["", "fresh", "-1", "1.5"] {
             let status = of(wrong).unwrap_err();
             assert_eq!(status.code(), tonic::Code::InvalidArgument, "{wrong}");
-            assert!(status.message().ends_with("choose linearizable, stale or a log index"));
+            assert!(status.message().ends_with("use linearizable, stale or a log index"));
         }
     }
 }

@@ -71,7 +71,8 @@ pub(crate) fn warnings(view: &Cluster) -> Vec<String> {
         });
         let groups = groups.collect::<Vec<_>>().join("; ");
         format!(
-            "`{name}` in serve.toml differs between replicas ({groups}); make it equal and restart them"
+            "`{name}` in serve.toml differs between replicas ({groups}); set the same value on \
+             all replicas and restart them"
         )
     };
     names.into_iter().filter(|name| differs(view, name)).map(warning).collect()

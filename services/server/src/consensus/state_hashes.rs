@@ -52,8 +52,8 @@ async fn settle(server: &Server, voters: &[Member], index: u64) -> bool {
         tracing::error!(
             index,
             ?hashes,
-            "the replicas differ in their state, and no majority agrees; nothing is planned until \
-             one does: start the replicas that are missing"
+            "the replicas have different states, and no majority agrees; scheduling is paused \
+             until one does, so start any replicas that are down"
         );
         return false;
     };
@@ -84,12 +84,12 @@ fn judge(voters: usize, hashes: &BTreeMap<ReplicaId, String>) -> Option<(String,
 /// again.
 pub(crate) fn stop(server: &Server, why: &v1::QuarantineRequest) {
     let why = format!(
-        "the state hash at index {} is {}, the majority's is {}; keep this data folder for `rowen replay`, and join a new replica in its place",
+        "the state hash at index {} is {}, the majority's is {}; keep this data directory for \
+         `rowen replay`, and replace this replica with a new one",
         why.index, why.found, why.expected
     );
     if let Err(error) = server.replica.quarantine(&why) {
-        tracing::error!(%error, "cannot mark the data folder; do not start this replica with it \
-                                 again");
+        tracing::error!(%error, "cannot quarantine the data directory; do not restart this replica with it");
     }
     server.stop(why);
 }
@@ -109,10 +109,10 @@ async fn quarantine(server: &Server, peer: &Member, why: v1::QuarantineRequest) 
         index = why.index,
         expected = why.expected,
         found = why.found,
-        "a replica differs from the majority; it is told to stop"
+        "a replica's state differs from the majority's; stopping that replica"
     );
     if let Err(status) = server.peers.quarantine(peer, why).await {
-        tracing::warn!(peer = peer.addr, %status, "cannot tell the replica to stop; trying again");
+        tracing::warn!(peer = peer.addr, %status, "cannot stop the diverged replica; retrying");
     }
 }
 

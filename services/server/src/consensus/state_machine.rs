@@ -111,8 +111,8 @@ impl StateMachine for ClusterStateMachine {
     fn apply(&mut self, index: u64, entry: &[u8]) -> Applied {
         // If it skipped the entry, its state would differ from the other replicas' from then on.
         let step = self.core.apply(index, entry).unwrap_or_else(|error| {
-            tracing::error!(index, %error, "this build of rowen cannot read an entry of the log, \
-                                            so the replica stops; start it with a newer build");
+            tracing::error!(index, %error, "this version of Rowen cannot read a log entry, so the replica is stopping; \
+                 restart it with a newer version");
             panic!("{error}");
         });
         self.state_hashes.note(index, || self.core.cluster().state_hash());
@@ -121,7 +121,7 @@ impl StateMachine for ClusterStateMachine {
         let records = step.records.into_iter();
         Applied {
             reply: codec::encode(self.core.cluster().meta().version, step.answer)
-                .expect("an answer is small"),
+                .expect("a reply is within the size limit"),
             records: records
                 .map(|record| ArchiveRecord { key: record.key, value: record.value })
                 .collect(),
@@ -134,7 +134,7 @@ impl StateMachine for ClusterStateMachine {
 
     fn snapshot(&self) -> Box<dyn FnOnce() -> Vec<u8> + Send> {
         let cluster = self.core.cluster().clone();
-        Box::new(move || cluster.to_snapshot().expect("the state fits the snapshot's limit"))
+        Box::new(move || cluster.to_snapshot().expect("the state is within the snapshot size limit"))
     }
 
     fn restore(&mut self, _index: u64, snapshot: &[u8]) -> Result<(), String> {

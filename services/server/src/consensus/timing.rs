@@ -2,7 +2,7 @@
 //! From cluster version 2 onward, they are stored in the state. In earlier versions, each replica uses its own
 //! configuration.
 //!
-//! This module writes the initial settings to the state and warns if the configuration differs from them. `liveness.rs`
+//! This module writes the initial settings to the state and warns if the configuration differs from them. `leader/liveness.rs`
 //! uses the settings.
 
 use rowen_raft::Member;
@@ -25,7 +25,7 @@ pub(crate) async fn begin(server: &Server) {
     // If a replica does not answer, all are asked again later.
     let Ok(granted) = widest_granted(server).await else { return };
     if let Err(status) = put_first(server, granted).await {
-        tracing::warn!(%status, "cannot store the cluster's timing; trying again");
+        tracing::warn!(%status, "cannot store the cluster's timing settings; retrying");
     }
 }
 
@@ -64,15 +64,15 @@ async fn widest_granted(server: &Server) -> Result<Timing, Status> {
 fn does_not_answer(member: &Member) -> Status {
     let (id, addr) = (member.id.0, &member.addr);
     Status::failed_precondition(format!(
-        "replica {id} at {addr} does not answer, and may have granted longer node leases; start \
-         it or run `rowen cluster remove {id}`, then try again"
+        "replica {id} at {addr} is unreachable and may have granted longer node leases; start it \
+         or run `rowen cluster remove {id}`, then try again"
     ))
 }
 
 async fn put_first(server: &Server, granted: Timing) -> Result<(), Status> {
     let command = Command::SetTiming { timing: server.timing().initial(), granted: Some(granted) };
     let done = server.propose(&Principal::own("leader"), None, command).await?;
-    tracing::info!(index = done.index, "the cluster's timing is stored");
+    tracing::info!(index = done.index, "stored the cluster's timing settings");
     Ok(())
 }
 
@@ -92,8 +92,9 @@ pub(crate) async fn compare(server: &Server) {
                     tracing::warn!(
                         own,
                         cluster,
-                        "timing.{field}: the configuration file differs from the cluster, whose \
-                         value counts; correct the file, or run `rowen cluster set-timing`"
+                        "timing.{field}: the configuration file differs from the cluster's \
+                         value, which takes precedence; correct the file, or run `rowen cluster \
+                         set-timing`"
                     );
                 }
             }

@@ -62,10 +62,10 @@ pub(crate) async fn found(server: &Server) {
     // This leader's clock does not run yet. The next entry sets the state's clock.
     let principal = Principal::own("leader").in_log(&server.view());
     let entry = Entry { at_ms: 0, principal, request: None, command };
-    let bytes = codec::encode(to, entry).expect("a short entry");
+    let bytes = codec::encode(to, entry).expect("the entry is within the size limit");
     match server.replica.propose(bytes).await {
-        Ok(_) => tracing::info!(version = to, "a new cluster begins"),
-        Err(error) => tracing::warn!(%error, "the new cluster begins at version 1, and rises"),
+        Ok(_) => tracing::info!(version = to, "bootstrapped a new cluster"),
+        Err(error) => tracing::warn!(%error, "the new cluster starts at version 1 and will be upgraded"),
     }
 }
 
@@ -77,7 +77,7 @@ pub(crate) async fn step(server: &Server) {
     }
     // Apply checks the rise against the list of replicas in the state, so that has to be complete.
     if let Err(status) = members::record(server).await {
-        tracing::debug!(%status, "the members could not be listed; asked again");
+        tracing::debug!(%status, "cannot list the members; retrying");
         return;
     }
     let (view, group) = (server.view(), server.replica.members());
@@ -87,15 +87,15 @@ pub(crate) async fn step(server: &Server) {
     let answers = server.peers.versions_read(server.replica.id(), &group).await;
     let behind = answers.iter().find(|(_, reads)| reads.is_none_or(|reads| reads < to));
     if let Some((id, reads)) = behind {
-        tracing::debug!(to, replica = id.0, ?reads, "the cluster version waits for a replica");
+        tracing::debug!(to, replica = id.0, ?reads, "the cluster version upgrade is waiting for a replica");
         return;
     }
     let asked = answers.iter().map(|(id, _)| *id).collect();
     let command = Command::RaiseVersion { to, asked };
     match server.commit(&Principal::own("leader"), None, command).await {
-        Ok(_) => tracing::info!(version = to, "every replica reads it: the cluster version rises"),
+        Ok(_) => tracing::info!(version = to, "all replicas support a newer cluster version; upgrading"),
         Err(status) => {
-            tracing::warn!(%status, "cannot raise the cluster version; trying again")
+            tracing::warn!(%status, "cannot upgrade the cluster version; retrying")
         }
     }
 }
@@ -105,8 +105,8 @@ pub(crate) fn admits(server: &Server, said: u32) -> Result<(), Status> {
     let (version, reads) = (server.view().meta().version, reads(said));
     if reads < version {
         return Err(Status::failed_precondition(format!(
-            "cluster version is {version}, but the replica that joins reads only up to {reads}; \
-             join with a newer build"
+            "cluster version is {version}, but the joining replica supports only up to {reads}; \
+             join with a newer version of Rowen"
         )));
     }
     Ok(())

@@ -303,7 +303,7 @@ pub(crate) fn node_report(node: NodeId, hello: &v1::Hello) -> Result<NodeReport,
     check_limits(hello)?;
     let ports = hello.ports.iter().map(|port| {
         u16::try_from(*port)
-            .map_err(|_| FieldError::new("ports", format!("{port} is no port"), "send 1 to 65535"))
+            .map_err(|_| FieldError::new("ports", format!("{port} is not a valid port"), "use 1 to 65535"))
     });
     let healthy = hello.gpus.iter().filter(|gpu| gpu.healthy && gpu.ordinal < 64);
     Ok(NodeReport {
@@ -331,7 +331,7 @@ fn check_limits(hello: &v1::Hello) -> Result<(), FieldError> {
     };
     let count = |field, count: usize, max| {
         let error =
-            || FieldError::new(field, format!("are {count}"), format!("send at most {max}"));
+            || FieldError::new(field, format!("has {count} entries"), format!("send at most {max}"));
         (count <= max).then_some(()).ok_or_else(error)
     };
     text("boot_id", &hello.boot_id, 1, 64)?;

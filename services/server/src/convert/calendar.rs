@@ -21,8 +21,8 @@ pub(crate) fn reservation_spec_from_proto(
         Some(node) => Ok(node.id),
         None => Err(FieldError::new(
             "nodes",
-            format!("has {name}, which is not there"),
-            "see `rowen node list`",
+            format!("unknown node {name}"),
+            "run `rowen node list` to see all nodes",
         )),
     };
     let mut nodes = spec.nodes.iter().map(node).collect::<Result<Vec<NodeId>, _>>()?;
@@ -90,17 +90,17 @@ const MAX_TIMES: usize = 16;
 pub(crate) fn check_inventory_request(request: &v1::GetInventoryRequest) -> Result<(), FieldError> {
     let times = &request.for_ms;
     if times.is_empty() || times.len() > MAX_TIMES {
-        let fix = format!("ask for 1 to {MAX_TIMES}");
-        return Err(FieldError::new("for", format!("has {} times", times.len()), &fix));
+        let fix = format!("specify 1 to {MAX_TIMES}");
+        return Err(FieldError::new("for", format!("has {} durations", times.len()), &fix));
     }
     if let Some(ms) = times.iter().find(|ms| !(MINUTE_MS..=7 * DAY_MS).contains(*ms)) {
-        return Err(FieldError::new("for", format!("is {ms} ms"), "ask for a minute to a week"));
+        return Err(FieldError::new("for", format!("{ms} ms is out of range"), "use 1 minute to 1 week"));
     }
     match request.notice_ms <= DAY_MS {
         true => Ok(()),
         false => {
-            let problem = format!("is {} ms", request.notice_ms);
-            Err(FieldError::new("notice", problem, "give a day at most"))
+            let problem = format!("{} ms is too long", request.notice_ms);
+            Err(FieldError::new("notice", problem, "use at most 1 day"))
         }
     }
 }

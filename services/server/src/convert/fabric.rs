@@ -79,5 +79,5 @@ pub(super) fn narrow<T: TryFrom<u32>>(
     field: impl Fn() -> String,
 ) -> Result<T, FieldError> {
     T::try_from(value)
-        .map_err(|_| FieldError::new(&field(), format!("is {value}"), "choose a smaller number"))
+        .map_err(|_| FieldError::new(&field(), format!("{value} is too large"), "choose a smaller number"))
 }

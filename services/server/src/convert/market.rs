@@ -75,7 +75,7 @@ pub(crate) fn changed_rules(
 fn changed_sales(old: SaleRules, new: &v1::MarketRules) -> Result<SaleRules, FieldError> {
     let limit = |new: Option<v1::Limit>, old| new.map_or(old, |limit| limit.value);
     let invalid = |error: hostlist::HostlistError| {
-        FieldError::new("nodes", error.to_string(), "write a list like n[1-8]")
+        FieldError::new("nodes", error.to_string(), "use a host list such as n[1-8]")
     };
     let nodes = match new.nodes.as_deref() {
         None => old.nodes,

@@ -18,8 +18,8 @@ pub fn queue_spec_from_proto(spec: v1::QueueSpec) -> Result<QueueSpec, FieldErro
     for quota in spec.by_model {
         let of_model = quota_from_proto(&quota);
         if by_model.insert(quota.gpu_model.clone(), of_model).is_some() {
-            let problem = format!("names {} twice", quota.gpu_model);
-            return Err(FieldError::new("by_model", problem, "name each model once"));
+            let problem = format!("lists {} twice", quota.gpu_model);
+            return Err(FieldError::new("by_model", problem, "list each model once"));
         }
     }
     Ok(QueueSpec {

@@ -26,19 +26,19 @@ pub(crate) fn inquiry_from_proto(asked: v1::GetQuoteRequest) -> Result<Inquiry, 
     let gpus = given(asked.gpus);
     let shape = match (shape, gpus) {
         (Some(_), Some(_)) => {
-            return Err(FieldError::new("gpus", "conflicts with a shape", "give one of them"));
+            return Err(FieldError::new("gpus", "conflicts with a shape", "specify only one of them"));
         }
         (None, Some(_)) => Some(GuaranteedShape { count: 1, level: Level::Node, nodes: None }),
         (shape, None) => shape.filter(|shape| shape.count > 0),
     };
     let shape = shape.ok_or_else(|| {
-        FieldError::new("shape", "has no nodes", "ask for one like 4xnode or 2xblock:32")
+        FieldError::new("shape", "has no nodes", "use a shape such as 4xnode or 2xblock:32")
     })?;
     let begin = match (asked.start_unix_ms, asked.before_unix_ms) {
         (0, 0) => Begin::Now,
         (start_ms, 0) => Begin::At(start_ms),
         (0, last_ms) => Begin::Before(last_ms),
-        _ => return Err(FieldError::new("before", "is given beside a start", "give one of them")),
+        _ => return Err(FieldError::new("before", "conflicts with a start time", "specify only one of them")),
     };
     let kind = match asked.kind.as_str() {
         "" if begin != Begin::Now || asked.every_ms > 0 => LeaseKind::Reserved,
@@ -47,8 +47,8 @@ pub(crate) fn inquiry_from_proto(asked: v1::GetQuoteRequest) -> Result<Inquiry, 
         kind => kind.parse()?,
     };
     if kind != LeaseKind::Reserved && begin != Begin::Now {
-        let problem = format!("is given, and {} leases begin now", kind.as_str());
-        return Err(FieldError::new("start", problem, "leave it out, or ask for a reserved lease"));
+        let problem = format!("is set, but {} leases start immediately", kind.as_str());
+        return Err(FieldError::new("start", problem, "omit it, or request a reserved lease"));
     }
     let first_ms = asked.start_unix_ms.max(asked.before_unix_ms);
     let every_ms = given(asked.every_ms);
@@ -192,7 +192,7 @@ pub(crate) fn order_from_proto(
         FieldError::new(
             "quote",
             "is incomplete, edited or from another cluster",
-            "copy the whole text that `rowen quote` prints",
+            "copy the complete output of `rowen quote`",
         )
     })?;
     order.validate()?;

@@ -40,7 +40,7 @@ pub(crate) fn text(view: &Cluster, replica: &ReplicaMetrics, own: &Own) -> Strin
     metrics.market(view);
     metrics.replica(view, replica, own);
     let mut out = String::new();
-    text::encode(&mut out, &metrics.0).expect("a string takes everything");
+    text::encode(&mut out, &metrics.0).expect("writing to a string cannot fail");
     out
 }
 
@@ -72,7 +72,7 @@ impl Metrics {
     fn fleet(&mut self, view: &Cluster) {
         let nodes = || view.nodes().values();
         let rows = nodes().map(|node| (vec![("state", node_state(node).to_owned())], 1.0));
-        self.gauge("nodes", "Nodes by state; only ready ones get new tasks", rows);
+        self.gauge("nodes", "Number of nodes by state; only ready nodes receive new tasks", rows);
         let gpus = nodes().flat_map(|node| node.gpus.iter().map(move |gpu| (node, gpu)));
         let rows = gpus.flat_map(|(node, gpu)| {
             let split = Class::ALL.into_iter().zip(gpu.meter.split_milli);
@@ -81,31 +81,31 @@ impl Metrics {
                 (vec![("class", class.as_str().to_owned()), model], f64::from(milli) / 1e3)
             })
         });
-        self.gauge("gpus", "GPUs by what uses them; a shared GPU counts in parts", rows);
+        self.gauge("gpus", "Number of GPUs by usage class; shared GPUs count fractionally", rows);
         let times = Class::ALL.into_iter().zip(view.gpu_time_us());
         let rows = times.map(|(class, gpu_us)| {
             (vec![("class", class.as_str().to_owned())], gpu_us as f64 / 1e6)
         });
-        self.counter("gpu_seconds", "GPU time by what used it", rows);
+        self.counter("gpu_seconds", "GPU time by usage class", rows);
         let usage = view.usage().into_iter().map(|(key, gpu_us)| {
             let class = ("class", key.class.as_str().to_owned());
             let labels = vec![class, ("gpu_model", key.gpu_model), ("tenant", key.tenant)];
             (labels, gpu_us as f64 / 1e6)
         });
-        self.counter("tenant_gpu_seconds", "GPU time that each tenant has used", usage);
+        self.counter("tenant_gpu_seconds", "GPU time used by each tenant", usage);
     }
 
     fn queues(&mut self, view: &Cluster) {
         let queue = |name: &str| vec![("queue", name.to_owned())];
         let pending = || view.jobs().values().filter(|job| job.is_eligible());
         let rows = pending().map(|job| (queue(&job.spec.queue), 1.0));
-        self.gauge("pending_jobs", "Jobs that wait for GPUs", rows);
+        self.gauge("pending_jobs", "Number of jobs waiting for GPUs", rows);
         let gpus = pending().map(|job| {
             let each = &job.spec.resources;
             let milli = f64::from(each.place_gpus()) * f64::from(each.taken_milli());
             (queue(&job.spec.queue), f64::from(job.spec.workers) * milli / 1e3)
         });
-        self.gauge("pending_gpus", "GPUs that waiting jobs ask for", gpus);
+        self.gauge("pending_gpus", "Number of GPUs requested by pending jobs", gpus);
         let now_ms = view.now_ms();
         let queues = view.queues().values();
         let mut since_ms: BTreeMap<&str, u64> =
@@ -119,23 +119,23 @@ impl Metrics {
             .map(|(name, since_ms)| (queue(name), now_ms.saturating_sub(since_ms) as f64 / 1e3));
         self.gauge(
             "longest_pending_seconds",
-            "How long the longest-waiting job of the queue has waited",
+            "Wait time of the queue's longest-pending job",
             longest,
         );
         let admitted = view.jobs().values().filter(|job| job.state.has_gpus());
         let rows = admitted.map(|job| (queue(&job.spec.queue), 1.0));
-        self.gauge("admitted_active_jobs", "Jobs that have GPUs", rows);
+        self.gauge("admitted_active_jobs", "Number of jobs with allocated GPUs", rows);
         let idle = view.jobs().values().filter_map(|job| {
             let own = view.allocations().get(job.allocation?)?;
             let gpus: u32 = own.tasks.iter().map(|task| task.idle_gpus().count()).sum();
             Some((queue(&job.spec.queue), f64::from(gpus * own.resources.taken_milli()) / 1e3))
         });
-        self.gauge("unused_gpus", "GPUs that jobs have and have not used for an hour", idle);
+        self.gauge("unused_gpus", "Number of GPUs allocated to jobs but unused for an hour", idle);
         let used =
             view.queues().values().map(|one| (queue(&one.spec.name), one.used_of("") as f64));
         self.gauge(
             "queue_gpus",
-            "GPUs that a queue's jobs have, with those of the queues below it",
+            "Number of GPUs allocated to jobs in the queue and its child queues",
             used,
         );
     }
@@ -149,19 +149,19 @@ impl Metrics {
         };
         self.gauge(
             "filler_instances",
-            "Instances of a filler",
+            "Number of filler instances",
             each(&|one| one.instances.len() as u64),
         );
         for (name, help, states) in [
-            ("filler_ready_instances", "Instances on the ready list", &["ready"][..]),
+            ("filler_ready_instances", "Number of instances published as endpoints", &["ready"][..]),
             (
                 "filler_warming_instances",
-                "Instances that have not been ready yet",
+                "Number of instances that have not become ready yet",
                 &["pending", "warming"],
             ),
             (
                 "filler_unready_instances",
-                "Instances that were ready, and whose probes fail",
+                "Number of previously ready instances whose probes are failing",
                 &["unready"],
             ),
         ] {
@@ -179,26 +179,26 @@ impl Metrics {
             each(&|one| asked(one, one.spec.min_instances)),
             each(&|one| asked(one, one.spec.max_instances)),
         );
-        self.gauge("filler_min_instances", "The minimum of a filler; 0 while it is drained", least);
+        self.gauge("filler_min_instances", "Minimum number of instances; 0 while the filler is drained", least);
         self.gauge(
             "filler_wanted_instances",
-            "The maximum of a filler; 0 while it is drained",
+            "Maximum number of instances; 0 while the filler is drained",
             most,
         );
         self.counter(
             "filler_evictions",
-            "Instances that gangs have evicted",
+            "Number of instances evicted by gangs",
             each(&|one| one.evictions),
         );
         self.counter(
             "filler_restarts",
-            "Instances that failed or hung",
+            "Number of instances that failed or hung",
             each(&|one| one.rollout.restarts),
         );
         let evictions = [(Labels::new(), view.meta().evictions as f64)];
         self.counter(
             "evictions",
-            "Evictions: allocations that ended early because a gang needed their GPUs",
+            "Number of allocations evicted because a gang needed their GPUs",
             evictions,
         );
         let breaches = view
@@ -207,7 +207,7 @@ impl Metrics {
             .map(|one| (vec![("reservation", one.spec.name.clone())], one.breaches as f64));
         self.counter(
             "reservation_breaches",
-            "Windows of a reservation in which something promised was missing",
+            "Number of reservation windows in which reserved capacity was unavailable",
             breaches,
         );
     }
@@ -228,15 +228,15 @@ impl Metrics {
         };
         self.gauge(
             "leased_gpus",
-            "GPUs that buyers should have now",
+            "Number of GPUs currently leased to buyers",
             by_kind(&|lease| lease.gpus.into()),
         );
-        let help = "GPUs that buyers should have now and that are not in service";
+        let help = "Number of leased GPUs that are not in service";
         self.gauge("lease_breach_gpus", help, by_kind(&|lease| lease.missing_gpus().into()));
         let rate = |lease: &Lease| lease.micros_an_hour(view.now_ms()) as f64 / 1e6;
         self.gauge(
             "lease_dollars_per_hour",
-            "What leases earn now, before credits",
+            "Current lease revenue, before credits",
             by_kind(&rate),
         );
         let billed = [Billed::Usage, Billed::Shortfall, Billed::Credit].map(|billed| {
@@ -249,7 +249,7 @@ impl Metrics {
         });
         self.counter(
             "billed_dollars",
-            "What is in billing records; credits are taken off invoices",
+            "Total amount in billing records; credits are deducted from invoices",
             billed,
         );
         let late = view
@@ -257,7 +257,7 @@ impl Metrics {
             .filter(|node| node.sold.as_ref().is_some_and(|tenure| tenure.is_late));
         self.gauge(
             "nodes_late",
-            "Nodes whose hand-back takes longer than its limit",
+            "Number of nodes whose deprovisioning has exceeded its time limit",
             [(Labels::new(), late.count() as f64)],
         );
     }
@@ -266,10 +266,10 @@ impl Metrics {
         let mut one = |name: &str, help: &str, value: u64| {
             self.gauge(name, help, [(Labels::new(), value as f64)]);
         };
-        one("ready", "Whether this replica takes requests", own.is_ready.into());
-        one("raft_is_leader", "Whether this replica leads", own.is_leader.into());
-        one("raft_members", "Replicas of the cluster", replica.members.len() as u64);
-        one("raft_term", "The newest Raft term that this replica has seen", replica.term);
+        one("ready", "Whether this replica accepts requests", own.is_ready.into());
+        one("raft_is_leader", "Whether this replica is the leader", own.is_leader.into());
+        one("raft_members", "Number of replicas in the cluster", replica.members.len() as u64);
+        one("raft_term", "Latest Raft term seen by this replica", replica.term);
         one(
             "raft_last_log_index",
             "Index of the last entry in this replica's log",
@@ -277,7 +277,7 @@ impl Metrics {
         );
         one(
             "raft_committed_index",
-            "Index of the last entry that is known to be on a majority of the replicas",
+            "Index of the last committed log entry",
             replica.committed.unwrap_or(0),
         );
         one(
@@ -287,52 +287,52 @@ impl Metrics {
         );
         one(
             "raft_snapshot_index",
-            "Index of the last entry that the newest snapshot covers",
+            "Index of the last entry included in the latest snapshot",
             replica.snapshot.unwrap_or(0),
         );
         one(
             "raft_recovering",
-            "Whether this replica is fetching the part of its log that it lost in a power cut",
+            "Whether this replica is recovering log entries lost in a power failure",
             replica.recovering.into(),
         );
         one(
             "cluster_version",
-            "The cluster version, which is the format of the log",
+            "Cluster version, which determines the log format",
             view.meta().version.into(),
         );
         let disagreements = [(Labels::new(), own.disagreements as f64)];
-        let help = "Decisions of the planner that were refused although the state had not \
-                    changed: a fault of Rowen";
+        let help = "Number of scheduling decisions rejected although the state had not changed; \
+             indicates a bug in Rowen";
         self.counter("planner_disagreements", help, disagreements);
         let failed = [(Labels::new(), own.failed_commands as f64)];
         self.counter(
             "lease_command_failures",
-            "Hand-overs and hand-backs that have failed",
+            "Number of failed provisioning and deprovisioning hooks",
             failed,
         );
         let syncs = [(Labels::new(), replica.sync_count as f64)];
-        self.counter("raft_syncs", "How often the log was synced to disk", syncs);
+        self.counter("raft_syncs", "Number of times the log was synced to disk", syncs);
         let behind = [(Labels::new(), own.upkeep.clock_behind_s as f64)];
-        let help = "How far the clock of the cluster is behind that of this replica's machine";
+        let help = "How far the cluster clock is behind this replica's system clock";
         self.gauge("clock_behind_seconds", help, behind);
         let written = own.upkeep.backup_s.map(|written_s| (Labels::new(), written_s as f64));
-        let help = "When this replica last wrote an hourly backup, or since when there is none";
+        let help = "Time of this replica's last hourly backup, or its start time if it has none";
         self.gauge("backup_timestamp_seconds", help, written);
         let suspects = [(Labels::new(), own.upkeep.suspects.len() as f64)];
-        let help = "Nodes on which jobs of several users failed that then ran elsewhere";
+        let help = "Number of nodes on which jobs of several users failed and then ran elsewhere";
         self.gauge("nodes_suspect", help, suspects);
         let ends = own.upkeep.first_ends().into_iter();
         let ends =
             ends.map(|(role, end_s)| (vec![("role", role.as_str().to_owned())], end_s as f64));
         self.gauge(
             "certificate_expires_timestamp_seconds",
-            "When the first certificate expires, of this replica and of the agents connected to it",
+            "Earliest certificate expiry among this replica and its connected agents",
             ends,
         );
         let ending = own.upkeep.ending().into_iter();
         let ending = ending
             .map(|(role, count)| (vec![("role", role.as_str().to_owned())], f64::from(count)));
-        self.gauge("certificates_ending", "Certificates that should be renewed now, of this replica and of the agents connected to it", ending);
+        self.gauge("certificates_ending", "Number of certificates due for renewal among this replica and its connected agents", ending);
         let version = vec![("version", env!("CARGO_PKG_VERSION").to_owned())];
         self.gauge("build_info", "The version of Rowen that this replica runs", [(version, 1.0)]);
     }

@@ -176,7 +176,7 @@ impl Sessions {
         if session.sender.try_send(Ok(ServerMessage { kind: Some(kind) })).is_ok() {
             return true;
         }
-        tracing::warn!(%node, "an agent does not read its messages; closing its connection");
+        tracing::warn!(%node, "an agent is not reading its messages; closing its connection");
         attached.nodes.remove(&node);
         false
     }

@@ -53,8 +53,9 @@ impl Clock {
             tracing::warn!(
                 wall_ms = wall,
                 state_ms,
-                "this machine's clock is over a minute off the cluster's, which counts; correct \
-                 it, or see `rowen cluster set-clock`"
+                "the system clock differs from the cluster clock by more than a minute, and the \
+                 cluster clock takes precedence; correct the system clock, or see `rowen cluster \
+                 set-clock`"
             );
         }
         *lock(&self.base) = Some(Base { unix_ms, boot_ms: boot_ms() });

@@ -81,7 +81,7 @@ async fn commit(server: &Server, mut together: Vec<Report>) {
     let principal = principal(server, &nodes);
     if let Err(status) = server.propose(&principal, None, Command::Report(tasks)).await {
         let reports = together.len();
-        tracing::warn!(%status, reports, "reports were not committed; the agents send them again");
+        tracing::warn!(%status, reports, "reports were not committed; the agents will resend them");
         return;
     }
     for Report { seq, outgoing, .. } in together {

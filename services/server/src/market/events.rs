@@ -33,7 +33,11 @@ pub(crate) async fn run(server: Arc<Server>) {
         if let Some(record) = &next {
             let tenant = view.buyers().get(record.buyer).map_or("", |buyer| &buyer.spec.tenant);
             let (event, input) = (format!("record {}", record.number), record.event(tenant) + "\n");
-            hooks::notify("on_lease_event", program, &event, &input).await;
+            hooks::notify(program, &input, |attempt, error| {
+                let of = hooks::HOOK_TRIES;
+                tracing::warn!(event, attempt, of, "on_lease_event failed: {error:#}");
+            })
+            .await;
         }
         let command =
             Command::Trade(Box::new(Trade::EventsDelivered(next.map_or(last, |one| one.number))));

@@ -35,8 +35,7 @@ fn derive(view: &Cluster, purpose: &str) -> Option<hmac::Tag> {
 /// Appends a signature to the text of a quote. Without a secret, as in cluster version 3, the text stays as it is.
 pub(crate) fn sign_quote(view: &Cluster, text: &str) -> String {
     let Some(tag) = derive(view, &format!("quote {text}")) else { return text.to_owned() };
-    let hex: String = tag.as_ref()[..12].iter().map(|byte| format!("{byte:02x}")).collect();
-    format!("{text}.{hex}")
+    format!("{text}.{}", hex::encode(&tag.as_ref()[..12]))
 }
 
 /// Removes the signature from a quote. `None`: this cluster did not issue the quote.

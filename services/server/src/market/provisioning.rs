@@ -113,7 +113,7 @@ async fn until_done(server: Arc<Server>, batch: Batch) {
         let (step, lease) = (batch.step, batch.lease);
         if let Some(error) = &error {
             server.failed_commands.fetch_add(1, Relaxed);
-            tracing::warn!(%lease, "the {} has failed, and is tried again: {error}", step.as_str());
+            tracing::warn!(%lease, "{} failed; retrying: {error}", step.as_str());
         }
         // The other nodes get a batch of their own, so that these can go on to their next command.
         let (is_done, has_failed) = (!done.is_empty(), error.is_some());

@@ -16,13 +16,13 @@ const RSA_BYTES: usize = 128;
 /// Returns the fingerprint of a key as `ssh-keygen -l` prints it, or the reason why sshd would not accept the key.
 pub(crate) fn fingerprint(line: &str) -> Result<String, FieldError> {
     let invalid =
-        |problem: String| FieldError::new("key", problem, "give the whole, unchanged .pub file");
+        |problem: String| FieldError::new("key", problem, "use the complete, unmodified .pub file");
     let mut words = line.split(' ');
     let (kind, text) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
     if !["ssh-", "ecdsa-", "sk-"].iter().any(|start| kind.starts_with(start))
         || kind.contains("-cert-")
     {
-        let fix = "give a plain public key, without options or a certificate";
+        let fix = "use a plain public key, without options or a certificate";
         return Err(FieldError::new("key", "does not start with a supported key type", fix));
     }
     let blob = STANDARD.decode(text).unwrap_or_default();
@@ -49,7 +49,7 @@ pub(crate) fn fingerprint(line: &str) -> Result<String, FieldError> {
         ("sk-ecdsa-sha2-nistp256@openssh.com", [key @ .., _]) => is_point("nistp256", 65, key),
         ("ssh-ed25519" | "sk-ssh-ed25519@openssh.com" | "ssh-rsa", _) => false,
         _ => {
-            let fix = "give a plain Ed25519, ECDSA or RSA public key";
+            let fix = "use a plain Ed25519, ECDSA or RSA public key";
             return Err(FieldError::new("key", format!("has the unsupported type {kind}"), fix));
         }
     };

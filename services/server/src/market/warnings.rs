@@ -11,8 +11,8 @@ pub(crate) fn warnings(view: &Cluster) -> Vec<String> {
     }
     if rules.is_closed {
         warnings.push(
-            "the market is closed; after a restore, book the payments and charges since the backup; then run \
-             `rowen market open`"
+            "the market is closed; after a restore, record the payments and charges made since \
+             the backup, then run `rowen market open`"
                 .into(),
         );
     }

@@ -80,7 +80,7 @@ impl v1::access_service_server::AccessService for AccessApi {
         rowen_state::check_secret_name("name", &name).map_err(invalid)?;
         let most = rowen_state::SECRET_BYTES;
         if value.is_empty() || value.len() > most || value.contains('\0') {
-            let why = format!("value: must have 1 to {most} bytes, and no NUL among them");
+            let why = format!("value: must be 1 to {most} bytes and contain no NUL character");
             return Err(Status::invalid_argument(why));
         }
         let view = self.0.read().await?; // the key of the leader counts, because the leader decrypts
@@ -238,7 +238,7 @@ impl v1::access_service_server::AccessService for AccessApi {
         };
         let none = || {
             Status::failed_precondition(
-                "there is no login to end: this request was made without one",
+                "cannot log out: this request was not made with a login token",
             )
         };
         let name = token.ok_or_else(none)?.name.clone();
@@ -302,14 +302,14 @@ fn revoke_until_s(issued_before_ms: u64, asked_ms: u64, now_s: u64) -> Result<u6
     match issued_before_ms {
         0 => Ok((asked_ms / 1_000).clamp(now_s, latest_s)),
         before_ms if before_ms / 1_000 > latest_s + 1 => {
-            Err("issued_before: is in the future; give milliseconds of unix time")
+            Err("issued_before: is in the future; use a past Unix time in milliseconds")
         }
         before_ms => Ok((before_ms / 1_000).saturating_sub(1)),
     }
 }
 
 fn secret(sha256: Vec<u8>) -> Result<SecretHash, Status> {
-    let wrong = |_| Status::invalid_argument("secret_sha256: has not 32 bytes; send a SHA-256");
+    let wrong = |_| Status::invalid_argument("secret_sha256: must be 32 bytes; send a SHA-256 digest");
     sha256.try_into().map_err(wrong)
 }
 
@@ -348,8 +348,8 @@ async fn send_lines(
 /// no gap after the first one that is left.
 fn first_kept(archive: &Archive, from: u64, last: u64) -> Result<u64, Status> {
     if archive.has_gap().map_err(archive_status)? {
-        let why = "this replica is still fetching old lines of the audit; ask another replica, or \
-                   this one later";
+        let why = "this replica is still fetching older audit records; use another replica, or try \
+             again later";
         return Err(Status::unavailable(why));
     }
     let (mut gone, mut kept) = (from, last + 1);
@@ -366,7 +366,7 @@ fn first_kept(archive: &Archive, from: u64, last: u64) -> Result<u64, Status> {
 fn line(archive: &Archive, number: u64) -> Result<String, Status> {
     let found = archive.get(&Cluster::audit_key(number)).map_err(archive_status)?;
     let bytes = found.ok_or_else(|| {
-        Status::unavailable("this replica lacks a line of the audit; ask another replica")
+        Status::unavailable("this replica is missing an audit record; use another replica")
     })?;
     codec::decode(&bytes).map_err(archive_status)
 }

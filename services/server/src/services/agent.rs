@@ -73,7 +73,7 @@ impl AgentApi {
             let only = certificate.as_ref().map(|own| &own.identity.name);
             if let Some(only) = only.filter(|only| **only != hello.node) {
                 let why = format!(
-                    "the certificate is agent/{only}'s; issue one for agent/{}",
+                    "the certificate belongs to agent/{only}; issue a certificate for agent/{}",
                     hello.node
                 );
                 let what = format!("speak for node {:.64}", hello.node);
@@ -129,7 +129,7 @@ impl v1::agent_service_server::AgentService for AgentApi {
             let (own, what) =
                 (format!("agent/{}", own.identity.name), format!("send logs of {name}"));
             server.audit.denied(own, what);
-            return Err(Status::permission_denied("this log was asked of another node"));
+            return Err(Status::permission_denied("this log was requested from a different node"));
         }
         let chunks = futures::stream::iter([Ok(first)]).chain(chunks);
         server.sessions.log_chunks(node, read, chunks).await;
@@ -187,8 +187,8 @@ impl Session {
             && server.sessions.is_anothers(node, &hello.folder)
         {
             return Err(until_mended(format!(
-                "an agent on {} is in service as {}; give each machine a name of its own, or stop \
-                 that agent",
+                "an agent on {} is already registered as {}; give each machine a unique node \
+                 name, or stop that agent",
                 row.addr, hello.node
             )));
         }
@@ -201,7 +201,7 @@ impl Session {
         }
         if outgoing.is_closed() {
             // The agent did not wait for the answer, and will say hello again on another stream.
-            return Err(refused("the agent went away".into(), false));
+            return Err(refused("the agent disconnected".into(), false));
         }
         let welcome = v1::Welcome {
             term: fence,
@@ -369,7 +369,7 @@ impl Session {
         if none || view.meta().version < command.since() {
             return;
         }
-        tracing::warn!(node = self.name, ?command, "the health of this node's GPUs has changed");
+        tracing::warn!(node = self.name, ?command, "GPU health changed on this node");
         task::spawn(self.write_down(command, permit));
     }
 
@@ -404,12 +404,12 @@ impl Session {
             let _permit = permit;
             if let Err(status) = server.propose(&principal, None, command).await {
                 let (node, why) = (principal.name, status.message());
-                tracing::debug!(node, why, "not heard");
+                tracing::debug!(node, why, "cannot commit a command for an agent");
             }
         }
     }
 
-    /// Hands a report on. `reports.rs` acknowledges it once it is in the log.
+    /// Hands a report on. `leader/reports.rs` acknowledges it once it is in the log.
     async fn report(&self, report: v1::Report, permit: OwnedSemaphorePermit) {
         let tasks = report.tasks.iter().map(|task| convert::task_report(self.node, task)).collect();
         let (seq, outgoing) = (report.seq, self.outgoing.clone());
@@ -423,7 +423,7 @@ fn admit(server: &Server, view: &Cluster, node: NodeId) -> Result<(), v1::Refuse
     let enough = || enough_per_s(view.nodes().len(), timing::in_force(server, view).node_lease_ms);
     let per_s = server.config.agents_per_s.unwrap_or_else(enough);
     server.sessions.admit(node, boot_ms(), per_s).map_err(|retry_after_ms| v1::Refused {
-        why: "many agents are connecting at once".into(),
+        why: "too many agents are connecting at once".into(),
         retry_after_ms,
         ..Default::default()
     })
@@ -450,8 +450,8 @@ async fn send(outgoing: &Outgoing, kind: server_message::Kind) {
 fn lead(server: &Server, hello: &v1::Hello) -> Result<u64, v1::Refused> {
     if hello.protocol != AGENT_PROTOCOL {
         let why = format!(
-            "the agent speaks protocol {}, this replica {AGENT_PROTOCOL}; run the same version of \
-             rowen on both",
+            "the agent uses protocol {}, but this replica uses {AGENT_PROTOCOL}; run the same \
+             version of Rowen on both",
             hello.protocol
         );
         return Err(refused(why, true));
@@ -468,7 +468,7 @@ fn not_leading(server: &Server) -> v1::Refused {
     let leadership = server.replica.leadership().borrow().clone();
     let leader = leadership.leader.filter(|_| !leadership.is_leader);
     v1::Refused {
-        why: "this replica does not lead".into(),
+        why: "this replica is not the leader".into(),
         leader: leader.map(|leader| leader.addr).unwrap_or_default(),
         ..Default::default()
     }
@@ -478,7 +478,7 @@ fn not_leading(server: &Server) -> v1::Refused {
 fn come_again(server: &Server) -> server_message::Kind {
     let leads = server.replica.leadership().borrow().ready;
     server_message::Kind::Refused(if leads {
-        let why = "say hello again".into();
+        let why = "the agent must register again".into();
         v1::Refused { why, leader: server.config.address(), ..Default::default() }
     } else {
         not_leading(server)

@@ -92,7 +92,7 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
         let command = Command::AdmitReplica { id: None, addr };
         let Done { index, reply } = self.0.propose(&principal, id, command).await?;
         let Reply::Replica(id) = reply else {
-            return Err(Status::internal("admit answered otherwise"));
+            return Err(Status::internal("unexpected reply when admitting the replica"));
         };
         Ok(Response::new(v1::AdmitReplicaResponse {
             id: id.0,
@@ -130,7 +130,7 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
         };
         if !members.iter().any(|status| status.member.id == to && status.voter) {
             return Err(Status::not_found(format!(
-                "to: {to} has no vote; see `rowen cluster status`"
+                "to: replica {to} is not a voter; see `rowen cluster status`"
             )));
         }
         let asked = self.0.replica.transfer_leadership(to).await;

@@ -50,7 +50,7 @@ impl v1::filler_service_server::FillerService for FillerApi {
         };
         let Done { index, reply } = self.0.propose(&principal, id, command).await?;
         let Reply::Filler(id) = reply else {
-            return Err(Status::internal("deploy answered otherwise"));
+            return Err(Status::internal("unexpected reply when deploying the filler"));
         };
         Ok(Response::new(v1::DeployFillerResponse { id: id.0, index }))
     }
@@ -195,7 +195,8 @@ fn sources(
         return Err(Status::not_found(match asked.instance {
             0 => format!("no instance of {name} has run"),
             number => format!(
-                "instance: {number} of {name} is not known; `rowen filler story {name}` lists them"
+                "instance: {name} has no instance {number}; run `rowen filler story {name}` to \
+                 list its instances"
             ),
         }));
     }

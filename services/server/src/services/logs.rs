@@ -48,7 +48,7 @@ pub(super) fn read(
     if sources.len() > TOGETHER {
         let count = sources.len();
         let why =
-            format!("{count} logs are too many to read at once, {TOGETHER} at most; choose one");
+            format!("cannot read {count} logs at once: the limit is {TOGETHER}; select a single log");
         return Err(Status::invalid_argument(why));
     }
     let permits = sources.iter().map(|one| server.limits.take(Limited::Logs(one.node), principal));
@@ -68,7 +68,7 @@ pub(super) fn check_stream(stream: &str) -> Result<(), Status> {
     match stream {
         "" | "stdout" | "stderr" => Ok(()),
         _ => Err(Status::invalid_argument(
-            "stream: is neither stdout nor stderr; leave it out for both",
+            "stream: must be stdout or stderr; omit it to read both",
         )),
     }
 }

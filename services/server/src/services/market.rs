@@ -72,7 +72,7 @@ fn tenant_of(principal: &Principal, named: &str) -> Result<Option<String>, Statu
     match principal.tenant() {
         Some(own) if named.is_empty() || named == own => Ok(Some(own.to_owned())),
         Some(own) => {
-            Err(Status::permission_denied(format!("tenant: you can only speak for {own}")))
+            Err(Status::permission_denied(format!("tenant: you can act only for tenant {own}")))
         }
         None => Ok(given(named.to_owned())),
     }
@@ -80,7 +80,7 @@ fn tenant_of(principal: &Principal, named: &str) -> Result<Option<String>, Statu
 
 fn one_tenant(principal: &Principal, named: &str) -> Result<String, Status> {
     let missing =
-        || invalid(FieldError::new("tenant", "is missing", "name the buyer with --tenant"));
+        || invalid(FieldError::new("tenant", "is missing", "specify the buyer with --tenant"));
     tenant_of(principal, named)?.ok_or_else(missing)
 }
 
@@ -118,7 +118,7 @@ fn month(view: &Cluster, text: &str) -> Result<(String, u64), Status> {
     let found = first.and_then(|first| {
         Some((first.strftime("%Y-%m").to_string(), first.as_millisecond().try_into().ok()?))
     });
-    found.ok_or_else(|| invalid(FieldError::new("month", "is no month", "write one like 2026-12")))
+    found.ok_or_else(|| invalid(FieldError::new("month", "is not a valid month", "use YYYY-MM, for example 2026-12")))
 }
 
 #[tonic::async_trait]
@@ -177,7 +177,7 @@ impl v1::market_service_server::MarketService for MarketApi {
             invalid(FieldError::new(
                 "credit",
                 "is missing",
-                "give a new buyer a limit with --credit",
+                "set a credit limit for the new buyer with --credit",
             ))
         };
         let kinds = match old {
@@ -248,7 +248,8 @@ impl v1::market_service_server::MarketService for MarketApi {
         let why_not = match quoted.quote {
             Ok(_) => String::new(),
             Err(NoSale::Taken) => {
-                "no nodes of that shape are free for that time; `rowen offers` lists what is".into()
+                "no nodes of that shape are free at that time; run `rowen offers` to see \
+                 available capacity".into()
             }
             Err(NoSale::NoPrice)
                 if model
@@ -351,7 +352,7 @@ impl v1::market_service_server::MarketService for MarketApi {
             request: None,
             command,
         };
-        let answer = copy.apply(view.applied() + 1, &entry).answer.expect("apply answers");
+        let answer = copy.apply(view.applied() + 1, &entry).answer.expect("apply always returns a reply");
         let reply =
             answer.map_err(|why| refusal_status(&why, Words::new(&view, Reader::Everything)))?;
         let id = if let Reply::Lease(id) = reply { Some(id) } else { extended };
@@ -416,7 +417,8 @@ impl v1::market_service_server::MarketService for MarketApi {
         if from_ms + keep_ms < view.now_ms() {
             let days = keep_ms / 86_400_000;
             return Err(Status::not_found(format!(
-                "month: billing records are kept for {days} days, and {month} began before"
+                "month: billing records are kept for {days} days, and {month} started earlier \
+                 than that"
             )));
         }
         let seen = view.clone();

@@ -81,7 +81,7 @@ impl v1::node_service_server::NodeService for NodeApi {
         let v1::ForgetNodeRequest { request, name, checked } = request.into_inner();
         if !checked {
             return Err(Status::invalid_argument(
-                "checked: is false; make sure that the machine is off, then add --i-checked",
+                "checked: is false; verify that the machine is powered off, then add --i-checked",
             ));
         }
         let index = self.change(&principal, request, &name, Command::ForgetNode).await?;
@@ -120,5 +120,5 @@ fn short(mut reason: String) -> String {
 }
 
 fn no_node(name: &str) -> Status {
-    Status::not_found(format!("there is no node {name}; `rowen node list` shows them"))
+    Status::not_found(format!("node {name} not found; run `rowen node list` to see all nodes"))
 }

@@ -1,4 +1,4 @@
-//! `ReplicaService`: calls between replicas that are not part of Raft. The client is in `peers.rs`.
+//! `ReplicaService`: calls between replicas that are not part of Raft. The client is in `consensus/peers.rs`.
 
 use std::sync::Arc;
 
@@ -60,7 +60,7 @@ impl v1::replica_service_server::ReplicaService for ReplicaApi {
                 state_hashes::stop(&self.0, &why);
                 Ok(Response::new(v1::QuarantineResponse {}))
             }
-            _ => Err(Status::failed_precondition("this replica has not that hash at that index")),
+            _ => Err(Status::failed_precondition("this replica does not have that hash at that index")),
         }
     }
 }

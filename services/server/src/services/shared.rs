@@ -56,7 +56,7 @@ pub(super) async fn in_turn<T: Send + 'static>(
 
 /// A field that the request must have.
 pub(super) fn sent<T>(field: &str, given: Option<T>) -> Result<T, Status> {
-    given.ok_or_else(|| Status::invalid_argument(format!("{field}: is missing; send one")))
+    given.ok_or_else(|| Status::invalid_argument(format!("{field}: is required")))
 }
 
 /// The error of a request with a bad field.

@@ -22,7 +22,7 @@ const FRAME_BYTES: usize = 256 << 20;
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
     /// The client has gone.
-    #[error("the reader is gone")]
+    #[error("the client disconnected")]
     Gone,
     /// The file cannot be written.
     #[error(transparent)]
@@ -34,7 +34,7 @@ pub enum BackupError {
     #[error(transparent)]
     State(#[from] SnapshotError),
     /// The file is no complete backup.
-    #[error("the backup is damaged at byte {at}: {why}")]
+    #[error("the backup is corrupt at byte {at}: {why}")]
     Damaged {
         /// The position in the file.
         at: usize,
@@ -64,7 +64,7 @@ pub(crate) fn write(
     let had_gap = archive.has_gap()?;
     write_frames(view, archive.scan_until(view.applied())?, send)?;
     if had_gap || archive.has_gap()? {
-        tracing::warn!("the backup lacks a part of the history, because the archive has a gap");
+        tracing::warn!("the backup is missing part of the history, because the archive has a gap");
         return Ok(Coverage::WithGap);
     }
     Ok(Coverage::Whole)
@@ -132,36 +132,36 @@ pub struct Backup {
 pub fn read(bytes: &[u8]) -> Result<Backup, BackupError> {
     let damaged = |at, why| BackupError::Damaged { at, why };
     let mut rest =
-        bytes.strip_prefix(MAGIC).ok_or(damaged(0, "it does not begin as a backup does"))?;
+        bytes.strip_prefix(MAGIC).ok_or(damaged(0, "not a Rowen backup file"))?;
     let (mut state, mut records) = (Vec::new(), Vec::new());
     loop {
         let at = bytes.len() - rest.len();
-        let (head, tail) = rest.split_first_chunk::<5>().ok_or(damaged(at, "it is cut off"))?;
+        let (head, tail) = rest.split_first_chunk::<5>().ok_or(damaged(at, "the file is truncated"))?;
         let length = u32::from_le_bytes([head[1], head[2], head[3], head[4]]) as usize;
-        let (body, tail) = tail.split_at_checked(length).ok_or(damaged(at, "it is cut off"))?;
+        let (body, tail) = tail.split_at_checked(length).ok_or(damaged(at, "the file is truncated"))?;
         rest = tail;
         match head[0] {
             STATE => state.extend_from_slice(body),
             RECORD => {
                 let (key_len, body) =
-                    body.split_first_chunk::<4>().ok_or(damaged(at, "a record is short"))?;
+                    body.split_first_chunk::<4>().ok_or(damaged(at, "a record is too short"))?;
                 let cut = u32::from_le_bytes(*key_len) as usize;
                 let (key, value) =
-                    body.split_at_checked(cut).ok_or(damaged(at, "a record is short"))?;
+                    body.split_at_checked(cut).ok_or(damaged(at, "a record is too short"))?;
                 records.push(ArchiveRecord { key: key.to_vec(), value: value.to_vec() });
             }
             END => {
                 let mut sum = Xxh3::new();
                 sum.update(&bytes[..at]);
                 if body != sum.digest128().to_le_bytes() {
-                    return Err(damaged(at, "its checksum is wrong"));
+                    return Err(damaged(at, "checksum mismatch"));
                 }
                 if !rest.is_empty() {
-                    return Err(damaged(at, "something follows its end"));
+                    return Err(damaged(at, "unexpected data after the last record"));
                 }
                 return Ok(Backup { cluster: Cluster::from_snapshot(&state)?, records });
             }
-            _ => return Err(damaged(at, "a part of it is of an unknown kind")),
+            _ => return Err(damaged(at, "unknown record type")),
         }
     }
 }

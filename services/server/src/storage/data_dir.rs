@@ -3,8 +3,9 @@
 
 use std::{
     collections::VecDeque,
-    fs::{self, File},
+    fs::{self, File, Permissions},
     io::Write as _,
+    os::unix::fs::PermissionsExt as _,
     path::Path,
     sync::Arc,
     time::{Duration, Instant},
@@ -67,22 +68,25 @@ impl Identity {
         match fs::read_to_string(&path) {
             Ok(text) => {
                 let identity = toml::from_str(&text);
-                Ok(Some(identity.with_context(|| format!("{} is damaged", path.display()))?))
+                Ok(Some(identity.with_context(|| format!("{} is corrupt", path.display()))?))
             }
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error).with_context(|| path.display().to_string()),
         }
     }
 
-    /// Writes another file, syncs it, renames it, and syncs the folder. So a crash never leaves half an identity.
+    /// Writes the identity atomically and durably, so that a crash never leaves a partial file.
     pub(crate) fn save(self, dir: &Path) -> anyhow::Result<()> {
         fs::create_dir_all(dir)
             .with_context(|| format!("data: cannot create {}", dir.display()))?;
-        let aside = dir.join(format!("{FILE}.new"));
-        let mut file = File::create(&aside).with_context(|| aside.display().to_string())?;
+        let mut file = tempfile::Builder::new()
+            .prefix(FILE)
+            .permissions(Permissions::from_mode(0o666)) // reduced by the umask
+            .tempfile_in(dir)
+            .with_context(|| format!("data: cannot write to {}", dir.display()))?;
         file.write_all(toml::to_string(&self)?.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&aside, dir.join(FILE))?;
+        file.as_file().sync_all()?;
+        file.persist(dir.join(FILE))?;
         File::open(dir)?.sync_all()?;
         Ok(())
     }
@@ -111,7 +115,7 @@ pub async fn join(config: &Config, peers: &[String]) -> anyhow::Result<u64> {
     let cluster = match cluster.as_str() {
         "" => ClusterId::default(),
         id => id.parse().context(
-            "the peer did not send a valid cluster id; check that it is a replica of Rowen",
+            "the peer did not send a valid cluster ID; check that it is a Rowen replica",
         )?,
     };
     Identity { replica: id, cluster, founder: false }.save(&config.data)?;
@@ -128,7 +132,7 @@ pub fn restore(config: &Config, bytes: &[u8], longest_lease: Duration) -> anyhow
     let longest_ms = u64::try_from(longest_lease.as_millis()).unwrap_or(u64::MAX);
     if longest_ms > MAX_NODE_LEASE_MS {
         bail!(
-            "longest-lease: is {longest_ms} ms; no cluster grants more than 1h: give at most that"
+            "longest-lease: {longest_ms} ms exceeds the maximum node lease; use at most 1h"
         );
     }
     refuse_used(config)?;
@@ -216,7 +220,8 @@ pub(crate) fn identify(config: &Config) -> anyhow::Result<Identity> {
     if let Some(identity) = Identity::load(&config.data)? {
         if config.replica.is_some_and(|replica| replica != identity.replica) {
             bail!(
-                "replica: the folder {} is replica {}'s; leave `replica` out of the file",
+                "replica: the directory {} belongs to replica {}; remove `replica` from the \
+                 configuration file",
                 config.data.display(),
                 identity.replica
             );
@@ -225,7 +230,7 @@ pub(crate) fn identify(config: &Config) -> anyhow::Result<Identity> {
     }
     if !config.bootstrap {
         bail!(
-            "data: {} holds no replica; make one with `rowen cluster init` or `rowen cluster join`",
+            "data: {} is not initialized; run `rowen cluster init` or `rowen cluster join`",
             config.data.display()
         );
     }
@@ -260,7 +265,7 @@ fn refuse_used(config: &Config) -> anyhow::Result<()> {
     };
     if used {
         bail!(
-            "data: {} is not empty; choose another folder, or move it away",
+            "data: {} is not empty; choose another directory, or move its contents",
             config.data.display()
         );
     }
@@ -281,7 +286,7 @@ async fn admit(
         let status = match tokio::time::timeout(TRY, ask(&peer, &addr, &request, connector)).await {
             Ok(Ok(admitted)) => return Ok(admitted),
             Ok(Err(status)) => status,
-            Err(_) => Status::unavailable("it does not answer"), // the peer hangs, or is cut off from the others
+            Err(_) => Status::unavailable("the request timed out"), // the peer hangs, or is cut off from the others
         };
         if status.code() != Code::Unavailable || Instant::now() >= deadline {
             bail!("peer: {peer} did not admit this replica: {}", status.message());
@@ -292,7 +297,7 @@ async fn admit(
             None => tokio::time::sleep(PAUSE).await, // there is no leader now, or the peer is down
         }
     }
-    bail!("peer: name at least one replica of the cluster")
+    bail!("peer: specify at least one replica of the cluster")
 }
 
 async fn ask(
@@ -306,7 +311,7 @@ async fn ask(
         Status::unavailable(cause.unwrap_or_else(|| error.to_string()))
     };
     let endpoint = Endpoint::from_shared(format!("http://{peer}"))
-        .map_err(|_| Status::invalid_argument("it is no address; give host:port"))?
+        .map_err(|_| Status::invalid_argument("invalid address; use host:port"))?
         .connect_timeout(CONNECT);
     let channel = connector.connect(&endpoint).await.map_err(unavailable)?;
     let mut client = ClusterServiceClient::new(channel);

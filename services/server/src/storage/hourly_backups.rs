@@ -1,9 +1,8 @@
 //! Writes a backup every hour to the configured directory, and keeps the most recent backups.
 
 use std::{
-    fs::{self, File, OpenOptions},
+    fs::{self, File},
     io::Write as _,
-    os::unix::fs::OpenOptionsExt as _,
     path::Path,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::{Duration, UNIX_EPOCH},
@@ -54,7 +53,7 @@ pub(crate) async fn run(server: Arc<Server>) {
             Err(error) => {
                 let folder = folder.display();
                 tracing::warn!(
-                    "cannot write the hourly backup to {folder}, trying again: {error:#}"
+                    "cannot write the hourly backup to {folder}; retrying: {error:#}"
                 );
                 sleep(AGAIN).await;
             }
@@ -76,18 +75,19 @@ where
     ask().await
 }
 
-/// Writes a backup of `view`, which gets its name when it is whole, and removes the oldest ones.
+/// Writes a backup of `view` atomically, and removes the oldest backups.
 fn write(folder: &Path, own: &str, view: &Cluster, replica: &Replica) -> anyhow::Result<()> {
     fs::create_dir_all(folder)?;
     let now = Timestamp::from_second(unix_s().cast_signed())?;
     let name = format!("{own}{}.backup", now.strftime("%Y-%m-%dT%H-%M-%SZ"));
-    let aside = folder.join(format!("{own}unfinished"));
-    // It has the values of `env` of all jobs.
-    let mut options = OpenOptions::new();
-    let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(&aside)?;
+    // The name is fixed so that partial backups left by crashes do not accumulate.
+    let unfinished = format!("{own}unfinished");
+    let _ = fs::remove_file(folder.join(&unfinished));
+    // A backup contains every job's `env` values, so it keeps tempfile's mode 0600.
+    let mut file = tempfile::Builder::new().prefix(&unfinished).rand_bytes(0).tempfile_in(folder)?;
     backup::write(view, replica.archive(), |chunk| Ok(file.write_all(&chunk)?))?;
-    file.sync_all()?;
-    fs::rename(&aside, folder.join(name))?;
+    file.as_file().sync_all()?;
+    file.persist(folder.join(name))?;
     File::open(folder)?.sync_all()?;
     let files = list(folder, own)?;
     for old in &files[..files.len().saturating_sub(KEPT)] {
@@ -117,6 +117,8 @@ fn written_s(file: &Path) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::MetadataExt as _;
+
     use super::*;
     use crate::test_replica::TestReplica;
 
@@ -130,6 +132,7 @@ mod tests {
         let old = |hour| format!("rowen-1-2026-12-01T{hour:02}-00-00Z.backup");
         (0..24).for_each(|hour| fs::write(folder.join(old(hour)), "").unwrap());
         let others = ["rowen-11-2026-12-01T00-00-00Z.backup", "notes.txt"];
+        fs::write(folder.join("rowen-1-unfinished"), "left by a crash").unwrap();
         others.iter().for_each(|other| fs::write(folder.join(other), "").unwrap());
 
         write(&folder, "rowen-1-", &replica.view(), &replica.raft).unwrap();
@@ -139,6 +142,8 @@ mod tests {
         let newest = folder.join(&left[KEPT - 1]);
         let backup = backup::read(&fs::read(&newest).unwrap()).unwrap();
         assert_eq!(backup.cluster.state_hash(), replica.view().state_hash());
+        assert_eq!(fs::metadata(&newest).unwrap().mode() & 0o777, 0o600);
+        assert!(!folder.join("rowen-1-unfinished").exists());
         assert!(unix_s() - written_s(&newest).unwrap() < 60);
         assert!(write(&newest, "rowen-1-", &replica.view(), &replica.raft).is_err(), "no folder");
         replica.raft.shutdown().await;

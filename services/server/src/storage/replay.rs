@@ -111,7 +111,7 @@ pub fn replay(dir: &Path, until: Option<u64>, job: Option<JobId>) -> anyhow::Res
 fn open(dir: &Path) -> anyhow::Result<OfflineLog> {
     let log = read_offline(dir).with_context(|| format!("data: cannot read {}", dir.display()))?;
     if log.last_index().is_none() {
-        bail!("data: {} holds no log; name the data folder of a replica", dir.display());
+        bail!("data: {} contains no log; specify a replica's data directory", dir.display());
     }
     Ok(log)
 }
@@ -150,16 +150,16 @@ impl Lines {
         let prefix = Cluster::story_prefix(job);
         let archive = log.archive(&prefix);
         let lacks = match &archive {
-            Err(error) => Some(format!("what only the archive has: {error}")),
+            Err(error) => Some(format!("archived events: {error}")),
             Ok(archive) => match (archive.from, &archive.gaps[..]) {
-                (None, _) => Some("what only the archive has: there is none".to_owned()),
+                (None, _) => Some("archived events: there is no archive".to_owned()),
                 (_, [.., gap]) => Some(format!(
-                    "lines before entry {} that had not come from a peer yet",
+                    "events before entry {}, which had not been fetched from a peer yet",
                     gap.end
                 )),
                 (Some(0), []) => None,
                 (Some(from), []) => {
-                    Some(format!("lines before entry {from}: their period was dropped"))
+                    Some(format!("events before entry {from}, whose archive period was deleted"))
                 }
             },
         };
@@ -172,7 +172,7 @@ impl Lines {
 
     fn add(&mut self, key: &[u8], value: &[u8]) -> anyhow::Result<()> {
         if key.starts_with(&self.prefix) {
-            let event: JobEvent = codec::decode(value).context("a line of the story")?;
+            let event: JobEvent = codec::decode(value).context("cannot decode an event in the job's history")?;
             if event.index <= self.until {
                 self.lines.insert(key.to_vec(), event);
             }
@@ -235,6 +235,6 @@ mod tests {
         std::fs::remove_dir_all(replica.dir.path().join("archive")).unwrap();
         let story = replay(replica.dir.path(), None, Some(job)).unwrap().story.unwrap();
         assert_eq!(story.events.len(), 1);
-        assert_eq!(story.lacks.unwrap(), "what only the archive has: there is none");
+        assert_eq!(story.lacks.unwrap(), "archived events: there is no archive");
     }
 }

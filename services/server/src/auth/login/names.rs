@@ -88,7 +88,7 @@ fn is_reserved(name: &str) -> bool {
 }
 
 fn fingerprint(text: &str) -> String {
-    Sha256::digest(text)[..4].iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(&Sha256::digest(text)[..4])
 }
 
 #[cfg(test)]

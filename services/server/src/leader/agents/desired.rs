@@ -42,7 +42,7 @@ impl Sessions {
         session.texts = named;
         let mut sent = kinds.into_iter().map(|kind| ServerMessage { kind: Some(kind) });
         if sent.any(|message| session.sender.try_send(Ok(message)).is_err()) {
-            tracing::warn!(%node, "an agent does not read its messages; closing its connection");
+            tracing::warn!(%node, "an agent is not reading its messages; closing its connection");
             attached.nodes.remove(&node);
         }
     }

@@ -19,16 +19,17 @@ use crate::{
 /// The time between two log entries that record the leader's progress.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Makes the JSON that the program reads, from the id of an end and the job.
-pub type EndJson = fn(&str, &v1::Job) -> String;
-
 /// Runs as long as the replica does.
-pub(crate) async fn run(server: Arc<Server>, json: EndJson) {
+pub(crate) async fn run(server: Arc<Server>) {
     let Some(program) = &server.config.on_job_end else { return };
     tell_all(&server, |job| async move {
         // After a restore from a backup, the id of a job may be given again.
-        let input = json(&format!("{}-{}", job.id, job.ended_ms), &job);
-        hooks::notify("on_job_end", program, &format!("job {}", job.id), &input).await;
+        let input = rowen_views::end_json(&format!("{}-{}", job.id, job.ended_ms), &job);
+        hooks::notify(program, &input, |attempt, error| {
+            let of = hooks::HOOK_TRIES;
+            tracing::warn!(job = job.id, attempt, of, "on_job_end failed: {error:#}");
+        })
+        .await;
     })
     .await;
 }
