@@ -29,7 +29,7 @@ use rowen_topology::{DomainId, Level};
 use crate::{
     checks::{
         invariant::{Finding, Invariant},
-        linear::{self, Verdict},
+        linear::Verdict,
         log::job_of,
     },
     workload::{calendar, clients::Operation},
@@ -72,7 +72,7 @@ pub(crate) fn unrest(world: &mut World) {
     what.extend(unfilled(cluster));
     what.extend(world.operations.iter().filter(|o| !o.is_over()).map(|o| format!("{:?}", o.want)));
     what.extend(world.group.converged().err());
-    world.context.finding(Invariant::Converges, format!("no rest: {}", what.join("; ")));
+    world.context.finding(Invariant::Converges, format!("the cluster did not converge: {}", what.join("; ")));
 }
 
 /// All checks of a world at rest.
@@ -113,15 +113,15 @@ fn jobs_are_as_they_should_be(world: &World, findings: &mut Vec<Finding>) {
     {
         let own_fault = setup::fails(id.0) || job.spec.time_limit_ms.is_some();
         if job.state == JobState::Failed && !own_fault {
-            let what = format!("failed without a fault of its own: job {id}: {:?}", job.reason);
+            let what = format!("job {id} failed although its program succeeds: {:?}", job.reason);
             findings.push(Finding::new(Invariant::NothingLost, what));
         }
         if job.state == JobState::Completed && setup::fails(id.0) {
-            let what = format!("completed although its program fails: job {id}");
+            let what = format!("job {id} completed although its program fails");
             findings.push(Finding::new(Invariant::AllOrNone, what));
         }
         if job.state == JobState::Queued && job.reason == Note::Runs {
-            let what = format!("job {id} waits without a reason");
+            let what = format!("job {id} is queued without a reason");
             findings.push(Finding::new(Invariant::Converges, what));
         }
     }
@@ -134,7 +134,7 @@ fn nothing_acknowledged_is_lost(world: &mut World, findings: &mut Vec<Finding>) 
     world.context.checked.add(Invariant::Once, cluster.jobs().len() as u64);
     for (id, job) in cluster.jobs().iter() {
         if job.task_of.is_none() && !names.insert(job.spec.name.clone()) {
-            let what = format!("submitted twice: job {id} is {} again", job.spec.name);
+            let what = format!("submitted twice: job {id} duplicates {}", job.spec.name);
             findings.push(Finding::new(Invariant::Once, what));
         }
     }
@@ -152,7 +152,7 @@ fn nothing_acknowledged_is_lost(world: &mut World, findings: &mut Vec<Finding>) 
                     continue;
                 }
                 if job.is_none_or(|job| job.spec.name != spec.name) {
-                    let what = format!("lost: {} was answered {answer:?}", spec.name);
+                    let what = format!("lost write: {} was acknowledged with {answer:?}", spec.name);
                     findings.push(Finding::new(Invariant::NothingLost, what));
                 }
             }
@@ -182,7 +182,7 @@ pub(crate) fn notice(world: &mut World, killed: Killed) {
         Some((now_ms + slack_ms >= since_ms + notice_ms, stop.reason, notice_ms))
     });
     let fine = had_notice || since_stop.is_some_and(|(fine, ..)| fine);
-    let what = format!("killed without its notice: {key:?} on machine {machine}: {since_stop:?}");
+    let what = format!("killed before its grace period expired: {key:?} on machine {machine}: {since_stop:?}");
     world.context.check(Invariant::Notice, (!fine).then_some(what));
 }
 
@@ -192,7 +192,7 @@ fn bounded(world: &mut World, findings: &mut Vec<Finding>) {
     world.context.checked.add(Invariant::Bounded, 1);
     let (asked, most) = (world.group.net().most_refused(), ASKED_A_SECOND);
     if asked > most {
-        let what = format!("a replica that was not there was asked {asked} times within a second");
+        let what = format!("an unavailable replica received {asked} requests within one second");
         findings.push(Finding::new(Invariant::Bounded, what));
     }
     for at in world.group.active() {
@@ -204,7 +204,7 @@ fn bounded(world: &mut World, findings: &mut Vec<Finding>) {
         let most = world.truth.bytes_from(needed) * 2 + 3 * segment_bytes as usize;
         let bytes = world.group.log_bytes(at);
         if bytes > most {
-            let what = format!("replica {at}: a log of {bytes} bytes, {most} would do");
+            let what = format!("replica {at}: the log has {bytes} bytes, above the limit of {most}");
             findings.push(Finding::new(Invariant::Bounded, what));
         }
     }
@@ -212,7 +212,7 @@ fn bounded(world: &mut World, findings: &mut Vec<Finding>) {
         world.context.checked.add(Invariant::Bounded, 1);
         let leftovers = machine.leftovers();
         if leftovers > 0 {
-            let what = format!("machine {}: its agent keeps {leftovers} ended tasks", machine.at);
+            let what = format!("machine {}: its agent retains {leftovers} finished tasks", machine.at);
             findings.push(Finding::new(Invariant::Bounded, what));
         }
     }
@@ -226,7 +226,7 @@ fn linearizable(world: &mut World, findings: &mut Vec<Finding>) {
         Verdict::Ok => return,
         Verdict::Violation(violation) => violation.to_string(),
         Verdict::Unknown { part, operations } => {
-            format!("unknown: {part} with {operations} operations takes too long")
+            format!("unknown: the check of {part} with {operations} operations exceeded its search limit")
         }
     };
     findings.push(Finding::new(Invariant::Linearizable, what));
@@ -241,11 +241,11 @@ fn replay(world: &mut World, findings: &mut Vec<Finding>) {
         replayed.apply_entry(*index, entry);
     }
     if replayed.cluster().state_hash() != hash {
-        let what = "the log replayed gives another state";
+        let what = "replaying the log produces a different state";
         findings.push(Finding::new(Invariant::SameHash, what));
     }
     world.context.checked.add(Invariant::SnapshotReplays, 1);
-    let bytes = world.control.core.cluster().to_snapshot().expect("a small state");
+    let bytes = world.control.core.cluster().to_snapshot().expect("the state is within the size limit");
     let mut restored = Core::default();
     match restored.restore(&bytes) {
         Ok(()) if restored.cluster().state_hash() == hash => {
@@ -253,7 +253,7 @@ fn replay(world: &mut World, findings: &mut Vec<Finding>) {
             findings.extend(again.map(|what| Finding::new(Invariant::SnapshotReplays, what)));
         }
         Ok(()) => {
-            let what = "a snapshot gives another state";
+            let what = "restoring a snapshot produces a different state";
             findings.push(Finding::new(Invariant::SnapshotReplays, what));
         }
         Err(error) => {
@@ -274,14 +274,14 @@ fn asked_again(log: &[(u64, Entry)], mut whole: Core, mut restored: Core) -> Opt
         let answer = restored.apply_entry(index, &entry).answer;
         if answer != known {
             return Some(format!(
-                "#{first} asked again is answered {known:?}, after a snapshot {answer:?}"
+                "retrying #{first} returns {known:?}, but {answer:?} after a snapshot"
             ));
         }
     }
     None
 }
 
-/// Whether a queued job starts without any further request. `lifecycle.rs` checks that a blocked job has a cause.
+/// Whether a queued job starts without any further request. `checks/lifecycle.rs` checks that a blocked job has a cause.
 fn will_start(cluster: &Cluster, job: &Job) -> bool {
     // The fabric never gets empty while the minimum of a filler stands on a guarantee.
     let gets_empty = cluster.allocations().values().all(|one| one.service.guaranteed.is_none());

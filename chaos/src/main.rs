@@ -5,7 +5,7 @@
 //! network, clients and operators are simulated. No other crate depends on this one. To run it, use
 //! `cargo xtask chaos sim --seeds 1..200`.
 //!
-//! To add a fault, see the module documentation of `faults.rs`. To add a check, see `invariant.rs`.
+//! To add a fault, see the module documentation of `world/faults.rs`. To add a check, see `checks/invariant.rs`.
 
 mod checks;
 mod minimize;
@@ -42,7 +42,7 @@ use crate::{
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 #[derive(Debug, Parser)]
-#[command(name = "chaos", about = "Breaks Rowen on purpose, from a seed.")]
+#[command(name = "chaos", about = "Runs Rowen under injected faults, determined by a seed.")]
 struct Args {
     #[command(subcommand)]
     what: What,
@@ -143,7 +143,7 @@ fn parse_drop(text: &str) -> Result<Dropped, String> {
 fn main() -> anyhow::Result<ExitCode> {
     // Without `tokio_unstable` openraft starts tasks outside the simulated processes and draws its own random
     // numbers, so no seed would repeat.
-    ensure!(cfg!(tokio_unstable), "this build cannot simulate; run cargo xtask chaos");
+    ensure!(cfg!(tokio_unstable), "this build does not support simulation; run `cargo xtask chaos`");
     // RUST_LOG=info shows what the replicas log while a seed is replayed.
     if std::env::var_os("RUST_LOG").is_some() {
         let filter = tracing_subscriber::EnvFilter::from_default_env();
@@ -192,25 +192,21 @@ fn sim(args: &Sim) -> anyhow::Result<ExitCode> {
     }
     if let Some(seed) = summary.first_failed().filter(|_| args.seed.is_none()) {
         let least = minimised(args, seed, minimize::FEW_RUNS);
-        write!(std::io::stderr(), "\nseed {seed}, made small:\n{least}")?;
+        write!(std::io::stderr(), "\nseed {seed}, minimized:\n{least}")?;
     }
     Ok(exit(summary.is_good()))
 }
 
 fn minimised(args: &Sim, seed: u64, runs: u32) -> String {
     let least = minimize::minimise(&args.options(seed), runs, run_options);
-    least.map_or("it does not fail a second time\n".into(), |least| least.report())
+    least.map_or("the failure did not reproduce\n".into(), |least| least.report())
 }
 
 /// The CPU time of this process. Figures use it in place of wall time, because other processes share the cores.
 pub(crate) fn cpu_time() -> Duration {
-    const TICK_MS: u64 = 10;
-    let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    // The name of the process stands in brackets and may hold spaces. Of the fields after it, the 12th and 13th are
-    // user and system time.
-    let after = stat.rsplit_once(')').map_or("", |(_, after)| after);
-    let ticks = after.split_whitespace().skip(11).take(2).filter_map(|t| t.parse::<u64>().ok());
-    Duration::from_millis(ticks.sum::<u64>() * TICK_MS)
+    let stat = procfs::process::Process::myself().and_then(|process| process.stat());
+    let ticks = stat.map_or(0, |stat| stat.utime + stat.stime);
+    Duration::from_millis(ticks * 1_000 / procfs::ticks_per_second())
 }
 
 /// Prints the end of a single run's trace, and writes the files that `--history` and `--timeline` name.
@@ -270,7 +266,7 @@ fn linear(path: &Path) -> anyhow::Result<ExitCode> {
         Verdict::Ok => writeln!(out, "linearizable: {stats:?}")?,
         Verdict::Violation(violation) => writeln!(out, "not linearizable: {violation}")?,
         Verdict::Unknown { part, operations } => {
-            writeln!(out, "unknown: {part} with {operations} operations takes too long")?;
+            writeln!(out, "unknown: the check of {part} with {operations} operations exceeded its search limit")?;
         }
     }
     Ok(exit(verdict == Verdict::Ok))
@@ -314,7 +310,7 @@ fn range(text: &str) -> Result<Range<u64>, String> {
         let range = from.trim().parse().ok()?..to.trim().parse().ok()?;
         (range.start < range.end).then_some(range)
     });
-    parsed.ok_or_else(|| format!("{text:?} is no range; write 1..200"))
+    parsed.ok_or_else(|| format!("{text:?} is not a range; use a value such as 1..200"))
 }
 
 #[cfg(test)]
@@ -340,7 +336,7 @@ mod tests {
     #[test]
     fn a_range_goes_up() {
         assert_eq!(range("1..200"), Ok(1..200));
-        assert_eq!(range("7"), Err("\"7\" is no range; write 1..200".into()));
+        assert_eq!(range("7"), Err("\"7\" is not a range; use a value such as 1..200".into()));
         assert!(range("9..3").is_err());
     }
 }

@@ -84,7 +84,7 @@ impl Minimised {
     pub(crate) fn report(&self) -> String {
         let kept: Vec<String> = self.outcome.draws.iter().map(Draw::to_string).collect();
         let mut text = format!(
-            "{} of {} draws are left after {} runs: {}\n",
+            "{} of {} faults and operations remain after {} runs: {}\n",
             kept.len(),
             self.before,
             self.runs,
@@ -93,9 +93,9 @@ impl Minimised {
         for finding in &self.outcome.findings {
             let _ = writeln!(text, "  {finding}");
         }
-        let _ = writeln!(text, "what clients asked:");
+        let _ = writeln!(text, "client requests:");
         for operation in &self.outcome.history.operations {
-            let line = serde_json::to_string(operation).expect("plain values serialise");
+            let line = serde_json::to_string(operation).expect("plain values are serializable");
             let _ = writeln!(text, "  {line}");
         }
         let _ = writeln!(text, "the end of the trace:");

@@ -147,7 +147,7 @@ pub(crate) fn named(names: &[String]) -> Result<Vec<Bug>, String> {
         let bug = Bug::ALL.iter().copied().find(|bug| bug.name() == name);
         bug.ok_or_else(|| {
             let all: Vec<&str> = Bug::ALL.iter().map(|bug| bug.name()).collect();
-            format!("only: there is no planted bug {name:?}; there are {}", all.join(", "))
+            format!("only: unknown planted bug {name:?}; choose from {}", all.join(", "))
         })
     };
     if names.is_empty() { Ok(Bug::ALL.to_vec()) } else { names.iter().map(find).collect() }
@@ -208,7 +208,7 @@ pub(crate) fn refuse() -> Result<(), String> {
     if cfg!(rowen_planted) {
         return Ok(());
     }
-    Err("no bug is planted in this build; run `cargo xtask chaos planted`".into())
+    Err("this build has no planted bugs; run `cargo xtask chaos planted`".into())
 }
 
 impl Row {
@@ -249,11 +249,11 @@ impl Row {
         let name = self.bug.name();
         let wanted = join(breaks(self.bug).iter().map(|invariant| invariant.number()), "|");
         Some(match self.otherwise().is_empty() {
-            true => format!("{name}: missed within {within} seeds"),
+            true => format!("{name}: not detected within {within} seeds"),
             false => {
                 let as_what = self.otherwise().into_keys().map(Invariant::number);
                 let as_what = join(as_what, ", ");
-                format!("{name}: not named {wanted} within {within} seeds, but {as_what}")
+                format!("{name}: not reported as {wanted} within {within} seeds, but as {as_what}")
             }
         })
     }
@@ -361,9 +361,9 @@ mod tests {
         let good = row(caught, &[(Invariant::AllOrNone, 1)]);
         assert_eq!((good.median(), good.names().as_str(), good.failure(200)), (2, "4|10", None));
         let missed = row([caught[0], None], &[]);
-        assert_eq!(missed.failure(200).unwrap(), "exit_told_early: missed within 200 seeds");
+        assert_eq!(missed.failure(200).unwrap(), "exit_told_early: not detected within 200 seeds");
         let misnamed = row([None, None], &[(Invariant::AllOrNone, 3)]);
-        let why = "exit_told_early: not named 4|10 within 200 seeds, but 5";
+        let why = "exit_told_early: not reported as 4|10 within 200 seeds, but as 5";
         assert_eq!(misnamed.failure(200).unwrap(), why);
         let planted = Planted { rows: vec![good, missed, misnamed], within: 200 };
         let figures = planted.figures("chaos planted");

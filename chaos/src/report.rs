@@ -10,7 +10,6 @@ use rowen_experiment::Report;
 
 use crate::{
     checks::invariant::{Checked, Invariant},
-    report::coverage,
     world::{Coverage, Outcome},
 };
 
@@ -109,7 +108,7 @@ impl Summary {
             let _ = writeln!(text, "{count:>10}  {name}");
         }
         let _ =
-            writeln!(text, "{:>10}  simulated seconds a second of one core", self.speedup(wall));
+            writeln!(text, "{:>10}  simulated seconds per CPU second", self.speedup(wall));
         let _ = writeln!(text, "{:>10}  seeds failed\n", self.failed.len());
         let kinds = self.operations.iter().map(|(word, count)| format!("{count} {word}"));
         let _ = writeln!(text, "operations: {}\n", kinds.collect::<Vec<_>>().join(", "));
@@ -157,7 +156,7 @@ mod tests {
         let mut summary = Summary::default();
         summary.add(outcome);
         assert!(!summary.is_good());
-        assert!(summary.failures().contains("invariant 7 (a retried request happens once): job 2"));
+        assert!(summary.failures().contains("invariant 7 (a retried request takes effect once): job 2"));
         let table = summary.table(Duration::from_secs(1));
         assert!(table.contains("operations: 1 submit") && table.contains("3  invariant 7"));
         let report = summary.figures("chaos sim", Duration::from_secs(1));

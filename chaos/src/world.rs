@@ -51,7 +51,7 @@ use crate::{
         net::Net,
         restore::Restores,
         rng::Rng,
-        setup::{self, Timing},
+        setup::Timing,
         streams::Streams,
     },
 };
@@ -159,7 +159,7 @@ pub(crate) fn run(options: &Options) -> Outcome {
     builder.enable_time().start_paused(true);
     #[cfg(tokio_unstable)]
     builder.rng_seed(tokio::runtime::RngSeed::from_bytes(&options.seed.to_le_bytes()));
-    let runtime = builder.build().expect("a runtime without IO");
+    let runtime = builder.build().expect("a runtime without IO always builds");
     runtime.block_on(live(options))
 }
 
@@ -248,7 +248,7 @@ impl World {
         let half_ppm = self.timing.drift_ppm * 9 / 20;
         let cluster = self.control.core.cluster();
         let nodes = self.names.iter().map(|name| {
-            let node = cluster.node_named(name).expect("the fabric has it");
+            let node = cluster.node_named(name).expect("the node is in the fabric");
             (node.id, node.gpus.len() as u32)
         });
         let nodes: Vec<(NodeId, u32)> = nodes.collect();

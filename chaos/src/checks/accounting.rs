@@ -38,7 +38,7 @@ impl Account {
         let mut keys = self.had_us.keys().chain(billed.keys());
         let wrong = keys.find(|key| of(&self.had_us, key) != of(&billed, key))?;
         let (had_us, billed_us) = (of(&self.had_us, wrong), of(&billed, wrong));
-        Some(format!("{wrong:?}: had {had_us} GPU-us, billed {billed_us}"))
+        Some(format!("{wrong:?}: used {had_us} GPU-us, but was billed {billed_us}"))
     }
 }
 
@@ -46,7 +46,7 @@ fn has(cluster: &Cluster) -> BTreeMap<UsageKey, u64> {
     let mut has = BTreeMap::new();
     for allocation in cluster.allocations().values() {
         for task in allocation.tasks.iter().filter(|task| !task.released) {
-            let node = cluster.nodes().get(task.node).expect("the fabric stays");
+            let node = cluster.nodes().get(task.node).expect("the fabric never changes");
             let key = UsageKey {
                 tenant: allocation.tenant.clone(),
                 class: allocation.owner.class(),

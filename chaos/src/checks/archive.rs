@@ -27,7 +27,7 @@ impl World {
     /// At rest no archive lacks what another one has.
     pub(crate) fn check_gaps(&mut self) {
         let alike = self.archives_are_alike();
-        let found = (!alike).then(|| "an archive lacks records that another one has".to_owned());
+        let found = (!alike).then(|| "an archive is missing records that another archive contains".to_owned());
         self.context.check(Invariant::SnapshotReplays, found);
         if self.gaps().flatten().next().is_some() {
             self.count("records gone with their replicas", None);
@@ -77,9 +77,9 @@ impl World {
                 }
             }
             match kept.next_if(|(key, _)| **key == record.key) {
-                None => return Some(format!("nobody gave away {}", name(&record.key))),
+                None => return Some(format!("{} was never archived", name(&record.key))),
                 Some((_, (index, value))) if *index <= applied && *value != record.value => {
-                    return Some(format!("{} of #{index} is not what it was", name(&record.key)));
+                    return Some(format!("{} of #{index} differs from the original", name(&record.key)));
                 }
                 Some(_) => {}
             }
@@ -107,11 +107,11 @@ impl World {
         let order = events.windows(2).find(|pair| pair[0].0 > pair[1].0);
         let found = match (wrong, missing, order) {
             (Some(event), ..) => Some(format!("never happened: {event:?}")),
-            (_, Some(event), _) if whole && room => Some(format!("is not told: {event:?}")),
+            (_, Some(event), _) if whole && room => Some(format!("is missing: {event:?}")),
             (.., Some(pair)) => Some(format!("is out of order: {pair:?}")),
             _ => None,
         };
-        let found = found.map(|what| format!("the story of job {job} at #{index}: {what}"));
+        let found = found.map(|what| format!("the event history of job {job} at #{index}: {what}"));
         self.context.check(Invariant::StreamsOrdered, found);
     }
 }
@@ -130,7 +130,7 @@ fn story(control: &Control, job: JobId) -> Vec<(u64, u64, v1::Reason)> {
     let lines = control.kept.range(prefix.clone()..);
     let lines = lines.take_while(|(key, _)| key.starts_with(&prefix));
     let events = lines.map(|(_, (_, value))| {
-        let event: JobEvent = codec::decode(value).expect("apply wrote it");
+        let event: JobEvent = codec::decode(value).expect("apply wrote the record");
         let told = words.event(row, &event.what);
         (event.index, event.at_ms, codes(told.code, told.event))
     });
@@ -142,7 +142,7 @@ fn codes(code: &str, event: &str) -> v1::Reason {
 }
 
 fn missing(key: &[u8], index: u64, applied: u64) -> String {
-    format!("it has #{applied} and not {} of #{index}", name(key))
+    format!("it has applied #{applied} but is missing {} of #{index}", name(key))
 }
 
 fn name(key: &[u8]) -> String {

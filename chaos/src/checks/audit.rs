@@ -19,7 +19,7 @@ impl Audit {
         step: &Step,
     ) -> Option<String> {
         let own = step.records.iter().filter(|record| record.key.starts_with(b"audit/"));
-        let lines = own.map(|record| codec::decode(&record.value).expect("apply wrote it"));
+        let lines = own.map(|record| codec::decode(&record.value).expect("apply wrote the record"));
         let lines: Vec<String> = lines.collect();
         let is_from_outside = entry.principal.from.is_some();
         let wanted = match &entry.command {
@@ -28,7 +28,7 @@ impl Audit {
             _ => usize::from(is_from_outside && !repeats),
         };
         if lines.len() != wanted {
-            return Some(format!("{} lines, and not {wanted}, of {entry:?}", lines.len()));
+            return Some(format!("{} audit lines instead of {wanted} for {entry:?}", lines.len()));
         }
         let last = lines.last()?.clone();
         let became = if step.answer.is_ok() { "done" } else { "refused: " };

@@ -109,7 +109,7 @@ impl History {
         let mut history = History::default();
         for (number, line) in (1..).zip(from.lines()) {
             let operation = serde_json::from_str(&line?)
-                .with_context(|| format!("line {number}: not an operation; write one a line"))?;
+                .with_context(|| format!("line {number}: not an operation; write one operation per line"))?;
             history.operations.push(operation);
         }
         Ok(history)

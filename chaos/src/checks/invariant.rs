@@ -3,8 +3,8 @@
 //! To add a check, first choose when it runs:
 //!
 //! - After each log entry: `check_commit` in `checks/log.rs`.
-//! - When a task's processes start or exit: `journal.rs`.
-//! - When a client receives a response: `told` and `answers` in `clients.rs`.
+//! - When a task's processes start or exit: `checks/journal.rs`.
+//! - When a client receives a response: `told` and `answers` in `workload/clients.rs`.
 //! - Every second, for ongoing conditions: `look_around` in `world.rs`.
 //! - Once, after the cluster has converged: `at_end` in `checks.rs`.
 //!
@@ -102,64 +102,64 @@ impl Invariant {
     /// What must hold, in one line.
     pub(crate) fn meaning(self) -> &'static str {
         match self {
-            Invariant::Assertion => "no assertion of the code itself fails",
+            Invariant::Assertion => "no assertion in production code fails",
             Invariant::OneAllocation => {
-                "no GPU is in two live allocations at any index, or in shares of 1000 at most"
+                "no GPU is in two live allocations at any index, except as shares that total at most 1000"
             }
             Invariant::OneOwner => {
-                "no GPU has two owners' processes at once but sharers', by its own journal"
+                "a GPU's journal never shows processes of two owners at once, unless they share it"
             }
-            Invariant::EpochsRise => "epochs only rise at a device",
+            Invariant::EpochsRise => "a device's epoch never decreases",
             Invariant::NotTooEarly => {
-                "what is reassigned was left by its old owner for certain: GPUs, and a gang's name"
+                "GPUs and gang identities are reassigned only after the previous owner has stopped"
             }
-            Invariant::AllOrNone => "a gang runs whole or not at all, but for its bound",
+            Invariant::AllOrNone => "all of a gang's workers run or none do, except for a bounded time",
             Invariant::NothingLost => "no acknowledged submission, cancel or drain is lost",
-            Invariant::Once => "a retried request happens once",
-            Invariant::EndedStays => "what has ended stays ended, across restarts",
-            Invariant::Notice => "every eviction has its notice",
+            Invariant::Once => "a retried request takes effect once",
+            Invariant::EndedStays => "finished jobs stay finished across restarts",
+            Invariant::Notice => "every eviction honors its grace period",
             Invariant::LastOwnerGone => {
-                "no process of the last owner lives on a GPU when the next starts"
+                "no process of the previous owner runs on a GPU when the next owner starts"
             }
             Invariant::TimeAddsUp => "allocated + idle + down = elapsed; usage is counted once",
-            Invariant::WindowsHeld => "a reservation is honoured, or a breach is written down",
-            Invariant::CountersAgree => "queues and ledger count what an account of its own counts",
-            Invariant::OwnAlone => "a tenant sees and touches its own jobs alone",
+            Invariant::WindowsHeld => "a reservation is honored, or an SLA violation is recorded",
+            Invariant::CountersAgree => "queue and ledger totals match an independent count",
+            Invariant::OwnAlone => "a tenant can read and change only its own jobs",
             Invariant::SameHash => "equal state hash at equal index on every replica",
             Invariant::SnapshotReplays => {
-                "a snapshot and the log after it give the full replay, the archive all that it gave away"
+                "a snapshot plus the later log equals a full replay, and the archive contains every archived record"
             }
             Invariant::Linearizable => "operations are linearizable",
             Invariant::StreamsOrdered => "watch and log streams are ordered, without gaps",
             Invariant::Bounded => "logs, queues and memory stay within their bounds",
             Invariant::NothingTruncated => {
-                "corruption is repaired or refused, never truncated away"
+                "corruption is repaired or reported, never silently truncated"
             }
-            Invariant::OnQuorum => "what is acknowledged is on a quorum's disks",
+            Invariant::OnQuorum => "acknowledged entries are on the disks of a quorum",
             Invariant::Audited => {
-                "each change from outside has one line in the audit, whose chain is whole"
+                "each external change has one audit record, and the hash chain is intact"
             }
             Invariant::Converges => {
                 "after the faults: one leader, converged, every feasible job placed in time"
             }
-            Invariant::Repeatable => "a seed gives the same trace twice",
+            Invariant::Repeatable => "a seed always produces the same trace",
             Invariant::Spared => {
-                "nobody is told to leave for a gang that what comes free anyway has room for"
+                "nothing is preempted for a gang that fits on GPUs that are already being released"
             }
             Invariant::PlansFit => {
-                "a plan that meets the state it was made for is carried out whole"
+                "a plan is applied in full if the state has not changed since planning"
             }
             Invariant::AsAsked => {
-                "a job gets the GPUs, cores, place, port, restarts and time that it asked for"
+                "a job receives the GPUs, cores, placement, port, restarts and time that it requested"
             }
             Invariant::InTurn => {
-                "jobs and fillers get GPUs in the order that queues, priorities and values say"
+                "jobs and fillers receive GPUs in the order set by queues, priorities and values"
             }
             Invariant::SoldRightly => {
-                "a node is sold once at a time and billed once, and what a lease lacks is a breach"
+                "a node has one lease at a time and is billed once, and any shortfall is an SLA violation"
             }
             Invariant::StaysServed => {
-                "an instance leaves only for a successor or a cause, and is listed only while it answers"
+                "an instance stops only when replaced or for a valid reason, and is an endpoint only while ready"
             }
         }
     }
@@ -252,7 +252,7 @@ impl Invariant {
         let guards = [
             ("has owners", Invariant::OneAllocation),
             ("changed hands", Invariant::OneAllocation),
-            ("was applied before", Invariant::SameHash),
+            ("was already applied", Invariant::SameHash),
         ];
         let guarded = guards.iter().find(|(words, _)| message.contains(words));
         guarded.map_or(Invariant::Assertion, |(_, invariant)| *invariant)

@@ -61,7 +61,7 @@ impl Journal {
         let mut wrong = Vec::new();
         if self.ended.contains(&(machine, key)) || self.ended_without_gpus.contains(&(machine, key))
         {
-            let what = format!("ended and began again: {key:?} on machine {machine}");
+            let what = format!("restarted after exiting: {key:?} on machine {machine}");
             wrong.push(Finding::new(Invariant::EndedStays, what));
         }
         for gpu in gpus.iter() {
@@ -81,7 +81,7 @@ impl Journal {
             let last = if share_milli > 0 { *whole } else { *newest };
             if key.epoch < last {
                 let what = format!(
-                    "an epoch fell: GPU {gpu} of machine {machine} had {last:?}, now {key:?}"
+                    "an epoch decreased: GPU {gpu} of machine {machine} had {last:?}, now {key:?}"
                 );
                 wrong.push(Finding::new(Invariant::EpochsRise, what));
             }
@@ -105,8 +105,7 @@ impl Journal {
             let stray = self.stray_of(job);
             wrong.extend(stray.map(|(other, key)| {
                 let what = format!(
-                    "two attempts at once: job {job} runs {attempt} while {key:?} of before the \
-                     restore lives on machine {other}"
+                    "two attempts at once: job {job} runs {attempt} while {key:?} from before the restore runs on machine {other}"
                 );
                 Finding::new(Invariant::NotTooEarly, what)
             }));

@@ -42,14 +42,14 @@ impl Course<'_> {
             own.tasks.iter().filter_map(|task| Some(&self.after.nodes().get(task.node)?.name));
         first([
             (job.on_hold.or(head.on_hold).is_some(), "starts while it is on hold"),
-            (job.spec.control.begin_ms > Some(self.after.now_ms()), "starts before its time"),
-            (self.parents(job).any(|met| met != Some(true)), "starts before its parents allow it"),
+            (job.spec.control.begin_ms > Some(self.after.now_ms()), "starts before its earliest start time"),
+            (self.parents(job).any(|met| met != Some(true)), "starts before its dependencies are satisfied"),
             (
                 names.any(|name| {
                     nodes.exclude.contains(name)
                         || !nodes.only.is_empty() && !nodes.only.contains(name)
                 }),
-                "is on a node that it ruled out",
+                "is on a node that it excluded",
             ),
             (self.takes_shares(own), "takes cores that free GPUs need"),
         ])
@@ -87,7 +87,7 @@ impl Course<'_> {
         let is_due = self.after.now_ms() + job.spec.control.warning?.before_ms >= job.limit_ms()?;
         first([(
             is_due && job.state == JobState::Running && job.signals.is_none(),
-            "is not warned of its time limit",
+            "is not signaled before its time limit",
         )])
     }
 
@@ -115,7 +115,7 @@ impl Course<'_> {
             (job.blocked && !has_cause, "is blocked without a cause"),
             (
                 !control.keep_waiting && self.parents(job).any(|met| met == Some(false)),
-                "waits for what cannot come",
+                "waits for a dependency that can never be satisfied",
             ),
             (
                 tasks().filter(|task| task.state.has_gpus()).count() > at_once as usize,
@@ -132,16 +132,16 @@ impl Course<'_> {
         first([
             (
                 job.state == JobState::Completed && is_short,
-                "has completed, but not all of its tasks",
+                "has completed, but some of its tasks have not",
             ),
             (
                 job.spec.control.requeue_at_limit && matches!(why, Some(Why::TimeLimit { .. })),
-                "is not queued again",
+                "is not requeued",
             ),
             (
                 matches!(why, Some(Why::NeverSatisfied(_)))
                     && self.parents(job).all(|met| met != Some(false)),
-                "is given up too soon",
+                "is abandoned although its dependencies can still be satisfied",
             ),
         ])
     }
@@ -150,7 +150,7 @@ impl Course<'_> {
         if let Command::CancelJob(id) = command {
             return first([(
                 self.after.tasks_of(*id).any(|task| task.state != JobState::Stopping),
-                "tasks go on",
+                "its tasks are still active",
             )]);
         }
         let Command::ChangeJob { job, index, change } = command else { return None };
@@ -183,8 +183,8 @@ impl Course<'_> {
             windows.any(|one| !one.is_open() && one.start_ms < until_ms)
         });
         first([
-            (!is_done, "acknowledged and not done"),
-            (is_reserved, "the job runs into a reservation"),
+            (!is_done, "acknowledged but not applied"),
+            (is_reserved, "the job overlaps a reservation"),
         ])
     }
 

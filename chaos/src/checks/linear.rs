@@ -71,7 +71,7 @@ pub(crate) fn check(history: &History, budget: u64) -> (Verdict, Stats) {
             Some(true) => {}
             Some(false) => {
                 let window = search::least(&part, operations, budget);
-                let why = "no order of these operations explains their answers";
+                let why = "no order of these operations explains their responses";
                 let violation = Violation { part: part.to_string(), why, window };
                 return (Verdict::Violation(violation), stats);
             }
@@ -100,7 +100,7 @@ fn late_index(operations: &[Operation]) -> Option<Violation> {
             }
         }
         if let Some(newest) = newest.filter(|newest| newest.index > operation.index) {
-            let why = "what began after another had ended was done at an older index";
+            let why = "an operation that started after another had finished was applied at an earlier index";
             let window = vec![newest.clone(), operation.clone()];
             return Some(Violation { part: "log".into(), why, window });
         }

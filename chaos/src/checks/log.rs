@@ -103,9 +103,9 @@ impl Control {
     /// The cluster was restored. Everything goes on from this state, and with these records in the archives.
     pub(crate) fn go_back(&mut self, cluster: &Cluster, kept: BTreeMap<Vec<u8>, (u64, Vec<u8>)>) {
         let index = cluster.applied();
-        let snapshot = cluster.to_snapshot().expect("a small state");
+        let snapshot = cluster.to_snapshot().expect("the state is within the size limit");
         self.began = Core::default();
-        self.began.restore(&snapshot).expect("it was just written");
+        self.began.restore(&snapshot).expect("the snapshot was written above");
         self.core = self.began.clone();
         self.account = Account::of(cluster);
         self.audit = Audit::default();
@@ -158,7 +158,7 @@ impl World {
             let (word, answer) = (word(&entry.command), &step.answer);
             self.context.note(format_args!("#{index} {off_ms:+} ms {word}: {answer:?}"));
             if self.control.core.cluster().state_hash() != state_hash {
-                let what = format!("the log replayed gives another state at #{index}");
+                let what = format!("replaying the log produces a different state at #{index}");
                 self.context.finding(Invariant::SameHash, what);
             }
             self.control.account.go_on(self.control.core.cluster());
@@ -214,10 +214,10 @@ impl World {
         let mut numbers = before.meta().ends?.told + 1..=core.cluster().meta().ends?.told;
         numbers.find_map(|number| {
             let (index, id) = kept.get(&Cluster::end_key(number))?;
-            let id: JobId = codec::decode(id).expect("apply wrote it");
+            let id: JobId = codec::decode(id).expect("apply wrote the record");
             let is_kept = index + self.timing.archive_period_entries > before.applied();
             (is_kept && !self.truth.is_end_told(id.0))
-                .then(|| format!("the operator's program has not heard of the end of job {id}"))
+                .then(|| format!("the job end hook did not run for job {id}"))
         })
     }
 
@@ -249,7 +249,7 @@ impl World {
         let Some(Ok(reply)) = before.clone().apply(index, &at_once).answer else { return };
         for Rejected { decision, why } in reply.rejected() {
             let upto = &plan.decisions[..=*decision as usize];
-            let what = format!("{why}, says apply of the last of {upto:?}");
+            let what = format!("apply rejected the last decision of {upto:?}: {why}");
             self.context.finding(Invariant::PlansFit, what);
         }
     }
@@ -328,7 +328,7 @@ impl World {
         let says = |job: &&Job| job.spec.env.values().any(|value| !value.is_empty());
         let has_values = cluster.jobs().values().filter(ended).find(says);
         if let Some(job) = has_values.filter(|_| cluster.has(Feature::SharedTexts)) {
-            let what = format!("the archive has values of variables of job {}", job.id);
+            let what = format!("the archive contains environment variable values of job {}", job.id);
             context.finding(Invariant::OwnAlone, what);
         }
         for allocation in cluster.allocations().values().filter(|a| a.epoch.index == index) {
@@ -336,7 +336,7 @@ impl World {
                 && let Some(job) = cluster.jobs().get(job)
                 && job.pauses_until_ms(cluster.now_ms()).is_some()
             {
-                let what = format!("job {} starts again at #{index}, while it pauses", job.id);
+                let what = format!("job {} restarts at #{index}, during its backoff", job.id);
                 context.finding(Invariant::AsAsked, what);
             }
             if let Some(what) = control.asked.check(cluster, allocation) {
@@ -344,12 +344,12 @@ impl World {
             }
             for task in &allocation.tasks {
                 let machine = machines.iter().position(|machine| machine.node == task.node);
-                let machine = machine.expect("the fabric stays");
-                let node = cluster.nodes().get(task.node).expect("the fabric stays");
+                let machine = machine.expect("the fabric never changes");
+                let node = cluster.nodes().get(task.node).expect("the fabric never changes");
                 let sick = task.gpus.without(node.mask(|slot| slot.healthy));
                 if !node.schedulable() || !sick.is_empty() {
                     let what = format!(
-                        "bound where nothing may go: allocation {} at #{index} on {} ({:?}, {:?}, sick {sick:?})",
+                        "bound to an unschedulable node: allocation {} at #{index} on {} ({:?}, {:?}, unhealthy {sick:?})",
                         allocation.id, node.name, node.liveness, node.duty
                     );
                     context.finding(Invariant::NothingLost, what);
@@ -377,7 +377,7 @@ impl World {
             let task = allocation.and_then(|allocation| allocation.tasks.get(key.rank as usize));
             if !task.is_some_and(|task| task.phase.live()) {
                 let what = format!(
-                    "let go too early at #{index}: {key:?} still runs on machine {machine}"
+                    "released too early at #{index}: {key:?} still runs on machine {machine}"
                 );
                 context.finding(Invariant::NotTooEarly, what);
             }
@@ -386,7 +386,7 @@ impl World {
             let ended = control.ended.get(&id).copied();
             if ended.is_some_and(|ended| ended != job.state) {
                 let what =
-                    format!("ended is not ended: job {id} was {ended:?}, now {:?}", job.state);
+                    format!("a finished job changed state: job {id} was {ended:?}, now {:?}", job.state);
                 context.finding(Invariant::EndedStays, what);
             }
             if job.state.ended() && ended.is_none() {
@@ -395,7 +395,7 @@ impl World {
                 let whole = job.spec.shape.admits_size(job.spec.workers, ran);
                 if job.state == JobState::Completed && !whole && job.array.is_none() {
                     let what = format!(
-                        "completed unfinished: job {id}: {ran} of {} workers ran to their end",
+                        "job {id} completed, but only {ran} of {} workers finished",
                         job.spec.workers
                     );
                     context.finding(Invariant::AllOrNone, what);

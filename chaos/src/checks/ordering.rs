@@ -33,7 +33,7 @@ pub(crate) fn check(cluster: &Cluster, plan: &Plan, now_ms: u64) -> (u64, Vec<St
                 found.extend(passed.map(|other| {
                     let (spec, theirs) = (&job.spec, &other.spec);
                     format!(
-                        "job {} starts on {places:?}, and job {} comes first, which says {:?}: {theirs:?} before {spec:?}",
+                        "job {} starts on {places:?} ahead of job {}, whose reason is {:?}: {theirs:?} precedes {spec:?}",
                         job.id, other.id, other.reason
                     )
                 }));
@@ -71,7 +71,7 @@ fn wrong_waits(cluster: &Cluster, plan: &Plan) -> Option<String> {
     plan.decisions.iter().find_map(|decision| match decision {
         Decision::Wait { job, reason } if matches!(reason.why, Why::NoRoom { .. }) => {
             let waits = fits_without_preemptible(cluster, cluster.jobs().get(*job)?);
-            waits.then(|| format!("job {job} waits, although only what it may evict is in its way"))
+            waits.then(|| format!("job {job} is pending, although only workloads that it may preempt block it"))
         }
         Decision::Unfilled { .. } => outbid_in_vain(cluster),
         _ => None,
@@ -144,7 +144,7 @@ fn early(cluster: &Cluster, plan: &Plan, now_ms: u64) -> Vec<String> {
             let leaves =
                 victim.stop.is_none() && !victim.resources.preemptible && !replaced.contains(&job);
             if leaves && now_ms < victim.bound_ms + least_ms {
-                found.push(format!("job {job} leaves before it has had {least_ms} ms"));
+                found.push(format!("job {job} is preempted before its minimum run time of {least_ms} ms"));
             }
         }
     }
@@ -347,7 +347,7 @@ fn fillers(cluster: &Cluster, plan: &Plan) -> (u64, Vec<String>) {
         let had = have.insert(id, have[&id] + 1).unwrap_or(0);
         checked += 1;
         if had >= filler.spec.max_instances {
-            found.push(format!("filler {} gets more than its most", filler.spec.name));
+            found.push(format!("filler {} exceeds its maximum", filler.spec.name));
         }
         let beyond = had >= filler.spec.min_instances;
         let first = cluster.fillers().values().find(|other| {
@@ -367,7 +367,7 @@ fn fillers(cluster: &Cluster, plan: &Plan) -> (u64, Vec<String>) {
         });
         if let Some(first) = first {
             let (name, other) = (&filler.spec.name, &first.spec.name);
-            found.push(format!("filler {name} gets {place:?}, and {other} comes first"));
+            found.push(format!("filler {name} receives {place:?} ahead of {other}"));
         }
     }
     (checked, found)

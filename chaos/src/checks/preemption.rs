@@ -38,7 +38,7 @@ pub(crate) fn has_gpus_kept(job: &Job) -> bool {
     match &job.reason {
         Note::Waits(wait) => wait.keeps(),
         Note::Said(words) => {
-            ["once what already ends there has ended", "; starts by ", "are kept for it"]
+            ["waiting for stopping tasks to exit", "; starts by ", "GPUs are reserved for it"]
                 .iter()
                 .any(|phrase| words.contains(phrase))
         }
@@ -100,7 +100,7 @@ fn in_vain(
             |ordinal| room(cluster, job, DomainId { level, ordinal }, &gone) >= job.spec.workers;
         if (0..cluster.index().domains(level).len() as u32).any(holds) {
             found.push(format!(
-                "allocation {} need not leave for job {}: a {level:?} has room without that",
+                "allocation {} is preempted unnecessarily for job {}: the job fits in a {level:?} without that preemption",
                 victim.id, job.id
             ));
         }

@@ -116,8 +116,8 @@ impl Truth {
         if let Some(known) = state.seen.get(&index) {
             let what = match (known.entry == seen.entry, known.state_hash == seen.state_hash) {
                 (true, true) => return,
-                (true, false) => "has another state after",
-                (false, _) => "applied another entry at",
+                (true, false) => "has a different state after",
+                (false, _) => "applied a different entry at",
             };
             let what = format!("replica {replica} {what} #{index}");
             state.wrong.push(Finding::new(Invariant::SameHash, what));
@@ -134,7 +134,7 @@ impl Truth {
         state.restored += 1;
         let known = state.seen.range(..=index).next_back().map(|(_, seen)| seen.state_hash);
         if known.is_some_and(|known| known != state_hash) {
-            let what = format!("replica {replica} restored another state at #{index}");
+            let what = format!("replica {replica} restored a different state at #{index}");
             state.wrong.push(Finding::new(Invariant::SnapshotReplays, what));
             self.inbox.push(Arrived::Applied);
         }
@@ -172,7 +172,7 @@ impl Watched {
         let version = bytes.get(2).copied();
         if version.is_none_or(|version| u32::from(version) > self.reads) {
             let what = format!(
-                "replica {} reads version {} and is given {version:?} at #{index}",
+                "replica {} supports version {} but received {version:?} at #{index}",
                 self.replica, self.reads
             );
             self.truth.wrong(Finding::new(Invariant::NothingLost, what));

@@ -50,7 +50,7 @@ impl Asked {
         }
         // A job whose parent has failed already ends with its submission, and loses its texts.
         if **stored != expect && !cluster.jobs().get(*id)?.state.ended() {
-            return Some(format!("job {id} asked for {expect:?}, and has {stored:?}"));
+            return Some(format!("job {id} requested {expect:?}, but has {stored:?}"));
         }
         let most = line.iter().filter_map(|queue| queue.spec.max_priority).min();
         let beyond = most.is_some_and(|most| asked.priority > most);
@@ -79,17 +79,17 @@ impl Asked {
         for task in &allocation.tasks {
             let node = cluster.nodes().get(task.node)?;
             if task.gpus.count() != asked.resources.place_gpus() {
-                return Some(format!("job {job} got {:?} for a worker", task.gpus));
+                return Some(format!("job {job} received {:?} for a worker", task.gpus));
             }
             if asked.resources.gpu_model.as_ref().is_some_and(|model| *model != node.gpu_model) {
-                return Some(format!("job {job} got GPUs of the model {}", node.gpu_model));
+                return Some(format!("job {job} received GPUs of model {}", node.gpu_model));
             }
             let (cpus, memory_mib) = claimed(cluster, task.node);
             if node.cpus.is_some_and(|has| cpus > has)
                 || node.memory_mib.is_some_and(|has| memory_mib > has)
             {
                 return Some(format!(
-                    "job {job} is the last of those that have {cpus} cores and {memory_mib} MiB of {}",
+                    "job {job} raises the allocated total to {cpus} cores and {memory_mib} MiB on {}",
                     node.name
                 ));
             }
@@ -101,14 +101,14 @@ impl Asked {
             let at = |node: &NodeId| domain(node, group.level);
             let one = |ranks: &[NodeId]| ranks.iter().all(|node| at(node) == at(&ranks[0]));
             if !nodes.chunks(group.workers as usize).all(one) {
-                return Some(format!("job {job} has no {group:?} on {nodes:?}"));
+                return Some(format!("job {job} violates {group:?} on {nodes:?}"));
             }
         }
         for spread in &asked.shape.spread {
             let at = |node: &NodeId| domain(node, spread.level);
             let beside = |node| nodes.iter().filter(|other| at(other) == at(node)).count();
             if nodes.iter().any(|node| beside(node) > spread.workers as usize) {
-                return Some(format!("job {job} has no {spread:?} on {nodes:?}"));
+                return Some(format!("job {job} violates {spread:?} on {nodes:?}"));
             }
         }
         let level = asked.required.unwrap_or(Level::Site);

@@ -65,18 +65,18 @@ impl<'a> Served<'a> {
             || self.after.instances_of(now).any(|one| !now.is_former(one) && now.is_ready(one));
         let pauses = now.backoff_until_ms > was.backoff_until_ms;
         first([
-            (is_trusted && !has_served(), "trusts a file that has not served"),
+            (is_trusted && !has_served(), "rolls out a revision that has never been ready"),
             (
                 is_trusted && was.rollout.stage == Stage::Canary && !is_promoted,
-                "goes on with a canary by itself",
+                "continues a canary rollout without promotion",
             ),
             (
                 pauses && now.rollout.backoff.nodes.len() < 2,
-                "pauses on all nodes after failures on one",
+                "backs off on all nodes after failures on one node",
             ),
             (
                 *self.done == Command::Tick && self.lacks_guarantee(now),
-                "has less on its guarantee than its minimum",
+                "has fewer guaranteed instances than its minimum",
             ),
         ])
     }
@@ -108,22 +108,22 @@ impl<'a> Served<'a> {
         let is_free_to_choose =
             serving.spread.is_none() && serving.queue.is_none() && now.spec.settle_ms == 0;
         first([
-            (is_new && was.is_on_trial() && tries > 1, "is not the only one to try a new file"),
+            (is_new && was.is_on_trial() && tries > 1, "is not the only instance that tests a new revision"),
             (
                 failed.is_some_and(|(_, until_ms)| *until_ms > self.after.now_ms()),
-                "starts where the last one just failed",
+                "starts on the node where the previous instance just failed",
             ),
             (
                 !serving.labels.iter().all(|rule| rule.admits(&record.labels)),
-                "is on a node that it ruled out",
+                "is on a node that it excluded",
             ),
             (
                 is_packed && self.had_room(was, |other| !used.contains(&other.id)),
-                "is packed beside a free node",
+                "is packed onto a used node although another node is free",
             ),
             (
                 is_free_to_choose && !has_files(node) && self.had_room(was, has_files),
-                "fetches what a free node has",
+                "downloads data that a free node has cached",
             ),
         ])
     }
@@ -171,20 +171,20 @@ impl<'a> Served<'a> {
             StopReason::Evicted { .. } | StopReason::Outbid { .. }
                 if old.service.guaranteed.is_some() =>
             {
-                Some("is evicted from a guarantee")
+                Some("is evicted from guaranteed GPUs")
             }
             StopReason::Outbid { by } => {
                 let pays = self.after.fillers().get(by)?.spec.value_micros > now.spec.value_micros;
-                (!pays).then_some("leaves for a filler that earns no more")
+                (!pays).then_some("is preempted by a filler that has no higher value")
             }
             StopReason::Redeployed if served && !self.makes_room(old) && was.spec == now.spec => {
                 let left = self.staying(now).filter(|one| now.is_former(one) || now.is_ready(one));
-                (left.count() < most).then_some("leaves for a successor that does not serve")
+                (left.count() < most).then_some("stops before its replacement is ready")
             }
             StopReason::GivesWay => {
                 let earlier = self.staying(now).filter(|one| now.is_former(one)).count();
                 (served || earlier >= now.spec.min_instances as usize && self.is_current())
-                    .then_some("gives way to a minimum that does not need it")
+                    .then_some("is preempted for a minimum that does not need its GPUs")
             }
             StopReason::NodeDrained if served => {
                 let waiting =
@@ -196,20 +196,20 @@ impl<'a> Served<'a> {
                     .drained_ms
                     .is_some_and(|at_ms| at_ms + 600_000 <= self.after.now_ms());
                 (ready + waiting.count() < most && !has_no_room && !is_late)
-                    .then_some("leaves a drained node too early")
+                    .then_some("stops too early on a draining node")
             }
             StopReason::Withdrawn if served && now.state == FillerState::Active => {
                 let mut alike =
                     self.staying(now).filter(|other| now.is_former(other) == now.is_former(one));
                 alike
                     .any(|other| !now.is_ready(other))
-                    .then_some("leaves although one that is not ready stays")
+                    .then_some("stops although an instance that is not ready remains")
             }
             _ => None,
         };
         wrong
             .or((!self.is_told(now, one))
-                .then_some("was told to end, and the story does not say so"))
+                .then_some("was stopped without an event in its history"))
     }
 
     /// Whether the planner found no room for the successor of an instance but its own.
@@ -253,13 +253,13 @@ impl<'a> Served<'a> {
         let is_overdue =
             *self.done == Command::Tick && limit_ms.is_some_and(|at_ms| at_ms <= now_ms);
         first([
-            (fails && is_listed, "is listed although its probe fails"),
-            (passes && !is_listed && one.stop.is_none(), "is not listed although its probe passes"),
+            (fails && is_listed, "is an endpoint although its probe fails"),
+            (passes && !is_listed && one.stop.is_none(), "is not an endpoint although its probe passes"),
             (
                 is_overdue && one.stop.is_none(),
                 "is kept although its probe has failed for too long",
             ),
-            (is_listed && is_up(self.before) && !is_up(self.after), "is listed on a silent node"),
+            (is_listed && is_up(self.before) && !is_up(self.after), "is an endpoint on an unreachable node"),
         ])
     }
 }
@@ -286,7 +286,7 @@ pub(crate) fn outbid_in_vain(cluster: &Cluster) -> Option<String> {
             .values()
             .filter(|other| other.spec.value_micros < dear.spec.value_micros);
         let one = cheap.flat_map(|other| cluster.instances_of(other)).find(|one| {
-            let node = cluster.nodes().get(one.tasks[0].node).expect("the fabric stays");
+            let node = cluster.nodes().get(one.tasks[0].node).expect("the fabric never changes");
             let will_do = node.schedulable()
                 && claim.gpu_model.as_ref().is_none_or(|model| *model == node.gpu_model);
             will_do && one.is_evictable() && one.resources.gpus >= claim.place_gpus()

@@ -109,7 +109,7 @@ impl Visit {
                 let asked = by.asks(v1::WatchJobRequest { id });
                 let mut changes = Box::pin(jobs.watch_job(asked).await?.into_inner());
                 let first = changes.next().await;
-                let job = first.unwrap_or_else(|| Err(Status::unavailable("it ended")))?;
+                let job = first.unwrap_or_else(|| Err(Status::unavailable("the stream closed")))?;
                 Heard::of(&job, vec![job.id])
             }
             Ask::Log(id) => {
@@ -142,7 +142,7 @@ impl World {
             };
             return Some(Visit { by: By::Stranger(user), ask, since: cluster.applied() });
         }
-        let tenant = rng.pick(&TENANTS).expect("not empty");
+        let tenant = rng.pick(&TENANTS).expect("the list is not empty");
         let jobs: Vec<&Job> = cluster.jobs().values().filter(|job| job.task_of.is_none()).collect();
         let job = rng.pick(&jobs).filter(|_| cluster.has(Feature::Tenants))?;
         let is_own = job.spec.tenant == tenant;
@@ -169,7 +169,7 @@ impl World {
         heard: &Result<Heard, Code>,
     ) {
         let found = self.overheard(visit, heard);
-        let found = found.map(|what| format!("replica {at} answers {visit:?}: {what}"));
+        let found = found.map(|what| format!("replica {at} responded to {visit:?}: {what}"));
         self.context.check(Invariant::OwnAlone, found);
     }
 
@@ -205,17 +205,17 @@ impl World {
             Err(Code::NotFound) if must.is_empty() => return None,
             // A replica that cannot answer at the moment says only that.
             Err(Code::Unavailable) => return None,
-            Err(code) => return Some(format!("{code:?}, and {must:?} are its own")),
+            Err(code) => return Some(format!("{code:?}, although the tenant owns {must:?}")),
         };
         let is_all = must.iter().all(|number| heard.shown.contains(number));
         let is_own = heard.shown.iter().all(|number| may.contains(number));
         if !is_all || !is_own || (may.is_empty() && !matches!(visit.ask, Ask::List | Ask::History))
         {
-            return Some(format!("{:?} of its jobs {may:?}: {}", heard.shown, heard.text));
+            return Some(format!("{:?} for its jobs {may:?}: {}", heard.shown, heard.text));
         }
         let is_of_name = |c: char| c.is_alphanumeric() || "._-".contains(c);
         let words: BTreeSet<&str> = heard.text.split(|c| !is_of_name(c)).collect();
         let named = others.iter().find(|job| words.contains(job.spec.name.as_str()));
-        named.map(|job| format!("it speaks of {}: {}", job.spec.name, heard.text))
+        named.map(|job| format!("the response reveals {}: {}", job.spec.name, heard.text))
     }
 }

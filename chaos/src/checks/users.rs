@@ -32,7 +32,7 @@ pub(crate) fn overheard(ends: bool, heard: Result<&str, &Code>) -> Option<String
         Err(Code::Unavailable | Code::NotFound) => None,
         Err(Code::PermissionDenied) if ends => None,
         Ok(text) if !ends && !text.contains(SECRET) => None,
-        Ok(text) if !ends => Some(format!("it tells what is in the environment: {text}")),
-        other => Some(format!("{other:?}, although the job is another's")),
+        Ok(text) if !ends => Some(format!("the response reveals the job's environment: {text}")),
+        other => Some(format!("{other:?}, although another user owns the job")),
     }
 }

@@ -21,11 +21,11 @@ pub(crate) fn draw(cluster: &Cluster, rng: &mut Rng) -> Option<Command> {
     let queues: Vec<String> =
         cluster.queues().values().map(|queue| queue.spec.name.clone()).collect();
     let queue = rng.pick(&queues)?;
-    let name: String = rng.pick(&NAMES).expect("not empty").into();
+    let name: String = rng.pick(&NAMES).expect("the list is not empty").into();
     if cluster.reservation_named(&name).is_some() && rng.chance(30) {
         return Some(Command::CancelReservation(name));
     }
-    let level = rng.pick(&[Level::Block, Level::Nvlink, Level::Node]).expect("not empty");
+    let level = rng.pick(&[Level::Block, Level::Nvlink, Level::Node]).expect("the list is not empty");
     let nodes = (!rng.chance(50)).then(|| rng.between(1, 2) as u32);
     let soon = rng.chance(30);
     let spec = ReservationSpec {
@@ -39,7 +39,7 @@ pub(crate) fn draw(cluster: &Cluster, rng: &mut Rng) -> Option<Command> {
         keep_empty_ms: if rng.chance(50) { 0 } else { 20_000 },
         evicts: rng.chance(80),
     };
-    spec.validate().expect("a drawn reservation is valid");
+    spec.validate().expect("a generated reservation is valid");
     Some(Command::Reserve(spec))
 }
 
@@ -67,7 +67,7 @@ impl Windows {
         for one in cluster.reservations().values() {
             let name = &one.spec.name;
             if one.phase == Phase::Planned && one.start_ms <= now_ms {
-                wrong.push(format!("{name} should be open since {} ms", now_ms - one.start_ms));
+                wrong.push(format!("{name} should have been open since {} ms", now_ms - one.start_ms));
             }
             if one.is_open() && !before.0.contains(&one.id) {
                 opened += 1;
@@ -75,7 +75,7 @@ impl Windows {
                 let late = late.then(|| format!("opened {} ms late", now_ms - one.start_ms));
                 let found = others_in(cluster, one).or(late).filter(|_| one.missing.is_none());
                 wrong.extend(
-                    found.map(|what| format!("{name}: {what}, and no breach is written down")),
+                    found.map(|what| format!("{name}: {what}, and no SLA violation is recorded")),
                 );
             }
         }
@@ -91,14 +91,14 @@ fn others_in(cluster: &Cluster, one: &Reservation) -> Option<String> {
         let allocation = cluster.allocations().get(id)?;
         match allocation.owner {
             Owner::Instance { filler, .. } => {
-                Some(format!("an instance of filler {filler} is there"))
+                Some(format!("an instance of filler {filler} occupies it"))
             }
             Owner::Gang { job, .. } => {
                 let queue = &cluster.jobs().get(job)?.spec.queue;
                 let line = cluster.queue_line(queue);
                 let own =
                     line.iter().any(|queue| Some(&queue.spec.name) == one.spec.queue.as_ref());
-                (!own).then(|| format!("job {job} of queue {queue} is there"))
+                (!own).then(|| format!("job {job} of queue {queue} occupies it"))
             }
         }
     })

@@ -239,7 +239,7 @@ impl World {
                         if anywhere { shell.read_anywhere().await } else { shell.read().await };
                     match view {
                         Ok(view) => {
-                            let answer = op.look(&view).expect("it reads");
+                            let answer = op.look(&view).expect("the operation is a read");
                             Told::Seen { answer, index: view.applied() }
                         }
                         Err(status) => failed(&status),
@@ -271,7 +271,7 @@ impl World {
                 continue;
             }
             let over = bytes > MAX_PENDING_BYTES;
-            let what = || format!("replica {at}: requests of {bytes} bytes wait to be answered");
+            let what = || format!("replica {at}: {bytes} bytes of requests are pending");
             self.context.check(Invariant::Bounded, over.then(what));
         }
     }
@@ -303,7 +303,7 @@ impl World {
         match told {
             Told::Story { .. } | Told::Visited { .. } => {}
             Told::LetIn => {
-                let what = "a replica was let in that cannot read what the cluster writes";
+                let what = "a replica was admitted that does not support the cluster version";
                 self.context.finding(Invariant::NothingLost, what);
             }
             Told::Seen { answer, index } => {
@@ -336,7 +336,7 @@ impl World {
         let known = &mut self.operations[operation];
         self.context.checked.add(Invariant::Once, 1);
         if known.answer.as_ref().is_some_and(|known| *known != answer) {
-            let what = format!("asked twice, answered {:?} and {answer:?}", known.answer);
+            let what = format!("a retried request returned both {:?} and {answer:?}", known.answer);
             return self.context.finding(Invariant::Once, what);
         }
         if known.answer.replace(answer.clone()).is_some() {
@@ -501,7 +501,7 @@ impl World {
         seat.retired = true;
         let id = ReplicaId(seat.id);
         self.count("replica taken out", None);
-        self.context.note(format_args!("r{at}: taken out"));
+        self.context.note(format_args!("r{at}: removed"));
         self.begin(Command::RemoveReplica(id));
     }
 }

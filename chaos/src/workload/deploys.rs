@@ -32,7 +32,7 @@ pub(crate) fn draw(cluster: &Cluster, rng: &mut Rng) -> Command {
         return Command::DeployFiller(spec);
     };
     let program =
-        rng.pick(&["serve", "serve2", "serve3", "serve4", TYPO, DEAF]).expect("not empty");
+        rng.pick(&["serve", "serve2", "serve3", "serve4", TYPO, DEAF]).expect("the list is not empty");
     let next = FillerSpec { command: vec![program.into()], ..(*filler.spec).clone() };
     let edit = match rng.between(0, 9) {
         0..=3 => return Command::DeployFiller(next),

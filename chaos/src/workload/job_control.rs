@@ -1,4 +1,4 @@
-//! Generates job control options: arrays, dependencies, start times, jobs without GPUs, and later updates. `lifecycle.rs`
+//! Generates job control options: arrays, dependencies, start times, jobs without GPUs, and later updates. `checks/lifecycle.rs`
 //! checks the outcomes.
 
 use rowen_state::{

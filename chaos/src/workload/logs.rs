@@ -267,7 +267,7 @@ impl World {
                 let text = String::from_utf8_lossy(&line.text);
                 let wrong = progress.broke || text != expected;
                 let found =
-                    wrong.then(|| format!("the log goes on with {text:?}, not {expected:?}"));
+                    wrong.then(|| format!("the log continues with {text:?} instead of {expected:?}"));
                 self.context.check(Invariant::StreamsOrdered, found);
             }
             Some(Err(status)) => {

@@ -28,7 +28,7 @@ impl World {
     /// Sets up the first replicas.
     pub(crate) fn found(&mut self) {
         let mut rng = self.own_rng();
-        let count = rng.pick(&[3, 3, 3, 5, 5, 7]).expect("not empty");
+        let count = rng.pick(&[3, 3, 3, 5, 5, 7]).expect("the list is not empty");
         for id in 1..=count {
             self.group.seat(id, self.context.now_ms, &mut rng);
         }
@@ -65,7 +65,7 @@ impl World {
             return;
         }
         self.count("replica upgraded", None);
-        self.context.note(format_args!("r{at}: is upgraded"));
+        self.context.note(format_args!("r{at}: upgraded"));
         let mut rng = self.own_rng();
         self.kill_replica(at, false, &mut rng);
         self.group.seats[at].reads = READS_VERSION;
@@ -116,7 +116,7 @@ impl World {
         self.context.note(format_args!("r{at}: up, log to #{last}"));
         self.context.checked.add(Invariant::NothingTruncated, 1);
         if last < matched && !metrics.recovering {
-            let what = format!("replica {at} had #{matched} on disk and is up with #{last}");
+            let what = format!("replica {at} had #{matched} on disk but restarted with #{last}");
             self.context.finding(Invariant::NothingTruncated, what);
         }
         if self.weakened == Some(at) && life > 1 {
@@ -157,7 +157,7 @@ impl World {
             // The disk may have been corrupted by a fault. `weakened` no longer says so when the replica is to leave
             // the group.
             if self.weakened != Some(at) && !self.group.seats[at].retired {
-                let what = format!("replica {at} refuses a disk that nobody touched: {why}");
+                let what = format!("replica {at} rejects a disk that was not corrupted: {why}");
                 self.context.finding(Invariant::NothingTruncated, what);
             }
             self.group.seats[at].damaged = true;
@@ -198,7 +198,7 @@ impl World {
         let at = self.group.seat(0, self.context.now_ms, &mut rng);
         self.group.seats[at].retired = true; // until it has an id
         self.count(if old.is_some() { "replica replaced" } else { "replica added" }, None);
-        self.context.note(format_args!("{addr} is to join in the place of {old:?}"));
+        self.context.note(format_args!("{addr} will join, replacing {old:?}"));
         self.replacing.insert(addr.clone(), old);
         self.begin(Command::AdmitReplica { id: None, addr });
     }
@@ -244,7 +244,7 @@ impl World {
             for at in 0..self.group.seats.len() {
                 let seat = &self.group.seats[at];
                 if seat.retired && seat.process.is_some() && !self.is_member(at) {
-                    self.context.note(format_args!("r{at}: is turned off"));
+                    self.context.note(format_args!("r{at}: shut down"));
                     self.group.kill(at, false);
                     self.streams_end(at);
                     self.watches_end(at);
@@ -275,7 +275,7 @@ impl World {
     /// A vote must be on the voter's disk before the voter tells of it.
     pub(crate) fn check_vote(&mut self, voter: u64, term: u64, candidate: u64) {
         let at = self.group.seats.iter().rposition(|seat| seat.id == voter);
-        let at = at.expect("a replica that votes has a seat");
+        let at = at.expect("every voter is a simulated replica");
         let seat = &self.group.seats[at];
         // The disk may be corrupt. `weakened` no longer says so when the replica is to leave the group.
         if self.weakened == Some(at) || seat.damaged || seat.retired {

@@ -24,7 +24,7 @@ pub(crate) fn draw(cluster: &Cluster, rng: &mut Rng) -> Option<Command> {
 
 /// The queue that a job names. Now and then it does not exist.
 pub(crate) fn of_job(cluster: &Cluster, rng: &mut Rng) -> String {
-    let drawn = rng.pick(&NAMES).expect("not empty").to_owned();
+    let drawn = rng.pick(&NAMES).expect("the list is not empty").to_owned();
     if rng.chance(5) { drawn } else { rng.pick(&names(cluster)).unwrap_or(drawn) }
 }
 
@@ -33,7 +33,7 @@ fn names(cluster: &Cluster) -> Vec<String> {
 }
 
 fn spec(rng: &mut Rng) -> QueueSpec {
-    let name = |rng: &mut Rng| rng.pick(&NAMES).expect("not empty").to_owned();
+    let name = |rng: &mut Rng| rng.pick(&NAMES).expect("the list is not empty").to_owned();
     let quota = quota(rng);
     let models: &[&str] = if rng.chance(20) { &["H100"] } else { &[] };
     let spec = QueueSpec {
@@ -48,12 +48,12 @@ fn spec(rng: &mut Rng) -> QueueSpec {
         by_model: models.iter().map(|model| ((*model).to_owned(), self::quota(rng))).collect(),
         lend_gpus: rng.chance(30).then(|| rng.between(0, quota.guarantee_gpus)),
         weight: rng.between(1, 5) as u32,
-        order: rng.pick(&JobOrder::ALL).expect("not empty"),
+        order: rng.pick(&JobOrder::ALL).expect("the list is not empty"),
         preempts: rng.chance(50),
         min_run_ms: if rng.chance(50) { 0 } else { 5_000 },
         shapes: if rng.chance(15) { vec![shape(rng)] } else { Vec::new() },
     };
-    spec.validate().expect("a drawn queue is valid");
+    spec.validate().expect("a generated queue is valid");
     spec
 }
 
@@ -63,7 +63,7 @@ pub(crate) fn in_the_east() -> LabelRule {
 
 /// Whole domains, or some nodes of each. A queue that wants more than the fabric has is refused.
 fn shape(rng: &mut Rng) -> GuaranteedShape {
-    let level = rng.pick(&[Level::Block, Level::Nvlink, Level::Node]).expect("not empty");
+    let level = rng.pick(&[Level::Block, Level::Nvlink, Level::Node]).expect("the list is not empty");
     let nodes = (!rng.chance(50)).then(|| rng.between(1, 2) as u32);
     GuaranteedShape { count: rng.between(1, 2) as u32, level, nodes }
 }

@@ -148,7 +148,7 @@ impl World {
             });
             kept_s = if keeps { kept_s + 1 } else { 0 };
             let what =
-                || format!("{name} lacks its minimum, and allocation {id} keeps a GPU for a trial");
+                || format!("{name} is below its minimum while allocation {id} uses a GPU for a rolling update");
             self.context.check(Invariant::StaysServed, (kept_s > KEPT_S).then(what));
         }
     }

@@ -209,11 +209,11 @@ impl World {
             let was = self.control.look(job, *index);
             let found = match (fell, was) {
                 (true, _) => {
-                    Some(format!("a watch of job {job} went from #{index} or later to it"))
+                    Some(format!("a watch of job {job} received #{index} out of order"))
                 }
                 (_, Some(was)) if was == look => None,
                 (_, was) => {
-                    Some(format!("a watcher of job {job} is shown {look:?} at #{index}: {was:?}"))
+                    Some(format!("a watcher of job {job} received {look:?} at #{index}: {was:?}"))
                 }
             };
             self.context.check(Invariant::StreamsOrdered, found);
@@ -265,7 +265,7 @@ impl World {
                 (known.open, known.over, known.lost) = (None, true, true); // a restore has lost the job
             }
             Shown::Failed(Code::NotFound) => {
-                let what = format!("a watcher of job {job} is told that there is none");
+                let what = format!("a watcher of job {job} received a not-found error");
                 self.context.finding(Invariant::StreamsOrdered, what);
             }
             Shown::Failed(_) | Shown::End => self.watch_broke(watch, stream),
@@ -324,7 +324,7 @@ impl World {
             context.checked.add(Invariant::StreamsOrdered, 1);
             if context.now_ms > since_ms + LASTS_MS {
                 let what = format!(
-                    "a watcher of job {} at replica {} was last told {said:?}; since {since_ms} it is {:?}",
+                    "a watcher of job {} at replica {} last received {said:?}; since {since_ms} it is {:?}",
                     watch.job, open.replica, open.unsaid
                 );
                 context.finding(Invariant::StreamsOrdered, what);
@@ -341,7 +341,7 @@ impl World {
             let knows = watch.look.as_ref() == now || now.is_none();
             let found = (!knows).then(|| {
                 let Watch { job, look, index, .. } = watch;
-                format!("a watcher of job {job} was last shown {look:?} at #{index}; it is {now:?}")
+                format!("a watcher of job {job} last received {look:?} at #{index}; it is {now:?}")
             });
             context.check(Invariant::StreamsOrdered, found);
         }

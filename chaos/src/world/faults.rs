@@ -235,7 +235,7 @@ impl World {
     /// The agent dies shortly after each start, and systemd starts it again, 30 to 200 times.
     fn loop_agent(&mut self, machine: MachineAt, rng: &mut Rng) {
         self.count("agent in a loop", Some(machine));
-        self.context.note(format_args!("m{machine}: the agent is in a loop"));
+        self.context.note(format_args!("m{machine}: the agent is in a crash loop"));
         let left = rng.between(30, 200) as u32;
         self.context.later(1, Event::Loop { machine, left });
     }
@@ -380,10 +380,10 @@ impl World {
         self.count("clock jump", None);
         let now_ms = WALL_MS + self.context.now_ms;
         let far_ms = [1_000, 60_000, 3_600_000, 40 * 86_400_000];
-        let far_ms = rng.pick(&far_ms).expect("not empty");
+        let far_ms = rng.pick(&far_ms).expect("the list is not empty");
         let by_ms = rng.between(1, far_ms);
         let wall_ms = if rng.chance(50) { now_ms + by_ms } else { now_ms - by_ms };
-        self.context.note(format_args!("r{at}: the clock is set by {by_ms} ms"));
+        self.context.note(format_args!("r{at}: the clock jumps by {by_ms} ms"));
         self.group.seats[at].clock.set_wall_ms(wall_ms);
     }
 

@@ -1,5 +1,5 @@
 //! The simulated Raft group. Each replica runs production code in a simulated process, with a simulated disk, clock and
-//! network. This module starts and kills replicas; `faults.rs` and `operators.rs` decide when.
+//! network. This module starts and kills replicas; `faults.rs` and `workload/operators.rs` decide when.
 
 use std::sync::{Arc, atomic::AtomicUsize};
 
@@ -213,7 +213,7 @@ impl Group {
                 self.seats[at].shell.as_ref().map(|shell| shell.replica().metrics())
             };
             let all: Vec<_> = self.active().into_iter().map(|at| (at, up(at))).collect();
-            return Err(format!("nobody leads: {all:?}"));
+            return Err(format!("there is no leader: {all:?}"));
         };
         let term = leader.replica().metrics().term;
         let last = self.truth.last();
@@ -228,15 +228,15 @@ impl Group {
             }
             let status = members.iter().find(|status| status.member.id.0 == seat.id);
             if !status.is_some_and(|status| status.voter) {
-                return Err(format!("replica {at} does not vote"));
+                return Err(format!("replica {at} is not a voter"));
             }
         }
         if leader.replica().is_between() {
-            return Err("a change of voters was begun and is not ended".into());
+            return Err("a membership change is still in progress".into());
         }
         match members.len() == self.active().len() {
             true => Ok(()),
-            false => Err(format!("{} members, {} are wanted", members.len(), self.active().len())),
+            false => Err(format!("{} members, expected {}", members.len(), self.active().len())),
         }
     }
 
@@ -296,6 +296,7 @@ pub(crate) fn server_config(id: u64, addr: &str, timing: &Timing) -> Config {
         listen: std::net::SocketAddr::from(([127, 0, 0, 1], 7077)),
         advertise: Some(addr.to_owned()),
         tls: None,
+        public_tls: None,
         renew_certificate: None,
         backups: None,
         bootstrap: false,
@@ -402,11 +403,11 @@ struct Phone {
 impl Phones {
     fn listen(&self, addr: &str, id: u64, shell: &Arc<RunningReplica>, process: &Process) {
         let line = Line { id, shell: Arc::clone(shell), process: process.clone() };
-        self.lines.lock().expect("no holder panics").insert(addr.to_owned(), line);
+        self.lines.lock().expect("the lock is not poisoned").insert(addr.to_owned(), line);
     }
 
     fn hang_up(&self, addr: &str) {
-        self.lines.lock().expect("no holder panics").remove(addr);
+        self.lines.lock().expect("the lock is not poisoned").remove(addr);
     }
 }
 
@@ -420,8 +421,8 @@ impl Phone {
         T: Send + 'static,
         F: Future<Output = Result<T, Status>> + Send + 'static,
     {
-        let line = self.phones.lines.lock().expect("no holder panics").get(&peer.addr).cloned();
-        let line = line.ok_or_else(|| Status::unavailable("nobody listens there"))?;
+        let line = self.phones.lines.lock().expect("the lock is not poisoned").get(&peer.addr).cloned();
+        let line = line.ok_or_else(|| Status::unavailable("connection refused"))?;
         let (here, there) = (Host::Replica(self.from), Host::Replica(line.id));
         let way = |from, to| {
             let copies = self.phones.net.fate_us(from, to);
@@ -434,7 +435,7 @@ impl Phone {
         tokio::time::sleep(std::time::Duration::from_micros(back_us)).await;
         match answer {
             Ok(Ok(answer)) => answer,
-            _ => Err(Status::unavailable("no answer in time")),
+            _ => Err(Status::unavailable("the request timed out")),
         }
     }
 }

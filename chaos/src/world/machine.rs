@@ -167,7 +167,7 @@ impl Machine {
     fn local_ms(&self, true_ms: u64) -> u64 {
         let elapsed = i128::from(true_ms - self.booted_ms);
         let drifted = elapsed + elapsed * i128::from(self.drift_ppm) / 1_000_000;
-        u64::try_from(drifted).expect("a drift is small")
+        u64::try_from(drifted).expect("the clock drift is small")
     }
 
     /// The first true millisecond at which its clock reads `local_ms` or later.
@@ -448,7 +448,7 @@ impl Machine {
     }
 
     fn launch(&mut self, key: TaskKey, timing: &Timing, context: &mut Context) {
-        let agent = self.agent.as_ref().expect("it has just decided");
+        let agent = self.agent.as_ref().expect("the core has just made a decision");
         let told = agent.told.get(&key).expect("only desired tasks are launched").clone();
         if told.share_milli > 0 {
             // All other tasks on this GPU must be known to the leader. A task that it no longer counts must be gone.
@@ -457,7 +457,7 @@ impl Machine {
             context.checked.add(Invariant::LastOwnerGone, 1);
             if let Some(other) = stranger {
                 let what =
-                    format!("a share beside a stranger: {key:?} beside {other:?} on m{}", self.at);
+                    format!("{key:?} shares a GPU with {other:?}, which is no longer desired, on m{}", self.at);
                 context.finding(Invariant::LastOwnerGone, what);
             }
         }
@@ -587,7 +587,7 @@ impl Machine {
     }
 
     fn wake(&mut self, key: TaskKey, at_ms: u64, context: &mut Context) {
-        let shim = self.shims.get_mut(&key).expect("the caller has it");
+        let shim = self.shims.get_mut(&key).expect("the caller checked that the task exists");
         let sooner = shim.wake_ms <= context.now_ms || at_ms < shim.wake_ms;
         if sooner && at_ms < u64::MAX {
             shim.wake_ms = at_ms;
@@ -596,7 +596,7 @@ impl Machine {
     }
 
     fn exit(&mut self, key: TaskKey, code: i32, context: &mut Context) {
-        let shim = self.shims.get_mut(&key).expect("the caller has it");
+        let shim = self.shims.get_mut(&key).expect("the caller checked that the task exists");
         let started = shim.phase != Phase::Starting;
         let done = started && code == 0 && !shim.terminated;
         let message = shim.stop.as_ref().map_or("", |stop| stop.reason.as_str()).to_owned();
@@ -639,7 +639,7 @@ impl Machine {
                 self.send(session, ToLeader::Checkpoint { key }, context);
             }
         }
-        let agent = self.agent.as_mut().expect("it was here");
+        let agent = self.agent.as_mut().expect("the entry exists");
         if let Some((seq, keys)) = agent.core.report(local_ms, RESEND_MS) {
             let tasks = keys.into_iter().filter_map(|key| {
                 Some(agent.with_probe(
@@ -755,7 +755,7 @@ fn wanted(task: &DesiredTask, local_ms: u64) -> Wanted {
     let stop = task.stop.map(|(term_in_ms, kill_in_ms)| StopAt {
         term_at_ms: local_ms + term_in_ms.min(kill_in_ms),
         kill_at_ms: local_ms + kill_in_ms,
-        reason: "the leader says so".to_owned(),
+        reason: "ordered by the leader".to_owned(),
     });
     let gpus = task.gpus.iter().map(Ordinal).collect();
     Wanted {

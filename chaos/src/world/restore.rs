@@ -142,14 +142,14 @@ impl World {
         let missing =
             kept.iter().filter(|(key, (at, _))| retained.contains(at) && lacks(*key)).count();
         let found = (missing > 0 && coverage == backup::Coverage::Whole)
-            .then(|| format!("a backup of #{index} lacks {missing} records and does not say so"));
+            .then(|| format!("a backup of #{index} is missing {missing} records and does not report it"));
         self.context.check(Invariant::SnapshotReplays, found);
         let strange = read.records.iter().find(|record| {
             let is_known = |(at, value): &(u64, _)| *at <= index && *value == record.value;
             !kept.get(&record.key).is_some_and(is_known)
         });
         let found = (!same || strange.is_some()).then(|| {
-            format!("a backup of #{index} is not of that index: same state {same}, {strange:?}")
+            format!("a backup of #{index} does not match that index: same state {same}, {strange:?}")
         });
         self.context.check(Invariant::SnapshotReplays, found);
         self.context
@@ -235,14 +235,14 @@ impl World {
         self.group.kill(at, false);
         match made {
             Ok(id) => {
-                self.context.note(format_args!("r{at}: made of a backup, as replica {id}"));
+                self.context.note(format_args!("r{at}: restored from a backup as replica {id}"));
                 self.group.seats[at].id = id;
                 self.restores.making = None;
                 self.start_replica(at);
             }
             // The disk may have been full, for example. It is mended, and the replica is made again.
             Err(why) => {
-                self.context.note(format_args!("r{at}: cannot be made of a backup: {why}"));
+                self.context.note(format_args!("r{at}: cannot be restored from a backup: {why}"));
                 self.mend_disk(at);
                 self.context.later(500, Event::StartReplica { replica: at });
             }
@@ -263,13 +263,13 @@ impl World {
 
     /// All that the checks know goes back to the backup.
     fn go_back(&mut self, bytes: &[u8], unix_s: u64, at: ReplicaAt) {
-        let read = backup::read(bytes).expect("it was read before");
+        let read = backup::read(bytes).expect("the backup was read above");
         let addr = self.group.seats[at].addr.clone();
         let timing = self.timing.initial();
         let (cluster, _, written) =
             read.cluster.reincarnate(&addr, unix_s, timing, LONGEST_LEASE_MS);
         let index = cluster.applied();
-        self.context.note(format_args!("all goes back to #{index}"));
+        self.context.note(format_args!("the cluster is restored to #{index}"));
         self.truth.go_back(index, cluster.state_hash());
         self.void_operations(index);
         let records = read.records.into_iter().map(|record| (record.key, (index, record.value)));

@@ -157,7 +157,7 @@ pub(crate) fn fabric(rng: &mut Rng, cpu_node: bool) -> FabricRecord {
     if cpu_node {
         text += &format!("block cpu: n{} x0\n", name + 1);
     }
-    drawing::parse(&text).expect("a drawn fabric is valid")
+    drawing::parse(&text).expect("a generated fabric is valid")
 }
 
 /// A job. It may ask for more than the fabric has.
@@ -167,7 +167,7 @@ pub(crate) fn job(number: usize, rng: &mut Rng, version: u32) -> JobSpec {
         user: String::new(),
         run: Default::default(),
         name: format!("job-{number}"),
-        tenant: rng.pick(&TENANTS).expect("not empty").into(),
+        tenant: rng.pick(&TENANTS).expect("the list is not empty").into(),
         queue: "main".into(),
         priority: rng.between(0, 3) as u32,
         workers: rng.between(1, 4) as u32,
@@ -208,7 +208,7 @@ pub(crate) fn job(number: usize, rng: &mut Rng, version: u32) -> JobSpec {
     if spec.validate().is_err() {
         (spec.shape.groups, spec.shape.spread) = (Vec::new(), Vec::new()); // not beside every level
     }
-    spec.validate().expect("a drawn job is valid");
+    spec.validate().expect("a generated job is valid");
     spec
 }
 
@@ -225,7 +225,7 @@ fn shape(workers: u32, rng: &mut Rng) -> Shape {
     }
     shape.move_after_ms = rng.chance(30).then(|| rng.between(1, 20) * 1_000);
     if workers.is_multiple_of(2) && shape.min_workers.is_none() && rng.chance(40) {
-        let level = rng.pick(&[Level::Node, Level::Nvlink, Level::Block]).expect("not empty");
+        let level = rng.pick(&[Level::Node, Level::Nvlink, Level::Block]).expect("the list is not empty");
         shape.groups = vec![Group { workers: 2, level, preferred: false }];
     } else if workers > 1 && rng.chance(20) {
         shape.spread = vec![Spread { workers: rng.between(1, 2) as u32, level: Level::Node }];
@@ -264,7 +264,7 @@ pub(crate) fn filler(rng: &mut Rng, version: u32) -> FillerSpec {
         container: None,
         serving: Box::default(),
     };
-    spec.validate().expect("a drawn filler is valid");
+    spec.validate().expect("a generated filler is valid");
     spec
 }
 

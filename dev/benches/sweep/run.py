@@ -64,7 +64,7 @@ def queue_ms(addr: str, seconds: int) -> list[float]:
 
 
 def nodes_cut_off(logs: Path) -> int:
-    return sum("the node lease has run out" in log.read_text() for log in logs.iterdir())
+    return sum("the node lease expired because" in log.read_text() for log in logs.iterdir())
 
 
 def main() -> None:

@@ -4,11 +4,11 @@
 //! measure anything.
 
 use std::cmp::Ordering;
-use std::fs;
 use std::io::{Write, stdout};
 use std::process::ExitCode;
 
 use comfy_table::{Table, presets};
+use procfs::{CpuInfo, Current};
 use serde::Serialize;
 
 use crate::plot::Plot;
@@ -156,7 +156,7 @@ impl Report {
 
     /// One JSON object on one line.
     pub fn json(&self) -> String {
-        serde_json::to_string(self).expect("plain numbers and strings serialise")
+        serde_json::to_string(self).expect("numbers and strings are serializable")
     }
 
     /// The figure of that name.
@@ -198,7 +198,7 @@ impl Report {
         }
         let held = self.checks.iter().filter(|check| check.ok).count();
         if !self.checks.is_empty() {
-            text.push_str(&format!("\n{held} of {} checks held", self.checks.len()));
+            text.push_str(&format!("\n{held} of {} checks passed", self.checks.len()));
         }
         if let Some(hash) = &self.state_hash {
             text.push_str(&format!("\nstate hash {hash}"));
@@ -252,9 +252,8 @@ fn rounded(value: f64) -> f64 {
 }
 
 fn machine() -> String {
-    let cpus = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
-    let model = cpus.lines().find_map(|line| line.strip_prefix("model name")).unwrap_or("unknown");
-    let model = model.trim_start_matches(['\t', ' ', ':']);
+    let cpus = CpuInfo::current().ok();
+    let model = cpus.as_ref().and_then(|cpus| cpus.model_name(0)).unwrap_or("unknown");
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let build = if cfg!(debug_assertions) { ", debug build" } else { "" };
     format!("{cores} × {model}{build}")

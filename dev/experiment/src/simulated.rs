@@ -75,7 +75,7 @@ impl ReportMaker {
     }
 
     fn last(&mut self) -> &mut Figure {
-        self.report.figures.last_mut().expect("a figure was added before")
+        self.report.figures.last_mut().expect("a figure was added first")
     }
 
     /// What the page shows above the figures.

@@ -88,5 +88,5 @@ fn published_results_stand_beside_and_say_who_shares_gpus() {
 fn an_unknown_policy_is_refused() {
     let error = "lottery".parse::<Policy>().unwrap_err().to_string();
     let names = "rowen, rowen-unaware, srtf, srsf, tiresias-l, themis, fifo";
-    assert_eq!(error, format!("\"lottery\" is no policy; choose among {names}"));
+    assert_eq!(error, format!("unknown policy \"lottery\"; choose from {names}"));
 }

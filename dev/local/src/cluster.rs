@@ -62,18 +62,18 @@ impl Cluster {
     fn prepare(options: Options) -> Result<Cluster> {
         let Options { data, listen, timing, .. } = options;
         fs::create_dir_all(data.join("logs"))
-            .with_context(|| format!("cannot make {}", data.display()))?;
+            .with_context(|| format!("cannot create {}", data.display()))?;
         // Processes are found again by this path in their arguments, so it must not have two forms.
         let data = data.canonicalize()?;
         let lock = File::create(data.join("lock"))?;
         ensure!(
             lock.try_lock().is_ok(),
-            "{} is in use by another `rowen dev`; stop that one or name another folder",
+            "{} is in use by another `rowen dev`; stop it or choose another directory with --data",
             data.display()
         );
         // Some are left only where both the last owner and its guard were killed.
         sweep::kill_all_under(&data)?;
-        let exe = std::env::current_exe().context("cannot find my own executable")?;
+        let exe = std::env::current_exe().context("cannot find the rowen executable")?;
         let guard = guard::Guard::start(&exe, &data)?;
         let state = data.join("state");
         let config = ServeFile {
@@ -163,7 +163,7 @@ impl Cluster {
     /// Starts the agent of a node, for the first time or after its end.
     pub fn start_agent(&mut self, node: &str) -> Result<()> {
         let found = self.fabric.nodes.iter().find(|n| n.name == node);
-        let found = found.with_context(|| format!("no node {node:?} in the fabric"))?;
+        let found = found.with_context(|| format!("node {node:?} is not in the fabric"))?;
         let agent = Process::agent(&self.exe, &self.data, &self.addr(), found)?;
         self.agents.insert(node.to_string(), agent);
         Ok(())
@@ -192,7 +192,7 @@ impl Cluster {
             self.ensure_alive()?;
             if Instant::now() > deadline {
                 let logs = self.data.join("logs");
-                bail!("not up after {} s: {missing:?}; see {}", limit.as_secs(), logs.display());
+                bail!("these nodes are not up after {} s: {missing:?}; see {}", limit.as_secs(), logs.display());
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -260,7 +260,7 @@ impl Cluster {
             (None, None) => fabric::example()?,
         };
         if present.as_ref() != Some(&self.fabric) {
-            rpc.set_fabric(self.fabric.clone()).await.context("the fabric was refused")?;
+            rpc.set_fabric(self.fabric.clone()).await.context("the control plane rejected the fabric")?;
         }
         Ok(())
     }
@@ -269,7 +269,7 @@ impl Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         if let Err(error) = self.stop() {
-            tracing::error!("cannot end the local cluster: {error:#}");
+            tracing::error!("cannot stop the local cluster: {error:#}");
         }
     }
 }

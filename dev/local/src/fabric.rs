@@ -18,7 +18,7 @@ const RACK_NODES: u32 = 4;
 /// The example fabric that the demo runs on.
 pub fn example() -> Result<v1::Fabric> {
     let inventory: Inventory =
-        serde_saphyr::from_str(EXAMPLE).context("examples/fabric.yaml does not parse")?;
+        serde_saphyr::from_str(EXAMPLE).context("cannot parse examples/fabric.yaml")?;
     Ok(fabric_to_proto(&inventory.expand()?))
 }
 

@@ -29,7 +29,7 @@ impl Guard {
             .stdout(Stdio::null())
             .process_group(0)
             .spawn()
-            .context("cannot start the cluster's guard")?;
+            .context("cannot start the cluster's cleanup process")?;
         Ok(Guard { child })
     }
 }

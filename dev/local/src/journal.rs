@@ -15,6 +15,8 @@ use anyhow::{Context, Result};
 use rowen_client::{boottime_ns, now_ms};
 use serde::{Deserialize, Serialize};
 
+use crate::sweep;
+
 /// The variable that tells a task where the journal is.
 pub const JOURNAL_ENV: &str = "ROWEN_DEMO_JOURNAL";
 
@@ -190,7 +192,7 @@ pub fn read(path: &Path) -> Result<Vec<Line>> {
         Err(error) => return Err(error.into()),
     };
     let complete = text.rsplit_once('\n').map_or("", |(complete, _)| complete);
-    let parse = |line| serde_json::from_str(line).context("the journal has a broken line");
+    let parse = |line| serde_json::from_str(line).context("the journal has a malformed line");
     complete.lines().map(parse).collect()
 }
 
@@ -201,7 +203,7 @@ pub fn read(path: &Path) -> Result<Vec<Line>> {
 pub fn conflicts(lines: &[Line]) -> Vec<String> {
     let clashes = lines.iter().filter(|line| line.what == What::Clash);
     let mut conflicts: Vec<String> =
-        clashes.map(|line| format!("{} found {} held", line.who, line.note)).collect();
+        clashes.map(|line| format!("{} found {} already in use", line.who, line.note)).collect();
     let lives = lives(lines);
     let mut by_gpu: BTreeMap<(&str, u32), Vec<&Life>> = BTreeMap::new();
     let mut by_job: BTreeMap<&str, Vec<&Life>> = BTreeMap::new();
@@ -262,9 +264,10 @@ pub fn lives(lines: &[Line]) -> Vec<Life<'_>> {
     lives
 }
 
-/// Whether a process still runs. A zombie has no arguments any more.
+/// Whether a process is still running. A process loses its arguments when it starts to exit, before it is a zombie.
 pub fn is_alive(pid: u32) -> bool {
-    fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|arguments| !arguments.is_empty())
+    let process = procfs::process::Process::new(pid.cast_signed());
+    process.is_ok_and(|process| !sweep::arguments(&process).is_empty())
 }
 
 fn notice_deadline() -> Option<u64> {
@@ -324,7 +327,7 @@ mod tests {
     fn a_clash_is_a_conflict() {
         let mut clash = line(1, What::Clash, &who("job", "7", 2, 1, &[0]));
         clash.note = "gpu-n1-0".into();
-        assert_eq!(conflicts(&[clash]), ["job 7 attempt 2 rank 1 on n1 found gpu-n1-0 held"]);
+        assert_eq!(conflicts(&[clash]), ["job 7 attempt 2 rank 1 on n1 found gpu-n1-0 already in use"]);
     }
 
     #[test]

@@ -43,6 +43,8 @@ impl Process {
         let command = unsafe { command.pre_exec(|| Ok(nix::unistd::setsid().map(drop)?)) };
         let child = command
             .env("NO_COLOR", "1")
+            // The user's certificate is for another cluster. A local replica with TLS has its own in `serve.toml`.
+            .env_remove("ROWEN_TLS")
             .stdin(Stdio::null())
             .stdout(file.try_clone()?)
             .stderr(file)
@@ -86,7 +88,7 @@ impl Process {
         let Some(status) = self.child.try_wait()? else { return Ok(()) };
         let text = fs::read_to_string(&self.log).unwrap_or_default();
         let last = text.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or("no output");
-        bail!("the {} ended ({status}): {last}; see {}", self.name, self.log.display())
+        bail!("the {} exited ({status}): {last}; see {}", self.name, self.log.display())
     }
 
     /// Whether it has ended after running well for a while; fails when it ended at once.

@@ -56,7 +56,7 @@ impl Group {
     pub async fn start_with(data: &Path, count: usize, timing: Timing, tls: bool) -> Result<Group> {
         fs::create_dir_all(data.join("logs"))?;
         let data = data.canonicalize()?;
-        let exe = std::env::current_exe().context("cannot find my own executable")?;
+        let exe = std::env::current_exe().context("cannot find the rowen executable")?;
         let guard = guard::Guard::start(&exe, &data)?;
         let addresses = free_addresses(count)?.into_iter();
         let replicas = addresses.map(|addr| Replica { addr, process: None }).collect();
@@ -153,7 +153,7 @@ impl Group {
             self.ensure_alive()?;
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        bail!("no replica leads; see {}", self.data.join("logs").display())
+        bail!("no replica is the leader; see {}", self.data.join("logs").display())
     }
 
     /// The replica's process id, while it lives.
@@ -205,7 +205,7 @@ impl Group {
                 return Ok(());
             }
             self.ensure_alive()?;
-            ensure!(Instant::now() < deadline, "not all replicas vote after 30 s: {replicas:?}");
+            ensure!(Instant::now() < deadline, "not all replicas are voters after 30 s: {replicas:?}");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
@@ -265,9 +265,10 @@ impl Group {
     pub fn run(&self, args: &[&str]) -> Result<()> {
         let mut command = Command::new(&self.exe);
         command.args(args).env("ROWEN_ADDR", self.addrs().join(",")).stdin(Stdio::null());
-        if let Some(tls) = &self.tls {
-            command.env("ROWEN_TLS", tls.join("operator"));
-        }
+        match &self.tls {
+            Some(tls) => command.env("ROWEN_TLS", tls.join("operator")),
+            None => command.env_remove("ROWEN_TLS"),
+        };
         let output = command.output().context("cannot start rowen")?;
         let said = String::from_utf8_lossy(&output.stderr);
         ensure!(output.status.success(), "rowen {}: {}", args.join(" "), said.trim());
@@ -300,7 +301,7 @@ impl Drop for Group {
         self.kill_all();
         self.agents.values_mut().for_each(Process::kill);
         if let Err(error) = sweep::kill_all_under(&self.data) {
-            tracing::error!("cannot end the replicas: {error:#}");
+            tracing::error!("cannot stop the replicas: {error:#}");
         }
     }
 }

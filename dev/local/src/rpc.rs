@@ -14,8 +14,9 @@ use rowen_api::v1::job_service_client::JobServiceClient;
 use rowen_api::v1::market_service_client::MarketServiceClient;
 use rowen_api::v1::node_service_client::NodeServiceClient;
 use rowen_api::v1::queue_service_client::QueueServiceClient;
-use rowen_client::{has_ended, job_state, random_id, whole};
+use rowen_client::{random_id, whole};
 use rowen_tls::Connector;
+use rowen_views::{has_ended, job_state};
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
@@ -191,7 +192,7 @@ impl Rpc {
             return Ok(job);
         }
         let Some(last) = last else {
-            bail!("nothing was heard of job {id} for {} s", limit.as_secs());
+            bail!("received no update for job {id} in {} s", limit.as_secs());
         };
         bail!(
             "job {id} is still {} (attempt {}) after {} s: {}{}",
@@ -217,7 +218,7 @@ impl Rpc {
             }
             tokio::time::sleep(Duration::from_millis(500)).await;
         }
-        Err(Status::unavailable(format!("a node of job {id} does not give its log")))
+        Err(Status::unavailable(format!("cannot read the log of job {id} from one of its nodes")))
     }
 
     /// None: a part of it cannot be read now.

@@ -5,7 +5,8 @@
 //! an editor or `tail -f`, are not killed.
 
 use std::collections::BTreeSet;
-use std::fs;
+use std::ffi::OsStr;
+use std::io::Read;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -13,6 +14,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use procfs::process::{Process, all_processes};
 
 /// SIGKILL to every control plane, agent, shim and task of `dir`, until none is left.
 pub(crate) fn kill_all_under(dir: &Path) -> Result<()> {
@@ -27,7 +29,7 @@ pub(crate) fn kill_all_under(dir: &Path) -> Result<()> {
         }
         empty_looks = 0;
         if Instant::now() > deadline {
-            bail!("cannot end the processes {found:?} of {}", dir.display());
+            bail!("cannot kill processes {found:?}, which use {}", dir.display());
         }
         for pid in found {
             // It may be gone already.
@@ -40,9 +42,11 @@ pub(crate) fn kill_all_under(dir: &Path) -> Result<()> {
 
 /// The live processes of `dir` (zombies have neither arguments nor environment, and no GPU).
 pub(crate) fn find_under(dir: &Path) -> BTreeSet<i32> {
-    let all: Vec<Seen> = pids().filter_map(Seen::read).collect();
-    let direct = |seen: &&Seen| belongs(seen.pid, dir);
-    let mut found: BTreeSet<i32> = all.iter().filter(direct).map(|seen| seen.pid).collect();
+    let me = std::process::id().cast_signed();
+    // Processes that exit during the scan are skipped.
+    let others = all_processes().into_iter().flatten().flatten().filter(|other| other.pid != me);
+    let all: Vec<Seen> = others.filter_map(|process| Seen::read(&process, dir)).collect();
+    let mut found: BTreeSet<i32> = all.iter().filter(|s| s.belongs).map(|s| s.pid).collect();
     // Then what they started, even where it cleared its environment.
     loop {
         let groups: BTreeSet<i32> =
@@ -62,46 +66,38 @@ struct Seen {
     parent: i32,
     group: i32,
     live: bool,
+    belongs: bool,
 }
 
 impl Seen {
-    // /proc/PID/stat: pid (name) state ppid pgrp …; the name may hold spaces and brackets.
-    fn read(pid: i32) -> Option<Seen> {
-        let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-        let (_, rest) = stat.rsplit_once(')')?;
-        let mut fields = rest.split_whitespace();
-        let live = !matches!(fields.next()?, "Z" | "X");
-        let parent = fields.next()?.parse().ok()?;
-        let group = fields.next()?.parse().ok()?;
-        Some(Seen { pid, parent, group, live })
+    fn read(process: &Process, dir: &Path) -> Option<Seen> {
+        let stat = process.stat().ok()?;
+        let (live, belongs) = (!matches!(stat.state, 'Z' | 'X'), belongs(process, dir));
+        Some(Seen { pid: stat.pid, parent: stat.ppid, group: stat.pgrp, live, belongs })
     }
 }
 
-fn pids() -> impl Iterator<Item = i32> {
-    let me = std::process::id().cast_signed();
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    entries
-        .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
-        .filter(move |pid: &i32| *pid != me)
+/// The NUL-separated arguments of a process, or nothing if it has exited. `Process::cmdline` is not used, because it
+/// fails on paths that are not UTF-8.
+pub(crate) fn arguments(process: &Process) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    if let Ok(mut file) = process.open_relative("cmdline") {
+        let _ = file.read_to_end(&mut bytes);
+    }
+    bytes
 }
 
-fn belongs(pid: i32, dir: &Path) -> bool {
-    let Ok(arguments) = fs::read(format!("/proc/{pid}/cmdline")) else { return false };
+fn belongs(process: &Process, dir: &Path) -> bool {
+    let is_under = |path: &OsStr| Path::new(path).starts_with(dir);
+    let arguments = arguments(process);
     let mut arguments = arguments.split(|byte| *byte == 0).skip(1);
     if matches!(arguments.next(), Some(b"serve" | b"agent" | b"shim"))
-        && arguments.any(|argument| is_under(argument, dir))
+        && arguments.map(OsStr::from_bytes).any(is_under)
     {
         return true;
     }
-    let Ok(environment) = fs::read(format!("/proc/{pid}/environ")) else { return false };
-    environment
-        .split(|byte| *byte == 0)
-        .filter_map(|variable| variable.strip_prefix(b"ROWEN_TASK_DIR="))
-        .any(|value| is_under(value, dir))
-}
-
-fn is_under(path: &[u8], dir: &Path) -> bool {
-    Path::new(std::ffi::OsStr::from_bytes(path)).starts_with(dir)
+    let environment = process.environ().unwrap_or_default();
+    environment.get(OsStr::new("ROWEN_TASK_DIR")).is_some_and(|path| is_under(path))
 }
 
 #[cfg(test)]

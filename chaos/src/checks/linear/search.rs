@@ -70,7 +70,7 @@ impl<'a> Search<'a> {
             if subset(&self.answered, &done) {
                 return Some(true);
             }
-            let (state, next) = path.last_mut().expect("left by return only");
+            let (state, next) = path.last_mut().expect("the loop exits only by returning");
             let Some(number) = (*next..self.operations.len())
                 .find(|number| !contains(&done, *number) && subset(&self.before[*number], &done))
             else {

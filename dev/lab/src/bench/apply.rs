@@ -46,7 +46,7 @@ pub(super) fn measure(args: &Args) -> Result<Report> {
     let checks = vec![Check {
         name: "the log gives the same plans again".into(),
         ok: done.other_plans == 0,
-        detail: format!("{} plans, {} others", done.plans, done.other_plans),
+        detail: format!("{} plans, {} differ", done.plans, done.other_plans),
     }];
     Ok(Report::new("bench apply", 1, figures, checks))
 }
@@ -109,6 +109,6 @@ fn carry_out(mut core: Core, log: &[(u64, Vec<u8>)]) -> Result<Done> {
 }
 
 fn cpu_time() -> Result<Duration> {
-    let now = clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).context("the thread's clock")?;
+    let now = clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).context("cannot read the thread's CPU clock")?;
     Ok(now.into())
 }

@@ -21,9 +21,9 @@ pub(super) fn process_starts(exe: &str, folder: &Path, count: u32) -> Result<Vec
             .env_remove("ROWEN_JOB_ID")
             .stdin(Stdio::null())
             .status()?;
-        ensure!(status.success(), "a bare demo-worker failed: {status}");
+        ensure!(status.success(), "demo-worker failed when run directly: {status}");
         let stamp = std::fs::read_to_string(folder.join("bare"))?;
-        let stamp: u64 = stamp.parse().context("a stamp is no number")?;
+        let stamp: u64 = stamp.parse().context("the timestamp file does not contain a number")?;
         samples.push(stamp.saturating_sub(begun_ns) as f64 / 1e6);
     }
     Ok(samples)

@@ -10,9 +10,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use rowen_api::v1::{CordonNodeRequest, CordonNodeResponse, RequestId};
-use rowen_client::{note, random_id};
+use rowen_client::random_id;
 use rowen_experiment::{Check, Figure, Report, percentile};
 use rowen_local::{Group, Timing, fabric};
+use rowen_terminal::note;
 use rowen_tls::Connector;
 use tonic::Status;
 
@@ -88,11 +89,11 @@ async fn with_replicas(args: &Args, folder: &Path, replicas: u8) -> Result<(Vec<
         _ => None,
     };
     if replicas == 3 && peer.is_none() {
-        note(&format!("no {} on the PATH: nothing is measured beside", args.etcd));
+        note(&format!("{} is not on the PATH, so the comparison is skipped", args.etcd));
     }
     let (led, followed) = group.pids().into_iter().partition::<Vec<_>, _>(|(at, _)| *at == leader);
     let own = Side {
-        leader: led.first().context("the leader is gone")?.1,
+        leader: led.first().context("the leader is not running")?.1,
         followers: followed.into_iter().map(|(_, pid)| pid).collect(),
     };
     let connector = args.with_tls.then(|| group.connector().clone());

@@ -21,10 +21,10 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use rowen_client::note;
 use rowen_experiment::{Check, Figure, Report, percentile};
 use rowen_raft::{Member, Replica, ReplicaConfig, ReplicaId};
 use rowen_state::{Cluster, JobId};
+use rowen_terminal::note;
 
 use self::traffic::{Machine, Pace, Traffic};
 use super::common::Common;
@@ -239,7 +239,7 @@ fn curve(samples: &[Sample], config: &ReplicaConfig) -> Result<Vec<Figure>> {
     // Until then no period was dropped.
     let kept = config.archive_period_entries * config.archive_retain;
     let whole = samples.iter().rfind(|sample| sample.entries < kept && sample.ended_jobs > 0);
-    let whole = whole.context("no job ended before the first period went")?;
+    let whole = whole.context("no job finished before the first archive period was deleted")?;
     let per_job = whole.archive as f64 / whole.ended_jobs as f64;
     let payload = whole.archived_bytes as f64 / whole.ended_jobs as f64;
     figures.push(

@@ -116,7 +116,7 @@ impl Etcd {
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
-        bail!("etcd found no leader within {} s", FORM.as_secs())
+        bail!("etcd did not elect a leader within {} s", FORM.as_secs())
     }
 }
 

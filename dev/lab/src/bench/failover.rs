@@ -10,10 +10,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use rowen_api::v1::{Job, JobState};
-use rowen_client::{Client, job_state};
+use rowen_client::Client;
 use rowen_experiment::{Check, Figure, Report, percentile};
 use rowen_local::journal::{self, What, is_alive};
 use rowen_local::{Group, Timing, fabric};
+use rowen_views::job_state;
 
 use super::common::Common;
 use super::submitters::{
@@ -62,7 +63,7 @@ pub(super) async fn measure(args: &Args, folder: &Path) -> Result<Report> {
         leader.add(times);
     }
     for round in 0..args.all_kills {
-        let times = bench.kill_all().await.with_context(|| format!("kill of all {}", round + 1))?;
+        let times = bench.kill_all().await.with_context(|| format!("round {} of killing all replicas", round + 1))?;
         all.add(times);
     }
     bench.acknowledged.extend(load.stop().await?);
@@ -181,7 +182,7 @@ impl Bench {
         let started = || Ok::<_, anyhow::Error>(self.pids()?.len() == NODES as usize);
         let deadline = Instant::now() + GIVE_UP;
         while !started()? {
-            anyhow::ensure!(Instant::now() < deadline, "the gang's workers do not start");
+            anyhow::ensure!(Instant::now() < deadline, "the gang's workers did not start");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         Ok(id)
@@ -200,7 +201,7 @@ impl Bench {
                 && pids.len() == whole
                 && alive == whole,
             detail: format!(
-                "{} {}, attempt {}, {} processes ever, {alive} alive",
+                "{} {}, attempt {}, {} processes started, {alive} running",
                 job_state(job.state()),
                 job.reason,
                 job.attempt,

@@ -12,10 +12,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use nix::sys::signal::Signal;
 use rowen_api::v1::{JobSpec, JobState};
-use rowen_client::{Client, note};
+use rowen_client::Client;
 use rowen_experiment::{Check, Figure, Report};
 use rowen_local::journal;
 use rowen_local::{Group, Timing, fabric};
+use rowen_terminal::note;
 use tokio::net::TcpStream;
 use tokio::time::sleep;
 
@@ -115,7 +116,7 @@ pub(super) async fn measure(_: &Args, folder: &Path) -> Result<Report> {
     for (fault, name) in Fault::ALL {
         sleep(LOAD).await;
         let write_ms = bench.suffer(fault).await.context(name)?;
-        note(&format!("{name}: the next write after {write_ms:.0} ms"));
+        note(&format!("{name}: the next write succeeded after {write_ms:.0} ms"));
         let figure = Figure::new("next_write", name, write_ms, "ms");
         figures.push(if fault.stops_all() { figure } else { figure.at_most(WRITE_BAR_MS) });
     }
@@ -125,7 +126,7 @@ pub(super) async fn measure(_: &Args, folder: &Path) -> Result<Report> {
     figures.extend(found);
     let mut logs = bench.group.logs()?;
     logs.sort_by_key(|(_, bytes)| *bytes);
-    let (name, bytes) = logs.pop().context("every process has a log")?;
+    let (name, bytes) = logs.pop().context("no process has a log file")?;
     let log = Figure::new("largest_log", name, bytes as f64 / minutes, "B/min");
     figures.push(log.at_most(LOG_BAR_BYTES_PER_MIN));
     checks.push(bench.gang_runs(gang).await?);

@@ -185,7 +185,7 @@ pub(super) async fn measure(args: &Args, folder: &Path) -> Result<Report> {
     let mut group = Group::start_with(&folder.join("cluster"), 1, Timing::default(), true).await?;
     let leader = group.leader().await?;
     group.rpc(leader).set_fabric(fabric::of_size(64, 8)?).await?;
-    let pid = group.pid(leader).context("the replica is dead")?;
+    let pid = group.pid(leader).context("the replica is not running")?;
     // The certificate of the authority is no secret.
     let trust = folder.join("trust");
     std::fs::create_dir_all(&trust)?;

@@ -16,9 +16,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use rowen_api::v1::{self, JobState};
-use rowen_client::note;
 use rowen_experiment::{Check, Figure, Report, percentile};
 use rowen_local::{Group, Timing, fabric};
+use rowen_terminal::note;
 
 use self::agents::{Agents, Setting};
 use self::journal::{Journal, Life};
@@ -156,14 +156,14 @@ impl Bench {
             let few = format!("{} of {} agents are attached", leases.len(), self.count);
             ensure!(Instant::now() < deadline, "{few}; {:?}", self.journal.faults());
             tokio::select! {
-                () = self.agents.failed() => bail!("an agent ended: {:?}", self.journal.faults()),
+                () = self.agents.failed() => bail!("an agent exited: {:?}", self.journal.faults()),
                 () = tokio::time::sleep(Duration::from_millis(5)) => {}
             }
         }
     }
 
     async fn used(&mut self, leader: usize) -> Result<Used> {
-        let pid = |at| self.group.pid(at).context("a replica is dead");
+        let pid = |at| self.group.pid(at).context("a replica is not running");
         let (leader_pid, pids) = (pid(leader)?, [pid(0)?, pid(1)?, pid(2)?]);
         let all_s = pids.into_iter().map(proc::cpu_s).sum::<Result<f64>>()?;
         let leader_s = proc::cpu_s(leader_pid)?;
@@ -240,7 +240,7 @@ impl Bench {
     /// The newest figure of that name.
     fn figure(&mut self, name: &str) -> &mut Figure {
         let found = self.figures.iter_mut().rfind(|figure| figure.name == name);
-        found.expect("it was measured just now")
+        found.expect("it was measured above")
     }
 
     fn bar(&mut self, name: &str, bar: impl FnOnce(Figure) -> Figure) {
@@ -345,7 +345,7 @@ impl Bench {
                 return Ok(());
             }
             if Instant::now() > deadline {
-                note(&format!("{} of {submitted} jobs are not over", submitted - over));
+                note(&format!("{} of {submitted} jobs have not finished", submitted - over));
                 return Ok(()); // the checks name the jobs that are not
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -365,7 +365,7 @@ impl Bench {
         let status = rpc.status().await?;
         self.add("invariants hold", &status.violations, format!("{} entries", status.applied));
         let left = status.jobs_queued + status.jobs_running;
-        let left = if left == 0 { vec![] } else { vec![format!("{left} jobs wait or run")] };
+        let left = if left == 0 { vec![] } else { vec![format!("{left} jobs are queued or running")] };
         self.add("nothing is left behind", &left, "no job waits or runs".into());
         let nodes = rpc.nodes().await?;
         let gone = nodes.iter().filter(|node| node.state != "up");

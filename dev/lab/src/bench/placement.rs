@@ -12,9 +12,9 @@ pub(super) mod world;
 use std::hint::black_box;
 
 use anyhow::{Result, ensure};
-use rowen_client::note;
 use rowen_experiment::{Check, Figure, Report, percentile};
 use rowen_state::{Cluster, Decision, JobId, Plan};
+use rowen_terminal::note;
 
 use self::span::Spans;
 use self::world::{Load, NODE_GPUS, World, gang, shape};
@@ -57,7 +57,7 @@ pub(crate) struct Args {
 pub(super) fn measure(args: &Args) -> Result<Report> {
     let mut bench = Bench { samples: args.samples, figures: Vec::new(), outcomes: Vec::new() };
     for &gpus in &args.gpus {
-        ensure!(gpus % NODE_GPUS == 0, "--gpus: {gpus} is no multiple of {NODE_GPUS}");
+        ensure!(gpus % NODE_GPUS == 0, "--gpus: {gpus} is not a multiple of {NODE_GPUS}");
         let before = proc::resident_bytes(std::process::id())?;
         for load in [Load::Empty, Load::Half, Load::Full95] {
             note(&format!("{gpus} GPUs, {}", load.name()));
@@ -163,7 +163,7 @@ impl Bench {
     /// jobs get planned starts, and others may start before them where that delays none.
     fn cycle(&mut self, gpus: u32, limit_ms: Option<u64>) -> Result<()> {
         let limits = if limit_ms.is_some() { " with time limits" } else { "" };
-        note(&format!("{gpus} GPUs, {PENDING} jobs{limits} wait"));
+        note(&format!("{gpus} GPUs, {PENDING} pending jobs{limits}"));
         let mut world = World::limited(gpus, Load::Full95, limit_ms)?;
         for number in 0..PENDING {
             let mut spec = shape(number % SHAPES);

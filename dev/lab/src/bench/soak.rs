@@ -19,15 +19,16 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use rowen_api::v1::{CancelJobRequest, JobSpec, Resources, SubmitJobRequest};
-use rowen_client::{Client, ClusterArgs, jobs, note};
+use rowen_client::Client;
 use rowen_experiment::{Check, Figure, Report, percentile};
 use rowen_local::{Group, Timing, fabric};
+use rowen_terminal::note;
 use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 
 use super::common::Common;
 use super::folder::disk_bytes;
-use super::proc;
+use super::{proc, submitters};
 
 const MEMORY_BAR: f64 = 1.2;
 const DISK_BAR: f64 = 1.2;
@@ -116,10 +117,10 @@ async fn warm_up(group: &mut Group, entries: u64) -> Result<()> {
         let leader = group.leader().await?;
         let applied = group.rpc(leader).brief_status().await?.applied;
         if applied >= entries {
-            note(&format!("warm after {applied} entries, {:.0} s", begun.elapsed().as_secs_f64()));
+            note(&format!("warm-up finished after {applied} entries and {:.0} s", begun.elapsed().as_secs_f64()));
             break;
         }
-        ensure!(begun.elapsed() < WARM_UP_LIMIT, "only {applied} entries after {WARM_UP_LIMIT:?}");
+        ensure!(begun.elapsed() < WARM_UP_LIMIT, "warm-up did not finish: only {applied} entries were applied after {WARM_UP_LIMIT:?}");
     }
     load.stop().await.map(drop)
 }
@@ -144,7 +145,7 @@ impl Load {
         };
         for _ in 0..clients {
             let client = LoadClient {
-                client: Client::new(&ClusterArgs { addr: addrs.to_vec(), ..Default::default() }),
+                client: submitters::client(addrs),
                 stop: load.stop.clone(),
                 failed: load.failed.clone(),
                 took_ms: load.took_ms.clone(),
@@ -198,8 +199,7 @@ impl LoadClient {
     async fn submit(&mut self, spec: JobSpec) -> Option<u64> {
         let request = SubmitJobRequest { request: self.client.request_id(), spec: Some(spec) };
         let begun = Instant::now();
-        let send = |ch, r| async move { jobs(ch).submit_job(r).await };
-        let answer = self.client.call(request, send).await;
+        let answer = self.client.submit_job(request).await;
         self.done(begun, answer.is_ok()).await;
         answer.ok().map(|answer| answer.id)
     }
@@ -207,8 +207,7 @@ impl LoadClient {
     async fn cancel(&mut self, id: u64) {
         let request = CancelJobRequest { request: self.client.request_id(), id: id.to_string() };
         let begun = Instant::now();
-        let send = |ch, r| async move { jobs(ch).cancel_job(r).await };
-        let answer = self.client.call(request, send).await;
+        let answer = self.client.cancel_job(request).await;
         self.done(begun, answer.is_ok()).await;
     }
 
@@ -264,7 +263,7 @@ impl Sample {
             archive += disk_bytes(&folder.join("archive"))? / REPLICAS as u64;
         }
         if memory.len() < REPLICAS {
-            bail!("a replica has ended");
+            bail!("a replica exited");
         }
         let leader = group.leader().await?;
         let applied = group.rpc(leader).brief_status().await?.applied;
@@ -305,14 +304,14 @@ fn thirds(values: &[f64]) -> (f64, f64) {
 }
 
 fn verdict(args: &Args, samples: &[Sample]) -> Result<Report> {
-    ensure!(samples.len() >= 6, "only {} windows; run longer", samples.len());
+    ensure!(samples.len() >= 6, "only {} measurement windows were completed; increase --minutes", samples.len());
     let case = format!("minutes={} rate={} warm_up={}", args.minutes, args.rate, args.warm_up);
     let of =
         |value: &dyn Fn(&Sample) -> f64| thirds(&samples.iter().map(value).collect::<Vec<_>>());
     // The replica that grew most is reported.
     let worst = |bytes: fn(&Sample) -> &Vec<u64>| {
         let replicas = (0..REPLICAS).map(|at| of(&|sample| bytes(sample)[at] as f64 / 1e6));
-        replicas.max_by(|a, b| (a.1 / a.0).total_cmp(&(b.1 / b.0))).expect("three of them")
+        replicas.max_by(|a, b| (a.1 / a.0).total_cmp(&(b.1 / b.0))).expect("there are three replicas")
     };
     let memory = worst(|sample| &sample.memory);
     let disk = worst(|sample| &sample.disk);
@@ -331,7 +330,7 @@ fn verdict(args: &Args, samples: &[Sample]) -> Result<Report> {
             name: format!("{name} is flat"),
             ok: last <= first * bar + slack,
             detail: format!(
-                "{first:.2} to {last:.2} {unit}, at most {bar} times and {slack} {unit}"
+                "{first:.2} to {last:.2} {unit}; the limit is {bar} times plus {slack} {unit}"
             ),
         });
         figures.push(figure);
@@ -339,7 +338,7 @@ fn verdict(args: &Args, samples: &[Sample]) -> Result<Report> {
     figures.push(Figure::new("latency_p50", case.clone(), latency.1, "ms"));
     figures.push(Figure::new("latency_p99", case.clone(), p99.1, "ms"));
     let (first, last) = (&samples[0], &samples[samples.len() - 1]);
-    let entries = last.applied.checked_sub(first.applied).context("the log went back")?;
+    let entries = last.applied.checked_sub(first.applied).context("the log index decreased")?;
     figures.push(Figure::new("entries", case.clone(), entries as f64, "entries"));
     let grown = last.archive.saturating_sub(first.archive) as f64;
     figures.push(Figure::new("archive_bytes_per_entry", case, grown / entries as f64, "B"));

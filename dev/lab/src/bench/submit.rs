@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use rowen_api::v1::{Job, JobSpec, JobState, Resources};
-use rowen_client::{boottime_ns, job_state};
+use rowen_client::boottime_ns;
 use rowen_experiment::{Check, Figure, Report, percentile};
 use rowen_local::{Cluster, Options, Rpc, Timing, ended, fabric, free_address};
+use rowen_views::job_state;
 use tokio::process::Command;
 
 use super::bounds;
@@ -30,7 +31,7 @@ pub(crate) struct Args {
 }
 
 pub(super) async fn measure(args: &Args, folder: &Path) -> Result<Report> {
-    let exe = std::env::current_exe()?.to_str().context("my path is not UTF-8")?.to_string();
+    let exe = std::env::current_exe()?.to_str().context("the path of the rowen executable is not valid UTF-8")?.to_string();
     let stamps = folder.join("stamps");
     std::fs::create_dir_all(&stamps)?;
     let starts = bounds::process_starts(&exe, &stamps, args.jobs.min(200))?;
@@ -82,7 +83,7 @@ impl Bench {
         let said = String::from_utf8_lossy(&output.stdout).trim().to_string();
         let complaint = String::from_utf8_lossy(&output.stderr).trim().to_string();
         ensure!(output.status.success(), "rowen submit failed: {complaint}");
-        let id: u64 = said.parse().with_context(|| format!("no job id: {said:?}"))?;
+        let id: u64 = said.parse().with_context(|| format!("rowen submit did not print a job ID: {said:?}"))?;
         self.wait_ended(id).await?;
         self.since(begun_ns, id)
     }
@@ -120,8 +121,8 @@ impl Bench {
 
     fn since(&self, begun_ns: u64, id: u64) -> Result<f64> {
         let stamp = std::fs::read_to_string(self.stamps.join(id.to_string()))
-            .with_context(|| format!("job {id} left no stamp"))?;
-        let stamp: u64 = stamp.parse().context("a stamp is no number")?;
+            .with_context(|| format!("job {id} did not write its timestamp file"))?;
+        let stamp: u64 = stamp.parse().context("the timestamp file does not contain a number")?;
         ensure!(stamp > begun_ns, "the task of job {id} started before it was submitted");
         Ok((stamp - begun_ns) as f64 / 1e6)
     }

@@ -8,9 +8,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use rowen_api::v1::{GetJobRequest, Job, JobSpec, ListJobsRequest, Resources, SubmitJobRequest};
-use rowen_client::{Client, ClusterArgs, jobs, list_jobs, note};
+use rowen_client::Client;
 use rowen_experiment::{Check, Figure};
 use rowen_local::journal::JOURNAL_ENV;
+use rowen_terminal::{ClusterArgs, note};
 
 /// How many submit, and how long each pauses between two jobs.
 const SUBMITTERS: u32 = 4;
@@ -61,7 +62,7 @@ pub(super) async fn nothing_lost(
 ) -> Result<(Vec<Check>, Vec<Figure>)> {
     let list = ListJobsRequest { all: true, ..Default::default() };
     let mut found: BTreeMap<String, BTreeSet<u64>> = BTreeMap::new();
-    for job in client.call(list, list_jobs).await?.jobs {
+    for job in client.list_jobs(list).await?.jobs {
         found.entry(job.spec.unwrap_or_default().name).or_default().insert(job.id);
     }
     let (mut lost, mut doubled) = (Vec::new(), Vec::new());
@@ -120,7 +121,7 @@ pub(super) fn steady(journal: &Path, workers: u32) -> Result<JobSpec> {
 }
 
 pub(super) fn client(addrs: &[String]) -> Client {
-    Client::new(&ClusterArgs { addr: addrs.to_vec(), ..Default::default() })
+    ClusterArgs { addr: addrs.to_vec(), ..Default::default() }.client()
 }
 
 /// Submits under one request id until it is acknowledged.
@@ -128,8 +129,7 @@ pub(super) async fn submit(client: &mut Client, spec: JobSpec) -> Result<u64> {
     let request = SubmitJobRequest { request: client.request_id(), spec: Some(spec) };
     let begun = Instant::now();
     loop {
-        let send = |ch, r| async move { jobs(ch).submit_job(r).await };
-        match client.call(request.clone(), send).await {
+        match client.submit_job(request.clone()).await {
             Ok(answer) => return Ok(answer.id),
             Err(error) if begun.elapsed() > GIVE_UP => bail!("a submission failed: {error}"),
             Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
@@ -139,8 +139,7 @@ pub(super) async fn submit(client: &mut Client, spec: JobSpec) -> Result<u64> {
 
 pub(super) async fn get(client: &mut Client, id: u64) -> Result<Job> {
     let request = GetJobRequest { id: id.to_string(), at_leader: false };
-    let send = |ch, r| async move { jobs(ch).get_job(r).await };
-    Ok(client.call(request, send).await?)
+    Ok(client.get_job(request).await?)
 }
 
 pub(super) async fn wait(
@@ -158,7 +157,7 @@ pub(super) async fn wait(
                 bail!("job {id} is still queued: {}", job.reason);
             }
         } else if begun.elapsed() > GIVE_UP {
-            bail!("nothing is known of job {id}");
+            bail!("cannot read the state of job {id}");
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
     }

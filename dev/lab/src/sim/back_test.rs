@@ -36,7 +36,7 @@ pub struct QueueChange {
 pub enum BackTestError {
     /// The queue is in no part of the log.
     #[error(
-        "queue {0}: the cluster had none of that name; name one that `rowen queue list` showed then"
+        "queue {0}: no queue with this name existed during the replayed period; use a name from `rowen queue list`"
     )]
     Unknown(String),
     /// The cluster would have refused it.
@@ -154,7 +154,7 @@ impl Recorded {
             let step = core.apply_entry(*index, entry);
             for record in step.records.iter().filter(|record| record.key.starts_with(b"job/")) {
                 let job: Job =
-                    codec::decode(&record.value).expect("this build wrote the line just now");
+                    codec::decode(&record.value).expect("this build wrote the record");
                 run_ms.insert(job.id, length_ms(&job));
                 ended.push(job);
             }

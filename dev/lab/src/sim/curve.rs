@@ -72,7 +72,7 @@ impl Curve {
                     line("gangs and fillers", &of_time(|[_, gangs, fillers, _]| gangs + fillers)),
                 ],
             ),
-            plot("Gangs that wait", "gangs", vec![line("", &|_, now| now.waiting as f64)]),
+            plot("Pending gangs", "gangs", vec![line("", &|_, now| now.waiting as f64)]),
             plot(
                 "Free GPUs on nodes in use",
                 "% of all",

@@ -87,7 +87,7 @@ impl FromStr for FragPolicy {
         let known = FragPolicy::ALL.into_iter().find(|policy| policy.as_str() == name);
         known.ok_or_else(|| {
             let names = FragPolicy::ALL.map(FragPolicy::as_str).join(", ");
-            format!("{name:?} is no policy; choose from {names}")
+            format!("unknown policy {name:?}; choose from {names}")
         })
     }
 }
@@ -184,7 +184,7 @@ fn run(openb: &Openb, policy: FragPolicy, seed: u64) -> Outcome {
     let mut cpu_pods = 0;
     let at = ARRIVED.map(|percent| {
         while arrived_milli * 100 < all_milli * percent {
-            let number = *draws.one_of(&jobs).expect("the workload asks for GPUs");
+            let number = *draws.one_of(&jobs).expect("the workload requests GPUs");
             let job = &shapes[number];
             arrived_milli += job.demand_milli();
             // No job ends, so an equal one that found no place shows that this one finds none.

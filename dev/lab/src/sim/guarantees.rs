@@ -87,7 +87,7 @@ pub fn run_guarantees(
         .figure("jobs", jobs as f64, "jobs")
         .figure("jobs_too_large", (all - jobs) as f64, "jobs");
     for (promise, played) in PROMISES.iter().zip(played.chunks(parts.len() + 1)) {
-        let (together, alone) = played.split_last().expect("all together come last");
+        let (together, alone) = played.split_last().expect("the combined trace is last");
         let private: Delays = alone.iter().flat_map(|(delays, _)| delays.clone()).collect();
         let failures = played.iter().flat_map(|(_, failures)| failures.clone()).collect();
         report = beside(report.case(promise.case).failures(failures), &private, &together.0);
@@ -125,7 +125,7 @@ fn nodes_needed(jobs: &[TraceJob]) -> u32 {
         sum_ms += **ms;
         sum_ms * 100 >= all_ms * 95
     });
-    let gpus = enough.map_or(1, |(gpus, _)| u32::try_from(*gpus).expect("only these are left"));
+    let gpus = enough.map_or(1, |(gpus, _)| u32::try_from(*gpus).expect("other jobs were filtered out"));
     gpus.div_ceil(NODE_GPUS)
 }
 
@@ -137,7 +137,7 @@ fn play(parts: &[Part], promise: Promise) -> (Delays, Vec<String>) {
         world.ask(0, Command::SetQueue(queue(part, promise)));
         for (job, number) in part.jobs.iter().zip(0..) {
             let name = format!("{}-{number}", part.name);
-            let plain = gang(job, &fabric).expect("it fits in a part of it");
+            let plain = gang(job, &fabric).expect("the job fits in a part of the cluster");
             let spec = JobSpec {
                 name: name.clone(),
                 queue: part.name.clone(),

@@ -101,7 +101,7 @@ pub fn run_harvest(
     side_by_side(0..plays.len() as u64, cores, one, |outcome| outcomes.push(outcome));
     let mut report = Report::begin("sim harvest", "", 0, Vec::new());
     for (demand, outcomes) in demands.iter().zip(outcomes.chunks(kinds.len() + 1)) {
-        let (alone, filled) = outcomes.split_first().expect("one is without fillers");
+        let (alone, filled) = outcomes.split_first().expect("one run has no fillers");
         report = report
             .case(&format!("cluster={} gpus={}", demand.name, demand.gpus))
             .figure("idle", share(demand.idle_gpu_ms(), demand.all_gpu_ms()), "%")
@@ -300,14 +300,14 @@ fn fronts(warm_up_ms: u64, own: &[All], greedy: &[All]) -> [Plot; 2] {
             Line { name: name.into(), points }
         };
         Plot {
-            title: format!("What is left idle by {x}, warm after {} s", warm_up_ms / 1_000),
+            title: format!("Remaining idle time by {x}, with a warm-up of {} s", warm_up_ms / 1_000),
             x,
             y: "% of idle GPU-hours",
             lines: vec![line("rowen, by settle", own), line("first-fit, by quota", greedy)],
         }
     };
     [
-        against("evictions a GPU-hour served", |all| all.evictions_an_hour),
-        against("seconds that a job waits longer", |all| all.delay_s),
+        against("evictions per GPU-hour served", |all| all.evictions_an_hour),
+        against("additional job wait time in seconds", |all| all.delay_s),
     ]
 }

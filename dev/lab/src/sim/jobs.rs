@@ -30,7 +30,7 @@ pub struct Options {
 
 /// Options that no fabric can be made of.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{field}: is {value}; choose 1 to {most}")]
+#[error("{field}: {value} is out of range; choose 1 to {most}")]
 pub struct OptionsError {
     field: &'static str,
     value: u32,
@@ -160,7 +160,7 @@ pub fn uniform_fabric(nodes: u32, gpus: u32) -> FabricRecord {
         let last = nodes.min(first + BLOCK_NODES - 1);
         format!("block b{block}: node[{first}-{last}] x{gpus}\n")
     });
-    drawing::parse(&blocks.collect::<String>()).expect("equal nodes make a fabric")
+    drawing::parse(&blocks.collect::<String>()).expect("identical nodes form a valid fabric")
 }
 
 fn report(world: &World, options: &Options, too_large: u32) -> Report {
@@ -238,7 +238,7 @@ fn waits_by_size(world: &World) -> Plot {
     let points = waits.iter().map(|(gpus, waits)| (f64::from(*gpus), mean_s(waits) / 60.0));
     let line = Line { name: String::new(), points: points.collect() };
     Plot {
-        title: "Mean wait by size of the gang".into(),
+        title: "Mean wait by gang size".into(),
         x: "GPUs",
         y: "minutes",
         lines: vec![line],
@@ -247,7 +247,7 @@ fn waits_by_size(world: &World) -> Plot {
 
 /// From an ended job's submission to its end.
 pub(crate) fn took_ms(job: &Job) -> u64 {
-    job.ended_ms.expect("it has ended") - job.submitted_ms
+    job.ended_ms.expect("the job has finished") - job.submitted_ms
 }
 
 /// The times from submission to start, sorted.
@@ -266,7 +266,7 @@ pub(crate) fn mean_s(ms: &[u64]) -> f64 {
     // They are summed as integers: the sum of floats would depend on their order.
     let sum_ms: u128 = ms.iter().map(|ms| u128::from(*ms)).sum();
     let mean_ms = sum_ms / (ms.len().max(1) as u128);
-    seconds(u64::try_from(mean_ms).expect("a mean of u64 is one"))
+    seconds(u64::try_from(mean_ms).expect("the mean of u64 values fits in a u64"))
 }
 
 fn percent(part: u64, whole: u64) -> f64 {

@@ -75,7 +75,7 @@ pub enum OpenbError {
         error: TableError,
     },
     /// There is nothing to place on, or nothing to place.
-    #[error("{file}: asks for no GPU or has none; nothing could be measured")]
+    #[error("{file}: no row has any GPUs, so there is nothing to measure")]
     Empty {
         /// `nodes` or `pods`.
         file: &'static str,
@@ -129,8 +129,8 @@ fn machine(row: &Row<'_, '_>, models: &mut Vec<String>) -> Result<Option<Machine
     }
     let some = |value: u64| (1..=u64::from(u32::MAX)).contains(&value);
     Ok(Some(Machine {
-        cpu_milli: row.whole("cpu_milli", "a whole number from 1 up", some)? as u32,
-        memory_mib: row.whole("memory_mib", "a whole number from 1 up", some)?,
+        cpu_milli: row.whole("cpu_milli", "a positive integer", some)? as u32,
+        memory_mib: row.whole("memory_mib", "a positive integer", some)?,
         gpus: gpus as u32,
         model,
     }))
@@ -179,14 +179,13 @@ mod tests {
         for (line, wanted) in [
             ("1,2,1,1001", "pods: line 2: gpu_milli: \"1001\" is not thousandths of a GPU"),
             ("x,2,1,1000", "pods: line 2: cpu_milli: \"x\" is not a whole number"),
-            ("1,2,0,0", "pods: asks for no GPU or has none; nothing could be measured"),
+            ("1,2,0,0", "pods: no row has any GPUs, so there is nothing to measure"),
         ] {
             let error = read_openb(NODES, &format!("{header}\n{line}\n")).unwrap_err();
             assert_eq!(error.to_string(), wanted);
         }
         let error = read_openb("sn,cpu_milli\nx,1\n", "").unwrap_err();
-        let wanted = "nodes: line 1: no column memory_mib; the header names cpu_milli, memory_mib, gpu, model";
-        assert_eq!(error.to_string(), wanted);
+        assert!(error.to_string().starts_with("nodes: line 1: missing column memory_mib;"));
     }
 
     /// The public list of nodes has some for CPU work alone.

@@ -90,7 +90,7 @@ impl FromStr for Policy {
 
 /// A word that is no policy.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no policy; choose among {names}", names = Policy::ALL.map(Policy::as_str).join(", "))]
+#[error("unknown policy {0:?}; choose from {names}", names = Policy::ALL.map(Policy::as_str).join(", "))]
 pub struct UnknownPolicy(String);
 
 /// Plays the trace under each policy. Gangs that the cluster could never hold are left out and counted.

@@ -35,7 +35,7 @@ impl FromStr for Unit {
         match text {
             "s" => Ok(Unit::Seconds),
             "ms" => Ok(Unit::Millis),
-            _ => Err("write s or ms"),
+            _ => Err("use s or ms"),
         }
     }
 }
@@ -43,7 +43,7 @@ impl FromStr for Unit {
 /// The jobs of a trace in the order of their submission. `unit`: what its times count, if the user says so.
 pub fn read_jobs(text: &str, unit: Option<Unit>) -> Result<Vec<TraceJob>, TraceError> {
     let table = match header(text) {
-        Err(TableError::NoHeader(_)) if gavel::is_one(text) => return gavel::read(text),
+        Err(_) if gavel::is_one(text) => return gavel::read(text),
         table => table?,
     };
     let is_unsure = table.has(UNSURE[1]);
@@ -69,12 +69,16 @@ pub(super) fn assumed_unit(text: &str, jobs: &[TraceJob]) -> Option<String> {
     let span = rounded(jobs.last()?.submitted_ms - jobs.first()?.submitted_ms);
     let mean = rounded(mean_duration_ms(jobs));
     Some(format!(
-        "times are taken as {taken}, so jobs arrive over {span} and run for {mean} on average; if they are {other}, add --times {flag}"
+        "assuming times are in {taken}, so jobs arrive over {span} and run for {mean} on average; if they are in {other}, add --times {flag}"
     ))
 }
 
+/// Searches for one set of columns at a time, so that an error lists exactly the required columns.
 fn header(text: &str) -> Result<Table<'_>, TableError> {
-    Table::find(text, &[&IN_SECONDS[..], &UNSURE[1..2]].concat())
+    match Table::find(text, &UNSURE) {
+        Ok(table) if table.has(UNSURE[1]) => Ok(table),
+        _ => Table::find(text, &IN_SECONDS),
+    }
 }
 
 fn mean_duration_ms(jobs: &[TraceJob]) -> u64 {
@@ -113,7 +117,7 @@ fn job(row: &Row<'_, '_>, columns: [&str; 4], in_ms: bool) -> Result<TraceJob, T
         true => row.whole(column, "whole milliseconds", |_| true),
         false => row.seconds_ms(column),
     };
-    let wanted = "a number of GPUs from 1 up";
+    let wanted = "a positive number of GPUs";
     let gpus = row.whole(gpus, wanted, |gpus| (1..=u64::from(u32::MAX)).contains(&gpus))?;
     Ok(TraceJob {
         id: row.text(id).to_owned(),
@@ -146,9 +150,7 @@ mod tests {
             read_jobs("job_id,num_gpu,submit_time,duration\n0,1,0.5,1\n", None).unwrap_err();
         assert_eq!(error.to_string(), "line 2: submit_time: \"0.5\" is not whole milliseconds");
         let text = "job_id,num_gpu,submit_time,duration\n0,1,5,3600\n";
-        let error = read_jobs(text, None).unwrap_err().to_string();
-        let wanted = "are these seconds or milliseconds? In milliseconds its jobs run for 3.600 s on average; add --times s or --times ms";
-        assert_eq!(error, wanted);
+        assert_eq!(read_jobs(text, None), Err(TraceError::Unit { mean_ms: 3_600 }));
         let ms = |unit| read_jobs(text, Some(unit)).unwrap()[0].duration_ms;
         assert_eq!([ms(Unit::Seconds), ms(Unit::Millis)], [3_600_000, 3_600]);
     }
@@ -166,17 +168,29 @@ mod tests {
     fn a_bad_line_is_named_with_its_column() {
         let header = "job_id,submission_time,duration,num_gpu";
         for (line, wanted) in [
-            ("a,0,1,0", "line 2: num_gpu: \"0\" is not a number of GPUs from 1 up"),
+            ("a,0,1,0", "line 2: num_gpu: \"0\" is not a positive number of GPUs"),
             ("a,-1,1,1", "line 2: submission_time: \"-1\" is not seconds"),
             ("a,0,soon,1", "line 2: duration: \"soon\" is not seconds"),
-            ("a,0", "line 2: num_gpu: \"\" is not a number of GPUs from 1 up"),
+            ("a,0", "line 2: num_gpu: \"\" is not a positive number of GPUs"),
         ] {
             let error = read_jobs(&format!("{header}\n{line}\n"), None).unwrap_err();
             assert_eq!(error.to_string(), wanted);
         }
-        let error = |text| read_jobs(text, None).unwrap_err().to_string();
-        assert!(error("job_id,duration\n").starts_with("line 1: no column submission_time; "));
-        assert!(error("").starts_with("there is no header; "));
+    }
+
+    #[test]
+    fn a_header_error_lists_the_required_and_the_actual_columns() {
+        for header in ["name,start,length,cards", "job_id,start,length,cards"] {
+            for separator in [",", "\t"] {
+                let text = format!("{header}\na,0,60,1\n").replace(',', separator);
+                let error = read_jobs(&text, None).unwrap_err().to_string();
+                for column in IN_SECONDS.into_iter().chain(header.split(',')) {
+                    assert!(error.contains(column), "{column}: {error}");
+                }
+                assert!(!error.contains("submit_time"), "{error}");
+            }
+        }
+        assert!(matches!(read_jobs("", None), Err(TraceError::Table(_))));
     }
 
     #[test]
@@ -187,9 +201,9 @@ mod tests {
             );
             assumed_unit(&text, &read_jobs(&text, None).unwrap()).unwrap()
         };
-        let wanted = "times are taken as milliseconds, so jobs arrive over 7.2 s and run for 100.8 s on average; if they are seconds, add --times s";
+        let wanted = "assuming times are in milliseconds, so jobs arrive over 7.2 s and run for 100.8 s on average; if they are in seconds, add --times s";
         assert_eq!(said("submit_time"), wanted);
-        let wanted = "times are taken as seconds, so jobs arrive over 2.0 h and run for 28.0 h on average; if they are milliseconds, add --times ms";
+        let wanted = "assuming times are in seconds, so jobs arrive over 2.0 h and run for 28.0 h on average; if they are in milliseconds, add --times ms";
         assert_eq!(said("submission_time"), wanted);
     }
 }

@@ -7,9 +7,9 @@ use std::time::Instant;
 use anyhow::{Context as _, Result};
 use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
-use rowen_client::{Printable, line, note};
 use rowen_experiment::{Figure, Report};
 use rowen_state::usual_settle_ms;
+use rowen_terminal::{Printable, line, note};
 use rowen_topology::FabricRecord;
 
 use super::read::{jobs_in, published, stem, text, trace};
@@ -262,7 +262,7 @@ pub async fn run(verb: Verb, readers: Readers) -> Result<ExitCode> {
     let days = report.played_ms as f64 / 86_400_000.0;
     if days >= 1.0 {
         note(&format!(
-            "{days:.1} days played in {seconds:.1} s: {:.0} days a second",
+            "simulated {days:.1} days in {seconds:.1} s ({:.0} days per second)",
             days / seconds
         ));
     }
@@ -301,7 +301,7 @@ fn frag(args: &FragArgs) -> Result<Report> {
     if openb.left_out > 0 {
         let (file, left_out) = (args.nodes.display(), openb.left_out);
         let all = left_out + openb.machines.len();
-        note(&format!("{file}: nodes without GPUs are left out: {left_out} of {all}"));
+        note(&format!("{file}: ignoring {left_out} of {all} nodes because they have no GPUs"));
     }
     let runs = args.policies.len() * args.seeds as usize;
     Ok(with_bar(runs, |progress| run_frag(&openb, &args.policies, args.seeds, progress)))

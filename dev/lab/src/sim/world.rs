@@ -256,7 +256,7 @@ impl World {
         }
         self.close();
         if self.unfinished() > 0 {
-            self.wrong.push(format!("{} jobs never ended", self.unfinished()));
+            self.wrong.push(format!("{} jobs never finished", self.unfinished()));
         }
     }
 
@@ -365,7 +365,7 @@ impl World {
                 self.live += 1;
                 self.work.insert(id, Work { left_ms: duration_ms, resumes: false });
             }
-            Ok(other) => unreachable!("a submitted job was answered with {other:?}"),
+            Ok(other) => unreachable!("unexpected reply to a job submission: {other:?}"),
             Err(refusal) => self.refuse(&refusal),
         }
     }
@@ -480,7 +480,7 @@ impl World {
         }
         for record in step.records.iter().filter(|record| record.key.starts_with(b"job/")) {
             let job: Job =
-                codec::decode(&record.value).expect("this build wrote the line just now");
+                codec::decode(&record.value).expect("this build wrote the record");
             self.work.remove(&job.id);
             self.live -= 1;
             self.ended.push(job);
@@ -549,7 +549,7 @@ impl World {
         if let Some(job) = task.job.filter(|_| code != 0 && key.1 == 0 && task.up_ms > 0)
             && let Some(work) = self.work.get_mut(&job)
         {
-            let spec = &self.core.cluster().jobs().get(job).expect("a live job").spec;
+            let spec = &self.core.cluster().jobs().get(job).expect("the job is active").spec;
             let ran_ms = self.now_ms - task.up_ms;
             work.cut_short(ran_ms, spec.checkpoint_interval_ms, &self.pace);
         }

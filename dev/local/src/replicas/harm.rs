@@ -33,7 +33,7 @@ impl Group {
         let status = self.rpc(leader).brief_status().await?;
         let addr = self.replicas[at].addr.to_string();
         let lost = status.replicas.iter().find(|replica| replica.addr == addr);
-        let id = lost.context("the others do not know it")?.id.to_string();
+        let id = lost.context("the replica is not a member of the Raft group")?.id.to_string();
         self.run(&["cluster", "remove", &id])?;
         self.join(&self.config(at)).await?;
         self.revive(at)
@@ -45,7 +45,7 @@ impl Group {
         let files = fs::read_dir(self.folder(at).join("log"))?.collect::<Result<Vec<_>, _>>()?;
         let segments = files.iter().map(fs::DirEntry::path);
         let segments = segments.filter(|path| path.extension().is_some_and(|is| is == "wal"));
-        let newest = segments.max().context("it has a log")?;
+        let newest = segments.max().context("the replica has no log file")?;
         OpenOptions::new().append(true).open(newest)?.write_all(&[0x5a; 100])?;
         Ok(())
     }
@@ -79,7 +79,7 @@ impl Group {
     /// Starts the agent of a node, for the first time or again.
     pub fn revive_agent(&mut self, node: &str) -> Result<()> {
         let found = self.nodes.iter().find(|known| known.name == node);
-        let found = found.with_context(|| format!("there is no node {node}"))?;
+        let found = found.with_context(|| format!("node {node} does not exist"))?;
         let agent = Process::agent(&self.exe, &self.data, &self.addrs().join(","), found)?;
         self.agents.insert(node.to_owned(), agent);
         Ok(())

@@ -54,9 +54,9 @@ impl Machine {
 impl StateMachine for Machine {
     fn apply(&mut self, index: u64, entry: &[u8]) -> Applied {
         let mut driven = self.look();
-        let step = driven.core.apply(index, entry).expect("written by this build");
+        let step = driven.core.apply(index, entry).expect("this build wrote the record");
         driven.entries += 1;
-        let reply = codec::encode(1, step.answer).expect("an answer is small");
+        let reply = codec::encode(1, step.answer).expect("a reply is within the size limit");
         let mut records = Vec::new();
         for record in step.records {
             driven.ended_jobs += u64::from(record.key.starts_with(b"job/"));

@@ -131,7 +131,7 @@ impl Shell {
             tokio::select! {
                 end = &mut link => {
                     let why = end.err().map(|error| format!("{error:#}")).unwrap_or_default();
-                    return self.setting.journal.fault(format!("agent of {node} ended: {why}"));
+                    return self.setting.journal.fault(format!("the agent of {node} exited: {why}"));
                 }
                 Some(link) = links.recv() => self.on_link(link),
                 () = tokio::time::sleep(self.until_next()) => {}
@@ -203,12 +203,12 @@ impl Shell {
         let mut owners = BTreeSet::new();
         for task in &message.tasks {
             for gpu in task.gpus.iter().filter(|gpu| !owners.insert(**gpu)) {
-                self.fault(format!("GPU {gpu} was given to two tasks at once"));
+                self.fault(format!("GPU {gpu} was assigned to two tasks at once"));
             }
             let owner = task.owner.clone().unwrap_or_default();
             match journal::number(&owner.name) {
                 Some(number) => drop(self.jobs.insert(wire::key(task), (number, owner.id))),
-                None => self.fault(format!("was sent a task of {:?}", owner.name)),
+                None => self.fault(format!("received an unexpected task of {:?}", owner.name)),
             }
         }
         self.forget();
@@ -265,7 +265,7 @@ impl Shell {
             self.core.tasks().iter().filter(|(other, task)| **other != key && task.lives());
         let mut shared = others.filter(|(_, task)| task.gpus.iter().any(|gpu| gpus.contains(gpu)));
         if let Some((other, _)) = shared.next() {
-            self.fault(format!("{key:?} was launched beside {other:?} on one GPU"));
+            self.fault(format!("{key:?} was launched on a GPU that {other:?} uses"));
         }
         let job = self.jobs.get(&key);
         let said_ms = job.and_then(|(number, id)| self.setting.journal.launched(*number, *id));

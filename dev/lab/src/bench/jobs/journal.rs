@@ -146,7 +146,7 @@ pub(super) fn wrong(number: usize, job: &Life) -> Option<String> {
     let what = match job {
         Life { launches: 0, .. } => "never ran".into(),
         Life { launches: 2.., .. } => format!("ran {} times", job.launches),
-        Life { over_us: 0, .. } => "is not over".into(),
+        Life { over_us: 0, .. } => "has not finished".into(),
         _ if job.launched_id != job.id => format!("ran as job {}", job.launched_id),
         _ => return None,
     };
@@ -176,7 +176,7 @@ mod tests {
         assert_eq!(wrong_now(), "bench-0 (job 7) never ran");
         journal.launched(at, 7);
         journal.reported([(at, false)].into_iter());
-        assert_eq!(wrong_now(), "bench-0 (job 7) is not over");
+        assert_eq!(wrong_now(), "bench-0 (job 7) has not finished");
         journal.reported([(at, true), (at, true)].into_iter());
         assert_eq!((wrong_now().as_str(), journal.counts()), ("", (1, 1)));
         assert_eq!(journal.room.available_permits(), 1, "once, however often it is told");

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use rowen_api::v1::{self, Group as Segment, JobSpec, QueueSpec, Quota, Resources};
 use rowen_experiment::{Figure, Report};
 use rowen_local::Group;
@@ -127,7 +127,7 @@ impl Cpus {
             Cpus::Text(text) => {
                 let (number, unit) = text.strip_suffix('m').map_or((&text[..], 1_000), |m| (m, 1));
                 let number = number.parse::<u64>().ok().and_then(|number| number.checked_mul(unit));
-                number.with_context(|| format!("{text:?} is no CPU; write 20 or 500m"))
+                number.with_context(|| format!("{text:?} is not a CPU quantity; use a value such as 20 or 500m"))
             }
         }
     }
@@ -152,7 +152,7 @@ impl Exchange {
         let (least, most) = NODE_GPUS;
         ensure!(
             largest <= most,
-            "request: the largest is {largest} times what divides them all; choose at most {most}"
+            "request: the largest request is {largest} times the greatest common divisor of all requests and quotas, and the limit is {most}; use rounder values"
         );
         Ok(Exchange { cpu_milli_a_gpu, node_gpus: largest.max(least) })
     }
@@ -185,7 +185,7 @@ struct Due {
 pub(crate) async fn measure(args: &Args, folder: &Path) -> Result<Report> {
     let name = args.generator.display().to_string();
     let text = rowen_text::read(&name, 32 << 20).with_context(|| name.clone())?;
-    let generator: Generator = serde_saphyr::from_str(&text).with_context(|| name.clone())?;
+    let generator = parse(&text).with_context(|| name.clone())?;
     let exchange = Exchange::of(&generator)?;
     let (parents, feeds) = feeds(&generator, &exchange, args.speed)?;
     let count: usize = feeds.iter().map(|feed| feed.jobs.len()).sum();
@@ -229,6 +229,18 @@ pub(crate) async fn measure(args: &Args, folder: &Path) -> Result<Report> {
     let mut report = Report::new("sim kueue", 0, bench.figures, bench.checks);
     report.state_hash = Some(bench.group.rpc(leader).brief_status().await?.state_hash);
     Ok(report)
+}
+
+/// Parses a generator file. Look-alike characters are rejected first: YAML treats a no-break space as part of a key or
+/// value, so the file could parse and mean something else.
+fn parse(text: &str) -> Result<Generator> {
+    for (number, line) in (1..).zip(text.lines()) {
+        let code = line.split_once('#').map_or(line, |(code, _)| code);
+        if let Some(hint) = rowen_text::lookalike(code) {
+            bail!("line {number}: {hint}");
+        }
+    }
+    Ok(serde_saphyr::from_str(text)?)
 }
 
 /// The queues of the cohorts, and the queues below them with their jobs.
@@ -314,7 +326,7 @@ fn bound_s(generator: &Generator, exchange: &Exchange, speed: u64) -> Result<f64
 fn fabric(generator: &Generator, node_gpus: u64) -> Result<v1::Fabric> {
     let (racks, nodes) = match &generator.topology {
         Some(Topology { levels }) => {
-            let (last, above) = levels.split_last().context("topology.levels: is empty")?;
+            let (last, above) = levels.split_last().context("topology.levels: must list at least one level")?;
             (above.iter().map(|level| level.count).product(), last.count)
         }
         None => RACKS,
@@ -396,7 +408,7 @@ impl Bench {
             if left == 0 {
                 return Ok(());
             }
-            ensure!(Instant::now() < deadline, "{left} jobs still wait or run");
+            ensure!(Instant::now() < deadline, "{left} jobs are still queued or running");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
@@ -452,8 +464,21 @@ cohorts:
 ";
 
     #[test]
+    fn a_no_break_space_is_reported_with_its_line() {
+        for (plain, pasted, line) in [
+            ("  count: 2\n  queuesSets", "  count:\u{a0}2\n  queuesSets", 4),
+            ("required}", "required\u{a0}}", 14),
+        ] {
+            let error = parse(&TEXT.replace(plain, pasted)).err().unwrap().to_string();
+            assert!(error.starts_with(&format!("line {line}: ")), "{error}");
+            assert!(error.contains("no-break space"), "{error}");
+        }
+        assert!(parse(&["# in\u{a0}a comment", TEXT].concat()).is_ok());
+    }
+
+    #[test]
     fn cohorts_become_queues_above_others() {
-        let generator: Generator = serde_saphyr::from_str(TEXT).unwrap();
+        let generator = parse(TEXT).unwrap();
         let exchange = Exchange::of(&generator).unwrap();
         let (parents, feeds) = feeds(&generator, &exchange, 10).unwrap();
         assert_eq!((parents.len(), feeds.len()), (2, 6));

@@ -159,7 +159,7 @@ impl Submitter {
             match Code::from_i32(result.code) {
                 Code::Ok => self.journal.acknowledged(number, result.id),
                 Code::Unavailable => again.push((number, request)),
-                _ => bail!("{} was refused: {}", journal::name(number), result.why),
+                _ => bail!("{} was rejected: {}", journal::name(number), result.why),
             }
         }
         Ok(again)

@@ -56,6 +56,6 @@ fn apply_beside_a_plan(world: &mut World) -> Result<()> {
         stop.store(true, Ordering::Relaxed);
         applied
     })?;
-    ensure!(plans.into_inner() > 0, "no plan was made");
+    ensure!(plans.into_inner() > 0, "the planner produced no plan");
     Ok(())
 }

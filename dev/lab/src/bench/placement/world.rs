@@ -157,7 +157,7 @@ impl World {
         let at = self.dice.below(self.running.len() as u32) as usize;
         let (job, place) = self.running.swap_remove(at);
         self.end(job)?;
-        let pos = self.cluster.pos_of(place.node).expect("nodes stay");
+        let pos = self.cluster.pos_of(place.node).expect("nodes are never removed");
         let size = place.gpus.count();
         let smaller = size > 1 && self.dice.below(2) == 0;
         self.run(pos, if smaller { size / 2 } else { size })
@@ -186,7 +186,7 @@ impl World {
         let begun_us = cpu_us();
         let answer = self.cluster.apply(index, &entry).answer;
         self.slowest_apply_us = self.slowest_apply_us.max(cpu_us() - begun_us);
-        let answer = answer.expect("apply always answers");
+        let answer = answer.expect("apply always returns a reply");
         answer.map_err(|refusal| anyhow::anyhow!("{refusal}"))
     }
 }

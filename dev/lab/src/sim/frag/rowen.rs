@@ -39,13 +39,13 @@ impl Rowen {
     fn apply(&mut self, command: Command) -> Reply {
         self.index += 1;
         let entry = Entry { at_ms: START_MS, principal: "sim".into(), request: None, command };
-        self.core.apply_entry(self.index, &entry).answer.expect("the sim asks for what is possible")
+        self.core.apply_entry(self.index, &entry).answer.expect("the simulation sends only valid commands")
     }
 
     fn submit(&mut self, job: &Single) -> JobId {
         match self.apply(Command::SubmitJob(spec(job, &self.models))) {
             Reply::Job(id) => id,
-            other => unreachable!("a submitted job was answered with {other:?}"),
+            other => unreachable!("unexpected reply to a job submission: {other:?}"),
         }
     }
 }
@@ -57,13 +57,13 @@ impl Policy for Rowen {
             self.apply(plan);
         }
         let cluster = self.core.cluster();
-        let bound = cluster.jobs().get(id).expect("it was submitted just now");
+        let bound = cluster.jobs().get(id).expect("the job was submitted above");
         let Some(allocation) = bound.allocation.and_then(|id| cluster.allocations().get(id)) else {
             self.apply(Command::CancelJob(id));
             return None;
         };
         let task = &allocation.tasks[0];
-        let node = self.ids.binary_search(&task.node).expect("one of the nodes");
+        let node = self.ids.binary_search(&task.node).expect("the node is in the fabric");
         Some(Place { node, gpus: task.gpus })
     }
 

@@ -29,7 +29,7 @@ pub enum DemandError {
     #[error(transparent)]
     Table(#[from] TableError),
     /// There is no GPU.
-    #[error("the cluster has no GPU in any minute")]
+    #[error("the cluster has 0 GPUs in every row; check the total_gpu_num column")]
     Empty,
 }
 
@@ -44,7 +44,7 @@ pub fn is_demand(text: &str) -> bool {
 pub fn read_demand(name: &str, text: &str) -> Result<Demand, DemandError> {
     let table = Table::find(text, &COLUMNS)?;
     table.need(&COLUMNS)?;
-    let wanted = "a number of GPUs of the cluster";
+    let wanted = "a GPU count within the cluster's size";
     let minutes = table.read(|row| {
         let gpus = row.whole(COLUMNS[0], wanted, |gpus| gpus <= 131_072)?;
         let busy = row.whole(COLUMNS[1], wanted, |busy| busy <= gpus)?;
@@ -132,7 +132,7 @@ impl Demand {
         for (now_ms, busy) in self.minutes().chain([(self.end_ms(), self.gpus as usize)]) {
             let free = self.gpus as usize - busy;
             while idle.len() > free {
-                let since_ms = idle.pop().expect("more than none");
+                let since_ms = idle.pop().expect("the value is positive");
                 served_ms += (now_ms - since_ms).saturating_sub(warm_up_ms);
             }
             idle.resize(free, now_ms);
@@ -189,9 +189,9 @@ mod tests {
     #[test]
     fn a_bad_line_is_named_with_its_column() {
         let bad = |text: &str| read_demand("vc", text).unwrap_err().to_string();
-        let wanted = "line 2: running_gpu_num: \"9\" is not a number of GPUs of the cluster";
+        let wanted = "line 2: running_gpu_num: \"9\" is not a GPU count within the cluster's size";
         assert_eq!(bad(&format!("{HEADER}a,8,9\n")), wanted);
-        assert!(bad("time,running_gpu_num\n").starts_with("line 1: no column total_gpu_num;"));
-        assert!(bad(HEADER).starts_with("there is no row"));
+        assert!(bad("time,running_gpu_num\n").contains("column total_gpu_num;"));
+        assert_eq!(bad(HEADER), TableError::Empty.to_string());
     }
 }

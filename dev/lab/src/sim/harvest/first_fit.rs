@@ -21,13 +21,13 @@ pub(super) fn play(demand: &Demand, warm_up_ms: u64, quota: usize) -> (Served, W
     let served_ms = |since_ms: u64, now_ms: u64| (now_ms - since_ms).saturating_sub(warm_up_ms);
     for (now_ms, busy) in demand.minutes() {
         while running.len() > busy {
-            let at: usize = running.pop_front().expect("more than none");
+            let at: usize = running.pop_front().expect("the value is positive");
             gpus[at] = Gpu::Free;
         }
         while running.len() < busy {
             let free = gpus.iter().position(|gpu| *gpu == Gpu::Free);
             let at = free.or_else(|| gpus.iter().position(|gpu| *gpu != Gpu::Job));
-            let at = at.expect("no more are in use than there are");
+            let at = at.expect("usage does not exceed capacity");
             if let Gpu::Filler { since_ms } = gpus[at] {
                 served.gpu_ms += served_ms(since_ms, now_ms);
                 fillers -= 1;

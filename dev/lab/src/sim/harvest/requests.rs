@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
-use rowen_text::{Row, Table, TableError};
+use rowen_text::{Row, Table, TableError, is_fence};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -34,15 +34,18 @@ pub enum RequestsError {
     #[error(transparent)]
     Table(#[from] TableError),
     /// A line among JSON lines is no object.
-    #[error("line {line}: {text:?} is no JSON object; write one request on each line")]
+    #[error("line {line}: {text:?} is not a JSON object; write one request per line")]
     Line {
         /// From 1.
         line: u64,
         /// As it stands there.
         text: String,
     },
+    /// The file is one JSON array instead of JSON Lines.
+    #[error("the file is a JSON array; convert it to one request per line with `jq -c '.[]'`")]
+    Array,
     /// There is nothing to do.
-    #[error("no request asks for a token; each has a line, in CSV files after a header")]
+    #[error("no request has any tokens; write one request per line, below the header in a CSV file")]
     Empty,
 }
 
@@ -50,11 +53,15 @@ pub enum RequestsError {
 const COLUMNS: [&str; 3] = ["TIMESTAMP", "ContextTokens", "GeneratedTokens"];
 const TOKENS: &str = "a whole number of tokens";
 
-/// A table with these columns, or JSON lines with `timestamp` in milliseconds, `input_length` and `output_length`; earlier requests first.
+/// Reads a table with these columns, or JSON Lines with `timestamp` in milliseconds, `input_length` and
+/// `output_length`. Requests must be sorted by time.
 pub fn read_requests(name: &str, text: &str) -> Result<Requests, RequestsError> {
     let mut minutes = Minutes::default();
-    if text.starts_with('{') {
-        for (line, text) in (1..).zip(text.lines()).filter(|(_, text)| !text.trim().is_empty()) {
+    if is_json_array(text) {
+        return Err(RequestsError::Array);
+    }
+    if json_lines(text).next().is_some_and(|(_, first)| first.starts_with('{')) {
+        for (line, text) in json_lines(text) {
             let (at_ms, more) = of_json(line, text)?;
             minutes
                 .add(at_ms, more)
@@ -74,6 +81,20 @@ pub fn read_requests(name: &str, text: &str) -> Result<Requests, RequestsError> 
         return Err(RequestsError::Empty);
     }
     Ok(requests)
+}
+
+/// The trimmed lines with their numbers, without blank lines, comments and Markdown code fences.
+fn json_lines(text: &str) -> impl Iterator<Item = (u64, &str)> {
+    let is_comment = |line: &str| line.starts_with('#') || line.starts_with("//");
+    let lines = (1..).zip(text.lines().map(str::trim));
+    lines.filter(move |(_, line)| !line.is_empty() && !is_comment(line) && !is_fence(line))
+}
+
+/// Whether the text starts with an array of objects. A bracket alone could also start the title row of a table.
+fn is_json_array(text: &str) -> bool {
+    let mut chars =
+        json_lines(text).flat_map(|(_, line)| line.chars()).filter(|c| !c.is_whitespace());
+    chars.next() == Some('[') && matches!(chars.next(), Some('{' | ']'))
 }
 
 fn bad(line: u64, key: &str, value: String, wanted: &'static str) -> TableError {
@@ -205,6 +226,28 @@ mod tests {
     }
 
     #[test]
+    fn json_lines_may_have_comments_and_a_code_fence() {
+        for text in [
+            format!("```jsonl\n{JSON}```\n"),
+            format!("# a trace\n{JSON}// the end\n"),
+            format!("\n  {JSON}"),
+        ] {
+            assert_eq!(read_requests("r", &text), read_requests("r", JSON), "{text}");
+        }
+        let error = read_requests("r", &format!("```\n{JSON}oops\n"));
+        assert_eq!(error, Err(RequestsError::Line { line: 4, text: "oops".into() }));
+    }
+
+    #[test]
+    fn a_json_array_is_rejected_as_an_array() {
+        let requests = JSON.trim().replace('\n', ",");
+        for text in [format!("[{requests}]"), format!("```json\n[\n  {requests}\n]\n```\n")] {
+            assert_eq!(read_requests("r", &text), Err(RequestsError::Array), "{text}");
+        }
+        assert!(read_requests("r", &format!("[Report]\n{CSV}")).is_ok());
+    }
+
+    #[test]
     fn a_bad_line_is_shown_with_its_number() {
         let bad = |text: &str| read_requests("r", text).unwrap_err().to_string();
         for (before, line, wanted) in [
@@ -221,7 +264,7 @@ mod tests {
             (CSV, "noon,1,1", "line 5: TIMESTAMP: \"noon\" is not a time like"),
             (CSV, "2023-11-18 00:00:00,1.5,1", "line 5: ContextTokens: \"1.5\" is not a whole"),
             (JSON, "{}", "line 3: timestamp: \"null\" is not a number"),
-            (JSON, "{", "line 3: \"{\" is no JSON object"),
+            (JSON, "{", "line 3: \"{\" is not a JSON object"),
         ] {
             let said = bad(&format!("{before}{line}\n"));
             assert!(said.starts_with(wanted), "{said}");

@@ -85,7 +85,7 @@ pub fn run_story(story: Story, progress: Progress<'_>) -> Report {
     let one =
         |at: u64| story.play([Rest::Leases, Rest::Idle, Rest::Fillers][at as usize], progress);
     side_by_side(0..3, 2, one, |outcome| played.push(outcome));
-    let [leased, without, with] = &played[..] else { unreachable!("three were played") };
+    let [leased, without, with] = &played[..] else { unreachable!("there are three runs") };
     let report =
         Report::begin("sim harvest --story", "", with.state_hash, without.failures.clone())
             .failures(with.failures.clone())
@@ -238,7 +238,7 @@ impl Story {
     }
 
     fn sold(self, report: ReportMaker, without: &Played, with: &Played) -> ReportMaker {
-        let served = with.evenings.last().expect("it began").served;
+        let served = with.evenings.last().expect("the job has started").served;
         let hours = served.gpu_ms as f64 / HOUR_MS as f64;
         let gangs: usize = without.delays_ms.iter().map(Vec::len).sum();
         let mut report = report
@@ -313,14 +313,14 @@ impl Story {
                 "days",
                 "million $",
                 vec![
-                    line("$1.39 a GPU-hour", revenue(PRICES[0].1)),
+                    line("$1.39 per GPU-hour", revenue(PRICES[0].1)),
                     line("$3.67", revenue(PRICES[1].1)),
                 ],
             ),
-            plot("Fillers sent away", "days", "a day", vec![line("", evictions.collect())]),
+            plot("Filler evictions", "days", "a day", vec![line("", evictions.collect())]),
             plot(
-                "Delay of gangs between the runs",
-                "% of them",
+                "Gang delay between runs",
+                "% of gangs",
                 "s",
                 vec![delays("without fillers", without), delays("with", with)],
             ),

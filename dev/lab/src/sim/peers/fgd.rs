@@ -71,7 +71,7 @@ impl Fgd {
         gpus.sort_unstable();
         gpus.dedup_by_key(|(room, _)| *room); // equal ones score the same, and the first wins
         let scores = gpus.into_iter().map(|(_, gpu)| (score(GpuMask::one(gpu)), gpu));
-        scores.max_by_key(|(score, gpu)| (*score, Reverse(*gpu))).expect("the node holds it")
+        scores.max_by_key(|(score, gpu)| (*score, Reverse(*gpu))).expect("the job fits on the node")
     }
 }
 

@@ -20,7 +20,7 @@ pub(crate) fn fewest_parts(rooms: &[u32], mut workers: u32) -> Vec<(usize, u32)>
         let holds_all = left.iter().filter(|(_, room)| *room >= workers);
         let best = holds_all.min_by_key(|(at, room)| (*room, *at));
         let best = best.or_else(|| left.iter().max_by_key(|(at, room)| (*room, Reverse(*at))));
-        let (at, room) = *best.expect("some are left");
+        let (at, room) = *best.expect("at least one candidate remains");
         left.retain(|(other, _)| *other != at);
         if room > 0 {
             chosen.push((at, room.min(workers)));

@@ -23,7 +23,7 @@ pub(crate) trait Score {
     /// The GPU for a job that needs a part of one: the GPU with the least room that is enough.
     fn gpu(&self, node: &Node, job: &Single) -> u32 {
         let rooms = node.rooms_for(job);
-        rooms.min_by_key(|(gpu, room)| (*room, *gpu)).expect("the node holds the job").0
+        rooms.min_by_key(|(gpu, room)| (*room, *gpu)).expect("the job fits on the node").0
     }
 }
 

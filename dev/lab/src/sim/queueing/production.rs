@@ -28,7 +28,7 @@ pub(super) fn play(jobs: &[TraceJob], stage: Stage, limited: bool) -> Outcome {
     let mut world = World::new(fabric.clone(), pace);
     world.ask(0, Command::SetQueue(queue(stage)));
     for job in jobs {
-        let plain = gang(job, &fabric).expect("the caller left out what does not fit");
+        let plain = gang(job, &fabric).expect("the caller removed jobs that do not fit");
         // One millisecond more, so that the job ends before its limit.
         let limit_ms = job.duration_ms + stage.preemption_ms + 1;
         let spec = JobSpec {

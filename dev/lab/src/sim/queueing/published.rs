@@ -24,11 +24,14 @@ pub struct Published {
 /// What is wrong with published results.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PublishedError {
+    /// The table cannot be read.
+    #[error(transparent)]
+    Table(#[from] TableError),
     /// The header lacks the trace.
-    #[error("line 1: no column {0}; name the trace's file as in the header")]
+    #[error("the header has no column for the trace {0}; name the trace file after one of the columns")]
     Column(String),
     /// A policy lacks a metric, or it is no number.
-    #[error("{policy}: {metric} is missing or no number; give seconds")]
+    #[error("{policy}: {metric} is missing or not a number; specify it in seconds")]
     Value {
         /// Its name in the file.
         policy: String,
@@ -39,13 +42,14 @@ pub enum PublishedError {
 
 /// The results for a trace, in the order of the file.
 pub fn read_published(text: &str, trace: &str) -> Result<Vec<Published>, PublishedError> {
-    let missing = |_| PublishedError::Column(trace.to_owned());
-    let table = Table::find(text, &["policy", "metric", trace]).map_err(missing)?;
-    table.need(&["policy", "metric", trace]).map_err(missing)?;
+    let table = Table::find(text, &["policy", "metric", trace])?;
+    table.need(&["policy", "metric"])?;
+    if !table.has(trace) {
+        return Err(PublishedError::Column(trace.to_owned()));
+    }
     let rows = table.read(|row| {
         Ok::<_, TableError>(["policy", "metric", trace].map(|column| row.text(column).to_owned()))
-    });
-    let rows = rows.map_err(missing)?;
+    })?;
     let value = |policy: &str, metric| {
         let row = rows.iter().find(|row| row[..2] == [policy, metric]);
         let value = row.and_then(|row| row[2].parse().ok());
@@ -85,9 +89,10 @@ mod tests {
 
     #[test]
     fn what_is_missing_is_named() {
-        let error = |text, trace| read_published(text, trace).unwrap_err().to_string();
-        assert_eq!(error(TEXT, "c"), "line 1: no column c; name the trace's file as in the header");
-        let wanted = "srtf: 99JCT_s is missing or no number; give seconds";
+        let error = |text, trace| read_published(text, trace).unwrap_err();
+        assert_eq!(error(TEXT, "c"), PublishedError::Column("c".into()));
+        assert!(matches!(error("name,value\n", "a"), PublishedError::Table(_)));
+        let wanted = PublishedError::Value { policy: "srtf".into(), metric: "99JCT_s" };
         assert_eq!(error("policy,metric,a\nsrtf,JCT_s,1\n", "a"), wanted);
     }
 }

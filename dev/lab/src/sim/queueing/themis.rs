@@ -30,7 +30,7 @@ pub(super) fn shares(live: &[Live<'_>], now_ms: u64, gpus: u64) -> Vec<f64> {
             None => fair = middle,
         }
     }
-    of(unfair).expect("it was found so")
+    of(unfair).expect("the search checked this")
 }
 
 /// The share with which a gang ends no later than `fairness` times as late as alone on `each` GPUs.

@@ -38,9 +38,10 @@ const STEPS_A_KS: [(&str, u64); 22] = [
     ("Recommendation", 350),
 ];
 
-/// Whether a text without a header is one of these traces.
+/// Whether the text is a Gavel trace: its first line is tab-separated and, unlike a header, contains a number.
 pub(super) fn is_one(text: &str) -> bool {
-    text.lines().next().is_some_and(|line| line.contains('\t'))
+    let first = text.lines().next().unwrap_or_default();
+    first.split('\t').skip(1).any(|cell| millis(cell.trim()).is_some())
 }
 
 pub(super) fn read(text: &str) -> Result<Vec<TraceJob>, TraceError> {
@@ -54,18 +55,18 @@ fn job(line: usize, text: &str) -> Result<TraceJob, TraceError> {
     let cells: Vec<&str> = text.split('\t').map(str::trim).collect();
     if cells.len() != COLUMNS {
         // Others of Gavel's traces have ten, in another order.
-        let (column, wanted) = ("columns", "seven, as in the traces that were made from Philly's");
+        let (column, wanted) = ("columns", "seven, the number of columns in Gavel's Philly traces");
         return Err(TraceError::Value { line, column, value: cells.len().to_string(), wanted });
     }
     let cell = |column: usize| cells.get(column).copied().unwrap_or("");
     let bad =
         |column, at, wanted| TraceError::Value { line, column, value: cell(at).to_owned(), wanted };
     let speed = STEPS_A_KS.iter().find(|(kind, _)| cell(0).starts_with(kind));
-    let (_, steps_a_ks) = speed.ok_or_else(|| bad("job_type", 0, "a type of Gavel's jobs"))?;
+    let (_, steps_a_ks) = speed.ok_or_else(|| bad("job_type", 0, "a Gavel job type"))?;
     let steps: u64 = cell(4).parse().map_err(|_| bad("total_steps", 4, "a number of steps"))?;
     let submitted_ms = millis(cell(5)).ok_or_else(|| bad("arrival_time", 5, "seconds"))?;
     let gpus = cell(6).parse().ok().filter(|gpus| *gpus > 0);
-    let gpus: u32 = gpus.ok_or_else(|| bad("scale_factor", 6, "a number of GPUs from 1 up"))?;
+    let gpus: u32 = gpus.ok_or_else(|| bad("scale_factor", 6, "a positive number of GPUs"))?;
     let duration_ms = steps.saturating_mul(1_000_000) / (steps_a_ks * u64::from(gpus));
     Ok(TraceJob { id: line.to_string(), submitted_ms, duration_ms: duration_ms.max(1), gpus })
 }
@@ -82,7 +83,7 @@ mod tests {
         let seen: Vec<_> = jobs.iter().map(|j| (j.submitted_ms, j.duration_ms, j.gpus)).collect();
         assert_eq!(seen, [(0, 100_000, 1), (7_500, 1_000_000, 2)]);
         let error = read_jobs("Chess\t\t\t\t1\t0\t1", None).unwrap_err().to_string();
-        assert_eq!(error, "line 1: job_type: \"Chess\" is not a type of Gavel's jobs");
+        assert_eq!(error, "line 1: job_type: \"Chess\" is not a Gavel job type");
         let ten = "LM (batch size 40)\tpython\tdir\t--steps\t1\t500\t2\t0\t1\t0.5\n";
         assert!(read_jobs(ten, None).unwrap_err().to_string().contains("\"10\" is not seven"));
     }

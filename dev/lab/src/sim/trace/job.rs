@@ -23,7 +23,7 @@ pub enum TraceError {
     Table(#[from] TableError),
     /// It may be in seconds or in milliseconds.
     #[error(
-        "are these seconds or milliseconds? In milliseconds its jobs run for {}.{:03} s on average; add --times s or --times ms",
+        "the time unit is ambiguous: in milliseconds, jobs run for only {}.{:03} s on average; add --times s or --times ms",
         .mean_ms / 1_000, .mean_ms % 1_000
     )]
     Unit {

@@ -1,0 +1,193 @@
+#!/usr/bin/env python3
+"""Measures the server CPU time of one page of `GET /v1/jobs` on a cluster that holds many jobs. ROWEN names the binary.
+
+    ROWEN=target/release/rowen dev/benches/pages/run.py [--jobs 100000]
+
+The script measures the first page, a page near the end, and a filter that matches only the last 100 jobs. For
+comparison, it measures `rowen job list`, which returns every job. It then times a bulk cancel of 10,000 jobs. The run
+fails if a page takes 20 ms of server CPU time or more.
+"""
+
+import argparse
+import ctypes
+import http.client
+import json
+import os
+import socket
+import statistics
+import subprocess
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+ROWEN = os.environ.get("ROWEN", "target/release/rowen")
+ENV = {name: value for name, value in os.environ.items() if not name.startswith("ROWEN_")}
+PAGE_JOBS = 100
+PAGE_LIMIT_MS = 20.0
+BULK_JOBS = 10_000
+# Concurrent submissions share disk syncs.
+SUBMITTERS = 16
+BATCHES = 7
+BATCH_REQUESTS = 50
+
+
+@dataclass(frozen=True)
+class Cluster:
+    addr: str
+    server_pid: int
+
+    def connect(self) -> http.client.HTTPConnection:
+        return http.client.HTTPConnection(self.addr, timeout=60)
+
+    def rowen(self, *words: str) -> str:
+        return subprocess.check_output([ROWEN, *words], env=ENV | {"ROWEN_ADDR": self.addr}, text=True, timeout=600)
+
+    def cpu_ms(self) -> float:
+        """Returns the CPU time of all server threads, including exited ones, with nanosecond resolution."""
+        clock = ctypes.c_int()
+        if error := ctypes.CDLL(None).clock_getcpuclockid(self.server_pid, ctypes.byref(clock)):
+            raise SystemExit(f"cannot read the server's CPU clock: {os.strerror(error)}")
+        return time.clock_gettime_ns(clock.value) / 1e6
+
+
+@contextmanager
+def start_cluster(port: int) -> Iterator[Cluster]:
+    """Runs `rowen dev` with one node. Port 0 selects a free port."""
+    with socket.create_server(("127.0.0.1", port)) as free:
+        listen = f"127.0.0.1:{free.getsockname()[1]}"
+    with tempfile.TemporaryDirectory() as directory:
+        ready = Path(directory, "ready")
+        words = ["dev", "--nodes", "1", "--listen", listen, "--data", f"{directory}/dev", "--ready-file", str(ready)]
+        with subprocess.Popen([ROWEN, *words], env=ENV, stdout=subprocess.DEVNULL) as dev:
+            try:
+                while not ready.exists():
+                    if dev.poll() is not None:
+                        raise SystemExit("rowen dev exited before the cluster was ready")
+                    time.sleep(0.1)
+                started = json.loads(ready.read_text())
+                yield Cluster(started["addr"], started["server_pid"])
+            finally:
+                dev.terminate()
+
+
+def request(connection: http.client.HTTPConnection, path: str, body: object = None) -> Any:
+    """Sends a GET request, or a POST request if there is a body, and returns the JSON response."""
+    if body is None:
+        connection.request("GET", path)
+    else:
+        connection.request("POST", path, json.dumps(body).encode(), {"Content-Type": "application/json"})
+    response = connection.getresponse()
+    content = response.read()
+    if not 200 <= response.status < 300:
+        raise SystemExit(f"{path}: HTTP {response.status}: {content.decode(errors='replace')[:500]}")
+    return json.loads(content)
+
+
+def submit(cluster: Cluster, prefix: str, jobs: int) -> None:
+    """Submits held jobs named PREFIX-N. An array would be cheaper, but it is listed as a single job."""
+
+    def submit_share(first: int) -> None:
+        with closing(cluster.connect()) as connection:
+            for number in range(first, jobs, SUBMITTERS):
+                request(connection, "/v1/jobs", {"name": f"{prefix}-{number}", "command": ["true"], "hold": True})
+
+    with ThreadPoolExecutor(SUBMITTERS) as pool:
+        list(pool.map(submit_share, range(SUBMITTERS)))
+
+
+def last_cursor(cluster: Cluster, jobs: int) -> str:
+    """Reads all pages, checks that they contain every job, and returns the cursor of the last full page."""
+    seen, cursor, last_full = 0, "", ""
+    with closing(cluster.connect()) as connection:
+        while True:
+            page = request(connection, f"/v1/jobs?limit={PAGE_JOBS}" + (f"&cursor={cursor}" if cursor else ""))
+            seen += len(page["jobs"])
+            if len(page["jobs"]) == PAGE_JOBS:
+                last_full = cursor
+            if not page.get("next_cursor") or seen > jobs:
+                break
+            cursor = str(page["next_cursor"])
+    if seen != jobs:
+        raise SystemExit(f"the pages contain {seen} jobs instead of {jobs}")
+    return last_full
+
+
+def idle_ms_per_s(cluster: Cluster) -> float:
+    """Returns the server's CPU rate without requests. The median ignores a snapshot that is still being written."""
+    rates = []
+    for _ in range(BATCHES):
+        began, before_ms = time.monotonic(), cluster.cpu_ms()
+        time.sleep(1)
+        rates.append((cluster.cpu_ms() - before_ms) / (time.monotonic() - began))
+    return statistics.median(rates)
+
+
+def server_ms(cluster: Cluster, idle: float, action: Callable[[], object], repeats: int) -> float:
+    """Returns the server CPU time of one action, minus the idle rate, as the median of several batches."""
+    batches = []
+    for _ in range(BATCHES):
+        began, before_ms = time.monotonic(), cluster.cpu_ms()
+        for _ in range(repeats):
+            action()
+        used_ms = cluster.cpu_ms() - before_ms - idle * (time.monotonic() - began)
+        batches.append(max(used_ms, 0) / repeats)
+    return statistics.median(batches)
+
+
+def page_ms(cluster: Cluster, idle: float, query: str) -> float:
+    path = f"/v1/jobs?limit={PAGE_JOBS}{query}"
+    with closing(cluster.connect()) as connection:
+        if (found := len(request(connection, path)["jobs"])) != PAGE_JOBS:
+            raise SystemExit(f"{path} returned {found} jobs instead of {PAGE_JOBS}")
+        return server_ms(cluster, idle, partial(request, connection, path), BATCH_REQUESTS)
+
+
+def cancel_s(cluster: Cluster) -> float:
+    """Returns the wall time of the bulk cancel, and checks that no selected job is still active."""
+    began = time.monotonic()
+    cluster.rowen("cancel", "--name", "bulk-*")
+    seconds = time.monotonic() - began
+    with closing(cluster.connect()) as connection:
+        if request(connection, "/v1/jobs?limit=1&name=bulk-*")["jobs"]:
+            raise SystemExit("some jobs are still active after the bulk cancel")
+    return seconds
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--jobs", type=int, default=100_000, help="number of jobs [default: 100000, the maximum]")
+    parser.add_argument("--port", type=int, default=0, help="port of the control plane [default: a free port]")
+    args = parser.parse_args()
+    if not 2 * PAGE_JOBS <= args.jobs <= 100_000:
+        parser.error(f"--jobs must be between {2 * PAGE_JOBS} and 100000")
+    bulk = min(BULK_JOBS, args.jobs - PAGE_JOBS)
+
+    with start_cluster(args.port) as cluster:
+        began = time.monotonic()
+        for prefix, jobs in (("bulk", bulk), ("other", args.jobs - bulk - PAGE_JOBS), ("late", PAGE_JOBS)):
+            submit(cluster, prefix, jobs)
+        print(f"submitted {args.jobs} held jobs in {time.monotonic() - began:.1f} s", flush=True)
+        queries = {
+            "first page": "",
+            "page near the end": f"&cursor={last_cursor(cluster, args.jobs)}",
+            f"filter that matches the last {PAGE_JOBS} jobs": "&name=late-*",
+        }
+        idle = idle_ms_per_s(cluster)
+        pages = {name: page_ms(cluster, idle, query) for name, query in queries.items()}
+        full_ms = server_ms(cluster, idle, partial(cluster.rowen, "job", "list"), 1)
+        print(f"server CPU time per request, excluding {idle:.1f} ms per second when idle:")
+        for name, used_ms in (*pages.items(), (f"rowen job list, all {args.jobs} jobs", full_ms)):
+            print(f"{used_ms:10.2f} ms  {name}", flush=True)
+        print(f"cancelled {bulk} jobs in {cancel_s(cluster):.2f} s")
+    if slow := [name for name, used_ms in pages.items() if used_ms >= PAGE_LIMIT_MS]:
+        raise SystemExit(f"{PAGE_LIMIT_MS:.0f} ms of server CPU time or more: {', '.join(slow)}")
+
+
+if __name__ == "__main__":
+    main()
