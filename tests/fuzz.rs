@@ -38,6 +38,9 @@ targets! {
     raft_snapshot "../raft/fuzz/fuzz_targets/snapshot.rs"
     raft_wal_record "../raft/fuzz/fuzz_targets/wal_record.rs"
     raft_wal_segment "../raft/fuzz/fuzz_targets/wal_segment.rs"
+    spec_filler "../common/spec/fuzz/fuzz_targets/filler.rs"
+    spec_job "../common/spec/fuzz/fuzz_targets/job.rs"
+    spec_script "../common/spec/fuzz/fuzz_targets/script.rs"
     state_answer "../state/fuzz/fuzz_targets/answer.rs"
     state_archive "../state/fuzz/fuzz_targets/archive.rs"
     state_entry "../state/fuzz/fuzz_targets/entry.rs"
@@ -66,7 +69,7 @@ fn every_target_takes_its_corpus() {
 fn no_target_is_left_out() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let mut found = 0;
-    for member in fs::read_dir(root).unwrap() {
+    for member in [root.join("common"), root].iter().flat_map(|dir| fs::read_dir(dir).unwrap()) {
         let fuzz = member.unwrap().path().join("fuzz");
         let Ok(package) = fs::read_to_string(fuzz.join("Cargo.toml")) else { continue };
         for target in fs::read_dir(fuzz.join("fuzz_targets")).unwrap() {

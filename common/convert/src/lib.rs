@@ -1,1 +1,46 @@
-//! Converts job and filler specs from protocol types to state types.
+//! Converts job and filler specs from protocol types (`rowen_api`) to state types (`rowen_state`).
+//!
+//! The server and the file parsers share these conversions, so a file is validated as the server will read it.
+
+mod control;
+mod filler;
+mod job;
+
+use std::collections::BTreeMap;
+
+use rowen_api::v1;
+use rowen_state::{FieldError, Resources};
+
+pub use control::{condition_from_proto, signal_from_proto};
+pub use filler::filler_spec_from_proto;
+pub use job::{expand_names, job_spec_from_proto, needed_level, rules_from_proto};
+
+/// Converts an optional protocol field, in which 0 or an empty string means that it was omitted.
+pub fn given<T: Default + PartialEq>(value: T) -> Option<T> {
+    (value != T::default()).then_some(value)
+}
+
+fn resources_from_proto(resources: Option<v1::Resources>) -> Resources {
+    let resources = resources.unwrap_or_default();
+    Resources {
+        gpus: resources.gpus,
+        gpu_model: (!resources.gpu_model.is_empty()).then_some(resources.gpu_model),
+        cpus: resources.cpus,
+        memory_mib: resources.memory_mib,
+        gpu_milli: given(resources.gpu_milli),
+        preemptible: false,
+    }
+}
+
+/// Rejects a value that no process can receive, and names its variable.
+fn check_values(field: &str, variables: &BTreeMap<String, String>) -> Result<(), FieldError> {
+    let Some((name, _)) = variables.iter().find(|(_, value)| value.contains('\0')) else {
+        return Ok(());
+    };
+    let field = format!("{field}.{name}");
+    Err(FieldError::new(&field, "the value contains a NUL character", "remove the character"))
+}
+
+fn or_default(text: String, default: &str) -> String {
+    if text.is_empty() { default.to_owned() } else { text }
+}

@@ -7,41 +7,43 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, de::Error as _};
 use serde_json::{Value, json};
 
-use super::Problem;
+use super::{Problem, origin::Origin};
 
 #[derive(Debug, Default)]
 pub(super) struct CacheFiles(Vec<CacheFile>);
 
-/// A file that agents fetch once and keep on their disks.
+/// A file that each agent fetches once and caches on its disk.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "CachedFile")]
 struct CacheFile {
-    /// A URL, or a path that all nodes have.
+    /// A URL, or a path that exists on every node.
     from: String,
-    /// Its name in the folder $ROWEN_CACHE. Left out: the last part of `from`.
+    /// File name in the $ROWEN_CACHE directory. Default: the last component of `from`.
     #[serde(default)]
     name: String,
-    /// How many bytes it has.
+    /// Expected size in bytes.
     size: Option<u64>,
-    /// Its SHA-256. Left out: it is not checked, and a node that has fetched `from` once never does so again.
+    /// Expected SHA-256 checksum. By default, the file is not verified, and a node never fetches the same `from` twice.
     #[serde(default)]
     sha256: String,
 }
 
 impl CacheFiles {
     /// Relative paths start at `cwd`.
-    pub(super) fn message(self, cwd: &Path) -> Result<Vec<CachedFile>, Problem> {
+    pub(super) fn message(self, cwd: &Path, origin: Origin) -> Result<Vec<CachedFile>, Problem> {
         let message = |file: CacheFile| {
-            let home = file.from.strip_prefix("~/").zip(std::env::home_dir());
+            let home = file.from.strip_prefix("~/").zip(origin.home());
             let from = match home {
                 Some((rest, home)) => home.join(rest),
                 None if file.from.contains("://") || file.from.is_empty() => file.from.into(),
+                None if file.from.starts_with("~/") => file.from.into(),
                 None => cwd.join(file.from),
             };
             let from = from.into_os_string().into_string();
-            let from =
-                from.map_err(|_| Problem::new("cache", "a path is not UTF-8; rename the folder"))?;
+            let from = from.map_err(|_| {
+                Problem::new("cache", "a path is not valid UTF-8; rename the directory")
+            })?;
             Ok(CachedFile { from, name: file.name, size_bytes: file.size, sha256: file.sha256 })
         };
         self.0.into_iter().map(message).collect()
@@ -56,7 +58,7 @@ impl<'de> Deserialize<'de> for CacheFiles {
         };
         let file = |one: Value| {
             if one.get("size").is_some_and(|size| !size.is_u64()) {
-                return Err(D::Error::custom("size is checked exactly; write the number of bytes"));
+                return Err(D::Error::custom("size must be an exact number of bytes"));
             }
             let table = if one.is_string() { json!({ "from": one }) } else { one };
             CacheFile::deserialize(table).map_err(D::Error::custom)

@@ -2,8 +2,7 @@
 
 use nix::sys::signal::Signal;
 use rowen_api::v1;
-use rowen_server::convert::condition_from_proto;
-use rowen_topology::hostlist;
+use rowen_convert::{condition_from_proto, expand_names};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -11,21 +10,23 @@ use super::values::Millis;
 
 /// A signal comes so long before the time limit unless a time is given, as in Slurm.
 const BEFORE_MS: u64 = 60_000;
+/// Bounds the expansion of ranges. The cluster's own limit is lower.
+const MAX_DEPENDENCIES: usize = 65_536;
 
-/// What happens to a job at its time limit.
+/// The action to take when a job reaches its time limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum OnTimeLimit {
-    /// It has failed.
+    /// Fail the job.
     #[default]
     Fail,
-    /// It is queued again.
+    /// Requeue the job.
     Requeue,
 }
 
-/// A list with commas between its parts. A file may also have it as a list or as one number.
+/// A comma-separated string, a list, or a single number.
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
-#[serde(untagged, expecting = "is neither a text nor a list; put it in quotes")]
+#[serde(untagged, expecting = "expected a string or a list; put it in quotes")]
 pub(super) enum Commas {
     Text(String),
     Number(u64),
@@ -45,7 +46,7 @@ impl Commas {
 /// Reads `ok:12,any:13:14_[1,3]`. A job without a condition has the condition `usual`.
 pub(super) fn dependencies(text: &str, usual: &str) -> Result<Vec<v1::Dependency>, String> {
     if text.contains('?') {
-        return Err("a job waits for all of its dependencies; write commas, not ?".to_owned());
+        return Err("alternative dependencies with ? are not supported; use commas to wait for all dependencies".to_owned());
     }
     let mut all = Vec::new();
     let mut in_brackets = false;
@@ -60,19 +61,29 @@ pub(super) fn dependencies(text: &str, usual: &str) -> Result<Vec<v1::Dependency
         let marks = if jobs.contains("_[") { "_:+[,-]" } else { "_:+" };
         let are_ids = jobs.chars().all(|c| c.is_ascii_digit() || marks.contains(c));
         if part == "singleton" || are_ids && jobs.contains('+') {
-            return Err(format!("Rowen has no {part}; name a job, like any:12"));
+            return Err(format!(
+                "the dependency {part} is not supported; specify a job, for example any:12"
+            ));
         }
         // A name may have colons itself.
         for job in jobs.split(|c| c == ':' && are_ids).map(str::trim) {
             if job.is_empty() {
-                return Err(format!("{part:?} names no job; write it like ok:12"));
+                return Err(format!(
+                    "{part:?} does not specify a job; use a dependency such as ok:12"
+                ));
             }
             let names = if are_ids && job.contains("_[") {
-                hostlist::expand(job)
-                    .map_err(|_| format!("{job:?} is no list of tasks; write it like 12_[1,3-5]"))?
+                expand_names(job).ok_or_else(|| {
+                    format!(
+                        "{job:?} is not a valid list of array tasks; use a list such as 12_[1,3-5]"
+                    )
+                })?
             } else {
                 vec![job.to_owned()]
             };
+            if all.len() + names.len() > MAX_DEPENDENCIES {
+                return Err("too many dependencies; depend on a whole array instead".to_owned());
+            }
             all.extend(
                 names
                     .into_iter()
@@ -84,20 +95,20 @@ pub(super) fn dependencies(text: &str, usual: &str) -> Result<Vec<v1::Dependency
 }
 
 /// What Slurm's `--dependency` is in a job file. Without a type Slurm waits for any end.
-pub(crate) fn slurm_dependency(text: &str) -> Result<String, String> {
+pub fn slurm_dependency(text: &str) -> Result<String, String> {
     let all = dependencies(text, "any")?.into_iter();
     Ok(all.map(|one| format!("{}:{}", one.condition, one.job)).collect::<Vec<_>>().join(","))
 }
 
 /// The number of `USR1`, `SIGUSR1` or `10`.
-pub(crate) fn signal_number(name: &str) -> Result<u32, String> {
+pub fn signal_number(name: &str) -> Result<u32, String> {
     let signal = match name.parse::<i32>() {
         Ok(number) => Signal::try_from(number),
         Err(_) => format!("SIG{}", name.to_ascii_uppercase().trim_start_matches("SIG")).parse(),
     };
     signal
         .map(|signal| signal as u32)
-        .map_err(|_| format!("{name:?} is no signal; write one like USR1"))
+        .map_err(|_| format!("unknown signal {name:?}; use a name such as USR1"))
 }
 
 /// Reads `USR1@120s` or `children:USR1@2m`: a signal, and how long before the time limit it comes.

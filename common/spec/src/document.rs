@@ -1,32 +1,35 @@
-//! Parses YAML, TOML or JSON text into a common tree, and deserializes the tree into a typed value.
+//! Holds a parsed file and the overrides applied to it, deserializes it, and attaches line numbers to its problems.
 //!
-//! Because all formats produce the same tree, they share the same types and error messages. This module is independent
-//! of the keys of any particular file.
+//! All formats produce the same tree, so they share the same types and error messages.
 
-use std::fmt;
-use std::path::Path;
-
-use schemars::JsonSchema;
-use serde::de::{self, Deserialize, DeserializeOwned, Deserializer, MapAccess, SeqAccess, Visitor};
-use serde_json::{Map, Value};
+use std::{io, path::Path};
 
 use rowen_state::FieldError;
-use rowen_text::about_line;
+use rowen_text::{TextError, about_line};
+use schemars::JsonSchema;
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value};
 
 use super::format::{format_of, of_ending};
+use super::origin::Origin;
 use super::sbatch::{self, Flags, Script};
 use super::schema::Schema;
-use super::{FileError, Format, Kind, Problem, explain, lines, lints, typed};
+use super::{
+    FileError, FillerFile, Format, JobFile, Kind, Problem, explain, lines, lints, syntax, typed,
+};
 
-/// No file may be larger. A fabric of 65,536 nodes listed one by one is about half of it.
+/// The maximum size of a local file. A fabric of 65,536 nodes listed one by one is about half as large.
 const MAX_BYTES: u64 = 32 << 20;
-/// No more warnings are given for one file, since it is parsed again for the line of each.
+/// The maximum size of a file from a client.
+const MAX_REMOTE_BYTES: u64 = 1 << 20;
+/// The maximum number of warnings for one file, which is parsed again to find the line of each.
 const MAX_WARNINGS: usize = 10;
 
 /// A parsed file, not yet checked against any schema.
 #[derive(Debug)]
-pub(crate) struct Source {
+pub struct Source {
     name: String,
+    origin: Origin,
     tree: Value,
     /// The text of the file, by which errors name lines. `None`: there is no file, only flags.
     text: Option<(String, Format)>,
@@ -37,51 +40,85 @@ pub(crate) struct Source {
 }
 
 impl Source {
-    /// Reads the file `path` (`-`: standard input); without `format`, its ending tells.
-    pub(crate) fn read(path: &str, format: Option<Format>) -> Result<Source, FileError> {
-        let fail = |problem| FileError { file: path.to_owned(), problems: vec![problem] };
+    /// Reads the file `path`, or standard input for `-`. By default, the extension determines the format.
+    pub fn read(path: &str, format: Option<Format>) -> Result<Source, FileError> {
+        let fail = |problem| FileError::new(path, vec![problem]);
         let format = format.map_or_else(|| format_of(path), Ok).map_err(fail)?;
-        let text = text_of(path, MAX_BYTES).map_err(fail)?;
-        let mut tree = parse(&text, format).map_err(fail)?;
-        typed::restore(&text, format, &mut tree).map_err(fail)?;
-        let text = Some((text, format));
-        Ok(Source { text, ..Source::of_tree(path, tree) })
+        let text = rowen_text::read(path, MAX_BYTES).map_err(|error| unreadable(path, &error))?;
+        Source::of_text(path, text, format)
+    }
+
+    /// Parses a file of up to 1 MiB that a client sent. Errors refer to it as `name`.
+    ///
+    /// The result never depends on this machine's files, environment or time zone.
+    pub fn from_bytes(name: &str, bytes: &[u8], format: Format) -> Result<Source, FileError> {
+        let source = Source::of_text(name, remote_text(name, bytes)?, format)?;
+        Ok(Source { origin: Origin::Remote, ..source })
+    }
+
+    /// Parses a batch script that a client sent, like [`Source::from_bytes`]. Its `--begin` defaults to UTC.
+    pub fn script_from_bytes(name: &str, bytes: &[u8], flags: Flags) -> Result<Source, FileError> {
+        let source = Source::of_script(name, remote_text(name, bytes)?, flags)?;
+        Ok(Source { origin: Origin::Remote, ..source })
     }
 
     /// Reads a job file or a batch script. A file is a script unless its ending or `format` says what it is written in.
-    pub(crate) fn of_job(
-        path: &str,
-        format: Option<Format>,
-        flags: Flags,
-    ) -> Result<Source, FileError> {
+    pub fn of_job(path: &str, format: Option<Format>, flags: Flags) -> Result<Source, FileError> {
         if let Some(format) = format.or_else(|| of_ending(path)) {
             return Source::read(path, Some(format));
         }
-        let (keys, script) = sbatch::read(path, flags)?;
-        Ok(Source { script: Some(script), ..Source::of_tree(path, Value::Object(keys)) })
+        let text = sbatch::text_of(path).map_err(|problem| FileError::new(path, vec![problem]))?;
+        Source::of_script(path, text, flags)
     }
 
     /// A file with nothing in it yet, filled by `set`; `name` stands in its errors.
-    pub(crate) fn empty(name: &str) -> Source {
+    pub fn empty(name: &str) -> Source {
         Source::of_tree(name, Value::Object(Map::new()))
     }
 
+    fn of_text(name: &str, text: String, format: Format) -> Result<Source, FileError> {
+        let fail = |problem| FileError::new(name, vec![problem]);
+        let mut tree = syntax::parse(&text, format).map_err(fail)?;
+        typed::restore(&text, format, &mut tree).map_err(fail)?;
+        Ok(Source { text: Some((text, format)), ..Source::of_tree(name, tree) })
+    }
+
+    fn of_script(name: &str, text: String, flags: Flags) -> Result<Source, FileError> {
+        let (keys, script) = sbatch::parse(name, text, flags)?;
+        Ok(Source { script: Some(script), ..Source::of_tree(name, Value::Object(keys)) })
+    }
+
     fn of_tree(name: &str, tree: Value) -> Source {
-        Source { name: name.to_owned(), tree, text: None, set: Vec::new(), script: None }
+        let (name, origin) = (name.to_owned(), Origin::Local);
+        Source { name, origin, tree, text: None, set: Vec::new(), script: None }
+    }
+
+    /// The name by which errors and warnings refer to the file.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    pub(crate) fn origin(&self) -> Origin {
+        self.origin
+    }
+
+    /// Whether an override has replaced `field`, a part of it, or the table that contains it.
+    pub(crate) fn is_overridden(&self, field: &str) -> bool {
+        self.set.iter().any(|set| field.starts_with(set) || set.starts_with(field))
     }
 
     /// The script that the job runs, if it is one.
-    pub(crate) fn script(&self) -> Option<&Script> {
+    pub fn script(&self) -> Option<&Script> {
         self.script.as_ref()
     }
 
     /// Sets the value at a dotted path, making the tables on the way.
-    pub(crate) fn set(&mut self, path: &str, value: Value) -> Result<(), FileError> {
+    pub fn set(&mut self, path: &str, value: Value) -> Result<(), FileError> {
         self.set_at(path, path.split('.'), value)
     }
 
     /// Sets a variable of `env`, whose name may have dots.
-    pub(crate) fn set_env(&mut self, name: &str, value: &str) -> Result<(), FileError> {
+    pub fn set_env(&mut self, name: &str, value: &str) -> Result<(), FileError> {
         self.set_at(&format!("env.{name}"), ["env", name].into_iter(), Value::from(value))
     }
 
@@ -96,7 +133,7 @@ impl Source {
             let table =
                 at.as_object_mut().filter(|_| !key.is_empty()).ok_or_else(|| FileError {
                     file: self.name.clone(),
-                    problems: vec![Problem::new(path, "there is no such key to set")],
+                    problems: vec![Problem::new(path, "cannot set this key, because its parent is not a table or a part of its path is empty")],
                 })?;
             at = table.entry(key).or_insert_with(|| Value::Object(Map::new()));
         }
@@ -107,7 +144,7 @@ impl Source {
 
     /// Puts the home of the user who runs this in the place of `~` at the beginning of each text. Only for files whose texts are
     /// paths on this machine.
-    pub(crate) fn expand_home(&mut self) -> Result<(), FileError> {
+    pub fn expand_home(&mut self) -> Result<(), FileError> {
         let home = std::env::var("HOME").unwrap_or_default();
         let mut problems = Vec::new();
         expand_home(&mut self.tree, "", &home, &mut problems);
@@ -115,9 +152,9 @@ impl Source {
     }
 
     /// Sets what a user wrote as `key=value`. The value is JSON where it reads as JSON, but for `env`: there it is text.
-    pub(crate) fn set_text(&mut self, assignment: &str) -> Result<(), FileError> {
+    pub fn set_text(&mut self, assignment: &str) -> Result<(), FileError> {
         let Some((path, text)) = assignment.split_once('=') else {
-            let problem = format!("--set {assignment}: no value; write key=value");
+            let problem = format!("--set {assignment}: missing value; use KEY=VALUE");
             return Err(self.error(vec![Problem::new("", problem)]));
         };
         let is_env = path.trim().starts_with("env.");
@@ -127,7 +164,7 @@ impl Source {
     }
 
     /// The value that the tree describes; the first thing that does not fit is the error.
-    pub(crate) fn decode<T: DeserializeOwned>(&self) -> Result<T, FileError> {
+    pub fn decode<T: DeserializeOwned>(&self) -> Result<T, FileError> {
         self.decode_with(|path, message| explain::problem(path, message, None))
     }
 
@@ -138,7 +175,9 @@ impl Source {
     ) -> Result<T, FileError> {
         let schema = Schema::of::<T>(kind);
         if let Some(path) = schema.list_for_table(&self.tree) {
-            return Err(self.error(vec![Problem::new(path, "found a list; write a table of keys")]));
+            return Err(
+                self.error(vec![Problem::new(path, "expected a table of keys, found a list")])
+            );
         }
         self.decode_with(|path, message| explain::problem(path, message, Some(&schema)))
     }
@@ -154,39 +193,59 @@ impl Source {
     }
 
     /// The error of this file for `problems`.
-    pub(crate) fn error(&self, mut problems: Vec<Problem>) -> FileError {
-        for problem in &mut problems {
+    pub fn error(&self, problems: Vec<Problem>) -> FileError {
+        let mut error = FileError::new(&self.name, problems);
+        for problem in &mut error.problems {
             if let Some(text) = self.locate(problem) {
                 problem.text = about_line(&problem.text, text, problem.line);
             }
         }
-        FileError { file: self.name.clone(), problems }
+        error
     }
 
-    /// What the user of a valid job should know, a line each.
-    pub(crate) fn job_notes(&self) -> Vec<String> {
-        // The notes of a script tell of variables in its lines already.
-        let mut found = match self.script {
-            Some(_) => Vec::new(),
-            None => self.unexpanded(&["working_dir", "output", "error"]),
+    /// The warnings for a valid job, one line each.
+    pub fn job_notes(&self) -> Vec<String> {
+        let Some(script) = &self.script else {
+            let schema = Schema::of::<JobFile>(Kind::Job);
+            return self.file_notes(&schema, &["working_dir", "output", "error"]);
         };
+        let mut found = Vec::new();
         lints::lookalikes(&self.tree, "", &mut found);
         let mut notes = self.warnings(found);
-        if let Some(script) = &self.script {
-            let slip = lints::in_script(&script.text).map(|problem| problem.to_string());
-            let texts = script.notes.iter().chain(&slip);
-            notes.extend(texts.map(|text| format!("{}: {text}", self.name)));
+        let mut more = lints::in_script(&script.text);
+        if self.origin == Origin::Remote && !script.export.names.is_empty() {
+            let text = "variables without a value are not exported, because the server cannot read your environment; use NAME=VALUE";
+            more.push(Problem::new("--export", text));
         }
+        let texts = script.notes.iter().cloned().chain(more.iter().map(Problem::to_string));
+        notes.extend(texts.map(|text| format!("{}: {text}", self.name)));
         notes
     }
 
+    /// The warnings for a valid filler, one line each.
+    pub fn filler_notes(&self) -> Vec<String> {
+        self.file_notes(&Schema::of::<FillerFile>(Kind::Filler), &["working_dir"])
+    }
+
+    /// The warnings for a file whose top-level keys `paths` contain paths.
+    fn file_notes(&self, schema: &Schema, paths: &[&str]) -> Vec<String> {
+        let mut found = lints::in_env(&self.tree, schema);
+        if let Some((text, Format::Yaml)) = &self.text {
+            found.extend(lints::joined_command(&self.tree, text));
+        }
+        found.retain(|problem| !self.is_overridden(&problem.field));
+        found.extend(self.unexpanded(paths));
+        lints::lookalikes(&self.tree, "", &mut found);
+        self.warnings(found)
+    }
+
     /// Those of `keys` whose paths hold something that only a shell would fill in, such as `$HOME`.
-    pub(crate) fn unexpanded(&self, keys: &[&str]) -> Vec<Problem> {
+    pub fn unexpanded(&self, keys: &[&str]) -> Vec<Problem> {
         lints::unexpanded(&self.tree, keys)
     }
 
     /// The first of `problems` as warnings, in the order of their lines.
-    pub(crate) fn warnings(&self, mut problems: Vec<Problem>) -> Vec<String> {
+    pub fn warnings(&self, mut problems: Vec<Problem>) -> Vec<String> {
         problems.truncate(MAX_WARNINGS);
         for problem in &mut problems {
             self.locate(problem);
@@ -197,8 +256,7 @@ impl Source {
 
     /// Gives a problem its line, unless a flag has set the field. Returns the text of the file if the line was looked for in it.
     fn locate(&self, problem: &mut Problem) -> Option<&str> {
-        let field = &problem.field;
-        if self.set.iter().any(|set| field.starts_with(set) || set.starts_with(field)) {
+        if self.is_overridden(&problem.field) {
             return None;
         }
         if let Some(script) = &self.script {
@@ -231,14 +289,28 @@ impl Source {
     }
 }
 
-/// The text of a file in a format that is not Rowen's.
-pub(crate) fn read_text(path: &str, max_bytes: u64) -> Result<String, FileError> {
-    text_of(path, max_bytes)
-        .map_err(|problem| FileError { file: path.to_owned(), problems: vec![problem] })
+/// Reads the output of another program, ignoring any Markdown code fences that were copied with it.
+pub fn read_text(path: &str, max_bytes: u64) -> Result<String, FileError> {
+    let text = rowen_text::read(path, max_bytes).map_err(|error| unreadable(path, &error))?;
+    Ok(rowen_text::without_fences(text))
 }
 
-fn text_of(path: &str, max_bytes: u64) -> Result<String, Problem> {
-    rowen_text::read(path, max_bytes).map_err(|error| Problem::new("", error.to_string()))
+/// Reads a text file that has no size limit. The error names the file.
+pub fn plain_text(path: &Path) -> io::Result<String> {
+    rowen_text::read(&path.to_string_lossy(), 1 << 40)
+        .map_err(|error| io::Error::other(format!("{}: {error}", path.display())))
+}
+
+fn remote_text(name: &str, bytes: &[u8]) -> Result<String, FileError> {
+    let text = match bytes.len() as u64 > MAX_REMOTE_BYTES {
+        true => Err(TextError::TooLarge { most_bytes: MAX_REMOTE_BYTES }),
+        false => rowen_text::decode(bytes.to_vec()),
+    };
+    text.map_err(|error| unreadable(name, &error))
+}
+
+fn unreadable(name: &str, error: &TextError) -> FileError {
+    FileError::new(name, vec![Problem::new("", error.to_string())])
 }
 
 fn expand_home(at: &mut Value, path: &str, home: &str, problems: &mut Vec<Problem>) {
@@ -251,12 +323,10 @@ fn expand_home(at: &mut Value, path: &str, home: &str, problems: &mut Vec<Proble
         }
         Value::String(text) if text == "~" || text.starts_with("~/") => {
             let problem = match (home, Path::new(text.as_str()).exists()) {
-                ("", _) => {
-                    "~ is your home, and HOME does not say where that is; write the whole path"
-                }
+                ("", _) => "cannot expand ~ because HOME is not set; use an absolute path",
                 // Earlier versions took ~ for the name of a folder. What they wrote there must not be forgotten.
                 (_, true) => {
-                    "~ is your home, and a folder called ~ stands here, too; write the whole path of the one you mean"
+                    "~ is ambiguous because a directory named ~ exists here; use an absolute path"
                 }
                 _ => return *text = format!("{home}{}", &text[1..]),
             };
@@ -265,174 +335,3 @@ fn expand_home(at: &mut Value, path: &str, home: &str, problems: &mut Vec<Proble
         _ => {}
     }
 }
-
-fn parse(text: &str, format: Format) -> Result<Value, Problem> {
-    if text.trim_start().starts_with("```") {
-        return Err(Problem::new(
-            "",
-            "``` is of the page that it was copied from; remove such lines",
-        ));
-    }
-    let tree = match format {
-        Format::Json => serde_json::from_str::<Tree>(text).map_err(|e| json_problem(text, &e)),
-        Format::Toml => toml::from_str::<Tree>(text).map_err(|e| toml_problem(text, &e)),
-        Format::Yaml => yaml(text),
-    }?;
-    match tree.0 {
-        Value::Object(table) if table.is_empty() => Err(Problem::new("", "the file is empty")),
-        Value::Null => Err(Problem::new("", "the file is empty")),
-        Value::Object(table) => Ok(Value::Object(table)),
-        _ => Err(Problem::new("", "not a table of keys; write `key: value` lines")),
-    }
-}
-
-fn yaml(text: &str) -> Result<Tree, Problem> {
-    // Keys that stand twice are refused below, with the same words in all formats.
-    let options = serde_saphyr::options! {
-        duplicate_keys: serde_saphyr::DuplicateKeyPolicy::LastWins,
-    };
-    serde_saphyr::from_str_with_options(text, options).map_err(|e| yaml_problem(text, &e))
-}
-
-fn json_problem(source: &str, error: &serde_json::Error) -> Problem {
-    let text = error.to_string();
-    let text = text.rsplit_once(" at line ").map_or(text.as_str(), |(text, _)| text);
-    let line = source.lines().nth(error.line().saturating_sub(1)).unwrap_or_default();
-    let found = line.as_bytes().get(error.column().saturating_sub(1));
-    let text = match text {
-        _ if source.trim().is_empty() => return Problem::new("", "the file is empty"),
-        _ if error.is_syntax() && matches!(found, Some(b'/' | b'#')) => {
-            "JSON has no comments; remove it, or write YAML"
-        }
-        "expected value" => {
-            "this is no value of JSON; write a number in digits, or a text in double quotes"
-        }
-        text => text,
-    };
-    located(source, error.line() as u64, error.column() as u64, text)
-}
-
-fn toml_problem(text: &str, error: &toml::de::Error) -> Problem {
-    let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
-    let line = before.matches('\n').count() as u64 + 1;
-    let column = before.rsplit('\n').next().unwrap_or_default().chars().count() as u64 + 1;
-    let message = error.message();
-    let message = if message == "duplicate key" { "a key stands twice; keep one" } else { message };
-    located(text, line, column, message)
-}
-
-/// What the reader of YAML says, and what to do about it.
-const YAML: [(&str, &str); 4] = [
-    (
-        "from_str_multiple",
-        "several documents in one file, with --- between them; write a file for each",
-    ),
-    ("tabs disallowed", "a tab in the indentation; indent with blanks"),
-    (
-        "mapping values are not allowed",
-        "a second colon, or a wrong indentation; put a text with a colon in quotes",
-    ),
-    ("simple key expected", "no colon after a key; write `key: value`"),
-];
-
-fn yaml_problem(source: &str, error: &serde_saphyr::Error) -> Problem {
-    let (line, column) = error.location().map_or((0, 0), |at| (at.line(), at.column()));
-    let text = error.without_snippet().to_string();
-    let text = text.rsplit_once(" at line ").map_or(text.as_str(), |(text, _)| text);
-    let better = YAML.iter().find(|(theirs, _)| text.contains(theirs));
-    located(source, line, column, better.map_or(text, |(_, ours)| ours))
-}
-
-/// Whatever a parser says, on one line, with what looks right on that line and is not.
-fn located(source: &str, line: u64, column: u64, text: &str) -> Problem {
-    let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
-    let mut said = about_line(&text, source, Some(line));
-    if said == text {
-        // A parser may notice what is wrong with a line only at the next one.
-        let before = about_line(&text, source, line.checked_sub(1));
-        said = before.replace("; it has", "; the line before has");
-    }
-    match line {
-        0 => Problem::new("", said),
-        _ => Problem::new(format!("line {line}, column {column}"), said),
-    }
-}
-
-/// Builds the tree; refuses a key that stands twice, which JSON's own tree would let pass.
-struct Tree(Value);
-
-impl<'de> Deserialize<'de> for Tree {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Tree, D::Error> {
-        deserializer.deserialize_any(TreeVisitor).map(Tree)
-    }
-}
-
-struct TreeVisitor;
-
-impl<'de> Visitor<'de> for TreeVisitor {
-    type Value = Value;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a value")
-    }
-
-    fn visit_bool<E>(self, value: bool) -> Result<Value, E> {
-        Ok(Value::Bool(value))
-    }
-
-    fn visit_i64<E>(self, value: i64) -> Result<Value, E> {
-        Ok(Value::from(value))
-    }
-
-    fn visit_u64<E>(self, value: u64) -> Result<Value, E> {
-        Ok(Value::from(value))
-    }
-
-    fn visit_f64<E: de::Error>(self, value: f64) -> Result<Value, E> {
-        let number = serde_json::Number::from_f64(value);
-        number
-            .map(Value::Number)
-            .ok_or_else(|| E::custom(format!("{value} is not a finite number")))
-    }
-
-    fn visit_str<E>(self, value: &str) -> Result<Value, E> {
-        Ok(Value::String(value.to_owned()))
-    }
-
-    fn visit_unit<E>(self) -> Result<Value, E> {
-        Ok(Value::Null)
-    }
-
-    fn visit_none<E>(self) -> Result<Value, E> {
-        Ok(Value::Null)
-    }
-
-    fn visit_some<D: Deserializer<'de>>(self, deserializer: D) -> Result<Value, D::Error> {
-        deserializer.deserialize_any(self)
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Value, A::Error> {
-        let mut list = Vec::new();
-        while let Some(Tree(item)) = items.next_element()? {
-            list.push(item);
-        }
-        Ok(Value::Array(list))
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Value, A::Error> {
-        let mut table = Map::new();
-        while let Some((key, Tree(value))) = entries.next_entry::<String, Tree>()? {
-            if key == TOML_DATETIME {
-                return Ok(value);
-            }
-            if table.contains_key(&key) {
-                return Err(de::Error::custom(format!("the key {key:?} stands twice; keep one")));
-            }
-            table.insert(key, value);
-        }
-        Ok(Value::Object(table))
-    }
-}
-
-/// How the toml crate hands over a date or time: `time_limit = 01:30:00` without quotes is one.
-const TOML_DATETIME: &str = "$__toml_private_datetime";

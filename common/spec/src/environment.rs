@@ -88,15 +88,15 @@ const MPI_BEGIN: [&str; 3] = ["OMPI_MCA_", "PMIX_MCA_", "PRTE_MCA_"];
 
 /// The variables that a job takes along.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Brought {
+pub struct Brought {
     /// By name.
-    pub(crate) variables: BTreeMap<String, String>,
+    pub variables: BTreeMap<String, String>,
     /// Names of those that are left out because they are not UTF-8.
-    pub(crate) left_out: Vec<String>,
+    pub left_out: Vec<String>,
 }
 
 /// All that may go to another machine.
-pub(crate) fn brought() -> Brought {
+pub fn brought() -> Brought {
     of(env::vars_os())
 }
 
@@ -126,10 +126,14 @@ fn is_chosen(name: &str, in_mpirun: bool) -> bool {
 }
 
 /// One variable; the error says why a job cannot have it.
-pub(crate) fn variable(name: &str) -> Result<String, String> {
+pub fn variable(name: &str) -> Result<String, String> {
     env::var(name).map_err(|error| match error {
-        env::VarError::NotPresent => format!("{name} is not set here; write {name}=VALUE"),
-        env::VarError::NotUnicode(_) => format!("the value of {name} here is not UTF-8"),
+        env::VarError::NotPresent => {
+            format!("{name} is not set in your environment; use {name}=VALUE")
+        }
+        env::VarError::NotUnicode(_) => {
+            format!("the value of {name} in your environment is not valid UTF-8")
+        }
     })
 }
 

@@ -46,7 +46,7 @@ pub(super) fn problem(path: &str, message: &str, schema: Option<&Schema>) -> Pro
     }
     if let Some(rest) = message.strip_prefix("missing field ") {
         let field = quoted(rest).next().unwrap_or_default();
-        return Problem::new(join(path, field), "missing; add it");
+        return Problem::new(join(path, field), "this required key is missing");
     }
     if let Some(rest) = message.strip_prefix("unknown variant ") {
         return unknown_word(path, rest);
@@ -55,20 +55,20 @@ pub(super) fn problem(path: &str, message: &str, schema: Option<&Schema>) -> Pro
         let (found, expected) = rest.rsplit_once(", expected ").unwrap_or((rest, ""));
         return Problem::new(
             path,
-            format!("found {}; write {}", found_in_words(found), expected_in_words(expected)),
+            format!("expected {}, found {}", expected_in_words(expected), found_in_words(found)),
         );
     }
     if let Some(rest) = message.strip_prefix("invalid value: integer ") {
         let number = quoted(rest).next().unwrap_or_default();
         let text = if number.starts_with('-') {
-            format!("{number} is negative; write a whole number from 0 up")
+            format!("{number} is negative; use a whole number of 0 or more")
         } else {
-            format!("{number} is too large; write a smaller number")
+            format!("{number} is too large; use a smaller number")
         };
         return Problem::new(path, text);
     }
     if message == "invalid socket address syntax" {
-        let text = "not an IP address with a port; write one like 127.0.0.1:7077 or [::1]:7077, not the name of a host";
+        let text = "not an IP address with a port; use an address such as 127.0.0.1:7077 or [::1]:7077, not a hostname";
         return Problem::new(path, text);
     }
     Problem::new(path, message)
@@ -105,9 +105,9 @@ fn unknown_key(path: &str, rest: &str, schema: Option<&Schema>) -> Problem {
     let text = match (suggestion, schema) {
         (Some(key), _) => format!("unknown key; did you mean {key:?}?"),
         (None, Some(Schema { kind, .. })) if siblings.len() > 8 => {
-            format!("unknown key; `rowen schema {kind}` lists the known ones")
+            format!("unknown key; run `rowen schema {kind}` to list the valid keys")
         }
-        _ => format!("unknown key; write one of {}", siblings.join(", ")),
+        _ => format!("unknown key; use one of {}", siblings.join(", ")),
     };
     Problem::new(join(parent, wrong), text)
 }
@@ -117,8 +117,8 @@ fn unknown_word(path: &str, rest: &str) -> Problem {
     let wrong = words.next().unwrap_or_default();
     let allowed: Vec<&str> = words.collect();
     let text = match nearest(wrong, allowed.iter().copied()) {
-        Some(word) => format!("{wrong:?} is not known; did you mean {word:?}?"),
-        None => format!("{wrong:?} is not known; write one of {}", allowed.join(", ")),
+        Some(word) => format!("unknown value {wrong:?}; did you mean {word:?}?"),
+        None => format!("unknown value {wrong:?}; use one of {}", allowed.join(", ")),
     };
     Problem::new(path, text)
 }
@@ -135,7 +135,7 @@ fn join(parent: &str, field: &str) -> String {
 /// serde's `string "four"`, `` integer `4` ``, `map`, `null`.
 fn found_in_words(found: &str) -> String {
     match found.split_once(' ') {
-        Some(("string", text)) => format!("the text {text}"),
+        Some(("string", text)) => format!("the string {text}"),
         Some(("integer" | "floating", number)) => {
             format!("the number {}", quoted(number).next().unwrap_or(number))
         }
@@ -143,7 +143,7 @@ fn found_in_words(found: &str) -> String {
         _ => match found {
             "map" => "a table".to_owned(),
             "sequence" => "a list".to_owned(),
-            "null" | "unit value" => "nothing".to_owned(),
+            "null" | "unit value" => "no value".to_owned(),
             other => other.to_owned(),
         },
     }
@@ -152,7 +152,7 @@ fn found_in_words(found: &str) -> String {
 fn expected_in_words(expected: &str) -> String {
     match expected {
         "u8" | "u16" | "u32" | "u64" | "usize" => "a whole number".to_owned(),
-        "a string" => "a text in quotes".to_owned(),
+        "a string" => "a quoted string".to_owned(),
         "a boolean" => "true or false".to_owned(),
         "a map" => "a table of keys".to_owned(),
         "a sequence" => "a list".to_owned(),

@@ -4,143 +4,145 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use rowen_api::v1::{FillerSpec, Probe};
-use rowen_server::convert::filler_spec_from_proto;
+use rowen_convert::filler_spec_from_proto;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::cache::CacheFiles;
 use super::job::absolute;
+use super::origin::Origin;
 use super::resources::ResourcesFile;
 use super::shape::LabelFile;
 use super::values::{Command, MicroDollars, Millis, NAME_PATTERN};
 use super::variables::{self, EnvValue};
 use super::{FileError, Kind, Problem, Source, empty, zeros};
 
-/// A preemptible inference deployment: instances that run on what the gangs leave over.
+/// A filler: a preemptible inference deployment whose instances run on GPUs that jobs leave idle.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Filler")]
-pub(crate) struct FillerFile {
-    /// Unique among fillers; deploying the same name again changes it.
+pub struct FillerFile {
+    /// Unique name of the filler. Deploying the same name again updates the filler.
     #[schemars(regex(pattern = NAME_PATTERN))]
     name: String,
-    /// Who earns.
+    /// Tenant that the filler's earnings are credited to.
     #[serde(default = "default_tenant")]
     #[schemars(regex(pattern = NAME_PATTERN))]
     tenant: String,
-    /// The model it serves, a label.
+    /// Name of the model that the filler serves, for display.
     #[serde(default)]
     model: String,
-    /// What each instance needs.
+    /// Resources for each instance.
     #[serde(default)]
     resources: ResourcesFile,
-    /// How many instances there may be.
+    /// Minimum and maximum number of instances.
     instances: InstancesFile,
-    /// Dollars that a GPU of it earns an hour; who earns more goes first, and takes GPUs from who earns less.
+    /// Revenue in dollars per GPU-hour. Fillers with a higher value are scheduled first, and preempt fillers with a
+    /// lower value.
     #[serde(default)]
     value_per_gpu_hour: MicroDollars,
-    /// From an instance's start until it earns. With a readiness probe it is measured, and that counts.
+    /// Time from an instance's start until it can serve. With a readiness probe, the measured time is used instead.
     #[serde(default = "none")]
     warm_up: Millis,
-    /// From the eviction of an instance to its SIGKILL.
+    /// Grace period between an instance's eviction and SIGKILL.
     #[serde(default = "default_notice")]
     notice: Millis,
-    /// The part of the notice before SIGTERM in which an instance is out of the ready list, but still
-    /// answers. Left out: a sixth of the notice.
+    /// Drain delay: the part of the grace period before SIGTERM, during which an instance is removed from the endpoints
+    /// but still serves. Default: one sixth of `notice`.
     #[serde(default)]
     withdraw: Option<Millis>,
-    /// The minimum counts against the guarantee of this queue, and no gang evicts it.
+    /// Queue whose guarantee covers the minimum number of instances. Gangs do not evict these instances.
     #[serde(default)]
     queue: Option<String>,
-    /// The minimum stands in as many of these as possible: node, rack, nvlink, block, pod, site, or a kind of failure
-    /// domain of the fabric.
+    /// Spread the minimum number of instances across as many of these domains as possible: node, rack, nvlink, block,
+    /// pod, site, or a kind of failure domain defined in the fabric.
     #[serde(default)]
     spread: Option<String>,
-    /// Which nodes will do.
+    /// Constraints on the nodes that run the instances.
     #[serde(default)]
     nodes: NodesFile,
-    /// Files that a node fetches once and keeps. An instance finds them in the folder $ROWEN_CACHE.
+    /// Files that each node fetches once and caches. Instances find them in the $ROWEN_CACHE directory.
     #[serde(default)]
     cache: CacheFiles,
-    /// Beyond the minimum, an instance starts only on GPUs that no gang has had for so long: fewer
-    /// evictions, for some idle time. Fillers that wait for less may take them first. Left out: a
-    /// fifth of the warm-up.
+    /// Instances above the minimum start only on GPUs that no gang has used for this long, which trades idle time for
+    /// fewer evictions. Fillers with a shorter delay may take the GPUs first. Default: one fifth of `warm_up`.
     #[serde(default)]
     settle: Option<Millis>,
-    /// Evicted as often within an hour, it starts no more than its minimum until it has been long enough.
-    /// Left out: no matter how often.
+    /// After this many evictions within an hour, start no instances above the minimum until the rate drops. Default: no
+    /// limit.
     #[serde(default)]
     #[schemars(range(min = 1, max = 1_000))]
     evictions_per_hour: Option<u32>,
-    /// How an instance says that it serves. Left out: it does as soon as it runs.
+    /// Readiness probe. By default, an instance is ready as soon as it runs.
     #[serde(default)]
     readiness: Option<ReadinessFile>,
-    /// What each instance runs: a list of words, or one line for `sh -c`.
+    /// Command for each instance: a list of arguments, or a string to run with `sh -c`.
     command: Command,
-    /// The image of the container in which the instances run, as the node's container runtime names
-    /// it. Left out: none.
+    /// Container image to run the instances in, in the syntax of the node's container runtime. Default: no container.
     #[serde(default)]
     container: Option<String>,
-    /// Set RANK, WORLD_SIZE and the like, which most frameworks take as a sign that there are other
+    /// Set RANK, WORLD_SIZE and related variables. Most frameworks then assume that they run as one of several
     /// processes.
     #[serde(default)]
     ranks: bool,
-    /// Added to the environment of each instance. `{secret: NAME}` is the value of a secret.
+    /// Environment variables for each instance. Values are not expanded. Use `{secret: NAME}` for the value of a
+    /// secret.
     #[serde(default)]
     env: BTreeMap<String, EnvValue>,
-    /// Where the instances run; a relative one starts at the folder `rowen filler deploy` ran in,
-    /// which is also the default.
+    /// Working directory of the instances. A relative path is resolved against the directory in which you run `rowen
+    /// filler deploy`, which is also the default.
     #[serde(default)]
     working_dir: Option<String>,
 }
 
-/// How many instances of a filler there may be.
+/// The minimum and maximum number of instances of a filler.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Instances")]
 struct InstancesFile {
-    /// Started before any other filler gets more.
+    /// Minimum number of instances. They start before any other filler exceeds its minimum.
     #[serde(default)]
     #[schemars(range(max = 131_072))]
     min: u32,
-    /// Never more, but for successors that start before old instances leave.
+    /// Maximum number of instances. It is exceeded only while replacements start before old instances stop.
     #[schemars(range(min = 1, max = 131_072))]
     max: u32,
 }
 
-/// The nodes of a filler's instances.
+/// Constraints on the nodes that run a filler's instances.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 #[schemars(rename = "FillerNodes")]
 struct NodesFile {
-    /// Rules about the labels of nodes; each must hold.
+    /// Node label rules, all of which must match.
     labels: Vec<LabelFile>,
 }
 
-/// A readiness probe: exactly one of `http`, `tcp` and `exec`.
+/// A readiness probe. Set exactly one of `http`, `tcp` and `exec`.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 #[schemars(rename = "Readiness")]
 struct ReadinessFile {
-    /// GET of this path answers 2xx.
+    /// Path for which an HTTP GET must return a 2xx status.
     http: Option<String>,
-    /// A connection to the port opens.
+    /// Check that the port accepts a TCP connection.
     tcp: bool,
-    /// A command that ends with 0.
+    /// Command that must exit with code 0.
     exec: Option<Command>,
-    /// For `http` and `tcp`. Left out: the port that the instance finds in ROWEN_PORT.
+    /// Port for `http` and `tcp`. Default: the instance's ROWEN_PORT.
     #[schemars(range(min = 1))]
     port: Option<u16>,
-    /// Between two tries. Left out: 1s.
+    /// Interval between probes. Default: 1s.
     period: Option<Millis>,
-    /// A try has failed after so long. Left out: 5s.
+    /// Timeout for one probe. Default: 5s.
     timeout: Option<Millis>,
-    /// So many failed tries in a row take an instance off the ready list. Left out: 3, or one that hangs for three periods.
+    /// Number of consecutive failures after which an instance is removed from the endpoints. Default: 3, or one probe
+    /// that hangs for three periods.
     #[schemars(range(min = 1, max = 1_000))]
     failures: Option<u32>,
-    /// An instance that has been off the list for so long is replaced. Left out: 5m.
+    /// Replace an instance that has been out of the endpoints for this long. Default: 5m.
     replace_after: Option<Millis>,
-    /// An instance that is not ready so long after its start is replaced. Left out: 1h, or ten times the warm-up.
+    /// Replace an instance that is not ready this long after its start. Default: 1h, or ten times `warm_up`.
     start_limit: Option<Millis>,
 }
 
@@ -158,10 +160,11 @@ fn none() -> Millis {
 
 impl FillerFile {
     /// The filler that `source` describes, every limit checked. Relative folders start at `cwd`.
-    pub(crate) fn spec(source: &Source, cwd: &Path) -> Result<FillerSpec, FileError> {
+    pub fn spec(source: &Source, cwd: &Path) -> Result<FillerSpec, FileError> {
         let file: FillerFile = source.decode_as(Kind::Filler)?;
         let own = file.problems();
-        let spec = file.message(cwd).map_err(|problem| source.error(vec![problem]))?;
+        let spec = file.message(cwd, source.origin());
+        let spec = spec.map_err(|problem| source.error(vec![problem]))?;
         source.checked(own, filler_spec_from_proto(spec.clone()), |spec| spec.problems())?;
         Ok(spec)
     }
@@ -184,13 +187,13 @@ impl FillerFile {
         problems
     }
 
-    fn message(self, cwd: &Path) -> Result<FillerSpec, Problem> {
+    fn message(self, cwd: &Path, origin: Origin) -> Result<FillerSpec, Problem> {
         let [env, secrets] = variables::split(self.env);
         Ok(FillerSpec {
             queue: self.queue.unwrap_or_default(),
             spread: self.spread.unwrap_or_default(),
             node_labels: self.nodes.labels.iter().map(LabelFile::message).collect(),
-            cache: self.cache.message(cwd)?,
+            cache: self.cache.message(cwd, origin)?,
             resources: Some(self.resources.message()),
             name: self.name,
             tenant: self.tenant,
@@ -225,16 +228,22 @@ impl ReadinessFile {
         ]);
         let ways = [self.http.is_some(), self.tcp, self.exec.is_some()];
         if ways.into_iter().filter(|&way| way).count() != 1 {
-            problems.push(Problem::new("readiness", "write exactly one of http, tcp and exec"));
+            problems.push(Problem::new("readiness", "set exactly one of http, tcp and exec"));
         }
         if self.exec.is_some() && self.port.is_some() {
-            problems.push(Problem::new("readiness.port", "exec has no port; remove it"));
+            problems.push(Problem::new(
+                "readiness.port",
+                "an exec probe does not use a port; remove the key",
+            ));
         }
         if self.exec.as_ref().is_some_and(|exec| exec.0.is_empty()) {
-            problems.push(Problem::new("readiness.exec", "is empty; name the program to run"));
+            problems.push(Problem::new(
+                "readiness.exec",
+                "must not be empty; specify the program to run",
+            ));
         }
         if self.period == Some(Millis(0)) {
-            let text = "is 0s; write 10ms to 10m, or leave it out";
+            let text = "must not be 0s; use 10ms to 10m, or remove the key";
             problems.push(Problem::new("readiness.period", text));
         }
         problems

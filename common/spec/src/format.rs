@@ -3,8 +3,8 @@
 use super::Problem;
 
 /// The format of an input file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum Format {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Format {
     /// YAML 1.2.
     Yaml,
     /// TOML 1.0.
@@ -26,8 +26,8 @@ pub(super) fn of_ending(path: &str) -> Option<Format> {
 /// The same where nothing else can tell.
 pub(super) fn format_of(path: &str) -> Result<Format, Problem> {
     let text = match path {
-        "-" => "standard input has no ending; add --format yaml, toml or json",
-        _ => "unknown ending; name it .yaml, .toml or .json, or add --format",
+        "-" => "cannot infer the format of standard input; add --format yaml, toml or json",
+        _ => "unknown file extension; use .yaml, .toml or .json, or add --format",
     };
     of_ending(path).ok_or_else(|| Problem::new("", text))
 }

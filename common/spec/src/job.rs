@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use jiff::tz::TimeZone;
 use rowen_api::v1::JobSpec;
-use rowen_client::now_ms;
-use rowen_server::convert::job_spec_from_proto;
+use rowen_convert::job_spec_from_proto;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -15,115 +15,115 @@ use super::resources::ResourcesFile;
 use super::shape::{NodesFile, TopologyFile, fill_in};
 use super::values::{Command, LABEL_PATTERN, Millis, NAME_PATTERN};
 use super::variables::{self, EnvValue};
-use super::{FileError, Kind, Problem, Source, empty, zeros};
+use super::{FileError, Kind, Problem, Source, empty, now_ms, zeros};
 
-/// A training job: a gang of equal workers that start together or not at all.
+/// A job: a gang of identical workers that start together or not at all.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Job")]
-pub(crate) struct JobFile {
-    /// A label for people; need not be unique.
+pub struct JobFile {
+    /// Name of the job. It does not have to be unique.
     #[schemars(regex(pattern = LABEL_PATTERN))]
     name: String,
-    /// Who pays.
+    /// Tenant that the job is billed to.
     #[serde(default = "default_word")]
     #[schemars(regex(pattern = NAME_PATTERN))]
     tenant: String,
-    /// Where it waits.
+    /// Queue to submit to.
     #[serde(default = "default_word")]
     #[schemars(regex(pattern = NAME_PATTERN))]
     queue: String,
-    /// Higher goes first.
+    /// Priority from 0 to 1000. Higher priorities are scheduled first.
     #[serde(default = "default_priority")]
     #[schemars(range(min = 0, max = 1000))]
     priority: u32,
-    /// How many workers the gang has; each is one task on one node.
+    /// Number of workers. Each worker is one task on one node.
     #[serde(default = "one")]
     #[schemars(range(min = 1, max = 16384))]
     workers: u32,
-    /// Processes that each worker starts by itself: WORLD_SIZE is workers times this.
+    /// Number of processes per worker. WORLD_SIZE is `workers` multiplied by this number.
     #[serde(default = "one")]
     #[schemars(range(min = 1, max = 64))]
     processes_per_worker: u32,
-    /// What each worker needs.
+    /// Resources for each worker.
     #[serde(default)]
     resources: ResourcesFile,
-    /// It may start with as few, and grow later. Left out: with all workers or not at all.
+    /// Minimum number of workers with which the job may start. It can grow later. Default: all workers.
     #[serde(default)]
     #[schemars(range(min = 1, max = 16384))]
     min_workers: Option<u32>,
-    /// An attempt with fewer than all workers runs at least so long before a larger one takes its
-    /// place; 0s: it never does. Left out: 10m.
+    /// Minimum time that an attempt with fewer than all workers runs before a larger attempt replaces it. With 0s, the
+    /// job never grows. Default: 10m.
     #[serde(default)]
     grow_after: Option<Millis>,
-    /// It may be stopped, with its notice, and started elsewhere at once so that another gang fits, no
-    /// sooner than this after it came up. Left out: it is never moved.
+    /// After the job has run this long, it may be stopped with its grace period and restarted elsewhere immediately, to
+    /// make room for another gang. By default, it is never moved.
     #[serde(default)]
     move_after: Option<Millis>,
-    /// How close together the workers must be.
+    /// Topology constraints for the workers.
     #[serde(default)]
     topology: TopologyFile,
-    /// On which nodes they may be.
+    /// Constraints on the nodes that run the workers.
     #[serde(default)]
     nodes: NodesFile,
-    /// What each worker runs: a list of words, or one line for `sh -c`.
+    /// Command for each worker: a list of arguments, or a string to run with `sh -c`.
     command: Command,
-    /// The image of the container in which the tasks run, as the node's container runtime names it.
-    /// Left out: none.
+    /// Container image to run the tasks in, in the syntax of the node's container runtime. Default: no container.
     #[serde(default)]
     container: Option<String>,
-    /// File on the node to which the tasks write, beside the logs that `rowen logs` prints. A relative
-    /// one starts in working_dir. `%j` is the job's id, `%x` its name, `%t` the rank, `%N` the node, as
-    /// Slurm has it.
+    /// File on the node that receives task output, in addition to the logs that `rowen logs` prints. A relative path is
+    /// resolved against `working_dir`. As in Slurm, `%j` is the job ID, `%x` the job name, `%t` the rank and `%N` the
+    /// node.
     #[serde(default)]
     output: Option<String>,
-    /// The same for standard error. Left out: it goes where output goes.
+    /// File on the node that receives standard error. Default: the `output` file.
     #[serde(default)]
     error: Option<String>,
-    /// Set RANK, WORLD_SIZE and the like also for a single process with several GPUs, which most
-    /// frameworks then take for one of several processes.
+    /// Set RANK, WORLD_SIZE and related variables even for a single process with several GPUs. Most frameworks then
+    /// assume that they run as one of several processes.
     #[serde(default)]
     ranks: bool,
-    /// Added to the environment of each task.
+    /// Environment variables for each task. Values are not expanded. Use `{secret: NAME}` for the value of a secret.
     #[serde(default)]
     env: BTreeMap<String, EnvValue>,
-    /// Where the tasks run; a relative one starts at the folder `rowen submit` ran in, which is
-    /// also the default. `~` is the home of the user as whom they run.
+    /// Working directory of the tasks. A relative path is resolved against the directory in which you run `rowen
+    /// submit`, which is also the default. `~` is the home directory of the user that the tasks run as.
     #[serde(default)]
     working_dir: Option<String>,
-    /// The job is ended after running this long. Left out: no limit.
+    /// Maximum run time. Default: no limit.
     #[serde(default)]
     time_limit: Option<Millis>,
-    /// How long tasks have between SIGTERM and SIGKILL when the job must make room.
+    /// Grace period between SIGTERM and SIGKILL when the job is preempted.
     #[serde(default = "default_notice")]
     notice: Millis,
-    /// How often the job is started again after it failed by itself. Making room never counts.
+    /// Number of times to restart the job after it fails. Preemptions do not count.
     #[serde(default)]
     #[schemars(range(max = 1000))]
     restarts: u32,
-    /// How often the job writes a checkpoint: what an eviction would lose.
+    /// Interval at which the job writes checkpoints, which determines how much work a preemption loses.
     #[serde(default)]
     checkpoint_interval: Option<Millis>,
-    /// What happens at the time limit. `requeue` makes a chain of runs of one job.
+    /// Action to take at the time limit. With `requeue`, the job continues in a new attempt.
     #[serde(default)]
     on_time_limit: OnTimeLimit,
-    /// A signal that tells the command to save its work, and how long before the time limit it comes:
-    /// `USR1@120s`. `children:USR1@120s` sends it to the processes that the command has started.
+    /// Signal to send before the time limit so that the command can save its work, for example `USR1@120s`. Use
+    /// `children:USR1@120s` to send it to the command's child processes.
     #[serde(default)]
     signal: Option<String>,
-    /// Run one task for each of these indexes: `1-200`, `1,3,5`, `1-7:2`. `%10` behind them runs 10 at once.
+    /// Run one array task for each of these indexes, for example `1-200`, `1,3,5` or `1-7:2`. Append `%10` to run at
+    /// most 10 at once.
     #[serde(default)]
     array: Option<Commas>,
-    /// Start only after other jobs: `ok:JOB`, `any:JOB`, `not-ok:JOB`, `started:JOB`, `same:ARRAY`.
+    /// Dependencies on other jobs: `ok:JOB`, `any:JOB`, `not-ok:JOB`, `started:JOB` or `same:ARRAY`.
     #[serde(default)]
     after: Option<Commas>,
-    /// Stay in the queue if `after` can no longer be met. Left out: the job is cancelled then.
+    /// Keep the job queued if its dependencies can no longer be met. By default, the job is canceled.
     #[serde(default)]
     keep_waiting: bool,
-    /// Start no earlier: `22:00` (UTC), `22:00[Europe/Berlin]`, `2027-01-31T22:00`, `+2h`.
+    /// Earliest start time, for example `22:00` (UTC), `22:00[Europe/Berlin]`, `2027-01-31T22:00` or `+2h`.
     #[serde(default)]
     begin: Option<String>,
-    /// Start only after `rowen job release`.
+    /// Submit the job on hold. Use `rowen job release` to allow it to start.
     #[serde(default)]
     hold: bool,
     /// Whether a job without GPUs may borrow the cores and memory of idle GPUs, and be preempted when a gang
@@ -150,10 +150,10 @@ fn one() -> u32 {
 
 impl JobFile {
     /// The job that `source` describes, every limit checked. Relative folders start at `cwd`.
-    pub(crate) fn spec(source: &Source, cwd: &Path) -> Result<JobSpec, FileError> {
+    pub fn spec(source: &Source, cwd: &Path) -> Result<JobSpec, FileError> {
         let file: JobFile = source.decode_as(Kind::Job)?;
         let own = file.problems();
-        let mut spec = file.message(cwd).map_err(|problem| source.error(vec![problem]))?;
+        let mut spec = file.message(source, cwd).map_err(|problem| source.error(vec![problem]))?;
         let mut checked = spec.clone();
         if let Some(script) = source.script() {
             spec.script.clone_from(&script.text);
@@ -176,7 +176,7 @@ impl JobFile {
             ("topology.locality_wait", ms(self.topology.locality_wait)),
         ]);
         if self.grow_after.is_some() && self.min_workers.is_none() {
-            let text = "stands without min_workers; add min_workers, or leave it out";
+            let text = "requires min_workers; add min_workers, or remove this key";
             problems.push(Problem::new("grow_after", text));
         }
         problems.extend(empty(&[
@@ -190,13 +190,13 @@ impl JobFile {
         problems
     }
 
-    fn message(self, cwd: &Path) -> Result<JobSpec, Problem> {
+    fn message(self, source: &Source, cwd: &Path) -> Result<JobSpec, Problem> {
         let text = |list: &Option<Commas>| list.as_ref().map(Commas::text).unwrap_or_default();
         let of = |key: &'static str| move |text: String| Problem::new(key, text);
         let after = self.after.map(|after| control::dependencies(&after.text(), "ok"));
         let warning =
             self.signal.as_deref().map(control::warning).transpose().map_err(of("signal"))?;
-        let begin = self.begin.map(|begin| Moment::parse(&begin, now_ms()));
+        let begin = self.begin.map(|begin| begin_moment(&begin, source));
         let [env, secrets] = variables::split(self.env);
         let mut spec = JobSpec {
             resources: Some(self.resources.message()),
@@ -238,6 +238,22 @@ impl JobFile {
     }
 }
 
+/// Removes the script and the exported environment from a job. They do not affect placement, so a plan omits them.
+pub fn plan_spec(spec: JobSpec) -> JobSpec {
+    let command = match spec.script.is_empty() {
+        true => spec.command,
+        false => vec!["script".to_owned()],
+    };
+    JobSpec { command, script: String::new(), environment: BTreeMap::new(), ..spec }
+}
+
+/// Parses `begin`. As in Slurm, an `#SBATCH` line uses the user's time zone. Files and options use UTC.
+fn begin_moment(text: &str, source: &Source) -> Result<Moment, String> {
+    let is_of_script = source.script().is_some() && !source.is_overridden("begin");
+    let zone = if is_of_script { source.origin().zone() } else { TimeZone::UTC };
+    Moment::parse_in(text, now_ms(), &zone, source.origin())
+}
+
 /// The folder as it is sent: absolute, `cwd` where none was named, as Slurm has it. `~` is the home of the user as whom the task runs, which
 /// its node knows.
 pub(super) fn absolute(folder: Option<&str>, cwd: &Path) -> Result<String, Problem> {
@@ -245,7 +261,9 @@ pub(super) fn absolute(folder: Option<&str>, cwd: &Path) -> Result<String, Probl
         return Ok(home.to_owned());
     }
     let folder = folder.map_or_else(|| cwd.to_path_buf(), |folder| cwd.join(folder));
-    let unusable = || Problem::new("working_dir", "is not UTF-8; rename the folder");
+    let unusable =
+        || Problem::new("working_dir", "the path is not valid UTF-8; rename the directory");
     let text = folder.to_str().ok_or_else(unusable)?;
-    Ok(text.trim_end_matches("/.").to_owned())
+    let text = text.trim_end_matches("/.");
+    Ok(if text.is_empty() && folder.has_root() { "/" } else { text }.to_owned())
 }

@@ -3,8 +3,8 @@
 use std::fmt;
 
 /// The kinds of files that users write.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum Kind {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
     /// A job file, for `job submit`.
     Job,
     /// A filler file, for `filler deploy`.

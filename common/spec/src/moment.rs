@@ -1,95 +1,193 @@
 //! Parses times entered by users. The cluster uses only UTC, so time zone rules are applied here and never enter the
 //! replicated log.
 
-use jiff::{Timestamp, civil, fmt::temporal::DateTimeParser, tz::TimeZone};
+use jiff::{
+    Timestamp, civil,
+    fmt::temporal::DateTimeParser,
+    tz::{TimeZone, TimeZoneDatabase},
+};
 
-use super::values::Millis;
+use super::{origin::Origin, values::Millis};
 
-const FIX: &str = "write 22:00, 22:00[Europe/Berlin], 2026-12-24 08:00 or +2h";
+const FIX: &str = "use a time such as 22:00, 22:00[Europe/Berlin], 2026-12-24 08:00 or +2h";
 
-/// A time that somebody typed.
+/// A point in time that a user entered.
 #[derive(Clone, Debug)]
-pub(crate) struct Moment {
-    pub(crate) unix_ms: u64,
-    /// The zone that stands behind it in brackets.
-    pub(crate) zone: Option<TimeZone>,
+pub struct Moment {
+    /// Milliseconds since the Unix epoch.
+    pub unix_ms: u64,
+    /// The time zone that the user named, if any.
+    pub zone: Option<TimeZone>,
+}
+
+/// The day that precedes a time of day.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Day {
+    /// No day was given, so the time means its next occurrence.
+    Next,
+    Tomorrow,
+    On(civil::Date),
 }
 
 impl Moment {
-    /// Reads a time. Without a zone it is in UTC, and without a date it is the next one.
-    pub(crate) fn parse(text: &str, now_ms: u64) -> Result<Moment, String> {
-        if let Some(later) = text.strip_prefix('+') {
-            let unix_ms = now_ms + Millis::parse(later)?.0;
+    /// Parses a time. The default zone is UTC, and a time without a date means its next occurrence.
+    pub fn parse(text: &str, now_ms: u64) -> Result<Moment, String> {
+        Moment::parse_in(text, now_ms, &TimeZone::UTC, Origin::Local)
+    }
+
+    /// Parses a time whose default zone is `default`.
+    pub(crate) fn parse_in(
+        text: &str,
+        now_ms: u64,
+        default: &TimeZone,
+        origin: Origin,
+    ) -> Result<Moment, String> {
+        let text = text.trim();
+        let invalid = || format!("{text:?} is not a time; {FIX}");
+        let timestamp = |ms: u64| Timestamp::from_millisecond(ms.try_into().ok()?).ok();
+        if let Some(later_ms) = delay_ms(text)? {
+            let unix_ms = now_ms.checked_add(later_ms).filter(|ms| timestamp(*ms).is_some());
+            let unix_ms = unix_ms.ok_or_else(|| format!("{text:?} is too far in the future"))?;
             return Ok(Moment { unix_ms, zone: None });
         }
-        if let Some(seconds) = seconds_from_now(text) {
-            return Ok(Moment { unix_ms: now_ms + seconds * 1_000, zone: None });
-        }
-        let (time, zone) = match text.split_once('[') {
-            Some((time, rest)) => (time.trim_end(), Some(zone(rest)?)),
-            None => (text, None),
+        let (time, zone) = split_zone(text, origin)?;
+        let (day, clock) = split_day(&time);
+        let (clock, offset) = clock.split_at(clock.find(['+', '-', 'z']).unwrap_or(clock.len()));
+        let clock = time_of_day(clock.trim_end(), day, offset).ok_or_else(invalid)?;
+        // An offset, as in `22:00-08:00`, takes precedence over the zone.
+        let rules = match offset {
+            "" => zone.as_ref().unwrap_or(default).clone(),
+            "z" => TimeZone::UTC,
+            _ => fixed_zone(offset).ok_or_else(|| {
+                format!("{text:?} is not a single time, because no time zone has the UTC offset {offset}; {FIX}")
+            })?,
         };
-        let at = in_zone(time, zone.as_ref().unwrap_or(&TimeZone::UTC), now_ms);
+        let at = timestamp(now_ms).and_then(|now| resolve(day, clock, &rules, now));
         let unix_ms = at.and_then(|at| u64::try_from(at.as_millisecond()).ok());
-        let unix_ms = unix_ms.ok_or_else(|| format!("{text:?} is not a time; {FIX}"))?;
-        Ok(Moment { unix_ms, zone })
+        Ok(Moment { unix_ms: unix_ms.ok_or_else(invalid)?, zone })
     }
 }
 
-/// Reads Slurm's `now`, `now+90` and `now+2hours`.
-pub(super) fn seconds_from_now(text: &str) -> Option<u64> {
-    let later = text.strip_prefix("now")?;
-    let count = later.trim_end_matches(char::is_alphabetic);
-    let units = [
-        ("", 1),
-        ("second", 1),
-        ("minute", 60),
-        ("hour", 3_600),
-        ("day", 86_400),
-        ("week", 604_800),
-    ];
-    let unit = later[count.len()..].trim_end_matches('s');
-    let (_, each) = units.into_iter().find(|(name, _)| *name == unit)?;
-    let count = if later.is_empty() { 0 } else { count.parse::<u32>().ok()? };
-    Some(u64::from(count) * each)
+/// Parses `+2h`, and Slurm's `now`, `now+90` and `now+2hours`. Returns `None` for any other form.
+fn delay_ms(text: &str) -> Result<Option<u64>, String> {
+    if text == "now" {
+        return Ok(Some(0));
+    }
+    if let Some(Ok(seconds)) = text.strip_prefix("now+").map(str::parse::<u32>) {
+        return Ok(Some(u64::from(seconds) * 1_000));
+    }
+    let later = text.strip_prefix("now").unwrap_or(text).strip_prefix('+');
+    later.map(|later| Millis::parse(later).map(|ms| ms.0)).transpose()
 }
 
-/// `Europe/Berlin]`, as in the times of RFC 9557.
-fn zone(text: &str) -> Result<TimeZone, String> {
-    let name = text
-        .strip_suffix(']')
-        .ok_or("the bracket of the zone is open; write 22:00[Europe/Berlin]")?;
-    TimeZone::get(name)
-        .map_err(|_| format!("{name:?} is no time zone; write one like Europe/Berlin"))
-}
-
-fn in_zone(text: &str, zone: &TimeZone, now_ms: u64) -> Option<Timestamp> {
-    let text = match text {
-        "midnight" | "tomorrow" => "00:00",
-        "noon" => "12:00",
-        text => text,
+/// Splits off `UTC`, or a zone in brackets as in RFC 9557. The rest is returned in lowercase.
+fn split_zone(text: &str, origin: Origin) -> Result<(String, Option<TimeZone>), String> {
+    let Some((time, rest)) = text.split_once('[') else {
+        let text = text.to_ascii_lowercase();
+        return Ok(match text.strip_suffix("utc") {
+            Some(time) => (time.trim_end().to_owned(), Some(TimeZone::UTC)),
+            None => (text, None),
+        });
     };
-    let time: Option<Timestamp> = text.parse().ok(); // it says how far from UTC it is
-    time.or_else(|| at(text.parse().ok()?, zone)).or_else(|| next(text, zone, now_ms))
+    let name =
+        rest.strip_suffix(']').ok_or("missing ] after the time zone; use 22:00[Europe/Berlin]")?;
+    let unknown = |_| format!("unknown time zone {name:?}; use a name such as Europe/Berlin");
+    let zone = origin.zones().get(name).map_err(unknown)?;
+    Ok((time.trim_end().to_ascii_lowercase(), Some(zone)))
 }
 
-fn at(time: civil::DateTime, zone: &TimeZone) -> Option<Timestamp> {
-    Some(time.to_zoned_datetime(zone.clone()).ok()?.timestamp())
+fn split_day(text: &str) -> (Day, &str) {
+    if let Some(clock) = text.strip_prefix("tomorrow") {
+        return (Day::Tomorrow, clock.trim_start());
+    }
+    let (date, clock) =
+        text.split_once(|c: char| c == 't' || c.is_whitespace()).unwrap_or((text, ""));
+    date.parse().map_or((Day::Next, text), |date| (Day::On(date), clock.trim_start()))
 }
 
-/// When clocks next show a time of day. An offset behind it, as in `22:00-08:00`, wins over the zone.
-fn next(text: &str, zone: &TimeZone, now_ms: u64) -> Option<Timestamp> {
-    // This parser accepts an offset and drops it.
-    let time: civil::Time = text.parse().ok()?;
-    let zone = match text.find(['+', '-']) {
-        Some(sign) => DateTimeParser::new().parse_time_zone(&text[sign..]).ok()?,
-        None => zone.clone(),
+/// Parses a time of day. Only a date may precede ISO 8601's forms without a colon: alone, `2027` is more likely a year,
+/// and `22-06` is more likely a range.
+fn time_of_day(text: &str, day: Day, offset: &str) -> Option<civil::Time> {
+    let is_iso = matches!(day, Day::On(_)) && (text.len() > 2 || !offset.starts_with('-'));
+    match (text, text.find(':')) {
+        ("", _) if day != Day::Next && offset.is_empty() => Some(civil::Time::midnight()),
+        ("midnight", _) => Some(civil::Time::midnight()),
+        ("noon", _) => "12:00".parse().ok(),
+        (_, Some(1)) => format!("0{text}").parse().ok(),
+        (_, None) if !is_iso => None,
+        _ => text.parse().ok(),
+    }
+}
+
+/// Parses a UTC offset that is in use. Any other offset is probably the end of a range, as in `09:00-17:00`.
+fn fixed_zone(offset: &str) -> Option<TimeZone> {
+    let zone =
+        DateTimeParser::new().parse_time_zone_with(&TimeZoneDatabase::none(), offset).ok()?;
+    let minutes = zone.to_offset(Timestamp::UNIX_EPOCH).seconds() / 60;
+    let is_in_use = match minutes {
+        -570 | -210 | -150 => true,
+        -720..0 => minutes % 60 == 0,
+        0..=840 => minutes % 15 == 0,
+        _ => false,
     };
-    let now = Timestamp::from_millisecond(now_ms.try_into().ok()?).ok()?;
+    is_in_use.then_some(zone)
+}
+
+fn resolve(day: Day, time: civil::Time, zone: &TimeZone, now: Timestamp) -> Option<Timestamp> {
+    let on = |date: civil::Date| {
+        date.to_datetime(time).to_zoned_datetime(zone.clone()).ok().map(|at| at.timestamp())
+    };
     let today = now.to_zoned_datetime(zone.clone()).date();
-    let of_today = at(today.to_datetime(time), &zone)?;
-    match of_today > now {
-        true => Some(of_today),
-        false => at(today.tomorrow().ok()?.to_datetime(time), &zone),
+    let tomorrow = || on(today.tomorrow().ok()?);
+    match day {
+        Day::On(date) => on(date),
+        Day::Tomorrow => tomorrow(),
+        Day::Next => on(today).filter(|at| *at > now).or_else(tomorrow),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// 2026-12-01 13:00 UTC.
+    const NOW_MS: u64 = 1_796_130_000_000;
+
+    fn utc(text: &str, default: &TimeZone) -> Result<String, String> {
+        let moment = Moment::parse_in(text, NOW_MS, default, Origin::Remote)?;
+        Ok(Timestamp::from_millisecond(moment.unix_ms as i64).unwrap().to_string())
+    }
+
+    #[test]
+    fn common_forms_are_accepted() {
+        for (text, time) in [
+            ("9:00", "2026-12-02T09:00:00Z"),
+            ("2027-01-05 9:00", "2027-01-05T09:00:00Z"),
+            ("2027-01-05\u{a0}09:00", "2027-01-05T09:00:00Z"),
+            ("2027-01-05T09:00:00Z", "2027-01-05T09:00:00Z"),
+            ("22:00 UTC", "2026-12-01T22:00:00Z"),
+            ("tomorrow 22:00", "2026-12-02T22:00:00Z"),
+            ("tomorrow 09:00[Europe/Berlin]", "2026-12-02T08:00:00Z"),
+            ("22:00-03:30", "2026-12-02T01:30:00Z"),
+            ("+1.5h", "2026-12-01T14:30:00Z"),
+            ("now+30min", "2026-12-01T13:30:00Z"),
+        ] {
+            assert_eq!(utc(text, &TimeZone::UTC).as_deref(), Ok(time), "{text}");
+        }
+    }
+
+    #[test]
+    fn ranges_and_bare_numbers_are_rejected() {
+        let ranges = ["09:00-17:00", "22:00-23:00", "22-06", "2027-01-05 09:00-17:00"];
+        for text in ranges.into_iter().chain(["2027", "2027-01", "22", "+584942417y"]) {
+            assert!(utc(text, &TimeZone::UTC).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn the_default_zone_needs_no_name() {
+        let zone = TimeZone::posix("JST-9").unwrap();
+        assert_eq!(utc("2030-01-05T09:00", &zone).unwrap(), "2030-01-05T00:00:00Z");
+        assert_eq!(utc("2030-01-05 09:00 UTC", &zone).unwrap(), "2030-01-05T09:00:00Z");
     }
 }

@@ -6,23 +6,23 @@ use serde::Deserialize;
 
 use super::values::Mib;
 
-/// What a worker of a job, or an instance of a filler, needs on its node.
+/// The resources that one worker or filler instance needs on its node.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 #[schemars(rename = "Resources")]
 pub(crate) struct ResourcesFile {
-    /// Whole GPUs of one node. Left out: 1, or none beside gpu_milli. A job may have 0.
+    /// Number of whole GPUs on one node. A job may request 0. Default: 1, or 0 if `gpu_milli` is set.
     #[schemars(range(max = 64))]
     pub(super) gpus: Option<u32>,
-    /// A share of one GPU in thousandths, in the place of gpus: 250 is a quarter.
+    /// Fraction of one GPU in thousandths, instead of `gpus`. For example, 250 is a quarter.
     #[schemars(range(min = 1, max = 999))]
     pub(super) gpu_milli: Option<u32>,
-    /// Only nodes with this GPU model, as `rowen node list` names it. Left out: any.
+    /// Required GPU model, as shown by `rowen node list`. Default: any model.
     pub(super) gpu_model: Option<String>,
-    /// CPU cores. 0: no claim.
+    /// Number of CPU cores to reserve. Default: 0, which reserves none.
     #[schemars(range(max = 65536))]
     pub(super) cpus: u32,
-    /// Main memory, `64GiB`; a plain number is MiB. Left out: no claim.
+    /// Main memory to reserve, for example `64GiB`. A number without a unit is in MiB. Default: none.
     pub(super) memory: Option<Mib>,
 }
 

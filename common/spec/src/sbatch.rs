@@ -14,26 +14,26 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use rowen_api::v1::JobSpec;
-use rowen_text::TextError;
+use rowen_text::{TextError, is_fence, pattern::is_of_one_job};
 use serde_json::{Map, Value};
 
-pub(crate) use self::job::Flags;
+pub use self::job::Flags;
 use self::options::{Options, problem};
-pub(crate) use self::values::Export;
-use super::{FileError, Problem};
+pub use self::values::Export;
+use super::{FileError, Problem, syntax::FENCE};
 
 /// The largest script.
 const MAX_BYTES: u64 = 1 << 20;
 
 /// A script, beside the job that its lines ask for.
 #[derive(Debug)]
-pub(crate) struct Script {
+pub struct Script {
     /// As the tasks run it.
-    pub(crate) text: String,
+    pub text: String,
     /// What of the caller's environment it gets.
-    pub(crate) export: Export,
+    pub export: Export,
     /// What its user should know, a line each.
-    pub(crate) notes: Vec<String>,
+    pub notes: Vec<String>,
     /// The line of `--open-mode=append`.
     appends: Option<u64>,
     /// Which option became a key of the job, and where it stands.
@@ -42,18 +42,18 @@ pub(crate) struct Script {
 
 impl Script {
     /// Refuses `--open-mode=append` where the job would empty a file that another job has written.
-    pub(crate) fn check_open_mode(&self, spec: &JobSpec) -> Result<(), Problem> {
+    pub fn check_open_mode(&self, spec: &JobSpec) -> Result<(), Problem> {
         let Some(line) = self.appends else { return Ok(()) };
         let is_shared = |file: &&String| {
             !file.is_empty()
                 && !file.starts_with("/dev/")
-                && !rowen_agent::is_of_one_job(file, !spec.array.is_empty())
+                && !is_of_one_job(file, !spec.array.is_empty())
         };
         let Some(file) = [&spec.output, &spec.error].into_iter().find(is_shared) else {
             return Ok(());
         };
         let text = format!(
-            "Rowen cannot append to what other jobs wrote, and would empty {file}; put %j into its name, or append with >> in the script"
+            "cannot append to the output of other jobs, so {file} would be truncated; add %j to its name, or append with >> in the script"
         );
         Err(problem("open-mode", line, text))
     }
@@ -68,11 +68,13 @@ impl Script {
     }
 }
 
-/// Reads a script from a file; `-` is standard input. Beside it stand the keys that a job file with the same meaning would
-/// have.
-pub(super) fn read(path: &str, flags: Flags) -> Result<(Map<String, Value>, Script), FileError> {
-    let fail = |problems| FileError { file: path.to_owned(), problems };
-    let text = text_of(path).map_err(|problem| fail(vec![problem]))?;
+/// Parses a script. Also returns the keys of the equivalent job file.
+pub(super) fn parse(
+    name: &str,
+    text: String,
+    flags: Flags,
+) -> Result<(Map<String, Value>, Script), FileError> {
+    let fail = |problems| FileError::new(name, problems);
     let words = words::words(&text).map_err(|(line, text)| fail(vec![problem("", line, text)]))?;
     check(&text, !words.is_empty()).map_err(|problem| fail(vec![problem]))?;
     let mut options = Options::new(words);
@@ -86,14 +88,14 @@ pub(super) fn read(path: &str, flags: Flags) -> Result<(Map<String, Value>, Scri
     notes.extend(words::unread(&text).iter().map(|(line, why)| format!("line {line}: {why}")));
     if !options.noted.is_empty() {
         let names: Vec<_> = options.noted.iter().map(|name| format!("--{name}")).collect();
-        notes.push(format!("no effect here: {}", names.join(", ")));
+        notes.push(format!("these options are ignored: {}", names.join(", ")));
     }
     if is_shell(&text) {
         let calls = calls::calls(&text).into_iter();
         notes.extend(calls.map(|(line, name, fix)| format!("line {line}: {name}: {fix}")));
     }
     let mut keys = asked.keys;
-    keys.entry("name").or_insert_with(|| Value::from(label(path)));
+    keys.entry("name").or_insert_with(|| Value::from(label(name)));
     keys.insert("command".to_owned(), Value::Array(Vec::new())); // its arguments, which flags set
     Ok((
         keys,
@@ -101,7 +103,8 @@ pub(super) fn read(path: &str, flags: Flags) -> Result<(Map<String, Value>, Scri
     ))
 }
 
-fn text_of(path: &str) -> Result<String, Problem> {
+/// Reads a script from a file, or from standard input for `-`.
+pub(super) fn text_of(path: &str) -> Result<String, Problem> {
     let text = rowen_text::read(path, MAX_BYTES).map_err(|error| match error {
         TextError::Io(error) if error.kind() == std::io::ErrorKind::NotFound => {
             let hint = rowen_text::lookalike(path).map(|hint| format!("; {hint}"));
@@ -109,11 +112,11 @@ fn text_of(path: &str) -> Result<String, Problem> {
             format!("no such file{}", hint.unwrap_or_else(|| format!("; {fix}")))
         }
         TextError::TooLarge { .. } => {
-            "larger than 1 MiB; keep data in files of their own, or run it as a command, behind --"
+            "larger than 1 MiB; move data to separate files, or run the script as a command after --"
                 .to_owned()
         }
         TextError::Encoding { .. } | TextError::NoText { .. } if is_program(path) => {
-            "a program, and no script; put -- before it".to_owned()
+            "this is a binary program, not a script; put -- before it".to_owned()
         }
         error => error.to_string(),
     });
@@ -134,16 +137,19 @@ fn check(text: &str, has_options: bool) -> Result<(), Problem> {
     }
     if let Some(at) = text.find('\0') {
         let line = text[..at].matches('\n').count() as u64 + 1;
-        return Err(problem("", line, "a NUL byte; save the script as plain text"));
+        return Err(problem("", line, "the script contains a NUL byte; save it as plain text"));
     }
     if text.starts_with("#!") {
         return Ok(());
     }
+    if let Some((line, _)) = (1..).zip(text.lines()).find(|(_, text)| is_fence(text)) {
+        return Err(problem("", line, FENCE));
+    }
     if has_options {
-        let text = "no #! and the program that runs the script; begin it with #!/bin/bash";
+        let text = "missing shebang line; start the script with #!/bin/bash";
         return Err(problem("", 1, text));
     }
-    let text = "no script, which begins with #!, and no job file, which ends with .yaml, .toml or .json; add #!/bin/bash or --format";
+    let text = "neither a script (starting with #!) nor a job file (.yaml, .toml or .json); add #!/bin/bash or --format";
     Err(Problem::new("", text))
 }
 
@@ -153,7 +159,7 @@ fn is_shell(text: &str) -> bool {
 }
 
 /// A job without a name is called like its program, as far as names of jobs can be so.
-pub(crate) fn label(program: &str) -> String {
+pub fn label(program: &str) -> String {
     let name = Path::new(program).file_name().and_then(|name| name.to_str()).unwrap_or_default();
     let plain: String =
         name.chars().filter(|&c| c.is_ascii_alphanumeric() || "._-".contains(c)).take(63).collect();

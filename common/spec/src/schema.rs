@@ -65,7 +65,7 @@ fn list_for_table(root: &Value, at: &Value, tree: &Value, path: &str) -> Option<
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::files::{FillerFile, JobFile};
+    use crate::{FillerFile, JobFile};
 
     #[test]
     fn paths_reach_into_tables() {

@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::{FillerFile, JobFile, Kind, schema::Schema};
 
 /// The JSON Schema (2020-12) of a kind of file.
-pub(crate) fn schema(kind: Kind) -> Value {
+pub fn schema(kind: Kind) -> Value {
     let schema = match kind {
         Kind::Job => Schema::of::<JobFile>(kind),
         Kind::Filler => Schema::of::<FillerFile>(kind),
@@ -27,16 +27,16 @@ mod tests {
 
     #[test]
     fn job_schema() {
-        check(Kind::Job, expect_file!["../../schemas/job.json"]);
+        check(Kind::Job, expect_file!["../schemas/job.json"]);
     }
 
     #[test]
     fn filler_schema() {
-        check(Kind::Filler, expect_file!["../../schemas/filler.json"]);
+        check(Kind::Filler, expect_file!["../schemas/filler.json"]);
     }
 
     #[test]
     fn fabric_schema() {
-        check(Kind::Fabric, expect_file!["../../schemas/fabric.json"]);
+        check(Kind::Fabric, expect_file!["../schemas/fabric.json"]);
     }
 }

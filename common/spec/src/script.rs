@@ -32,7 +32,7 @@ pub(super) fn words(script: &str) -> Result<Vec<String>, String> {
     let program = words.first().and_then(|word| word.rsplit('/').next()).unwrap_or_default();
     let flag = FLAGS.iter().find(|(name, _)| program.starts_with(name)).map(|(_, flag)| *flag);
     let flag = flag.ok_or_else(|| {
-        format!("the script wants {program:?}, which takes no script here; save it as a file, and write how to run that")
+        format!("cannot pass an inline script to the interpreter {program:?}; save the script as a file, and run that file in the command")
     })?;
     words.extend([flag, script]);
     Ok(words.into_iter().map(str::to_owned).collect())

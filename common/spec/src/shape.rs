@@ -13,109 +13,108 @@ use super::values::{Exclusive, Millis};
 /// An attempt with fewer workers runs at least so long, unless the file says otherwise.
 const DEFAULT_GROW_AFTER: Millis = Millis(600_000);
 
-/// How close together the workers must be: levels are site, pod, block, nvlink and node.
+/// Topology constraints for the workers. The levels are site, pod, block, nvlink and node.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Topology")]
 pub(super) struct TopologyFile {
-    /// All workers inside one domain of this level, or the job waits. Left out: anywhere.
+    /// Place all workers in one domain of this level, and wait until that is possible. Default: no constraint.
     #[serde(default)]
     pub(super) required: Option<Level>,
-    /// All workers inside one domain of this level where that can be had. Left out: the tightest
-    /// that fits.
+    /// Place all workers in one domain of this level if possible. Default: the smallest domain that fits.
     #[serde(default)]
     pub(super) preferred: Option<Level>,
-    /// So long after it was queued, what is preferred counts as required (Slurm's
-    /// `--switches=COUNT@TIME`). Left out: at no time.
+    /// How long a queued job waits for its preferred placement before it accepts another, like Slurm's
+    /// `--switches=COUNT@TIME`. Default: it does not wait.
     #[serde(default)]
     pub(super) locality_wait: Option<Millis>,
-    /// Equal parts of consecutive ranks, outer to inner: each group inside one domain of its level.
-    /// One group is a segment.
+    /// Equal groups of consecutive ranks, from outermost to innermost. Each group is placed in one domain of its level.
+    /// A single entry is equivalent to a Slurm segment.
     #[serde(default)]
     groups: Vec<GroupFile>,
-    /// How groups (or workers) go over several domains.
+    /// How groups, or workers, are distributed across domains.
     #[serde(default)]
     packing: Packing,
-    /// So that one failure does not take too many.
+    /// Limits on the number of workers per domain, which reduce the impact of a single failure.
     #[serde(default)]
     spread: Vec<SpreadFile>,
 }
 
-/// Ranks 0 to workers - 1 inside one domain of a level, the next likewise, and so on.
+/// Divides the workers into groups of consecutive ranks, each placed in one domain of a level.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Group")]
 struct GroupFile {
-    /// Workers of each group; divides those of the next outer one.
+    /// Number of workers in each group. It must divide the size of the enclosing group.
     #[schemars(range(min = 1, max = 16384))]
     workers: u32,
-    /// Each group inside one domain of this level.
+    /// Place each group in one domain of this level.
     level: Level,
-    /// Only where that can be had.
+    /// Treat this grouping as a preference instead of a requirement.
     #[serde(default)]
     preferred: bool,
 }
 
-/// How groups go over several domains.
+/// How groups are distributed across domains.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 enum Packing {
-    /// One domain is filled after the other.
+    /// Fill one domain before using the next.
     #[default]
     Packed,
-    /// Evenly over as few domains as hold them.
+    /// Distribute evenly across as few domains as possible.
     Balanced,
 }
 
-/// No more than so many workers in any domain of a level.
+/// Limits the number of workers in each domain of a level.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Spread")]
 struct SpreadFile {
-    /// At most so many.
+    /// Maximum number of workers in one domain.
     #[schemars(range(min = 1, max = 16384))]
     workers: u32,
-    /// In any domain of this level.
+    /// The level whose domains the limit applies to.
     level: Level,
 }
 
-/// On which nodes the workers may be.
+/// Constraints on the nodes that run the workers.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 #[schemars(rename = "Nodes")]
 pub(super) struct NodesFile {
-    /// GPU models, any of which will do. Left out: as `resources.gpu_model` says.
+    /// Acceptable GPU models. Default: the value of `resources.gpu_model`.
     gpu_models: Vec<String>,
-    /// Rules about the labels of nodes; each must hold.
+    /// Node label rules, all of which must match.
     labels: Vec<LabelFile>,
-    /// Rules likewise; each holds where such nodes are free and hold the gang as close together.
+    /// Preferred node label rules. Each rule applies if matching nodes are free and allow an equally compact placement.
     preferred: Vec<LabelFile>,
-    /// Nobody else on these nodes, no other job and no filler; `nvlink`: nor in their NVLink domains.
+    /// Do not share these nodes with other jobs or fillers. With `nvlink`, do not share their NVLink domains either.
     pub(super) exclusive: Exclusive,
-    /// So many nodes beside its own are kept from other gangs: when it loses one, the next attempt
-    /// begins on a spare node in its place. Fillers run there meanwhile.
+    /// Number of spare nodes to withhold from other gangs. If the job loses a node, its next attempt uses a spare.
+    /// Fillers may run on idle spares.
     #[schemars(range(max = 1024))]
     pub(super) spares: u32,
-    /// Only nodes of this host list will do: `node[1-8]`.
+    /// Run only on nodes in this host list, for example `node[1-8]`.
     pub(super) only: Option<Commas>,
-    /// No node of this host list will do.
+    /// Do not run on nodes in this host list.
     pub(super) exclude: Option<Commas>,
 }
 
-/// A rule about one label: exactly one of `in`, `not_in` and `exists`.
+/// A rule for one node label. Set exactly one of `in`, `not_in` and `exists`.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "LabelRule")]
 pub(super) struct LabelFile {
-    /// Of which label.
+    /// The label's key.
     key: String,
-    /// It has one of these values.
+    /// The label must have one of these values.
     #[serde(default, rename = "in")]
     any_of: Option<Vec<String>>,
-    /// It has none of them; a node without the label will do.
+    /// The label must have none of these values. A node without the label matches.
     #[serde(default)]
     not_in: Option<Vec<String>>,
-    /// Whether the node has it at all.
+    /// Whether the label must be present or absent.
     #[serde(default)]
     exists: Option<bool>,
 }
@@ -133,7 +132,7 @@ impl LabelFile {
     /// What is wrong with the rules under a key of `nodes`.
     pub(super) fn problems(key: &str, rules: &[LabelFile]) -> Vec<Problem> {
         let unclear = rules.iter().enumerate().filter(|(_, rule)| !rule.is_clear());
-        let text = "write exactly one of in, not_in and exists";
+        let text = "set exactly one of in, not_in and exists";
         unclear.map(|(at, _)| Problem::new(format!("nodes.{key}[{at}]"), text)).collect()
     }
 

@@ -72,7 +72,7 @@ fn of_yaml(text: &str, wanted: &BTreeSet<String>) -> Result<Vec<(String, String)
     serde_saphyr::with_deserializer_from_str(text, |file| {
         Texts { wanted, is_in_env: false }.deserialize(file)
     })
-    .map_err(|_| Problem::new("env", "a value is no text; put it in quotes"))
+    .map_err(|_| Problem::new("env", "a value is not a string; put it in quotes"))
 }
 
 fn of_toml(text: &str) -> Vec<(String, String)> {

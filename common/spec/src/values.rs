@@ -57,51 +57,63 @@ pub(super) const NAME_PATTERN: &str = r"^[a-z0-9]([a-z0-9._-]{0,61}[a-z0-9])?$";
 /// What the name of a job looks like, which is for people.
 pub(super) const LABEL_PATTERN: &str = r"^[A-Za-z0-9]([A-Za-z0-9._:+=@-]{0,61}[A-Za-z0-9])?$";
 
-const DURATION_FIX: &str = "write one like 90s, 10m, 2h30m or 02:30:00";
-const MEMORY_FIX: &str = "write one like 64GiB or 512MiB";
-const MONEY_FIX: &str = "write dollars like 1.25, with at most 6 decimals";
+const DURATION_FIX: &str = "use a value such as 90s, 10m, 2h30m or 02:30:00";
+const MEMORY_FIX: &str = "use a value such as 64GiB or 512MiB";
+const MONEY_FIX: &str = "use a dollar amount such as 1.25, with at most 6 decimal places";
 
 impl Millis {
     /// Parses a duration; the error says what is wrong and what to write.
     pub(crate) fn parse(text: &str) -> Result<Millis, String> {
         let text = text.trim();
         let ms = if text.contains(':') { clock_ms(text) } else { units_ms(text) };
-        match ms {
-            Some(ms) => Ok(Millis(ms)),
-            None if !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit()) => {
-                Err(format!("{text} has no unit; write {text}s, {text}m or {text}h"))
+        ms.map(Millis).ok_or_else(|| match text.split_once(':') {
+            None if scaled(text, 1).is_some() => {
+                format!("{text} has no unit; write {text}s, {text}m or {text}h")
             }
-            None => Err(format!("{text:?} is not a duration; {DURATION_FIX}")),
+            Some((a, b)) if number(a).and(number(b)).is_some() => {
+                format!("{text} is ambiguous; use {a}h{b}m or {a}m{b}s")
+            }
+            _ => format!("{text:?} is not a duration; {DURATION_FIX}"),
+        })
+    }
+}
+
+/// Parses `2h30m` or `1.5h`. Units must be in descending order, and each may appear only once.
+fn units_ms(text: &str) -> Option<u64> {
+    const UNITS: [(&[&str], u64); 7] = [
+        (&["y"], 31_536_000_000),
+        (&["w", "week", "weeks"], 604_800_000),
+        (&["d", "day", "days"], 86_400_000),
+        (&["h", "hr", "hrs", "hour", "hours"], 3_600_000),
+        (&["m", "min", "mins", "minute", "minutes"], 60_000),
+        (&["s", "sec", "secs", "second", "seconds"], 1_000),
+        (&["ms"], 1),
+    ];
+    let (mut rest, mut total, mut units) = (text, 0u64, UNITS.iter());
+    loop {
+        let (value, after) = split_number(rest);
+        let end = after.find(|c: char| !c.is_ascii_alphabetic()).unwrap_or(after.len());
+        let (unit, after) = after.split_at(end);
+        let (_, size) = units.find(|(names, _)| names.contains(&unit))?;
+        total = total.checked_add(scaled(value, *size)?)?;
+        rest = after.trim_start();
+        if rest.is_empty() {
+            return Some(total);
         }
     }
 }
 
-/// `2h30m`: descending units, each at most once.
-fn units_ms(text: &str) -> Option<u64> {
-    const UNITS: [(&str, u64); 7] = [
-        ("y", 31_536_000_000),
-        ("w", 604_800_000),
-        ("d", 86_400_000),
-        ("h", 3_600_000),
-        ("m", 60_000),
-        ("s", 1_000),
-        ("ms", 1),
-    ];
-    let (mut rest, mut total, mut coarsest) = (text, 0u64, 0);
-    while !rest.is_empty() || total == 0 && coarsest == 0 {
-        let digits = rest.find(|c: char| !c.is_ascii_digit())?;
-        let value: u64 = rest[..digits].parse().ok()?;
-        let unit_end = rest[digits..].find(|c: char| c.is_ascii_digit() || c == ' ');
-        let unit_end = unit_end.map_or(rest.len(), |at| at + digits);
-        let at = UNITS.iter().position(|(name, _)| *name == &rest[digits..unit_end])?;
-        if at < coarsest {
-            return None;
-        }
-        total = total.checked_add(value.checked_mul(UNITS[at].1)?)?;
-        coarsest = at + 1;
-        rest = rest[unit_end..].trim_start();
-    }
-    Some(total)
+/// Splits a string after its leading digits and decimal points.
+fn split_number(text: &str) -> (&str, &str) {
+    text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len()))
+}
+
+/// Multiplies a decimal number by `unit`. It rounds up, so that a small value never becomes 0, which means "no limit".
+fn scaled(text: &str, unit: u64) -> Option<u64> {
+    let (whole, part) = text.split_once('.').unwrap_or((text, "0"));
+    let divisor = 10u128.checked_pow(part.len().try_into().ok()?)?;
+    let part = (u128::from(number(part)?) * u128::from(unit)).div_ceil(divisor);
+    number(whole)?.checked_mul(unit)?.checked_add(part.try_into().ok()?)
 }
 
 /// Slurm's `HH:MM:SS`, with days before a dash. `MM:SS` is refused: half its readers take it for
@@ -129,22 +141,26 @@ impl Mib {
     /// Parses memory; a plain number is MiB.
     pub(crate) fn parse(text: &str) -> Result<Mib, String> {
         let text = text.trim();
-        let at = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-        let (digits, unit) = (&text[..at], text[at..].trim());
+        let (digits, unit) = split_number(text);
+        let unit = unit.trim();
         let fail = || format!("{text:?} is not an amount of memory; {MEMORY_FIX}");
-        let value = number(digits).ok_or_else(fail)?;
+        scaled(digits, 1).ok_or_else(fail)?;
         let factor = match unit.to_ascii_lowercase().as_str() {
+            // A fraction of a MiB is more likely a number of GiB without its unit.
+            "" if digits.contains('.') => return Err(fail()),
             "" | "m" | "mi" | "mib" => 1,
             "g" | "gi" | "gib" => 1 << 10,
             "t" | "ti" | "tib" => 1 << 20,
             // 1 GB is no whole number of MiB, and who writes it mostly means GiB.
             "mb" | "gb" | "tb" => {
                 let first = unit.chars().next().unwrap_or_default().to_ascii_uppercase();
-                return Err(format!("{unit} counts in thousands; write {digits}{first}iB"));
+                return Err(format!(
+                    "{unit} is a decimal unit, but sizes use binary units; write {digits}{first}iB"
+                ));
             }
             _ => return Err(fail()),
         };
-        value.checked_mul(factor).map(Mib).ok_or_else(fail)
+        scaled(digits, factor).map(Mib).ok_or_else(fail)
     }
 }
 
@@ -163,7 +179,7 @@ impl MicroDollars {
         }
         let part = part.trim_end_matches('0');
         if part.len() > 6 {
-            return Err(format!("{text} is finer than a millionth; {MONEY_FIX}"));
+            return Err(format!("{text} has too many decimal places; {MONEY_FIX}"));
         }
         let micros = format!("{whole}{part:0<6}");
         micros.parse().map(MicroDollars).map_err(|_| format!("{text} is too large; {MONEY_FIX}"))
@@ -225,7 +241,7 @@ impl<'de, T> Visitor<'de> for Scalar<T> {
 impl<'de> Deserialize<'de> for Millis {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Millis, D::Error> {
         deserializer.deserialize_any(Scalar {
-            expecting: "a duration like 90s or 2h",
+            expecting: "a duration such as 90s or 2h",
             text: Millis::parse,
             whole: |n| Millis::parse(&n.to_string()),
             decimal: |n| Millis::parse(&n.to_string()),
@@ -238,7 +254,7 @@ impl<'de> Deserialize<'de> for Millis {
 impl<'de> Deserialize<'de> for Mib {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Mib, D::Error> {
         deserializer.deserialize_any(Scalar {
-            expecting: "an amount of memory like 64GiB",
+            expecting: "an amount of memory such as 64GiB",
             text: Mib::parse,
             whole: |n| Mib::parse(&n.to_string()),
             decimal: |n| Mib::parse(&n.to_string()),
@@ -251,7 +267,7 @@ impl<'de> Deserialize<'de> for Mib {
 impl<'de> Deserialize<'de> for MicroDollars {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<MicroDollars, D::Error> {
         deserializer.deserialize_any(Scalar {
-            expecting: "dollars like 1.25",
+            expecting: "a dollar amount such as 1.25",
             text: MicroDollars::parse,
             whole: |n| MicroDollars::parse(&n.to_string()),
             // The shortest decimal that reads back as this float is what stood in the file.
@@ -265,16 +281,20 @@ impl<'de> Deserialize<'de> for MicroDollars {
 impl<'de> Deserialize<'de> for Command {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Command, D::Error> {
         deserializer.deserialize_any(Scalar {
-            expecting: "a list of words or one shell line",
+            expecting: "a list of arguments or a shell command",
             text: |line| match line.trim().is_empty() {
                 true => Ok(Command(Vec::new())),
                 false => script::words(line).map(Command),
             },
             whole: |n| {
-                Err(format!("found the number {n}; write a list of words or one shell line"))
+                Err(format!(
+                    "expected a list of arguments or a shell command, found the number {n}"
+                ))
             },
             decimal: |n| {
-                Err(format!("found the number {n}; write a list of words or one shell line"))
+                Err(format!(
+                    "expected a list of arguments or a shell command, found the number {n}"
+                ))
             },
             truth: None,
             list: Some(Command),
@@ -288,10 +308,10 @@ impl<'de> Deserialize<'de> for Exclusive {
             expecting: "true, node or nvlink",
             text: |text| match text.parse() {
                 Ok(level @ (Level::Node | Level::Nvlink)) => Ok(Exclusive(Some(level))),
-                _ => Err(format!("found the text {text:?}; write true, node or nvlink")),
+                _ => Err(format!("expected true, node or nvlink, found the string {text:?}")),
             },
-            whole: |n| Err(format!("found the number {n}; write true, node or nvlink")),
-            decimal: |n| Err(format!("found the number {n}; write true, node or nvlink")),
+            whole: |n| Err(format!("expected true, node or nvlink, found the number {n}")),
+            decimal: |n| Err(format!("expected true, node or nvlink, found the number {n}")),
             truth: Some(|truth| Exclusive(truth.then_some(Level::Node))),
             list: None,
         })
@@ -307,7 +327,9 @@ impl Serialize for Millis {
 
 impl Serialize for MicroDollars {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(&crate::output::words::dollars(self.0))
+        let text = format!("{}.{:06}", self.0 / 1_000_000, self.0 % 1_000_000);
+        let (cents, finer) = text.split_at(text.len() - 4);
+        serializer.collect_str(&format_args!("{cents}{}", finer.trim_end_matches('0')))
     }
 }
 
@@ -332,12 +354,12 @@ macro_rules! schema_of {
 
 schema_of!(Millis, "Duration", {
     "type": "string",
-    "pattern": r"^(\d+(w|d|h|m|s|ms) ?)+$|^(\d+-)?\d+:\d\d:\d\d$",
+    "pattern": r"^(\d+(\.\d+)?(y|w|d|h|m|s|ms|(week|day|hour|hr|minute|min|second|sec)s?) ?)+$|^(\d+-)?\d+:\d\d:\d\d$",
     "examples": ["90s", "2h30m", "02:30:00"]
 });
 schema_of!(Mib, "Memory", {
     "type": ["string", "integer"],
-    "pattern": r"^\d+ ?([mMgGtT](i|iB)?)?$",
+    "pattern": r"^\d+$|^\d+(\.\d+)? ?[mMgGtT](i|iB)?$",
     "minimum": 0,
     "examples": ["64GiB", 65536]
 });
@@ -370,6 +392,9 @@ mod tests {
         assert_eq!(ms("2h"), Ok(7_200_000));
         assert_eq!(ms("2h30m"), Ok(9_000_000));
         assert_eq!(ms("1h 30m"), Ok(5_400_000));
+        assert_eq!(ms("1.5h"), Ok(5_400_000));
+        assert_eq!(ms("30min"), Ok(1_800_000));
+        assert_eq!(ms("0.1ms"), Ok(1));
         assert_eq!(ms("250ms"), Ok(250));
         assert_eq!(ms("1w1d"), Ok(8 * 86_400_000));
         assert_eq!(ms("0s"), Ok(0));
@@ -383,7 +408,8 @@ mod tests {
             "2x",
             "30m2h",
             "2h2h",
-            "1.5h",
+            "1.h",
+            "1.5.5h",
             "-1s",
             "10:00",
             "1:60:00",
@@ -408,9 +434,13 @@ mod tests {
         assert_eq!(mib("64G"), Ok(65_536));
         assert_eq!(mib("512Mi"), Ok(512));
         assert_eq!(mib("1TiB"), Ok(1 << 20));
+        assert_eq!(mib("1.5T"), Ok(3 << 19));
         assert_eq!(mib("4096"), Ok(4_096));
-        assert_eq!(mib("64GB").unwrap_err(), "GB counts in thousands; write 64GiB");
-        for bad in ["", "GiB", "1.5GiB", "-1GiB", "64XiB", "64 Gi B", "99999999999999TiB"] {
+        assert_eq!(
+            mib("64GB").unwrap_err(),
+            "GB is a decimal unit, but sizes use binary units; write 64GiB"
+        );
+        for bad in ["", "GiB", "1.5", "-1GiB", "64XiB", "64 Gi B", "99999999999999TiB"] {
             assert!(mib(bad).is_err(), "{bad:?}");
         }
     }

@@ -41,9 +41,9 @@ impl<'de> Deserialize<'de> for EnvValue {
         }
         match (value["secret"].as_str(), value.as_object().map(|table| table.len())) {
             (Some(name), Some(1)) => Ok(EnvValue::Secret(name.to_owned())),
-            _ => {
-                Err(D::Error::custom("names no secret; write {secret: NAME} and nothing beside it"))
-            }
+            _ => Err(D::Error::custom(
+                "invalid secret reference; use {secret: NAME} with no other keys",
+            )),
         }
     }
 }

@@ -9,7 +9,7 @@ use std::{
 #[derive(Debug, thiserror::Error)]
 pub enum TextError {
     /// The file cannot be read.
-    #[error("cannot read it: {0}")]
+    #[error("cannot read the file: {0}")]
     Io(#[from] io::Error),
     /// It has more bytes than the reader takes.
     #[error("larger than {} MiB; split it", .most_bytes >> 20)]
@@ -35,11 +35,11 @@ pub enum TextError {
 
 /// How files begin that people take for text, what they are, and what to do.
 const OTHERS: [(&[u8], &str, &str); 5] = [
-    (b"PK\x03\x04", "a zip archive, as an Excel workbook is", "save its sheet as CSV"),
+    (b"PK\x03\x04", "a zip archive or an Excel workbook", "save its sheet as CSV"),
     (b"\xd0\xcf\x11\xe0", "an old Excel workbook", "save its sheet as CSV"),
-    (b"\x1f\x8b", "packed by gzip", "unpack it first"),
-    (b"\x28\xb5\x2f\xfd", "packed by zstd", "unpack it first"),
-    (b"%PDF", "a PDF", "take the text file that it was made from"),
+    (b"\x1f\x8b", "compressed with gzip", "decompress it first"),
+    (b"\x28\xb5\x2f\xfd", "compressed with zstd", "decompress it first"),
+    (b"%PDF", "a PDF", "use the original text file"),
 ];
 
 /// The text of a file; `-` is standard input. A file that is too large is refused before it is read.
@@ -134,7 +134,7 @@ mod tests {
         let error = |bytes: &[u8]| decode(bytes.to_vec()).unwrap_err().to_string();
         assert_eq!(error(b"a: b\nc: caf\xe9\n"), "line 2: not UTF-8; save it as UTF-8");
         assert!(error(b"PK\x03\x04...").contains("Excel workbook"));
-        assert!(error(b"\x1f\x8b\x08").contains("unpack it first"));
+        assert!(error(b"\x1f\x8b\x08").contains("decompress it first"));
         assert_eq!(error(b"\0\0\0"), "it is not a text file; save it as text");
     }
 

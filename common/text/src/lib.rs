@@ -6,10 +6,13 @@
 
 mod decimal;
 mod decode;
+mod fence;
 mod lookalike;
+pub mod pattern;
 mod quotes;
 mod table;
 
 pub use decode::{TextError, decode, read};
+pub use fence::{is_fence, without_fences};
 pub use lookalike::{about_line, lookalike, stray_lookalike};
 pub use table::{Row, Table, TableError};

@@ -3,33 +3,35 @@
 
 use csv::{ReaderBuilder, StringRecord};
 
-use crate::{decimal, quotes::QuotesFirst};
+use crate::{decimal, is_fence, quotes::QuotesFirst};
 
 /// The separators that are in use. Where several would do, the first does.
 const SEPARATORS: [u8; 4] = [b',', b';', b'\t', b'|'];
 /// The header stands within so many rows.
 const ABOVE: usize = 20;
+/// The maximum length of a header in an error message.
+const SHOWN_CHARS: usize = 200;
 /// How a row of sums begins.
 const SUMS: [&str; 6] = ["total", "totals", "grandtotal", "sum", "summe", "gesamt"];
 
 /// What is wrong with a table, and where.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TableError {
-    /// No row names a column that the reader knows.
-    #[error("there is no header; the first line names the columns {0}")]
+    /// No row contains a known column. The string lists the expected columns and the columns of the file.
+    #[error("no known column was found; the expected columns are {0}")]
     NoHeader(String),
-    /// The header lacks a column.
-    #[error("line {line}: no column {column}; the header names {wanted}")]
+    /// The header lacks a required column.
+    #[error("line {line}: missing column {column}; the required columns are {wanted}")]
     NoColumn {
         /// The line of the header, from 1.
         line: u64,
         /// Its name.
         column: String,
-        /// All columns that the reader wants.
+        /// The required columns, followed by the columns of the file.
         wanted: String,
     },
     /// Only the header is there.
-    #[error("there is no row below the header")]
+    #[error("the table has no rows below the header")]
     Empty,
     /// A value cannot be used.
     #[error("line {line}: {column}: {value:?} is not {wanted}")]
@@ -59,7 +61,7 @@ pub enum TableError {
     #[error("line {0}: this looks like a sum of the rows above; remove it")]
     Sum(u64),
     /// The rest of the file is one cell.
-    #[error("line {0}: a quote begins here and never ends")]
+    #[error("line {0}: unterminated quote; add the closing quote")]
     OpenQuote(u64),
 }
 
@@ -70,7 +72,8 @@ pub struct Table<'t> {
     separator: u8,
     /// Columns by the names that the reader gave them, with their places.
     columns: Vec<(String, usize)>,
-    wanted: String,
+    /// The cells of the header, as written.
+    header: StringRecord,
     /// Where the header is, and how many rows are above it.
     line: u64,
     skipped: usize,
@@ -93,7 +96,6 @@ pub struct Row<'a, 't> {
 impl<'t> Table<'t> {
     /// Finds the header of a table that has some of the `known` columns.
     pub fn find(text: &'t str, known: &[&str]) -> Result<Table<'t>, TableError> {
-        let wanted = known.join(", ");
         let mut best: Option<(usize, Table<'t>)> = None;
         for separator in SEPARATORS {
             for (skipped, Record { line, cells, .. }) in
@@ -102,12 +104,11 @@ impl<'t> Table<'t> {
                 let columns = columns(&cells, known);
                 let found = columns.len();
                 if found > best.as_ref().map_or(0, |(most, _)| *most) {
-                    let wanted = wanted.clone();
                     let table = Table {
                         text,
                         separator,
                         columns,
-                        wanted,
+                        header: cells.clone(),
                         line,
                         skipped,
                         decimal_marks: Vec::new(),
@@ -118,7 +119,7 @@ impl<'t> Table<'t> {
                 }
             }
         }
-        let Some((_, mut table)) = best else { return Err(TableError::NoHeader(wanted)) };
+        let Some((_, mut table)) = best else { return Err(no_header(text, known)) };
         if table.has_row_names() {
             table.row_names = true;
             table.columns.iter_mut().for_each(|(_, at)| *at += 1);
@@ -136,7 +137,7 @@ impl<'t> Table<'t> {
     pub fn need(&self, columns: &[&str]) -> Result<(), TableError> {
         let missing = columns.iter().find(|column| !self.has(column));
         missing.map_or(Ok(()), |column| {
-            let (column, wanted) = ((*column).to_owned(), self.wanted.clone());
+            let (column, wanted) = ((*column).to_owned(), compared(columns, &self.header));
             Err(TableError::NoColumn { line: self.line, column, wanted })
         })
     }
@@ -144,12 +145,12 @@ impl<'t> Table<'t> {
     /// What the user should know if rows are longer than the header. That is no error, because the cells that are too many may be the last.
     pub fn doubt(&self) -> Option<String> {
         if self.row_names {
-            let text = "each row has one cell more than the header; the first is taken as its name, as R writes it";
+            let text = "each row has one more cell than the header, so the first cell is read as an R row name";
             return Some(text.to_owned());
         }
         let Record { line, cells, .. } = self.data().find(|record| self.is_long(record))?;
         Some(format!(
-            "line {line}: {} cells, but the header has {}, so columns may be shifted; put a text with a separator in quotes, and give each column a name, also that of R's row names",
+            "line {line}: {} cells, but the header has {}, so columns may be shifted; quote cells that contain a separator, and name every column, including R's row names",
             cells.len(),
             self.width
         ))
@@ -293,7 +294,7 @@ struct Record {
     cells: StringRecord,
 }
 
-/// The rows of a text. A cell in quotes may have separators and line breaks.
+/// The rows of a text, without Markdown code fences. A cell in quotes may have separators and line breaks.
 fn records(text: &str, separator: u8) -> impl Iterator<Item = Record> + '_ {
     let mut reader = ReaderBuilder::new()
         .delimiter(separator)
@@ -311,6 +312,25 @@ fn records(text: &str, separator: u8) -> impl Iterator<Item = Record> + '_ {
             Record { line: at.0 + empty as u64, begin: at.1 + empty, cells: cells.clone() }
         })
     })
+    .filter(|record| record.cells.len() != 1 || !is_fence(&record.cells[0]))
+}
+
+/// The error for a table without any known column. The first of the widest rows is the most likely header.
+fn no_header(text: &str, known: &[&str]) -> TableError {
+    let rows = SEPARATORS.into_iter().flat_map(|separator| records(text, separator).take(ABOVE));
+    let widest = rows.min_by_key(|record| std::cmp::Reverse(record.cells.len()));
+    TableError::NoHeader(compared(known, &widest.map(|record| record.cells).unwrap_or_default()))
+}
+
+/// Lists the `wanted` columns and the columns in `header`, on one line of bounded length.
+fn compared(wanted: &[&str], header: &StringRecord) -> String {
+    let names: Vec<&str> = header.iter().filter(|name| !name.is_empty()).collect();
+    let mut found = names.join(", ").replace(char::is_control, " ");
+    if let Some((end, _)) = found.char_indices().nth(SHOWN_CHARS) {
+        found.replace_range(end.., "...");
+    }
+    let found = if found.is_empty() { "no columns" } else { &found };
+    format!("{}, but the file has {found}", wanted.join(", "))
 }
 
 /// The places of the known columns in a header.
@@ -362,6 +382,7 @@ mod tests {
             "Job Id, Duration, Num GPU\n\"a, b\", 3.6005E+03, 8\nc, 60, 1.0\n",
             "num_gpu, \"job_id\", duration\n8, \"a, b\" , 3600.5\n1, c, 60\n",
             "\"job_id\",\"duration\",\"num_gpu\"\n\"1\",\"a, b\",3600.5,8\n\"2\",\"c\",60,1\n",
+            "```csv\njob_id,duration,num_gpu\n\"a, b\",3600.5,8\nc,60,1\n```\n",
             "sep=;\njob_id;duration;num_gpu;vc\na, b;3600.5;8;x\n;;;\nc;60;1;y\n",
             "Report,,\n,,\njob_id,duration,num_gpu\n\"a, b\",3600.5,8\n\nc,60,1,\n,,\n",
         ] {
@@ -373,12 +394,15 @@ mod tests {
     fn what_cannot_be_read_is_named() {
         let header = "job_id,duration,num_gpu\n";
         for (text, wanted) in [
-            ("", "there is no header; the first line names the columns job_id, duration, num_gpu"),
+            (
+                "Report\nname;seconds\na;1\n",
+                "no known column was found; the expected columns are job_id, duration, num_gpu, but the file has name, seconds",
+            ),
             (
                 "job_id,num_gpu\n",
-                "line 1: no column duration; the header names job_id, duration, num_gpu",
+                "line 1: missing column duration; the required columns are job_id, duration, num_gpu, but the file has job_id, num_gpu",
             ),
-            (header, "there is no row below the header"),
+            (header, "the table has no rows below the header"),
             (&format!("{header}a,soon,1\n"), "line 2: duration: \"soon\" is not seconds"),
             (&format!("{header}a,\"1,200\",1\n"), "line 2: duration: \"1,200\" is not seconds"),
             (&format!("{header}a,1,0\n"), "line 2: num_gpu: \"0\" is not a number of GPUs"),
@@ -386,7 +410,10 @@ mod tests {
                 &format!("{header}a,1,1\nTotal,1,1\n"),
                 "line 3: this looks like a sum of the rows above; remove it",
             ),
-            (&format!("{header}\"a,1,1\nb,1,1\n"), "line 2: a quote begins here and never ends"),
+            (
+                &format!("{header}\"a,1,1\nb,1,1\n"),
+                "line 2: unterminated quote; add the closing quote",
+            ),
             (
                 "job_id;duration;num_gpu\na;1,5;1\nb;1.200;1\n",
                 "line 3: duration: \"1.200\" is not seconds",
@@ -428,6 +455,6 @@ mod tests {
         let said = doubt("job_id,duration\na,1\nbert, large,2\n");
         assert!(said.starts_with("line 3: 3 cells, but the header has 2, "), "{said}");
         assert!(doubt("job_id,duration\n1,a,1\n2,b,2\n").ends_with("R's row names"));
-        assert!(doubt("\"job_id\",\"duration\"\n\"1\",\"a\",1\n").ends_with("as R writes it"));
+        assert!(doubt("\"job_id\",\"duration\"\n\"1\",\"a\",1\n").ends_with("an R row name"));
     }
 }

@@ -20,9 +20,9 @@ mod reason;
 mod unix_user;
 
 pub use fabric::fabric_to_proto;
-pub use filler::filler_spec_from_proto;
-pub use job::{job_spec_from_proto, job_state_to_proto};
+pub use job::job_state_to_proto;
 pub use queue::{queue_spec_from_proto, queue_spec_to_proto};
+pub use rowen_convert::{condition_from_proto, filler_spec_from_proto, job_spec_from_proto};
 
 pub(crate) use access::{binding_to_proto, token_to_proto, witness_request, witnessed_from_proto};
 pub(crate) use agent::{Wishes, checkpoint, node_report, secrets_of, task_report};
@@ -32,7 +32,6 @@ pub(crate) use calendar::{
 pub(crate) use cluster::{
     changed_timing, cluster_to_proto, replicas_to_proto, timing_from_proto, timing_to_proto,
 };
-pub use control::condition_from_proto;
 pub(crate) use control::{change_from_proto, usage_to_proto};
 pub(crate) use fabric::fabric_from_proto;
 pub(crate) use filler::{filler_to_proto, instance_state};
@@ -47,6 +46,7 @@ pub(crate) use plan::{dry_run_to_proto, explanation_to_proto, what_if_to_proto};
 pub(crate) use queue::queue_to_proto;
 pub(crate) use quote::{inquiry_from_proto, offers_to_proto, order_from_proto, quote_to_proto};
 pub(crate) use reason::reason_to_proto;
+pub(crate) use rowen_convert::given;
 
 use rowen_api::v1;
 use rowen_state::{
@@ -63,22 +63,17 @@ pub(crate) fn request_id(request: Option<v1::RequestId>) -> Result<Option<Reques
         return Err(FieldError::new(
             "request.client",
             format!("has {} bytes", request.client.len()),
-            format!("use 1 to {CLIENT_BYTES}"),
+            format!("use 1 to {CLIENT_BYTES} bytes"),
         ));
     }
     if request.client.contains(char::is_control) {
-        let problem = "has a control character";
+        let problem = "contains a control character";
         return Err(FieldError::new("request.client", problem, "use letters and digits"));
     }
     if request.seq == 0 {
         return Err(FieldError::new("request.seq", "is 0", "number a client's requests from 1"));
     }
     Ok(Some(RequestId { client: request.client, seq: request.seq }))
-}
-
-/// A field of the protocol that may be left out. 0, or an empty text, means that it was.
-pub(crate) fn given<T: Default + PartialEq>(value: T) -> Option<T> {
-    (value != T::default()).then_some(value)
 }
 
 /// The opposite of [`given`].
@@ -105,18 +100,6 @@ pub(crate) fn spell_models<'a>(
         if let Some(spelled) = cluster.index().model_spelled(model) {
             *model = spelled.to_owned();
         }
-    }
-}
-
-fn resources_from_proto(resources: Option<v1::Resources>) -> Resources {
-    let resources = resources.unwrap_or_default();
-    Resources {
-        gpus: resources.gpus,
-        gpu_model: (!resources.gpu_model.is_empty()).then_some(resources.gpu_model),
-        cpus: resources.cpus,
-        memory_mib: resources.memory_mib,
-        gpu_milli: given(resources.gpu_milli),
-        preemptible: false,
     }
 }
 
@@ -170,8 +153,4 @@ fn holder_to_proto(cluster: &Cluster, job: rowen_state::JobId) -> v1::Owner {
         name: row.map(|job| job.spec.name.clone()).unwrap_or_default(),
         part: row.map_or(0, |job| u64::from(job.attempt) + 1),
     }
-}
-
-fn or_default(text: String, default: &str) -> String {
-    if text.is_empty() { default.to_owned() } else { text }
 }

@@ -10,15 +10,15 @@ const BEFORE: [&str; 16] = [
 const PROGRAMS: [(&str, &str); 5] = [
     (
         "srun",
-        "there is none on Rowen's nodes, where the script runs on each worker; write the command without srun",
+        "not available on Rowen's nodes, where the script already runs on each worker; run the command without srun",
     ),
     (
         "scontrol",
-        "there is none on Rowen's nodes; MASTER_ADDR, MASTER_PORT and SLURM_JOB_NODELIST are set for each worker",
+        "not available on Rowen's nodes; MASTER_ADDR, MASTER_PORT and SLURM_JOB_NODELIST are set for each worker",
     ),
-    ("sbatch", "there is none on Rowen's nodes; write `rowen submit`"),
-    ("scancel", "there is none on Rowen's nodes; write `rowen cancel`"),
-    ("squeue", "there is none on Rowen's nodes; write `rowen queue`"),
+    ("sbatch", "not available on Rowen's nodes; use `rowen submit`"),
+    ("scancel", "not available on Rowen's nodes; use `rowen cancel`"),
+    ("squeue", "not available on Rowen's nodes; use `rowen queue`"),
 ];
 
 /// The first call of each such program: its line, its name, and what to do.

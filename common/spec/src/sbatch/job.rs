@@ -7,18 +7,18 @@ use serde_json::{Map, Value, json};
 
 use super::options::{Given, Options, problem};
 use super::values::{self, Export, Gpus};
-use crate::files::{Problem, control::slurm_dependency};
+use crate::{Problem, control::slurm_dependency};
 
 /// A worker with so many GPUs has its node for itself, on all usual machines. It needs no rule, which would make it harder to place.
 const USUAL_GPUS: u32 = 8;
 
 /// What flags say of a job, where lines of its script depend on it.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Flags {
+pub struct Flags {
     /// Workers.
-    pub(crate) workers: Option<u32>,
+    pub workers: Option<u32>,
     /// GPUs of each worker; 0: a part of one.
-    pub(crate) gpus: Option<u32>,
+    pub gpus: Option<u32>,
 }
 
 /// What the options ask for.
@@ -102,6 +102,7 @@ impl Reader<'_> {
         for (option, path) in [
             ("account", "tenant"),
             ("array", "array"),
+            ("begin", "begin"),
             ("exclude", "nodes.exclude"),
             ("nodelist", "nodes.only"),
             ("chdir", "working_dir"),
@@ -113,13 +114,14 @@ impl Reader<'_> {
         ] {
             let Some(given) = self.given.get(option) else { continue };
             if given.value.contains('$') {
-                let text = "variables have no value in these lines; it is taken as it stands";
+                let text =
+                    "variables are not expanded in #SBATCH lines, so the value is used as written";
                 self.asked.notes.push(problem(option, given.line, text).to_string());
             }
             self.put(path, option, given.value.clone());
         }
         let several = |text: &str| match text.contains(',') {
-            true => Err("names several partitions; a job waits in one queue".to_owned()),
+            true => Err("a job can be in only one queue; specify one partition".to_owned()),
             false => Ok(()),
         };
         self.read("partition", several);
@@ -143,7 +145,9 @@ impl Reader<'_> {
             _ => (1, 1, "nodes"),
         };
         if let (None, None, None, Some(total @ 2..)) = (nodes, each, flags.workers, total) {
-            let text = format!("--ntasks without --nodes; one node has room for all {total}");
+            let text = format!(
+                "--ntasks is set without --nodes, so all {total} tasks are allocated on one node"
+            );
             self.asked.notes.push(text);
         }
         let workers = flags.workers.unwrap_or(most);
@@ -183,8 +187,9 @@ impl Reader<'_> {
             return self.no_gpu();
         };
         if let Some((other, gpus)) = said.iter().find(|(_, gpus)| gpus.count != count) {
-            let text = format!("makes {} GPUs a node, and --{option} {count}", gpus.count);
-            self.refuse(other, format!("{text}; keep one of them"));
+            let text =
+                format!("requests {} GPUs per node, but --{option} requests {count}", gpus.count);
+            self.refuse(other, format!("{text}; remove one of the options"));
         }
         if count == 0 {
             return self.no_gpu();
@@ -201,11 +206,11 @@ impl Reader<'_> {
     /// What each worker has of the GPUs of a whole job.
     fn share_of(&mut self, count: u32, workers: u32) -> u32 {
         if self.asked.keys.contains_key("min_workers") {
-            let text = "does not say how many each node has; write --gpus-per-node";
+            let text = "cannot be combined with a range of nodes; use --gpus-per-node";
             self.refuse("gpus", text.to_owned());
         } else if !count.is_multiple_of(workers.max(1)) {
             let text = format!(
-                "{count} GPUs do not go evenly onto {workers} nodes; write --gpus-per-node"
+                "{count} GPUs cannot be divided evenly among {workers} nodes; use --gpus-per-node"
             );
             self.refuse("gpus", text);
         }
@@ -241,9 +246,6 @@ impl Reader<'_> {
         if let Some((key, value)) = self.read("signal", values::signal) {
             self.put(key, "signal", value);
         }
-        if let Some(begin) = self.read("begin", values::begin) {
-            self.put("begin", "begin", begin);
-        }
         if let Some(after) = self.read("dependency", slurm_dependency) {
             self.put("after", "dependency", after);
         }
@@ -260,20 +262,19 @@ impl Reader<'_> {
         let appends = |text: &str| match text.chars().next() {
             Some('a' | 'A') => Ok(true),
             Some('t' | 'T') => Ok(false),
-            _ => Err(format!("{text:?} is unknown; write append or truncate")),
+            _ => Err(format!("unknown mode {text:?}; use append or truncate")),
         };
         let Some(appends) = self.read("open-mode", appends) else { return };
         let line = self.given["open-mode"].line;
         self.asked.appends = appends.then_some(line);
-        let text =
-            "the first attempt of a job empties its files, and later attempts append to them";
+        let text = "the first attempt of a job truncates its output files, and later attempts append to them";
         self.asked.notes.push(problem("open-mode", line, text).to_string());
     }
 
     fn rest(&mut self) {
         let alone = |text: &str| match text {
             "" => Ok(()),
-            _ => Err(format!("{text:?} is unknown here; write --exclusive alone")),
+            _ => Err(format!("{text:?} is not supported; use --exclusive without a value")),
         };
         if self.read("exclusive", alone).is_some() {
             self.put("nodes.exclusive", "exclusive", true);
@@ -377,27 +378,27 @@ mod tests {
             let said: Vec<_> = problems.iter().map(ToString::to_string).collect();
             assert!(said.len() == 1 && said[0].contains(expect), "{lines}: {said:?}");
         };
-        check("-N 3;-G 8", "line 2: --gpus: 8 GPUs do not go evenly onto 3 nodes");
+        check("-N 3;-G 8", "line 2: --gpus: 8 GPUs cannot be divided evenly among 3 nodes");
         check(
             "--gres=gpu:8;--gpus-per-node=4",
-            "line 2: --gpus-per-node: makes 4 GPUs a node, and --gres 8",
+            "line 2: --gpus-per-node: requests 4 GPUs per node, but --gres requests 8",
         );
-        check("-G 1 -p a,b", "--partition: names several partitions");
-        check("-G 1 --signal=USR3@60", "is no signal");
-        check("-G 1 -t 1h", "--time: \"1h\" is not a time");
-        check("-N 2-4 -G 4", "--gpus: does not say how many each node has");
+        check("-G 1 -p a,b", "--partition: a job can be in only one queue");
+        check("-G 1 --signal=USR3@60", "unknown signal");
+        check("-G 1 -t 1x", "--time: \"1x\" is not a time");
+        check("-N 2-4 -G 4", "--gpus: cannot be combined with a range");
         check("--gpus-per-node=x", "--gpus-per-node: \"x\" is not a number of GPUs");
         check("-G x", "--gpus: \"x\" is not a number of GPUs");
-        check("-G 1 --open-mode=keep", "write append or truncate");
-        check("-G 1 --exclusive=user", "write --exclusive alone");
+        check("-G 1 --open-mode=keep", "use append or truncate");
+        check("-G 1 --exclusive=user", "use --exclusive without a value");
     }
 
     #[test]
     fn the_user_is_told_what_differs() {
         let notes = |lines: &str| read(lines, Flags::default()).notes;
         assert_eq!(notes("--gres=gpu:1"), [] as [String; 0]);
-        assert!(notes("-n 4 --gpus-per-task=1")[0].contains("one node has room for all 4"));
+        assert!(notes("-n 4 --gpus-per-task=1")[0].contains("all 4 tasks"));
         assert_eq!(read("-N 1", Flags::default()).keys["resources"]["gpus"], 0);
-        assert!(notes("-G 1 -o $USER.out")[0].contains("taken as it stands"));
+        assert!(notes("-G 1 -o $USER.out")[0].contains("used as written"));
     }
 }

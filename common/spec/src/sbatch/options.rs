@@ -7,8 +7,8 @@ use rowen_text::lookalike;
 
 use super::table::{ALIASES, Known, OPTIONS, Takes, Use};
 use super::words::Word;
-use crate::files::Problem;
-use crate::files::explain::nearest;
+use crate::explain::nearest;
+use crate::{MAX_PROBLEMS, Problem};
 
 /// An option as it was given.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,7 +40,9 @@ impl Options {
     pub(super) fn new(words: Vec<Word>) -> Options {
         let mut options = Options::default();
         let mut words = words.into_iter().peekable();
-        while let Some(Word { text, line }) = words.next() {
+        while options.problems.len() <= MAX_PROBLEMS
+            && let Some(Word { text, line }) = words.next()
+        {
             let mut next = || words.next_if(|word| !word.text.starts_with("--")).map(|w| w.text);
             let taken = match text.strip_prefix("--") {
                 Some(long) => options.long(long, line, &mut next),
@@ -67,12 +69,12 @@ impl Options {
         let known = find(name).ok_or_else(|| unknown(name, line))?;
         let value = match (known.takes, value) {
             (Takes::Nothing, Some(_)) => {
-                return Err(problem(known.name, line, "takes no value; leave it out"));
+                return Err(problem(known.name, line, "takes no value; remove the value"));
             }
             (Takes::Value, None) => match next().ok_or_else(|| no_value(known, line))? {
                 blank if blank == "=" => {
                     let value = next().unwrap_or_default();
-                    let text = format!("has blanks around =; write --{}={value}", known.name);
+                    let text = format!("has spaces around =; use --{}={value}", known.name);
                     return Err(problem(known.name, line, text));
                 }
                 value => Some(value),
@@ -128,25 +130,25 @@ fn find(name: &str) -> Option<&'static Known> {
 fn unknown(name: &str, line: u64) -> Problem {
     let nearest = nearest(name, OPTIONS.iter().map(|known| known.name));
     let text = nearest.map_or_else(
-        || "sbatch has no such option; leave it out".to_owned(),
-        |nearest| format!("sbatch has no such option; did you mean --{nearest}?"),
+        || "unknown sbatch option; remove it".to_owned(),
+        |nearest| format!("unknown sbatch option; did you mean --{nearest}?"),
     );
     problem(name, line, text)
 }
 
 fn no_value(known: &Known, line: u64) -> Problem {
-    problem(known.name, line, format!("has no value; write --{}=VALUE", known.name))
+    problem(known.name, line, format!("requires a value; use --{}=VALUE", known.name))
 }
 
 /// A word that is no option. Slurm's own word for jobs of unequal parts is one.
 fn no_option(word: &str, line: u64) -> Problem {
     let text = match word {
         "hetjob" | "packjob" => {
-            "all workers of a job are equal; submit a job for each part".to_owned()
+            "heterogeneous jobs are not supported; submit one job for each component".to_owned()
         }
         _ => {
-            let fix = lookalike(word).unwrap_or_else(|| "write --name=value".to_owned());
-            format!("{word:?} is no option of sbatch; {fix}")
+            let fix = lookalike(word).unwrap_or_else(|| "use --name=value".to_owned());
+            format!("{word:?} is not an sbatch option; {fix}")
         }
     };
     problem("", line, text)
@@ -192,15 +194,15 @@ mod tests {
             let said: Vec<_> = problems.iter().map(ToString::to_string).collect();
             assert!(said.len() == 1 && said[0].contains(expect), "{lines}: {said:?}");
         };
-        check("-N 2;--licenses=a", "line 2: --licenses: Rowen counts no licences");
+        check("-N 2;--licenses=a", "line 2: --licenses: licenses are not supported");
         check("--nodse=2", "did you mean --nodes?");
-        check("--time", "line 1: --time: has no value");
-        check("--time;--mem=1G", "line 1: --time: has no value");
-        check("--requeue;hetjob", "line 2: all workers of a job are equal");
-        check("--time = 10", "line 1: --time: has blanks around =; write --time=10");
+        check("--time", "line 1: --time: requires a value");
+        check("--time;--mem=1G", "line 1: --time: requires a value");
+        check("--requeue;hetjob", "line 2: heterogeneous jobs");
+        check("--time = 10", "line 1: --time: has spaces around =; use --time=10");
         check("--contiguous=yes", "takes no value");
-        check("\u{2013}-nodes=2", "is no option of sbatch; it has a long dash; type -");
-        check("--n=2", "--n: sbatch has no such option");
+        check("\u{2013}-nodes=2", "is not an sbatch option; it has a long dash; type -");
+        check("--n=2", "--n: unknown sbatch option");
     }
 
     #[test]

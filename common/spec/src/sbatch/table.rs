@@ -36,10 +36,11 @@ const fn known(name: &'static str, short: char, takes: Takes, then: Use) -> Know
 use Takes::{Nothing, Perhaps, Value};
 use Use::{Noted, Read, Refused};
 
-const BY_LABEL: &str = "choose nodes by their labels, in `nodes.labels` of a job file";
-const BY_FLAG: &str = "give it to `rowen submit` on the command line";
-const PER_NODE: &str = "write --gpus-per-node and --ntasks-per-node";
-const MOUNTS: &str = "see `rowen agent --help`: the operator says what containers find";
+const BY_LABEL: &str = "not supported; select nodes with `nodes.labels` in a job file";
+const BY_FLAG: &str = "not supported in a script; pass it to `rowen submit` on the command line";
+const PER_NODE: &str = "not supported; use --gpus-per-node and --ntasks-per-node";
+const MOUNTS: &str =
+    "not supported; the operator configures container mounts (see `rowen agent --help`)";
 
 /// The options, by name. Those with `container-` are of Pyxis, which many clusters have beside Slurm.
 pub(super) const OPTIONS: &[Known] = &[
@@ -47,21 +48,36 @@ pub(super) const OPTIONS: &[Known] = &[
     known("acctg-freq", ' ', Value, Noted),
     known("array", 'a', Value, Read),
     known("batch", ' ', Value, Refused(BY_LABEL)),
-    known("bb", ' ', Value, Refused("there are no burst buffers; copy the data in the script")),
-    known("bbf", ' ', Value, Refused("there are no burst buffers; copy the data in the script")),
+    known(
+        "bb",
+        ' ',
+        Value,
+        Refused("burst buffers are not supported; copy the data in the script"),
+    ),
+    known(
+        "bbf",
+        ' ',
+        Value,
+        Refused("burst buffers are not supported; copy the data in the script"),
+    ),
     known("begin", 'b', Value, Read),
     known("chdir", 'D', Value, Read),
     known("cluster-constraint", ' ', Value, Noted),
     known("clusters", 'M', Value, Noted),
     known("comment", ' ', Value, Noted),
     known("constraint", 'C', Value, Refused(BY_LABEL)),
-    known("container", ' ', Value, Refused("write `rowen submit --container IMAGE`")),
+    known("container", ' ', Value, Refused("not supported; use `rowen submit --container IMAGE`")),
     known("container-env", ' ', Value, Noted),
     known("container-image", ' ', Value, Read),
     known("container-mount-home", ' ', Nothing, Refused(MOUNTS)),
     known("container-mounts", ' ', Value, Refused(MOUNTS)),
-    known("container-name", ' ', Value, Refused("write the image alone, by --container-image")),
-    known("container-workdir", ' ', Value, Refused("write --chdir")),
+    known(
+        "container-name",
+        ' ',
+        Value,
+        Refused("not supported; specify the image with --container-image"),
+    ),
+    known("container-workdir", ' ', Value, Refused("not supported; use --chdir")),
     known("context", ' ', Value, Noted),
     known("contiguous", ' ', Nothing, Noted),
     known("core-spec", 'S', Value, Noted),
@@ -69,7 +85,7 @@ pub(super) const OPTIONS: &[Known] = &[
     known("cpu-freq", ' ', Value, Noted),
     known("cpus-per-gpu", ' ', Value, Read),
     known("cpus-per-task", 'c', Value, Read),
-    known("deadline", ' ', Value, Refused("jobs have no deadline; write --time")),
+    known("deadline", ' ', Value, Refused("deadlines are not supported; use --time")),
     known("delay-boot", ' ', Value, Noted),
     known("dependency", 'd', Value, Read),
     known("distribution", 'm', Value, Noted),
@@ -77,11 +93,11 @@ pub(super) const OPTIONS: &[Known] = &[
     known("exclude", 'x', Value, Read),
     known("exclusive", ' ', Perhaps, Read),
     known("export", ' ', Value, Read),
-    known("export-file", ' ', Value, Refused("read the file in the script: source FILE")),
+    known("export-file", ' ', Value, Refused("not supported; use `source FILE` in the script")),
     known("extra", ' ', Value, Noted),
     known("extra-node-info", 'B', Value, Noted),
     known("get-user-env", ' ', Perhaps, Noted),
-    known("gid", ' ', Value, Refused("a job runs as its user; leave it out")),
+    known("gid", ' ', Value, Refused("a job always runs as its own user; remove the option")),
     known("gpu-bind", ' ', Value, Noted),
     known("gpu-freq", ' ', Value, Noted),
     known("gpus", 'G', Value, Read),
@@ -93,10 +109,10 @@ pub(super) const OPTIONS: &[Known] = &[
     known("hint", ' ', Value, Noted),
     known("hold", 'H', Nothing, Read),
     known("ignore-pbs", ' ', Nothing, Noted),
-    known("input", 'i', Value, Refused("write `< FILE` behind the command in the script")),
+    known("input", 'i', Value, Refused("not supported; add `< FILE` to the command in the script")),
     known("job-name", 'J', Value, Read),
     known("kill-on-invalid-dep", ' ', Value, Read),
-    known("licenses", 'L', Value, Refused("Rowen counts no licences; leave it out")),
+    known("licenses", 'L', Value, Refused("licenses are not supported; remove the option")),
     known("mail-type", ' ', Value, Noted),
     known("mail-user", ' ', Value, Noted),
     known("mcs-label", ' ', Value, Noted),
@@ -104,7 +120,7 @@ pub(super) const OPTIONS: &[Known] = &[
     known("mem-bind", ' ', Value, Noted),
     known("mem-per-cpu", ' ', Value, Read),
     known("mem-per-gpu", ' ', Value, Read),
-    known("mincpus", ' ', Value, Refused("write --cpus-per-task")),
+    known("mincpus", ' ', Value, Refused("not supported; use --cpus-per-task")),
     known("network", ' ', Value, Noted),
     known("nice", ' ', Perhaps, Noted),
     known("no-kill", 'k', Perhaps, Noted),
@@ -126,51 +142,72 @@ pub(super) const OPTIONS: &[Known] = &[
     known("parsable", ' ', Nothing, Refused(BY_FLAG)),
     known("partition", 'p', Value, Read),
     known("prefer", ' ', Value, Noted),
-    known("priority", ' ', Value, Refused("give `rowen submit` a --priority from 0 to 1000")),
+    known(
+        "priority",
+        ' ',
+        Value,
+        Refused(
+            "not supported in a script; use `rowen submit --priority` with a value from 0 to 1000",
+        ),
+    ),
     known("profile", ' ', Value, Noted),
     known("propagate", ' ', Perhaps, Noted),
     known("qos", 'q', Value, Noted),
     known("quiet", 'Q', Nothing, Noted),
-    known("reboot", ' ', Nothing, Refused("Rowen restarts no nodes; leave it out")),
+    known("reboot", ' ', Nothing, Refused("rebooting nodes is not supported; remove the option")),
     known("requeue", ' ', Perhaps, Read),
     known(
         "reservation",
         ' ',
         Value,
-        Refused("a reservation is for a queue; name that queue by -p"),
+        Refused("reservations belong to queues; select the reservation's queue with -p"),
     ),
     known("resv-ports", ' ', Perhaps, Noted),
     known(
         "segment",
         ' ',
         Value,
-        Refused("write `topology.groups` in a job file, or `rowen submit --required LEVEL`"),
+        Refused(
+            "not supported; use `topology.groups` in a job file, or `rowen submit --required LEVEL`",
+        ),
     ),
     known("signal", ' ', Value, Read),
     known("sockets-per-node", ' ', Value, Noted),
-    known("spread-job", ' ', Nothing, Refused("write `topology.spread` in a job file")),
+    known(
+        "spread-job",
+        ' ',
+        Nothing,
+        Refused("not supported; use `topology.spread` in a job file"),
+    ),
     known("stepmgr", ' ', Nothing, Noted),
     known(
         "switches",
         ' ',
         Value,
-        Refused("write `rowen submit --required block`, or another level of the network"),
+        Refused(
+            "not supported; use `rowen submit --required block`, or another level of the network",
+        ),
     ),
-    known("test-only", ' ', Nothing, Refused("run `rowen plan SCRIPT`")),
+    known("test-only", ' ', Nothing, Refused("not supported; run `rowen plan SCRIPT`")),
     known("thread-spec", ' ', Value, Noted),
     known("threads-per-core", ' ', Value, Noted),
     known("time", 't', Value, Read),
     known("time-min", ' ', Value, Noted),
-    known("tmp", ' ', Value, Refused("Rowen counts no room on disks; leave it out")),
+    known("tmp", ' ', Value, Refused("disk space requests are not supported; remove the option")),
     known("tres-bind", ' ', Value, Noted),
-    known("tres-per-task", ' ', Value, Refused("write --gpus-per-task and --cpus-per-task")),
-    known("uid", ' ', Value, Refused("a job runs as its user; leave it out")),
+    known(
+        "tres-per-task",
+        ' ',
+        Value,
+        Refused("not supported; use --gpus-per-task and --cpus-per-task"),
+    ),
+    known("uid", ' ', Value, Refused("a job always runs as its own user; remove the option")),
     known("use-min-nodes", ' ', Nothing, Noted),
     known("verbose", 'v', Nothing, Noted),
     known("wait", 'W', Nothing, Refused(BY_FLAG)),
     known("wait-all-nodes", ' ', Value, Noted),
     known("wckey", ' ', Value, Noted),
-    known("wrap", ' ', Value, Refused("write the command into the script")),
+    known("wrap", ' ', Value, Refused("not supported in a script; add the command to the script")),
 ];
 
 /// Other spellings, and the name that is in the table.
@@ -187,7 +224,7 @@ mod tests {
 
     #[test]
     fn the_page_for_users_of_slurm_has_all_that_are_read() {
-        let page = include_str!("../../../../../docs/guides/slurm.md");
+        let page = include_str!("../../../../docs/guides/slurm.md");
         for known in OPTIONS.iter().filter(|known| known.then == Read) {
             let is_there = page.contains(&format!("`--{}", known.name));
             assert!(is_there, "--{} is missing", known.name);

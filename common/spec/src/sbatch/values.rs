@@ -2,12 +2,11 @@
 //!
 //! Errors describe only the problem with the value. The caller adds the option and the line number.
 
-use jiff::tz::TimeZone;
 use nix::sys::signal::Signal;
-
-use crate::files::{control, moment::seconds_from_now};
-
 use serde_json::Value;
+
+use crate::control;
+use crate::values::{Mib, Millis};
 
 /// GPUs as `--gres` and `--gpus` name them.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,19 +18,19 @@ pub(super) struct Gpus {
 
 /// What of the caller's environment a script gets, as `--export` says.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Export {
+pub struct Export {
     /// All of it.
-    pub(crate) all: bool,
+    pub all: bool,
     /// These, with the value that they have here.
-    pub(crate) names: Vec<String>,
+    pub names: Vec<String>,
     /// These, with this value.
-    pub(crate) values: Vec<(String, Value)>,
+    pub values: Vec<(String, Value)>,
 }
 
 /// A whole number from 1 up.
 pub(super) fn count(text: &str) -> Result<u32, String> {
     let number = text.parse().ok().filter(|count| *count > 0);
-    number.ok_or_else(|| wrong(text, "a whole number from 1 up", "8"))
+    number.ok_or_else(|| wrong(text, "a positive whole number", "8"))
 }
 
 /// A number of nodes, or the least and the most: `2-4`.
@@ -67,26 +66,27 @@ pub(super) fn seconds(text: &str) -> Result<Option<u64>, String> {
         (Some(None), Some([minutes])) => minutes * 60,
         (Some(None), Some([minutes, seconds])) => minutes * 60 + seconds,
         (Some(None), Some([hours, minutes, seconds])) => (hours * 60 + minutes) * 60 + seconds,
-        _ => return Err(wrong(text, "a time", "90 (minutes), 12:00:00 or 2-00:00:00")),
+        _ => with_unit(text)
+            .ok_or_else(|| wrong(text, "a time", "90 (minutes), 12:00:00 or 2-00:00:00"))?,
     };
     Ok((seconds > 0).then_some(seconds))
 }
 
+/// Parses a duration in Rowen's syntax, such as `1.5h`, into seconds.
+fn with_unit(text: &str) -> Option<u64> {
+    Millis::parse(text).ok().map(|ms| ms.0.div_ceil(1_000))
+}
+
 /// Memory in MiB, which Slurm calls MB.
 pub(super) fn mib(text: &str) -> Result<u64, String> {
-    let end = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let (digits, unit) = text.split_at(end);
-    let unit = unit.to_ascii_lowercase();
-    let fail = || wrong(text, "an amount of memory", "64G or 4000M");
-    let value: u64 = digits.parse().map_err(|_| fail())?;
-    let mib = match unit.strip_suffix('b').filter(|unit| !unit.is_empty()).unwrap_or(&unit) {
-        "k" => Some(value.div_ceil(1024)),
-        "" | "m" => Some(value),
-        "g" => value.checked_mul(1 << 10),
-        "t" => value.checked_mul(1 << 20),
-        _ => None,
+    let lowercase = text.to_ascii_lowercase();
+    let plain = lowercase.strip_suffix('b').filter(|rest| rest.ends_with(['k', 'm', 'g', 't']));
+    let plain = plain.unwrap_or(&lowercase);
+    let mib = match plain.strip_suffix('k') {
+        Some(kib) => kib.parse::<u64>().ok().map(|kib| kib.div_ceil(1024)),
+        None => Mib::parse(plain).ok().map(|mib| mib.0),
     };
-    mib.ok_or_else(fail)
+    mib.ok_or_else(|| wrong(text, "an amount of memory", "64G or 4000M"))
 }
 
 /// `8` or `h100:8`.
@@ -115,9 +115,11 @@ pub(super) fn gres(text: &str) -> Result<Gpus, String> {
             }
         }
         _ if plain.starts_with("shard") || plain.starts_with("mps") => Err(format!(
-            "{text:?} is a part of a GPU; write `rowen submit --gpu-milli 500` for half of one"
+            "{text:?} requests a fraction of a GPU; use `rowen submit --gpu-milli 500` for half a GPU"
         )),
-        _ => Err(format!("{text:?}: Rowen counts GPUs only; write gpu:8")),
+        _ => Err(format!(
+            "{text:?}: only GPUs of one model are supported; use a value such as gpu:8"
+        )),
     }
 }
 
@@ -125,21 +127,13 @@ pub(super) fn gres(text: &str) -> Result<Gpus, String> {
 pub(super) fn signal(text: &str) -> Result<(&'static str, String), String> {
     let (flags, plain) = text.rsplit_once(':').unwrap_or(("", text));
     let (name, seconds) = plain.split_once('@').unwrap_or((plain, "60"));
-    let seconds: u32 = seconds.parse().map_err(|_| wrong(text, "a signal", "B:USR1@120"))?;
+    let seconds = seconds.parse::<u32>().ok().map(u64::from).or_else(|| with_unit(seconds));
+    let seconds = seconds.ok_or_else(|| wrong(text, "a signal", "B:USR1@120"))?;
     let reach = if flags.contains('B') { "" } else { "children:" };
     Ok(match control::signal_number(name)? == Signal::SIGTERM as u32 {
         true => ("notice", format!("{seconds}s")),
         false => ("signal", format!("{reach}{name}@{seconds}s")),
     })
-}
-
-/// What `--begin` is in a job file. Slurm takes a time of day in the zone of the machine.
-pub(super) fn begin(text: &str) -> Result<String, String> {
-    if !text.starts_with("now") {
-        return Ok(format!("{text}[{}]", TimeZone::system().iana_name().unwrap_or("UTC")));
-    }
-    let seconds = seconds_from_now(text).map(|seconds| format!("+{seconds}s"));
-    seconds.ok_or_else(|| wrong(text, "a time", "now+2hours"))
 }
 
 /// `ALL`, `NONE`, or names with and without values. A value with a comma stands in quotes.
@@ -166,8 +160,8 @@ pub(super) fn export(text: &str) -> Export {
 
 /// A value that is no `what`. Many write a variable, which `sbatch` leaves as it stands.
 fn wrong(text: &str, what: &str, like: &str) -> String {
-    let why = if text.contains('$') { "; variables have no value in these lines" } else { "" };
-    format!("{text:?} is not {what}{why}; write one like {like}")
+    let why = if text.contains('$') { "; variables are not expanded in #SBATCH lines" } else { "" };
+    format!("{text:?} is not {what}{why}; use a value such as {like}")
 }
 
 #[cfg(test)]
@@ -184,20 +178,23 @@ mod tests {
         check("1-12", 129_600);
         check("1-12:30", 131_400);
         check("1-12:30:05", 131_405);
+        check("1.5h", 5_400);
+        check("30min", 1_800);
         check("00:90:00", 5_400);
         assert_eq!(seconds("0"), Ok(None));
         assert_eq!(seconds("UNLIMITED"), Ok(None));
-        for bad in ["", "1h", "1-", "-", "1:2:3:4", "1-1:2:3:4", "$T", "1.5", "99999999999"] {
+        for bad in ["", "1x", "1-", "-", "1:2:3:4", "1-1:2:3:4", "$T", "1.5", "99999999999"] {
             assert!(seconds(bad).is_err(), "{bad}");
         }
-        assert!(seconds("$LIMIT").unwrap_err().contains("variables have no value"));
+        assert!(seconds("$LIMIT").unwrap_err().contains("variables are not expanded"));
     }
 
     #[test]
     fn memory_is_mib_unless_said() {
         let found = ["4000", "12GB", "64G", "1T", "4000M", "1025K"].map(|text| mib(text).unwrap());
         assert_eq!(found, [4_000, 12_288, 65_536, 1 << 20, 4_000, 2]);
-        for bad in ["", "G", "1.5G", "64GiB", "64X", "-1", "64b", "99999999999999999T"] {
+        assert_eq!([mib("1.5T"), mib("64GiB")], [Ok(3 << 19), Ok(65_536)]);
+        for bad in ["", "G", "1.5", "64X", "-1", "64b", "99999999999999999T"] {
             assert!(mib(bad).is_err(), "{bad}");
         }
     }
@@ -225,7 +222,6 @@ mod tests {
         assert_eq!(signal("15@30"), Ok(("notice", "30s".into())));
         assert_eq!(signal("B:USR1@30"), Ok(("signal", "USR1@30s".into())));
         assert_eq!(signal("USR2@90"), Ok(("signal", "children:USR2@90s".into())));
-        assert_eq!(begin("now+2hours"), Ok("+7200s".into()));
         assert!(signal("B:TERM@soon").is_err());
     }
 

@@ -33,11 +33,11 @@ pub(super) fn unread(script: &str) -> Vec<(u64, &'static str)> {
         let word = begin.strip_prefix('#').map(str::trim_start).unwrap_or_default();
         let word = word.split_whitespace().next().unwrap_or_default();
         let why = if text.starts_with("#SBATCH") && is_over {
-            "no effect, because a command stands before it; move it up"
+            "ignored because it follows a command; move it above the first command"
         } else if !text.starts_with("#SBATCH") && word.eq_ignore_ascii_case("SBATCH") {
-            "a comment; to have it read, begin the line with #SBATCH"
+            "ignored as a comment; to apply it, start the line with #SBATCH"
         } else if begin.starts_with("#PBS") || begin.starts_with("#BSUB") {
-            "for another scheduler, and not read; write #SBATCH lines"
+            "ignored because it is for another scheduler; use #SBATCH lines"
         } else {
             is_over |= !begin.is_empty() && !begin.starts_with('#');
             continue;
@@ -68,7 +68,7 @@ fn cut(line: &str) -> Result<Vec<String>, String> {
         }
     }
     if let Some(open) = quote {
-        return Err(format!("a {open} has no second one; close the quotes"));
+        return Err(format!("unterminated quote; add the closing {open}"));
     }
     words.extend(word);
     Ok(words)
@@ -87,7 +87,7 @@ mod tests {
         check(" --job-name=\"my job\"", &["--job-name=my job"]);
         check(" --job-name='it\\'s' -J my\\ job", &["--job-name=it's", "-J", "my job"]);
         check("", &[]);
-        assert!(cut(" --job-name=\"my job").unwrap_err().contains("close the quotes"));
+        assert!(cut(" --job-name=\"my job").unwrap_err().contains("unterminated quote"));
     }
 
     #[test]

@@ -6,9 +6,8 @@
 use std::{collections::BTreeMap, path::PathBuf};
 
 use rowen_api::v1::DesiredTask;
+use rowen_text::pattern::{Value, expand};
 
-/// Numbers are padded to this length at most.
-const WIDTH_MAX: usize = 10;
 /// What `%a` stands for in a job that is not part of an array, as under Slurm.
 const NO_ARRAY: u64 = 0xffff_fffe;
 
@@ -33,43 +32,12 @@ pub(crate) fn of(task: &DesiredTask, node: &str) -> BTreeMap<String, PathBuf> {
     files
 }
 
-/// The letters after a `%` in the name of an output file that stand for nothing, and so stay as they are.
-pub fn unfilled_letters(pattern: &str) -> Vec<char> {
-    let task = DesiredTask::default();
-    let place = Place { task: &task, node: "", worker: 0, local: 0 };
-    let is_unfilled =
-        |letter: &char| letter.is_ascii_alphabetic() && place.value(*letter).is_none();
-    letters_of(pattern).into_iter().filter(is_unfilled).collect()
-}
-
-/// Whether the name of an output file is another one for each job, and for each task of an array.
-pub fn is_of_one_job(pattern: &str, is_array: bool) -> bool {
-    let letters = letters_of(pattern);
-    let has = |letter: char| letters.contains(&letter);
-    has('j') || has('J') || (has('A') && (has('a') || !is_array))
-}
-
-fn letters_of(pattern: &str) -> Vec<char> {
-    let mut letters = Vec::new();
-    expand(pattern, |letter| {
-        letters.push(letter);
-        Some(Value::Text(""))
-    });
-    letters
-}
-
 /// A process of the job.
 struct Place<'a> {
     task: &'a DesiredTask,
     node: &'a str,
     worker: u32,
     local: u32,
-}
-
-/// What a letter stands for.
-enum Value<'a> {
-    Number(u64),
-    Text(&'a str),
 }
 
 impl Place<'_> {
@@ -142,33 +110,6 @@ fn short(node: &str) -> &str {
     node.split('.').next().unwrap_or_default()
 }
 
-/// Puts the value of each letter after a `%` into the pattern. A backslash anywhere switches that off.
-fn expand<'a>(pattern: &str, mut value: impl FnMut(char) -> Option<Value<'a>>) -> String {
-    if pattern.contains('\\') {
-        return pattern.replace('\\', "");
-    }
-    let mut file = String::new();
-    let mut rest = pattern;
-    while let Some((text, after)) = rest.split_once('%') {
-        file.push_str(text);
-        let from_letter = after.trim_start_matches(|c: char| c.is_ascii_digit());
-        let width = &after[..after.len() - from_letter.len()];
-        let width = width.parse::<usize>().map_or(0, |width| width.min(WIDTH_MAX));
-        let mut letters = from_letter.chars();
-        let value = match letters.next() {
-            Some('%') if after.starts_with('%') => Some(Value::Text("%")),
-            letter => letter.and_then(&mut value),
-        };
-        rest = if value.is_some() { letters.as_str() } else { after };
-        match value {
-            Some(Value::Number(number)) => file.push_str(&format!("{number:0width$}")),
-            Some(Value::Text(text)) => file.push_str(text),
-            None => file.push('%'), // it stays as it is
-        }
-    }
-    file + rest
-}
-
 #[cfg(test)]
 mod tests {
     use rowen_api::v1::{Owner, Rendezvous};
@@ -233,11 +174,12 @@ mod tests {
     }
 
     #[test]
-    fn names_are_judged_before_a_job_is_submitted() {
-        assert_eq!(unfilled_letters("%x-%S-%5q-%%z-100%.out"), ['S', 'q']);
-        assert!(unfilled_letters(r"\%S").is_empty());
-        assert!(is_of_one_job("%8j.out", true) && is_of_one_job("%A_%a", true));
-        assert!(is_of_one_job("%A", false) && !is_of_one_job("%A", true));
-        assert!(!is_of_one_job("%x-%%j.out", false));
+    fn the_agent_fills_the_letters_that_validation_accepts() {
+        let task = task();
+        let place = Place { task: &task, node: "n2.lab", worker: 2, local: 1 };
+        for letter in ('a'..='z').chain('A'..='Z') {
+            let is_known = rowen_text::pattern::unfilled_letters(&format!("%{letter}")).is_empty();
+            assert_eq!(place.value(letter).is_some(), is_known, "%{letter}");
+        }
     }
 }

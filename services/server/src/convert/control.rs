@@ -1,36 +1,10 @@
 //! Converts job control options and task resource usage.
 
 use rowen_api::v1::{self, change_job_request::Change, job_settings::TimeLimit};
-use rowen_state::{
-    Condition, Control, Dependency, FieldError, JobChange, NewLimit, Settings, Signal, Usage,
-    Warning, Words,
-};
+use rowen_convert::signal_from_proto;
+use rowen_state::{Dependency, JobChange, NewLimit, Settings, Signal, Usage, Words};
 
 use super::{given, ordinals};
-
-/// Dependencies are left out: their parents have to be looked up.
-pub(super) fn control_from_proto(spec: &v1::JobSpec) -> Result<Control, FieldError> {
-    let warning =
-        |signal| Warning { signal: signal_from_proto(signal), before_ms: spec.signal_before_ms };
-    Ok(Control {
-        array: given(spec.array.as_str()).map(str::parse).transpose()?,
-        whole_array: None.into(),
-        after: Vec::new(),
-        keep_waiting: spec.keep_waiting,
-        begin_ms: given(spec.begin_ms),
-        held: spec.held,
-        requeue_at_limit: spec.requeue_at_limit,
-        warning: spec.signal.map(warning),
-        never_preemptible: (spec.never_preemptible && !spec.preemptible).into(),
-    })
-}
-
-/// The condition of a dependency, by its word here or in Slurm.
-pub fn condition_from_proto(word: &str) -> Result<Condition, FieldError> {
-    let found = Condition::WORDS.into_iter().find(|(_, own, slurm)| [*own, *slurm].contains(&word));
-    let fix = "choose ok, any, not-ok, started or same";
-    Ok(found.ok_or_else(|| FieldError::new("after", format!("{word:?} is no condition"), fix))?.0)
-}
 
 pub(super) fn dependency_to_proto(one: &Dependency, words: Words<'_>) -> v1::Dependency {
     let job = match (words.parent_number(&one.parent), one.parent.index) {
@@ -60,10 +34,6 @@ pub(crate) fn change_from_proto(change: Change) -> JobChange {
             })
         }
     }
-}
-
-fn signal_from_proto(v1::Signal { number, to_children }: v1::Signal) -> Signal {
-    Signal { number, to_children }
 }
 
 pub(super) fn signal_to_proto(Signal { number, to_children }: Signal) -> v1::Signal {

@@ -3,92 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_api::v1;
+pub(super) use rowen_convert::{needed_level, rules_from_proto};
 use rowen_state::{
-    Cluster, FieldError, Group, Job, JobSpec, JobState, LabelRule, LabelTest, NodeFilter, Packing,
-    Resources, RunOptions, Shape, Spread, Task, TaskCounts, TaskPhase, Text, Words, gpu_ms,
+    Cluster, Group, Job, JobSpec, JobState, LabelRule, LabelTest, Packing, Spread, Task,
+    TaskCounts, TaskPhase, Words, gpu_ms,
 };
 use rowen_topology::{Level, hostlist};
 
 use super::{
-    control::{control_from_proto, dependency_to_proto, signal_to_proto, usage_to_proto},
-    given, node_name, on_wire, or_default, ordinals, reason_to_proto, resources_from_proto,
-    resources_to_proto,
+    control::{dependency_to_proto, signal_to_proto, usage_to_proto},
+    node_name, on_wire, ordinals, reason_to_proto, resources_to_proto,
 };
-
-/// How long a job may go on after it was told to end, if its file does not say. That is enough to save its work.
-const DEFAULT_NOTICE_MS: u64 = 120_000;
-
-/// Fills in the defaults. The caller still has to check the limits, with [`JobSpec::validate`].
-pub fn job_spec_from_proto(spec: v1::JobSpec) -> Result<JobSpec, FieldError> {
-    let brought = spec.environment.iter();
-    if let Some((name, _)) = brought
-        .clone()
-        .find(|(name, value)| name.is_empty() || name.contains(['=', '\0']) || value.contains('\0'))
-    {
-        let problem = format!("{name:?} cannot be set");
-        return Err(FieldError::new("environment", problem, "use a name without '=' or NUL"));
-    }
-    let environment: String = brought.map(|(name, value)| format!("{name}={value}\0")).collect();
-    Ok(JobSpec {
-        control: Box::new(control_from_proto(&spec)?),
-        user: String::new(),
-        account: None.into(),
-        run: Box::new(RunOptions {
-            ranks: spec.ranks,
-            container: given(spec.container),
-            output: given(spec.output),
-            error: given(spec.error),
-            script: given(spec.script).map(Text::Whole),
-            environment: given(environment).map(Text::Whole),
-            secrets: rowen_state::SecretRefs { owner: String::new(), names: spec.secrets },
-        }),
-        name: spec.name,
-        tenant: or_default(spec.tenant, JobSpec::NO_TENANT),
-        queue: or_default(spec.queue, "default"),
-        priority: spec.priority,
-        workers: spec.workers,
-        processes_per_worker: spec.processes_per_worker.max(1),
-        resources: Resources {
-            preemptible: spec.preemptible,
-            ..resources_from_proto(spec.resources)
-        },
-        required: level("topology.required", &spec.required_level)?,
-        preferred: level("topology.preferred", &spec.preferred_level)?,
-        command: spec.command,
-        env: spec.env,
-        working_dir: given(spec.working_dir),
-        time_limit_ms: given(spec.time_limit_ms),
-        notice_ms: spec.notice_ms.unwrap_or(DEFAULT_NOTICE_MS),
-        restarts: spec.restarts,
-        checkpoint_interval_ms: given(spec.checkpoint_interval_ms),
-        shape: Shape {
-            groups: spec.groups.iter().map(group_from_proto).collect::<Result<_, _>>()?,
-            packing: if spec.balanced { Packing::Balanced } else { Packing::Packed },
-            spread: spec.spread.iter().map(spread_from_proto).collect::<Result<_, _>>()?,
-            locality_wait_ms: given(spec.locality_wait_ms),
-            nodes: NodeFilter {
-                gpu_models: spec.gpu_models,
-                labels: rules_from_proto("nodes.labels", spec.node_labels)?,
-                preferred: rules_from_proto("nodes.preferred", spec.preferred_labels)?,
-                exclusive: level("nodes.exclusive", &spec.exclusive)?,
-                only: hosts("nodes.only", &spec.only_nodes)?,
-                exclude: hosts("nodes.exclude", &spec.exclude_nodes)?,
-            },
-            min_workers: given(spec.min_workers),
-            grow_after_ms: given(spec.grow_after_ms),
-            spares: spec.spare_nodes,
-            move_after_ms: given(spec.move_after_ms),
-        },
-    })
-}
-
-fn hosts(field: &str, list: &str) -> Result<BTreeSet<String>, FieldError> {
-    let names = given(list).map_or(Ok(Vec::new()), hostlist::expand);
-    let wrong = |_| {
-        FieldError::new(field, format!("{list:?} is no host list"), "write it like node[1-4],node7")
-    };
-    Ok(names.map_err(wrong)?.into_iter().collect())
-}
 
 fn job_spec_to_proto(spec: &JobSpec, words: Words<'_>) -> v1::JobSpec {
     let control = &spec.control;
@@ -234,44 +159,13 @@ fn task_to_proto(cluster: &Cluster, rank: u32, task: &Task) -> v1::Task {
     }
 }
 
-fn group_from_proto(group: &v1::Group) -> Result<Group, FieldError> {
-    let level = needed_level("topology.groups", &group.level)?;
-    Ok(Group { workers: group.workers, level, preferred: group.preferred })
-}
-
 fn group_to_proto(group: &Group) -> v1::Group {
     let level = group.level.to_string();
     v1::Group { workers: group.workers, level, preferred: group.preferred }
 }
 
-fn spread_from_proto(spread: &v1::Spread) -> Result<Spread, FieldError> {
-    let level = needed_level("topology.spread", &spread.level)?;
-    Ok(Spread { workers: spread.workers, level })
-}
-
 fn spread_to_proto(spread: &Spread) -> v1::Spread {
     v1::Spread { workers: spread.workers, level: spread.level.to_string() }
-}
-
-pub(super) fn rules_from_proto(
-    field: &str,
-    rules: Vec<v1::LabelRule>,
-) -> Result<Vec<LabelRule>, FieldError> {
-    rules.into_iter().map(|rule| rule_from_proto(field, rule)).collect()
-}
-
-fn rule_from_proto(field: &str, rule: v1::LabelRule) -> Result<LabelRule, FieldError> {
-    let test = match rule.test.as_str() {
-        "in" => LabelTest::In(rule.values),
-        "not-in" => LabelTest::NotIn(rule.values),
-        "exists" => LabelTest::Exists,
-        "missing" => LabelTest::Missing,
-        other => {
-            let problem = format!("{other:?} is no test");
-            return Err(FieldError::new(field, problem, "use in, not-in, exists or missing"));
-        }
-    };
-    Ok(LabelRule { key: rule.key, test })
 }
 
 pub(super) fn rule_to_proto(rule: &LabelRule) -> v1::LabelRule {
@@ -282,24 +176,4 @@ pub(super) fn rule_to_proto(rule: &LabelRule) -> v1::LabelRule {
         LabelTest::Missing => ("missing", Vec::new()),
     };
     v1::LabelRule { key: rule.key.clone(), test: test.into(), values }
-}
-
-pub(super) fn needed_level(field: &str, word: &str) -> Result<Level, FieldError> {
-    let missing =
-        || FieldError::new(field, "names no level", "choose site, pod, block, nvlink or node");
-    level(field, word)?.ok_or_else(missing)
-}
-
-fn level(field: &str, word: &str) -> Result<Option<Level>, FieldError> {
-    if word.is_empty() {
-        return Ok(None);
-    }
-    let unknown = |_| {
-        FieldError::new(
-            field,
-            format!("{word:?} is no level"),
-            "choose site, pod, block, nvlink or node",
-        )
-    };
-    word.parse().map(Some).map_err(unknown)
 }

@@ -1,0 +1,49 @@
+//! Converts job control options: arrays, dependencies and signals.
+
+use rowen_api::v1;
+use rowen_state::{ArraySpec, Condition, Control, FieldError, Signal, Warning};
+
+use crate::given;
+
+/// Omits dependencies, because the caller must look up their jobs.
+pub(super) fn control_from_proto(spec: &v1::JobSpec) -> Result<Control, FieldError> {
+    let warning =
+        |signal| Warning { signal: signal_from_proto(signal), before_ms: spec.signal_before_ms };
+    Ok(Control {
+        array: given(spec.array.as_str()).map(array_from_proto).transpose()?,
+        whole_array: None.into(),
+        after: Vec::new(),
+        keep_waiting: spec.keep_waiting,
+        begin_ms: given(spec.begin_ms),
+        held: spec.held,
+        requeue_at_limit: spec.requeue_at_limit,
+        warning: spec.signal.map(warning),
+        never_preemptible: (spec.never_preemptible && !spec.preemptible).into(),
+    })
+}
+
+/// Parses a dependency condition by its name in Rowen or in Slurm.
+pub fn condition_from_proto(word: &str) -> Result<Condition, FieldError> {
+    let found = Condition::WORDS.into_iter().find(|(_, own, slurm)| [*own, *slurm].contains(&word));
+    let fix = "use ok, any, not-ok, started or same";
+    Ok(found.ok_or_else(|| FieldError::new("after", format!("unknown condition {word:?}"), fix))?.0)
+}
+
+/// Converts a signal and its recipients.
+pub fn signal_from_proto(v1::Signal { number, to_children }: v1::Signal) -> Signal {
+    Signal { number, to_children }
+}
+
+/// Parses array indexes. A step needs a range: `1:10` would otherwise be the single index 1.
+fn array_from_proto(text: &str) -> Result<ArraySpec, FieldError> {
+    let array = text.parse()?;
+    let mut steps = text.split([',', '%', '[', ']']).filter_map(|part| part.split_once(':'));
+    match steps.find(|(range, _)| !range.contains('-')) {
+        None => Ok(array),
+        Some((first, step)) => Err(FieldError::new(
+            "array",
+            format!("{first}:{step} has a step but no range"),
+            format!("use {first}-{step} for a range, or 1-7:2 for a range with a step"),
+        )),
+    }
+}

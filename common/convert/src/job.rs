@@ -1,0 +1,162 @@
+//! Converts a job spec, including its placement constraints.
+
+use std::collections::BTreeSet;
+
+use rowen_api::v1;
+use rowen_state::{
+    FieldError, Group, JobSpec, LabelRule, LabelTest, NodeFilter, Packing, Resources, RunOptions,
+    Shape, Spread, Text,
+};
+use rowen_topology::{Level, hostlist};
+
+use crate::{check_values, control::control_from_proto, given, or_default, resources_from_proto};
+
+/// The default grace period, which is long enough to write a checkpoint.
+const DEFAULT_NOTICE_MS: u64 = 120_000;
+
+/// Fills in the defaults. The caller still has to check the limits, with [`JobSpec::validate`].
+pub fn job_spec_from_proto(spec: v1::JobSpec) -> Result<JobSpec, FieldError> {
+    check_values("env", &spec.env)?;
+    check_values("environment", &spec.environment)?;
+    let brought = spec.environment.iter();
+    if let Some(name) =
+        spec.environment.keys().find(|name| name.is_empty() || name.contains(['=', '\0']))
+    {
+        let problem = format!("{name:?} is not a valid variable name");
+        return Err(FieldError::new("environment", problem, "use a name without '=' or NUL"));
+    }
+    let environment: String = brought.map(|(name, value)| format!("{name}={value}\0")).collect();
+    Ok(JobSpec {
+        control: Box::new(control_from_proto(&spec)?),
+        user: String::new(),
+        account: None.into(),
+        run: Box::new(RunOptions {
+            ranks: spec.ranks,
+            container: given(spec.container),
+            output: given(spec.output),
+            error: given(spec.error),
+            script: given(spec.script).map(Text::Whole),
+            environment: given(environment).map(Text::Whole),
+            secrets: rowen_state::SecretRefs { owner: String::new(), names: spec.secrets },
+        }),
+        name: spec.name,
+        tenant: or_default(spec.tenant, JobSpec::NO_TENANT),
+        queue: or_default(spec.queue, "default"),
+        priority: spec.priority,
+        workers: spec.workers,
+        processes_per_worker: spec.processes_per_worker.max(1),
+        resources: Resources {
+            preemptible: spec.preemptible,
+            ..resources_from_proto(spec.resources)
+        },
+        required: level("topology.required", &spec.required_level)?,
+        preferred: level("topology.preferred", &spec.preferred_level)?,
+        command: spec.command,
+        env: spec.env,
+        working_dir: given(spec.working_dir),
+        time_limit_ms: given(spec.time_limit_ms),
+        notice_ms: spec.notice_ms.unwrap_or(DEFAULT_NOTICE_MS),
+        restarts: spec.restarts,
+        checkpoint_interval_ms: given(spec.checkpoint_interval_ms),
+        shape: Shape {
+            groups: spec.groups.iter().map(group_from_proto).collect::<Result<_, _>>()?,
+            packing: if spec.balanced { Packing::Balanced } else { Packing::Packed },
+            spread: spec.spread.iter().map(spread_from_proto).collect::<Result<_, _>>()?,
+            locality_wait_ms: given(spec.locality_wait_ms),
+            nodes: NodeFilter {
+                gpu_models: spec.gpu_models,
+                labels: rules_from_proto("nodes.labels", spec.node_labels)?,
+                preferred: rules_from_proto("nodes.preferred", spec.preferred_labels)?,
+                exclusive: level("nodes.exclusive", &spec.exclusive)?,
+                only: hosts("nodes.only", &spec.only_nodes)?,
+                exclude: hosts("nodes.exclude", &spec.exclude_nodes)?,
+            },
+            min_workers: given(spec.min_workers),
+            grow_after_ms: given(spec.grow_after_ms),
+            spares: spec.spare_nodes,
+            move_after_ms: given(spec.move_after_ms),
+        },
+    })
+}
+
+fn hosts(field: &str, list: &str) -> Result<BTreeSet<String>, FieldError> {
+    let names = given(list).map_or(Some(Vec::new()), expand_names);
+    let wrong = || {
+        let problem = format!("{list:?} is not a valid host list");
+        FieldError::new(field, problem, "use a list such as node[1-4],node7")
+    };
+    Ok(names.ok_or_else(wrong)?.into_iter().collect())
+}
+
+/// Expands an untrusted host list. Long names are rejected first, because a range copies its name up to 65,536 times.
+pub fn expand_names(list: &str) -> Option<Vec<String>> {
+    const MAX_NAME_BYTES: usize = 512;
+    const MAX_NUMBER_BYTES: usize = 18;
+    let (mut bytes, mut in_brackets) = (0, false);
+    for byte in list.bytes() {
+        match byte {
+            b'[' => (bytes, in_brackets) = (bytes + MAX_NUMBER_BYTES, true),
+            b']' => in_brackets = false,
+            _ if in_brackets => {}
+            b',' => bytes = 0,
+            _ => bytes += 1,
+        }
+        if bytes > MAX_NAME_BYTES {
+            return None;
+        }
+    }
+    hostlist::expand(list).ok()
+}
+
+fn group_from_proto(group: &v1::Group) -> Result<Group, FieldError> {
+    let level = needed_level("topology.groups", &group.level)?;
+    Ok(Group { workers: group.workers, level, preferred: group.preferred })
+}
+
+fn spread_from_proto(spread: &v1::Spread) -> Result<Spread, FieldError> {
+    let level = needed_level("topology.spread", &spread.level)?;
+    Ok(Spread { workers: spread.workers, level })
+}
+
+/// Converts label rules. Errors refer to `field`.
+pub fn rules_from_proto(
+    field: &str,
+    rules: Vec<v1::LabelRule>,
+) -> Result<Vec<LabelRule>, FieldError> {
+    rules.into_iter().map(|rule| rule_from_proto(field, rule)).collect()
+}
+
+fn rule_from_proto(field: &str, rule: v1::LabelRule) -> Result<LabelRule, FieldError> {
+    let test = match rule.test.as_str() {
+        "in" => LabelTest::In(rule.values),
+        "not-in" => LabelTest::NotIn(rule.values),
+        "exists" => LabelTest::Exists,
+        "missing" => LabelTest::Missing,
+        other => {
+            let problem = format!("unknown label test {other:?}");
+            return Err(FieldError::new(field, problem, "use in, not-in, exists or missing"));
+        }
+    };
+    Ok(LabelRule { key: rule.key, test })
+}
+
+/// Parses a topology level that must be present. Errors refer to `field`.
+pub fn needed_level(field: &str, word: &str) -> Result<Level, FieldError> {
+    let missing =
+        || FieldError::new(field, "the level is missing", "use site, pod, block, nvlink or node");
+    level(field, word)?.ok_or_else(missing)
+}
+
+fn level(field: &str, word: &str) -> Result<Option<Level>, FieldError> {
+    if word.is_empty() {
+        return Ok(None);
+    }
+    let unknown = |_| {
+        FieldError::new(
+            field,
+            format!("unknown level {word:?}"),
+            "use site, pod, block, nvlink or node",
+        )
+    };
+    word.parse().map(Some).map_err(unknown)
+}

@@ -1,0 +1,41 @@
+//! Entry points for the fuzz targets in `fuzz/`. Each processes bytes as the server processes a request body.
+
+use std::path::Path;
+
+use crate::{FileError, FillerFile, Flags, Format, JobFile, Source, review};
+
+const FORMATS: [Format; 3] = [Format::Yaml, Format::Toml, Format::Json];
+
+/// Parses the bytes as a job file in each format.
+pub fn job(bytes: &[u8]) {
+    for format in FORMATS {
+        check(Source::from_bytes("job", bytes, format).and_then(|source| job_notes(&source)));
+    }
+}
+
+/// Parses the bytes as a filler file in each format.
+pub fn filler(bytes: &[u8]) {
+    for format in FORMATS {
+        check(Source::from_bytes("filler", bytes, format).and_then(|source| {
+            FillerFile::spec(&source, Path::new("~")).map(|_| source.filler_notes())
+        }));
+    }
+}
+
+/// Parses the bytes as a batch script.
+pub fn script(bytes: &[u8]) {
+    let source = Source::script_from_bytes("script", bytes, Flags::default());
+    check(source.and_then(|source| job_notes(&source)));
+}
+
+fn job_notes(source: &Source) -> Result<Vec<String>, FileError> {
+    review(source, &JobFile::spec(source, Path::new("~"))?)
+}
+
+fn check(result: Result<Vec<String>, FileError>) {
+    if let Err(error) = result {
+        assert!(!error.problems.is_empty(), "an error must have a problem");
+        let lines = error.to_string().lines().count();
+        assert_eq!(lines, error.problems.len(), "each problem must be one line");
+    }
+}
