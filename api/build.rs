@@ -1,5 +1,6 @@
 //! Compiles the protobuf files with protox: no system protoc is needed.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::{env, error::Error, fs, path::PathBuf};
 
 const FILES: [&str; 9] = [
@@ -14,15 +15,57 @@ const FILES: [&str; 9] = [
     "rowen/v1/queue.proto",
 ];
 
+/// The messages that users see as JSON. They and the messages that they contain derive `JsonSchema`, so their comments
+/// become API documentation.
+const PUBLIC: [&str; 22] = [
+    "CachedFile",
+    "Endpoints",
+    "FillerStory",
+    "GetQuoteResponse",
+    "Invoice",
+    "LabelRule",
+    "Lease",
+    "LeaseChange",
+    "ListBuyersResponse",
+    "ListLeasesResponse",
+    "ListOffersResponse",
+    "ListPricesResponse",
+    "ListSecretsResponse",
+    "ListTokensResponse",
+    "ListUsersResponse",
+    "LoginResponse",
+    "LogoutResponse",
+    "MarketRules",
+    "Sale",
+    "Timing",
+    "Traded",
+    "WhoAmIResponse",
+];
+
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=proto");
     let descriptors = protox::compile(FILES, ["proto"])?;
     let out = PathBuf::from(env::var("OUT_DIR")?);
     // Reflection and the test that enumerates every RPC read this file.
     fs::write(out.join("descriptors.bin"), prost::Message::encode_to_vec(&descriptors))?;
-    tonic_prost_build::configure()
+    let mut builder = tonic_prost_build::configure()
         .btree_map(".")
-        .type_attribute(".", "#[derive(serde::Serialize)] #[serde(rename_all = \"snake_case\")]")
-        .compile_fds(descriptors)?;
+        .type_attribute(".", "#[derive(serde::Serialize)] #[serde(rename_all = \"snake_case\")]");
+
+    let messages = descriptors.file.iter().flat_map(|file| &file.message_type);
+    let messages: BTreeMap<_, _> =
+        messages.map(|message| (format!(".rowen.v1.{}", message.name()), message)).collect();
+    let mut pending = PUBLIC.map(|name| format!(".rowen.v1.{name}")).to_vec();
+    let mut seen = BTreeSet::new();
+    while let Some(path) = pending.pop() {
+        // Scalars, enums and map entries are not top-level messages.
+        if let Some(message) = messages.get(&path)
+            && seen.insert(path.clone())
+        {
+            pending.extend(message.field.iter().map(|field| field.type_name().to_owned()));
+            builder = builder.type_attribute(path, "#[derive(schemars::JsonSchema)]");
+        }
+    }
+    builder.compile_fds(descriptors)?;
     Ok(())
 }

@@ -62,7 +62,7 @@ pub(crate) fn shift(unix_ms: u64, zone: &TimeZone) -> Option<String> {
     let clock = from.to_zoned_datetime(day.offset().to_time_zone());
     (moved && later_ms < YEAR_MS).then(|| {
         format!(
-            "from {} on that is {} {}",
+            "from {}, the local time is {} {}",
             day.strftime("%a %Y-%m-%d"),
             clock.strftime("%H:%M"),
             place(zone)
@@ -76,8 +76,9 @@ fn place(zone: &TimeZone) -> String {
 
 #[cfg(test)]
 mod tests {
+    use rowen_spec::Moment;
+
     use super::*;
-    use crate::files::Moment;
 
     const NOW_MS: u64 = 1_796_130_000_000; // 2026-12-01 13:00 UTC
 
@@ -116,7 +117,7 @@ mod tests {
         let at = Moment::parse("2026-12-24 23:30", NOW_MS).unwrap().unix_ms;
         assert_eq!(said(at, &berlin), "Thu 2026-12-24 23:30 UTC (Fri 00:30 in Europe/Berlin)");
         assert_eq!(said(at, &TimeZone::UTC), "Thu 2026-12-24 23:30 UTC");
-        let wanted = "from Sun 2027-03-28 on that is 01:30 in Europe/Berlin";
+        let wanted = "from Sun 2027-03-28, the local time is 01:30 in Europe/Berlin";
         assert_eq!(shift(at, &berlin).as_deref(), Some(wanted));
         assert_eq!(shift(at, &TimeZone::UTC), None);
     }

@@ -16,7 +16,7 @@ const REVIEWED: [(&str, &str); 10] = [
     ("clients/cli/src/output/table.rs", "it escapes each cell"),
     ("clients/cli/src/verbs/lease.rs", "it only tests for a terminal"),
     ("clients/cli/src/verbs/log_sink.rs", "task logs are printed unchanged"),
-    ("clients/client/src/print.rs", "it accepts only escaped text"),
+    ("clients/terminal/src/print.rs", "it accepts only escaped text"),
 ];
 
 fn find(root: &Path, directory: &Path, found: &mut Vec<String>) {
@@ -27,7 +27,7 @@ fn find(root: &Path, directory: &Path, found: &mut Vec<String>) {
         } else if path.extension().is_some_and(|extension| extension == "rs") {
             let source = fs::read_to_string(&path).unwrap();
             let uses = CALLS.iter().any(|call| source.contains(call));
-            if uses && !path.ends_with("clients/client/src/printable.rs") {
+            if uses && !path.ends_with("clients/terminal/src/printable.rs") {
                 found.push(path.strip_prefix(root).unwrap().display().to_string());
             }
         }
@@ -38,7 +38,13 @@ fn find(root: &Path, directory: &Path, found: &mut Vec<String>) {
 fn only_reviewed_files_bypass_the_escaper() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap();
     let mut found = Vec::new();
-    for directory in ["clients/cli/src", "clients/client/src"] {
+    for directory in [
+        "clients/cli/src",
+        "clients/client/src",
+        "clients/terminal/src",
+        "common/spec/src",
+        "common/views/src",
+    ] {
         find(root, &root.join(directory), &mut found);
     }
     found.sort();

@@ -1,120 +1,47 @@
-//! Formats reservations as a table, a timeline and JSON.
+//! Formats reservations as a table and a timeline.
 
 use jiff::tz::TimeZone;
-use rowen_api::v1::{ListReservationsResponse, Reservation};
-use rowen_client::Printable;
-use rowen_topology::hostlist;
-use serde::Serialize;
+use rowen_spec::duration_text;
+use rowen_terminal::Printable;
+use rowen_views::{CalendarView, ReservationView};
 
 use super::style::Style;
 use super::table::{columns, number, paragraphs, state, word};
 use super::words;
-use crate::files::duration_text;
 use crate::moment;
 
-/// `calendar -o json`.
-#[derive(Debug, Serialize)]
-pub(crate) struct CalendarView {
-    /// The first to begin first.
-    reservations: Vec<ReservationView>,
-    /// The cluster's clock.
-    unix_ms: u64,
-    /// What an operator has to do about the clock; null: nothing.
-    clock_task: Option<String>,
-    /// Log index of the state that was read.
-    index: u64,
+/// `: n[1-8] (64 GPUs) from Sun 2026-12-20 22:00 UTC (23:00 in Europe/Berlin) for 8h, repeating every 1d`.
+pub(crate) fn said_of(view: &CalendarView, name: &str, zone: &TimeZone) -> Option<String> {
+    let one = view.reservations.iter().find(|one| one.name == name)?;
+    let again = one.every_ms.map(|ms| {
+        let shift = moment::shift(one.start_unix_ms, zone);
+        let shift = shift.map_or_else(String::new, |shift| format!("; {shift}"));
+        format!(", repeating every {}{shift}", duration_text(ms))
+    });
+    Some(format!(
+        ": {} ({}) from {} for {}{}",
+        one.nodes,
+        words::count(one.gpus, "GPU"),
+        moment::said(one.start_unix_ms, zone),
+        duration_text(one.end_unix_ms - one.start_unix_ms),
+        again.unwrap_or_default(),
+    ))
 }
 
-/// One reservation.
-#[derive(Debug, Serialize)]
-struct ReservationView {
-    name: String,
-    /// The queue that has the nodes; null: maintenance.
-    queue: Option<String>,
-    /// planned, open or over.
-    phase: String,
-    /// Start of the open window, else of the next one, else of the last one.
-    start_unix_ms: u64,
-    end_unix_ms: u64,
-    /// From one start to the next; null: there is one.
-    every_ms: Option<u64>,
-    nodes: String,
-    gpus: u64,
-    keep_empty_ms: u64,
-    evicts: bool,
-    /// How many windows have opened.
-    windows: u64,
-    /// How many of them lacked nodes.
-    breaches: u64,
-    /// What was missing the last time, or would be missing now.
-    missing: Option<String>,
-}
-
-impl CalendarView {
-    pub(crate) fn new(list: &ListReservationsResponse) -> CalendarView {
-        let mut reservations: Vec<_> = list.reservations.iter().map(ReservationView::new).collect();
-        reservations.sort_by_key(|one| one.start_unix_ms);
-        let clock_task = words::some_text(&list.clock_task);
-        CalendarView { reservations, unix_ms: list.unix_ms, clock_task, index: list.index }
-    }
-
-    /// `: n[1-8] (64 GPUs) from Sun 2026-12-20 22:00 UTC (23:00 in Europe/Berlin) for 8h, again every 1d`.
-    pub(crate) fn said_of(&self, name: &str, zone: &TimeZone) -> Option<String> {
-        let one = self.reservations.iter().find(|one| one.name == name)?;
-        let again = one.every_ms.map(|ms| {
-            let shift = moment::shift(one.start_unix_ms, zone);
-            let shift = shift.map_or_else(String::new, |shift| format!("; {shift}"));
-            format!(", again every {}{shift}", duration_text(ms))
-        });
-        Some(format!(
-            ": {} ({}) from {} for {}{}",
-            one.nodes,
-            words::count(one.gpus, "GPU"),
-            moment::said(one.start_unix_ms, zone),
-            duration_text(one.end_unix_ms - one.start_unix_ms),
-            again.unwrap_or_default(),
-        ))
-    }
-}
-
-impl ReservationView {
-    fn new(one: &Reservation) -> ReservationView {
-        let spec = one.spec.clone().unwrap_or_default();
-        let names = one.cells.iter().flat_map(|cell| hostlist::expand(&cell.nodes));
-        let names: Vec<String> = names.flatten().collect();
-        ReservationView {
-            name: spec.name,
-            queue: words::some_text(&spec.queue),
-            phase: one.phase.clone(),
-            start_unix_ms: one.start_unix_ms,
-            end_unix_ms: one.end_unix_ms,
-            every_ms: words::some(spec.every_ms),
-            nodes: hostlist::compress(&names),
-            gpus: one.gpus,
-            keep_empty_ms: spec.keep_empty_ms,
-            evicts: spec.evicts,
-            windows: one.windows,
-            breaches: one.breaches,
-            missing: words::some_text(&one.missing),
-        }
-    }
-
-    /// Whether a window of it is open at some time from then until then.
-    fn is_open(&self, from_ms: u64, until_ms: u64) -> bool {
-        let length_ms = self.end_unix_ms - self.start_unix_ms;
-        let late_ms = from_ms.saturating_sub(self.start_unix_ms);
-        let start_ms =
-            self.start_unix_ms + self.every_ms.map_or(0, |every| late_ms / every * every);
-        let opens = |start_ms: u64| start_ms < until_ms && from_ms < start_ms + length_ms;
-        self.phase != "over"
-            && (opens(start_ms) || self.every_ms.is_some_and(|every| opens(start_ms + every)))
-    }
+/// Whether any window of the reservation overlaps the interval.
+fn is_open(one: &ReservationView, from_ms: u64, until_ms: u64) -> bool {
+    let length_ms = one.end_unix_ms - one.start_unix_ms;
+    let late_ms = from_ms.saturating_sub(one.start_unix_ms);
+    let start_ms = one.start_unix_ms + one.every_ms.map_or(0, |every| late_ms / every * every);
+    let opens = |start_ms: u64| start_ms < until_ms && from_ms < start_ms + length_ms;
+    one.phase != "over"
+        && (opens(start_ms) || one.every_ms.is_some_and(|every| opens(start_ms + every)))
 }
 
 /// `calendar`.
 pub(crate) fn show(view: &CalendarView, Style { wide, colour }: Style) -> Printable {
     if view.reservations.is_empty() {
-        return "Nothing is reserved. Reserve nodes with `rowen calendar reserve NAME`.".into();
+        return "No reservations. Reserve nodes with `rowen calendar reserve NAME`.".into();
     }
     let mut header = vec!["NAME", "FOR", "STATE", "FROM (UTC)", "LASTS", "EVERY", "GPUS", "NODES"];
     if wide {
@@ -178,7 +105,7 @@ fn drawing(view: &CalendarView) -> Printable {
     for one in coming() {
         let column = |at: usize| {
             let from_ms = view.unix_ms + column_ms * at as u64;
-            if one.is_open(from_ms, from_ms + column_ms) { '█' } else { '·' }
+            if is_open(one, from_ms, from_ms + column_ms) { '█' } else { '·' }
         };
         let bar: String = (0..columns * marks).map(column).collect();
         lines.push(format!("{:label$}  {bar}", one.name));

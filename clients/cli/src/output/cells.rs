@@ -8,7 +8,7 @@ use std::fmt::Write as _;
 
 use anstyle::{Ansi256Color, AnsiColor, Color, Style};
 use rowen_api::v1::{GpuSlot, Node, Occupancy, Owner, OwnerKind};
-use rowen_client::{Printable, escape};
+use rowen_terminal::{Printable, escape};
 
 use super::words;
 
@@ -89,14 +89,14 @@ impl Rack<'_> {
                 rows.push(Row { label, cells: String::new(), width: 0, names: String::new() });
                 names.push(Vec::new());
             }
-            let row = rows.last_mut().expect("one was pushed above");
+            let row = rows.last_mut().expect("a row was pushed above");
             if row.width > 0 {
                 row.cells.push(' ');
                 row.width += 1;
             }
             draw_node(&mut row.cells, node, colour);
             row.width += node.gpus.len();
-            names.last_mut().expect("one list a row").push(node.name.clone());
+            names.last_mut().expect("each row has a list of names").push(node.name.clone());
         }
         for (row, names) in rows.iter_mut().zip(names) {
             row.names = rowen_topology::hostlist::compress(&names);
@@ -220,7 +220,7 @@ fn marks_line(nodes: &[Node], colour: bool) -> String {
     let shared = |slot: &&GpuSlot| slot.state == "allocated" && !slot.shares.is_empty();
     let shared = nodes.iter().flat_map(|n| &n.gpus).filter(shared).count();
     if shared > 0 {
-        shown.push(format!("1-9 shared, tenths taken: {shared}"));
+        shown.push(format!("1-9 shared (tenths in use): {shared}"));
     }
     shown.join("   ")
 }
@@ -265,7 +265,7 @@ mod tests {
             G job 7 train: 7 GPUs
             I job 9 notebook: 0.3 GPU
             b filler chat: 4.5 GPUs
-            . idle: 6   - draining: 2   + held: 2   # down: 4   1-9 shared, tenths taken: 1
+            . idle: 6   - draining: 2   + held: 2   # down: 4   1-9 shared (tenths in use): 1
         "#]],
         );
     }

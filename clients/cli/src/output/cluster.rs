@@ -1,102 +1,9 @@
 //! Formats the status of the control plane replicas.
 
-use rowen_api::v1::{ClusterStatus, ReplicaStatus};
-use rowen_client::Printable;
-use serde::Serialize;
+use rowen_terminal::Printable;
+use rowen_views::{ClusterView, ReplicaView};
 
 use super::table::{columns, number, page, paragraphs, word};
-
-/// `cluster status -o json`.
-#[derive(Debug, Serialize)]
-pub(crate) struct ClusterView {
-    version: String,
-    /// Format that every replica can read.
-    cluster_version: u32,
-    /// Rises with each restore from a backup.
-    incarnation: u64,
-    term: u64,
-    applied_index: u64,
-    /// Hex, after the entry at `applied_index`.
-    state_hash: String,
-    timing: TimingView,
-    /// Newest index at which a majority had the same state hash.
-    checkpoint_index: Option<u64>,
-    replicas: Vec<ReplicaView>,
-}
-
-#[derive(Debug, Default, Serialize)]
-struct TimingView {
-    node_lease_ms: u64,
-    heartbeat_ms: u64,
-    kill_ms: u64,
-    drift_ppm: u64,
-    /// Log index that put it in force; 0: it is the leader's configuration.
-    since_index: u64,
-    /// Agents may still hold leases of an earlier timing, whose margin is kept, too.
-    settling: bool,
-}
-
-#[derive(Debug, Serialize)]
-struct ReplicaView {
-    id: u64,
-    addr: String,
-    /// leader, voter or learner.
-    role: &'static str,
-    /// Log index known to be on its disk.
-    matched_index: Option<u64>,
-    /// Entries that it lacks.
-    lag: Option<u64>,
-    /// Newest cluster version that its build reads; null: it did not answer.
-    reads_version: Option<u32>,
-}
-
-impl ClusterView {
-    pub(crate) fn new(status: &ClusterStatus) -> ClusterView {
-        let newest = status.replicas.iter().filter_map(|replica| replica.matched).max();
-        ClusterView {
-            version: status.version.clone(),
-            cluster_version: status.cluster_version,
-            incarnation: status.incarnation,
-            term: status.term,
-            applied_index: status.applied,
-            state_hash: status.state_hash.clone(),
-            checkpoint_index: status.checkpoint,
-            timing: timing(status),
-            replicas: status
-                .replicas
-                .iter()
-                .map(|replica| ReplicaView {
-                    id: replica.id,
-                    addr: replica.addr.clone(),
-                    role: role(replica),
-                    matched_index: replica.matched,
-                    lag: newest.zip(replica.matched).map(|(newest, matched)| newest - matched),
-                    reads_version: replica.reads_version,
-                })
-                .collect(),
-        }
-    }
-}
-
-fn timing(status: &ClusterStatus) -> TimingView {
-    let timing = status.timing.unwrap_or_default();
-    TimingView {
-        node_lease_ms: timing.node_lease_ms,
-        heartbeat_ms: timing.heartbeat_ms,
-        kill_ms: timing.kill_ms,
-        drift_ppm: timing.drift_ppm,
-        since_index: status.timing_since,
-        settling: status.timing_settling,
-    }
-}
-
-fn role(replica: &ReplicaStatus) -> &'static str {
-    match (replica.leader, replica.voter) {
-        (true, _) => "leader",
-        (false, true) => "voter",
-        (false, false) => "learner",
-    }
-}
 
 /// `cluster status`.
 pub(crate) fn show(view: &ClusterView, colour: bool) -> Printable {
@@ -131,11 +38,11 @@ pub(crate) fn show(view: &ClusterView, colour: bool) -> Printable {
                 view.timing.kill_ms,
                 view.timing.drift_ppm,
                 match view.timing.since_index {
-                    0 => "by the leader's configuration".to_owned(),
+                    0 => "from the leader's configuration".to_owned(),
                     index => format!("since index {index}"),
                 },
                 if view.timing.settling {
-                    ", some nodes may still have an earlier lease"
+                    ", some nodes may still use the previous settings"
                 } else {
                     ""
                 },
@@ -155,7 +62,8 @@ fn even(view: &ClusterView) -> Option<String> {
     let survives = voters.checked_sub(1)? / 2;
     voters.is_multiple_of(2).then(|| {
         format!(
-            "{voters} voters go on without {survives} of them, as {} would: add one or remove one.",
+            "{voters} voters tolerate {}, the same as {}. Add or remove a voter.",
+            super::words::count(survives as u64, "failure"),
             voters - 1
         )
     })
@@ -164,6 +72,7 @@ fn even(view: &ClusterView) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use expect_test::expect;
+    use rowen_api::v1::{ClusterStatus, ReplicaStatus};
 
     use super::*;
 
@@ -207,7 +116,7 @@ mod tests {
              4  10.0.0.4:7077  learner       17  4983      1
              5  10.0.0.5:7077  learner        -     -      -
 
-            2 voters go on without 0 of them, as 1 would: add one or remove one.
+            2 voters tolerate 0 failures, the same as 1. Add or remove a voter.
 
             Log
               Term         7

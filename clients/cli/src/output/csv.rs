@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use rowen_client::{Printable, escape};
+use rowen_terminal::{Printable, escape};
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde::ser::Serialize;
 
@@ -45,9 +45,9 @@ pub(super) fn lines(header: &[String], rows: impl Iterator<Item = Vec<String>>) 
     let mut out = csv::Writer::from_writer(Vec::new());
     for row in [header.to_vec()].into_iter().chain(rows).filter(|row| !row.is_empty()) {
         let cells = row.iter().map(|cell| escape(cell).into_owned());
-        out.write_record(cells).expect("all rows are equally long");
+        out.write_record(cells).expect("all rows have the same length");
     }
-    let bytes = out.into_inner().expect("memory takes everything");
+    let bytes = out.into_inner().expect("writing to memory cannot fail");
     Printable::lines(String::from_utf8_lossy(&bytes).trim_end().lines())
 }
 

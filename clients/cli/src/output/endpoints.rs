@@ -2,7 +2,7 @@
 
 use clap::ValueEnum;
 use rowen_api::v1::{Endpoint, Endpoints};
-use rowen_client::Printable;
+use rowen_terminal::Printable;
 use serde_json::{Value, json};
 
 use super::table::{columns, number, state, word};
@@ -69,7 +69,7 @@ fn address(one: &Endpoint) -> String {
 /// One line an instance.
 pub(crate) fn table(all: &Endpoints, now_ms: u64, colour: bool) -> Printable {
     if all.ready.is_empty() && all.leaving.is_empty() {
-        return format!("No instance is ready; `rowen filler show {}` says why.", all.filler)
+        return format!("No instance is ready. Run `rowen filler show {}` to see why.", all.filler)
             .into();
     }
     let within = |at_ms: Option<u64>| {

@@ -5,7 +5,8 @@
 
 use clap::ValueEnum;
 use rowen_api::v1::{Invoice, InvoiceRow};
-use rowen_client::Printable;
+use rowen_terminal::Printable;
+use rowen_views::some;
 
 use super::csv::{harmless, lines};
 use super::words;
@@ -79,7 +80,7 @@ fn cells(
         u128::from(row.gpu_ms % 3_600_000) * 1_000_000_000_000 / 3_600_000
     );
     let (lease, name, seller) = (
-        words::some(row.lease).map_or("jobs".into(), |id| format!("lease-{id}")),
+        some(row.lease).map_or("jobs".into(), |id| format!("lease-{id}")),
         harmless(row.name.clone()),
         harmless(invoice.seller.clone()),
     );
@@ -95,7 +96,7 @@ fn cells(
         _ => "One-Time",
     };
     let status = if row.charge == "usage" { "Used" } else { "Unused" };
-    let tags = serde_json::to_string(&row.tags).expect("texts are JSON");
+    let tags = serde_json::to_string(&row.tags).expect("a map of strings serializes to JSON");
     let records: Vec<String> = row.records.iter().map(u64::to_string).collect();
     let mut cells = vec![
         ("BilledCost", decimal(if part == Part::Use { 0 } else { amount })),

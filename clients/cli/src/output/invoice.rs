@@ -1,7 +1,8 @@
 //! Formats an invoice for the terminal.
 
 use rowen_api::v1::{Invoice, InvoiceRow};
-use rowen_client::Printable;
+use rowen_terminal::Printable;
+use rowen_views::some;
 
 use super::market::money;
 use super::style::Style;
@@ -13,7 +14,7 @@ pub(crate) fn show(invoice: &Invoice, Style { wide, colour }: Style) -> Printabl
     let row = |row: &InvoiceRow| {
         let of_time = |text: String| if row.charge != "correction" { text } else { String::new() };
         let mut cells = vec![
-            number(of_time(words::some(row.lease).map_or("jobs".into(), |id| id.to_string()))),
+            number(of_time(some(row.lease).map_or("jobs".into(), |id| id.to_string()))),
             word(&row.charge),
             word(&row.kind),
             word(&row.gpu_model),
@@ -34,7 +35,7 @@ pub(crate) fn show(invoice: &Invoice, Style { wide, colour }: Style) -> Printabl
     header.extend(wide.then_some("RECORDS"));
     let span =
         format!("{} to {}", words::utc(invoice.from_unix_ms), words::utc(invoice.to_unix_ms));
-    let draft = if invoice.is_final { "" } else { " so far; the month is not over" };
+    let draft = if invoice.is_final { "" } else { " so far (the month has not ended)" };
     paragraphs([
         format!("Invoice {} from {} to {}, for {span}", invoice.id, invoice.seller, invoice.tenant)
             .into(),

@@ -2,6 +2,7 @@
 
 use rowen_api::v1::{Invoice, InvoiceRow};
 use rowen_experiment::escape;
+use rowen_views::some;
 
 use super::words;
 
@@ -67,7 +68,7 @@ fn charges(invoice: &Invoice) -> String {
 }
 
 fn charge(one: &InvoiceRow) -> String {
-    let lease = words::some(one.lease).map_or("Jobs".into(), |id| format!("Lease {id}"));
+    let lease = some(one.lease).map_or("Jobs".into(), |id| format!("Lease {id}"));
     let what = match one.charge.as_str() {
         "correction" => "Correction".into(),
         "credit" => format!("{lease}: credit for GPUs out of service"),

@@ -1,11 +1,12 @@
 //! Defines the columns of job lists, and formats them as a table or as CSV with plain numbers.
 
 use clap::ValueEnum;
-use rowen_client::Printable;
+use rowen_terminal::Printable;
+use rowen_views::JobView;
 
 use super::csv::{harmless, lines};
-use super::job::JobView;
-use super::job_control::UsageView;
+use super::job::{label, time_ms, where_or_why, whose, workers};
+use super::job_control::usage_cells;
 use super::style::Style;
 use super::table::{Value, columns, number, state, word};
 use super::words::{self, count, span};
@@ -59,7 +60,7 @@ pub(crate) fn list(jobs: &[JobView], asked: &[Column], now_ms: u64, style: Style
 /// `job history`.
 pub(crate) fn history(jobs: &[JobView], asked: &[Column], colour: bool) -> Printable {
     if jobs.is_empty() {
-        return "No job has ended in that time.".into();
+        return "No jobs ended in that period.".into();
     }
     let usual = [
         Id, Name, User, Queue, State, Exit, Submitted, Ended, Attempt, Gpus, Used, Cpu, Memory,
@@ -132,29 +133,29 @@ impl Column {
 
     fn cell(self, job: &JobView, now_ms: u64, wide: bool) -> Value {
         let spec = &job.spec;
-        let used = |at: usize| number(&UsageView::cells(job.usage.as_ref())[at]);
+        let used = |at: usize| number(&usage_cells(job.usage.as_ref())[at]);
         match self {
-            Id => number(job.label()),
+            Id => number(label(job)),
             Name => word(&spec.name),
-            User => word(job.whose()),
+            User => word(whose(job)),
             Queue => word(&spec.queue),
             Tenant => word(&spec.tenant),
             Priority => number(spec.priority),
             State => state(job.state),
             Exit => number(job.exit_code.map_or_else(|| "-".to_owned(), |code| code.to_string())),
-            Gang => number(format!("{}×{}", job.workers(), words::gpus(spec.resources.milli()))),
+            Gang => number(format!("{}×{}", workers(job), words::gpus(spec.resources.milli()))),
             Gpus => number(words::gpus(u64::from(spec.workers) * spec.resources.milli())),
             Level => word(spec.required_level.as_deref().unwrap_or("-")),
             Attempt => number(job.attempt),
             Submitted => word(moment::both(job.submitted_unix_ms)),
             Ended => word(job.ended_unix_ms.map_or_else(|| "-".to_owned(), moment::both)),
-            Time => number(span(job.time_ms(now_ms))),
+            Time => number(span(time_ms(job, now_ms))),
             Used => number(words::gpu_time(job.gpu_ms)),
             Cpu => used(0),
             Memory => used(1),
             GpuLoad => used(2),
             GpuMemory => used(3),
-            Nodes => word(job.where_or_why(wide)),
+            Nodes => word(where_or_why(job, wide)),
             Reason => {
                 word(moment::in_sentence(job.reason.as_deref().unwrap_or("-"), &moment::own_zone()))
             }
@@ -167,7 +168,7 @@ impl Column {
         Some(match self {
             Submitted => words::time(job.submitted_unix_ms).to_string(),
             Ended => words::time(job.ended_unix_ms?).to_string(),
-            Time => job.time_ms(now_ms).to_string(),
+            Time => time_ms(job, now_ms).to_string(),
             Used => job.gpu_ms.to_string(),
             Cpu => usage?.cpu_ms.to_string(),
             Memory => usage?.peak_memory_mib.to_string(),

@@ -1,13 +1,13 @@
 //! Formats leases.
 
 use rowen_api::v1::{Lease, LeaseChange, LeasedNode};
-use rowen_client::Printable;
+use rowen_spec::duration_text;
+use rowen_terminal::Printable;
 
 use super::market::{kind, money};
 use super::quote::SHARED;
 use super::table::{columns, columns_if_any, number, page, paragraphs, state, word};
 use super::words;
-use crate::files::duration_text;
 use crate::moment;
 
 /// `lease list`.
@@ -87,7 +87,7 @@ pub(crate) fn show(lease: &Lease, colour: bool) -> Printable {
             "Failures",
             if_so(
                 lease.failures > 0,
-                format!("{}; the last: {}", lease.failures, lease.last_failure),
+                format!("{}; most recent: {}", lease.failures, lease.last_failure),
             ),
         ),
         ("Tags", tags.join(" ")),
@@ -109,11 +109,11 @@ pub(crate) fn show(lease: &Lease, colour: bool) -> Printable {
 pub(crate) fn changed(done: &str, lease: &Lease) -> Printable {
     let (id, until) = (lease.id, moment::both(lease.last_end_unix_ms));
     let sentence = match lease.state.as_str() {
-        "ended" => format!("{done} lease {id}. It has cost {}.", money(lease.billed_micros)),
+        "ended" => format!("{done} lease {id}. The total cost is {}.", money(lease.billed_micros)),
         "ending" => format!(
-            "{done} lease {id}. Its jobs have their notice, and it is billed until {until}."
+            "{done} lease {id}. Its jobs are in their grace period, and it is billed until {until}."
         ),
-        "given-up" => format!("{done} lease {id}. Its term is billed until {until} all the same."),
+        "given-up" => format!("{done} lease {id}. Its term is still billed until {until}."),
         _ => {
             let what = format!(
                 "{} × {} until {until}, for {} in total",
@@ -121,8 +121,9 @@ pub(crate) fn changed(done: &str, lease: &Lease) -> Printable {
                 lease.gpu_model,
                 money(lease.amount_micros)
             );
-            let first =
-                format!("{done} lease {id}: {what}. `rowen lease show {id}` says how far it is.");
+            let first = format!(
+                "{done} lease {id}: {what}. Run `rowen lease show {id}` to see its status."
+            );
             let shared = lease.shares_network.then_some(SHARED);
             return Printable::lines([first.as_str()].into_iter().chain(shared));
         }
@@ -145,7 +146,9 @@ pub(super) fn losses(changes: &[LeaseChange]) -> Printable {
         match becomes.as_str() {
             "ends" => format!("Spot lease {lease} ({gpus}) would end."),
             "shrinks" => format!("Spot lease {lease} would shrink by {gpus}."),
-            _ => format!("Lease {lease} would have {gpus} out of service, which are credited."),
+            _ => format!(
+                "Lease {lease} would have {gpus} out of service, and the buyer would be credited."
+            ),
         }
     }))
 }

@@ -1,11 +1,12 @@
 //! Formats prices, market rules and buyers.
 
 use rowen_api::v1::{Buyer, Discount, Limit, MarketRules, Price};
-use rowen_client::Printable;
+use rowen_spec::duration_text;
+use rowen_terminal::Printable;
+use rowen_views::some;
 
 use super::table::{columns, number, page, state, word};
 use super::words;
-use crate::files::duration_text;
 use crate::moment;
 
 /// An amount: `$1.39`, `-$0.0004`.
@@ -32,7 +33,7 @@ fn hours(price: &Price) -> String {
 pub(crate) fn price_set(price: &Price) -> String {
     let what = format!("{} ({})", price.gpu_model, kind(&price.kind, price.notice_ms));
     let within = price.hours.map_or(String::new(), |_| format!(" in the hours {}", hours(price)));
-    let from = words::some(price.from_unix_ms).map_or("now on".into(), moment::both);
+    let from = some(price.from_unix_ms).map_or("now on".into(), moment::both);
     let discounts = price.discounts.iter().map(|one| {
         let (percent, hours) =
             (f64::from(one.basis_points) / 100.0, one.term_ms as f64 / 3_600_000.0);
@@ -43,7 +44,7 @@ pub(crate) fn price_set(price: &Price) -> String {
     match price.gpu_hour_micros {
         0 => format!("{what} has no price{within} from {from}."),
         micros => format!(
-            "{what} costs {} a GPU-hour{within} from {from}.{}",
+            "{what} costs {} per GPU-hour{within} from {from}.{}",
             money(micros),
             discounts.collect::<String>()
         ),
@@ -53,7 +54,8 @@ pub(crate) fn price_set(price: &Price) -> String {
 /// `price list`.
 pub(crate) fn prices(prices: &[Price], colour: bool) -> Printable {
     if prices.is_empty() {
-        return "Nothing has a price: set one with `rowen price set MODEL --kind spot --per-gpu-hour 1.39`.".into();
+        return "No prices: set one with `rowen price set MODEL --kind spot --per-gpu-hour 1.39`."
+            .into();
     }
     let discount = |one: &Discount| {
         format!("{}={}%", duration_text(one.term_ms), f64::from(one.basis_points) / 100.0)
@@ -63,7 +65,7 @@ pub(crate) fn prices(prices: &[Price], colour: bool) -> Printable {
             word(&price.gpu_model),
             word(kind(&price.kind, price.notice_ms)),
             word(hours(price)),
-            number(words::some(price.gpu_hour_micros).map_or("not sold".into(), money)),
+            number(some(price.gpu_hour_micros).map_or("not sold".into(), money)),
             state(&price.state),
             word(moment::both(price.from_unix_ms)),
             word(price.discounts.iter().map(discount).collect::<Vec<_>>().join(" ")),
@@ -107,7 +109,7 @@ pub(crate) fn rules(rules: &MarketRules, colour: bool) -> Printable {
         ("Queue", rules.queue().to_owned()),
         ("Keep", duration_text(rules.keep_ms())),
     ];
-    page("Rules of the market", &pairs, colour)
+    page("Market rules", &pairs, colour)
 }
 
 /// `buyer list`.

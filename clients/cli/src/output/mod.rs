@@ -1,8 +1,6 @@
 //! Formats results: tables for people, JSON and YAML for programs.
 //!
-//! Each resource has a *view*, a dedicated struct that defines the JSON that users' scripts depend on. In a view,
-//! states are strings, field names end with their unit, times are Unix milliseconds, and events that have not happened
-//! are `null`. Changes to views must be additive. This module never contacts a server.
+//! `rowen_views` defines the JSON. This module serializes it or renders it as text, and never contacts a server.
 
 #[cfg(test)]
 mod bypasses;
@@ -27,7 +25,6 @@ pub(crate) mod node;
 pub(crate) mod plan;
 pub(crate) mod queue;
 pub(crate) mod quote;
-pub(crate) mod reason;
 #[cfg(test)]
 pub(crate) mod samples;
 mod shape;
@@ -43,7 +40,7 @@ pub(crate) mod words;
 use std::io::{self, IsTerminal as _};
 
 use clap::ValueEnum;
-use rowen_client::{Printable, ToPrintable, line, redraw};
+use rowen_terminal::{Printable, ToPrintable, line, redraw};
 use serde::Serialize;
 
 use self::style::Style;

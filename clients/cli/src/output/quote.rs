@@ -1,13 +1,13 @@
 //! Formats quotes and offers.
 
 use rowen_api::v1::{GetQuoteResponse, LeaseOffer, NodeType, Quote};
-use rowen_client::Printable;
+use rowen_spec::duration_text;
+use rowen_terminal::Printable;
+use rowen_views::{shape_text, some, some_text};
 
 use super::market::{kind, money};
-use super::queue::shape;
 use super::table::{columns, number, page, paragraphs, word};
 use super::words;
-use crate::files::duration_text;
 use crate::moment;
 
 /// What a buyer has to know if the operator has no command for the hand-over.
@@ -20,15 +20,14 @@ fn command(quote: &Quote) -> String {
 
 /// For example `8 × 80GiB GPU, 128 CPUs, 2TiB RAM, 8 × ConnectX-7, site lab`. Unknown values are omitted.
 fn node_type(node: &NodeType) -> String {
-    let memory =
-        words::some(node.gpu_memory_mib).map_or(String::new(), |mib| words::memory(mib) + " ");
+    let memory = some(node.gpu_memory_mib).map_or(String::new(), |mib| words::memory(mib) + " ");
     let nic = if node.nic_model.is_empty() { "network link" } else { &node.nic_model };
     let parts = [
         Some(format!("{} × {memory}GPU", node.gpus)),
         (node.cpus > 0).then(|| words::count(node.cpus.into(), "CPU")),
-        words::some(node.memory_mib).map(|mib| words::memory(mib) + " RAM"),
+        some(node.memory_mib).map(|mib| words::memory(mib) + " RAM"),
         (node.network_links > 0).then(|| format!("{} × {nic}", node.network_links)),
-        words::some_text(&node.site).map(|site| format!("site {site}")),
+        some_text(&node.site).map(|site| format!("site {site}")),
     ];
     parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
 }
@@ -48,12 +47,15 @@ pub(crate) fn quoted(quoted: &GetQuoteResponse, colour: bool) -> Printable {
     );
     let head = if quoted.quote.is_some() { "Cheaper:" } else { "Instead:" };
     let others = quoted.others.iter().flat_map(|other| {
-        let what =
-            format!("{} of {}", other.shape.as_ref().map_or(String::new(), shape), other.gpu_model);
+        let what = format!(
+            "{} of {}",
+            other.shape.as_ref().map_or(String::new(), shape_text),
+            other.gpu_model
+        );
         let terms = kind(&other.kind, other.notice_ms);
         [
             format!(
-                "  {} for {what}, {terms}, begins {}",
+                "  {} for {what}, {terms}, starts {}",
                 money(other.amount_micros),
                 begins(other)
             ),
@@ -90,7 +92,10 @@ fn one(quote: &Quote, colour: bool) -> Printable {
         ),
         (
             "Holds until",
-            format!("{}, unless another buyer is quicker", moment::both(quote.holds_until_unix_ms)),
+            format!(
+                "{}, unless another buyer purchases the nodes first",
+                moment::both(quote.holds_until_unix_ms)
+            ),
         ),
         (
             "Commitment",
@@ -115,7 +120,7 @@ pub(crate) fn offers(offers: &[LeaseOffer], colour: bool) -> Printable {
         let (low, high) = (offer.lowest_gpu_hour_micros, offer.highest_gpu_hour_micros);
         vec![
             word(&offer.gpu_model),
-            word(offer.shape.as_ref().map_or(String::new(), shape)),
+            word(offer.shape.as_ref().map_or(String::new(), shape_text)),
             number(offer.gpus),
             word(kind(&offer.kind, offer.notice_ms)),
             number(if low == high {

@@ -2,19 +2,13 @@
 //! `snapshots/`.
 
 use expect_test::expect_file;
+use rowen_views::{
+    CalendarView, FillerListView, FillerView, HealthView, InventoryView, JobListView, JobSpecView,
+    JobView, NodeListView, NodeView, OccupancyView, PlanView, StatusView, WhatIfView, WhyView,
+};
 
-use super::calendar::CalendarView;
-use super::fabric::OccupancyView;
-use super::filler::{FillerListView, FillerView};
-use super::health::HealthView;
-use super::inventory::InventoryView;
-use super::job::{JobListView, JobSpecView, JobView};
 use super::job_columns;
-use super::node::{NodeListView, NodeView};
-use super::plan::{PlanView, WhyView};
-use super::status::StatusView;
 use super::style::Style;
-use super::whatif::WhatIfView;
 use super::{
     calendar, fabric, filler, health, inventory, job, node, plan, samples, status, whatif,
 };
@@ -126,7 +120,7 @@ fn what_ifs() {
     check_json("whatif.json", &view);
     let nothing = WhatIfView::new(&Default::default());
     let text = whatif::show(&nothing, PLAIN);
-    assert!(text.starts_with("No job starts, moves, waits or ends for it."), "{text}");
+    assert!(text.starts_with("No jobs would be affected."), "{text}");
 }
 
 #[test]
@@ -135,7 +129,7 @@ fn faulty_parts() {
     check("fabric-health.txt", &health::show(&view, false));
     check_json("fabric-health.json", &view);
     let none = HealthView::new(&Default::default());
-    assert_eq!(&*health::show(&none, false), "Nothing is known to be faulty.");
+    assert_eq!(&*health::show(&none, false), "No known faults.");
 }
 
 #[test]
@@ -170,9 +164,9 @@ fn reservations() {
     check("calendar.txt", &calendar::show(&view, PLAIN));
     check("calendar-wide.txt", &calendar::show(&view, WIDE));
     check_json("calendar.json", &view);
-    let said = view.said_of("night", &jiff::tz::TimeZone::UTC).unwrap();
+    let said = calendar::said_of(&view, "night", &jiff::tz::TimeZone::UTC).unwrap();
     assert!(
-        said.contains("n[1-2] (16 GPUs)") && said.ends_with("for 8h, again every 1d"),
+        said.contains("n[1-2] (16 GPUs)") && said.ends_with("for 8h, repeating every 1d"),
         "{said}"
     );
 }

@@ -2,7 +2,7 @@
 
 use anstyle::{AnsiColor, Style};
 use comfy_table::{Cell, CellAlignment, Color, Table, presets};
-use rowen_client::{Printable, ToPrintable, escape};
+use rowen_terminal::{Printable, ToPrintable, escape};
 
 use crate::moment;
 

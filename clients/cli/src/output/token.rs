@@ -1,7 +1,7 @@
 //! Formats tokens, users and secrets.
 
 use rowen_api::v1::{Secret, Token, User};
-use rowen_client::Printable;
+use rowen_terminal::Printable;
 
 use super::table::{columns, word};
 use crate::moment;

@@ -1,25 +1,13 @@
 //! Formats values as readable text: durations, amounts, commands, owners and node lists.
 
 use jiff::Timestamp;
-use rowen_api::v1::{Owner, OwnerKind};
-
-pub(crate) use rowen_client::{has_ended, job_state};
+use rowen_views::OwnerView;
 
 /// `job 7 train` or `filler chat/3`.
-pub(crate) fn owner(owner: &Owner) -> String {
-    match owner.kind() {
-        OwnerKind::Filler => format!("filler {}/{}", owner.name, owner.part),
+pub(crate) fn owner(owner: &OwnerView) -> String {
+    match owner.kind {
+        "filler" => format!("filler {}/{}", owner.name, owner.part),
         _ => format!("job {} {}", owner.id, owner.name),
-    }
-}
-
-/// The word of an owner's kind.
-pub(crate) fn owner_kind(kind: OwnerKind) -> &'static str {
-    match kind {
-        OwnerKind::Unspecified => "unknown",
-        OwnerKind::Job => "job",
-        OwnerKind::Lease => "lease",
-        OwnerKind::Filler => "filler",
     }
 }
 
@@ -103,11 +91,11 @@ pub(crate) fn host_list(names: impl IntoIterator<Item = impl AsRef<str>>) -> Str
     rowen_topology::hostlist::compress(&unique)
 }
 
-/// ` Spare: n5 (1 of 2).`; nothing where none were asked for.
+/// ` Spare: n5 (1 of 2).`, or an empty string if no spare nodes were requested.
 pub(crate) fn spares(asked: u32, nodes: &[String]) -> String {
     match nodes.len() {
         _ if asked == 0 => String::new(),
-        0 => format!(" No node is to be had as a spare ({asked} asked for)."),
+        0 => format!(" No spare nodes are available ({asked} requested)."),
         have => {
             let few =
                 if have < asked as usize { format!(" ({have} of {asked})") } else { "".into() };
@@ -116,7 +104,8 @@ pub(crate) fn spares(asked: u32, nodes: &[String]) -> String {
     }
 }
 
-/// A command as a shell would take it back, shortened to fit a line.
+/// A command with shell quoting, shortened to fit on a line. It is only for display: `shlex` would also quote common
+/// arguments such as `--lr=0.1`, and it rejects NUL, which printing escapes.
 pub(crate) fn command(words: &[String]) -> String {
     let plain = |word: &str| {
         !word.is_empty()
@@ -154,16 +143,6 @@ pub(crate) fn time(unix_ms: u64) -> Timestamp {
         .ok()
         .and_then(|ms| Timestamp::from_millisecond(ms).ok())
         .unwrap_or(Timestamp::MAX)
-}
-
-/// A wire's 0 for "not yet" as an absent value.
-pub(crate) fn some(value: u64) -> Option<u64> {
-    (value != 0).then_some(value)
-}
-
-/// A wire's empty text as an absent value.
-pub(crate) fn some_text(text: &str) -> Option<String> {
-    (!text.is_empty()).then(|| text.to_owned())
 }
 
 #[cfg(test)]

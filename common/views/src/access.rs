@@ -1,0 +1,37 @@
+//! Certificates, tokens and the audit log.
+
+use schemars::JsonSchema;
+use serde::Serialize;
+
+/// A TLS certificate.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct CertificateView {
+    /// The identity that the certificate proves, as `ROLE/NAME`.
+    pub identity: String,
+    /// When the certificate was issued.
+    pub issued_unix_ms: u64,
+    /// When the certificate expires.
+    pub expires_unix_ms: u64,
+}
+
+/// A newly created token.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct TokenCreatedView {
+    /// The secret value. It cannot be retrieved later.
+    pub token: String,
+    /// When the token expires.
+    pub expires_unix_ms: u64,
+    /// The Raft log index at which the change was committed.
+    pub index: u64,
+}
+
+/// The result of verifying an audit log file.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct AuditVerifiedView {
+    /// The hexadecimal hash of the last line, which can anchor a later verification.
+    pub hash: String,
+    /// The number of lines in the file.
+    pub lines: usize,
+    /// The sequence number of the last line.
+    pub number: u64,
+}

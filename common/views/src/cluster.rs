@@ -1,0 +1,225 @@
+//! The control plane: its replicas, timing, backups and log replays.
+
+use std::path::PathBuf;
+
+use rowen_api::v1::{ClusterStatus, ReplicaStatus, SetTimingResponse};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use crate::JobEventView;
+
+/// The status of the control plane.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct ClusterView {
+    /// The Rowen version of the replica that responded.
+    pub version: String,
+    /// The version of the state format, which every replica can read.
+    pub cluster_version: u32,
+    /// A counter that increases with each restore from a backup.
+    pub incarnation: u64,
+    /// The current Raft term.
+    pub term: u64,
+    /// The index of the last applied Raft log entry.
+    pub applied_index: u64,
+    /// The hexadecimal hash of the state at `applied_index`. It is the same on every replica.
+    pub state_hash: String,
+    /// The timing settings in effect.
+    pub timing: TimingView,
+    /// The latest log index at which a majority of replicas had the same state hash.
+    pub checkpoint_index: Option<u64>,
+    /// The members of the Raft group.
+    pub replicas: Vec<ReplicaView>,
+}
+
+impl ClusterView {
+    /// Converts the protocol message.
+    pub fn new(status: &ClusterStatus) -> ClusterView {
+        let newest = status.replicas.iter().filter_map(|replica| replica.matched).max();
+        ClusterView {
+            version: status.version.clone(),
+            cluster_version: status.cluster_version,
+            incarnation: status.incarnation,
+            term: status.term,
+            applied_index: status.applied,
+            state_hash: status.state_hash.clone(),
+            checkpoint_index: status.checkpoint,
+            timing: timing(status),
+            replicas: status
+                .replicas
+                .iter()
+                .map(|replica| ReplicaView {
+                    id: replica.id,
+                    addr: replica.addr.clone(),
+                    role: role(replica),
+                    matched_index: replica.matched,
+                    lag: newest.zip(replica.matched).map(|(newest, matched)| newest - matched),
+                    reads_version: replica.reads_version,
+                })
+                .collect(),
+        }
+    }
+}
+
+fn timing(status: &ClusterStatus) -> TimingView {
+    let timing = status.timing.unwrap_or_default();
+    TimingView {
+        node_lease_ms: timing.node_lease_ms,
+        heartbeat_ms: timing.heartbeat_ms,
+        kill_ms: timing.kill_ms,
+        drift_ppm: timing.drift_ppm,
+        since_index: status.timing_since,
+        settling: status.timing_settling,
+    }
+}
+
+fn role(replica: &ReplicaStatus) -> &'static str {
+    match (replica.leader, replica.voter) {
+        (true, _) => "leader",
+        (false, true) => "voter",
+        (false, false) => "learner",
+    }
+}
+
+/// The settings for detecting node failures.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct TimingView {
+    /// The heartbeat timeout: how long an agent may run tasks without confirmation from a leader.
+    pub node_lease_ms: u64,
+    /// The interval between heartbeats.
+    pub heartbeat_ms: u64,
+    /// The time allowed for processes to exit after SIGKILL.
+    pub kill_ms: u64,
+    /// The maximum clock drift between two machines, in parts per million.
+    pub drift_ppm: u64,
+    /// The log index at which the settings took effect, or 0 if they come from the leader's configuration.
+    pub since_index: u64,
+    /// Whether some agents may still use earlier settings. The earlier fencing delay then also applies.
+    pub settling: bool,
+}
+
+/// A member of the Raft group and its replication progress.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct ReplicaView {
+    /// The replica's ID.
+    pub id: u64,
+    /// The replica's `host:port`.
+    pub addr: String,
+    /// One of `leader`, `voter` or `learner`.
+    pub role: &'static str,
+    /// The highest log index that is known to be on the replica's disk.
+    pub matched_index: Option<u64>,
+    /// The number of log entries that the replica is missing.
+    pub lag: Option<u64>,
+    /// The latest cluster version that the replica can read. Null if it did not respond.
+    pub reads_version: Option<u32>,
+}
+
+/// The result of initializing a replica's data directory.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct SetUpView {
+    /// The replica's ID.
+    pub replica: u64,
+    /// The data directory.
+    pub data: PathBuf,
+    /// The replica's `host:port`.
+    pub addr: String,
+}
+
+/// The result of removing a replica or transferring leadership.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct ReplicaChangedView {
+    /// The ID of the removed replica or of the next leader.
+    pub replica: u64,
+    /// The Raft log index at which the change was committed. Null for a leadership transfer.
+    pub index: Option<u64>,
+}
+
+/// The result of changing the timing settings.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct TimingChangedView {
+    /// The Raft log index at which the change was committed.
+    pub index: u64,
+    /// The heartbeat timeout: how long an agent may run tasks without confirmation from a leader.
+    pub node_lease_ms: u64,
+    /// The interval between heartbeats.
+    pub heartbeat_ms: u64,
+    /// The time allowed for processes to exit after SIGKILL.
+    pub kill_ms: u64,
+    /// The maximum clock drift between two machines, in parts per million.
+    pub drift_ppm: u64,
+}
+
+impl TimingChangedView {
+    /// Converts the protocol message.
+    pub fn new(response: &SetTimingResponse) -> TimingChangedView {
+        let timing = response.timing.unwrap_or_default();
+        TimingChangedView {
+            index: response.index,
+            node_lease_ms: timing.node_lease_ms,
+            heartbeat_ms: timing.heartbeat_ms,
+            kill_ms: timing.kill_ms,
+            drift_ppm: timing.drift_ppm,
+        }
+    }
+}
+
+/// The result of setting the cluster's clock.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct ClockView {
+    /// The Raft log index at which the change was committed.
+    pub index: u64,
+    /// How far the clock was advanced, or 0 if it was not behind. The clock never moves backward.
+    pub by_ms: u64,
+}
+
+/// A backup file that was written and verified.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct BackupView {
+    /// The path of the backup.
+    pub file: PathBuf,
+    /// The index of the last Raft log entry that the backup includes.
+    pub index: u64,
+    /// The hexadecimal hash of the state at that index.
+    pub state_hash: String,
+    /// The number of history records in the backup.
+    pub archive_records: usize,
+    /// The size of the file.
+    pub bytes: usize,
+    /// The hexadecimal XXH3-128 checksum that is stored at the end of the file.
+    pub checksum: String,
+}
+
+/// The result of replaying a replica's Raft log offline.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct ReplayView {
+    /// The index of the last applied entry.
+    pub index: u64,
+    /// The index of the snapshot that the replay started from. Null if it started from an empty state.
+    pub snapshot_index: Option<u64>,
+    /// The number of entries that were applied after the snapshot.
+    pub entries: u64,
+    /// The index of the last entry that is known to be committed. The cluster may have discarded later entries.
+    pub committed_index: Option<u64>,
+    /// The index of the last entry in the log.
+    pub last_index: Option<u64>,
+    /// The hexadecimal hash of the state at `index`.
+    pub state_hash: String,
+    /// The cluster's time at `index`.
+    pub unix_ms: u64,
+    /// A counter that increases with each restore from a backup.
+    pub incarnation: u64,
+    /// The number of nodes in the state.
+    pub nodes: usize,
+    /// The number of jobs in the state.
+    pub jobs: usize,
+    /// The number of allocations in the state.
+    pub allocations: usize,
+    /// The invariants that are violated.
+    pub violations: Vec<String>,
+    /// A description of the damage at the end of the log, if there is any.
+    pub damage: Option<String>,
+    /// The event history of the selected job.
+    pub story: Vec<JobEventView>,
+    /// Which events may be missing from `story`, and why.
+    pub story_lacks: Option<String>,
+}

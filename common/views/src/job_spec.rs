@@ -1,0 +1,300 @@
+//! Job specifications: the requested resources, placement constraints and lifecycle settings.
+
+use std::collections::BTreeMap;
+
+use nix::sys::signal::Signal;
+use rowen_api::v1::{Group, JobSpec, LabelRule, Resources, Spread};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use crate::{some, some_text};
+
+/// A job's specification.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct JobSpecView {
+    /// The job's name. Names need not be unique.
+    pub name: String,
+    /// The tenant that the job belongs to.
+    pub tenant: String,
+    /// The queue that the job is submitted to.
+    pub queue: String,
+    /// The priority, from 0 to 1000. Jobs with a higher priority start first.
+    pub priority: u32,
+    /// The number of workers. They start together.
+    pub workers: u32,
+    /// The number of processes that each worker starts.
+    pub processes_per_worker: u32,
+    /// The resources of each worker.
+    pub resources: ResourcesView,
+    /// All workers must be in one domain of this topology level: `site`, `pod`, `block`, `nvlink` or `node`.
+    pub required_level: Option<String>,
+    /// The workers are placed in one domain of this topology level if possible.
+    pub preferred_level: Option<String>,
+    /// The program and its arguments.
+    pub command: Vec<String>,
+    /// The batch script, which receives `command` as its arguments. Omitted in lists and after the job has ended.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "String")]
+    pub script: Option<String>,
+    /// The environment variables that the job sets.
+    pub env: BTreeMap<String, String>,
+    /// The name of the secret for each environment variable. Omitted if there are none.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub secrets: BTreeMap<String, String>,
+    /// The working directory. Null if each task runs in a directory of its own.
+    pub working_dir: Option<String>,
+    /// The time limit. Null if there is none.
+    pub time_limit_ms: Option<u64>,
+    /// The grace period before the tasks are killed. Null if the default applies.
+    pub notice_ms: Option<u64>,
+    /// How many times the job is restarted after one of its tasks fails.
+    pub restarts: u32,
+    /// How often the job expects to save a checkpoint.
+    pub checkpoint_interval_ms: Option<u64>,
+    /// The container image. Omitted if the job does not run in a container.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "String")]
+    pub container: Option<String>,
+    /// The file on the node for standard output. Omitted if there is none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "String")]
+    pub output: Option<String>,
+    /// The file on the node for standard error. Omitted if it is the same as `output`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "String")]
+    pub error: Option<String>,
+    /// Whether `RANK` and related variables are also set for a single process with several GPUs. Omitted if false.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub ranks: bool,
+    /// Additional placement constraints. Omitted if there are none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "ShapeView")]
+    pub shape: Option<ShapeView>,
+    /// The lifecycle settings. Their keys are omitted if all of them have the default value.
+    #[serde(flatten)]
+    pub control: Option<ControlView>,
+}
+
+impl JobSpecView {
+    /// Converts the protocol message.
+    pub fn new(spec: &JobSpec) -> JobSpecView {
+        JobSpecView {
+            name: spec.name.clone(),
+            tenant: spec.tenant.clone(),
+            queue: spec.queue.clone(),
+            priority: spec.priority,
+            workers: spec.workers,
+            processes_per_worker: spec.processes_per_worker.max(1),
+            resources: ResourcesView::new(spec.resources.as_ref()),
+            required_level: some_text(&spec.required_level),
+            preferred_level: some_text(&spec.preferred_level),
+            command: spec.command.clone(),
+            script: some_text(&spec.script),
+            env: spec.env.clone(),
+            secrets: spec.secrets.clone(),
+            working_dir: some_text(&spec.working_dir),
+            time_limit_ms: some(spec.time_limit_ms),
+            notice_ms: spec.notice_ms,
+            restarts: spec.restarts,
+            checkpoint_interval_ms: some(spec.checkpoint_interval_ms),
+            container: some_text(&spec.container),
+            output: some_text(&spec.output),
+            error: some_text(&spec.error),
+            ranks: spec.ranks,
+            shape: ShapeView::new(spec),
+            control: ControlView::new(spec),
+        }
+    }
+}
+
+/// The resources of one worker or one filler instance.
+#[derive(Debug, Clone, Default, Serialize, JsonSchema)]
+pub struct ResourcesView {
+    /// The number of whole GPUs.
+    pub gpus: u32,
+    /// A fraction of one GPU in thousandths, instead of `gpus`.
+    pub gpu_milli: Option<u32>,
+    /// The required GPU model. Null if any model is acceptable.
+    pub gpu_model: Option<String>,
+    /// The number of CPU cores, or 0 if not specified.
+    pub cpus: u32,
+    /// The amount of memory, or 0 if not specified.
+    pub memory_mib: u64,
+}
+
+impl ResourcesView {
+    /// Converts the protocol message.
+    pub fn new(resources: Option<&Resources>) -> ResourcesView {
+        resources.map_or_else(ResourcesView::default, |resources| ResourcesView {
+            gpus: resources.gpus,
+            gpu_milli: (resources.gpu_milli > 0).then_some(resources.gpu_milli),
+            gpu_model: some_text(&resources.gpu_model),
+            cpus: resources.cpus,
+            memory_mib: resources.memory_mib,
+        })
+    }
+
+    /// The fraction of each GPU that is requested, in thousandths.
+    pub fn each_milli(&self) -> u64 {
+        self.gpu_milli.unwrap_or(1_000).into()
+    }
+
+    /// The total GPU request, in thousandths of a GPU.
+    pub fn milli(&self) -> u64 {
+        self.gpu_milli.map_or(u64::from(self.gpus) * 1_000, u64::from)
+    }
+}
+
+/// When a job may start and what happens at its time limit. The keys match those of a job file.
+#[derive(Debug, Default, PartialEq, Serialize, JsonSchema)]
+pub struct ControlView {
+    /// The indexes of a job array, for example `1-200%10`.
+    pub array: Option<String>,
+    /// The job's dependencies, each as `CONDITION:JOB`. All of them must be met.
+    pub after: Vec<String>,
+    /// Whether the job stays queued, instead of being canceled, when a dependency can never be met.
+    pub keep_waiting: bool,
+    /// The earliest start time.
+    pub begin_unix_ms: Option<u64>,
+    /// `requeue` if the job is requeued at its time limit. Null if it fails.
+    pub on_time_limit: Option<&'static str>,
+    /// The signal that is sent before the time limit, for example `SIGUSR1@2m`. The prefix `children:` sends it to the
+    /// command's child processes instead.
+    pub signal: Option<String>,
+    /// The nodes that the job may use, as a host list.
+    pub only_nodes: Option<String>,
+    /// The nodes that the job must not use, as a host list.
+    pub exclude_nodes: Option<String>,
+    /// Whether a job without GPUs may borrow the CPU cores of idle GPUs, and be preempted when they are needed.
+    pub preemptible: bool,
+}
+
+impl ControlView {
+    /// Returns `None` if all settings have the default value.
+    fn new(spec: &JobSpec) -> Option<ControlView> {
+        let signal = spec.signal.map(|signal| {
+            let name = Signal::try_from(signal.number as i32).map_or("?", Signal::as_str);
+            let reach = if signal.to_children { "children:" } else { "" };
+            format!("{reach}{name}@{}", duration_text(spec.signal_before_ms))
+        });
+        let view = ControlView {
+            array: some_text(&spec.array),
+            after: spec.after.iter().map(|one| format!("{}:{}", one.condition, one.job)).collect(),
+            keep_waiting: spec.keep_waiting,
+            begin_unix_ms: some(spec.begin_ms),
+            on_time_limit: spec.requeue_at_limit.then_some("requeue"),
+            signal,
+            only_nodes: some_text(&spec.only_nodes),
+            exclude_nodes: some_text(&spec.exclude_nodes),
+            preemptible: spec.preemptible,
+        };
+        (view != ControlView::default()).then_some(view)
+    }
+}
+
+/// A job's placement constraints, other than its required and preferred levels.
+#[derive(Debug, Default, PartialEq, Serialize, JsonSchema)]
+pub struct ShapeView {
+    /// Nested groups of workers that each share a topology domain, outermost first.
+    pub groups: Vec<GroupView>,
+    /// Whether groups are distributed evenly across the domains that contain them.
+    pub balanced: bool,
+    /// Limits on the number of workers in a single domain.
+    pub spread: Vec<SpreadView>,
+    /// How long the job waits for its preferred placement before it accepts another.
+    pub locality_wait_ms: Option<u64>,
+    /// The acceptable GPU models. If empty, `resources.gpu_model` applies.
+    pub gpu_models: Vec<String>,
+    /// Rules that the labels of every node must satisfy.
+    pub labels: Vec<LabelView>,
+    /// Rules for node labels that are satisfied if possible.
+    pub preferred_labels: Vec<LabelView>,
+    /// The level at which the job does not share with other workloads: `node` or `nvlink`.
+    pub exclusive: Option<String>,
+    /// The fewest workers that the job can start with. Null if it needs all of them.
+    pub min_workers: Option<u32>,
+    /// How long an attempt with fewer workers runs before it may grow. Null if it never grows.
+    pub grow_after_ms: Option<u64>,
+    /// The number of spare nodes to reserve, in addition to the job's own nodes.
+    pub spare_nodes: Option<u32>,
+    /// How long the job runs before it may be moved for another job. Null if it is never moved.
+    pub move_after_ms: Option<u64>,
+}
+
+impl ShapeView {
+    /// Returns `None` if the job has none of these constraints.
+    pub fn new(spec: &JobSpec) -> Option<ShapeView> {
+        let group = |group: &Group| GroupView {
+            workers: group.workers,
+            level: group.level.clone(),
+            preferred: group.preferred,
+        };
+        let spread =
+            |spread: &Spread| SpreadView { workers: spread.workers, level: spread.level.clone() };
+        let label = |rule: &LabelRule| LabelView {
+            key: rule.key.clone(),
+            test: rule.test.clone(),
+            values: rule.values.clone(),
+        };
+        let view = ShapeView {
+            groups: spec.groups.iter().map(group).collect(),
+            balanced: spec.balanced,
+            spread: spec.spread.iter().map(spread).collect(),
+            locality_wait_ms: some(spec.locality_wait_ms),
+            gpu_models: spec.gpu_models.clone(),
+            labels: spec.node_labels.iter().map(label).collect(),
+            preferred_labels: spec.preferred_labels.iter().map(label).collect(),
+            exclusive: some_text(&spec.exclusive),
+            min_workers: (spec.min_workers > 0).then_some(spec.min_workers),
+            grow_after_ms: some(spec.grow_after_ms),
+            spare_nodes: (spec.spare_nodes > 0).then_some(spec.spare_nodes),
+            move_after_ms: some(spec.move_after_ms),
+        };
+        (view != ShapeView::default()).then_some(view)
+    }
+}
+
+/// A group of workers that share a topology domain.
+#[derive(Debug, PartialEq, Serialize, JsonSchema)]
+pub struct GroupView {
+    /// The number of workers in each group.
+    pub workers: u32,
+    /// The topology level of the domain.
+    pub level: String,
+    /// Whether the grouping is a preference instead of a requirement.
+    pub preferred: bool,
+}
+
+/// A limit on the number of workers in one domain.
+#[derive(Debug, PartialEq, Serialize, JsonSchema)]
+pub struct SpreadView {
+    /// The maximum number of workers in one domain.
+    pub workers: u32,
+    /// The topology level or the kind of failure domain.
+    pub level: String,
+}
+
+/// A rule for a node label.
+#[derive(Debug, PartialEq, Serialize, JsonSchema)]
+pub struct LabelView {
+    /// The label key.
+    pub key: String,
+    /// The operator: `in`, `not-in`, `exists` or `missing`.
+    pub test: String,
+    /// The values for `in` and `not-in`.
+    pub values: Vec<String>,
+}
+
+/// A duration in the syntax of job files, for example `1h30m`.
+fn duration_text(mut ms: u64) -> String {
+    let mut text = String::new();
+    for (unit, size) in
+        [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)]
+    {
+        if ms >= size {
+            text += &format!("{}{unit}", ms / size);
+            ms %= size;
+        }
+    }
+    if text.is_empty() { "0s".to_owned() } else { text }
+}

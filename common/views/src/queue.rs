@@ -1,0 +1,181 @@
+//! Queues, their quotas and their usage.
+
+use std::collections::BTreeMap;
+
+use rowen_api::v1::{Cell, GuaranteedShape, LabelRule, ListQueuesResponse, Queue, Quota};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use crate::some_text;
+
+/// A list of queues.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct QueueListView {
+    /// The configured queues.
+    pub queues: Vec<QueueView>,
+    /// The half-life of past GPU time in the fair share calculation.
+    pub half_life_ms: u64,
+    /// The Raft log index of the state that was read.
+    pub index: u64,
+}
+
+impl QueueListView {
+    /// Converts the protocol message.
+    pub fn new(list: &ListQueuesResponse) -> QueueListView {
+        let queues = list.queues.iter().map(QueueView::new).collect();
+        QueueListView { queues, half_life_ms: list.half_life_ms, index: list.index }
+    }
+}
+
+/// A queue: its settings and its usage.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct QueueView {
+    /// The queue's name.
+    pub name: String,
+    /// The name of the parent queue.
+    pub parent: Option<String>,
+    /// The only tenant that may submit to the queue. If null, the parent's restriction applies, if there is one.
+    pub tenant: Option<String>,
+    /// Label rules that select the nodes for the queue's jobs, for example `site=fra`.
+    pub nodes: Vec<String>,
+    /// The number of GPUs in use by the queue and its descendants.
+    pub used_gpus: u64,
+    /// The number of GPUs in use, by GPU model.
+    pub used_by_model: BTreeMap<String, u64>,
+    /// The number of GPUs that are guaranteed to the queue.
+    pub guarantee_gpus: u64,
+    /// The maximum number of GPUs. Null if there is no limit.
+    pub limit_gpus: Option<u64>,
+    /// The quotas for individual GPU models.
+    pub by_model: Vec<QuotaView>,
+    /// The maximum number of unused guaranteed GPUs that other queues may borrow. Null if there is no limit.
+    pub lend_gpus: Option<u64>,
+    /// The queue's fair share weight.
+    pub weight: u32,
+    /// The order of jobs with equal priority: `fifo` or `shortest`.
+    pub order: String,
+    /// Whether jobs that are earlier in the scheduling order preempt later jobs.
+    pub preempts: bool,
+    /// How long a job runs before another job may preempt it.
+    pub min_run_ms: u64,
+    /// Whether the queue exceeds a limit because the limit was lowered.
+    pub over: bool,
+    /// The GPU time used, decayed by the fair share half-life.
+    pub spent_gpu_ms: u64,
+    /// The number of queued jobs.
+    pub jobs_queued: u32,
+    /// The number of running jobs.
+    pub jobs_running: u32,
+    /// The topology domains that are guaranteed to the queue, for example `2xnvlink`.
+    pub guaranteed_shapes: Vec<String>,
+    /// The domains that are currently reserved for `guaranteed_shapes`.
+    pub cells: Vec<CellView>,
+    /// The highest priority that users may give their jobs. Null if there is no limit.
+    pub max_priority: Option<u32>,
+    /// The maximum number of GPUs for a single user. Null if only the queue's limit applies.
+    pub user_limit_gpus: Option<u64>,
+    /// The users who use the queue's GPUs now or used them recently.
+    pub users: Vec<QueueUserView>,
+}
+
+impl QueueView {
+    /// Converts the protocol message.
+    pub fn new(queue: &Queue) -> QueueView {
+        let spec = queue.spec.clone().unwrap_or_default();
+        let Quota { guarantee_gpus, limit_gpus, .. } = spec.quota.unwrap_or_default();
+        let by_model = spec.by_model.into_iter().map(|quota| QuotaView {
+            gpu_model: quota.gpu_model,
+            guarantee_gpus: quota.guarantee_gpus,
+            limit_gpus: quota.limit_gpus,
+        });
+        QueueView {
+            name: spec.name,
+            parent: some_text(&spec.parent),
+            tenant: some_text(&spec.tenant),
+            nodes: spec.labels.iter().map(label).collect(),
+            used_gpus: queue.used_gpus,
+            used_by_model: queue.used_by_model.clone(),
+            guarantee_gpus,
+            limit_gpus,
+            by_model: by_model.collect(),
+            lend_gpus: spec.lend_gpus,
+            weight: spec.weight,
+            order: spec.order,
+            preempts: spec.preempts,
+            min_run_ms: spec.min_run_ms,
+            over: queue.over,
+            spent_gpu_ms: queue.spent_gpu_ms,
+            jobs_queued: queue.jobs_queued,
+            jobs_running: queue.jobs_running,
+            guaranteed_shapes: spec.shapes.iter().map(shape_text).collect(),
+            cells: queue.cells.iter().map(CellView::new).collect(),
+            max_priority: spec.max_priority,
+            user_limit_gpus: spec.user_limit_gpus,
+            users: queue
+                .users
+                .iter()
+                .map(|user| QueueUserView {
+                    name: user.name.clone(),
+                    gpus: user.gpus,
+                    spent_gpu_ms: user.spent_gpu_ms,
+                })
+                .collect(),
+        }
+    }
+}
+
+/// One user's usage of a queue.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct QueueUserView {
+    /// The user's name.
+    pub name: String,
+    /// The number of GPUs in use.
+    pub gpus: u64,
+    /// The GPU time used, decayed by the fair share half-life.
+    pub spent_gpu_ms: u64,
+}
+
+/// A topology domain that is reserved for a queue's guarantee.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct CellView {
+    /// The domain's level and name.
+    pub domain: String,
+    /// The domain's nodes, as a host list.
+    pub nodes: String,
+    /// Whether the queue's jobs use the domain. Other workloads are evicted when the queue needs it.
+    pub used: bool,
+}
+
+impl CellView {
+    fn new(cell: &Cell) -> CellView {
+        CellView { domain: cell.domain.clone(), nodes: cell.nodes.clone(), used: cell.used }
+    }
+}
+
+/// A queue's quota for one GPU model.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct QuotaView {
+    /// The GPU model.
+    pub gpu_model: String,
+    /// The number of GPUs that are guaranteed.
+    pub guarantee_gpus: u64,
+    /// The maximum number of GPUs. Null if there is no limit.
+    pub limit_gpus: Option<u64>,
+}
+
+/// A shape in the syntax of the command line, for example `2xnvlink` or `1xblock:4`.
+pub fn shape_text(GuaranteedShape { count, level, nodes }: &GuaranteedShape) -> String {
+    let part = if *nodes > 0 { format!(":{nodes}") } else { String::new() };
+    format!("{count}x{level}{part}")
+}
+
+/// A label rule in the syntax of the command line: `site=fra`, `zone=a|b`, `zone!=c`, `ssd`, `!old`.
+fn label(rule: &LabelRule) -> String {
+    let (key, values) = (&rule.key, rule.values.join("|"));
+    match rule.test.as_str() {
+        "in" => format!("{key}={values}"),
+        "not-in" => format!("{key}!={values}"),
+        "missing" => format!("!{key}"),
+        _ => key.clone(),
+    }
+}
