@@ -247,6 +247,7 @@ mod tests {
             ("rowen plan job.toml", "rowen job plan job.toml"),
             ("rowen queue -a", "rowen job list --all"),
             ("rowen jobs", "rowen job ls"),
+            ("rowen queue -u ann", "rowen job list --user ann"),
             ("rowen why 7", "rowen job why 7"),
             ("rowen logs 7 -f -r 2 -n 10", "rowen job logs 7 --follow --rank 2 --tail 10"),
             ("rowen cancel 7 8", "rowen job cancel 7 8"),

@@ -3,9 +3,8 @@
 use std::process::ExitCode;
 
 use rowen_client::CallError;
+use rowen_spec::FileError;
 use tonic::Code;
-
-use crate::files::FileError;
 
 /// Done.
 pub(crate) const DONE: u8 = 0;

@@ -1,7 +1,7 @@
 //! Options that are accepted anywhere on the command line.
 
 use clap::Args;
-use rowen_client::ClusterArgs;
+use rowen_terminal::ClusterArgs;
 
 use crate::output::OutputFormat;
 

@@ -40,7 +40,7 @@ pub(crate) fn start(service: &'static str) -> Logging {
     let filter =
         EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info,openraft=warn"));
     // The sums of lines that were held back are written whatever RUST_LOG says.
-    let sums = format!("{SUMS}=info").parse().expect("it is a directive");
+    let sums = format!("{SUMS}=info").parse().expect("the filter directive is valid");
     let limited = Limited::new();
     let is_json = env::var("ROWEN_LOG_FORMAT").is_ok_and(|format| format == "json");
     let colour = io::stderr().is_terminal() && crate::output::may_colour();
@@ -57,7 +57,7 @@ pub(crate) fn start(service: &'static str) -> Logging {
     });
     tracing_subscriber::registry().with(lines).with(traced).init();
     if let Some(error) = failed {
-        tracing::warn!(%error, "OTEL_EXPORTER_OTLP_ENDPOINT: no spans are sent");
+        tracing::warn!(%error, "OTEL_EXPORTER_OTLP_ENDPOINT: span export is disabled");
     }
     tokio::spawn(limited.clone().say_sums());
     Logging { lines: limited, spans }

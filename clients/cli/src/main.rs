@@ -4,10 +4,11 @@
 //! crates that it depends on.
 
 mod args;
+mod atomic;
 mod exit;
-mod files;
 mod global;
 mod help;
+mod http_client;
 mod logging;
 mod moment;
 mod otlp;
@@ -21,9 +22,11 @@ mod dev;
 use std::io;
 use std::process::ExitCode;
 
-use rowen_client::{Printable, note};
+use rowen_client::CallError;
+use rowen_terminal::{Printable, note};
+use rowen_views::ErrorView;
 
-use crate::output::may_colour;
+use crate::output::{OutputFormat, may_colour};
 
 /// With glibc's allocator a replica under load would spend a sixth of its time there, much of it on memory that one
 /// thread takes and another frees.
@@ -38,7 +41,8 @@ fn main() -> ExitCode {
         return code;
     }
     let args = suggestions::parse();
-    verbs::run(args).unwrap_or_else(|error| fail(&error))
+    let format = args.global.output;
+    verbs::run(args).unwrap_or_else(|error| fail(&error, format))
 }
 
 /// Processes that Rowen starts itself, thousands of them. They skip the parser of the command line and the runtime.
@@ -57,24 +61,34 @@ fn internal() -> Option<ExitCode> {
     }
 }
 
-/// Prints an error on one line (a file's problems on a line each) and chooses the exit code.
-fn fail(error: &anyhow::Error) -> ExitCode {
+/// Prints an error and returns its exit code.
+fn fail(error: &anyhow::Error, format: OutputFormat) -> ExitCode {
     if is_broken_pipe(error) {
         return ExitCode::from(BROKEN_PIPE);
     }
-    // A file's problems begin with its name, so that editors and people can jump there.
-    if let Some(problems) = error.downcast_ref::<files::FileError>() {
-        note(problems);
-    } else {
-        let colour = io::IsTerminal::is_terminal(&io::stderr()) && may_colour();
-        let red = anstyle::AnsiColor::Red.on_default().bold();
-        let style = if colour { red } else { anstyle::Style::new() };
-        note(&(Printable::styled("error:", style) + format!(" {error:#}")));
-    }
+    report(error, format);
     ExitCode::from(exit::code_of(error))
 }
 
-/// Whether the reader of our output has closed it, as `| head` does. That is no error.
+/// Prints an error on standard error. With `-o json`, an error from the cluster is followed by one line of JSON.
+fn report(error: &anyhow::Error, format: OutputFormat) {
+    // Each problem starts with the file name, so that editors can jump to it.
+    if let Some(problems) = error.downcast_ref() {
+        return verbs::file::note_problems(problems);
+    }
+    let colour = io::IsTerminal::is_terminal(&io::stderr()) && may_colour();
+    let red = anstyle::AnsiColor::Red.on_default().bold();
+    let style = if colour { red } else { anstyle::Style::new() };
+    note(&(Printable::styled("error:", style) + format!(" {error:#}")));
+    if format == OutputFormat::Json
+        && let Some(CallError::Refused { status }) = error.downcast_ref()
+        && let Ok(json) = serde_json::to_string(&ErrorView::from(&**status))
+    {
+        note(&json);
+    }
+}
+
+/// Whether the reader closed standard output, as `| head` does. This is not reported as an error.
 fn is_broken_pipe(error: &anyhow::Error) -> bool {
     let broken = |e: &io::Error| e.kind() == io::ErrorKind::BrokenPipe;
     error.downcast_ref::<io::Error>().is_some_and(broken)

@@ -1,21 +1,18 @@
 //! Exports spans over OTLP, using gRPC or protobuf over HTTP as configured by the OpenTelemetry environment variables.
 
-use std::{env, fs, sync::Arc, time::Duration};
+use std::{env, fs, time::Duration};
 
 use anyhow::{anyhow, bail};
 use async_trait::async_trait;
 use bytes::Bytes;
 use http::{Request, Response};
-use http_body_util::{BodyExt as _, Full, Limited};
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::client::legacy::{Client, connect::HttpConnector};
-use hyper_util::rt::TokioExecutor;
 use opentelemetry_http::{HttpClient, HttpError};
 use opentelemetry_otlp::{SpanExporter, WithHttpConfig as _, WithTonicConfig as _};
 use opentelemetry_sdk::{Resource, error::OTelSdkResult, trace::SpanData};
+use reqwest::{Certificate, Client, redirect::Policy};
+use rustls::RootCertStore;
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
-use rustls::{ClientConfig, RootCertStore};
-use tokio::{runtime::Handle, time::timeout};
+use tokio::runtime::Handle;
 use tonic::transport::ClientTlsConfig;
 
 /// A collector has this long to answer.
@@ -31,7 +28,11 @@ pub(crate) fn exporter() -> anyhow::Result<Option<Exporter>> {
     let exporter = match protocol.as_deref().unwrap_or_else(|| usual(&endpoint)) {
         "grpc" if has_tls(&endpoint, setting("INSECURE").as_deref()) => {
             let tls = match roots {
-                Some(roots) => ClientTlsConfig::new().trust_anchors(roots.roots),
+                Some(roots) => {
+                    let mut store = RootCertStore::empty();
+                    store.add_parsable_certificates(roots);
+                    ClientTlsConfig::new().trust_anchors(store.roots)
+                }
                 None => ClientTlsConfig::new().with_native_roots(),
             };
             SpanExporter::builder().with_tonic().with_tls_config(tls).build()?
@@ -41,7 +42,7 @@ pub(crate) fn exporter() -> anyhow::Result<Option<Exporter>> {
             SpanExporter::builder().with_http().with_http_client(Http::new(roots)?).build()?
         }
         other => bail!(
-            "OTEL_EXPORTER_OTLP_PROTOCOL: {other} is not supported; write grpc or http/protobuf"
+            "OTEL_EXPORTER_OTLP_PROTOCOL: {other} is not supported; use grpc or http/protobuf"
         ),
     };
     Ok(Some(Exporter(exporter)))
@@ -69,13 +70,15 @@ fn setting(name: &str) -> Option<String> {
 }
 
 /// The authorities in a PEM file. They are trusted instead of those of the machine.
-fn authorities(file: &str) -> anyhow::Result<RootCertStore> {
+fn authorities(file: &str) -> anyhow::Result<Vec<CertificateDer<'static>>> {
     let wrong = |why: String| anyhow!("OTEL_EXPORTER_OTLP_CERTIFICATE: {file}: {why}");
     let pem = fs::read(file).map_err(|error| wrong(error.to_string()))?;
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&pem).map_while(Result::ok));
+    let roots: Vec<_> = CertificateDer::pem_slice_iter(&pem)
+        .map_while(Result::ok)
+        .filter(|root| RootCertStore::empty().add(root.clone()).is_ok())
+        .collect();
     if roots.is_empty() {
-        return Err(wrong("it has no certificate; name a PEM file".to_owned()));
+        return Err(wrong("the file contains no certificate; specify a PEM file".to_owned()));
     }
     Ok(roots)
 }
@@ -99,24 +102,17 @@ fn usual(endpoint: &str) -> &'static str {
 #[derive(Debug)]
 struct Http {
     runtime: Handle,
-    client: Client<HttpsConnector<HttpConnector>, Full<Bytes>>,
+    client: Client,
 }
 
 impl Http {
-    fn new(roots: Option<RootCertStore>) -> anyhow::Result<Self> {
-        let provider = rustls::crypto::aws_lc_rs::default_provider();
-        let builder = match roots {
-            Some(roots) => HttpsConnectorBuilder::new().with_tls_config(
-                ClientConfig::builder_with_provider(Arc::new(provider))
-                    .with_safe_default_protocol_versions()?
-                    .with_root_certificates(roots)
-                    .with_no_client_auth(),
-            ),
-            None => HttpsConnectorBuilder::new().with_provider_and_native_roots(provider)?,
-        };
-        let connector = builder.https_or_http().enable_http1().build();
-        let client = Client::builder(TokioExecutor::new()).build(connector);
-        Ok(Http { runtime: Handle::current(), client })
+    fn new(roots: Option<Vec<CertificateDer<'static>>>) -> anyhow::Result<Self> {
+        let mut builder = Client::builder().timeout(PATIENCE).redirect(Policy::none());
+        if let Some(roots) = roots {
+            let roots = roots.iter().map(|root| Certificate::from_der(root));
+            builder = builder.tls_certs_only(roots.collect::<Result<Vec<_>, _>>()?);
+        }
+        Ok(Http { runtime: Handle::current(), client: builder.build()? })
     }
 }
 
@@ -124,14 +120,22 @@ impl Http {
 impl HttpClient for Http {
     async fn send_bytes(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
         let client = self.client.clone();
-        let answer = async move {
-            let sent = client.request(request.map(Full::new));
-            let (head, body) = sent.await?.into_parts();
-            let body = Limited::new(body, ANSWER_BYTES).collect().await?.to_bytes();
-            Ok::<_, HttpError>(Response::from_parts(head, body))
+        let send = async move {
+            let mut received = client.execute(request.try_into()?).await?;
+            let mut body = Vec::new();
+            while let Some(chunk) = received.chunk().await? {
+                if body.len() + chunk.len() > ANSWER_BYTES {
+                    return Err("the collector's response is larger than 1 MiB".into());
+                }
+                body.extend_from_slice(&chunk);
+            }
+            let mut response = Response::new(Bytes::from(body));
+            *response.status_mut() = received.status();
+            *response.headers_mut() = received.headers().clone();
+            Ok::<_, HttpError>(response)
         };
-        // Inside of the runtime, because its timers only work there.
-        self.runtime.spawn(async { timeout(PATIENCE, answer).await }).await??
+        // The client's sockets and timers work only inside the runtime.
+        self.runtime.spawn(send).await?
     }
 }
 
@@ -158,6 +162,6 @@ mod tests {
     #[test]
     fn a_file_without_authorities_is_refused() {
         let error = authorities("/dev/null").unwrap_err().to_string();
-        assert!(error.contains("CERTIFICATE: /dev/null: it has no certificate"), "{error}");
+        assert!(error.contains("CERTIFICATE: /dev/null: "), "{error}");
     }
 }

@@ -6,43 +6,71 @@
 use std::env;
 use std::path::Path;
 
-use clap::Parser as _;
 use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::{CommandFactory as _, Parser as _};
 use rowen_text::lookalike;
 
 use crate::{args::RowenArgs, help};
 
 /// Flags of `sbatch` and `srun`, and how `rowen submit` says the same.
 const SLURM: [(&[&str], &str); 22] = [
-    (&["--time"], "a time limit is -t 24:00:00 or --time-limit 24h"),
-    (&["--mem"], "memory of each worker: --set resources.memory=64GiB"),
-    (&["--mem-per-cpu", "--mem-per-gpu"], "memory of each worker: --set resources.memory=64GiB"),
-    (&["--cpus", "--cpus-per-task", "-c"], "CPUs of each worker: --set resources.cpus=8"),
-    (&["--job-name", "-J"], "the name of a job is --name"),
-    (&["-N"], "a node of the job is a worker: -n 4 or --workers 4"),
+    (&["--time"], "to set a time limit, use -t 24:00:00 or --time-limit 24h"),
+    (&["--mem"], "to set the memory per worker, use --set resources.memory=64GiB"),
+    (
+        &["--mem-per-cpu", "--mem-per-gpu"],
+        "to set the memory per worker, use --set resources.memory=64GiB",
+    ),
+    (
+        &["--cpus", "--cpus-per-task", "-c"],
+        "to set the CPUs per worker, use --set resources.cpus=8",
+    ),
+    (&["--job-name", "-J"], "to name the job, use --name"),
+    (&["-N"], "to set the number of nodes, use -n 4 or --workers 4"),
     (
         &["--ntasks"],
-        "-n counts workers, each on one node; for several processes on each: --set processes_per_worker=8",
+        "-n counts workers, each on one node; for several processes per worker, use --set processes_per_worker=8",
     ),
     (
         &["--ntasks-per-node", "--tasks-per-node"],
-        "processes on each worker: --set processes_per_worker=8",
+        "to set the processes per worker, use --set processes_per_worker=8",
     ),
-    (&["--gres", "-G", "--gpus-per-node"], "GPUs of each worker: -g 8 or --gpus 8"),
-    (&["--gpus-per-task"], "GPUs of each worker: -g 8 or --gpus 8"),
-    (&["--partition"], "a partition is a queue: --queue NAME"),
-    (&["--account", "-A"], "an account is a tenant: --set tenant=NAME"),
-    (&["--chdir", "-D"], "the folder of the tasks is --set working_dir=FOLDER"),
-    (&["--export"], "variables: --env NAME, --env NAME=VALUE or --env-all"),
-    (&["--exclusive"], "nodes for this job alone: --set nodes.exclusive=true"),
-    (&["--constraint", "-C"], "choose nodes by their labels, in nodes.labels of a job file"),
-    (&["--requeue"], "leave it out: a job that lost a node or made room starts again by itself"),
-    (&["--test-only"], "rowen plan says when and where it would start"),
-    (&["--wrap"], "write the command behind --: rowen submit -- sh -c 'COMMAND'"),
-    (&["--qos"], "the queue decides whose turn it is: --queue NAME"),
-    (&["--container-image"], "the image of a container is --container IMAGE"),
-    (&["--pty"], "a job has no terminal; its output is in rowen logs"),
+    (&["--gres", "-G", "--gpus-per-node"], "to set the GPUs per worker, use -g 8 or --gpus 8"),
+    (&["--gpus-per-task"], "to set the GPUs per worker, use -g 8 or --gpus 8"),
+    (&["--partition"], "partitions are called queues; use --queue NAME"),
+    (&["--account", "-A"], "accounts are called tenants; use --set tenant=NAME"),
+    (&["--chdir", "-D"], "to set the working directory, use --set working_dir=DIR"),
+    (&["--export"], "to export variables, use --env NAME, --env NAME=VALUE or --env-all"),
+    (&["--exclusive"], "for exclusive nodes, use --set nodes.exclusive=true"),
+    (&["--constraint", "-C"], "to select nodes by label, set nodes.labels in a job file"),
+    (
+        &["--requeue"],
+        "omit this option; jobs are requeued automatically after a node failure or preemption",
+    ),
+    (&["--test-only"], "use `rowen plan` to see when and where the job would start"),
+    (&["--wrap"], "put the command after --: rowen submit -- sh -c 'COMMAND'"),
+    (&["--qos"], "the queue determines the scheduling order; use --queue NAME"),
+    (&["--container-image"], "to run in a container, use --container IMAGE"),
+    (&["--pty"], "jobs have no terminal; use `rowen logs` to read their output"),
+];
+
+/// Slurm commands and misplaced subcommands, and the Rowen commands that replace them.
+const COMMANDS: [(&str, &str); 15] = [
+    ("sbatch", "rowen submit"),
+    ("srun", "rowen submit --follow"),
+    ("squeue", "rowen queue"),
+    ("scancel", "rowen cancel"),
+    ("sinfo", "rowen node list"),
+    ("sacct", "rowen job history"),
+    ("scontrol", "rowen job"),
+    ("history", "rowen job history"),
+    ("show", "rowen job show"),
+    ("hold", "rowen job hold"),
+    ("release", "rowen job release"),
+    ("requeue", "rowen job requeue"),
+    ("signal", "rowen job signal"),
+    ("validate", "rowen job validate"),
+    ("nodes", "rowen node list"),
 ];
 
 /// Reads the command line, or ends the process with what is wrong with it.
@@ -67,6 +95,8 @@ fn hinted(mut error: clap::Error, words: &[String]) -> clap::Error {
     let submits = |word: &String| word == "submit" || word == "plan";
     let verb = words.iter().position(submits).filter(|_| is_unknown);
     let hint = lookalike(wrong)
+        .or_else(|| other_command(wrong, words))
+        .or_else(|| job_in_list(wrong, words))
         .or_else(|| verb.and_then(|verb| command(words, verb + 1)))
         .or_else(|| verb.and_then(|_| of_slurm(wrong)));
     if let Some(hint) = hint {
@@ -76,6 +106,26 @@ fn hinted(mut error: clap::Error, words: &[String]) -> clap::Error {
         error.insert(ContextKind::Suggested, hint);
     }
     error
+}
+
+/// The command to use if `wrong` is in the position of the top-level subcommand.
+fn other_command(wrong: &str, words: &[String]) -> Option<String> {
+    let (_, command) = COMMANDS.iter().find(|(name, _)| *name == wrong)?;
+    let parser = RowenArgs::command();
+    let mut before = words.iter().skip(1).take_while(|word| *word != wrong);
+    before.all(|word| parser.find_subcommand(word).is_none()).then(|| format!("use `{command}`"))
+}
+
+/// The command to use if a job ID was passed to a command that lists jobs.
+fn job_in_list(wrong: &str, words: &[String]) -> Option<String> {
+    let at = words.iter().rposition(|word| word == wrong)?;
+    let has = |names: &[&str]| words[..at].iter().any(|word| names.contains(&word.as_str()));
+    let lists_jobs = match has(&["job"]) {
+        true => has(&["list", "ls", "history"]),
+        false => has(&["queue", "jobs"]) && !has(&["set", "list", "ls", "remove", "rm"]),
+    };
+    (lists_jobs && wrong.starts_with(|c: char| c.is_ascii_digit()))
+        .then(|| format!("to show one job and its event history, use `rowen job show {wrong}`"))
 }
 
 fn of_slurm(flag: &str) -> Option<String> {
@@ -99,7 +149,7 @@ fn command(words: &[String], verb: usize) -> Option<String> {
         false => format!("put -- before the command: rowen {flags} -- {command}"),
         true => {
             let rest = words[at + 1..].join(" ");
-            format!("put -- before what the script gets: rowen {flags} {} -- {rest}", words[at])
+            format!("put -- before the script's arguments: rowen {flags} {} -- {rest}", words[at])
         }
     })
 }
@@ -118,18 +168,33 @@ mod tests {
 
     #[test]
     fn flags_of_slurm_have_names_here() {
-        check("rowen submit --time=24:00:00 -- x", "a time limit is -t 24:00:00");
-        check("rowen submit -N 4 -- x", "a node of the job is a worker: -n 4");
-        check("rowen submit -J big -- x", "the name of a job is --name");
-        check("rowen plan --mem 64G -- x", "memory of each worker");
-        check("rowen job submit --cpus 4 -- x", "CPUs of each worker");
-        check("rowen submit --qos=high -- x", "the queue decides");
+        check("rowen submit --time=24:00:00 -- x", "to set a time limit, use -t 24:00:00");
+        check("rowen submit -N 4 -- x", "to set the number of nodes, use -n 4");
+        check("rowen submit -J big -- x", "to name the job, use --name");
+        check("rowen plan --mem 64G -- x", "to set the memory per worker");
+        check("rowen job submit --cpus 4 -- x", "to set the CPUs per worker");
+        check("rowen submit --qos=high -- x", "the queue determines");
     }
 
     #[test]
     fn a_command_without_dashes_before_it_is_found() {
         let expect = "put -- before the command: rowen submit -n 2 -- python train.py --lr 1";
         check("rowen submit -n 2 python train.py --lr 1", expect);
+    }
+
+    #[test]
+    fn slurm_commands_have_equivalents() {
+        check("rowen sbatch train.sh", "use `rowen submit`");
+        check("rowen -o json squeue", "use `rowen queue`");
+        check("rowen scancel 7", "use `rowen cancel`");
+        check("rowen history", "use `rowen job history`");
+    }
+
+    #[test]
+    fn a_job_id_after_a_list_command_suggests_job_show() {
+        for line in ["rowen queue 7", "rowen queue --me 7", "rowen job history 7"] {
+            check(line, "to show one job and its event history, use `rowen job show 7`");
+        }
     }
 
     #[test]

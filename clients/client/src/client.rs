@@ -13,12 +13,10 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tonic::service::interceptor::InterceptedService;
 use tonic::{Response, Status};
 
-use crate::args::ClusterArgs;
 use crate::connect::connect;
 use crate::error::{CallError, PATIENCE, may_pass, wants_tls};
-use crate::headers::{Channel, Headers, is_local, own_token};
+use crate::headers::{Channel, Headers, is_local};
 use crate::logins::{self, Login};
-use crate::print::note;
 
 /// How long the first replica may take to answer: one that is frozen, or cut off from the others,
 /// takes requests and says nothing. Doubles with each try, for requests that take their time.
@@ -26,6 +24,22 @@ const FIRST_TRY: Duration = Duration::from_secs(2);
 /// First pause between two tries; doubles up to the second. A new leader is there within a second,
 /// so a client that sleeps longer would be most of what a user waits for.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(100));
+
+/// The cluster to connect to, and the credentials to use.
+#[derive(Clone, Default)]
+pub struct Options {
+    /// Replica addresses as HOST:PORT, tried in order.
+    pub addrs: Vec<String>,
+    /// The directory with `ca.crt` and, for a client certificate, `tls.crt` and `tls.key`. `None` disables TLS.
+    pub tls: Option<PathBuf>,
+    /// A bearer token. It is sent only over TLS or to this machine.
+    pub token: Option<String>,
+    /// Read consistency: `linearizable` (the default), `stale` or a log index.
+    pub read: Option<String>,
+}
+
+/// A callback that receives the log index of a response.
+type OnIndex = Box<dyn Fn(u64) + Send + Sync>;
 
 /// A client of one cluster.
 pub struct Client {
@@ -39,6 +53,7 @@ pub struct Client {
     tls: Option<PathBuf>,
     /// Made of the files in `tls` when first used.
     connector: Option<Connector>,
+    on_index: Option<OnIndex>,
 }
 
 struct Open {
@@ -47,26 +62,25 @@ struct Open {
 }
 
 impl Client {
-    /// A client of the cluster that the flags, or else ROWEN_ADDR, name. Connects when first used.
-    pub fn new(args: &ClusterArgs) -> Client {
-        let (addrs, token) = match args.own_agent() {
-            Some((addr, secret)) => (vec![addr], Some(secret)),
-            None => {
-                let addrs = args.addresses();
-                let token = own_token(args, &addrs);
-                (addrs, token)
-            }
-        };
+    /// Creates a client. It connects on the first call.
+    pub fn new(options: Options) -> Client {
+        let Options { addrs, tls, token, read } = options;
         Client {
-            headers: Headers::new(args, token),
+            headers: Headers::new(read, token),
             addrs,
             open: None,
             answered: false,
             id: random_id(),
             seq: 0,
-            tls: args.tls.clone(),
+            tls,
             connector: None,
+            on_index: None,
         }
+    }
+
+    /// Calls `callback` with the log index of each response that reports one.
+    pub fn on_index(&mut self, callback: impl Fn(u64) + Send + Sync + 'static) {
+        self.on_index = Some(Box::new(callback));
     }
 
     /// Whether the way to the cluster is safe: over TLS, or on this machine, so that no third party reads along or
@@ -122,7 +136,7 @@ impl Client {
                     match answer {
                         Ok(Ok(response)) => {
                             self.answered = true;
-                            self.say_index(&response);
+                            self.report_index(&response);
                             return Ok(response.into_inner());
                         }
                         Ok(Err(status)) if may_pass(&status) => {
@@ -161,13 +175,11 @@ impl Client {
         }
     }
 
-    /// Says of which log index the answer is, where `--read` asked for a certain freshness.
-    fn say_index<T>(&self, response: &Response<T>) {
-        let index =
-            response.metadata().get(rowen_api::INDEX_KEY).and_then(|index| index.to_str().ok());
-        if let (Some(read), Some(index)) = (&self.headers.read, index) {
-            let read = read.to_str().unwrap_or_default();
-            note(&format!("as of log index {index} (--read {read})"));
+    fn report_index<T>(&self, response: &Response<T>) {
+        let index = response.metadata().get(rowen_api::INDEX_KEY);
+        let index = index.and_then(|index| index.to_str().ok()?.parse().ok());
+        if let (Some(callback), Some(index)) = (&self.on_index, index) {
+            callback(index);
         }
     }
 
@@ -201,7 +213,7 @@ impl Client {
                 return Err(CallError::Unreachable { addrs: self.addrs.join(","), why });
             }
         }
-        Ok(self.open.as_ref().expect("it was opened above"))
+        Ok(self.open.as_ref().expect("the connection was opened above"))
     }
 
     /// Leaves the replica that gave `status`: for the leader that it names, else for the next.
@@ -220,8 +232,8 @@ impl Client {
 /// 128 random bits in hexadecimal: no two processes of all clusters share a request id.
 pub fn random_id() -> String {
     let mut bytes = [0; 16];
-    getrandom::fill(&mut bytes).expect("Linux gives random bytes to every process");
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    getrandom::fill(&mut bytes).expect("getrandom is always available on Linux");
+    hex::encode(bytes)
 }
 
 #[cfg(test)]
@@ -229,12 +241,15 @@ mod tests {
     use tonic::transport::Endpoint;
 
     use super::*;
-    use crate::services::cluster;
+
+    fn client(addrs: &[&str]) -> Client {
+        let addrs = addrs.iter().map(|addr| (*addr).to_owned()).collect();
+        Client::new(Options { addrs, ..Options::default() })
+    }
 
     #[test]
     fn request_ids_differ_and_rise() {
-        let args = ClusterArgs::default();
-        let (mut a, mut b) = (Client::new(&args), Client::new(&args));
+        let (mut a, mut b) = (client(&[]), client(&[]));
         let (first, second) = (a.request_id().unwrap(), a.request_id().unwrap());
         assert_eq!((first.seq, second.seq), (1, 2));
         assert_eq!(first.client, second.client);
@@ -244,10 +259,9 @@ mod tests {
 
     #[test]
     fn a_leader_that_is_named_goes_first() {
-        let args = ClusterArgs { addr: vec!["a:1".into(), "b:1".into()], ..Default::default() };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let _guard = runtime.enter();
-        let mut client = Client::new(&args);
+        let mut client = client(&["a:1", "b:1"]);
         let open = || Open {
             addr: "a:1".into(),
             channel: InterceptedService::new(
@@ -271,9 +285,8 @@ mod tests {
         let listen = || std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let (frozen, other) = (listen(), listen());
         let addr = |listener: &std::net::TcpListener| listener.local_addr().unwrap().to_string();
-        let addrs = vec![addr(&frozen), addr(&other)];
-        let args = ClusterArgs { addr: addrs, ..Default::default() };
-        let (mut client, asked) = (Client::new(&args), std::cell::Cell::new(0));
+        let mut client = client(&[&addr(&frozen), &addr(&other)]);
+        let asked = std::cell::Cell::new(0);
         let answer = client.call((), |_, ()| {
             asked.set(asked.get() + 1);
             let times = asked.get();
@@ -291,15 +304,7 @@ mod tests {
     #[tokio::test]
     async fn nothing_listens() {
         // Port 1 is reserved and closed on any machine that runs tests.
-        let args = ClusterArgs { addr: vec!["127.0.0.1:1".into()], ..Default::default() };
-        let mut client = Client::new(&args);
-        let request = rowen_api::v1::GetStatusRequest::default();
-        let call = client.call(request, |ch, r| async move { cluster(ch).get_status(r).await });
-        let error = call.await.unwrap_err().to_string();
-        assert_eq!(
-            error,
-            "cannot reach rowen at 127.0.0.1:1: connection refused; \
-             start one with `rowen dev` or set ROWEN_ADDR"
-        );
+        let error = client(&["127.0.0.1:1"]).get_status(Default::default()).await.unwrap_err();
+        assert!(matches!(error, CallError::Unreachable { why, .. } if why == "connection refused"));
     }
 }

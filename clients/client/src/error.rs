@@ -12,7 +12,9 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(15);
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
     /// No address of the list accepts a connection.
-    #[error("cannot reach rowen at {addrs}: {why}; start one with `rowen dev` or set ROWEN_ADDR")]
+    #[error(
+        "cannot reach rowen at {addrs}: {why}; start a cluster with `rowen dev` or set ROWEN_ADDR"
+    )]
     Unreachable {
         /// What was tried.
         addrs: String,
@@ -26,7 +28,7 @@ pub enum CallError {
         addr: String,
     },
     /// The cluster does not accept the certificate.
-    #[error("rowen at {addr} does not take this certificate: {why}")]
+    #[error("rowen at {addr} rejected this certificate: {why}")]
     CertificateRefused {
         /// Who was asked.
         addr: String,
@@ -37,7 +39,7 @@ pub enum CallError {
     #[error("{0}")]
     NoCertificate(String),
     /// An address that is none.
-    #[error("--addr {addr:?} is no address; write HOST:PORT")]
+    #[error("--addr {addr:?} is not a valid address; use HOST:PORT")]
     BadAddress {
         /// As given.
         addr: String,
@@ -49,7 +51,7 @@ pub enum CallError {
         status: Box<Status>,
     },
     /// Connected, but nothing came back.
-    #[error("no answer from rowen at {addr} within {} s", PATIENCE.as_secs())]
+    #[error("no response from rowen at {addr} within {} s", PATIENCE.as_secs())]
     Silent {
         /// Who was asked.
         addr: String,

@@ -1,13 +1,8 @@
 //! The metadata sent with every request: the required read consistency and the caller's credentials.
 
-use std::env;
-
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::{Interceptor, interceptor::InterceptedService};
 use tonic::{Request, Status};
-
-use crate::args::ClusterArgs;
-use crate::logins;
 
 /// A connection that adds [`Headers`] to every request.
 pub type Channel = InterceptedService<tonic::transport::Channel, Headers>;
@@ -15,16 +10,15 @@ pub type Channel = InterceptedService<tonic::transport::Channel, Headers>;
 /// The headers of a client's requests.
 #[derive(Clone, Default)]
 pub struct Headers {
-    /// What `--read` says.
-    pub(crate) read: Option<MetadataValue<Ascii>>,
+    /// The read consistency.
+    read: Option<MetadataValue<Ascii>>,
     /// What shows who asks, where no certificate does.
     token: Option<MetadataValue<Ascii>>,
 }
 
 impl Headers {
-    pub(crate) fn new(args: &ClusterArgs, token: Option<String>) -> Headers {
-        let read = args.read.as_ref().and_then(|read| read.parse().ok()); // clap has checked it
-        Headers { read, token: token.and_then(bearer) }
+    pub(crate) fn new(read: Option<String>, token: Option<String>) -> Headers {
+        Headers { read: read.and_then(|read| read.parse().ok()), token: token.and_then(bearer) }
     }
 
     /// Shows this token from now on; false: there is none.
@@ -54,16 +48,6 @@ impl Interceptor for Headers {
 
 fn bearer(token: String) -> Option<MetadataValue<Ascii>> {
     format!("Bearer {token}").parse().ok()
-}
-
-/// What this account shows to a cluster: the token of ROWEN_TOKEN, or of its login there. There is no flag for a token,
-/// since all users of a machine see the arguments of its processes.
-pub(crate) fn own_token(args: &ClusterArgs, addrs: &[String]) -> Option<String> {
-    let token = env::var("ROWEN_TOKEN").ok().filter(|token| !token.is_empty());
-    // A certificate already says who asks, perhaps with rights that the login lacks.
-    let is_known = args.tls.as_ref().is_some_and(|folder| folder.join("tls.crt").exists());
-    let login = || logins::find(addrs, args.tls.is_some()).filter(|_| !is_known);
-    token.or_else(|| Some(login()?.token))
 }
 
 /// Whether an address is on this machine.

@@ -39,7 +39,7 @@ pub(crate) fn find(addrs: &[String], by_tls: bool) -> Option<Login> {
 
 /// Keeps the login for a cluster; `None` forgets the one it had.
 pub(crate) fn keep(addrs: &[String], login: Option<&Login>) -> anyhow::Result<()> {
-    let path = path().context("HOME: is not set")?;
+    let path = path().context("HOME is not set")?;
     let mut logins = read();
     for addr in addrs {
         match login {
@@ -47,6 +47,6 @@ pub(crate) fn keep(addrs: &[String], login: Option<&Login>) -> anyhow::Result<()
             None => logins.remove(addr),
         };
     }
-    fs::create_dir_all(path.parent().expect("it lies in a folder"))?;
+    fs::create_dir_all(path.parent().expect("the path has a parent directory"))?;
     rowen_tls::write_secret(&path, &serde_json::to_string(&logins)?)
 }

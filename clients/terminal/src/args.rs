@@ -4,6 +4,9 @@ use std::env;
 use std::path::PathBuf;
 
 use clap::Args;
+use rowen_client::{Client, Options};
+
+use crate::note;
 
 /// Where `rowen dev` listens unless told otherwise.
 const DEFAULT_ADDR: &str = "127.0.0.1:7077";
@@ -55,8 +58,31 @@ fn freshness(text: &str) -> Result<String, String> {
 }
 
 impl ClusterArgs {
+    /// Creates a client for the selected cluster. It connects on the first call.
+    ///
+    /// The token comes from ROWEN_TOKEN or a saved login. There is no option for a token, because all users of a machine
+    /// can read process arguments.
+    pub fn client(&self) -> Client {
+        let (addrs, token) = match self.own_agent() {
+            Some((addr, secret)) => (vec![addr], Some(secret)),
+            None => (self.addresses(), env::var("ROWEN_TOKEN").ok().filter(|t| !t.is_empty())),
+        };
+        // A certificate takes precedence over a login, which may have fewer permissions.
+        let has_certificate = self.tls.as_ref().is_some_and(|dir| dir.join("tls.crt").exists());
+        let uses_login = token.is_none() && !has_certificate;
+        let mut client =
+            Client::new(Options { addrs, tls: self.tls.clone(), token, read: self.read.clone() });
+        if uses_login {
+            client.use_login();
+        }
+        if let Some(read) = self.read.clone() {
+            client.on_index(move |index| note(&format!("as of log index {index} (--read {read})")));
+        }
+        client
+    }
+
     /// The addresses of the flag, else those of ROWEN_ADDR, else the usual one.
-    pub(crate) fn addresses(&self) -> Vec<String> {
+    fn addresses(&self) -> Vec<String> {
         let split = |text: String| text.split(',').map(str::to_owned).collect::<Vec<_>>();
         let given = if self.addr.is_empty() {
             env::var("ROWEN_ADDR").map(split).unwrap_or_default()
@@ -73,7 +99,7 @@ impl ClusterArgs {
 
     /// A task that was told no cluster asks the agent of its node, which passes the calls on in the name of the job's
     /// user. The address of that agent, and the secret that shows which task asks.
-    pub(crate) fn own_agent(&self) -> Option<(String, String)> {
+    fn own_agent(&self) -> Option<(String, String)> {
         let is_set = |name| env::var_os(name).is_some_and(|value| !value.is_empty());
         if !self.addr.is_empty()
             || self.tls.is_some()
@@ -82,7 +108,7 @@ impl ClusterArgs {
         {
             return None;
         }
-        let url = env::var(rowen_agent::env::NOTICE_URL).ok()?;
+        let url = env::var(rowen_api::NOTICE_URL).ok()?;
         let (addr, path) = url.strip_prefix("http://")?.split_once('/')?;
         Some((addr.to_owned(), path.rsplit('/').next()?.to_owned()))
     }

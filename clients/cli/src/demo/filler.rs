@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use rowen_client::note;
+use rowen_terminal::note;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::signal::unix::{SignalKind, signal};
@@ -41,11 +41,11 @@ impl Filler {
     fn parse(mut args: impl Iterator<Item = String>) -> Result<Filler> {
         let mut filler = Filler { warm: Duration::ZERO, drain: Duration::from_millis(150) };
         while let Some(flag) = args.next() {
-            let value = args.next().with_context(|| format!("{flag} wants a value"))?;
+            let value = args.next().with_context(|| format!("{flag} requires a value"))?;
             match flag.as_str() {
                 "--warm-ms" => filler.warm = Duration::from_millis(value.parse()?),
                 "--drain-ms" => filler.drain = Duration::from_millis(value.parse()?),
-                _ => bail!("no option {flag}"),
+                _ => bail!("unknown option {flag}"),
             }
         }
         Ok(filler)
@@ -75,7 +75,7 @@ impl Filler {
     async fn accept(&self) -> Result<()> {
         tokio::time::sleep(self.warm).await;
         let port = std::env::var("ROWEN_PORT").context("ROWEN_PORT is not set")?;
-        let port: u16 = port.parse().context("ROWEN_PORT is no port")?;
+        let port: u16 = port.parse().context("ROWEN_PORT is not a port number")?;
         let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await;
         let listener = listener.with_context(|| format!("cannot listen on port {port}"))?;
         loop {

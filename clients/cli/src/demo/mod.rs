@@ -62,7 +62,10 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
 }
 
 async fn play(args: &Args, folder: &Path, screen: &mut Screen) -> Result<Report> {
-    let exe = std::env::current_exe()?.to_str().context("my path is not UTF-8")?.to_string();
+    let exe = std::env::current_exe()?
+        .to_str()
+        .context("the path of the rowen executable is not valid UTF-8")?
+        .to_string();
     screen.step("a cluster of real processes; its GPUs are simulated");
     let options = Options {
         data: folder.to_path_buf(),
@@ -78,7 +81,7 @@ async fn play(args: &Args, folder: &Path, screen: &mut Screen) -> Result<Report>
     let mut demo = Demo { crash, seed, screen, cluster, rpc, journal, exe, checks, figures };
     let before = demo.rpc.status().await?;
     if let Err(error) = steps::all(&mut demo).await {
-        demo.check("every step comes to its end", false, format!("{error:#}"));
+        demo.check("every step completes", false, format!("{error:#}"));
     }
     let state_hash = close_books(&mut demo, &before).await;
     let command = if args.crash { "demo --crash" } else { "demo" };
@@ -90,7 +93,7 @@ async fn play(args: &Args, folder: &Path, screen: &mut Screen) -> Result<Report>
 /// The last checks and the figures of the whole demo, also after a step that failed. Gives the hash of the state.
 async fn close_books(demo: &mut Demo<'_>, before: &ClusterStatus) -> Option<String> {
     if let Err(error) = steps::books::close(demo, before).await {
-        demo.check("the books can be closed", false, format!("{error:#}"));
+        demo.check("the final checks complete", false, format!("{error:#}"));
     }
     demo.rpc.status().await.ok().map(|status| status.state_hash)
 }

@@ -30,10 +30,10 @@ impl Place {
             return Ok(Place { rank: 0, world: 1, master: String::new(), port: 0 });
         }
         Ok(Place {
-            rank: variable("RANK")?.parse().context("RANK is no number")?,
-            world: variable("WORLD_SIZE")?.parse().context("WORLD_SIZE is no number")?,
+            rank: variable("RANK")?.parse().context("RANK is not a number")?,
+            world: variable("WORLD_SIZE")?.parse().context("WORLD_SIZE is not a number")?,
             master: variable("MASTER_ADDR")?,
-            port: variable("MASTER_PORT")?.parse().context("MASTER_PORT is no port")?,
+            port: variable("MASTER_PORT")?.parse().context("MASTER_PORT is not a port number")?,
         })
     }
 }
@@ -54,7 +54,9 @@ impl Ring {
         if place.world == 1 {
             return Ok(Ring { place, neighbours: None });
         }
-        timeout(RENDEZVOUS, join(place)).await.context("the ranks did not meet within 60 s")?
+        timeout(RENDEZVOUS, join(place))
+            .await
+            .context("the rendezvous did not complete within 60 s")?
     }
 
     /// Replaces each element by its sum over all ranks: reduce-scatter, then all-gather.
@@ -119,7 +121,10 @@ async fn join(place: Place) -> Result<Ring> {
         async {
             let (mut left, _) = mine.accept().await?;
             let rank = left.read_u32().await?;
-            ensure!((rank + 1) % place.world == place.rank, "rank {rank} is not my left neighbour");
+            ensure!(
+                (rank + 1) % place.world == place.rank,
+                "rank {rank} is not this rank's left neighbor"
+            );
             Ok(left)
         }
     )?;
@@ -135,8 +140,10 @@ async fn host(place: &Place, my_port: u16) -> Result<Vec<SocketAddr>> {
     for _ in 1..place.world {
         let (mut guest, from) = listener.accept().await?;
         let (rank, port) = (guest.read_u32().await?, guest.read_u16().await?);
-        let seat = guests.get_mut(rank as usize).with_context(|| format!("no rank {rank} here"))?;
-        ensure!(seat.is_none() && rank != 0, "two processes say that they are rank {rank}");
+        let seat = guests
+            .get_mut(rank as usize)
+            .with_context(|| format!("rank {rank} is out of range"))?;
+        ensure!(seat.is_none() && rank != 0, "two processes claim rank {rank}");
         *seat = Some((guest, SocketAddr::new(from.ip(), port)));
     }
     // The address of rank 0 is the one at which the others reached it.
@@ -168,9 +175,12 @@ async fn register(place: &Place, my_port: u16) -> Result<Vec<SocketAddr>> {
     master.write_u16(my_port).await?;
     let mut text = String::new();
     master.read_to_string(&mut text).await?;
-    let table: Vec<SocketAddr> =
-        text.lines().map(str::parse).collect::<Result<_, _>>().context("rank 0 sent nonsense")?;
-    ensure!(table.len() == place.world as usize, "rank 0 ended before all ranks were there");
+    let table: Vec<SocketAddr> = text
+        .lines()
+        .map(str::parse)
+        .collect::<Result<_, _>>()
+        .context("rank 0 sent an invalid address table")?;
+    ensure!(table.len() == place.world as usize, "rank 0 exited before all ranks had joined");
     Ok(table)
 }
 

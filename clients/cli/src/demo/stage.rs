@@ -116,6 +116,6 @@ pub(super) async fn until<T>(
     };
     match tokio::time::timeout(limit, answer).await {
         Ok(answer) => Ok(answer),
-        Err(_) => bail!("waited {} s in vain for {what}", limit.as_secs()),
+        Err(_) => bail!("timed out after {} s waiting for {what}", limit.as_secs()),
     }
 }

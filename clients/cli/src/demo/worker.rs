@@ -8,7 +8,8 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use rowen_client::{boottime_ns, note};
+use rowen_client::boottime_ns;
+use rowen_terminal::note;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::ring::{Place, Ring};
@@ -46,14 +47,14 @@ impl Work {
         let (elements, pause) = (mib(2)?, Duration::ZERO);
         let mut work = Work { elements, rounds: 5, pause, until: None, stamp: None };
         while let Some(flag) = args.next() {
-            let value = args.next().with_context(|| format!("{flag} wants a value"))?;
+            let value = args.next().with_context(|| format!("{flag} requires a value"))?;
             match flag.as_str() {
                 "--mib" => work.elements = mib(value.parse()?)?,
                 "--rounds" => work.rounds = value.parse()?,
                 "--pause-ms" => work.pause = Duration::from_millis(value.parse()?),
                 "--until" => work.until = Some(value.into()),
                 "--stamp" => work.stamp = Some(value.into()),
-                _ => bail!("no option {flag}"),
+                _ => bail!("unknown option {flag}"),
             }
         }
         Ok(work)
@@ -62,9 +63,7 @@ impl Work {
     fn run(self, started_ns: u64) -> Result<ExitCode> {
         if let Some(folder) = &self.stamp {
             let name = std::env::var("ROWEN_JOB_ID").unwrap_or_else(|_| "bare".into());
-            let temporary = folder.join(format!("{name}.new"));
-            std::fs::write(&temporary, started_ns.to_string())?;
-            std::fs::rename(temporary, folder.join(name))?;
+            crate::atomic::replace(&folder.join(name), &started_ns.to_string())?;
             return Ok(ExitCode::SUCCESS);
         }
         let journal = Journal::begin()?;
@@ -81,7 +80,7 @@ impl Work {
         };
         let code = match done {
             Some(Ok(line)) => {
-                rowen_client::line(&line)?;
+                rowen_terminal::line(&line)?;
                 ExitCode::SUCCESS
             }
             Some(Err(error)) => {
@@ -132,7 +131,7 @@ impl Work {
 }
 
 fn mib(mib: usize) -> Result<usize> {
-    ensure!((1..=1024).contains(&mib), "--mib: {mib} is not within 1 to 1024");
+    ensure!((1..=1024).contains(&mib), "--mib: {mib} is not between 1 and 1024");
     Ok(mib << 17)
 }
 
@@ -151,7 +150,7 @@ fn check(vector: &[u64], world: u32, round: u32) -> Result<()> {
         .find(|(i, value)| **value != world * (world + 1) / 2 * (*i as u64) + world * round);
     match wrong {
         None => Ok(()),
-        Some((i, value)) => bail!("round {round}: element {i} is {value}, a wrong sum"),
+        Some((i, value)) => bail!("round {round}: element {i} has the incorrect sum {value}"),
     }
 }
 

@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use rowen_api::v1::Fabric;
-use rowen_client::{Printable, line};
 use rowen_local::{Cluster, Options, Timing, fabric, free_address, interrupted};
 use rowen_server::convert::fabric_to_proto;
-
-use crate::files::{Source, read_fabric};
+use rowen_spec::{Source, read_fabric};
+use rowen_terminal::{Printable, line};
+use rowen_views::DevReadyView;
 
 /// Where clients look unless told otherwise.
 const USUAL: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 7077);
@@ -81,10 +81,10 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
             () = &mut interrupted => break,
         }
         for name in cluster.revive().await? {
-            say(&format!("the {name} had ended and was started again"));
+            say(&format!("the {name} exited and was restarted"));
         }
     }
-    say("ending every process …");
+    say("stopping all processes …");
     cluster.stop()?;
     Ok(ExitCode::SUCCESS)
 }
@@ -109,13 +109,21 @@ fn options(args: &Args, data: PathBuf) -> Result<Options> {
 }
 
 fn from_file(path: &str) -> Result<Fabric> {
-    Ok(fabric_to_proto(&read_fabric(&Source::read(path, None)?)?))
+    let (record, notes) = read_fabric(&Source::read(path, None)?)?;
+    notes.iter().for_each(rowen_terminal::note);
+    Ok(fabric_to_proto(&record))
 }
 
 fn greet(cluster: &Cluster, temporary: bool) {
     let (addr, data) = (cluster.addr(), cluster.data().display().to_string());
     let (nodes, gpus) = (cluster.node_names().len(), cluster.gpu_count());
-    let fate = if temporary { " (gone at the end; --data DIR keeps it)" } else { "" };
+    let fate = if temporary { " (deleted on exit; use --data DIR to keep it)" } else { "" };
+    // This cluster has no TLS, so the credentials for another cluster would make every command fail.
+    let unset: String = ["ROWEN_TLS", "ROWEN_TOKEN"]
+        .iter()
+        .filter(|name| std::env::var_os(name).is_some())
+        .map(|name| format!("  unset {name}\n"))
+        .collect();
     say(&format!(
         "\
 A control plane and {nodes} agents run on this machine. Their {gpus} GPUs are simulated; the
@@ -124,15 +132,16 @@ processes are real.
   control plane   {addr}
   data            {data}{fate}
   logs            {data}/logs
+  REST API        http://{addr}/v1
 
 In another terminal:
 
-  export ROWEN_ADDR={addr}
+{unset}  export ROWEN_ADDR={addr}
   rowen fabric show
   rowen submit --follow --name hello --workers 2 --gpus 8 -- sh -c 'echo rank $RANK of $WORLD_SIZE on $ROWEN_NODE'
   rowen queue --all
 
-Ctrl-C ends every process of it.
+Press Ctrl-C to stop the cluster.
 "
     ));
 }
@@ -140,17 +149,15 @@ Ctrl-C ends every process of it.
 // The file is renamed into place, so that a program that waits for it never reads half of it.
 fn write_ready(cluster: &Cluster, path: &Path) -> Result<()> {
     let (server, agents) = cluster.pids();
-    let ready = serde_json::json!({
-        "addr": cluster.addr(),
-        "data": cluster.data(),
-        "pid": std::process::id(),
-        "server_pid": server,
-        "agent_pids": agents,
-        "simulated": true,
-    });
-    let temporary = path.with_extension("new");
-    std::fs::write(&temporary, ready.to_string())
-        .and_then(|()| std::fs::rename(&temporary, path))
+    let ready = DevReadyView {
+        addr: cluster.addr(),
+        agent_pids: agents.into_iter().map(|(node, pid)| (node.to_owned(), pid)).collect(),
+        data: cluster.data().to_owned(),
+        pid: std::process::id(),
+        server_pid: server,
+        simulated: true,
+    };
+    crate::atomic::replace(path, &serde_json::to_string(&ready)?)
         .with_context(|| format!("--ready-file: cannot write {}", path.display()))
 }
 

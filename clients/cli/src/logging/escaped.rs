@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use rowen_client::escape;
+use rowen_terminal::escape;
 use tracing::{Event, Subscriber};
 use tracing_subscriber::{
     field::RecordFields,

@@ -113,7 +113,7 @@ impl Visit for Line {
             "message" => write!(self.text, "{value:?} "),
             name => write!(self.text, "{name}={value:?} "),
         };
-        written.expect("a string takes everything");
+        written.expect("writing to a String cannot fail");
         let said = self.text[from..].chars();
         let is_counted = |letter: &char| field.name() != "message" || !letter.is_ascii_digit();
         self.words.extend(said.filter(is_counted));

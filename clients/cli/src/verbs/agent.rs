@@ -11,7 +11,6 @@ use rowen_tls::Connector;
 
 use super::runtime::{interrupted, on_all_cores};
 use crate::exit::{DONE, Outcome};
-use crate::files::plain_text;
 use crate::logging;
 
 /// `agent`.
@@ -83,7 +82,7 @@ pub(crate) struct AgentArgs {
     #[arg(long, value_name = "DIR")]
     copy_logs: Option<PathBuf>,
     /// Maximum size of the filler file cache in `--dir`, for example 500GiB [default: half of the disk]
-    #[arg(long, value_name = "SIZE", value_parser = crate::files::size_bytes)]
+    #[arg(long, value_name = "SIZE", value_parser = rowen_spec::size_bytes)]
     cache_size: Option<u64>,
 }
 
@@ -111,7 +110,7 @@ fn config(args: AgentArgs, tls: Option<&Path>) -> anyhow::Result<Config> {
     let runtime =
         args.container_runtime.map(|name| Runtime::open_with(&name, plain_text)).transpose();
     let container_runtime = runtime.context("--container-runtime")?;
-    let shim = std::env::current_exe().context("cannot find my own executable")?;
+    let shim = std::env::current_exe().context("cannot find the rowen executable")?;
     let cgroup = !args.no_cgroup;
     Ok(Config {
         node: args.node,
@@ -150,10 +149,14 @@ fn catalogue(file: PathBuf, dir: &Path) -> anyhow::Result<PathBuf> {
     Ok(copy)
 }
 
+fn plain_text(path: &Path) -> anyhow::Result<String> {
+    Ok(rowen_spec::plain_text(path)?)
+}
+
 /// Where other nodes reach this one, unless told otherwise.
 fn host_name() -> anyhow::Result<String> {
-    let name = nix::unistd::gethostname().context("cannot read the host's name; add --addr")?;
-    name.into_string().ok().context("the host's name is not UTF-8; add --addr")
+    let name = nix::unistd::gethostname().context("cannot read the host name; add --addr")?;
+    name.into_string().ok().context("the host name is not valid UTF-8; add --addr")
 }
 
 #[cfg(test)]

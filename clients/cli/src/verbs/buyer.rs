@@ -2,12 +2,11 @@
 
 use clap::{Args, Subcommand};
 use rowen_api::v1::{AdjustRequest, ListBuyersRequest, SetBuyerRequest};
-use rowen_client::market;
 use rowen_state::LeaseKind;
+use rowen_views::BuyerChangedView;
 
 use super::session::Session;
 use crate::exit::Outcome;
-use crate::files;
 use crate::output::market as output;
 
 /// Subcommands of `rowen buyer`.
@@ -24,13 +23,13 @@ pub(crate) enum BuyerVerb {
         /// Credit limit: the most that the buyer may owe (required for a new buyer).
         ///
         /// Leases that have not been billed yet count against the limit. Use 0 to block further purchases.
-        #[arg(long, value_name = "DOLLARS", value_parser = files::dollars)]
+        #[arg(long, value_name = "DOLLARS", value_parser = rowen_spec::dollars)]
         credit: Option<u64>,
         /// Kinds of leases that the buyer may buy [default: all]
         #[arg(long, value_name = "KIND,...", value_delimiter = ',')]
         kinds: Vec<LeaseKind>,
         /// Approve one purchase of up to this amount that exceeds `market set --approval-above`.
-        #[arg(long, value_name = "DOLLARS", value_parser = files::dollars)]
+        #[arg(long, value_name = "DOLLARS", value_parser = rowen_spec::dollars)]
         approve: Option<u64>,
         /// A line of the buyer's address on invoices (repeat for each line).
         #[arg(long, value_name = "LINE")]
@@ -67,18 +66,14 @@ pub(super) async fn run(session: &mut Session, verb: BuyerVerb) -> Outcome {
         BuyerVerb::Set { tenant, credit, kinds, approve, address } => {
             let kinds = kinds.into_iter().map(|kind| kind.as_str().to_owned()).collect();
             let request = SetBuyerRequest {
-                request: session.client.request_id(),
+                request: None,
                 tenant: tenant.clone(),
                 credit_micros: credit,
                 kinds,
                 approved_micros: approve,
                 address: address.map(|lines| lines.join("\n")),
             };
-            let index = session
-                .client
-                .call(request, |ch, r| async move { market(ch).set_buyer(r).await })
-                .await?
-                .index;
+            let index = session.client.set_buyer(request).await?.index;
             let limit = credit.map_or(String::new(), |micros| {
                 format!(" with a credit limit of {}", output::money(micros))
             });
@@ -87,17 +82,14 @@ pub(super) async fn run(session: &mut Session, verb: BuyerVerb) -> Outcome {
                     format!("Approved one purchase of up to {}.", output::money(micros))
                 }
                 None => format!(
-                    "`rowen token create NAME --role buyer --tenant {tenant}` gives it access."
+                    "To give it access, run `rowen token create NAME --role buyer --tenant {tenant}`."
                 ),
             };
             let said = format!("Set buyer {tenant}{limit}. {next}");
-            session.changed("buyer", &tenant, index, &said)
+            session.done(&BuyerChangedView::new(&tenant, index), &said)
         }
         BuyerVerb::List => {
-            let listed = session
-                .client
-                .call(ListBuyersRequest {}, |ch, r| async move { market(ch).list_buyers(r).await })
-                .await?;
+            let listed = session.client.list_buyers(ListBuyersRequest {}).await?;
             session.print(&listed, |listed| output::buyers(&listed.buyers, session.out.colour))
         }
         BuyerVerb::Paid(args) => adjust(session, args, true).await,
@@ -111,29 +103,23 @@ async fn adjust(
     is_payment: bool,
 ) -> Outcome {
     let request = AdjustRequest {
-        request: session.client.request_id(),
+        request: None,
         tenant: tenant.clone(),
         amount_micros: amount,
         is_payment,
         reason,
     };
-    let index = session
-        .client
-        .call(request, |ch, r| async move { market(ch).adjust(r).await })
-        .await?
-        .index;
+    let index = session.client.adjust(request).await?.index;
     let what = if is_payment { "payment" } else { "correction" };
-    session.changed(
-        "buyer",
-        &tenant,
-        index,
-        &format!("Booked a {what} of {} for {tenant}.", output::money(amount)),
+    session.done(
+        &BuyerChangedView::new(&tenant, index),
+        &format!("Recorded a {what} of {} for {tenant}.", output::money(amount)),
     )
 }
 
 fn signed(text: &str) -> Result<i64, String> {
     let (sign, plain) = text.strip_prefix('-').map_or((1, text), |plain| (-1, plain));
-    i64::try_from(files::dollars(plain)?)
+    i64::try_from(rowen_spec::dollars(plain)?)
         .map(|micros| sign * micros)
         .map_err(|_| format!("{text} is too large"))
 }

@@ -5,18 +5,17 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use jiff::tz::TimeZone;
 use rowen_api::v1::{
-    CancelReservationRequest, GuaranteedShape, ListReservationsRequest, ReservationSpec,
-    ReserveRequest,
+    CancelReservationRequest, ListReservationsRequest, ReservationSpec, ReserveRequest,
 };
-use rowen_client::{CallError, Client, calendar};
+use rowen_client::{CallError, Client};
+use rowen_spec::Moment;
 use rowen_topology::hostlist;
+use rowen_views::{CalendarView, ReservationChangedView};
 
 use super::queue::ShapeArg;
 use super::session::{Session, WatchArgs};
 use crate::exit::{Outcome, UsageError};
-use crate::files;
-use crate::files::Moment;
-use crate::output::calendar::{self as output, CalendarView};
+use crate::output::calendar as output;
 
 /// `calendar`: shows all reservations, or runs a subcommand.
 #[derive(Debug, Args)]
@@ -71,16 +70,16 @@ pub(crate) struct ReserveArgs {
     ///
     /// For example: 22:00, 2026-12-24 08:00 (both UTC), 22:00[Europe/Berlin] or +2h. By default, the reservation starts
     /// after the grace periods of all jobs and fillers on the nodes.
-    #[arg(long, value_name = "TIME", value_parser = files::moment)]
+    #[arg(long, value_name = "TIME", value_parser = rowen_spec::moment)]
     start: Option<Moment>,
     /// Duration of the reservation.
-    #[arg(long = "for", value_name = "TIME", value_parser = files::duration)]
+    #[arg(long = "for", value_name = "TIME", value_parser = rowen_spec::duration)]
     length: Duration,
     /// Repeat at this interval, measured from start to start, for example 1d or 7d.
-    #[arg(long, value_name = "TIME", value_parser = files::duration)]
+    #[arg(long, value_name = "TIME", value_parser = rowen_spec::duration)]
     every: Option<Duration>,
     /// For this long after the start, keep fillers off reserved nodes that the queue is not using yet.
-    #[arg(long, value_name = "TIME", value_parser = files::duration)]
+    #[arg(long, value_name = "TIME", value_parser = rowen_spec::duration)]
     keep_empty: Option<Duration>,
     /// Allow jobs without a time limit on the nodes until the reservation starts.
     ///
@@ -103,24 +102,21 @@ pub(super) async fn run(session: &mut Session, args: CalendarArgs) -> Outcome {
 }
 
 async fn fetch(client: &mut Client) -> Result<CalendarView, CallError> {
-    let list = |ch, r| async move { calendar(ch).list_reservations(r).await };
-    Ok(CalendarView::new(&client.call(ListReservationsRequest {}, list).await?))
+    Ok(CalendarView::new(&client.list_reservations(ListReservationsRequest {}).await?))
 }
 
 async fn reserve(session: &mut Session, args: ReserveArgs) -> Outcome {
     let nodes = args.nodes.as_deref().map_or(Ok(Vec::new()), hostlist::expand);
-    let nodes = nodes.map_err(|error| UsageError(format!("--nodes: {error}; write n[1-4],n9")))?;
+    let nodes = nodes.map_err(|error| {
+        UsageError(format!("--nodes: {error}; use a host list such as n[1-4],n9"))
+    })?;
     let ms = |time: Duration| time.as_millis() as u64;
     let shape = args.shape.and_then(|shape| shape.0);
     let spec = ReservationSpec {
         name: args.name,
         queue: args.queue.unwrap_or_default(),
         tenant: args.tenant.unwrap_or_default(),
-        shape: shape.map(|(count, level, nodes)| GuaranteedShape {
-            count,
-            level: level.to_string(),
-            nodes,
-        }),
+        shape,
         nodes,
         start_unix_ms: args.start.as_ref().map_or(0, |start| start.unix_ms),
         duration_ms: ms(args.length),
@@ -129,20 +125,17 @@ async fn reserve(session: &mut Session, args: ReserveArgs) -> Outcome {
         evicts: args.evict,
     };
     let name = spec.name.clone();
-    let request = ReserveRequest { request: session.client.request_id(), spec: Some(spec) };
-    let send = |ch, r| async move { calendar(ch).reserve(r).await };
-    let index = session.client.call(request, send).await?.index;
+    let request = ReserveRequest { request: None, spec: Some(spec) };
+    let index = session.client.reserve(request).await?.index;
     let view = fetch(&mut session.client).await?;
     let zone = args.start.and_then(|start| start.zone).unwrap_or_else(TimeZone::system);
-    let said = view.said_of(&name, &zone).unwrap_or_default();
-    session.changed("reservation", &name, index, &format!("Reserved {name}{said}."))
+    let said = output::said_of(&view, &name, &zone).unwrap_or_default();
+    session.done(&ReservationChangedView::new(&name, index), &format!("Reserved {name}{said}."))
 }
 
 async fn cancel(session: &mut Session, name: &str) -> Outcome {
-    let request =
-        CancelReservationRequest { request: session.client.request_id(), name: name.to_owned() };
-    let send = |ch, r| async move { calendar(ch).cancel_reservation(r).await };
-    let index = session.client.call(request, send).await?.index;
+    let request = CancelReservationRequest { request: None, name: name.to_owned() };
+    let index = session.client.cancel_reservation(request).await?.index;
     let text = format!("Cancelled reservation {name}.");
-    session.changed("reservation", name, index, &text)
+    session.done(&ReservationChangedView::new(name, index), &text)
 }

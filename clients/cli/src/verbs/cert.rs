@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use rowen_api::v1::RevokeCertificatesRequest;
-use rowen_client::{access, note, now_ms};
+use rowen_client::now_ms;
+use rowen_terminal::note;
 use rowen_tls::{Authority, CLOCKS_APART, Certificate, DEFAULT_DAYS, Identity};
-use serde::Serialize;
+use rowen_views::{CertificateView, IdentityChangedView};
 
 use super::session::client;
 use crate::exit::{DONE, Outcome, UsageError};
@@ -74,15 +75,6 @@ pub(crate) struct IssueArgs {
     days: u32,
 }
 
-/// What is printed of a certificate for programs.
-#[derive(Serialize)]
-struct CertificateView {
-    /// ROLE/NAME.
-    identity: String,
-    issued_unix_ms: u64,
-    expires_unix_ms: u64,
-}
-
 /// `cert …`.
 pub(super) fn run(global: &GlobalArgs, verb: CertVerb) -> Outcome {
     let out = Output::new(global.output);
@@ -92,8 +84,8 @@ pub(super) fn run(global: &GlobalArgs, verb: CertVerb) -> Outcome {
             out.emit(&dir, |dir| {
                 let dir = dir.display();
                 format!(
-                    "Made a certificate authority in {dir}. Keep {dir}/ca.key secret: with it, \
-                     certificates for every role can be issued."
+                    "Created a certificate authority in {dir}. Keep {dir}/ca.key secret: it can \
+                     issue certificates for every role."
                 )
             })?;
         }
@@ -133,13 +125,12 @@ fn revoke(global: &GlobalArgs, identity: &Identity, except: Option<PathBuf>) -> 
     client(global, async |session| {
         let identity = identity.to_string();
         let request = RevokeCertificatesRequest {
-            request: session.client.request_id(),
+            request: None,
             identity: identity.clone(),
             issued_before_unix_ms: kept.as_ref().map_or(0, |kept| kept.issued_unix_ms),
             asked_unix_ms: now_ms(),
         };
-        let send = |ch, r| async move { access(ch).revoke_certificates(r).await };
-        let answer = session.client.call(request, send).await?;
+        let answer = session.client.revoke_certificates(request).await?;
         let from_ms = match answer.holds_from_unix_ms {
             0 if kept.is_none() => (now_ms() / 1_000 + 1) * 1_000, // an older build of the replica does not say it
             from_ms => from_ms,
@@ -162,7 +153,7 @@ fn revoke(global: &GlobalArgs, identity: &Identity, except: Option<PathBuf>) -> 
                 words::span(behind_ms)
             ),
         };
-        session.changed("identity", &identity, answer.index, &said)
+        session.done(&IdentityChangedView::new(&identity, answer.index), &said)
     })
 }
 

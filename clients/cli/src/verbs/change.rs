@@ -1,15 +1,12 @@
 //! `job hold`, `release`, `set` and `signal`: modify or signal existing jobs.
 
 use clap::{ArgGroup, Args};
-use rowen_api::v1::{
-    ChangeJobRequest, JobSettings, Signal, change_job_request::Change, job_settings::TimeLimit,
-};
-use rowen_client::jobs;
+use rowen_api::v1::{JobSettings, Signal, change_jobs_request::Change, job_settings::TimeLimit};
 
-use super::choice::{JobIdsArgs, QueuedTasks, SetChoiceArgs, id_of};
+use super::bulk::{self, Action};
+use super::choice::{JobIdsArgs, SetChoiceArgs};
 use super::session::Session;
 use crate::exit::{Outcome, UsageError};
-use crate::files;
 
 /// `job set`.
 #[derive(Debug, Args)]
@@ -25,7 +22,7 @@ pub(crate) struct SetArgs {
     #[arg(short = 'p', long, value_name = "N", group = "settings")]
     priority: Option<u32>,
     /// New total time limit, such as 26h; use +2h to extend the limit or `none` to remove it.
-    #[arg(short = 't', long, value_name = "TIME", value_parser = time_limit, group = "settings")]
+    #[arg(short = 't', long, value_name = "TIME", value_parser = rowen_spec::time_limit, group = "settings")]
     time_limit: Option<TimeLimit>,
     /// Move a waiting job to this queue.
     #[arg(long, value_name = "NAME", group = "settings")]
@@ -55,68 +52,55 @@ pub(crate) struct SignalArgs {
     jobs: JobIdsArgs,
 }
 
-fn time_limit(text: &str) -> Result<TimeLimit, String> {
-    if text == "none" {
-        return Ok(TimeLimit::TimeLimitMs(0));
-    }
-    match files::duration(text.trim_start_matches('+'))?.as_millis() as u64 {
-        0 => Err("write a time above 0, or `none`".to_owned()),
-        ms if text.starts_with('+') => Ok(TimeLimit::MoreTimeMs(ms)),
-        ms => Ok(TimeLimit::TimeLimitMs(ms)),
-    }
-}
-
 /// `job hold`.
 pub(super) async fn hold(session: &mut Session, args: JobIdsArgs) -> Outcome {
-    change(session, args, Change::Hold(true), "is on hold").await
+    bulk::apply(session, args, Action::new(Change::Hold(true))).await
 }
 
 /// `job release`.
 pub(super) async fn release(session: &mut Session, args: JobIdsArgs) -> Outcome {
-    change(session, args, Change::Hold(false), "is released").await
+    bulk::apply(session, args, Action::new(Change::Hold(false))).await
 }
 
 /// `job set`.
 pub(super) async fn set(session: &mut Session, args: SetArgs) -> Outcome {
     let SetArgs { ids, priority, time_limit, queue, name, throttle, choice } = args;
     let settings = Change::Set(JobSettings { name, queue, priority, time_limit, throttle });
-    change(session, JobIdsArgs { ids, choice: choice.into() }, settings, "is changed").await
+    bulk::apply(session, JobIdsArgs { ids, choice: choice.into() }, Action::new(settings)).await
 }
 
 /// `job signal`.
 pub(super) async fn signal(session: &mut Session, mut args: SignalArgs) -> Outcome {
-    // A number is not taken for a signal, because it could as well be a job.
-    let name = args.jobs.ids.pop().filter(|name| name.starts_with(char::is_alphabetic));
-    let name =
-        name.ok_or_else(|| UsageError("name the signal last: rowen job signal 12 USR1".into()))?;
-    let signal = Signal {
-        number: files::signal_number(&name).map_err(UsageError)?,
-        to_children: args.children,
-    };
-    change(session, args.jobs, Change::Signal(signal), &format!("gets {name}")).await
+    let signal_name = pop_signal(&mut args.jobs.ids)?;
+    let number = rowen_spec::signal_number(&signal_name).map_err(UsageError)?;
+    let change = Change::Signal(Signal { number, to_children: args.children });
+    bulk::apply(session, args.jobs, Action { signal_name, ..Action::new(change) }).await
 }
 
-async fn change(session: &mut Session, args: JobIdsArgs, change: Change, done: &str) -> Outcome {
-    let one = async |session: &mut Session, id: &String| {
-        let known = match change {
-            Change::Set(JobSettings { name: Some(_), .. }) => {
-                id_of(&mut session.client, id).await?
-            }
-            _ => id.clone(),
-        };
-        let request = ChangeJobRequest {
-            request: session.client.request_id(),
-            id: known,
-            change: Some(change.clone()),
-        };
-        let send = |ch, r| async move { jobs(ch).change_job(r).await };
-        let index = session.client.call(request, send).await?.index;
-        session.changed("job", id, index, &format!("Job {id} {done}."))
-    };
-    let queued = match change {
-        Change::Hold(_) => QueuedTasks::AsArray,
-        _ => QueuedTasks::OneByOne,
-    };
-    let meant = args.choice.live(&mut session.client, args.ids, queued).await?;
-    meant.each(session, one).await
+/// Removes the signal name from the end of the arguments. A number is rejected, because it could also be a job ID.
+fn pop_signal(words: &mut Vec<String>) -> Result<String, UsageError> {
+    let last = words.pop().unwrap_or_default();
+    if last.starts_with(char::is_alphabetic) {
+        return Ok(last);
+    }
+    let signal = last.parse::<i32>().ok().and_then(|n| nix::sys::signal::Signal::try_from(n).ok());
+    Err(UsageError(match signal.filter(|_| !words.is_empty()) {
+        Some(signal) => format!(
+            "{last} could be a job ID or a signal number; use the signal's name: rowen job signal {} {}",
+            words.join(" "),
+            signal.as_str().trim_start_matches("SIG")
+        ),
+        None => "the last argument must be a signal name: rowen job signal 12 USR1".to_owned(),
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_signal_number_is_rejected_with_the_right_command() {
+        let error = pop_signal(&mut vec!["7".into(), "15".into()]).unwrap_err();
+        assert!(error.0.ends_with("rowen job signal 7 TERM"), "{error}");
+    }
 }

@@ -4,29 +4,27 @@
 use std::process::ExitCode;
 
 use anyhow::{Context, bail};
-use bytes::Bytes;
-use http::{Request, StatusCode};
-use http_body_util::{BodyExt, Empty};
-use hyper_util::{client::legacy::Client, rt::TokioExecutor};
-use rowen_agent::env::NOTICE_URL;
+use reqwest::StatusCode;
+use rowen_api::NOTICE_URL;
 use tokio::runtime::Builder;
 
 use crate::exit::{DONE, Outcome, UsageError};
 
 pub(super) fn run() -> Outcome {
     let Ok(url) = std::env::var(NOTICE_URL) else {
-        let text = format!("{NOTICE_URL}: is not set; run this command inside a task of Rowen");
+        let text = format!("{NOTICE_URL} is not set; run this command inside a Rowen task");
         return Err(UsageError(text).into());
     };
-    Builder::new_current_thread().enable_all().build()?.block_on(say(&format!("{url}/checkpoint")))
+    Builder::new_current_thread().enable_all().build()?.block_on(post(&format!("{url}/checkpoint")))
 }
 
-async fn say(url: &str) -> Outcome {
-    let request = Request::post(url).body(Empty::<Bytes>::new()).context(NOTICE_URL)?;
-    let client = Client::builder(TokioExecutor::new()).build_http();
-    let answer = client.request(request).await.context("the agent of this node does not answer")?;
-    if answer.status() != StatusCode::ACCEPTED {
-        let why = answer.into_body().collect().await?.to_bytes();
+async fn post(url: &str) -> Outcome {
+    let response = crate::http_client::local()?.post(url).send().await;
+    // The URL contains the task's secret, so it must not appear in the error.
+    let response =
+        response.map_err(reqwest::Error::without_url).context("cannot reach this node's agent")?;
+    if response.status() != StatusCode::ACCEPTED {
+        let why = response.bytes().await.map_err(reqwest::Error::without_url)?;
         bail!("the agent refused the checkpoint: {}", String::from_utf8_lossy(&why).trim());
     }
     Ok(ExitCode::from(DONE))

@@ -14,17 +14,22 @@ use rowen_api::v1::{
     BackupRequest, GetStatusRequest, RemoveReplicaRequest, SetClockRequest, SetTimingRequest,
     TimingChange, TransferLeadershipRequest,
 };
-use rowen_client::{CallError, Client, cluster, note, now_ms};
-use serde::Serialize;
+use rowen_client::{CallError, Client, now_ms};
+use rowen_server::backup::BackupError;
+use rowen_terminal::note;
+use rowen_views::{
+    BackupView, ClockView, ClusterView, ReplicaChangedView, SetUpView, TimingChangedView,
+};
 
+use super::file::read_checked;
 use super::runtime::on_all_cores;
 use super::serve::{self, ServeArgs};
 use super::session::{Session, WatchArgs, client};
+use crate::atomic;
 use crate::exit::{DONE, Outcome, UsageError};
-use crate::files;
 use crate::global::GlobalArgs;
 use crate::output::Output;
-use crate::output::cluster::{self as output, ClusterView};
+use crate::output::cluster as output;
 
 /// Subcommands of `rowen cluster`.
 #[derive(Debug, Subcommand)]
@@ -100,13 +105,13 @@ pub(crate) struct TransferArgs {
 #[group(required = true, multiple = true)]
 pub(crate) struct TimingArgs {
     /// Heartbeat timeout: how long tasks may run without contact with the leader [new clusters: 10s]
-    #[arg(long, value_name = "TIME", value_parser = files::duration)]
+    #[arg(long, value_name = "TIME", value_parser = rowen_spec::duration)]
     node_lease: Option<Duration>,
     /// Interval between agent heartbeats; at most a third of --node-lease [new clusters: 1s]
-    #[arg(long, value_name = "TIME", value_parser = files::duration)]
+    #[arg(long, value_name = "TIME", value_parser = rowen_spec::duration)]
     heartbeat: Option<Duration>,
     /// Maximum time that a process takes to exit after SIGKILL; at least 500ms [new clusters: 2s]
-    #[arg(long, value_name = "TIME", value_parser = files::duration)]
+    #[arg(long, value_name = "TIME", value_parser = rowen_spec::duration)]
     kill: Option<Duration>,
     /// Maximum clock drift between two machines, in parts per million [new clusters: 1000]
     #[arg(long, value_name = "N")]
@@ -138,7 +143,7 @@ pub(crate) struct RestoreArgs {
     ///
     /// The default is the longest possible node lease. Use a shorter time only if you know which node leases were
     /// granted since the backup.
-    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = files::duration)]
+    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = rowen_spec::duration)]
     longest_lease: Duration,
     /// The replica's configuration, including its data directory and address.
     #[command(flatten)]
@@ -169,15 +174,6 @@ pub(super) fn run(global: &GlobalArgs, verb: ClusterVerb) -> Outcome {
     }
 }
 
-/// What setting up a data folder prints for programs.
-#[derive(Serialize)]
-struct SetUpView {
-    /// The id in the group.
-    replica: u64,
-    data: PathBuf,
-    addr: String,
-}
-
 fn set_up(
     out: Output,
     config: &rowen_server::Config,
@@ -197,65 +193,51 @@ fn set_up(
 
 fn restore(out: Output, args: &RestoreArgs) -> Outcome {
     let config = serve::config(&args.serve)?;
-    let bytes = fs::read(&args.file)
+    let bytes = read_backup(&args.file)
         .with_context(|| format!("cannot read the backup {}", args.file.display()))?;
     let done = set_up(out, &config, async {
         rowen_server::restore(&config, &bytes, args.longest_lease)
             .with_context(|| args.file.display().to_string())
     })?;
-    rowen_client::note(
+    rowen_terminal::note(
         "The market is closed until you run `rowen market open`. Once the replica starts, `hand_back` runs on all nodes \
          that were for sale.",
     );
     Ok(done)
 }
 
+fn read_backup(file: &Path) -> anyhow::Result<Vec<u8>> {
+    // The start of a valid backup is reported as truncated, but never at offset 0.
+    read_checked(File::open(file)?, |start| match rowen_server::backup::read(start) {
+        Err(error @ BackupError::Damaged { at: 0, .. }) => Err(error.into()),
+        _ => Ok(()),
+    })
+}
+
 async fn status(session: &mut Session, args: WatchArgs) -> Outcome {
     let colour = session.out.colour;
     let fetch = async |client: &mut Client| {
         let request = GetStatusRequest { ask_replicas: true, skip_invariants: true };
-        let get = |ch, r| async move { cluster(ch).get_status(r).await };
-        Ok(ClusterView::new(&client.call(request, get).await?))
+        Ok(ClusterView::new(&client.get_status(request).await?))
     };
     session.list(args.watch, fetch, |view| output::show(view, colour)).await
 }
 
-/// What a change of the group prints for programs.
-#[derive(Serialize)]
-struct ChangedView {
-    replica: u64,
-    /// Log index that made it durable; null: it is no log entry.
-    index: Option<u64>,
-}
-
 async fn remove(session: &mut Session, args: RemoveArgs) -> Outcome {
-    let request = RemoveReplicaRequest { request: session.client.request_id(), id: args.id };
-    let send = |ch, r| async move { cluster(ch).remove_replica(r).await };
-    let index = session.client.call(request, send).await?.index;
+    let request = RemoveReplicaRequest { request: None, id: args.id };
+    let index = session.client.remove_replica(request).await?.index;
     let text = format!(
-        "Replica {} leaves the cluster. Its id is never used again, and its data folder can be \
-         deleted.",
+        "Removing replica {} from the cluster. Its ID is never reused, and you can delete its data \
+         directory.",
         args.id
     );
-    session.done(&ChangedView { replica: args.id, index: Some(index) }, &text)
+    session.done(&ReplicaChangedView { replica: args.id, index: Some(index) }, &text)
 }
 
 async fn transfer(session: &mut Session, to: u64) -> Outcome {
-    let send = |ch, r| async move { cluster(ch).transfer_leadership(r).await };
-    let to = session.client.call(TransferLeadershipRequest { to }, send).await?.to;
-    let text = format!("Replica {to} is to lead; see `rowen cluster status`.");
-    session.done(&ChangedView { replica: to, index: None }, &text)
-}
-
-/// `cluster set-timing -o json`.
-#[derive(Serialize)]
-struct TimingView {
-    /// Log index that made it durable.
-    index: u64,
-    node_lease_ms: u64,
-    heartbeat_ms: u64,
-    kill_ms: u64,
-    drift_ppm: u64,
+    let to = session.client.transfer_leadership(TransferLeadershipRequest { to }).await?.to;
+    let text = format!("Transferring leadership to replica {to}; see `rowen cluster status`.");
+    session.done(&ReplicaChangedView { replica: to, index: None }, &text)
 }
 
 async fn set_timing(session: &mut Session, args: TimingArgs) -> Outcome {
@@ -268,59 +250,31 @@ async fn set_timing(session: &mut Session, args: TimingArgs) -> Outcome {
         kill_ms: ms(args.kill),
         drift_ppm: args.drift_ppm,
     };
-    let request = SetTimingRequest { request: session.client.request_id(), change: Some(change) };
-    let send = |ch, r| async move { cluster(ch).set_timing(r).await };
-    let answer = session.client.call(request, send).await?;
-    let timing = answer.timing.unwrap_or_default();
-    let view = TimingView {
-        index: answer.index,
-        node_lease_ms: timing.node_lease_ms,
-        heartbeat_ms: timing.heartbeat_ms,
-        kill_ms: timing.kill_ms,
-        drift_ppm: timing.drift_ppm,
-    };
+    let request = SetTimingRequest { request: None, change: Some(change) };
+    let answer = session.client.set_timing(request).await?;
+    let view = TimingChangedView::new(&answer);
     let text = format!(
-        "In force since log index {}: node lease {} ms, heartbeat {} ms, kill time {} ms, drift \
-         {} ppm. Until no node has the old lease any more, GPUs of lost nodes come back after the \
-         longer of both times.",
+        "In effect since log index {}: node lease {} ms, heartbeat {} ms, kill time {} ms, drift \
+         {} ppm. Until all previous node leases expire, the GPUs of unreachable nodes are released \
+         after the longer of the two timeouts.",
         view.index, view.node_lease_ms, view.heartbeat_ms, view.kill_ms, view.drift_ppm
     );
     session.done(&view, &text)
 }
 
-/// `cluster set-clock -o json`.
-#[derive(Serialize)]
-struct ClockView {
-    /// Log index that made it durable.
-    index: u64,
-    /// How far it was moved; 0: it was not behind, and never goes back.
-    by_ms: u64,
-}
-
 async fn set_clock(session: &mut Session) -> Outcome {
     let request = SetClockRequest { now_ms: now_ms() };
-    let set = |ch, r| async move { cluster(ch).set_clock(r).await };
-    let answer = session.client.call(request, set).await?;
+    let answer = session.client.set_clock(request).await?;
     let view = ClockView { index: answer.index, by_ms: answer.by_ms };
     let text = match view.by_ms {
-        0 => "The cluster's clock is not behind this machine's; it never goes back.".to_owned(),
-        by_ms => format!("The cluster's clock was {} s behind and is set.", by_ms / 1_000),
+        0 => {
+            "The cluster's clock is not behind this machine's, and it is never set back.".to_owned()
+        }
+        by_ms => {
+            format!("The cluster's clock was {} s behind and has been advanced.", by_ms / 1_000)
+        }
     };
     session.done(&view, &text)
-}
-
-/// `cluster backup -o json`.
-#[derive(Serialize)]
-struct BackupView {
-    file: PathBuf,
-    /// Everything up to this log index is in it.
-    index: u64,
-    /// Hex, of the state.
-    state_hash: String,
-    archive_records: usize,
-    bytes: usize,
-    /// Hex; the xxh3-128 at the end of the file, of all before it.
-    checksum: String,
 }
 
 async fn backup(session: &mut Session, args: BackupArgs) -> Outcome {
@@ -329,37 +283,25 @@ async fn backup(session: &mut Session, args: BackupArgs) -> Outcome {
         let text = format!("{} exists; choose another name, or add --force", file.display());
         return Err(UsageError(text).into());
     }
-    let mut aside = file.clone().into_os_string();
-    aside.push(".new");
-    let aside = PathBuf::from(aside);
-    let written = async {
-        fetch(session, &aside).await?;
-        check(&aside, &file)
-    };
-    let view = match written.await {
-        Ok(view) => view,
-        Err(error) => {
-            let _ = fs::remove_file(&aside); // it may not be there
-            return Err(error);
-        }
-    };
-    name(&aside, &file)
-        .with_context(|| format!("cannot rename the backup to {}", file.display()))?;
+    let cannot = || format!("cannot write {}", file.display());
+    let mut temporary = atomic::temporary_for(&file).with_context(cannot)?;
+    download(session, temporary.as_file_mut(), &file).await?;
+    let view = check(temporary.path(), &file)?;
+    temporary.persist(&file).with_context(cannot)?;
+    File::open(atomic::directory(&file)).and_then(|dir| dir.sync_all()).with_context(cannot)?;
     session.print(&view, sentence)
 }
 
-/// Writes what the replica sends, and syncs it.
-async fn fetch(session: &mut Session, aside: &Path) -> anyhow::Result<()> {
-    let cannot = || format!("cannot write {}", aside.display());
-    let mut out = File::create(aside).with_context(cannot)?;
-    let open = |ch, r| async move { cluster(ch).backup(r).await };
-    let mut chunks = session.client.call(BackupRequest {}, open).await?;
+/// Writes the backup to `out` and syncs it. Errors name the final `file`.
+async fn download(session: &mut Session, out: &mut File, file: &Path) -> anyhow::Result<()> {
+    let cannot = || format!("cannot write {}", file.display());
+    let mut chunks = session.client.backup(BackupRequest {}).await?;
     while let Some(chunk) = chunks.message().await.map_err(CallError::from)? {
         out.write_all(&chunk.data).with_context(cannot)?;
         if chunk.lacks_history {
             note(
-                "the backup has the whole state but lacks a part of the history, which \
-                 this replica is still fetching; take another one later, or from another replica",
+                "the backup contains the complete state but only part of the history, which this \
+                 replica is still fetching; take another backup later, or use another replica",
             );
         }
     }
@@ -369,8 +311,10 @@ async fn fetch(session: &mut Session, aside: &Path) -> anyhow::Result<()> {
 /// Reads it back: a backup that cannot be restored is none.
 fn check(aside: &Path, file: &Path) -> anyhow::Result<BackupView> {
     let bytes = fs::read(aside)?;
-    let backup = rowen_server::backup::read(&bytes).context("what came is no whole backup")?;
-    let checksum = bytes.last_chunk::<16>().context("what came is no whole backup")?;
+    let backup = rowen_server::backup::read(&bytes)
+        .context("the received backup is incomplete or damaged")?;
+    let checksum =
+        bytes.last_chunk::<16>().context("the received backup is incomplete or damaged")?;
     Ok(BackupView {
         file: file.to_owned(),
         index: backup.cluster.applied(),
@@ -379,13 +323,6 @@ fn check(aside: &Path, file: &Path) -> anyhow::Result<BackupView> {
         bytes: bytes.len(),
         checksum: format!("{:032x}", u128::from_le_bytes(*checksum)),
     })
-}
-
-/// Renames, and makes the name durable too.
-fn name(aside: &Path, file: &Path) -> std::io::Result<()> {
-    fs::rename(aside, file)?;
-    let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty());
-    File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
 }
 
 fn sentence(view: &BackupView) -> String {

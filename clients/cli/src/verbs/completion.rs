@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use clap::{Args, Command};
 use clap_complete::{Shell, generate};
-use rowen_client::{Printable, line};
+use rowen_terminal::{Printable, line};
 
 use crate::exit::{DONE, Outcome};
 

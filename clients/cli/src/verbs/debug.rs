@@ -13,6 +13,7 @@ use rowen_api::v1::{
     ListJobsRequest, ListNodesRequest, ListQueuesRequest, ListReservationsRequest, WhyJobRequest,
 };
 use rowen_client::CallError;
+use rowen_views::BundleView;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
@@ -39,25 +40,18 @@ const HIDDEN: &str = "(hidden)";
 /// Writes the bundle. In the place of an answer that does not come stands the error: bundles are made when things are
 /// broken.
 pub(super) async fn bundle(session: &mut Session, file: &Path) -> Outcome {
-    let calls = &mut session.client;
-    macro_rules! ask {
-        ($service:ident, $rpc:ident, $request:expr) => {
-            calls
-                .call($request, |ch, r| async move { rowen_client::$service(ch).$rpc(r).await })
-                .await
-        };
-    }
+    let client = &mut session.client;
     let mut found = Map::new();
     let mut keep = |name: &str, said: Value| found.insert(name.to_owned(), said);
     keep("client", json!({ "version": env!("CARGO_PKG_VERSION") }));
     let request = GetStatusRequest { ask_replicas: true, skip_invariants: false };
-    keep("status", said(ask!(cluster, get_status, request)));
-    keep("nodes", said(ask!(nodes, list_nodes, ListNodesRequest {})));
-    keep("fabric", said(ask!(fabric, get_fabric, GetFabricRequest {})));
-    keep("health", said(ask!(fabric, list_health, ListHealthRequest {})));
-    keep("queues", said(ask!(queues, list_queues, ListQueuesRequest {})));
-    keep("calendar", said(ask!(calendar, list_reservations, ListReservationsRequest {})));
-    let mut fillers = ask!(fillers, list_fillers, ListFillersRequest {});
+    keep("status", said(client.get_status(request).await));
+    keep("nodes", said(client.list_nodes(ListNodesRequest {}).await));
+    keep("fabric", said(client.get_fabric(GetFabricRequest {}).await));
+    keep("health", said(client.list_health(ListHealthRequest {}).await));
+    keep("queues", said(client.list_queues(ListQueuesRequest {}).await));
+    keep("calendar", said(client.list_reservations(ListReservationsRequest {}).await));
+    let mut fillers = client.list_fillers(ListFillersRequest {}).await;
     for filler in fillers.iter_mut().flat_map(|answer| &mut answer.fillers) {
         let Some(spec) = &mut filler.spec else { continue };
         hide(&mut spec.command, &mut spec.env);
@@ -66,7 +60,7 @@ pub(super) async fn bundle(session: &mut Session, file: &Path) -> Outcome {
     }
     keep("fillers", said(fillers));
     let all = ListJobsRequest { all: true, ..Default::default() };
-    let mut jobs = calls.call(all, rowen_client::list_jobs).await;
+    let mut jobs = client.list_jobs(all).await;
     let waiting = jobs.iter().flat_map(|answer| &answer.jobs).filter(|job| waits(job));
     let waiting: Vec<u64> = waiting.take(ASKED).map(|job| job.id).collect();
     for job in jobs.iter_mut().flat_map(|answer| &mut answer.jobs) {
@@ -75,17 +69,17 @@ pub(super) async fn bundle(session: &mut Session, file: &Path) -> Outcome {
     keep("jobs", said(jobs));
     for id in waiting {
         let request = WhyJobRequest { id: id.to_string() };
-        keep(&format!("why {id}"), said(ask!(jobs, why_job, request)));
+        keep(&format!("why {id}"), said(client.why_job(request).await));
     }
     let path = file.display();
     let cannot = || format!("cannot write {path}");
     let mut out = File::create_new(file).with_context(cannot)?;
-    let text = rowen_client::Printable::document(&serde_json::to_string_pretty(&found)?);
+    let text = rowen_terminal::Printable::document(&serde_json::to_string_pretty(&found)?);
     writeln!(out, "{text}").with_context(cannot)?;
     let said = format!(
-        "Wrote {path}. Environments and arguments of commands are left out; read it before you send it."
+        "Wrote {path}. Environment variables and command arguments are omitted; review the file before you share it."
     );
-    session.done(&json!({ "file": path.to_string() }), &said)
+    session.done(&BundleView { file: path.to_string() }, &said)
 }
 
 fn said(answer: Result<impl Serialize, CallError>) -> Value {

@@ -1,17 +1,18 @@
 //! `filler endpoints`: prints a filler's ready endpoints, or maintains an endpoint file for a router.
 
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{ExitCode, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use clap::Args;
 use rowen_api::v1::{Endpoints, GetEndpointsRequest};
-use rowen_client::{CallError, Printable, fillers, note, now_ms};
+use rowen_client::{CallError, now_ms};
+use rowen_terminal::{Printable, note};
 use tokio::process::Command;
 
 use super::session::Session;
+use crate::atomic;
 use crate::exit::{DONE, Outcome};
 use crate::output::endpoints::{self, Router};
 
@@ -54,8 +55,7 @@ pub(super) async fn run(session: &mut Session, args: EndpointsArgs) -> Outcome {
             version: version.clone(),
             wait_ms: WAIT_MS,
         };
-        let get = |ch, r| async move { fillers(ch).get_endpoints(r).await };
-        let done = match session.client.call(request, get).await {
+        let done = match session.client.get_endpoints(request).await {
             Ok(all) => {
                 publish(session, &args, &all, &mut written).await.map(|()| version = all.version)
             }
@@ -103,7 +103,8 @@ async fn publish(
     // After a failure the file may be newer than the router knows, whatever the next list is.
     written.iter_mut().for_each(String::clear);
     match &args.file {
-        Some(file) => replace(file, &text)
+        // Envoy detects only a file that is moved into place.
+        Some(file) => atomic::replace(file, &text)
             .with_context(|| format!("--file: cannot write {}", file.display()))?,
         None if args.exec.is_some() => {}
         None => session.out.emit(all, |all| match args.router {
@@ -116,13 +117,6 @@ async fn publish(
     }
     *written = Some(text);
     Ok(())
-}
-
-/// Envoy notices only a file that is moved into place, and no reader sees half of one.
-fn replace(file: &Path, text: &str) -> std::io::Result<()> {
-    let aside = file.with_added_extension("new");
-    fs::write(&aside, text)?;
-    fs::rename(aside, file)
 }
 
 async fn exec(command: &str, text: &str) -> anyhow::Result<()> {
@@ -138,8 +132,9 @@ async fn exec(command: &str, text: &str) -> anyhow::Result<()> {
         }
         child.wait().await
     };
-    let status =
-        tokio::time::timeout(EXEC_LIMIT, ran).await.context("it has not ended within 30 s")??;
-    ensure!(status.success(), "it ended with {status}");
+    let status = tokio::time::timeout(EXEC_LIMIT, ran)
+        .await
+        .context("the command did not finish within 30 s")??;
+    ensure!(status.success(), "the command failed with {status}");
     Ok(())
 }

@@ -2,8 +2,10 @@
 
 use clap::Subcommand;
 use rowen_api::v1::{Occupancy, SetFabricRequest, WatchOccupancyRequest};
-use rowen_client::{CallError, Printable, cluster, fabric as fabric_client, may_pass};
-use serde::Serialize;
+use rowen_client::{CallError, may_pass};
+use rowen_spec::{Kind, Problem, Source, bare_range_notes, read_fabric, read_inventory};
+use rowen_terminal::{Printable, note};
+use rowen_views::{FabricChangedView, FoundView, OccupancyView};
 use tonic::Streaming;
 
 use super::file::{FileArgs, ValidateArgs, check_each};
@@ -12,9 +14,8 @@ use super::import::ImportArgs;
 use super::session::{Session, WatchArgs, client};
 use super::{health, import, schema};
 use crate::exit::Outcome;
-use crate::files::{Kind, Problem, Source, read_fabric, read_inventory, say_bare_ranges};
 use crate::global::GlobalArgs;
-use crate::output::fabric::{FoundView, OccupancyView, show as drawn};
+use crate::output::fabric::{checked, show as drawn};
 use crate::output::{Output, words};
 
 /// Subcommands of `rowen fabric`.
@@ -77,8 +78,7 @@ async fn show(session: &mut Session, args: WatchArgs) -> Outcome {
 }
 
 async fn watch(session: &mut Session) -> Result<Streaming<Occupancy>, CallError> {
-    let watch = |ch, r| async move { cluster(ch).watch_occupancy(r).await };
-    session.client.call(WatchOccupancyRequest {}, watch).await
+    session.client.watch_occupancy(WatchOccupancyRequest {}).await
 }
 
 /// `fabric check`.
@@ -89,33 +89,24 @@ fn check(out: Output, args: &ValidateArgs) -> Outcome {
         let found = FoundView::new(&inventory)
             .map_err(|e| source.error(vec![Problem::new("", e.to_string())]))?;
         if let Ok(record) = inventory.expand() {
-            say_bare_ranges(file, &record);
+            bare_range_notes(file, &record).iter().for_each(note);
         }
-        Ok(out.emit(&found, |found| found.checked(file, out.style().wide)))
+        Ok(out.emit(&found, |found| checked(found, file, out.style().wide)))
     })
 }
 
-/// What `fabric set` prints for programs.
-#[derive(Serialize)]
-struct SetView {
-    /// Log index that made it durable.
-    index: u64,
-    irregularities: Vec<String>,
-}
-
 async fn set(session: &mut Session, args: FileArgs) -> Outcome {
-    let record = read_fabric(&Source::read(&args.file, args.format)?)?;
-    say_bare_ranges(&args.file, &record);
+    let (record, notes) = read_fabric(&Source::read(&args.file, args.format)?)?;
+    notes.iter().for_each(note);
     let request = SetFabricRequest {
-        request: session.client.request_id(),
+        request: None,
         fabric: Some(rowen_server::convert::fabric_to_proto(&record)),
     };
-    let send = |ch, r| async move { fabric_client(ch).set_fabric(r).await };
-    let answer = session.client.call(request, send).await?;
-    let view = SetView { index: answer.index, irregularities: answer.irregularities };
+    let answer = session.client.set_fabric(request).await?;
+    let view = FabricChangedView { index: answer.index, irregularities: answer.irregularities };
     session.print(&view, |view| {
         let nodes = words::count(record.nodes.len() as u64, "node");
         let irregular = view.irregularities.iter().map(|one| format!("irregular: {one}"));
-        Printable::lines([format!("The fabric has {nodes} now.")].into_iter().chain(irregular))
+        Printable::lines([format!("The fabric now has {nodes}.")].into_iter().chain(irregular))
     })
 }

@@ -8,7 +8,9 @@ use rowen_api::v1::{
     RemoveFillerRequest,
     change_filler_request::{Change, Promote, Rollback, Scale},
 };
-use rowen_client::{Client, fillers, now_ms};
+use rowen_client::{Client, now_ms};
+use rowen_spec::{FillerFile, Kind, Source};
+use rowen_views::{FillerChangedView, FillerListView, FillerSpecView, FillerView};
 
 use super::choice::needs_version_3;
 use super::endpoints::{self, EndpointsArgs};
@@ -18,10 +20,9 @@ use super::logs::{self, Log, LogPart};
 use super::schema;
 use super::session::{Session, WatchArgs, client};
 use crate::exit::Outcome;
-use crate::files::{FillerFile, Kind, Source};
 use crate::global::GlobalArgs;
 use crate::output::Output;
-use crate::output::filler::{self, FillerListView, FillerSpecView, FillerView};
+use crate::output::filler;
 
 /// Subcommands of `rowen filler`.
 #[derive(Debug, Subcommand)]
@@ -111,7 +112,7 @@ pub(crate) struct StoryArgs {
     #[arg(short = 'i', long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     instance: Option<u64>,
     /// Show only events within this period, for example 1h.
-    #[arg(long, value_name = "DURATION", value_parser = crate::files::duration)]
+    #[arg(long, value_name = "DURATION", value_parser = rowen_spec::duration)]
     since: Option<std::time::Duration>,
     /// Number of most recent events to show.
     #[arg(short = 'n', long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=10_000))]
@@ -174,7 +175,7 @@ fn validate(out: Output, args: &ValidateArgs) -> Outcome {
     check_each(&args.files, |file| {
         let source = Source::read(file, args.format)?;
         let spec = FillerSpecView::new(&FillerFile::spec(&source, &cwd)?);
-        Ok(out.emit(&spec, |spec| format!("{file}: ok: {}", spec.shape())))
+        Ok(out.emit(&spec, |spec| format!("{file}: ok: {}", filler::shape(spec))))
     })
 }
 
@@ -188,20 +189,15 @@ async fn deploy(session: &mut Session, args: DeployArgs) -> Outcome {
     if args.canary || is_new(&spec) {
         needs_version_3(&mut session.client, "this deployment").await?;
     }
-    let request = DeployFillerRequest {
-        request: session.client.request_id(),
-        spec: Some(spec),
-        canary: args.canary,
-    };
-    let send = |ch, r| async move { fillers(ch).deploy_filler(r).await };
-    let index = session.client.call(request, send).await?.index;
+    let request = DeployFillerRequest { request: None, spec: Some(spec), canary: args.canary };
+    let index = session.client.deploy_filler(request).await?.index;
     let text = match args.canary {
         true => format!(
-            "Deployed a canary of filler {name}. `rowen filler promote {name}` lets it replace the others."
+            "Deployed a canary of filler {name}. To update all instances, run `rowen filler promote {name}`."
         ),
         false => format!("Deployed filler {name}."),
     };
-    session.changed("filler", &name, index, &text)
+    session.done(&FillerChangedView::new(&name, index), &text)
 }
 
 /// Whether a filler has fields that replicas of the first release drop without a word.
@@ -216,14 +212,10 @@ fn is_new(spec: &FillerSpec) -> bool {
 }
 
 async fn change(session: &mut Session, name: &str, change: Change, done: &str) -> Outcome {
-    let request = ChangeFillerRequest {
-        request: session.client.request_id(),
-        name: name.to_owned(),
-        change: Some(change),
-    };
-    let send = |ch, r| async move { fillers(ch).change_filler(r).await };
-    let index = session.client.call(request, send).await?.index;
-    session.changed("filler", name, index, &format!("{done} filler {name}."))
+    let request =
+        ChangeFillerRequest { request: None, name: name.to_owned(), change: Some(change) };
+    let index = session.client.change_filler(request).await?.index;
+    session.done(&FillerChangedView::new(name, index), &format!("{done} filler {name}."))
 }
 
 async fn story(session: &mut Session, args: StoryArgs) -> Outcome {
@@ -233,26 +225,21 @@ async fn story(session: &mut Session, args: StoryArgs) -> Outcome {
         lines: args.limit,
         since_ms: args.since.map_or(0, |since| now_ms().saturating_sub(since.as_millis() as u64)),
     };
-    let read = |ch, r| async move { fillers(ch).read_filler_story(r).await };
-    let story = session.client.call(request, read).await?;
+    let story = session.client.read_filler_story(request).await?;
     session.print(&story, |story| filler::story(story, session.out.colour))
 }
 
 async fn list(session: &mut Session, args: WatchArgs) -> Outcome {
     let style = session.out.style();
     let fetch = async |client: &mut Client| {
-        let list = |ch, r| async move { fillers(ch).list_fillers(r).await };
-        let answer = client.call(ListFillersRequest {}, list).await?;
-        let fillers = answer.fillers.iter().map(FillerView::new).collect();
-        Ok(FillerListView { fillers, index: answer.index })
+        Ok(FillerListView::new(&client.list_fillers(ListFillersRequest {}).await?))
     };
     session.list(args.watch, fetch, |view| filler::list(view, style)).await
 }
 
 async fn show(session: &mut Session, name: String) -> Outcome {
     let request = GetFillerRequest { name };
-    let get = |ch, r| async move { fillers(ch).get_filler(r).await };
-    let view = FillerView::new(&session.client.call(request, get).await?);
+    let view = FillerView::new(&session.client.get_filler(request).await?);
     session.print(&view, |view| filler::show(view, now_ms(), session.out.colour))
 }
 
@@ -271,19 +258,15 @@ async fn read_logs(session: &mut Session, args: InstanceLogsArgs) -> Outcome {
 }
 
 async fn drain(session: &mut Session, name: &str) -> Outcome {
-    let request =
-        DrainFillerRequest { request: session.client.request_id(), name: name.to_owned() };
-    let send = |ch, r| async move { fillers(ch).drain_filler(r).await };
-    let index = session.client.call(request, send).await?.index;
-    let text = format!("Draining filler {name}: its instances end with their notice.");
-    session.changed("filler", name, index, &text)
+    let request = DrainFillerRequest { request: None, name: name.to_owned() };
+    let index = session.client.drain_filler(request).await?.index;
+    let text = format!("Draining filler {name}: its instances stop after their grace period.");
+    session.done(&FillerChangedView::new(name, index), &text)
 }
 
 async fn remove(session: &mut Session, name: &str) -> Outcome {
-    let request =
-        RemoveFillerRequest { request: session.client.request_id(), name: name.to_owned() };
-    let send = |ch, r| async move { fillers(ch).remove_filler(r).await };
-    let index = session.client.call(request, send).await?.index;
-    let text = format!("Removing filler {name}: it is forgotten with its last instance.");
-    session.changed("filler", name, index, &text)
+    let request = RemoveFillerRequest { request: None, name: name.to_owned() };
+    let index = session.client.remove_filler(request).await?.index;
+    let text = format!("Removing filler {name}: it is deleted when its last instance stops.");
+    session.done(&FillerChangedView::new(name, index), &text)
 }

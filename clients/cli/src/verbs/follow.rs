@@ -6,7 +6,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use rowen_api::v1::{Job, JobState, Reason, WatchJobRequest, reason_field::Value};
-use rowen_client::{CallError, jobs, may_pass, note};
+use rowen_client::{CallError, may_pass};
+use rowen_terminal::note;
+use rowen_views::{JobView, has_ended, job_state};
 use tokio::time::timeout;
 use tonic::Streaming;
 
@@ -14,7 +16,6 @@ use super::log_sink::Sink;
 use super::logs::LogTail;
 use super::session::Session;
 use crate::exit::{DONE, Outcome, ROWEN_FAILED, WAIT_EXPIRED, WAITS, code_of_job};
-use crate::output::job::JobView;
 use crate::output::words;
 
 /// After a job's end each of its last lines may take this long to arrive.
@@ -35,7 +36,7 @@ pub(super) async fn to_end(
             Err(_) => {
                 let limit = words::span(limit.as_millis() as u64);
                 note(&format!(
-                    "job {id} has not ended after {limit}; it goes on (rowen cancel {id})"
+                    "job {id} has not finished after {limit} and is still active; to stop it, run `rowen cancel {id}`"
                 ));
                 return Ok(ExitCode::from(WAIT_EXPIRED));
             }
@@ -60,9 +61,9 @@ fn exit_code(job: &Job) -> u8 {
 
 fn ending(job: &Job) -> String {
     if job.state() == JobState::Queued {
-        return format!("job {0} stays in the queue; `rowen cancel {0}` ends it", job.id);
+        return format!("job {0} stays in the queue; to remove it, run `rowen cancel {0}`", job.id);
     }
-    let word = words::job_state(job.state());
+    let word = job_state(job.state());
     let code = match job.state() {
         JobState::Completed => String::new(),
         _ if job.exit_code == 0 => String::new(),
@@ -100,7 +101,7 @@ async fn watch(session: &mut Session, id: u64, logs: bool) -> anyhow::Result<Job
             if logs && job.attempt > 0 && started(&job) {
                 turn_to_attempt(session, &job, &mut tail).await?;
             }
-            if words::has_ended(job.state()) || never_starts(&job) {
+            if has_ended(job.state()) || never_starts(&job) {
                 // The last attempt may have ended before anything was heard of it.
                 if logs && job.attempt > 0 && job.bound_ms > 0 {
                     turn_to_attempt(session, &job, &mut tail).await?;
@@ -114,8 +115,28 @@ async fn watch(session: &mut Session, id: u64, logs: bool) -> anyhow::Result<Job
 
 /// Opens a stream with the job at each of its changes.
 pub(super) async fn open(session: &mut Session, id: u64) -> Result<Streaming<Job>, CallError> {
-    let watch = |ch, r| async move { jobs(ch).watch_job(r).await };
-    session.client.call(WatchJobRequest { id: id.to_string() }, watch).await
+    session.client.watch_job(WatchJobRequest { id: id.to_string() }).await
+}
+
+/// Waits until the job has started or finished, or can never start.
+pub(super) async fn until_started(session: &mut Session, id: &str) -> Result<(), CallError> {
+    let mut is_first = true;
+    loop {
+        let mut changes = session.client.watch_job(WatchJobRequest { id: id.to_owned() }).await?;
+        loop {
+            let job = match changes.message().await {
+                Ok(Some(job)) => job,
+                Err(status) if !may_pass(&status) => return Err(status.into()),
+                _ => break,
+            };
+            if started(&job) || has_ended(job.state()) || never_starts(&job) {
+                return Ok(());
+            }
+            if std::mem::take(&mut is_first) && session.out.is_text() {
+                note(&format!("waiting for job {id} to start"));
+            }
+        }
+    }
 }
 
 fn started(job: &Job) -> bool {
@@ -139,7 +160,7 @@ async fn turn_to_attempt(
         let sink = Sink::new(session.out, workers > 1);
         match LogTail::open(&mut session.client, job.id, attempt, sink).await {
             Ok(open) => *tail = Some(open),
-            Err(error) => note(&format!("the log of attempt {attempt} cannot be read: {error}")),
+            Err(error) => note(&format!("cannot read the log of attempt {attempt}: {error}")),
         }
         drain(session, tail).await?;
     }
@@ -164,7 +185,7 @@ async fn reopen(session: &mut Session, tail: &mut Option<LogTail>) {
         match open.resume(&mut session.client).await {
             Ok(true) => return,
             Ok(false) => {}
-            Err(error) => note(&format!("the log broke off: {error}")),
+            Err(error) => note(&format!("the log stream was interrupted: {error}")),
         }
     }
     open.close();
@@ -182,7 +203,7 @@ async fn drain(session: &mut Session, tail: &mut Option<LogTail>) -> anyhow::Res
             Err(_) if open.waits_for_reader() => open.flush().await?,
             Err(_) => {
                 open.flush().await?;
-                note("some last lines did not arrive; `rowen logs` may have them");
+                note("the last log lines did not arrive; try `rowen logs` to read them");
                 *tail = None;
             }
         }
@@ -195,10 +216,10 @@ async fn drain(session: &mut Session, tail: &mut Option<LogTail>) -> anyhow::Res
 
 /// A line of progress where the state or its reason changed.
 fn tell(session: &Session, job: &Job, told: &mut String) {
-    if !session.out.is_text() || words::has_ended(job.state()) {
+    if !session.out.is_text() || has_ended(job.state()) {
         return;
     }
-    let state = words::job_state(job.state());
+    let state = job_state(job.state());
     let nodes = words::host_list(job.tasks.iter().map(|task| &task.node));
     if is_undecided(job) {
         return;

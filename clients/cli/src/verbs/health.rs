@@ -5,12 +5,11 @@ use rowen_api::v1::{
     GpuPart, ListHealthRequest, Part, PartReport, RailPart, SetHealthRequest, UplinkPart,
     part::Kind,
 };
-use rowen_client::fabric;
-use serde::Serialize;
+use rowen_views::{HealthChangedView, HealthView};
 
 use super::session::Session;
 use crate::exit::{Outcome, UsageError};
-use crate::output::health::{HealthView, show};
+use crate::output::health::show;
 use crate::output::words;
 
 /// Subcommands of `rowen fabric health`.
@@ -53,18 +52,9 @@ pub(super) async fn run(session: &mut Session, verb: HealthVerb) -> Outcome {
 }
 
 async fn list(session: &mut Session) -> Outcome {
-    let list = |ch, r| async move { fabric(ch).list_health(r).await };
-    let view = HealthView::new(&session.client.call(ListHealthRequest {}, list).await?);
+    let view = HealthView::new(&session.client.list_health(ListHealthRequest {}).await?);
     let colour = session.out.colour;
     session.print(&view, |view| show(view, colour))
-}
-
-/// What `fabric health set` prints for programs.
-#[derive(Serialize)]
-struct SetView {
-    /// Log index that made it durable.
-    index: u64,
-    parts: usize,
 }
 
 async fn set(session: &mut Session, args: SetArgs) -> Outcome {
@@ -79,15 +69,14 @@ async fn set(session: &mut Session, args: SetArgs) -> Outcome {
     };
     let parts: Vec<PartReport> = args.parts.iter().map(report).collect::<Result<_, _>>()?;
     let view_parts = parts.len();
-    let request = SetHealthRequest { request: session.client.request_id(), parts };
-    let send = |ch, r| async move { fabric(ch).set_health(r).await };
-    let index = session.client.call(request, send).await?.index;
-    let view = SetView { index, parts: view_parts };
+    let request = SetHealthRequest { request: None, parts };
+    let index = session.client.set_health(request).await?.index;
+    let view = HealthChangedView { index, parts: view_parts };
     session.print(&view, |view| {
         let parts = words::count(view.parts as u64, "part");
         let trusted = match (left_milli, args.mended) {
             (1_000, false) => {
-                "; jobs use it again once it has worked for a while (--mended: at once)"
+                "; jobs use it again after it has stayed healthy for a while (or immediately with --mended)"
             }
             _ => "",
         };
@@ -96,7 +85,9 @@ async fn set(session: &mut Session, args: SetArgs) -> Outcome {
 }
 
 fn left_milli(state: &str) -> Result<u32, UsageError> {
-    let wrong = || UsageError(format!("{state:?} is not a state; write down, up or 50%"));
+    let wrong = || {
+        UsageError(format!("{state:?} is not a state; use down, up or a percentage such as 50%"))
+    };
     match state {
         "down" => Ok(0),
         "up" => Ok(1_000),
@@ -111,7 +102,7 @@ fn left_milli(state: &str) -> Result<u32, UsageError> {
 fn part(text: &str) -> Result<Part, UsageError> {
     let wrong = || {
         UsageError(format!(
-            "{text:?} is no part; write gpu:NODE/3, nvlink:NODE/3, rail:NODE/LEAF or uplink:LEAF/SPINE"
+            "{text:?} is not a GPU or link; use gpu:NODE/3, nvlink:NODE/3, rail:NODE/LEAF or uplink:LEAF/SPINE"
         ))
     };
     let (kind, names) = text.split_once(':').ok_or_else(wrong)?;
@@ -139,7 +130,10 @@ mod tests {
         let gpu = GpuPart { node: "n1".into(), gpu: 3 };
         assert_eq!(part("gpu:n1/3").unwrap().kind, Some(Kind::Gpu(gpu)));
         for wrong in ["gpu:n1", "n1/3", "gpu:n1/x", "leaf:a/b"] {
-            assert!(part(wrong).unwrap_err().0.contains("is no part; write gpu:NODE/3"), "{wrong}");
+            assert!(
+                part(wrong).unwrap_err().0.contains("is not a GPU or link; use gpu:NODE/3"),
+                "{wrong}"
+            );
         }
         assert_eq!(left_milli("down").unwrap(), 0);
         assert_eq!(left_milli("50%").unwrap(), 500);

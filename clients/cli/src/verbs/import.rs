@@ -8,16 +8,14 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use clap::{Args, ValueEnum};
-use rowen_client::{Printable, line, note};
+use rowen_spec::{FileError, Problem, bare_range_notes, read_text};
+use rowen_terminal::{Printable, line, note};
 use rowen_text::about_line;
-use rowen_topology::Inventory;
 use rowen_topology::import::{self, Hardware, Imported, Options, import};
-use serde::Serialize;
+use rowen_views::{FoundView, ImportView};
 
 use crate::exit::{DONE, Outcome, UsageError};
-use crate::files::{FileError, Problem, read_text, say_bare_ranges};
-use crate::output::Output;
-use crate::output::fabric::FoundView;
+use crate::output::{Output, fabric::picture};
 
 /// `fabric import`.
 #[derive(Debug, Args)]
@@ -79,27 +77,16 @@ pub(crate) enum ImportFormat {
     NvidiaSmi,
 }
 
-/// `fabric import -o json`.
-#[derive(Serialize)]
-struct ImportView<'a> {
-    found: FoundView,
-    /// What looks wrong in the text or was left out.
-    remarks: Vec<String>,
-    /// Values that neither the text nor the flags give.
-    assumed: &'a [String],
-    inventory: &'a Inventory,
-}
-
 /// `fabric import`.
 pub(super) fn run(out: Output, args: &ImportArgs) -> Outcome {
     let options =
         Options { site: args.site.clone(), hardware: hardware(args)?, nodes: args.nodes.clone() };
     let imported = read(args.from, &args.file, &options)?;
-    let found = FoundView::new(&imported.inventory).context("an imported inventory is sound")?;
+    let found = FoundView::new(&imported.inventory).context("the imported fabric is invalid")?;
     let remarks = imported.remarks.iter().map(ToString::to_string).collect();
     let (assumed, inventory) = (imported.assumed.as_slice(), &imported.inventory);
     let view = ImportView { found, remarks, assumed, inventory };
-    let lines = view.lines(&imported);
+    let lines = summary(&view, &imported);
     let yaml = serde_saphyr::to_string(inventory)?;
     let file = format!("{}{yaml}", comments(args, &lines));
     if let Some(path) = &args.to {
@@ -115,24 +102,21 @@ pub(super) fn run(out: Output, args: &ImportArgs) -> Outcome {
         }
     }
     if let Ok(record) = inventory.expand() {
-        say_bare_ranges(&args.file, &record);
+        bare_range_notes(&args.file, &record).iter().for_each(note);
     }
     Ok(ExitCode::from(DONE))
 }
 
-impl ImportView<'_> {
-    /// What was found, for people.
-    fn lines(&self, imported: &Imported) -> Vec<String> {
-        let mut lines = self.found.picture();
-        if let Some(inside) = &imported.inside {
-            lines.extend(inside.drawing().lines().map(str::to_owned));
-        }
-        let irregular = self.found.irregularities().iter();
-        lines.extend(irregular.map(|text| format!("irregular: {text}")));
-        lines.extend(self.remarks.iter().map(|text| format!("noted: {text}")));
-        lines.extend(self.assumed.iter().map(|text| format!("assumed: {text}")));
-        lines
+/// The findings of an import, as text.
+fn summary(view: &ImportView<'_>, imported: &Imported) -> Vec<String> {
+    let mut lines = picture(&view.found);
+    if let Some(inside) = &imported.inside {
+        lines.extend(inside.drawing().lines().map(str::to_owned));
     }
+    lines.extend(view.found.irregularities.iter().map(|text| format!("irregular: {text}")));
+    lines.extend(view.remarks.iter().map(|text| format!("noted: {text}")));
+    lines.extend(view.assumed.iter().map(|text| format!("assumed: {text}")));
+    lines
 }
 
 fn comments(args: &ImportArgs, lines: &[String]) -> String {
@@ -156,7 +140,7 @@ fn hardware(args: &ImportArgs) -> anyhow::Result<Hardware> {
         Some(("nccl", path)) => (ImportFormat::Nccl, path),
         Some(("nvidia-smi", path)) => (ImportFormat::NvidiaSmi, path),
         _ => {
-            let text = format!("--inside {inside}: write nccl:FILE or nvidia-smi:FILE");
+            let text = format!("--inside {inside}: expected nccl:FILE or nvidia-smi:FILE");
             return Err(UsageError(text).into());
         }
     };

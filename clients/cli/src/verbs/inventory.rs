@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use clap::Args;
 use rowen_api::v1::GetInventoryRequest;
-use rowen_client::{Client, calendar};
+use rowen_client::Client;
+use rowen_views::InventoryView;
 
 use super::session::{Session, WatchArgs};
 use crate::exit::Outcome;
-use crate::files;
-use crate::output::inventory::{InventoryView, show};
+use crate::output::inventory::show;
 
 /// `inventory`.
 #[derive(Debug, Args)]
@@ -18,7 +18,7 @@ pub(crate) struct InventoryArgs {
     #[arg(
         long = "for",
         value_name = "TIME,...",
-        value_parser = files::duration,
+        value_parser = rowen_spec::duration,
         value_delimiter = ',',
         default_value = "1h,6h,1d,7d"
     )]
@@ -26,7 +26,7 @@ pub(crate) struct InventoryArgs {
     /// Grace period that a buyer receives before the GPUs are reclaimed.
     ///
     /// A job that needs the GPUs waits at most this long.
-    #[arg(long, value_name = "TIME", value_parser = files::duration, default_value = "2m")]
+    #[arg(long, value_name = "TIME", value_parser = rowen_spec::duration, default_value = "2m")]
     notice: Duration,
     #[command(flatten)]
     watch: WatchArgs,
@@ -40,8 +40,7 @@ pub(super) async fn run(session: &mut Session, args: InventoryArgs) -> Outcome {
         notice_ms: ms(&args.notice),
     };
     let fetch = async |client: &mut Client| {
-        let get = |ch, r| async move { calendar(ch).get_inventory(r).await };
-        Ok(InventoryView::new(&client.call(request.clone(), get).await?, request.notice_ms))
+        Ok(InventoryView::new(&client.get_inventory(request.clone()).await?, request.notice_ms))
     };
     let style = session.out.style();
     session.list(args.watch.watch, fetch, |view| show(view, style)).await

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use rowen_api::v1::{GetInvoiceRequest, ReadBillingRequest};
-use rowen_client::{Exact, Printable, export, line, market};
+use rowen_terminal::{Exact, Printable, export, line};
 
 use super::session::Session;
 use crate::exit::{DONE, Outcome};
@@ -49,10 +49,7 @@ pub(super) async fn invoice(session: &mut Session, args: InvoiceArgs) -> Outcome
         tenant: args.tenant.unwrap_or_default(),
         month: args.month.unwrap_or_default(),
     };
-    let invoice = session
-        .client
-        .call(request, |ch, r| async move { market(ch).get_invoice(r).await })
-        .await?;
+    let invoice = session.client.get_invoice(request).await?;
     match args.focus {
         Some(version) => line(&focus::csv(&invoice, version)).map(|()| ExitCode::from(DONE)),
         None if args.html => export(&invoice_page::page(&invoice), Exact::InFilesAndPipes)
@@ -68,10 +65,7 @@ pub(super) async fn usage(
 ) -> Outcome {
     let mut request = ReadBillingRequest { tenant: tenant.unwrap_or_default(), after };
     loop {
-        let page = session
-            .client
-            .call(request.clone(), |ch, r| async move { market(ch).read_billing(r).await })
-            .await?;
+        let page = session.client.read_billing(request.clone()).await?;
         if page.events.is_empty() {
             return Ok(ExitCode::from(DONE));
         }

@@ -5,25 +5,28 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use rowen_api::v1::{
-    CancelJobRequest, GetJobRequest, Job, ListEndedJobsRequest, ListJobsRequest, ListJobsResponse,
-    RequeueJobRequest, WhyJobRequest,
+    GetJobRequest, Job, ListEndedJobsRequest, ListJobsRequest, ListJobsResponse, WhyJobRequest,
+    change_jobs_request::Change,
 };
-use rowen_client::{CallError, Client, Exact, export, jobs, list_jobs, note, now_ms};
+use rowen_client::{CallError, Client, now_ms};
+use rowen_spec::Kind;
+use rowen_terminal::{Exact, export, note};
+use rowen_views::{JobListView, JobView, WhyView};
 
+use super::bulk::{self, Action};
 use super::change::{self, SetArgs, SignalArgs};
-use super::choice::{ChoiceArgs, JobIdsArgs, QueuedTasks, cluster_version};
+use super::choice::{ChoiceArgs, JobIdsArgs, check_filters, cluster_version};
 use super::file::ValidateArgs;
 use super::logs::{self, LogsArgs};
 use super::schema;
 use super::session::{Session, WatchArgs, client};
 use super::submit::{self, PlanArgs, SubmitArgs};
 use crate::exit::{DONE, Outcome};
-use crate::files::{self, Kind};
 use crate::global::GlobalArgs;
 use crate::output::Output;
-use crate::output::job::{self, JobListView, JobView};
+use crate::output::job;
 use crate::output::job_columns::{self, Column};
-use crate::output::plan::{self, WhyView};
+use crate::output::plan;
 
 /// Only the leader knows what running tasks use. `job show` does without that if no leader answers in this time.
 const LEADER_LIMIT: Duration = Duration::from_millis(500);
@@ -124,7 +127,7 @@ pub(crate) struct JobListArgs {
 #[derive(Debug, Args)]
 pub(crate) struct HistoryArgs {
     /// List only jobs that finished within this period.
-    #[arg(long, value_name = "DURATION", default_value = "1d", value_parser = files::duration)]
+    #[arg(long, value_name = "DURATION", default_value = "1d", value_parser = rowen_spec::duration)]
     since: Duration,
     /// Maximum number of jobs to list.
     #[arg(short = 'n', long, value_name = "N", default_value_t = 1_000)]
@@ -196,9 +199,8 @@ pub(super) async fn list(session: &mut Session, args: JobListArgs) -> Outcome {
         && (columns.iter().any(|column| column.is_usage()) || (out.is_csv() && columns.is_empty()));
     let fetch = async |client: &mut Client| {
         let answer = listed(client, &request, shows_usage).await?;
-        choice.check(answer.cluster_version)?;
-        let jobs = answer.jobs.iter().map(JobView::new).collect();
-        Ok(JobListView { jobs, index: answer.index })
+        check_filters(&choice.choice(), answer.cluster_version)?;
+        Ok(JobListView::new(&answer))
     };
     let text = |view: &JobListView| match out.is_csv() {
         true => job_columns::csv(&view.jobs, &columns, now_ms()),
@@ -214,12 +216,12 @@ async fn listed(
     shows_usage: bool,
 ) -> Result<ListJobsResponse, CallError> {
     if shows_usage {
-        let measured = client.call(ListJobsRequest { usage: true, ..request.clone() }, list_jobs);
+        let measured = client.list_jobs(ListJobsRequest { usage: true, ..request.clone() });
         if let Ok(answer) = tokio::time::timeout(LEADER_LIST_LIMIT, measured).await {
             return answer;
         }
     }
-    client.call(request.clone(), list_jobs).await
+    client.list_jobs(request.clone()).await
 }
 
 /// `job history`.
@@ -229,7 +231,7 @@ pub(super) async fn history(session: &mut Session, args: HistoryArgs) -> Outcome
     let mut choice = args.choice;
     let version = cluster_version(&mut session.client).await?;
     let user = if version == 0 { std::mem::take(&mut choice.user) } else { String::new() };
-    choice.check(version)?;
+    check_filters(&choice.choice(), version)?;
     let request = ListEndedJobsRequest {
         since_ms: now_ms().saturating_sub(args.since.as_millis() as u64),
         user,
@@ -237,9 +239,9 @@ pub(super) async fn history(session: &mut Session, args: HistoryArgs) -> Outcome
         tenant: choice.tenant.clone(),
         queue: choice.queue.clone(),
         choice: Some(choice.choice()),
+        ..ListEndedJobsRequest::default()
     };
-    let list = |ch, r| async move { jobs(ch).list_ended_jobs(r).await };
-    let mut ended = session.client.call(request, list).await?;
+    let mut ended = session.client.list_ended_jobs(request).await?;
     let (mut jobs, mut is_all) = (Vec::new(), true);
     while let Some(job) = ended.message().await.map_err(CallError::from)? {
         if jobs.len() == args.limit {
@@ -280,8 +282,8 @@ async fn script(session: &mut Session, args: JobIdArgs) -> Outcome {
     let script = job.spec.map(|spec| spec.script).unwrap_or_default();
     if script.is_empty() {
         let cause = match job.ended_ms {
-            0 => "it came as a command, or is another user's",
-            _ => "scripts are kept while a job waits or runs",
+            0 => "it was submitted as a command, or it belongs to another user",
+            _ => "scripts are kept only while a job is waiting or running",
         };
         anyhow::bail!("job {} has no script to print: {cause}", job.id);
     }
@@ -290,53 +292,23 @@ async fn script(session: &mut Session, args: JobIdArgs) -> Outcome {
 }
 
 async fn get(session: &mut Session, args: &JobIdArgs, at_leader: bool) -> Result<Job, CallError> {
-    let get = |ch, r| async move { jobs(ch).get_job(r).await };
-    session.client.call(GetJobRequest { id: args.id.clone(), at_leader }, get).await
+    session.client.get_job(GetJobRequest { id: args.id.clone(), at_leader }).await
 }
 
 /// `job why`.
 pub(super) async fn why(session: &mut Session, args: JobIdArgs) -> Outcome {
     let request = WhyJobRequest { id: args.id };
-    let ask = |ch, r| async move { jobs(ch).why_job(r).await };
-    let view = WhyView::new(&session.client.call(request, ask).await?);
+    let view = WhyView::new(&session.client.why_job(request).await?);
     session.print(&view, |view| plan::why(view, now_ms(), session.out.colour))
 }
 
 /// `job cancel`.
 pub(super) async fn cancel(session: &mut Session, args: JobIdsArgs) -> Outcome {
-    let cancel = async |session: &mut Session, id: &String| {
-        let request = CancelJobRequest { request: session.client.request_id(), id: id.clone() };
-        let send = |ch, r| async move { jobs(ch).cancel_job(r).await };
-        let index = session.client.call(request, send).await?.index;
-        session.changed("job", id, index, &format!("Cancelling job {id}."))
-    };
-    let mut meant = args.choice.live(&mut session.client, args.ids, QueuedTasks::OneByOne).await?;
-    meant.put_children_first(&mut session.client).await?;
-    meant.each(session, cancel).await
+    bulk::apply(session, args, Action::new(Change::Cancel(true))).await
 }
 
 /// `job requeue`.
 pub(super) async fn requeue(session: &mut Session, args: RequeueArgs) -> Outcome {
-    // A job that flags chose may finish before the request arrives, and must then stay finished.
-    let (finished, failed_tasks, args) = (!args.jobs.ids.is_empty(), args.failed, args.jobs);
-    let requeue = async |session: &mut Session, id: &String| {
-        let request = RequeueJobRequest {
-            request: session.client.request_id(),
-            id: id.clone(),
-            finished,
-            failed_tasks,
-        };
-        let send = |ch, r| async move { jobs(ch).requeue_job(r).await };
-        let answer = session.client.call(request, send).await?;
-        let (index, new_id) = (answer.index, answer.new_id);
-        if new_id > 0 {
-            let what = if failed_tasks { "the failed tasks of job" } else { "job" };
-            let said = format!("Requeued {what} {id} as job {new_id}.");
-            return session
-                .done(&serde_json::json!({ "job": id, "index": index, "new_job": new_id }), &said);
-        }
-        session.changed("job", id, index, &format!("Requeueing job {id}."))
-    };
-    let meant = args.choice.live(&mut session.client, args.ids, QueuedTasks::OneByOne).await?;
-    meant.each(session, requeue).await
+    let action = Action { failed_tasks: args.failed, ..Action::new(Change::Requeue(true)) };
+    bulk::apply(session, args.jobs, action).await
 }

@@ -10,12 +10,12 @@ use rowen_api::v1::{
     BuyLeaseRequest, ChangeLeaseKeysRequest, EndLeaseRequest, ExtendLeaseRequest, GetLeaseRequest,
     Lease, ListLeasesRequest, PreviewLeaseRequest, Traded, preview_lease_request::Change,
 };
-use rowen_client::{CallError, Client, market, note};
+use rowen_client::{CallError, Client};
+use rowen_terminal::note;
 use tonic::Code;
 
 use super::session::{Session, WatchArgs};
 use crate::exit::{Outcome, UsageError};
-use crate::files;
 use crate::output::lease as output;
 
 /// The largest file of keys.
@@ -60,10 +60,10 @@ pub(crate) enum LeaseVerb {
         #[arg(value_name = "LEASE")]
         id: u64,
         /// Time to add.
-        #[arg(long = "for", value_name = "TIME", value_parser = files::duration)]
+        #[arg(long = "for", value_name = "TIME", value_parser = rowen_spec::duration)]
         more: Duration,
         /// Maximum price per GPU-hour that you accept [default: no limit]
-        #[arg(long, value_name = "DOLLARS", value_parser = files::price)]
+        #[arg(long, value_name = "DOLLARS", value_parser = rowen_spec::price)]
         max: Option<u64>,
         #[command(flatten)]
         consent: ConsentArgs,
@@ -147,11 +147,7 @@ pub(super) async fn run(session: &mut Session, verb: LeaseVerb) -> Outcome {
     let (id, done) = match verb {
         LeaseVerb::List { tenant, all, watch } => {
             let asked = ListLeasesRequest { tenant: tenant.unwrap_or_default(), all };
-            let fetch = async |client: &mut Client| {
-                client
-                    .call(asked.clone(), |ch, r| async move { market(ch).list_leases(r).await })
-                    .await
-            };
+            let fetch = async |client: &mut Client| client.list_leases(asked.clone()).await;
             return session
                 .list(watch.watch, fetch, |listed| output::list(&listed.leases, colour))
                 .await;
@@ -186,8 +182,7 @@ pub(super) async fn run(session: &mut Session, verb: LeaseVerb) -> Outcome {
             {
                 return Ok(previewed);
             }
-            let buy = |ch, r| async move { market(ch).buy_lease(r).await };
-            let traded = session.client.call(asked, buy).await?;
+            let traded = session.client.buy_lease(asked).await?;
             warn(&traded);
             (traded.lease, "Bought")
         }
@@ -203,8 +198,7 @@ pub(super) async fn run(session: &mut Session, verb: LeaseVerb) -> Outcome {
             {
                 return Ok(previewed);
             }
-            let extend = |ch, r| async move { market(ch).extend_lease(r).await };
-            warn(&session.client.call(asked, extend).await?);
+            warn(&session.client.extend_lease(asked).await?);
             (id, "Extended")
         }
         LeaseVerb::Keys { id, add, revoke } => {
@@ -214,10 +208,9 @@ pub(super) async fn run(session: &mut Session, verb: LeaseVerb) -> Outcome {
             let add =
                 add.iter().map(|path| keys(path)).collect::<anyhow::Result<Vec<_>>>()?.concat();
             let revoke = revoke.iter().map(named).collect::<anyhow::Result<Vec<_>>>()?.concat();
-            let change = |ch, r| async move { market(ch).change_lease_keys(r).await };
             session
                 .client
-                .call(ChangeLeaseKeysRequest { request, id, add, revoke }, change)
+                .change_lease_keys(ChangeLeaseKeysRequest { request, id, add, revoke })
                 .await?;
             let lease = get(&mut session.client, id).await?;
             let keys = Some(lease.ssh_key_fingerprints.join(", ")).filter(|list| !list.is_empty());
@@ -235,16 +228,11 @@ pub(super) async fn run(session: &mut Session, verb: LeaseVerb) -> Outcome {
                 {
                     let price = crate::output::market::money(lease.amount_micros);
                     confirm(&format!(
-                        "Lease {id} is reserved. You lose its nodes, and its price of {price} stays due."
+                        "Lease {id} is reserved. You lose its nodes, and its price of {price} is still due."
                     ))?;
                 }
             }
-            session
-                .client
-                .call(EndLeaseRequest { request, id, waive }, |ch, r| async move {
-                    market(ch).end_lease(r).await
-                })
-                .await?;
+            session.client.end_lease(EndLeaseRequest { request, id, waive }).await?;
             (id, "Ended")
         }
     };
@@ -267,9 +255,8 @@ async fn review(
         Change::Extend(extend) => get(&mut session.client, extend.id).await?.amount_micros,
         Change::Buy(_) => 0,
     };
-    let preview = |ch, r| async move { market(ch).preview_lease(r).await };
     let lease =
-        match session.client.call(PreviewLeaseRequest { change: Some(change) }, preview).await {
+        match session.client.preview_lease(PreviewLeaseRequest { change: Some(change) }).await {
             // Replicas of release 0.2.0 have no preview.
             Err(CallError::Refused { status })
                 if status.code() == Code::Unimplemented && !consent.dry_run =>
@@ -307,7 +294,7 @@ fn warn(traded: &Traded) {
 }
 
 async fn get(client: &mut Client, id: u64) -> Result<Lease, CallError> {
-    client.call(GetLeaseRequest { id }, |ch, r| async move { market(ch).get_lease(r).await }).await
+    client.get_lease(GetLeaseRequest { id }).await
 }
 
 /// The lines of a file of public keys. A private key must not leave this machine.
@@ -316,24 +303,24 @@ fn keys(path: &str) -> anyhow::Result<Vec<String>> {
     let text = rowen_text::read(path, KEYS_BYTES).map_err(|error| wrong(error.to_string()))?;
     if text.contains("PRIVATE KEY") || text.starts_with("PuTTY-User-Key") {
         return Err(wrong(
-            "it is a private key; give the public one, whose name ends in .pub".into(),
+            "it is a private key; use the public key, whose file name ends in .pub".into(),
         )
         .into());
     }
     if text.contains("BEGIN SSH2 PUBLIC KEY") {
         return Err(wrong(format!(
-            "it is not in OpenSSH's format; `ssh-keygen -i -f {path}` prints it so"
+            "it is not in OpenSSH format; convert it with `ssh-keygen -i -f {path}`"
         ))
         .into());
     }
     let lines = text.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "));
     let keys: Vec<String> =
         lines.filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
-    if keys.is_empty() { Err(wrong("it has no key".into()).into()) } else { Ok(keys) }
+    if keys.is_empty() { Err(wrong("it contains no key".into()).into()) } else { Ok(keys) }
 }
 
 fn tag(text: &str) -> Result<(String, String), String> {
     let (key, value) =
-        text.split_once('=').filter(|(key, _)| !key.is_empty()).ok_or("write KEY=VALUE")?;
+        text.split_once('=').filter(|(key, _)| !key.is_empty()).ok_or("expected KEY=VALUE")?;
     Ok((key.to_owned(), value.to_owned()))
 }

@@ -1,13 +1,12 @@
 //! Prints task logs on a dedicated thread. Otherwise, a paused pager would stop the command from responding to the
 //! control plane, which would treat the client as disconnected.
 
-use std::borrow::Cow;
 use std::io::{self, Write as _};
 use std::thread::JoinHandle;
 
 use rowen_api::v1::{LogGap, LogLine};
-use rowen_client::escape;
-use serde::Serialize;
+use rowen_terminal::escape;
+use rowen_views::{LogLineView, gap_notice};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::output::Output;
@@ -39,27 +38,6 @@ enum Order {
     Print(Vec<Text>),
     /// Says when everything before is printed.
     Tell(oneshot::Sender<()>),
-}
-
-/// A line of `job logs -o json`.
-#[derive(Serialize)]
-struct LineView<'a> {
-    rank: u32,
-    node: &'a str,
-    stream: &'a str,
-    text: Cow<'a, str>,
-    /// Only where lines are missing. The stream is `rowen` then, because no task wrote this.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    gone: Option<GoneView<'a>>,
-}
-
-#[derive(Serialize)]
-struct GoneView<'a> {
-    stream: &'a str,
-    /// Absent where they were not counted.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    lines: Option<u64>,
-    bytes: u64,
 }
 
 impl Sink {
@@ -112,15 +90,14 @@ impl Sink {
     fn end(&mut self) -> anyhow::Result<()> {
         match self.printer.take().map(JoinHandle::join) {
             Some(Ok(Err(error))) => Err(error.into()),
-            _ => anyhow::bail!("the log cannot be printed any more"),
+            _ => anyhow::bail!("cannot print the log: the output thread has stopped"),
         }
     }
 
     /// Prints a line.
     pub(super) fn line(&mut self, line: &LogLine) -> anyhow::Result<()> {
         if !self.out.is_text() {
-            let text = String::from_utf8_lossy(&line.text);
-            return self.json(line, &line.stream, text, None);
+            return self.json(line);
         }
         let mut bytes = Vec::with_capacity(line.text.len() + 12);
         if self.prefix {
@@ -142,25 +119,11 @@ impl Sink {
 
     /// Says what is gone at this place of a stream.
     pub(super) fn gap(&mut self, line: &LogLine, gap: LogGap) -> anyhow::Result<()> {
-        let LogGap { lines, bytes } = gap;
-        let much = match lines {
-            0 => format!("about {} MiB", (bytes >> 20).max(1)),
-            1 => "1 line".to_owned(),
-            lines => format!("{lines} lines"),
-        };
-        let whose = if self.prefix { format!("{}: ", line.rank) } else { String::new() };
-        let are = if lines == 1 { "is" } else { "are" };
-        let text = format!(
-            "rowen: {whose}{much} of {} {are} gone here; of a long log the begin and the end are kept",
-            line.stream
-        );
-        if self.out.is_text() {
-            self.note(&text);
-            return Ok(());
+        if !self.out.is_text() {
+            return self.json(&LogLine { gap: Some(gap), ..line.clone() });
         }
-        let lines = (lines > 0).then_some(lines);
-        let gone = GoneView { stream: &line.stream, lines, bytes };
-        self.json(line, "rowen", text.into(), Some(gone))
+        self.note(&gap_notice(line, gap, self.prefix));
+        Ok(())
     }
 
     /// Prints a remark for the person at the terminal, in its place among the lines.
@@ -168,14 +131,11 @@ impl Sink {
         self.print(true, format!("{}\n", escape(text)).into_bytes());
     }
 
-    fn json(
-        &mut self,
-        line: &LogLine,
-        stream: &str,
-        text: Cow<'_, str>,
-        gone: Option<GoneView<'_>>,
-    ) -> anyhow::Result<()> {
-        let view = LineView { rank: line.rank, node: &line.node, stream, text, gone };
+    fn json(&mut self, line: &LogLine) -> anyhow::Result<()> {
+        let mut view = LogLineView::new(line);
+        if let Some(gap) = line.gap {
+            view.text = gap_notice(line, gap, self.prefix);
+        }
         let json = serde_json::to_string(&view)?;
         self.print(false, format!("{}\n", escape(&json)).into_bytes());
         Ok(())

@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, bail};
 use rowen_api::v1::{GetLoginRequest, LoginRequest, LogoutRequest};
-use rowen_client::{CallError, access, may_pass, note, random_id};
+use rowen_client::{CallError, may_pass, random_id};
 use rowen_login::{Person, Provider, ProviderTokens, Settings};
 use rowen_server::{Login, SignIn, SignedIn};
+use rowen_terminal::note;
 use sha2::{Digest, Sha256};
 
 use super::session::Session;
@@ -17,12 +18,11 @@ use crate::moment;
 pub(super) async fn login(session: &mut Session) -> Outcome {
     if !session.client.is_private() {
         bail!(
-            "signing in needs TLS, or others could read your login; add --tls FOLDER, which has \
+            "signing in requires TLS to protect your login; add --tls with a directory that contains \
              the cluster's ca.crt"
         );
     }
-    let ask = |ch, r| async move { access(ch).get_login(r).await };
-    let known = session.client.call(GetLoginRequest {}, ask).await?;
+    let known = session.client.get_login(GetLoginRequest {}).await?;
     if known.issuer.is_empty() {
         bail!("this cluster has no login provider; ask its operators for a token");
     }
@@ -41,10 +41,8 @@ pub(super) async fn login(session: &mut Session) -> Outcome {
     let ProviderTokens { id_token, access_token } = provider.finish(&code).await?;
     let token = format!("rowen_{}{}", random_id(), random_id());
     let secret_sha256 = Sha256::digest(&token).to_vec();
-    let request = session.client.request_id();
-    let request = LoginRequest { request, id_token, secret_sha256, access_token };
-    let send = |ch, r| async move { access(ch).login(r).await };
-    let answer = session.client.call(request, send).await?.token.unwrap_or_default();
+    let request = LoginRequest { request: None, id_token, secret_sha256, access_token };
+    let answer = session.client.login(request).await?.token.unwrap_or_default();
     let kept = session.client.keep_login(token, answer.expires_unix_ms);
     kept.context("cannot save the login")?;
     let tenant = match answer.tenant.as_str() {
@@ -61,9 +59,8 @@ pub(super) async fn logout(session: &mut Session) -> Outcome {
     if !session.client.use_login() {
         bail!("you are not signed in to this cluster");
     }
-    let request = LogoutRequest { request: session.client.request_id() };
-    let send = |ch, r| async move { access(ch).logout(r).await };
-    let answer = session.client.call(request, send).await;
+    let request = LogoutRequest { request: None };
+    let answer = session.client.logout(request).await;
     let is_gone = match &answer {
         Err(CallError::Refused { status }) => !may_pass(status), // it was removed before
         answer => answer.is_ok(),
@@ -72,7 +69,7 @@ pub(super) async fn logout(session: &mut Session) -> Outcome {
         session.client.forget_login()?;
     }
     let answer = answer?;
-    session.done(&answer, &format!("Signed out. The token {} does not work any more.", answer.name))
+    session.done(&answer, &format!("Signed out. The token {} is no longer valid.", answer.name))
 }
 
 /// How a replica asks the provider that its configuration names.

@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use clap::Args;
 use rowen_api::v1::{GetJobRequest, LogGap, LogLine, ReadInstanceLogsRequest, ReadLogsRequest};
-use rowen_client::{CallError, Client, fillers, jobs, may_pass};
+use rowen_client::{CallError, Client, may_pass};
 use tonic::Streaming;
 
+use super::follow;
 use super::log_sink::Sink;
 use super::session::Session;
 use crate::exit::{DONE, FAILED, Outcome};
@@ -68,12 +69,15 @@ const REMARK: &str = "rowen";
 /// `job logs`.
 pub(super) async fn logs(session: &mut Session, args: LogsArgs) -> Outcome {
     let request = GetJobRequest { id: args.id.clone(), at_leader: false };
-    let get = |ch, r| async move { jobs(ch).get_job(r).await };
-    let job = session.client.call(request, get).await?;
+    let job = session.client.get_job(request).await?;
     let workers = job.spec.as_ref().map_or(1, |spec| spec.workers);
     let sink = Sink::new(session.out, workers > 1 && args.rank.is_none());
+    let id = if job.task_of.is_some() { args.id } else { job.id.to_string() };
+    if args.follow && job.attempt == 0 && job.array.is_none() {
+        follow::until_started(session, &id).await?;
+    }
     let request = ReadLogsRequest {
-        id: if job.task_of.is_some() { args.id } else { job.id.to_string() },
+        id,
         rank: args.rank,
         follow: args.follow,
         attempt: args.attempt,
@@ -127,14 +131,8 @@ impl Log {
 
     async fn open(&self, client: &mut Client) -> Result<Streaming<LogLine>, CallError> {
         match self {
-            Log::Job(request) => {
-                let read = |ch, r| async move { jobs(ch).read_logs(r).await };
-                client.call(request.clone(), read).await
-            }
-            Log::Filler(request) => {
-                let read = |ch, r| async move { fillers(ch).read_instance_logs(r).await };
-                client.call(request.clone(), read).await
-            }
+            Log::Job(request) => client.read_logs(request.clone()).await,
+            Log::Filler(request) => client.read_instance_logs(request.clone()).await,
         }
     }
 }

@@ -4,12 +4,10 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use rowen_api::v1::{GetRulesRequest, Limit, MarketRules, SetRulesRequest};
-use rowen_client::market;
 
 use super::queue::Gpus;
 use super::session::Session;
 use crate::exit::Outcome;
-use crate::files;
 use crate::output::market as output;
 
 /// `market`: shows the rules, or runs a subcommand.
@@ -46,12 +44,12 @@ struct SetArgs {
     /// Time limit of the provisioning hook, `hand_over` [default: 1m]
     ///
     /// Nodes are closed to other workloads this long before a lease starts.
-    #[arg(long, value_name = "TIME", value_parser = files::duration)]
+    #[arg(long, value_name = "TIME", value_parser = rowen_spec::duration)]
     hand_over: Option<Duration>,
     /// Time limit of the deprovisioning hook, `hand_back` [default: 1m]
     ///
     /// A gang waits at most this long for a node to be deprovisioned.
-    #[arg(long, value_name = "TIME", value_parser = files::duration)]
+    #[arg(long, value_name = "TIME", value_parser = rowen_spec::duration)]
     hand_back: Option<Duration>,
     /// Whether the provisioning hook removes Rowen's agent [default: false]
     ///
@@ -59,16 +57,16 @@ struct SetArgs {
     #[arg(long, value_name = "true|false")]
     removes_agent: Option<bool>,
     /// Replace a leased node after it has been down for this long [default: 15m]
-    #[arg(long, value_name = "TIME", value_parser = files::duration)]
+    #[arg(long, value_name = "TIME", value_parser = rowen_spec::duration)]
     replace_after: Option<Duration>,
     /// Minimum price per GPU-hour, after all discounts [default: 0]
-    #[arg(long, value_name = "DOLLARS", value_parser = files::dollars)]
+    #[arg(long, value_name = "DOLLARS", value_parser = rowen_spec::dollars)]
     floor: Option<u64>,
     /// Maximum total GPUs in current and future leases, or `all` [default: all]
     #[arg(long, value_name = "GPUS")]
     max_gpus: Option<Gpus>,
     /// Retention period of billing records [default: 3653d]
-    #[arg(long, value_name = "TIME", value_parser = files::duration)]
+    #[arg(long, value_name = "TIME", value_parser = rowen_spec::duration)]
     keep: Option<Duration>,
     /// Queue in which buyers may run jobs without a lease, at the on-demand price [default: none]
     ///
@@ -76,7 +74,7 @@ struct SetArgs {
     #[arg(long, value_name = "QUEUE")]
     queue: Option<String>,
     /// Minimum term of a lease [new clusters: 10m].
-    #[arg(long, value_name = "TIME", value_parser = files::duration)]
+    #[arg(long, value_name = "TIME", value_parser = rowen_spec::duration)]
     min_term: Option<Duration>,
     /// Maximum term of a lease, or `none` [new clusters: 366d].
     #[arg(long, value_name = "TIME", value_parser = time_limit)]
@@ -109,17 +107,17 @@ struct SetArgs {
     #[arg(long, value_name = "LINE")]
     seller_address: Option<Vec<String>>,
     /// Time from the end of a month until its invoice is due [default: 30d].
-    #[arg(long, value_name = "TIME", value_parser = files::duration)]
+    #[arg(long, value_name = "TIME", value_parser = rowen_spec::duration)]
     payment_term: Option<Duration>,
 }
 
 fn time_limit(text: &str) -> Result<Limit, String> {
-    let time = (text != "none").then(|| files::duration(text)).transpose()?;
+    let time = (text != "none").then(|| rowen_spec::duration(text)).transpose()?;
     Ok(Limit { value: time.map(|time| time.as_millis() as u64) })
 }
 
 fn amount_limit(text: &str) -> Result<Limit, String> {
-    Ok(Limit { value: (text != "none").then(|| files::dollars(text)).transpose()? })
+    Ok(Limit { value: (text != "none").then(|| rowen_spec::dollars(text)).transpose()? })
 }
 
 impl From<SetArgs> for SetRulesRequest {
@@ -166,17 +164,13 @@ pub(super) async fn run(session: &mut Session, args: MarketArgs) -> Outcome {
             rules: Some(MarketRules { closed: Some(closed), ..MarketRules::default() }),
             ..SetRulesRequest::default()
         };
-        let mut request = match verb {
+        let request = match verb {
             MarketVerb::Set(args) => (*args).into(),
             MarketVerb::Open => closed(false),
             MarketVerb::Close => closed(true),
         };
-        request.request = session.client.request_id();
-        session.client.call(request, |ch, r| async move { market(ch).set_rules(r).await }).await?;
+        session.client.set_rules(request).await?;
     }
-    let rules = session
-        .client
-        .call(GetRulesRequest {}, |ch, r| async move { market(ch).get_rules(r).await })
-        .await?;
+    let rules = session.client.get_rules(GetRulesRequest {}).await?;
     session.print(&rules, |rules| output::rules(rules, session.out.colour))
 }

@@ -6,6 +6,7 @@
 
 pub(crate) mod agent;
 pub(crate) mod audit;
+mod bulk;
 pub(crate) mod buyer;
 pub(crate) mod calendar;
 pub(crate) mod cert;
@@ -17,7 +18,7 @@ pub(crate) mod completion;
 pub(crate) mod debug;
 mod endpoints;
 pub(crate) mod fabric;
-mod file;
+pub(crate) mod file;
 pub(crate) mod filler;
 mod follow;
 mod health;
@@ -31,6 +32,7 @@ mod login;
 pub(crate) mod logs;
 pub(crate) mod market;
 pub(crate) mod node;
+mod one_by_one;
 pub(crate) mod price;
 pub(crate) mod queue;
 pub(crate) mod quote;
@@ -114,7 +116,7 @@ pub(crate) fn run(args: RowenArgs) -> Outcome {
         Verb::Completion(args) => completion::print(&args, RowenArgs::command()),
         Verb::Version => version::print(Output::new(global.output)),
         Verb::Shim | Verb::ProbeGpus | Verb::DemoWorker | Verb::DemoFiller | Verb::ClusterGuard => {
-            anyhow::bail!("for Rowen's own use, with exactly the arguments it gives")
+            anyhow::bail!("this subcommand is internal and cannot be run with these arguments")
         }
     }
 }

@@ -5,11 +5,12 @@ use rowen_api::v1::{
     CordonNodeRequest, DrainNodeRequest, ForgetNodeRequest, GetNodeRequest, ListNodesRequest,
     UndrainNodeRequest,
 };
-use rowen_client::{Client, nodes};
+use rowen_client::Client;
+use rowen_views::{NodeChangedView, NodeListView, NodeView};
 
 use super::session::{Session, WatchArgs};
 use crate::exit::{Outcome, UsageError};
-use crate::output::node::{self, NodeListView, NodeView};
+use crate::output::node;
 
 /// Subcommands of `rowen node`.
 #[derive(Debug, Subcommand)]
@@ -96,59 +97,45 @@ pub(super) async fn run(session: &mut Session, verb: NodeVerb) -> Outcome {
 async fn list(session: &mut Session, args: WatchArgs) -> Outcome {
     let style = session.out.style();
     let fetch = async |client: &mut Client| {
-        let list = |ch, r| async move { nodes(ch).list_nodes(r).await };
-        let answer = client.call(ListNodesRequest {}, list).await?;
-        let nodes = answer.nodes.iter().map(NodeView::new).collect();
-        Ok(NodeListView { nodes, index: answer.index })
+        Ok(NodeListView::new(&client.list_nodes(ListNodesRequest {}).await?))
     };
     session.list(args.watch, fetch, |view| node::list(view, style)).await
 }
 
 async fn show(session: &mut Session, name: String) -> Outcome {
     let request = GetNodeRequest { name };
-    let get = |ch, r| async move { nodes(ch).get_node(r).await };
-    let view = NodeView::new(&session.client.call(request, get).await?);
+    let view = NodeView::new(&session.client.get_node(request).await?);
     session.print(&view, |view| node::show(view, session.out.colour))
 }
 
 async fn cordon(session: &mut Session, args: NodeReasonArgs) -> Outcome {
     let cordon = async |session: &mut Session, name: &String| {
-        let request = CordonNodeRequest {
-            request: session.client.request_id(),
-            name: name.clone(),
-            reason: args.reason.clone(),
-        };
-        let send = |ch, r| async move { nodes(ch).cordon_node(r).await };
-        let index = session.client.call(request, send).await?.index;
-        let text = format!("Cordoned {name}: nothing new is placed on it.");
-        session.changed("node", name, index, &text)
+        let request =
+            CordonNodeRequest { request: None, name: name.clone(), reason: args.reason.clone() };
+        let index = session.client.cordon_node(request).await?.index;
+        let text = format!("Cordoned {name}: no new work is scheduled on it.");
+        session.done(&NodeChangedView::new(name, index), &text)
     };
     session.each(&names(&args.nodes)?, cordon).await
 }
 
 async fn drain(session: &mut Session, args: NodeReasonArgs) -> Outcome {
     let drain = async |session: &mut Session, name: &String| {
-        let request = DrainNodeRequest {
-            request: session.client.request_id(),
-            name: name.clone(),
-            reason: args.reason.clone(),
-        };
-        let send = |ch, r| async move { nodes(ch).drain_node(r).await };
-        let index = session.client.call(request, send).await?.index;
-        let text = format!("Draining {name}: what runs there ends with its notice.");
-        session.changed("node", name, index, &text)
+        let request =
+            DrainNodeRequest { request: None, name: name.clone(), reason: args.reason.clone() };
+        let index = session.client.drain_node(request).await?.index;
+        let text = format!("Draining {name}: its tasks stop after their grace period.");
+        session.done(&NodeChangedView::new(name, index), &text)
     };
     session.each(&names(&args.nodes)?, drain).await
 }
 
 async fn undrain(session: &mut Session, args: NodeNamesArgs) -> Outcome {
     let undrain = async |session: &mut Session, name: &String| {
-        let request =
-            UndrainNodeRequest { request: session.client.request_id(), name: name.clone() };
-        let send = |ch, r| async move { nodes(ch).undrain_node(r).await };
-        let index = session.client.call(request, send).await?.index;
+        let request = UndrainNodeRequest { request: None, name: name.clone() };
+        let index = session.client.undrain_node(request).await?.index;
         let text = format!("{name} is back in service.");
-        session.changed("node", name, index, &text)
+        session.done(&NodeChangedView::new(name, index), &text)
     };
     session.each(&names(&args)?, undrain).await
 }
@@ -157,25 +144,24 @@ async fn forget(session: &mut Session, args: ForgetArgs) -> Outcome {
     let ForgetArgs { name, i_checked: checked } = args;
     if !checked {
         let text = format!(
-            "--i-checked is missing: make sure that {name} is off, then add it; if {name} \
-             still runs, two jobs may use one GPU"
+            "--i-checked is missing: verify that {name} is powered off, then add the option; if \
+             {name} is still running, two jobs may use the same GPU"
         );
         return Err(UsageError(text).into());
     }
-    let request =
-        ForgetNodeRequest { request: session.client.request_id(), name: name.clone(), checked };
-    let send = |ch, r| async move { nodes(ch).forget_node(r).await };
-    let index = session.client.call(request, send).await?.index;
-    let text = format!("Forgot what ran on {name}: its GPUs are free and its gangs requeue.");
-    session.changed("node", &name, index, &text)
+    let request = ForgetNodeRequest { request: None, name: name.clone(), checked };
+    let index = session.client.forget_node(request).await?.index;
+    let text = format!("Forgot the tasks on {name}: its GPUs are free and its jobs are requeued.");
+    session.done(&NodeChangedView::new(&name, index), &text)
 }
 
 /// The names that the arguments stand for: `node[1-4]` is four of them.
 fn names(args: &NodeNamesArgs) -> Result<Vec<String>, UsageError> {
     let mut names = Vec::new();
     for list in &args.names {
-        let grown = rowen_topology::hostlist::expand(list)
-            .map_err(|error| UsageError(format!("NODE: {error}; write names like node[1-4]")))?;
+        let grown = rowen_topology::hostlist::expand(list).map_err(|error| {
+            UsageError(format!("NODE: {error}; use a host list such as node[1-4]"))
+        })?;
         names.extend(grown);
     }
     Ok(names)

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use rowen_api::v1::{Discount, Hours, ListPricesRequest, Price, SetPriceRequest};
-use rowen_client::market;
+use rowen_spec::Moment;
 use rowen_state::LeaseKind;
+use rowen_views::PriceChangedView;
 
 use super::session::Session;
 use crate::exit::{Outcome, UsageError};
-use crate::files::{self, Moment};
 use crate::output::market as output;
 
 /// The notice of a spot price that names none.
@@ -46,10 +46,10 @@ pub(crate) struct SetArgs {
     #[arg(long, value_name = "KIND")]
     kind: LeaseKind,
     /// Price per GPU-hour in dollars, or 0 to stop selling this offer.
-    #[arg(long, value_name = "DOLLARS", value_parser = files::dollars)]
+    #[arg(long, value_name = "DOLLARS", value_parser = rowen_spec::dollars)]
     per_gpu_hour: u64,
     /// Grace period that the buyer receives before a spot lease is preempted [default: 2m]
-    #[arg(long, value_name = "TIME", value_parser = files::duration)]
+    #[arg(long, value_name = "TIME", value_parser = rowen_spec::duration)]
     notice: Option<Duration>,
     /// Hours of the day in which the price applies, in UTC, for example 22-6 [default: all day]
     ///
@@ -57,7 +57,7 @@ pub(crate) struct SetArgs {
     #[arg(long, value_name = "FROM-TO", value_parser = hours)]
     hours: Option<Hours>,
     /// Apply the price to time leased from this point on, such as 2027-01-01 00:00 (UTC) or +7d [default: now].
-    #[arg(long, value_name = "TIME", value_parser = files::moment)]
+    #[arg(long, value_name = "TIME", value_parser = rowen_spec::moment)]
     from: Option<Moment>,
     /// Discount for leases of at least this term, for example 30d=10% (repeatable).
     #[arg(long, value_name = "TERM=PERCENT", value_parser = discount)]
@@ -72,8 +72,7 @@ pub(super) async fn run(session: &mut Session, verb: PriceVerb) -> Outcome {
     match verb {
         PriceVerb::Set(args) => set(session, args).await,
         PriceVerb::List { all } => {
-            let list = |ch, r| async move { market(ch).list_prices(r).await };
-            let listed = session.client.call(ListPricesRequest { all }, list).await?;
+            let listed = session.client.list_prices(ListPricesRequest { all }).await?;
             session.print(&listed, |listed| output::prices(&listed.prices, session.out.colour))
         }
     }
@@ -81,9 +80,10 @@ pub(super) async fn run(session: &mut Session, verb: PriceVerb) -> Outcome {
 
 async fn set(session: &mut Session, args: SetArgs) -> Outcome {
     if args.notice.is_some() && args.kind != LeaseKind::Spot {
-        return Err(
-            UsageError("--notice: only spot leases are taken back; leave it out".into()).into()
-        );
+        return Err(UsageError(
+            "--notice: only spot leases can be preempted; omit this option".into(),
+        )
+        .into());
     }
     let notice = args.notice.or((args.kind == LeaseKind::Spot).then_some(NOTICE));
     let price = Price {
@@ -97,17 +97,10 @@ async fn set(session: &mut Session, args: SetArgs) -> Outcome {
         state: String::new(),
     };
     let (model, said) = (price.gpu_model.clone(), output::price_set(&price));
-    let request = SetPriceRequest {
-        request: session.client.request_id(),
-        price: Some(price),
-        void_quotes: args.void_quotes,
-    };
-    let index = session
-        .client
-        .call(request, |ch, r| async move { market(ch).set_price(r).await })
-        .await?
-        .index;
-    session.changed("gpu_model", &model, index, &said)
+    let request =
+        SetPriceRequest { request: None, price: Some(price), void_quotes: args.void_quotes };
+    let index = session.client.set_price(request).await?.index;
+    session.done(&PriceChangedView::new(&model, index), &said)
 }
 
 fn hours(text: &str) -> Result<Hours, String> {
@@ -117,22 +110,24 @@ fn hours(text: &str) -> Result<Hours, String> {
     let both = text
         .split_once('-')
         .and_then(|(from, to)| Some(Hours { from: hour(from)? % 24, to: hour(to)? % 24 }));
-    both.ok_or_else(|| format!("{text:?} is not two full hours; write them like 22-6"))
+    both.ok_or_else(|| format!("{text:?} is not a range of whole hours; use a range such as 22-6"))
 }
 
 fn discount(text: &str) -> Result<Discount, String> {
-    let wrong =
-        || format!("{text:?} is not a term and a percentage; write one like 30d=10% or 1y=22.5%");
+    let wrong = || {
+        format!("{text:?} is not a term and a percentage; use a value such as 30d=10% or 1y=22.5%")
+    };
     let (term, percent) = text.split_once('=').ok_or_else(wrong)?;
-    let millionths = percent.strip_suffix('%').and_then(|percent| files::millionths(percent).ok());
+    let millionths =
+        percent.strip_suffix('%').and_then(|percent| rowen_spec::millionths(percent).ok());
     let basis_points =
         millionths.filter(|all| all % 10_000 == 0).and_then(|all| u32::try_from(all / 10_000).ok());
     let in_months = || {
         format!(
-            "{term} is not a term: m means minutes, and there is no unit for months; write days or years, like 90d or 1y"
+            "{term} is not a term: m means minutes, and there is no unit for months; use days or years, such as 90d or 1y"
         )
     };
-    let term = match files::duration(term) {
+    let term = match rowen_spec::duration(term) {
         Ok(parsed) if parsed < SHORTEST_IN_MINUTES && term.ends_with('m') => {
             return Err(in_months());
         }
@@ -162,10 +157,10 @@ mod tests {
     fn an_amount_that_the_shell_has_cut_is_rejected() {
         // These are what remains of $2.50, $50000 and $105.
         for text in [".50", "0000", "05"] {
-            assert!(files::dollars(text).unwrap_err().contains("shell"), "{text}");
+            assert!(rowen_spec::dollars(text).unwrap_err().contains("shell"), "{text}");
         }
         assert_eq!(
-            ["0", "0.50", "$2.50", "$.5"].map(|text| files::dollars(text).unwrap()),
+            ["0", "0.50", "$2.50", "$.5"].map(|text| rowen_spec::dollars(text).unwrap()),
             [0, 500_000, 2_500_000, 500_000]
         );
     }

@@ -4,18 +4,17 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use rowen_api::v1::{
-    GuaranteedShape, LabelRule, ListQueuesRequest, Queue, QueueSpec, Quota, RemoveQueueRequest,
+    GuaranteedShape, ListQueuesRequest, Queue, QueueSpec, Quota, RemoveQueueRequest,
     SetQueueRequest,
 };
-use rowen_client::{Client, queues};
+use rowen_client::Client;
 use rowen_state::JobOrder;
-use rowen_topology::Level;
+use rowen_views::{QueueChangedView, QueueListView};
 
 use super::job::JobListArgs;
 use super::session::{Session, WatchArgs};
 use crate::exit::Outcome;
-use crate::files;
-use crate::output::queue::{self, QueueListView, QueueView};
+use crate::output::queue;
 
 /// `queue`: lists jobs, or runs a queue subcommand.
 #[derive(Debug, Args)]
@@ -112,7 +111,7 @@ pub(crate) struct QueueSetArgs {
     #[arg(long, value_name = "GPUS|none")]
     user_limit: Option<Gpus>,
     /// Minimum time that a job runs before another job may preempt it [default: 0s]
-    #[arg(long, value_name = "TIME", value_parser = files::duration)]
+    #[arg(long, value_name = "TIME", value_parser = rowen_spec::duration)]
     min_run: Option<Duration>,
 }
 
@@ -129,7 +128,7 @@ impl std::str::FromStr for Gpus {
             text => match text.parse() {
                 Ok(gpus) => Ok(Gpus(Some(gpus))),
                 Err(_) => Err(format!(
-                    "{text:?} is not a number of GPUs; write one like 64, or none or all"
+                    "{text:?} is not a number of GPUs; use a number such as 64, `none` or `all`"
                 )),
             },
         }
@@ -138,21 +137,13 @@ impl std::str::FromStr for Gpus {
 
 /// `COUNTxLEVEL[:NODES]`; `None`: no shape.
 #[derive(Clone, Debug)]
-pub(crate) struct ShapeArg(pub(crate) Option<(u32, Level, u32)>);
+pub(crate) struct ShapeArg(pub(crate) Option<GuaranteedShape>);
 
 impl std::str::FromStr for ShapeArg {
     type Err = String;
 
     fn from_str(text: &str) -> Result<ShapeArg, String> {
-        if text == "none" {
-            return Ok(ShapeArg(None));
-        }
-        let wrong = || format!("{text:?} is not COUNTxLEVEL[:NODES], as in 2xnvlink or 1xblock:16");
-        let (count, domain) = text.split_once('x').ok_or_else(wrong)?;
-        let (level, nodes) = domain.split_once(':').unwrap_or((domain, "0"));
-        let count = count.parse().map_err(|_| wrong())?;
-        let level = level.parse().map_err(|_| wrong())?;
-        Ok(ShapeArg(Some((count, level, nodes.parse().map_err(|_| wrong())?))))
+        rowen_spec::shape(text).map(ShapeArg)
     }
 }
 
@@ -188,28 +179,23 @@ pub(super) async fn run(session: &mut Session, verb: QueueVerb) -> Outcome {
 async fn list(session: &mut Session, args: WatchArgs) -> Outcome {
     let style = session.out.style();
     let fetch = async |client: &mut Client| {
-        let list = |ch, r| async move { queues(ch).list_queues(r).await };
-        let answer = client.call(ListQueuesRequest {}, list).await?;
-        let queues = answer.queues.iter().map(QueueView::new).collect();
-        Ok(QueueListView { queues, half_life_ms: answer.half_life_ms, index: answer.index })
+        Ok(QueueListView::new(&client.list_queues(ListQueuesRequest {}).await?))
     };
     session.list(args.watch, fetch, |view| queue::list(view, style)).await
 }
 
 /// What is not said stays as it is.
 async fn set(session: &mut Session, args: QueueSetArgs) -> Outcome {
-    let list = |ch, r| async move { queues(ch).list_queues(r).await };
-    let known = session.client.call(ListQueuesRequest {}, list).await?.queues;
+    let known = session.client.list_queues(ListQueuesRequest {}).await?.queues;
     let specs = known.into_iter().filter_map(|Queue { spec, .. }| spec);
     let before = specs.into_iter().find(|spec| spec.name == args.name);
     let new = before.is_none();
     let spec = changed(before.unwrap_or_default(), &args);
     let name = args.name.as_str();
-    let request = SetQueueRequest { request: session.client.request_id(), spec: Some(spec) };
-    let send = |ch, r| async move { queues(ch).set_queue(r).await };
-    let index = session.client.call(request, send).await?.index;
+    let request = SetQueueRequest { request: None, spec: Some(spec) };
+    let index = session.client.set_queue(request).await?.index;
     let done = if new { "Added" } else { "Changed" };
-    session.changed("queue", name, index, &format!("{done} queue {name}."))
+    session.done(&QueueChangedView::new(name, index), &format!("{done} queue {name}."))
 }
 
 /// What the settings of a queue become.
@@ -223,20 +209,14 @@ pub(super) fn changed(mut spec: QueueSpec, args: &QueueSetArgs) -> QueueSpec {
     }
     if !args.nodes.is_empty() {
         let rules = args.nodes.iter().filter(|rule| *rule != "none");
-        spec.labels = rules.map(|rule| label(rule)).collect();
+        spec.labels = rules.map(|rule| rowen_spec::label_rule(rule)).collect();
     }
     let quota = spec.quota.get_or_insert_default();
     if let Some(guarantee_gpus) = args.guarantee {
         quota.guarantee_gpus = guarantee_gpus;
     }
     if !args.guarantee_shape.is_empty() {
-        let shapes = args.guarantee_shape.iter().filter_map(|shape| shape.0);
-        let shape = |(count, level, nodes): (u32, Level, u32)| GuaranteedShape {
-            count,
-            level: level.to_string(),
-            nodes,
-        };
-        spec.shapes = shapes.map(shape).collect();
+        spec.shapes = args.guarantee_shape.iter().filter_map(|shape| shape.0.clone()).collect();
     }
     if let Some(limit) = args.limit {
         quota.limit_gpus = limit.0;
@@ -275,21 +255,8 @@ pub(super) fn changed(mut spec: QueueSpec, args: &QueueSetArgs) -> QueueSpec {
     spec
 }
 
-/// `KEY`, or `KEY=VALUE|VALUE`.
-fn label(rule: &str) -> LabelRule {
-    match rule.split_once('=') {
-        Some((key, values)) => LabelRule {
-            key: key.to_owned(),
-            test: "in".into(),
-            values: values.split('|').map(str::to_owned).collect(),
-        },
-        None => LabelRule { key: rule.to_owned(), test: "exists".into(), values: Vec::new() },
-    }
-}
-
 async fn remove(session: &mut Session, QueueNameArgs { name }: QueueNameArgs) -> Outcome {
-    let request = RemoveQueueRequest { request: session.client.request_id(), name: name.clone() };
-    let send = |ch, r| async move { queues(ch).remove_queue(r).await };
-    let index = session.client.call(request, send).await?.index;
-    session.changed("queue", &name, index, &format!("Removed queue {name}."))
+    let request = RemoveQueueRequest { request: None, name: name.clone() };
+    let index = session.client.remove_queue(request).await?.index;
+    session.done(&QueueChangedView::new(&name, index), &format!("Removed queue {name}."))
 }

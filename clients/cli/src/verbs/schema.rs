@@ -1,23 +1,38 @@
 //! `schema`, `job schema`, `filler schema` and `fabric schema`: print JSON Schemas.
 
-use clap::Args;
-use rowen_client::{Printable, line};
+use clap::{Args, ValueEnum};
+use rowen_spec::{Kind, schema};
+use rowen_terminal::{Printable, line};
 
 use std::process::ExitCode;
 
 use crate::exit::{DONE, Outcome};
-use crate::files::{Kind, schema};
 
 /// `schema`.
 #[derive(Debug, Args)]
 pub(crate) struct SchemaArgs {
     /// Kind of file to print the schema for.
-    kind: Kind,
+    kind: KindArg,
+}
+
+/// The kinds of files that users write.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum KindArg {
+    /// A job file, for `job submit`.
+    Job,
+    /// A filler file, for `filler deploy`.
+    Filler,
+    /// A fabric file, for `fabric set`.
+    Fabric,
 }
 
 /// `schema`.
 pub(super) fn run(args: &SchemaArgs) -> Outcome {
-    print(args.kind)
+    print(match args.kind {
+        KindArg::Job => Kind::Job,
+        KindArg::Filler => Kind::Filler,
+        KindArg::Fabric => Kind::Fabric,
+    })
 }
 
 /// Prints the JSON Schema of a kind of file.

@@ -7,8 +7,9 @@ use clap::Subcommand;
 use crossterm::event::{self, Event, KeyCode, KeyEvent, KeyModifiers};
 use crossterm::terminal::{disable_raw_mode, enable_raw_mode};
 use rowen_api::v1::{ListSecretsRequest, RemoveSecretRequest, Secret, SetSecretRequest};
-use rowen_client::{access, note};
 use rowen_state::SECRET_BYTES;
+use rowen_terminal::note;
+use rowen_views::SecretChangedView;
 
 use super::session::Session;
 use crate::exit::Outcome;
@@ -51,37 +52,30 @@ pub(super) async fn run(session: &mut Session, verb: SecretVerb) -> Outcome {
             rowen_state::check_secret_name("name", &name)?;
             ensure!(
                 session.client.is_private(),
-                "a secret is only sent over TLS, or on this machine; add --tls"
+                "secrets are sent only over TLS or to this machine; add --tls"
             );
             let value = if io::stdin().is_terminal() { typed(&name)? } else { piped()? };
-            let request = SetSecretRequest {
-                request: session.client.request_id(),
-                name: name.clone(),
-                value,
-            };
-            let send = |ch, r| async move { access(ch).set_secret(r).await };
-            let index = session.client.call(request, send).await?.index;
-            session.changed(
-                "secret",
-                &name,
-                index,
-                &format!("Set secret {name}. Tasks that start from now on get it."),
+            if let Some(warning) = whitespace_warning(&value) {
+                note(&warning);
+            }
+            let request = SetSecretRequest { request: None, name: name.clone(), value };
+            let index = session.client.set_secret(request).await?.index;
+            session.done(
+                &SecretChangedView::new(&name, index),
+                &format!("Set secret {name}. Tasks that start from now on receive this value."),
             )
         }
         SecretVerb::List => {
-            let list = |ch, r| async move { access(ch).list_secrets(r).await };
             let (secrets, colour) = (
-                session.client.call(ListSecretsRequest {}, list).await?.secrets,
+                session.client.list_secrets(ListSecretsRequest {}).await?.secrets,
                 session.out.colour,
             );
             session.print(&secrets, |secrets: &Vec<Secret>| output::secrets(secrets, colour))
         }
         SecretVerb::Remove { name } => {
-            let request =
-                RemoveSecretRequest { request: session.client.request_id(), name: name.clone() };
-            let send = |ch, r| async move { access(ch).remove_secret(r).await };
-            let index = session.client.call(request, send).await?.index;
-            session.changed("secret", &name, index, &format!("Removed secret {name}."))
+            let request = RemoveSecretRequest { request: None, name: name.clone() };
+            let index = session.client.remove_secret(request).await?.index;
+            session.done(&SecretChangedView::new(&name, index), &format!("Removed secret {name}."))
         }
     }
 }
@@ -90,9 +84,25 @@ pub(super) async fn run(session: &mut Session, verb: SecretVerb) -> Outcome {
 fn piped() -> anyhow::Result<String> {
     let (most, mut bytes) = (2 * SECRET_BYTES as u64 + 8, Vec::new()); // UTF-16 has two bytes for a letter
     io::stdin().take(most + 1).read_to_end(&mut bytes)?;
-    ensure!(bytes.len() as u64 <= most, "a secret has at most {SECRET_BYTES} bytes");
-    let text = rowen_text::decode(bytes).context("standard input is no text")?;
+    ensure!(
+        bytes.len() as u64 <= most,
+        "the secret is too large; the limit is {SECRET_BYTES} bytes"
+    );
+    let text = rowen_text::decode(bytes).context("cannot read standard input as text")?;
     Ok(text.strip_suffix('\n').unwrap_or(&text).to_owned())
+}
+
+/// Warns about surrounding whitespace, because nobody can inspect the value after it is set.
+fn whitespace_warning(value: &str) -> Option<String> {
+    let found = match value {
+        _ if value.ends_with('\n') => "ends with an extra newline",
+        _ if value.ends_with(char::is_whitespace) => "ends with whitespace",
+        _ if value.starts_with(char::is_whitespace) => "starts with whitespace",
+        _ => return None,
+    };
+    Some(format!(
+        "warning: the value {found}, which is kept; if that is a mistake, set the secret again"
+    ))
 }
 
 /// One line, which the terminal does not show.
@@ -118,5 +128,18 @@ fn hidden_line() -> anyhow::Result<String> {
             KeyCode::Backspace => drop(line.pop()),
             _ => {}
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn surrounding_whitespace_causes_a_warning() {
+        for value in ["key\n", "key ", "key\t", " key"] {
+            assert!(whitespace_warning(value).is_some(), "{value:?}");
+        }
+        assert_eq!(whitespace_warning("two words\nand lines"), None);
     }
 }

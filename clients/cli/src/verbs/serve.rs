@@ -1,18 +1,18 @@
 //! `serve`: runs one control plane replica until it is stopped.
 
 use clap::Args;
-use rowen_client::note;
+use rowen_spec::{FileError, Format, Problem, Source, begins_with_home};
+use rowen_terminal::note;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use super::runtime::{interrupted, on_all_cores};
 use crate::exit::{DONE, Outcome};
-use crate::files::{FileError, Format, Problem, Source, begins_with_home};
 use crate::logging;
 
 /// The keys of a replica's file that are paths. Its commands are not among them, because a shell fills in their variables.
-const PATHS: [&str; 4] = ["data", "tls", "backups", "secret_key"];
+const PATHS: [&str; 5] = ["data", "tls", "public_tls", "backups", "secret_key"];
 
 /// `serve`.
 #[derive(Debug, Args)]
@@ -42,7 +42,7 @@ pub(super) fn run(args: &RunArgs) -> Outcome {
     let sign_in = config.login.as_ref().map(super::login::sign_in).transpose()?;
     on_all_cores(async {
         let _logging = logging::start("rowen");
-        rowen_server::serve(config, sign_in, crate::output::job::end_json, interrupted()?).await?;
+        rowen_server::serve(config, sign_in, rowen_rest::router, interrupted()?).await?;
         Ok(ExitCode::from(DONE))
     })
 }
@@ -65,11 +65,12 @@ pub(super) fn config(args: &ServeArgs) -> Result<rowen_server::Config, FileError
 /// Why a data folder cannot be meant. One below a folder called `$HOME` is opened if it exists, because it may hold a cluster.
 fn unusable(data: &Path) -> Option<&'static str> {
     if data.as_os_str().is_empty() {
-        return Some("is empty; name the folder for the replica's data");
+        return Some("is empty; specify the replica's data directory");
     }
     let is_slip = begins_with_home(&data.to_string_lossy()) && !data.exists();
-    is_slip
-        .then_some("variables have no value here, and there is no such folder; write ~ for $HOME")
+    is_slip.then_some(
+        "variables are not expanded, and this directory does not exist; use ~ instead of $HOME",
+    )
 }
 
 #[cfg(test)]
@@ -87,8 +88,8 @@ mod tests {
     #[test]
     fn a_data_folder_that_cannot_be_meant_is_refused() {
         check("", "127.0.0.1:7077", "line 1: data: is empty; ");
-        check("$HOME/d2", "127.0.0.1:7077", "line 1: data: variables have no value here");
-        check("${HOME}", "127.0.0.1:7077", "line 1: data: variables have no value here");
+        check("$HOME/d2", "127.0.0.1:7077", "line 1: data: variables are not expanded");
+        check("${HOME}", "127.0.0.1:7077", "line 1: data: variables are not expanded");
         check("/srv/$USER", "127.0.0.1:7077", "ok");
     }
 

@@ -1,16 +1,18 @@
 //! State shared by all client subcommands: the cluster client, the output destination, and helpers that print results.
 
+use std::io;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use rowen_client::{CallError, Client, ToPrintable, note};
-use serde::ser::{Serialize, SerializeStruct as _, Serializer};
+use rowen_client::{CallError, Client};
+use rowen_terminal::{ToPrintable, note};
+use serde::Serialize;
 use tokio::runtime::Builder;
 
 use crate::exit::{DONE, Outcome};
 use crate::global::GlobalArgs;
-use crate::output::Output;
+use crate::output::{Output, OutputFormat};
 
 /// How often `--watch` prints.
 const WATCH_PERIOD: Duration = Duration::from_secs(1);
@@ -27,6 +29,8 @@ pub(crate) struct WatchArgs {
 pub(super) struct Session {
     pub(super) client: Client,
     pub(super) out: Output,
+    /// The format of errors.
+    pub(super) format: OutputFormat,
 }
 
 /// Runs a verb that asks a cluster.
@@ -34,8 +38,8 @@ pub(super) fn client(
     global: &GlobalArgs,
     verb: impl AsyncFnOnce(&mut Session) -> Outcome,
 ) -> Outcome {
-    let mut session =
-        Session { client: Client::new(&global.cluster), out: Output::new(global.output) };
+    let format = global.output;
+    let mut session = Session { client: global.cluster.client(), out: Output::new(format), format };
     let runtime = Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(verb(&mut session))
 }
@@ -59,16 +63,19 @@ impl Session {
         }
     }
 
-    /// Does `act` to each of `items`, also when one is refused. The first refusal is the error, later ones are printed.
+    /// Applies `act` to every item, even if the cluster rejects some of them or standard output is closed.
+    ///
+    /// Returns the first rejection and prints the later ones. Without a rejection, returns any output error.
     pub(super) async fn each<T>(
         &mut self,
         items: &[T],
         mut act: impl AsyncFnMut(&mut Session, &T) -> Outcome,
     ) -> Outcome {
-        let mut refused = None;
+        let (mut refused, mut unprinted) = (None, None);
         for item in items {
             match act(self, item).await {
                 Ok(_) => {}
+                Err(error) if error.is::<io::Error>() => unprinted = Some(error),
                 Err(error) if !matches!(error.downcast_ref(), Some(CallError::Refused { .. })) => {
                     return Err(error);
                 }
@@ -76,7 +83,7 @@ impl Session {
                 Err(error) => note(&format!("error: {error}")),
             }
         }
-        refused.map_or(Ok(ExitCode::from(DONE)), Err)
+        refused.or(unprinted).map_or(Ok(ExitCode::from(DONE)), Err)
     }
 
     /// Prints an answer, and that is all there was to do.
@@ -97,32 +104,21 @@ impl Session {
     ) -> Outcome {
         self.print(view, |_| sentence.to_printable())
     }
-
-    /// Says that one thing was changed: programs see `{"node": "n1", "index": 7}`.
-    pub(super) fn changed(
-        &self,
-        noun: &'static str,
-        name: &str,
-        index: u64,
-        sentence: &str,
-    ) -> Outcome {
-        self.done(&Changed { noun, name, index }, sentence)
-    }
 }
 
-/// See [`Session::changed`].
-struct Changed<'a> {
-    noun: &'static str,
-    name: &'a str,
-    /// Log index that made it durable.
-    index: u64,
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-impl Serialize for Changed<'_> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut view = serializer.serialize_struct("Changed", 2)?;
-        view.serialize_field(self.noun, self.name)?;
-        view.serialize_field("index", &self.index)?;
-        view.end()
+    #[test]
+    fn every_item_is_processed_after_the_pipe_closes() {
+        let mut processed = Vec::new();
+        let act = async |_: &mut Session, item: &u8| -> Outcome {
+            processed.push(*item);
+            Err(io::Error::from(io::ErrorKind::BrokenPipe).into())
+        };
+        let outcome = client(&GlobalArgs::default(), async |s| s.each(&[1, 2, 3], act).await);
+        assert!(crate::is_broken_pipe(&outcome.unwrap_err()));
+        assert_eq!(processed, [1, 2, 3]);
     }
 }

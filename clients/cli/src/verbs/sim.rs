@@ -7,23 +7,23 @@ use anyhow::{Context as _, Result};
 use clap::{Args, FromArgMatches as _};
 use rowen_lab::sim::{QueueChange, Readers};
 use rowen_server::convert::{queue_spec_from_proto, queue_spec_to_proto};
+use rowen_spec::Source;
 use rowen_topology::FabricRecord;
 
 use super::queue::{QueueSetArgs, changed};
-use crate::files::{self, Source};
 
 /// The functions that the laboratory calls for such files.
 pub(super) const READERS: Readers = Readers { fabric: read_fabric, queues: read_policy };
 
 fn read_fabric(path: &str) -> Result<FabricRecord> {
-    let record = files::read_fabric(&Source::read(path, None)?)?;
-    files::say_bare_ranges(path, &record);
+    let (record, notes) = rowen_spec::read_fabric(&Source::read(path, None)?)?;
+    notes.iter().for_each(rowen_terminal::note);
     Ok(record)
 }
 
 /// The file of `sim replay --policy`: a line for each queue, as it would stand after `rowen queue set`.
 fn read_policy(path: &Path) -> Result<Vec<QueueChange>> {
-    let text = files::plain_text(path)?;
+    let text = rowen_spec::plain_text(path)?;
     let lines =
         (1..).zip(text.lines().map(|line| line.split('#').next().unwrap_or_default().trim()));
     let changes = lines.filter(|(_, line)| !line.is_empty()).map(|(number, line)| {

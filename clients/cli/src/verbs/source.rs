@@ -1,14 +1,19 @@
 //! Builds a job spec from the command line: a job file, batch script or command, plus the options that override it.
 
 use std::collections::BTreeMap;
+use std::fs::File;
+use std::io;
+use std::os::{fd::AsFd, unix::fs::FileTypeExt as _};
 
 use clap::{Args, ValueEnum as _};
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use rowen_api::v1::JobSpec;
-use rowen_client::note;
+use rowen_spec::{Flags, JobFile, Source};
+use rowen_terminal::note;
 use serde_json::Value;
 
+use super::file::format_parser;
 use crate::exit::UsageError;
-use crate::files::{self, FileError, Flags, JobFile, Source};
 use crate::output::OutputFormat;
 
 /// A job described by a file, by options, or by a file with overrides.
@@ -21,8 +26,8 @@ pub(crate) struct JobSource {
     #[arg(value_name = "ARGS")]
     args: Vec<String>,
     /// Format of the job file [default: inferred from the extension]
-    #[arg(long, value_name = "FORMAT")]
-    format: Option<files::Format>,
+    #[arg(long, value_name = "FORMAT", value_parser = format_parser())]
+    format: Option<rowen_spec::Format>,
     /// Override a key in the job file, for example --set env.STEPS=100 (repeatable).
     #[arg(long, value_name = "KEY=VALUE")]
     set: Vec<String>,
@@ -66,7 +71,7 @@ pub(crate) struct JobSource {
     /// Dependency in sbatch syntax, for example afterok:JOB.
     ///
     /// If you omit the type, the dependency is met when the job finishes in any state.
-    #[arg(short = 'd', long, value_name = "TYPE:JOB", conflicts_with = "after", value_parser = files::slurm_dependency)]
+    #[arg(short = 'd', long, value_name = "TYPE:JOB", conflicts_with = "after", value_parser = rowen_spec::slurm_dependency)]
     dependency: Option<String>,
     /// Keep the job queued if its dependencies can no longer be met, instead of canceling it.
     #[arg(long)]
@@ -124,18 +129,33 @@ impl JobSource {
     pub(super) fn format(&self) -> Option<OutputFormat> {
         self.output.as_deref().and_then(|word| OutputFormat::from_str(word, false).ok())
     }
+
+    /// Warns if data was piped to a command, which never receives it.
+    ///
+    /// Standard input may also belong to a surrounding `while read` loop. The warning is therefore limited to commands
+    /// that look interactive: those that the user `follows`, and programs without arguments, such as `bash`.
+    pub(super) fn warn_of_unused_input(&self, follows: bool) {
+        if self.file.is_none() && (follows || self.command.len() == 1) && has_data(io::stdin()) {
+            note(
+                "warning: the job does not receive standard input; to submit it as a script, run `rowen submit -` \
+                 without a command",
+            );
+        }
+    }
 }
 
 /// What `--priority` takes. Its short form is that of Slurm's partition.
 fn priority(text: &str) -> Result<u32, String> {
     text.parse()
-        .map_err(|_| format!("write 0 to 1000; a partition is a queue here: --queue {text}"))
+        .map_err(|_| format!("expected 0 to 1000; to select a partition, use --queue {text}"))
 }
 
 /// What `--nodes` takes. In Slurm it is a number.
 fn hosts(text: &str) -> Result<String, String> {
     match text.parse::<u32>() {
-        Ok(count) => Err(format!("write names of nodes; a number of them is --workers {count}")),
+        Ok(count) => {
+            Err(format!("expected node names; to request a number of nodes, use --workers {count}"))
+        }
         Err(_) => Ok(text.to_owned()),
     }
 }
@@ -144,10 +164,10 @@ fn hosts(text: &str) -> Result<String, String> {
 fn gpus(text: &str) -> Result<u32, String> {
     text.parse().map_err(|_| match text.split_once(':') {
         Some((model, count)) => {
-            format!("write --gpus {count} --set resources.gpu_model={model}")
+            format!("use --gpus {count} --set resources.gpu_model={model}")
         }
         None => {
-            "write a whole number; a part of a GPU is --gpu-milli, 500 for half of one".to_owned()
+            "expected a whole number; for a fraction of a GPU, use --gpu-milli, where 500 is half a GPU".to_owned()
         }
     })
 }
@@ -158,12 +178,12 @@ pub(super) fn spec(args: &JobSource) -> anyhow::Result<JobSpec> {
         Some(file) => Source::of_job(file, args.format, flags(args))?,
         None if args.command.is_empty() => {
             let text =
-                "name a job file, or a command: rowen submit --workers 2 --gpus 8 -- COMMAND";
+                "specify a job file or a command: rowen submit --workers 2 --gpus 8 -- COMMAND";
             return Err(UsageError(text.to_owned()).into());
         }
         None => {
             let mut source = Source::empty("command line");
-            source.set("name", Value::from(files::label(&args.command[0])))?;
+            source.set("name", Value::from(rowen_spec::label(&args.command[0])))?;
             source
         }
     };
@@ -178,7 +198,7 @@ pub(super) fn spec(args: &JobSource) -> anyhow::Result<JobSpec> {
     for variable in &args.env {
         let (name, value) = match variable.split_once('=') {
             Some((name, value)) => (name, value.to_owned()),
-            None => (&variable[..], files::variable(variable).map_err(usage("--env"))?),
+            None => (&variable[..], rowen_spec::variable(variable).map_err(usage("--env"))?),
         };
         source.set_env(name, &value)?;
     }
@@ -190,7 +210,7 @@ pub(super) fn spec(args: &JobSource) -> anyhow::Result<JobSpec> {
         source.set("command", Value::from(words))?;
     }
     let mut spec = JobFile::spec(&source, &std::env::current_dir()?)?;
-    review(args.file.as_deref().unwrap_or("command line"), &source, &spec)?;
+    rowen_spec::review(&source, &spec)?.iter().for_each(note);
     spec.environment = environment(args, &source);
     Ok(spec)
 }
@@ -218,15 +238,17 @@ fn environment(args: &JobSource, source: &Source) -> BTreeMap<String, String> {
     let export = source.script().map(|script| &script.export);
     let mut variables = BTreeMap::new();
     if args.env_all || export.is_some_and(|export| export.all) {
-        let brought = files::brought();
+        let brought = rowen_spec::brought();
         if !brought.left_out.is_empty() {
             let names = brought.left_out.join(", ");
-            note(&format!("not taken along, because they are not UTF-8: {names}"));
+            note(&format!(
+                "these variables were not exported because they are not valid UTF-8: {names}"
+            ));
         }
         variables.extend(brought.variables);
     }
     for name in export.iter().flat_map(|export| &export.names) {
-        match files::variable(name) {
+        match rowen_spec::variable(name) {
             Ok(value) => drop(variables.insert(name.clone(), value)),
             Err(text) => note(&format!("--export: {text}")),
         }
@@ -263,21 +285,30 @@ fn overrides(args: &JobSource) -> Vec<(&'static str, Value)> {
     set
 }
 
-/// Refuses a job that would lose earlier output, and says what its user should know.
-pub(super) fn review(file: &str, source: &Source, spec: &JobSpec) -> Result<(), FileError> {
-    if let Some(script) = source.script() {
-        let refused = |problem| FileError { file: file.to_owned(), problems: vec![problem] };
-        script.check_open_mode(spec).map_err(refused)?;
+/// Whether `input` is a pipe or a file that contains data. This neither reads nor waits.
+fn has_data(input: impl AsFd) -> bool {
+    let file = input.as_fd().try_clone_to_owned().map(File::from);
+    let Ok(metadata) = file.and_then(|file| file.metadata()) else { return false };
+    if !metadata.file_type().is_fifo() {
+        return metadata.is_file() && metadata.len() > 0;
     }
-    for text in source.job_notes() {
-        note(&text);
+    let mut pipe = [PollFd::new(input.as_fd(), PollFlags::POLLIN)];
+    poll(&mut pipe, PollTimeout::ZERO).is_ok()
+        && pipe[0].revents().is_some_and(|events| events.contains(PollFlags::POLLIN))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write as _;
+
+    use super::*;
+
+    #[test]
+    fn only_a_pipe_with_data_counts_as_input() {
+        let (reader, mut writer) = io::pipe().unwrap();
+        assert!(!has_data(&reader));
+        writer.write_all(b"echo hi").unwrap();
+        assert!(has_data(&reader));
+        assert!(!has_data(File::open("/dev/null").unwrap()));
     }
-    for (field, pattern) in [("output", &spec.output), ("error", &spec.error)] {
-        for letter in rowen_agent::unfilled_letters(pattern) {
-            note(&format!(
-                "{file}: {field}: %{letter} has no value here and stays in the name; %j is the number of the job"
-            ));
-        }
-    }
-    Ok(())
 }

@@ -1,26 +1,24 @@
 //! `job submit`, `job plan` and `job validate`: the subcommands that take a job description as input.
 
-use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
 use jiff::tz::TimeZone;
 use rowen_api::v1::{Job, JobSpec, JobState, PlanJobRequest, SubmitJobRequest, SubmitJobResponse};
-use rowen_client::{jobs, line, note};
-use serde::Serialize;
+use rowen_spec::{Flags, JobFile, Source};
+use rowen_terminal::{line, note};
+use rowen_views::{JobSpecView, PlanView, SubmittedView};
 
 use super::choice::{id_of, needs_version_3};
 use super::file::{ValidateArgs, check_each};
 use super::follow::{self, is_undecided};
 use super::session::Session;
-use super::source::{JobSource, review, spec};
+use super::source::{JobSource, spec};
 use crate::exit::{DONE, Outcome, ROWEN_FAILED, UsageError, WAITS, code_of};
-use crate::files::{self, Flags, JobFile, Source};
 use crate::moment;
-use crate::output::job::JobSpecView;
-use crate::output::plan::{self, PlanView};
-use crate::output::{Output, words};
+use crate::output::plan;
+use crate::output::{Output, OutputFormat, job, words};
 
 /// `job submit`.
 #[derive(Debug, Args)]
@@ -37,7 +35,7 @@ pub(crate) struct SubmitArgs {
     #[arg(short = 'f', long)]
     follow: bool,
     /// With --wait or --follow, stop waiting after this long and exit with code 124 [default: no timeout]
-    #[arg(long, value_name = "TIME", value_parser = files::duration)]
+    #[arg(long, value_name = "TIME", value_parser = rowen_spec::duration)]
     timeout: Option<Duration>,
     /// Print only the job ID.
     #[arg(long)]
@@ -62,7 +60,7 @@ pub(super) async fn submit(session: &mut Session, args: SubmitArgs) -> Outcome {
         return Err(UsageError("--timeout needs --wait or --follow".to_owned()).into());
     }
     if let Some(format) = args.source.format() {
-        session.out = Output::new(format);
+        (session.out, session.format) = (Output::new(format), format);
     }
     let spec = spec(&args.source)?;
     if args.follow && !spec.array.is_empty() {
@@ -70,15 +68,19 @@ pub(super) async fn submit(session: &mut Session, args: SubmitArgs) -> Outcome {
         return Err(UsageError(text.to_owned()).into());
     }
     if spec.begin_ms > 0 {
-        note(&format!("It may begin on {}.", moment::said(spec.begin_ms, &TimeZone::system())));
+        note(&format!(
+            "Earliest start time: {}.",
+            moment::said(spec.begin_ms, &TimeZone::system())
+        ));
     }
     let is_meant_to_wait = is_put_off(&spec) || !spec.array.is_empty();
     let runs = runs(&spec);
     let accepted = match send(session, spec).await {
         Ok(accepted) => accepted,
-        Err(error) if waits => return blame(error),
+        Err(error) if waits => return blame(error, session.format),
         Err(error) => return Err(error),
     };
+    args.source.warn_of_unused_input(waits);
     if args.parsable {
         line(&accepted.id.to_string())?;
     }
@@ -88,7 +90,7 @@ pub(super) async fn submit(session: &mut Session, args: SubmitArgs) -> Outcome {
         }
         return follow::to_end(session, accepted.id, args.follow, args.timeout)
             .await
-            .or_else(blame);
+            .or_else(|error| blame(error, session.format));
     }
     let job = glance(session, accepted.id).await;
     let is_queued = report(session.out, &accepted, job.as_ref(), args.parsable, &runs)?;
@@ -98,10 +100,10 @@ pub(super) async fn submit(session: &mut Session, args: SubmitArgs) -> Outcome {
 }
 
 /// With --wait an error of the control plane has another exit code than a failure of the job.
-fn blame(error: anyhow::Error) -> Outcome {
+fn blame(error: anyhow::Error, format: OutputFormat) -> Outcome {
     match code_of(&error) {
         crate::exit::FAILED => {
-            note(&format!("error: {error:#}"));
+            crate::report(&error, format);
             Ok(ExitCode::from(ROWEN_FAILED))
         }
         _ => Err(error),
@@ -115,9 +117,8 @@ async fn send(session: &mut Session, mut spec: JobSpec) -> anyhow::Result<Submit
     for parent in spec.after.iter_mut().filter(|parent| parent.job == spec.name) {
         parent.job = id_of(&mut session.client, &parent.job).await?;
     }
-    let request = SubmitJobRequest { request: session.client.request_id(), spec: Some(spec) };
-    let send = |ch, r| async move { jobs(ch).submit_job(r).await };
-    Ok(session.client.call(request, send).await?)
+    let request = SubmitJobRequest { request: None, spec: Some(spec) };
+    Ok(session.client.submit_job(request).await?)
 }
 
 /// Whether a job has fields that replicas of the first release drop without a word.
@@ -162,18 +163,6 @@ async fn glance(session: &mut Session, id: u64) -> Option<Job> {
     seen
 }
 
-/// `job submit -o json`.
-#[derive(Serialize)]
-struct SubmittedView {
-    id: u64,
-    /// Log index that made it durable.
-    index: u64,
-    /// Its state shortly after the submission; null: not known.
-    state: Option<&'static str>,
-    /// Why it waits, when it does.
-    reason: Option<String>,
-}
-
 /// Says that the job was submitted. Returns whether it has to wait.
 fn report(
     out: Output,
@@ -183,14 +172,9 @@ fn report(
     runs: &str,
 ) -> anyhow::Result<bool> {
     let queued = job.filter(|job| job.state() == JobState::Queued && !is_undecided(job));
-    let view = SubmittedView {
-        id: accepted.id,
-        index: accepted.index,
-        state: job.map(|job| words::job_state(job.state())),
-        reason: job.and_then(|job| words::some_text(&job.reason)),
-    };
+    let view = SubmittedView::new(accepted, job);
     match (parsable, queued) {
-        (true, Some(job)) => note(&format!("job {} waits: {}", accepted.id, job.reason)),
+        (true, Some(job)) => note(&format!("job {} is waiting: {}", accepted.id, job.reason)),
         (true, None) => {}
         (false, _) => out.emit(&view, |_| sentence(accepted.id, job) + runs)?,
     }
@@ -203,8 +187,8 @@ fn sentence(id: u64, job: Option<&Job>) -> String {
     match job.state() {
         JobState::Queued if is_undecided(job) => format!("Submitted job {id}."),
         JobState::Queued => {
-            let why = format!("`rowen why {id}` says more");
-            format!("Submitted job {id}; it waits: {} ({why}).", job.reason)
+            let why = format!("see `rowen why {id}`");
+            format!("Submitted job {id}; it is waiting: {} ({why}).", job.reason)
         }
         JobState::Cancelled => format!("Submitted job {id}, which is cancelled: {}.", job.reason),
         JobState::Holding => format!("Submitted job {id}; GPUs are being cleared for it."),
@@ -219,12 +203,11 @@ fn sentence(id: u64, job: Option<&Job>) -> String {
 pub(super) async fn plan(session: &mut Session, args: PlanArgs) -> Outcome {
     let spec = spec(&args.source)?;
     if is_put_off(&spec) || !spec.array.is_empty() {
-        note("this is the plan for one such job that may start now");
+        note("this plan assumes a single job that is eligible to start now");
     }
     let view = JobSpecView::new(&spec);
-    let request = PlanJobRequest { spec: Some(question(spec)) };
-    let send = |ch, r| async move { jobs(ch).plan_job(r).await };
-    let view = PlanView::new(&session.client.call(request, send).await?, view);
+    let request = PlanJobRequest { spec: Some(rowen_spec::plan_spec(spec)) };
+    let view = PlanView::new(&session.client.plan_job(request).await?, view);
     let out = args.source.format().map_or(session.out, Output::new);
     out.emit(&view, |view| plan::plan(view, out.style()))?;
     Ok(ExitCode::from(if view.fits() { DONE } else { WAITS }))
@@ -236,25 +219,16 @@ pub(super) fn validate(out: Output, args: &ValidateArgs) -> Outcome {
     check_each(&args.files, |file| {
         let source = Source::of_job(file, args.format, Flags::default())?;
         let spec = JobFile::spec(&source, &cwd)?;
-        review(file, &source, &spec)?;
+        rowen_spec::review(&source, &spec)?.iter().for_each(note);
         let spec = JobSpecView::new(&spec);
-        Ok(out.emit(&spec, |spec| format!("{file}: ok: {}", spec.gang())))
+        Ok(out.emit(&spec, |spec| format!("{file}: ok: {}", job::gang(spec))))
     })
 }
 
 /// The job of a file, to ask what would become of it.
 pub(super) fn spec_of(file: &str) -> anyhow::Result<JobSpec> {
     let source = Source::of_job(file, None, Flags::default())?;
-    Ok(question(JobFile::spec(&source, &std::env::current_dir()?)?))
-}
-
-/// Where a job would go does not depend on the text of its script, nor on what it takes along. So that is not sent.
-fn question(spec: JobSpec) -> JobSpec {
-    let command = match spec.script.is_empty() {
-        true => spec.command,
-        false => vec!["script".to_owned()],
-    };
-    JobSpec { command, script: String::new(), environment: BTreeMap::new(), ..spec }
+    Ok(rowen_spec::plan_spec(JobFile::spec(&source, &std::env::current_dir()?)?))
 }
 
 /// Where the script of a job runs. Slurm would run it once, on the first node, and a user who counts on that has to know.

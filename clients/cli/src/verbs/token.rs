@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use rowen_api::v1::{AddTokenRequest, ListTokensRequest, RemoveTokenRequest, Token, WhoAmIRequest};
-use rowen_client::{Printable, access, note, random_id};
-use serde::Serialize;
+use rowen_client::random_id;
+use rowen_terminal::{Printable, note};
+use rowen_views::{TokenChangedView, TokenCreatedView};
 use sha2::{Digest, Sha256};
 
 use super::session::Session;
 use crate::exit::Outcome;
-use crate::files;
 use crate::moment;
 use crate::output::token as output;
 
@@ -55,7 +55,7 @@ pub(crate) struct TokenArgs {
     #[arg(long, value_name = "USER")]
     user: Option<String>,
     /// Validity period, at most one year.
-    #[arg(long = "for", value_name = "TIME", default_value = "30d", value_parser = files::duration)]
+    #[arg(long = "for", value_name = "TIME", default_value = "30d", value_parser = rowen_spec::duration)]
     good_for: Duration,
 }
 
@@ -64,8 +64,7 @@ pub(super) async fn run(session: &mut Session, verb: TokenVerb) -> Outcome {
     match verb {
         TokenVerb::Create(args) => create(session, args).await,
         TokenVerb::List => {
-            let list = |ch, r| async move { access(ch).list_tokens(r).await };
-            let answer = session.client.call(ListTokensRequest {}, list).await?;
+            let answer = session.client.list_tokens(ListTokensRequest {}).await?;
             let colour = session.out.colour;
             session.print(&answer.tokens, |tokens: &Vec<Token>| output::list(tokens, colour))
         }
@@ -73,20 +72,11 @@ pub(super) async fn run(session: &mut Session, verb: TokenVerb) -> Outcome {
     }
 }
 
-/// What is printed of a new token for programs.
-#[derive(Serialize)]
-struct CreatedView {
-    token: String,
-    expires_unix_ms: u64,
-    /// Log index that made it durable.
-    index: u64,
-}
-
 /// The secret is made here and never sent.
 async fn create(session: &mut Session, args: TokenArgs) -> Outcome {
     let token = format!("rowen_{}{}", random_id(), random_id());
     let request = AddTokenRequest {
-        request: session.client.request_id(),
+        request: None,
         name: args.name,
         role: args.role.as_str().into(),
         tenant: args.tenant.unwrap_or_default(),
@@ -94,32 +84,30 @@ async fn create(session: &mut Session, args: TokenArgs) -> Outcome {
         good_for_ms: args.good_for.as_millis() as u64,
         secret_sha256: Sha256::digest(&token).to_vec(),
     };
-    let send = |ch, r| async move { access(ch).add_token(r).await };
-    let answer = session.client.call(request, send).await?;
-    let view = CreatedView { token, expires_unix_ms: answer.expires_unix_ms, index: answer.index };
+    let answer = session.client.add_token(request).await?;
+    let view =
+        TokenCreatedView { token, expires_unix_ms: answer.expires_unix_ms, index: answer.index };
     if session.out.is_text() {
         let until = moment::both(view.expires_unix_ms);
-        note(&format!("good until {until}; it is shown this once"));
+        note(&format!("the token is valid until {until} and is shown only once"));
     }
     session.print(&view, |view| view.token.clone())
 }
 
 async fn remove(session: &mut Session, name: String) -> Outcome {
-    let request = RemoveTokenRequest { request: session.client.request_id(), name: name.clone() };
-    let send = |ch, r| async move { access(ch).remove_token(r).await };
-    let index = session.client.call(request, send).await?.index;
-    let view = serde_json::json!({ "token": name, "index": index });
+    let request = RemoveTokenRequest { request: None, name: name.clone() };
+    let index = session.client.remove_token(request).await?.index;
+    let view = TokenChangedView::new(&name, index);
     session.done(&view, &format!("Removed token {name}."))
 }
 
 /// `whoami`: who the caller is to the cluster.
 pub(super) async fn whoami(session: &mut Session) -> Outcome {
-    let ask = |ch, r| async move { access(ch).who_am_i(r).await };
-    let answer = session.client.call(WhoAmIRequest {}, ask).await?;
+    let answer = session.client.who_am_i(WhoAmIRequest {}).await?;
     session.print(&answer, |answer| {
         let tenant = match answer.tenant.as_str() {
             "" => String::new(),
-            tenant => format!(", for tenant {tenant} alone"),
+            tenant => format!(", restricted to tenant {tenant}"),
         };
         let rights =
             if answer.rights.is_empty() { "none".into() } else { answer.rights.join(", ") };

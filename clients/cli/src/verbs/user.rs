@@ -2,7 +2,7 @@
 
 use clap::Subcommand;
 use rowen_api::v1::{ListUsersRequest, ReleaseUserRequest, User};
-use rowen_client::access;
+use rowen_views::UserChangedView;
 
 use super::session::Session;
 use crate::{exit::Outcome, output::token as output};
@@ -31,17 +31,15 @@ pub(crate) enum UserVerb {
 pub(super) async fn run(session: &mut Session, verb: UserVerb) -> Outcome {
     match verb {
         UserVerb::List => {
-            let list = |ch, r| async move { access(ch).list_users(r).await };
-            let answer = session.client.call(ListUsersRequest {}, list).await?;
+            let answer = session.client.list_users(ListUsersRequest {}).await?;
             let colour = session.out.colour;
             session.print(&answer.users, |users: &Vec<User>| output::users(users, colour))
         }
         UserVerb::Release { user, tenant } => {
-            let (request, tenant) = (session.client.request_id(), tenant.unwrap_or_default());
-            let request = ReleaseUserRequest { request, user: user.clone(), tenant };
-            let send = |ch, r| async move { access(ch).release_user(r).await };
-            let index = session.client.call(request, send).await?.index;
-            session.changed("user", &user, index, &format!("Released user {user}."))
+            let tenant = tenant.unwrap_or_default();
+            let request = ReleaseUserRequest { request: None, user: user.clone(), tenant };
+            let index = session.client.release_user(request).await?.index;
+            session.done(&UserChangedView::new(&user, index), &format!("Released user {user}."))
         }
     }
 }

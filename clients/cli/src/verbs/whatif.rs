@@ -7,15 +7,16 @@ use std::process::ExitCode;
 use anyhow::anyhow;
 use clap::Args;
 use rowen_api::v1::{Change, WhatIfRequest, WhatIfResponse, change::Kind};
-use rowen_client::{ClusterArgs, jobs, note};
+use rowen_terminal::{ClusterArgs, note};
 use rowen_text::lookalike;
+use rowen_views::WhatIfView;
 
 use super::session::{Session, client};
 use super::submit;
 use crate::exit::{DONE, Outcome, UsageError};
 use crate::global::GlobalArgs;
 use crate::output::Output;
-use crate::output::whatif::{WhatIfView, show};
+use crate::output::whatif::show;
 
 /// Arguments of `whatif`. Drains are applied first, then undrains, cancellations and submissions.
 #[derive(Debug, Args)]
@@ -56,8 +57,7 @@ pub(super) fn run(global: &GlobalArgs, args: WhatIfArgs) -> Outcome {
     let read = args.at.map(|index| index.to_string()).or_else(|| global.cluster.read.clone());
     let cluster = ClusterArgs { read, ..global.cluster.clone() };
     client(&GlobalArgs { cluster, ..*global }, async |session: &mut Session| {
-        let send = |ch, r| async move { jobs(ch).what_if(r).await };
-        let answer = session.client.call(request, send).await?;
+        let answer = session.client.what_if(request).await?;
         print(session.out, &answer)
     })
 }
@@ -76,7 +76,7 @@ fn request(args: &WhatIfArgs) -> anyhow::Result<WhatIfRequest> {
         changes.push(Kind::Submit(submit::spec_of(file)?));
     }
     if changes.is_empty() {
-        let text = "name a change: --drain, --undrain, --cancel or --submit";
+        let text = "specify a change: --drain, --undrain, --cancel or --submit";
         return Err(UsageError(text.to_owned()).into());
     }
     let changes = changes.into_iter().map(|kind| Change { kind: Some(kind) }).collect();

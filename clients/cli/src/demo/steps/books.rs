@@ -10,7 +10,7 @@ use crate::demo::stage::Demo;
 
 /// `before` is the status when the cluster had just come up.
 pub(crate) async fn close(demo: &mut Demo<'_>, before: &ClusterStatus) -> Result<()> {
-    demo.screen.step("the books");
+    demo.screen.step("final checks and accounting");
     let after = demo.rpc.status().await?;
     let violations = after.violations.len();
     let detail = after.violations.first().cloned().unwrap_or_else(|| "none".into());

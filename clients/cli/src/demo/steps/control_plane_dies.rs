@@ -9,10 +9,10 @@ use rowen_api::v1::{Job, JobSpec, JobState, RequestId};
 use rowen_experiment::Figure;
 use rowen_local::journal::{What, is_alive};
 use rowen_local::{Rpc, ended};
+use rowen_views::job_state;
 
 use super::too_large::Gangs;
 use crate::demo::stage::{Demo, until};
-use rowen_client::job_state;
 
 /// A time well within the node lease, in which no task may end.
 const SHORT: Duration = Duration::from_millis(500);
@@ -58,7 +58,7 @@ async fn stays_away(demo: &mut Demo<'_>, pids: &BTreeSet<u32>) -> Duration {
     let alive = alive();
     let detail = format!("{alive} of {} processes live after {away:?}", pids.len());
     if short {
-        demo.check("the gang runs on without a control plane", alive == 8, detail)
+        demo.check("the gang keeps running without a control plane", alive == 8, detail)
     } else {
         demo.check("no task outlives its node lease", alive == 0, detail)
     }
@@ -102,8 +102,8 @@ async fn nothing_lost(demo: &mut Demo<'_>, burst: Burst) -> Result<()> {
         .map(|job| (job.id, name_of(job)))
         .filter(|(_, name)| name.starts_with("burst-"))
         .collect();
-    let detail = format!("{} acknowledged, {} there", acknowledged.len(), found.len());
-    demo.check("no acknowledged job is lost, none is there twice", acknowledged == found, detail);
+    let detail = format!("{} acknowledged, {} found", acknowledged.len(), found.len());
+    demo.check("no acknowledged job is lost or duplicated", acknowledged == found, detail);
     for id in acknowledged.keys() {
         demo.rpc.cancel(*id).await?;
     }
@@ -132,12 +132,12 @@ async fn goes_on_or_requeues(
     let pids = pids(demo, &after).await?;
     let whole = after.state() == JobState::Running && pids.len() == 8 && after.tasks.len() == 8;
     let (ok, how) = if after.attempt == before.attempt {
-        (whole && pids == *pids_before, "it went on, with the same processes")
+        (whole && pids == *pids_before, "it continued with the same processes")
     } else {
-        (whole && pids.is_disjoint(pids_before), "it was requeued whole, with new processes")
+        (whole && pids.is_disjoint(pids_before), "it was requeued with new processes")
     };
     let detail = format!("{how}; it is {} {}", job_state(after.state()), after.reason);
-    demo.check("the gang goes on, or requeues whole", ok, detail);
+    demo.check("the gang continues or is requeued as a whole", ok, detail);
     demo.screen.draw().await;
     Ok(())
 }
@@ -146,7 +146,7 @@ async fn goes_on_or_requeues(
 /// a moment before.
 async fn pids(demo: &Demo<'_>, job: &Job) -> Result<BTreeSet<u32>> {
     let (owner, attempt) = (job.id.to_string(), u64::from(job.attempt));
-    until("every worker to write that it started", BUSY, async || {
+    until("every worker to record its start", BUSY, async || {
         let lines = demo.lines().ok()?;
         let mine = lines.iter().filter(|line| line.who.kind == "job" && line.who.owner == owner);
         let mine = mine.filter(|line| line.what == What::Start && line.who.part == attempt);

@@ -3,9 +3,6 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use bytes::Bytes;
-use http_body_util::{BodyExt, Empty};
-use hyper_util::{client::legacy::Client, rt::TokioExecutor};
 use rowen_api::v1::{FillerSpec, OwnerKind, Probe, Resources};
 use rowen_experiment::Figure;
 
@@ -41,7 +38,7 @@ async fn filled(demo: &mut Demo<'_>, check: &str) -> Result<()> {
     demo.wait_filled(gpus).await?;
     let instances = demo.instances().await?;
     // The picture is pushed; it may come a moment later.
-    let owned = until("the picture to show it", Duration::from_secs(30), async || {
+    let owned = until("the occupancy view to update", Duration::from_secs(30), async || {
         let occupancy = demo.screen.occupancy()?;
         let slots = occupancy.nodes.iter().flat_map(|node| &node.gpus);
         let filler = |kind: OwnerKind| kind == OwnerKind::Filler;
@@ -73,11 +70,10 @@ async fn serve(demo: &mut Demo<'_>) -> Result<()> {
 
 /// Status code and body of a page.
 async fn get(address: &str, path: &str) -> Result<(u16, String)> {
-    let client = Client::builder(TokioExecutor::new()).build_http::<Empty<Bytes>>();
-    let answer = client.get(format!("http://{address}{path}").parse()?).await?;
-    let status = answer.status().as_u16();
-    let body = answer.into_body().collect().await?.to_bytes();
-    Ok((status, String::from_utf8(body.into())?))
+    let response =
+        crate::http_client::local()?.get(format!("http://{address}{path}")).send().await?;
+    let status = response.status().as_u16();
+    Ok((status, String::from_utf8(response.bytes().await?.into())?))
 }
 
 fn filler(demo: &Demo<'_>, name: &str, gpus: u32, max: u32) -> FillerSpec {

@@ -10,12 +10,12 @@ use rowen_client::boottime_ns;
 use rowen_experiment::Figure;
 use rowen_local::ended;
 use rowen_local::journal::What;
+use rowen_views::job_state;
 
 use super::fill::NOTICE_MS;
 use super::pretrain::exact_ranks;
 use super::too_large::Gangs;
 use crate::demo::stage::Demo;
-use rowen_client::job_state;
 
 pub(super) async fn play(demo: &mut Demo<'_>, gangs: &Gangs) -> Result<()> {
     let node = loses_power(demo, gangs).await?;
@@ -40,10 +40,10 @@ async fn loses_power(demo: &mut Demo<'_>, gangs: &Gangs) -> Result<String> {
     // Where it was requeued more than once, its story says what else was lost.
     let story = if requeued { String::new() } else { demo.rpc.story(gangs.long).await };
     let detail = format!("attempt {} with {} workers{story}", after.attempt, after.tasks.len());
-    demo.check("the gang requeues whole, and that is no failure of its own", requeued, detail);
+    demo.check("the whole gang is requeued without counting a failure", requeued, detail);
     let used: BTreeSet<&str> = after.tasks.iter().map(|task| task.node.as_str()).collect();
     let elsewhere = !used.contains(node.as_str());
-    demo.check("never on the lost node", elsewhere, format!("it runs on {used:?}"));
+    demo.check("the gang avoids the lost node", elsewhere, format!("it runs on {used:?}"));
     let timing = demo.cluster.timing();
     let margin_ms = timing.node_lease_ms + 1500 + timing.kill_ms;
     waits_out_the_margin(demo, gangs.long, attempt, killed_ns, margin_ms)?;
@@ -70,18 +70,19 @@ fn waits_out_the_margin(
         .filter(|line| line.who.owner == owner && line.who.part == u64::from(attempt))
         .map(|line| line.at_ns)
         .min()
-        .context("no worker of the new attempt wrote that it started")?;
+        .context("no worker of the new attempt recorded its start")?;
     let waited_ms = first.saturating_sub(killed_ns) / 1_000_000;
     let least_ms = margin_ms.saturating_sub(2 * demo.cluster.timing().heartbeat_ms);
-    let detail = format!("it starts {waited_ms} ms after the loss; the margin is {margin_ms} ms");
-    demo.check("not before the lost node's margin has passed", waited_ms >= least_ms, detail);
+    let detail =
+        format!("it starts {waited_ms} ms after the loss; the fencing delay is {margin_ms} ms");
+    demo.check("the gang restarts only after the fencing delay", waited_ms >= least_ms, detail);
     Ok(())
 }
 
 async fn completes_elsewhere(demo: &mut Demo<'_>, gangs: &Gangs, node: &str) -> Result<()> {
     let nodes = demo.rpc.nodes().await?;
     let state = nodes.iter().find(|n| n.name == node).map_or("", |n| n.state.as_str());
-    demo.check("the node is known to be lost", state == "down", format!("{node} is {state:?}"));
+    demo.check("the node is marked as down", state == "down", format!("{node} is {state:?}"));
     tokio::time::sleep(Duration::from_millis(500)).await;
     std::fs::write(&gangs.stop_long, "")?;
     let done = demo.rpc.wait_job(gangs.long, Duration::from_secs(90), ended).await?;
@@ -96,7 +97,7 @@ async fn completes_elsewhere(demo: &mut Demo<'_>, gangs: &Gangs, node: &str) -> 
 }
 
 async fn comes_back(demo: &mut Demo<'_>, gangs: &Gangs, node: &str) -> Result<()> {
-    demo.screen.step(&format!("{node} is back, and the gang that wants every node runs"));
+    demo.screen.step(&format!("{node} is back, and the gang that needs every node runs"));
     demo.cluster.start_agent(node)?;
     demo.cluster.wait_nodes_up(&[node.to_string()], Duration::from_secs(60)).await?;
     let up = |job: &Job| job.state() == JobState::Running || ended(job);
@@ -109,6 +110,6 @@ async fn comes_back(demo: &mut Demo<'_>, gangs: &Gangs, node: &str) -> Result<()
     let ranks = exact_ranks(&demo.rpc.output(gangs.wide).await?).len();
     let ok = done.state() == JobState::Completed && ranks == used.len();
     let detail = format!("{}, {ranks} ranks summed exactly", job_state(done.state()));
-    demo.check("and completes", ok, detail);
+    demo.check("the waiting gang completes", ok, detail);
     demo.cluster.ensure_alive()
 }

@@ -10,10 +10,10 @@ use rowen_client::boottime_ns;
 use rowen_experiment::{Figure, percentile};
 use rowen_local::ended;
 use rowen_local::journal::{Line, What};
+use rowen_views::job_state;
 
 use super::fill::NOTICE_MS;
 use crate::demo::stage::Demo;
-use rowen_client::job_state;
 
 const WORKERS: u32 = 8;
 
@@ -27,7 +27,10 @@ pub(super) async fn play(demo: &mut Demo<'_>) -> Result<()> {
     let before = demo.instances().await?;
     let plan = demo.rpc.plan(spec.clone()).await?;
     let (victims, notice_ms) = (plan.victims.len(), plan.start_in_ms);
-    demo.event(format!("the plan: {}, {victims} instances go, start in {notice_ms} ms", plan.span));
+    demo.event(format!(
+        "the plan: {}, {victims} instances preempted, start in {notice_ms} ms",
+        plan.span
+    ));
     let submitted_ns = boottime_ns();
     let id = demo.rpc.submit(spec).await?;
     let up = |job: &Job| job.state() == JobState::Running || ended(job);
@@ -72,8 +75,8 @@ fn victims_ended(
         lines.iter().filter(of_filler).filter(|line| line.what == What::Term).collect();
     let told_ids: BTreeSet<InstanceId> = told.iter().map(|line| instance(line)).collect();
     let same = told_ids == *in_the_way;
-    let detail = format!("{} told to end, {} in the way", told_ids.len(), in_the_way.len());
-    demo.check("only the fillers in its way are evicted", same, detail);
+    let detail = format!("{} signaled, {} on the gang's nodes", told_ids.len(), in_the_way.len());
+    demo.check("only the fillers on the gang's nodes are preempted", same, detail);
     let planned: BTreeSet<InstanceId> = plan
         .victims
         .iter()
@@ -81,7 +84,7 @@ fn victims_ended(
         .map(|owner| (owner.name.clone(), owner.part))
         .collect();
     let detail = format!("{} planned", planned.len());
-    demo.check("they are the ones that `plan` named", planned == told_ids, detail);
+    demo.check("the preempted instances match the plan", planned == told_ids, detail);
     let mut last_end_ns = 0;
     let (mut late, mut longest_ms) = (Vec::new(), 0);
     for term in told {
@@ -92,16 +95,16 @@ fn victims_ended(
                 longest_ms = longest_ms.max((end.at_ns - term.at_ns) / 1_000_000);
                 last_end_ns = last_end_ns.max(end.at_ns);
             }
-            (None, _) => late.push(format!("{} never wrote its end", term.who)),
+            (None, _) => late.push(format!("{} did not record its exit", term.who)),
             (_, None) => late.push(format!("{} found no notice file", term.who)),
-            (Some(_), Some(_)) => late.push(format!("{} ended after its notice", term.who)),
+            (Some(_), Some(_)) => late.push(format!("{} exited after its grace period", term.who)),
         }
     }
     let detail = match late.first() {
         None => format!("the slowest took {longest_ms} ms of {NOTICE_MS} ms"),
         Some(first) => format!("{} did not: {first}", late.len()),
     };
-    demo.check("each ends within its notice", late.is_empty(), detail);
+    demo.check("each instance exits within its grace period", late.is_empty(), detail);
     Ok(last_end_ns)
 }
 
@@ -109,8 +112,8 @@ fn started_at_once(demo: &mut Demo<'_>, id: u64, lines: &[Line], last_end_ns: u6
     let owner = id.to_string();
     let of_job = |line: &&Line| line.what == What::Start && line.who.owner == owner;
     let starts: Vec<u64> = lines.iter().filter(of_job).map(|line| line.at_ns).collect();
-    let first = *starts.iter().min().context("no worker wrote that it started")?;
-    let last = *starts.iter().max().context("no worker wrote that it started")?;
+    let first = *starts.iter().min().context("no worker recorded its start")?;
+    let last = *starts.iter().max().context("no worker recorded its start")?;
     let spread_ms = (last - first) as f64 / 1e6;
     let all = starts.len() == WORKERS as usize;
     let detail = format!("{} workers within {spread_ms:.0} ms", starts.len());
@@ -118,7 +121,7 @@ fn started_at_once(demo: &mut Demo<'_>, id: u64, lines: &[Line], last_end_ns: u6
     demo.check("the gang starts all at once", all && spread_ms < 10_000.0, detail);
     let after = first >= last_end_ns;
     let detail = format!("{:.0} ms after", (first as f64 - last_end_ns as f64) / 1e6);
-    demo.check("it starts after the last victim has ended", after, detail);
+    demo.check("the gang starts after the last preempted instance has exited", after, detail);
     demo.figure(Figure::new("gang_start_spread", "workers=8", spread_ms, "ms").at_most(1000.0));
     Ok(())
 }
@@ -128,21 +131,25 @@ fn start_delay(demo: &mut Demo<'_>, job: &Job, notice_ms: u64) {
     let waited_ms = job.bound_ms.saturating_sub(job.submitted_ms);
     let ok = job.bound_ms > 0 && notice_ms == NOTICE_MS && waited_ms <= notice_ms;
     let detail = format!("{waited_ms} ms of {notice_ms} ms");
-    demo.check("it waits no longer than the notice promised", ok, detail);
+    demo.check("the gang waits no longer than the grace period", ok, detail);
     let delay_ms = job.running_ms.saturating_sub(job.submitted_ms);
     let figure = Figure::new("gang_start_delay", "gpus=64 over fillers", delay_ms as f64, "ms");
     let notice = notice_ms as f64;
-    demo.figure(figure.beside("the notice promised", notice).at_most(notice));
+    demo.figure(figure.beside("the grace period", notice).at_most(notice));
 }
 
 async fn all_reduced(demo: &mut Demo<'_>, job: &Job) -> Result<()> {
     let completed = job.state() == JobState::Completed && job.attempt == 1;
     let detail = format!("{}: {}", job_state(job.state()), job.reason);
-    demo.check("the gang ends well", completed, detail);
+    demo.check("the gang completes", completed, detail);
     let output = demo.rpc.output(job.id).await?;
     let told = exact_ranks(&output);
     let all = (0..WORKERS).collect();
-    demo.check("every rank summed exactly", told == all, format!("ranks {told:?} say so"));
+    demo.check(
+        "every rank computed the correct sums",
+        told == all,
+        format!("confirmed by ranks {told:?}"),
+    );
     let speeds: Vec<f64> =
         output.iter().filter_map(|line| field(line, "busbw_gbs")?.parse().ok()).collect();
     let case = "ranks=8 mib=2 tcp loopback";

@@ -27,7 +27,7 @@ pub(super) async fn play(demo: &mut Demo<'_>) -> Result<()> {
     let firm = buy(demo, &gpu_model, ("on-demand", 3_670_000, 0), 1).await?;
     let spot = buy(demo, &gpu_model, ("spot", 1_390_000, NOTICE_MS), 2).await?;
     for id in [firm, spot] {
-        until("the hand-over", Duration::from_secs(60), async || {
+        until("lease provisioning", Duration::from_secs(60), async || {
             service
                 .get_lease(v1::GetLeaseRequest { id })
                 .await
@@ -38,7 +38,7 @@ pub(super) async fn play(demo: &mut Demo<'_>) -> Result<()> {
     }
     demo.screen.draw().await;
 
-    demo.screen.step("a gang needs all other nodes, and takes the spot lease back");
+    demo.screen.step("a gang needs all other nodes, and preempts the spot lease");
     let workers = demo
         .rpc
         .nodes()
@@ -59,7 +59,7 @@ pub(super) async fn play(demo: &mut Demo<'_>) -> Result<()> {
         && stays
         && job.bound_ms >= spot.end_unix_ms;
     demo.check(
-        "the gang gets the spot nodes after their notice, and no others",
+        "the gang preempts only the spot lease, after its grace period",
         ok,
         format!("{workers} workers"),
     );

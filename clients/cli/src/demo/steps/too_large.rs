@@ -7,9 +7,9 @@ use std::time::Duration;
 use anyhow::Result;
 use rowen_api::v1::{Job, JobState};
 use rowen_local::ended;
+use rowen_views::job_state;
 
 use crate::demo::stage::{Demo, until};
-use rowen_client::job_state;
 
 /// The two gangs of the demo's second half.
 pub(super) struct Gangs {
@@ -24,7 +24,7 @@ pub(super) struct Gangs {
 const LACKS: u32 = 64;
 
 pub(super) async fn play(demo: &mut Demo<'_>) -> Result<Gangs> {
-    demo.screen.step("a second gang runs, and a third is too large for what is left");
+    demo.screen.step("a second gang runs, and a third is too large for the remaining nodes");
     let stop_long = demo.cluster.data().join("stop-long");
     let until_file = stop_long.display().to_string();
     let options = ["--rounds", "2", "--pause-ms", "100", "--mib", "1", "--until", &until_file];
@@ -47,7 +47,7 @@ pub(super) async fn play(demo: &mut Demo<'_>) -> Result<Gangs> {
 
 async fn waits(demo: &mut Demo<'_>, wide: u64) -> Result<()> {
     // The reason is there once a planning pass has looked at it.
-    let why = until("a reason why it waits", Duration::from_secs(30), async || {
+    let why = until("the reason that the gang is waiting", Duration::from_secs(30), async || {
         let why = demo.rpc.why(wide).await.ok()?;
         (!why.levels.is_empty() || !why.binding_constraint.is_empty()).then_some(why)
     })
@@ -56,6 +56,6 @@ async fn waits(demo: &mut Demo<'_>, wide: u64) -> Result<()> {
     demo.check("the third gang waits", queued, format!("job {wide}: {}", job_state(why.state())));
     let lacks = |level: &rowen_api::v1::LevelReason| level.nearest_lacks_gpus == LACKS;
     let said = why.levels.iter().any(lacks);
-    demo.check("`why` says what it lacks", said, why.summary);
+    demo.check("`why` reports the missing GPUs", said, why.summary);
     Ok(())
 }

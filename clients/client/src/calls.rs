@@ -1,0 +1,150 @@
+//! The typed methods of [`Client`], one for each RPC that users can call.
+//!
+//! A streaming method retries until the stream opens. The caller handles a stream that breaks later.
+
+use rowen_api::v1::*;
+use tonic::Streaming;
+
+use crate::{CallError, Client, services};
+
+/// Defines one method per row. A mutating RPC names its request ID field after the request type.
+macro_rules! calls {
+    ($($service:ident { $($rpc:ident($request:ty $(, $id:ident)?) -> $response:ty;)* })*) => {
+        impl Client {$($(
+            #[doc = concat!("Calls the `", stringify!($rpc), "` RPC, with retries.")]
+            $(#[doc = concat!("Generates a request ID if `", stringify!($id), "` is absent.")])?
+            pub async fn $rpc(&mut self, request: $request) -> Result<$response, CallError> {
+                $(
+                    let mut request = request;
+                    request.$id = request.$id.or_else(|| self.request_id());
+                )?
+                let send = |channel, request| async move {
+                    services::$service(channel).$rpc(request).await
+                };
+                self.call(request, send).await
+            }
+        )*)*}
+    };
+}
+
+calls! {
+    jobs {
+        submit_job(SubmitJobRequest, request) -> SubmitJobResponse;
+        plan_job(PlanJobRequest) -> PlanJobResponse;
+        what_if(WhatIfRequest) -> WhatIfResponse;
+        get_job(GetJobRequest) -> Job;
+        why_job(WhyJobRequest) -> WhyJobResponse;
+        cancel_job(CancelJobRequest, request) -> CancelJobResponse;
+        requeue_job(RequeueJobRequest, request) -> RequeueJobResponse;
+        change_job(ChangeJobRequest, request) -> ChangeJobResponse;
+        change_jobs(ChangeJobsRequest, request) -> Streaming<ChangeJobsResponse>;
+        watch_job(WatchJobRequest) -> Streaming<Job>;
+        read_logs(ReadLogsRequest) -> Streaming<LogLine>;
+        list_ended_jobs(ListEndedJobsRequest) -> Streaming<Job>;
+    }
+    nodes {
+        list_nodes(ListNodesRequest) -> ListNodesResponse;
+        get_node(GetNodeRequest) -> Node;
+        cordon_node(CordonNodeRequest, request) -> CordonNodeResponse;
+        drain_node(DrainNodeRequest, request) -> DrainNodeResponse;
+        undrain_node(UndrainNodeRequest, request) -> UndrainNodeResponse;
+        forget_node(ForgetNodeRequest, request) -> ForgetNodeResponse;
+    }
+    fabric {
+        get_fabric(GetFabricRequest) -> GetFabricResponse;
+        set_fabric(SetFabricRequest, request) -> SetFabricResponse;
+        set_health(SetHealthRequest, request) -> SetHealthResponse;
+        list_health(ListHealthRequest) -> ListHealthResponse;
+    }
+    cluster {
+        get_status(GetStatusRequest) -> ClusterStatus;
+        watch_occupancy(WatchOccupancyRequest) -> Streaming<Occupancy>;
+        admit_replica(AdmitReplicaRequest, request) -> AdmitReplicaResponse;
+        remove_replica(RemoveReplicaRequest, request) -> RemoveReplicaResponse;
+        transfer_leadership(TransferLeadershipRequest) -> TransferLeadershipResponse;
+        set_timing(SetTimingRequest, request) -> SetTimingResponse;
+        set_clock(SetClockRequest) -> SetClockResponse;
+        backup(BackupRequest) -> Streaming<BackupChunk>;
+    }
+    queues {
+        set_queue(SetQueueRequest, request) -> SetQueueResponse;
+        list_queues(ListQueuesRequest) -> ListQueuesResponse;
+        remove_queue(RemoveQueueRequest, request) -> RemoveQueueResponse;
+    }
+    fillers {
+        deploy_filler(DeployFillerRequest, request) -> DeployFillerResponse;
+        list_fillers(ListFillersRequest) -> ListFillersResponse;
+        get_filler(GetFillerRequest) -> Filler;
+        drain_filler(DrainFillerRequest, request) -> DrainFillerResponse;
+        remove_filler(RemoveFillerRequest, request) -> RemoveFillerResponse;
+        read_instance_logs(ReadInstanceLogsRequest) -> Streaming<LogLine>;
+        change_filler(ChangeFillerRequest, request) -> ChangeFillerResponse;
+        get_endpoints(GetEndpointsRequest) -> Endpoints;
+        read_filler_story(ReadFillerStoryRequest) -> FillerStory;
+    }
+    calendar {
+        reserve(ReserveRequest, request) -> ReserveResponse;
+        list_reservations(ListReservationsRequest) -> ListReservationsResponse;
+        cancel_reservation(CancelReservationRequest, request) -> CancelReservationResponse;
+        get_inventory(GetInventoryRequest) -> GetInventoryResponse;
+    }
+    market {
+        set_price(SetPriceRequest, request) -> Traded;
+        list_prices(ListPricesRequest) -> ListPricesResponse;
+        set_rules(SetRulesRequest, request) -> Traded;
+        get_rules(GetRulesRequest) -> MarketRules;
+        set_buyer(SetBuyerRequest, request) -> Traded;
+        list_buyers(ListBuyersRequest) -> ListBuyersResponse;
+        adjust(AdjustRequest, request) -> Traded;
+        list_offers(ListOffersRequest) -> ListOffersResponse;
+        get_quote(GetQuoteRequest) -> GetQuoteResponse;
+        buy_lease(BuyLeaseRequest, request) -> Traded;
+        list_leases(ListLeasesRequest) -> ListLeasesResponse;
+        get_lease(GetLeaseRequest) -> Lease;
+        extend_lease(ExtendLeaseRequest, request) -> Traded;
+        end_lease(EndLeaseRequest, request) -> Traded;
+        preview_lease(PreviewLeaseRequest) -> Lease;
+        change_lease_keys(ChangeLeaseKeysRequest, request) -> Traded;
+        get_invoice(GetInvoiceRequest) -> Invoice;
+        read_billing(ReadBillingRequest) -> ReadBillingResponse;
+    }
+    access {
+        who_am_i(WhoAmIRequest) -> WhoAmIResponse;
+        add_token(AddTokenRequest, request) -> AddTokenResponse;
+        list_tokens(ListTokensRequest) -> ListTokensResponse;
+        remove_token(RemoveTokenRequest, request) -> RemoveTokenResponse;
+        get_login(GetLoginRequest) -> GetLoginResponse;
+        login(LoginRequest, request) -> LoginResponse;
+        logout(LogoutRequest, request) -> LogoutResponse;
+        revoke_certificates(RevokeCertificatesRequest, request) -> RevokeCertificatesResponse;
+        read_audit(ReadAuditRequest) -> Streaming<AuditLines>;
+        set_secret(SetSecretRequest, request) -> SetSecretResponse;
+        list_secrets(ListSecretsRequest) -> ListSecretsResponse;
+        remove_secret(RemoveSecretRequest, request) -> RemoveSecretResponse;
+        list_users(ListUsersRequest) -> ListUsersResponse;
+        release_user(ReleaseUserRequest, request) -> ReleaseUserResponse;
+    }
+}
+
+impl Client {
+    /// Lists jobs and joins all pages into one response. A retry starts again at the first page.
+    pub async fn list_jobs(
+        &mut self,
+        request: ListJobsRequest,
+    ) -> Result<ListJobsResponse, CallError> {
+        self.call(request, services::list_jobs).await
+    }
+
+    /// Submits several jobs, with retries. Generates a request ID for each job that has none.
+    pub async fn submit_jobs(
+        &mut self,
+        mut request: SubmitJobsRequest,
+    ) -> Result<SubmitJobsResponse, CallError> {
+        for job in request.jobs.iter_mut().filter(|job| job.request.is_none()) {
+            job.request = self.request_id();
+        }
+        let send =
+            |channel, request| async move { services::jobs(channel).submit_jobs(request).await };
+        self.call(request, send).await
+    }
+}

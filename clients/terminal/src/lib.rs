@@ -1,0 +1,11 @@
+//! The command-line options and print functions shared by all commands.
+//!
+//! [`ClusterArgs`] selects the cluster and creates a client for it. The print functions escape control characters.
+
+mod args;
+mod print;
+mod printable;
+
+pub use args::ClusterArgs;
+pub use print::{Exact, export, line, note, redraw};
+pub use printable::{Printable, ToPrintable, escape};
