@@ -19,6 +19,8 @@ pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descrip
 
 /// What agents and replicas speak; each hello says it.
 pub const AGENT_PROTOCOL: u32 = 1;
+/// The variable that contains the URL of a task's preemption notice.
+pub const NOTICE_URL: &str = "ROWEN_NOTICE_URL";
 /// Metadata of a refusal: the address of the leader.
 pub const LEADER_KEY: &str = "rowen-leader";
 /// Says why a command was refused: one word that never changes.
@@ -29,6 +31,15 @@ pub const TASK_KEY: &str = "rowen-task";
 pub const READ_KEY: &str = "rowen-read";
 /// Metadata of an answer to it: the log index it is of.
 pub const INDEX_KEY: &str = "rowen-index";
+
+/// Marks a request ID whose client is `key:KEY:FINGERPRINT`. The server scopes the key to the calling user, and rejects
+/// a key that the user has already sent with another fingerprint.
+pub const IDEMPOTENCY_PREFIX: &str = "key:";
+
+/// The code of the reason for an error, or an empty string if it has none.
+pub fn reason(status: &tonic::Status) -> &str {
+    status.metadata().get(REASON_KEY).and_then(|code| code.to_str().ok()).unwrap_or_default()
+}
 
 /// Where the leader is, if a refusal says it.
 pub fn leader(status: &tonic::Status) -> Option<&str> {

@@ -72,7 +72,10 @@ pub(crate) fn unrest(world: &mut World) {
     what.extend(unfilled(cluster));
     what.extend(world.operations.iter().filter(|o| !o.is_over()).map(|o| format!("{:?}", o.want)));
     what.extend(world.group.converged().err());
-    world.context.finding(Invariant::Converges, format!("the cluster did not converge: {}", what.join("; ")));
+    world.context.finding(
+        Invariant::Converges,
+        format!("the cluster did not converge: {}", what.join("; ")),
+    );
 }
 
 /// All checks of a world at rest.
@@ -152,7 +155,8 @@ fn nothing_acknowledged_is_lost(world: &mut World, findings: &mut Vec<Finding>) 
                     continue;
                 }
                 if job.is_none_or(|job| job.spec.name != spec.name) {
-                    let what = format!("lost write: {} was acknowledged with {answer:?}", spec.name);
+                    let what =
+                        format!("lost write: {} was acknowledged with {answer:?}", spec.name);
                     findings.push(Finding::new(Invariant::NothingLost, what));
                 }
             }
@@ -182,7 +186,9 @@ pub(crate) fn notice(world: &mut World, killed: Killed) {
         Some((now_ms + slack_ms >= since_ms + notice_ms, stop.reason, notice_ms))
     });
     let fine = had_notice || since_stop.is_some_and(|(fine, ..)| fine);
-    let what = format!("killed before its grace period expired: {key:?} on machine {machine}: {since_stop:?}");
+    let what = format!(
+        "killed before its grace period expired: {key:?} on machine {machine}: {since_stop:?}"
+    );
     world.context.check(Invariant::Notice, (!fine).then_some(what));
 }
 
@@ -204,7 +210,8 @@ fn bounded(world: &mut World, findings: &mut Vec<Finding>) {
         let most = world.truth.bytes_from(needed) * 2 + 3 * segment_bytes as usize;
         let bytes = world.group.log_bytes(at);
         if bytes > most {
-            let what = format!("replica {at}: the log has {bytes} bytes, above the limit of {most}");
+            let what =
+                format!("replica {at}: the log has {bytes} bytes, above the limit of {most}");
             findings.push(Finding::new(Invariant::Bounded, what));
         }
     }
@@ -212,7 +219,8 @@ fn bounded(world: &mut World, findings: &mut Vec<Finding>) {
         world.context.checked.add(Invariant::Bounded, 1);
         let leftovers = machine.leftovers();
         if leftovers > 0 {
-            let what = format!("machine {}: its agent retains {leftovers} finished tasks", machine.at);
+            let what =
+                format!("machine {}: its agent retains {leftovers} finished tasks", machine.at);
             findings.push(Finding::new(Invariant::Bounded, what));
         }
     }
@@ -226,7 +234,9 @@ fn linearizable(world: &mut World, findings: &mut Vec<Finding>) {
         Verdict::Ok => return,
         Verdict::Violation(violation) => violation.to_string(),
         Verdict::Unknown { part, operations } => {
-            format!("unknown: the check of {part} with {operations} operations exceeded its search limit")
+            format!(
+                "unknown: the check of {part} with {operations} operations exceeded its search limit"
+            )
         }
     };
     findings.push(Finding::new(Invariant::Linearizable, what));
@@ -245,7 +255,8 @@ fn replay(world: &mut World, findings: &mut Vec<Finding>) {
         findings.push(Finding::new(Invariant::SameHash, what));
     }
     world.context.checked.add(Invariant::SnapshotReplays, 1);
-    let bytes = world.control.core.cluster().to_snapshot().expect("the state is within the size limit");
+    let bytes =
+        world.control.core.cluster().to_snapshot().expect("the state is within the size limit");
     let mut restored = Core::default();
     match restored.restore(&bytes) {
         Ok(()) if restored.cluster().state_hash() == hash => {

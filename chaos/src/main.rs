@@ -143,7 +143,10 @@ fn parse_drop(text: &str) -> Result<Dropped, String> {
 fn main() -> anyhow::Result<ExitCode> {
     // Without `tokio_unstable` openraft starts tasks outside the simulated processes and draws its own random
     // numbers, so no seed would repeat.
-    ensure!(cfg!(tokio_unstable), "this build does not support simulation; run `cargo xtask chaos`");
+    ensure!(
+        cfg!(tokio_unstable),
+        "this build does not support simulation; run `cargo xtask chaos`"
+    );
     // RUST_LOG=info shows what the replicas log while a seed is replayed.
     if std::env::var_os("RUST_LOG").is_some() {
         let filter = tracing_subscriber::EnvFilter::from_default_env();
@@ -266,7 +269,10 @@ fn linear(path: &Path) -> anyhow::Result<ExitCode> {
         Verdict::Ok => writeln!(out, "linearizable: {stats:?}")?,
         Verdict::Violation(violation) => writeln!(out, "not linearizable: {violation}")?,
         Verdict::Unknown { part, operations } => {
-            writeln!(out, "unknown: the check of {part} with {operations} operations exceeded its search limit")?;
+            writeln!(
+                out,
+                "unknown: the check of {part} with {operations} operations exceeded its search limit"
+            )?;
         }
     }
     Ok(exit(verdict == Verdict::Ok))

@@ -107,8 +107,7 @@ impl Summary {
         for (name, count) in rows {
             let _ = writeln!(text, "{count:>10}  {name}");
         }
-        let _ =
-            writeln!(text, "{:>10}  simulated seconds per CPU second", self.speedup(wall));
+        let _ = writeln!(text, "{:>10}  simulated seconds per CPU second", self.speedup(wall));
         let _ = writeln!(text, "{:>10}  seeds failed\n", self.failed.len());
         let kinds = self.operations.iter().map(|(word, count)| format!("{count} {word}"));
         let _ = writeln!(text, "operations: {}\n", kinds.collect::<Vec<_>>().join(", "));
@@ -156,7 +155,9 @@ mod tests {
         let mut summary = Summary::default();
         summary.add(outcome);
         assert!(!summary.is_good());
-        assert!(summary.failures().contains("invariant 7 (a retried request takes effect once): job 2"));
+        assert!(
+            summary.failures().contains("invariant 7 (a retried request takes effect once): job 2")
+        );
         let table = summary.table(Duration::from_secs(1));
         assert!(table.contains("operations: 1 submit") && table.contains("3  invariant 7"));
         let report = summary.figures("chaos sim", Duration::from_secs(1));

@@ -96,7 +96,9 @@ pub enum ProposeError {
     #[error("cannot reach a majority of the replicas")]
     NoQuorum,
     /// This replica has not applied as much as a read wants to see.
-    #[error("this replica has applied the log up to index {applied}, but index {index} is required")]
+    #[error(
+        "this replica has applied the log up to index {applied}, but index {index} is required"
+    )]
     Behind {
         /// How far it is.
         applied: u64,

@@ -92,7 +92,8 @@ fn replay(bytes: &[u8]) {
             let Parsed::Record(record) = record::parse(bytes, at.offset as usize) else {
                 panic!("a previously read record is missing")
             };
-            let entry = codec::read_entry(record.schema, record.body).expect("the record was decoded before");
+            let entry = codec::read_entry(record.schema, record.body)
+                .expect("the record was decoded before");
             assert_eq!(entry.log_id, slot.id);
             let index = slot.id.index();
             assert!(last.is_none_or(|last| index == last + 1), "entries are contiguous");

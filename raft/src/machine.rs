@@ -279,7 +279,8 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
         let work = self.work.get_mut().unwrap_or_else(std::sync::PoisonError::into_inner).take();
-        let work = work.ok_or_else(|| io::Error::other("this builder has already built its snapshot"))?;
+        let work =
+            work.ok_or_else(|| io::Error::other("this builder has already built its snapshot"))?;
         if !self.may_block {
             return work.run();
         }

@@ -538,7 +538,8 @@ impl Replica {
         self.inner.wal.close().await;
         self.inner.snapshots.close();
         self.inner.archive.close();
-        let tasks = std::mem::take(&mut *self.inner.tasks.lock().expect("the lock is not poisoned"));
+        let tasks =
+            std::mem::take(&mut *self.inner.tasks.lock().expect("the lock is not poisoned"));
         for task in tasks {
             task.abort();
         }

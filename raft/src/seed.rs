@@ -56,7 +56,8 @@ pub async fn seed_on(
 ) -> Result<(), OpenError> {
     config.check()?;
     if member.id != config.id {
-        let fix = format!("the member is {}, but the directory belongs to {}", member.id, config.id);
+        let fix =
+            format!("the member is {}, but the directory belongs to {}", member.id, config.id);
         return Err(OpenError::Config { field: "id", fix });
     }
     let dir = config.dir.as_path();

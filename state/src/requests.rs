@@ -6,7 +6,7 @@ use imbl::OrdMap;
 use rowen_planted::{Bug, planted};
 use serde::{Deserialize, Serialize};
 
-use crate::{Refusal, Reply, RequestId, codec};
+use crate::{Cluster, Refusal, Reply, RequestId, codec};
 
 /// A client sends a request again for at most this long, so its answers are kept until then.
 const RETRY_MS: u64 = 120_000;
@@ -147,6 +147,14 @@ pub(crate) enum Seen {
     Expired,
     /// It is new, but its answer could not be kept. So it must not be carried out.
     Full,
+}
+
+impl Cluster {
+    /// The first remembered client whose ID starts with `prefix`.
+    pub fn request_client(&self, prefix: &str) -> Option<&str> {
+        let (name, _) = self.requests.clients.range(Arc::<str>::from(prefix)..).next()?;
+        Some(&**name).filter(|name| name.starts_with(prefix))
+    }
 }
 
 impl Requests {

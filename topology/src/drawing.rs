@@ -124,7 +124,8 @@ impl Page {
 }
 
 fn expand(list: &str) -> Result<Vec<String>, LineError> {
-    hostlist::expand(list).map_err(|error| (error.to_string(), "use a host list such as node[1-8,12]"))
+    hostlist::expand(list)
+        .map_err(|error| (error.to_string(), "use a host list such as node[1-8,12]"))
 }
 
 fn node(name: String, site: &str, leafs: &[String], gpus: u16, model: &str) -> NodeRecord {

@@ -348,7 +348,8 @@ fn shared_out(
         return Err(InventoryError {
             field: field.to_owned(),
             problem: format!("cannot divide {count} nodes evenly among {} names", values.len()),
-            fix: "list a number of names that divides the node count, or split the group".to_owned(),
+            fix: "list a number of names that divides the node count, or split the group"
+                .to_owned(),
         });
     }
     let each = count / values.len();

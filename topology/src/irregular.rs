@@ -128,8 +128,11 @@ impl fmt::Display for Irregularity {
             Irregularity::NodesLackRails { rack, nodes, rails } => {
                 let rails: Vec<String> = rails.iter().map(u8::to_string).collect();
                 let rails = rails.join(", ");
-                write!(f, "in rack {rack}, rail {rails} is missing on {nodes}, but present on most \
-                     other nodes")
+                write!(
+                    f,
+                    "in rack {rack}, rail {rails} is missing on {nodes}, but present on most \
+                     other nodes"
+                )
             }
             Irregularity::RackMatesDiffer { rack, nodes, leafs, most } => {
                 write!(
@@ -146,16 +149,23 @@ impl fmt::Display for Irregularity {
                 write!(f, "leaf {leaf} has nodes in several sites: {}", sites.join(", "))
             }
             Irregularity::UnusedLeaf { leaf } => write!(f, "leaf {leaf} has no nodes"),
-            Irregularity::UnusedSpine { spine } => write!(f, "spine {spine} is not connected to any leaf switch"),
+            Irregularity::UnusedSpine { spine } => {
+                write!(f, "spine {spine} is not connected to any leaf switch")
+            }
             Irregularity::NicsSwapped { nodes, rails } => {
                 let rails: Vec<String> = rails.iter().map(u8::to_string).collect();
                 let rails = rails.join(", ");
-                write!(f, "the NICs of {nodes} are swapped: in NIC order, they are on rails {rails}")
+                write!(
+                    f,
+                    "the NICs of {nodes} are swapped: in NIC order, they are on rails {rails}"
+                )
             }
             Irregularity::RackLacksLeaf { rack, rail, leaf } => {
                 write!(f, "rack {rack} has no leaf switch for rail {rail}")?;
                 match leaf {
-                    Some(leaf) => write!(f, " (probably {leaf}, based on the names of its siblings)"),
+                    Some(leaf) => {
+                        write!(f, " (probably {leaf}, based on the names of its siblings)")
+                    }
                     None => Ok(()),
                 }
             }

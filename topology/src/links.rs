@@ -76,7 +76,8 @@ pub(crate) fn apply(fabric: &mut Fabric, groups: &[LinkGroup]) -> Result<(), Inv
         }
         if touched == 0 {
             let problem = format!("no such {kind} is connected to any of these leaf switches");
-            let fix = "list leaf switches and the nodes or spines that are connected to them".to_owned();
+            let fix =
+                "list leaf switches and the nodes or spines that are connected to them".to_owned();
             return Err(InventoryError { field: path(field), problem, fix });
         }
     }

@@ -40,10 +40,13 @@ impl FabricProblem {
             Self::InvalidRail { rail } => {
                 pair(format!("rail {rail} is out of range"), "use 0 to 63")
             }
-            Self::TooManyModels { limit } => {
-                pair(format!("more than {limit} GPU models"), "use the same spelling for identical models")
+            Self::TooManyModels { limit } => pair(
+                format!("more than {limit} GPU models"),
+                "use the same spelling for identical models",
+            ),
+            Self::NoGpuModel => {
+                pair("the GPU model is missing", "specify a model, for example H100")
             }
-            Self::NoGpuModel => pair("the GPU model is missing", "specify a model, for example H100"),
             Self::GpuCount { count, limit } => pair(
                 format!("{count} GPUs per node is out of range"),
                 format!("use 1 to {limit}, or omit `gpu`"),

@@ -139,7 +139,11 @@ fn a_dump_of_several_hosts_gives_several_nodes() {
         record.nodes.iter().map(|node| (node.name.as_str(), node.gpu_count, node.cpus)).collect();
     assert_eq!(nodes, [("node1", 2, 16), ("node2", 2, 16)]);
     assert_eq!(record.nodes[0].nvlink_domain, record.nodes[1].nvlink_domain);
-    assert!(imported.assumed.contains(&"node names node[1-2]".to_owned()), "{:?}", imported.assumed);
+    assert!(
+        imported.assumed.contains(&"node names node[1-2]".to_owned()),
+        "{:?}",
+        imported.assumed
+    );
     let named = Options { nodes: Some("t[1-3]".into()), ..Options::default() };
     let error = import(Format::Nccl, &text, &named).unwrap_err().to_string();
     assert_eq!(
@@ -155,8 +159,7 @@ fn cpus_are_counted_by_the_highest_number() {
         let cpus: String = (0..).zip(masks).map(|(numa, mask)| cpu("", numa, mask)).collect();
         let (record, imported) =
             read(Format::Nccl, &format!("<system version=\"1\">{cpus}</system>"));
-        let is_assumed =
-            imported.assumed.iter().any(|text| text.contains("CPU affinities"));
+        let is_assumed = imported.assumed.iter().any(|text| text.contains("CPU affinities"));
         (record.nodes[0].cpus, is_assumed)
     };
     assert_eq!(xml(&["0000ffff,00000000"]), (48, true));
@@ -196,7 +199,8 @@ fn a_cycle_is_reported_at_one_of_its_switches() {
     assert!(cycle.problem.ends_with(": a -> b -> c -> a"), "{cycle}");
     assert!(error("SwitchName=a Switches=a\n").problem.ends_with(": a -> a"));
 
-    let chain: String = (0..20).map(|at| format!("SwitchName=s{at} Switches=s{}\n", at + 1)).collect();
+    let chain: String =
+        (0..20).map(|at| format!("SwitchName=s{at} Switches=s{}\n", at + 1)).collect();
     assert!(error(&format!("{chain}SwitchName=s20 Switches=s0\n")).problem.contains("cycle"));
     assert!(error(&format!("{chain}SwitchName=s20 Nodes=n1\n")).problem.contains("tiers"));
 }

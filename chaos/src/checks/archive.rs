@@ -27,7 +27,8 @@ impl World {
     /// At rest no archive lacks what another one has.
     pub(crate) fn check_gaps(&mut self) {
         let alike = self.archives_are_alike();
-        let found = (!alike).then(|| "an archive is missing records that another archive contains".to_owned());
+        let found = (!alike)
+            .then(|| "an archive is missing records that another archive contains".to_owned());
         self.context.check(Invariant::SnapshotReplays, found);
         if self.gaps().flatten().next().is_some() {
             self.count("records gone with their replicas", None);
@@ -79,7 +80,10 @@ impl World {
             match kept.next_if(|(key, _)| **key == record.key) {
                 None => return Some(format!("{} was never archived", name(&record.key))),
                 Some((_, (index, value))) if *index <= applied && *value != record.value => {
-                    return Some(format!("{} of #{index} differs from the original", name(&record.key)));
+                    return Some(format!(
+                        "{} of #{index} differs from the original",
+                        name(&record.key)
+                    ));
                 }
                 Some(_) => {}
             }

@@ -108,8 +108,9 @@ impl History {
     pub(crate) fn read(from: impl BufRead) -> anyhow::Result<History> {
         let mut history = History::default();
         for (number, line) in (1..).zip(from.lines()) {
-            let operation = serde_json::from_str(&line?)
-                .with_context(|| format!("line {number}: not an operation; write one operation per line"))?;
+            let operation = serde_json::from_str(&line?).with_context(|| {
+                format!("line {number}: not an operation; write one operation per line")
+            })?;
             history.operations.push(operation);
         }
         Ok(history)

@@ -113,7 +113,9 @@ impl Invariant {
             Invariant::NotTooEarly => {
                 "GPUs and gang identities are reassigned only after the previous owner has stopped"
             }
-            Invariant::AllOrNone => "all of a gang's workers run or none do, except for a bounded time",
+            Invariant::AllOrNone => {
+                "all of a gang's workers run or none do, except for a bounded time"
+            }
             Invariant::NothingLost => "no acknowledged submission, cancel or drain is lost",
             Invariant::Once => "a retried request takes effect once",
             Invariant::EndedStays => "finished jobs stay finished across restarts",

@@ -42,8 +42,14 @@ impl Course<'_> {
             own.tasks.iter().filter_map(|task| Some(&self.after.nodes().get(task.node)?.name));
         first([
             (job.on_hold.or(head.on_hold).is_some(), "starts while it is on hold"),
-            (job.spec.control.begin_ms > Some(self.after.now_ms()), "starts before its earliest start time"),
-            (self.parents(job).any(|met| met != Some(true)), "starts before its dependencies are satisfied"),
+            (
+                job.spec.control.begin_ms > Some(self.after.now_ms()),
+                "starts before its earliest start time",
+            ),
+            (
+                self.parents(job).any(|met| met != Some(true)),
+                "starts before its dependencies are satisfied",
+            ),
             (
                 names.any(|name| {
                     nodes.exclude.contains(name)

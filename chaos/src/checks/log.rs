@@ -328,7 +328,8 @@ impl World {
         let says = |job: &&Job| job.spec.env.values().any(|value| !value.is_empty());
         let has_values = cluster.jobs().values().filter(ended).find(says);
         if let Some(job) = has_values.filter(|_| cluster.has(Feature::SharedTexts)) {
-            let what = format!("the archive contains environment variable values of job {}", job.id);
+            let what =
+                format!("the archive contains environment variable values of job {}", job.id);
             context.finding(Invariant::OwnAlone, what);
         }
         for allocation in cluster.allocations().values().filter(|a| a.epoch.index == index) {
@@ -385,8 +386,10 @@ impl World {
         for (id, job) in cluster.jobs().iter() {
             let ended = control.ended.get(&id).copied();
             if ended.is_some_and(|ended| ended != job.state) {
-                let what =
-                    format!("a finished job changed state: job {id} was {ended:?}, now {:?}", job.state);
+                let what = format!(
+                    "a finished job changed state: job {id} was {ended:?}, now {:?}",
+                    job.state
+                );
                 context.finding(Invariant::EndedStays, what);
             }
             if job.state.ended() && ended.is_none() {

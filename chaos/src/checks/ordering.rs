@@ -71,7 +71,11 @@ fn wrong_waits(cluster: &Cluster, plan: &Plan) -> Option<String> {
     plan.decisions.iter().find_map(|decision| match decision {
         Decision::Wait { job, reason } if matches!(reason.why, Why::NoRoom { .. }) => {
             let waits = fits_without_preemptible(cluster, cluster.jobs().get(*job)?);
-            waits.then(|| format!("job {job} is pending, although only workloads that it may preempt block it"))
+            waits.then(|| {
+                format!(
+                    "job {job} is pending, although only workloads that it may preempt block it"
+                )
+            })
         }
         Decision::Unfilled { .. } => outbid_in_vain(cluster),
         _ => None,
@@ -144,7 +148,9 @@ fn early(cluster: &Cluster, plan: &Plan, now_ms: u64) -> Vec<String> {
             let leaves =
                 victim.stop.is_none() && !victim.resources.preemptible && !replaced.contains(&job);
             if leaves && now_ms < victim.bound_ms + least_ms {
-                found.push(format!("job {job} is preempted before its minimum run time of {least_ms} ms"));
+                found.push(format!(
+                    "job {job} is preempted before its minimum run time of {least_ms} ms"
+                ));
             }
         }
     }

@@ -108,7 +108,10 @@ impl<'a> Served<'a> {
         let is_free_to_choose =
             serving.spread.is_none() && serving.queue.is_none() && now.spec.settle_ms == 0;
         first([
-            (is_new && was.is_on_trial() && tries > 1, "is not the only instance that tests a new revision"),
+            (
+                is_new && was.is_on_trial() && tries > 1,
+                "is not the only instance that tests a new revision",
+            ),
             (
                 failed.is_some_and(|(_, until_ms)| *until_ms > self.after.now_ms()),
                 "starts on the node where the previous instance just failed",
@@ -207,9 +210,7 @@ impl<'a> Served<'a> {
             }
             _ => None,
         };
-        wrong
-            .or((!self.is_told(now, one))
-                .then_some("was stopped without an event in its history"))
+        wrong.or((!self.is_told(now, one)).then_some("was stopped without an event in its history"))
     }
 
     /// Whether the planner found no room for the successor of an instance but its own.
@@ -254,12 +255,18 @@ impl<'a> Served<'a> {
             *self.done == Command::Tick && limit_ms.is_some_and(|at_ms| at_ms <= now_ms);
         first([
             (fails && is_listed, "is an endpoint although its probe fails"),
-            (passes && !is_listed && one.stop.is_none(), "is not an endpoint although its probe passes"),
+            (
+                passes && !is_listed && one.stop.is_none(),
+                "is not an endpoint although its probe passes",
+            ),
             (
                 is_overdue && one.stop.is_none(),
                 "is kept although its probe has failed for too long",
             ),
-            (is_listed && is_up(self.before) && !is_up(self.after), "is an endpoint on an unreachable node"),
+            (
+                is_listed && is_up(self.before) && !is_up(self.after),
+                "is an endpoint on an unreachable node",
+            ),
         ])
     }
 }

@@ -105,7 +105,9 @@ impl Timeline {
         let mut lanes: Vec<Lane> = spans.chain(self.marks.iter().map(|(lane, ..)| *lane)).collect();
         lanes.sort_unstable();
         lanes.dedup();
-        let y = |lane: &Lane| 40 + ROW * lanes.binary_search(lane).expect("every lane was listed") as u64;
+        let y = |lane: &Lane| {
+            40 + ROW * lanes.binary_search(lane).expect("every lane was listed") as u64
+        };
         let height = 60 + ROW * lanes.len() as u64;
         let mut svg = format!(
             "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{WIDTH}\" height=\"{height}\" \

@@ -25,7 +25,8 @@ pub(crate) fn draw(cluster: &Cluster, rng: &mut Rng) -> Option<Command> {
     if cluster.reservation_named(&name).is_some() && rng.chance(30) {
         return Some(Command::CancelReservation(name));
     }
-    let level = rng.pick(&[Level::Block, Level::Nvlink, Level::Node]).expect("the list is not empty");
+    let level =
+        rng.pick(&[Level::Block, Level::Nvlink, Level::Node]).expect("the list is not empty");
     let nodes = (!rng.chance(50)).then(|| rng.between(1, 2) as u32);
     let soon = rng.chance(30);
     let spec = ReservationSpec {
@@ -67,7 +68,10 @@ impl Windows {
         for one in cluster.reservations().values() {
             let name = &one.spec.name;
             if one.phase == Phase::Planned && one.start_ms <= now_ms {
-                wrong.push(format!("{name} should have been open since {} ms", now_ms - one.start_ms));
+                wrong.push(format!(
+                    "{name} should have been open since {} ms",
+                    now_ms - one.start_ms
+                ));
             }
             if one.is_open() && !before.0.contains(&one.id) {
                 opened += 1;

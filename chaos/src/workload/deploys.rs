@@ -31,8 +31,9 @@ pub(crate) fn draw(cluster: &Cluster, rng: &mut Rng) -> Command {
         spec.serving = Box::new(serving(cluster, rng));
         return Command::DeployFiller(spec);
     };
-    let program =
-        rng.pick(&["serve", "serve2", "serve3", "serve4", TYPO, DEAF]).expect("the list is not empty");
+    let program = rng
+        .pick(&["serve", "serve2", "serve3", "serve4", TYPO, DEAF])
+        .expect("the list is not empty");
     let next = FillerSpec { command: vec![program.into()], ..(*filler.spec).clone() };
     let edit = match rng.between(0, 9) {
         0..=3 => return Command::DeployFiller(next),

@@ -266,8 +266,8 @@ impl World {
                 progress.next += 1;
                 let text = String::from_utf8_lossy(&line.text);
                 let wrong = progress.broke || text != expected;
-                let found =
-                    wrong.then(|| format!("the log continues with {text:?} instead of {expected:?}"));
+                let found = wrong
+                    .then(|| format!("the log continues with {text:?} instead of {expected:?}"));
                 self.context.check(Invariant::StreamsOrdered, found);
             }
             Some(Err(status)) => {

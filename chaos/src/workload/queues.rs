@@ -63,7 +63,8 @@ pub(crate) fn in_the_east() -> LabelRule {
 
 /// Whole domains, or some nodes of each. A queue that wants more than the fabric has is refused.
 fn shape(rng: &mut Rng) -> GuaranteedShape {
-    let level = rng.pick(&[Level::Block, Level::Nvlink, Level::Node]).expect("the list is not empty");
+    let level =
+        rng.pick(&[Level::Block, Level::Nvlink, Level::Node]).expect("the list is not empty");
     let nodes = (!rng.chance(50)).then(|| rng.between(1, 2) as u32);
     GuaranteedShape { count: rng.between(1, 2) as u32, level, nodes }
 }

@@ -147,8 +147,11 @@ impl World {
                     && trial.could_give_way(cluster)
             });
             kept_s = if keeps { kept_s + 1 } else { 0 };
-            let what =
-                || format!("{name} is below its minimum while allocation {id} uses a GPU for a rolling update");
+            let what = || {
+                format!(
+                    "{name} is below its minimum while allocation {id} uses a GPU for a rolling update"
+                )
+            };
             self.context.check(Invariant::StaysServed, (kept_s > KEPT_S).then(what));
         }
     }

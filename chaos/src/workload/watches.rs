@@ -208,9 +208,7 @@ impl World {
             open.unsaid = None;
             let was = self.control.look(job, *index);
             let found = match (fell, was) {
-                (true, _) => {
-                    Some(format!("a watch of job {job} received #{index} out of order"))
-                }
+                (true, _) => Some(format!("a watch of job {job} received #{index} out of order")),
                 (_, Some(was)) if was == look => None,
                 (_, was) => {
                     Some(format!("a watcher of job {job} received {look:?} at #{index}: {was:?}"))

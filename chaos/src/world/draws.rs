@@ -72,7 +72,11 @@ impl Draws {
 pub(crate) fn parse(text: &str) -> Result<BTreeSet<Draw>, String> {
     let mut draws = BTreeSet::new();
     for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
-        let mistake = || format!("drop: {part:?} is not a fault or operation; use a value such as f3 (a fault) or o9-20 (operations)");
+        let mistake = || {
+            format!(
+                "drop: {part:?} is not a fault or operation; use a value such as f3 (a fault) or o9-20 (operations)"
+            )
+        };
         let kind = match part.as_bytes()[0] {
             b'f' => Drawn::Fault,
             b'o' => Drawn::Operation,

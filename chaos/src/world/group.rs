@@ -421,7 +421,8 @@ impl Phone {
         T: Send + 'static,
         F: Future<Output = Result<T, Status>> + Send + 'static,
     {
-        let line = self.phones.lines.lock().expect("the lock is not poisoned").get(&peer.addr).cloned();
+        let line =
+            self.phones.lines.lock().expect("the lock is not poisoned").get(&peer.addr).cloned();
         let line = line.ok_or_else(|| Status::unavailable("connection refused"))?;
         let (here, there) = (Host::Replica(self.from), Host::Replica(line.id));
         let way = |from, to| {

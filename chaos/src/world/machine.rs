@@ -456,8 +456,10 @@ impl Machine {
             let stranger = others.into_iter().find(|other| !agent.told.contains_key(other));
             context.checked.add(Invariant::LastOwnerGone, 1);
             if let Some(other) = stranger {
-                let what =
-                    format!("{key:?} shares a GPU with {other:?}, which is no longer desired, on m{}", self.at);
+                let what = format!(
+                    "{key:?} shares a GPU with {other:?}, which is no longer desired, on m{}",
+                    self.at
+                );
                 context.finding(Invariant::LastOwnerGone, what);
             }
         }

@@ -141,15 +141,18 @@ impl World {
         let lacks = |key| read.records.binary_search_by(|record| record.key.cmp(key)).is_err();
         let missing =
             kept.iter().filter(|(key, (at, _))| retained.contains(at) && lacks(*key)).count();
-        let found = (missing > 0 && coverage == backup::Coverage::Whole)
-            .then(|| format!("a backup of #{index} is missing {missing} records and does not report it"));
+        let found = (missing > 0 && coverage == backup::Coverage::Whole).then(|| {
+            format!("a backup of #{index} is missing {missing} records and does not report it")
+        });
         self.context.check(Invariant::SnapshotReplays, found);
         let strange = read.records.iter().find(|record| {
             let is_known = |(at, value): &(u64, _)| *at <= index && *value == record.value;
             !kept.get(&record.key).is_some_and(is_known)
         });
         let found = (!same || strange.is_some()).then(|| {
-            format!("a backup of #{index} does not match that index: same state {same}, {strange:?}")
+            format!(
+                "a backup of #{index} does not match that index: same state {same}, {strange:?}"
+            )
         });
         self.context.check(Invariant::SnapshotReplays, found);
         self.context

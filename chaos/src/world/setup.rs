@@ -225,7 +225,8 @@ fn shape(workers: u32, rng: &mut Rng) -> Shape {
     }
     shape.move_after_ms = rng.chance(30).then(|| rng.between(1, 20) * 1_000);
     if workers.is_multiple_of(2) && shape.min_workers.is_none() && rng.chance(40) {
-        let level = rng.pick(&[Level::Node, Level::Nvlink, Level::Block]).expect("the list is not empty");
+        let level =
+            rng.pick(&[Level::Node, Level::Nvlink, Level::Block]).expect("the list is not empty");
         shape.groups = vec![Group { workers: 2, level, preferred: false }];
     } else if workers > 1 && rng.chance(20) {
         shape.spread = vec![Spread { workers: rng.between(1, 2) as u32, level: Level::Node }];

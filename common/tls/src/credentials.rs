@@ -14,7 +14,8 @@ use rustls::{
     client::{Resumption, WebPkiServerVerifier},
     crypto::CryptoProvider,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
-    server::{NoServerSessionStorage, WebPkiClientVerifier},
+    server::{ClientHello, NoServerSessionStorage, ResolvesServerCert, WebPkiClientVerifier},
+    sign::CertifiedKey,
     version::TLS13,
 };
 
@@ -35,6 +36,8 @@ const LOOK: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct Credentials {
     dir: PathBuf,
+    /// The directory with the certificate for clients that do not use the cluster's CA.
+    public: Option<PathBuf>,
     loaded: Mutex<Loaded>,
 }
 
@@ -46,18 +49,27 @@ struct Loaded {
     /// `None`: there is no certificate, only the authorities that are trusted.
     server: Option<Arc<ServerConfig>>,
     certificate: Option<Arc<Certificate>>,
+    public: Option<Arc<CertifiedKey>>,
 }
 
-/// Tells whether a file was replaced or written to.
-type Stamp = [Option<(u64, i64, i64)>; 3];
+/// The inode and modification time of each file: the CA, the certificate and key, and the public certificate and key.
+type Stamp = [Option<(u64, i64, i64)>; 5];
 
 impl Credentials {
     /// Reads `ca.crt`, `tls.crt` and `tls.key`. The last two may both be missing: a client with a
     /// token needs no certificate.
     pub fn open(dir: &Path) -> anyhow::Result<Credentials> {
-        let loaded = load(dir, stamp(dir))
+        Credentials::with_public(dir, None)
+    }
+
+    /// Like [`Credentials::open`], for a replica that also serves `tls.crt` and `tls.key` in `public`.
+    pub fn with_public(dir: &Path, public: Option<&Path>) -> anyhow::Result<Credentials> {
+        let stamp = stamp(dir, public);
+        let key = public.map(load_public).transpose()?;
+        let loaded = load(dir, key, stamp)
             .with_context(|| format!("tls: cannot use the certificates in {}", dir.display()))?;
-        Ok(Credentials { dir: dir.to_owned(), loaded: Mutex::new(loaded) })
+        let (dir, public) = (dir.to_owned(), public.map(Path::to_owned));
+        Ok(Credentials { dir, public, loaded: Mutex::new(loaded) })
     }
 
     /// The certificate that is in use now, if there is one.
@@ -93,18 +105,23 @@ impl Credentials {
             return loaded.clone();
         }
         loaded.looked = Instant::now();
-        let stamp = stamp(&self.dir);
+        let stamp = stamp(&self.dir, self.public.as_deref());
         if stamp != loaded.stamp {
-            match load(&self.dir, stamp) {
+            // A broken public certificate must not block the rotation of the cluster's certificate.
+            let public = self.public.as_deref().map(load_public).transpose();
+            let public = public.unwrap_or_else(|error| {
+                tracing::warn!("keeping the previous public certificate: {error:#}");
+                loaded.public.clone()
+            });
+            match load(&self.dir, public, stamp) {
                 Ok(new) => {
-                    tracing::info!(dir = %self.dir.display(), "using the new certificates from \
-                                                               now on");
+                    tracing::info!(dir = %self.dir.display(), "loaded new certificates");
                     *loaded = new;
                 }
                 Err(error) => {
                     tracing::warn!(
                         dir = %self.dir.display(),
-                        "cannot use the new certificates, so the old ones stay in use: {error:#}"
+                        "cannot load the new certificates; keeping the previous ones: {error:#}"
                     );
                 }
             }
@@ -113,17 +130,24 @@ impl Credentials {
     }
 }
 
-fn stamp(dir: &Path) -> Stamp {
-    [CA_FILE, CERTIFICATE_FILE, KEY_FILE].map(|file| {
-        let metadata = fs::metadata(dir.join(file)).ok()?;
+fn stamp(dir: &Path, public: Option<&Path>) -> Stamp {
+    let files = [
+        (Some(dir), CA_FILE),
+        (Some(dir), CERTIFICATE_FILE),
+        (Some(dir), KEY_FILE),
+        (public, CERTIFICATE_FILE),
+        (public, KEY_FILE),
+    ];
+    files.map(|(dir, file)| {
+        let metadata = fs::metadata(dir?.join(file)).ok()?;
         Some((metadata.ino(), metadata.mtime(), metadata.mtime_nsec()))
     })
 }
 
-fn load(dir: &Path, stamp: Stamp) -> anyhow::Result<Loaded> {
+fn load(dir: &Path, public: Option<Arc<CertifiedKey>>, stamp: Stamp) -> anyhow::Result<Loaded> {
     let mut roots = RootCertStore::empty();
     for root in certificates(&dir.join(CA_FILE))? {
-        roots.add(root).with_context(|| format!("{CA_FILE} has no certificate of an authority"))?;
+        roots.add(root).with_context(|| format!("{CA_FILE} does not contain a CA certificate"))?;
     }
     let (roots, provider) =
         (Arc::new(roots), Arc::new(rustls::crypto::aws_lc_rs::default_provider()));
@@ -139,12 +163,41 @@ fn load(dir: &Path, stamp: Stamp) -> anyhow::Result<Loaded> {
     // One of another tool may name nobody. Then the other side says so.
     let certificate = own.as_ref().and_then(|(chain, _)| Certificate::read(&chain[0]).ok());
     let server = match &own {
-        Some((chain, key)) => Some(server(&provider, &roots, chain.clone(), key.clone_key())?),
+        Some((chain, key)) => {
+            let cluster = CertifiedKey::from_der(chain.clone(), key.clone_key(), &provider)?;
+            let keys = ByServerName { cluster: Arc::new(cluster), public: public.clone() };
+            Some(server(&provider, &roots, keys)?)
+        }
         None => None,
     };
     let client = client(provider, roots, own)?;
     let certificate = certificate.map(Arc::new);
-    Ok(Loaded { looked: Instant::now(), stamp, client, server, certificate })
+    Ok(Loaded { looked: Instant::now(), stamp, client, server, certificate, public })
+}
+
+fn load_public(dir: &Path) -> anyhow::Result<Arc<CertifiedKey>> {
+    let load = || {
+        let (chain, path) = (certificates(&dir.join(CERTIFICATE_FILE))?, dir.join(KEY_FILE));
+        let key = PrivateKeyDer::from_pem_file(&path)
+            .with_context(|| format!("cannot read a key from {}", path.display()))?;
+        let provider = rustls::crypto::aws_lc_rs::default_provider();
+        anyhow::Ok(Arc::new(CertifiedKey::from_der(chain, key, &provider)?))
+    };
+    load().with_context(|| format!("public_tls: cannot use the certificate in {}", dir.display()))
+}
+
+/// Serves the cluster's certificate to clients that ask for [`SERVER_NAME`], and the public certificate to all others.
+#[derive(Debug)]
+struct ByServerName {
+    cluster: Arc<CertifiedKey>,
+    public: Option<Arc<CertifiedKey>>,
+}
+
+impl ResolvesServerCert for ByServerName {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let public = self.public.as_ref().filter(|_| hello.server_name() != Some(SERVER_NAME));
+        Some(public.unwrap_or(&self.cluster).clone())
+    }
 }
 
 fn certificates(path: &Path) -> anyhow::Result<Vec<CertificateDer<'static>>> {
@@ -160,8 +213,7 @@ fn certificates(path: &Path) -> anyhow::Result<Vec<CertificateDer<'static>>> {
 fn server(
     provider: &Arc<CryptoProvider>,
     roots: &Arc<RootCertStore>,
-    chain: Vec<CertificateDer<'static>>,
-    key: PrivateKeyDer<'static>,
+    keys: ByServerName,
 ) -> anyhow::Result<Arc<ServerConfig>> {
     // Clients without a certificate have a token, or they only ask whether the replica is well.
     let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone())
@@ -170,7 +222,7 @@ fn server(
     let mut config = ServerConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(&[&TLS13])?
         .with_client_cert_verifier(Arc::new(OfClients(verifier)))
-        .with_single_cert(chain, key)?;
+        .with_cert_resolver(Arc::new(keys));
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];

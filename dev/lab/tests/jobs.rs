@@ -100,7 +100,10 @@ fn the_same_trace_gives_the_same_report_byte_for_byte() {
 fn a_fabric_must_have_nodes_and_gpus() {
     let error = Options::new(0, 8).unwrap_err().to_string();
     assert_eq!(error, "nodes: 0 is out of range; choose 1 to 16384");
-    assert_eq!(Options::new(4, 65).unwrap_err().to_string(), "gpus: 65 is out of range; choose 1 to 64");
+    assert_eq!(
+        Options::new(4, 65).unwrap_err().to_string(),
+        "gpus: 65 is out of range; choose 1 to 64"
+    );
 }
 
 fn paced(verify_every: u64) -> Pace {

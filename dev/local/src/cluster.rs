@@ -192,7 +192,11 @@ impl Cluster {
             self.ensure_alive()?;
             if Instant::now() > deadline {
                 let logs = self.data.join("logs");
-                bail!("these nodes are not up after {} s: {missing:?}; see {}", limit.as_secs(), logs.display());
+                bail!(
+                    "these nodes are not up after {} s: {missing:?}; see {}",
+                    limit.as_secs(),
+                    logs.display()
+                );
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -260,7 +264,9 @@ impl Cluster {
             (None, None) => fabric::example()?,
         };
         if present.as_ref() != Some(&self.fabric) {
-            rpc.set_fabric(self.fabric.clone()).await.context("the control plane rejected the fabric")?;
+            rpc.set_fabric(self.fabric.clone())
+                .await
+                .context("the control plane rejected the fabric")?;
         }
         Ok(())
     }

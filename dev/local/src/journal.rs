@@ -327,7 +327,10 @@ mod tests {
     fn a_clash_is_a_conflict() {
         let mut clash = line(1, What::Clash, &who("job", "7", 2, 1, &[0]));
         clash.note = "gpu-n1-0".into();
-        assert_eq!(conflicts(&[clash]), ["job 7 attempt 2 rank 1 on n1 found gpu-n1-0 already in use"]);
+        assert_eq!(
+            conflicts(&[clash]),
+            ["job 7 attempt 2 rank 1 on n1 found gpu-n1-0 already in use"]
+        );
     }
 
     #[test]

@@ -205,7 +205,10 @@ impl Group {
                 return Ok(());
             }
             self.ensure_alive()?;
-            ensure!(Instant::now() < deadline, "not all replicas are voters after 30 s: {replicas:?}");
+            ensure!(
+                Instant::now() < deadline,
+                "not all replicas are voters after 30 s: {replicas:?}"
+            );
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }

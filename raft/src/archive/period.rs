@@ -298,7 +298,8 @@ fn missing(stored: &[u8]) -> Missing {
     if let Ok(upto) = stored.try_into() {
         return Missing::before(u64::from_be_bytes(upto).saturating_add(1));
     }
-    let number = |bytes: &[u8]| u64::from_be_bytes(bytes.try_into().expect("the slice has 8 bytes"));
+    let number =
+        |bytes: &[u8]| u64::from_be_bytes(bytes.try_into().expect("the slice has 8 bytes"));
     stored.chunks_exact(16).map(|ends| number(&ends[..8])..number(&ends[8..])).collect()
 }
 

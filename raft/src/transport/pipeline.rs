@@ -94,7 +94,10 @@ where
             match self.next_event().await {
                 Event::Request(Some(rpc)) => {
                     self.sent.push_back(Instant::now());
-                    let requests = self.requests.as_ref().expect("the input is polled only while requests are open");
+                    let requests = self
+                        .requests
+                        .as_ref()
+                        .expect("the input is polled only while requests are open");
                     // The channel is never full, because at most DEPTH requests are on the way. If
                     // it is closed, the answers tell why.
                     requests.try_send(rpc).ok();

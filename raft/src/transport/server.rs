@@ -73,7 +73,8 @@ impl TransportService {
 
 fn check_target(own_id: u64, to: u64) -> Result<(), Status> {
     if to != own_id {
-        let why = format!("this is replica {own_id}, not {to}; correct the address of replica {to}");
+        let why =
+            format!("this is replica {own_id}, not {to}; correct the address of replica {to}");
         return Err(Status::failed_precondition(why));
     }
     Ok(())
@@ -238,7 +239,8 @@ async fn receive_body(
     header: &proto::SnapshotHeader,
 ) -> Result<Vec<u8>, Status> {
     if header.length > SNAPSHOT_BYTES {
-        let why = format!("the snapshot is {} bytes, but the limit is {SNAPSHOT_BYTES}", header.length);
+        let why =
+            format!("the snapshot is {} bytes, but the limit is {SNAPSHOT_BYTES}", header.length);
         return Err(Status::resource_exhausted(why));
     }
     let mut body = Vec::new();
@@ -247,7 +249,9 @@ async fn receive_body(
             return Err(Status::invalid_argument("duplicate snapshot header"));
         };
         if (body.len() + chunk.len()) as u64 > header.length {
-            return Err(Status::invalid_argument("the snapshot is larger than its header declares"));
+            return Err(Status::invalid_argument(
+                "the snapshot is larger than its header declares",
+            ));
         }
         body.extend_from_slice(&chunk);
     }

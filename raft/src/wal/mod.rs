@@ -314,7 +314,10 @@ impl Wal {
         let find = |slot: &state::Slot| match (&slot.entry, slot.at) {
             (Some(entry), _) => Found::Cached(entry.clone()),
             (None, Some(at)) => {
-                let segment = content.segments.get(&at.segment).expect("the segment of an unpurged entry exists");
+                let segment = content
+                    .segments
+                    .get(&at.segment)
+                    .expect("the segment of an unpurged entry exists");
                 Found::OnDisk(Arc::clone(&segment.file), at)
             }
             (None, None) => unreachable!("an entry leaves the cache only once it is on disk"),

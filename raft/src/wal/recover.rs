@@ -275,7 +275,9 @@ impl Replay {
             Parsed::Bad(why) => return Err((offset, why)),
             Parsed::End => {
                 let stray = bytes[offset..].iter().position(|byte| *byte != 0);
-                return stray.map_or(Ok(None), |at| Err((offset + at, "unexpected data after the last record")));
+                return stray.map_or(Ok(None), |at| {
+                    Err((offset + at, "unexpected data after the last record"))
+                });
             }
         };
         let Some(length) = record::batch_bytes(&head) else {
@@ -315,7 +317,10 @@ impl Replay {
             Kind::Entry => {
                 let entry = codec::read_entry(record.schema, record.body).map_err(undecodable)?;
                 let index = entry.log_id.index();
-                let held = content.segments.get_mut(&segment).expect("the segment is inserted before its records");
+                let held = content
+                    .segments
+                    .get_mut(&segment)
+                    .expect("the segment is inserted before its records");
                 held.max_index = held.max_index.max(Some(index));
                 if content.purged.is_some_and(|purged| index <= purged.index()) {
                     return Ok(());

@@ -85,7 +85,8 @@ type Slot = (u64, (u64, u64), [u8; 16]);
 fn read_slot(bytes: &[u8], at: usize) -> Option<Slot> {
     let Parsed::Record(slot) = record::parse(bytes, at) else { return None };
     let body: &[u8; 32] = slot.body.try_into().ok()?;
-    let number = |at: usize| u64::from_le_bytes(body[at..at + 8].try_into().expect("the slice has 8 bytes"));
+    let number =
+        |at: usize| u64::from_le_bytes(body[at..at + 8].try_into().expect("the slice has 8 bytes"));
     let boot_id = body[16..].try_into().expect("the slice has 16 bytes");
     (slot.kind == Kind::Synced).then(|| (slot.index, (number(0), number(8)), boot_id))
 }

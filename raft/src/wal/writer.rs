@@ -212,7 +212,8 @@ impl Writer {
                 let at = Location { segment, offset: start + placed.offset, len: placed.len };
                 content.place(placed.index, placed.ticket, at);
             }
-            let held = content.segments.get_mut(&segment).expect("the tail segment is never removed");
+            let held =
+                content.segments.get_mut(&segment).expect("the tail segment is never removed");
             held.max_index = held.max_index.max(batch.placed.iter().map(|p| p.index).max());
             content.shrink_cache(self.shared.options.cache_bytes);
             if batch.purged.is_some() {

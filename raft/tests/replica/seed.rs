@@ -55,7 +55,10 @@ async fn a_half_seeded_folder_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let config = config(1, &dir.path().join("data"));
     let wrong = seed(&config, 5, b"", records(0), member(2, "127.0.0.1:1")).unwrap_err();
-    assert_eq!(wrong.to_string(), "id: the member is replica 2, but the directory belongs to replica 1");
+    assert_eq!(
+        wrong.to_string(),
+        "id: the member is replica 2, but the directory belongs to replica 1"
+    );
     seed(&config, 5, &snapshot(&[]), records(0), member(1, "127.0.0.1:1")).unwrap();
     // As if it had died before the end.
     std::fs::write(config.dir.join("UNFINISHED"), b"").unwrap();

@@ -67,7 +67,8 @@ struct Known {
 }
 
 impl Caller {
-    fn new(addr: SocketAddr, is_secure: bool) -> Caller {
+    /// A caller that has not presented a certificate.
+    pub(crate) fn new(addr: SocketAddr, is_secure: bool) -> Caller {
         Caller { addr, certificate: None, is_secure, known: Arc::default() }
     }
 
@@ -105,13 +106,13 @@ impl Caller {
         loop {
             tokio::select! {
                 sent = &mut sent_away, if is_stranger => match sent {
-                    Ok(()) => return "too many callers have no certificate or token",
+                    Ok(()) => return "too many unauthenticated connections",
                     Err(_) => is_stranger = false, // a token has shown who he is
                 },
                 () = sleep(LOOK) => {}
             }
             if self.known().proofs.is_empty() && Instant::now() >= until {
-                return "it made no allowed request in time";
+                return "no authorized request arrived in time";
             }
             if self.certificate.as_ref().is_some_and(|own| unix_s() > own.expires_s) {
                 return "its certificate has expired";
@@ -284,7 +285,7 @@ impl Connection {
             return Ok(Pin::new(&mut *self.stream));
         };
         self.until = Box::pin(std::future::ready(why));
-        tracing::debug!(addr = %self.caller.addr, "a connection ends: {why}");
+        tracing::debug!(addr = %self.caller.addr, "closing a connection: {why}");
         Err(io::Error::new(io::ErrorKind::PermissionDenied, why))
     }
 }

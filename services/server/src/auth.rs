@@ -16,9 +16,11 @@ use std::{
     task::{Context, Poll},
 };
 
+use axum::response::IntoResponse as _;
 use futures::future::{BoxFuture, Either, ready};
 use http_body_util::BodyExt as _;
 use rowen_state::Cluster;
+use rowen_views::ErrorView;
 use tonic::{Status, body::Body, codegen::http};
 use tower::{Layer, Service};
 use tracing::{Instrument as _, instrument::Instrumented};
@@ -28,7 +30,7 @@ use crate::{
     auth::{
         limits::{Limited, Permit},
         principal::{
-            Principal,
+            Principal, Proof,
             Right::{
                 self, Ask, Buy, Join, Operate, PlanJobs, ReadAudit, ReadCluster, ReadJobs,
                 ReadMarket, ReadUsage, Replicate, Report, SubmitJobs,
@@ -42,6 +44,8 @@ use crate::{
 };
 
 mod authentication;
+mod browser;
+pub(crate) mod forwarded;
 
 use authentication::authenticate;
 
@@ -107,6 +111,7 @@ const RULES: &[(&str, &str, Right)] = &[
     ("rowen.v1.JobService", "ReadLogs", ReadJobs),
     ("rowen.v1.JobService", "RequeueJob", SubmitJobs),
     ("rowen.v1.JobService", "ChangeJob", SubmitJobs),
+    ("rowen.v1.JobService", "ChangeJobs", SubmitJobs),
     ("rowen.v1.JobService", "SubmitJob", SubmitJobs),
     ("rowen.v1.JobService", "SubmitJobs", SubmitJobs),
     ("rowen.v1.JobService", "WatchJob", ReadJobs),
@@ -144,10 +149,14 @@ const RULES: &[(&str, &str, Right)] = &[
     ("rowen.v1.ReplicaService", "Witness", Replicate),
 ];
 
-/// The paths of plain HTTP, beside those of the endpoints of fillers. There are few on purpose: any web page can make a browser on this machine send such
-/// requests.
-const PATHS: &[(&str, Right)] =
-    &[("/healthz", Ask), ("/metrics", ReadUsage), (offers::PATH, ReadMarket), ("/readyz", Ask)];
+/// The HTTP paths outside of `/v1/`. Any web page can make a browser request them, so none may change anything.
+const PATHS: &[(&str, Right)] = &[
+    ("/healthz", Ask),
+    ("/metrics", ReadUsage),
+    (offers::PATH, ReadMarket),
+    ("/openapi.json", Ask),
+    ("/readyz", Ask),
+];
 
 /// The right that a request needs. `None`: there is no such RPC or path, and the request is denied. `is_plain`: the
 /// request came by HTTP/1, which gRPC never uses.
@@ -162,6 +171,32 @@ fn rule(path: &str, is_plain: bool) -> Option<Right> {
     };
     let row = RULES.iter().find(|(known, rpc, _)| *known == service && *rpc == method);
     row.map(|(_, _, right)| *right)
+}
+
+/// Whether a path belongs to the REST API.
+fn is_rest(path: &str) -> bool {
+    path.starts_with("/v1/") && !endpoints::is_path(path)
+}
+
+/// Admits any authenticated caller to the REST API. Its handlers can act only by calling RPCs, and each of these calls
+/// is authorized like any other.
+fn admit_to_rest(
+    found: Result<Principal, &'static str>,
+    nobody: &Principal,
+    is_secure: bool,
+    request: &http::Request<Body>,
+) -> Result<Principal, Denied> {
+    // The path is not audited, because a caller could fill the audit log with invented paths.
+    let denied = |who: &Principal, status: Status| Denied {
+        who: who.to_string(),
+        what: format!("/v1/: {}", status.message()),
+        status,
+    };
+    let principal = found.map_err(|why| denied(nobody, Status::unauthenticated(why)))?;
+    if !matches!(principal.proof, Proof::Token(_)) {
+        browser::check(request, is_secure).map_err(|status| denied(&principal, status))?;
+    }
+    Ok(principal)
 }
 
 /// Why a request is denied.
@@ -195,6 +230,10 @@ fn authorize(
     let found = authenticate(view, caller, request.headers());
     let nobody =
         || Principal { from: caller.map(|caller| caller.addr.ip()), ..Principal::own("nobody") };
+    if is_rest(path) {
+        let is_secure = caller.is_some_and(|caller| caller.is_secure);
+        return admit_to_rest(found, &nobody(), is_secure, request);
+    }
     let Some(right) = needs else {
         let who = found.unwrap_or_else(|_| nobody()).to_string();
         let status = Status::permission_denied(format!(
@@ -207,7 +246,7 @@ fn authorize(
         Ok(principal) if right == Ask || principal.rights.contains(&right) => Ok(principal),
         Ok(principal) => {
             let status = Status::permission_denied(format!(
-                "{} may not call {path}: it needs the right {}; ask an operator for it",
+                "{} may not call {path}: it requires the {} permission; ask an operator to grant it",
                 principal.name,
                 right.as_str()
             ));
@@ -242,6 +281,19 @@ pub(crate) struct Authorized<S> {
 }
 
 impl<S> Authorized<S> {
+    /// The other end of the connection, or the caller whose request another replica has forwarded.
+    fn caller(&self, request: &http::Request<Body>) -> Option<Caller> {
+        let peer = request.extensions().get::<Caller>()?;
+        let Some((replica, caller)) =
+            forwarded::original(&self.server.view(), peer, request.headers())
+        else {
+            return Some(peer.clone());
+        };
+        // The shared connection depends on the replica's certificate only, and not on its callers' credentials.
+        peer.asks(&replica, &self.server.limits).ok()?;
+        Some(caller)
+    }
+
     /// Counts the request against the caller's limits.
     fn permit(&self, caller: Option<&Caller>, principal: &Principal) -> Result<Permit, Status> {
         let limits = &self.server.limits;
@@ -266,9 +318,9 @@ where
     }
 
     fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
-        let caller = request.extensions().get::<Caller>().cloned();
-        let is_grpc = is_grpc(request.headers());
-        let refuse = |status| Either::Right(Box::pin(ready(Ok(refusal(status, is_grpc)))) as _);
+        let caller = self.caller(&request);
+        let protocol = Protocol::of(request.uri().path(), request.headers());
+        let refuse = |status| Either::Right(Box::pin(ready(Ok(refusal(status, protocol)))) as _);
         let principal = match authorize(
             &self.server.view(),
             is_public(&self.server.config, request.uri().path()),
@@ -310,18 +362,34 @@ where
     }
 }
 
-/// Prometheus asks for `/metrics` by HTTP/2, too, so the version of HTTP does not tell.
-fn is_grpc(headers: &http::HeaderMap) -> bool {
-    let kind = headers.get(http::header::CONTENT_TYPE).map(http::HeaderValue::as_bytes);
-    kind.is_some_and(|kind| kind.starts_with(b"application/grpc"))
+/// Determines the format of a denial.
+#[derive(Clone, Copy, Debug)]
+enum Protocol {
+    Grpc,
+    Rest,
+    /// Metrics, health checks, offers and filler endpoints.
+    Text,
 }
 
-/// A refusal in gRPC has the status 200, and a header of its own says what is wrong. Everybody else needs the status.
-fn refusal(status: Status, is_grpc: bool) -> http::Response<Body> {
-    if is_grpc {
-        return status.into_http();
+impl Protocol {
+    /// Prometheus also uses HTTP/2, so the HTTP version does not identify gRPC.
+    fn of(path: &str, headers: &http::HeaderMap) -> Protocol {
+        let kind = headers.get(http::header::CONTENT_TYPE).map(http::HeaderValue::as_bytes);
+        match kind.is_some_and(|kind| kind.starts_with(b"application/grpc")) {
+            _ if is_rest(path) => Protocol::Rest,
+            true => Protocol::Grpc,
+            false => Protocol::Text,
+        }
     }
-    let mut answer = http::Response::new(Body::new(format!("{}\n", status.message())));
+}
+
+/// gRPC reports an error in a header, with the HTTP status 200. The other protocols use the HTTP status.
+fn refusal(status: Status, protocol: Protocol) -> http::Response<Body> {
+    let mut answer = match protocol {
+        Protocol::Grpc => return status.into_http(),
+        Protocol::Rest => axum::Json(ErrorView::from(&status)).into_response().map(Body::new),
+        Protocol::Text => http::Response::new(Body::new(format!("{}\n", status.message()))),
+    };
     *answer.status_mut() = match status.code() {
         tonic::Code::Unauthenticated => {
             let bearer = http::HeaderValue::from_static("Bearer");
@@ -329,6 +397,9 @@ fn refusal(status: Status, is_grpc: bool) -> http::Response<Body> {
             http::StatusCode::UNAUTHORIZED
         }
         tonic::Code::ResourceExhausted => http::StatusCode::TOO_MANY_REQUESTS,
+        tonic::Code::Unavailable if matches!(protocol, Protocol::Rest) => {
+            http::StatusCode::SERVICE_UNAVAILABLE
+        }
         _ => http::StatusCode::FORBIDDEN,
     };
     answer

@@ -21,6 +21,8 @@ pub struct Config {
     /// The folder with `ca.crt`, `tls.crt` and `tls.key`. `rowen cluster init` makes them if they are missing. Left
     /// out: the replica runs without TLS, and accepts requests from its own machine only.
     pub tls: Option<PathBuf>,
+    /// A directory with a publicly trusted `tls.crt` and `tls.key`, for HTTP clients that do not have the cluster's CA.
+    pub public_tls: Option<PathBuf>,
     /// A command that renews the certificate in `tls` before it expires. It runs in `sh`, finds the folder in `ROWEN_TLS`,
     /// and writes `tls.crt` and `tls.key` there.
     pub renew_certificate: Option<String>,
@@ -102,19 +104,20 @@ impl Config {
     pub fn validate(&self) -> Result<(), String> {
         let timing = &self.timing;
         if self.replica == Some(0) {
-            return Err("replica: is 0; ids begin at 1".into());
+            return Err("replica: must be at least 1".into());
         }
         if self.tls.is_none() && !self.listen.ip().is_loopback() {
             return Err(format!(
-                "tls: is missing, and {} is more than this machine; name a folder for the certificates",
+                "tls: is required because {} is not a loopback address; set it to a directory for the certificates",
                 self.listen
             ));
         }
+        if self.public_tls.is_some() && self.tls.is_none() {
+            return Err("public_tls: requires `tls`; set `tls` to a directory for the cluster's certificates".into());
+        }
         timing.initial().validate().map_err(|error| error.to_string())?;
         if self.agents_per_s.is_some_and(|rate| !(1..=1_000_000).contains(&rate)) {
-            return Err(
-                "agents_per_s: is out of range; choose 1 to 1000000, or leave it out".into()
-            );
+            return Err("agents_per_s: is out of range; use 1 to 1000000, or omit it".into());
         }
         self.login.as_ref().map_or(Ok(()), Login::validate)?;
         if self.archive_retain == 0 {

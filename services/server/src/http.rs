@@ -1,6 +1,7 @@
 //! Serves plain HTTP on the gRPC port: Prometheus metrics, filler endpoints, offers, and liveness and readiness checks.
 //! Also updates `grpc.health.v1`, which reports the replica's health over gRPC.
 
+pub(crate) mod backend;
 pub(crate) mod endpoints;
 pub(crate) mod metrics;
 pub(crate) mod offers;
@@ -20,18 +21,14 @@ use rowen_raft::task;
 use tonic::service::Routes;
 use tonic_health::{ServingStatus, server::HealthReporter};
 
-use crate::{
-    consensus::membership_check,
-    maintenance::Upkeep,
-    server::Server,
-};
+use crate::{consensus::membership_check, maintenance::Upkeep, server::Server};
 
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 /// How often the replica checks whether it is ready.
 const LOOK: Duration = Duration::from_secs(1);
 
 /// Adds the paths to the gRPC services.
-pub(crate) fn add(mut routes: Routes, server: &Arc<Server>) -> Routes {
+pub(crate) fn add(mut routes: Routes, server: &Arc<Server>, rest: axum::Router) -> Routes {
     let router = std::mem::take(routes.axum_router_mut());
     let own = axum::Router::new()
         .route("/healthz", get(async || "ok\n"))
@@ -40,7 +37,8 @@ pub(crate) fn add(mut routes: Routes, server: &Arc<Server>) -> Routes {
         .route("/v1/fillers/{name}/endpoints", get(endpoints::get))
         .with_state(server.clone());
     let offers = axum::Router::new().route(offers::PATH, get(offers::get));
-    router.merge(own).merge(offers.with_state((server.clone(), offers::Last::default()))).into()
+    let offers = offers.with_state((server.clone(), offers::Last::default()));
+    router.merge(own).merge(offers).merge(rest).into()
 }
 
 /// Answers with the result of the last check. So a caller may ask often at no cost.
@@ -72,7 +70,9 @@ async fn scraped(State(server): State<Arc<Server>>) -> Response {
 
 /// Checks again and again whether this replica is ready, and never returns.
 pub(crate) async fn watch_health(server: Arc<Server>, reporter: HealthReporter) {
+    let mut leadership = server.replica.leadership();
     loop {
+        leadership.mark_unchanged();
         let mut why = unready(&server).await;
         membership_check::look(&server, why.is_some()).await;
         if let Some(outside) = server.outside.get() {
@@ -81,7 +81,11 @@ pub(crate) async fn watch_health(server: Arc<Server>, reporter: HealthReporter) 
         let status = if why.is_none() { ServingStatus::Serving } else { ServingStatus::NotServing };
         reporter.set_service_status("", status).await;
         server.unready.send_replace(why);
-        tokio::time::sleep(LOOK).await;
+        // Checking again after an election makes the replica ready as soon as it can serve requests.
+        tokio::select! {
+            () = tokio::time::sleep(LOOK) => {}
+            Ok(()) = leadership.changed() => {}
+        }
     }
 }
 
@@ -93,7 +97,7 @@ async fn unready(server: &Server) -> Option<String> {
     }
     if server.replica.metrics().recovering {
         return Some(
-            "this replica is fetching the part of its log that it lost in a power cut".into(),
+            "this replica is recovering log entries that it lost in a power failure".into(),
         );
     }
     server.linear().await.err().map(|status| status.message().to_owned())

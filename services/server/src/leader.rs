@@ -214,7 +214,9 @@ impl Term {
                 (planner, plan)
             });
             let Ok((mut planner, plan)) = planned.await else {
-                tracing::error!("the planner panicked; scheduling is paused until the state changes");
+                tracing::error!(
+                    "the planner panicked; scheduling is paused until the state changes"
+                );
                 return Planner::default();
             };
             let Some(command) = plan else { return planner };

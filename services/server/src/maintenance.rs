@@ -122,8 +122,10 @@ impl Upkeep {
             ));
         }
         tasks.extend(self.suspects.iter().take(NAMED).map(|(node, evidence)| {
-            format!("{evidence}; investigate the node, and run `rowen node undrain {node}` when it \
-                 is fixed")
+            format!(
+                "{evidence}; investigate the node, and run `rowen node undrain {node}` when it \
+                 is fixed"
+            )
         }));
         tasks.extend(self.restore_wait_ms.map(|wait_ms| {
             format!(

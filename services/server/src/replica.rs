@@ -61,7 +61,7 @@ impl RunningReplica {
             stopped: watch::channel(None).0,
             disagreements: AtomicU64::new(0),
             failed_commands: AtomicU64::new(0),
-            unready: watch::channel(Some("it has only just started".into())).0,
+            unready: watch::channel(Some("this replica is starting".into())).0,
             changing_timing: tokio::sync::Mutex::default(),
             histories: Arc::new(Semaphore::new(HISTORIES)),
             verifying: Arc::new(Semaphore::new(1)),

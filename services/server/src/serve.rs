@@ -19,7 +19,10 @@ use crate::{
         peers::{self, Peers},
         shared_settings, timing,
     },
-    http,
+    http::{
+        self,
+        backend::{self, Connect},
+    },
     market::{events, provisioning},
     replica::{RunningReplica, failure},
     server::Server,
@@ -36,12 +39,14 @@ const LAST_WORDS: Duration = Duration::from_millis(500);
 const STREAMS: u32 = 1_024;
 
 /// Serves the replica of `config` until `shutdown` resolves. `sign_in` checks people at the provider of the configured
-/// `login`, if there is one. An error means that the replica could not start, or that it stopped itself: because its
+/// `login`, if there is one. `rest` builds the routes of the REST API.
+///
+/// An error means that the replica could not start, or that it stopped itself: because its
 /// disk or Raft failed, or because its state differs from the other replicas'.
 pub async fn serve(
     config: Config,
     sign_in: Option<SignIn>,
-    end_json: services::job::ends::EndJson,
+    rest: impl FnOnce(Connect) -> axum::Router,
     shutdown: impl Future<Output = ()> + Send,
 ) -> anyhow::Result<()> {
     config.validate().map_err(anyhow::Error::msg)?;
@@ -49,12 +54,13 @@ pub async fn serve(
         format!("listen: cannot listen on {}; choose another address", config.listen)
     })?;
     let identity = data_dir::identify(&config)?;
-    let credentials = config.tls.as_deref().map(Credentials::open).transpose()?.map(Arc::new);
+    let open = |dir| Credentials::with_public(dir, config.public_tls.as_deref());
+    let credentials = config.tls.as_deref().map(open).transpose()?.map(Arc::new);
     match &credentials {
         Some(credentials) => drop(credentials.server()?),
         None => tracing::warn!(
-            "running without TLS: every user of this machine has all rights; to change that, set \
-             `tls` in the configuration"
+            "running without TLS: every user of this machine has all permissions; set `tls` in \
+             the configuration to require authentication"
         ),
     }
     let connector = Connector::new(credentials.clone());
@@ -63,8 +69,8 @@ pub async fn serve(
     let listed = members.iter().find(|status| status.member.id == replica.id());
     if let Some(listed) = listed.map(|status| &status.member.addr).filter(|addr| **addr != own) {
         tracing::error!(
-            "the cluster looks for this replica at {listed}, and it is now at {own}: change `listen` or `advertise` back. \
-             To move it, run `rowen cluster remove {}`, then `rowen cluster join` with an empty data folder",
+            "the cluster expects this replica at {listed}, but its address is now {own}; restore `listen` or `advertise`. \
+             To move it, run `rowen cluster remove {}`, then `rowen cluster join` with an empty data directory",
             replica.id().0
         );
     }
@@ -78,7 +84,7 @@ pub async fn serve(
     let mut beside = JoinSet::new();
     beside.spawn(async move { timing::compare(&compared).await });
     beside.spawn(delivery::run(server.clone()));
-    beside.spawn(services::job::ends::run(server.clone(), end_json));
+    beside.spawn(services::job::ends::run(server.clone()));
     beside.spawn(provisioning::run(server.clone()));
     beside.spawn(events::run(server.clone()));
     beside.spawn(shared_settings::run(server.clone()));
@@ -88,14 +94,15 @@ pub async fn serve(
         let renew = server.config.renew_certificate.clone();
         beside.spawn(rowen_tls::keep_valid(own.clone(), renew));
     }
-    beside.spawn(peers::distrust(connector, server.feed.views.clone()));
+    beside.spawn(peers::distrust(connector.clone(), server.feed.views.clone()));
     let health = health.max_decoding_message_size(services::OPEN_BYTES);
     let reflection = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(rowen_api::DESCRIPTORS)
         .build_v1()?;
     let routes = Routes::new(replica.service()).add_service(health).add_service(reflection);
     let routes = services::add(routes, &server, agents);
-    let router = limited(&server).add_routes(http::add(routes, &server));
+    let rest = rest(backend::connect(&server, routes.clone(), connector));
+    let router = limited(&server).add_routes(http::add(routes, &server, rest));
     let (close, closed) = tokio::sync::oneshot::channel::<()>();
     let incoming = accept::incoming(listener, credentials, server.feed.views.clone());
     let serving = router.serve_with_incoming_shutdown(incoming, async {

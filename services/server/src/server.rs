@@ -20,6 +20,7 @@ use crate::{
     config::{Config, Timing},
     consensus::{peers::Peers, state_machine::Feed},
     core::Answer,
+    idempotency,
     leader::{agents::Sessions, clock::Clock},
 };
 
@@ -85,11 +86,8 @@ impl Server {
             // Older versions have no place for these.
             tasks.iter_mut().for_each(|task| (task.usage, task.instance) = (None, None));
         }
-        // Two tenants may choose the same id for their requests, and one must not get the other's answer.
-        let request = request.map(|RequestId { client, seq }| match principal.tenant() {
-            Some(tenant) => RequestId { client: format!("{tenant}\n{client}"), seq },
-            None => RequestId { client, seq },
-        });
+        let request =
+            request.map(|id| idempotency::scoped(&self.view(), principal, id)).transpose()?;
         let asked =
             tracing::debug_span!(target: "rowen::trace", "commit", command = command.summary());
         let entry = Entry { at_ms, principal: principal.in_log(&self.view()), request, command };
@@ -135,7 +133,7 @@ impl Server {
 
     /// Makes this replica stop. The process ends with the error `why`.
     pub(crate) fn stop(&self, why: String) {
-        tracing::error!(why, "this replica stops");
+        tracing::error!(why, "stopping this replica");
         self.stopped.send_replace(Some(why));
     }
 
@@ -172,7 +170,7 @@ pub(crate) fn propose_status(error: &ProposeError) -> Status {
 /// Sends a client or an agent to the leader.
 pub(crate) fn not_leader(leader: Option<&Member>) -> Status {
     let Some(leader) = leader else {
-        return Status::unavailable("the cluster has no leader now; try again");
+        return Status::unavailable("the cluster has no leader; try again");
     };
     let mut status =
         Status::unavailable(format!("the leader is replica {} at {}", leader.id.0, leader.addr));

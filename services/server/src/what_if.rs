@@ -54,11 +54,14 @@ fn read(
 ) -> Result<Asked, Status> {
     if request.changes.is_empty() || request.changes.len() > CHANGES {
         let count = request.changes.len();
-        return Err(Status::invalid_argument(format!("changes: has {count} entries; send 1 to {CHANGES}")));
+        return Err(Status::invalid_argument(format!(
+            "changes: has {count} entries; send 1 to {CHANGES}"
+        )));
     }
     let mut asked = Asked { commands: Vec::new(), drained: Vec::new() };
     for (at, change) in request.changes.into_iter().enumerate() {
-        let empty = || Status::invalid_argument(format!("changes[{at}]: is empty; specify a change"));
+        let empty =
+            || Status::invalid_argument(format!("changes[{at}]: is empty; specify a change"));
         match change.kind.ok_or_else(empty)? {
             Kind::Drain(name) => {
                 for (node, name) in nodes_of(view, &name)? {

@@ -1,6 +1,7 @@
 //! Tests that set up three replicas and their agents as an operator would, and then inject failures.
 
 mod backup;
+mod curl;
 mod cut;
 mod emergencies;
 mod escapes;
@@ -15,6 +16,8 @@ mod pipeline;
 mod proxy;
 mod reads;
 mod released;
+mod rest;
+mod rest_access;
 mod root_buyers;
 mod security;
 mod swap;

@@ -121,7 +121,9 @@ impl Inside {
     /// Describes the CPU count of [`Inside::hardware`] as an assumption. A caller that uses the count must report this.
     pub fn assumed_cpus(&self) -> Option<String> {
         let cpus = self.cpus?;
-        Some(format!("{cpus} CPUs per node, estimated from the CPU affinities; use --cpus to override"))
+        Some(format!(
+            "{cpus} CPUs per node, estimated from the CPU affinities; use --cpus to override"
+        ))
     }
 
     /// The NIC that each GPU is nearest to; of equally near ones those that serve fewest GPUs, so
@@ -206,7 +208,8 @@ impl Inside {
         for (a, b, path) in self.pairs() {
             let back = self.gpu_paths[b][a];
             if back != path {
-                let text = format!("has path {path} to {}, but the reverse path is {back}", name(b));
+                let text =
+                    format!("has path {path} to {}, but the reverse path is {back}", name(b));
                 remarks.push(Remark::new(name(a), text));
             }
         }
@@ -221,7 +224,8 @@ impl Inside {
         let best = nearest.iter().flatten().min().copied();
         for (gpu, path) in nearest.iter().enumerate().filter(|(_, path)| **path != best) {
             if let (Some(path), Some(best)) = (path, best) {
-                let text = format!("reaches its nearest NIC over {path}, but other GPUs use {best}");
+                let text =
+                    format!("reaches its nearest NIC over {path}, but other GPUs use {best}");
                 remarks.push(Remark::new(name(gpu), text));
             }
         }

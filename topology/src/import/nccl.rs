@@ -205,8 +205,7 @@ impl Machine {
             }
         }
         if links.iter().all(BTreeMap::is_empty) && switched.iter().all(|count| *count == 0) {
-            let text =
-                "lists no NVLinks between GPUs, because NCCL queries the driver for them at run \
+            let text = "lists no NVLinks between GPUs, because NCCL queries the driver for them at run \
                  time";
             remarks.push(Remark::new("the file", text));
         }

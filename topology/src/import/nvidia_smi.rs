@@ -52,7 +52,8 @@ pub(super) fn import(text: &str, options: &Options) -> Result<Imported, ImportEr
     if let Some((name, _)) = rows.iter().find(|(_, row)| row.is_truncated) {
         machine.cpus = None;
         if options.hardware.cpus.is_none() {
-            let text = "has a CPU affinity list that appears truncated; use --cpus to set the CPU count";
+            let text =
+                "has a CPU affinity list that appears truncated; use --cpus to set the CPU count";
             remarks.push(Remark::new(*name, text));
         }
     }

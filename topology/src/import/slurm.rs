@@ -132,7 +132,12 @@ impl Row {
         for (word, value) in pairs(line, words)? {
             let key = word.to_ascii_lowercase();
             if !seen.insert(key.clone()) {
-                return Err(ImportError::at(line, key, "specified twice on one line", "remove the duplicate"));
+                return Err(ImportError::at(
+                    line,
+                    key,
+                    "specified twice on one line",
+                    "remove the duplicate",
+                ));
             }
             match key.as_str() {
                 "switchname" if row.names.is_none() => {
@@ -172,7 +177,12 @@ fn pairs(line: u64, words: &str) -> Result<Vec<(&str, &str)>, ImportError> {
         }
         let (value, after) = match after.strip_prefix('"') {
             Some(quoted) => quoted.split_once('"').ok_or_else(|| {
-                ImportError::at(line, key, "unterminated quote", "add the closing quote, or remove the opening quote")
+                ImportError::at(
+                    line,
+                    key,
+                    "unterminated quote",
+                    "add the closing quote, or remove the opening quote",
+                )
             })?,
             None => after.split_at(after.find(char::is_whitespace).unwrap_or(after.len())),
         };
@@ -206,7 +216,8 @@ pub(super) fn block_sizes(line: u64, value: &str) -> Result<Vec<usize>, ImportEr
     let mut sizes: Vec<usize> = Vec::new();
     for size in value.split(',').map(str::trim) {
         let bad = |problem: String| {
-            let fix = "list the base block size, then its power-of-two multiples, for example 8,16,32";
+            let fix =
+                "list the base block size, then its power-of-two multiples, for example 8,16,32";
             ImportError::at(line, "BlockSizes", problem, fix)
         };
         let number = size.parse().ok().filter(|n| (1..=MAX_NAMES).contains(n));
@@ -268,7 +279,12 @@ fn blocks(
         for name in &block.nodes {
             if let Some(first) = place_of.insert(name, &block.name) {
                 let problem = format!("{name:?} is already in block {first}");
-                return Err(ImportError::at(block.line, "Nodes", problem, "list it in only one block"));
+                return Err(ImportError::at(
+                    block.line,
+                    "Nodes",
+                    problem,
+                    "list it in only one block",
+                ));
             }
             let mut node = options.hardware.node(name.clone(), site_of(options));
             node.leafs = vec![block.name.clone()];

@@ -76,7 +76,10 @@ pub(super) fn read(text: &str, remarks: &mut Vec<Remark>) -> Result<File, Import
     };
     let others = all.iter().filter(|one| one.topology != chosen.topology);
     remarks.extend(others.map(|one| {
-        Remark::new(&one.topology, format!("was skipped; only topology {} was imported", chosen.topology))
+        Remark::new(
+            &one.topology,
+            format!("was skipped; only topology {} was imported", chosen.topology),
+        )
     }));
     let mut file = File::default();
     for Spanned { value, referenced, .. } in chosen.tree.iter().flat_map(|tree| &tree.switches) {

@@ -72,7 +72,12 @@ pub(super) fn record(
             if let Some(&known) = place_of.get(name.as_str()) {
                 if record.nodes[known].leafs.last() == Some(&switch.name) {
                     let problem = format!("{name:?} is listed twice");
-                    return Err(ImportError::at(switch.line, fields.nodes, problem, "remove the duplicate"));
+                    return Err(ImportError::at(
+                        switch.line,
+                        fields.nodes,
+                        problem,
+                        "remove the duplicate",
+                    ));
                 }
                 record.nodes[known].leafs.push(switch.name.clone());
                 continue;
@@ -123,7 +128,12 @@ impl Tree {
                 };
                 if parents[child_at].last() == Some(&at) {
                     let problem = format!("{child:?} is listed twice");
-                    return Err(ImportError::at(line, fields.switches, problem, "remove the duplicate"));
+                    return Err(ImportError::at(
+                        line,
+                        fields.switches,
+                        problem,
+                        "remove the duplicate",
+                    ));
                 }
                 parents[child_at].push(at);
             }
@@ -170,7 +180,10 @@ impl Tree {
     fn remark(&self, switches: &[Switch], remarks: &mut Vec<Remark>) {
         for (at, switch) in switches.iter().enumerate() {
             if switch.nodes.is_empty() && switch.switches.is_empty() {
-                remarks.push(Remark::new(&switch.name, "has no nodes or child switches and was skipped"));
+                remarks.push(Remark::new(
+                    &switch.name,
+                    "has no nodes or child switches and was skipped",
+                ));
             }
             if self.parents[at].len() > 1 && switch.nodes.is_empty() {
                 let first = &switches[self.parents[at][0]].name;

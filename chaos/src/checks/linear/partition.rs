@@ -66,7 +66,8 @@ impl Names {
                     let of_name = by_name.entry(name.clone()).or_insert((*id, operation));
                     if of_id.0 != *name || of_name.0 != *id {
                         let first = if of_name.0 == *id { of_id.1 } else { of_name.1 };
-                        let why = "one submission created two jobs, or two submissions share one job";
+                        let why =
+                            "one submission created two jobs, or two submissions share one job";
                         let window = vec![first.clone(), operation.clone()];
                         return Err(Violation { part: format!("job {id}"), why, window });
                     }

@@ -169,12 +169,19 @@ pub(super) fn run(global: &GlobalArgs, verb: FillerVerb) -> Outcome {
     }
 }
 
+/// Validates a filler file, and prints its warnings.
+fn reviewed(source: &Source, cwd: &std::path::Path) -> anyhow::Result<FillerSpec> {
+    let spec = FillerFile::spec(source, cwd)?;
+    source.filler_notes().iter().for_each(rowen_terminal::note);
+    Ok(spec)
+}
+
 /// `filler validate`.
 fn validate(out: Output, args: &ValidateArgs) -> Outcome {
     let cwd = std::env::current_dir()?;
     check_each(&args.files, |file| {
         let source = Source::read(file, args.format)?;
-        let spec = FillerSpecView::new(&FillerFile::spec(&source, &cwd)?);
+        let spec = FillerSpecView::new(&reviewed(&source, &cwd)?);
         Ok(out.emit(&spec, |spec| format!("{file}: ok: {}", filler::shape(spec))))
     })
 }
@@ -184,7 +191,7 @@ async fn deploy(session: &mut Session, args: DeployArgs) -> Outcome {
     for assignment in &args.set {
         source.set_text(assignment)?;
     }
-    let spec = FillerFile::spec(&source, &std::env::current_dir()?)?;
+    let spec = reviewed(&source, &std::env::current_dir()?)?;
     let name = spec.name.clone();
     if args.canary || is_new(&spec) {
         needs_version_3(&mut session.client, "this deployment").await?;

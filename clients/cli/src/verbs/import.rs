@@ -79,9 +79,10 @@ pub(crate) enum ImportFormat {
 
 /// `fabric import`.
 pub(super) fn run(out: Output, args: &ImportArgs) -> Outcome {
-    let options =
-        Options { site: args.site.clone(), hardware: hardware(args)?, nodes: args.nodes.clone() };
-    let imported = read(args.from, &args.file, &options)?;
+    let (hardware, assumed) = hardware(args)?;
+    let options = Options { site: args.site.clone(), hardware, nodes: args.nodes.clone() };
+    let mut imported = read(args.from, &args.file, &options)?;
+    imported.assumed.extend(assumed);
     let found = FoundView::new(&imported.inventory).context("the imported fabric is invalid")?;
     let remarks = imported.remarks.iter().map(ToString::to_string).collect();
     let (assumed, inventory) = (imported.assumed.as_slice(), &imported.inventory);
@@ -125,8 +126,8 @@ fn comments(args: &ImportArgs, lines: &[String]) -> String {
     from.replace(|c: char| c.is_control() && c != '\n', " ") + &lines
 }
 
-/// The hardware of each node: what the flags say, and what `--inside` says beyond that.
-fn hardware(args: &ImportArgs) -> anyhow::Result<Hardware> {
+/// The hardware of each node, from the flags and then from `--inside`, and a note if its CPU count is an estimate.
+fn hardware(args: &ImportArgs) -> anyhow::Result<(Hardware, Option<String>)> {
     let said = Hardware {
         gpu_model: args.gpu_model.clone(),
         gpu_count: args.gpus,
@@ -135,7 +136,7 @@ fn hardware(args: &ImportArgs) -> anyhow::Result<Hardware> {
         cpus: args.cpus,
         memory_mib: args.memory_mib,
     };
-    let Some(inside) = &args.inside else { return Ok(said) };
+    let Some(inside) = &args.inside else { return Ok((said, None)) };
     let (from, path) = match inside.split_once(':') {
         Some(("nccl", path)) => (ImportFormat::Nccl, path),
         Some(("nvidia-smi", path)) => (ImportFormat::NvidiaSmi, path),
@@ -144,8 +145,10 @@ fn hardware(args: &ImportArgs) -> anyhow::Result<Hardware> {
             return Err(UsageError(text).into());
         }
     };
-    let imported = read(from, path, &Options::default())?;
-    Ok(said.or(imported.inside.map(|inside| inside.hardware()).unwrap_or_default()))
+    let inside = read(from, path, &Options::default())?.inside;
+    let assumed =
+        inside.as_ref().filter(|_| args.cpus.is_none()).and_then(|inside| inside.assumed_cpus());
+    Ok((said.or(inside.map(|inside| inside.hardware()).unwrap_or_default()), assumed))
 }
 
 fn read(from: ImportFormat, path: &str, options: &Options) -> anyhow::Result<Imported> {

@@ -109,6 +109,7 @@ fn carry_out(mut core: Core, log: &[(u64, Vec<u8>)]) -> Result<Done> {
 }
 
 fn cpu_time() -> Result<Duration> {
-    let now = clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).context("cannot read the thread's CPU clock")?;
+    let now = clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID)
+        .context("cannot read the thread's CPU clock")?;
     Ok(now.into())
 }

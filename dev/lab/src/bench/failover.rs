@@ -63,7 +63,10 @@ pub(super) async fn measure(args: &Args, folder: &Path) -> Result<Report> {
         leader.add(times);
     }
     for round in 0..args.all_kills {
-        let times = bench.kill_all().await.with_context(|| format!("round {} of killing all replicas", round + 1))?;
+        let times = bench
+            .kill_all()
+            .await
+            .with_context(|| format!("round {} of killing all replicas", round + 1))?;
         all.add(times);
     }
     bench.acknowledged.extend(load.stop().await?);

@@ -365,7 +365,8 @@ impl Bench {
         let status = rpc.status().await?;
         self.add("invariants hold", &status.violations, format!("{} entries", status.applied));
         let left = status.jobs_queued + status.jobs_running;
-        let left = if left == 0 { vec![] } else { vec![format!("{left} jobs are queued or running")] };
+        let left =
+            if left == 0 { vec![] } else { vec![format!("{left} jobs are queued or running")] };
         self.add("nothing is left behind", &left, "no job waits or runs".into());
         let nodes = rpc.nodes().await?;
         let gone = nodes.iter().filter(|node| node.state != "up");

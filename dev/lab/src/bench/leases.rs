@@ -144,7 +144,11 @@ fn sold(gpus: u32, leases: u32) -> Result<World> {
         (order(&world, 1, LeaseKind::OnDemand)?, order(&world, 1, LeaseKind::Reserved)?);
     let nodes: Vec<_> = world.cluster.nodes().iter().map(|(id, _)| id).collect();
     for number in 0..leases {
-        let nodes = vec![*nodes.get(number as usize).context("--leases: exceeds the number of nodes; use fewer leases or more GPUs")?];
+        let nodes = vec![
+            *nodes
+                .get(number as usize)
+                .context("--leases: exceeds the number of nodes; use fewer leases or more GPUs")?,
+        ];
         let windows = Windows {
             first_ms: later.windows.first_ms + u64::from(number / 2 % 100 + 1) * HOUR_MS,
             ..later.windows

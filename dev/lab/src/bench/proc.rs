@@ -14,7 +14,8 @@ pub(super) fn cpu_s(pid: u32) -> Result<f64> {
 
 /// CPU time of the calling thread in microseconds.
 pub(super) fn cpu_us() -> f64 {
-    let time = clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).expect("every thread has a CPU clock");
+    let time =
+        clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).expect("every thread has a CPU clock");
     time.tv_sec() as f64 * 1e6 + time.tv_nsec() as f64 / 1e3
 }
 

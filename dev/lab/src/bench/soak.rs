@@ -117,10 +117,16 @@ async fn warm_up(group: &mut Group, entries: u64) -> Result<()> {
         let leader = group.leader().await?;
         let applied = group.rpc(leader).brief_status().await?.applied;
         if applied >= entries {
-            note(&format!("warm-up finished after {applied} entries and {:.0} s", begun.elapsed().as_secs_f64()));
+            note(&format!(
+                "warm-up finished after {applied} entries and {:.0} s",
+                begun.elapsed().as_secs_f64()
+            ));
             break;
         }
-        ensure!(begun.elapsed() < WARM_UP_LIMIT, "warm-up did not finish: only {applied} entries were applied after {WARM_UP_LIMIT:?}");
+        ensure!(
+            begun.elapsed() < WARM_UP_LIMIT,
+            "warm-up did not finish: only {applied} entries were applied after {WARM_UP_LIMIT:?}"
+        );
     }
     load.stop().await.map(drop)
 }
@@ -304,14 +310,20 @@ fn thirds(values: &[f64]) -> (f64, f64) {
 }
 
 fn verdict(args: &Args, samples: &[Sample]) -> Result<Report> {
-    ensure!(samples.len() >= 6, "only {} measurement windows were completed; increase --minutes", samples.len());
+    ensure!(
+        samples.len() >= 6,
+        "only {} measurement windows were completed; increase --minutes",
+        samples.len()
+    );
     let case = format!("minutes={} rate={} warm_up={}", args.minutes, args.rate, args.warm_up);
     let of =
         |value: &dyn Fn(&Sample) -> f64| thirds(&samples.iter().map(value).collect::<Vec<_>>());
     // The replica that grew most is reported.
     let worst = |bytes: fn(&Sample) -> &Vec<u64>| {
         let replicas = (0..REPLICAS).map(|at| of(&|sample| bytes(sample)[at] as f64 / 1e6));
-        replicas.max_by(|a, b| (a.1 / a.0).total_cmp(&(b.1 / b.0))).expect("there are three replicas")
+        replicas
+            .max_by(|a, b| (a.1 / a.0).total_cmp(&(b.1 / b.0)))
+            .expect("there are three replicas")
     };
     let memory = worst(|sample| &sample.memory);
     let disk = worst(|sample| &sample.disk);

@@ -31,7 +31,10 @@ pub(crate) struct Args {
 }
 
 pub(super) async fn measure(args: &Args, folder: &Path) -> Result<Report> {
-    let exe = std::env::current_exe()?.to_str().context("the path of the rowen executable is not valid UTF-8")?.to_string();
+    let exe = std::env::current_exe()?
+        .to_str()
+        .context("the path of the rowen executable is not valid UTF-8")?
+        .to_string();
     let stamps = folder.join("stamps");
     std::fs::create_dir_all(&stamps)?;
     let starts = bounds::process_starts(&exe, &stamps, args.jobs.min(200))?;
@@ -83,7 +86,9 @@ impl Bench {
         let said = String::from_utf8_lossy(&output.stdout).trim().to_string();
         let complaint = String::from_utf8_lossy(&output.stderr).trim().to_string();
         ensure!(output.status.success(), "rowen submit failed: {complaint}");
-        let id: u64 = said.parse().with_context(|| format!("rowen submit did not print a job ID: {said:?}"))?;
+        let id: u64 = said
+            .parse()
+            .with_context(|| format!("rowen submit did not print a job ID: {said:?}"))?;
         self.wait_ended(id).await?;
         self.since(begun_ns, id)
     }

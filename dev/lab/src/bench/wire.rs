@@ -26,7 +26,8 @@ pub(super) struct Connection {
 impl Connection {
     /// Connects to `http://HOST:PORT`, by TLS if there is a `connector`.
     pub(super) async fn open(url: &str, connector: Option<&Connector>) -> Result<Connection> {
-        let address = url.strip_prefix("http://").context("the address does not start with http://")?;
+        let address =
+            url.strip_prefix("http://").context("the address does not start with http://")?;
         if let Some(connector) = connector {
             return Connection::over(connector.stream(address).await?, url).await;
         }
@@ -63,12 +64,17 @@ impl Connection {
         body.send_data(framed(message), true).map_err(broken)?;
         let (head, body) = response.await.map_err(broken)?.into_parts();
         if let Some(status) = Status::from_header_map(&head.headers) {
-            return status_to_result(status).and_then(|()| Err(Status::internal("the response has no message")));
+            return status_to_result(status)
+                .and_then(|()| Err(Status::internal("the response has no message")));
         }
         let (bytes, trailers) = received(body).await?;
         let status = trailers.as_ref().and_then(Status::from_header_map);
-        status_to_result(status.ok_or_else(|| Status::internal("the response has no grpc-status"))?)?;
-        let message = bytes.get(PREFIX_BYTES..).ok_or_else(|| Status::internal("the response has no message"))?;
+        status_to_result(
+            status.ok_or_else(|| Status::internal("the response has no grpc-status"))?,
+        )?;
+        let message = bytes
+            .get(PREFIX_BYTES..)
+            .ok_or_else(|| Status::internal("the response has no message"))?;
         A::decode(message).map_err(|error| Status::internal(error.to_string()))
     }
 }

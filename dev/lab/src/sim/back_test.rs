@@ -153,8 +153,7 @@ impl Recorded {
             let known = core.cluster().jobs().iter().next_back().map(|(id, _)| id);
             let step = core.apply_entry(*index, entry);
             for record in step.records.iter().filter(|record| record.key.starts_with(b"job/")) {
-                let job: Job =
-                    codec::decode(&record.value).expect("this build wrote the record");
+                let job: Job = codec::decode(&record.value).expect("this build wrote the record");
                 run_ms.insert(job.id, length_ms(&job));
                 ended.push(job);
             }

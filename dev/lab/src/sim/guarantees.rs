@@ -125,7 +125,8 @@ fn nodes_needed(jobs: &[TraceJob]) -> u32 {
         sum_ms += **ms;
         sum_ms * 100 >= all_ms * 95
     });
-    let gpus = enough.map_or(1, |(gpus, _)| u32::try_from(*gpus).expect("other jobs were filtered out"));
+    let gpus =
+        enough.map_or(1, |(gpus, _)| u32::try_from(*gpus).expect("other jobs were filtered out"));
     gpus.div_ceil(NODE_GPUS)
 }
 

@@ -300,7 +300,10 @@ fn fronts(warm_up_ms: u64, own: &[All], greedy: &[All]) -> [Plot; 2] {
             Line { name: name.into(), points }
         };
         Plot {
-            title: format!("Remaining idle time by {x}, with a warm-up of {} s", warm_up_ms / 1_000),
+            title: format!(
+                "Remaining idle time by {x}, with a warm-up of {} s",
+                warm_up_ms / 1_000
+            ),
             x,
             y: "% of idle GPU-hours",
             lines: vec![line("rowen, by settle", own), line("first-fit, by quota", greedy)],

@@ -237,12 +237,7 @@ fn waits_by_size(world: &World) -> Plot {
     }
     let points = waits.iter().map(|(gpus, waits)| (f64::from(*gpus), mean_s(waits) / 60.0));
     let line = Line { name: String::new(), points: points.collect() };
-    Plot {
-        title: "Mean wait by gang size".into(),
-        x: "GPUs",
-        y: "minutes",
-        lines: vec![line],
-    }
+    Plot { title: "Mean wait by gang size".into(), x: "GPUs", y: "minutes", lines: vec![line] }
 }
 
 /// From an ended job's submission to its end.

@@ -69,7 +69,11 @@ fn unpacked(path: &Path) -> Result<String> {
     let mut bytes = Vec::new();
     let read = XzReader::new(packed, true).take(MOST_BYTES + 1).read_to_end(&mut bytes);
     let read = read.with_context(cannot)?;
-    ensure!(read as u64 <= MOST_BYTES, "{}: the file is larger than 4 GiB when decompressed; split it", path.display());
+    ensure!(
+        read as u64 <= MOST_BYTES,
+        "{}: the file is larger than 4 GiB when decompressed; split it",
+        path.display()
+    );
     rowen_text::decode(bytes).with_context(cannot)
 }
 

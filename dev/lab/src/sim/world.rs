@@ -479,8 +479,7 @@ impl World {
             log.push((self.index, entry));
         }
         for record in step.records.iter().filter(|record| record.key.starts_with(b"job/")) {
-            let job: Job =
-                codec::decode(&record.value).expect("this build wrote the record");
+            let job: Job = codec::decode(&record.value).expect("this build wrote the record");
             self.work.remove(&job.id);
             self.live -= 1;
             self.ended.push(job);

@@ -144,9 +144,11 @@ fn write(mut log: Log, path: &Path, spec: &Spec) -> io::Result<()> {
             match part {
                 Part::Text(text) => file.write_all(&text)?,
                 Part::Gap(LogGap { lines: 0, bytes }) => {
-                    writeln!(file, "[rowen: about {} MiB are gone here]", bytes >> 20)?;
+                    writeln!(file, "[rowen: about {} MiB were truncated here]", bytes >> 20)?;
                 }
-                Part::Gap(gap) => writeln!(file, "[rowen: {} lines are gone here]", gap.lines)?,
+                Part::Gap(gap) => {
+                    writeln!(file, "[rowen: {} lines were truncated here]", gap.lines)?
+                }
             }
         }
         fs::rename(&temporary, path)

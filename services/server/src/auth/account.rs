@@ -46,8 +46,9 @@ pub(crate) fn check_queue(
     if is_open {
         return Ok(());
     }
-    let limit =
-        principal.tenant().map_or("has no tenant".into(), |own| format!("can submit only for tenant {own}"));
+    let limit = principal
+        .tenant()
+        .map_or("has no tenant".into(), |own| format!("can submit only for tenant {own}"));
     Err(Status::permission_denied(format!(
         "queue: cannot use {queue}: {} {limit}, and naming {named} grants no access; choose another \
          queue, or ask an operator for a token of that tenant",

@@ -72,12 +72,12 @@ fn inside_a_task(
 ) -> Result<Principal, &'static str> {
     if !view.has(Feature::Users) {
         // Jobs have no users before version 3.
-        return Err("`rowen` works inside tasks only after every replica was upgraded");
+        return Err("`rowen` is unavailable inside tasks until all replicas are upgraded");
     }
     let numbers = task.to_str().unwrap_or_default().split('.').map(str::parse);
     let numbers: Result<Vec<u64>, _> = numbers.collect();
     let Ok([id, incarnation, index]) = numbers.as_deref() else {
-        return Err("the request does not say which task sent it");
+        return Err("the request does not identify its task");
     };
     let epoch = Epoch { incarnation: *incarnation, index: *index };
     let on_its_node = |one: &&Allocation| match &agent.scope {
@@ -115,7 +115,7 @@ fn identify(
     caller: Option<&Caller>,
     headers: &http::HeaderMap,
 ) -> Result<Principal, &'static str> {
-    let Some(caller) = caller else { return Err("the connection says nothing of the caller") };
+    let Some(caller) = caller else { return Err("the connection does not identify the caller") };
     let from = caller.addr.ip().to_canonical();
     let (is_secure, is_local) = (caller.is_secure, from.is_loopback());
     let principal = |name: String, rights, scope, proof| Principal {
@@ -130,7 +130,7 @@ fn identify(
         && !view.has(Feature::Tenants)
     {
         // The jobs of tenants have no numbers before version 2.
-        return Err("certificates of tenants work only after every replica was upgraded");
+        return Err("tenant certificates are unavailable until all replicas are upgraded");
     }
     if let Some(secret) = bearer(headers).filter(|_| is_secure || is_local) {
         let token = valid_token(view, &secret).ok_or("the token is unknown, or has expired")?;
@@ -152,7 +152,7 @@ fn identify(
                 "there is neither a certificate nor a token; run `rowen login`, or set ROWEN_TOKEN",
             ),
             false => {
-                Err("this replica runs without TLS, and answers only requests from its own machine")
+                Err("this replica runs without TLS, and accepts requests only from its own machine")
             }
         };
     };

@@ -96,10 +96,17 @@ impl Login {
         if !self.issuer.starts_with("https://")
             && !is_local.iter().any(|here| self.issuer.starts_with(here))
         {
-            return Err(format!("login.issuer: {:?} is not an https URL; use the provider's https issuer URL", self.issuer));
+            return Err(format!(
+                "login.issuer: {:?} is not an https URL; use the provider's https issuer URL",
+                self.issuer
+            ));
         }
         if !(1..=24 * 31).contains(&self.hours) {
-            return Err(format!("login.hours: {} is out of range; use 1 to {}", self.hours, 24 * 31));
+            return Err(format!(
+                "login.hours: {} is out of range; use 1 to {}",
+                self.hours,
+                24 * 31
+            ));
         }
         if self.roles.is_empty() {
             return Err("login.roles: is empty, so nobody can log in; add a group".into());

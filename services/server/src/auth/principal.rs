@@ -192,7 +192,5 @@ impl fmt::Display for Principal {
 /// The principal that the authorization point found for a request.
 pub(crate) fn principal<T>(request: &Request<T>) -> Result<Principal, Status> {
     let found = request.extensions().get::<Principal>().cloned();
-    found.ok_or_else(|| {
-        Status::permission_denied("the request bypassed authorization")
-    })
+    found.ok_or_else(|| Status::permission_denied("the request bypassed authorization"))
 }

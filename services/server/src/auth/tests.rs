@@ -55,6 +55,7 @@ const SUBMIT_JOBS: &[&str] = &[
     "JobService/CancelJob",
     "JobService/RequeueJob",
     "JobService/ChangeJob",
+    "JobService/ChangeJobs",
     "AccessService/SetSecret",
     "AccessService/ListSecrets",
     "AccessService/RemoveSecret",
@@ -276,6 +277,23 @@ fn a_token_expires_where_a_replica_is_cut_off() {
 }
 
 #[test]
+fn only_a_replica_can_vouch_for_a_caller() {
+    let view = view();
+    let original = |peer: &str, who: &str| {
+        let value = forwarded::describe(&caller(who).0).unwrap();
+        let headers = http::HeaderMap::from_iter([(forwarded::HEADER.parse().unwrap(), value)]);
+        let (_, found) = forwarded::original(&view, &caller(peer).0, &headers)?;
+        Some(authenticate(&view, Some(&found), &headers).map(|found| found.to_string()).ok())
+    };
+    assert_eq!(original("replica/r1", "tenant/lab"), Some(Some("tenant/lab@192.0.2.7".into())));
+    assert_eq!(original("replica/r1", "nobody"), Some(None));
+    assert_eq!(original("replica/r1", "a revoked certificate"), Some(None));
+    for (peer, _) in POLICY.iter().filter(|(peer, _)| *peer != "replica/r1") {
+        assert_eq!(original(peer, "operator/ann"), None, "{peer}");
+    }
+}
+
+#[test]
 fn instruments_have_their_paths() {
     let view = view();
     let may = |who, path| may(&view, who, path, http::Version::HTTP_11);
@@ -292,7 +310,7 @@ fn a_refused_scrape_has_the_status_of_a_refusal() {
     scrape.insert("accept", "application/openmetrics-text".parse().unwrap());
     let mut call = scrape.clone();
     call.insert("content-type", "application/grpc".parse().unwrap());
-    let of = |status: Status, headers| refusal(status, is_grpc(headers));
+    let of = |status: Status, headers| refusal(status, Protocol::of("/metrics", headers));
     let expired = || Status::unauthenticated("the token has expired");
     let answer = of(expired(), &scrape);
     assert_eq!(answer.status(), 401);

@@ -134,7 +134,9 @@ impl StateMachine for ClusterStateMachine {
 
     fn snapshot(&self) -> Box<dyn FnOnce() -> Vec<u8> + Send> {
         let cluster = self.core.cluster().clone();
-        Box::new(move || cluster.to_snapshot().expect("the state is within the snapshot size limit"))
+        Box::new(move || {
+            cluster.to_snapshot().expect("the state is within the snapshot size limit")
+        })
     }
 
     fn restore(&mut self, _index: u64, snapshot: &[u8]) -> Result<(), String> {

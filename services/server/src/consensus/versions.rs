@@ -65,7 +65,9 @@ pub(crate) async fn found(server: &Server) {
     let bytes = codec::encode(to, entry).expect("the entry is within the size limit");
     match server.replica.propose(bytes).await {
         Ok(_) => tracing::info!(version = to, "bootstrapped a new cluster"),
-        Err(error) => tracing::warn!(%error, "the new cluster starts at version 1 and will be upgraded"),
+        Err(error) => {
+            tracing::warn!(%error, "the new cluster starts at version 1 and will be upgraded")
+        }
     }
 }
 
@@ -87,13 +89,20 @@ pub(crate) async fn step(server: &Server) {
     let answers = server.peers.versions_read(server.replica.id(), &group).await;
     let behind = answers.iter().find(|(_, reads)| reads.is_none_or(|reads| reads < to));
     if let Some((id, reads)) = behind {
-        tracing::debug!(to, replica = id.0, ?reads, "the cluster version upgrade is waiting for a replica");
+        tracing::debug!(
+            to,
+            replica = id.0,
+            ?reads,
+            "the cluster version upgrade is waiting for a replica"
+        );
         return;
     }
     let asked = answers.iter().map(|(id, _)| *id).collect();
     let command = Command::RaiseVersion { to, asked };
     match server.commit(&Principal::own("leader"), None, command).await {
-        Ok(_) => tracing::info!(version = to, "all replicas support a newer cluster version; upgrading"),
+        Ok(_) => {
+            tracing::info!(version = to, "all replicas support a newer cluster version; upgrading")
+        }
         Err(status) => {
             tracing::warn!(%status, "cannot upgrade the cluster version; retrying")
         }

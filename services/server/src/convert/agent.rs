@@ -302,8 +302,9 @@ fn hints(cluster: &Cluster, allocation: &Allocation) -> BTreeMap<String, String>
 pub(crate) fn node_report(node: NodeId, hello: &v1::Hello) -> Result<NodeReport, FieldError> {
     check_limits(hello)?;
     let ports = hello.ports.iter().map(|port| {
-        u16::try_from(*port)
-            .map_err(|_| FieldError::new("ports", format!("{port} is not a valid port"), "use 1 to 65535"))
+        u16::try_from(*port).map_err(|_| {
+            FieldError::new("ports", format!("{port} is not a valid port"), "use 1 to 65535")
+        })
     });
     let healthy = hello.gpus.iter().filter(|gpu| gpu.healthy && gpu.ordinal < 64);
     Ok(NodeReport {
@@ -330,8 +331,9 @@ fn check_limits(hello: &v1::Hello) -> Result<(), FieldError> {
         fits.then_some(()).ok_or_else(error)
     };
     let count = |field, count: usize, max| {
-        let error =
-            || FieldError::new(field, format!("has {count} entries"), format!("send at most {max}"));
+        let error = || {
+            FieldError::new(field, format!("has {count} entries"), format!("send at most {max}"))
+        };
         (count <= max).then_some(()).ok_or_else(error)
     };
     text("boot_id", &hello.boot_id, 1, 64)?;

@@ -94,7 +94,11 @@ pub(crate) fn check_inventory_request(request: &v1::GetInventoryRequest) -> Resu
         return Err(FieldError::new("for", format!("has {} durations", times.len()), &fix));
     }
     if let Some(ms) = times.iter().find(|ms| !(MINUTE_MS..=7 * DAY_MS).contains(*ms)) {
-        return Err(FieldError::new("for", format!("{ms} ms is out of range"), "use 1 minute to 1 week"));
+        return Err(FieldError::new(
+            "for",
+            format!("{ms} ms is out of range"),
+            "use 1 minute to 1 week",
+        ));
     }
     match request.notice_ms <= DAY_MS {
         true => Ok(()),

@@ -78,6 +78,7 @@ pub(super) fn narrow<T: TryFrom<u32>>(
     value: u32,
     field: impl Fn() -> String,
 ) -> Result<T, FieldError> {
-    T::try_from(value)
-        .map_err(|_| FieldError::new(&field(), format!("{value} is too large"), "choose a smaller number"))
+    T::try_from(value).map_err(|_| {
+        FieldError::new(&field(), format!("{value} is too large"), "choose a smaller number")
+    })
 }

@@ -26,7 +26,11 @@ pub(crate) fn inquiry_from_proto(asked: v1::GetQuoteRequest) -> Result<Inquiry, 
     let gpus = given(asked.gpus);
     let shape = match (shape, gpus) {
         (Some(_), Some(_)) => {
-            return Err(FieldError::new("gpus", "conflicts with a shape", "specify only one of them"));
+            return Err(FieldError::new(
+                "gpus",
+                "conflicts with a shape",
+                "specify only one of them",
+            ));
         }
         (None, Some(_)) => Some(GuaranteedShape { count: 1, level: Level::Node, nodes: None }),
         (shape, None) => shape.filter(|shape| shape.count > 0),
@@ -38,7 +42,13 @@ pub(crate) fn inquiry_from_proto(asked: v1::GetQuoteRequest) -> Result<Inquiry, 
         (0, 0) => Begin::Now,
         (start_ms, 0) => Begin::At(start_ms),
         (0, last_ms) => Begin::Before(last_ms),
-        _ => return Err(FieldError::new("before", "conflicts with a start time", "specify only one of them")),
+        _ => {
+            return Err(FieldError::new(
+                "before",
+                "conflicts with a start time",
+                "specify only one of them",
+            ));
+        }
     };
     let kind = match asked.kind.as_str() {
         "" if begin != Begin::Now || asked.every_ms > 0 => LeaseKind::Reserved,

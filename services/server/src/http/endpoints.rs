@@ -55,7 +55,9 @@ pub(crate) async fn next(
 }
 
 pub(crate) fn no_filler(name: &str) -> Status {
-    Status::not_found(format!("filler {name} not found; run `rowen filler list` to see all fillers"))
+    Status::not_found(format!(
+        "filler {name} not found; run `rowen filler list` to see all fillers"
+    ))
 }
 
 fn of(view: &Cluster, filler: &Filler) -> v1::Endpoints {

@@ -153,7 +153,11 @@ impl Metrics {
             each(&|one| one.instances.len() as u64),
         );
         for (name, help, states) in [
-            ("filler_ready_instances", "Number of instances published as endpoints", &["ready"][..]),
+            (
+                "filler_ready_instances",
+                "Number of instances published as endpoints",
+                &["ready"][..],
+            ),
             (
                 "filler_warming_instances",
                 "Number of instances that have not become ready yet",
@@ -179,7 +183,11 @@ impl Metrics {
             each(&|one| asked(one, one.spec.min_instances)),
             each(&|one| asked(one, one.spec.max_instances)),
         );
-        self.gauge("filler_min_instances", "Minimum number of instances; 0 while the filler is drained", least);
+        self.gauge(
+            "filler_min_instances",
+            "Minimum number of instances; 0 while the filler is drained",
+            least,
+        );
         self.gauge(
             "filler_wanted_instances",
             "Maximum number of instances; 0 while the filler is drained",
@@ -332,7 +340,11 @@ impl Metrics {
         let ending = own.upkeep.ending().into_iter();
         let ending = ending
             .map(|(role, count)| (vec![("role", role.as_str().to_owned())], f64::from(count)));
-        self.gauge("certificates_ending", "Number of certificates due for renewal among this replica and its connected agents", ending);
+        self.gauge(
+            "certificates_ending",
+            "Number of certificates due for renewal among this replica and its connected agents",
+            ending,
+        );
         let version = vec![("version", env!("CARGO_PKG_VERSION").to_owned())];
         self.gauge("build_info", "The version of Rowen that this replica runs", [(version, 1.0)]);
     }

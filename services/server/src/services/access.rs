@@ -309,7 +309,8 @@ fn revoke_until_s(issued_before_ms: u64, asked_ms: u64, now_s: u64) -> Result<u6
 }
 
 fn secret(sha256: Vec<u8>) -> Result<SecretHash, Status> {
-    let wrong = |_| Status::invalid_argument("secret_sha256: must be 32 bytes; send a SHA-256 digest");
+    let wrong =
+        |_| Status::invalid_argument("secret_sha256: must be 32 bytes; send a SHA-256 digest");
     sha256.try_into().map_err(wrong)
 }
 

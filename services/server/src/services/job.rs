@@ -9,7 +9,7 @@ use rowen_planted::{Bug, planted};
 use rowen_raft::task;
 use rowen_state::{
     Cluster, Command, Dependency, Job, JobChange, JobId, JobSpec, LEASED_QUEUE, MAX_PARENTS, Reply,
-    Settings, Text, Usage,
+    Text, Usage,
 };
 use tokio::sync::mpsc;
 use tonic::{Code, Request, Response, Status};
@@ -20,13 +20,15 @@ use crate::{
         account,
         limits::Limited,
         principal::{Principal, principal},
-        rights::{Deed, Kind},
+        rights::Deed,
     },
     convert,
     server::{Done, Server},
     what_if::what_if_for,
 };
 
+mod bulk;
+mod change;
 mod choice;
 pub(crate) mod ends;
 mod history;
@@ -68,7 +70,7 @@ impl v1::job_service_server::JobService for JobApi {
         if jobs.is_empty() || jobs.len() > TOGETHER {
             let count = jobs.len();
             return Err(Status::invalid_argument(format!(
-                "jobs: are {count}; send 1 to {TOGETHER}"
+                "jobs: the request has {count} jobs; send 1 to {TOGETHER}"
             )));
         }
         // All are proposed at once, in their order, so that they share one write to the disk.
@@ -95,6 +97,7 @@ impl v1::job_service_server::JobService for JobApi {
         let view = self.0.read_for(&request).await?;
         let spec = checked(&self.0, &principal, request.into_inner().spec)?;
         view.check_queue(&spec.queue, &spec.tenant).map_err(invalid)?;
+        view.check_node_names(&spec).map_err(invalid)?;
         let (copied, spec) = (view.clone(), Arc::new(view.in_its_pool(&spec)));
         let asked = spec.clone();
         let found = planned(&self.0, &principal, move || placement::dry_run(&copied, &asked));
@@ -128,14 +131,16 @@ impl v1::job_service_server::JobService for JobApi {
         if asked.usage && self.0.clock.now_ms().is_none() {
             return Err(self.0.not_leading());
         }
+        let seen = Seen { view: &view, principal: &principal };
+        let after = lookup::cursor(self.0.replica.archive(), &seen, asked.after_id)?;
         let server = self.0.clone();
         let (sender, receiver) = mpsc::channel(1);
         task::spawn(async move {
             let _permit = permit;
-            if list(&server, &listed, &principal, &asked, &sender).await.is_none() {
+            if list(&server, &listed, &principal, (&asked, after), &sender).await.is_none() {
                 drop(listed); // the client may never read the error, and the state is large
                 let late =
-                    Status::deadline_exceeded("the client read the list too slowly; ask again");
+                    Status::deadline_exceeded("the client read the list too slowly; try again");
                 let _ = sender.send(Err(late)).await;
             }
         });
@@ -217,20 +222,19 @@ impl v1::job_service_server::JobService for JobApi {
         let principal = principal(&request)?;
         let v1::ChangeJobRequest { request, id, change } = request.into_inner();
         let change = convert::change_from_proto(sent("change", change)?);
-        if let JobChange::Set(Settings { name: Some(name), .. }) = &change {
-            check_name(name)?;
-        }
-        if let JobChange::Set(Settings { queue: Some(queue), .. }) = &change {
-            let view = self.0.view();
-            let is_own = view.tenant_of_queue(queue) == principal.tenant();
-            if is_buyer(&view, &principal) && !is_own {
-                return Err(Status::permission_denied(
-                    "queue: is not your tenant's; submit the job again instead",
-                ));
-            }
-        }
+        change::check(&self.0.view(), &principal, &change)?;
         let index = self.change(&principal, (request, &id), change).await?;
         Ok(Response::new(v1::ChangeJobResponse { index }))
+    }
+
+    type ChangeJobsStream = Answers<v1::ChangeJobsResponse>;
+
+    async fn change_jobs(
+        &self,
+        request: Request<v1::ChangeJobsRequest>,
+    ) -> Result<Response<Self::ChangeJobsStream>, Status> {
+        let principal = principal(&request)?;
+        Ok(Response::new(bulk::start(&self.0, principal, request.into_inner()).await?))
     }
 
     type ListEndedJobsStream = Answers<v1::Job>;
@@ -243,7 +247,10 @@ impl v1::job_service_server::JobService for JobApi {
         let _permit = self.0.limits.take(Limited::Questions, &principal)?;
         let view = self.0.read_for(&request).await?;
         let (sender, receiver) = mpsc::channel(16);
-        let (mut asked, next) = (request.into_inner(), view.meta().last_job);
+        let mut asked = request.into_inner();
+        let seen = Seen { view: &view, principal: &principal };
+        let before = lookup::cursor(self.0.replica.archive(), &seen, asked.before_id)?;
+        let next = before.0.wrapping_sub(1).min(view.meta().last_job);
         let choice = Choice::new(asked.choice.take());
         let history =
             history::History { server: self.0.clone(), principal, asked, choice, next, _permit };
@@ -292,7 +299,7 @@ async fn list(
     server: &Server,
     view: &Cluster,
     principal: &Principal,
-    asked: &v1::ListJobsRequest,
+    (asked, after): (&v1::ListJobsRequest, JobId),
     pages: &mpsc::Sender<Result<v1::ListJobsResponse, Status>>,
 ) -> Option<()> {
     let seen = Seen { view, principal };
@@ -317,8 +324,9 @@ async fn list(
         }
         told
     };
-    let told = view.jobs().values().filter(wanted).map(tell);
-    for mut job in told.filter(|job| choice.has_user(job)) {
+    let remaining = view.jobs().values_from(JobId(after.0.saturating_add(1)));
+    let limit = if asked.limit == 0 { usize::MAX } else { asked.limit as usize };
+    for mut job in remaining.filter(wanted).take(limit).map(tell) {
         if let Some(spec) = job.spec.as_mut().filter(|_| asked.brief) {
             (spec.command, spec.env, spec.working_dir) = Default::default();
         }
@@ -426,7 +434,7 @@ impl JobApi {
         crate::auth::root_buyers::check_job(&self.0, &spec)?;
         let Done { index, reply } = self.0.propose(principal, id, Command::SubmitJob(spec)).await?;
         let Reply::Job(id) = reply else {
-            return Err(Status::internal("submit answered otherwise"));
+            return Err(Status::internal("unexpected response to a job submission"));
         };
         if principal.tenant().is_none() {
             return Ok(v1::SubmitJobResponse { id: id.0, index });
@@ -464,35 +472,9 @@ impl JobApi {
         let id = convert::request_id(request).map_err(invalid)?;
         let view = self.0.read().await?;
         let seen = Seen { view: &view, principal };
-        let denied = |what: &str| self.0.audit.denied(principal.to_string(), what.into());
-        let job = self.find(&seen, text).inspect_err(|status| {
-            if status.code() == Code::NotFound {
-                denied("change a job that does not exist or is hidden from the caller");
-            }
-        })?;
-        if !principal.may(&view, Deed::End, &job) {
-            let ends = matches!(change, JobChange::Cancel | JobChange::Requeue);
-            let verb = if ends { "end" } else { "change" };
-            denied(&format!("{verb} another user's job"));
-            let (number, user) = (seen.number(&job), view.user_of_job(&job).name);
-            let why = format!("job {number} is {user}'s; ask {user} or an operator to {verb} it");
-            return Err(Status::permission_denied(why));
-        }
-        // Apply checks the queue against the job's tenant, which does not have to be the caller's.
-        if let JobChange::Set(Settings { queue: Some(queue), .. }) = &change
-            && *queue != job.spec.queue
-            && principal.kind() != Kind::Operator
-            && principal.tenant().or(principal.granted_tenant.as_deref()) != Some(&job.spec.tenant)
-            && job.spec.tenant != JobSpec::NO_TENANT
-        {
-            account::check_queue(&view, principal, queue, &job.spec.tenant)
-                .inspect_err(|_| denied("move a job to another tenant's queue"))?;
-        }
-        let command = match (change, job.task_of.map(|task| task.index)) {
-            (JobChange::Cancel, None) => Command::CancelJob(job.id),
-            (JobChange::Requeue, None) => Command::RequeueJob(job.id),
-            (change, index) => Command::ChangeJob { job: job.turn(), index, change },
-        };
+        let job = change::find(&self.0, &seen, text)?;
+        let index = job.task_of.map(|task| task.index);
+        let command = change::command(&self.0, &seen, &job, index, change)?;
         Ok(seen.index(self.0.propose(principal, id, command).await?.index))
     }
 }
@@ -504,7 +486,7 @@ fn submit_result(result: Result<v1::SubmitJobResponse, Status>) -> v1::SubmitJob
         }
         Err(status) => v1::SubmitJobResult {
             code: status.code().into(),
-            reason_code: reason_code(&status),
+            reason_code: rowen_api::reason(&status).to_owned(),
             why: status.message().to_owned(),
             ..Default::default()
         },
@@ -541,27 +523,13 @@ fn checked(
                 .as_ref()
                 .map_or(String::new(), |queue| format!(", or {queue} to pay by the GPU-hour"));
             let why = format!(
-                "queue: is not for buyers; write {LEASED_QUEUE} for your leased nodes{hours}"
+                "queue: buyers cannot use this queue; use {LEASED_QUEUE} to run on your leased nodes{hours}"
             );
             return Err(Status::permission_denied(why));
         }
         spec.queue = LEASED_QUEUE.into();
     }
     account::validate(&view, &mut spec).map_err(invalid)?;
-    check_name(&spec.name)?;
+    change::check_name(&spec.name)?;
     Ok(spec)
-}
-
-fn check_name(name: &str) -> Result<(), Status> {
-    if !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_digit()) {
-        let what = format!("name: {name} would be taken for a job's id; add a letter");
-        return Err(Status::invalid_argument(what));
-    }
-    Ok(())
-}
-
-/// The word by which programs know why a command was refused.
-fn reason_code(status: &Status) -> String {
-    let code = status.metadata().get(rowen_api::REASON_KEY);
-    code.and_then(|code| code.to_str().ok()).unwrap_or_default().to_owned()
 }

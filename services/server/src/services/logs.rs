@@ -47,8 +47,9 @@ pub(super) fn read(
 ) -> Result<Answers<v1::LogLine>, Status> {
     if sources.len() > TOGETHER {
         let count = sources.len();
-        let why =
-            format!("cannot read {count} logs at once: the limit is {TOGETHER}; select a single log");
+        let why = format!(
+            "cannot read {count} logs at once: the limit is {TOGETHER}; select a single log"
+        );
         return Err(Status::invalid_argument(why));
     }
     let permits = sources.iter().map(|one| server.limits.take(Limited::Logs(one.node), principal));
@@ -67,9 +68,9 @@ pub(super) fn read(
 pub(super) fn check_stream(stream: &str) -> Result<(), Status> {
     match stream {
         "" | "stdout" | "stderr" => Ok(()),
-        _ => Err(Status::invalid_argument(
-            "stream: must be stdout or stderr; omit it to read both",
-        )),
+        _ => {
+            Err(Status::invalid_argument("stream: must be stdout or stderr; omit it to read both"))
+        }
     }
 }
 

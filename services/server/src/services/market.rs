@@ -118,7 +118,13 @@ fn month(view: &Cluster, text: &str) -> Result<(String, u64), Status> {
     let found = first.and_then(|first| {
         Some((first.strftime("%Y-%m").to_string(), first.as_millisecond().try_into().ok()?))
     });
-    found.ok_or_else(|| invalid(FieldError::new("month", "is not a valid month", "use YYYY-MM, for example 2026-12")))
+    found.ok_or_else(|| {
+        invalid(FieldError::new(
+            "month",
+            "is not a valid month",
+            "use YYYY-MM, for example 2026-12",
+        ))
+    })
 }
 
 #[tonic::async_trait]
@@ -249,7 +255,8 @@ impl v1::market_service_server::MarketService for MarketApi {
             Ok(_) => String::new(),
             Err(NoSale::Taken) => {
                 "no nodes of that shape are free at that time; run `rowen offers` to see \
-                 available capacity".into()
+                 available capacity"
+                    .into()
             }
             Err(NoSale::NoPrice)
                 if model
@@ -352,7 +359,8 @@ impl v1::market_service_server::MarketService for MarketApi {
             request: None,
             command,
         };
-        let answer = copy.apply(view.applied() + 1, &entry).answer.expect("apply always returns a reply");
+        let answer =
+            copy.apply(view.applied() + 1, &entry).answer.expect("apply always returns a reply");
         let reply =
             answer.map_err(|why| refusal_status(&why, Words::new(&view, Reader::Everything)))?;
         let id = if let Reply::Lease(id) = reply { Some(id) } else { extended };

@@ -60,7 +60,9 @@ impl v1::replica_service_server::ReplicaService for ReplicaApi {
                 state_hashes::stop(&self.0, &why);
                 Ok(Response::new(v1::QuarantineResponse {}))
             }
-            _ => Err(Status::failed_precondition("this replica does not have that hash at that index")),
+            _ => Err(Status::failed_precondition(
+                "this replica does not have that hash at that index",
+            )),
         }
     }
 }

@@ -131,14 +131,15 @@ pub struct Backup {
 /// Reads and checks a backup file. A damaged one is refused as a whole.
 pub fn read(bytes: &[u8]) -> Result<Backup, BackupError> {
     let damaged = |at, why| BackupError::Damaged { at, why };
-    let mut rest =
-        bytes.strip_prefix(MAGIC).ok_or(damaged(0, "not a Rowen backup file"))?;
+    let mut rest = bytes.strip_prefix(MAGIC).ok_or(damaged(0, "not a Rowen backup file"))?;
     let (mut state, mut records) = (Vec::new(), Vec::new());
     loop {
         let at = bytes.len() - rest.len();
-        let (head, tail) = rest.split_first_chunk::<5>().ok_or(damaged(at, "the file is truncated"))?;
+        let (head, tail) =
+            rest.split_first_chunk::<5>().ok_or(damaged(at, "the file is truncated"))?;
         let length = u32::from_le_bytes([head[1], head[2], head[3], head[4]]) as usize;
-        let (body, tail) = tail.split_at_checked(length).ok_or(damaged(at, "the file is truncated"))?;
+        let (body, tail) =
+            tail.split_at_checked(length).ok_or(damaged(at, "the file is truncated"))?;
         rest = tail;
         match head[0] {
             STATE => state.extend_from_slice(body),

@@ -131,9 +131,7 @@ pub fn restore(config: &Config, bytes: &[u8], longest_lease: Duration) -> anyhow
     config.validate().map_err(anyhow::Error::msg)?;
     let longest_ms = u64::try_from(longest_lease.as_millis()).unwrap_or(u64::MAX);
     if longest_ms > MAX_NODE_LEASE_MS {
-        bail!(
-            "longest-lease: {longest_ms} ms exceeds the maximum node lease; use at most 1h"
-        );
+        bail!("longest-lease: {longest_ms} ms exceeds the maximum node lease; use at most 1h");
     }
     refuse_used(config)?;
     let since = (unix_s(), config.timing.initial(), longest_ms);

@@ -52,9 +52,7 @@ pub(crate) async fn run(server: Arc<Server>) {
             }
             Err(error) => {
                 let folder = folder.display();
-                tracing::warn!(
-                    "cannot write the hourly backup to {folder}; retrying: {error:#}"
-                );
+                tracing::warn!("cannot write the hourly backup to {folder}; retrying: {error:#}");
                 sleep(AGAIN).await;
             }
         }
@@ -84,7 +82,8 @@ fn write(folder: &Path, own: &str, view: &Cluster, replica: &Replica) -> anyhow:
     let unfinished = format!("{own}unfinished");
     let _ = fs::remove_file(folder.join(&unfinished));
     // A backup contains every job's `env` values, so it keeps tempfile's mode 0600.
-    let mut file = tempfile::Builder::new().prefix(&unfinished).rand_bytes(0).tempfile_in(folder)?;
+    let mut file =
+        tempfile::Builder::new().prefix(&unfinished).rand_bytes(0).tempfile_in(folder)?;
     backup::write(view, replica.archive(), |chunk| Ok(file.write_all(&chunk)?))?;
     file.as_file().sync_all()?;
     file.persist(folder.join(name))?;

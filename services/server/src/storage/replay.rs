@@ -172,7 +172,8 @@ impl Lines {
 
     fn add(&mut self, key: &[u8], value: &[u8]) -> anyhow::Result<()> {
         if key.starts_with(&self.prefix) {
-            let event: JobEvent = codec::decode(value).context("cannot decode an event in the job's history")?;
+            let event: JobEvent =
+                codec::decode(value).context("cannot decode an event in the job's history")?;
             if event.index <= self.until {
                 self.lines.insert(key.to_vec(), event);
             }

@@ -70,7 +70,8 @@ impl<'a> Cabling<'a> {
         if switches == 0 {
             let hcas = dump.devices.len();
             let problem = format!("the dump contains no switches and {hcas} unconnected HCAs");
-            let fix = "run ibnetdiscover on a host whose port is up, and import its complete output";
+            let fix =
+                "run ibnetdiscover on a host whose port is up, and import its complete output";
             return Err(ImportError::whole(problem, fix));
         }
         let mut cabling = Cabling {
@@ -315,7 +316,8 @@ impl<'a> Cabling<'a> {
         let leafs: BTreeSet<usize> = self.leafs().collect();
         for host in &mut self.hosts {
             for hca in host.hcas.extract_if(.., |hca| !leafs.contains(&hca.switch)) {
-                let text = format!("has an HCA on spine {}, which was ignored", self.names[hca.switch]);
+                let text =
+                    format!("has an HCA on spine {}, which was ignored", self.names[hca.switch]);
                 remarks.push(Remark::new(&host.name, text));
             }
         }

@@ -149,7 +149,8 @@ impl<'a> Reader<'a> {
         let near = self.current.ok_or_else(|| bad("appears before any Switch or Ca line"))?;
         let (head, comment) = split_comment(text);
         let near_port = number(head).ok_or_else(|| bad("expected a port number in brackets"))?;
-        let far = quoted(head).ok_or_else(|| bad("expected the quoted GUID of the remote device"))?;
+        let far =
+            quoted(head).ok_or_else(|| bad("expected the quoted GUID of the remote device"))?;
         let after = head.rfind('"').map_or("", |at| &head[at + 1..]);
         let far_port = number(after).ok_or_else(|| bad("expected the remote port number"))?;
         let near = (near, near_port);

@@ -73,7 +73,10 @@ impl Wiring {
         let mut found: BTreeMap<usize, (usize, BTreeSet<u16>, BTreeSet<usize>)> = BTreeMap::new();
         for hca in &cabling.nameless {
             let Some(&group) = self.group_of_leaf.get(&hca.switch) else {
-                let text = format!("has an HCA without a host name on port {}, which was skipped", hca.port);
+                let text = format!(
+                    "has an HCA without a host name on port {}, which was skipped",
+                    hca.port
+                );
                 remarks.push(Remark::new(cabling.switch_name(hca.switch), text));
                 continue;
             };
@@ -235,7 +238,8 @@ fn crossed_ports(cabling: &Cabling<'_>, remarks: &mut Vec<Remark>) {
         let Some(hca) = differs(host) else { continue };
         let leaf = cabling.switch_name(hca.switch);
         let (port, usual) = (hca.switch_port, usual(host));
-        let text = format!("is on port {port} of {leaf}, but on port {usual} of its other leaf switches");
+        let text =
+            format!("is on port {port} of {leaf}, but on port {usual} of its other leaf switches");
         remarks.push(Remark::new(&cabling.hosts[host].name, text));
     }
 }

@@ -127,7 +127,9 @@ impl Cpus {
             Cpus::Text(text) => {
                 let (number, unit) = text.strip_suffix('m').map_or((&text[..], 1_000), |m| (m, 1));
                 let number = number.parse::<u64>().ok().and_then(|number| number.checked_mul(unit));
-                number.with_context(|| format!("{text:?} is not a CPU quantity; use a value such as 20 or 500m"))
+                number.with_context(|| {
+                    format!("{text:?} is not a CPU quantity; use a value such as 20 or 500m")
+                })
             }
         }
     }
@@ -326,7 +328,8 @@ fn bound_s(generator: &Generator, exchange: &Exchange, speed: u64) -> Result<f64
 fn fabric(generator: &Generator, node_gpus: u64) -> Result<v1::Fabric> {
     let (racks, nodes) = match &generator.topology {
         Some(Topology { levels }) => {
-            let (last, above) = levels.split_last().context("topology.levels: must list at least one level")?;
+            let (last, above) =
+                levels.split_last().context("topology.levels: must list at least one level")?;
             (above.iter().map(|level| level.count).product(), last.count)
         }
         None => RACKS,

@@ -39,7 +39,10 @@ impl Rowen {
     fn apply(&mut self, command: Command) -> Reply {
         self.index += 1;
         let entry = Entry { at_ms: START_MS, principal: "sim".into(), request: None, command };
-        self.core.apply_entry(self.index, &entry).answer.expect("the simulation sends only valid commands")
+        self.core
+            .apply_entry(self.index, &entry)
+            .answer
+            .expect("the simulation sends only valid commands")
     }
 
     fn submit(&mut self, job: &Single) -> JobId {

@@ -45,7 +45,9 @@ pub enum RequestsError {
     #[error("the file is a JSON array; convert it to one request per line with `jq -c '.[]'`")]
     Array,
     /// There is nothing to do.
-    #[error("no request has any tokens; write one request per line, below the header in a CSV file")]
+    #[error(
+        "no request has any tokens; write one request per line, below the header in a CSV file"
+    )]
     Empty,
 }
 

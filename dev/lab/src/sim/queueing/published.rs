@@ -28,7 +28,9 @@ pub enum PublishedError {
     #[error(transparent)]
     Table(#[from] TableError),
     /// The header lacks the trace.
-    #[error("the header has no column for the trace {0}; name the trace file after one of the columns")]
+    #[error(
+        "the header has no column for the trace {0}; name the trace file after one of the columns"
+    )]
     Column(String),
     /// A policy lacks a metric, or it is no number.
     #[error("{policy}: {metric} is missing or not a number; specify it in seconds")]

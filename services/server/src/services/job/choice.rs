@@ -18,7 +18,7 @@ impl Choice {
         Choice { name: WildMatch::new(&asked.name), asked }
     }
 
-    /// Whether a job is meant, as far as that is known before [`Self::has_user`].
+    /// Whether the filter selects a job.
     pub(super) fn has(&self, seen: &Seen<'_>, job: &Job) -> bool {
         let state = || convert::job_state_to_proto(seen.view.shown_state(job)).into();
         // An array that runs is also queued as long as one of its tasks is.
@@ -29,12 +29,12 @@ impl Choice {
         (self.asked.states.is_empty() || self.asked.states.contains(&state()) || has_queued_tasks())
             && (self.asked.name.is_empty() || self.name.matches(&job.spec.name))
             && (!self.asked.mine || seen.is_own(job))
+            && self.has_user(seen, job)
     }
 
-    /// Whether a job belongs to the user who is meant. `told`: what the caller may know of it.
-    pub(super) fn has_user(&self, told: &v1::Job) -> bool {
+    fn has_user(&self, seen: &Seen<'_>, job: &Job) -> bool {
         let user = &self.asked.user;
-        user.is_empty() || *user == told.user || *user == told.person
+        user.is_empty() || *user == seen.submitter(job) || *user == seen.view.user_of_job(job).name
     }
 }
 

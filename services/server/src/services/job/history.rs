@@ -69,8 +69,8 @@ impl History {
         for id in (self.next + 1..=last).rev().map(JobId) {
             let Some(job) = lookup::known(archive, &view, id)? else {
                 if has_gap {
-                    let why = "this replica is still fetching a part of its archive; ask another \
-                               replica, or this one later";
+                    let why = "this replica is still fetching part of its archive; use another \
+                               replica, or try again later";
                     return Err(Status::unavailable(why));
                 }
                 continue;
@@ -85,7 +85,7 @@ impl History {
                 continue;
             }
             let answer = seen.job(&job);
-            if is(&self.asked.user, &answer.user) && self.choice.has_user(&answer) {
+            if is(&self.asked.user, &answer.user) {
                 found.push(answer);
             }
         }

@@ -24,12 +24,14 @@ pub(super) fn sources(
     check_stream(&request.stream)?;
     if let Some(index) = job.array.as_ref().and_then(|array| array.spec.indexes().next()) {
         let number = seen.label(job);
-        let why = format!("job {number} is an array; name one of its tasks, like {number}_{index}");
+        let why = format!(
+            "job {number} is an array; specify one of its tasks, for example {number}_{index}"
+        );
         return Err(Status::failed_precondition(why));
     }
     if job.attempt == 0 {
         return Err(Status::failed_precondition(format!(
-            "job {} has not started; `rowen why` says why",
+            "job {} has not started; run `rowen why` to see the reason",
             seen.label(job)
         )));
     }
@@ -38,7 +40,7 @@ pub(super) fn sources(
     if request.rank.is_some_and(|rank| rank as usize >= nodes.len()) {
         let workers = nodes.len();
         return Err(Status::not_found(format!(
-            "rank: attempt {attempt} of job {} had {workers} workers; they count from 0",
+            "rank: attempt {attempt} of job {} had {workers} workers; ranks start at 0",
             seen.label(job)
         )));
     }
@@ -76,8 +78,8 @@ fn nodes(server: &Server, seen: &Seen<'_>, job: &Job, attempt: u32) -> Result<Ve
         let found = server.replica.archive().get(&key).map_err(archive_status)?;
         let bytes = found.ok_or_else(|| {
             Status::failed_precondition(format!(
-                "attempt: this replica's archive does not say where attempt {attempt} of job {} \
-                 ran; ask another replica",
+                "attempt: this replica's archive has no record of where attempt {attempt} of job {} \
+                 ran; use another replica",
                 seen.label(job)
             ))
         })?;

@@ -48,10 +48,20 @@ pub(super) fn find(archive: &Archive, seen: &Seen<'_>, text: &str) -> Result<Job
         (Kind::User, Some(theirs)) => {
             let (number, user) = (seen.number(theirs), view.user_of_job(theirs).name);
             let why =
-                format!("you have no job {text}; if you mean {user}'s, write its number, {number}");
+                format!("you have no job {text}; to select {user}'s job, use its ID, {number}");
             Err(Status::not_found(why))
         }
         _ => only(text, &named),
+    }
+}
+
+/// The position in the job table of the job that the caller knows as `number`. The number 0 means no position.
+pub(super) fn cursor(archive: &Archive, seen: &Seen<'_>, number: u64) -> Result<JobId, Status> {
+    match seen.principal.tenant().filter(|_| number > 0) {
+        None => Ok(JobId(number)),
+        Some(tenant) => numbered(archive, seen.view, tenant, number)?.ok_or_else(|| {
+            Status::invalid_argument("cursor: is not valid; start again from the first page")
+        }),
     }
 }
 
@@ -119,12 +129,12 @@ fn only(text: &str, jobs: &[&Job]) -> Result<Job, Status> {
     match live[..] {
         [job] => Ok((**job).clone()),
         [_, _, ..] => Err(Status::invalid_argument(format!(
-            "id: several jobs are called {text}; use a number from `rowen job list`"
+            "id: several jobs are named {text}; use an ID from `rowen job list`"
         ))),
         [] => jobs.last().map(|job| (**job).clone()).ok_or_else(|| no_job(text)),
     }
 }
 
 fn no_job(text: &str) -> Status {
-    Status::not_found(format!("there is no job {text}; `rowen job list --all` shows them"))
+    Status::not_found(format!("there is no job {text}; run `rowen job list --all` to list jobs"))
 }

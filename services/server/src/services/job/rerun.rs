@@ -34,7 +34,7 @@ pub(super) async fn if_finished(
         None if request.failed_tasks => Rerun::FailedTasks,
         Some(_) if request.failed_tasks => {
             return Err(Status::invalid_argument(
-                "--failed: applies to a whole array; leave out the task index",
+                "--failed: applies to a whole array; omit the task index",
             ));
         }
         _ if !(request.finished && job.state.ended()) => return Ok(None),

@@ -59,14 +59,16 @@ impl Seen<'_> {
         Words::new(self.view, self.principal.reader())
     }
 
+    /// Who submitted a job. It is empty if an operator submitted a tenant's job and the caller is that tenant.
+    pub(super) fn submitter<'j>(&self, job: &'j Job) -> &'j str {
+        let is_shown = self.principal.tenant().is_none_or(|own| speaks_for(&job.user, own));
+        if is_shown { &job.user } else { "" }
+    }
+
     pub(super) fn job(&self, job: &Job) -> v1::Job {
         let mut answer = convert::job_to_proto(self.view, job, self.words());
         (answer.id, answer.index) = (self.number(job), self.index(answer.index));
-        if let Some(own) = self.principal.tenant()
-            && !speaks_for(&answer.user, own)
-        {
-            answer.user.clear(); // an operator submitted the job, and is not named
-        }
+        answer.user = self.submitter(job).to_owned();
         if let (Some(told), Some(task), Some(_)) =
             (answer.task_of.as_mut(), job.task_of, self.principal.tenant())
         {

@@ -1,0 +1,96 @@
+//! The context of one request: its path parameter, its request ID, and gRPC clients that act as its caller.
+
+use std::{convert::Infallible, sync::Arc};
+
+use axum::{
+    extract::{FromRequestParts as _, Path},
+    http::{Request, Response, request::Parts},
+};
+use rowen_api::v1::{
+    RequestId, access_service_client::AccessServiceClient,
+    calendar_service_client::CalendarServiceClient, cluster_service_client::ClusterServiceClient,
+    filler_service_client::FillerServiceClient, job_service_client::JobServiceClient,
+    market_service_client::MarketServiceClient, node_service_client::NodeServiceClient,
+    queue_service_client::QueueServiceClient,
+};
+use sha2::{Digest as _, Sha256};
+use tonic::body::Body;
+use tower::util::BoxCloneSyncService;
+
+use crate::error::{Error, Result};
+
+/// A gRPC channel whose calls are authorized as those of one HTTP caller.
+pub type Channel = BoxCloneSyncService<Request<Body>, Response<Body>, Infallible>;
+/// Opens a channel for the caller of an HTTP request.
+pub type Connect = Arc<dyn Fn(&Parts) -> Channel + Send + Sync>;
+
+const MAX_KEY_BYTES: usize = 255;
+/// A list of all nodes exceeds tonic's default of 4 MiB.
+const MAX_RESPONSE_BYTES: usize = 64 << 20;
+
+#[derive(Clone)]
+pub(crate) struct Call {
+    /// The path parameter, or an empty string if the path has none.
+    pub(crate) name: String,
+    /// The ID for the one change that a write makes. It is `None` for reads.
+    pub(crate) request: Option<RequestId>,
+    channel: Channel,
+}
+
+macro_rules! clients {
+    ($($name:ident: $client:ident),*) => {$(
+        pub(crate) fn $name(&self) -> $client<Channel> {
+            $client::new(self.channel.clone()).max_decoding_message_size(MAX_RESPONSE_BYTES)
+        }
+    )*};
+}
+
+impl Call {
+    pub(crate) async fn new(connect: &Connect, parts: &mut Parts, body: &[u8]) -> Result<Call> {
+        let path = Path::<Vec<String>>::from_request_parts(parts, &()).await;
+        let name = path.map_err(|error| Error::invalid("path", error))?.0.pop().unwrap_or_default();
+        let request = (!parts.method.is_safe()).then(|| request_id(parts, body)).transpose()?;
+        Ok(Call { name, request, channel: connect(parts) })
+    }
+
+    clients! {
+        access: AccessServiceClient,
+        calendar: CalendarServiceClient,
+        cluster: ClusterServiceClient,
+        fillers: FillerServiceClient,
+        jobs: JobServiceClient,
+        market: MarketServiceClient,
+        nodes: NodeServiceClient,
+        queues: QueueServiceClient
+    }
+}
+
+/// A request without an idempotency key gets a random ID, so that the server can still retry it during an election.
+fn request_id(parts: &Parts, body: &[u8]) -> Result<RequestId> {
+    let Some(key) = parts.headers.get("idempotency-key") else {
+        let mut random = [0; 16];
+        getrandom::fill(&mut random).map_err(Error::internal)?;
+        return Ok(RequestId { client: hex::encode(random), seq: 1 });
+    };
+    // The IETF draft quotes the key, and most clients do not.
+    let key = key.as_bytes();
+    let key = key.strip_prefix(b"\"").and_then(|key| key.strip_suffix(b"\"")).unwrap_or(key);
+    if !(1..=MAX_KEY_BYTES).contains(&key.len()) {
+        let problem = format!("must have 1 to {MAX_KEY_BYTES} bytes");
+        return Err(Error::invalid("Idempotency-Key", problem));
+    }
+    // A JSON library may order keys differently when it sends the request again.
+    let json = serde_json::from_slice::<serde_json::Value>(body).ok().map(|mut json| {
+        json.sort_all_objects();
+        json.to_string()
+    });
+    let body = json.as_ref().map_or(body, String::as_bytes);
+    let target = parts.uri.path_and_query().map_or("", |target| target.as_str());
+    let fingerprint = digest(&[format!("{} {target}\n", parts.method).as_bytes(), body].concat());
+    let client = format!("{}{}:{fingerprint}", rowen_api::IDEMPOTENCY_PREFIX, digest(key));
+    Ok(RequestId { client, seq: 1 })
+}
+
+fn digest(bytes: &[u8]) -> String {
+    hex::encode(&Sha256::digest(bytes)[..12])
+}

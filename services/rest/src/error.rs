@@ -1,0 +1,77 @@
+//! Error responses: an HTTP status and a JSON body with a stable code.
+
+use std::fmt::Display;
+
+use axum::{
+    Json,
+    http::{HeaderValue, StatusCode, header},
+    response::{IntoResponse, Response},
+};
+use rowen_spec::FileError;
+use rowen_views::ErrorView;
+use tonic::{Code, Status};
+
+pub(crate) type Result<T> = std::result::Result<T, Error>;
+
+#[derive(Debug)]
+pub(crate) struct Error {
+    status: StatusCode,
+    pub(crate) view: ErrorView,
+}
+
+impl Error {
+    pub(crate) fn new(status: StatusCode, code: &str, message: impl Into<String>) -> Error {
+        Error { status, view: ErrorView::new(code, message) }
+    }
+
+    /// The error for an invalid parameter or field.
+    pub(crate) fn invalid(field: &str, problem: impl Display) -> Error {
+        Error::new(StatusCode::BAD_REQUEST, "invalid_argument", format!("{field}: {problem}"))
+    }
+
+    pub(crate) fn internal(error: impl Display) -> Error {
+        Error::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", error.to_string())
+    }
+}
+
+impl From<Status> for Error {
+    fn from(status: Status) -> Error {
+        let view = ErrorView::from(&status);
+        let status = match status.code() {
+            _ if view.error.code == "idempotency_key_reused" => StatusCode::UNPROCESSABLE_ENTITY,
+            Code::InvalidArgument => StatusCode::BAD_REQUEST,
+            Code::Unauthenticated => StatusCode::UNAUTHORIZED,
+            Code::PermissionDenied => StatusCode::FORBIDDEN,
+            Code::NotFound => StatusCode::NOT_FOUND,
+            Code::Aborted | Code::AlreadyExists | Code::FailedPrecondition => StatusCode::CONFLICT,
+            Code::OutOfRange => StatusCode::PAYLOAD_TOO_LARGE,
+            Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
+            Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
+            Code::Unavailable | Code::DeadlineExceeded => StatusCode::SERVICE_UNAVAILABLE,
+            // The connection to the leader broke in the middle of a response.
+            _ if std::error::Error::source(&status).is_some() => StatusCode::SERVICE_UNAVAILABLE,
+            _ => StatusCode::INTERNAL_SERVER_ERROR,
+        };
+        Error { status, view }
+    }
+}
+
+impl From<FileError> for Error {
+    fn from(error: FileError) -> Error {
+        let problems: Vec<String> = error.problems.iter().map(ToString::to_string).collect();
+        Error::new(StatusCode::BAD_REQUEST, "invalid_file", problems.join("\n"))
+    }
+}
+
+impl IntoResponse for Error {
+    fn into_response(self) -> Response {
+        let mut response = (self.status, Json(self.view)).into_response();
+        let (name, value) = match self.status {
+            StatusCode::UNAUTHORIZED => (header::WWW_AUTHENTICATE, "Bearer"),
+            StatusCode::SERVICE_UNAVAILABLE => (header::RETRY_AFTER, "1"),
+            _ => return response,
+        };
+        response.headers_mut().insert(name, HeaderValue::from_static(value));
+        response
+    }
+}

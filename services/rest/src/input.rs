@@ -1,0 +1,219 @@
+//! Parses query strings and request bodies, and describes them for OpenAPI. Unknown parameters and fields are errors,
+//! because ignoring a misspelled filter or limit would do something that the caller did not intend.
+
+use std::{marker::PhantomData, path::Path};
+
+use axum::{
+    body::Bytes,
+    http::{HeaderMap, StatusCode, header},
+};
+use rowen_spec::{FileError, FillerFile, Flags, Format, JobFile, Source};
+use schemars::{JsonSchema, SchemaGenerator};
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use crate::error::{Error, Result};
+
+/// The query parameters of an operation.
+pub(crate) trait Params: Sized + Send + 'static {
+    fn parse(query: &str) -> Result<Self>;
+    fn describe(schemas: &mut SchemaGenerator) -> Vec<Value>;
+}
+
+/// The request body of an operation.
+pub(crate) trait Input: Sized + Send + 'static {
+    fn parse(headers: &HeaderMap, body: Bytes) -> Result<Self>;
+    fn describe(schemas: &mut SchemaGenerator) -> Option<Value>;
+}
+
+/// Query parameters that are the fields of `T`.
+pub(crate) struct Query<T>(pub(crate) T);
+
+/// A JSON body. An empty body counts as `{}`.
+pub(crate) struct Json<T>(pub(crate) T);
+
+#[derive(serde::Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Empty {}
+
+impl Params for () {
+    fn parse(query: &str) -> Result<()> {
+        Query::<Empty>::parse(query).map(drop)
+    }
+
+    fn describe(_: &mut SchemaGenerator) -> Vec<Value> {
+        Vec::new()
+    }
+}
+
+impl<T: DeserializeOwned + JsonSchema + Send + 'static> Params for Query<T> {
+    fn parse(query: &str) -> Result<Self> {
+        let pairs = serde_urlencoded::Deserializer::new(form_urlencoded::parse(query.as_bytes()));
+        serde_path_to_error::deserialize(pairs).map(Query).map_err(|error| invalid("query", &error))
+    }
+
+    fn describe(schemas: &mut SchemaGenerator) -> Vec<Value> {
+        let object = T::json_schema(schemas).to_value();
+        let parameter = |(name, schema): (&String, &Value)| {
+            let mut schema = schema.as_object().cloned().unwrap_or_default();
+            let description = schema.remove("description");
+            // A parameter is omitted, not null.
+            if let Some(Value::Array(types)) = schema.get("type") {
+                schema.insert("type".to_owned(), types[0].clone());
+            }
+            schema.retain(|key, value| key != "default" || !value.is_null());
+            json!({ "name": name, "in": "query", "description": description, "schema": schema })
+        };
+        object["properties"].as_object().into_iter().flatten().map(parameter).collect()
+    }
+}
+
+impl Input for () {
+    fn parse(headers: &HeaderMap, body: Bytes) -> Result<()> {
+        Json::<Empty>::parse(headers, body).map(drop)
+    }
+
+    fn describe(_: &mut SchemaGenerator) -> Option<Value> {
+        None
+    }
+}
+
+impl<T: DeserializeOwned + JsonSchema + Send + 'static> Input for Json<T> {
+    fn parse(_: &HeaderMap, body: Bytes) -> Result<Self> {
+        let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&body).trim_ascii();
+        // serde would also read the fields from an array, by position.
+        if !body.is_empty() && !body.starts_with(b"{") {
+            return Err(Error::invalid("body", "must be a JSON object in UTF-8"));
+        }
+        let mut json =
+            serde_json::Deserializer::from_slice(if body.is_empty() { b"{}" } else { body });
+        let value = serde_path_to_error::deserialize(&mut json);
+        let value = value.map_err(|error| invalid("body", &error))?;
+        json.end().map_err(|error| Error::invalid("body", error))?;
+        Ok(Json(value))
+    }
+
+    fn describe(schemas: &mut SchemaGenerator) -> Option<Value> {
+        let content = json!({ "application/json": { "schema": schemas.subschema_for::<T>() } });
+        Some(json!({ "required": true, "content": content }))
+    }
+}
+
+fn invalid(whole: &str, error: &serde_path_to_error::Error<impl std::fmt::Display>) -> Error {
+    let path = error.path().to_string();
+    Error::invalid(if path == "." || path == "?" { whole } else { &path }, error.inner())
+}
+
+/// A kind of file that can be uploaded.
+pub(crate) trait FileKind: JsonSchema + 'static {
+    const ACCEPTS_SCRIPTS: bool;
+}
+
+impl FileKind for JobFile {
+    const ACCEPTS_SCRIPTS: bool = true;
+}
+
+impl FileKind for FillerFile {
+    const ACCEPTS_SCRIPTS: bool = false;
+}
+
+/// A job or filler file, in the format that its content type names.
+pub(crate) struct Upload<K> {
+    bytes: Bytes,
+    /// `None` for a batch script.
+    format: Option<Format>,
+    kind: PhantomData<fn() -> K>,
+}
+
+impl<K: FileKind> Input for Upload<K> {
+    fn parse(headers: &HeaderMap, bytes: Bytes) -> Result<Self> {
+        let named = headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
+        let named = named.and_then(|named| named.split(';').next()).unwrap_or_default();
+        let format = match named.trim().to_ascii_lowercase().as_str() {
+            "application/json" => Some(Format::Json),
+            "application/yaml" | "application/x-yaml" | "text/yaml" | "text/x-yaml" => {
+                Some(Format::Yaml)
+            }
+            "application/toml" => Some(Format::Toml),
+            "text/x-shellscript" | "application/x-sh" if K::ACCEPTS_SCRIPTS => None,
+            _ => {
+                let scripts = if K::ACCEPTS_SCRIPTS {
+                    ", or text/x-shellscript for a batch script"
+                } else {
+                    ""
+                };
+                let message = format!(
+                    "Content-Type: must be application/json, application/yaml or application/toml{scripts}"
+                );
+                return Err(Error::new(
+                    StatusCode::UNSUPPORTED_MEDIA_TYPE,
+                    "unsupported_media_type",
+                    message,
+                ));
+            }
+        };
+        // `curl -d @FILE` removes line breaks, which turns a script into one comment that succeeds.
+        if format.is_none() && bytes.starts_with(b"#!") && !bytes.contains(&b'\n') {
+            return Err(Error::invalid(
+                "body",
+                "the script has no line breaks; with curl, use --data-binary instead of -d",
+            ));
+        }
+        Ok(Upload { bytes, format, kind: PhantomData })
+    }
+
+    fn describe(schemas: &mut SchemaGenerator) -> Option<Value> {
+        let file = json!({ "schema": schemas.subschema_for::<K>() });
+        let text = json!({ "schema": { "type": "string" } });
+        let mut content =
+            json!({ "application/json": file, "application/yaml": file, "application/toml": text });
+        if K::ACCEPTS_SCRIPTS {
+            content["text/x-shellscript"] = text;
+        }
+        Some(json!({ "required": true, "content": content }))
+    }
+}
+
+impl<K> Upload<K> {
+    /// Parses the file on a blocking thread, because a large one takes too long for an async task. `convert` also
+    /// receives the directory for relative paths, which is the home directory of the task's user.
+    pub(crate) async fn read<T: Send + 'static>(
+        self,
+        convert: fn(&Source, &Path) -> std::result::Result<T, FileError>,
+    ) -> Result<T> {
+        let Upload { bytes, format, .. } = self;
+        let read = tokio::task::spawn_blocking(move || {
+            let source = match format {
+                Some(format) => Source::from_bytes("body", &bytes, format)?,
+                None => Source::script_from_bytes("script", &bytes, Flags::default())?,
+            };
+            convert(&source, Path::new("~"))
+        });
+        Ok(read.await.map_err(Error::internal)??)
+    }
+}
+
+/// Parses an optional value with one of the parsers that the command line uses.
+pub(crate) fn parsed<T>(
+    field: &str,
+    text: Option<&str>,
+    parse: impl FnOnce(&str) -> std::result::Result<T, String>,
+) -> Result<Option<T>> {
+    text.map(parse).transpose().map_err(|problem| Error::invalid(field, problem))
+}
+
+/// A duration in milliseconds, or 0 if it is absent.
+pub(crate) fn duration_ms(field: &str, text: Option<&str>) -> Result<u64> {
+    Ok(parsed(field, text, rowen_spec::duration)?.map_or(0, |duration| duration.as_millis() as u64))
+}
+
+/// A time in Unix milliseconds, or 0 if it is absent.
+pub(crate) fn unix_ms(field: &str, text: Option<&str>) -> Result<u64> {
+    Ok(parsed(field, text, rowen_spec::moment)?.map_or(0, |moment| moment.unix_ms))
+}
+
+/// The time that lies the duration `text` in the past, in Unix milliseconds.
+pub(crate) fn ago_unix_ms(field: &str, text: &str) -> Result<u64> {
+    let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+    Ok((now.as_millis() as u64).saturating_sub(duration_ms(field, Some(text))?))
+}

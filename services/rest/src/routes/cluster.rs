@@ -1,0 +1,104 @@
+//! Shows the cluster's status, the caller's identity and the nodes, and takes nodes out of service.
+
+use rowen_api::v1;
+use rowen_views::{NodeChangedView, NodeListView, NodeView, StatusView};
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use crate::{
+    api::Api,
+    call::Call,
+    error::{Error, Result},
+    input::Json,
+    page::{Linked, Page, Paged, page},
+};
+
+/// The values of a node's `state` and `duty`.
+const STATES: [&str; 8] =
+    ["unknown", "up", "silent", "down", "in service", "cordoned", "draining", "drained"];
+
+pub(super) fn add(api: &mut Api) {
+    api.tag = "Cluster";
+    api.add("GET /v1/status", "Show the cluster's status and GPU usage", get_status);
+    api.add("GET /v1/whoami", "Show your identity and permissions", get_identity);
+    api.tag = "Nodes";
+    api.add("GET /v1/nodes", "List nodes", list_nodes);
+    api.add("GET /v1/nodes/{name}", "Show a node", get_node);
+    api.add("POST /v1/nodes/{name}/cordon", "Stop scheduling new work on a node", cordon_node);
+    api.add("POST /v1/nodes/{name}/drain", "Cordon a node and stop its tasks", drain_node);
+    api.add("POST /v1/nodes/{name}/undrain", "Return a node to service", undrain_node);
+}
+
+async fn get_status(call: Call, (): (), (): ()) -> Result<Json<StatusView>> {
+    let status = call.cluster().get_status(v1::GetStatusRequest::default()).await?;
+    Ok(Json(StatusView::new(status.get_ref())))
+}
+
+async fn get_identity(call: Call, (): (), (): ()) -> Result<Json<v1::WhoAmIResponse>> {
+    Ok(Json(call.access().who_am_i(v1::WhoAmIRequest {}).await?.into_inner()))
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct NodeFilters {
+    /// Select only nodes in these comma-separated states or duties, for example `down,cordoned`.
+    state: Option<String>,
+}
+
+async fn list_nodes(
+    call: Call,
+    Paged(position, filters): Paged<NodeFilters>,
+    (): (),
+) -> Result<Linked<Page<NodeListView>>> {
+    let states: Vec<&str> = filters.state.iter().flat_map(|states| states.split(',')).collect();
+    if let Some(unknown) = states.iter().find(|state| !STATES.contains(state)) {
+        let problem = format!("unknown state {unknown:?}; use {}", STATES.join(", "));
+        return Err(Error::invalid("state", problem));
+    }
+    let mut list =
+        NodeListView::new(call.nodes().list_nodes(v1::ListNodesRequest {}).await?.get_ref());
+    let wanted = |node: &NodeView| {
+        states.is_empty() || states.contains(&&*node.state) || states.contains(&&*node.duty)
+    };
+    let next = position.select(&mut list.nodes, |node| node.name.clone(), wanted)?;
+    Ok(page(list, next))
+}
+
+async fn get_node(call: Call, (): (), (): ()) -> Result<Json<NodeView>> {
+    let node = call.nodes().get_node(v1::GetNodeRequest { name: call.name.clone() }).await?;
+    Ok(Json(NodeView::new(node.get_ref())))
+}
+
+/// Why a node is taken out of service.
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+struct NodeReasonRequest {
+    /// The reason to record on the node.
+    reason: String,
+}
+
+type Changed = Result<Json<NodeChangedView>>;
+
+async fn cordon_node(call: Call, (): (), Json(body): Json<NodeReasonRequest>) -> Changed {
+    let (request, name) = (call.request.clone(), call.name.clone());
+    let done = call
+        .nodes()
+        .cordon_node(v1::CordonNodeRequest { request, name, reason: body.reason })
+        .await?;
+    Ok(Json(NodeChangedView::new(call.name, done.get_ref().index)))
+}
+
+async fn drain_node(call: Call, (): (), Json(body): Json<NodeReasonRequest>) -> Changed {
+    let (request, name) = (call.request.clone(), call.name.clone());
+    let done = call
+        .nodes()
+        .drain_node(v1::DrainNodeRequest { request, name, reason: body.reason })
+        .await?;
+    Ok(Json(NodeChangedView::new(call.name, done.get_ref().index)))
+}
+
+async fn undrain_node(call: Call, (): (), (): ()) -> Changed {
+    let (request, name) = (call.request.clone(), call.name.clone());
+    let done = call.nodes().undrain_node(v1::UndrainNodeRequest { request, name }).await?;
+    Ok(Json(NodeChangedView::new(call.name, done.get_ref().index)))
+}

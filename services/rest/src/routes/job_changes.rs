@@ -1,0 +1,240 @@
+//! Cancels, requeues, holds, releases, signals and changes jobs, one at a time or in bulk.
+
+use rowen_api::v1::{self, change_job_request::Change, change_jobs_request::Change as BulkChange};
+use rowen_views::{ErrorDetail, ErrorView, JobChangedView, JobResultView, JobResultsView};
+use schemars::JsonSchema;
+use serde::Deserialize;
+use tonic::Status;
+
+use super::jobs::{stable_id, states};
+use crate::{
+    api::Api,
+    call::Call,
+    error::{Error, Result},
+    input::{Json, parsed},
+};
+
+/// The maximum number of jobs that a request may name, after ranges are expanded.
+const MAX_JOBS: usize = 100_000;
+
+pub(super) fn add(api: &mut Api) {
+    api.tag = "Jobs";
+    api.add("PATCH /v1/jobs/{job}", "Change a job's settings", change_job);
+    api.add("POST /v1/jobs/{job}/cancel", "Cancel a job", cancel_job);
+    api.add(
+        "POST /v1/jobs/{job}/requeue",
+        "Stop a job and queue it again, or rerun a finished job",
+        requeue_job,
+    );
+    api.add("POST /v1/jobs/{job}/hold", "Prevent a waiting job from starting", hold_job);
+    api.add("POST /v1/jobs/{job}/release", "Allow a held job to start", release_job);
+    api.add("POST /v1/jobs/{job}/signal", "Send a signal to a running job", signal_job);
+    api.add("POST /v1/job-changes", "Apply one change to many jobs", change_jobs);
+}
+
+/// New settings for a job. Omitted settings keep their values.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct JobSettingsRequest {
+    /// The new name.
+    name: Option<String>,
+    /// The queue to move a waiting job to.
+    queue: Option<String>,
+    /// The new priority, from 0 to 1000.
+    priority: Option<u32>,
+    /// The new time limit, such as `26h`. Use `+2h` to extend the limit, or `none` to remove it.
+    time_limit: Option<String>,
+    /// The maximum number of array tasks that run at once, or 0 for no limit.
+    throttle: Option<u32>,
+}
+
+impl JobSettingsRequest {
+    fn message(self) -> Result<v1::JobSettings> {
+        let JobSettingsRequest { name, queue, priority, time_limit, throttle } = self;
+        let time_limit = parsed("time_limit", time_limit.as_deref(), rowen_spec::time_limit)?;
+        let settings = v1::JobSettings { name, queue, priority, time_limit, throttle };
+        if settings == v1::JobSettings::default() {
+            return Err(Error::invalid("body", "specify at least one setting"));
+        }
+        Ok(settings)
+    }
+}
+
+/// A signal for a running job.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct SignalRequest {
+    /// The name of the signal, such as `USR1`.
+    signal: String,
+    /// Signal the processes that the job's command started, instead of the command itself.
+    #[serde(default)]
+    children: bool,
+}
+
+impl SignalRequest {
+    fn message(&self) -> Result<v1::Signal> {
+        let number = rowen_spec::signal_number(&self.signal);
+        let number = number.map_err(|problem| Error::invalid("signal", problem))?;
+        Ok(v1::Signal { number, to_children: self.children })
+    }
+}
+
+/// Options for requeuing a job.
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+struct RequeueRequest {
+    /// Rerun only the failed and canceled tasks of an array, as a new array.
+    failed: bool,
+}
+
+type Changed = Result<Json<JobChangedView>>;
+
+async fn cancel_job(call: Call, (): (), (): ()) -> Changed {
+    let request = v1::CancelJobRequest { request: call.request.clone(), id: call.name.clone() };
+    let index = call.jobs().cancel_job(request).await?.get_ref().index;
+    Ok(Json(JobChangedView::new(call.name, index)))
+}
+
+async fn requeue_job(call: Call, (): (), Json(body): Json<RequeueRequest>) -> Changed {
+    let request = v1::RequeueJobRequest {
+        request: call.request.clone(),
+        id: call.name.clone(),
+        finished: true,
+        failed_tasks: body.failed,
+    };
+    let v1::RequeueJobResponse { index, new_id } =
+        call.jobs().requeue_job(request).await?.into_inner();
+    Ok(Json(JobChangedView { job: call.name, index, new_job: (new_id > 0).then_some(new_id) }))
+}
+
+async fn hold_job(call: Call, (): (), (): ()) -> Changed {
+    change(call, Change::Hold(true)).await
+}
+
+async fn release_job(call: Call, (): (), (): ()) -> Changed {
+    change(call, Change::Hold(false)).await
+}
+
+async fn signal_job(call: Call, (): (), Json(body): Json<SignalRequest>) -> Changed {
+    change(call, Change::Signal(body.message()?)).await
+}
+
+async fn change_job(call: Call, (): (), Json(body): Json<JobSettingsRequest>) -> Changed {
+    change(call, Change::Set(body.message()?)).await
+}
+
+async fn change(call: Call, change: Change) -> Changed {
+    let id = match &change {
+        Change::Set(v1::JobSettings { name: Some(_), .. }) => stable_id(&call, &call.name).await?,
+        _ => call.name.clone(),
+    };
+    let request = v1::ChangeJobRequest { request: call.request.clone(), id, change: Some(change) };
+    let index = call.jobs().change_job(request).await?.get_ref().index;
+    Ok(Json(JobChangedView::new(call.name, index)))
+}
+
+/// One change for many jobs. Specify either `jobs` or `filter`.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct JobChangesRequest {
+    /// The jobs to change.
+    #[serde(default)]
+    jobs: Vec<JobReference>,
+    /// Selects active jobs. An empty filter selects all of your jobs.
+    filter: Option<JobFilter>,
+    /// What to do with each job.
+    action: JobAction,
+}
+
+/// A job ID, a name, or array tasks such as `12_3` or `12_[1-5]`.
+#[derive(Deserialize, JsonSchema)]
+#[serde(untagged, expecting = "expected a job ID or a name")]
+enum JobReference {
+    Id(u64),
+    Text(String),
+}
+
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+struct JobFilter {
+    /// Select this user's jobs instead of your own.
+    user: String,
+    /// Select only jobs with this name. The wildcards `*` and `?` are supported.
+    name: Option<String>,
+    /// Select only jobs in these comma-separated states, for example `queued,holding`.
+    state: Option<String>,
+    /// Select only this tenant's jobs.
+    tenant: Option<String>,
+    /// Select only jobs in this queue.
+    queue: Option<String>,
+}
+
+impl JobFilter {
+    fn message(self) -> Result<v1::JobFilter> {
+        // An unset shell variable must not turn into a filter that selects every job.
+        let given = |field: &str, value: Option<String>| match value {
+            Some(value) if value.is_empty() => {
+                Err(Error::invalid(field, "is empty; specify a value, or omit it"))
+            }
+            value => Ok(value.unwrap_or_default()),
+        };
+        let states = states(self.state.iter().flat_map(|states| states.split(',')))?;
+        let name = given("filter.name", self.name)?;
+        Ok(v1::JobFilter {
+            choice: Some(v1::JobChoice { mine: false, user: self.user, name, states }),
+            tenant: given("filter.tenant", self.tenant)?,
+            queue: given("filter.queue", self.queue)?,
+        })
+    }
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+enum JobAction {
+    Cancel,
+    Requeue,
+    Hold,
+    Release,
+    Set(JobSettingsRequest),
+    Signal(SignalRequest),
+}
+
+async fn change_jobs(
+    call: Call,
+    (): (),
+    Json(body): Json<JobChangesRequest>,
+) -> Result<Json<JobResultsView>> {
+    let change = match body.action {
+        JobAction::Cancel => BulkChange::Cancel(true),
+        JobAction::Requeue => BulkChange::Requeue(true),
+        JobAction::Hold => BulkChange::Hold(true),
+        JobAction::Release => BulkChange::Hold(false),
+        JobAction::Set(settings) => BulkChange::Set(settings.message()?),
+        JobAction::Signal(signal) => BulkChange::Signal(signal.message()?),
+    };
+    let ids = body.jobs.into_iter().flat_map(|job| match job {
+        JobReference::Id(id) => vec![id.to_string()],
+        JobReference::Text(text) => rowen_spec::expand_tasks(text),
+    });
+    let request = v1::ChangeJobsRequest {
+        request: call.request.clone(),
+        ids: ids.take(MAX_JOBS + 1).collect(), // the server rejects the excess
+        filter: body.filter.map(JobFilter::message).transpose()?,
+        change: Some(change),
+    };
+    let mut parts = call.jobs().change_jobs(request).await?.into_inner();
+    let mut results = Vec::new();
+    while let Some(part) = parts.message().await? {
+        results.extend(part.results.into_iter().map(result));
+    }
+    Ok(Json(JobResultsView { results }))
+}
+
+fn result(result: v1::ChangeJobResult) -> JobResultView {
+    let v1::ChangeJobResult { id: job, index, code, message, reason_code } = result;
+    let error = (code != 0).then(|| match reason_code.is_empty() {
+        true => ErrorView::from(&Status::new(code.into(), message)).error,
+        false => ErrorDetail { code: reason_code, message },
+    });
+    JobResultView { job, index: error.is_none().then_some(index), error }
+}

@@ -1,0 +1,236 @@
+//! Applies one change to many jobs. Each job gets its own log entry and result, and the entries share disk writes.
+
+use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
+
+use futures::{StreamExt as _, stream};
+use rowen_api::v1::{
+    self, change_job_request, change_jobs_request::Change, job_settings::TimeLimit,
+};
+use rowen_raft::task;
+use rowen_state::{Command, Job, JobChange, JobId, RequestId};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::UnboundedReceiverStream;
+use tonic::{Code, Status};
+
+use super::{
+    change,
+    choice::{self, Choice},
+    tenant::Seen,
+};
+use crate::{
+    auth::{limits::Limited, principal::Principal},
+    convert,
+    server::Server,
+    services::shared::{Answers, invalid, planned, sent},
+};
+
+/// The maximum number of IDs in a request. A filter may select more jobs.
+const MAX_IDS: usize = 100_000;
+/// How many entries are proposed at a time.
+const IN_FLIGHT: usize = 256;
+
+/// One job or array task to change.
+struct Target {
+    /// The job as the caller names it.
+    label: String,
+    /// Set for a job that may depend on another one. A dependent job always has a higher ID than its parents.
+    child: Option<JobId>,
+    command: Result<Command, Status>,
+}
+
+/// Selects the jobs and starts to change them.
+pub(super) async fn start(
+    server: &Arc<Server>,
+    principal: Principal,
+    request: v1::ChangeJobsRequest,
+) -> Result<Answers<v1::ChangeJobsResponse>, Status> {
+    let v1::ChangeJobsRequest { request, ids, filter, change } = request;
+    if ids.is_empty() == filter.is_none() {
+        return Err(Status::invalid_argument("specify either job IDs or a filter"));
+    }
+    if ids.len() > MAX_IDS {
+        let message = format!("ids: the limit is {MAX_IDS} jobs; use a filter or several requests");
+        return Err(Status::invalid_argument(message));
+    }
+    let (change, is_filtered) = (sent("change", change)?, filter.is_some());
+    // Remembering a response for each of very many jobs would exhaust the limit on recent clients.
+    let request = convert::request_id(request).map_err(invalid)?;
+    let request = request.filter(|_| !(is_filtered && is_idempotent(&change)));
+    let change = change_from_proto(change);
+    let view = server.read().await?;
+    change::check(&view, &principal, &change)?;
+    let permit = server.limits.take(Limited::Questions, &principal)?;
+    let (server, caller) = (server.clone(), principal.clone());
+    let selecting = server.clone();
+    let targets = planned(&server, &principal, move || {
+        let seen = Seen { view: &view, principal: &caller };
+        let mut targets = match filter {
+            Some(filter) => filtered(&selecting, &seen, filter, &change),
+            None => named(&selecting, &seen, ids, &change),
+        };
+        // Children go first, so that the end of a parent neither starts nor cancels them.
+        if matches!(change, JobChange::Cancel) {
+            targets.sort_by_key(|target| Reverse(target.child));
+        }
+        targets
+    })
+    .await?;
+
+    // The queue is unbounded so that the change finishes even if the client stops reading. `targets` limits its size.
+    let (sender, receiver) = mpsc::unbounded_channel();
+    task::spawn(async move {
+        let _permit = permit;
+        let applied =
+            targets.into_iter().map(|one| apply(&server, &principal, request.as_ref(), one));
+        let mut batches =
+            stream::iter(applied.collect::<Vec<_>>()).buffered(IN_FLIGHT).ready_chunks(IN_FLIGHT);
+        while let Some(batch) = batches.next().await {
+            let (done, failed): (Vec<_>, Vec<_>) = batch.into_iter().partition(Result::is_ok);
+            let results = done.into_iter().flatten();
+            let results = results.filter(|one| !(is_filtered && one.reason_code == "job_ended"));
+            let _ = sender.send(Ok(v1::ChangeJobsResponse { results: results.collect() }));
+            if let Some(Err(status)) = failed.into_iter().next() {
+                let _ = sender.send(Err(status));
+                return;
+            }
+        }
+    });
+    Ok(Box::pin(UnboundedReceiverStream::new(receiver)))
+}
+
+/// Fails only if the outcome is unknown, in which case the client must send the request again.
+async fn apply(
+    server: &Server,
+    principal: &Principal,
+    request: Option<&RequestId>,
+    Target { label: id, command, .. }: Target,
+) -> Result<v1::ChangeJobResult, Status> {
+    // The ID depends on the job and not on its position, because a retry may select fewer jobs.
+    let request = request.map(|RequestId { client, seq }| RequestId {
+        client: format!("{client}:{seq}:{id}"),
+        seq: 1,
+    });
+    let done = match command {
+        Ok(command) => Box::pin(server.propose(principal, request, command)).await,
+        Err(status) => Err(status),
+    };
+    match done {
+        Ok(done) => {
+            let index = principal.shown_index(done.index);
+            Ok(v1::ChangeJobResult { id, index, ..Default::default() })
+        }
+        Err(status) if status.code() == Code::Unavailable => Err(status),
+        Err(status) => Ok(v1::ChangeJobResult {
+            id,
+            index: 0,
+            code: status.code().into(),
+            message: status.message().to_owned(),
+            reason_code: rowen_api::reason(&status).to_owned(),
+        }),
+    }
+}
+
+fn named(server: &Server, seen: &Seen<'_>, ids: Vec<String>, change: &JobChange) -> Vec<Target> {
+    // Looking up a tenant's job number scans all jobs, which is too slow to repeat for each ID.
+    let own = seen.principal.tenant().into_iter().flat_map(|_| seen.view.jobs().values());
+    let own: BTreeMap<u64, &Job> =
+        own.filter(|job| seen.has(job)).map(|job| (job.number, job)).collect();
+    let target = |label: String| {
+        let job = match label.parse().ok().and_then(|number| own.get(&number)) {
+            Some(job) => Ok((*job).clone()),
+            None => change::find(server, seen, &label),
+        };
+        let child = job.as_ref().ok().filter(|job| !job.spec.control.after.is_empty());
+        let child = child.map(Job::turn);
+        let command = job.and_then(|job| {
+            let index = job.task_of.map(|task| task.index);
+            change::command(server, seen, &job, index, change.clone())
+        });
+        Target { label, child, command }
+    };
+    ids.into_iter().map(target).collect()
+}
+
+fn filtered(
+    server: &Server,
+    seen: &Seen<'_>,
+    filter: v1::JobFilter,
+    change: &JobChange,
+) -> Vec<Target> {
+    let mut asked = filter.choice.unwrap_or_default();
+    asked.mine = asked.user.is_empty();
+    // `parts` compares the states, because the tasks of one array can be in several.
+    let states: Vec<v1::JobState> = asked.states().collect();
+    if states.len() < std::mem::take(&mut asked.states).len() {
+        return Vec::new(); // an unknown state must not widen the selection
+    }
+    let choice = Choice::new(Some(asked));
+    let jobs = seen.view.jobs().values().filter(|job| {
+        !job.state.ended()
+            && seen.has(job)
+            && choice.has(seen, job)
+            && (filter.tenant.is_empty() || job.spec.is_listed_under(&filter.tenant))
+            && (filter.queue.is_empty() || filter.queue == job.spec.queue)
+    });
+    let mut targets = Vec::new();
+    for job in jobs {
+        for index in parts(seen, job, &states, change) {
+            let label = match (job.task_of, index) {
+                (None, Some(index)) => format!("{}_{index}", seen.number(job)),
+                _ => seen.label(job),
+            };
+            let command = change::command(server, seen, job, index, change.clone());
+            targets.push(((job.turn(), index), Target { label, child: Some(job.turn()), command }));
+        }
+    }
+    targets.sort_by_key(|(key, _)| *key);
+    if matches!(change, JobChange::Cancel) {
+        targets.reverse(); // an array's waiting tasks must not start in place of its canceled ones
+    }
+    targets.into_iter().map(|(_, target)| target).collect()
+}
+
+/// The parts of a job that are in one of `states`: `None` for the whole job, or the index of an array task.
+fn parts(
+    seen: &Seen<'_>,
+    job: &Job,
+    states: &[v1::JobState],
+    change: &JobChange,
+) -> Vec<Option<u32>> {
+    let state = convert::job_state_to_proto(seen.view.shown_state(job));
+    let waits = matches!(state, v1::JobState::Queued | v1::JobState::Holding);
+    match job.task_of {
+        None if states.is_empty() => vec![None],
+        None if job.array.is_some() && !waits && states.contains(&v1::JobState::Queued) => {
+            let queued = choice::queued_indexes(seen.view, job);
+            match change {
+                // Holding an array does not affect its running tasks.
+                JobChange::Hold | JobChange::Release if !queued.is_empty() => vec![None],
+                _ => queued.into_iter().map(Some).collect(),
+            }
+        }
+        None if (waits || job.array.is_none()) && states.contains(&state) => vec![None],
+        // An array represents its waiting tasks, because most of them have no row yet.
+        Some(task) if !waits && states.contains(&state) => vec![Some(task.index)],
+        _ => Vec::new(),
+    }
+}
+
+/// Whether applying the change twice has the same effect as applying it once.
+fn is_idempotent(change: &Change) -> bool {
+    match change {
+        Change::Cancel(_) | Change::Hold(_) => true,
+        Change::Set(settings) => !matches!(settings.time_limit, Some(TimeLimit::MoreTimeMs(_))),
+        Change::Requeue(_) | Change::Signal(_) => false,
+    }
+}
+
+fn change_from_proto(change: Change) -> JobChange {
+    convert::change_from_proto(match change {
+        Change::Cancel(_) => return JobChange::Cancel,
+        Change::Requeue(_) => return JobChange::Requeue,
+        Change::Hold(hold) => change_job_request::Change::Hold(hold),
+        Change::Set(settings) => change_job_request::Change::Set(settings),
+        Change::Signal(signal) => change_job_request::Change::Signal(signal),
+    })
+}

@@ -1,0 +1,88 @@
+//! Authorizes a change to an existing job, and builds its command.
+
+use rowen_state::{Cluster, Command, Job, JobChange, JobSpec, Settings};
+use tonic::{Code, Status};
+
+use super::{
+    lookup,
+    tenant::{Seen, is_buyer},
+};
+use crate::{
+    auth::{
+        account,
+        principal::Principal,
+        rights::{Deed, Kind},
+    },
+    server::Server,
+};
+
+/// Applies the checks that do not depend on the job.
+pub(super) fn check(
+    view: &Cluster,
+    principal: &Principal,
+    change: &JobChange,
+) -> Result<(), Status> {
+    let JobChange::Set(Settings { name, queue, .. }) = change else { return Ok(()) };
+    name.as_deref().map_or(Ok(()), check_name)?;
+    let is_foreign = |queue: &str| view.tenant_of_queue(queue) != principal.tenant();
+    if queue.as_deref().is_some_and(is_foreign) && is_buyer(view, principal) {
+        return Err(Status::permission_denied(
+            "queue: does not belong to your tenant; submit the job again instead",
+        ));
+    }
+    Ok(())
+}
+
+pub(super) fn check_name(name: &str) -> Result<(), Status> {
+    if !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_digit()) {
+        let message = format!("name: {name} could be mistaken for a job ID; add a letter");
+        return Err(Status::invalid_argument(message));
+    }
+    Ok(())
+}
+
+/// Looks up the job to change, and audits the attempt if the caller cannot see the job.
+pub(super) fn find(server: &Server, seen: &Seen<'_>, text: &str) -> Result<Job, Status> {
+    lookup::find(server.replica.archive(), seen, text).inspect_err(|status| {
+        if status.code() == Code::NotFound {
+            let what = "change a job that does not exist or is hidden from the caller";
+            server.audit.denied(seen.principal.to_string(), what.into());
+        }
+    })
+}
+
+/// The command that applies `change` to `job`, or to the array task with that `index`.
+pub(super) fn command(
+    server: &Server,
+    seen: &Seen<'_>,
+    job: &Job,
+    index: Option<u32>,
+    change: JobChange,
+) -> Result<Command, Status> {
+    let Seen { view, principal } = *seen;
+    let denied = |what: &str| server.audit.denied(principal.to_string(), what.into());
+    if !principal.may(view, Deed::End, job) {
+        let ends = matches!(change, JobChange::Cancel | JobChange::Requeue);
+        let verb = if ends { "end" } else { "change" };
+        denied(&format!("{verb} another user's job"));
+        let (number, user) = (seen.number(job), view.user_of_job(job).name);
+        return Err(Status::permission_denied(format!(
+            "job {number} belongs to {user}; ask {user} or an operator to {verb} it"
+        )));
+    }
+    // Apply checks the queue against the job's tenant, which does not have to be the caller's.
+    if let JobChange::Set(Settings { queue: Some(queue), .. }) = &change
+        && *queue != job.spec.queue
+        && principal.kind() != Kind::Operator
+        && principal.tenant().or(principal.granted_tenant.as_deref()) != Some(&job.spec.tenant)
+        && job.spec.tenant != JobSpec::NO_TENANT
+    {
+        account::check_queue(view, principal, queue, &job.spec.tenant)
+            .inspect_err(|_| denied("move a job to another tenant's queue"))?;
+    }
+    Ok(match (change, index) {
+        (JobChange::Cancel, None) => Command::CancelJob(job.id),
+        (JobChange::Requeue, None) => Command::RequeueJob(job.id),
+        (change, index) => Command::ChangeJob { job: job.turn(), index, change },
+    })
+}

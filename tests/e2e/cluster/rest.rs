@@ -1,0 +1,136 @@
+//! Tests the REST API with `curl`: jobs, pages, bulk changes, failover and protection from web pages.
+
+use nix::sys::signal::Signal;
+use serde_json::{Value, json};
+
+use super::curl::Curl;
+use super::group::Group;
+use crate::rig::shared;
+
+fn at(group: &Group, number: usize) -> Curl {
+    Curl::new(format!("http://{}", group.addrs[number - 1]))
+}
+
+fn column(list: &Value, key: &str) -> Value {
+    list.as_array().unwrap().iter().map(|item| item[key].clone()).collect()
+}
+
+/// The values of `key` in each page, following the `Link` headers.
+pub(super) fn pages(curl: &Curl, first: &str, list: &str, key: &str) -> Value {
+    let (mut pages, mut next) = (Vec::new(), Some(first.to_owned()));
+    while let Some(path) = next {
+        let reply = curl.get(&path);
+        pages.push(column(reply.json().pointer(list).unwrap(), key));
+        next = reply.header("link").map(|link| link[1..link.find('>').unwrap()].to_owned());
+    }
+    pages.into()
+}
+
+#[test]
+fn a_job_runs_from_submission_to_history_through_a_follower() {
+    let _slot = shared();
+    let folder = tempfile::tempdir().unwrap();
+    let mut group = Group::start(folder.path(), 3);
+    group.start_agents(1);
+    let leader = group.leader();
+    let curl = at(&group, leader % 3 + 1);
+
+    let file = "name: train\nhold: true\nworking_dir: /\nresources: {gpus: 8}\ncommand: echo out; echo err >&2\n";
+    assert_eq!(curl.upload("/v1/plan", "application/yaml", file).json()["spec"]["name"], "train");
+    let keyed = curl.header("Idempotency-Key: first");
+    let submitted = keyed.upload("/v1/jobs", "application/yaml", file);
+    assert_eq!((submitted.status, submitted.header("location")), (201, Some("/v1/jobs/1")));
+    assert_eq!(curl.get("/v1/jobs/train").json(), group.json(&["job", "show", "1"]));
+    assert_eq!(curl.get("/v1/jobs/1/why").json()["state"], "queued");
+    assert_eq!(curl.get("/v1/jobs/1/logs").error(), "409 failed_precondition");
+    curl.send("PATCH", "/v1/jobs/1", &json!({"priority": 70, "time_limit": "1h"})).json();
+    assert_eq!(curl.get("/v1/jobs").json()["jobs"], group.json(&["job", "list"])["jobs"]);
+
+    let (logs, events) = std::thread::scope(|scope| {
+        let logs = scope.spawn(|| curl.get("/v1/jobs/1/logs?follow=true&stream=stdout").lines());
+        let events = scope.spawn(|| curl.get("/v1/jobs/1/events?follow=true").lines());
+        let watched = scope.spawn(|| curl.get("/v1/jobs/1/watch").lines());
+        assert_eq!(curl.post("/v1/jobs/1/release", &json!({})).json()["job"], "1");
+        assert_eq!(watched.join().unwrap().last().unwrap()["state"], "completed");
+        (logs.join().unwrap(), events.join().unwrap())
+    });
+    assert_eq!(column(&logs.into(), "text"), json!(["out"]));
+    assert_eq!(events, curl.get("/v1/jobs/1/events").lines());
+    assert_eq!(events.last().unwrap()["why"]["event"], "completed");
+    let sse = curl.header("Accept: text/event-stream").get("/v1/jobs/1/logs?stream=stderr").body;
+    assert!(sse.contains(r#""text":"err""#) && sse.ends_with("event: end\ndata: {}\n\n"), "{sse}");
+    assert_eq!(curl.get("/v1/history").json(), group.json(&["job", "history"]));
+    assert_eq!(curl.post("/v1/jobs/1/cancel", &json!({})).error(), "409 job_ended");
+
+    // The follower holds the request until there is a new leader, which also knows the key.
+    group.end(leader, Signal::SIGKILL);
+    assert_eq!(keyed.upload("/v1/jobs", "application/yaml", file).json()["id"], 1);
+    let script = "#!/bin/sh\n#SBATCH --hold\n#SBATCH --job-name=script\ntrue\n";
+    let reused = keyed.upload("/v1/jobs", "text/x-shellscript", script);
+    assert_eq!(reused.error(), "422 idempotency_key_reused");
+    assert_eq!(curl.upload("/v1/jobs", "text/x-shellscript", script).json()["id"], 2);
+    assert_eq!(curl.post("/v1/jobs/script/cancel", &json!({})).json()["job"], "script");
+}
+
+#[test]
+fn lists_have_pages_and_bulk_changes_report_each_job() {
+    let _slot = shared();
+    let folder = tempfile::tempdir().unwrap();
+    let mut group = Group::start(folder.path(), 1);
+    group.start_agents(3);
+    let curl = at(&group, 1);
+    for name in ["a-1", "b", "a-2", "a-3", "c"] {
+        curl.post("/v1/jobs", &json!({"name": name, "hold": true, "command": "true"})).json();
+    }
+    assert_eq!(pages(&curl, "/v1/jobs?limit=2", "/jobs", "id"), json!([[1, 2], [3, 4], [5]]));
+    assert_eq!(pages(&curl, "/v1/jobs?limit=2&name=a-*", "/jobs", "id"), json!([[1, 3], [4]]));
+    assert_eq!(pages(&curl, "/v1/nodes?limit=2", "/nodes", "name"), json!([["n1", "n2"], ["n3"]]));
+    curl.post("/v1/nodes/n2/cordon", &json!({"reason": "fan"})).json();
+    assert_eq!(pages(&curl, "/v1/nodes?state=cordoned", "/nodes", "name"), json!([["n2"]]));
+
+    let change = |body: Value| curl.post("/v1/job-changes", &body);
+    let extend = json!({"jobs": [2, "c", 9], "action": {"set": {"time_limit": "2h"}}});
+    let results = change(extend).json()["results"].take();
+    assert_eq!(column(&column(&results, "error"), "code"), json!([null, null, "not_found"]));
+    let cancel = |name: &str| change(json!({"filter": {"name": name}, "action": "cancel"}));
+    assert_eq!(cancel("").error(), "400 invalid_argument");
+    assert_eq!(column(&cancel("a-*").json()["results"], "job"), json!(["4", "3", "1"]));
+    assert_eq!(pages(&curl, "/v1/history?limit=2", "", "id"), json!([[4, 3], [1]]));
+    assert_eq!(pages(&curl, "/v1/jobs", "/jobs", "id"), json!([[2, 5]]));
+
+    let set = |body: Value| curl.send("PATCH", "/v1/queues/lab", &body).json();
+    set(json!({"guarantee_gpus": 8, "limit_gpus": 16}));
+    set(json!({"limit_gpus": null}));
+    let queue = curl.get("/v1/queues/lab").json();
+    assert_eq!((&queue["guarantee_gpus"], &queue["limit_gpus"]), (&json!(8), &Value::Null));
+
+    for query in ["stat=queued", "state=asleep", "limit=0", "limit=1001", "cursor=x", "me=1"] {
+        assert_eq!(
+            curl.get(&format!("/v1/jobs?{query}")).error(),
+            "400 invalid_argument",
+            "{query}"
+        );
+    }
+    assert_eq!(curl.post("/v1/jobs", &json!({"name": "x"})).error(), "400 invalid_file");
+    assert_eq!(curl.upload("/v1/jobs", "image/png", "x").error(), "415 unsupported_media_type");
+    assert_eq!(curl.get("/v1/job").error(), "404 no_such_path");
+    assert_eq!(curl.send("PUT", "/v1/jobs", &json!({})).error(), "405 method_not_allowed");
+}
+
+#[test]
+fn a_web_page_cannot_use_a_cluster_without_tls() {
+    let _slot = shared();
+    let folder = tempfile::tempdir().unwrap();
+    let group = Group::start(folder.path(), 1);
+    let (curl, job) = (at(&group, 1), json!({"name": "x", "command": "true"}));
+    let rebound = curl.header("Host: page.example");
+    assert_eq!(rebound.get("/v1/jobs").error(), "403 host_not_allowed");
+    let foreign = curl.header("Origin: http://page.example");
+    assert_eq!(foreign.post("/v1/jobs", &job).error(), "403 origin_not_allowed");
+    let form = curl.upload("/v1/jobs/1/cancel", "text/plain", "{}");
+    assert_eq!(form.error(), "403 content_type_required");
+    assert_eq!(curl.get("/v1/jobs").json()["jobs"], json!([]));
+
+    let token = group.ok(&["token", "create", "proxy", "--role", "viewer"]);
+    rebound.header(&format!("Authorization: Bearer {token}")).get("/v1/jobs").json();
+}

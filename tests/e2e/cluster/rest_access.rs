@@ -1,0 +1,186 @@
+//! Tests who may use the REST API of a follower with TLS: roles, tenants, the audit log and the public certificate.
+
+use std::fs;
+
+use nix::sys::signal::Signal;
+use serde_json::{Value, json};
+
+use super::curl::Curl;
+use super::group::Group;
+use super::rest::pages;
+use crate::rig::{shared, wait};
+
+/// The roles that may use each operation, written independently of the server's table. Operators may use all of them.
+const POLICY: &[(&str, &str)] = &[
+    ("viewer submitter auditor billing buyer", "get_identity"),
+    (
+        "viewer submitter auditor buyer",
+        "list_jobs list_finished_jobs get_job explain_job watch_job stream_job_logs stream_job_events stream_filler_logs",
+    ),
+    (
+        "submitter buyer",
+        "submit_job plan_job change_job change_jobs cancel_job requeue_job hold_job release_job signal_job",
+    ),
+    (
+        "viewer submitter auditor billing",
+        "get_status list_queues get_queue list_reservations get_inventory",
+    ),
+    ("viewer submitter auditor", "list_nodes get_node list_fillers get_filler get_filler_events"),
+    ("auditor billing buyer", "list_offers list_prices list_leases get_lease get_invoice"),
+    ("buyer", "get_quote buy_lease preview_lease extend_lease change_lease_keys end_lease"),
+    (
+        "",
+        "cordon_node drain_node undrain_node set_queue remove_queue reserve_nodes cancel_reservation deploy_filler \
+         scale_filler promote_filler roll_back_filler drain_filler remove_filler",
+    ),
+];
+
+/// A body that passes validation, so that the request reaches authorization.
+fn body(operation: &str) -> Value {
+    match operation {
+        "submit_job" | "plan_job" => json!({"name": "x", "hold": true, "command": "true"}),
+        "deploy_filler" => {
+            json!({"name": "f", "model": "m", "instances": {"max": 1}, "value_per_gpu_hour": 1, "command": "true", "resources": {"gpus": 1}})
+        }
+        "change_job" => json!({"priority": 1}),
+        "change_jobs" => json!({"jobs": [999], "action": "cancel"}),
+        "signal_job" => json!({"signal": "USR1"}),
+        "scale_filler" => json!({"max_instances": 1}),
+        "reserve_nodes" => json!({"name": "r", "nodes": "none", "duration": "1h"}),
+        "get_quote" => json!({"gpus": 8, "duration": "1h"}),
+        "buy_lease" | "preview_lease" => json!({"quote": "none"}),
+        "extend_lease" => json!({"duration": "1h"}),
+        _ => json!({}),
+    }
+}
+
+#[test]
+fn a_follower_serves_each_caller_with_its_own_permissions() {
+    let _slot = shared();
+    let folder = tempfile::tempdir().unwrap();
+    let mut group = Group::start_secure(folder.path(), 3);
+    group.agent_flags.push("--allow-root-buyers");
+    let anonymous = follower_with_public_certificate(&mut group);
+    group.start_agents(1);
+    group.ok(&["price", "set", "H100", "--kind", "on-demand", "--per-gpu-hour", "2"]);
+    group.ok(&["buyer", "set", "acme", "--credit", "100"]);
+    let token = |role: &str| {
+        let tenant: &[&str] = if role == "buyer" { &["--tenant", "acme"] } else { &[] };
+        let token = group.ok(&[&["token", "create", role, "--role", role], tenant].concat());
+        let curl = anonymous.header(&format!("Authorization: Bearer {token}"));
+        wait("the token to reach the follower", 10, || {
+            (curl.get("/v1/whoami").status == 200).then_some(())
+        });
+        (role.to_owned(), curl)
+    };
+    let roles = ["buyer", "viewer", "submitter", "auditor", "billing", "operator"].map(token);
+
+    a_buyer_leases_a_node(&roles[0].1);
+    certificates_identify_forwarded_requests(&group, &anonymous, &roles[2].1, &roles[5].1);
+    the_role_matrix_holds(&anonymous, &roles);
+}
+
+/// Returns a client that trusts only the public certificate.
+fn follower_with_public_certificate(group: &mut Group) -> Curl {
+    let number = group.leader() % 3 + 1;
+    let directory = group.folder.join("public");
+    let issued = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+    fs::create_dir(&directory).unwrap();
+    fs::write(directory.join("tls.crt"), issued.cert.pem()).unwrap();
+    fs::write(directory.join("tls.key"), issued.signing_key.serialize_pem()).unwrap();
+    let config = fs::read_to_string(group.config(number)).unwrap();
+    fs::write(group.config(number), format!("public_tls = {directory:?}\n{config}")).unwrap();
+    group.end(number, Signal::SIGTERM);
+    group.serve(number);
+    // The command line still receives the cluster's certificate.
+    wait("the restart", 30, || group.at(number, &["job", "list"]).status.success().then_some(()));
+    assert_ne!(group.leader(), number);
+    let (host, port) = group.addrs[number - 1].split_once(':').unwrap();
+    let (trusted, route) = (directory.join("tls.crt"), format!("localhost:{port}:{host}"));
+    Curl::new(format!("https://localhost:{port}")).with(&[
+        "--cacert",
+        trusted.to_str().unwrap(),
+        "--resolve",
+        &route,
+    ])
+}
+
+fn a_buyer_leases_a_node(buyer: &Curl) {
+    assert_eq!(buyer.get("/v1/offers").json()["offers"][0]["gpu_model"], "H100");
+    let quoted = buyer.post("/v1/quotes", &json!({"gpus": 8, "duration": "1h"})).json();
+    let keyed = buyer.header("Idempotency-Key: order");
+    for _ in 0..2 {
+        let bought = keyed.post("/v1/leases", &quoted["quote"]["body"]);
+        assert_eq!(bought.json()["tenant"], "acme");
+    }
+    let leases = buyer.get("/v1/leases").json();
+    assert_eq!(leases["leases"].as_array().unwrap().len(), 1);
+    let path = format!("/v1/leases/{}", leases["leases"][0]["id"]);
+    wait("the lease to start", 30, || (buyer.get(&path).json()["state"] == "active").then_some(()));
+    buyer.post(&format!("{path}/extend"), &json!({"duration": "1h"})).json();
+    buyer.post(&format!("{path}/end"), &json!({})).json();
+    wait("the lease to end", 30, || (buyer.get(&path).json()["state"] == "ended").then_some(()));
+    assert!(buyer.get("/v1/invoices/current").json()["total_micros"].as_i64().unwrap() > 0);
+}
+
+fn certificates_identify_forwarded_requests(
+    group: &Group,
+    anonymous: &Curl,
+    user: &Curl,
+    operator: &Curl,
+) {
+    let tls = group.issue("tenant", "lab", "lab");
+    let lab =
+        anonymous.with(&["--cert", &format!("{tls}/tls.crt"), "--key", &format!("{tls}/tls.key")]);
+    // Callers do not share idempotency keys, and a tenant has its own job numbers.
+    let submit = |curl: &Curl, key: &str| {
+        let curl = curl.header(&format!("Idempotency-Key: {key}"));
+        curl.post("/v1/jobs", &body("submit_job")).json()["id"].clone()
+    };
+    let ids = [submit(user, "a"), submit(operator, "a"), submit(&lab, "a"), submit(&lab, "b")];
+    assert_eq!(json!(ids), json!([1, 2, 1, 2]));
+    assert_eq!(pages(&lab, "/v1/jobs?limit=1", "/jobs", "id"), json!([[1], [2]]));
+    assert_eq!(lab.get("/v1/jobs/3").error(), "404 not_found");
+    assert_eq!(user.post("/v1/jobs/2/cancel", &json!({})).error(), "403 permission_denied");
+
+    let forged = lab.header("rowen-forwarded: 127.0.0.1:1 4000000000 5000000000 operator/first");
+    assert_eq!(forged.post("/v1/nodes/n1/cordon", &json!({})).error(), "403 permission_denied");
+    wait("the audit log to name the tenant", 10, || {
+        let audit = group.ok(&["audit", "export"]);
+        let has = |what: &str| {
+            audit.lines().any(|line| line.contains("tenant/lab") && line.contains(what))
+        };
+        (has("submit") && has("CordonNode")).then_some(())
+    });
+}
+
+fn the_role_matrix_holds(anonymous: &Curl, roles: &[(String, Curl)]) {
+    let description = anonymous.get("/openapi.json").json();
+    let mut operations = 0;
+    for (path, methods) in description["paths"].as_object().unwrap() {
+        let path = ["{job}", "{name}", "{lease}"]
+            .iter()
+            .fold(path.clone(), |path, name| path.replace(name, "999"));
+        let path = path.replace("{month}", "current");
+        for (method, operation) in methods.as_object().unwrap() {
+            let operation = operation["operationId"].as_str().unwrap();
+            let rule = POLICY
+                .iter()
+                .find(|(_, names)| names.split_whitespace().any(|name| name == operation));
+            let (allowed, _) = rule.unwrap_or_else(|| panic!("add {operation} to the policy"));
+            let send = |curl: &Curl| curl.send(&method.to_uppercase(), &path, &body(operation));
+            assert_eq!(send(anonymous).error(), "401 unauthenticated", "{operation}");
+            for (role, curl) in roles {
+                let reply = send(curl);
+                let is_allowed = role == "operator" || allowed.split(' ').any(|name| name == role);
+                assert_eq!(reply.status != 403, is_allowed, "{role} {operation}: {reply:?}");
+                assert!(reply.status < 500, "{role} {operation}: {reply:?}");
+            }
+            operations += 1;
+        }
+    }
+    assert_eq!(
+        operations,
+        POLICY.iter().map(|(_, names)| names.split_whitespace().count()).sum::<usize>()
+    );
+}
