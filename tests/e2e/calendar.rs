@@ -17,7 +17,7 @@ fn a_window_opens_with_its_fillers_gone() {
 
     let node = on_nodes(&dev)[0].clone();
     let wrong = dev.rowen(&["calendar", "reserve", "x", "--nodes", "nowhere", "--for", "1h"]);
-    assert!(text(&wrong.stderr).contains("nowhere, which is not there"), "{}", text(&wrong.stderr));
+    assert!(text(&wrong.stderr).contains("unknown node nowhere"), "{}", text(&wrong.stderr));
     let window = ["--nodes", &node, "--start", "+20s", "--for", "1h", "--keep-empty", "1h"];
     dev.done(&[&["calendar", "reserve", "night", "--queue", "lab"], &window[..]].concat());
     let night = || dev.json(&["calendar"])["reservations"][0].clone();

@@ -9,7 +9,7 @@ use crate::rig::{ROWEN, alone, processes_of, text};
 #[test]
 fn demo_with_a_short_crash_holds() {
     let checks = crash("1");
-    assert!(checks.iter().any(|have| have == "the gang runs on without a control plane"));
+    assert!(checks.iter().any(|have| have == "the gang keeps running without a control plane"));
 }
 
 #[test]
@@ -37,9 +37,9 @@ fn crash(seed: &str) -> Vec<String> {
     }
     let checks = names(&report, "checks");
     for name in [
-        "no acknowledged job is lost, none is there twice",
+        "no acknowledged job is lost or duplicated",
         "a retried submission happens once",
-        "the gang goes on, or requeues whole",
+        "the gang continues or is requeued as a whole",
         "no GPU had two owners, no job two attempts",
     ] {
         assert!(checks.iter().any(|have| have == name), "no check {name:?} in {checks:?}");

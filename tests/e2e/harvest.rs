@@ -57,7 +57,7 @@ fn a_filler_that_fails_shows_why() {
     let logs = dev.rowen(&["filler", "logs", "web", "--instance", &number]);
     assert_eq!((text(&logs.stdout), text(&logs.stderr)), ("loading".into(), "no weights".into()));
     let shown = text(&dev.rowen(&["filler", "show", "web"]).stdout);
-    assert!(shown.contains(" on node1 ended with 3 "), "{shown}");
+    assert!(shown.contains(" on node1 exited with code 3 "), "{shown}");
 
     deploy(&dev, folder.path(), "mended");
     wait("an instance", 60, || only(&dev));

@@ -20,7 +20,7 @@ fn a_gang_leaves_a_gpu_that_fell_ill() {
     let shown = dev.wait_state(&id, "running");
     assert_eq!((node_of(&shown), &shown["attempt"]), (node.clone(), &1.into()), "nothing was done");
     let refused = dev.rowen(&["whatif", "--drain", "rack-99"]);
-    assert!(text(&refused.stderr).contains("there is no node, rack or domain rack-99"));
+    assert!(text(&refused.stderr).contains("node, rack or domain rack-99 not found"));
     let refused = dev.rowen(&["whatif", "--drain", "node[1\u{2013}2]"]);
     assert!(text(&refused.stderr).contains("it has a long dash; type -"));
 

@@ -61,11 +61,11 @@ fn saves(dev: &Dev) {
         let saved_ms = dev.json(&["job", "show", &id])["checkpoint_unix_ms"].as_u64()?;
         (saved_ms >= running["bound_unix_ms"].as_u64()?).then_some(())
     });
-    assert!(text(&dev.rowen(&["job", "show", &id]).stdout).contains("the last "));
+    assert!(text(&dev.rowen(&["job", "show", &id]).stdout).contains("last saved "));
     assert!(dev.rowen(&["cancel", &id]).status.success());
     let outside = dev.rowen(&["checkpoint"]);
     assert_eq!(outside.status.code(), Some(2));
-    assert!(text(&outside.stderr).contains("ROWEN_NOTICE_URL: is not set"));
+    assert!(text(&outside.stderr).contains("ROWEN_NOTICE_URL is not set"));
 }
 
 /// The script of a job can be read while the job lives, as it was submitted.
@@ -81,7 +81,11 @@ fn scripts(dev: &Dev) {
     assert!(dev.rowen(&["cancel", &id]).status.success());
     dev.wait_state(&id, "cancelled");
     let gone = dev.rowen(&["job", "script", &id]);
-    assert!(text(&gone.stderr).contains("while a job waits or runs"), "{}", text(&gone.stderr));
+    assert!(
+        text(&gone.stderr).contains("while a job is waiting or running"),
+        "{}",
+        text(&gone.stderr)
+    );
 }
 
 /// A job that ignores SIGTERM has its notice, then it is gone.

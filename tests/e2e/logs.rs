@@ -64,7 +64,10 @@ fn says_what_is_gone(dev: &Dev) {
     assert_eq!(kept.len(), before + LINES + 1 - after, "there is one gap");
     let gone = after - before - 1;
     let said = text(&all.stderr);
-    assert!(said.starts_with(&format!("rowen: {gone} lines of stdout are gone here")), "{said}");
+    assert!(
+        said.starts_with(&format!("rowen: {gone} lines of stdout were truncated here")),
+        "{said}"
+    );
     let tail = dev.rowen(&["logs", &id, "--tail", "1000"]);
     assert_eq!((text(&tail.stdout).lines().count(), text(&tail.stderr)), (1_000, String::new()));
     let json = text(&dev.rowen(&["logs", &id, "-o", "json"]).stdout);

@@ -10,6 +10,7 @@ mod bench_jobs;
 mod calendar;
 mod cluster;
 mod demo;
+mod dev_env;
 mod fractions;
 mod harvest;
 mod health;

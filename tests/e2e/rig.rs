@@ -40,6 +40,11 @@ pub(crate) struct Dev {
 impl Dev {
     /// Starts a cluster on the folder `data`, or resumes the one in it, and waits until every node is up.
     pub(crate) fn start(data: &Path, nodes: u32) -> Dev {
+        Dev::start_with_env(data, nodes, &[])
+    }
+
+    /// Like [`Dev::start`], with additional environment variables for `rowen dev` only.
+    pub(crate) fn start_with_env(data: &Path, nodes: u32, env: &[(&str, &str)]) -> Dev {
         let ready_file = data.with_extension("ready");
         let _ = std::fs::remove_file(&ready_file);
         let log = std::fs::File::create(data.with_extension("log")).unwrap();
@@ -50,6 +55,7 @@ impl Dev {
             .args(["--node-lease-ms", &DEV_NODE_LEASE.as_millis().to_string()])
             .arg("--ready-file")
             .arg(&ready_file)
+            .envs(env.iter().copied())
             .stdin(Stdio::null())
             .stdout(log.try_clone().unwrap())
             .stderr(log)
@@ -186,6 +192,20 @@ pub(crate) fn wait_for<T>(seconds: u64, mut look: impl FnMut() -> Option<T>) -> 
         pause = (pause * 5 / 4).min(Duration::from_millis(250));
     }
     None
+}
+
+/// The code of the error that the cluster returned, from the standard error of a command that ran with `-o json`.
+pub(crate) fn error_code(stderr: &str) -> String {
+    let last: Value = stderr.lines().last().and_then(|line| line.parse().ok()).unwrap_or_default();
+    let code = last["error"]["code"].as_str();
+    code.unwrap_or_else(|| panic!("no error code in {stderr:?}")).to_owned()
+}
+
+/// Whether the output of `job show` has an event whose `why` contains all of these fields.
+pub(crate) fn has_event(job: &Value, fields: &Value) -> bool {
+    let fields = fields.as_object().unwrap();
+    let matches = |event: &Value| fields.iter().all(|(key, value)| event["why"][key] == *value);
+    job["events"].as_array().unwrap().iter().any(matches)
 }
 
 pub(crate) fn text(bytes: &[u8]) -> String {

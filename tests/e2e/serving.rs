@@ -66,8 +66,13 @@ fn first_ready(dev: &Dev) -> Value {
     })
 }
 
-fn story(dev: &Dev) -> String {
-    text(&dev.rowen(&["filler", "story", "web"]).stdout)
+/// Whether the filler's event history has an event with this code, for `instance` if one is given.
+fn has_happened(dev: &Dev, code: &str, instance: Option<u64>) -> bool {
+    let story = dev.json(&["filler", "story", "web"]);
+    let matches = |event: &Value| {
+        event["code"] == code && instance.is_none_or(|number| event["instance"] == number)
+    };
+    story["events"].as_array().unwrap().iter().any(matches)
 }
 
 #[test]
@@ -90,7 +95,7 @@ fn a_typo_ends_nothing_and_routers_follow_the_probe() {
     router_has(&port);
 
     deploy(&dev, dir, "echo no such flag; exit 2", &none);
-    wait("the trial to fail", 30, || story(&dev).contains("ended with 2").then_some(()));
+    wait("the trial to fail", 30, || has_happened(&dev, "ended", Some(2)).then_some(()));
     assert_eq!(endpoints_after(&dev, &Value::Null), served);
     let log = text(&dev.rowen(&["filler", "logs", "web", "--instance", "2"]).stdout);
     assert!(log.contains("no such flag"), "{log}");
@@ -110,9 +115,8 @@ fn a_typo_ends_nothing_and_routers_follow_the_probe() {
         now = endpoints_after(&dev, &now);
         assert!(!ready(&now).is_empty(), "an instance left before its successor was ready: {now}");
     }
-    let told = story(&dev);
-    for line in ["rolled back by", "its probe fails", "the new file serves", "told to end"] {
-        assert!(told.contains(line), "{line}: {told}");
+    for code in ["rolled_back", "probe_fails", "proven", "told"] {
+        assert!(has_happened(&dev, code, None), "no {code} event");
     }
     watch.kill().unwrap();
     watch.wait().unwrap();

@@ -1,10 +1,11 @@
 //! Tests arrays, signals, job updates and jobs without GPUs through the CLI.
 
 use std::fs;
+use std::process::Command;
 
 use serde_json::json;
 
-use crate::rig::{Dev, shared, text, wait};
+use crate::rig::{Dev, ROWEN, shared, text, wait};
 
 fn printed(dev: &Dev, args: &[&str]) -> String {
     let output = dev.rowen(args);
@@ -115,6 +116,38 @@ fn children_are_cancelled_before_their_parents() {
             assert!(job["attempt"] == 0 && job["why"]["code"] == "cancelled", "{job}");
         }
     }
+    dev.stop();
+}
+
+/// As in `rowen cancel --name doomed | head -1`, but the reader has left before the first line.
+#[test]
+fn a_closed_pipe_does_not_interrupt_a_cancellation() {
+    let _slot = shared();
+    let folder = tempfile::tempdir().unwrap();
+    let dev = Dev::start(&folder.path().join("dev"), 2);
+    let submit = |flags: &[&str]| {
+        dev.submit(0, &[&["--name", "doomed"], flags, &["--", "sleep", "600"]].concat())
+    };
+    let array = submit(&["--array", "1-20%2"]);
+    dev.wait_state(&format!("{array}_2"), "running");
+    let parent = submit(&["--hold"]);
+    let child = submit(&["--after", &format!("any:{parent}")]);
+    let grandchild = submit(&["--after", &format!("ok:{child}")]);
+    let other = dev.submit(0, &["--name", "other", "--hold", "--", "true"]);
+
+    let (reader, writer) = std::io::pipe().unwrap();
+    drop(reader);
+    let mut cancel = Command::new(ROWEN);
+    cancel.args(["cancel", "--name", "doomed"]).env("ROWEN_ADDR", &dev.addr).stdout(writer);
+    let output = cancel.output().unwrap();
+    assert_eq!((output.status.code(), &*text(&output.stderr)), (Some(141), ""));
+
+    assert_eq!(dev.wait_state(&array, "cancelled")["array"]["cancelled"], 20);
+    for id in [parent, child, grandchild] {
+        let job = dev.wait_state(&id, "cancelled");
+        assert!(job["attempt"] == 0 && job["why"]["code"] == "cancelled", "{job}");
+    }
+    assert_eq!(dev.json(&["job", "show", &other])["why"]["code"], "held_by_user");
     dev.stop();
 }
 

@@ -13,6 +13,19 @@ pub(crate) mod promises;
 pub(crate) mod purity;
 pub(crate) mod versions;
 
+use crate::repo::Repo;
+
+/// Reports each of these files or directories that does not exist, so that a check cannot pass because its input moved.
+fn stale_paths(repo: &Repo, paths: &[&str]) -> Vec<String> {
+    let exists = |path: &str| {
+        repo.files.iter().any(|file| std::path::Path::new(&file.path).starts_with(path))
+    };
+    let stale = paths.iter().filter(|path| !exists(path));
+    stale
+        .map(|path| format!("{path}: not found; update the path in dev/xtask/src/checks"))
+        .collect()
+}
+
 #[cfg(test)]
 pub(crate) mod fixture {
     //! Small repositories with a mistake in them.
@@ -37,5 +50,16 @@ pub(crate) mod fixture {
             links: all(links),
         });
         repo
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_stale_path_is_found() {
+        let repo = super::fixture::repo(&[("services/agent/src/lib.rs", "")]);
+        let check = |path| super::stale_paths(&repo, &[path]).len();
+        assert_eq!(["services/agent", "services/agent/src/"].map(check), [0, 0]);
+        assert_eq!(["agent", "services/age"].map(check), [1, 1]);
     }
 }

@@ -3,6 +3,8 @@
 //! Sources are unpacked and built in `target/releases`. Binaries are kept in `$ROWEN_CI_CACHE/releases/COMMIT`, so that
 //! they outlive the target directory.
 
+mod reworded;
+
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -12,6 +14,9 @@ use std::{
 use anyhow::{Context, ensure};
 
 use crate::repo;
+
+/// The test of a release that runs older binaries, whose messages cannot change.
+const UPGRADE_TEST: &str = "tests/e2e/cluster/upgrade.rs";
 
 /// A release that this build must stay compatible with.
 #[derive(Debug)]
@@ -24,6 +29,8 @@ pub(crate) struct Release {
     /// Expectations of its end-to-end tests that later releases changed on purpose: the file below `tests/e2e`, the old
     /// text and the new text.
     pub(crate) test_edits: &'static [(&'static str, &'static str, &'static str)],
+    /// Messages that its end-to-end tests expect and that later releases reworded.
+    pub(crate) reworded: reworded::Reworded,
 }
 
 /// All releases, oldest first.
@@ -41,6 +48,7 @@ pub(crate) const RELEASES: [Release; 2] = [
             // The logs of ended instances are kept.
             ("harvest.rs", "neither runs nor is the last that failed", "no weights"),
         ],
+        reworded: reworded::V0_1_0,
     },
     Release {
         version: "0.2.0",
@@ -59,6 +67,7 @@ pub(crate) const RELEASES: [Release; 2] = [
             ("cluster/released.rs", r#"_version"] == 3"#, r#"_version"].as_u64() >= Some(3)"#),
             ("cluster/version.rs", r#"_version"], 3"#, r#"_version"].as_u64() >= Some(3), true"#),
         ],
+        reworded: reworded::V0_2_0,
     },
 ];
 
@@ -150,10 +159,11 @@ impl Release {
         Ok(())
     }
 
-    /// Applies `test_edits`, and points the tests at [`Self::tested`]. Unchanged files are not rewritten, so that cargo
-    /// does not rebuild them.
+    /// Applies `test_edits` and `reworded`, and points the tests at [`Self::tested`]. Unchanged files are not rewritten,
+    /// so that cargo does not rebuild them.
     fn edit_tests(&self, source: &Path) -> anyhow::Result<()> {
         let files = self.git(&["ls-tree", "-r", "--name-only", self.commit, "tests/e2e"])?;
+        let mut unused: Vec<&str> = self.reworded.iter().map(|(old, _)| *old).collect();
         for path in String::from_utf8(files)?.lines().filter(|path| path.ends_with(".rs")) {
             let original = self.git(&["show", &format!("{}:{path}", self.commit)])?;
             let mut text = String::from_utf8(original)?;
@@ -163,11 +173,19 @@ impl Release {
                     text = text.replace(old, new);
                 }
             }
+            for (old, new) in self.reworded {
+                let literal = format!("\"{old}\"");
+                if path != UPGRADE_TEST && text.contains(&literal) {
+                    text = text.replace(&literal, &format!("\"{new}\""));
+                    unused.retain(|other| other != old);
+                }
+            }
             text = text.replace("CARGO_BIN_EXE_rowen", "ROWEN_TESTED");
             if fs::read_to_string(source.join(path))? != text {
                 fs::write(source.join(path), text)?;
             }
         }
+        ensure!(unused.is_empty(), "the tests of {} lack the strings {unused:?}", self.version);
         Ok(())
     }
 

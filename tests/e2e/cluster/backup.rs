@@ -36,7 +36,7 @@ fn a_cluster_goes_on_from_its_backup() {
     refuses_a_damaged_one(&group, &file, &config);
     let restore = ["cluster", "restore", &file, "--config", &config, "--longest-lease"];
     let said = group.refused(1, &[&restore[..], &["2h"]].concat());
-    assert!(said.contains("longest-lease: is 7200000 ms"), "{said}");
+    assert!(said.contains("longest-lease: 7200000 ms exceeds"), "{said}");
     group.ok(&[&restore[..], &["10s"]].concat());
     group.serve(1);
     group.wait_up(2);
@@ -85,7 +85,7 @@ fn refuses_a_damaged_one(group: &Group, file: &str, config: &str) {
     let damaged = format!("{file}.damaged");
     fs::write(&damaged, bytes).unwrap();
     let said = group.refused(1, &["cluster", "restore", &damaged, "--config", config]);
-    assert!(said.contains("the backup is damaged at byte"), "{said}");
+    assert!(said.contains("the backup is corrupt at byte"), "{said}");
     assert!(!group.folder.join("restored").exists(), "nothing of it may be used");
 }
 

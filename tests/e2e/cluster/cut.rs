@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::freeze::{lines, start_of, submit};
 use super::group::Group;
 use super::proxy::Proxy;
-use crate::rig::{lives, processes_of, shared, wait};
+use crate::rig::{has_event, lives, processes_of, shared, wait};
 
 #[test]
 fn a_node_that_is_not_heard_ends_its_tasks_before_others_begin() {
@@ -79,12 +79,13 @@ fn a_launch_that_fails_by_its_node_is_told_in_the_jobs_story() {
     fs::rename(&tasks, &aside).unwrap();
     fs::write(&tasks, "").unwrap();
     let id = group.submit(&["--name", "unlucky", "-g", "8", "--", "sleep", "600"]);
+    let lost = json!({"code": "worker_lost", "rank": 0, "node": "n1"});
     wait("the story to tell it", 20, || {
-        let story = group.json(&["job", "show", &id]).to_string();
-        story
-            .contains("worker 0 on n1 was lost: it could not be launched: task folder")
-            .then_some(())
+        has_event(&group.json(&["job", "show", &id]), &lost).then_some(())
     });
+    // The state machine recognizes a failed launch by this prefix, so it must not be reworded.
+    let job = group.json(&["job", "show", &id]).to_string();
+    assert!(job.contains(": it could not be launched: cannot create the task directory"), "{job}");
     fs::remove_file(&tasks).unwrap();
     fs::rename(&aside, &tasks).unwrap();
     let job = group.wait_state(&id, "running");

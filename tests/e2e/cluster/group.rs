@@ -9,7 +9,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
 
-use crate::rig::{ROWEN, free_addr, text, wait, wait_for};
+use crate::rig::{ROWEN, error_code, free_addr, text, wait, wait_for};
 
 /// The node lease. It is long enough for agents that share two busy cores.
 pub(super) const NODE_LEASE_MS: u64 = 4_000;
@@ -271,13 +271,23 @@ impl Group {
         serde_json::from_str(&self.ok(&[args, &["-o", "json"]].concat())).unwrap()
     }
 
-    /// Runs a command that must fail with this exit code, and returns its one line on standard error.
+    /// Runs a command that must fail with this exit code, and returns its one line on standard error. Do not pass
+    /// `-o json`, which adds a line; use [`Group::refusal_code`] instead.
     pub(super) fn refused(&self, code: i32, args: &[&str]) -> String {
         let output = self.rowen(args);
         let said = text(&output.stderr);
         assert_eq!(output.status.code(), Some(code), "{args:?}: {said}");
         assert_eq!(said.lines().count(), 1, "{args:?}: {said}");
         said
+    }
+
+    /// Runs a command that the cluster must reject, and returns the error code.
+    pub(super) fn refusal_code(&self, args: &[&str]) -> String {
+        let output = self.rowen(&[&["-o", "json"], args].concat());
+        let stderr = text(&output.stderr);
+        assert!(!output.status.success(), "{args:?} was accepted");
+        assert_eq!(stderr.lines().count(), 2, "{args:?}: {stderr}");
+        error_code(&stderr)
     }
 
     pub(super) fn submit(&self, args: &[&str]) -> String {

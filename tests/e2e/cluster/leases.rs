@@ -251,15 +251,15 @@ fn a_buyer_gets_no_gpus_of_a_waiting_gang_and_none_for_nothing() {
         let said = text(&output.stderr);
         assert!(!output.status.success() && said.contains(why), "{args:?}: {said}");
     };
-    refused(&stranger, &["submit", "--", "true"], "no buyer");
+    refused(&stranger, &["submit", "--", "true"], "is not a buyer");
     buyer.json(&["submit", "--name", "own", "--", "true"]);
-    refused(&buyer, &["job", "set", "own", "--queue", "default"], "is not your tenant's");
+    refused(&buyer, &["job", "set", "own", "--queue", "default"], "does not belong to your tenant");
 
     buyer.buy(&["--shape", "1xnode", "--for", "1h", "--start", "+2h"], &[]);
     group.submit(&["--nodes", "n2", "--time-limit", "3h", "--", "sleep", "600"]);
     let gang = group.submit(&["--workers", "2", "--gpus", "8", "--", "true"]);
     let extend = ["lease", "extend", "1", "--for", "1h"];
-    refused(&buyer, &extend, "not free");
+    refused(&buyer, &extend, "not available for that period");
     group.ok(&["cancel", &gang]);
     buyer.json(&extend);
 }

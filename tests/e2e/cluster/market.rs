@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::group::Group;
 use super::leases::{Buyer, key, lines, reachable, ssh};
-use crate::rig::{ROWEN, shared, skip, text, wait};
+use crate::rig::{ROWEN, error_code, shared, skip, text, wait};
 
 /// Restarts a replica with more lines in its `serve.toml`.
 fn configure(group: &mut Group, number: usize, settings: &str) {
@@ -43,6 +43,8 @@ fn a_large_purchase_needs_an_unedited_quote_approval_and_confirmation() {
     let error = |quote: &str| text(&buyer.rowen(&["lease", "buy", quote]).stderr);
     assert!(error(&quote.replace(".1-2.", ".2-2.1-1.")).contains("edited"));
     assert!(error(quote).contains("--approve 1600"));
+    let unapproved = buyer.rowen(&["lease", "buy", quote, "-o", "json"]);
+    assert_eq!(error_code(&text(&unapproved.stderr)), "needs_approval");
 
     group.ok(&["buyer", "set", "acme", "--approve", "1600"]);
     assert!(text(&buyer.rowen(&["lease", "buy", quote, "--dry-run"]).stdout).contains("$1600.00"));

@@ -28,7 +28,7 @@ fn replicas_come_and_go_while_jobs_are_submitted() {
 
 fn refuses_nonsense(group: &Group) {
     let said = group.refused(1, &["cluster", "transfer-leader", "--to", "9"]);
-    assert!(said.contains("replica 9 has no vote"), "{said}");
+    assert!(said.contains("to: replica 9 is not a voter"), "{said}");
     let said = group.refused(1, &["cluster", "remove", "9"]);
     assert!(said.contains('9'), "{said}");
     let said = group.refused(1, &["cluster", "init", "--config", &group.config(1)]);
@@ -75,7 +75,10 @@ fn a_wiped_replica_comes_back_under_a_new_id(group: &mut Group) {
     std::fs::remove_dir_all(group.folder.join(format!("replica-{wiped}"))).unwrap();
     let healthy = 1 + wiped % 3;
     let said = group.refused(5, &["cluster", "remove", &healthy.to_string()]);
-    assert!(said.contains("must stay"), "the one that is left could decide nothing: {said}");
+    assert!(
+        said.contains("there would be no quorum"),
+        "the one that is left could decide nothing: {said}"
+    );
     let config = group.config(wiped);
     let peers = group.addrs.join(",");
     let join = ["cluster", "join", "--config", &config, "--peer", &peers];
@@ -102,7 +105,7 @@ fn a_replica_that_was_taken_out_says_so(group: &Group) {
     let at = 1 + group.addrs.iter().position(|addr| follower["addr"] == **addr).unwrap();
     let id = follower["id"].to_string();
     group.ok(&["cluster", "remove", &id]);
-    let expect = format!("replica {id} was taken out of the cluster");
+    let expect = format!("replica {id} was removed from the cluster");
     wait("the replica to notice", 60, || {
         let said = group.at(at, &["submit", "--", "true"]);
         text(&said.stderr).contains(&expect).then_some(())

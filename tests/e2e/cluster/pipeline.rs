@@ -44,7 +44,8 @@ fn a_pipeline_outlives_its_leaders_and_stops_at_a_failure() {
     }
     let last = group.wait_state("evaluate", "cancelled");
     assert_eq!(last["attempt"], 0);
-    assert_eq!(last["reason"], "can never start: it depends on job 2, which did not complete");
+    assert_eq!(last["why"]["code"], "dependency_never_satisfied", "{last:#}");
+    assert_eq!(last["why"]["job"], 2, "{last:#}");
     let ends = wait("three ends", 10, || {
         let lines = fs::read_to_string(dir.join("ends")).ok()?;
         let jobs = lines.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());

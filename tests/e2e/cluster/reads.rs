@@ -47,7 +47,10 @@ fn any_replica_answers_and_says_of_which_index() {
     let far = group.at(followers[0], &[&list[..], &["--read", "1000000"]].concat());
     assert_eq!(far.status.code(), Some(1));
     let said = text(&far.stderr);
-    assert!(said.contains("not to 1000000") && said.contains("ask another replica"), "{said}");
+    assert!(
+        said.contains("index 1000000 is required") && said.contains("use another replica"),
+        "{said}"
+    );
     let wrong = group.at(followers[0], &["queue", "--read", "fresh"]);
     assert_eq!(wrong.status.code(), Some(2), "{}", text(&wrong.stderr));
 

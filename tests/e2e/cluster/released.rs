@@ -130,7 +130,7 @@ fn continues_from_0_2_0(group: &Group, seen: &Value) {
     group.submit(&["--set", "env.TOKEN.secret=hf", "--", "true"]);
 
     // The audit log is one chain across the upgrade, including a command that is rejected now.
-    assert!(!group.rowen(&["queue", "remove", "nowhere"]).status.success());
+    assert_eq!(group.refusal_code(&["queue", "remove", "nowhere"]), "no_such_queue");
     let file = group.folder.join("audit");
     fs::write(&file, group.ok(&["audit", "export"]) + "\n").unwrap();
     group.ok(&["audit", "verify", file.to_str().unwrap()]);

@@ -57,7 +57,7 @@ fn strangers_stay_out(group: &Group) {
     // Now the client trusts the cluster, but the cluster does not trust the client.
     fs::copy(group.folder.join("tls-1/ca.crt"), Path::new(&stranger).join("ca.crt")).unwrap();
     let said = denied(&group.with(&stranger, &["node", "list"]));
-    assert!(said.contains("does not take this certificate"), "{said}");
+    assert!(said.contains("rejected this certificate"), "{said}");
 
     let mut plain = Command::new(ROWEN);
     let plain = plain.args(["node", "list"]).env("ROWEN_ADDR", &group.addrs[0]).output().unwrap();
@@ -72,7 +72,7 @@ fn strangers_stay_out(group: &Group) {
     let impostor = group.with(&own, &[&agent[..], &rest].concat());
     assert!(!impostor.status.success());
     let said = text(&impostor.stderr);
-    assert!(said.contains("the certificate is agent/n1's; issue one for agent/n2"), "{said}");
+    assert!(said.contains("belongs to agent/n1; issue a certificate for agent/n2"), "{said}");
     assert!(denied(&group.with(&own, &["node", "drain", "n2"])).contains("agent/n1 may not"));
 }
 
@@ -101,9 +101,13 @@ fn tenants_see_their_own(group: &Group, others_job: &str) {
         }
     }
     let output = as_fab(&[&submit[..], &sleep].concat());
-    assert!(text(&output.stderr).contains("lab is not tenant fab's"), "{}", text(&output.stderr));
+    assert!(
+        text(&output.stderr).contains("lab does not belong to tenant fab"),
+        "{}",
+        text(&output.stderr)
+    );
     let posing = ["submit", "--name", "x", "--queue", "lab", "--set", "tenant=lab", "--", "true"];
-    assert!(denied(&as_fab(&posing)).contains("submits for fab alone"));
+    assert!(denied(&as_fab(&posing)).contains("can submit only for tenant fab"));
     for args in [&["node", "list"][..], &["queue", "list"], &["audit", "export"], &["status"]] {
         assert!(denied(&as_fab(args)).contains("tenant/fab may not"), "{args:?}");
     }
@@ -221,7 +225,7 @@ fn a_tenant_has_a_window(group: &Group) {
     let window = ["--shape", "1xnode", "--start", "+3h", "--for", "1h"];
     let reserve =
         |tenant| [&["calendar", "reserve", "day", "--tenant", tenant], &window[..]].concat();
-    assert!(group.refused(2, &reserve("fab")).contains("tenant: fab has no queue"));
+    assert!(group.refused(2, &reserve("fab")).contains("tenant fab has no queue"));
     group.ok(&reserve("lab"));
     assert_eq!(group.json(&["calendar"])["reservations"][0]["queue"], "lab");
 }
@@ -249,5 +253,5 @@ fn the_audit_knows_it_all(group: &Group) {
     let kept: Vec<&str> = lines.lines().filter(|line| !line.contains("add token")).collect();
     fs::write(file, kept.join("\n")).unwrap();
     let said = group.refused(1, &["audit", "verify", file, "--anchor", hash]);
-    assert!(said.contains("does not follow the one before it"), "{said}");
+    assert!(said.contains("the hash chain is broken"), "{said}");
 }

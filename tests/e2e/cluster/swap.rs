@@ -6,7 +6,7 @@ use serde_json::json;
 use super::freeze::{lines, start_of};
 use super::group::Group;
 use super::proxy::Proxy;
-use crate::rig::{ROWEN, shared, wait};
+use crate::rig::{ROWEN, has_event, shared, wait};
 
 #[test]
 fn a_lost_node_is_replaced_alone() {
@@ -36,7 +36,8 @@ fn a_lost_node_is_replaced_alone() {
     });
     assert_eq!(after["nodes"], json!([before["nodes"][0], spare]), "{after:#}");
     assert_eq!(after["failures"], 0, "{after:#}");
-    assert!(after.to_string().contains("keeps 1 of 2 places"), "{after:#}");
+    let kept = json!({"code": "keeps_places", "places": 1, "of": 2});
+    assert!(has_event(&after, &kept), "{after:#}");
     wait("it to start", 20, || start_of(&journal, &id, 2));
     let clashes: Vec<_> =
         lines(&journal).into_iter().filter(|line| line["what"] == "clash").collect();

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use super::group::Group;
-use crate::rig::{shared, text, wait};
+use crate::rig::{error_code, shared, text, wait};
 
 /// Fields with times, which differ between any two runs. Where jobs stand and why they wait would differ as well if
 /// the other tenant took room from this one. Here it takes none.
@@ -21,7 +21,7 @@ fn a_tenant_cannot_tell_whether_there_is_another() {
     }
     let heard = |what: &str| &with.iter().find(|(asked, _)| asked == what).unwrap().1;
     assert!(heard("logs 1").contains("job 1 1"), "{}", heard("logs 1"));
-    assert!(heard("cancel 2").contains("job 2 has ended"), "{}", heard("cancel 2"));
+    assert_eq!(error_code(heard("cancel 2")), "job_ended");
 }
 
 fn what_lab_hears(is_shared: bool) -> Vec<(String, String)> {
@@ -54,8 +54,9 @@ fn what_lab_hears(is_shared: bool) -> Vec<(String, String)> {
     });
     assert_eq!(submit(&lab, "lab", "large", "3", &["true"]), "2");
     wait("a reason to wait", 30, || {
-        let why = text(&group.with(&lab, &["job", "why", "2"]).stdout);
-        (!why.contains("next plan")).then_some(())
+        let shown = group.with(&lab, &["job", "show", "2", "-o", "json"]).stdout;
+        let job: Value = serde_json::from_slice(&shown).ok()?;
+        (job["why"]["event"] == "waits").then_some(())
     });
     let asked = [
         "list --all",

@@ -73,10 +73,10 @@ fn a_user_has_his_jobs_to_himself() {
 
     // Ben may not cancel the job by its number. When he uses its name, he is told whose job it is.
     let (code, said) = ben.asks(&["job", "cancel", &id]);
-    assert!(code != 0 && said.contains(&format!("job {id} is ann's")), "{said}");
+    assert!(code != 0 && said.contains(&format!("job {id} belongs to ann")), "{said}");
     let (code, said) = ben.asks(&["job", "cancel", "train"]);
     assert!(
-        code != 0 && said.contains(&format!("if you mean ann's, write its number, {id}")),
+        code != 0 && said.contains(&format!("to select ann's job, use its ID, {id}")),
         "{said}"
     );
     assert_ne!(viewer.asks(&["job", "cancel", &id]).0, 0);
@@ -86,7 +86,7 @@ fn a_user_has_his_jobs_to_himself() {
     assert_eq!(ann_at_home.asks(&["job", "cancel", "train"]).0, 0);
     let ended = group.wait_state(&id, "cancelled");
     assert_eq!((&ended["person"], &ended["why"]["by"]), (&"ann".into(), &"submitter/a2".into()));
-    assert!(ended["reason"].as_str().unwrap().ends_with("by submitter/a2"), "{ended}");
+    assert_eq!(ended["why"]["code"], "cancelled", "{ended}");
 
     // A token without a user may do all that its role allows, as it could before there were users.
     assert_eq!(program.asks(&["job", "cancel", "train"]).0, 0);
@@ -129,15 +129,16 @@ fn a_queue_has_limits_for_each_user() {
     let job = ["submit", "--parsable", "-g", "4"];
     let urgent = [&job[..], &["--priority", "101", "--", "true"]].concat();
     let (code, said) = ann.asks(&urgent);
-    assert!(code != 0 && said.contains("queue default allows 100 at most"), "{said}");
+    assert!(code != 0 && said.contains("maximum of 100 for queue default"), "{said}");
     group.ok(&urgent);
 
     let long = [&job[..], &["--", "sleep", "600"]].concat();
     let ids = [0, 1].map(|_| ann.asks(&long).1.lines().next().unwrap().trim().to_owned());
     group.wait_state(&ids[0], "running");
-    let waits = group.wait_state(&ids[1], "queued");
-    let why = group.ok(&["job", "why", &ids[1]]);
-    assert!(why.contains("one user may have 4 GPUs of queue default"), "{why}: {waits}");
+    group.wait_state(&ids[1], "queued");
+    let why = group.json(&["job", "why", &ids[1]])["why"].clone();
+    assert_eq!(why["code"], "over_user_limit", "{why}");
+    assert_eq!((&why["queue"], &why["limit_gpus"]), (&"default".into(), &4.into()));
 }
 
 #[test]

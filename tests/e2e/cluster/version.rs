@@ -27,9 +27,12 @@ fn a_new_cluster_begins_at_the_newest_version_and_keeps_one_timing() {
     let job = group.submit(&[&job[..], &["--", "sleep", "600"]].concat());
     group.wait_state(&job, "running");
     let said = group.refused(2, &["cluster", "set-timing", "--kill", "100ms"]);
-    assert!(said.contains("timing.kill_ms: is 100; choose 500 to"), "{said}");
+    assert!(
+        said.contains("timing.kill_ms: 100 is out of range; use a value from 500 to"),
+        "{said}"
+    );
     let said = group.refused(2, &["cluster", "set-timing", "--heartbeat", "2s"]);
-    assert!(said.contains("timing.heartbeat_ms: is 2000; choose 1 to a third"), "{said}");
+    assert!(said.contains("timing.heartbeat_ms: 2000 is out of range"), "{said}");
 
     // The node lease becomes shorter, then longer. What runs goes on, and the margin of the old lease holds for a
     // while.

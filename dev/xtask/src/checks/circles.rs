@@ -5,26 +5,31 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use syn::{
-    ItemMod, ItemUse, UseTree, Visibility,
+    Item, ItemMod, ItemUse, UseTree, Visibility,
     visit::{self, Visit},
 };
 
 use crate::repo::Repo;
 
-/// Where it holds.
+/// The directories of the crates that are checked.
 const CRATES: &[&str] = &[
-    "services/agent",
     "api",
     "clients/cli",
     "clients/client",
+    "clients/terminal",
+    "common/convert",
+    "common/spec",
+    "common/tls",
+    "common/views",
     "dev/experiment",
     "dev/lab",
     "dev/local",
-    "placement",
     "dev/planted",
-    "services/server",
-    "common/tls",
     "dev/xtask",
+    "placement",
+    "services/agent",
+    "services/rest",
+    "services/server",
 ];
 const FILE: &str = "ARCHITECTURE.md";
 const BEGIN: &str = "<!-- circles -->";
@@ -37,7 +42,9 @@ type Imports = BTreeMap<Path, BTreeSet<Path>>;
 
 /// Every circle that is not allowed, and every allowed one that is not there.
 pub(crate) fn check(repo: &Repo) -> Vec<String> {
-    check_crates(repo, CRATES)
+    let mut mistakes = super::stale_paths(repo, CRATES);
+    mistakes.extend(check_crates(repo, CRATES));
+    mistakes
 }
 
 fn check_crates(repo: &Repo, crates: &[&str]) -> Vec<String> {
@@ -89,6 +96,8 @@ fn imports(repo: &Repo, name: &str) -> Imports {
             inside: path.clone(),
             names: BTreeSet::new(),
             passed_on: BTreeMap::new(),
+            globs: Vec::new(),
+            defined: BTreeSet::new(),
             bare: BTreeSet::new(),
         };
         reader.visit_file(file);
@@ -121,7 +130,17 @@ fn source(files: &BTreeMap<&Path, Reader<'_>>, name: &Path) -> Path {
         let module =
             modules.into_iter().find(|module| files.contains_key(module)).unwrap_or_default();
         let rest = &name[module.len()..];
-        let passed = rest.first().and_then(|item| files.get(&module)?.passed_on.get(item));
+        let passed = rest.first().and_then(|item| {
+            let reader = files.get(&module)?;
+            let by_glob = || {
+                let defines =
+                    |from: &&Path| files.get(*from).is_some_and(|file| file.defined.contains(item));
+                let mut path = reader.globs.iter().find(defines)?.clone();
+                path.push(item.clone());
+                Some(path)
+            };
+            reader.passed_on.get(item).cloned().or_else(by_glob)
+        });
         match passed {
             Some(from) => name = from.iter().chain(&rest[1..]).cloned().collect(),
             None => return module,
@@ -138,6 +157,10 @@ struct Reader<'r> {
     names: BTreeSet<Path>,
     /// Names that it gives to others with `pub use`, and whose they are.
     passed_on: BTreeMap<String, Path>,
+    /// Modules that it re-exports with `pub use module::*`.
+    globs: Vec<Path>,
+    /// The items that it defines.
+    defined: BTreeSet<String>,
     /// Names that it uses without a path. Some may be of those that it passes on.
     bare: BTreeSet<String>,
 }
@@ -202,8 +225,27 @@ impl Visit<'_> for Reader<'_> {
         let used = self.used(&[], &item.tree);
         match item.vis {
             Visibility::Inherited => self.names.extend(used.into_iter().map(|(_, path)| path)),
-            _ => self.passed_on.extend(used),
+            _ => {
+                let globs = used.iter().filter(|(name, _)| name == "*");
+                self.globs.extend(globs.map(|(_, path)| path.clone()));
+                self.passed_on.extend(used);
+            }
         }
+    }
+
+    fn visit_item(&mut self, item: &Item) {
+        let name = match item {
+            Item::Const(item) => Some(&item.ident),
+            Item::Enum(item) => Some(&item.ident),
+            Item::Fn(item) => Some(&item.sig.ident),
+            Item::Static(item) => Some(&item.ident),
+            Item::Struct(item) => Some(&item.ident),
+            Item::Trait(item) => Some(&item.ident),
+            Item::Type(item) => Some(&item.ident),
+            _ => None,
+        };
+        self.defined.extend(name.map(ToString::to_string));
+        visit::visit_item(self, item);
     }
 
     fn visit_path(&mut self, path: &syn::Path) {
@@ -301,6 +343,17 @@ mod tests {
         own[1].1 = "pub struct A(crate::Item);\npub struct B;";
         let found = "server has a circle: server -> server::a, server::a -> server";
         assert_eq!(check_crates(&repo(&own), ALL), [found]);
+    }
+
+    #[test]
+    fn a_circle_is_found_through_glob_exports() {
+        let files = [
+            ("server/src/lib.rs", "mod a;\nmod b;\npub use a::*;\npub use b::*;"),
+            ("server/src/a.rs", "pub struct A(crate::B);"),
+            ("server/src/b.rs", "use crate::A;\npub struct B;"),
+        ];
+        let found = "server has a circle: server::a -> server::b, server::b -> server::a";
+        assert_eq!(check_crates(&repo(&files), ALL), [found]);
     }
 
     #[test]

@@ -18,7 +18,7 @@ pub(crate) fn check(repo: &Repo) -> Vec<String> {
         missing.map(|bug| format!("{PAGE}: {bug} is missing; which promise does it break?"));
     let unknown = named.difference(&planted);
     let unknown = unknown.map(|bug| format!("{PAGE}: there is no planted bug {bug}"));
-    missing.chain(unknown).collect()
+    super::stale_paths(repo, &[PAGE, BUGS]).into_iter().chain(missing).chain(unknown).collect()
 }
 
 /// The name in a line such as `HoldIgnored "hold_ignored",`.

@@ -3,13 +3,26 @@
 use crate::repo::Repo;
 
 /// The code that depends on the cluster version.
-const SOURCES: [&str; 4] = ["state/src/", "placement/src/", "services/server/src/", "chaos/src/"];
+const SOURCES: [&str; 6] = [
+    "state/src/",
+    "placement/src/",
+    "services/server/src/",
+    "services/rest/src/",
+    "common/convert/src/",
+    "chaos/src/",
+];
 
 /// These files select a format by its number.
 const FORMATS: [&str; 2] = ["state/src/format/schema.rs", "state/src/format/stored.rs"];
 
 /// Finds comparisons such as `version >= 3`, and matches on the version.
 pub(crate) fn check(repo: &Repo) -> Vec<String> {
+    let mut found = super::stale_paths(repo, &[&SOURCES[..], &FORMATS].concat());
+    found.extend(comparisons(repo));
+    found
+}
+
+fn comparisons(repo: &Repo) -> Vec<String> {
     let mut found = Vec::new();
     for file in &repo.files {
         if !SOURCES.iter().any(|source| file.path.starts_with(source)) {
@@ -42,14 +55,15 @@ mod tests {
     #[test]
     fn a_comparison_with_a_number_is_found() {
         let code = "if reads < version {}\nif version == needs {}\nif self.meta.version >= 3 {}\n";
-        let found = check(&repo(&[("state/src/a.rs", code), ("docs/a.md", code)]));
+        let found = comparisons(&repo(&[("state/src/a.rs", code), ("docs/a.md", code)]));
         assert_eq!(found, ["state/src/a.rs:3: use a row of state/src/format/feature.rs"]);
     }
 
     #[test]
     fn a_match_on_the_version_is_found_outside_the_formats() {
         let code = "match self.meta.version {\n";
-        let found = check(&repo(&[("state/src/a.rs", code), ("state/src/format/stored.rs", code)]));
+        let found =
+            comparisons(&repo(&[("state/src/a.rs", code), ("state/src/format/stored.rs", code)]));
         assert_eq!(found, ["state/src/a.rs:1: use a row of state/src/format/feature.rs"]);
     }
 }

@@ -281,8 +281,8 @@ async fn a_launch_that_fails_by_this_node_is_no_failure_of_the_job() {
     for id in 1..=4 {
         leader.want(id, vec![job(id, "sleep 300")]).await;
         let report = leader.phase(TaskPhase::Lost).await;
-        let expect =
-            "the task could not be launched: cannot create the task directory: Not a directory";
+        // The state machine recognizes a failed launch by this prefix, so it must not be reworded.
+        let expect = "it could not be launched: cannot create the task directory: Not a directory";
         assert!(report.message.starts_with(expect), "{}", report.message);
     }
     // Each waits longer: 0, 200, 400 and 800 ms.
