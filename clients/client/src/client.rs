@@ -145,7 +145,14 @@ impl Client {
                             self.turn_away(&status);
                             status.into()
                         }
-                        Ok(Err(status)) => return Err(status.into()),
+                        Ok(Err(status)) => {
+                            // A rejected request may not have reached the log, which accepts only request 1 from a
+                            // client that it does not know.
+                            if self.seq == 1 {
+                                (self.id, self.seq) = (random_id(), 0);
+                            }
+                            return Err(status.into());
+                        }
                         // What was said before says more than that it took too long to say it again.
                         Err(_) => {
                             let silent = CallError::Silent { addr };

@@ -14,9 +14,7 @@ use super::format::{format_of, of_ending};
 use super::origin::Origin;
 use super::sbatch::{self, Flags, Script};
 use super::schema::Schema;
-use super::{
-    FileError, FillerFile, Format, JobFile, Kind, Problem, explain, lines, lints, syntax, typed,
-};
+use super::{FileError, Format, Kind, Problem, explain, lines, lints, syntax, typed};
 
 /// The maximum size of a local file. A fabric of 65,536 nodes listed one by one is about half as large.
 const MAX_BYTES: u64 = 32 << 20;
@@ -204,10 +202,9 @@ impl Source {
     }
 
     /// The warnings for a valid job, one line each.
-    pub fn job_notes(&self) -> Vec<String> {
+    pub(crate) fn job_notes(&self, schema: &Schema) -> Vec<String> {
         let Some(script) = &self.script else {
-            let schema = Schema::of::<JobFile>(Kind::Job);
-            return self.file_notes(&schema, &["working_dir", "output", "error"]);
+            return self.file_notes(schema, &["working_dir", "output", "error"]);
         };
         let mut found = Vec::new();
         lints::lookalikes(&self.tree, "", &mut found);
@@ -222,13 +219,8 @@ impl Source {
         notes
     }
 
-    /// The warnings for a valid filler, one line each.
-    pub fn filler_notes(&self) -> Vec<String> {
-        self.file_notes(&Schema::of::<FillerFile>(Kind::Filler), &["working_dir"])
-    }
-
     /// The warnings for a file whose top-level keys `paths` contain paths.
-    fn file_notes(&self, schema: &Schema, paths: &[&str]) -> Vec<String> {
+    pub(crate) fn file_notes(&self, schema: &Schema, paths: &[&str]) -> Vec<String> {
         let mut found = lints::in_env(&self.tree, schema);
         if let Some((text, Format::Yaml)) = &self.text {
             found.extend(lints::joined_command(&self.tree, text));

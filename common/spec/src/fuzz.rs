@@ -17,7 +17,7 @@ pub fn job(bytes: &[u8]) {
 pub fn filler(bytes: &[u8]) {
     for format in FORMATS {
         check(Source::from_bytes("filler", bytes, format).and_then(|source| {
-            FillerFile::spec(&source, Path::new("~")).map(|_| source.filler_notes())
+            FillerFile::spec(&source, Path::new("~")).map(|_| crate::review_filler(&source))
         }));
     }
 }

@@ -50,7 +50,7 @@ pub use job::{JobFile, plan_spec};
 pub use kind::Kind;
 pub use lints::begins_with_home;
 pub use moment::Moment;
-pub use review::review;
+pub use review::{review, review_filler};
 pub use sbatch::{Export, Flags, Script, label};
 pub use schemas::schema;
 

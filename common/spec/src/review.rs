@@ -1,9 +1,9 @@
-//! Checks a valid job for settings that would lose data or surprise its user.
+//! Checks a valid job or filler for settings that would lose data or surprise its user.
 
 use rowen_api::v1::JobSpec;
 use rowen_text::pattern::unfilled_letters;
 
-use crate::{FileError, Source};
+use crate::{FileError, FillerFile, JobFile, Kind, Source, schema::Schema};
 
 /// Rejects a job that would overwrite the output of other jobs. Otherwise, returns its warnings, one line each.
 pub fn review(source: &Source, spec: &JobSpec) -> Result<Vec<String>, FileError> {
@@ -11,7 +11,7 @@ pub fn review(source: &Source, spec: &JobSpec) -> Result<Vec<String>, FileError>
     if let Some(script) = source.script() {
         script.check_open_mode(spec).map_err(|problem| FileError::new(file, vec![problem]))?;
     }
-    let mut notes = source.job_notes();
+    let mut notes = source.job_notes(&Schema::of::<JobFile>(Kind::Job));
     for (field, pattern) in [("output", &spec.output), ("error", &spec.error)] {
         notes.extend(unfilled_letters(pattern).into_iter().map(|letter| {
             format!(
@@ -20,4 +20,9 @@ pub fn review(source: &Source, spec: &JobSpec) -> Result<Vec<String>, FileError>
         }));
     }
     Ok(notes)
+}
+
+/// The warnings for a valid filler, one line each.
+pub fn review_filler(source: &Source) -> Vec<String> {
+    source.file_notes(&Schema::of::<FillerFile>(Kind::Filler), &["working_dir"])
 }

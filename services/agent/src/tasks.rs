@@ -211,7 +211,8 @@ impl Tasks {
         let (dir, spec, ports) = match self.prepare(key, core, gpus) {
             Ok(prepared) => prepared,
             Err(error) => {
-                let message = format!("the task could not be launched: {error:#}");
+                // The state machine recognizes a failed launch by this prefix.
+                let message = format!("it could not be launched: {error:#}");
                 self.failures.tell(key, message, self.events.clone());
                 return 0;
             }

@@ -29,6 +29,10 @@ impl Error {
         Error::new(StatusCode::BAD_REQUEST, "invalid_argument", format!("{field}: {problem}"))
     }
 
+    pub(crate) fn is_unavailable(&self) -> bool {
+        self.status == StatusCode::SERVICE_UNAVAILABLE
+    }
+
     pub(crate) fn internal(error: impl Display) -> Error {
         Error::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", error.to_string())
     }

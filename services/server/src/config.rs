@@ -121,10 +121,13 @@ impl Config {
         }
         self.login.as_ref().map_or(Ok(()), Login::validate)?;
         if self.archive_retain == 0 {
-            return Err("archive_retain: is 0; keep at least 1 period".into());
+            return Err("archive_retain: must be at least 1".into());
         }
         if timing.tick_ms == 0 || timing.tick_ms > 60_000 {
-            return Err(format!("timing.tick_ms: is {}; choose 1 to 60000", timing.tick_ms));
+            return Err(format!(
+                "timing.tick_ms: {} is out of range; use 1 to 60000",
+                timing.tick_ms
+            ));
         }
         Ok(())
     }

@@ -113,6 +113,8 @@ features! {
         Users,
     }
     4 => {
+        /// The leader accepts REST requests that a follower forwards. Apply does not depend on this.
+        RestForwarding,
         /// A job can have an accounting label that is not its tenant.
         AccountLabels,
         /// A lease costs the prices that were announced for its time, and not those in force at its purchase.

@@ -70,7 +70,9 @@ pub(super) async fn apply(session: &mut Session, jobs: JobIdsArgs, action: Actio
         Selection::Filter(filter) => (Vec::new(), Some(filter.clone())),
     };
     let change = Some(action.change.clone());
-    let request = ChangeJobsRequest { request: session.client.request_id(), ids, filter, change };
+    // The log records an ID for each job instead of this one, so it must not use up a number of the session's client.
+    let request = Some(rowen_api::v1::RequestId { client: rowen_client::random_id(), seq: 1 });
+    let request = ChangeJobsRequest { request, ids, filter, change };
     let mut results = Vec::new();
     let received = match receive(&mut session.client, &request, &mut results).await {
         Err(error) if results.is_empty() && is_unsupported(&error) => {

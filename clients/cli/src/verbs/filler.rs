@@ -170,9 +170,9 @@ pub(super) fn run(global: &GlobalArgs, verb: FillerVerb) -> Outcome {
 }
 
 /// Validates a filler file, and prints its warnings.
-fn reviewed(source: &Source, cwd: &std::path::Path) -> anyhow::Result<FillerSpec> {
+fn reviewed(source: &Source, cwd: &std::path::Path) -> Result<FillerSpec, rowen_spec::FileError> {
     let spec = FillerFile::spec(source, cwd)?;
-    source.filler_notes().iter().for_each(rowen_terminal::note);
+    rowen_spec::review_filler(source).iter().for_each(rowen_terminal::note);
     Ok(spec)
 }
 

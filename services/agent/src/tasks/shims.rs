@@ -109,7 +109,8 @@ pub(super) fn launch(
                 let _ = events.send(Event::Task(key, end)).await;
             }
             Err(error) => {
-                let message = format!("the task could not be launched: {error:#}");
+                // The state machine recognizes a failed launch by this prefix.
+                let message = format!("it could not be launched: {error:#}");
                 match dir.join(spec::SPEC_FILE).exists() {
                     true => task_dir::record_end(&dir, LAUNCH_FAILED, &message, true),
                     false => drop(fs::remove_dir_all(&dir)), // no shim was started there

@@ -54,7 +54,9 @@ async fn deploy_filler(
     file: Upload<FillerFile>,
 ) -> Result<Warned<Json<FillerChangedView>>> {
     let (spec, warnings) = file
-        .read(|source, directory| Ok((FillerFile::spec(source, directory)?, source.filler_notes())))
+        .read(|source, directory| {
+            Ok((FillerFile::spec(source, directory)?, rowen_spec::review_filler(source)))
+        })
         .await?;
     let name = spec.name.clone();
     let request = v1::DeployFillerRequest {

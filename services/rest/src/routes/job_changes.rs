@@ -1,5 +1,7 @@
 //! Cancels, requeues, holds, releases, signals and changes jobs, one at a time or in bulk.
 
+use std::collections::BTreeSet;
+
 use rowen_api::v1::{self, change_job_request::Change, change_jobs_request::Change as BulkChange};
 use rowen_views::{ErrorDetail, ErrorView, JobChangedView, JobResultView, JobResultsView};
 use schemars::JsonSchema;
@@ -16,6 +18,7 @@ use crate::{
 
 /// The maximum number of jobs that a request may name, after ranges are expanded.
 const MAX_JOBS: usize = 100_000;
+const MAX_RETRIES: u32 = 3;
 
 pub(super) fn add(api: &mut Api) {
     api.tag = "Jobs";
@@ -140,7 +143,8 @@ struct JobChangesRequest {
     /// The jobs to change.
     #[serde(default)]
     jobs: Vec<JobReference>,
-    /// Selects active jobs. An empty filter selects all of your jobs.
+    /// Selects active jobs. An empty filter selects all of your jobs. If you repeat the request, the filter also selects
+    /// jobs that were submitted in the meantime, even with the same idempotency key.
     filter: Option<JobFilter>,
     /// What to do with each job.
     action: JobAction,
@@ -158,7 +162,7 @@ enum JobReference {
 #[serde(default, deny_unknown_fields)]
 struct JobFilter {
     /// Select this user's jobs instead of your own.
-    user: String,
+    user: Option<String>,
     /// Select only jobs with this name. The wildcards `*` and `?` are supported.
     name: Option<String>,
     /// Select only jobs in these comma-separated states, for example `queued,holding`.
@@ -181,7 +185,12 @@ impl JobFilter {
         let states = states(self.state.iter().flat_map(|states| states.split(',')))?;
         let name = given("filter.name", self.name)?;
         Ok(v1::JobFilter {
-            choice: Some(v1::JobChoice { mine: false, user: self.user, name, states }),
+            choice: Some(v1::JobChoice {
+                mine: false,
+                user: given("filter.user", self.user)?,
+                name,
+                states,
+            }),
             tenant: given("filter.tenant", self.tenant)?,
             queue: given("filter.queue", self.queue)?,
         })
@@ -214,7 +223,8 @@ async fn change_jobs(
     };
     let ids = body.jobs.into_iter().flat_map(|job| match job {
         JobReference::Id(id) => vec![id.to_string()],
-        JobReference::Text(text) => rowen_spec::expand_tasks(text),
+        JobReference::Text(text) if is_array_task(&text) => rowen_spec::expand_tasks(text),
+        JobReference::Text(name) => vec![name],
     });
     let request = v1::ChangeJobsRequest {
         request: call.request.clone(),
@@ -222,12 +232,35 @@ async fn change_jobs(
         filter: body.filter.map(JobFilter::message).transpose()?,
         change: Some(change),
     };
-    let mut parts = call.jobs().change_jobs(request).await?.into_inner();
-    let mut results = Vec::new();
-    while let Some(part) = parts.message().await? {
-        results.extend(part.results.into_iter().map(result));
+    let mut results: Vec<JobResultView> = Vec::new();
+    // A leader change interrupts the stream. The request ID prevents a retry from changing a job twice.
+    let mut retries = 0;
+    loop {
+        let known: BTreeSet<String> = results.iter().map(|result| result.job.clone()).collect();
+        let mut parts = call.jobs().change_jobs(request.clone()).await?.into_inner();
+        let error = loop {
+            match parts.message().await {
+                Ok(Some(part)) => results.extend(
+                    part.results.into_iter().filter(|one| !known.contains(&one.id)).map(result),
+                ),
+                Ok(None) => return Ok(Json(JobResultsView { results })),
+                Err(status) => break Error::from(status),
+            }
+        };
+        retries += 1;
+        if retries > MAX_RETRIES || !error.is_unavailable() {
+            return Err(error);
+        }
     }
-    Ok(Json(JobResultsView { results }))
+}
+
+/// Only ranges of an array's tasks are expanded, so that the expanded names stay short.
+fn is_array_task(text: &str) -> bool {
+    text.split_once("_[").is_some_and(|(array, tasks)| {
+        array.len() <= 20
+            && array.parse::<u64>().is_ok()
+            && tasks.find(']') == tasks.len().checked_sub(1)
+    })
 }
 
 fn result(result: v1::ChangeJobResult) -> JobResultView {

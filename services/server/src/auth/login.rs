@@ -152,8 +152,8 @@ impl Login {
                 let first: Vec<&str> = all.iter().take(8).map(String::as_str).collect();
                 let more = if all.len() > 8 { " and others" } else { "" };
                 format!(
-                    "none of {name}'s groups may anything: {}{more}; ask an operator to give one \
-                     a role in `login.roles`",
+                    "none of {name}'s groups has a role: {}{more}; ask an operator to add one \
+                     to `login.roles`",
                     first.join(", ")
                 )
             }
@@ -243,7 +243,7 @@ mod tests {
         };
         assert_eq!(
             refused(Some(&["/lab", "chess"])),
-            "none of ann's groups may anything: /lab, chess; ask an operator to give one a role in \
+            "none of ann's groups has a role: /lab, chess; ask an operator to add one to \
              `login.roles`"
         );
         assert!(

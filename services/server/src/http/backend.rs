@@ -14,6 +14,7 @@ use axum::{
     http::{HeaderMap, Method, Request, Response, Uri, Version, header, request::Parts},
 };
 use http_body_util::{BodyExt as _, Full};
+use rowen_state::Feature;
 use rowen_tls::Connector;
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::{
@@ -122,6 +123,13 @@ impl Backend {
         let (Some(leader), Some(caller)) = (rowen_api::leader(&status), &call.caller) else {
             return Err(status);
         };
+        // An older leader would neither recognize the caller's certificate nor scope its idempotency key.
+        if !self.server.view().has(Feature::RestForwarding) {
+            return Err(Status::unavailable(format!(
+                "requests cannot be forwarded until all replicas are upgraded; {}",
+                status.message()
+            )));
+        }
         let mut request = call.request();
         request.headers_mut().insert(forwarded::HEADER, forwarded::describe(caller)?);
         tokio::select! {

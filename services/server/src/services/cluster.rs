@@ -130,7 +130,7 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
         };
         if !members.iter().any(|status| status.member.id == to && status.voter) {
             return Err(Status::not_found(format!(
-                "to: replica {to} is not a voter; see `rowen cluster status`"
+                "to: {to} is not a voter; see `rowen cluster status`"
             )));
         }
         let asked = self.0.replica.transfer_leadership(to).await;

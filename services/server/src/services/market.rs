@@ -43,7 +43,10 @@ impl MarketApi {
             })
             .await?
         {
-            return Err(Status::failed_precondition(Refusal::from(NoSale::Taken).to_string()));
+            return Err(refusal_status(
+                &NoSale::Taken.into(),
+                Words::new(&self.0.view(), principal.reader()),
+            ));
         }
         Ok(())
     }

@@ -8,6 +8,7 @@ use rowen_api::v1::{
 };
 use rowen_raft::task;
 use rowen_state::{Command, Job, JobChange, JobId, RequestId};
+use sha2::{Digest as _, Sha256};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Code, Status};
@@ -15,6 +16,7 @@ use tonic::{Code, Status};
 use super::{
     change,
     choice::{self, Choice},
+    lookup,
     tenant::Seen,
 };
 use crate::{
@@ -26,6 +28,8 @@ use crate::{
 
 /// The maximum number of IDs in a request. A filter may select more jobs.
 const MAX_IDS: usize = 100_000;
+/// The maximum number of jobs for which an idempotent change is deduplicated.
+const MAX_REMEMBERED: usize = 1_000;
 /// How many entries are proposed at a time.
 const IN_FLIGHT: usize = 256;
 
@@ -53,10 +57,8 @@ pub(super) async fn start(
         return Err(Status::invalid_argument(message));
     }
     let (change, is_filtered) = (sent("change", change)?, filter.is_some());
-    // Remembering a response for each of very many jobs would exhaust the limit on recent clients.
     let request = convert::request_id(request).map_err(invalid)?;
-    let request = request.filter(|_| !(is_filtered && is_idempotent(&change)));
-    let change = change_from_proto(change);
+    let (is_idempotent, change) = (is_idempotent(&change), change_from_proto(change));
     let view = server.read().await?;
     change::check(&view, &principal, &change)?;
     let permit = server.limits.take(Limited::Questions, &principal)?;
@@ -75,6 +77,9 @@ pub(super) async fn start(
         targets
     })
     .await?;
+
+    // Remembering a response for each of very many jobs would exhaust the limit on recent clients.
+    let request = request.filter(|_| !is_idempotent || targets.len() <= MAX_REMEMBERED);
 
     // The queue is unbounded so that the change finishes even if the client stops reading. `targets` limits its size.
     let (sender, receiver) = mpsc::unbounded_channel();
@@ -106,8 +111,9 @@ async fn apply(
     Target { label: id, command, .. }: Target,
 ) -> Result<v1::ChangeJobResult, Status> {
     // The ID depends on the job and not on its position, because a retry may select fewer jobs.
+    let job = hex::encode(&Sha256::digest(&id)[..12]);
     let request = request.map(|RequestId { client, seq }| RequestId {
-        client: format!("{client}:{seq}:{id}"),
+        client: format!("{client}:{seq}:{job}"),
         seq: 1,
     });
     let done = match command {
@@ -135,11 +141,15 @@ fn named(server: &Server, seen: &Seen<'_>, ids: Vec<String>, change: &JobChange)
     let own = seen.principal.tenant().into_iter().flat_map(|_| seen.view.jobs().values());
     let own: BTreeMap<u64, &Job> =
         own.filter(|job| seen.has(job)).map(|job| (job.number, job)).collect();
-    let target = |label: String| {
-        let job = match label.parse().ok().and_then(|number| own.get(&number)) {
-            Some(job) => Ok((*job).clone()),
-            None => change::find(server, seen, &label),
+    let cached = |label: &str| {
+        let Some((array, index)) = label.split_once('_') else {
+            return own.get(&label.parse().ok()?).map(|job| (*job).clone());
         };
+        let array = own.get(&array.parse().ok()?).filter(|job| job.array.is_some())?;
+        lookup::task(server.replica.archive(), seen.view, array, index.parse().ok()?).ok()?
+    };
+    let target = |label: String| {
+        let job = cached(&label).map_or_else(|| change::find(server, seen, &label), Ok);
         let child = job.as_ref().ok().filter(|job| !job.spec.control.after.is_empty());
         let child = child.map(Job::turn);
         let command = job.and_then(|job| {

@@ -16,6 +16,9 @@ use crate::{
     server::Server,
 };
 
+/// Apply enforces the exact limits. This one bounds the copies that a bulk change makes before that.
+const MAX_TEXT_BYTES: usize = 512;
+
 /// Applies the checks that do not depend on the job.
 pub(super) fn check(
     view: &Cluster,
@@ -23,6 +26,13 @@ pub(super) fn check(
     change: &JobChange,
 ) -> Result<(), Status> {
     let JobChange::Set(Settings { name, queue, .. }) = change else { return Ok(()) };
+    for (field, value) in [("name", name), ("queue", queue)] {
+        if value.as_ref().is_some_and(|value| value.len() > MAX_TEXT_BYTES) {
+            return Err(Status::invalid_argument(format!(
+                "{field}: is too long; use a shorter name"
+            )));
+        }
+    }
     name.as_deref().map_or(Ok(()), check_name)?;
     let is_foreign = |queue: &str| view.tenant_of_queue(queue) != principal.tenant();
     if queue.as_deref().is_some_and(is_foreign) && is_buyer(view, principal) {

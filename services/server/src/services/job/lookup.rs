@@ -66,7 +66,12 @@ pub(super) fn cursor(archive: &Archive, seen: &Seen<'_>, number: u64) -> Result<
 }
 
 /// A task of an array: its row, its record in the archive, or else what the array knows of it.
-fn task(archive: &Archive, view: &Cluster, array: &Job, index: u32) -> Result<Option<Job>, Status> {
+pub(super) fn task(
+    archive: &Archive,
+    view: &Cluster,
+    array: &Job,
+    index: u32,
+) -> Result<Option<Job>, Status> {
     if let Some(row) = view.task_of(array.id, index) {
         return Ok(Some(row.clone()));
     }
