@@ -56,7 +56,7 @@ fn a_job_runs_from_submission_to_history_through_a_follower() {
     });
     assert_eq!(column(&logs.into(), "text"), json!(["out"]));
     assert_eq!(events, curl.get("/v1/jobs/1/events").lines());
-    assert_eq!(events.last().unwrap()["why"]["event"], "completed");
+    assert_eq!(events.last().unwrap()["why"]["event"], "ended");
     let sse = curl.header("Accept: text/event-stream").get("/v1/jobs/1/logs?stream=stderr").body;
     assert!(sse.contains(r#""text":"err""#) && sse.ends_with("event: end\ndata: {}\n\n"), "{sse}");
     assert_eq!(curl.get("/v1/history").json(), group.json(&["job", "history"]));

@@ -65,8 +65,12 @@ fn a_follower_serves_each_caller_with_its_own_permissions() {
     group.ok(&["price", "set", "H100", "--kind", "on-demand", "--per-gpu-hour", "2"]);
     group.ok(&["buyer", "set", "acme", "--credit", "100"]);
     let token = |role: &str| {
-        let tenant: &[&str] = if role == "buyer" { &["--tenant", "acme"] } else { &[] };
-        let token = group.ok(&[&["token", "create", role, "--role", role], tenant].concat());
+        let owner: &[&str] = match role {
+            "buyer" => &["--tenant", "acme"],
+            "submitter" => &["--user", "ann"],
+            _ => &[],
+        };
+        let token = group.ok(&[&["token", "create", role, "--role", role], owner].concat());
         let curl = anonymous.header(&format!("Authorization: Bearer {token}"));
         wait("the token to reach the follower", 10, || {
             (curl.get("/v1/whoami").status == 200).then_some(())
