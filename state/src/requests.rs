@@ -150,6 +150,14 @@ pub(crate) enum Seen {
 }
 
 impl Cluster {
+    /// The remembered response to a request that was already applied.
+    pub fn response_to(&self, request: &RequestId) -> Option<Result<Reply, Refusal>> {
+        match self.requests.look_up(request, 0, false) {
+            Seen::Answered(answer) => Some(answer),
+            Seen::New | Seen::Expired | Seen::Full => None,
+        }
+    }
+
     /// The first remembered client whose ID starts with `prefix`.
     pub fn request_client(&self, prefix: &str) -> Option<&str> {
         let (name, _) = self.requests.clients.range(Arc::<str>::from(prefix)..).next()?;

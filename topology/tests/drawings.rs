@@ -76,7 +76,7 @@ fn an_nvlink_domain_over_two_blocks_is_cut_and_reported() {
                 block b1-leaf: 8 free of 8
                   node node3: 4 free of 4
                   node node4: 4 free of 4
-            ! NVLink domain nvl1 reaches over several blocks: b0-leaf and b1-leaf
+            ! NVLink domain nvl1 spans several blocks: b0-leaf and b1-leaf
         "#]],
     );
 }
@@ -155,19 +155,19 @@ fn irregularities() {
     irregular(
         |record| _ = record.leafs[2].spines.pop(),
         expect![[r#"
-        leaf l2 does not reach s2, which most of its siblings do
-    "#]],
+            leaf l2 is not connected to s2, unlike most of its siblings
+        "#]],
     );
     irregular(
         |record| record.leafs[2].spines.clear(),
         expect![[r#"
-        leaf l2 reaches no spine, though others do
-    "#]],
+            leaf l2 is not connected to any spine, unlike other leaf switches
+        "#]],
     );
     irregular(
         |record| _ = record.nodes[3].leafs.remove(1),
         expect![[r#"
-            in rack r1, n4 without rail 1, which most others have
+            in rack r1, rail 1 is missing on n4, but present on most other nodes
         "#]],
     );
     irregular(
@@ -180,7 +180,7 @@ fn irregularities() {
             record.nodes[0].leafs[1] = "x1".to_owned();
         },
         expect![[r#"
-            in rack r1, the leafs of n1 are l[0,2-3],x1, those of others l[0-3]
+            in rack r1, the leaf switches of n1 are l[0,2-3],x1, but other nodes use l[0-3]
         "#]],
     );
     irregular(
@@ -194,7 +194,7 @@ fn irregularities() {
         },
         expect![[r#"
             leaf spare has no nodes
-            no leaf reaches spine s9
+            spine s9 is not connected to any leaf switch
         "#]],
     );
     // Of two nodes with 4 and 3 rails the one with fewer lacks something.
@@ -204,7 +204,7 @@ fn irregularities() {
             record.nodes[0].leafs.truncate(3);
         },
         expect![[r#"
-            in rack r1, n1 without rail 3, which most others have
+            in rack r1, rail 3 is missing on n1, but present on most other nodes
         "#]],
     );
 }
@@ -300,13 +300,13 @@ fn one_line_a_rack() {
 fn drawings_that_cannot_be_read_name_the_line() {
     let error = |text: &str| drawing::parse(text).unwrap_err().to_string();
     expect![[r#"
-        line 1: cannot read "block b0 node1 x8"; write block NAME: node[1-8] x8
-        line 2: cannot read "node1"; write nodes, GPUs and perhaps a model: node[1-8] x8 H100
-        line 1: cannot read "node1 x8 H100 H200"; write nodes, GPUs and perhaps a model: node[1-8] x8 H100
-        line 1: a bracket without its partner in "node[1-"; write names like node[1-8,12]
-        line 2: unknown node "node2"; draw its block first
-        nodes[1].name: node "node1" is named twice; keep one
-        nodes[0]: the fabric has no nodes; name at least one node"#]].assert_eq(
+        line 1: cannot parse "block b0 node1 x8"; use block NAME: node[1-8] x8
+        line 2: cannot parse "node1"; specify nodes, a GPU count and an optional model: node[1-8] x8 H100
+        line 1: cannot parse "node1 x8 H100 H200"; specify nodes, a GPU count and an optional model: node[1-8] x8 H100
+        line 1: unmatched bracket in "node[1-"; use a host list such as node[1-8,12]
+        line 2: unknown node "node2"; define its block first
+        nodes[1].name: duplicate node "node1"; remove the duplicate
+        nodes[0]: the fabric has no nodes; add at least one node"#]].assert_eq(
         &[
             error("block b0 node1 x8"),
             error("\nblock b0: node1"),

@@ -51,30 +51,30 @@ fn slurm_trees() {
         Format::Slurm,
         SLURM_TREE,
         &expect![[r#"
-        site core: 80 free of 80
-          pod spine1: 64 free of 64
-            block leaf1: 32 free of 32
-              node n1: 8 free of 8
-              node n2: 8 free of 8
-              node n3: 8 free of 8
-              node n4: 8 free of 8
-            block leaf2: 32 free of 32
-              node n5: 8 free of 8
-              node n6: 8 free of 8
-              node n7: 8 free of 8
-              node n8: 8 free of 8
-          pod spine2: 16 free of 16
-            block leaf3: 16 free of 16
-              node n09: 8 free of 8
-              node n10: 8 free of 8
-        site hall2: 24 free of 24
-          pod hall2: 24 free of 24
-            block far: 24 free of 24
-              node m1: 8 free of 8
-              node m2: 8 free of 8
-              node m3: 8 free of 8
-        noted: empty has neither nodes nor switches: left out
-    "#]],
+            site core: 80 free of 80
+              pod spine1: 64 free of 64
+                block leaf1: 32 free of 32
+                  node n1: 8 free of 8
+                  node n2: 8 free of 8
+                  node n3: 8 free of 8
+                  node n4: 8 free of 8
+                block leaf2: 32 free of 32
+                  node n5: 8 free of 8
+                  node n6: 8 free of 8
+                  node n7: 8 free of 8
+                  node n8: 8 free of 8
+              pod spine2: 16 free of 16
+                block leaf3: 16 free of 16
+                  node n09: 8 free of 8
+                  node n10: 8 free of 8
+            site hall2: 24 free of 24
+              pod hall2: 24 free of 24
+                block far: 24 free of 24
+                  node m1: 8 free of 8
+                  node m2: 8 free of 8
+                  node m3: 8 free of 8
+            noted: empty has no nodes or child switches and was skipped
+        "#]],
     );
 }
 
@@ -84,26 +84,26 @@ fn slurm_blocks() {
         Format::Slurm,
         SLURM_BLOCK,
         &expect![[r#"
-        site default: 88 free of 88
-          pod default: 88 free of 88
-            block b1: 32 free of 32
-              node n01: 8 free of 8
-              node n02: 8 free of 8
-              node n03: 8 free of 8
-              node n04: 8 free of 8
-            block b2: 32 free of 32
-              node n05: 8 free of 8
-              node n06: 8 free of 8
-              node n07: 8 free of 8
-              node n08: 8 free of 8
-            block b3: 24 free of 24
-              node n09: 8 free of 8
-              node n10: 8 free of 8
-              node n11: 8 free of 8
-        noted: BlockSizes 8, 16 say how to plan, and nothing of cables: the blocks keep their order, and get no switch above them
-        noted: b3 has 3 nodes, fewer than the base block size 4
-        noted: b4 is a block without nodes: left out
-    "#]],
+            site default: 88 free of 88
+              pod default: 88 free of 88
+                block b1: 32 free of 32
+                  node n01: 8 free of 8
+                  node n02: 8 free of 8
+                  node n03: 8 free of 8
+                  node n04: 8 free of 8
+                block b2: 32 free of 32
+                  node n05: 8 free of 8
+                  node n06: 8 free of 8
+                  node n07: 8 free of 8
+                  node n08: 8 free of 8
+                block b3: 24 free of 24
+                  node n09: 8 free of 8
+                  node n10: 8 free of 8
+                  node n11: 8 free of 8
+            noted: BlockSizes 8, 16 describe scheduling, not cabling: the blocks keep their order and have no parent switch
+            noted: b3 has 3 nodes, fewer than the base block size 4
+            noted: b4 is a block without nodes and was skipped
+        "#]],
     );
 }
 
@@ -113,28 +113,28 @@ fn ibnetdiscover_finds_rails_racks_and_what_differs() {
         Format::Ibnetdiscover,
         IBNETDISCOVER,
         &expect![[r#"
-        site default: 64 free of 64
-          pod S-[01-02]: 64 free of 64
-            block L-01-01,L-02-01,L-03-01: 16 free of 16
-              node a1-n1: 8 free of 8
-              node a1-n2: 8 free of 8
-            block L-01-02,L-02-02,L-03-02: 24 free of 24
-              node a2-n1: 8 free of 8
-              node a2-n2: 8 free of 8
-              node a2-n3: 8 free of 8
-            block L-01-03,L-03-03: 24 free of 24
-              node a3-n1: 8 free of 8
-              node a3-n2: 8 free of 8
-              node a3-n3: 8 free of 8
-        irregular: leaf L-02-02 does not reach S-02, which most of its siblings do
-        irregular: the NICs of a2-n1 are swapped: one after the other on rails 0, 2, 1
-        irregular: rack a3 has no leaf for rail 1, by its siblings' names L-02-03
-        irregular: leaf L-03-01 reaches S-01 at 400 Gb/s, where most have 800
-        irregular: the link of leaf L-01-02 to a2-n3 is degraded
-        noted: a2-n3 has a cable of 200 Gb/s to L-01-02, where most have 400
-        noted: rack a1 has 3 HCAs without a host name on L-01-01,L-02-01,L-03-01, ports 3: their machines are left out until they have names
-        noted: ufm has 1 HCAs where others on L-01-02 have 3: left out as a service machine; to keep it, name it in --nodes
-    "#]],
+            site default: 64 free of 64
+              pod S-[01-02]: 64 free of 64
+                block L-01-01,L-02-01,L-03-01: 16 free of 16
+                  node a1-n1: 8 free of 8
+                  node a1-n2: 8 free of 8
+                block L-01-02,L-02-02,L-03-02: 24 free of 24
+                  node a2-n1: 8 free of 8
+                  node a2-n2: 8 free of 8
+                  node a2-n3: 8 free of 8
+                block L-01-03,L-03-03: 24 free of 24
+                  node a3-n1: 8 free of 8
+                  node a3-n2: 8 free of 8
+                  node a3-n3: 8 free of 8
+            irregular: leaf L-02-02 is not connected to S-02, unlike most of its siblings
+            irregular: the NICs of a2-n1 are swapped: in NIC order, they are on rails 0, 2, 1
+            irregular: rack a3 has no leaf switch for rail 1 (probably L-02-03, based on the names of its siblings)
+            irregular: leaf L-03-01 is connected to S-01 at 400 Gb/s, but most links run at 800
+            irregular: the link from leaf L-01-02 to a2-n3 is degraded
+            noted: a2-n3 has a 200 Gb/s link to L-01-02, but most links run at 400
+            noted: rack a1 has 3 HCAs without a host name on L-01-01,L-02-01,L-03-01, ports 3; their machines were skipped
+            noted: ufm has 1 HCAs, but other hosts on L-01-02 have 3; it was skipped as a service host (list it in --nodes to keep it)
+        "#]],
     );
     let imported = import(Format::Ibnetdiscover, IBNETDISCOVER, &Options::default()).unwrap();
     let record = imported.inventory.expand().unwrap();
@@ -151,25 +151,25 @@ fn topograph_models() {
         Format::Topograph,
         TOPOGRAPH,
         &expect![[r#"
-        site core: 56 free of 56
-          pod spine-1: 40 free of 40
-            block leaf-1: 24 free of 24
-              nvlink nvl-a-1: 24 free of 24
-                node t11: 8 free of 8
-                node t12: 8 free of 8
-                node t14: 8 free of 8
-            block leaf-2: 16 free of 16
-              nvlink nvl-a-2: 16 free of 16
-                node t21: 8 free of 8
-                node t22: 8 free of 8
-          pod spine-2: 16 free of 16
-            block leaf-3: 16 free of 16
-              nvlink nvl-b: 16 free of 16
-                node t31: 8 free of 8
-                node t32: 8 free of 8
-        noted: leaf-4 has neither nodes nor switches: left out
-        noted: nvl-a is an accelerator domain of several parts: nvl-a-[1-2] are imported as NVLink domains, itself as failure domain
-    "#]],
+            site core: 56 free of 56
+              pod spine-1: 40 free of 40
+                block leaf-1: 24 free of 24
+                  nvlink nvl-a-1: 24 free of 24
+                    node t11: 8 free of 8
+                    node t12: 8 free of 8
+                    node t14: 8 free of 8
+                block leaf-2: 16 free of 16
+                  nvlink nvl-a-2: 16 free of 16
+                    node t21: 8 free of 8
+                    node t22: 8 free of 8
+              pod spine-2: 16 free of 16
+                block leaf-3: 16 free of 16
+                  nvlink nvl-b: 16 free of 16
+                    node t31: 8 free of 8
+                    node t32: 8 free of 8
+            noted: leaf-4 has no nodes or child switches and was skipped
+            noted: nvl-a is an accelerator domain with sub-domains: nvl-a-[1-2] were imported as NVLink domains, and the parent as a failure domain
+        "#]],
     );
 }
 
@@ -179,16 +179,16 @@ fn nccl_topologies() {
         Format::Nccl,
         NCCL,
         &expect![[r#"
-        site default: 3 free of 3
-          pod default: 3 free of 3
-            block default: 3 free of 3
-              node node1: 3 free of 3
-        numa 0: [GPU0 mlx5_0] [GPU1 mlx5_1]
-        numa 1: [GPU2]
-        3 of 3 pairs of GPUs are joined by NVLink
-        noted: GPU2 has NVLinks for 32 where others have 34
-        noted: GPU2 has its nearest NIC over SYS, others over PIX
-    "#]],
+            site default: 3 free of 3
+              pod default: 3 free of 3
+                block default: 3 free of 3
+                  node node1: 3 free of 3
+            numa 0: [GPU0 mlx5_0] [GPU1 mlx5_1]
+            numa 1: [GPU2]
+            3 of 3 GPU pairs are connected by NVLink
+            noted: GPU2 has 32 NVLink connections, but other GPUs have 34
+            noted: GPU2 reaches its nearest NIC over SYS, but other GPUs use PIX
+        "#]],
     );
 }
 
@@ -198,17 +198,17 @@ fn nvidia_smi_matrices() {
         Format::NvidiaSmi,
         NVIDIA_SMI,
         &expect![[r#"
-        site default: 4 free of 4
-          pod default: 4 free of 4
-            block default: 4 free of 4
-              node node1: 4 free of 4
-        numa 0: [GPU0 GPU1 mlx5_0]
-        numa 1: [GPU2 GPU3 mlx5_3]
-        6 of 6 pairs of GPUs are joined by NVLink
-        noted: GPU1 has its nearest NIC over PXB, others over PIX
-        noted: GPU2 has NVLinks for 48 where others have 54
-        noted: GPU3 has NVLinks for 48 where others have 54
-    "#]],
+            site default: 4 free of 4
+              pod default: 4 free of 4
+                block default: 4 free of 4
+                  node node1: 4 free of 4
+            numa 0: [GPU0 GPU1 mlx5_0]
+            numa 1: [GPU2 GPU3 mlx5_3]
+            6 of 6 GPU pairs are connected by NVLink
+            noted: GPU1 reaches its nearest NIC over PXB, but other GPUs use PIX
+            noted: GPU2 has 48 NVLink connections, but other GPUs have 54
+            noted: GPU3 has 48 NVLink connections, but other GPUs have 54
+        "#]],
     );
     let imported = import(Format::NvidiaSmi, NVIDIA_SMI, &Options::default()).unwrap();
     let inside = imported.inside.unwrap();
@@ -272,30 +272,30 @@ fn refused_with_line_field_and_fix() {
         out.push_str(&format!("{}: {error}\n", format.as_str()));
     }
     expect![[r#"
-        slurm: no switch and no block is described; write SwitchName=leaf1 Nodes=node[1-8] or BlockName=b1 Nodes=node[1-8]
-        slurm: line 1: Switches: unknown switch "b"; describe b on a line of its own or correct the name
-        slurm: line 1: Nodes: a bracket without its partner in "n[1-2"; write names like node[1-8,12]
-        slurm: line 3: Colour: not a key of topology.conf here; the keys are SwitchName, Switches, Nodes, LinkSpeed, BlockName, BlockSizes
-        slurm: line 1: Switches: switch a is above itself, or deeper than 16 tiers; take one entry of the circle out
-        slurm: line 2: BlockName: switches and blocks in one file; a topology.conf is of one plugin: keep one kind
-        slurm: line 2: Nodes: "n1" is in block a already; keep it in one block
-        slurm: line 2: BlockSizes: 12 does not follow 4; write the base block's nodes, then its multiples by powers of two: 8,16,32
-        slurm: line 1: include: not of the form Key=value; write SwitchName=leaf1 Nodes=node[1-8] or BlockName=b1 Nodes=node[1-8]
-        ibnetdiscover: no switch, and 1 HCAs without a connection; run ibnetdiscover on a host whose port is up, and give all it prints
-        ibnetdiscover: line 2: port: no port number in brackets; give the unchanged output of ibnetdiscover
-        ibnetdiscover: line 3: port: port 1 of S-1 has two cables; give the unchanged output of ibnetdiscover
-        ibnetdiscover: no HCA on any switch names a host; give the nodes names (the HCAs' node descriptions), or correct --nodes
-        ibnetdiscover: line 1: cannot read "what is this"; give the unchanged output of ibnetdiscover
-        topograph: line 3: nodes: a bracket without its partner in "n[1-"; write names like node[1-8]
+        slurm: the file defines no switches or blocks; use SwitchName=leaf1 Nodes=node[1-8] or BlockName=b1 Nodes=node[1-8]
+        slurm: line 1: Switches: unknown switch "b"; define b on its own line, or correct the name
+        slurm: line 1: Nodes: unmatched bracket in "n[1-2"; use a host list such as node[1-8,12]
+        slurm: line 3: Colour: unexpected key; valid keys are SwitchName, Switches, Nodes, LinkSpeed, BlockName and BlockSizes
+        slurm: line 1: Switches: the switches form a cycle: a -> b -> a; remove one link, for example b from the children of a
+        slurm: line 2: BlockName: the file defines both switches and blocks; a topology.conf configures one plugin, so keep only one kind
+        slurm: line 2: Nodes: "n1" is already in block a; list it in only one block
+        slurm: line 2: BlockSizes: 12 cannot follow 4; list the base block size, then its power-of-two multiples, for example 8,16,32
+        slurm: line 1: include: expected Key=value; use SwitchName=leaf1 Nodes=node[1-8] or BlockName=b1 Nodes=node[1-8]
+        ibnetdiscover: the dump contains no switches and 1 unconnected HCAs; run ibnetdiscover on a host whose port is up, and import its complete output
+        ibnetdiscover: line 2: port: expected a port number in brackets; use the unmodified output of ibnetdiscover
+        ibnetdiscover: line 3: port: port 1 of S-1 has two cables; use the unmodified output of ibnetdiscover
+        ibnetdiscover: no connected HCA has a host name; set host names in the HCAs' node descriptions, or correct --nodes
+        ibnetdiscover: line 1: cannot parse "what is this"; use the unmodified output of ibnetdiscover
+        topograph: line 3: nodes: unmatched bracket in "n[1-"; use a host list such as node[1-8]
         topograph: line 4: switch: unknown switch "c"; list it under a switch or correct the name
-        topograph: line 3: expected sequence start; a model has switches: and blocks: with nodes:
-        topograph: no switch has nodes; add nodes to the switches at the bottom
-        nccl: line 3: not XML: expected 'cpu' tag, not 'system' at 3:1; give what NCCL_TOPO_DUMP_FILE writes
-        nccl: line 1: numaid: "x" is not a whole number; write a number
-        nccl: line 1: graphs: this is a dump of NCCL's graph, not of its topology; give what NCCL_TOPO_DUMP_FILE writes
-        nccl: line 1: busid: missing; write the PCI address
-        nvidia-smi: no row for GPU1; give the unchanged output of nvidia-smi topo -m
-        nvidia-smi: line 2: GPU0: "WHAT" is no kind of path; write X, NV#, PIX, PXB, PHB, NODE or SYS
+        topograph: line 3: expected sequence start; a topograph model must contain switches: and blocks: with nodes:
+        topograph: no switch has nodes; add nodes to the leaf switches
+        nccl: line 3: invalid XML: expected 'cpu' tag, not 'system' at 3:1; use the file that NCCL writes to NCCL_TOPO_DUMP_FILE
+        nccl: line 1: numaid: "x" is not an integer; use an integer
+        nccl: line 1: graphs: this is an NCCL graph dump, not a topology dump; use the file that NCCL writes to NCCL_TOPO_DUMP_FILE
+        nccl: line 1: busid: missing; specify the PCI address
+        nvidia-smi: no row for GPU1; use the unmodified output of nvidia-smi topo -m
+        nvidia-smi: line 2: GPU0: unknown path type "WHAT"; use X, NV#, PIX, PXB, PHB, NODE or SYS
     "#]].assert_eq(&out);
 }
 

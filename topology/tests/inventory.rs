@@ -155,28 +155,28 @@ fn some(text: &str) -> Option<String> {
 
 #[test]
 fn malformed_inventories() {
-    refused(|i| i.nodes.clear(), expect!["nodes: the fabric has no nodes; name at least one node"]);
+    refused(|i| i.nodes.clear(), expect!["nodes: the fabric has no nodes; add at least one node"]);
     refused(
         |i| i.nodes[0].names = String::new(),
-        expect![[r#"nodes[0].names: an empty name in ""; write names like node[1-8,12]"#]],
+        expect![[r#"nodes[0].names: empty name in ""; use a host list such as node[1-8,12]"#]],
     );
     refused(
         |i| i.nodes[0].names = "n[1-".to_owned(),
         expect![[
-            r#"nodes[0].names: a bracket without its partner in "n[1-"; write names like node[1-8,12]"#
+            r#"nodes[0].names: unmatched bracket in "n[1-"; use a host list such as node[1-8,12]"#
         ]],
     );
     refused(
         |i| i.nodes[0].names = "n[4-1]".to_owned(),
         expect![[
-            r#"nodes[0].names: the range "4-1" runs backwards; write names like node[1-8,12]"#
+            r#"nodes[0].names: the range "4-1" is descending; use a host list such as node[1-8,12]"#
         ]],
     );
     refused(
         |i| i.nodes[0].names = "n[1-70000]".to_owned(),
-        expect![
+        expect![[
             "nodes[0].names: the list stands for more than 65536 names; write names like node[1-8,12]"
-        ],
+        ]],
     );
     refused(
         |i| i.nodes[0].names = "n1,n1".to_owned(),
@@ -235,34 +235,34 @@ fn malformed_inventories() {
     );
     refused(
         |i| i.nodes[0].rack = some("r[1-3]"),
-        expect![
+        expect![[
             "nodes[0].rack: 4 nodes cannot be shared out evenly over 3; name as many as divide the nodes, or split the group"
-        ],
+        ]],
     );
     refused(
         |i| i.nodes[0].nvlink_domain = some("d[1-8]"),
-        expect![
+        expect![[
             "nodes[0].nvlink_domain: 4 nodes cannot be shared out evenly over 8; name as many as divide the nodes, or split the group"
-        ],
+        ]],
     );
     refused(
         |i| i.nodes[0].addr = some("10.0.0.[1-2]"),
-        expect![
+        expect![[
             "nodes[0].addr: 2 addresses for 4 nodes; write one a node, for example 10.0.0.[1-8]"
-        ],
+        ]],
     );
     refused(|i| i.site = some(""), expect!["site: an empty name; write a name"]);
     refused(
         |i| _ = i.nodes[0].failure_domains.insert("rack".into(), "r1".into()),
-        expect![
+        expect![[
             "nodes[0].failure_domains.rack: rack is a failure domain by itself; use the node's own field rack"
-        ],
+        ]],
     );
     refused(
         |i| _ = i.nodes[0].failure_domains.insert("power".into(), "f[1-3]".into()),
-        expect![
+        expect![[
             "nodes[0].failure_domains.power: 4 nodes cannot be shared out evenly over 3; name as many as divide the nodes, or split the group"
-        ],
+        ]],
     );
     refused(
         |i| _ = i.nodes[0].labels.insert("key".into(), "v".repeat(318)),
@@ -312,11 +312,11 @@ fn malformed_records_from_the_wire() {
     };
     refused(
         |record| record.nodes.clear(),
-        expect!["nodes[0]: the fabric has no nodes; name at least one node"],
+        expect!["nodes[0]: the fabric has no nodes; add at least one node"],
     );
     refused(
         |record| record.nodes[3].gpu_count = 0,
-        expect!["nodes[3].gpu_count: 0 GPUs in a node; write 1 to 64, or leave out `gpu`"],
+        expect!["nodes[3].gpu_count: 0 GPUs per node is out of range; use 1 to 64, or omit `gpu`"],
     );
     refused(
         |record| record.nodes[3].leafs.push("l9".to_owned()),
@@ -324,7 +324,7 @@ fn malformed_records_from_the_wire() {
     );
     refused(
         |record| record.nodes[3].name = "n1".to_owned(),
-        expect![[r#"nodes[3].name: node "n1" is named twice; keep one"#]],
+        expect![[r#"nodes[3].name: duplicate node "n1"; remove the duplicate"#]],
     );
     refused(
         |record| record.leafs[1].spines.push("s9".to_owned()),
@@ -332,12 +332,12 @@ fn malformed_records_from_the_wire() {
     );
     refused(
         |record| _ = record.nodes[3].labels.insert("a\nb".to_owned(), String::new()),
-        expect![[r#"nodes[3].labels: the control character '\n'; leave it out"#]],
+        expect![[r#"nodes[3].labels: contains the control character '\n'; remove it"#]],
     );
     refused(
         |record| record.spines.push("a,b".to_owned()),
         expect![[
-            r#"spines[1]: the character ',' in the name "a,b"; use letters, digits and - _ . / : @"#
+            r#"spines[1]: invalid character ',' in the name "a,b"; use letters, digits and - _ . / : @"#
         ]],
     );
 }

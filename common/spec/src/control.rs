@@ -26,11 +26,22 @@ pub(super) enum OnTimeLimit {
 
 /// A comma-separated string, a list, or a single number.
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
-#[serde(untagged, expecting = "expected a string or a list; put it in quotes")]
+#[serde(untagged, expecting = "expected a quoted string or a list of strings")]
 pub(super) enum Commas {
     Text(String),
     Number(u64),
-    List(Vec<Commas>),
+    List(#[schemars(with = "Vec<Item>")] Vec<Commas>),
+}
+
+/// A string or a number.
+// OpenAPI client generators reject the recursive schema that `Commas` would otherwise have.
+#[derive(JsonSchema)]
+#[serde(untagged)]
+#[schemars(inline)]
+#[expect(dead_code, reason = "only its schema is used")]
+enum Item {
+    Text(String),
+    Number(u64),
 }
 
 impl Commas {

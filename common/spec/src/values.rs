@@ -370,8 +370,7 @@ schema_of!(MicroDollars, "Dollars", {
     "examples": ["1.25", 2]
 });
 schema_of!(Exclusive, "Exclusive", {
-    "type": ["boolean", "string"],
-    "enum": [false, true, "node", "nvlink"]
+    "anyOf": [{ "type": "boolean" }, { "type": "string", "enum": ["node", "nvlink"] }]
 });
 schema_of!(Command, "Command", {
     "type": ["array", "string"],

@@ -66,6 +66,10 @@ impl Credentials {
     pub fn with_public(dir: &Path, public: Option<&Path>) -> anyhow::Result<Credentials> {
         let stamp = stamp(dir, public);
         let key = public.map(load_public).transpose()?;
+        // The cluster itself works without a valid public certificate, so the replica still starts.
+        if let Some(Err(error)) = public.zip(key.clone()).map(|(dir, key)| unexpired(dir, key)) {
+            tracing::warn!("{error:#}");
+        }
         let loaded = load(dir, key, stamp)
             .with_context(|| format!("tls: cannot use the certificates in {}", dir.display()))?;
         let (dir, public) = (dir.to_owned(), public.map(Path::to_owned));
@@ -108,7 +112,8 @@ impl Credentials {
         let stamp = stamp(&self.dir, self.public.as_deref());
         if stamp != loaded.stamp {
             // A broken public certificate must not block the rotation of the cluster's certificate.
-            let public = self.public.as_deref().map(load_public).transpose();
+            let public =
+                self.public.as_deref().map(|dir| unexpired(dir, load_public(dir)?)).transpose();
             let public = public.unwrap_or_else(|error| {
                 tracing::warn!("keeping the previous public certificate: {error:#}");
                 loaded.public.clone()
@@ -181,9 +186,22 @@ fn load_public(dir: &Path) -> anyhow::Result<Arc<CertifiedKey>> {
         let key = PrivateKeyDer::from_pem_file(&path)
             .with_context(|| format!("cannot read a key from {}", path.display()))?;
         let provider = rustls::crypto::aws_lc_rs::default_provider();
-        anyhow::Ok(Arc::new(CertifiedKey::from_der(chain, key, &provider)?))
+        let key = CertifiedKey::from_der(chain, key, &provider);
+        anyhow::Ok(Arc::new(
+            key.context("tls.key must belong to the first certificate in tls.crt")?,
+        ))
     };
     load().with_context(|| format!("public_tls: cannot use the certificate in {}", dir.display()))
+}
+
+fn unexpired(dir: &Path, key: Arc<CertifiedKey>) -> anyhow::Result<Arc<CertifiedKey>> {
+    let (_, certificate) = x509_parser::parse_x509_certificate(key.end_entity_cert()?)?;
+    ensure!(
+        x509_parser::time::ASN1Time::now() <= certificate.validity().not_after,
+        "public_tls: the certificate in {} has expired; renew it",
+        dir.display()
+    );
+    Ok(key)
 }
 
 /// Serves the cluster's certificate to clients that ask for [`SERVER_NAME`], and the public certificate to all others.

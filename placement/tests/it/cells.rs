@@ -78,9 +78,9 @@ fn a_shape_is_taken_back_whole_from_gangs_that_have_not_had_their_minimum_run() 
     assert_eq!([wants, more].map(|job| state(&world, job)), [JobState::Holding, JobState::Queued]);
     world.agents();
     assert_eq!(state(&world, wants), JobState::Starting);
-    expect!["its GPUs are clear after 0 ms (plan at index 33)"]
+    expect!["its GPUs became free after 0 ms (plan at index 33)"]
         .assert_eq(&reason(&world.cluster, wants));
-    expect!["job 18 waits: needs 2 × 2 GPUs inside one NVLink domain; the nearest, NVLink domain a-left, can give 0 of 4 GPUs: used by queues that are guaranteed them: 4; GPUs that come free are kept for it"].assert_eq(&explain(&world.cluster, more).summary);
+    expect!["job 18 waits: needs 2 × 2 GPUs inside one NVLink domain; only 0 of 4 GPUs available in NVLink domain a-left, the best match (4 used by jobs within their guarantee); GPUs are reserved for it as they become free"].assert_eq(&explain(&world.cluster, more).summary);
     // No other queue takes the domain back, not even one that has less than it is guaranteed.
     world.agents();
     world.now_ms += 600_000;
@@ -186,9 +186,9 @@ fn a_queue_at_its_limit_stays_in_its_cells() {
     singles.iter().step_by(2).for_each(|job| world.finish(*job, 0));
     let whole = world.submit(job("lab", 2, 2, 0));
     world.settle();
-    expect![
+    expect![[
         "queue lab may have no more than it is guaranteed, and its own gangs are in the way there"
-    ]
+    ]]
     .assert_eq(&reason(&world.cluster, whole));
     let scattered = world.submit(JobSpec { time_limit_ms: Some(60_000), ..job("lab", 4, 1, 0) });
     world.settle();
@@ -243,10 +243,10 @@ fn shapes_that_do_not_fit_are_refused() {
     let mut world = world(std::slice::from_ref(&lab));
     let refused = |world: &mut World, spec| world.try_apply(Command::SetQueue(spec)).unwrap_err();
     let prod = guaranteed("prod", vec![shape(1, Level::Block, 0)]);
-    expect!["shapes: 1xblock does not fit; the fabric has 2 of that level: queue lab is guaranteed 3xnvlink; guarantee less here or there"].assert_eq(&refused(&mut world, prod.clone()));
+    expect!["field: shapes: 1xblock does not fit; the fabric has 2 domains at that level: queue lab is guaranteed 3xnvlink; guarantee fewer shapes to this queue or to others"].assert_eq(&refused(&mut world, prod.clone()));
     let mut small = lab;
     small.quota.limit_gpus = Some(8);
-    expect!["limit_gpus: 8 is less than the 12 GPUs of the guaranteed shapes; raise the limit or guarantee fewer shapes"].assert_eq(&refused(&mut world, small));
+    expect!["field: limit_gpus: 8 is less than the 12 GPUs of the guaranteed shapes; raise the limit or guarantee fewer shapes"].assert_eq(&refused(&mut world, small));
     // Both NVLink domains of lab can lie in one block, wherever they are now. Then the other block can be guaranteed
     // whole.
     world.apply(Command::SetQueue(guaranteed("lab", vec![shape(2, Level::Nvlink, 0)])));
@@ -291,11 +291,11 @@ fn a_hold_of_a_guest_gives_way() {
     let wants = (0..4).map(|_| world.submit(domain("lab"))).collect::<Vec<_>>();
     world.now_ms += 1_000;
     expect![[r#"
-        hold 2 on b1:{0, 1} b2:{0, 1}, evicting [9, 10, 11, 12] (NVLink domain b-left, guaranteed to its queue: 4 guests leave within 5000 ms)
-        hold 3 on b3:{0, 1} b4:{0, 1}, evicting [13, 14, 15, 16] (NVLink domain b-right, guaranteed to its queue: 4 guests leave within 5000 ms)
-        yield 1 to 4 (a queue is guaranteed what was held)
-        hold 4 on a1:{0, 1} a2:{0, 1}, evicting [1, 2, 3, 4] (NVLink domain a-left, guaranteed to its queue: 4 guests leave within 5000 ms)
-        hold 5 on a3:{0, 1} a4:{0, 1}, evicting [5, 6, 7, 8] (NVLink domain a-right, guaranteed to its queue: 4 guests leave within 5000 ms)
+        hold 2 on b1:{0, 1} b2:{0, 1}, evicting [9, 10, 11, 12] (NVLink domain b-left, guaranteed to its queue: evicts 4 borrowers within 5000 ms)
+        hold 3 on b3:{0, 1} b4:{0, 1}, evicting [13, 14, 15, 16] (NVLink domain b-right, guaranteed to its queue: evicts 4 borrowers within 5000 ms)
+        yield 1 to 4 (the GPUs are guaranteed to another queue)
+        hold 4 on a1:{0, 1} a2:{0, 1}, evicting [1, 2, 3, 4] (NVLink domain a-left, guaranteed to its queue: evicts 4 borrowers within 5000 ms)
+        hold 5 on a3:{0, 1} a4:{0, 1}, evicting [5, 6, 7, 8] (NVLink domain a-right, guaranteed to its queue: evicts 4 borrowers within 5000 ms)
     "#]].assert_eq(&world.plan());
     world.settle();
     assert_eq!(state(&world, guest), JobState::Queued);

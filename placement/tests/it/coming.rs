@@ -46,7 +46,7 @@ fn a_job_that_comes_again_takes_what_its_first_one_freed() {
     check(
         world.plan(),
         expect![[r#"
-            hold 2 on a1:{0}, evicting [1] (node a1: its GPUs come free anyway, within 4000 ms)
+            hold 2 on a1:{0}, evicting [1] (node a1: stopping tasks release the GPUs within 4000 ms)
         "#]],
     );
     world.settle();

@@ -33,7 +33,7 @@ fn a_dry_run_changes_nothing_and_says_what_would_happen() {
             Some(
                 5000,
             ),
-            "node n3: 4 fillers leave, losing $0.02, within 5000 ms",
+            "node n3: evicts 4 filler instances within 5000 ms, losing $0.02",
             "node n3",
         )
     "#]]
@@ -53,7 +53,7 @@ fn a_dry_run_changes_nothing_and_says_what_would_happen() {
     assert_eq!(hold.places, run.places, "the planner does what the dry run said");
     let run = dry_run(&world.cluster, &gang(3, 8, None));
     assert!(!run.fits_now && !run.fits_by_eviction && run.start_in_ms.is_none());
-    expect!["needs 3 × 8 GPUs inside one site; the nearest, site lab, can give 8 of 24 GPUs: gangs have 24; starts by 1970-01-01 00:38:45 UTC at the latest, when job 1 reaches its time limit"].assert_eq(&run.reason);
+    expect!["needs 3 × 8 GPUs inside one site; only 8 of 24 GPUs available in site lab, the best match (24 used by jobs); starts by 1970-01-01 00:38:45 UTC at the latest, when job 1 reaches its time limit"].assert_eq(&run.reason);
 }
 
 #[test]
@@ -64,8 +64,8 @@ fn why_names_the_constraint_the_change_and_the_time() {
     world.settle();
     expect![[r#"
         Explanation {
-            summary: "job 2 waits: needs 3 × 8 GPUs inside one pod; the nearest, pod p0-spine, can give 16 of 24 GPUs: gangs have 16; starts by 1970-01-01 00:38:45 UTC at the latest, when job 1 reaches its time limit",
-            binding_constraint: "GPUs that gangs have",
+            summary: "job 2 waits: needs 3 × 8 GPUs inside one pod; only 16 of 24 GPUs available in pod p0-spine, the best match (16 used by jobs); starts by 1970-01-01 00:38:45 UTC at the latest, when job 1 reaches its time limit",
+            binding_constraint: "GPUs used by other jobs",
             queue_position: 1,
             queue_length: 2,
             levels: [
@@ -75,7 +75,7 @@ fn why_names_the_constraint_the_change_and_the_time() {
                     could_if_empty: 1,
                     nearest: "lab",
                     nearest_lacks_gpus: 8,
-                    bound_by: "GPUs that gangs have",
+                    bound_by: "GPUs used by other jobs",
                 },
                 LevelReason {
                     level: Pod,
@@ -83,7 +83,7 @@ fn why_names_the_constraint_the_change_and_the_time() {
                     could_if_empty: 1,
                     nearest: "p0-spine",
                     nearest_lacks_gpus: 8,
-                    bound_by: "GPUs that gangs have",
+                    bound_by: "GPUs used by other jobs",
                 },
                 LevelReason {
                     level: Block,
@@ -91,7 +91,7 @@ fn why_names_the_constraint_the_change_and_the_time() {
                     could_if_empty: 0,
                     nearest: "b1-leaf",
                     nearest_lacks_gpus: 8,
-                    bound_by: "the size and kind of the fabric",
+                    bound_by: "cluster size and node types",
                 },
                 LevelReason {
                     level: Nvlink,
@@ -99,7 +99,7 @@ fn why_names_the_constraint_the_change_and_the_time() {
                     could_if_empty: 0,
                     nearest: "n3",
                     nearest_lacks_gpus: 16,
-                    bound_by: "the size and kind of the fabric",
+                    bound_by: "cluster size and node types",
                 },
                 LevelReason {
                     level: Node,
@@ -107,10 +107,10 @@ fn why_names_the_constraint_the_change_and_the_time() {
                     could_if_empty: 0,
                     nearest: "n3",
                     nearest_lacks_gpus: 16,
-                    bound_by: "the size and kind of the fabric",
+                    bound_by: "cluster size and node types",
                 },
             ],
-            cheapest_change: "1 fewer worker, or the end of job 1 (by its time limit in 1325 s)",
+            cheapest_change: "1 fewer worker, or the end of job 1 (time limit in 1325 s)",
             start_estimate_ms: Some(
                 2325000,
             ),
@@ -118,8 +118,8 @@ fn why_names_the_constraint_the_change_and_the_time() {
     "#]].assert_debug_eq(&explain(&world.cluster, job));
     expect![[r#"
         Explanation {
-            summary: "job 3 waits: can never start: needs 3 × 8 GPUs inside one block; the largest, block b0-leaf, holds 2 of 3 workers when empty",
-            binding_constraint: "the size and kind of the fabric",
+            summary: "job 3 waits: can never start: needs 3 × 8 GPUs inside one block; the largest match, block b0-leaf, fits only 2 of 3 workers when empty",
+            binding_constraint: "cluster size and node types",
             queue_position: 2,
             queue_length: 2,
             levels: [
@@ -129,7 +129,7 @@ fn why_names_the_constraint_the_change_and_the_time() {
                     could_if_empty: 1,
                     nearest: "lab",
                     nearest_lacks_gpus: 16,
-                    bound_by: "GPUs that gangs have",
+                    bound_by: "GPUs used by other jobs",
                 },
                 LevelReason {
                     level: Pod,
@@ -137,7 +137,7 @@ fn why_names_the_constraint_the_change_and_the_time() {
                     could_if_empty: 1,
                     nearest: "p0-spine",
                     nearest_lacks_gpus: 16,
-                    bound_by: "GPUs that gangs have",
+                    bound_by: "GPUs used by other jobs",
                 },
                 LevelReason {
                     level: Block,
@@ -145,7 +145,7 @@ fn why_names_the_constraint_the_change_and_the_time() {
                     could_if_empty: 0,
                     nearest: "b1-leaf",
                     nearest_lacks_gpus: 16,
-                    bound_by: "the size and kind of the fabric",
+                    bound_by: "cluster size and node types",
                 },
                 LevelReason {
                     level: Nvlink,
@@ -153,7 +153,7 @@ fn why_names_the_constraint_the_change_and_the_time() {
                     could_if_empty: 0,
                     nearest: "n4",
                     nearest_lacks_gpus: 16,
-                    bound_by: "the size and kind of the fabric",
+                    bound_by: "cluster size and node types",
                 },
                 LevelReason {
                     level: Node,
@@ -161,7 +161,7 @@ fn why_names_the_constraint_the_change_and_the_time() {
                     could_if_empty: 0,
                     nearest: "n4",
                     nearest_lacks_gpus: 16,
-                    bound_by: "the size and kind of the fabric",
+                    bound_by: "cluster size and node types",
                 },
             ],
             cheapest_change: "pod instead of block, or 1 fewer worker",
@@ -181,8 +181,8 @@ fn why_suggests_a_coarser_level() {
     let job = world.submit(gang(2, 8, Some(Level::Nvlink)));
     expect![[r#"
         Explanation {
-            summary: "job 3 waits: can never start: needs 2 × 8 GPUs inside one NVLink domain; the largest, NVLink domain n1, holds 1 of 2 workers when empty",
-            binding_constraint: "the size and kind of the fabric",
+            summary: "job 3 waits: can never start: needs 2 × 8 GPUs inside one NVLink domain; the largest match, NVLink domain n1, fits only 1 of 2 workers when empty",
+            binding_constraint: "cluster size and node types",
             queue_position: 1,
             queue_length: 1,
             levels: [
@@ -192,7 +192,7 @@ fn why_suggests_a_coarser_level() {
                     could_if_empty: 1,
                     nearest: "lab",
                     nearest_lacks_gpus: 8,
-                    bound_by: "GPUs that gangs have",
+                    bound_by: "GPUs used by other jobs",
                 },
                 LevelReason {
                     level: Pod,
@@ -200,7 +200,7 @@ fn why_suggests_a_coarser_level() {
                     could_if_empty: 1,
                     nearest: "p0-spine",
                     nearest_lacks_gpus: 8,
-                    bound_by: "GPUs that gangs have",
+                    bound_by: "GPUs used by other jobs",
                 },
                 LevelReason {
                     level: Block,
@@ -216,7 +216,7 @@ fn why_suggests_a_coarser_level() {
                     could_if_empty: 0,
                     nearest: "n4",
                     nearest_lacks_gpus: 8,
-                    bound_by: "the size and kind of the fabric",
+                    bound_by: "cluster size and node types",
                 },
                 LevelReason {
                     level: Node,
@@ -224,7 +224,7 @@ fn why_suggests_a_coarser_level() {
                     could_if_empty: 0,
                     nearest: "n4",
                     nearest_lacks_gpus: 8,
-                    bound_by: "the size and kind of the fabric",
+                    bound_by: "cluster size and node types",
                 },
             ],
             cheapest_change: "block instead of NVLink domain, or 1 fewer worker",
@@ -236,11 +236,11 @@ fn why_suggests_a_coarser_level() {
 #[test]
 fn why_of_a_job_that_does_not_wait() {
     let mut world = busy();
-    expect!["job 1 runs"].assert_eq(&explain(&world.cluster, JobId(1)).summary);
+    expect!["job 1 is running"].assert_eq(&explain(&world.cluster, JobId(1)).summary);
     let job = world.submit(gang(1, 8, None));
     world.cycle();
     let held = explain(&world.cluster, job);
-    expect!["job 2 has GPUs held for it: node n3: 4 fillers leave, losing $0.02, within 5000 ms"]
+    expect!["job 2 has a pending placement: node n3: evicts 4 filler instances within 5000 ms, losing $0.02"]
         .assert_eq(&held.summary);
     assert_eq!(held.start_estimate_ms, Some(world.now_ms + 5_000));
 }

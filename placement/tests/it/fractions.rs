@@ -81,7 +81,7 @@ fn a_gang_takes_gpus_back_from_all_their_sharers() {
     check(
         world.plan(),
         expect![[r#"
-            hold 2 on n1:{1, 3}, evicting [5, 6, 7, 8, 13, 14] (node n1: 6 fillers leave, losing $0.01, within 5000 ms)
+            hold 2 on n1:{1, 3}, evicting [5, 6, 7, 8, 13, 14] (node n1: evicts 6 filler instances within 5000 ms, losing $0.01)
             unfilled 1: no node has 0.25 of a GPU free
         "#]],
     );
@@ -116,8 +116,8 @@ fn nobody_joins_a_sharer_who_leaves_for_a_gang() {
     check(
         world.plan(),
         expect![[r#"
-            hold 1 on n1:{0}, evicting [1] (node n1: 1 filler leaves, losing $0.01, within 5000 ms)
-            wait 2: needs 0.1 of a GPU inside one site; no GPU that is free, shared or a filler's has room for it
+            hold 1 on n1:{0}, evicting [1] (node n1: evicts 1 filler instance within 5000 ms, losing $0.01)
+            wait 2: needs 0.1 of a GPU inside one site; no free, shared or filler GPU has room
             unfilled 1: no node has 0.7 of a GPU free
         "#]],
     );
@@ -135,7 +135,7 @@ fn a_notebook_evicts_no_more_than_its_share() {
     check(
         world.plan(),
         expect![[r#"
-            hold 1 on n1:{0}, evicting [1] (GPU 0 of node n1: 1 filler leaves, losing $0.01, within 5000 ms)
+            hold 1 on n1:{0}, evicting [1] (GPU 0 of node n1: evicts 1 filler instance within 5000 ms, losing $0.01)
             unfilled 1: no node has 0.25 of a GPU free
         "#]],
     );
@@ -185,7 +185,7 @@ fn why_says_what_a_share_lacks() {
     check(
         world.plan(),
         expect![[r#"
-            wait 2: needs 0.4 of a GPU inside one site; no GPU that is free, shared or a filler's has room for it
+            wait 2: needs 0.4 of a GPU inside one site; no free, shared or filler GPU has room
         "#]],
     );
 }

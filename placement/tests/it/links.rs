@@ -76,7 +76,7 @@ fn who_requires_a_level_waits_rather_than_take_slow_nodes() {
     );
     let told = explain(&world.cluster, waits);
     expect![[r#"
-        job 1 waits: needs 2 × 4 GPUs inside one block; the nearest, block a-leaf, can give 4 of 8 GPUs: behind faulty links: 4
+        job 1 waits: needs 2 × 4 GPUs inside one block; only 4 of 8 GPUs available in block a-leaf, the best match (4 behind faulty links)
         faulty links
     "#]].assert_eq(&format!("{}\n{}\n", told.summary, told.binding_constraint));
     // A gang that does not need one block gets the slow nodes all the same.
@@ -120,7 +120,7 @@ fn beyond_the_block_the_uplinks_count() {
     );
     let told = explain(&world.cluster, wide);
     expect![[r#"
-        job 1 waits: needs 3 × 4 GPUs inside one pod; the nearest, pod p0-spine, can give 8 of 12 GPUs: gangs have 8; GPUs that come free are kept for it
-        GPUs that gangs have
+        job 1 waits: needs 3 × 4 GPUs inside one pod; only 8 of 12 GPUs available in pod p0-spine, the best match (8 used by jobs); GPUs are reserved for it as they become free
+        GPUs used by other jobs
     "#]].assert_eq(&format!("{}\n{}\n", told.summary, told.binding_constraint));
 }

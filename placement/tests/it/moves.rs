@@ -37,10 +37,10 @@ fn one_moves_so_that_a_whole_node_is_free() {
     world.now_ms += 60_000;
     world.apply(Command::Tick);
     expect![[r#"
-        move 1 to a2:{2, 3}, evicting [] (moves to make room for job 7)
-        hold 7 on a1:{0, 1, 2, 3}, evicting [1] (node a1: job 1 moves elsewhere to make room, within 120000 ms)
+        move 1 to a2:{2, 3}, evicting [] (moving to make room for job 7)
+        hold 7 on a1:{0, 1, 2, 3}, evicting [1] (node a1: moves job 1 to other nodes within 120000 ms)
     "#]].assert_eq(&world.plan());
-    expect!["job 7 goes with the next plan: node a1: job 1 moves elsewhere to make room, within 120000 ms"].assert_eq(&explain(&world.cluster, large).summary);
+    expect!["job 7 will be placed in the next scheduling cycle: node a1: moves job 1 to other nodes within 120000 ms"].assert_eq(&explain(&world.cluster, large).summary);
     world.settle();
     expect![[r#"
         a1  //++

@@ -56,7 +56,7 @@ fn a_gang_evicts_only_what_is_in_its_way() {
     check(
         world.plan(),
         expect![[r#"
-            hold 1 on n1:{0, 1, 2, 3, 4, 5, 6, 7} n2:{0, 1, 2, 3, 4, 5, 6, 7} n3:{0, 1, 2, 3, 4, 5, 6, 7} n4:{0, 1, 2, 3, 4, 5, 6, 7} n5:{0, 1, 2, 3, 4, 5, 6, 7} n6:{0, 1, 2, 3, 4, 5, 6, 7} n7:{0, 1, 2, 3, 4, 5, 6, 7} n8:{0, 1, 2, 3, 4, 5, 6, 7}, evicting [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32] (block b0-leaf: 32 fillers leave, losing $0.09, within 5000 ms)
+            hold 1 on n1:{0, 1, 2, 3, 4, 5, 6, 7} n2:{0, 1, 2, 3, 4, 5, 6, 7} n3:{0, 1, 2, 3, 4, 5, 6, 7} n4:{0, 1, 2, 3, 4, 5, 6, 7} n5:{0, 1, 2, 3, 4, 5, 6, 7} n6:{0, 1, 2, 3, 4, 5, 6, 7} n7:{0, 1, 2, 3, 4, 5, 6, 7} n8:{0, 1, 2, 3, 4, 5, 6, 7}, evicting [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32] (block b0-leaf: evicts 32 filler instances within 5000 ms, losing $0.09)
             unfilled 1: no node has 2 GPUs free
         "#]],
     );
@@ -118,7 +118,7 @@ fn a_gang_too_large_for_what_is_left_waits_with_a_number() {
     check(
         world.plan(),
         expect![[r#"
-            wait 2: needs 12 × 8 GPUs inside one pod; the nearest, pod p0-spine, can give 64 of 96 GPUs: gangs have 64; GPUs that come free are kept for it
+            wait 2: needs 12 × 8 GPUs inside one pod; only 64 of 96 GPUs available in pod p0-spine, the best match (64 used by jobs); GPUs are reserved for it as they become free
         "#]],
     );
     world.settle();
@@ -161,7 +161,7 @@ fn a_killed_node_sends_its_gang_elsewhere() {
     check(
         world.plan(),
         expect![[r#"
-            wait 1: no node can take the place of the one that it lost
+            wait 1: no node is available to replace the lost node
         "#]],
     );
     world.settle();
@@ -267,7 +267,7 @@ fn preferred_is_tried_first_and_required_holds() {
     check(
         world.plan(),
         expect![[r#"
-            wait 3: needs 2 × 4 GPUs inside one block; the nearest, block a-leaf, can give 4 of 8 GPUs: gangs have 4; GPUs that come free are kept for it
+            wait 3: needs 2 × 4 GPUs inside one block; only 4 of 8 GPUs available in block a-leaf, the best match (4 used by jobs); GPUs are reserved for it as they become free
         "#]],
     );
     world.settle();
@@ -341,12 +341,12 @@ fn a_model_cores_and_memory_are_respected() {
     check(
         world.plan(),
         expect![[r#"
-            start 1 on b1:{0, 1} b1:{2, 3} b2:{0, 1} (free GPUs in block a-leaf, the tightest fit: room for 1 more such workers is left there)
-            start 2 on a1:{2} b2:{2} (free GPUs in block a-leaf, the tightest fit: room for 1 more such workers is left there)
+            start 1 on b1:{0, 1} b1:{2, 3} b2:{0, 1} (free GPUs in block a-leaf (tightest fit), leaving room for 1 more worker)
+            start 2 on a1:{2} b2:{2} (free GPUs in block a-leaf (tightest fit), leaving room for 1 more worker)
             wait 3: can never start: no node has 1 GPU with 0 cores and 1048576 MiB of memory
-            wait 4: can never start: no node has the GPU model asked for; there are H100, H200
-            wait 5: can never start: no node has 16 GPUs, the largest has 4
-            wait 6: can never start: needs 5 × 4 GPUs inside one site; the largest, site lab, holds 4 of 5 workers when empty
+            wait 4: can never start: no node has the requested GPU model (available: H100, H200)
+            wait 5: can never start: no node has 16 GPUs; the largest has 4
+            wait 6: can never start: needs 5 × 4 GPUs inside one site; the largest match, site lab, fits only 4 of 5 workers when empty
         "#]],
     );
 }
@@ -363,9 +363,9 @@ fn what_comes_free_is_kept_for_the_gang_that_is_next() {
     check(
         world.plan(),
         expect![[r#"
-            hold 1 on a1:{0, 1, 2, 3} a2:{0, 1, 2, 3}, evicting [1] (block a-leaf: its GPUs come free anyway, within 5000 ms)
-            wait 2: needs 4 GPUs inside one site; the nearest, site lab, can give 0 of 4 GPUs: gangs have 8; GPUs that come free are kept for it
-            unfilled 1: is being drained
+            hold 1 on a1:{0, 1, 2, 3} a2:{0, 1, 2, 3}, evicting [1] (block a-leaf: stopping tasks release the GPUs within 5000 ms)
+            wait 2: needs 4 GPUs inside one site; only 0 of 4 GPUs available in site lab, the best match (8 used by jobs); GPUs are reserved for it as they become free
+            unfilled 1: draining
             unfilled 2: no node has 1 GPU free
         "#]],
     );
@@ -399,7 +399,7 @@ fn sick_gpus_are_no_reason_to_evict() {
     check(
         world.plan(),
         expect![[r#"
-            wait 1: needs 2 GPUs inside one site; the nearest, site lab, can give 0 of 2 GPUs: down, silent or out of service: 1, in pieces too small: 1
+            wait 1: needs 2 GPUs inside one site; only 0 of 2 GPUs available in site lab, the best match (1 down or out of service, 1 fragmented)
             unfilled 1: no node has 2 GPUs free
         "#]],
     );
@@ -417,8 +417,8 @@ fn a_smaller_gang_with_a_time_limit_goes_ahead_of_one_that_cannot_run_yet() {
     check(
         world.plan(),
         expect![[r#"
-            wait 2: needs 2 × 4 GPUs inside one site; the nearest, site lab, can give 4 of 8 GPUs: gangs have 4; GPUs that come free are kept for it
-            start 3 on a2:{0, 1} (free GPUs in node a2, the tightest fit: room for 1 more such workers is left there)
+            wait 2: needs 2 × 4 GPUs inside one site; only 4 of 8 GPUs available in site lab, the best match (4 used by jobs); GPUs are reserved for it as they become free
+            start 3 on a2:{0, 1} (free GPUs in node a2 (tightest fit), leaving room for 1 more worker)
         "#]],
     );
 }
@@ -435,7 +435,7 @@ fn a_gang_needs_no_more_victims_than_its_workers_need() {
     check(
         world.plan(),
         expect![[r#"
-            hold 2 on a2:{0, 1} a2:{2, 3} a2:{4, 5}, evicting [5, 6] (node a2: 2 fillers leave, losing $0.02, within 5000 ms)
+            hold 2 on a2:{0, 1} a2:{2, 3} a2:{4, 5}, evicting [5, 6] (node a2: evicts 2 filler instances within 5000 ms, losing $0.02)
             unfilled 2: no node has 4 GPUs free
         "#]],
     );
@@ -455,7 +455,7 @@ fn fillers_leave_for_cores_alone() {
     check(
         world.plan(),
         expect![[r#"
-            hold 1 on a1:{0}, evicting [1, 2, 3, 4] (node a1: 4 fillers leave, losing $0.01, within 5000 ms)
+            hold 1 on a1:{0}, evicting [1, 2, 3, 4] (node a1: evicts 4 filler instances within 5000 ms, losing $0.01)
             unfilled 1: no node has 1 GPU, cores and memory free
         "#]],
     );
@@ -494,7 +494,7 @@ fn a_filler_on_a_sick_gpu_leaves_for_its_cores() {
     check(
         world.plan(),
         expect![[r#"
-            wait 1: needs 1 GPU inside one site: node a1 holds it once what already ends there has ended
+            wait 1: needs 1 GPU inside one site; waiting for stopping tasks to exit in node a1
             unfilled 1: no node has 1 GPU, cores and memory free
         "#]],
     );
@@ -527,9 +527,9 @@ fn a_claim_of_nothing_fits_an_over_claimed_node() {
     check(
         world.plan(),
         expect![[r#"
-        start 2 on a1:{4, 5} (free GPUs in node a1, the tightest fit: room for 1 more such workers is left there)
-        wait 3: needs 1 GPU inside one site: node a1 holds it once what already ends there has ended
-    "#]],
+            start 2 on a1:{4, 5} (free GPUs in node a1 (tightest fit), leaving room for 1 more worker)
+            wait 3: needs 1 GPU inside one site; waiting for stopping tasks to exit in node a1
+        "#]],
     );
     world.settle();
     check(

@@ -49,11 +49,11 @@ fn a_queue_keeps_to_its_limit_and_to_that_of_its_parent() {
         world.submit(job(queue, 1, gpus, 0));
     }
     expect![[r#"
-        start 4 on a1:{0} (free GPUs in node a1, the tightest fit: room for 3 more such workers is left there)
-        start 1 on a1:{1, 2, 3} (free GPUs in node a1, the tightest fit: room for 0 more such workers is left there)
-        start 5 on a2:{0} (free GPUs in node a2, the tightest fit: room for 3 more such workers is left there)
-        wait 2: queue vision may have 4 GPUs: 2 more would be too many; GPUs that come free are kept for it
-        wait 3: queue lab may have 5 H100 GPUs: 1 more would be too many
+        start 4 on a1:{0} (free GPUs in node a1 (tightest fit), leaving room for 3 more workers)
+        start 1 on a1:{1, 2, 3} (free GPUs in node a1 (tightest fit), leaving room for 0 more workers)
+        start 5 on a2:{0} (free GPUs in node a2 (tightest fit), leaving room for 3 more workers)
+        wait 2: queue vision is limited to 4 GPUs; 2 more would exceed the limit; GPUs are reserved for it as they become free
+        wait 3: queue lab is limited to 5 H100 GPUs; 1 more would exceed the limit
     "#]]
     .assert_eq(&world.plan());
     settle(&mut world);
@@ -108,7 +108,7 @@ fn a_queue_below_its_guarantee_takes_back_what_was_borrowed() {
     let run = dry_run(&world.cluster, &job("prod", 1, 3, 1));
     assert_eq!((run.victims.len(), run.start_in_ms), (2, Some(120_000)), "{}", run.reason);
     expect![[r#"
-        hold 5 on a2:{0, 1, 2}, evicting [3, 4] (node a2: jobs 4 (queue batch), 3 (queue batch) evicted, none of them could be spared, within 120000 ms)
+        hold 5 on a2:{0, 1, 2}, evicting [3, 4] (node a2: evicts jobs 4 (queue batch), 3 (queue batch) within 120000 ms)
     "#]]
     .assert_eq(&world.plan());
     settle(&mut world);
@@ -181,7 +181,7 @@ fn what_is_not_lent_stays_open() {
     "#]]
     .assert_eq(&world.picture());
     let reason = reason(&world.cluster, JobId(3));
-    expect!["queue prod is guaranteed 3 GPUs more and does not lend them; GPUs that come free are kept for it"].assert_eq(&reason);
+    expect!["queue prod does not lend 3 of its guaranteed GPUs; GPUs are reserved for it as they become free"].assert_eq(&reason);
     world.submit(job("prod", 1, 3, 0));
     settle(&mut world);
     expect![[r#"
@@ -197,9 +197,9 @@ fn an_unknown_queue_is_refused_once_there_are_queues() {
     world.submit(job("anything", 1, 1, 0));
     world.apply(Command::SetQueue(queue("lab", 0, None)));
     let refused = world.try_apply(Command::SubmitJob(job("lba", 1, 1, 0)));
-    expect![
+    expect![[
         "queue: there is no queue lba; choose default, lab, or add it with `rowen queue set lba`"
-    ]
+    ]]
     .assert_eq(&refused.unwrap_err());
     world.settle();
     assert_eq!(state(&world, JobId(1)), JobState::Starting, "it was there before");

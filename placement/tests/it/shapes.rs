@@ -49,8 +49,8 @@ fn groups_nest() {
     check(
         &world,
         &expect![[r#"
-        start 1 on a1:{0, 1, 2, 3} a2:{0, 1, 2, 3} a3:{0, 1, 2, 3} a4:{0, 1, 2, 3} b1:{0, 1, 2, 3} b2:{0, 1, 2, 3} b3:{0, 1, 2, 3} b4:{0, 1, 2, 3} (free GPUs in pod p-spine, the tightest fit: room for 0 more such workers is left there)
-    "#]],
+            start 1 on a1:{0, 1, 2, 3} a2:{0, 1, 2, 3} a3:{0, 1, 2, 3} a4:{0, 1, 2, 3} b1:{0, 1, 2, 3} b2:{0, 1, 2, 3} b3:{0, 1, 2, 3} b4:{0, 1, 2, 3} (free GPUs in pod p-spine (tightest fit), leaving room for 0 more workers)
+        "#]],
     );
 }
 
@@ -67,14 +67,14 @@ fn what_is_left_beside_whole_groups_is_named() {
     check(
         &world,
         &expect![[r#"
-        wait 1: needs 4 × 4 GPUs inside one site, in groups of 2 inside one NVLink domain; the nearest, site lab, can give 8 of 16 GPUs: down, silent or out of service: 12, left over beside whole groups: 12
-    "#]],
+            wait 1: needs 4 × 4 GPUs inside one site, in groups of 2 inside one NVLink domain; only 8 of 16 GPUs available in site lab, the best match (12 down or out of service, 12 outside whole groups)
+        "#]],
     );
     world.settle();
     let why = explain(&world.cluster, job);
     expect![[r#"
         Explanation {
-            summary: "job 1 waits: needs 4 × 4 GPUs inside one site, in groups of 2 inside one NVLink domain; the nearest, site lab, can give 8 of 16 GPUs: down, silent or out of service: 12, left over beside whole groups: 12",
+            summary: "job 1 waits: needs 4 × 4 GPUs inside one site, in groups of 2 inside one NVLink domain; only 8 of 16 GPUs available in site lab, the best match (12 down or out of service, 12 outside whole groups)",
             binding_constraint: "GPUs that are down or out of service",
             queue_position: 1,
             queue_length: 1,
@@ -109,7 +109,7 @@ fn what_is_left_beside_whole_groups_is_named() {
                     could_if_empty: 0,
                     nearest: "vb2",
                     nearest_lacks_gpus: 8,
-                    bound_by: "the size and kind of the fabric",
+                    bound_by: "cluster size and node types",
                 },
                 LevelReason {
                     level: Node,
@@ -117,7 +117,7 @@ fn what_is_left_beside_whole_groups_is_named() {
                     could_if_empty: 0,
                     nearest: "a2",
                     nearest_lacks_gpus: 12,
-                    bound_by: "the size and kind of the fabric",
+                    bound_by: "cluster size and node types",
                 },
             ],
             cheapest_change: "2 fewer workers",
@@ -134,8 +134,8 @@ fn balanced_groups_are_shared_out_evenly() {
     check(
         &world,
         &expect![[r#"
-        start 1 on a1:{0} a2:{0} a3:{0} a4:{0} b1:{0} b2:{0} (free GPUs in pod pod-spine, the tightest fit: room for 6 more such workers is left there)
-    "#]],
+            start 1 on a1:{0} a2:{0} a3:{0} a4:{0} b1:{0} b2:{0} (free GPUs in pod pod-spine (tightest fit), leaving room for 6 more workers)
+        "#]],
     );
     let job = world.submit(shaped(
         6,
@@ -146,8 +146,8 @@ fn balanced_groups_are_shared_out_evenly() {
     check(
         &world,
         &expect![[r#"
-        start 2 on a1:{0} a2:{0} a3:{0} b1:{0} b2:{0} b3:{0} (free GPUs in pod pod-spine, the tightest fit: room for 6 more such workers is left there)
-    "#]],
+            start 2 on a1:{0} a2:{0} a3:{0} b1:{0} b2:{0} b3:{0} (free GPUs in pod pod-spine (tightest fit), leaving room for 6 more workers)
+        "#]],
     );
 }
 
@@ -165,8 +165,8 @@ fn a_preferred_level_is_waited_for() {
     let why = explain(&world.cluster, job);
     let estimate = why.start_estimate_ms.map(|at_ms| at_ms - world.now_ms);
     expect![[r#"
-        job 1 waits: needs 4 × 4 GPUs inside one block while its locality wait lasts; the nearest, block a-leaf, can give 12 of 16 GPUs: down, silent or out of service: 4
-        its locality wait
+        job 1 waits: needs 4 × 4 GPUs inside one block until its locality wait expires; only 12 of 16 GPUs available in block a-leaf, the best match (4 down or out of service)
+        locality wait
         pod instead of block, or 1 fewer worker
         Some(60000)
     "#]].assert_eq(&format!(
@@ -181,8 +181,8 @@ fn a_preferred_level_is_waited_for() {
     check(
         &world,
         &expect![[r#"
-        start 1 on a2:{0, 1, 2, 3} a3:{0, 1, 2, 3} a4:{0, 1, 2, 3} b3:{0, 1, 2, 3} (free GPUs in pod p-spine, the tightest fit: room for 1 more such workers is left there)
-    "#]],
+            start 1 on a2:{0, 1, 2, 3} a3:{0, 1, 2, 3} a4:{0, 1, 2, 3} b3:{0, 1, 2, 3} (free GPUs in pod p-spine (tightest fit), leaving room for 1 more worker)
+        "#]],
     );
     world.settle();
 }
@@ -199,8 +199,8 @@ fn an_exclusive_gang_is_alone() {
     check(
         &world,
         &expect![[r#"
-        start 1 on n2:{0, 1} n2:{2, 3} (free GPUs in node n2, the tightest fit: room for 0 more such workers is left there)
-    "#]],
+            start 1 on n2:{0, 1} n2:{2, 3} (free GPUs in node n2 (tightest fit), leaving room for 0 more workers)
+        "#]],
     );
     world.settle();
     world.submit(gang(2, 2, None));
@@ -212,7 +212,7 @@ fn an_exclusive_gang_is_alone() {
         n3  2222
     "#]]
     .assert_eq(&world.picture());
-    expect!["job 3 has GPUs held for it: node n1: 3 fillers leave, losing $0.01, within 5000 ms"]
+    expect!["job 3 has a pending placement: node n1: evicts 3 filler instances within 5000 ms, losing $0.01"]
         .assert_eq(&explain(&world.cluster, last).summary);
 }
 
@@ -232,9 +232,9 @@ fn nodes_are_chosen_by_label_and_model() {
     check(
         &world,
         &expect![[r#"
-        start 1 on b1:{0, 1, 2, 3} b2:{0, 1, 2, 3} b3:{0, 1, 2, 3} (free GPUs in block b-leaf, the tightest fit: room for 0 more such workers is left there)
-        wait 2: can never start: no node will do for 4 B200 GPUs without tier gold and without a label canary; the models are H100
-    "#]],
+            start 1 on b1:{0, 1, 2, 3} b2:{0, 1, 2, 3} b3:{0, 1, 2, 3} (free GPUs in block b-leaf (tightest fit), leaving room for 0 more workers)
+            wait 2: can never start: no node matches 4 B200 GPUs without tier gold and without label canary (GPU models: H100)
+        "#]],
     );
 }
 
@@ -249,8 +249,8 @@ fn a_gang_that_may_be_smaller_starts_with_what_there_is() {
     check(
         &world,
         &expect![[r#"
-        start 2 on b1:{0, 1, 2, 3} b2:{0, 1, 2, 3} b3:{0, 1, 2, 3} b4:{0, 1, 2, 3} (free GPUs in block b-leaf, the tightest fit: room for 0 more such workers is left there)
-    "#]],
+            start 2 on b1:{0, 1, 2, 3} b2:{0, 1, 2, 3} b3:{0, 1, 2, 3} b4:{0, 1, 2, 3} (free GPUs in block b-leaf (tightest fit), leaving room for 0 more workers)
+        "#]],
     );
     world.settle();
 }
@@ -664,13 +664,13 @@ fn a_small_gang_grows_when_it_is_worth_a_restart() {
     world.settle();
     world.agents();
     check(&world, &expect![[r#""#]]);
-    expect!["job 2 runs with 2 of 8 workers; it grows when it could have 4 and no gang that waits takes them, no sooner than in 60 s"].assert_eq(&explain(&world.cluster, job).summary);
+    expect!["job 2 is running with 2 of 8 workers; it can grow in 60 s at the earliest, if there is room for 4 workers that no queued job needs"].assert_eq(&explain(&world.cluster, job).summary);
     world.now_ms += 60_000;
     world.apply(Command::Tick);
     check(
         &world,
         &expect![[r#"
-            grow 2 on a1:{0, 1, 2, 3} a2:{0, 1, 2, 3} a3:{0, 1, 2, 3} a4:{0, 1, 2, 3} b1:{0, 1, 2, 3} b2:{0, 1, 2, 3} b3:{0, 1, 2, 3} b4:{0, 1, 2, 3}, evicting [3, 4, 5] (grows from 2 to 8 workers)
+            grow 2 on a1:{0, 1, 2, 3} a2:{0, 1, 2, 3} a3:{0, 1, 2, 3} a4:{0, 1, 2, 3} b1:{0, 1, 2, 3} b2:{0, 1, 2, 3} b3:{0, 1, 2, 3} b4:{0, 1, 2, 3}, evicting [3, 4, 5] (growing from 2 to 8 workers)
             unfilled 1: no node has 4 GPUs free
         "#]],
     );

@@ -59,7 +59,7 @@ fn a_spare_node_takes_the_place_of_a_lost_one() {
     world.deploy(filler("serve", 1, 20));
     let job = world.submit(with_spares(3, 2, 1));
     expect![[r#"
-        start 1 on n1:{0, 1} n2:{0, 1} n3:{0, 1} (free GPUs in block a-leaf, the tightest fit: room for 2 more such workers is left there)
+        start 1 on n1:{0, 1} n2:{0, 1} n3:{0, 1} (free GPUs in block a-leaf (tightest fit), leaving room for 2 more workers)
         spare for 1: n4
         instance of 1 on n5:{0}
         instance of 1 on n5:{1}
@@ -82,9 +82,9 @@ fn a_spare_node_takes_the_place_of_a_lost_one() {
         &world,
         job,
         &expect![[r#"
-        job 1 runs; it has 1 of 1 spare nodes: n4
+            job 1 is running; it has 1 of 1 spare nodes: n4
 
-    "#]],
+        "#]],
     );
 
     silent(&mut world, "n2");
@@ -92,13 +92,13 @@ fn a_spare_node_takes_the_place_of_a_lost_one() {
         &world,
         job,
         &expect![[r#"
-            job 1 is stopping: n2 was lost; the next attempt keeps 2 places and needs 1 more; it has 1 of 1 spare nodes: n4
-            a node in the place of the lost one
+            job 1 is stopping: n2 was lost; the next attempt keeps 2 worker slots and needs 1 more; it has 1 of 1 spare nodes: n4
+            a replacement for the lost node
         "#]],
     );
     expect![[r#"
-        swap 1 on n1:{0, 1} n4:{0, 1} n3:{0, 1}, evicting [4, 5] (n4 in the place of n2)
-        wait 2: needs 2 × 2 GPUs inside one site; the nearest, site lab, can give 2 of 4 GPUs: gangs have 6, down, silent or out of service: 2; GPUs that come free are kept for it
+        swap 1 on n1:{0, 1} n4:{0, 1} n3:{0, 1}, evicting [4, 5] (n4 replaces n2)
+        wait 2: needs 2 × 2 GPUs inside one site; only 2 of 4 GPUs available in site lab, the best match (6 used by jobs, 2 down or out of service); GPUs are reserved for it as they become free
     "#]]
     .assert_eq(&world.plan());
     world.cycle();
@@ -106,8 +106,8 @@ fn a_spare_node_takes_the_place_of_a_lost_one() {
         &world,
         job,
         &expect![[r#"
-            job 1 is stopping: n2 was lost; the next attempt has all its places; it has 0 of 1 spare nodes so far
-            the end of the attempt before
+            job 1 is stopping: n2 was lost; the next attempt is fully placed; it has 0 of 1 spare nodes so far
+            the previous attempt, which is stopping
         "#]],
     );
     others_end(&mut world, "n2");
@@ -136,8 +136,8 @@ fn without_spares_a_free_node_will_do() {
     world.apply(Command::DrainNode { node, reason: "fan".into() });
     let urgent = world.submit(JobSpec { priority: 9, ..gang(3, 2, None) });
     expect![[r#"
-        swap 1 on n1:{0, 1} m1:{0, 1} n3:{0, 1}, evicting [] (m1 in the place of n2)
-        wait 2: needs 3 × 2 GPUs inside one site; the nearest, site lab, can give 2 of 6 GPUs: gangs have 6, down, silent or out of service: 2; GPUs that come free are kept for it
+        swap 1 on n1:{0, 1} m1:{0, 1} n3:{0, 1}, evicting [] (m1 replaces n2)
+        wait 2: needs 3 × 2 GPUs inside one site; only 2 of 6 GPUs available in site lab, the best match (6 used by jobs, 2 down or out of service); GPUs are reserved for it as they become free
     "#]]
     .assert_eq(&world.plan());
     world.settle();
@@ -182,7 +182,7 @@ fn without_another_node_it_waits_like_any_other() {
     lost(&mut world, "n2");
     assert_eq!(state(&world, job), (JobState::Holding, 1));
     expect![[r#"
-        wait 1: no node can take the place of the one that it lost
+        wait 1: no node is available to replace the lost node
     "#]]
     .assert_eq(&world.plan());
     world.settle();

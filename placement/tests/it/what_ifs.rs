@@ -53,9 +53,9 @@ fn a_drained_gang_moves_after_its_notice() {
         &world,
         vec![drain(&world, "n1")],
         &expect![[r#"
-        job 1 Moves after 120000 ms on [n2] in [node n2]: n1 is drained; then free GPUs in node n2, the tightest fit: room for 0 more such workers is left there
-        idle 12 to 8
-    "#]],
+            job 1 Moves after 120000 ms on [n2] in [node n2]: n1 is being drained; then free GPUs in node n2 (tightest fit), leaving room for 0 more workers
+            idle 12 to 8
+        "#]],
     );
 }
 
@@ -69,7 +69,7 @@ fn a_gang_without_another_place_waits() {
         &world,
         vec![drain(&world, "n1")],
         &expect![[r#"
-            job 1 Requeues after 0 ms on [] in []: n1 is drained; then needs 4 GPUs inside one site; the nearest, site lab, can give 0 of 4 GPUs: gangs have 12, down, silent or out of service: 4; GPUs that come free are kept for it
+            job 1 Requeues after 0 ms on [] in []: n1 is being drained; then needs 4 GPUs inside one site; only 0 of 4 GPUs available in site lab, the best match (12 used by jobs, 4 down or out of service); GPUs are reserved for it as they become free
             idle 0 to 0
         "#]],
     );
@@ -86,10 +86,10 @@ fn what_is_submitted_evicts_as_it_would() {
         &world,
         vec![drain(&world, "n4"), big],
         &expect![[r#"
-        job 2 (new) Starts after 5000 ms on [n2,n3] in [pod pod-spine]: its GPUs are clear after 5000 ms (plan at index 15)
-        filler chat: 12 to 0, 12 evicted
-        idle 0 to 0
-    "#]],
+            job 2 (new) Starts after 5000 ms on [n2,n3] in [pod pod-spine]: its GPUs became free after 5000 ms (plan at index 15)
+            filler chat: 12 to 0, 12 evicted
+            idle 0 to 0
+        "#]],
     );
 }
 

@@ -117,7 +117,7 @@ fn a_window_opens_on_the_second_and_its_gang_starts_at_once() {
     let long = world.submit(job("batch", 3, 2, 0));
     let short = world.submit(limited("batch", 1, 5));
     pass(&mut world, 1);
-    expect!["needs 3 × 2 GPUs inside one site; the nearest, site lab, can give 2 of 6 GPUs: gangs have 2, reserved on the calendar: 4; starts by 1970-01-01 00:36:45 UTC at the latest"]
+    expect!["needs 3 × 2 GPUs inside one site; only 2 of 6 GPUs available in site lab, the best match (2 used by jobs, 4 reserved on the calendar); starts by 1970-01-01 00:36:45 UTC at the latest"]
         .assert_eq(&reason(&world.cluster, long));
     assert_eq!(state(&world, short), JobState::Running);
     world.apply(Command::CancelJob(long));
@@ -142,7 +142,7 @@ fn a_window_opens_on_the_second_and_its_gang_starts_at_once() {
     "#]]
     .assert_eq(&world.picture());
     expect![""].assert_eq(&reason(&world.cluster, launch));
-    expect!["needs 4 × 2 GPUs inside one site; the nearest, site lab, can give 0 of 8 GPUs: gangs have 4, reserved on the calendar: 4; GPUs that come free are kept for it"].assert_eq(&reason(&world.cluster, later));
+    expect!["needs 4 × 2 GPUs inside one site; only 0 of 8 GPUs available in site lab, the best match (4 used by jobs, 4 reserved on the calendar); GPUs are reserved for it as they become free"].assert_eq(&reason(&world.cluster, later));
     pass(&mut world, 1);
     let launched = reservation(&world, "launch");
     assert_eq!((launched.phase, launched.windows, launched.breaches), (Phase::Open, 1, 0));
@@ -216,10 +216,10 @@ fn what_cannot_be_promised_is_refused() {
         refused(ReservationSpec { name: "launch".into(), ..again }),
     ];
     expect![[r#"
-        start: is too soon; begin in 3 s or later: so long is the notice of who may be there
-        shape: 1xblock is not to be had then, only 0: 0 of 4 nodes are free; a1 has job 1, which no time limit ends; ask for less or for another time, or say that it evicts
-        queue: does not exist; add it with `rowen queue set none`
-        there is a reservation launch already; cancel it first"#]].assert_eq(&said.join("\n"));
+        field: start: is too soon; start at least 3 s from now, so that running work gets its grace period
+        field: shape: cannot reserve 1xblock at that time: only 0 available, with 0 of 4 nodes free; a1 is used by job 1, which has no time limit; request fewer nodes or another time, or allow the reservation to evict jobs
+        field: queue: does not exist; create it with `rowen queue set none`
+        reservation_exists: reservation launch already exists; cancel it first"#]].assert_eq(&said.join("\n"));
 }
 
 /// An owner on the reserved nodes that is not of the lab.

@@ -73,8 +73,8 @@ impl Api {
             "responses": O::describe(&mut self.responses),
         });
         operation["responses"]["default"] = json!({ "$ref": "#/components/responses/Error" });
-        if let Some(body) = I::describe(&mut self.requests) {
-            operation["requestBody"] = body;
+        if !method.is_safe() {
+            operation["requestBody"] = I::describe(&mut self.requests);
         }
         self.paths[path][method.as_str().to_lowercase()] = operation;
 

@@ -65,12 +65,17 @@ impl Call {
     }
 }
 
-/// A request without an idempotency key gets a random ID, so that the server can still retry it during an election.
+/// A request without an idempotency key gets a random one, so that the server can still retry it during an election.
 fn request_id(parts: &Parts, body: &[u8]) -> Result<RequestId> {
+    let id = |key: &[u8], request: &[u8]| {
+        let client =
+            format!("{}{}:{}", rowen_api::IDEMPOTENCY_PREFIX, digest(key), digest(request));
+        RequestId { client, seq: 1 }
+    };
     let Some(key) = parts.headers.get("idempotency-key") else {
         let mut random = [0; 16];
         getrandom::fill(&mut random).map_err(Error::internal)?;
-        return Ok(RequestId { client: hex::encode(random), seq: 1 });
+        return Ok(id(&random, &[]));
     };
     // The IETF draft quotes the key, and most clients do not.
     let key = key.as_bytes();
@@ -86,9 +91,7 @@ fn request_id(parts: &Parts, body: &[u8]) -> Result<RequestId> {
     });
     let body = json.as_ref().map_or(body, String::as_bytes);
     let target = parts.uri.path_and_query().map_or("", |target| target.as_str());
-    let fingerprint = digest(&[format!("{} {target}\n", parts.method).as_bytes(), body].concat());
-    let client = format!("{}{}:{fingerprint}", rowen_api::IDEMPOTENCY_PREFIX, digest(key));
-    Ok(RequestId { client, seq: 1 })
+    Ok(id(key, &[format!("{} {target}\n", parts.method).as_bytes(), body].concat()))
 }
 
 fn digest(bytes: &[u8]) -> String {

@@ -39,7 +39,11 @@ impl Error {
 }
 
 impl From<Status> for Error {
-    fn from(status: Status) -> Error {
+    fn from(mut status: Status) -> Error {
+        // Only transport errors have a source.
+        if std::error::Error::source(&status).is_some() {
+            status = Status::unavailable("the connection to the leader was lost; try again");
+        }
         let view = ErrorView::from(&status);
         let status = match status.code() {
             _ if view.error.code == "idempotency_key_reused" => StatusCode::UNPROCESSABLE_ENTITY,
@@ -52,8 +56,6 @@ impl From<Status> for Error {
             Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
             Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
             Code::Unavailable | Code::DeadlineExceeded => StatusCode::SERVICE_UNAVAILABLE,
-            // The connection to the leader broke in the middle of a response.
-            _ if std::error::Error::source(&status).is_some() => StatusCode::SERVICE_UNAVAILABLE,
             _ => StatusCode::INTERNAL_SERVER_ERROR,
         };
         Error { status, view }

@@ -23,7 +23,7 @@ pub(crate) trait Params: Sized + Send + 'static {
 /// The request body of an operation.
 pub(crate) trait Input: Sized + Send + 'static {
     fn parse(headers: &HeaderMap, body: Bytes) -> Result<Self>;
-    fn describe(schemas: &mut SchemaGenerator) -> Option<Value>;
+    fn describe(schemas: &mut SchemaGenerator) -> Value;
 }
 
 /// Query parameters that are the fields of `T`.
@@ -32,6 +32,7 @@ pub(crate) struct Query<T>(pub(crate) T);
 /// A JSON body. An empty body counts as `{}`.
 pub(crate) struct Json<T>(pub(crate) T);
 
+/// An object without fields.
 #[derive(serde::Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Empty {}
@@ -48,6 +49,13 @@ impl Params for () {
 
 impl<T: DeserializeOwned + JsonSchema + Send + 'static> Params for Query<T> {
     fn parse(query: &str) -> Result<Self> {
+        // Python formats booleans as `True` and `False`.
+        let schema = T::json_schema(&mut SchemaGenerator::default()).to_value();
+        let pairs = form_urlencoded::parse(query.as_bytes()).map(|(name, value)| {
+            let is_boolean = schema["properties"][&*name]["type"] == "boolean";
+            (name, if is_boolean { value.to_lowercase().into() } else { value })
+        });
+        let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(pairs).finish();
         let pairs = serde_urlencoded::Deserializer::new(form_urlencoded::parse(query.as_bytes()));
         serde_path_to_error::deserialize(pairs).map(Query).map_err(|error| invalid("query", &error))
     }
@@ -73,8 +81,9 @@ impl Input for () {
         Json::<Empty>::parse(headers, body).map(drop)
     }
 
-    fn describe(_: &mut SchemaGenerator) -> Option<Value> {
-        None
+    /// A write without a token requires a content type, which generated clients send only with a body.
+    fn describe(schemas: &mut SchemaGenerator) -> Value {
+        <Json<Empty> as Input>::describe(schemas)
     }
 }
 
@@ -93,15 +102,19 @@ impl<T: DeserializeOwned + JsonSchema + Send + 'static> Input for Json<T> {
         Ok(Json(value))
     }
 
-    fn describe(schemas: &mut SchemaGenerator) -> Option<Value> {
+    fn describe(schemas: &mut SchemaGenerator) -> Value {
         let content = json!({ "application/json": { "schema": schemas.subschema_for::<T>() } });
-        Some(json!({ "required": true, "content": content }))
+        json!({ "required": true, "content": content })
     }
 }
 
 fn invalid(whole: &str, error: &serde_path_to_error::Error<impl std::fmt::Display>) -> Error {
     let path = error.path().to_string();
-    Error::invalid(if path == "." || path == "?" { whole } else { &path }, error.inner())
+    let problem = error.inner().to_string().replace(
+        "invalid type: unit variant, expected newtype variant",
+        r#"this value requires arguments; use an object such as {"signal": {"signal": "USR1"}}"#,
+    );
+    Error::invalid(if path == "." || path == "?" { whole } else { &path }, problem)
 }
 
 /// A kind of file that can be uploaded.
@@ -152,17 +165,17 @@ impl<K: FileKind> Input for Upload<K> {
                 ));
             }
         };
-        // `curl -d @FILE` removes line breaks, which turns a script into one comment that succeeds.
-        if format.is_none() && bytes.starts_with(b"#!") && !bytes.contains(&b'\n') {
+        // `curl -d @FILE` removes line breaks, which can turn the whole file into one comment.
+        if bytes.starts_with(b"#") && !bytes.contains(&b'\n') {
             return Err(Error::invalid(
                 "body",
-                "the script has no line breaks; with curl, use --data-binary instead of -d",
+                "the file has no line breaks; with curl, use --data-binary instead of -d",
             ));
         }
         Ok(Upload { bytes, format, kind: PhantomData })
     }
 
-    fn describe(schemas: &mut SchemaGenerator) -> Option<Value> {
+    fn describe(schemas: &mut SchemaGenerator) -> Value {
         let file = json!({ "schema": schemas.subschema_for::<K>() });
         let text = json!({ "schema": { "type": "string" } });
         let mut content =
@@ -170,7 +183,7 @@ impl<K: FileKind> Input for Upload<K> {
         if K::ACCEPTS_SCRIPTS {
             content["text/x-shellscript"] = text;
         }
-        Some(json!({ "required": true, "content": content }))
+        json!({ "required": true, "content": content })
     }
 }
 

@@ -127,7 +127,7 @@ impl<T: View> Output for Linked<T> {
     fn describe(schemas: &mut SchemaGenerator) -> Value {
         let mut responses = <Json<T> as Output>::describe(schemas);
         responses["200"]["headers"]["Link"] = describe_header(
-            "The URL of the next page, with `rel=\"next\"`. It is absent on the last page.",
+            "The relative URL of the next page, with `rel=\"next\"`. It is absent on the last page.",
         );
         responses
     }

@@ -1,7 +1,7 @@
 //! Scopes request IDs to their sender, and detects the reuse of an idempotency key for a different request.
 
 use rowen_api::{IDEMPOTENCY_PREFIX, REASON_KEY};
-use rowen_state::{Cluster, RequestId};
+use rowen_state::{Cluster, Refusal, Reply, RequestId};
 use sha2::{Digest as _, Sha256};
 use tonic::{Status, metadata::MetadataValue};
 
@@ -34,4 +34,17 @@ pub(crate) fn scoped(
         return Err(status);
     }
     Ok(RequestId { client: prefix + rest, seq })
+}
+
+/// The response to an earlier request with the same idempotency key. Callers check this before they resolve job names,
+/// because a name may have changed its meaning since then. `view` must be a linearizable read.
+pub(crate) fn replay(
+    view: &Cluster,
+    principal: &Principal,
+    request: Option<&RequestId>,
+) -> Result<Option<Result<Reply, Refusal>>, Status> {
+    match request.filter(|request| request.client.starts_with(IDEMPOTENCY_PREFIX)) {
+        Some(request) => Ok(view.response_to(&scoped(view, principal, request.clone())?)),
+        None => Ok(None),
+    }
 }

@@ -109,6 +109,19 @@ impl Server {
         }
     }
 
+    /// The result of an earlier request with the same idempotency key, if there was one.
+    pub(crate) fn replayed(
+        &self,
+        view: &Cluster,
+        principal: &Principal,
+        request: Option<&RequestId>,
+    ) -> Result<Option<Done>, Status> {
+        let answer = idempotency::replay(view, principal, request)?.transpose();
+        let reply =
+            answer.map_err(|why| refusal_status(&why, Words::new(view, principal.reader())))?;
+        Ok(reply.map(|reply| Done { index: view.applied(), reply }))
+    }
+
     /// The state, at least as new as everything acknowledged before this call. Only the leader can give it. It is meant
     /// for checks before a proposal; other reads go through `read.rs`, and work on any replica.
     pub(crate) async fn read(&self) -> Result<Arc<Cluster>, Status> {

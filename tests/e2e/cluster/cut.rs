@@ -14,7 +14,7 @@ use super::proxy::Proxy;
 use crate::rig::{has_event, lives, processes_of, shared, wait};
 
 #[test]
-fn a_node_that_is_not_heard_ends_its_tasks_before_others_begin() {
+fn a_node_that_task_user_errorard_ends_its_tasks_before_others_begin() {
     let _slot = shared();
     let folder = tempfile::tempdir().unwrap();
     let mut group = Group::start(folder.path(), 1);

@@ -134,6 +134,11 @@ impl Group {
         self.replicas.insert(number, child);
     }
 
+    /// Sends a signal to a replica.
+    pub(super) fn signal(&self, number: usize, signal: Signal) {
+        kill(Pid::from_raw(self.replicas[&number].id() as i32), signal).unwrap();
+    }
+
     /// Sends a signal to a replica and waits for its end.
     pub(super) fn end(&mut self, number: usize, signal: Signal) {
         let mut child = self.replicas.remove(&number).unwrap();

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::curl::Curl;
 use super::group::Group;
-use crate::rig::shared;
+use crate::rig::{shared, wait};
 
 fn at(group: &Group, number: usize) -> Curl {
     Curl::new(format!("http://{}", group.addrs[number - 1]))
@@ -47,7 +47,7 @@ fn a_job_runs_from_submission_to_history_through_a_follower() {
     assert_eq!(curl.get("/v1/jobs").json()["jobs"], group.json(&["job", "list"])["jobs"]);
 
     let (logs, events) = std::thread::scope(|scope| {
-        let logs = scope.spawn(|| curl.get("/v1/jobs/1/logs?follow=true&stream=stdout").lines());
+        let logs = scope.spawn(|| curl.get("/v1/jobs/1/logs?follow=True&stream=stdout").lines());
         let events = scope.spawn(|| curl.get("/v1/jobs/1/events?follow=true").lines());
         let watched = scope.spawn(|| curl.get("/v1/jobs/1/watch").lines());
         assert_eq!(curl.post("/v1/jobs/1/release", &json!({})).json()["job"], "1");
@@ -98,6 +98,33 @@ fn lists_have_pages_and_bulk_changes_report_each_job() {
     assert_eq!(pages(&curl, "/v1/history?limit=2", "", "id"), json!([[4, 3], [1]]));
     assert_eq!(pages(&curl, "/v1/jobs", "/jobs", "id"), json!([[2, 5]]));
 
+    for selection in
+        [json!({"filter": []}), json!({"filter": {}, "jobs": []}), json!({"filter": {"user": ""}})]
+    {
+        let mut body = selection;
+        body["action"] = "cancel".into();
+        assert_eq!(change(body).error(), "400 invalid_argument");
+    }
+    group.refused(2, &["cancel", "--me", "--name", ""]);
+
+    // A job that is named twice is extended once, also when the request is repeated.
+    let keyed = curl.header("Idempotency-Key: extend");
+    let extend = json!({"jobs": [2, "b"], "action": {"set": {"time_limit": "+1h"}}});
+    keyed.post("/v1/job-changes", &extend).json();
+    keyed.post("/v1/job-changes", &extend).json();
+    assert_eq!(curl.get("/v1/jobs/2").json()["spec"]["time_limit_ms"], 3 * 3_600_000);
+    let reused = keyed.post("/v1/job-changes", &json!({"jobs": [2], "action": "cancel"}));
+    assert_eq!(reused.error(), "422 idempotency_key_reused");
+
+    // A retry succeeds although the first request changed what the name means.
+    for _ in 0..2 {
+        let keyed = |key: &str| curl.header(&format!("Idempotency-Key: {key}"));
+        keyed("rename").send("PATCH", "/v1/jobs/b", &json!({"name": "renamed"})).json();
+        assert_eq!(keyed("rerun").post("/v1/jobs/a-1/requeue", &json!({})).json()["new_job"], 6);
+        let child = json!({"name": "c", "after": "c", "command": "true"});
+        assert_eq!(keyed("child").post("/v1/jobs", &child).json()["id"], 7);
+    }
+
     let set = |body: Value| curl.send("PATCH", "/v1/queues/lab", &body).json();
     set(json!({"guarantee_gpus": 8, "limit_gpus": 16}));
     set(json!({"limit_gpus": null}));
@@ -115,6 +142,30 @@ fn lists_have_pages_and_bulk_changes_report_each_job() {
     assert_eq!(curl.upload("/v1/jobs", "image/png", "x").error(), "415 unsupported_media_type");
     assert_eq!(curl.get("/v1/job").error(), "404 no_such_path");
     assert_eq!(curl.send("PUT", "/v1/jobs", &json!({})).error(), "405 method_not_allowed");
+}
+
+#[test]
+fn a_forwarded_log_ends_with_an_error_when_the_leader_freezes() {
+    let _slot = shared();
+    let folder = tempfile::tempdir().unwrap();
+    let mut group = Group::start(folder.path(), 3);
+    group.start_agents(1);
+    let leader = group.leader();
+    let curl = at(&group, leader % 3 + 1);
+    let script = "#!/bin/sh\ncd \"$SLURM_SUBMIT_DIR\" && echo at home\nsleep 600\n";
+    curl.upload("/v1/jobs", "text/x-shellscript", script).json();
+    let received = folder.path().join("received");
+    std::thread::scope(|scope| {
+        let following = curl.with(&["--no-buffer", "--trace-ascii", received.to_str().unwrap()]);
+        let logs = scope.spawn(move || following.get("/v1/jobs/1/logs?follow=true").lines());
+        wait("the first line", 30, || {
+            std::fs::read_to_string(&received).ok().filter(|trace| trace.contains("rank"))
+        });
+        group.signal(leader, Signal::SIGSTOP);
+        let logs = logs.join().unwrap();
+        assert_eq!(logs[0]["text"], "at home");
+        assert_eq!(logs.last().unwrap()["error"]["code"], "unavailable");
+    });
 }
 
 #[test]

@@ -18,7 +18,7 @@ use crate::exit::Outcome;
 
 /// The note for a filter that selects nothing.
 pub(super) const NO_MATCH: &str =
-    "no active job matches the filters; to select another user's jobs, add --user";
+    "no active job matches the filters; without --user, they select only your own jobs";
 /// The maximum number of IDs that the server accepts in one request.
 const MAX_IDS: usize = 100_000;
 /// The pause before a request is sent again after its stream broke.
@@ -52,8 +52,8 @@ impl Action {
             }
             (Change::Hold(true), _) => format!("Job {id} is on hold."),
             (Change::Hold(false), _) => format!("Job {id} is released."),
-            (Change::Set(_), _) => format!("Job {id} is changed."),
-            (Change::Signal(_), _) => format!("Job {id} gets {}.", self.signal_name),
+            (Change::Set(_), _) => format!("Changed job {id}."),
+            (Change::Signal(_), _) => format!("Sent {} to job {id}.", self.signal_name),
         };
         session.done(view, &sentence)
     }

@@ -17,20 +17,20 @@ pub(super) struct ChoiceArgs {
     #[arg(long, conflicts_with = "user")]
     me: bool,
     /// Select only this user's jobs; use the name shown by `rowen whoami`.
-    #[arg(short = 'u', long, value_name = "USER", default_value = "", hide_default_value = true)]
-    pub(super) user: String,
+    #[arg(short = 'u', long, value_name = "USER")]
+    pub(super) user: Option<String>,
     /// Select only jobs with this name; supports the wildcards * and ?, for example 'sweep-*'.
-    #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
-    name: String,
+    #[arg(long, value_name = "NAME")]
+    name: Option<String>,
     /// Select only jobs in these states, for example queued,holding.
     #[arg(long, value_name = "STATE", value_delimiter = ',', value_parser = rowen_spec::job_state)]
     state: Vec<JobState>,
     /// Select only this tenant's jobs.
-    #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
-    pub(super) tenant: String,
+    #[arg(long, value_name = "NAME")]
+    tenant: Option<String>,
     /// Select only jobs in this queue.
-    #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
-    pub(super) queue: String,
+    #[arg(long, value_name = "NAME")]
+    queue: Option<String>,
 }
 
 /// Job filters of `job set`. That command uses --name and --queue for the new values, so these two filters are renamed.
@@ -41,20 +41,20 @@ pub(super) struct SetChoiceArgs {
     #[arg(long, conflicts_with = "user")]
     me: bool,
     /// Select only this user's jobs; use the name shown by `rowen whoami`.
-    #[arg(short = 'u', long, value_name = "USER", default_value = "", hide_default_value = true)]
-    user: String,
+    #[arg(short = 'u', long, value_name = "USER")]
+    user: Option<String>,
     /// Select only jobs with this name; supports the wildcards * and ?, for example 'sweep-*'.
-    #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
-    named: String,
+    #[arg(long, value_name = "NAME")]
+    named: Option<String>,
     /// Select only jobs in these states, for example queued,holding.
     #[arg(long, value_name = "STATE", value_delimiter = ',', value_parser = rowen_spec::job_state)]
     state: Vec<JobState>,
     /// Select only this tenant's jobs.
-    #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
-    tenant: String,
+    #[arg(long, value_name = "NAME")]
+    tenant: Option<String>,
     /// Select only jobs in this queue.
-    #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
-    in_queue: String,
+    #[arg(long, value_name = "NAME")]
+    in_queue: Option<String>,
 }
 
 impl From<SetChoiceArgs> for ChoiceArgs {
@@ -67,14 +67,22 @@ impl From<SetChoiceArgs> for ChoiceArgs {
 impl ChoiceArgs {
     /// Whether nothing was said.
     fn is_empty(&self) -> bool {
-        self.choice() == JobChoice::default() && self.tenant.is_empty() && self.queue.is_empty()
+        self.choice() == JobChoice::default() && self.tenant().is_empty() && self.queue().is_empty()
+    }
+
+    pub(super) fn tenant(&self) -> String {
+        self.tenant.clone().unwrap_or_default()
+    }
+
+    pub(super) fn queue(&self) -> String {
+        self.queue.clone().unwrap_or_default()
     }
 
     pub(super) fn choice(&self) -> JobChoice {
         JobChoice {
             mine: self.me,
-            user: self.user.clone(),
-            name: self.name.clone(),
+            user: self.user.clone().unwrap_or_default(),
+            name: self.name.clone().unwrap_or_default(),
             states: self.state.iter().map(|state| (*state).into()).collect(),
         }
     }
@@ -145,14 +153,19 @@ impl JobIdsArgs {
     pub(super) fn selection(self) -> Result<Selection, UsageError> {
         let JobIdsArgs { ids, choice } = self;
         let usage = |text: &str| Err(UsageError(text.to_owned()));
+        // An unset shell variable must not widen the selection.
+        let values = [&choice.user, &choice.name, &choice.tenant, &choice.queue];
+        if ids.is_empty() && values.into_iter().flatten().any(String::is_empty) {
+            return usage("a job filter has an empty value; specify a value, or omit the option");
+        }
         match (ids.is_empty(), choice.is_empty()) {
             (false, true) => {
                 Ok(Selection::Named(ids.into_iter().flat_map(rowen_spec::expand_tasks).collect()))
             }
             (true, false) => Ok(Selection::Filter(JobFilter {
-                choice: Some(JobChoice { mine: choice.user.is_empty(), ..choice.choice() }),
-                tenant: choice.tenant,
-                queue: choice.queue,
+                choice: Some(JobChoice { mine: choice.user.is_none(), ..choice.choice() }),
+                tenant: choice.tenant(),
+                queue: choice.queue(),
             })),
             (true, true) => usage("specify a job, or select jobs with a filter such as --me"),
             (false, false) => usage("specify either jobs or filters, not both"),

@@ -189,8 +189,8 @@ pub(super) async fn list(session: &mut Session, args: JobListArgs) -> Outcome {
     let request = ListJobsRequest {
         all: args.all || choice.has_ended_state(),
         tasks: args.shown.tasks,
-        tenant: choice.tenant.clone(),
-        queue: choice.queue.clone(),
+        tenant: choice.tenant(),
+        queue: choice.queue(),
         choice: Some(choice.choice()),
         brief: !session.out.is_whole(),
         ..ListJobsRequest::default()
@@ -230,14 +230,14 @@ pub(super) async fn history(session: &mut Session, args: HistoryArgs) -> Outcome
     // Replicas of the first release choose by ROLE/NAME, and by nothing else.
     let mut choice = args.choice;
     let version = cluster_version(&mut session.client).await?;
-    let user = if version == 0 { std::mem::take(&mut choice.user) } else { String::new() };
+    let user = if version == 0 { choice.user.take().unwrap_or_default() } else { String::new() };
     check_filters(&choice.choice(), version)?;
     let request = ListEndedJobsRequest {
         since_ms: now_ms().saturating_sub(args.since.as_millis() as u64),
         user,
         tasks: args.shown.tasks,
-        tenant: choice.tenant.clone(),
-        queue: choice.queue.clone(),
+        tenant: choice.tenant(),
+        queue: choice.queue(),
         choice: Some(choice.choice()),
         ..ListEndedJobsRequest::default()
     };

@@ -88,7 +88,8 @@ impl Log {
                 return (last && !is_whole).then(|| Part::Text(self.end_line()));
             }
             let lines = self.rest.iter().rposition(|byte| *byte == b'\n').map(|at| at + 1);
-            let cut = lines.or((self.rest.len() >= CHUNK_BYTES).then_some(self.rest.len()));
+            let cut = lines
+                .or_else(|| (self.rest.len() >= CHUNK_BYTES).then(|| whole_characters(&self.rest)));
             if let Some(cut) = cut {
                 let rest = self.rest.split_off(cut);
                 self.is_open = false;
@@ -226,6 +227,11 @@ fn ends_line(file: &mut File, end: u64) -> io::Result<bool> {
     Ok(last == *b"\n")
 }
 
+/// The length of `bytes` without an incomplete UTF-8 character at its end.
+fn whole_characters(bytes: &[u8]) -> usize {
+    bytes.len() - bytes.utf8_chunks().last().map_or(0, |last| last.invalid().len())
+}
+
 #[cfg(test)]
 mod tests {
     use std::io::Write;
@@ -256,6 +262,13 @@ mod tests {
             Part::Gap(gap) => format!("<{} lines, {} bytes>", gap.lines, gap.bytes),
         };
         std::iter::from_fn(|| log.next(last)).map(text).collect()
+    }
+
+    #[test]
+    fn a_long_line_is_split_between_characters() {
+        let (dir, line) = (TempDir::new().unwrap(), "€".repeat(100_000) + "\n");
+        fs::write(dir.path().join("stdout.log"), &line).unwrap();
+        assert!(all(&mut open(&dir, 0), true) == line);
     }
 
     #[test]

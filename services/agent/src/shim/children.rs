@@ -148,7 +148,7 @@ impl Children {
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         command.process_group(self.group.unwrap_or(0));
         match &spec.user {
-            Some(user) => user.runs(&mut command, &dir).map_err(program::is_not_he)?,
+            Some(user) => user.runs(&mut command, &dir).map_err(program::task_user_error)?,
             None => drop(command.current_dir(&dir)),
         }
         end_with_shim(&mut command);

@@ -52,6 +52,12 @@ pub(super) fn find(spec: &Spec, local: usize) -> Result<Program, String> {
         .filter_map(|(name, value)| Some((name.strip_prefix(SECRET_PREFIX)?.to_owned(), value)));
     let mut env = spec.processes[local].clone();
     env.extend(secrets.filter(|(name, _)| !crate::env::FENCING.contains(&name.as_str())));
+    // Scripts start with `cd "$SLURM_SUBMIT_DIR"`, and a shell does not expand `~` in a variable.
+    if let (Some(home), Some(dir)) = (env.get("HOME").cloned(), env.get_mut("SLURM_SUBMIT_DIR"))
+        && let Some(rest) = dir.strip_prefix('~')
+    {
+        *dir = format!("{home}{rest}");
+    }
     let env = &env;
     let here = std::env::current_dir().map_err(|error| format!("task directory: {error}"))?;
     let dir = match spec.working_dir.as_str() {
@@ -79,12 +85,12 @@ pub(super) fn find(spec: &Spec, local: usize) -> Result<Program, String> {
         }
     };
     match &spec.user {
-        Some(user) => user.sees(look).map_err(is_not_he)?,
+        Some(user) => user.sees(look).map_err(task_user_error)?,
         None => look(),
     }
 }
 
-pub(super) fn is_not_he(error: io::Error) -> String {
+pub(super) fn task_user_error(error: io::Error) -> String {
     format!("task-user: {error}")
 }
 

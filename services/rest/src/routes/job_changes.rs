@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use rowen_api::v1::{self, change_job_request::Change, change_jobs_request::Change as BulkChange};
 use rowen_views::{ErrorDetail, ErrorView, JobChangedView, JobResultView, JobResultsView};
 use schemars::JsonSchema;
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer, de};
+use serde_json::{Map, Value};
 use tonic::Status;
 
-use super::jobs::{stable_id, states};
+use super::jobs::states;
 use crate::{
     api::Api,
     call::Call,
@@ -127,10 +128,7 @@ async fn change_job(call: Call, (): (), Json(body): Json<JobSettingsRequest>) ->
 }
 
 async fn change(call: Call, change: Change) -> Changed {
-    let id = match &change {
-        Change::Set(v1::JobSettings { name: Some(_), .. }) => stable_id(&call, &call.name).await?,
-        _ => call.name.clone(),
-    };
+    let id = call.name.clone();
     let request = v1::ChangeJobRequest { request: call.request.clone(), id, change: Some(change) };
     let index = call.jobs().change_job(request).await?.get_ref().index;
     Ok(Json(JobChangedView::new(call.name, index)))
@@ -141,10 +139,10 @@ async fn change(call: Call, change: Change) -> Changed {
 #[serde(deny_unknown_fields)]
 struct JobChangesRequest {
     /// The jobs to change.
-    #[serde(default)]
-    jobs: Vec<JobReference>,
+    jobs: Option<Vec<JobReference>>,
     /// Selects active jobs. An empty filter selects all of your jobs. If you repeat the request, the filter also selects
     /// jobs that were submitted in the meantime, even with the same idempotency key.
+    #[serde(default, deserialize_with = "object")]
     filter: Option<JobFilter>,
     /// What to do with each job.
     action: JobAction,
@@ -173,6 +171,14 @@ struct JobFilter {
     queue: Option<String>,
 }
 
+/// serde would read an empty array as an empty filter, which selects every job.
+fn object<'de, D: Deserializer<'de>>(field: D) -> std::result::Result<Option<JobFilter>, D::Error> {
+    let fields = Option::<Map<String, Value>>::deserialize(field)?;
+    fields
+        .map(|fields| JobFilter::deserialize(Value::Object(fields)).map_err(de::Error::custom))
+        .transpose()
+}
+
 impl JobFilter {
     fn message(self) -> Result<v1::JobFilter> {
         // An unset shell variable must not turn into a filter that selects every job.
@@ -183,6 +189,12 @@ impl JobFilter {
             value => Ok(value.unwrap_or_default()),
         };
         let states = states(self.state.iter().flat_map(|states| states.split(',')))?;
+        if states
+            .iter()
+            .any(|state| v1::JobState::try_from(*state).is_ok_and(rowen_views::has_ended))
+        {
+            return Err(Error::invalid("filter.state", "a filter selects only active jobs"));
+        }
         let name = given("filter.name", self.name)?;
         Ok(v1::JobFilter {
             choice: Some(v1::JobChoice {
@@ -213,6 +225,9 @@ async fn change_jobs(
     (): (),
     Json(body): Json<JobChangesRequest>,
 ) -> Result<Json<JobResultsView>> {
+    if body.jobs.is_some() == body.filter.is_some() {
+        return Err(Error::invalid("body", "specify either `jobs` or `filter`"));
+    }
     let change = match body.action {
         JobAction::Cancel => BulkChange::Cancel(true),
         JobAction::Requeue => BulkChange::Requeue(true),
@@ -221,7 +236,7 @@ async fn change_jobs(
         JobAction::Set(settings) => BulkChange::Set(settings.message()?),
         JobAction::Signal(signal) => BulkChange::Signal(signal.message()?),
     };
-    let ids = body.jobs.into_iter().flat_map(|job| match job {
+    let ids = body.jobs.into_iter().flatten().flat_map(|job| match job {
         JobReference::Id(id) => vec![id.to_string()],
         JobReference::Text(text) if is_array_task(&text) => rowen_spec::expand_tasks(text),
         JobReference::Text(name) => vec![name],

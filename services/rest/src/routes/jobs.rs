@@ -46,11 +46,7 @@ async fn submit_job(
     (): (),
     file: Upload<JobFile>,
 ) -> Result<Warned<Created<SubmittedView>>> {
-    let (mut spec, warnings) = file.read(reviewed).await?;
-    // A parent with the job's own name would resolve to the job itself if the request is retried.
-    for parent in spec.after.iter_mut().filter(|parent| parent.job == spec.name) {
-        parent.job = stable_id(&call, &parent.job).await?;
-    }
+    let (spec, warnings) = file.read(reviewed).await?;
     let request = v1::SubmitJobRequest { request: call.request.clone(), spec: Some(spec) };
     let accepted = call.jobs().submit_job(request).await?.into_inner();
     let id = accepted.id.to_string();
@@ -186,10 +182,6 @@ pub(super) async fn fetch(call: &Call, id: &str, at_leader: bool) -> Result<v1::
 }
 
 /// An ID that keeps its meaning when jobs are submitted or renamed.
-pub(super) async fn stable_id(call: &Call, name: &str) -> Result<String> {
-    Ok(id_of(&fetch(call, name, false).await?))
-}
-
 pub(super) fn id_of(job: &v1::Job) -> String {
     job.task_of.map_or(job.id.to_string(), |task| format!("{}_{}", task.array, task.index))
 }

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use axum::http::StatusCode;
 use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use rowen_api::v1;
 use rowen_views::{JobEventView, JobView, LogLineView, has_ended};
 use schemars::JsonSchema;
 use serde::Deserialize;
-use tonic::{Status, Streaming};
+use tonic::Streaming;
 
 use super::jobs::{fetch, id_of};
 use crate::{
@@ -140,7 +141,8 @@ fn log_lines(
             if line.stream != "rowen" {
                 return Ok(Some((LogLineView::new(&line), (lines, failure))));
             }
-            failure = Some(Error::from(Status::unavailable(String::from_utf8_lossy(&line.text))));
+            let message = String::from_utf8_lossy(&line.text);
+            failure = Some(Error::new(StatusCode::CONFLICT, "log_unreadable", message));
             if follow {
                 break;
             }

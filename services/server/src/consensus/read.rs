@@ -122,7 +122,7 @@ fn read_status(error: &ProposeError) -> Status {
              this replica's local state",
         ),
         ProposeError::Behind { .. } => Status::deadline_exceeded(format!(
-            "{error} after {} s; use another replica, or try again later",
+            "timed out after {} s: {error}; use another replica, or try again later",
             PATIENCE.as_secs()
         )),
         error => propose_status(error),

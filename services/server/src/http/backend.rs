@@ -13,7 +13,9 @@ use axum::{
     body::Bytes,
     http::{HeaderMap, Method, Request, Response, Uri, Version, header, request::Parts},
 };
-use http_body_util::{BodyExt as _, Full};
+use futures::{StreamExt as _, stream};
+use http_body_util::{BodyExt as _, Full, StreamBody};
+use rowen_raft::Leadership;
 use rowen_state::Feature;
 use rowen_tls::Connector;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -135,11 +137,32 @@ impl Backend {
         tokio::select! {
             response = self.channel(leader, call)?.oneshot(request) => {
                 let unreachable = format!("cannot reach the leader at {leader}; try again");
-                available(response.map_err(|_| Status::unavailable(unreachable))?)
+                let response = available(response.map_err(|_| Status::unavailable(unreachable))?)?;
+                Ok(response.map(|body| self.while_leading(leader.to_owned(), body)))
             }
             // A frozen leader accepts the call and never responds.
             Ok(()) = leadership.changed() => Err(Status::unavailable("the leader changed; try again")),
         }
+    }
+
+    /// Ends a forwarded response with an error when another replica becomes the leader, because a frozen leader never
+    /// closes it.
+    fn while_leading(&self, leader: String, body: Body) -> Body {
+        let mut leadership = self.server.replica.leadership();
+        let replaced = Box::pin(async move {
+            let is_replaced =
+                |now: &Leadership| now.leader.as_ref().is_some_and(|now| now.addr != leader);
+            let _ = leadership.wait_for(is_replaced).await;
+        });
+        let frames = stream::unfold(Some((body, replaced)), async |open| {
+            let (mut body, mut replaced) = open?;
+            tokio::select! {
+                biased;
+                frame = body.frame() => Some((frame?, Some((body, replaced)))),
+                () = &mut replaced => Some((Err(Status::unavailable("the leader changed; try again")), None)),
+            }
+        });
+        Body::new(StreamBody::new(frames.fuse()))
     }
 
     fn channel(&self, leader: &str, call: &Call) -> Result<Channel, Status> {

@@ -428,11 +428,20 @@ impl JobApi {
         let id = convert::request_id(request.request).map_err(invalid)?;
         let after = request.spec.as_ref().map(|spec| spec.after.clone()).unwrap_or_default();
         let mut spec = checked(&self.0, principal, request.spec)?;
+        let mut replayed = None;
         if !after.is_empty() {
-            spec.control.after = Box::pin(self.parents(principal, &spec.tenant, &after)).await?;
+            let view = Box::pin(self.0.read()).await?;
+            replayed = self.0.replayed(&view, principal, id.as_ref())?;
+            if replayed.is_none() {
+                spec.control.after =
+                    self.parents(&Seen { view: &view, principal }, &spec.tenant, &after)?;
+            }
         }
         crate::auth::root_buyers::check_job(&self.0, &spec)?;
-        let Done { index, reply } = self.0.propose(principal, id, Command::SubmitJob(spec)).await?;
+        let Done { index, reply } = match replayed {
+            Some(done) => done,
+            None => self.0.propose(principal, id, Command::SubmitJob(spec)).await?,
+        };
         let Reply::Job(id) = reply else {
             return Err(Status::internal("unexpected response to a job submission"));
         };
@@ -447,17 +456,15 @@ impl JobApi {
     }
 
     /// Looks up the parents of a new job, in the archive if the state has forgotten them.
-    async fn parents(
+    fn parents(
         &self,
-        principal: &Principal,
+        seen: &Seen<'_>,
         tenant: &str,
         after: &[v1::Dependency],
     ) -> Result<Vec<Dependency>, Status> {
-        let view = self.0.read().await?;
-        let seen = Seen { view: &view, principal };
         let parent = |one: &v1::Dependency| {
             let condition = convert::condition_from_proto(&one.condition).map_err(invalid)?;
-            Ok(Dependency::on(condition, &self.find(&seen, &one.job)?, tenant))
+            Ok(Dependency::on(condition, &self.find(seen, &one.job)?, tenant))
         };
         after.iter().take(MAX_PARENTS + 1).map(parent).collect() // apply refuses one too many
     }
@@ -472,6 +479,9 @@ impl JobApi {
         let id = convert::request_id(request).map_err(invalid)?;
         let view = self.0.read().await?;
         let seen = Seen { view: &view, principal };
+        if let Some(done) = self.0.replayed(&view, principal, id.as_ref())? {
+            return Ok(seen.index(done.index));
+        }
         let job = change::find(&self.0, &seen, text)?;
         let index = job.task_of.map(|task| task.index);
         let command = change::command(&self.0, &seen, &job, index, change)?;

@@ -82,8 +82,13 @@ fn tenant_of(principal: &Principal, named: &str) -> Result<Option<String>, Statu
 }
 
 fn one_tenant(principal: &Principal, named: &str) -> Result<String, Status> {
-    let missing =
-        || invalid(FieldError::new("tenant", "is missing", "specify the buyer with --tenant"));
+    let missing = || {
+        invalid(FieldError::new(
+            "tenant",
+            "is missing",
+            "specify the buyer with --tenant or the `tenant` parameter",
+        ))
+    };
     tenant_of(principal, named)?.ok_or_else(missing)
 }
 

@@ -8,7 +8,6 @@ use rowen_api::v1::{
 };
 use rowen_raft::task;
 use rowen_state::{Command, Job, JobChange, JobId, RequestId};
-use sha2::{Digest as _, Sha256};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Code, Status};
@@ -37,6 +36,8 @@ const IN_FLIGHT: usize = 256;
 struct Target {
     /// The job as the caller names it.
     label: String,
+    /// The job's ID as the caller sees it. A job that is named twice has one `key`, so it is changed once.
+    key: String,
     /// Set for a job that may depend on another one. A dependent job always has a higher ID than its parents.
     child: Option<JobId>,
     command: Result<Command, Status>,
@@ -60,6 +61,7 @@ pub(super) async fn start(
     let request = convert::request_id(request).map_err(invalid)?;
     let (is_idempotent, change) = (is_idempotent(&change), change_from_proto(change));
     let view = server.read().await?;
+    server.replayed(&view, &principal, request.as_ref())?; // rejects a reused idempotency key
     change::check(&view, &principal, &change)?;
     let permit = server.limits.take(Limited::Questions, &principal)?;
     let (server, caller) = (server.clone(), principal.clone());
@@ -108,12 +110,11 @@ async fn apply(
     server: &Server,
     principal: &Principal,
     request: Option<&RequestId>,
-    Target { label: id, command, .. }: Target,
+    Target { label: id, key, command, .. }: Target,
 ) -> Result<v1::ChangeJobResult, Status> {
     // The ID depends on the job and not on its position, because a retry may select fewer jobs.
-    let job = hex::encode(&Sha256::digest(&id)[..12]);
     let request = request.map(|RequestId { client, seq }| RequestId {
-        client: format!("{client}:{seq}:{job}"),
+        client: format!("{client}:{seq}:{key}"),
         seq: 1,
     });
     let done = match command {
@@ -152,11 +153,12 @@ fn named(server: &Server, seen: &Seen<'_>, ids: Vec<String>, change: &JobChange)
         let job = cached(&label).map_or_else(|| change::find(server, seen, &label), Ok);
         let child = job.as_ref().ok().filter(|job| !job.spec.control.after.is_empty());
         let child = child.map(Job::turn);
+        let key = job.as_ref().map(|job| seen.label(job)).unwrap_or_default();
         let command = job.and_then(|job| {
             let index = job.task_of.map(|task| task.index);
             change::command(server, seen, &job, index, change.clone())
         });
-        Target { label, child, command }
+        Target { label, key, child, command }
     };
     ids.into_iter().map(target).collect()
 }
@@ -190,7 +192,10 @@ fn filtered(
                 _ => seen.label(job),
             };
             let command = change::command(server, seen, job, index, change.clone());
-            targets.push(((job.turn(), index), Target { label, child: Some(job.turn()), command }));
+            targets.push((
+                (job.turn(), index),
+                Target { key: label.clone(), label, child: Some(job.turn()), command },
+            ));
         }
     }
     targets.sort_by_key(|(key, _)| *key);

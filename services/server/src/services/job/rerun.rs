@@ -15,7 +15,7 @@ use crate::{
         root_buyers,
     },
     convert,
-    server::Server,
+    server::{Done, Server},
     services::shared::invalid,
 };
 
@@ -26,6 +26,10 @@ pub(super) async fn if_finished(
     request: &v1::RequeueJobRequest,
 ) -> Result<Option<v1::RequeueJobResponse>, Status> {
     let (view, archive) = (server.read().await?, server.replica.archive());
+    let id = convert::request_id(request.request.clone()).map_err(invalid)?;
+    if let Some(done) = server.replayed(&view, principal, id.as_ref())? {
+        return response(server, principal, done).await.map(Some);
+    }
     let found = lookup::find(archive, &Seen { view: &view, principal }, &request.id).ok();
     let Some(job) = found.filter(|job| principal.may(&view, Deed::End, job)) else {
         return Ok(None);
@@ -57,16 +61,25 @@ pub(super) async fn if_finished(
         ));
     }
     root_buyers::check_job(server, &job.spec)?;
-    let id = convert::request_id(request.request.clone()).map_err(invalid)?;
     let done = server.propose(principal, id, Command::RerunJob { job: job.turn(), part }).await?;
+    response(server, principal, done).await.map(Some)
+}
+
+async fn response(
+    server: &Server,
+    principal: &Principal,
+    done: Done,
+) -> Result<v1::RequeueJobResponse, Status> {
     server.caught_up(done.index).await?;
     let seen = Seen { view: &server.view(), principal };
     // An earlier try of this request may have requeued the job while it still ran.
     let new_id = match done.reply {
-        Reply::Job(id) => seen.number(&lookup::get(archive, &seen, id, "of this request")?),
+        Reply::Job(id) => {
+            seen.number(&lookup::get(server.replica.archive(), &seen, id, "of this request")?)
+        }
         _ => 0,
     };
-    Ok(Some(v1::RequeueJobResponse { index: seen.index(done.index), new_id }))
+    Ok(v1::RequeueJobResponse { index: seen.index(done.index), new_id })
 }
 
 /// Whether the caller still has the job's tenant and, as a buyer, would pay for the job.
