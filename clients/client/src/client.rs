@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tonic::service::interceptor::InterceptedService;
 use tonic::{Response, Status};
 
-use crate::connect::connect;
+use crate::connect::{TIMED_OUT, connect};
 use crate::error::{CallError, PATIENCE, may_pass, wants_tls};
 use crate::headers::{Channel, Headers, is_local};
 use crate::logins::{self, Login};
@@ -127,6 +127,10 @@ impl Client {
         loop {
             let answered = self.answered;
             let problem = match self.connected().await {
+                // A replica that is too busy to finish the TLS handshake still exists.
+                Err(CallError::Unreachable { addrs, why }) if why == TIMED_OUT => {
+                    CallError::Unreachable { addrs, why }
+                }
                 Err(error) if !answered => return Err(error),
                 Err(error) => error,
                 Ok(Open { addr, channel }) => {

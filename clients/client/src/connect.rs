@@ -1,6 +1,6 @@
 //! Opens a connection to a single address.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rowen_tls::Connector;
 use tonic::transport::{Channel, Endpoint};
@@ -9,6 +9,8 @@ use crate::error::CallError;
 
 /// How long one address may take to accept a connection.
 const CONNECT: Duration = Duration::from_secs(2);
+/// The cause for an address that neither accepts nor refuses a connection.
+pub(crate) const TIMED_OUT: &str = "the connection timed out";
 /// Bytes of one answer that may be under way. The replica's keep-alive ping waits behind them, and the replica closes
 /// the connection if the ping has no answer after 10 s. So a long answer needs a link of 26 kB/s at least.
 const WINDOW_BYTES: u32 = 256 * 1024;
@@ -30,7 +32,10 @@ pub(crate) async fn connect(
         .http2_keep_alive_interval(Duration::from_secs(5))
         .keep_alive_timeout(Duration::from_secs(5))
         .keep_alive_while_idle(true);
-    Ok(connector.connect(&endpoint).await.map_err(|error| innermost(&error)))
+    let started = Instant::now();
+    let cause =
+        |error| if started.elapsed() >= CONNECT { TIMED_OUT.to_owned() } else { innermost(&error) };
+    Ok(connector.connect(&endpoint).await.map_err(cause))
 }
 
 /// The cause at the bottom, without the layers above it: `connection refused`.

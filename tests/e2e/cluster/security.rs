@@ -44,6 +44,21 @@ fn certificates_say_who_may_what() {
     the_audit_knows_it_all(&group);
 }
 
+#[test]
+fn a_client_waits_for_a_replica_that_is_slow_to_accept() {
+    let _slot = shared();
+    let folder = tempfile::tempdir().unwrap();
+    let group = Group::start_secure(folder.path(), 1);
+    group.signal(1, Signal::SIGSTOP);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            std::thread::sleep(std::time::Duration::from_secs(3)); // longer than one connection attempt
+            group.signal(1, Signal::SIGCONT);
+        });
+        assert_eq!(group.json(&["whoami"])["name"], "operator/first");
+    });
+}
+
 fn strangers_stay_out(group: &Group) {
     // The authority of another cluster issues a certificate with the same name.
     let other = group.folder.join("other").to_str().unwrap().to_owned();
