@@ -174,27 +174,27 @@ fn malformed_inventories() {
     );
     refused(
         |i| i.nodes[0].names = "n[1-70000]".to_owned(),
-        expect![[
-            "nodes[0].names: the list stands for more than 65536 names; write names like node[1-8,12]"
-        ]],
+        expect![
+            "nodes[0].names: the list expands to more than 65536 names; use a host list such as node[1-8,12]"
+        ],
     );
     refused(
         |i| i.nodes[0].names = "n1,n1".to_owned(),
-        expect![[r#"nodes[0].names: node "n1" is named twice; keep one"#]],
+        expect![[r#"nodes[0].names: duplicate node "n1"; remove the duplicate"#]],
     );
     refused(
         |i| i.nodes[0].names = "my node".to_owned(),
         expect![[
-            r#"nodes[0].names: the character ' ' in the name "my node"; use letters, digits and - _ . / : @"#
+            r#"nodes[0].names: invalid character ' ' in the name "my node"; use letters, digits and - _ . / : @"#
         ]],
     );
     refused(
         |i| i.nodes[0].names = "x".repeat(129),
-        expect!["nodes[0].names: 129 bytes; shorten it to 128"],
+        expect!["nodes[0].names: too long (129 bytes); use at most 128 bytes"],
     );
     refused(
         |i| i.nodes.push(i.nodes[0].clone()),
-        expect![[r#"nodes[1].names: node "n1" is named twice; keep one"#]],
+        expect![[r#"nodes[1].names: duplicate node "n1"; remove the duplicate"#]],
     );
     refused(
         |i| i.nodes[0].leafs = some("l[1-3]"),
@@ -202,71 +202,76 @@ fn malformed_inventories() {
     );
     refused(
         |i| i.nodes[0].leafs = some("l1,l1"),
-        expect![[r#"nodes[0].leafs: leaf "l1" is named twice; keep one"#]],
+        expect![[r#"nodes[0].leafs: duplicate leaf "l1"; remove the duplicate"#]],
     );
     refused(
         |i| i.nodes[0].leafs = some("l[1-65]"),
-        expect!["nodes[0].leafs: 65 names up to here; at most 64 are possible"],
+        expect!["nodes[0].leafs: too many names (65 so far); the limit is 64"],
     );
     refused(
         |i| i.nodes[0].gpu.count = 0,
-        expect!["nodes[0].gpu.count: 0 GPUs in a node; write 1 to 64, or leave out `gpu`"],
+        expect!["nodes[0].gpu.count: 0 GPUs per node is out of range; use 1 to 64, or omit `gpu`"],
     );
     refused(
         |i| i.nodes[0].gpu.count = 65,
-        expect!["nodes[0].gpu.count: 65 GPUs in a node; write 1 to 64, or leave out `gpu`"],
+        expect!["nodes[0].gpu.count: 65 GPUs per node is out of range; use 1 to 64, or omit `gpu`"],
     );
     refused(
         |i| i.nodes[0].gpu.model = String::new(),
-        expect!["nodes[0].gpu.model: no GPU model; name the GPU model, for example H100"],
+        expect!["nodes[0].gpu.model: the GPU model is missing; specify a model, for example H100"],
     );
     refused(
         |i| i.nodes[0].gpu.memory_mib = 0,
-        expect!["nodes[0].gpu.memory_mib: 0 MiB of memory; write 1 to 1073741824"],
+        expect!["nodes[0].gpu.memory_mib: 0 MiB of memory is out of range; use 1 to 1073741824"],
     );
     refused(
         |i| i.nodes[0].nic = some("a\nb"),
-        expect![[r#"nodes[0].nic: the control character '\n'; leave it out"#]],
+        expect![[r#"nodes[0].nic: contains the control character '\n'; remove it"#]],
     );
-    refused(|i| i.nodes[0].cpus = 0, expect!["nodes[0].cpus: 0 CPUs in a node; write 1 to 65536"]);
+    refused(
+        |i| i.nodes[0].cpus = 0,
+        expect!["nodes[0].cpus: 0 CPUs per node is out of range; use 1 to 65536"],
+    );
     refused(
         |i| i.nodes[0].memory_mib = u64::MAX,
-        expect!["nodes[0].memory_mib: 18446744073709551615 MiB of memory; write 1 to 1073741824"],
+        expect![
+            "nodes[0].memory_mib: 18446744073709551615 MiB of memory is out of range; use 1 to 1073741824"
+        ],
     );
     refused(
         |i| i.nodes[0].rack = some("r[1-3]"),
-        expect![[
-            "nodes[0].rack: 4 nodes cannot be shared out evenly over 3; name as many as divide the nodes, or split the group"
-        ]],
+        expect![
+            "nodes[0].rack: cannot divide 4 nodes evenly among 3 names; list a number of names that divides the node count, or split the group"
+        ],
     );
     refused(
         |i| i.nodes[0].nvlink_domain = some("d[1-8]"),
-        expect![[
-            "nodes[0].nvlink_domain: 4 nodes cannot be shared out evenly over 8; name as many as divide the nodes, or split the group"
-        ]],
+        expect![
+            "nodes[0].nvlink_domain: cannot divide 4 nodes evenly among 8 names; list a number of names that divides the node count, or split the group"
+        ],
     );
     refused(
         |i| i.nodes[0].addr = some("10.0.0.[1-2]"),
-        expect![[
-            "nodes[0].addr: 2 addresses for 4 nodes; write one a node, for example 10.0.0.[1-8]"
-        ]],
+        expect![
+            "nodes[0].addr: 2 addresses for 4 nodes; list one address per node, for example 10.0.0.[1-8]"
+        ],
     );
-    refused(|i| i.site = some(""), expect!["site: an empty name; write a name"]);
+    refused(|i| i.site = some(""), expect!["site: the name is empty; specify a name"]);
     refused(
         |i| _ = i.nodes[0].failure_domains.insert("rack".into(), "r1".into()),
-        expect![[
-            "nodes[0].failure_domains.rack: rack is a failure domain by itself; use the node's own field rack"
-        ]],
+        expect![
+            "nodes[0].failure_domains.rack: rack is a built-in failure domain; set the node's rack field instead"
+        ],
     );
     refused(
         |i| _ = i.nodes[0].failure_domains.insert("power".into(), "f[1-3]".into()),
-        expect![[
-            "nodes[0].failure_domains.power: 4 nodes cannot be shared out evenly over 3; name as many as divide the nodes, or split the group"
-        ]],
+        expect![
+            "nodes[0].failure_domains.power: cannot divide 4 nodes evenly among 3 names; list a number of names that divides the node count, or split the group"
+        ],
     );
     refused(
         |i| _ = i.nodes[0].labels.insert("key".into(), "v".repeat(318)),
-        expect!["nodes[0].labels.key: 318 bytes; shorten it to 317"],
+        expect!["nodes[0].labels.key: too long (318 bytes); use at most 317 bytes"],
     );
     refused(
         |i| {
@@ -275,12 +280,12 @@ fn malformed_inventories() {
             i.nodes[0].labels.insert(key, "two words".to_owned());
         },
         expect![[
-            r#"nodes[0].labels.network.topology.nvidia.com/leaf: the character ' ' in the name "two words"; use letters, digits and - _ . / : @"#
+            r#"nodes[0].labels.network.topology.nvidia.com/leaf: invalid character ' ' in the name "two words"; use letters, digits and - _ . / : @"#
         ]],
     );
     refused(
         |i| i.spines = some("s1,s1"),
-        expect![[r#"spines: spine "s1" is named twice; keep one"#]],
+        expect![[r#"spines: duplicate spine "s1"; remove the duplicate"#]],
     );
     refused(
         |i| i.leafs[0].spines = some("s[1-2]"),
@@ -288,15 +293,15 @@ fn malformed_inventories() {
     );
     refused(
         |i| i.leafs[0].rail = Some(64),
-        expect!["leafs[0].rail: rail 64 is out of range; write 0 to 63"],
+        expect!["leafs[0].rail: rail 64 is out of range; use 0 to 63"],
     );
     refused(
         |i| i.leafs[0].names = "l[1-2],l2".to_owned(),
-        expect![[r#"leafs[0].names: leaf "l2" is named twice; keep one"#]],
+        expect![[r#"leafs[0].names: duplicate leaf "l2"; remove the duplicate"#]],
     );
     refused(
         |i| i.leafs[0].names = "l[1-20000]".to_owned(),
-        expect!["leafs[0].names: 20000 names up to here; at most 16384 are possible"],
+        expect!["leafs[0].names: too many names (20000 so far); the limit is 16384"],
     );
 }
 

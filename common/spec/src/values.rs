@@ -370,7 +370,7 @@ schema_of!(MicroDollars, "Dollars", {
     "examples": ["1.25", 2]
 });
 schema_of!(Exclusive, "Exclusive", {
-    "anyOf": [{ "type": "boolean" }, { "type": "string", "enum": ["node", "nvlink"] }]
+    "anyOf": [{ "type": "boolean", "enum": [false, true] }, { "type": "string", "enum": ["node", "nvlink"] }]
 });
 schema_of!(Command, "Command", {
     "type": ["array", "string"],

@@ -64,6 +64,12 @@ pub(crate) const RELEASES: [Release; 2] = [
                 r#"group.submit(&["--nodes", "n2", "--time-limit", "3h", "--", "sleep", "600"]);
                 let gang = group.submit(&["--workers", "2""#,
             ),
+            // The measured memory of a task differs between runs.
+            (
+                "cluster/tenants.rs",
+                r#"[&str; 1] = ["_ms"]"#,
+                r#"[&str; 2] = ["_ms", "peak_memory_mib"]"#,
+            ),
             ("cluster/released.rs", r#"_version"] == 3"#, r#"_version"].as_u64() >= Some(3)"#),
             ("cluster/version.rs", r#"_version"], 3"#, r#"_version"].as_u64() >= Some(3), true"#),
         ],

@@ -186,10 +186,8 @@ fn a_queue_at_its_limit_stays_in_its_cells() {
     singles.iter().step_by(2).for_each(|job| world.finish(*job, 0));
     let whole = world.submit(job("lab", 2, 2, 0));
     world.settle();
-    expect![[
-        "queue lab may have no more than it is guaranteed, and its own gangs are in the way there"
-    ]]
-    .assert_eq(&reason(&world.cluster, whole));
+    expect!["queue lab is limited to its guaranteed shapes, and its own jobs are using them"]
+        .assert_eq(&reason(&world.cluster, whole));
     let scattered = world.submit(JobSpec { time_limit_ms: Some(60_000), ..job("lab", 4, 1, 0) });
     world.settle();
     assert_eq!(state(&world, scattered), JobState::Starting, "{}", world.picture());

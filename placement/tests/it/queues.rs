@@ -197,9 +197,7 @@ fn an_unknown_queue_is_refused_once_there_are_queues() {
     world.submit(job("anything", 1, 1, 0));
     world.apply(Command::SetQueue(queue("lab", 0, None)));
     let refused = world.try_apply(Command::SubmitJob(job("lba", 1, 1, 0)));
-    expect![[
-        "queue: there is no queue lba; choose default, lab, or add it with `rowen queue set lba`"
-    ]]
+    expect!["field: queue: there is no queue lba; use one of default, lab, or create it with `rowen queue set lba`"]
     .assert_eq(&refused.unwrap_err());
     world.settle();
     assert_eq!(state(&world, JobId(1)), JobState::Starting, "it was there before");

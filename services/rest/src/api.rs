@@ -80,8 +80,8 @@ impl Api {
 
         let serve = move |State(connect): State<Connect>, request: Request| async move {
             let (mut parts, body) = request.into_parts();
-            let params = P::parse(parts.uri.query().unwrap_or_default())?;
             let body = read(body).await?;
+            let params = P::parse(parts.uri.query().unwrap_or_default())?;
             let call = Call::new(&connect, &mut parts, &body).await?;
             let input = I::parse(&parts.headers, body)?;
             Ok::<Response, Error>(handler(call, params, input).await?.respond(&parts))
@@ -169,7 +169,9 @@ fn rename_inputs(value: &mut Value) {
     }
 }
 
-async fn read(body: Body) -> Result<Bytes> {
+/// Every handler reads the body first. Responding earlier resets the HTTP/2 stream, and curl then reports the reset
+/// instead of the response.
+pub(crate) async fn read(body: Body) -> Result<Bytes> {
     match tokio::time::timeout(BODY_TIMEOUT, axum::body::to_bytes(body, MAX_BODY_BYTES)).await {
         Ok(Ok(bytes)) => Ok(bytes),
         Ok(Err(_)) => {

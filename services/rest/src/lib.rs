@@ -13,7 +13,7 @@ mod routes;
 
 use axum::{
     Router,
-    body::Bytes,
+    body::{Body, Bytes},
     http::{HeaderValue, StatusCode, header},
     middleware::map_response,
     response::Response,
@@ -28,10 +28,12 @@ pub fn router(connect: Connect) -> Router {
     let (router, description) = routes::all().finish();
     let description = Bytes::from(format!("{description:#}\n"));
     let describe = async move || ([(header::CONTENT_TYPE, "application/json")], description);
-    let not_found = async || {
+    let not_found = async |body: Body| {
+        let _ = api::read(body).await;
         Error::new(StatusCode::NOT_FOUND, "no_such_path", "no such path; see /openapi.json")
     };
-    let not_allowed = async || {
+    let not_allowed = async |body: Body| {
+        let _ = api::read(body).await;
         let message = "this path does not support the method; see the Allow header";
         Error::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", message)
     };

@@ -14,10 +14,11 @@ pub(crate) mod secrets;
 use std::{
     sync::Arc,
     task::{Context, Poll},
+    time::Duration,
 };
 
 use axum::response::IntoResponse as _;
-use futures::future::{BoxFuture, Either, ready};
+use futures::future::{BoxFuture, Either};
 use http_body_util::BodyExt as _;
 use rowen_state::Cluster;
 use rowen_views::ErrorView;
@@ -320,7 +321,14 @@ where
     fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
         let caller = self.caller(&request);
         let protocol = Protocol::of(request.uri().path(), request.headers());
-        let refuse = |status| Either::Right(Box::pin(ready(Ok(refusal(status, protocol)))) as _);
+        let refuse = |status, request: http::Request<Body>| {
+            Either::Right(Box::pin(async move {
+                if matches!(protocol, Protocol::Rest) {
+                    discard(request.into_body()).await;
+                }
+                Ok(refusal(status, protocol))
+            }) as _)
+        };
         let principal = match authorize(
             &self.server.view(),
             is_public(&self.server.config, request.uri().path()),
@@ -331,17 +339,17 @@ where
             Err(Denied { who, what, status }) => {
                 tracing::debug!(who, what, "denied"); // the audit has it too
                 self.server.audit.denied(who, what);
-                return refuse(status);
+                return refuse(status, request);
             }
         };
         if let Some(why) = self.server.outside.get()
             && membership_check::refuses(request.uri().path())
         {
-            return refuse(Status::unavailable(why)); // the client asks the next replica
+            return refuse(Status::unavailable(why), request); // the client asks the next replica
         }
         let permit = match self.permit(caller.as_ref(), &principal) {
             Ok(permit) => permit,
-            Err(status) => return refuse(status),
+            Err(status) => return refuse(status, request),
         };
         let (rpc, who) = (request.uri().path(), &principal.name);
         let span = tracing::debug_span!(target: "rowen::trace", "rpc", otel.name = rpc, who);
@@ -360,6 +368,13 @@ where
             }))
         }))
     }
+}
+
+/// Reads a denied request to its end. Responding earlier resets the HTTP/2 stream, and curl then reports the reset
+/// instead of the response.
+async fn discard(mut body: Body) {
+    let read = async { while let Some(Ok(_)) = body.frame().await {} };
+    let _ = tokio::time::timeout(Duration::from_secs(2), read).await;
 }
 
 /// Determines the format of a denial.

@@ -7,9 +7,9 @@ use serde_json::Value;
 use super::group::Group;
 use crate::rig::{error_code, shared, text, wait};
 
-/// Fields with times, which differ between any two runs. Where jobs stand and why they wait would differ as well if
+/// Measured times and memory, which differ between any two runs. Where jobs stand and why they wait would differ as well if
 /// the other tenant took room from this one. Here it takes none.
-const MOVED: [&str; 1] = ["_ms"];
+const MOVED: [&str; 2] = ["_ms", "peak_memory_mib"];
 
 #[test]
 fn a_tenant_cannot_tell_whether_there_is_another() {
