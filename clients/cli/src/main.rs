@@ -22,11 +22,8 @@ mod dev;
 use std::io;
 use std::process::ExitCode;
 
-use rowen_client::CallError;
-use rowen_terminal::{Printable, note};
-use rowen_views::ErrorView;
-
-use crate::output::{OutputFormat, may_colour};
+use crate::output::OutputFormat;
+use crate::verbs::report::report;
 
 /// With glibc's allocator a replica under load would spend a sixth of its time there, much of it on memory that one
 /// thread takes and another frees.
@@ -68,24 +65,6 @@ fn fail(error: &anyhow::Error, format: OutputFormat) -> ExitCode {
     }
     report(error, format);
     ExitCode::from(exit::code_of(error))
-}
-
-/// Prints an error on standard error. With `-o json`, an error from the cluster is followed by one line of JSON.
-fn report(error: &anyhow::Error, format: OutputFormat) {
-    // Each problem starts with the file name, so that editors can jump to it.
-    if let Some(problems) = error.downcast_ref() {
-        return verbs::file::note_problems(problems);
-    }
-    let colour = io::IsTerminal::is_terminal(&io::stderr()) && may_colour();
-    let red = anstyle::AnsiColor::Red.on_default().bold();
-    let style = if colour { red } else { anstyle::Style::new() };
-    note(&(Printable::styled("error:", style) + format!(" {error:#}")));
-    if format == OutputFormat::Json
-        && let Some(CallError::Refused { status }) = error.downcast_ref()
-        && let Ok(json) = serde_json::to_string(&ErrorView::from(&**status))
-    {
-        note(&json);
-    }
 }
 
 /// Whether the reader closed standard output, as `| head` does. This is not reported as an error.

@@ -16,7 +16,7 @@ from pathlib import Path
 sys.dont_write_bytecode = True
 
 import report  # noqa: E402
-from clients import calling, watching  # noqa: E402
+from callers import calling, watching  # noqa: E402
 from cluster import Broken, running  # noqa: E402
 from install import Installed, Missing, install  # noqa: E402
 from judge import ANSWERED, Verdict, judge  # noqa: E402

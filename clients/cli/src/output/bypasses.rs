@@ -9,13 +9,13 @@ const CALLS: [&str; 5] = ["io::stdout", "io::stderr", "stdout()", "stderr()", "a
 const REVIEWED: [(&str, &str); 10] = [
     ("clients/cli/src/demo/screen.rs", "it shows only the demo's own cluster"),
     ("clients/cli/src/logging.rs", "its formatters escape each event"),
-    ("clients/cli/src/main.rs", "it only tests for a terminal"),
     ("clients/cli/src/output/bypasses.rs", "this test"),
     ("clients/cli/src/output/cells.rs", "it escapes the names in each row"),
     ("clients/cli/src/output/mod.rs", "it only tests for a terminal"),
     ("clients/cli/src/output/table.rs", "it escapes each cell"),
     ("clients/cli/src/verbs/lease.rs", "it only tests for a terminal"),
     ("clients/cli/src/verbs/log_sink.rs", "task logs are printed unchanged"),
+    ("clients/cli/src/verbs/report.rs", "it only tests for a terminal"),
     ("clients/terminal/src/print.rs", "it accepts only escaped text"),
 ];
 

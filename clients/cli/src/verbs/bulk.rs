@@ -11,53 +11,18 @@ use rowen_terminal::note;
 use rowen_views::JobChangedView;
 use tonic::{Code, Status};
 
+use super::action::{Action, NO_MATCH};
 use super::choice::{JobIdsArgs, Selection};
 use super::one_by_one;
 use super::session::Session;
 use crate::exit::Outcome;
 
-/// The note for a filter that selects nothing.
-pub(super) const NO_MATCH: &str =
-    "no active job matches the filters; without --user, they select only your own jobs";
 /// The maximum number of IDs that the server accepts in one request.
 const MAX_IDS: usize = 100_000;
 /// The pause before a request is sent again after its stream broke.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The maximum number of consecutive attempts that return no new result.
 const MAX_ATTEMPTS: u32 = 50;
-
-/// A change to jobs, and the options that affect how it is reported.
-pub(super) struct Action {
-    pub(super) change: Change,
-    /// For a requeue: rerun only the failed tasks of an array.
-    pub(super) failed_tasks: bool,
-    /// For a signal: its name as the user typed it.
-    pub(super) signal_name: String,
-}
-
-impl Action {
-    pub(super) fn new(change: Change) -> Action {
-        Action { change, failed_tasks: false, signal_name: String::new() }
-    }
-
-    /// Prints the result for one job.
-    pub(super) fn print(&self, session: &Session, view: &JobChangedView) -> Outcome {
-        let id = &view.job;
-        let sentence = match (&self.change, view.new_job) {
-            (Change::Cancel(_), _) => format!("Cancelling job {id}."),
-            (Change::Requeue(_), None) => format!("Requeueing job {id}."),
-            (Change::Requeue(_), Some(new_id)) => {
-                let what = if self.failed_tasks { "the failed tasks of job" } else { "job" };
-                format!("Requeued {what} {id} as job {new_id}.")
-            }
-            (Change::Hold(true), _) => format!("Job {id} is on hold."),
-            (Change::Hold(false), _) => format!("Job {id} is released."),
-            (Change::Set(_), _) => format!("Changed job {id}."),
-            (Change::Signal(_), _) => format!("Sent {} to job {id}.", self.signal_name),
-        };
-        session.done(view, &sentence)
-    }
-}
 
 /// Applies `action` to the selected jobs and prints one result per job.
 pub(super) async fn apply(session: &mut Session, jobs: JobIdsArgs, action: Action) -> Outcome {

@@ -3,7 +3,8 @@
 use clap::{ArgGroup, Args};
 use rowen_api::v1::{JobSettings, Signal, change_jobs_request::Change, job_settings::TimeLimit};
 
-use super::bulk::{self, Action};
+use super::action::Action;
+use super::bulk;
 use super::choice::{JobIdsArgs, SetChoiceArgs};
 use super::session::Session;
 use crate::exit::{Outcome, UsageError};

@@ -13,7 +13,8 @@ use rowen_spec::Kind;
 use rowen_terminal::{Exact, export, note};
 use rowen_views::{JobListView, JobView, WhyView};
 
-use super::bulk::{self, Action};
+use super::action::Action;
+use super::bulk;
 use super::change::{self, SetArgs, SignalArgs};
 use super::choice::{ChoiceArgs, JobIdsArgs, check_filters, cluster_version};
 use super::file::ValidateArgs;

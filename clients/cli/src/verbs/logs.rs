@@ -10,9 +10,9 @@ use rowen_api::v1::{GetJobRequest, LogGap, LogLine, ReadInstanceLogsRequest, Rea
 use rowen_client::{CallError, Client, may_pass};
 use tonic::Streaming;
 
-use super::follow;
 use super::log_sink::Sink;
 use super::session::Session;
+use super::start;
 use crate::exit::{DONE, FAILED, Outcome};
 
 /// `job logs`.
@@ -74,7 +74,7 @@ pub(super) async fn logs(session: &mut Session, args: LogsArgs) -> Outcome {
     let sink = Sink::new(session.out, workers > 1 && args.rank.is_none());
     let id = if job.task_of.is_some() { args.id } else { job.id.to_string() };
     if args.follow && job.attempt == 0 && job.array.is_none() {
-        follow::until_started(session, &id).await?;
+        start::until_started(session, &id).await?;
     }
     let request = ReadLogsRequest {
         id,

@@ -4,6 +4,7 @@
 //! Client subcommands use a single-threaded runtime (`session`), which starts in microseconds. Server subcommands use
 //! all cores (`runtime`).
 
+mod action;
 pub(crate) mod agent;
 pub(crate) mod audit;
 mod bulk;
@@ -18,7 +19,7 @@ pub(crate) mod completion;
 pub(crate) mod debug;
 mod endpoints;
 pub(crate) mod fabric;
-pub(crate) mod file;
+mod file;
 pub(crate) mod filler;
 mod follow;
 mod health;
@@ -37,6 +38,7 @@ pub(crate) mod price;
 pub(crate) mod queue;
 pub(crate) mod quote;
 pub(crate) mod replay;
+pub(crate) mod report;
 mod runtime;
 pub(crate) mod schema;
 pub(crate) mod secret;
@@ -44,6 +46,7 @@ pub(crate) mod serve;
 pub(crate) mod session;
 mod sim;
 mod source;
+mod start;
 mod status;
 pub(crate) mod submit;
 pub(crate) mod token;

@@ -14,7 +14,7 @@ use rowen_client::{CallError, Client};
 use rowen_terminal::note;
 use rowen_views::JobChangedView;
 
-use super::bulk::{Action, NO_MATCH};
+use super::action::{Action, NO_MATCH};
 use super::choice::{Selection, check_filters, id_of};
 use super::session::Session;
 use crate::exit::{DONE, Outcome};

@@ -15,6 +15,7 @@ use super::file::{ValidateArgs, check_each};
 use super::follow::{self, is_undecided};
 use super::session::Session;
 use super::source::{JobSource, spec};
+use super::start::never_starts;
 use crate::exit::{DONE, Outcome, ROWEN_FAILED, UsageError, WAITS, code_of};
 use crate::moment;
 use crate::output::plan;
@@ -95,7 +96,7 @@ pub(super) async fn submit(session: &mut Session, args: SubmitArgs) -> Outcome {
     let job = glance(session, accepted.id).await;
     let is_queued = report(session.out, &accepted, job.as_ref(), args.parsable, &runs)?;
     // A script that builds a pipeline must go on when a job waits as it was told to.
-    let is_stuck = job.as_ref().is_some_and(follow::never_starts);
+    let is_stuck = job.as_ref().is_some_and(never_starts);
     Ok(ExitCode::from(if is_stuck || is_queued && !is_meant_to_wait { WAITS } else { DONE }))
 }
 
@@ -103,7 +104,7 @@ pub(super) async fn submit(session: &mut Session, args: SubmitArgs) -> Outcome {
 fn blame(error: anyhow::Error, format: OutputFormat) -> Outcome {
     match code_of(&error) {
         crate::exit::FAILED => {
-            crate::report(&error, format);
+            super::report::report(&error, format);
             Ok(ExitCode::from(ROWEN_FAILED))
         }
         _ => Err(error),
