@@ -17,11 +17,12 @@ venv=$(realpath -m "${ROWEN_CI_CACHE:-/tmp/rowen-ci-cache}")/schemathesis
 timeout 300 "$venv/bin/pip" install --quiet --disable-pip-version-check \
   schemathesis==4.32.5 hypothesis==6.179.0 jsonschema-rs==0.60.3
 
+port=$(python3 -c 'import socket; print(socket.create_server(("127.0.0.1", 0)).getsockname()[1])')
 work=$(mktemp -d)
 cd "$work"
 unset ROWEN_TLS ROWEN_TOKEN
 export NO_PROXY='*' no_proxy='*' PYTHONHASHSEED=0
-timeout --kill-after 20 850 "$binary" dev --nodes 4 --listen "${ROWEN_REST_LISTEN:-127.0.0.1:0}" --data data \
+timeout --kill-after 20 850 "$binary" dev --nodes 4 --listen "${ROWEN_REST_LISTEN:-127.0.0.1:$port}" --data data \
   --ready-file ready.json >dev.log 2>&1 &
 dev=$!
 trap '[[ $? == 0 ]] || tail -n 20 dev.log; kill "$dev" 2>/dev/null || true; wait "$dev" || true; rm -rf "$work"' EXIT
