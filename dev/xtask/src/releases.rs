@@ -45,6 +45,12 @@ pub(crate) const RELEASES: [Release; 2] = [
             ("cluster/backup.rs", r#"_version"], 2"#, r#"_version"].as_u64() >= Some(2), true"#),
             ("cluster/version.rs", r#"_version"] == 2"#, r#"_version"].as_u64() >= Some(2)"#),
             ("cluster/version.rs", r#"_version"], 2"#, r#"_version"].as_u64() >= Some(2), true"#),
+            // The measured memory of a task differs between runs.
+            (
+                "cluster/tenants.rs",
+                r#"[&str; 1] = ["_ms"]"#,
+                r#"[&str; 2] = ["_ms", "peak_memory_mib"]"#,
+            ),
             // The logs of ended instances are kept.
             ("harvest.rs", "neither runs nor is the last that failed", "no weights"),
         ],
