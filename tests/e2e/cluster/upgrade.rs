@@ -138,7 +138,12 @@ fn transfer_leadership(group: &Group, to: usize) {
     if group.leader() != to {
         group.ok(&["cluster", "transfer-leader", "--to", &to.to_string()]);
     }
-    assert_eq!(group.leader(), to);
+    // The command only starts the transfer, and a status during the election lists no leader.
+    wait(&format!("replica {to} to lead"), 20, || {
+        let status = group.status();
+        let replicas = status["replicas"].as_array().unwrap();
+        replicas.iter().any(|one| one["id"] == to && one["role"] == "leader").then_some(())
+    });
 }
 
 fn applied(group: &Group) -> u64 {
