@@ -3,22 +3,25 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::{env, error::Error, fs, path::PathBuf};
 
-const FILES: [&str; 9] = [
+const FILES: [&str; 11] = [
     "rowen/v1/access.proto",
     "rowen/v1/agent.proto",
     "rowen/v1/calendar.proto",
     "rowen/v1/cluster.proto",
     "rowen/v1/common.proto",
     "rowen/v1/filler.proto",
+    "rowen/v1/gateway.proto",
     "rowen/v1/job.proto",
     "rowen/v1/market.proto",
+    "rowen/v1/model.proto",
     "rowen/v1/queue.proto",
 ];
 
 /// The messages that users see as JSON. They and the messages that they contain derive `JsonSchema`, so their comments
 /// become API documentation.
-const PUBLIC: [&str; 22] = [
+const PUBLIC: [&str; 26] = [
     "CachedFile",
+    "CreatedKey",
     "Endpoints",
     "FillerStory",
     "GetQuoteResponse",
@@ -27,7 +30,9 @@ const PUBLIC: [&str; 22] = [
     "Lease",
     "LeaseChange",
     "ListBuyersResponse",
+    "ListKeysResponse",
     "ListLeasesResponse",
+    "ListModelsResponse",
     "ListOffersResponse",
     "ListPricesResponse",
     "ListSecretsResponse",
@@ -37,6 +42,7 @@ const PUBLIC: [&str; 22] = [
     "LogoutResponse",
     "MarketRules",
     "Sale",
+    "Serve",
     "Timing",
     "Traded",
     "WhoAmIResponse",
