@@ -220,7 +220,7 @@ impl Shell {
             }
             Some(Kind::Desired(desired)) => {
                 if self.core.desire(wire::desired(&desired, clock::boottime_ms()))? {
-                    self.tasks.want(desired.tasks);
+                    self.tasks.want(desired.tasks, desired.for_buyer);
                     self.tasks.forget(&self.core);
                 }
             }
@@ -305,6 +305,7 @@ impl Shell {
                 seq,
                 generation,
                 measured,
+                has_private_files: self.tasks.cache.has_private_files(),
             }));
         }
         if self.leader.is_health_due(now) {

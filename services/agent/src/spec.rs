@@ -278,6 +278,14 @@ pub struct Notice {
     pub reason: String,
 }
 
+/// Replaces a leading `~` with the task's `HOME`. Returns `None` if that is needed but not set.
+pub(crate) fn expand_home(dir: &str, env: &BTreeMap<String, String>) -> Option<PathBuf> {
+    match dir.strip_prefix('~') {
+        Some(rest) => Some(format!("{}{rest}", env.get("HOME")?).into()),
+        None => Some(dir.into()),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::{fmt::Debug, fs};

@@ -9,6 +9,7 @@ pub(crate) mod usage;
 mod failures;
 mod found;
 mod lease_files;
+mod privacy;
 mod retention;
 mod shims;
 pub(crate) mod task_dir;
@@ -28,7 +29,7 @@ use tokio::{
     task::{AbortHandle, JoinHandle},
 };
 
-use self::failures::Failures;
+use self::{failures::Failures, privacy::Privacy};
 pub(crate) use self::{
     found::{Found, find},
     shims::Stops,
@@ -77,7 +78,8 @@ pub(crate) struct Tasks {
     wanted: BTreeMap<TaskKey, v1::DesiredTask>,
     /// Their scripts, and what they brought along.
     texts: Texts,
-    cache: Cache,
+    pub(crate) cache: Cache,
+    privacy: Privacy,
     turns: Option<turns::Turns>,
     handles: BTreeMap<TaskKey, Handle>,
     failures: Failures,
@@ -132,7 +134,9 @@ impl Tasks {
             ports: ports.context("addr: cannot reserve ports")?,
             inherited: inherited(),
             cgroups: cgroups(&config, &dir),
-            cache: Cache::new(&dir.path, config.cache_bytes),
+            cache: Cache::open(&dir.path, &dir.tasks, &dir.boot_id, config.cache_bytes)
+                .context("dir: cannot read the cache directory")?,
+            privacy: Privacy::default(),
             config,
             dir,
             events,
@@ -174,8 +178,9 @@ impl Tasks {
         }
     }
 
-    /// The leader wants these tasks and no others.
-    pub(crate) fn want(&mut self, tasks: Vec<v1::DesiredTask>) {
+    /// The leader wants these tasks and no others. `for_buyer` is set if the node is being leased to a buyer.
+    pub(crate) fn want(&mut self, tasks: Vec<v1::DesiredTask>, for_buyer: bool) {
+        self.privacy.want(&self.cache, &tasks, for_buyer);
         self.texts.forget_others(&tasks);
         self.wanted = tasks.into_iter().map(|task| (wire::key(&task), task)).collect();
         self.wanted.keys().for_each(|key| self.signal(key));
@@ -345,6 +350,8 @@ impl Tasks {
         shims::Needs {
             user: user::Name::of(&self.config.task_user, &task.tenant, &task.user),
             refuses_root: root_buyers::is_forbidden(&self.config) && root_buyers::is_buyers(task),
+            is_buyers: root_buyers::is_buyers(task),
+            working_dir_is_default: task.working_dir_is_default,
             secrets: task.secrets.clone(),
             files: task.cache.clone(),
             cache: self.cache.clone(),
@@ -393,16 +400,19 @@ impl Tasks {
         let Some(handle) = self.handles.get_mut(&key) else { return };
         // The file, because another agent may have launched it.
         let spec = json_file::read::<Spec>(&handle.dir.join(spec::SPEC_FILE));
-        let Ok(Spec { probe: Some(probe), port, user, processes, hidden, .. }) = spec else {
+        let Ok(Spec { probe: Some(probe), port, user, processes, hidden, working_dir, .. }) = spec
+        else {
             return;
         };
-        let dir = match user {
+        let own_dir = match user {
             Some(_) => user::folder(&handle.dir),
             None => handle.dir.clone(),
         };
         let env = processes.into_iter().next().unwrap_or_default();
+        let working_dir = spec::expand_home(&working_dir, &env).unwrap_or_default();
         let host = self.config.addr.clone();
-        let target = readiness::Target { probe, host, port, env, user, dir, hidden };
+        let target =
+            readiness::Target { probe, host, port, env, user, working_dir, dir: own_dir, hidden };
         let events = self.events.clone();
         let prober = tokio::spawn(readiness::watch(target, move |got| {
             let events = events.clone();
@@ -449,6 +459,8 @@ impl Tasks {
     /// Now and then, measures the tasks, takes back ports and deletes old folders.
     pub(crate) fn tidy(&mut self, now: u64) {
         self.meters.look(now, &self.events);
+        let lives = |key: &TaskKey| self.handles.get(key).is_some_and(|task| task.stops.is_some());
+        self.privacy.enforce(&self.cache, |key| self.wanted.contains_key(key) || lives(key));
         if now < self.tidy_at_ms {
             return;
         }

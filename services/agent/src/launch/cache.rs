@@ -1,190 +1,206 @@
-//! The node's disk cache for filler files. Each file is downloaded once, and the least recently used files are evicted
-//! first.
+//! The node's disk cache for filler files and repositories. Each is downloaded once, and the least recently used ones
+//! are evicted first.
 //!
 //! An instance receives hard links to its files in its own directory. This hides the rest of the cache from the
 //! instance's container and user, and the link count shows which files are in use.
 
-mod source;
+mod content;
+mod download;
+mod http;
+mod hub;
+mod room;
+mod store;
 
 use std::{
-    fs::{self, File, Permissions},
-    io::{self, Write},
-    os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt},
+    fs, io,
     path::{Path, PathBuf},
+    pin::pin,
     sync::Arc,
-    time::{Instant, SystemTime},
 };
 
-use anyhow::{Context, bail, ensure};
-use nix::sys::statvfs::statvfs;
+use anyhow::{Context, bail};
 use rowen_api::v1::{CachedFile, KeyedFile};
-use sha2::{Digest, Sha256};
-use tokio::{sync::Mutex, task::spawn_blocking};
+use tokio::task::spawn_blocking;
 
-use self::source::Source;
-pub(crate) use self::source::cause;
-
-/// The folder with an instance's files, within its own.
-pub(crate) const FOLDER: &str = "cache";
-/// The file that is being fetched. There is one at a time.
-const PART: &str = "part";
-/// A source that sends fewer bytes a second is given up, because GPUs and the files of other fillers wait for it.
-const SLOWEST: u64 = 100_000;
-/// The speed of a source is judged after so many seconds.
-const SLOW_AFTER_S: u64 = 600;
+use self::{
+    content::Checksum,
+    download::{Download, Source},
+    http::{Network, Session},
+    room::NoRoom,
+    store::{Claim, Sealed, Store},
+};
+pub(crate) use self::{http::cause, store::FOLDER};
 
 /// The cache of one agent.
 #[derive(Clone)]
 pub(crate) struct Cache {
-    dir: PathBuf,
-    /// `None`: half of the disk.
-    limit_bytes: Option<u64>,
-    /// Held while a file is fetched, so that instances which start together fetch it once.
-    fetching: Arc<Mutex<()>>,
+    store: Arc<Store>,
+    network: Network,
+    /// The base URL of the Hugging Face Hub, or of a mirror.
+    hub: String,
 }
 
 impl Cache {
-    /// The cache in an agent's folder.
-    pub(crate) fn new(agent_dir: &Path, limit_bytes: Option<u64>) -> Cache {
-        Cache { dir: agent_dir.join(FOLDER), limit_bytes, fetching: Arc::default() }
+    /// Opens the cache in an agent's directory. The default limit is half of the disk.
+    pub(crate) fn open(
+        agent_dir: &Path,
+        tasks: &Path,
+        boot_id: &str,
+        limit_bytes: Option<u64>,
+    ) -> io::Result<Cache> {
+        let store = Arc::new(Store::open(agent_dir, tasks, boot_id, limit_bytes)?);
+        Ok(Cache { store, network: Network::default(), hub: hub::endpoint() })
     }
 
-    /// The keys of all files that are there.
+    /// The keys of all complete files and repositories.
     pub(crate) fn keys(&self) -> Vec<String> {
-        let mut keys: Vec<String> = self.files().map(|(key, _)| key).collect();
-        keys.sort_unstable();
-        keys
+        self.store.keys()
     }
 
-    fn files(&self) -> impl Iterator<Item = (String, fs::Metadata)> {
-        let entries = fs::read_dir(&self.dir).into_iter().flatten().flatten();
-        let files = entries
-            .filter_map(|one| Some((one.file_name().into_string().ok()?, one.metadata().ok()?)));
-        files.filter(|(key, _)| key != PART)
-    }
-
-    /// Puts the files into the folder of a task, and fetches those that the node does not have.
-    pub(crate) async fn provide(&self, files: &[KeyedFile], task_dir: &Path) -> anyhow::Result<()> {
+    /// Links the files into the directory of a task, and downloads those that the node does not have. When `stop`
+    /// resolves, the download is interrupted, and a later task can resume it.
+    pub(crate) async fn provide(
+        &self,
+        files: &[KeyedFile],
+        task_dir: &Path,
+        stop: impl Future<Output = ()>,
+    ) -> anyhow::Result<()> {
+        let mut stop = pin!(stop);
         let mut missing = Vec::new();
-        // Files that are linked first cannot be deleted to make room for the others.
-        for KeyedFile { key, file } in files {
+        // Files that are linked first cannot be evicted to make room for the others.
+        for KeyedFile { key, file, token } in files {
             let file = file.as_ref().context("cache: the leader sent an entry without a file")?;
             let link = task_dir.join(FOLDER).join(&file.name);
-            if !self.link(key, &link).with_context(|| format!("cache: {}", file.name))? {
-                missing.push((key, file, link));
+            let linked = self.link(key, file, link.clone()).await;
+            if !linked.with_context(|| format!("cache: {}", file.name))? {
+                missing.push((key, file, token, link));
             }
         }
-        for (key, file, link) in missing {
-            let _turn = self.fetching.lock().await;
-            let fetched = async {
-                if !self.link(key, &link)? {
-                    self.fetch(key, file).await?;
-                    self.link(key, &link)?;
-                }
-                anyhow::Ok(())
+        for (key, file, token, link) in missing {
+            let context = || format!("cache: {}", file.name);
+            // Linking is never interrupted, so no link can appear after the task's directory has been deleted.
+            let _claim = tokio::select! {
+                claim = Box::pin(self.fetch(key, file, token)) => claim.with_context(context)?,
+                () = self.store.is_forbidden(key) => return Err(Sealed).with_context(context),
+                () = &mut stop => bail!("the task was stopped while its files were being downloaded"),
             };
-            fetched.await.with_context(|| format!("cache: {}", file.name))?;
+            if !self.link(key, file, link).await.with_context(context)? {
+                bail!("{}: the file was deleted immediately after its download", context());
+            }
         }
         Ok(())
     }
 
-    /// Links a file of the cache, and marks it as used now. False: the cache does not have it.
-    fn link(&self, key: &str, link: &Path) -> io::Result<bool> {
-        fs::DirBuilder::new().recursive(true).mode(0o755).create(link.parent().unwrap_or(link))?;
-        match fs::hard_link(self.dir.join(key), link) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-            linked => linked
-                .and_then(|()| File::open(link)?.set_modified(SystemTime::now()))
-                .map(|()| true),
-        }
-    }
-
-    async fn fetch(&self, key: &str, file: &CachedFile) -> anyhow::Result<()> {
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
-        let (mut source, told_bytes) = Source::open(&file.from).await?;
-        if let Some(told_bytes) = told_bytes {
-            check_size(file, told_bytes)?;
-        }
-        let size_bytes = file.size_bytes.or(told_bytes);
-        let mut room_bytes = self.make_room(size_bytes.unwrap_or(0)).await?;
-        // The name is fixed, so that a large file left by a killed agent is replaced.
-        let _ = fs::remove_file(self.dir.join(PART));
-        let part = tempfile::Builder::new().prefix(PART).rand_bytes(0).tempfile_in(&self.dir)?;
-        let (output, part) = part.into_parts();
-        let (mut into, mut bytes) = ((output, Sha256::new()), 0);
-        let begun = Instant::now();
-        while let Some(chunk) = source.next().await? {
-            bytes += chunk.len() as u64;
-            let took_s = begun.elapsed().as_secs();
-            ensure!(
-                took_s < SLOW_AFTER_S || bytes / took_s >= SLOWEST,
-                "the download is slower than {SLOWEST} bytes per second"
-            );
-            if file.size_bytes.is_some_and(|size_bytes| bytes > size_bytes) {
-                bail!("the file is larger than `size`");
-            }
-            if bytes > room_bytes {
-                room_bytes = self.make_room(bytes).await?;
-            }
-            let write = move || {
-                into.1.update(&chunk);
-                into.0.write_all(&chunk).map(|()| into)
-            };
-            into = spawn_blocking(write).await??;
-        }
-        check_size(file, bytes)?;
-        let (written, digest) = into;
-        let found = hex::encode(digest.finalize());
-        ensure!(
-            file.sha256.is_empty() || file.sha256 == found,
-            "the file's SHA-256 is {found}, which does not match `sha256`"
-        );
-        written.set_permissions(Permissions::from_mode(0o444))?;
-        spawn_blocking(move || written.sync_all()).await??;
-        Ok(part.persist(self.dir.join(key))?)
-    }
-
-    /// Deletes files that no instance uses until one of `bytes` fits, the oldest first. Returns how large it may be then.
-    async fn make_room(&self, bytes: u64) -> anyhow::Result<u64> {
-        let cache = self.clone();
+    /// Returns false if the cache does not have the file.
+    async fn link(&self, key: &str, file: &CachedFile, link: PathBuf) -> anyhow::Result<bool> {
+        let (store, key, file) = (self.store.clone(), key.to_owned(), file.clone());
         spawn_blocking(move || {
-            let disk = statvfs(&cache.dir)?;
-            let limit = cache.limit_bytes.unwrap_or(disk.blocks() * disk.fragment_size() / 2);
-            let mut files: Vec<_> = cache.files().collect();
-            files.sort_by_key(|(_, file)| file.modified().ok());
-            let mut has: u64 = files.iter().map(|(_, file)| file.len()).sum();
-            files.retain(|(_, file)| file.nlink() == 1);
-            let in_use = has - files.iter().map(|(_, file)| file.len()).sum::<u64>();
-            ensure!(
-                in_use.saturating_add(bytes) <= limit,
-                "{bytes} bytes do not fit: this node's cache limit is {limit} bytes, and \
-                 {in_use} are in use; increase the agent's --cache-size"
-            );
-            for (key, file) in files {
-                if has + bytes <= limit {
-                    break;
-                }
-                fs::remove_file(cache.dir.join(key))?;
-                has -= file.len();
+            if file.private {
+                store.mark_private(&key)?;
             }
-            Ok(limit - has)
+            // Earlier releases cached error pages.
+            if file.sha256.is_empty()
+                && file.from.starts_with("http")
+                && content::is_cached_page(&store.path(&key), &file.name)
+            {
+                store.delete(&key)?;
+            }
+            store.link(&key, &link)
         })
         .await?
     }
+
+    /// Downloads an entry, unless another task has done so meanwhile. The claim protects the entry from eviction.
+    async fn fetch(&self, key: &str, file: &CachedFile, token: &str) -> anyhow::Result<Arc<Claim>> {
+        let claim = self.store.claim(key).await;
+        if claim.run(|claim| claim.store.path(&claim.key).try_exists()).await? {
+            return Ok(claim);
+        }
+        let Err(error) = self.download(&claim, file, token).await else { return Ok(claim) };
+        let is_full = room::is_disk_full(&error);
+        let keeps_progress = !is_full && !error.is::<NoRoom>();
+        let clean_up = move |claim: &Claim| match keeps_progress {
+            true => fs::remove_dir(claim.partial()),
+            false => fs::remove_dir_all(claim.partial()),
+        };
+        let _ = claim.run(clean_up).await;
+        Err(if is_full { error.context(room::DISK_FULL) } else { error })
+    }
+
+    async fn download(
+        &self,
+        claim: &Arc<Claim>,
+        file: &CachedFile,
+        token: &str,
+    ) -> anyhow::Result<()> {
+        claim.run(Claim::create_partial).await?;
+        if let Some(name) = file.from.strip_prefix(hub::SCHEME) {
+            let repository = hub::Repository::new(&self.hub, name)?;
+            let session = Session::new(&self.network, &repository.endpoint, token)?;
+            let tree = repository.download(&session, claim, &file.include).await?;
+            return Ok(claim.run(move |claim| claim.publish(&tree)).await?);
+        }
+        let (url, session);
+        let source = if file.from.starts_with('/') {
+            Source::Path(&file.from)
+        } else {
+            url = file.from.parse().context("the source is not a valid URL")?;
+            session = Session::new(&self.network, &url, token)?;
+            Source::Url(&session, &url)
+        };
+        let download = Download {
+            source,
+            name: &file.name,
+            size_bytes: file.size_bytes,
+            checksum: (!file.sha256.is_empty()).then(|| Checksum::Sha256(file.sha256.clone())),
+            stated_by: ("`size`", "`sha256`"),
+            target: claim.partial().join("file"),
+        };
+        download.run(claim).await?;
+        let target = download.target;
+        Ok(claim.run(move |claim| claim.publish(&target)).await?)
+    }
+
+    /// Marks the private files of a running task, whose spec may have changed since the task started.
+    pub(crate) fn protect(&self, files: &[KeyedFile]) {
+        for KeyedFile { key, file, .. } in files {
+            if file.as_ref().is_some_and(|file| file.private) && !self.store.is_private(key) {
+                let (store, key) = (self.store.clone(), key.clone());
+                spawn_blocking(move || match store.mark_private(&key) {
+                    Err(error) if !error.is::<Sealed>() => {
+                        tracing::error!(%error, key, "cannot mark a cached file as private");
+                    }
+                    _ => {}
+                });
+            }
+        }
+    }
+
+    /// Whether the cache may contain a private file, or a part of one.
+    pub(crate) fn has_private_files(&self) -> bool {
+        !self.store.private_keys().is_empty()
+    }
+
+    /// While the cache is sealed, private files are neither downloaded nor linked.
+    pub(crate) fn seal(&self, is_sealed: bool) {
+        self.store.seal(is_sealed);
+    }
+
+    /// Deletes the private files of a sealed cache, including partial downloads and the links of all tasks.
+    pub(crate) async fn delete_private_files(&self) -> anyhow::Result<()> {
+        for key in self.store.private_keys() {
+            // The seal interrupts any download that holds the claim.
+            let claim = self.store.claim(&key).await;
+            let deleted = claim.run(|claim| claim.store.delete_private(&claim.key)).await;
+            deleted.context("cannot delete the private files in this node's cache")?;
+        }
+        Ok(())
+    }
 }
 
-/// Takes the files of an ended task out of its folder, so that they count as unused.
+/// Deletes the links of a task that has ended, so that its files count as unused.
 pub(crate) fn release(task_dir: &Path) {
     let _ = fs::remove_dir_all(task_dir.join(FOLDER));
-}
-
-fn check_size(file: &CachedFile, bytes: u64) -> anyhow::Result<()> {
-    match file.size_bytes {
-        Some(size_bytes) if size_bytes != bytes => {
-            bail!("the file has {bytes} bytes, but `size` is {size_bytes}")
-        }
-        _ => Ok(()),
-    }
 }
 
 #[cfg(test)]

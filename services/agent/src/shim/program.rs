@@ -14,7 +14,7 @@ use nix::errno::Errno;
 
 use crate::{
     container::{Container, Place},
-    spec::{SECRET_PREFIX, Spec},
+    spec::{SECRET_PREFIX, Spec, expand_home},
     user,
 };
 
@@ -63,15 +63,8 @@ pub(super) fn find(spec: &Spec, local: usize) -> Result<Program, String> {
     let dir = match spec.working_dir.as_str() {
         "" if spec.user.is_some() => user::folder(&here),
         "" => here.clone(),
-        dir => match dir.strip_prefix('~') {
-            Some(rest) => {
-                let home = env.get("HOME").ok_or(
-                    "working_dir: cannot expand ~ because HOME is not set; use an absolute path",
-                )?;
-                PathBuf::from(format!("{home}{rest}"))
-            }
-            None => PathBuf::from(dir),
-        },
+        dir => expand_home(dir, env)
+            .ok_or("working_dir: cannot expand ~ because HOME is not set; use an absolute path")?,
     };
     let look = || match &spec.container {
         Some(container) => contained(spec, container, env, here, dir),

@@ -52,6 +52,9 @@ pub(crate) struct Target {
     pub(crate) env: BTreeMap<String, String>,
     /// The user that the instance, and a command that asks it, run as.
     pub(crate) user: Option<TaskUser>,
+    /// The instance's `working_dir`, in which a probe command runs. Empty if it has none.
+    pub(crate) working_dir: PathBuf,
+    /// The task's own directory. A probe command runs there if `working_dir` is empty or exists only in an image.
     pub(crate) dir: PathBuf,
     /// Device files that a command must not open, as the instance must not.
     pub(crate) hidden: Vec<PathBuf>,
@@ -66,16 +69,9 @@ pub(crate) async fn watch<F: Future<Output = ()>>(
     let most = if target.probe.failures == 0 { FAILURES } else { target.probe.failures };
     let (mut failures, mut told, mut told_at) = (0_u32, None, Instant::now());
     loop {
-        let begun = Instant::now();
         let got = ask(&target).await;
-        // Unless the file names a number, a try that hangs counts as all those that would have been made meanwhile.
-        let tries = match target.probe.failures {
-            0 => {
-                u32::try_from(begun.elapsed().as_millis() / period.as_millis()).unwrap_or(u32::MAX)
-            }
-            _ => 1,
-        };
-        failures = if got.is_ok() { 0 } else { failures.saturating_add(tries.max(1)) };
+        // A timeout is one failure, because a busy engine can be slow to answer once.
+        failures = if got.is_ok() { 0 } else { failures.saturating_add(1) };
         let is_news = match (&told, &got) {
             (Some(Err(before)), Err(now)) => before != now && told_at.elapsed() >= RETELL,
             (_, Err(_)) => failures >= most,
@@ -156,9 +152,12 @@ async fn runs(target: &Target, limit: Duration) -> Result<(), String> {
     unsafe {
         command.pre_exec(move || shim::hide(&hidden)); // before the user is changed, who may not mount
     }
+    // Any error other than a missing directory may not apply to the task's user, for example on NFS.
+    let is_missing = tokio::fs::try_exists(&target.working_dir).await.is_ok_and(|exists| !exists);
+    let dir = if is_missing { &target.dir } else { &target.working_dir };
     match &target.user {
-        Some(user) => user.runs(command.as_std_mut(), &target.dir).map_err(cannot_start)?,
-        None => drop(command.current_dir(&target.dir)),
+        Some(user) => user.runs(command.as_std_mut(), dir).map_err(cannot_start)?,
+        None => drop(command.current_dir(dir)),
     }
     let mut child = command.process_group(0).kill_on_drop(true).spawn().map_err(cannot_start)?;
     let group = child.id().map(Group);
@@ -197,7 +196,16 @@ mod tests {
         let probe = ProbeSpec { path: path.into(), port: 0, ..ProbeSpec::default() };
         let (env, dir, hidden) = (BTreeMap::new(), PathBuf::new(), Vec::new());
         let host = addr.ip().to_string();
-        Target { probe, host, port: addr.port(), env, user: None, dir, hidden }
+        Target {
+            probe,
+            host,
+            port: addr.port(),
+            env,
+            user: None,
+            working_dir: PathBuf::new(),
+            dir,
+            hidden,
+        }
     }
 
     /// What the instance is asked.
@@ -281,6 +289,33 @@ mod tests {
         assert!(told.recv().await.unwrap().unwrap_err().ends_with("should listen on $ROWEN_PORT)"));
     }
 
+    /// The second request times out after 20 periods. The first change after that is the third 503.
+    #[tokio::test]
+    async fn a_timeout_counts_as_one_failure() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut target = http(&listener, "/health");
+        (target.probe.period_ms, target.probe.timeout_ms) = (50, 1_000);
+        let (sender, mut told) = tokio::sync::mpsc::unbounded_channel();
+        tokio::spawn(watch(target, move |got| {
+            sender.send(got).unwrap();
+            std::future::ready(())
+        }));
+        for status in [Some(200), None, Some(200), Some(503), Some(503), Some(503)] {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            request(&mut stream).await;
+            match status {
+                Some(status) => {
+                    let response = format!("HTTP/1.1 {status} X\r\n\r\n");
+                    stream.write_all(response.as_bytes()).await.unwrap();
+                }
+                None => assert_eq!(stream.read(&mut [0]).await.unwrap(), 0),
+            }
+        }
+        assert_eq!(told.recv().await, Some(Ok(())));
+        let failure = told.recv().await.unwrap().unwrap_err();
+        assert!(failure.ends_with("503 Service Unavailable"), "{failure}");
+    }
+
     #[test]
     fn every_path_that_a_file_can_say_is_asked_for() {
         assert_eq!(escaped("/health?deep=1&of=%20a"), "/health?deep=1&of=%20a");
@@ -324,6 +359,7 @@ mod tests {
             port: 0,
             user: None,
             env: [("ROWEN_TASK_DIR".into(), mark), ("PATH".into(), "/usr/bin:/bin".into())].into(),
+            working_dir: PathBuf::new(),
             dir: dir.path().to_owned(),
             hidden: Vec::new(),
         };

@@ -64,6 +64,10 @@ pub(super) struct Needs {
     pub(super) user: Option<user::Name>,
     /// It must not start if that user is root.
     pub(super) refuses_root: bool,
+    /// The node's private files must be deleted before it starts.
+    pub(super) is_buyers: bool,
+    /// It runs in its own directory if its working directory does not exist.
+    pub(super) working_dir_is_default: bool,
     /// Its secrets, by variable.
     pub(super) secrets: BTreeMap<String, String>,
     /// Its files, and where the node keeps them.
@@ -132,14 +136,9 @@ async fn fetch(
     if needs.files.is_empty() {
         return Ok(());
     }
-    let message = tokio::select! {
-        done = needs.cache.provide(&needs.files, dir) => match done {
-            Ok(()) => return Ok(()),
-            Err(error) => format!("{error:#}"),
-        },
-        _ = orders.recv() => "the task was stopped while its files were being downloaded".to_owned(),
-    };
-    Err(Phase::Exited { code: LAUNCH_FAILED, message })
+    let stop = async { drop(orders.recv().await) };
+    let provided = needs.cache.provide(&needs.files, dir, stop).await;
+    provided.map_err(|error| Phase::Exited { code: LAUNCH_FAILED, message: format!("{error:#}") })
 }
 
 /// Waits for the task's turn, but no longer than a shim may take to start. A task that is told to end meanwhile never
@@ -161,7 +160,7 @@ async fn start(
     shim: PathBuf,
     dir: PathBuf,
     mut spec: Spec,
-    Needs { user, refuses_root, secrets, .. }: Needs,
+    Needs { user, refuses_root, is_buyers, working_dir_is_default, secrets, cache, .. }: Needs,
     turn: Option<Turn>,
     events: &mpsc::Sender<Event>,
 ) -> anyhow::Result<UnixStream> {
@@ -177,8 +176,14 @@ async fn start(
     if spec.owner.kind == crate::spec::OwnerKind::Lease {
         found.iter().try_for_each(user::Account::check_shell)?;
     }
+    if is_buyers {
+        cache.delete_private_files().await?;
+    }
     anyhow::ensure!(!events.is_closed(), "the agent has shut down");
     let start = move || {
+        if working_dir_is_default && is_missing(&spec) {
+            spec.working_dir.clear();
+        }
         if let Some(user) = found {
             spec.user = Some(user::prepare(&user, &dir, &mut spec.processes)?);
         }
@@ -189,6 +194,12 @@ async fn start(
         Ok(stream)
     };
     tokio::task::spawn_blocking(start).await?
+}
+
+/// Whether the task's working directory is known not to exist. Only the shim can expand `~`.
+fn is_missing(spec: &Spec) -> bool {
+    let dir = Path::new(&spec.working_dir);
+    dir.is_absolute() && dir.try_exists().is_ok_and(|exists| !exists)
 }
 
 /// Binds the task's socket, connects to it, and gives it to the new shim as its standard input. So the agent does not

@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test")]
 
+mod fillers;
 mod gpus;
 mod logs;
 mod rig;
@@ -349,7 +350,14 @@ async fn goes_where_the_leader_is_and_refuses_older_ones() {
             takes_logs: false,
         }))
         .await;
-    leader.say(Kind::Desired(v1::Desired { generation: 1, term: 4, tasks: Vec::new() })).await;
+    leader
+        .say(Kind::Desired(v1::Desired {
+            generation: 1,
+            term: 4,
+            tasks: Vec::new(),
+            for_buyer: false,
+        }))
+        .await;
     let (leader, hello) = follower.attached().await;
     assert_eq!(hello.highest_term, 5, "left for the next on its list");
     let fence = fs::read_to_string(agent.dir.path().join("fence")).unwrap();

@@ -181,7 +181,7 @@ impl Leader {
     }
 
     pub(crate) async fn want(&self, generation: u64, tasks: Vec<DesiredTask>) {
-        self.say(Kind::Desired(Desired { generation, term: 1, tasks })).await;
+        self.say(Kind::Desired(Desired { generation, term: 1, tasks, for_buyer: false })).await;
     }
 
     /// The next report that says `phase`.

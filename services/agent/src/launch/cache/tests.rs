@@ -1,5 +1,11 @@
 //! Tests the cache with real files and a local server.
 
+mod downloads;
+mod formats;
+mod private;
+mod repositories;
+mod server;
+
 use std::{
     env,
     sync::atomic::{AtomicU32, Ordering::Relaxed},
@@ -8,6 +14,7 @@ use std::{
 use axum::{Router, response::Redirect, routing::get};
 use tempfile::TempDir;
 
+use self::server::{Node, never, open};
 use super::*;
 
 /// The SHA-256 of `abc`.
@@ -15,7 +22,7 @@ const ABC: &str = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f2001
 
 fn file(key: &str, from: &str) -> KeyedFile {
     let file = CachedFile { from: from.into(), name: format!("model/{key}"), ..Default::default() };
-    KeyedFile { key: key.into(), file: Some(file) }
+    KeyedFile { key: key.into(), file: Some(file), token: String::new() }
 }
 
 /// Starts a server and returns its port.
@@ -27,9 +34,7 @@ async fn start(routes: Router) -> u16 {
 }
 
 async fn download(url: &str) -> anyhow::Result<String> {
-    let dir = TempDir::new()?;
-    let task = dir.path().join("task");
-    Cache::new(dir.path(), None).provide(&[file("k", url)], &task).await?;
+    let task = Node::new(None).start(&file("k", url)).await?;
     Ok(fs::read_to_string(task.join("cache/model/k"))?)
 }
 
@@ -45,15 +50,16 @@ async fn instances_that_start_together_fetch_a_file_once() {
         .route("/blob", get(serve));
     let url = format!("http://127.0.0.1:{}", start(routes).await);
     let dir = TempDir::new().unwrap();
-    let (cache, one, two) =
-        (Cache::new(dir.path(), None), dir.path().join("1"), dir.path().join("2"));
+    let (cache, one, two) = (open(dir.path(), None), dir.path().join("1"), dir.path().join("2"));
     let mut files = [file("k", &format!("{url}/hub/m"))];
     files[0].file.as_mut().unwrap().sha256 = ABC.into();
-    tokio::try_join!(cache.provide(&files, &one), cache.provide(&files, &two)).unwrap();
+    tokio::try_join!(cache.provide(&files, &one, never()), cache.provide(&files, &two, never()))
+        .unwrap();
     assert_eq!(fs::read_to_string(two.join("cache/model/k")).unwrap(), "abc");
     assert_eq!((ASKED.load(Relaxed), cache.keys()), (1, vec!["k".to_owned()]));
 
-    let error = cache.provide(&[file("gone", &format!("{url}/gone"))], &one).await.unwrap_err();
+    let error =
+        cache.provide(&[file("gone", &format!("{url}/gone"))], &one, never()).await.unwrap_err();
     assert_eq!(format!("{error:#}"), "cache: model/gone: 127.0.0.1 returned 404 Not Found");
 }
 
@@ -62,7 +68,7 @@ async fn a_wrong_file_is_not_kept() {
     let dir = TempDir::new().unwrap();
     let source = dir.path().join("source");
     fs::write(&source, "abd").unwrap();
-    let cache = Cache::new(dir.path(), None);
+    let cache = open(dir.path(), None);
     for (size_bytes, sha256, expect) in [
         (Some(4), "", "the file has 3 bytes, but `size` is 4"),
         (Some(3), ABC, "which does not match `sha256`"),
@@ -70,7 +76,7 @@ async fn a_wrong_file_is_not_kept() {
         let mut wrong = file("k", source.to_str().unwrap());
         wrong.file =
             wrong.file.map(|file| CachedFile { size_bytes, sha256: sha256.into(), ..file });
-        let error = cache.provide(&[wrong], &dir.path().join("task")).await.unwrap_err();
+        let error = cache.provide(&[wrong], &dir.path().join("task"), never()).await.unwrap_err();
         assert!(format!("{error:#}").ends_with(expect), "{error:#}");
         assert_eq!(fs::read_dir(dir.path().join(FOLDER)).unwrap().count(), 0);
     }
@@ -81,9 +87,9 @@ async fn the_oldest_file_that_is_not_in_use_goes_first() {
     let dir = TempDir::new().unwrap();
     let source = dir.path().join("source");
     fs::write(&source, "abc").unwrap();
-    let cache = Cache::new(dir.path(), Some(9));
+    let cache = open(dir.path(), Some(9));
     let run = async |key: &str| {
-        cache.provide(&[file(key, source.to_str().unwrap())], &dir.path().join(key)).await
+        cache.provide(&[file(key, source.to_str().unwrap())], &dir.path().join(key), never()).await
     };
     for key in ["a", "b", "c"] {
         run(key).await.unwrap();
@@ -139,7 +145,7 @@ async fn redirects_are_limited_and_do_not_reveal_secrets() {
 #[test]
 fn a_redirect_cannot_downgrade_https() {
     let from = "https://hub.invalid/a/b".parse().unwrap();
-    assert_eq!(source::follow(&from, "c").unwrap().as_str(), "https://hub.invalid/a/c");
-    assert!(source::follow(&from, "//mirror.invalid/c").is_ok());
-    assert!(source::follow(&from, "http://hub.invalid/c").is_err());
+    assert_eq!(http::follow(&from, "c").unwrap().as_str(), "https://hub.invalid/a/c");
+    assert!(http::follow(&from, "//mirror.invalid/c").is_ok());
+    assert!(http::follow(&from, "http://hub.invalid/c").is_err());
 }
