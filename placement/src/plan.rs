@@ -46,7 +46,7 @@ fn evicts_minimum(view: &Cluster, decisions: &[Decision]) -> bool {
     });
     let mut fillers =
         victims.filter_map(|id| view.fillers().get(view.allocations().get(*id)?.owner.filler()?));
-    fillers.any(|filler| filler.spec.min_instances > 0)
+    fillers.any(|filler| filler.min_instances() > 0)
 }
 
 /// The planned starts of gangs that wait, for the first ones of each queue and as far as time limits tell them.

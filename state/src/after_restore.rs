@@ -11,7 +11,7 @@ impl Cluster {
     /// Turns the state of a backup into the one with which the restored cluster begins.
     ///
     /// It gets a new incarnation, so that every epoch from before is older than every later one. It has a single
-    /// replica, whose id was never used. All tokens are void, and the market is closed.
+    /// replica, whose id was never used. All tokens are void, API keys are suspended, and the market is closed.
     ///
     /// The backup does not know which leases were granted after it was made, nor which attempts were started. So the
     /// timing remembers leases of `longest_lease_ms`, and no job of the backup starts before they have run out.

@@ -15,6 +15,7 @@ mod gangs;
 mod grow;
 mod guarantees;
 mod health;
+mod hosting;
 mod instances;
 mod jobs;
 mod liveness;
@@ -28,6 +29,7 @@ mod queues;
 mod replicas;
 mod reports;
 mod rerun;
+mod revisions;
 mod rollout;
 mod secrets;
 mod shapes;
@@ -41,8 +43,8 @@ pub use probes::CACHED_FILES;
 pub use rerun::Rerun;
 
 use crate::{
-    Cluster, Command, Entry, Feature, JobId, Meta, Outcome, Refusal, Replan, Reply, Standing,
-    cluster::ENDED_JOBS, reasons::messages::NoMessages, requests::Seen,
+    Cluster, Command, Entry, Feature, Hosting, JobId, Meta, Outcome, Refusal, Replan, Reply,
+    Standing, cluster::ENDED_JOBS, reasons::messages::NoMessages, requests::Seen,
 };
 
 /// The most by which one entry may move the clock. Otherwise a single leader whose clock is far in the future would end
@@ -85,6 +87,7 @@ impl Cluster {
         }
         let moved = self.advance_clock(entry.at_ms);
         // The command must find the leases as they are at its time.
+        self.close_due_sums();
         self.tend_leases(outcome);
         let replan = outcome.replan;
         let answer = moved.and_then(|()| self.dispatch(entry, outcome));
@@ -143,6 +146,8 @@ impl Cluster {
             | Command::BindUser(_)
             | Command::ReleaseUser { .. }
             | Command::Witness(_) => Replan::No,
+            // A new price can change the values of fillers.
+            Command::Hosting(command) if !matches!(**command, Hosting::SetPrice(_)) => Replan::No,
             _ => Replan::All,
         };
         match command {
@@ -155,6 +160,7 @@ impl Cluster {
                 self.change_job((*job, *index), change, &entry.principal, outcome)
             }
             Command::Trade(trade) => self.trade(trade, &entry.principal, outcome),
+            Command::Hosting(command) => self.host(command, &entry.principal, outcome),
             Command::EndsTold(number) => self.ends_told(*number),
             Command::DeployFiller(spec) => self.deploy_filler(spec, &entry.principal, outcome),
             Command::ChangeFiller { filler, edit } => {

@@ -15,6 +15,7 @@ use crate::{
     TaskPhase, TextId, WHOLE_MILLI,
     accounting::{ledger::UsageKey, tenant::Tenant},
     codec::{self, READS_VERSION, Row},
+    hosting::Hosted,
     index::{
         derived::{Derived, usage_hash},
         node_capacity::Rooms,
@@ -81,6 +82,7 @@ pub struct Cluster {
     pub(crate) buyers: Table<BuyerId, Buyer>,
     pub(crate) leases: Table<LeaseId, Lease>,
     pub(crate) billing: Table<u64, BillingRecord>,
+    pub(crate) hosted: Hosted,
     pub(crate) derived: Derived,
 }
 
@@ -119,6 +121,7 @@ impl Cluster {
                 last_billing: 0,
                 launch_failures: Default::default(),
                 events_delivered: Default::default(),
+                last_key: Default::default(),
             },
             nodes: Table::new(1),
             jobs: Table::new(2),
@@ -139,6 +142,7 @@ impl Cluster {
             buyers: Table::new(12),
             leases: Table::new(13),
             billing: Table::new(14),
+            hosted: Hosted::new(),
             derived: Derived::empty(&fabric, FIRST_VERSION),
             fabric: Arc::new(fabric),
         }
@@ -390,6 +394,9 @@ impl Cluster {
                 self.billing.digest(),
             ];
             codec::canonical(&market, &mut bytes);
+        }
+        if self.has(Feature::HostedModels) {
+            codec::canonical(&self.hosted.digests(), &mut bytes);
         }
         xxh3_128(&bytes)
     }
@@ -769,6 +776,7 @@ impl Cluster {
         self.buyers.settle(version);
         self.leases.settle(version);
         self.billing.settle(version);
+        self.hosted.settle(version);
     }
 }
 

@@ -4,9 +4,9 @@ use rowen_topology::FabricRecord;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    AllocationId, Binding, Epoch, Feature, FillerEdit, FillerId, FillerSpec, JobChange, JobId,
-    JobSpec, LeaseId, NodeId, PartReport, Plan, Principal, QueueSpec, Refusal, Rejected, ReplicaId,
-    ReservationSpec, Role, SecretHash, TaskPhase, Timing, Token, Trade, Usage,
+    AllocationId, Binding, Epoch, Feature, FillerEdit, FillerId, FillerSpec, Hosting, JobChange,
+    JobId, JobSpec, KeyId, LeaseId, NodeId, PartReport, Plan, Principal, QueueSpec, Refusal,
+    Rejected, ReplicaId, ReservationSpec, Role, SecretHash, TaskPhase, Timing, Token, Trade, Usage,
 };
 
 /// One entry of the log. Variants are only ever appended to the enums in it, because the encoding numbers them.
@@ -214,6 +214,8 @@ pub enum Command {
         /// Which part of it.
         part: crate::Rerun,
     },
+    /// Manages or bills hosted models.
+    Hosting(Box<Hosting>),
 }
 
 /// A request that only the audit has to know about.
@@ -227,6 +229,12 @@ pub struct Witnessed {
     pub outcome: String,
     /// How many such requests there were.
     pub times: u64,
+}
+
+impl From<Hosting> for Command {
+    fn from(command: Hosting) -> Self {
+        Command::Hosting(Box::new(command))
+    }
 }
 
 impl Command {
@@ -243,6 +251,14 @@ impl Command {
     /// The newest feature that the command needs, if any. Newer features must come first in the match.
     fn needs(&self) -> Option<Feature> {
         Some(match self {
+            Command::Hosting(_) => Feature::HostedModels,
+            Command::DeployFiller(spec) if spec.serving.is_hosted() => Feature::HostedModels,
+            Command::ChangeFiller { edit: FillerEdit::Canary(spec), .. }
+                if spec.serving.is_hosted() =>
+            {
+                Feature::HostedModels
+            }
+            Command::ChangeFiller { edit: FillerEdit::Restart, .. } => Feature::SafeRollouts,
             Command::BindUser(_) | Command::ReleaseUser { .. } => Feature::LoginBindings,
             Command::SubmitJob(spec) if spec.account.is_some() => Feature::AccountLabels,
             Command::SubmitJob(spec) if *spec.control.never_preemptible => Feature::BorrowedCores,
@@ -403,6 +419,10 @@ pub enum Reply {
     Replica(ReplicaId),
     /// The id of the new lease.
     Lease(LeaseId),
+    /// The ID of the API key.
+    Key(KeyId),
+    /// The number of confirmed keys, or the number of a gateway's last applied report.
+    Count(u64),
 }
 
 impl Reply {

@@ -3,4 +3,5 @@
 pub(crate) mod filler;
 pub(crate) mod history;
 pub(crate) mod rollout;
+pub(crate) mod serve;
 pub(crate) mod serving;

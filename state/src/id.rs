@@ -51,6 +51,11 @@ id! {
 }
 
 id! {
+    /// The ID of an API key.
+    KeyId(u64)
+}
+
+id! {
     /// The id of a buyer.
     BuyerId(u32)
 }

@@ -4,4 +4,5 @@ pub(crate) mod access;
 pub(crate) mod binding;
 pub(crate) mod principal;
 pub(crate) mod secret;
+mod secret_use;
 pub(crate) mod user;

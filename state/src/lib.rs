@@ -18,6 +18,7 @@ mod fillers;
 mod format;
 #[doc(hidden)]
 pub mod fuzz;
+mod hosting;
 mod id;
 mod identity;
 mod index;
@@ -49,14 +50,19 @@ pub use command::{
 };
 pub use fillers::filler::{Failure, Filler, FillerEdit, FillerState, Former};
 pub use fillers::history::{FillerEvent, Happened};
-pub use fillers::rollout::{Backoff, Headcount, Revision, Rollout, Stage, Worked};
+pub use fillers::rollout::{Backoff, Headcount, Revision, Rollout, Stage, Watch, Worked};
+pub use fillers::serve::{Autoscale, Autoscaled, Engine, Serve};
 pub use fillers::serving::{CachedFile, Patience, Serving};
 pub use format::feature::Feature;
 pub use format::since::Since;
 pub use format::snapshot::SnapshotError;
+pub use hosting::{
+    ApiKey, Autoscaler, Budget, BudgetPeriod, Demand, Hosting, KeyChange, KeyState, REPORT_LINES,
+    Scaling, TokenReport, TokenUse,
+};
 pub use id::{
-    AllocationId, BuyerId, Epoch, FillerId, GpuMask, JobId, LeaseId, NodeId, QueueId, ReplicaId,
-    ReservationId,
+    AllocationId, BuyerId, Epoch, FillerId, GpuMask, JobId, KeyId, LeaseId, NodeId, QueueId,
+    ReplicaId, ReservationId,
 };
 pub use identity::access::{Access, Role, SecretHash, Token};
 pub use identity::binding::Binding;
@@ -83,8 +89,9 @@ pub use jobs::usage::Usage;
 pub use market::{
     Adjustment, Billed, BillingRecord, Buyer, BuyerSpec, Discount, Fact, Invoice, InvoiceRow,
     JobTime, LEASED_QUEUE, Labels, Lease, LeaseKind, LeasePhase, Ledger, Market, MarketRules,
-    Order, Payment, Price, Promise, QUOTE_MS, SaleRules, Ssh, SshEnd, Step, Tariff, Tenure,
-    TenureStage, Trade, Wish, micros,
+    Order, Payment, Price, Promise, QUOTE_MS, RateLimits, SaleRules, Ssh, SshEnd, Step, Tariff,
+    Tenure, TenureStage, TokenCharge, TokenCounts, TokenPrice, TokenRates, TokenSum, TokenType,
+    Trade, Wish, micros, tier_name,
 };
 pub use meta::{Ends, Meta};
 pub use nodes::allocation::{

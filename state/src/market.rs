@@ -9,12 +9,15 @@ mod lease;
 mod price;
 mod promises;
 mod sale_rules;
+mod tokens;
 mod views;
+
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-pub(crate) use billing::month_end_ms;
 pub use billing::{Billed, BillingRecord, Fact, Ledger};
+pub(crate) use billing::{month_end_ms, month_start_ms};
 pub use gpu_hours::JobTime;
 pub use invoice::{Invoice, InvoiceRow, Payment};
 pub use lease::{Labels, Lease, LeasePhase, Order, Ssh, SshEnd, Step, Tenure, TenureStage};
@@ -22,6 +25,10 @@ pub use price::{Discount, LeaseKind, Price, Tariff, micros};
 pub(crate) use promises::Listed;
 pub use promises::{Promise, Wish};
 pub use sale_rules::SaleRules;
+pub(crate) use tokens::PICOS_PER_MICRO;
+pub use tokens::{
+    RateLimits, TokenCharge, TokenCounts, TokenPrice, TokenRates, TokenSum, TokenType, tier_name,
+};
 
 use crate::{
     BuyerId, Cluster, Feature, FieldError, LeaseId, NodeId, Problem, Since, Table, codec,
@@ -214,6 +221,10 @@ pub struct Market {
     pub prices: Vec<Price>,
     /// Random bytes from which replicas derive the signatures of quotes and the SSH keys of leases.
     pub secret: Since<4, Option<[u8; 32]>>,
+    /// The prices of each hosted model, in the order in which they were set.
+    pub token_prices: Since<4, BTreeMap<String, Vec<TokenPrice>>>,
+    /// The limits for each tenant's use of a hosted model, by model.
+    pub rations: Since<4, BTreeMap<String, RateLimits>>,
 }
 
 impl Market {
@@ -252,6 +263,8 @@ pub struct Buyer {
     pub address: Since<4, String>,
     /// Whether less than a tenth of the credit is left.
     pub is_low: Since<4, bool>,
+    /// The cost of the tokens that are not in a billing record yet, in trillionths of a dollar.
+    pub open_token_picos: Since<4, u128>,
 }
 
 /// A payment, or a correction of what was billed.

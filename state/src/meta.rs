@@ -52,6 +52,7 @@ pub struct Meta {
     pub launch_failures: Since<4, Vec<LaunchFailure>>,
     /// The operator's hook has received the billing records up to this number.
     pub events_delivered: Since<4, u64>,
+    pub(crate) last_key: Since<4, u64>,
 }
 
 /// The ends of jobs are numbered from 1, so that a new leader knows for which it still has to run the operator's program.

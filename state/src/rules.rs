@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 /// The longest name, in bytes: that of a DNS label.
 const NAME_BYTES: usize = 63;
+const MODEL_NAME_BYTES: usize = 256;
 const MAX_ENV: usize = 1_024;
 const MAX_TEXT_BYTES: usize = 128 << 10;
 const MAX_PATH_BYTES: usize = 4_096;
@@ -200,6 +201,16 @@ pub(crate) fn label(field: &str, text: &str, version: u32) -> Result<(), FieldEr
         name => Problem::InvalidJobName { name: name.to_owned() },
     };
     Err(FieldError::invalid(field, problem))
+}
+
+/// Checks the name of a hosted model, such as `meta-llama/Llama-3.1-8B` or `qwen3:8b`.
+pub(crate) fn model_name(field: &str, name: &str) -> Result<(), FieldError> {
+    length(field, name.len(), MODEL_NAME_BYTES)?;
+    let fits = |c: char| c.is_ascii_alphanumeric() || "._-:/@+".contains(c);
+    if name.starts_with(|c: char| c.is_ascii_alphanumeric()) && name.chars().all(fits) {
+        return Ok(());
+    }
+    Err(FieldError::invalid(field, Problem::InvalidModelName { name: name.to_owned() }))
 }
 
 pub(crate) fn range(field: &str, value: u64, low: u64, high: u64) -> Result<(), FieldError> {

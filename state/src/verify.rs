@@ -13,6 +13,7 @@ use crate::{
 
 mod check;
 mod control;
+mod hosting;
 mod market;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -58,6 +59,7 @@ impl Cluster {
         self.verify_queues(&mut findings);
         self.verify_calendar(&mut findings);
         self.verify_market(&mut findings);
+        self.verify_hosting(&mut findings);
         self.verify_counters(&mut findings);
         self.verify_texts(&mut findings);
         self.verify_version(&mut findings);
@@ -552,6 +554,7 @@ impl Cluster {
             && self.buyers.fresh_digest(version) == self.buyers.digest()
             && self.leases.fresh_digest(version) == self.leases.digest()
             && self.billing.fresh_digest(version) == self.billing.digest()
+            && self.hosted.fresh_digests(version) == self.hosted.digests()
             && fresh.derived.market_hash == self.derived.market_hash
             && fresh.derived.fabric_hash == self.derived.fabric_hash
             && fresh.derived.access_hash == self.derived.access_hash

@@ -1,18 +1,23 @@
-//! Converts a filler spec, including its readiness probe and cached files.
+//! Converts a filler spec, including its readiness probe, its cached files and the settings of its served model.
 
 use rowen_api::v1;
 use rowen_state::{
-    CachedFile, FieldError, FillerSpec, Patience, Probe, SecretRefs, Serving, usual_settle_ms,
+    Autoscale, CachedFile, Engine, FieldError, FillerSpec, Patience, Probe, SecretRefs, Serve,
+    Serving, Since, usual_settle_ms,
 };
 
 use crate::{check_values, given, or_default, resources_from_proto, rules_from_proto};
 
 const DEFAULT_PERIOD_MS: u64 = 1_000;
+/// All supported engines answer this path without a key, and only after they have loaded their model.
+const ENGINE_HEALTH_PATH: &str = "/health";
 
 /// Fills in the defaults. The caller still has to check the limits, with [`FillerSpec::validate`].
 pub fn filler_spec_from_proto(spec: v1::FillerSpec) -> Result<FillerSpec, FieldError> {
     check_values("env", &spec.env)?;
-    let patience = spec.readiness.as_ref().map(|probe| Patience {
+    let health = || v1::Probe { http_path: ENGINE_HEALTH_PATH.into(), ..v1::Probe::default() };
+    let readiness = spec.readiness.or_else(|| spec.serve.is_some().then(health));
+    let patience = readiness.as_ref().map(|probe| Patience {
         failures: given(probe.failures),
         timeout_ms: given(probe.timeout_ms),
         replace_after_ms: given(probe.replace_after_ms),
@@ -26,6 +31,9 @@ pub fn filler_spec_from_proto(spec: v1::FillerSpec) -> Result<FillerSpec, FieldE
             patience: patience.unwrap_or_default(),
             cache: spec.cache.into_iter().map(file_from_proto).collect(),
             secrets: SecretRefs { owner: String::new(), names: spec.secrets },
+            serve: Since(spec.serve.map(serve_from_proto).transpose()?),
+            working_dir_is_default: Since(spec.working_dir_is_default),
+            restarted: Since(0),
         }),
         name: spec.name,
         tenant: or_default(spec.tenant, "default"),
@@ -41,10 +49,28 @@ pub fn filler_spec_from_proto(spec: v1::FillerSpec) -> Result<FillerSpec, FieldE
         evictions_per_h: given(spec.evictions_per_h),
         ranks: spec.ranks,
         container: given(spec.container),
-        readiness: spec.readiness.map(probe_from_proto).transpose()?,
+        readiness: readiness.map(probe_from_proto).transpose()?,
         command: spec.command,
         env: spec.env,
         working_dir: given(spec.working_dir),
+    })
+}
+
+fn serve_from_proto(serve: v1::Serve) -> Result<Serve, FieldError> {
+    let engine = Engine::ALL.into_iter().find(|engine| engine.as_str() == serve.engine);
+    let engine = engine.ok_or_else(|| {
+        let problem = format!("unknown engine {:?}", serve.engine);
+        FieldError::new("serve.engine", problem, "use llama.cpp, vllm or sglang")
+    })?;
+    let autoscale = |settings: v1::Autoscale| Autoscale {
+        idle_ms: given(settings.idle_ms).unwrap_or(Autoscale::USUAL_IDLE_MS),
+    };
+    Ok(Serve {
+        model: serve.model,
+        engine,
+        autoscale: serve.autoscale.map(autoscale),
+        concurrency: given(serve.concurrency).unwrap_or(engine.usual_concurrency()),
+        tenant: given(serve.tenant),
     })
 }
 
@@ -60,11 +86,92 @@ fn probe_from_proto(probe: v1::Probe) -> Result<Probe, FieldError> {
     Ok(Probe { http_path: given(probe.http_path), port: given(port), period_ms, exec: probe.exec })
 }
 
-/// The default name is the last component of the path or URL.
+/// The default name is the last component of the path or URL, or the name of the repository.
 fn file_from_proto(file: v1::CachedFile) -> CachedFile {
     let is_path = file.from.starts_with('/');
-    let path = file.from.split(|c| !is_path && matches!(c, '?' | '#')).next().unwrap_or_default();
+    let ends: &[char] = if file.from.starts_with("hf://") { &['@'] } else { &['?', '#'] };
+    let path = file.from.split(|c| !is_path && ends.contains(&c)).next().unwrap_or_default();
     let name = or_default(file.name, path.rsplit('/').next().unwrap_or_default());
     let sha256 = given(file.sha256.to_ascii_lowercase());
-    CachedFile { from: file.from, name, size_bytes: file.size_bytes, sha256 }
+    CachedFile {
+        from: file.from,
+        name,
+        size_bytes: file.size_bytes,
+        sha256,
+        private: Since(file.private),
+        token_secret: Since(given(file.token_secret)),
+        include: Since(file.include),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn convert(change: impl FnOnce(&mut v1::FillerSpec)) -> Result<FillerSpec, FieldError> {
+        let serve =
+            v1::Serve { model: "org/m".into(), engine: "llama.cpp".into(), ..Default::default() };
+        let mut spec = v1::FillerSpec {
+            name: "chat".into(),
+            command: vec!["serve".into()],
+            resources: Some(v1::Resources { gpus: 1, ..Default::default() }),
+            max_instances: 1,
+            serve: Some(serve),
+            cache: vec![v1::CachedFile {
+                from: "hf://org/m@refs/pr/1".into(),
+                ..Default::default()
+            }],
+            ..Default::default()
+        };
+        change(&mut spec);
+        let spec = filler_spec_from_proto(spec)?;
+        spec.validate().map(|()| spec)
+    }
+
+    fn serve(spec: &mut v1::FillerSpec) -> &mut v1::Serve {
+        spec.serve.as_mut().unwrap()
+    }
+
+    #[test]
+    fn a_served_filler_gets_its_defaults() {
+        let spec = convert(|spec| serve(spec).autoscale = Some(Default::default())).unwrap();
+        let served = spec.serving.serve.as_ref().unwrap();
+        assert_eq!(
+            (served.concurrency, served.autoscale),
+            (4, Some(Autoscale { idle_ms: 300_000 }))
+        );
+        assert_eq!(spec.readiness.unwrap().http_path.as_deref(), Some("/health"));
+        assert_eq!(spec.serving.cache[0].name, "m");
+        assert_eq!(convert(|spec| spec.serve = None).unwrap().readiness, None);
+    }
+
+    #[test]
+    fn an_invalid_setting_is_named() {
+        let check = |change: fn(&mut v1::FillerSpec), field: &str| {
+            assert_eq!(convert(change).unwrap_err().field, field);
+        };
+        check(|spec| serve(spec).engine = "tgi".into(), "serve.engine");
+        check(|spec| serve(spec).model = "a\r\nb".into(), "serve.model");
+        check(|spec| spec.env = [("VLLM_API_KEY".into(), "x".into())].into(), "env.VLLM_API_KEY");
+        check(|spec| spec.cache[0].from = "hf://m".into(), "cache[0].from");
+        check(|spec| spec.cache[0].from = "hf://org/m/file.gguf".into(), "cache[0].from");
+        check(|spec| spec.cache[0].from = "hf://org/m@../x".into(), "cache[0].from");
+        check(|spec| spec.cache[0].sha256 = "a".repeat(64), "cache[0].sha256");
+        check(|spec| spec.cache[0].include = vec![String::new()], "cache[0].include");
+        check(
+            |spec| (spec.cache[0].from, spec.cache[0].include) = ("/m".into(), vec!["*".into()]),
+            "cache[0].include",
+        );
+    }
+
+    #[test]
+    fn the_cache_key_depends_on_the_selected_files_and_privacy_but_not_on_the_token() {
+        let key = |change: fn(&mut v1::CachedFile)| {
+            convert(|spec| change(&mut spec.cache[0])).unwrap().serving.cache[0].key()
+        };
+        let plain = key(|_| {});
+        assert_eq!(key(|file| file.token_secret = "hub".into()), plain);
+        assert_ne!(key(|file| file.private = true), plain);
+        assert_ne!(key(|file| file.include = vec!["*.json".into()]), plain);
+    }
 }

@@ -1,7 +1,8 @@
 //! The fill pass starts filler instances on GPUs that no gang can use.
 //!
 //! Every filler first receives its minimum. Fillers then scale up as far as they are allowed, starting with the highest
-//! value per GPU-hour. If no GPU is free, instances of lower-value fillers are evicted ([`room`]).
+//! value per GPU-hour. If no GPU is free, instances of lower-value fillers are evicted ([`room`]). For an autoscaled
+//! filler, demand sets the limit and the measured earnings of its tokens set the value.
 //!
 //! An instance is placed on the node with the fewest free GPUs that fits it, and ties favor the fullest block. Empty
 //! nodes and empty blocks are therefore filled last.
@@ -43,7 +44,7 @@ pub(crate) fn fill<'a>(ledger: &Ledger<'a>, trial: &mut Trial<'a>, most: usize) 
     let mut filling = Filling::new(ledger, &mut trial.draft, most);
     let mut order: Vec<&Filler> =
         view.fillers().values().filter(|filler| filler.state == FillerState::Active).collect();
-    order.sort_by_key(|filler| (Reverse(filler.spec.value_micros), filler.id));
+    order.sort_by_key(|filler| (Reverse(filler.value_micros()), filler.id));
     if planted(Bug::ValueIgnored) {
         order.sort_by_key(|filler| filler.id);
     }
@@ -51,7 +52,7 @@ pub(crate) fn fill<'a>(ledger: &Ledger<'a>, trial: &mut Trial<'a>, most: usize) 
         filling.grow(filler, Revision::Present, Tier::Owed, filling.census.may_have(filler));
     }
     for filler in &order {
-        filling.grow(filler, main(filler), Tier::Minimum, filler.spec.min_instances);
+        filling.grow(filler, main(filler), Tier::Minimum, filler.min_instances());
     }
     for filler in &order {
         filling.beyond_minimum(filler);
@@ -133,7 +134,7 @@ impl<'f, 'a> Filling<'f, 'a> {
         let mut lacks = lacks.saturating_sub(self.await_leavers(&wish, lacks));
         if filler.rollout.stage == Stage::Fresh {
             // Few instances leave for a specification that has never served.
-            lacks = lacks.min(room(&self.census, filler.spec.min_instances.max(1)));
+            lacks = lacks.min(room(&self.census, filler.min_instances().max(1)));
         }
         // Beyond its minimum a filler waits for its last victims before it names more. Each cycle may share out the GPUs
         // that are coming free in another way, and would find that one more instance has to leave.
@@ -247,7 +248,7 @@ impl<'f, 'a> Filling<'f, 'a> {
         if self.census.under_way(filler) == 0 && !filler.spares_minimum(has) {
             self.evict(&wish, wanted.min(1), Victims::OwnMinimum);
         }
-        let serves = has.present >= filler.spec.min_instances.max(1) && !filler.is_on_trial();
+        let serves = has.present >= filler.min_instances().max(1) && !filler.is_on_trial();
         if serves
             && self.census.under_way(filler) == 0
             && !self.census.awaits(filler)
@@ -286,7 +287,7 @@ impl<'f, 'a> Filling<'f, 'a> {
         let counted = if filler.is_on_trial() { has.earlier } else { has.all() };
         let is_stuck =
             has.earlier > 0 && !filler.is_on_trial() && self.census.under_way(filler) == 0;
-        if counted >= filler.spec.max_instances && !tries && !is_stuck {
+        if counted >= filler.max_instances() && !tries && !is_stuck {
             return None;
         }
         let revision = if tries { Revision::Present } else { main(filler) };
@@ -314,7 +315,7 @@ impl<'f, 'a> Filling<'f, 'a> {
         if tries && wish.filler.was_ever_tried() {
             return Why::TrialWaits;
         }
-        if has < wish.filler.spec.min_instances.max(1) && view.has(Feature::Rollouts) {
+        if has < wish.filler.min_instances().max(1) && view.has(Feature::Rollouts) {
             let mut fit = |pool| {
                 self.draft
                     .count(&wish.claim, pool)

@@ -1,12 +1,12 @@
-//! Handles the operator commands that deploy, promote, roll back, scale, drain and remove fillers.
+//! Handles the operator commands that deploy, promote, roll back, restart, scale, drain and remove fillers.
 
 use std::sync::Arc;
 
 use super::Answer;
 use crate::{
     Absent, Cluster, Counted, Feature, FieldError, Filler, FillerEdit, FillerId, FillerSpec,
-    FillerState, Happened, Outcome, Principal, Problem, Refusal, Reply, Rollout, Stage, StopReason,
-    Worked,
+    FillerState, Happened, Outcome, Principal, Problem, Refusal, Reply, Rollout, Since, Stage,
+    StopReason, Watch, Worked,
     cluster::{FILLERS, clip},
 };
 
@@ -21,7 +21,11 @@ impl Cluster {
         let id = match self.derived.fillers_by_name.get(&spec.name).copied() {
             None => self.add_filler(spec)?,
             Some(id) => {
-                self.changeable(id)?;
+                let mut spec = self.as_update_of(self.changeable(id)?, spec);
+                self.renew_sources(id, &spec);
+                if self.renews_secrets(self.changeable(id)?, &spec) {
+                    *spec.serving.restarted = self.meta.applied;
+                }
                 match self.has(Feature::Rollouts) {
                     false => self.redeploy_as_before(id, &spec, outcome),
                     true => self.redeploy(id, spec, outcome),
@@ -49,7 +53,7 @@ impl Cluster {
         let happened = match edit {
             FillerEdit::Canary(spec) => {
                 let spec = FillerSpec { name: name.clone(), ..(**spec).clone() };
-                let spec = self.checked_filler(&spec, principal)?;
+                let spec = self.as_update_of(filler, self.checked_filler(&spec, principal)?);
                 if self.stage_after(filler, &spec) != Stage::Trial {
                     return Err(Refusal::NothingToTry(name));
                 }
@@ -62,29 +66,54 @@ impl Cluster {
                 Happened::Promoted { by }
             }
             FillerEdit::Promote => return Err(Refusal::NoCanary(name)),
+            // The operator and the automatic rollback have reacted to the same failure.
+            FillerEdit::Rollback if *filler.rollout.rolled_back => return Ok(Reply::Filler(id)),
             FillerEdit::Rollback => {
                 let worked = filler.rollout.worked.as_ref().ok_or(Refusal::NoEarlierFile(name))?;
-                let FillerSpec { min_instances, max_instances, .. } = *filler.spec;
+                let FillerSpec { min_instances, max_instances, .. } = *filler.settings();
                 let spec = FillerSpec { min_instances, max_instances, ..(*worked.spec).clone() };
                 self.check_guarantee(&spec)?;
-                let state = filler.state;
-                self.redeploy(id, spec, outcome);
-                self.fillers.get_mut(id).expect("looked up above").state = state; // a drained filler stays so
+                self.revise(id, spec, outcome);
+                // The revision that the operator has rejected must not come back automatically.
+                *self.fillers.get_mut(id).expect("looked up above").rollout.watch = None;
+                self.refresh_rooms_of_filler(id);
                 Happened::RolledBack { by }
             }
+            FillerEdit::Restart if filler.rollout.stage == Stage::Canary => {
+                return Err(Refusal::HasCanary(name));
+            }
+            FillerEdit::Restart => {
+                let mut spec = FillerSpec::clone(&filler.spec);
+                *spec.serving.restarted = self.meta.applied;
+                self.revise(id, spec, outcome);
+                Happened::Restarted { by }
+            }
             FillerEdit::Scale { max, min } => {
-                let (max, min) = (*max, min.unwrap_or(filler.spec.min_instances.min(*max)));
+                let (max, min) = (*max, min.unwrap_or(filler.min_instances().min(*max)));
                 let spec =
                     FillerSpec { min_instances: min, max_instances: max, ..(*filler.spec).clone() };
                 spec.validate()?;
                 self.check_guarantee(&spec)?;
-                self.fillers.get_mut(id).expect("looked up above").spec = Arc::new(spec);
+                let filler = self.fillers.get_mut(id).expect("looked up above");
+                filler.spec = Arc::new(spec);
+                let Rollout { worked, watch, .. } = &mut *filler.rollout;
+                if let Some(worked) = worked.as_mut().filter(|_| watch.is_some()) {
+                    let earlier = Arc::make_mut(&mut worked.spec);
+                    (earlier.min_instances, earlier.max_instances) = (min, max);
+                }
                 self.derived.due_fillers.insert(id);
                 Happened::Scaled { by, min, max }
             }
         };
         self.tell_filler(id, happened, outcome);
         Ok(Reply::Filler(id))
+    }
+
+    /// Changes the specification of a filler, but does not reactivate a drained filler.
+    fn revise(&mut self, id: FillerId, spec: FillerSpec, outcome: &mut Outcome) {
+        let state = self.fillers.get(id).expect("the caller looked it up").state;
+        self.redeploy(id, spec, outcome);
+        self.fillers.get_mut(id).expect("looked up above").state = state;
     }
 
     fn changeable(&self, id: FillerId) -> Result<&Filler, Refusal> {
@@ -110,6 +139,16 @@ impl Cluster {
         }
         let mut spec = spec.clone();
         spec.serving.secrets = self.own_secrets(&spec.serving.secrets, by)?;
+        spec.serving.restarted = Since(0);
+        if spec.serving.cache.iter().any(|file| file.token_secret.is_some()) {
+            spec.serving.secrets.owner = by.secret_owner();
+        }
+        for (at, file) in spec.serving.cache.iter().enumerate() {
+            if let Some(id) = spec.serving.token_of(file).filter(|id| self.secret(id).is_none()) {
+                let field = format!("cache[{at}].token_secret");
+                return Err(FieldError::invalid(&field, Problem::UnknownSecret { name: id.name }));
+            }
+        }
         Ok(spec)
     }
 
@@ -158,7 +197,7 @@ impl Cluster {
     }
 
     /// Gives a filler another specification, or the same one again. Its back-off is forgotten either way.
-    fn redeploy(&mut self, id: FillerId, spec: FillerSpec, outcome: &mut Outcome) {
+    pub(super) fn redeploy(&mut self, id: FillerId, spec: FillerSpec, outcome: &mut Outcome) {
         self.forget_unused_files(id);
         let filler = self.fillers.get(id).expect("the caller looked it up");
         let (before, is_new) = (filler.rollout.stage, filler.spec.runs_differently(&spec));
@@ -176,6 +215,17 @@ impl Cluster {
         let tried = staying().filter(|one| is_relieved && !filler.is_former(one));
         let tried: Vec<_> = tried.map(|one| one.id).collect();
         let still_tries = !is_new && staying().any(|one| !filler.is_former(one));
+        // Turning autoscaling on stops no instance before the demand is known.
+        let starts_scaling = filler.wanted_instances().is_none()
+            && spec.serving.serve.as_ref().is_some_and(|serve| serve.autoscale.is_some());
+        let wanted = match starts_scaling {
+            true => Some(self.headcount(filler).all().max(1)),
+            false => filler.autoscaled.wanted,
+        };
+        let watch = match stage {
+            Stage::Trial if is_new && self.has(Feature::SafeRollouts) => Some(Watch::default()),
+            _ => filler.rollout.watch.filter(|_| !is_new && stage == before),
+        };
 
         let filler = self.fillers.get_mut(id).expect("looked up above");
         let old = std::mem::take(&mut *filler.rollout);
@@ -190,11 +240,13 @@ impl Cluster {
         let (drains, restarts, owed) = (old.drains, old.restarts, old.owed);
         *filler.rollout =
             Rollout { stage, worked, measured, drains, restarts, owed, ..Rollout::default() };
+        (*filler.rollout.watch, filler.autoscaled.wanted) = (watch, wanted);
         if still_tries {
             (filler.rollout.tried, filler.rollout.tried_beside) = (true, old.tried_beside);
         }
         if is_new {
             filler.close_range(filler.spec.clone());
+            filler.autoscaled.value_micros = None;
         }
         filler.spec = Arc::new(spec);
         for former in

@@ -45,14 +45,16 @@ impl Cluster {
     /// Protects as many instances of a filler as its minimum says, those first that are ready.
     pub(super) fn review_guarantee(&mut self, id: FillerId, outcome: &mut Outcome) {
         let filler = self.fillers.get(id).expect("the caller looked it up");
-        let queue = filler.spec.serving.queue.as_ref().and_then(|name| self.queue_named(name));
+        let queue =
+            filler.settings().serving.queue.as_ref().and_then(|name| self.queue_named(name));
         // If the guarantee was lowered, fillers that were created earlier keep theirs.
         let before = self.fillers.values().take_while(|other| queue.is_some() && other.id < id);
-        let before = before.filter(|other| other.spec.serving.queue == filler.spec.serving.queue);
-        let before: u64 = before.map(|other| least_gpus(&other.spec)).sum();
+        let before = before
+            .filter(|other| other.settings().serving.queue == filler.settings().serving.queue);
+        let before: u64 = before.map(|other| least_gpus(other.settings())).sum();
         let mut left =
             queue.map_or(0, |queue| queue.spec.quota.guarantee_gpus.saturating_sub(before));
-        let mut places = filler.spec.min_instances;
+        let mut places = filler.min_instances();
         let mut all: Vec<&Allocation> = self.instances_of(filler).collect();
         all.sort_by_key(|one| (!filler.is_ready(one), one.service.guaranteed.is_none()));
         let mut changes = Vec::new();

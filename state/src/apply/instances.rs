@@ -142,7 +142,7 @@ impl Cluster {
     pub(super) fn serve_on(&mut self, id: FillerId) {
         let now_ms = self.meta.now_ms;
         let filler = self.fillers.get(id).expect("the caller looked it up");
-        let least = filler.spec.min_instances as usize;
+        let least = filler.min_instances() as usize;
         if !self.has(Feature::InstanceReplacement) || least == 0 || self.derived.stopping.is_empty()
         {
             return; // nearly always; the search below would be slow, because a filler may have 100,000 instances
@@ -323,7 +323,7 @@ impl Cluster {
         let instance = self.allocations.get(id).expect("the caller looked it up");
         let filler = instance.owner.filler().and_then(|id| self.fillers.get_mut(id));
         let filler = filler.expect("an allocation's owner exists");
-        let (revision, node) = (filler.revision_of(instance), failure.node);
+        let (owner, revision, node) = (filler.id, filler.revision_of(instance), failure.node);
         if revision == Some(Revision::Present) {
             filler.failures += 1;
             filler.failure = (Feature::FillerSettling.is_in(version)).then_some(failure);
@@ -339,6 +339,9 @@ impl Cluster {
             if let Some((backoff, until_ms)) = filler.backoff_mut(revision) {
                 *until_ms = backoff.failed(node, now_ms).unwrap_or(*until_ms);
             }
+        }
+        if revision == Some(Revision::Present) {
+            self.watch_failure(owner, served);
         }
     }
 }

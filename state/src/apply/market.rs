@@ -128,6 +128,7 @@ impl Cluster {
                 approved_micros: Since(0),
                 address: Since::default(),
                 is_low: Since(false),
+                open_token_picos: Since(0),
             },
         );
         self.derived.market.buyers.insert(spec.tenant.clone(), id);
@@ -421,7 +422,7 @@ impl Cluster {
     }
 }
 
-fn may_see(by: &Principal, tenant: &str) -> bool {
+pub(super) fn may_see(by: &Principal, tenant: &str) -> bool {
     !matches!(&by.standing, Standing::Tenant(own) if own != tenant)
 }
 

@@ -85,7 +85,11 @@ impl Cluster {
             let reservation = one.spec.name.clone();
             return Err(Refusal::QueueHasReservation { queue: name.to_owned(), reservation });
         }
-        let names = |one: &&crate::Filler| one.spec.serving.queue.as_deref() == Some(name);
+        let names = |one: &&crate::Filler| {
+            [&*one.spec, one.settings()]
+                .iter()
+                .any(|spec| spec.serving.queue.as_deref() == Some(name))
+        };
         if let Some(filler) = self.fillers.values().find(names) {
             let filler = filler.spec.name.clone();
             return Err(Refusal::QueueHasFiller { queue: name.to_owned(), filler });

@@ -8,6 +8,9 @@ use crate::{
     TaskPhase, TaskReport, cluster::clip,
 };
 
+/// The exit code of a task that could not be launched.
+const NOT_LAUNCHED: i32 = 125;
+
 impl Cluster {
     pub(super) fn report(&mut self, reports: &[TaskReport], outcome: &mut Outcome) -> Answer {
         for report in reports {
@@ -110,18 +113,26 @@ impl Cluster {
         message: &str,
         outcome: &mut Outcome,
     ) {
-        let now_ms = self.meta.now_ms;
+        let (now_ms, is_watched) = (self.meta.now_ms, self.has(Feature::SafeRollouts));
+        let not_launched = is_watched && phase == TaskPhase::Exited { code: NOT_LAUNCHED };
+        let failed = self.allocations.get(id).filter(|_| not_launched);
+        let removed = failed.and_then(|allocation| self.removed_secret(allocation));
         let allocation = self.allocations.get_mut(id).expect("the caller looked it up");
         let owner = allocation.owner;
         let filler = owner.filler().and_then(|filler| self.fillers.get(filler));
         let served = filler.is_some_and(|filler| filler.serves(allocation, now_ms));
         let task = &mut allocation.tasks[rank];
-        let before = (served, task.since_ms);
+        // The probe of a crashing instance often fails before its process exits.
+        let before = (served || is_watched && task.phase == TaskPhase::Ready, task.since_ms);
         (task.phase, task.since_ms) = (phase, now_ms);
         if port != 0 {
             task.port = Some(port);
         }
-        task.message = clip(message.to_owned());
+        // This text is stored, and is part of the state hash.
+        task.message = match removed {
+            Some(name) => format!("secret {name} was removed"),
+            None => clip(message.to_owned()),
+        };
         match owner {
             Owner::Gang { .. } => self.gang_changed(id, outcome),
             Owner::Instance { .. } => self.instance_changed(id, before, outcome),

@@ -68,9 +68,10 @@ impl Cluster {
     }
 
     fn tend(&mut self, id: FillerId, outcome: &mut Outcome) {
+        self.roll_back_if_failed(id, outcome);
         let filler = self.fillers.get(id).expect("the caller looked it up");
         let proves = |one: &Allocation| {
-            let serves = filler.serves(one, self.meta.now_ms) || planted(Bug::StartIsProof);
+            let serves = filler.proves(one, self.meta.now_ms) || planted(Bug::StartIsProof);
             one.stop.is_none() && !filler.is_former(one) && serves
         };
         let waits = filler.rollout.stage == Stage::Canary && !planted(Bug::CanaryGoesOn);
@@ -82,6 +83,10 @@ impl Cluster {
             }
             let rollout = &mut self.fillers.get_mut(id).expect("looked up above").rollout;
             (rollout.stage, rollout.backoff.streak) = (Stage::Proven, 0);
+            if let Some(watch) = rollout.watch.as_mut() {
+                watch.proven_ms = Some(self.meta.now_ms);
+                self.refresh_rooms_of_filler(id); // The value of the new revision applies from now on.
+            }
         }
         let filler = self.fillers.get(id).expect("looked up above");
         for (instance, reason) in self.superfluous(filler) {
@@ -94,7 +99,7 @@ impl Cluster {
 
     /// The instances that have to be told to end now, each with the reason.
     fn superfluous(&self, filler: &Filler) -> Vec<(AllocationId, StopReason)> {
-        let (now_ms, most) = (self.meta.now_ms, filler.spec.max_instances as usize);
+        let (now_ms, most) = (self.meta.now_ms, filler.max_instances() as usize);
         let mut go = Vec::new();
         let (mut present, mut earlier, mut drained) = (Vec::new(), Vec::new(), Vec::new());
         for one in self.instances_of(filler).filter(|one| one.stop.is_none()) {
@@ -116,7 +121,8 @@ impl Cluster {
         };
         let serving =
             |all: &[&Allocation]| all.iter().filter(|one| filler.serves(one, now_ms)).count();
-        keep(&mut present, most, StopReason::Withdrawn);
+        // A revision is tried even while the filler is scaled to zero.
+        keep(&mut present, most.max(filler.is_on_trial().into()), StopReason::Withdrawn);
         if filler.is_on_trial() {
             present.clear(); // the instance that tries a specification replaces no other
         }

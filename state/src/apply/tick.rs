@@ -5,7 +5,7 @@
 //! - Returns recovered GPUs and links to service, and moves cells off nodes that are out of service.
 //! - Opens and closes calendar windows, and updates leased nodes.
 //! - Stops filler instances whose probes have failed for too long.
-//! - Drops the expired inputs of finished jobs.
+//! - Drops the expired inputs of finished jobs, old revoked API keys and idle gateways.
 
 use rowen_planted::{Bug, hash_order, planted};
 
@@ -25,6 +25,7 @@ impl Cluster {
         self.advance_calendar(outcome);
         self.tick_leases(outcome);
         self.give_up_instances(outcome);
+        self.tick_hosting();
         let begun = self.derived.begins.iter().take_while(|(at_ms, _)| *at_ms <= now_ms);
         self.derived.due.extend(begun.filter_map(|(_, id)| Some(self.jobs.get(*id)?.turn())));
         let mut timed: Vec<_> = self.derived.timed.iter().copied().collect();

@@ -62,6 +62,7 @@ impl Cluster {
         self.buyers.rise();
         self.leases.rise();
         self.billing.rise();
+        self.hosted.rise();
         self.health.rise(to);
         self.rehash_derived();
         let introduces = |feature: Feature| feature.since() == to;

@@ -3,7 +3,7 @@
 //! This text is a stored format, not a message: it is part of the state hash, and programs filter on it. Changing it for
 //! an existing command needs a [`crate::Feature`].
 
-use crate::{Adjustment, Command, FillerEdit, JobChange, NewLimit, Settings, Step, Trade};
+use crate::{Adjustment, Command, FillerEdit, Hosting, JobChange, NewLimit, Settings, Step, Trade};
 
 impl Command {
     /// The command as the audit log records it. A job's environment is omitted, because it may contain secrets.
@@ -57,6 +57,7 @@ impl Command {
                 FillerEdit::Canary(_) => format!("deploy a canary of filler {filler}"),
                 FillerEdit::Promote => format!("promote filler {filler}"),
                 FillerEdit::Rollback => format!("roll back filler {filler}"),
+                FillerEdit::Restart => format!("restart filler {filler}"),
                 FillerEdit::Scale { max, .. } => format!("scale filler {filler} to {max}"),
             },
             Command::SetSecret { name, .. } => format!("set secret {name}"),
@@ -69,6 +70,7 @@ impl Command {
                 format!("release user {user} of tenant {tenant}")
             }
             Command::Trade(trade) => self::trade(trade),
+            Command::Hosting(command) => hosting(command),
             Command::EndsTold(number) => format!("ends of jobs are told up to {number}"),
             Command::Witness(all) => format!("witness {} requests", all.len()),
         }
@@ -130,6 +132,33 @@ fn trade(trade: &Trade) -> String {
         Trade::SetSecret(_) => "set the secret of the market".into(),
         Trade::EventsDelivered(number) => format!("lease events are delivered up to {number}"),
         Trade::Handed { lease, step, .. } => format!("{} of lease {lease}", step_name(*step)),
+    }
+}
+
+fn hosting(command: &Hosting) -> String {
+    match command {
+        Hosting::CreateKey { tenant, name, .. } => format!("create key {name} for {tenant}"),
+        Hosting::SetKey { key, .. } => format!("change key {key}"),
+        Hosting::RevokeKey(key) => format!("revoke key {key}"),
+        Hosting::ConfirmKeys(None) => "confirm all keys".into(),
+        Hosting::ConfirmKeys(Some(keys)) => {
+            let keys: Vec<String> = keys.iter().map(ToString::to_string).collect();
+            format!("confirm keys {}", keys.join(", "))
+        }
+        Hosting::SetPrice(price) if price.is_withdrawn => format!("withdraw model {}", price.model),
+        Hosting::SetPrice(price) => format!(
+            "set the price of model {} to {} input, {} cached and {} output micro-dollars per million tokens",
+            price.model,
+            price.rates.input_micros,
+            price.rates.cached_micros,
+            price.rates.output_micros
+        ),
+        Hosting::Ration { model, limits: Some(_) } => format!("ration model {model}"),
+        Hosting::Ration { model, limits: None } => format!("stop rationing model {model}"),
+        Hosting::Report(report) => {
+            format!("report {} of gateway {}", report.number, report.gateway)
+        }
+        Hosting::Scale(all) => format!("autoscale {} fillers", all.len()),
     }
 }
 

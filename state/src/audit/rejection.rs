@@ -34,6 +34,9 @@ fn describe(refusal: &Refusal) -> (&'static str, Value) {
     match refusal {
         Refusal::OldText { text, .. } => ("said", json!({ "text": text })),
         Refusal::TokenExists(token) => ("token_exists", json!({ "token": token })),
+        Refusal::KeyExists(key) => ("key_exists", json!({ "key": key })),
+        Refusal::KeyRevoked(key) => ("key_revoked", json!({ "key": key })),
+        Refusal::HasCanary(filler) => ("has_canary", json!({ "filler": filler })),
         Refusal::SecretExists => ("secret_exists", Value::Null),
         Refusal::ReservationExists(reservation) => {
             ("reservation_exists", json!({ "reservation": reservation }))
@@ -148,6 +151,8 @@ fn absent(what: &Absent) -> (&'static str, Value) {
         }
         Absent::Buyer(buyer) => ("no_such_buyer", json!({ "buyer": buyer })),
         Absent::Lease(lease) => ("no_such_lease", json!({ "lease": lease })),
+        Absent::Key(key) => ("no_such_key", json!({ "key": key })),
+        Absent::PricedModel(model) => ("no_such_model", json!({ "model": model })),
         Absent::Token(token) => ("no_such_token", json!({ "token": token })),
         Absent::Secret(secret) => ("no_such_secret", json!({ "secret": secret })),
         Absent::Replica(replica) => ("no_such_replica", json!({ "replica": replica })),
@@ -163,6 +168,7 @@ fn too_many(what: Counted) -> &'static str {
         Counted::Reservations => "many_reservations",
         Counted::Faults => "many_faults",
         Counted::Tokens => "many_tokens",
+        Counted::Keys => "many_keys",
         Counted::Secrets => "many_secrets",
         Counted::Prices => "many_prices",
         Counted::Buyers => "many_buyers",

@@ -6,8 +6,8 @@ use rowen_planted::{Bug, planted};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Allocation, AllocationId, Backoff, FillerId, FillerSpec, NodeId, Owner, Revision, Rollout,
-    TaskPhase, Why,
+    Allocation, AllocationId, Autoscaled, Backoff, FillerId, FillerSpec, NodeId, Owner, Revision,
+    Rollout, Since, TaskPhase, Why,
 };
 
 const HOUR_MS: u64 = 3_600_000;
@@ -56,6 +56,8 @@ pub struct Filler {
     pub failure: Option<Failure>,
     /// What is known of its specifications. From version 3 on.
     pub rollout: Box<Rollout>,
+    /// The logged decisions of autoscaling.
+    pub autoscaled: Since<4, Autoscaled>,
 }
 
 /// A change of a filler that exists. From version 3 on.
@@ -74,6 +76,8 @@ pub enum FillerEdit {
         /// The new minimum. `None`: it stays, as far as the maximum allows.
         min: Option<u32>,
     },
+    /// Replaces every instance with a rolling update. From version 4 on.
+    Restart,
 }
 
 /// An instance that ended by itself.
@@ -118,6 +122,7 @@ impl Filler {
             former: Vec::new(),
             failure: None,
             rollout: Box::default(),
+            autoscaled: Since::default(),
         }
     }
 
@@ -150,8 +155,8 @@ impl Filler {
     /// Whether it earns more with a GPU than another filler.
     pub fn outbids(&self, other: &Filler) -> bool {
         match planted(Bug::CheapOutbids) {
-            false => self.spec.value_micros > other.spec.value_micros,
-            true => self.spec.value_micros < other.spec.value_micros,
+            false => self.value_micros() > other.value_micros(),
+            true => self.value_micros() < other.value_micros(),
         }
     }
 
@@ -200,7 +205,7 @@ impl Filler {
 
     /// How many instances it may have now.
     pub fn may_have(&self, now_ms: u64) -> u32 {
-        if self.is_worn(now_ms) { self.spec.min_instances } else { self.spec.max_instances }
+        if self.is_worn(now_ms) { self.min_instances() } else { self.max_instances() }
     }
 
     /// The earlier specification with which an instance was started. `None`: it was started with the present one.

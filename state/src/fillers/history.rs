@@ -32,6 +32,9 @@ pub enum Happened {
     Told(StopReason),
     Ended { code: i32, message: String },
     Lost(String),
+    Restarted { by: String },
+    AutoRolledBack,
+    Autoscaled { wanted: u32 },
 }
 
 impl Cluster {

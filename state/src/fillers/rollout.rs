@@ -11,7 +11,7 @@ use rowen_planted::{Bug, planted};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Allocation, AllocationId, Cluster, Feature, Filler, FillerSpec, FillerState, NodeId,
+    Allocation, AllocationId, Cluster, Feature, Filler, FillerSpec, FillerState, NodeId, Since,
     jobs::retry::pause_ms,
 };
 
@@ -29,6 +29,10 @@ const NODES_IN_A_ROW: u32 = 3;
 const FAILED_NODES: (usize, u64) = (256, 3_600_000);
 /// After an instance that served has failed, no other instance leaves for its specification for so long.
 const HALT_MS: u64 = 600_000;
+/// Crashes within this time after a revision was proven can roll it back.
+pub(crate) const PROBATION_MS: u64 = 600_000;
+/// The shortest and the longest time for which the first instance of a revision must stay ready.
+const SOAK_MS: (u64, u64) = (5_000, 60_000);
 
 /// What is known of the specifications of a filler.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,6 +57,19 @@ pub struct Rollout {
     pub measured: Option<(u64, u64)>,
     /// How many instances have failed or hung since the filler was created.
     pub restarts: u64,
+    /// The update that is rolled back if the present specification fails.
+    pub watch: Since<4, Option<Watch>>,
+    /// Whether the last deployed specification failed and was rolled back automatically.
+    pub rolled_back: Since<4, bool>,
+}
+
+/// The health of an update.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Watch {
+    /// When the trial ended. `None` during the trial.
+    pub proven_ms: Option<u64>,
+    /// The number of instances of the new revision that failed after they were ready.
+    pub crashes: u32,
 }
 
 /// How far the present specification of a filler is trusted.
@@ -223,14 +240,14 @@ impl Filler {
 
     /// Whether the filler has lost instances of its minimum since the one started that tries a specification.
     pub fn has_lost_minimum(&self, has: Headcount) -> bool {
-        self.is_on_trial() && has.earlier < self.spec.min_instances.min(self.rollout.tried_beside)
+        self.is_on_trial() && has.earlier < self.min_instances().min(self.rollout.tried_beside)
     }
 
     /// Whether no instance of the minimum may leave for a trial. A trial that a gang has evicted leaves the minimum no
     /// fewer instances than it did the first time.
     pub fn spares_minimum(&self, has: Headcount) -> bool {
         let beside = self.rollout.tried_beside;
-        self.is_on_trial() && beside > 0 && beside >= self.spec.min_instances.min(has.earlier)
+        self.is_on_trial() && beside > 0 && beside >= self.min_instances().min(has.earlier)
     }
 
     /// Whether the present specification has had a chance, even if it is to get another one.
@@ -245,7 +262,7 @@ impl Filler {
 
     /// How many instances are replaced at a time.
     pub fn batch(&self, has: Headcount) -> u32 {
-        has.all().min(self.spec.max_instances).div_ceil(ROLLED_OF)
+        has.all().min(self.max_instances()).div_ceil(ROLLED_OF)
     }
 
     /// Whether an instance of the present specification has lately failed after it had served.
@@ -261,6 +278,15 @@ impl Filler {
             None => instance.tasks[0].since_ms + spec.warm_up_ms.max(UNPROBED_MS),
         };
         self.is_ready(instance) && from_ms <= now_ms
+    }
+
+    /// Whether an instance has shown that its specification works, so that older instances can stop. On trial, it must
+    /// stay ready for as long as it took to warm up, within [`SOAK_MS`]: a slow start makes a wrong decision costlier.
+    pub(crate) fn proves(&self, instance: &Allocation, now_ms: u64) -> bool {
+        let soaks =
+            self.is_on_trial() && self.rollout.watch.is_some() && self.spec.readiness.is_some();
+        let soak_ms = if soaks { self.warm_up_ms().clamp(SOAK_MS.0, SOAK_MS.1) } else { 0 };
+        self.serves(instance, now_ms) && instance.tasks[0].since_ms + soak_ms <= now_ms
     }
 
     /// How long an instance takes until it is ready: as measured, or else as the specification says.

@@ -5,13 +5,15 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use crate::{
-    FieldError, LabelRule, Problem, SecretRefs,
+    Feature, FieldError, LabelRule, Problem, SecretId, SecretRefs, Serve, Since, check_secret_name,
     jobs::spec::{DAY_MS, MAX_PATH_BYTES},
     rules::{Problems, length, name, range, time},
 };
 
 /// A filler may name so many files. A large model has a few hundred.
 const MAX_FILES: u64 = 512;
+/// The most patterns that select the files of one repository.
+const MAX_PATTERNS: u64 = 64;
 
 /// The settings of a filler that version 2 does not know.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,6 +31,12 @@ pub struct Serving {
     pub cache: Vec<CachedFile>,
     /// Variables whose values are secrets.
     pub secrets: SecretRefs,
+    /// If it is set, gateways serve the filler's model.
+    pub serve: Since<4, Option<Serve>>,
+    /// Whether the client filled in the working directory with its own.
+    pub working_dir_is_default: Since<4, bool>,
+    /// The log index of the restart that created this revision, or 0. Apply sets it, and ignores what is given here.
+    pub restarted: Since<4, u64>,
 }
 
 /// How long a readiness probe may fail. What is `None` has its default.
@@ -45,9 +53,9 @@ pub struct Patience {
 }
 
 /// A file that agents keep on their local disks.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CachedFile {
-    /// A URL, or a path that all nodes have.
+    /// A URL, a path that all nodes have, or a Hugging Face repository as `hf://OWNER/NAME[@REVISION]`.
     pub from: String,
     /// Its name in the folder of the instance.
     pub name: String,
@@ -55,10 +63,38 @@ pub struct CachedFile {
     pub size_bytes: Option<u64>,
     /// The SHA-256 that it must have, in lower-case hex.
     pub sha256: Option<String>,
+    /// Whether the file is deleted from a node before the node is leased to a buyer.
+    pub private: Since<4, bool>,
+    /// The name of the secret that contains the bearer token for the download. Its owner is that of [`Serving::secrets`].
+    pub token_secret: Since<4, Option<String>>,
+    /// Patterns that select the files of a repository. If empty, all files are downloaded.
+    pub include: Since<4, Vec<String>>,
 }
 
 impl Serving {
-    pub(crate) fn check(&self, found: &mut Problems) {
+    /// The secret that contains the token for one of the cached files.
+    pub fn token_of(&self, file: &CachedFile) -> Option<SecretId> {
+        Some(SecretId { owner: self.secrets.owner.clone(), name: file.token_secret.0.clone()? })
+    }
+
+    /// The secrets of all variables and cached files.
+    pub(crate) fn secret_ids(&self) -> impl Iterator<Item = SecretId> {
+        let tokens = self.cache.iter().filter_map(|file| self.token_of(file));
+        self.secrets.ids().map(|(_, id)| id).chain(tokens)
+    }
+
+    /// Whether it has fields that need [`Feature::HostedModels`].
+    pub(crate) fn is_hosted(&self) -> bool {
+        let is_new = |file: &CachedFile| {
+            *file.private || file.token_secret.is_some() || !file.include.is_empty()
+        };
+        self.serve.is_some()
+            || *self.working_dir_is_default
+            || *self.restarted > 0
+            || self.cache.iter().any(is_new)
+    }
+
+    pub(crate) fn check(&self, version: u32, found: &mut Problems) {
         LabelRule::check_all("nodes.labels", &self.labels, found);
         found.check(length("spread", self.spread.as_ref().map_or(0, String::len), 63));
         if let Some(queue) = &self.queue {
@@ -73,7 +109,7 @@ impl Serving {
         let checked = if files.is_ok() { self.cache.len() } else { 0 };
         found.check(files);
         for (at, file) in self.cache[..checked].iter().enumerate() {
-            found.check(file.check(&format!("cache[{at}]"), &self.cache[..at]));
+            found.check(file.check(&format!("cache[{at}]"), &self.cache[..at], version));
         }
     }
 }
@@ -92,16 +128,32 @@ impl Patience {
 
 impl CachedFile {
     /// The number under which nodes keep the file. It follows from the checksum, or from the source if there is none.
+    /// A private file never shares its key with a public file, which stays on a leased node.
     pub fn key(&self) -> u128 {
-        let digest = Sha256::digest(self.sha256.as_ref().unwrap_or(&self.from));
+        let mut hasher = Sha256::new_with_prefix(self.sha256.as_ref().unwrap_or(&self.from));
+        for pattern in self.include.iter() {
+            hasher.update(b"\0");
+            hasher.update(pattern);
+        }
+        if *self.private {
+            hasher.update(b"\0\0private");
+        }
+        let digest = hasher.finalize();
         u128::from_be_bytes(digest[..16].try_into().expect("a SHA-256 has 32 bytes"))
     }
 
-    fn check(&self, field: &str, earlier: &[CachedFile]) -> Result<(), FieldError> {
+    fn check(&self, field: &str, earlier: &[CachedFile], version: u32) -> Result<(), FieldError> {
         let fail =
             |key: &str, problem| Err(FieldError::invalid(&format!("{field}.{key}"), problem));
         length(&format!("{field}.from"), self.from.len(), MAX_PATH_BYTES)?;
-        if !["/", "http://", "https://"].iter().any(|start| self.from.starts_with(start)) {
+        let repository =
+            self.from.strip_prefix("hf://").filter(|_| Feature::HostedModels.is_in(version));
+        if repository.is_some_and(|repository| !is_repository(repository)) {
+            return fail("from", Problem::InvalidRepository { source: self.from.clone() });
+        }
+        if repository.is_none()
+            && !["/", "http://", "https://"].iter().any(|start| self.from.starts_with(start))
+        {
             return fail("from", Problem::InvalidSource { source: self.from.clone() });
         }
         length(&format!("{field}.name"), self.name.len(), 255)?;
@@ -117,6 +169,42 @@ impl CachedFile {
         if self.sha256.as_ref().is_some_and(|hex| hex.len() != 64 || !hex.bytes().all(is_digit)) {
             return fail("sha256", Problem::InvalidChecksum);
         }
-        Ok(())
+        if let Some(name) = &*self.token_secret {
+            check_secret_name(&format!("{field}.token_secret"), name)?;
+            if self.from.starts_with('/') {
+                return fail("token_secret", Problem::TokenForPath);
+            }
+        }
+        match repository {
+            Some(_) if self.sha256.is_some() => fail("sha256", Problem::SingleFilesOnly),
+            Some(_) if self.size_bytes.is_some() => fail("size", Problem::SingleFilesOnly),
+            None if !self.include.is_empty() => fail("include", Problem::RepositoriesOnly),
+            _ => check_patterns(&format!("{field}.include"), &self.include),
+        }
     }
+}
+
+/// Whether the text is `OWNER/NAME` or `OWNER/NAME@REVISION`. A revision can contain slashes, as in `refs/pr/1`.
+fn is_repository(text: &str) -> bool {
+    let (repository, revision) = text.split_once('@').unwrap_or((text, "main"));
+    let is_word = |word: &str| {
+        let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
+        !["", ".", ".."].contains(&word) && word.chars().all(fits)
+    };
+    repository.split('/').count() == 2
+        && repository.split('/').chain(revision.split('/')).all(is_word)
+}
+
+fn check_patterns(field: &str, patterns: &[String]) -> Result<(), FieldError> {
+    range(field, patterns.len() as u64, 0, MAX_PATTERNS)?;
+    for pattern in patterns {
+        length(field, pattern.len(), 255)?;
+        if pattern.is_empty() || pattern.contains(char::is_control) {
+            return Err(FieldError::invalid(
+                field,
+                Problem::InvalidPattern { pattern: pattern.clone() },
+            ));
+        }
+    }
+    Ok(())
 }

@@ -135,6 +135,8 @@ features! {
         FaultCredits,
         /// Cores and memory count toward a queue's and a user's fair share.
         HostFairShare,
+        /// API keys, token prices and billing, served and autoscaled fillers, and private or authenticated cached files.
+        HostedModels,
         /// Nodes that cannot launch tasks are avoided, and then taken out of service.
         LaunchFailures,
         /// A lease's SSH keys can be changed, and its nodes know each other.
@@ -156,6 +158,9 @@ features! {
         ReplicaSettings,
         /// A finished job keeps its inputs for a day, and can run again.
         Reruns,
+        /// A revision on trial changes no instance count and is rolled back if it fails, a filler can be restarted, a
+        /// deployment replaces instances only if they would run differently, and a failure names a removed secret.
+        SafeRollouts,
         /// On-demand and reserved sales leave room for all guarantees, and a buyer's job never ends a lease.
         SafeSales,
         /// Rules for terms, nodes and approvals; signed and voidable quotes; addresses on invoices.

@@ -8,9 +8,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Access, Allocation, BillingRecord, Buyer, Cluster, Filler, Health, Job, Lease, Load, Market,
-    Node, Part, Queue, Replica, Reservation, Secret, SharedText, Table,
+    Node, Part, Queue, Replica, Reservation, Secret, SharedText, Since, Table,
     accounting::{ledger::UsageKey, tenant::Tenant},
     codec::{self, CodecError, Row},
+    hosting::{Hosted, HostedRows},
     meta::Meta,
     nodes::health::Parts,
     requests::{ClientRow, Requests},
@@ -41,6 +42,7 @@ pub(crate) struct Snapshot {
     pub(crate) buyers: Vec<Buyer>,
     pub(crate) leases: Vec<Lease>,
     pub(crate) billing: Vec<BillingRecord>,
+    pub(crate) hosted: Since<4, HostedRows>,
 }
 
 /// Why bytes cannot be used as a snapshot.
@@ -97,6 +99,7 @@ impl Cluster {
             buyers: self.buyers.values().cloned().collect(),
             leases: self.leases.values().cloned().collect(),
             billing: self.billing.values().cloned().collect(),
+            hosted: Since(self.hosted.rows()),
         };
         Ok(codec::encode(self.meta.version, snapshot)?)
     }
@@ -124,6 +127,7 @@ impl Cluster {
         fill(&mut cluster.buyers, snapshot.buyers, version, |buyer| buyer.id);
         fill(&mut cluster.leases, snapshot.leases, version, |lease| lease.id);
         fill(&mut cluster.billing, snapshot.billing, version, |record| record.number);
+        cluster.hosted = Hosted::from_rows(snapshot.hosted.0, version);
         cluster.market = Arc::new(snapshot.market);
         cluster.secrets = snapshot.secrets.into_iter().map(|one| (one.id.clone(), one)).collect();
         cluster.usage = snapshot.usage.into_iter().collect();

@@ -13,6 +13,7 @@ use crate::{
     accounting::ledger::UsageKey,
     cluster::gpu_ms,
     codec,
+    hosting::KeyIndex,
     index::{
         node_capacity::{self, Rooms, Rows},
         pages::Lists,
@@ -93,6 +94,7 @@ pub(crate) struct Derived {
     /// What jobs of one worker take of nodes, all together.
     pub(crate) mix: Mix,
     pub(crate) market: Listed,
+    pub(crate) keys: KeyIndex,
     /// This hash and the next five values go into the state hash. They change together with the market, the fabric, the
     /// tokens, the usage, the tenants and the secrets.
     pub(crate) market_hash: u128,
@@ -251,6 +253,7 @@ impl Cluster {
         let failing = self.allocations.values().filter(|one| one.service.failing.is_some());
         derived.failing = failing.map(|one| one.id).collect();
         derived.due_fillers = std::mem::take(&mut self.derived.due_fillers);
+        derived.keys = KeyIndex::of(&self.hosted.keys);
         derived.mix = Mix::of(self.allocations.values());
         derived.due = std::mem::take(&mut self.derived.due);
         derived.ended_tasks = std::mem::take(&mut self.derived.ended_tasks);
@@ -313,6 +316,7 @@ impl Derived {
             due_fillers: BTreeSet::new(),
             secrets_digest: 0,
             mix: Mix::default(),
+            keys: KeyIndex::default(),
             fabric_hash: fabric_hash(fabric, version),
             access_hash: Access::default().hash(version),
             usage_digest: 0,

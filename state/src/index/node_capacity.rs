@@ -366,8 +366,7 @@ fn evictable_on(cluster: &Cluster, node: &Node) -> Evictable {
         sum.largest = sum.largest.max(allocation.resources.place_gpus()).max(1);
         sum.bound_ms = sum.bound_ms.max(allocation.bound_ms);
         notice_ms = notice_ms.min(allocation.notice_ms);
-        let spec = filler.map(|filler| &filler.spec);
-        let value = spec.map_or(0, |spec| allocation.resources.earned_micros(spec.value_micros));
+        let value = filler.map_or(0, |one| allocation.resources.earned_micros(one.value_micros()));
         value_micros = value_micros.min(value);
         warm_up_ms = warm_up_ms.min(filler.map_or(0, crate::Filler::warm_up_ms));
     }

@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use imbl::OrdMap;
+use imbl::{OrdMap, ordmap::DiffItem};
 use serde::Serialize;
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -38,6 +38,13 @@ struct Row<V> {
 impl<V> Clone for Row<V> {
     fn clone(&self) -> Self {
         Row { value: Arc::clone(&self.value), hash: self.hash }
+    }
+}
+
+/// Settled rows are equal if their hashes are.
+impl<V> PartialEq for Row<V> {
+    fn eq(&self, other: &Self) -> bool {
+        self.hash == other.hash
     }
 }
 
@@ -76,6 +83,16 @@ impl<K: Ord + Copy + Debug + Serialize, V: Clone + codec::Row> Table<K, V> {
     /// Values in rising order of their keys, from this key on.
     pub fn values_from(&self, key: K) -> impl Iterator<Item = &V> {
         self.rows.range(key..).map(|(_, row)| &*row.value)
+    }
+
+    /// The keys of the rows that were added, changed or removed since `earlier`. The parts that both tables share are
+    /// skipped, so comparing a table with a recent clone is cheap.
+    pub fn changed_since(&self, earlier: &Self) -> Vec<K> {
+        let key = |change| match change {
+            DiffItem::Add(key, _) | DiffItem::Update { new: (key, _), .. } => K::clone(key),
+            DiffItem::Remove(key, _) => K::clone(key),
+        };
+        earlier.rows.diff(&self.rows).map(key).collect()
     }
 
     /// How many rows.

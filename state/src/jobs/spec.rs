@@ -6,8 +6,8 @@ use rowen_topology::Level;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Control, Feature, FieldError, LabelRule, NodeFilter, Problem, SecretRefs, Serving, Shape, Text,
-    WHOLE_MILLI,
+    Control, Feature, FieldError, LabelRule, NodeFilter, Problem, SecretRefs, Serve, Serving,
+    Shape, Text, WHOLE_MILLI,
     jobs::blobs::TEXT_BYTES,
     rules::{Problems, Unit, bounds, first, label, length, name, process, range, text_bytes, time},
 };
@@ -21,7 +21,7 @@ pub(crate) const MAX_NOTICE_MS: u64 = 3_600_000;
 pub(crate) const DAY_MS: u64 = 86_400_000;
 pub(crate) const MAX_DURATION_MS: u64 = 366 * DAY_MS;
 /// This is a million dollars for a GPU-hour, more than any GPU earns.
-const MAX_VALUE_MICROS: u64 = 1_000_000_000_000;
+pub(crate) const MAX_VALUE_MICROS: u64 = 1_000_000_000_000;
 /// The text of a usual job is not longer than this: see [`JobSpec::weight`].
 const USUAL_BYTES: usize = 4 << 10;
 pub(crate) const MAX_MODEL_BYTES: usize = 128;
@@ -439,6 +439,9 @@ impl FillerSpec {
             || self.serving.labels != other.serving.labels
             || self.serving.cache != other.serving.cache
             || self.serving.secrets != other.serving.secrets
+            || self.serving.restarted != other.serving.restarted
+            || self.serving.serve.as_ref().map(Serve::identity)
+                != other.serving.serve.as_ref().map(Serve::identity)
             || self.serving.patience.failures != other.serving.patience.failures
             || self.serving.patience.timeout_ms != other.serving.patience.timeout_ms
     }
@@ -487,7 +490,10 @@ impl FillerSpec {
             let words = probe.exec.iter().chain(&probe.http_path);
             found.check(length("readiness", words.map(String::len).sum(), MAX_PATH_BYTES));
         }
-        self.serving.check(&mut found);
+        self.serving.check(version, &mut found);
+        if let Some(serve) = &*self.serving.serve {
+            serve.check(self, &mut found);
+        }
         self.serving.secrets.check(&self.env, &mut found);
         process(Some(&self.command), &self.env, self.working_dir.as_deref(), version, &mut found);
         found.all()

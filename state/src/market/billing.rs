@@ -1,13 +1,13 @@
-//! Billing records: the events of each lease, and the GPU time billed for it. Records are rows in the state, so every
-//! replica and backup contains them. Retention is based on time.
+//! Billing records: the events of each lease, and the billed GPU time and tokens. Records are rows in the state, so
+//! every replica and backup contains them. Retention is based on time.
 
 use jiff::{Timestamp, ToSpan, tz::TimeZone};
 use rowen_planted::{Bug, planted};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::{Labels, LeaseKind, LeasePhase, micros};
-use crate::{BuyerId, Cluster, LeaseId};
+use super::{Labels, LeaseKind, LeasePhase, PICOS_PER_MICRO, TokenSum, micros, tier_name};
+use crate::{BuyerId, Cluster, LeaseId, Since};
 
 /// What GPU time is billed as.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -38,13 +38,17 @@ pub struct Ledger {
     pub priced_ms: [u128; 3],
     /// All corrections.
     pub corrected_micros: i128,
+    /// The cost of tokens, in trillionths of a dollar.
+    pub token_picos: Since<4, u128>,
 }
 
 impl Ledger {
     /// All that was billed. An invoice rounds each of its rows, so the invoices may differ by a micro-dollar a row.
     pub fn micros(&self) -> i128 {
         let [usage, shortfall, credit] = self.priced_ms.map(|priced_ms| micros(priced_ms) as i128);
-        usage + shortfall - credit + self.corrected_micros
+        usage + shortfall - credit
+            + self.corrected_micros
+            + (*self.token_picos / PICOS_PER_MICRO) as i128
     }
 }
 
@@ -112,6 +116,8 @@ pub enum Fact {
         /// The remaining credit.
         left_micros: u64,
     },
+    /// An API key has used a hosted model.
+    Tokens(Box<TokenSum>),
 }
 
 impl Fact {
@@ -139,7 +145,7 @@ pub struct BillingRecord {
     pub at_ms: u64,
     /// The buyer.
     pub buyer: BuyerId,
-    /// The lease. `None` for corrections, payments and the time of jobs.
+    /// The lease. `None` for corrections, payments, tokens and the time of jobs.
     pub lease: Option<LeaseId>,
     /// What it says.
     pub fact: Fact,
@@ -148,10 +154,10 @@ pub struct BillingRecord {
 impl BillingRecord {
     /// The time that decides on which invoice it is.
     pub fn counts_ms(&self) -> u64 {
-        if let Fact::Time { from_ms, .. } | Fact::JobTime { from_ms, .. } = self.fact {
-            from_ms
-        } else {
-            self.at_ms
+        match &self.fact {
+            Fact::Time { from_ms, .. } | Fact::JobTime { from_ms, .. } => *from_ms,
+            Fact::Tokens(sum) => sum.from_ms,
+            _ => self.at_ms,
         }
     }
 
@@ -189,6 +195,20 @@ impl BillingRecord {
                 });
                 (Billed::Usage.as_str(), data)
             }
+            Fact::Tokens(sum) => {
+                let TokenSum { from_ms, model, key, key_name, is_flex, counts, list, price } =
+                    &**sum;
+                let data = json!({
+                    "from": time(*from_ms).to_string(), "to": time(self.at_ms).to_string(), "model": model,
+                    "key": key, "key_name": key_name, "tier": tier_name(*is_flex), "requests": counts.requests,
+                    "input_tokens": counts.input_tokens, "cached_tokens": counts.cached_tokens,
+                    "output_tokens": counts.output_tokens, "list_input_micros": list.input_micros,
+                    "list_cached_micros": list.cached_micros, "list_output_micros": list.output_micros,
+                    "input_micros": price.input_micros, "cached_micros": price.cached_micros,
+                    "output_micros": price.output_micros,
+                });
+                ("tokens", data)
+            }
             Fact::Correction(micros, reason) => {
                 ("correction", json!({ "amount_micros": micros, "reason": reason }))
             }
@@ -217,6 +237,14 @@ fn time(unix_ms: u64) -> Timestamp {
         .ok()
         .and_then(|ms| Timestamp::from_millisecond(ms).ok())
         .unwrap_or(Timestamp::MAX)
+}
+
+/// The start of the UTC month that contains this time.
+pub(crate) fn month_start_ms(unix_ms: u64) -> u64 {
+    let first = TimeZone::UTC.to_datetime(time(unix_ms)).date().first_of_month();
+    TimeZone::UTC
+        .to_timestamp(first.at(0, 0, 0, 0))
+        .map_or(0, |start| start.as_millisecond() as u64)
 }
 
 /// When the month ends that has this moment, in UTC.

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Billed, Buyer, DAY_MS, Fact, LeaseKind, Tariff, micros};
+use super::{Billed, Buyer, DAY_MS, Fact, LeaseKind, PICOS_PER_MICRO, Tariff, micros};
 use crate::{Allocation, BuyerId, Cluster, JobSpec, NoSale, WHOLE_MILLI, Windows};
 
 /// The GPU time of a buyer's jobs that is in no billing record yet.
@@ -36,8 +36,17 @@ impl JobTime {
 }
 
 impl Buyer {
-    /// What counts against the credit limit, with the time of his jobs until the last tick.
+    /// What counts against the credit limit, including all reported tokens and the time of jobs until the last tick.
     pub fn owes_micros(&self) -> i128 {
+        self.owes_for_gpus_micros() + (self.token_picos() / PICOS_PER_MICRO) as i128
+    }
+
+    /// The cost of all reported tokens, in trillionths of a dollar.
+    pub fn token_picos(&self) -> u128 {
+        *self.ledger.token_picos + *self.open_token_picos
+    }
+
+    pub(super) fn owes_for_gpus_micros(&self) -> i128 {
         let rows = self
             .job_time
             .rows()
@@ -137,7 +146,7 @@ impl Cluster {
                 u128::from(gpu_ms) * u128::from(price_micros);
             facts.push(Fact::JobTime { model: model.clone(), from_ms, gpu_ms, price_micros });
         }
-        buyer.owed_micros = buyer.owes_micros();
+        buyer.owed_micros = buyer.owes_for_gpus_micros();
         buyer.job_time.used_us.clear();
         buyer.job_time.from_ms = to_ms;
         facts.into_iter().for_each(|fact| self.write_fact(id, None, to_ms, fact));

@@ -1,8 +1,11 @@
-//! Invoices, which sum one buyer's billing records for one month by lease and price.
+//! Invoices, which sum one buyer's billing records for one month by lease or API key, and by price.
 
 use std::collections::BTreeMap;
 
-use super::{Billed, BillingRecord, Fact, Labels, LeaseKind, LeasePhase, micros, month_end_ms};
+use super::{
+    Billed, BillingRecord, Fact, Labels, LeaseKind, LeasePhase, PICOS_PER_MICRO, TokenCharge,
+    micros, month_end_ms,
+};
 use crate::{BuyerId, Cluster, LeaseId};
 
 /// What a buyer is billed for a month.
@@ -20,7 +23,7 @@ pub struct Invoice {
     pub to_ms: u64,
     /// Whether the month is over. Until then the invoice has the time of running leases up to now, and grows.
     pub is_final: bool,
-    /// The rows by lease, and then the corrections.
+    /// The rows of leases, then those of tokens, and then the corrections.
     pub rows: Vec<InvoiceRow>,
     /// The payments that were booked in the month.
     pub payments: Vec<Payment>,
@@ -49,7 +52,8 @@ impl Invoice {
 /// A row of an invoice.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct InvoiceRow {
-    /// The lease, its kind, and what its time is billed as. The time of jobs has no lease. `None`: the row is a correction.
+    /// The lease, its kind, and what its time is billed as. The time of jobs has no lease. `None`: the row is for
+    /// tokens, or is a correction.
     pub of: Option<(Option<LeaseId>, LeaseKind, Billed)>,
     /// The GPU model.
     pub model: String,
@@ -69,6 +73,8 @@ pub struct InvoiceRow {
     pub amount_micros: i128,
     /// The numbers of its billing records. Time that is not in a record yet has none.
     pub records: Vec<u64>,
+    /// The tokens that the row bills. The name of such a row is the name of the API key.
+    pub tokens: Option<TokenCharge>,
 }
 
 impl InvoiceRow {
@@ -80,6 +86,17 @@ impl InvoiceRow {
         } else {
             amount
         };
+        self.records.push(record.number);
+    }
+
+    fn add_tokens(&mut self, record: &BillingRecord, more: TokenCharge) {
+        let charge = self.tokens.get_or_insert(TokenCharge { count: 0, ..more.clone() });
+        charge.count = charge.count.saturating_add(more.count);
+        let picos = u128::from(charge.count) * u128::from(charge.million_micros);
+        self.amount_micros = (picos / PICOS_PER_MICRO) as i128;
+        // A late report puts an earlier hour in a later record.
+        self.from_ms = self.from_ms.min(record.counts_ms());
+        self.to_ms = self.to_ms.max(record.at_ms);
         self.records.push(record.number);
     }
 }
@@ -94,6 +111,8 @@ impl Cluster {
             .for_each(|lease| billed.bill(lease.id));
         billed.count_hours(buyer);
         billed.bill_hours(buyer);
+        billed.bill_tokens(buyer);
+        let mut tokens = BTreeMap::new();
         let (mut bought, mut rows, mut corrections) =
             (BTreeMap::new(), BTreeMap::new(), Vec::new());
         for record in billed.billing(Some(buyer), 0) {
@@ -139,6 +158,17 @@ impl Cluster {
                         .or_insert_with(new)
                         .add(record, *gpu_ms);
                 }
+                Fact::Tokens(sum) => {
+                    for charge in sum.charges() {
+                        let new = || InvoiceRow {
+                            labels: Labels { name: sum.key_name.clone(), ..Labels::default() },
+                            from_ms: begins_ms,
+                            ..InvoiceRow::default()
+                        };
+                        let row = tokens.entry(TokenCharge { count: 0, ..charge.clone() });
+                        row.or_insert_with(new).add_tokens(record, charge);
+                    }
+                }
                 Fact::Correction(micros, reason) => corrections.push(InvoiceRow {
                     labels: Labels { name: reason.clone(), ..Labels::default() },
                     from_ms: record.at_ms,
@@ -150,7 +180,8 @@ impl Cluster {
                 _ => {}
             }
         }
-        let mut rows: Vec<InvoiceRow> = rows.into_values().chain(corrections).collect();
+        let mut rows: Vec<InvoiceRow> =
+            rows.into_values().chain(tokens.into_values()).chain(corrections).collect();
         rows.iter_mut()
             .for_each(|row| row.records.retain(|number| *number <= self.meta.last_billing));
         let payments = self.billing(Some(buyer), 0).filter_map(|record| match &record.fact {
@@ -185,8 +216,8 @@ impl Cluster {
         let unbilled: i128 =
             live.map(|one| i128::from(one.amount_micros) - one.ledger.micros()).sum();
         let cost = |gpu_ms: u64, price: u64| micros(u128::from(gpu_ms) * u128::from(price)) as i128;
-        let later = self.billing(Some(buyer), 0).filter(|record| record.counts_ms() >= at_ms);
-        let added = later.map(|record| match record.fact {
+        let later = || self.billing(Some(buyer), 0).filter(|record| record.counts_ms() >= at_ms);
+        let added = later().map(|record| match record.fact {
             Fact::Time { billed: Billed::Credit, gpu_ms, price_micros, .. } => {
                 -cost(gpu_ms, price_micros)
             }
@@ -196,6 +227,12 @@ impl Cluster {
             Fact::Payment(micros, _) => -i128::from(micros),
             _ => 0,
         });
-        self.buyers.get(buyer).map_or(0, |one| one.owes_micros()) - unbilled - added.sum::<i128>()
+        let later_picos = later().map(|record| match &record.fact {
+            Fact::Tokens(sum) => sum.picos(),
+            _ => 0,
+        });
+        let Some(buyer) = self.buyers.get(buyer) else { return 0 };
+        let tokens = (buyer.token_picos() - later_picos.sum::<u128>()) / PICOS_PER_MICRO;
+        buyer.owes_for_gpus_micros() - unbilled - added.sum::<i128>() + tokens as i128
     }
 }

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{FieldError, FillerId, JobId, LeaseId, LeaseKind, NodeId, ReplicaId};
+use crate::{FieldError, FillerId, JobId, KeyId, LeaseId, LeaseKind, NodeId, ReplicaId};
 
 /// Why a command was refused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -181,6 +181,12 @@ pub enum Refusal {
     NoSale(NoSale),
     /// The user name is bound to another identity at the login provider.
     UserBound(String),
+    /// The tenant has another API key with this name.
+    KeyExists(String),
+    /// The API key with this name was revoked.
+    KeyRevoked(String),
+    /// The filler cannot be restarted while it has a canary.
+    HasCanary(String),
 }
 
 /// Why a lease cannot be bought, extended or ended.
@@ -308,6 +314,10 @@ pub enum Absent {
     Lease(LeaseId),
     /// The binding of a user name.
     Binding(String),
+    /// An API key.
+    Key(KeyId),
+    /// A hosted model that has ever had a price.
+    PricedModel(String),
 }
 
 /// Things of which there may only be so many.
@@ -339,6 +349,8 @@ pub enum Counted {
     Leases,
     /// Bindings of user names.
     Bindings,
+    /// API keys.
+    Keys,
 }
 
 /// Kinds of refusal.

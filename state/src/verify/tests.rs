@@ -211,6 +211,20 @@ const FAULTS: &[(Check, Fault)] = &[
     (Check::TenuresCounted, |c| leased(c).sound_gpus = 8),
     (Check::BreachWritten, |c| leased(c).windows.first_ms = 0),
     (Check::BilledOnce, |c| leased(c).ledger.priced_ms[0] = 1),
+    (Check::KeysUnique, |c| {
+        let key = crate::ApiKey { id: crate::KeyId(2), ..used_key(c).clone() };
+        c.hosted.keys.insert(key.id, key);
+    }),
+    (Check::KeyOfBuyer, |c| used_key(c).tenant = "other".into()),
+    (Check::KeysDerived, |c| used_key(c).revoked_ms = Some(1)),
+    (Check::SumsCurrent, |c| {
+        used_key(c);
+        c.meta.now_ms += 2 * HOUR_MS;
+    }),
+    (Check::TokensOwed, |c| {
+        let buyer = used_key(c).buyer;
+        *c.buyers.get_mut(buyer).expect("it has a key").open_token_picos -= 1;
+    }),
     (Check::MarketDerived, |c| c.derived.market.sold_gpus[0] = 8),
     (Check::TextsCounted, |c| c.count_text("lab", |bytes| bytes + 1)),
     (Check::ImpairedDerived, |c| {
@@ -262,6 +276,27 @@ fn leased(c: &mut Cluster) -> &mut Lease {
     c.leases.get_mut(LeaseId(1)).expect("it was just bought")
 }
 
+/// Adds an API key to the leased scene, and bills some tokens to it.
+fn used_key(c: &mut Cluster) -> &mut crate::ApiKey {
+    use crate::{Hosting, KeyId, TokenCounts, TokenPrice, TokenRates, TokenReport, TokenUse};
+    let (tenant, model, key) = (leased(c).tenant.clone(), String::from("m"), KeyId(1));
+    let rates = TokenRates { output_micros: 7, ..TokenRates::default() };
+    run(
+        c,
+        Hosting::SetPrice(TokenPrice { model: model.clone(), rates, ..Default::default() }).into(),
+    );
+    let (name, hint, settings) = ("ci".into(), String::new(), Default::default());
+    run(
+        c,
+        Hosting::CreateKey { tenant: tenant.clone(), name, sha256: [1; 32], hint, settings }.into(),
+    );
+    let counts = TokenCounts { output_tokens: 3, ..TokenCounts::default() };
+    let lines = vec![TokenUse { key, tenant, model, is_flex: false, counts }];
+    let report = TokenReport { gateway: "g".into(), number: 1, at_ms: c.now_ms(), lines };
+    run(c, Hosting::Report(report).into());
+    c.hosted.keys.get_mut(key).expect("it was just created")
+}
+
 fn in_force() -> InForce {
     let timing =
         Timing { node_lease_ms: 10_000, heartbeat_ms: 1_000, kill_ms: 2_000, drift_ppm: 1_000 };
@@ -280,6 +315,8 @@ fn every_planted_fault_is_named() {
         cluster.queues.settle(cluster.meta.version);
         cluster.reservations.settle(cluster.meta.version);
         cluster.leases.settle(cluster.meta.version);
+        cluster.buyers.settle(cluster.meta.version);
+        cluster.hosted.settle(cluster.meta.version);
         let found: Vec<_> = cluster.verify().iter().map(|v| v.check).collect();
         assert!(found.contains(invariant), "fault {number}, {invariant}: found {found:?}");
     }

@@ -74,7 +74,7 @@ impl<'a> Census<'a> {
     }
 
     pub(super) fn may_have(&self, filler: &Filler) -> u32 {
-        if self.is_worn(filler) { filler.spec.min_instances } else { filler.spec.max_instances }
+        if self.is_worn(filler) { filler.min_instances() } else { filler.max_instances() }
     }
 
     /// Whether a filler that earns less has instances.
@@ -106,7 +106,7 @@ impl<'a> Census<'a> {
 
     /// How many instances may leave before a filler has only its minimum: of all, and of those that are ready.
     pub(super) fn beyond_minimum(&mut self, filler: &'a Filler) -> (u32, u32) {
-        let (all, least) = (self.has(filler).all(), filler.spec.min_instances);
+        let (all, least) = (self.has(filler).all(), filler.min_instances());
         if least == 0 {
             return (all, all);
         }

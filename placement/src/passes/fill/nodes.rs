@@ -77,7 +77,7 @@ impl<'a> Wish<'a> {
         let (spec, backoff) = filler.startable(revision, draft.view.now_ms())?;
         let warm_up_ms =
             if revision == Revision::Present { filler.warm_up_ms() } else { spec.warm_up_ms };
-        let settle_ms = if tier == Tier::Beyond { filler.spec.settle_ms } else { 0 };
+        let settle_ms = if tier == Tier::Beyond { filler.settle_ms() } else { 0 };
         let stay = Stay { settle_ms, least_ms: spec.notice_ms + 2 * warm_up_ms };
         let files = spec.serving.cache.iter().filter(|_| !planted(Bug::CacheIgnored));
         let files = files.map(CachedFile::key).collect();
@@ -111,7 +111,8 @@ impl<'a> Wish<'a> {
     /// there, and how many files it would have to fetch.
     pub(super) fn dislike(&self, view: &Cluster, pos: NodePos) -> (u32, bool, usize) {
         let node = view.rooms().node(pos);
-        let is_guaranteed = self.tier != Tier::Beyond && self.filler.spec.serving.queue.is_some();
+        let is_guaranteed =
+            self.tier != Tier::Beyond && self.filler.settings().serving.queue.is_some();
         let lacks = self.files.iter().filter(|key| !view.node_at(pos).cached.contains(key)).count();
         (
             self.backoff.failures_on(node, view.now_ms()),

@@ -82,7 +82,7 @@ impl<'a> Filling<'_, 'a> {
                 let rows = draft.rooms().evictables().flatten().zip(draft.positions());
                 let may_do = rows.filter(|(row, pos)| {
                     let is_cheaper =
-                        row.value_micros < filler.spec.value_micros || planted(Bug::CheapOutbids);
+                        row.value_micros < filler.value_micros() || planted(Bug::CheapOutbids);
                     let gpus = || {
                         row.gpus.count() + draft.free_at(*pos) + draft.leaving_at(*pos).gpus.count()
                     };

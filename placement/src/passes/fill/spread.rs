@@ -43,7 +43,7 @@ impl<'a> Spread<'a> {
         for node in own.map(|one| one.tasks[0].node).chain(started) {
             *counts.entry(view.failure_domain(node, kind)).or_default() += 1;
         }
-        let lacks = (filler.spec.min_instances as usize).checked_sub(counts.values().sum())?;
+        let lacks = (filler.min_instances() as usize).checked_sub(counts.values().sum())?;
         Some(Spread { view, kind, counts, lacks, each: 0, refused: BTreeSet::new() })
     }
 

@@ -17,12 +17,14 @@ const RECORDS_PER_S: u64 = 100_000;
 const MARGIN_S: u64 = 3_600;
 
 impl Cluster {
-    /// Closes the market, skips the numbers that may have been used, and deprovisions the nodes that may have been leased.
+    /// Closes the market, suspends API keys, skips the numbers that may have been used, and deprovisions the
+    /// nodes that may have been leased.
     pub(crate) fn restore_market(&mut self, unix_s: u64, outcome: &mut Outcome) {
         let age_s = unix_s.saturating_sub(self.meta.now_ms / 1_000) + MARGIN_S;
         self.meta.last_lease += age_s * LEASES_PER_S;
         self.meta.last_billing += age_s * RECORDS_PER_S;
         Arc::make_mut(&mut self.market).rules.sales.is_closed = true;
+        self.restore_keys(age_s);
 
         let nodes =
             self.nodes.values().filter(|node| self.may_have_lost_lease(node, unix_s * 1_000));

@@ -62,7 +62,7 @@ frozen! {
         RevokeCertificates { identity: String, until_s: u64 },
         Witness(Vec<Witnessed>),
     } later { ChangeJob, EndsTold, ChangeFiller, SetSecret, RemoveSecret, Trade, BindUser, ReleaseUser,
-        SetReplicaSettings, RerunJob }
+        SetReplicaSettings, RerunJob, Hosting }
     struct NodeReport {
         node: NodeId, boot_id: String, addr: String, ports: Vec<u16>, healthy: GpuMask,
         simulated: bool, version: String, folder: String, said_ms: u64, tasks: Vec<TaskReport>,
@@ -102,7 +102,7 @@ frozen! {
         loads: Vec<Load>, access: Access, tenants: Vec<(String, Tenant)>,
     } later {
         texts: Vec::new(), secrets: Vec::new(), market: now::Market::default(), buyers: Vec::new(),
-        leases: Vec::new(), billing: Vec::new()
+        leases: Vec::new(), billing: Vec::new(), hosted: Default::default()
     }
     struct Meta {
         incarnation: u64, applied: u64, now_ms: u64, version: u32, evictions: u64,
@@ -110,7 +110,7 @@ frozen! {
         last_allocation: u64, last_node: u32, last_replica: u64, timing: Option<InForce>,
         last_queue: u64, last_reservation: u64, unsure_jobs: u64, audit: AuditHead,
     } later { blames: Vec::new(), ends: None, last_lease: 0, last_billing: 0, launch_failures: Default::default(),
-        events_delivered: Default::default() }
+        events_delivered: Default::default(), last_key: Default::default() }
     struct Timing { node_lease_ms: u64, heartbeat_ms: u64, kill_ms: u64, drift_ppm: u64 }
     struct InForce { timing: Timing, since: u64, earlier: Option<Timing> }
     struct AuditHead { number: u64, hash: [u8; 32] }
@@ -130,7 +130,7 @@ frozen! {
         Filler(FillerId),
         Planned { accepted: u32, rejected: Count },
         Replica(ReplicaId),
-    } later { Lease }
+    } later { Lease, Key, Count }
     enum Code { Invalid, NotFound, Conflict, Exhausted, Expired }
 }
 
@@ -359,7 +359,7 @@ frozen! {
         id: FillerId, spec: Arc<FillerSpec>, state: FillerState, instances: Vec<AllocationId>,
         last_number: u64, gpu_us: u128, evictions: u64, failures: u32, backoff_until_ms: u64,
         reason: String, calm_ms: u64, former: Vec<Former>, failure: Option<Failure>,
-    } later { rollout: Box::default() }
+    } later { rollout: Box::default(), autoscaled: Default::default() }
     enum FillerState { Active, Draining, Removing }
     struct Former { spec: Arc<FillerSpec>, last_number: u64 }
     struct Failure { number: u64, node: NodeId, exit_code: i32, message: String, at_ms: u64 }

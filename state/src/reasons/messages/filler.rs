@@ -29,6 +29,13 @@ impl Words<'_> {
                 )
             }
             Happened::Drained { by } => say!("drained", "drained by {by}", by = name(by)),
+            Happened::Restarted { by } => say!("restarted", "restarted by {by}", by = name(by)),
+            Happened::AutoRolledBack => {
+                say!("auto_rolled_back", "the new revision failed and was rolled back")
+            }
+            Happened::Autoscaled { wanted } => {
+                say!("autoscaled", "demand set the instance count to {wanted}", wanted = *wanted)
+            }
             Happened::Proven => say!("proven", "the new revision is serving"),
             Happened::Started { fallback: false } => say!("started", "started"),
             Happened::Started { fallback: true } => {

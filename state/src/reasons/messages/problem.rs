@@ -217,7 +217,7 @@ pub(crate) fn describe(problem: &Problem, words: Option<&Words<'_>>) -> (String,
         Problem::ValueAndSecret => pair("has both a value and a secret", "remove one of them"),
         Problem::InvalidSource { source } => pair(
             format!("{source:?} is not a valid source"),
-            "use an http:// or https:// URL, or an absolute path",
+            "use an http:// or https:// URL, hf://OWNER/NAME, or an absolute path",
         ),
         Problem::InvalidFileName { name } => pair(
             format!("{name:?} is not a valid file name"),
@@ -404,6 +404,41 @@ pub(crate) fn describe(problem: &Problem, words: Option<&Words<'_>>) -> (String,
             "choose other nodes or another time",
         ),
         Problem::Fabric { cause } => cause.describe(),
+        Problem::InvalidModelName { name } if name.is_empty() => {
+            pair("is empty", "specify the name that clients send as `model`")
+        }
+        Problem::InvalidModelName { name } => pair(
+            format!("{name:?} is not a valid model name"),
+            "use letters, digits and . _ - : / @ +, and start with a letter or digit",
+        ),
+        Problem::ExpiryInPast => pair("is in the past", "use a later time, or revoke the key"),
+        Problem::NumericKeyName => {
+            pair("would be mistaken for the ID of a key", "include a letter")
+        }
+        Problem::UnknownSite { site } => {
+            pair(format!("there is no site {site:?}"), "use a site that `rowen model list` shows")
+        }
+        Problem::ServedWithoutProbe => {
+            pair("is required for a served model", "add a probe, such as `http: /health`")
+        }
+        Problem::EngineKeyVariable => pair(
+            "cannot be set for a served model, because Rowen sets it to a generated key",
+            "remove the variable",
+        ),
+        Problem::InvalidRepository { source } => pair(
+            format!("{source:?} is not a valid Hugging Face repository"),
+            "use hf://OWNER/NAME or hf://OWNER/NAME@REVISION, and select files with `include`",
+        ),
+        Problem::RepositoriesOnly => pair("applies only to an hf:// repository", "remove it"),
+        Problem::SingleFilesOnly => pair(
+            "does not apply to a repository",
+            "remove it, and pin the contents with hf://OWNER/NAME@COMMIT",
+        ),
+        Problem::InvalidPattern { pattern } => pair(
+            format!("{pattern:?} is not a valid pattern"),
+            "use a pattern such as *.safetensors",
+        ),
+        Problem::TokenForPath => pair("does not apply to a local path", "remove it"),
     }
 }
 

@@ -44,6 +44,15 @@ fn sentence(refusal: &Refusal, job: impl Fn(JobId) -> String) -> String {
         Refusal::UserBound(user) => format!(
             "cannot sign in as {user}: the name belongs to another person; run `rowen login` again"
         ),
+        Refusal::KeyExists(name) => {
+            format!("key {name} already exists; choose another name, or revoke that key first")
+        }
+        Refusal::KeyRevoked(name) => {
+            format!("key {name} was revoked; create a new key with `rowen key create`")
+        }
+        Refusal::HasCanary(name) => format!(
+            "filler {name} has a canary; run `rowen filler promote {name}` or `rowen filler rollback {name}` first"
+        ),
         Refusal::SecretExists => {
             "another token already uses this secret; generate a new secret".into()
         }
@@ -268,6 +277,10 @@ fn absent(what: &Absent) -> String {
         Absent::Reservation(name) => format!("reservation {name}"),
         Absent::Buyer(name) => format!("buyer {name}"),
         Absent::Lease(id) => format!("lease {id}"),
+        Absent::Key(id) => format!("key {id}"),
+        Absent::PricedModel(name) => {
+            format!("price for model {name}; check the name with `rowen model list`")
+        }
         Absent::Token(name) => format!("token {name}"),
         Absent::Secret(name) => format!("secret {name}"),
         Absent::Binding(user) => format!("user {user} who has signed in"),
@@ -291,6 +304,7 @@ fn too_many(what: Counted, limit: u64) -> String {
             "the limit of {limit} faulty GPUs and links is reached; repair some, or remove them from the fabric"
         ),
         Counted::Tokens => there_are("tokens", "remove"),
+        Counted::Keys => there_are("API keys", "revoke"),
         Counted::Secrets => there_are("secrets", "remove"),
         Counted::Bindings => {
             format!("the limit of {limit} users is reached; remove some with `rowen user release`")

@@ -1,0 +1,121 @@
+//! Handles the commands about hosted models, which manage API keys, prices and rations, bill reported tokens, and
+//! record the decisions of autoscaling.
+
+mod keys;
+mod reports;
+
+use std::sync::Arc;
+
+use super::Answer;
+use crate::{
+    Absent, Autoscaled, Cluster, Counted, Filler, FillerId, Happened, Hosting, Outcome, Principal,
+    RateLimits, Refusal, Replan, Reply, Scaling, TokenPrice,
+    jobs::spec::{DAY_MS, MAX_VALUE_MICROS},
+    rules,
+};
+
+const TOKEN_PRICES: usize = 16_384;
+
+impl Cluster {
+    pub(super) fn host(
+        &mut self,
+        command: &Hosting,
+        by: &Principal,
+        outcome: &mut Outcome,
+    ) -> Answer {
+        match command {
+            Hosting::CreateKey { tenant, name, sha256, hint, settings } => {
+                self.create_key((tenant, name), (*sha256, hint), settings, by).map(Reply::Key)
+            }
+            Hosting::SetKey { key, change } => self.set_key(*key, change, by).map(Reply::Key),
+            Hosting::RevokeKey(key) => self.revoke_key(*key, by).map(Reply::Key),
+            Hosting::ConfirmKeys(keys) => self.confirm_keys(keys.as_deref(), by).map(Reply::Count),
+            Hosting::SetPrice(price) => self.set_token_price(price),
+            Hosting::Ration { model, limits } => self.ration(model, *limits),
+            Hosting::Report(report) => self.report_tokens(report).map(Reply::Count),
+            Hosting::Scale(all) => {
+                all.iter().for_each(|scaling| self.autoscale(scaling, outcome));
+                Ok(Reply::Done)
+            }
+        }
+    }
+
+    /// Drops the revoked keys and the idle gateways that are no longer needed.
+    pub(super) fn tick_hosting(&mut self) {
+        self.forget_revoked_keys();
+        self.forget_idle_gateways();
+    }
+
+    fn set_token_price(&mut self, price: &TokenPrice) -> Answer {
+        price.validate()?;
+        let now_ms = self.meta.now_ms;
+        rules::time("from", price.from_ms.saturating_sub(now_ms), 0, 3_653 * DAY_MS)?;
+        let prices = &self.market.token_prices;
+        if price.is_withdrawn && !prices.contains_key(&price.model) {
+            return Err(Absent::PricedModel(price.model.clone()).into());
+        }
+        if prices.values().map(Vec::len).sum::<usize>() >= TOKEN_PRICES {
+            return Err(Refusal::too_many(Counted::Prices, TOKEN_PRICES));
+        }
+        // A price that began in the past would change the cost of tokens that gateways have not reported yet.
+        let price = TokenPrice { from_ms: price.from_ms.max(now_ms), ..price.clone() };
+        if price.from_ms == now_ms {
+            self.forget_measured_values(&price.model);
+        }
+        let prices = &mut Arc::make_mut(&mut self.market).token_prices;
+        prices.entry(price.model.clone()).or_default().push(price);
+        self.derived.market_hash = self.market.hash(self.meta.version);
+        Ok(Reply::Done)
+    }
+
+    /// A filler without instances cannot measure its value at a new price, so it returns to its declared value.
+    fn forget_measured_values(&mut self, model: &str) {
+        let is_measured = |filler: &&Filler| {
+            filler.measured_value_micros().is_some()
+                && filler.serve().is_some_and(|serve| serve.model == model)
+        };
+        let ids: Vec<FillerId> =
+            self.fillers.values().filter(is_measured).map(|one| one.id).collect();
+        for id in ids {
+            self.fillers.get_mut(id).expect("just listed").autoscaled.value_micros = None;
+            self.refresh_rooms_of_filler(id);
+        }
+    }
+
+    /// Only a model that has had a price can be rationed. This catches a mistyped name, and bounds the rations.
+    fn ration(&mut self, model: &str, limits: Option<RateLimits>) -> Answer {
+        rules::model_name("model", model)?;
+        limits.unwrap_or_default().validate()?;
+        if !self.market.token_prices.contains_key(model) {
+            return Err(Absent::PricedModel(model.to_owned()).into());
+        }
+        let rations = &mut Arc::make_mut(&mut self.market).rations;
+        match limits.filter(|limits| *limits != RateLimits::default()) {
+            Some(limits) => rations.insert(model.to_owned(), limits),
+            None => rations.remove(model),
+        };
+        self.derived.market_hash = self.market.hash(self.meta.version);
+        Ok(Reply::Done)
+    }
+
+    /// Ignores a decision about a filler that was removed or redeployed without autoscaling in the meantime.
+    fn autoscale(&mut self, scaling: &Scaling, outcome: &mut Outcome) {
+        let id = scaling.filler;
+        let Some(before) = self.fillers.get(id).and_then(Filler::wanted_instances) else { return };
+        let filler = self.fillers.get_mut(id).expect("looked up above");
+        let value_micros = scaling.value_micros.map(|micros| micros.min(MAX_VALUE_MICROS));
+        *filler.autoscaled = Autoscaled {
+            wanted: Some(scaling.wanted),
+            value_micros: value_micros.or(filler.autoscaled.value_micros),
+        };
+        let wanted = filler.max_instances();
+        if wanted != before {
+            self.tell_filler(id, Happened::Autoscaled { wanted }, outcome);
+            self.derived.due_fillers.insert(id);
+        }
+        if value_micros.is_some() {
+            self.refresh_rooms_of_filler(id);
+        }
+        outcome.replan = Replan::All;
+    }
+}

@@ -1,0 +1,93 @@
+//! Bills each numbered report of a gateway exactly once.
+//!
+//! A gateway sends its reports in order and resends a report until it is acknowledged. A line that cannot be billed is
+//! therefore skipped: rejecting the report would block all later ones.
+
+use rowen_planted::{Bug, planted};
+
+use crate::{
+    Cluster, HOUR_MS, REPORT_LINES, Refusal, TokenCounts, TokenReport, TokenSum, TokenUse,
+    hosting::{Gateway, OpenSum, SumId, name_hash},
+    jobs::spec::DAY_MS,
+    market::{line, month_start_ms},
+    rules,
+};
+
+/// An older report is acknowledged but not billed, because its gateway's last number may have been forgotten.
+const REPORT_AGE_MS: u64 = 35 * DAY_MS;
+/// The most gateways whose last number is kept. A new gateway replaces the one that has been idle longest.
+const GATEWAYS: usize = 65_536;
+/// The highest plausible count in one line. With the limit on prices, it keeps all amounts far below their maximum.
+const MAX_COUNT: u64 = 10_000_000_000;
+
+impl Cluster {
+    /// Returns the number of the gateway's last applied report.
+    pub(super) fn report_tokens(&mut self, report: &TokenReport) -> Result<u64, Refusal> {
+        line("gateway", &report.gateway, 128)?;
+        rules::range("gateway", report.gateway.len() as u64, 1, 128)?;
+        rules::range("lines", report.lines.len() as u64, 0, REPORT_LINES as u64)?;
+        let (reported, now_ms) = (self.reported(&report.gateway), self.meta.now_ms);
+        if report.number < reported || report.number == reported && !planted(Bug::ReportBilledTwice)
+        {
+            return Ok(reported);
+        }
+        if reported == 0 && self.hosted.gateways.len() >= GATEWAYS {
+            let idlest = self.hosted.gateways.values().min_by_key(|one| one.applied_ms);
+            self.hosted.gateways.remove(idlest.expect("the table is full").id);
+        }
+        let id = name_hash(&report.gateway);
+        self.hosted
+            .gateways
+            .insert(id, Gateway { id, reported: report.number, applied_ms: now_ms });
+        let used_ms = report.at_ms.min(now_ms);
+        if now_ms < used_ms + REPORT_AGE_MS {
+            // The invoice of an earlier month is final, so its late tokens are billed in the first hour of this month.
+            let billed_ms = used_ms.max(month_start_ms(now_ms));
+            report.lines.iter().for_each(|line| self.bill_line(line, used_ms, billed_ms));
+        }
+        Ok(report.number)
+    }
+
+    fn bill_line(&mut self, line: &TokenUse, used_ms: u64, billed_ms: u64) {
+        let counts = &line.counts;
+        let highest = counts.by_type().into_iter().fold(counts.requests, u64::max);
+        let buyer = self.buyer_named(&line.tenant).map(|buyer| buyer.id);
+        let Some(buyer) = buyer.filter(|_| (1..=MAX_COUNT).contains(&highest)) else { return };
+        let Some((at, price)) = self.market.billed_price(&line.model, used_ms) else { return };
+        let key = self.hosted.keys.get(line.key).filter(|key| key.buyer == buyer);
+        let id = SumId::of((buyer, line), at, billed_ms, self.meta.now_ms);
+        if !self.hosted.sums.contains(id) {
+            let sum = TokenSum {
+                from_ms: id.from_ms,
+                model: line.model.clone(),
+                key: line.key,
+                key_name: key.map(|key| key.name.clone()).unwrap_or_default(),
+                is_flex: line.is_flex,
+                counts: TokenCounts::default(),
+                list: price.rates,
+                price: price.rates_of(line.is_flex),
+            };
+            self.hosted.sums.insert(id, OpenSum { id, sum });
+        }
+        let sum = &mut self.hosted.sums.get_mut(id).expect("inserted above").sum;
+        let before = sum.picos();
+        sum.counts.add(counts);
+        let picos = sum.picos() - before;
+        *self.buyers.get_mut(buyer).expect("looked up above").open_token_picos += picos;
+        if key.is_some() {
+            let key = self.hosted.keys.get_mut(line.key).expect("looked up above");
+            key.spend(counts, picos, used_ms);
+        }
+    }
+
+    /// Forgets the gateways whose applied reports are all too old to be billed again. The extra hour covers a report
+    /// whose time was ahead of the cluster's clock.
+    pub(super) fn forget_idle_gateways(&mut self) {
+        let is_idle = |one: &&Gateway| one.applied_ms + REPORT_AGE_MS + HOUR_MS <= self.meta.now_ms;
+        let idle: Vec<u128> =
+            self.hosted.gateways.values().filter(is_idle).map(|one| one.id).collect();
+        for id in idle {
+            self.hosted.gateways.remove(id);
+        }
+    }
+}

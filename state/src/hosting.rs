@@ -1,0 +1,178 @@
+//! Hosted models, which gateways sell by the token. Requires cluster version 4.
+//!
+//! This module defines the commands and the stored rows. `apply/hosting.rs` executes the commands. Token prices and
+//! billing records belong to the market, in `market/tokens.rs`.
+
+mod autoscale;
+mod key;
+mod usage;
+
+use imbl::{OrdMap, OrdSet};
+use serde::{Deserialize, Serialize};
+
+pub use autoscale::{Autoscaler, Demand, Scaling};
+pub use key::{ApiKey, Budget, BudgetPeriod, KeyChange, KeyState};
+pub(crate) use usage::{Gateway, OpenSum, SumId, name_hash};
+pub use usage::{REPORT_LINES, TokenReport, TokenUse};
+
+use crate::{BuyerId, Cluster, KeyId, RateLimits, SecretHash, Table, TokenPrice};
+
+/// A command about hosted models.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Hosting {
+    /// Creates an API key.
+    CreateKey {
+        /// The buyer that pays for the key's requests.
+        tenant: String,
+        /// The name of the key.
+        name: String,
+        /// The SHA-256 hash of the secret. The secret itself never enters the log.
+        sha256: SecretHash,
+        /// The last characters of the secret.
+        hint: String,
+        /// The restrictions of the key.
+        settings: KeyChange,
+    },
+    /// Changes the restrictions of a key.
+    SetKey {
+        /// The key.
+        key: KeyId,
+        /// The settings to change.
+        change: KeyChange,
+    },
+    /// Revokes a key permanently.
+    RevokeKey(KeyId),
+    /// Reactivates keys that a restore suspended. `None` selects all of them.
+    ConfirmKeys(Option<Vec<KeyId>>),
+    /// Adds a token price to the price book.
+    SetPrice(TokenPrice),
+    /// Limits each tenant's use of a model.
+    Ration {
+        /// The model.
+        model: String,
+        /// The limits. `None` removes the ration.
+        limits: Option<RateLimits>,
+    },
+    /// Bills the tokens that a gateway has served.
+    Report(TokenReport),
+    /// Records the decisions of the leader's [`Autoscaler`].
+    Scale(Vec<Scaling>),
+}
+
+/// The tables of hosted models.
+#[derive(Clone, Debug)]
+pub(crate) struct Hosted {
+    pub(crate) keys: Table<KeyId, ApiKey>,
+    /// Keyed by [`name_hash`].
+    pub(crate) gateways: Table<u128, Gateway>,
+    pub(crate) sums: Table<SumId, OpenSum>,
+}
+
+/// The rows of [`Hosted`] in a snapshot.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct HostedRows {
+    pub(crate) keys: Vec<ApiKey>,
+    pub(crate) gateways: Vec<Gateway>,
+    pub(crate) sums: Vec<OpenSum>,
+}
+
+/// The indexes of the API keys.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct KeyIndex {
+    pub(crate) by_buyer: OrdSet<(BuyerId, KeyId)>,
+    pub(crate) by_hash: OrdMap<SecretHash, KeyId>,
+    /// Revoked keys, by the time of their revocation.
+    pub(crate) revoked: OrdSet<(u64, KeyId)>,
+}
+
+impl Hosted {
+    pub(crate) fn new() -> Self {
+        Hosted { keys: Table::new(15), gateways: Table::new(16), sums: Table::new(17) }
+    }
+
+    pub(crate) fn from_rows(rows: HostedRows, version: u32) -> Self {
+        let mut hosted = Hosted::new();
+        rows.keys.into_iter().for_each(|key| hosted.keys.insert(key.id, key));
+        rows.gateways.into_iter().for_each(|one| hosted.gateways.insert(one.id, one));
+        rows.sums.into_iter().for_each(|sum| hosted.sums.insert(sum.id, sum));
+        hosted.settle(version);
+        hosted
+    }
+
+    pub(crate) fn rows(&self) -> HostedRows {
+        HostedRows {
+            keys: self.keys.values().cloned().collect(),
+            gateways: self.gateways.values().cloned().collect(),
+            sums: self.sums.values().cloned().collect(),
+        }
+    }
+
+    pub(crate) fn settle(&mut self, version: u32) {
+        self.keys.settle(version);
+        self.gateways.settle(version);
+        self.sums.settle(version);
+    }
+
+    pub(crate) fn rise(&mut self) {
+        self.keys.rise();
+        self.gateways.rise();
+        self.sums.rise();
+    }
+
+    pub(crate) fn digests(&self) -> [u128; 3] {
+        [self.keys.digest(), self.gateways.digest(), self.sums.digest()]
+    }
+
+    pub(crate) fn fresh_digests(&self, version: u32) -> [u128; 3] {
+        [
+            self.keys.fresh_digest(version),
+            self.gateways.fresh_digest(version),
+            self.sums.fresh_digest(version),
+        ]
+    }
+}
+
+impl KeyIndex {
+    pub(crate) fn of(keys: &Table<KeyId, ApiKey>) -> Self {
+        let mut index = KeyIndex::default();
+        keys.values().for_each(|key| index.add(key));
+        index
+    }
+
+    pub(crate) fn add(&mut self, key: &ApiKey) {
+        self.by_buyer.insert((key.buyer, key.id));
+        self.by_hash.insert(key.sha256, key.id);
+        self.revoked.extend(key.revoked_ms.map(|at_ms| (at_ms, key.id)));
+    }
+
+    pub(crate) fn remove(&mut self, key: &ApiKey) {
+        self.by_buyer.remove(&(key.buyer, key.id));
+        self.by_hash.remove(&key.sha256);
+        if let Some(at_ms) = key.revoked_ms {
+            self.revoked.remove(&(at_ms, key.id));
+        }
+    }
+}
+
+impl Cluster {
+    /// API keys by ID, including recently revoked keys.
+    pub fn keys(&self) -> &Table<KeyId, ApiKey> {
+        &self.hosted.keys
+    }
+
+    /// The API keys of a buyer, oldest first.
+    pub fn keys_of(&self, buyer: BuyerId) -> impl Iterator<Item = &ApiKey> {
+        let ids = self.derived.keys.by_buyer.range((buyer, KeyId(0))..=(buyer, KeyId(u64::MAX)));
+        ids.filter_map(|(_, id)| self.hosted.keys.get(*id))
+    }
+
+    /// The newest key of a tenant that has this name. All older keys with the name are revoked.
+    pub fn key_named(&self, tenant: &str, name: &str) -> Option<&ApiKey> {
+        self.keys_of(self.buyer_named(tenant)?.id).filter(|key| key.name == name).last()
+    }
+
+    /// The number of a gateway's last applied report, or 0 if there is none.
+    pub fn reported(&self, gateway: &str) -> u64 {
+        self.hosted.gateways.get(name_hash(gateway)).map_or(0, |one| one.reported)
+    }
+}

@@ -1,0 +1,308 @@
+//! Computes the instance counts of autoscaled fillers from the demand that gateways report. It has no clock and does no
+//! I/O, so the leader and the simulator share it.
+//!
+//! Demand changes several times a second and stays in the leader's memory. Only the decisions enter the log. A count
+//! rises at once, and falls only to the highest count that was needed during the filler's idle time.
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, VecDeque},
+};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Cluster, Filler, FillerId, FillerState, HOUR_MS, Serve, WHOLE_MILLI, Why,
+    jobs::spec::MAX_VALUE_MICROS, market::PICOS_PER_MICRO,
+};
+
+/// A gateway's demand no longer counts when the gateway has not reported for this long.
+const STALE_MS: u64 = 2_000;
+/// The value of a filler is computed at most this often, and only from at least this much request time.
+const MEASURE_MS: u64 = 30_000;
+/// A new value is logged only if it differs from the logged value by more than this fraction.
+const CHANGE_DIVISOR: u64 = 5;
+
+/// The demand for a model at one gateway, since the gateway's previous report.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Demand {
+    /// The model.
+    pub model: String,
+    /// The tenant, if the model has a filler that serves only this tenant.
+    pub tenant: Option<String>,
+    /// The highest number of requests that were in progress or held at once.
+    pub active: u32,
+    /// The number of requests that were rejected for lack of capacity.
+    pub rejected: u32,
+    /// The price of the tokens that were served, in trillionths of a dollar.
+    pub earned_picos: u64,
+}
+
+/// A decision about an autoscaled filler.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Scaling {
+    /// The filler.
+    pub filler: FillerId,
+    /// The number of instances that demand requires.
+    pub wanted: u32,
+    /// A newly measured value per GPU-hour. `None` keeps the logged value.
+    pub value_micros: Option<u64>,
+}
+
+/// The recent demand for all models. A new leader starts with an empty one, and keeps each logged count for at least
+/// the filler's idle time.
+#[derive(Clone, Debug, Default)]
+pub struct Autoscaler {
+    /// The last report of each gateway, and its time.
+    gateways: BTreeMap<String, (u64, Vec<Demand>)>,
+    /// The highest load and the total earnings of each pool since the last decision.
+    recent: BTreeMap<Pool, (Load, u128)>,
+    meters: BTreeMap<String, Meter>,
+    fillers: BTreeMap<FillerId, History>,
+    decided_ms: Option<u64>,
+}
+
+/// A model, and the tenant that has its own fillers for the model.
+type Pool = (String, Option<String>);
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Load {
+    active: u64,
+    rejected: u64,
+}
+
+/// Measures the earnings of a model per millisecond of a request.
+#[derive(Clone, Copy, Debug)]
+struct Meter {
+    since_ms: u64,
+    picos: u128,
+    request_ms: u128,
+}
+
+#[derive(Clone, Debug, Default)]
+struct History {
+    /// Needed counts with the time at which each was last needed. The counts decrease toward the back.
+    needs: VecDeque<(u64, u32)>,
+}
+
+/// A served filler during one decision.
+struct Member<'a> {
+    filler: &'a Filler,
+    serve: &'a Serve,
+    /// The number of instances that have been assigned so far.
+    count: u32,
+    /// The number of instances that can be assigned.
+    most: u32,
+    /// The number of instances that the filler has or is expected to get.
+    available: u32,
+    /// The number of requests that have been assigned so far.
+    requests: u64,
+}
+
+impl Autoscaler {
+    /// Replaces the demand of a gateway.
+    pub fn report(&mut self, gateway: &str, demand: Vec<Demand>, now_ms: u64) {
+        for one in &demand {
+            let pool = (one.model.clone(), one.tenant.clone());
+            self.recent.entry(pool).or_default().1 += u128::from(one.earned_picos);
+        }
+        self.gateways.insert(gateway.to_owned(), (now_ms, demand));
+        self.note_peaks(now_ms);
+    }
+
+    /// Returns the decisions that differ from the state. The caller logs them with [`crate::Hosting::Scale`].
+    pub fn decide(&mut self, view: &Cluster, now_ms: u64) -> Vec<Scaling> {
+        self.note_peaks(now_ms);
+        let recent = std::mem::take(&mut self.recent);
+        let elapsed_ms = now_ms.saturating_sub(self.decided_ms.replace(now_ms).unwrap_or(now_ms));
+        let models = members_by_model(view);
+        self.meters.retain(|model, _| models.contains_key(model.as_str()));
+        self.fillers.retain(|id, _| view.fillers().get(*id).is_some_and(is_autoscaled));
+        let mut decisions = Vec::new();
+        for (model, mut members) in models {
+            let pools = recent.range((model.to_owned(), None)..);
+            let pools: Vec<_> = pools.take_while(|((name, _), _)| name == model).collect();
+            let mut shared = 0;
+            for ((_, tenant), (load, _)) in &pools {
+                shared += match tenant {
+                    Some(tenant) => assign(&mut members, Some(tenant), load.requests()),
+                    None => load.requests(),
+                };
+            }
+            assign(&mut members, None, shared);
+
+            let active: u64 = pools.iter().map(|(_, (load, _))| load.active).sum();
+            let busy = if active == 0 { 0 } else { active.min(ready_slots(view, &members)) };
+            let picos = pools.iter().map(|(_, (_, picos))| picos).sum();
+            let new = Meter { since_ms: now_ms, picos: 0, request_ms: 0 };
+            let meter = self.meters.entry(model.to_owned()).or_insert(new);
+            let measured = meter.add(picos, busy * elapsed_ms.min(STALE_MS), now_ms);
+            let scaled = members.iter().filter(|member| is_autoscaled(member.filler));
+            decisions.extend(scaled.filter_map(|one| self.scaling(view, one, measured, now_ms)));
+        }
+        decisions
+    }
+
+    fn note_peaks(&mut self, now_ms: u64) {
+        self.gateways.retain(|_, (at_ms, _)| now_ms < *at_ms + STALE_MS);
+        let mut loads: BTreeMap<(&String, &Option<String>), Load> = BTreeMap::new();
+        for one in self.gateways.values().flat_map(|(_, demand)| demand) {
+            let load = loads.entry((&one.model, &one.tenant)).or_default();
+            load.active += u64::from(one.active);
+            load.rejected += u64::from(one.rejected);
+        }
+        for ((model, tenant), load) in loads {
+            let (peak, _) = self.recent.entry((model.clone(), tenant.clone())).or_default();
+            if load.requests() > peak.requests() {
+                *peak = load;
+            }
+        }
+    }
+
+    fn scaling(
+        &mut self,
+        view: &Cluster,
+        member: &Member<'_>,
+        measured: Option<Meter>,
+        now_ms: u64,
+    ) -> Option<Scaling> {
+        let (filler, idle_ms) = (member.filler, member.serve.autoscale?.idle_ms);
+        let (logged, settings) = (filler.max_instances(), filler.settings());
+        let history = self.fillers.entry(filler.id).or_default();
+        // A warm-up that is longer than the idle time must not stop the first instance before it has served anyone.
+        let is_waking = view.instances_of(filler).any(|one| one.stays())
+            && !view.instances_of(filler).any(|one| filler.is_ready(one));
+        if history.needs.is_empty() || is_waking {
+            history.need(if history.needs.is_empty() { logged } else { logged.min(1) }, now_ms);
+        }
+        history.need(member.count, now_ms);
+        let wanted = history.highest(idle_ms, now_ms);
+        let wanted = wanted.clamp(settings.min_instances, settings.max_instances);
+        let differs = |value: &u64| {
+            let known = filler.measured_value_micros();
+            known.is_none_or(|known| known.abs_diff(*value) > known / CHANGE_DIVISOR)
+        };
+        let value_micros = measured.map(|meter| meter.value_micros(member)).filter(differs);
+        let is_news = wanted != logged || value_micros.is_some();
+        is_news.then_some(Scaling { filler: filler.id, wanted, value_micros })
+    }
+}
+
+impl Load {
+    /// The number of concurrent requests to provide for. Rejections at most double it, because a client that retries in
+    /// a loop is rejected many times for one request.
+    fn requests(self) -> u64 {
+        self.active + self.rejected.min(self.active.max(1))
+    }
+}
+
+impl Meter {
+    /// Returns the totals when a measurement is due. Half of them carry over, which smooths the next measurement.
+    fn add(&mut self, picos: u128, request_ms: u64, now_ms: u64) -> Option<Meter> {
+        self.picos += picos;
+        self.request_ms += u128::from(request_ms);
+        let is_due = now_ms >= self.since_ms + MEASURE_MS && self.request_ms >= MEASURE_MS.into();
+        if !is_due || request_ms == 0 || self.picos == 0 {
+            return None;
+        }
+        let carried =
+            Meter { since_ms: now_ms, picos: self.picos / 2, request_ms: self.request_ms / 2 };
+        Some(std::mem::replace(self, carried))
+    }
+
+    /// The earnings per GPU-hour of a fully loaded instance. Actual earnings would fall to zero with the demand, and an
+    /// idle model could then never win a GPU back.
+    fn value_micros(self, member: &Member<'_>) -> u64 {
+        let resources = &member.filler.settings().resources;
+        let gpu_milli = u128::from(resources.place_gpus() * resources.taken_milli());
+        let hour_ms = u128::from(HOUR_MS) * u128::from(member.serve.concurrency);
+        let picos = self.picos.saturating_mul(hour_ms * u128::from(WHOLE_MILLI));
+        let micros = picos / self.request_ms / gpu_milli / PICOS_PER_MICRO;
+        micros.min(MAX_VALUE_MICROS.into()) as u64
+    }
+}
+
+impl History {
+    fn need(&mut self, count: u32, now_ms: u64) {
+        while self.needs.back().is_some_and(|(_, earlier)| *earlier <= count) {
+            self.needs.pop_back();
+        }
+        self.needs.push_back((now_ms, count));
+    }
+
+    /// The highest count that was needed in the last `idle_ms`.
+    fn highest(&mut self, idle_ms: u64, now_ms: u64) -> u32 {
+        self.needs.retain(|(at_ms, _)| now_ms < at_ms + idle_ms);
+        self.needs.front().map_or(0, |(_, count)| *count)
+    }
+}
+
+impl<'a> Member<'a> {
+    fn of(view: &Cluster, filler: &'a Filler) -> Option<Self> {
+        let serve = filler.serve().filter(|_| filler.state == FillerState::Active)?;
+        let (has, settings) = (view.headcount(filler).all(), filler.settings());
+        let (count, most) = match serve.autoscale {
+            Some(_) => (settings.min_instances, settings.max_instances),
+            None => (has, has),
+        };
+        let is_stuck =
+            has < filler.max_instances() && !matches!(filler.reason, None | Some(Why::MakesRoom));
+        let available = if is_stuck { has } else { most };
+        Some(Member { filler, serve, count, most, available, requests: 0 })
+    }
+
+    /// Takes as many requests as the assigned instances can serve, and returns the rest.
+    fn take(&mut self, requests: u64) -> u64 {
+        let slots = u64::from(self.count.min(self.available)) * u64::from(self.serve.concurrency);
+        let taken = requests.min(slots - self.requests);
+        self.requests += taken;
+        requests - taken
+    }
+}
+
+/// The served fillers of each model, starting with the filler that serves the most requests per GPU.
+fn members_by_model(view: &Cluster) -> BTreeMap<&str, Vec<Member<'_>>> {
+    let mut models: BTreeMap<&str, Vec<Member<'_>>> = BTreeMap::new();
+    for member in view.fillers().values().filter_map(|filler| Member::of(view, filler)) {
+        let serve = member.serve;
+        models.entry(&serve.model).or_default().push(member);
+    }
+    for members in models.values_mut() {
+        members.sort_by_key(|member| {
+            let resources = &member.filler.settings().resources;
+            let gpu_milli = u64::from(resources.place_gpus() * resources.taken_milli());
+            Reverse(u64::from(member.serve.concurrency) * 1_000_000 / gpu_milli)
+        });
+    }
+    models
+}
+
+/// Assigns requests to the fillers of `tenant`: first to the instances that run regardless of demand, and then to new
+/// instances. Returns the requests that these fillers cannot serve.
+///
+/// A filler that cannot get its instances keeps asking for them, and the next filler takes the requests meanwhile.
+fn assign(members: &mut [Member<'_>], tenant: Option<&String>, mut requests: u64) -> u64 {
+    let is_own = |member: &&mut Member<'_>| member.serve.tenant.as_ref() == tenant;
+    for member in members.iter_mut().filter(is_own) {
+        requests = member.take(requests);
+    }
+    for member in members.iter_mut().filter(is_own) {
+        let needed = (member.requests + requests).div_ceil(member.serve.concurrency.into());
+        member.count = needed.clamp(member.count.into(), member.most.into()) as u32;
+        requests = member.take(requests);
+    }
+    requests
+}
+
+/// The number of requests that the ready instances serve at once.
+fn ready_slots(view: &Cluster, members: &[Member<'_>]) -> u64 {
+    let slots = |member: &Member<'_>| {
+        let ready = view.instances_of(member.filler).filter(|one| member.filler.is_ready(one));
+        ready.count() as u64 * u64::from(member.serve.concurrency)
+    };
+    members.iter().map(slots).sum()
+}
+
+fn is_autoscaled(filler: &Filler) -> bool {
+    filler.state == FillerState::Active && filler.wanted_instances().is_some()
+}

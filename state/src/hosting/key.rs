@@ -1,0 +1,212 @@
+//! API keys: their restrictions, and the amounts that they have spent. Only the hash of a secret is stored.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    BuyerId, FieldError, KeyId, Problem, RateLimits, SecretHash, TokenCounts,
+    jobs::spec::DAY_MS,
+    market::{MAX_MICROS, PICOS_PER_MICRO, line, month_start_ms},
+    rules::{self, Unit},
+};
+
+/// The most models, and the most sites, to which a key can be restricted.
+const NAMES: u64 = 64;
+
+/// A credential for the gateway.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ApiKey {
+    /// The ID of the key.
+    pub id: KeyId,
+    /// The buyer that pays for the key's requests.
+    pub buyer: BuyerId,
+    /// The tenant of that buyer.
+    pub tenant: String,
+    /// The name, which is unique among the tenant's keys that are not revoked.
+    pub name: String,
+    /// The SHA-256 hash of the secret.
+    pub sha256: SecretHash,
+    /// The last characters of the secret.
+    pub hint: String,
+    /// The models that the key can call. If empty, it can call every model.
+    pub models: Vec<String>,
+    /// The sites that may process the key's requests. If empty, every site may.
+    pub sites: Vec<String>,
+    /// The per-minute limits.
+    pub limits: RateLimits,
+    /// The spending limit.
+    pub budget: Option<Budget>,
+    /// When the key was created.
+    pub created_ms: u64,
+    /// When the key expires.
+    pub expires_ms: Option<u64>,
+    /// When the key was revoked.
+    pub revoked_ms: Option<u64>,
+    /// Whether a restore has suspended the key, because it may have been revoked after the backup was made.
+    pub is_suspended: bool,
+    /// The time of the latest reported use.
+    pub last_used_ms: Option<u64>,
+    /// The key's use since it was created.
+    pub used: TokenCounts,
+    /// For each [`BudgetPeriod`], the start of the latest period with any use, and the trillionths of a dollar spent in it.
+    pub(crate) spent: [(u64, u128); 2],
+}
+
+/// A spending limit that resets at the start of each period.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Budget {
+    /// The limit.
+    pub amount_micros: u64,
+    /// The period.
+    pub period: BudgetPeriod,
+}
+
+/// The period of a budget.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BudgetPeriod {
+    /// A day in UTC.
+    Day,
+    /// A calendar month in UTC.
+    Month,
+}
+
+/// Whether a key works.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyState {
+    /// Gateways accept the key.
+    Active,
+    /// The key's expiry time has passed.
+    Expired,
+    /// The key was revoked.
+    Revoked,
+    /// An operator has not confirmed the key since a restore.
+    Suspended,
+}
+
+/// New settings for a key. A field that is `None` keeps its value, and `Some(None)` removes a limit.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyChange {
+    /// See [`ApiKey::models`].
+    pub models: Option<Vec<String>>,
+    /// See [`ApiKey::sites`].
+    pub sites: Option<Vec<String>>,
+    /// See [`RateLimits::requests_per_minute`].
+    pub requests_per_minute: Option<Option<u64>>,
+    /// See [`RateLimits::tokens_per_minute`].
+    pub tokens_per_minute: Option<Option<u64>>,
+    /// See [`ApiKey::budget`].
+    pub budget: Option<Option<Budget>>,
+    /// See [`ApiKey::expires_ms`].
+    pub expires_ms: Option<Option<u64>>,
+}
+
+impl ApiKey {
+    /// Whether the key works at this time.
+    pub fn state(&self, now_ms: u64) -> KeyState {
+        if self.revoked_ms.is_some() {
+            KeyState::Revoked
+        } else if self.is_suspended {
+            KeyState::Suspended
+        } else if self.expires_ms.is_some_and(|at_ms| at_ms <= now_ms) {
+            KeyState::Expired
+        } else {
+            KeyState::Active
+        }
+    }
+
+    /// The amount spent in the period that contains `now_ms`, rounded down.
+    pub fn spent_micros(&self, period: BudgetPeriod, now_ms: u64) -> u64 {
+        let (start_ms, picos) = self.spent[period as usize];
+        let picos = if start_ms == period.start_ms(now_ms) { picos } else { 0 };
+        u64::try_from(picos / PICOS_PER_MICRO).unwrap_or(u64::MAX)
+    }
+
+    /// Counts reported use. A late report does not count against the budget of a later period.
+    pub(crate) fn spend(&mut self, counts: &TokenCounts, picos: u128, at_ms: u64) {
+        self.used.add(counts);
+        self.last_used_ms = self.last_used_ms.max(Some(at_ms));
+        for period in BudgetPeriod::ALL {
+            let (start_ms, spent) = (period.start_ms(at_ms), &mut self.spent[period as usize]);
+            if start_ms > spent.0 {
+                *spent = (start_ms, 0);
+            }
+            if start_ms == spent.0 {
+                spent.1 += picos;
+            }
+        }
+    }
+
+    pub(crate) fn change(&mut self, change: &KeyChange) {
+        for (names, new) in [(&mut self.models, &change.models), (&mut self.sites, &change.sites)] {
+            if let Some(new) = new {
+                names.clone_from(new);
+                names.sort_unstable();
+                names.dedup();
+            }
+        }
+        let RateLimits { requests_per_minute, tokens_per_minute } = self.limits;
+        self.limits = RateLimits {
+            requests_per_minute: change.requests_per_minute.unwrap_or(requests_per_minute),
+            tokens_per_minute: change.tokens_per_minute.unwrap_or(tokens_per_minute),
+        };
+        self.budget = change.budget.unwrap_or(self.budget);
+        self.expires_ms = change.expires_ms.unwrap_or(self.expires_ms);
+    }
+}
+
+impl KeyChange {
+    pub(crate) fn validate(&self, now_ms: u64) -> Result<(), FieldError> {
+        let models = self.models.as_deref().unwrap_or_default();
+        rules::range("models", models.len() as u64, 0, NAMES)?;
+        models.iter().try_for_each(|model| rules::model_name("models", model))?;
+        let sites = self.sites.as_deref().unwrap_or_default();
+        rules::range("sites", sites.len() as u64, 0, NAMES)?;
+        sites.iter().try_for_each(|site| line("sites", site, 256))?;
+        let limits = RateLimits {
+            requests_per_minute: self.requests_per_minute.flatten(),
+            tokens_per_minute: self.tokens_per_minute.flatten(),
+        };
+        limits.validate()?;
+        let amount_micros = self.budget.flatten().map_or(0, |budget| budget.amount_micros);
+        rules::bounds("budget", Unit::MicroDollar, amount_micros, 0, MAX_MICROS)?;
+        match self.expires_ms.flatten() {
+            Some(at_ms) if at_ms <= now_ms => {
+                Err(FieldError::invalid("expires", Problem::ExpiryInPast))
+            }
+            Some(at_ms) => rules::time("expires", at_ms - now_ms, 0, 36_525 * DAY_MS),
+            None => Ok(()),
+        }
+    }
+}
+
+impl BudgetPeriod {
+    /// All periods.
+    pub const ALL: [BudgetPeriod; 2] = [BudgetPeriod::Day, BudgetPeriod::Month];
+
+    /// The word that users write.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            BudgetPeriod::Day => "day",
+            BudgetPeriod::Month => "month",
+        }
+    }
+
+    /// The start of the period that contains `unix_ms`.
+    pub fn start_ms(self, unix_ms: u64) -> u64 {
+        match self {
+            BudgetPeriod::Day => unix_ms - unix_ms % DAY_MS,
+            BudgetPeriod::Month => month_start_ms(unix_ms),
+        }
+    }
+}
+
+impl KeyState {
+    /// The word that users see.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            KeyState::Active => "active",
+            KeyState::Expired => "expired",
+            KeyState::Revoked => "revoked",
+            KeyState::Suspended => "suspended",
+        }
+    }
+}
