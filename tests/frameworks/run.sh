@@ -33,7 +33,7 @@ main() {
   conda mpi4
   conda mpi5
   if [[ -n $all ]]; then
-    venv smollm --no-deps
+    venv smollm
     conda launchers
   fi
   [[ $all != --install-all ]] || return 0
@@ -47,10 +47,8 @@ main() {
     PYTHON=$(python_of mpi4) python3 "$here/test_mpi.py" || failed=1
     PYTHON=$(python_of mpi5) python3 "$here/test_mpi.py" || failed=1
   fi
-  if [[ $all == --all ]]; then
-    PYTHON=$(python_of smollm) python3 "$here/test_smollm.py" || failed=1
-  fi
   if [[ $all == --all ]] && command -v micromamba >/dev/null; then
+    PYTHON=$(python_of smollm) python3 "$here/test_smollm.py" || failed=1
     PYTHON=$(python_of launchers) python3 "$here/test_torch.py" || failed=1
     PYTHON=$(python_of launchers) python3 "$here/test_launchers.py" || failed=1
   fi

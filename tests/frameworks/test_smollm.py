@@ -1,66 +1,101 @@
 #!/usr/bin/env python3
-"""A filler that serves a real language model; run.sh --all calls this."""
+"""Runs examples/smollm: a model from the Hugging Face Hub, served by llama.cpp through a gateway."""
 
 import json
+import subprocess
 import sys
-import threading
 import time
 import urllib.error
 import urllib.request
+from http.client import HTTPResponse
 
 import harness
 from harness import assignments, rowen, wait_until
 
+sys.path.append(str(harness.ROOT / "dev/benches/serving"))
+import install
+
 FILE = "examples/smollm/filler.yaml"
+GATEWAY_DIR = harness.WORK / "smollm-gateway"
 
 
-def instances():
+def ready_addresses() -> list[str]:
     filler = json.loads(rowen("filler", "show", "smollm", "-o", "json"))
-    return [one for one in filler["instances"] if one["state"] == "ready"]
+    return [instance["address"] for instance in filler["instances"] if instance["state"] == "ready"]
 
 
-def complete(address, prompt, max_tokens):
-    body = json.dumps({"prompt": prompt, "max_tokens": max_tokens}).encode()
-    request = urllib.request.Request(f"http://{address}/v1/completions", body)
-    with urllib.request.urlopen(request, timeout=60) as answer:
-        return json.load(answer)
+def new_key(name: str) -> str:
+    return json.loads(rowen("key", "create", name, "--tenant", "smollm", "-o", "json"))["secret"]
 
 
-def serves():
-    settings = {"env.PYTHON": harness.PYTHON, "instances.max": 1}
-    rowen("filler", "deploy", FILE, *assignments(settings))
-    began = time.monotonic()
-    address = wait_until("an instance to be ready", 60, instances)[0]["address"]
-    ready_s = time.monotonic() - began
-    began = time.monotonic()
-    answer = complete(address, "The capital of France is", 32)
-    pace = answer["usage"]["completion_tokens"] / (time.monotonic() - began)
-    text = answer["choices"][0]["text"]
-    assert "Paris" in text, answer
-    assert answer["usage"]["completion_tokens"] == 32, answer
-    return f"ready after {ready_s:.1f} s, {pace:.0f} tokens/s: {text[:30]!r}"
+def post(url: str, key: str, body: dict[str, object]) -> HTTPResponse:
+    headers = {"Authorization": f"Bearer {key}", "Content-Type": "application/json"}
+    data = json.dumps({"model": "smollm2", "temperature": 0, **body}).encode()
+    return urllib.request.urlopen(urllib.request.Request(url, data, headers), timeout=60)
 
 
-def drains():
-    """An answer that was begun before the notice comes whole; then nobody listens."""
-    address = instances()[0]["address"]
-    answers = []
-    asking = threading.Thread(
-        target=lambda: answers.append(complete(address, "Once upon a time", 200)))
-    asking.start()
-    time.sleep(0.3)
-    rowen("filler", "remove", "smollm")
-    asking.join()
-    assert answers and answers[0]["usage"]["completion_tokens"] == 200, answers
+def gateway_url(key: str) -> str:
+    """Waits until the gateway knows the key and the model."""
+    wait_until("the gateway to start", 30, (GATEWAY_DIR / "address").exists)
+    url = (GATEWAY_DIR / "address").read_text().strip() + "/v1"
+    request = urllib.request.Request(f"{url}/models/smollm2", headers={"Authorization": f"Bearer {key}"})
 
-    def gone():
+    def is_known() -> bool:
         try:
-            urllib.request.urlopen(f"http://{address}/health", timeout=5).close()
+            urllib.request.urlopen(request, timeout=10).close()
+        except urllib.error.HTTPError:
             return False
-        except (urllib.error.URLError, ConnectionError):
-            return True
-    wait_until("the instance to end", 30, gone)
+        return True
+
+    wait_until("the gateway to offer the model", 30, is_known)
+    return url
 
 
-sys.exit(harness.run_cases("smollm", [
-    ("answers a prompt", serves), ("finishes its answers on notice", drains)]))
+def serves() -> str:
+    with install.locked():
+        server = install.llama_server()
+    rowen("buyer", "set", "smollm", "--credit", "10")
+    settings = {"env.PYTHON": harness.PYTHON, "env.LLAMA_SERVER": server, "instances.max": 1}
+    rowen("filler", "deploy", FILE, *assignments(settings))
+    rowen("model", "price", "smollm2", "--input", "0.10", "--output", "0.40")
+    began = time.monotonic()
+    wait_until("an instance to be ready", 600, ready_addresses)
+    ready_s = time.monotonic() - began
+    key = new_key("chat")
+    body = {"messages": [{"role": "user", "content": "What is the capital of France?"}], "max_tokens": 16}
+    with post(f"{gateway_url(key)}/chat/completions", key, body) as response:
+        text = json.load(response)["choices"][0]["message"]["content"]
+    assert "Paris" in text, text
+    return f"ready after {ready_s:.1f} s: {text!r}"
+
+
+def requires_key() -> None:
+    try:
+        post(f"http://{ready_addresses()[0]}/v1/completions", "wrong", {"prompt": "Hi", "max_tokens": 1}).close()
+    except urllib.error.HTTPError as error:
+        assert error.code == 401, error
+    else:
+        raise AssertionError("the engine accepted a wrong key")
+
+
+def drains() -> None:
+    """The only instance finishes a stream that started before the filler was removed."""
+    key = new_key("drain")
+    body = {"prompt": "Once upon a time", "max_tokens": 48, "stream": True}
+    with post(f"{gateway_url(key)}/completions", key, body) as response:
+        response.readline()
+        rowen("filler", "remove", "smollm")
+        rest = response.read().decode()
+    assert '"finish_reason":"length"' in rest and rest.rstrip().endswith("data: [DONE]"), rest[-500:]
+
+
+def main() -> int:
+    cases = [("answers a prompt", serves), ("requires the engine key", requires_key), ("drains a stream", drains)]
+    with subprocess.Popen([harness.ROWEN, "gateway", "--listen", "127.0.0.1:0", "--data-dir", GATEWAY_DIR]) as gateway:
+        try:
+            return harness.run_cases("smollm", cases)
+        finally:
+            gateway.terminate()
+
+
+sys.exit(main())

@@ -1,6 +1,6 @@
-"""Turns SmolLM2's safetensors into a GGUF file with weights of 8 bits: `convert.py FOLDER FILE`.
+"""Converts SmolLM2's safetensors to a GGUF file with 8-bit weights: `convert.py DIRECTORY FILE`.
 
-It needs numpy and gguf, so `install.py` runs it in an environment of its own.
+The directory must contain config.json, tokenizer.json, tokenizer_config.json and model.safetensors.
 """
 
 import json
@@ -29,7 +29,7 @@ def tensors(path: Path) -> Iterator[tuple[str, Any]]:
 
 
 def interleave(weights: Any, heads: int) -> Any:
-    """Reorders the rows of each head, because llama.cpp rotates neighbours where the original rotates halves."""
+    """Reorders the rows of each head, because llama.cpp rotates adjacent pairs instead of the two halves."""
     return weights.reshape(heads, 2, -1, weights.shape[1]).swapaxes(1, 2).reshape(weights.shape)
 
 
@@ -45,8 +45,8 @@ def add_shape(writer: Any, config: dict[str, Any]) -> None:
     writer.add_layer_norm_rms_eps(config["rms_norm_eps"])
 
 
-def add_tokenizer(writer: Any, folder: Path, config: dict[str, Any]) -> None:
-    tokenizer = json.loads((folder / "tokenizer.json").read_bytes())
+def add_tokenizer(writer: Any, directory: Path, config: dict[str, Any]) -> None:
+    tokenizer = json.loads((directory / "tokenizer.json").read_bytes())
     numbers, merges = tokenizer["model"]["vocab"], tokenizer["model"]["merges"]
     special = {token["content"] for token in tokenizer["added_tokens"]}
     tokens = sorted(numbers, key=numbers.get)
@@ -58,16 +58,19 @@ def add_tokenizer(writer: Any, folder: Path, config: dict[str, Any]) -> None:
     writer.add_bos_token_id(config["bos_token_id"])
     writer.add_eos_token_id(config["eos_token_id"])
     writer.add_add_bos_token(False)
+    writer.add_chat_template(json.loads((directory / "tokenizer_config.json").read_bytes())["chat_template"])
 
 
 def main() -> None:
-    folder = Path(sys.argv[1])
-    config = json.loads((folder / "config.json").read_bytes())
+    if len(sys.argv) != 3:
+        raise SystemExit("usage: convert.py DIRECTORY FILE")
+    directory = Path(sys.argv[1])
+    config = json.loads((directory / "config.json").read_bytes())
     writer = gguf.GGUFWriter(sys.argv[2], "llama")
     add_shape(writer, config)
-    add_tokenizer(writer, folder, config)
+    add_tokenizer(writer, directory, config)
     names = gguf.get_tensor_name_map(gguf.MODEL_ARCH.LLAMA, config["num_hidden_layers"])
-    for name, weights in tensors(folder / "model.safetensors"):
+    for name, weights in tensors(directory / "model.safetensors"):
         if name.endswith("q_proj.weight"):
             weights = interleave(weights, config["num_attention_heads"])
         elif name.endswith("k_proj.weight"):

@@ -1,0 +1,27 @@
+# Serves a model from the Hugging Face Hub with vLLM, which must be installed on every node. The flags are those of
+# vLLM 0.36.
+#   rowen filler deploy examples/engines/vllm.yaml
+#   rowen model price qwen3-8b --input 0.10 --cached 0.01 --output 0.40
+name: qwen-vllm
+model: Qwen3-8B
+serve: {model: qwen3-8b, engine: vllm, autoscale: true, concurrency: 32}
+cache:
+  # Append @COMMIT to give every node the same version. For a gated or private repository, also set `token_secret`.
+  from: hf://Qwen/Qwen3-8B
+  name: model
+  include: ["*.safetensors", "*.json", "*.txt", "*.jinja"]
+resources: {gpus: 1}
+instances: {min: 0, max: 8}
+value_per_gpu_hour: 1.00
+warm_up: 2m
+# The grace period covers the drain delay, the shutdown timeout, and the time that vLLM needs to exit.
+notice: 45s
+withdraw: 5s
+readiness: {http: /health}
+# vLLM reads its API key from VLLM_API_KEY, which Rowen sets. The key protects /v1 but not every other route, such as
+# /invocations, so allow only gateways to reach the instances' ports.
+# Without --shutdown-timeout, SIGTERM aborts all requests.
+# Without --enable-prompt-tokens-details, cached tokens are billed as input tokens.
+command: >-
+  exec vllm serve "$ROWEN_CACHE/model" --served-model-name qwen3-8b --host 0.0.0.0 --port "$ROWEN_PORT"
+  --max-num-seqs 32 --shutdown-timeout 30 --enable-prompt-tokens-details
