@@ -2,10 +2,17 @@
 //!
 //! A streaming method retries until the stream opens. The caller handles a stream that breaks later.
 
+use std::time::Duration;
+
 use rowen_api::v1::*;
 use tonic::Streaming;
 
 use crate::{CallError, Client, services};
+
+/// How long a gateway's exchange is retried. The gateway starts another one with newer figures.
+const SYNC_PATIENCE: Duration = Duration::from_secs(1);
+/// How long a gateway's other calls are retried.
+const GATEWAY_PATIENCE: Duration = Duration::from_secs(3);
 
 /// Defines one method per row. A mutating RPC names its request ID field after the request type.
 macro_rules! calls {
@@ -108,6 +115,17 @@ calls! {
         get_invoice(GetInvoiceRequest) -> Invoice;
         read_billing(ReadBillingRequest) -> ReadBillingResponse;
     }
+    models {
+        list_models(ListModelsRequest) -> ListModelsResponse;
+        set_token_price(SetTokenPriceRequest, request) -> Traded;
+        ration_model(RationModelRequest, request) -> Traded;
+        create_key(CreateKeyRequest, request) -> CreatedKey;
+        list_keys(ListKeysRequest) -> ListKeysResponse;
+        get_key(GetKeyRequest) -> ApiKey;
+        set_key(SetKeyRequest, request) -> ApiKey;
+        revoke_key(RevokeKeyRequest, request) -> ApiKey;
+        confirm_keys(ConfirmKeysRequest, request) -> ConfirmKeysResponse;
+    }
     access {
         who_am_i(WhoAmIRequest) -> WhoAmIResponse;
         add_token(AddTokenRequest, request) -> AddTokenResponse;
@@ -146,5 +164,39 @@ impl Client {
         let send =
             |channel, request| async move { services::jobs(channel).submit_jobs(request).await };
         self.call(request, send).await
+    }
+
+    /// Opens the catalog stream on any replica, with retries for 3 seconds. If the stream breaks or stalls, call
+    /// [`Client::next_replica`] before you open it again.
+    pub async fn watch_catalog(
+        &mut self,
+        request: WatchCatalogRequest,
+    ) -> Result<Streaming<CatalogUpdate>, CallError> {
+        let send = |channel, request| async move {
+            services::gateways(channel).watch_catalog(request).await
+        };
+        self.call_within(GATEWAY_PATIENCE, request, send).await
+    }
+
+    /// Exchanges rate limit use, demand and load with the leader, with retries for 1 second.
+    pub async fn sync_gateway(
+        &mut self,
+        request: SyncGatewayRequest,
+    ) -> Result<SyncGatewayResponse, CallError> {
+        let send = |channel, request| async move {
+            services::gateways(channel).sync_gateway(request).await
+        };
+        self.call_within(SYNC_PATIENCE, request, send).await
+    }
+
+    /// Sends a usage report to the leader, with retries for 3 seconds. The report's number prevents duplicates.
+    pub async fn report_tokens(
+        &mut self,
+        request: ReportTokensRequest,
+    ) -> Result<ReportTokensResponse, CallError> {
+        let send = |channel, request| async move {
+            services::gateways(channel).report_tokens(request).await
+        };
+        self.call_within(GATEWAY_PATIENCE, request, send).await
     }
 }

@@ -121,8 +121,21 @@ impl Client {
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        let deadline = Instant::now() + PATIENCE;
-        let (mut pause, mut longest) = (PAUSES.0, FIRST_TRY);
+        self.call_within(PATIENCE, request, send).await
+    }
+
+    /// Like [`Client::call`], but stops retrying after `patience`.
+    pub(crate) async fn call_within<R: Clone, T, F>(
+        &mut self,
+        patience: Duration,
+        request: R,
+        send: impl Fn(Channel, R) -> F,
+    ) -> Result<T, CallError>
+    where
+        F: Future<Output = Result<Response<T>, Status>>,
+    {
+        let deadline = Instant::now() + patience;
+        let (mut pause, mut longest) = (PAUSES.0, FIRST_TRY.min(patience));
         let mut before = None;
         loop {
             let answered = self.answered;
@@ -159,7 +172,7 @@ impl Client {
                         }
                         // What was said before says more than that it took too long to say it again.
                         Err(_) => {
-                            let silent = CallError::Silent { addr };
+                            let silent = CallError::Silent { addr, patience };
                             self.turn_away(&Status::unavailable("silent"));
                             longest *= 2;
                             before.take().unwrap_or(silent)
@@ -227,15 +240,23 @@ impl Client {
         Ok(self.open.as_ref().expect("the connection was opened above"))
     }
 
+    /// Closes the connection, so that the next call tries the other replicas first.
+    pub fn next_replica(&mut self) {
+        let Some(left) = self.open.take() else { return };
+        let position = self.addrs.iter().position(|addr| *addr == left.addr);
+        self.addrs.rotate_left(position.map_or(0, |position| position + 1));
+    }
+
     /// Leaves the replica that gave `status`: for the leader that it names, else for the next.
     fn turn_away(&mut self, status: &Status) {
-        let Some(left) = self.open.take() else { return };
+        let Some(left) = &self.open else { return };
         match rowen_api::leader(status).filter(|addr| !addr.is_empty() && *addr != left.addr) {
             Some(leader) => {
                 self.addrs.retain(|addr| addr != leader);
                 self.addrs.insert(0, leader.to_owned());
+                self.open = None;
             }
-            None => self.addrs.rotate_left(1),
+            None => self.next_replica(),
         }
     }
 }
@@ -288,6 +309,10 @@ mod tests {
         client.open = Some(open());
         client.turn_away(&status);
         assert_eq!(client.addrs, ["c:1", "b:1", "a:1"]);
+        // The connection is to a later address if the earlier ones are down.
+        client.open = Some(Open { addr: "b:1".into(), ..open() });
+        client.next_replica();
+        assert_eq!(client.addrs, ["a:1", "c:1", "b:1"]);
     }
 
     /// A frozen process: its kernel accepts connections, but it never answers.

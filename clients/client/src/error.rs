@@ -51,10 +51,12 @@ pub enum CallError {
         status: Box<Status>,
     },
     /// Connected, but nothing came back.
-    #[error("no response from rowen at {addr} within {} s", PATIENCE.as_secs())]
+    #[error("no response from rowen at {addr} within {} s", patience.as_secs())]
     Silent {
         /// Who was asked.
         addr: String,
+        /// How long the call was retried.
+        patience: Duration,
     },
 }
 

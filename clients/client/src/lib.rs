@@ -16,5 +16,6 @@ pub use clock::{boottime_ns, now_ms};
 pub use error::{CallError, may_pass};
 pub use headers::{Channel, Headers};
 pub use services::{
-    access, calendar, cluster, fabric, fillers, jobs, list_jobs, market, nodes, queues, whole,
+    access, calendar, cluster, fabric, fillers, gateways, jobs, list_jobs, market, models, nodes,
+    queues, whole,
 };

@@ -5,8 +5,10 @@ use rowen_api::v1::calendar_service_client::CalendarServiceClient;
 use rowen_api::v1::cluster_service_client::ClusterServiceClient;
 use rowen_api::v1::fabric_service_client::FabricServiceClient;
 use rowen_api::v1::filler_service_client::FillerServiceClient;
+use rowen_api::v1::gateway_service_client::GatewayServiceClient;
 use rowen_api::v1::job_service_client::JobServiceClient;
 use rowen_api::v1::market_service_client::MarketServiceClient;
+use rowen_api::v1::model_service_client::ModelServiceClient;
 use rowen_api::v1::node_service_client::NodeServiceClient;
 use rowen_api::v1::queue_service_client::QueueServiceClient;
 use rowen_api::v1::{ListJobsRequest, ListJobsResponse};
@@ -50,6 +52,16 @@ pub fn queues(channel: Channel) -> QueueServiceClient<Channel> {
 /// Prices, leases and bills.
 pub fn market(channel: Channel) -> MarketServiceClient<Channel> {
     MarketServiceClient::new(channel).max_decoding_message_size(MAX_ANSWER_BYTES)
+}
+
+/// Hosted models and API keys.
+pub fn models(channel: Channel) -> ModelServiceClient<Channel> {
+    ModelServiceClient::new(channel).max_decoding_message_size(MAX_ANSWER_BYTES)
+}
+
+/// The catalog, rate limits and usage reports of gateways.
+pub fn gateways(channel: Channel) -> GatewayServiceClient<Channel> {
+    GatewayServiceClient::new(channel).max_decoding_message_size(MAX_ANSWER_BYTES)
 }
 
 /// Reservations and the inventory.

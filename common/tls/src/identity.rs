@@ -23,11 +23,14 @@ pub enum Role {
     Operator,
     /// Has jobs of its own in the cluster.
     Tenant,
+    /// Serves hosted models to clients, and reports their token usage.
+    Gateway,
 }
 
 impl Role {
     /// Every one.
-    pub const ALL: [Role; 4] = [Role::Replica, Role::Agent, Role::Operator, Role::Tenant];
+    pub const ALL: [Role; 5] =
+        [Role::Replica, Role::Agent, Role::Operator, Role::Tenant, Role::Gateway];
 
     /// The word used on the command line and in certificates.
     pub fn as_str(self) -> &'static str {
@@ -36,6 +39,7 @@ impl Role {
             Role::Agent => "agent",
             Role::Operator => "operator",
             Role::Tenant => "tenant",
+            Role::Gateway => "gateway",
         }
     }
 }
@@ -46,7 +50,9 @@ impl FromStr for Role {
     fn from_str(text: &str) -> anyhow::Result<Role> {
         let named = Role::ALL.into_iter().find(|role| role.as_str() == text);
         named.with_context(|| {
-            format!("role: {text:?} is not a role; choose replica, agent, operator or tenant")
+            format!(
+                "role: {text:?} is not a role; choose replica, agent, gateway, operator or tenant"
+            )
         })
     }
 }

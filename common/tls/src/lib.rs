@@ -1,9 +1,9 @@
 //! The cluster's certificates, and the connections that verify them.
 //!
-//! Each cluster has its own CA ([`Authority`]), which issues every replica, agent, operator and tenant a certificate
-//! with one [`Identity`], a SPIFFE ID. [`Credentials`] are a certificate and its key in a directory. They are reloaded
-//! when the files change, so rotation requires no restart. Only TLS 1.3 is supported. This crate does not perform
-//! authorization.
+//! Each cluster has its own CA ([`Authority`]), which issues every replica, agent, gateway, operator and tenant a
+//! certificate with one [`Identity`], a SPIFFE ID. [`Credentials`] are a certificate and its key in a directory. They
+//! are reloaded when the files change, so rotation requires no restart. Only TLS 1.3 is supported. This crate does not
+//! perform authorization.
 
 mod authority;
 mod clocks;
