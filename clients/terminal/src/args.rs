@@ -58,20 +58,26 @@ fn freshness(text: &str) -> Result<String, String> {
 }
 
 impl ClusterArgs {
-    /// Creates a client for the selected cluster. It connects on the first call.
+    /// The connection options for the selected cluster, without a saved login.
     ///
-    /// The token comes from ROWEN_TOKEN or a saved login. There is no option for a token, because all users of a machine
-    /// can read process arguments.
-    pub fn client(&self) -> Client {
+    /// The token comes from ROWEN_TOKEN. There is no option for a token, because all users of a machine can read
+    /// process arguments.
+    pub fn options(&self) -> Options {
         let (addrs, token) = match self.own_agent() {
             Some((addr, secret)) => (vec![addr], Some(secret)),
             None => (self.addresses(), env::var("ROWEN_TOKEN").ok().filter(|t| !t.is_empty())),
         };
+        Options { addrs, tls: self.tls.clone(), token, read: self.read.clone() }
+    }
+
+    /// Creates a client for the selected cluster, which uses a saved login if there is no token. It connects on the first
+    /// call.
+    pub fn client(&self) -> Client {
+        let options = self.options();
         // A certificate takes precedence over a login, which may have fewer permissions.
         let has_certificate = self.tls.as_ref().is_some_and(|dir| dir.join("tls.crt").exists());
-        let uses_login = token.is_none() && !has_certificate;
-        let mut client =
-            Client::new(Options { addrs, tls: self.tls.clone(), token, read: self.read.clone() });
+        let uses_login = options.token.is_none() && !has_certificate;
+        let mut client = Client::new(options);
         if uses_login {
             client.use_login();
         }

@@ -1,4 +1,4 @@
-//! Parses the `cache` key of a filler file: one file or a list of files, each given as a path, a URL or a table.
+//! Parses the `cache` key of a filler file: one entry or a list, each given as a path, a URL, a repository or a table.
 
 use std::{borrow::Cow, path::Path};
 
@@ -7,19 +7,19 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, de::Error as _};
 use serde_json::{Value, json};
 
-use super::{Problem, origin::Origin};
+use super::{Problem, hub_links, origin::Origin};
 
 #[derive(Debug, Default)]
 pub(super) struct CacheFiles(Vec<CacheFile>);
 
-/// A file that each agent fetches once and caches on its disk.
+/// A file or a Hugging Face repository that each agent fetches once and caches on its disk.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "CachedFile")]
 struct CacheFile {
-    /// A URL, or a path that exists on every node.
+    /// A URL, a path that exists on every node, or a Hugging Face repository as `hf://OWNER/NAME[@REVISION]`.
     from: String,
-    /// File name in the $ROWEN_CACHE directory. Default: the last component of `from`.
+    /// Name of the file, or of the repository's directory, in $ROWEN_CACHE. Default: the last component of `from`.
     #[serde(default)]
     name: String,
     /// Expected size in bytes.
@@ -27,12 +27,59 @@ struct CacheFile {
     /// Expected SHA-256 checksum. By default, the file is not verified, and a node never fetches the same `from` twice.
     #[serde(default)]
     sha256: String,
+    /// For a repository, the patterns that select its files, such as `*.safetensors`. Default: all files.
+    include: Option<Patterns>,
+    /// Name of the secret that contains the bearer token for the download. See `rowen secret set`.
+    token_secret: Option<String>,
+    /// Delete the files from a node before the node is leased to a buyer.
+    #[serde(default)]
+    private: bool,
+}
+
+/// One pattern, or a list of patterns.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(
+    untagged,
+    expecting = "include must be a pattern such as \"*.json\", or a list of patterns"
+)]
+enum Patterns {
+    One(String),
+    Many(Vec<String>),
+}
+
+/// A Hugging Face token is `hf_` and at least this many letters.
+const TOKEN_LETTERS: usize = 30;
+
+impl CacheFile {
+    /// The first mistake that the message would hide, as the key and the explanation.
+    fn mistake(&self) -> Option<(&'static str, String)> {
+        let is_token = |name: &str| {
+            name.strip_prefix("hf_").is_some_and(|rest| {
+                rest.len() >= TOKEN_LETTERS && rest.bytes().all(|b| b.is_ascii_alphanumeric())
+            })
+        };
+        let (key, text) = match (&self.include, self.token_secret.as_deref()) {
+            (Some(Patterns::Many(patterns)), _) if patterns.is_empty() => {
+                ("include", "selects no files; add a pattern, or remove the key")
+            }
+            (_, Some("")) => ("token_secret", "must not be empty; set a value, or remove the key"),
+            (_, Some(name)) if is_token(name) => (
+                "token_secret",
+                "this is a token, not the name of a secret; store it with `rowen secret set NAME`, and use NAME here",
+            ),
+            _ => return Some(("from", hub_links::mistake(&self.from)?)),
+        };
+        Some((key, text.to_owned()))
+    }
 }
 
 impl CacheFiles {
     /// Relative paths start at `cwd`.
     pub(super) fn message(self, cwd: &Path, origin: Origin) -> Result<Vec<CachedFile>, Problem> {
-        let message = |file: CacheFile| {
+        let message = |(at, file): (usize, CacheFile)| {
+            if let Some((key, text)) = file.mistake() {
+                return Err(Problem::new(format!("cache[{at}].{key}"), text));
+            }
             let home = file.from.strip_prefix("~/").zip(origin.home());
             let from = match home {
                 Some((rest, home)) => home.join(rest),
@@ -44,9 +91,21 @@ impl CacheFiles {
             let from = from.map_err(|_| {
                 Problem::new("cache", "a path is not valid UTF-8; rename the directory")
             })?;
-            Ok(CachedFile { from, name: file.name, size_bytes: file.size, sha256: file.sha256 })
+            Ok(CachedFile {
+                from,
+                name: file.name,
+                size_bytes: file.size,
+                sha256: file.sha256,
+                private: file.private,
+                token_secret: file.token_secret.unwrap_or_default(),
+                include: match file.include {
+                    Some(Patterns::One(pattern)) => vec![pattern],
+                    Some(Patterns::Many(patterns)) => patterns,
+                    None => Vec::new(),
+                },
+            })
         };
-        self.0.into_iter().map(message).collect()
+        self.0.into_iter().enumerate().map(message).collect()
     }
 }
 

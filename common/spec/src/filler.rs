@@ -12,6 +12,7 @@ use super::cache::CacheFiles;
 use super::job::absolute;
 use super::origin::Origin;
 use super::resources::ResourcesFile;
+use super::serve::ServeFile;
 use super::shape::LabelFile;
 use super::values::{Command, MicroDollars, Millis, NAME_PATTERN};
 use super::variables::{self, EnvValue};
@@ -32,6 +33,9 @@ pub struct FillerFile {
     /// Name of the model that the filler serves, for display.
     #[serde(default)]
     model: String,
+    /// Serve the filler's model through gateways. By default, gateways do not expose or scale the filler.
+    #[serde(default, deserialize_with = "ServeFile::if_present")]
+    serve: Option<ServeFile>,
     /// Resources for each instance.
     #[serde(default)]
     resources: ResourcesFile,
@@ -61,7 +65,8 @@ pub struct FillerFile {
     /// Constraints on the nodes that run the instances.
     #[serde(default)]
     nodes: NodesFile,
-    /// Files that each node fetches once and caches. Instances find them in the $ROWEN_CACHE directory.
+    /// Files and Hugging Face repositories that each node fetches once and caches. Instances find them in the
+    /// $ROWEN_CACHE directory.
     #[serde(default)]
     cache: CacheFiles,
     /// Instances above the minimum start only on GPUs that no gang has used for this long, which trades idle time for
@@ -90,7 +95,7 @@ pub struct FillerFile {
     #[serde(default)]
     env: BTreeMap<String, EnvValue>,
     /// Working directory of the instances. A relative path is resolved against the directory in which you run `rowen
-    /// filler deploy`, which is also the default.
+    /// filler deploy`, which is also the default. A change of the default alone replaces no instances.
     #[serde(default)]
     working_dir: Option<String>,
 }
@@ -184,6 +189,7 @@ impl FillerFile {
         ]));
         problems.extend(LabelFile::problems("labels", &self.nodes.labels));
         problems.extend(self.readiness.iter().flat_map(ReadinessFile::problems));
+        problems.extend(self.serve.iter().flat_map(ServeFile::problems));
         problems
     }
 
@@ -211,6 +217,8 @@ impl FillerFile {
             env,
             secrets,
             working_dir: absolute(self.working_dir.as_deref(), cwd)?,
+            working_dir_is_default: self.working_dir.is_none(),
+            serve: self.serve.map(ServeFile::message),
             container: self.container.unwrap_or_default(),
             ranks: self.ranks,
         })

@@ -14,6 +14,7 @@ mod filler;
 mod format;
 #[doc(hidden)]
 pub mod fuzz;
+mod hub_links;
 mod job;
 mod kind;
 mod lines;
@@ -26,6 +27,7 @@ mod sbatch;
 mod schema;
 mod schemas;
 mod script;
+mod serve;
 mod shape;
 mod syntax;
 mod typed;

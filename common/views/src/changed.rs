@@ -1,5 +1,6 @@
 //! Acknowledgments of a change to one named resource, for example `{"node": "n1", "index": 7}`.
 
+use rowen_api::v1::RemoveSecretResponse;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -21,6 +22,32 @@ impl JobChangedView {
     pub fn new(job: impl Into<String>, index: u64) -> JobChangedView {
         JobChangedView { job: job.into(), index, new_job: None }
     }
+}
+
+/// The result of removing a secret.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct SecretRemovedView {
+    /// The secret's name.
+    pub secret: String,
+    /// The Raft log index at which the change was committed.
+    pub index: u64,
+    /// The fillers and unfinished jobs that refer to the secret. Their tasks cannot start until it is set again.
+    pub used_by: Vec<String>,
+}
+
+impl SecretRemovedView {
+    /// Converts the protocol message.
+    pub fn new(secret: impl Into<String>, removed: &RemoveSecretResponse) -> SecretRemovedView {
+        let (index, used_by) = (removed.index, removed.used_by.clone());
+        SecretRemovedView { secret: secret.into(), index, used_by }
+    }
+}
+
+/// The result of reactivating suspended API keys.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct KeysConfirmedView {
+    /// The number of keys that were reactivated.
+    pub confirmed: u64,
 }
 
 macro_rules! changed_view {
@@ -56,6 +83,12 @@ changed_view!(BuyerChangedView, "The result of changing a buyer.", buyer, "The b
 changed_view!(SecretChangedView, "The result of changing a secret.", secret, "The secret's name.");
 changed_view!(UserChangedView, "The result of changing a user.", user, "The user's name.");
 changed_view!(TokenChangedView, "The result of changing a token.", token, "The token's name.");
+changed_view!(
+    ModelChangedView,
+    "The result of changing a hosted model.",
+    model,
+    "The model's name."
+);
 changed_view!(PriceChangedView, "The result of setting a price.", gpu_model, "The GPU model.");
 changed_view!(
     IdentityChangedView,

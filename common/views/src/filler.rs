@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use rowen_api::v1::{CachedFile, Filler, FillerSpec, Instance, LabelRule, ListFillersResponse};
+use rowen_api::v1::{
+    CachedFile, Filler, FillerSpec, Instance, LabelRule, ListFillersResponse, Serve,
+};
 use rowen_state::usual_settle_ms;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -54,6 +56,14 @@ pub struct FillerView {
     pub measured_warm_up_ms: Option<u64>,
     /// The number of instances that failed or stopped responding.
     pub restarts: u64,
+    /// The number of instances that autoscaling requests. Null without autoscaling.
+    pub wanted_instances: Option<u32>,
+    /// The value of one GPU-hour that the filler's tokens earn, in millionths of a dollar. Null until it is measured.
+    pub measured_value_micros_per_gpu_hour: Option<u64>,
+    /// The secrets that have changed since a running instance read them.
+    pub outdated_secrets: Vec<String>,
+    /// Whether the last deployed revision failed and was rolled back automatically.
+    pub rolled_back: bool,
 }
 
 impl FillerView {
@@ -71,6 +81,10 @@ impl FillerView {
             stage: filler.stage.clone(),
             measured_warm_up_ms: filler.measured_warm_up_ms,
             restarts: filler.restarts,
+            wanted_instances: filler.wanted_instances,
+            measured_value_micros_per_gpu_hour: filler.measured_value_micros,
+            outdated_secrets: filler.outdated_secrets.clone(),
+            rolled_back: filler.rolled_back,
             failure: filler.failure.as_ref().map(|failure| FailureView {
                 instance: failure.instance,
                 node: failure.node.clone(),
@@ -162,6 +176,10 @@ pub struct FillerSpecView {
     /// The name of the secret for each environment variable. Omitted if there are none.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub secrets: BTreeMap<String, String>,
+    /// How gateways serve the filler's model. Omitted if they do not serve it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Serve")]
+    pub serve: Option<Serve>,
 }
 
 impl FillerSpecView {
@@ -200,6 +218,7 @@ impl FillerSpecView {
             node_labels: spec.node_labels.clone(),
             cache: spec.cache.clone(),
             secrets: spec.secrets.clone(),
+            serve: spec.serve.clone(),
         }
     }
 }

@@ -14,8 +14,8 @@
 //! - A type's name is its schema name, so it must be unique among the views and the protocol messages.
 //!
 //! Some released output predates these conventions and keeps its shape. Some views omit empty keys, and leases, offers,
-//! quotes, invoices, endpoints and tokens are protocol messages, which use `0` and `""` for absent values.
-//! `api/build.rs` lists those messages.
+//! quotes, invoices, endpoints, tokens, API keys and hosted models are protocol messages, which use `0` and `""` for
+//! absent values. `api/build.rs` lists those messages.
 //!
 //! Generate schemas with [`SchemaSettings::for_serialize`](schemars::generate::SchemaSettings::for_serialize). The
 //! default settings describe deserialization, and mark the wrong keys as required.
@@ -26,6 +26,7 @@ mod calendar;
 mod changed;
 mod cluster;
 mod error;
+mod export;
 mod fabric;
 mod filler;
 mod health;
@@ -49,6 +50,7 @@ pub use calendar::*;
 pub use changed::*;
 pub use cluster::*;
 pub use error::*;
+pub use export::*;
 pub use fabric::*;
 pub use filler::*;
 pub use health::*;
