@@ -28,6 +28,7 @@ const CRATES: &[&str] = &[
     "dev/xtask",
     "placement",
     "services/agent",
+    "services/gateway",
     "services/rest",
     "services/server",
 ];
