@@ -113,6 +113,10 @@ impl Cache {
     /// Downloads an entry, unless another task has done so meanwhile. The claim protects the entry from eviction.
     async fn fetch(&self, key: &str, file: &CachedFile, token: &str) -> anyhow::Result<Arc<Claim>> {
         let claim = self.store.claim(key).await;
+        if file.private {
+            // A deletion for a buyer may have removed the marker while this task waited. The claim now protects it.
+            claim.run(|claim| claim.store.mark_private(&claim.key)).await?;
+        }
         if claim.run(|claim| claim.store.path(&claim.key).try_exists()).await? {
             return Ok(claim);
         }

@@ -174,8 +174,8 @@ impl Download<'_> {
             progress.is_resumed = false;
             size_bytes = response.content_length();
             // The response is checked first, so that an error page does not replace a large partial download.
-            let is_new = offset == 0 || size_bytes == known.size_bytes;
-            let head = self.head(session, &mut response, is_new).await?;
+            let risks_nothing = offset == 0 || size_bytes == known.size_bytes;
+            let head = self.head(session, &mut response, risks_nothing).await?;
             output = self.open(claim, 0, size_bytes).await?;
             let validator = validator(response.headers()).to_owned();
             let version = Version { validator, size_bytes, boot_id: claim.store.boot_id.clone() };

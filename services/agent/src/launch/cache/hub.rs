@@ -275,9 +275,11 @@ async fn get_page(session: &Session, url: &Url) -> anyhow::Result<(Vec<u8>, Opti
 
 /// Finds the target of `<URL>; rel="next"` in a `Link` header.
 pub(super) fn next_link(links: &str) -> Option<&str> {
-    links.split('<').filter_map(|link| link.split_once('>')).find_map(|(url, parameters)| {
-        let mut parameters = parameters.split([';', ',']).filter_map(|one| one.split_once('='));
-        let (_, relations) = parameters.find(|(name, _)| name.trim() == "rel")?;
-        relations.split([' ', '"']).any(|relation| relation == "next").then_some(url)
-    })
+    links.split('<').skip(1).filter_map(|link| link.split_once('>')).find_map(
+        |(url, parameters)| {
+            let mut parameters = parameters.split([';', ',']).filter_map(|one| one.split_once('='));
+            let (_, relations) = parameters.find(|(name, _)| name.trim() == "rel")?;
+            relations.split([' ', '"']).any(|relation| relation == "next").then_some(url)
+        },
+    )
 }

@@ -34,7 +34,8 @@ async fn start(routes: Router) -> u16 {
 }
 
 async fn download(url: &str) -> anyhow::Result<String> {
-    let task = Node::new(None).start(&file("k", url)).await?;
+    let node = Node::new(None);
+    let task = node.start(&file("k", url)).await?;
     Ok(fs::read_to_string(task.join("cache/model/k"))?)
 }
 

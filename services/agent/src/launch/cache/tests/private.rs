@@ -1,6 +1,6 @@
 //! Tests that private files leave a node completely.
 
-use super::server::{Node, Reply, Server, entry, open, weights};
+use super::server::{Node, Reply, Server, entry, never, open, until, weights};
 
 #[tokio::test]
 async fn a_file_is_private_if_any_spec_says_so_even_after_a_restart() {
@@ -48,4 +48,25 @@ async fn a_buyer_interrupts_a_private_download_and_no_part_remains() {
     let (error, ()) = tokio::join!(node.error(&file), lease);
     assert_eq!(error, "cache: model: the file is private, and a buyer is using this node");
     assert!(node.files("").is_empty() && !node.cache.has_private_files());
+}
+
+#[tokio::test]
+async fn a_private_download_that_was_still_waiting_does_not_start_after_the_deletion() {
+    let server = Server::start(|_, _| Reply::new(200, "abc")).await;
+    let node = Node::new(None);
+    let files = [
+        entry("public", &server.url, |file| file.name = "first".into()),
+        entry("secret", &server.url, |file| file.private = true),
+    ];
+    let busy = node.cache.store.claim("public").await;
+    let lease = async {
+        until(|| node.cache.has_private_files()).await;
+        node.cache.seal(true);
+        node.cache.delete_private_files().await.unwrap();
+        drop(busy);
+    };
+    let task = node.dir.path().join("tasks/0");
+    let (provided, ()) = tokio::join!(node.cache.provide(&files, &task, never()), lease);
+    assert!(format!("{:#}", provided.unwrap_err()).contains("the file is private"));
+    assert!(!node.files("cache").keys().any(|name| name.starts_with("secret")));
 }
