@@ -12,6 +12,8 @@ use anyhow::{Context, Result, bail, ensure};
 use rowen_api::v1;
 
 use crate::config::{ServeFile, Timing};
+use crate::gateway::Gateway;
+use crate::ports::free_address;
 use crate::process::Process;
 use crate::rpc::Rpc;
 use crate::{fabric, guard, sweep};
@@ -23,7 +25,7 @@ pub struct Options {
     /// Its nodes, each of which gets an agent with as many simulated GPUs. `None`: the nodes that the folder has, or
     /// those of the example in a new one.
     pub fabric: Option<v1::Fabric>,
-    /// Where the control plane listens.
+    /// The address that the control plane listens on. Port 0 selects a free port.
     pub listen: SocketAddr,
     /// The times that bound failures.
     pub timing: Timing,
@@ -60,7 +62,11 @@ impl Cluster {
     }
 
     fn prepare(options: Options) -> Result<Cluster> {
-        let Options { data, listen, timing, .. } = options;
+        let Options { data, mut listen, timing, .. } = options;
+        // Agents and gateways need the port, and it must stay the same when the control plane restarts.
+        if listen.port() == 0 {
+            listen.set_port(free_address()?.port());
+        }
         fs::create_dir_all(data.join("logs"))
             .with_context(|| format!("cannot create {}", data.display()))?;
         // Processes are found again by this path in their arguments, so it must not have two forms.
@@ -126,6 +132,11 @@ impl Cluster {
     /// A new client of it.
     pub fn rpc(&self) -> Rpc {
         Rpc::connect(&self.addr())
+    }
+
+    /// Prepares a gateway for the cluster. Call [`Gateway::start`] to run it.
+    pub fn gateway(&self, name: &str) -> Result<Gateway> {
+        Gateway::new(&self.exe, &self.data, &self.addr(), name)
     }
 
     /// Starts the control plane, for the first time or after [`Cluster::kill_server`], and waits

@@ -37,14 +37,19 @@ impl Process {
         Process::start(name, Command::new(exe).args(args), log)
     }
 
-    fn start(name: &str, command: &mut Command, log: &Path) -> Result<Process> {
+    /// Like [`Process::spawn`], for a command that has its own environment.
+    pub(crate) fn start(name: &str, command: &mut Command, log: &Path) -> Result<Process> {
+        // The user's credentials are for another cluster.
+        for variable in ["ROWEN_TLS", "ROWEN_TOKEN"] {
+            if command.get_envs().all(|(name, _)| name != variable) {
+                command.env_remove(variable);
+            }
+        }
         let file = OpenOptions::new().create(true).append(true).open(log)?;
         #[expect(unsafe_code, reason = "one system call, between fork and exec")]
         let command = unsafe { command.pre_exec(|| Ok(nix::unistd::setsid().map(drop)?)) };
         let child = command
             .env("NO_COLOR", "1")
-            // The user's certificate is for another cluster. A local replica with TLS has its own in `serve.toml`.
-            .env_remove("ROWEN_TLS")
             .stdin(Stdio::null())
             .stdout(file.try_clone()?)
             .stderr(file)
@@ -120,7 +125,7 @@ impl Process {
         self.signal(Signal::SIGKILL);
     }
 
-    fn signal(&self, signal: Signal) {
+    pub(crate) fn signal(&self, signal: Signal) {
         let pid = Pid::from_raw(self.child.id().cast_signed());
         let _ = kill(pid, signal);
     }

@@ -16,6 +16,7 @@ use rowen_api::v1;
 use rowen_tls::{Authority, Connector, Identity, Role};
 
 use crate::config::{ServeFile, Timing};
+use crate::gateway::Gateway;
 use crate::ports::free_addresses;
 use crate::process::Process;
 use crate::rpc::Rpc;
@@ -116,11 +117,25 @@ impl Group {
 
     /// How somebody else reaches them, with a new certificate.
     pub fn connector_of(&self, role: Role, name: &str) -> Result<Connector> {
-        let Some(tls) = &self.tls else { return Ok(Connector::default()) };
+        Connector::open(self.issue(role, name)?.as_deref())
+    }
+
+    /// Prepares a gateway that knows every replica. Call [`Gateway::start`] to run it.
+    pub fn gateway(&self, name: &str) -> Result<Gateway> {
+        let gateway = Gateway::new(&self.exe, &self.data, &self.addrs().join(","), name)?;
+        Ok(match self.issue(Role::Gateway, name)? {
+            Some(dir) => gateway.env("ROWEN_TLS", &dir.to_string_lossy()),
+            None => gateway,
+        })
+    }
+
+    /// Issues a certificate and returns its directory, unless the cluster has no TLS.
+    fn issue(&self, role: Role, name: &str) -> Result<Option<PathBuf>> {
+        let Some(tls) = &self.tls else { return Ok(None) };
         let identity = Identity::new(role, name)?;
         let dir = self.data.join("certificates").join(identity.to_string());
         Authority::open(tls)?.issue(&identity, 1, &dir)?;
-        Connector::open(Some(&dir))
+        Ok(Some(dir))
     }
 
     /// Process id and data folder of each replica that lives.

@@ -12,6 +12,7 @@ use rowen_api::v1::fabric_service_client::FabricServiceClient;
 use rowen_api::v1::filler_service_client::FillerServiceClient;
 use rowen_api::v1::job_service_client::JobServiceClient;
 use rowen_api::v1::market_service_client::MarketServiceClient;
+use rowen_api::v1::model_service_client::ModelServiceClient;
 use rowen_api::v1::node_service_client::NodeServiceClient;
 use rowen_api::v1::queue_service_client::QueueServiceClient;
 use rowen_client::{random_id, whole};
@@ -56,6 +57,49 @@ impl Rpc {
     /// Prices, leases and bills.
     pub fn market(&self) -> MarketServiceClient<Channel> {
         MarketServiceClient::new(self.channel.clone())
+    }
+
+    /// Hosted models and API keys.
+    pub fn models(&self) -> ModelServiceClient<Channel> {
+        ModelServiceClient::new(self.channel.clone())
+    }
+
+    /// Makes a tenant a buyer with this credit limit, or changes the limit.
+    pub async fn set_buyer(&self, tenant: &str, credit_micros: u64) -> Result<(), Status> {
+        let (tenant, credit_micros) = (tenant.to_owned(), Some(credit_micros));
+        let request = v1::SetBuyerRequest { tenant, credit_micros, ..Default::default() };
+        self.market().set_buyer(request).await?;
+        Ok(())
+    }
+
+    /// Adds a model's token price to the price book.
+    pub async fn set_token_price(&self, price: v1::TokenPrice) -> Result<(), Status> {
+        let request =
+            v1::SetTokenPriceRequest { request: Some(self.request_id()), price: Some(price) };
+        self.models().set_token_price(request).await?;
+        Ok(())
+    }
+
+    /// Creates an API key for a buyer.
+    pub async fn create_key(
+        &self,
+        tenant: &str,
+        name: &str,
+        settings: v1::KeySettings,
+    ) -> Result<v1::CreatedKey, Status> {
+        let request = v1::CreateKeyRequest {
+            request: Some(self.request_id()),
+            tenant: tenant.to_owned(),
+            name: name.to_owned(),
+            settings: Some(settings),
+        };
+        Ok(self.models().create_key(request).await?.into_inner())
+    }
+
+    /// A buyer's invoice for the current month.
+    pub async fn invoice(&self, tenant: &str) -> Result<v1::Invoice, Status> {
+        let request = v1::GetInvoiceRequest { tenant: tenant.to_owned(), month: String::new() };
+        Ok(self.market().get_invoice(request).await?.into_inner())
     }
 
     fn job_service(&self) -> JobServiceClient<Channel> {

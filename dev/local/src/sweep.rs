@@ -16,7 +16,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use procfs::process::{Process, all_processes};
 
-/// SIGKILL to every control plane, agent, shim and task of `dir`, until none is left.
+/// SIGKILL to every control plane, gateway, agent, shim and task of `dir`, until none is left.
 pub(crate) fn kill_all_under(dir: &Path) -> Result<()> {
     let deadline = Instant::now() + Duration::from_secs(10);
     // A process may fork while it is looked for: two empty looks in a row say that all are gone.
@@ -91,7 +91,8 @@ fn belongs(process: &Process, dir: &Path) -> bool {
     let is_under = |path: &OsStr| Path::new(path).starts_with(dir);
     let arguments = arguments(process);
     let mut arguments = arguments.split(|byte| *byte == 0).skip(1);
-    if matches!(arguments.next(), Some(b"serve" | b"agent" | b"shim"))
+    // A standalone gateway has no subcommand, and starts with `--listen`.
+    if matches!(arguments.next(), Some(b"serve" | b"agent" | b"shim" | b"gateway" | b"--listen"))
         && arguments.map(OsStr::from_bytes).any(is_under)
     {
         return true;
