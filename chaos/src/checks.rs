@@ -16,13 +16,15 @@ pub(crate) mod reference_log;
 pub(crate) mod resources;
 pub(crate) mod serving;
 pub(crate) mod tenants;
+pub(crate) mod tokens;
 pub(crate) mod users;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_server::{Core, desired_tasks};
 use rowen_state::{
-    AllocationId, Cluster, Command, Entry, FillerState, Group, Job, JobSpec, JobState, Note, Why,
+    AllocationId, Cluster, Command, Entry, FillerState, Group, Hosting, Job, JobSpec, JobState,
+    Note, Why,
 };
 use rowen_topology::{DomainId, Level};
 
@@ -85,6 +87,9 @@ pub(crate) fn at_end(world: &mut World) {
     world.context.checked.add(Invariant::Converges, 1);
     jobs_are_as_they_should_be(world, &mut findings);
     nothing_acknowledged_is_lost(world, &mut findings);
+    for unbilled in world.control.bills.unbilled(&world.operations) {
+        world.context.check(Invariant::TokensBilledOnce, unbilled);
+    }
     replay(world, &mut findings);
     linearizable(world, &mut findings);
     bounded(world, &mut findings);
@@ -130,7 +135,7 @@ fn jobs_are_as_they_should_be(world: &World, findings: &mut Vec<Finding>) {
     }
 }
 
-/// Every acknowledged submission is there once, every acknowledged cancel holds.
+/// Every acknowledged submission is there once, every acknowledged cancel and revocation holds.
 fn nothing_acknowledged_is_lost(world: &mut World, findings: &mut Vec<Finding>) {
     let cluster = world.control.core.cluster();
     let mut names = BTreeSet::new();
@@ -164,6 +169,14 @@ fn nothing_acknowledged_is_lost(world: &mut World, findings: &mut Vec<Finding>) 
                 let state = cluster.jobs().get(*id).map(|job| job.state);
                 if state != Some(JobState::Cancelled) {
                     let what = format!("job {id} was cancelled and is {state:?}");
+                    findings.push(Finding::new(Invariant::NothingLost, what));
+                }
+            }
+            Command::Hosting(hosting) if answer.is_ok() => {
+                if let Hosting::RevokeKey(id) = **hosting
+                    && cluster.keys().get(id).is_some_and(|key| key.revoked_ms.is_none())
+                {
+                    let what = format!("key {} was revoked and still works", id.0);
                     findings.push(Finding::new(Invariant::NothingLost, what));
                 }
             }

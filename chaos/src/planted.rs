@@ -28,7 +28,7 @@ fn breaks(bug: Bug) -> &'static [Invariant] {
         Bug::NoMargin | Bug::RestoreIsSure => &[I::NotTooEarly],
         Bug::AnyEpochReports | Bug::RenewWithoutQuorum => &[I::NotTooEarly, I::OneOwner],
         Bug::PartialGang | Bug::GangLeftRunning => &[I::AllOrNone],
-        Bug::CancelForgotten | Bug::LostIsFailed => &[I::NothingLost],
+        Bug::CancelForgotten | Bug::LostIsFailed | Bug::RevokeForgotten => &[I::NothingLost],
         Bug::DrainForgotten | Bug::RefusedButDone | Bug::StaleRead => &[I::Linearizable],
         // A command that is carried out twice also stands in the audit twice.
         Bug::DedupForgets => &[I::Once, I::Audited],
@@ -105,6 +105,7 @@ fn breaks(bug: Bug) -> &'static [Invariant] {
         | Bug::LabelsIgnored
         | Bug::EndUntold => &[I::StaysServed],
         Bug::SoldTwice | Bug::BreachForgotten | Bug::MinuteBilledTwice => &[I::SoldRightly],
+        Bug::ReportTwice => &[I::TokensBilledOnce],
         Bug::ScriptLost => &[I::AsAsked, I::CountersAgree],
         Bug::PriorityIgnored
         | Bug::GuaranteeIgnored

@@ -3,6 +3,7 @@
 pub(crate) mod calendar;
 pub(crate) mod clients;
 pub(crate) mod deploys;
+pub(crate) mod hosting;
 pub(crate) mod job_control;
 pub(crate) mod logs;
 pub(crate) mod market;

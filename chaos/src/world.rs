@@ -40,7 +40,9 @@ use crate::{
         coverage,
         timeline::{Lane, Timeline},
     },
-    workload::{clients::Operation, logs::Readers, market::Trader, watches::Watches},
+    workload::{
+        clients::Operation, hosting::Host, logs::Readers, market::Trader, watches::Watches,
+    },
     world::{
         context::Context,
         draws::{Draw, Draws},
@@ -102,6 +104,7 @@ pub(crate) struct World {
     pub(crate) watches: Watches,
     pub(crate) readers: Readers,
     pub(crate) trader: Trader,
+    pub(crate) host: Host,
     healed_ms: u64,
     /// How often `look_around` has run.
     looks: u64,
@@ -220,6 +223,7 @@ impl World {
             watches: Watches::default(),
             readers: Readers::default(),
             trader: Trader::new(options.seed),
+            host: Host::new(options.seed),
             healed_ms: 0,
             looks: 0,
             began: Instant::now(),
@@ -271,6 +275,7 @@ impl World {
         self.looks += 1;
         self.look_at_watches();
         self.trade();
+        self.host_models();
         if self.looks.is_multiple_of(ARCHIVE_LOOKS) {
             let at = (self.looks / ARCHIVE_LOOKS) as usize % self.group.seats.len();
             self.check_archive(at);

@@ -1,8 +1,10 @@
 //! Checks the audit log against the Raft log. Each external request must produce exactly one audit line, even if it was
-//! retried. No other entry may produce a line, and each line must continue the chain.
+//! retried. Usage reports and all other entries must not produce a line, and each line must continue the chain.
 
 use rowen_server::Step;
 use rowen_state::{Cluster, Command, Entry, Feature, check_audit, codec};
+
+use crate::checks::tokens::report_in;
 
 /// The chain of lines, as far as the log goes.
 #[derive(Debug, Default)]
@@ -24,6 +26,7 @@ impl Audit {
         let is_from_outside = entry.principal.from.is_some();
         let wanted = match &entry.command {
             _ if !cluster.has(Feature::Audit) => 0,
+            command if report_in(command).is_some() => 0,
             Command::Witness(all) => all.len(),
             _ => usize::from(is_from_outside && !repeats),
         };

@@ -200,9 +200,14 @@ impl From<&Result<Reply, Refusal>> for Answer {
         match answer {
             Ok(Reply::Job(id)) => Answer::Job(*id),
             Ok(Reply::Filler(id)) => Answer::Filler(*id),
-            Ok(Reply::Done | Reply::Planned { .. } | Reply::Replica(_) | Reply::Lease(_)) => {
-                Answer::Done
-            }
+            Ok(
+                Reply::Done
+                | Reply::Planned { .. }
+                | Reply::Replica(_)
+                | Reply::Lease(_)
+                | Reply::Key(_)
+                | Reply::Count(_),
+            ) => Answer::Done,
             Err(refusal) => Answer::Refused(refusal.kind()),
         }
     }

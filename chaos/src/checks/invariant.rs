@@ -56,11 +56,12 @@ pub(crate) enum Invariant {
     InTurn = 28,
     StaysServed = 29,
     SoldRightly = 30,
+    TokensBilledOnce = 31,
 }
 
 impl Invariant {
     /// All invariants, in the order of their numbers.
-    pub(crate) const ALL: [Invariant; 31] = [
+    pub(crate) const ALL: [Invariant; 32] = [
         Invariant::Assertion,
         Invariant::OneAllocation,
         Invariant::OneOwner,
@@ -92,6 +93,7 @@ impl Invariant {
         Invariant::InTurn,
         Invariant::StaysServed,
         Invariant::SoldRightly,
+        Invariant::TokensBilledOnce,
     ];
 
     /// The number by which reports and findings name the invariant.
@@ -116,7 +118,9 @@ impl Invariant {
             Invariant::AllOrNone => {
                 "all of a gang's workers run or none do, except for a bounded time"
             }
-            Invariant::NothingLost => "no acknowledged submission, cancel or drain is lost",
+            Invariant::NothingLost => {
+                "no acknowledged submission, cancel, drain or revocation is lost"
+            }
             Invariant::Once => "a retried request takes effect once",
             Invariant::EndedStays => "finished jobs stay finished across restarts",
             Invariant::Notice => "every eviction honors its grace period",
@@ -160,6 +164,7 @@ impl Invariant {
             Invariant::SoldRightly => {
                 "a node has one lease at a time and is billed once, and any shortfall is an SLA violation"
             }
+            Invariant::TokensBilledOnce => "each acknowledged token report is billed exactly once",
             Invariant::StaysServed => {
                 "an instance stops only when replaced or for a valid reason, and is an endpoint only while ready"
             }
@@ -192,8 +197,11 @@ impl Invariant {
             | Check::TenuresCounted
             | Check::BreachWritten
             | Check::BilledOnce => Invariant::SoldRightly,
-            Check::MarketDerived => Invariant::SnapshotReplays,
-            Check::IdsOnce => Invariant::Once,
+            Check::KeyOfBuyer | Check::SumsCurrent | Check::TokensOwed => {
+                Invariant::TokensBilledOnce
+            }
+            Check::MarketDerived | Check::KeysDerived => Invariant::SnapshotReplays,
+            Check::IdsOnce | Check::KeysUnique => Invariant::Once,
             Check::PortOnce
             | Check::RestartsAsked
             | Check::ExclusiveAlone
@@ -309,7 +317,7 @@ mod tests {
     fn the_list_is_in_order_and_whole() {
         let numbers: Vec<u8> = Invariant::ALL.iter().map(|invariant| invariant.number()).collect();
         assert!(numbers.windows(2).all(|pair| pair[0] < pair[1]), "{numbers:?}");
-        assert_eq!(numbers, (0..=Invariant::SoldRightly.number()).collect::<Vec<u8>>());
+        assert_eq!(numbers, (0..=Invariant::TokensBilledOnce.number()).collect::<Vec<u8>>());
     }
 
     #[test]

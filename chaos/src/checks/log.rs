@@ -19,6 +19,7 @@ use crate::{
         reference_log::{Fresh, News},
         resources::Asked,
         serving::Served,
+        tokens::{Bills, report_in},
     },
     workload::{calendar::Windows, watches::Look},
     world::{World, group::WALL_MS},
@@ -66,6 +67,7 @@ pub(crate) struct Control {
     /// Jobs that were refused rightly: their tenant had no queue of that name, the queue does not allow their priority,
     /// or a restore may have lost their parent.
     pub(crate) unwelcome: BTreeSet<String>,
+    pub(crate) bills: Bills,
     account: Account,
     audit: Audit,
     windows: Windows,
@@ -108,6 +110,7 @@ impl Control {
         self.began.restore(&snapshot).expect("the snapshot was written above");
         self.core = self.began.clone();
         self.account = Account::of(cluster);
+        self.bills.go_back(index);
         self.audit = Audit::default();
         self.windows = Windows::of(cluster);
         self.asked.go_back(JobId(cluster.meta().last_job));
@@ -163,6 +166,7 @@ impl World {
             }
             self.control.account.go_on(self.control.core.cluster());
             self.check_audit(&entry, &step);
+            self.check_bills(&before, &entry.command);
             self.check_plan(&before, index, &entry, &step.answer);
             let Control { core, asked, .. } = &mut self.control;
             let found = asked.go_on(core.cluster(), &entry.command, &step.answer);
@@ -219,6 +223,13 @@ impl World {
             (is_kept && !self.truth.is_end_told(id.0))
                 .then(|| format!("the job end hook did not run for job {id}"))
         })
+    }
+
+    fn check_bills(&mut self, before: &Cluster, command: &Command) {
+        let found = self.control.bills.go_on(before, self.control.core.cluster(), command);
+        if found.is_some() || report_in(command).is_some() {
+            self.context.check(Invariant::TokensBilledOnce, found);
+        }
     }
 
     fn check_audit(&mut self, entry: &Entry, step: &Step) {

@@ -335,7 +335,7 @@ fn fillers(cluster: &Cluster, plan: &Plan) -> (u64, Vec<String>) {
     // Fillers of which instances leave may have too many evictions by this plan.
     let may_have = |filler: &Filler| match victims.is_empty() {
         true => filler.may_have(cluster.now_ms()),
-        false => filler.spec.min_instances,
+        false => filler.min_instances(),
     };
     let mut have: BTreeMap<FillerId, u32> =
         cluster.fillers().iter().map(|(id, filler)| (id, stay(filler))).collect();
@@ -352,15 +352,15 @@ fn fillers(cluster: &Cluster, plan: &Plan) -> (u64, Vec<String>) {
         let Some(filler) = cluster.fillers().get(id).filter(|one| is_plain(one)) else { continue };
         let had = have.insert(id, have[&id] + 1).unwrap_or(0);
         checked += 1;
-        if had >= filler.spec.max_instances {
+        if had >= filler.max_instances() {
             found.push(format!("filler {} exceeds its maximum", filler.spec.name));
         }
-        let beyond = had >= filler.spec.min_instances;
+        let beyond = had >= filler.min_instances();
         let first = cluster.fillers().values().find(|other| {
-            let lacks = after[&other.id] < other.spec.min_instances;
+            let lacks = after[&other.id] < other.min_instances();
             let more = after[&other.id] < may_have(other);
-            let earns_more = other.spec.value_micros > filler.spec.value_micros;
-            let waits_less = other.spec.settle_ms <= filler.spec.settle_ms || lacks;
+            let earns_more = other.value_micros() > filler.value_micros();
+            let waits_less = other.settle_ms() <= filler.settle_ms() || lacks;
             other.id != id
                 && is_plain(other)
                 && other.spec.serving.labels.is_empty()

@@ -53,11 +53,16 @@ impl<'a> Served<'a> {
     fn whole(&self, was: &Filler, now: &'a Filler) -> Option<&'static str> {
         let is_trusted = was.is_on_trial()
             && now.rollout.stage == Stage::Proven
-            && was.spec.command == now.spec.command;
+            && was.spec.command == now.spec.command
+            && !*now.rollout.rolled_back;
         let is_trusted = is_trusted
             && !matches!(
                 self.done,
-                Command::DeployFiller(_) | Command::ChangeFiller { edit: FillerEdit::Rollback, .. }
+                Command::DeployFiller(_)
+                    | Command::ChangeFiller {
+                        edit: FillerEdit::Rollback | FillerEdit::Restart,
+                        ..
+                    }
             );
         let is_promoted =
             matches!(self.done, Command::ChangeFiller { edit: FillerEdit::Promote, .. });
@@ -84,14 +89,16 @@ impl<'a> Served<'a> {
     fn lacks_guarantee(&self, filler: &'a Filler) -> bool {
         let name = filler.spec.serving.queue.as_ref().filter(|_| filler.is_steady());
         let Some(queue) = name.and_then(|name| self.after.queue_named(name)) else { return false };
-        let all =
-            self.after.fillers().values().filter(|one| one.spec.serving.queue.as_ref() == name);
-        let needs: u32 =
-            all.map(|one| one.spec.min_instances * one.spec.resources.place_gpus()).sum();
+        let all = self
+            .after
+            .fillers()
+            .values()
+            .filter(|one| one.settings().serving.queue.as_ref() == name);
+        let needs: u32 = all.map(|one| one.min_instances() * one.spec.resources.place_gpus()).sum();
         let could = self.staying(filler).filter(|one| !self.after.is_promised(one.tasks[0].node));
         let has = could.clone().filter(|one| one.service.guaranteed.is_some()).count();
         u64::from(needs) <= queue.spec.quota.guarantee_gpus
-            && has < could.count().min(filler.spec.min_instances as usize)
+            && has < could.count().min(filler.min_instances() as usize)
     }
 
     fn starts(&self, was: &Filler, now: &'a Filler, one: &Allocation) -> Option<&'static str> {
@@ -99,14 +106,14 @@ impl<'a> Served<'a> {
         let record = self.after.fabric().nodes.iter().find(|record| record.name == node.name)?;
         let failed = was.rollout.backoff.nodes.get(&node.id).filter(|_| is_new);
         let tries = self.staying(now).filter(|one| !now.is_former(one)).count();
-        let (serving, least) = (&now.spec_of(one).serving, now.spec.min_instances as usize);
+        let (serving, least) = (&now.spec_of(one).serving, now.min_instances() as usize);
         let used: BTreeSet<_> = self.staying(now).map(|one| one.tasks[0].node).collect();
         let is_packed =
             serving.spread.is_some() && was.instances.is_empty() && used.len() < least.min(tries);
         let has_files =
             |node: &Node| serving.cache.iter().all(|file| node.cached.contains(&file.key()));
         let is_free_to_choose =
-            serving.spread.is_none() && serving.queue.is_none() && now.spec.settle_ms == 0;
+            serving.spread.is_none() && serving.queue.is_none() && now.settle_ms() == 0;
         first([
             (
                 is_new && was.is_on_trial() && tries > 1,
@@ -167,8 +174,7 @@ impl<'a> Served<'a> {
         (was, old): (&Filler, &Allocation),
         (now, one): (&'a Filler, &Allocation),
     ) -> Option<&'static str> {
-        let (most, served) =
-            (now.spec.max_instances as usize, was.is_ready(old) && now.is_ready(one));
+        let (most, served) = (now.max_instances() as usize, was.is_ready(old) && now.is_ready(one));
         let ready = self.staying(now).filter(|one| now.is_ready(one)).count();
         let wrong = match one.stop?.reason {
             StopReason::Evicted { .. } | StopReason::Outbid { .. }
@@ -177,7 +183,7 @@ impl<'a> Served<'a> {
                 Some("is evicted from guaranteed GPUs")
             }
             StopReason::Outbid { by } => {
-                let pays = self.after.fillers().get(by)?.spec.value_micros > now.spec.value_micros;
+                let pays = self.after.fillers().get(by)?.value_micros() > now.value_micros();
                 (!pays).then_some("is preempted by a filler that has no higher value")
             }
             StopReason::Redeployed if served && !self.makes_room(old) && was.spec == now.spec => {
@@ -186,7 +192,7 @@ impl<'a> Served<'a> {
             }
             StopReason::GivesWay => {
                 let earlier = self.staying(now).filter(|one| now.is_former(one)).count();
-                (served || earlier >= now.spec.min_instances as usize && self.is_current())
+                (served || earlier >= now.min_instances() as usize && self.is_current())
                     .then_some("is preempted for a minimum that does not need its GPUs")
             }
             StopReason::NodeDrained if served => {
@@ -288,10 +294,8 @@ pub(crate) fn outbid_in_vain(cluster: &Cluster) -> Option<String> {
     };
     cluster.fillers().values().filter(may_take).find_map(|dear| {
         let claim = &dear.spec.resources;
-        let cheap = cluster
-            .fillers()
-            .values()
-            .filter(|other| other.spec.value_micros < dear.spec.value_micros);
+        let cheap =
+            cluster.fillers().values().filter(|other| other.value_micros() < dear.value_micros());
         let one = cheap.flat_map(|other| cluster.instances_of(other)).find(|one| {
             let node = cluster.nodes().get(one.tasks[0].node).expect("the fabric never changes");
             let will_do = node.schedulable()

@@ -1,11 +1,12 @@
 //! Generates random filler operations and readiness probe results. `checks/serving.rs` checks the outcomes.
 
 use rowen_state::{
-    CachedFile, Cluster, Command, Feature, Filler, FillerEdit, FillerSpec, Patience, Serving,
+    Autoscale, CachedFile, Cluster, Command, Engine, Feature, Filler, FillerEdit, FillerSpec,
+    Patience, Serve, Serving,
 };
 
 use crate::{
-    workload::queues,
+    workload::{hosting::MODEL, queues},
     world::{rng::Rng, setup},
 };
 
@@ -29,25 +30,34 @@ pub(crate) fn draw(cluster: &Cluster, rng: &mut Rng) -> Command {
             spec.min_instances = rng.between(0, spec.max_instances.into()) as u32;
         }
         spec.serving = Box::new(serving(cluster, rng));
+        // Engine keys are derived from the secret, which only simulations with hosted models have.
+        if cluster.market().secret.is_some() && spec.readiness.is_some() && rng.chance(80) {
+            *spec.serving.serve = Some(serve(rng));
+        }
         return Command::DeployFiller(spec);
     };
     let program = rng
         .pick(&["serve", "serve2", "serve3", "serve4", TYPO, DEAF])
         .expect("the list is not empty");
     let next = FillerSpec { command: vec![program.into()], ..(*filler.spec).clone() };
-    let edit = match rng.between(0, 9) {
+    let edit = match rng.between(0, 10) {
         0..=3 => return Command::DeployFiller(next),
         4 | 5 => FillerEdit::Canary(Box::new(next)),
         6 => FillerEdit::Promote,
         7 => FillerEdit::Rollback,
+        8 if cluster.has(Feature::SafeRollouts) => FillerEdit::Restart,
         _ => FillerEdit::Scale { max: rng.between(1, 6) as u32, min: None },
     };
     Command::ChangeFiller { filler: filler.id, edit }
 }
 
+fn serve(rng: &mut Rng) -> Serve {
+    let autoscale = rng.chance(60).then(|| Autoscale { idle_ms: rng.between(5_000, 120_000) });
+    Serve { model: MODEL.into(), engine: Engine::Vllm, autoscale, concurrency: 4, tenant: None }
+}
+
 fn serving(cluster: &Cluster, rng: &mut Rng) -> Serving {
-    let file =
-        CachedFile { from: "/models/m".into(), name: "m".into(), size_bytes: None, sha256: None };
+    let file = CachedFile { from: "/models/m".into(), name: "m".into(), ..CachedFile::default() };
     let has_queue = !cluster.queues().is_empty() && rng.chance(30);
     Serving {
         labels: if rng.chance(15) { vec![queues::in_the_east()] } else { Vec::new() },

@@ -53,8 +53,11 @@ impl World {
         let dear = self.plain_filler("dear", 9_000_000, (1, 1));
         self.begin(Command::DeployFiller(dear));
         self.go_on_for(SLOW_S * 1_000).await;
-        self.cut_minimum(FillerSpec { min_instances: 100, command: vec![DEAF.into()], ..cheap })
-            .await;
+        // During a trial, the minimum of the last working revision applies, so it must be raised first.
+        let cheap = FillerSpec { min_instances: 100, ..cheap };
+        self.begin(Command::DeployFiller(cheap.clone()));
+        self.go_on_for(PLANNED_MS).await;
+        self.cut_minimum(FillerSpec { command: vec![DEAF.into()], ..cheap }).await;
 
         for (name, cpus) in nodes {
             let mut spec =
@@ -101,8 +104,7 @@ impl World {
         let file = CachedFile {
             from: "/models/left".into(),
             name: "left".into(),
-            size_bytes: None,
-            sha256: None,
+            ..CachedFile::default()
         };
         let mut next = self.plain_filler("next", 9_000_000, (1, 1));
         (next.serving.cache, next.notice_ms, next.withdraw_ms, next.warm_up_ms) =

@@ -228,7 +228,7 @@ fn from_agent(message: ToLeader, machine: MachineAt, gpus: u32, node: String) ->
             })
         }
         ToLeader::Heartbeat { seq, generation } => {
-            agent_message::Kind::Heartbeat(v1::Heartbeat { seq, generation, measured: Vec::new() })
+            agent_message::Kind::Heartbeat(v1::Heartbeat { seq, generation, ..Default::default() })
         }
         ToLeader::Report { seq, tasks } => {
             let tasks = tasks.into_iter().map(report).collect();
