@@ -4,4 +4,5 @@
 //! everyday commands. The command-line crate depends on this crate, never the reverse.
 
 pub mod bench;
+pub mod load;
 pub mod sim;

@@ -1,7 +1,7 @@
 //! Tests how much idle GPU time fillers use for serving, on demand traces small enough to verify by hand.
 
 use rowen_experiment::Report;
-use rowen_lab::sim::{Demand, Kind, Story, run_harvest, run_story};
+use rowen_lab::sim::{Demand, Kind, Requests, Story, run_harvest, run_story};
 
 fn play(gpus: u32, busy: Vec<u32>, warm_up_s: u64, settle_s: u64) -> Report {
     let demand = Demand { name: "vc".into(), gpus, busy };
@@ -72,4 +72,20 @@ fn a_fleet_is_full_between_its_runs_and_no_run_waits() {
     assert!((30.0..50.0).contains(&in_use("without")), "{}", report.json());
     assert!(in_use("with") > 97.0, "{}", report.json());
     assert_eq!(figure(&report, "reserved_start_delay"), (0.01, Some(0.01)), "to plan it");
+}
+
+/// Requests arrive in one hour of every four, so an autoscaled filler releases its GPUs in the other three.
+#[test]
+fn autoscaling_follows_the_requests() {
+    let demand = Demand { name: "vc".into(), gpus: 16, busy: vec![0; 720] };
+    let kind = Kind { warm_up_ms: 60_000, settle_ms: 0, notice_ms: 30_000 };
+    let tokens = (0..240).map(|minute| u64::from((60..120).contains(&minute))).collect();
+    let requests = Requests { name: "r".into(), tokens };
+    let report = run_harvest(&[demand], &[kind], &[requests], &|_| {});
+    assert_eq!(report.failures, Some(Vec::new()));
+    assert_eq!(figure(&report, "load_served_soon"), (25.0, Some(25.0)));
+    let used = figure(&report, "autoscaled_harvested").0;
+    assert!((24.0..31.0).contains(&used), "{}", report.json());
+    let soon = figure(&report, "autoscaled_served_soon").0;
+    assert!(soon > 0.0 && soon < 100.0, "requests wait for the warm-up: {}", report.json());
 }

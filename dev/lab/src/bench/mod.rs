@@ -10,6 +10,7 @@ mod etcd;
 mod failover;
 mod faults;
 mod folder;
+mod gateway;
 mod hostile;
 mod jobs;
 mod leases;
@@ -77,6 +78,11 @@ enum What {
     /// Check that memory, disk usage and latency remain stable on three replicas under steady load.
     #[command(after_help = "Example:\n  rowen bench soak --minutes 60")]
     Soak(soak::Args),
+    /// Measure the inference gateway's overhead, fault isolation and limits.
+    ///
+    /// The overhead is compared with that of nginx, smg and vllm-router. With --enforce, all three must be installed.
+    #[command(after_help = "Example:\n  rowen bench gateway --parts compare --rounds 3")]
+    Gateway(gateway::Args),
 }
 
 /// Measures what was asked for.
@@ -99,6 +105,9 @@ pub async fn run(args: Args) -> Result<ExitCode> {
         What::Leases(args) => report(&args.common, async |_| leases::measure(&args)).await,
         What::Hostile(args) => {
             report(&args.common, async |at| hostile::measure(&args, at).await).await
+        }
+        What::Gateway(args) => {
+            report(&args.common, async |at| gateway::measure(&args, at).await).await
         }
         What::Jobs(args) => report(&args.common, async |at| jobs::measure(&args, at).await).await,
         What::Disk(args) => report(&args.common, async |at| disk::measure(&args, at).await).await,

@@ -7,7 +7,7 @@
 //! The result is compared with the optimum given perfect knowledge of the future ([`Demand::best_gpu_ms`]), and with
 //! fillers without a planner ([`first_fit`]), which may use either all idle GPUs or a fixed number.
 //!
-//! [`requests`] estimates how many inference requests the fillers could serve.
+//! [`traffic`] estimates how many inference requests the fillers could serve.
 
 mod buyer;
 mod demand;
@@ -15,6 +15,7 @@ mod first_fit;
 mod requests;
 mod served;
 mod story;
+mod traffic;
 
 use std::{collections::BTreeSet, num::NonZeroUsize, thread};
 
@@ -124,7 +125,7 @@ pub fn run_harvest(
             let served_gpu_ms = by_minute(of(at));
             for requests in requests {
                 report = report.case(&kind.case(&format!("all requests={}", requests.name)));
-                report = hosted(report, requests, &served_gpu_ms);
+                report = hosted(report, requests, demands, *kind, &served_gpu_ms);
             }
         }
         for (quota, all) in QUOTAS.iter().zip(greedy) {
@@ -143,8 +144,8 @@ impl Play<'_> {
         let gpus = self.demand.gpus;
         let each = (1..=NODE_GPUS).rev().find(|each| gpus.is_multiple_of(*each)).unwrap_or(1);
         let mut world = World::new(uniform_fabric(gpus / each, each), PACE);
-        if let Some(Kind { warm_up_ms, settle_ms, notice_ms }) = self.kind {
-            world.deploy(0, FillerSpec { warm_up_ms, settle_ms, ..filler(notice_ms) });
+        if let Some(kind) = self.kind {
+            world.deploy(0, kind.filler());
         }
         if hosts {
             world.note_served();
@@ -185,6 +186,11 @@ impl Outcome {
 }
 
 impl Kind {
+    fn filler(self) -> FillerSpec {
+        let Kind { warm_up_ms, settle_ms, notice_ms } = self;
+        FillerSpec { warm_up_ms, settle_ms, ..filler(notice_ms) }
+    }
+
     fn case(self, cluster: &str) -> String {
         let (warm_up_s, settle_s) = (self.warm_up_ms / 1_000, self.settle_ms / 1_000);
         let settle = if settle_s > 0 { format!(" settle={settle_s}s") } else { String::new() };
@@ -240,13 +246,24 @@ fn by_minute<'o>(outcomes: impl Iterator<Item = &'o Outcome>) -> Vec<u64> {
     served_gpu_ms
 }
 
-/// Adds how much may be asked of the GPUs that serve, beside the same number of GPUs that are always there.
-fn hosted(report: ReportMaker, requests: &Requests, served_gpu_ms: &[u64]) -> ReportMaker {
-    let minutes = served_gpu_ms.len();
-    let mean_ms = served_gpu_ms.iter().sum::<u64>() / minutes.max(1) as u64;
-    let load = |served_gpu_ms: &[u64]| requests.load_percent(served_gpu_ms) as f64;
-    let steady = load(&vec![mean_ms; minutes]);
-    report.figure("load_served_soon", load(served_gpu_ms), "%").beside("steady GPUs", steady)
+/// Adds the sustainable load, compared with the same number of GPUs that are always available, and the result of serving
+/// that load with autoscaling.
+fn hosted(
+    report: ReportMaker,
+    requests: &Requests,
+    demands: &[Demand],
+    kind: Kind,
+    served_gpu_ms: &[u64],
+) -> ReportMaker {
+    let load = traffic::sustainable_percent(requests, served_gpu_ms);
+    let steady = traffic::sustainable_percent(requests, &vec![1; served_gpu_ms.len()]);
+    let autoscaled = traffic::autoscaled(requests, demands, served_gpu_ms, kind.filler(), load);
+    report
+        .figure("load_served_soon", load as f64, "%")
+        .beside("steady GPUs", steady as f64)
+        .figure("autoscaled_served_soon", autoscaled.soon_percent, "%")
+        .figure("autoscaled_harvested", autoscaled.used_percent, "%")
+        .failures(autoscaled.failures)
 }
 
 /// What fillers did on all clusters.

@@ -7,6 +7,7 @@
 mod back_test;
 mod curve;
 mod draws;
+pub mod engine;
 mod frag;
 mod guarantees;
 mod harvest;

@@ -12,6 +12,7 @@ use rowen_state::usual_settle_ms;
 use rowen_terminal::{Printable, line, note};
 use rowen_topology::FabricRecord;
 
+use super::engine;
 use super::read::{jobs_in, published, stem, text, trace};
 use crate::bench::{self, KueueArgs};
 use crate::sim::{
@@ -62,6 +63,12 @@ pub enum Verb {
     /// Run Kueue's scalability workload on three real replicas, in real time.
     #[command(after_help = "Example:\n  rowen sim kueue generator.yaml --speed 10")]
     Kueue(Box<KueueArgs>),
+    /// Run a simulated inference engine that implements vLLM's API.
+    ///
+    /// The engine needs no model or GPU, and its answers are meaningless but deterministic. Use it as the command of a
+    /// filler to try the gateway. If ROWEN_API_KEY is set, clients must send that key.
+    #[command(after_help = "Example:\n  rowen sim engine --port 8000 --token-interval-ms 20")]
+    Engine(engine::Args),
 }
 
 /// Options for reading traces.
@@ -206,7 +213,8 @@ pub struct HarvestArgs {
     notice: u64,
     /// Request trace for the fillers' models, in Azure's CSV or Mooncake's JSON Lines format (repeatable).
     ///
-    /// The trace is replayed in a loop, and the report shows how many requests are served immediately.
+    /// The trace is replayed in a loop, and the gateway's routing code assigns its requests to instances. The report
+    /// shows the highest load at which 99% of them wait at most a minute, and the effect of autoscaling at that load.
     #[arg(long, value_name = "FILE", conflicts_with = "story")]
     requests: Vec<PathBuf>,
     #[command(flatten)]
@@ -252,6 +260,7 @@ pub async fn run(verb: Verb, readers: Readers) -> Result<ExitCode> {
         Verb::Harvest(args) => (harvest(&args)?, args.show),
         Verb::Replay(args) => (replay(&args, readers)?, args.show),
         Verb::Kueue(args) => return bench::kueue(*args).await,
+        Verb::Engine(args) => return engine::run(args).await,
     };
     let seconds = begun.elapsed().as_secs_f64();
     line(&Printable::document(&if show.json { report.json() } else { table(&report) }))?;

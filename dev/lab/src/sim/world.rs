@@ -262,10 +262,15 @@ impl World {
 
     /// Runs for this long.
     pub fn run_for(&mut self, ms: u64) {
+        self.advance_to(ms);
+        self.close();
+    }
+
+    /// Handles all events up to this time after the start, without verifying the state.
+    pub(crate) fn advance_to(&mut self, ms: u64) {
         let end_ms = self.start_ms + ms;
         while self.events.next_ms().is_some_and(|next_ms| next_ms <= end_ms) && self.step() {}
         self.now_ms = end_ms;
-        self.close();
     }
 
     /// Brings the meters up to the last instant.
@@ -316,6 +321,18 @@ impl World {
     pub fn served_gpu_ms(&self) -> u64 {
         let live = self.tasks.iter().map(|(key, task)| self.served_by(*key, task));
         self.served_gpu_ms + live.sum::<u64>()
+    }
+
+    /// The IDs of the instances that have warmed up, each with the time until its SIGTERM if it is stopping.
+    pub(crate) fn warm_instances(&self) -> impl Iterator<Item = (u64, Option<u64>)> {
+        let warm = self.tasks.iter().filter(|(key, task)| self.served_by(**key, task) > 0);
+        warm.filter_map(|((id, _), _)| {
+            let stop = self.cluster().allocations().get(*id)?.stop;
+            Some((
+                id.0,
+                stop.map(|stop| (stop.since_ms + stop.withdraw_ms).saturating_sub(self.now_ms)),
+            ))
+        })
     }
 
     fn served_by(&self, (id, _): TaskKey, task: &Task) -> u64 {

@@ -254,6 +254,7 @@ impl Shell {
             self.send(agent_message::Kind::Heartbeat(v1::Heartbeat {
                 seq,
                 generation,
+                has_private_files: false,
                 measured: Vec::new(),
             }));
         }

@@ -1,11 +1,4 @@
-//! Estimates how many inference requests the fillers' GPUs could serve. A request trace is repeated for the duration of
-//! the cluster simulation.
-//!
-//! A request's cost is its number of input and output tokens. All serving GPUs process the oldest requests first. The
-//! result is independent of GPU speed: it is the fraction of mean capacity that can be requested while requests almost
-//! never wait.
-
-use std::collections::{BTreeMap, VecDeque};
+//! Reads traces of inference requests, and sums their input and output tokens for each minute.
 
 use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
 use rowen_text::{Row, Table, TableError, is_fence};
@@ -15,8 +8,6 @@ use serde_json::Value;
 const MINUTE_MS: u64 = 60_000;
 /// A trace is no longer than a year, in minutes.
 const MINUTES: u64 = 366 * 24 * 60;
-/// Requests "hardly ever wait" when 99 % of the work is done so soon after the minute in which it came.
-const SOON_MS: u64 = MINUTE_MS;
 
 /// The tokens that are asked for in each minute.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -162,52 +153,6 @@ fn of_json(line: u64, text: &str) -> Result<(u64, u64), RequestsError> {
     Ok((at_ms, read + written))
 }
 
-impl Requests {
-    /// The most that may be asked for, in percent of the mean of `served_gpu_ms`, which is the GPU time that serves
-    /// in each minute.
-    pub(super) fn load_percent(&self, served_gpu_ms: &[u64]) -> u64 {
-        let loads: Vec<u64> = (1..=100).collect();
-        let soon = |load: &u64| self.wait_p99_ms(served_gpu_ms, *load) <= SOON_MS;
-        loads.partition_point(soon) as u64
-    }
-
-    /// How long 99 % of the work waits at most, in whole minutes.
-    fn wait_p99_ms(&self, served_gpu_ms: &[u64], load_percent: u64) -> u64 {
-        let tokens = self.tokens.iter().cycle().take(served_gpu_ms.len());
-        let tokens = tokens.map(|tokens| u128::from(*tokens));
-        let all_tokens = tokens.clone().sum::<u128>().max(1);
-        let all_gpu_ms: u128 = served_gpu_ms.iter().map(|gpu_ms| u128::from(*gpu_ms)).sum();
-        let work_ms = |tokens: u128| {
-            (tokens * all_gpu_ms * u128::from(load_percent) / (100 * all_tokens)) as u64
-        };
-        let mut queue = VecDeque::new();
-        let mut by_wait = BTreeMap::<u64, u64>::new(); // minutes, GPU time
-        for (minute, (tokens, served_ms)) in (0..).zip(tokens.zip(served_gpu_ms)) {
-            queue.push_back((minute, work_ms(tokens)));
-            let mut left_ms = *served_ms;
-            while let Some((came, work_ms)) = queue.front_mut().filter(|_| left_ms > 0) {
-                let done_ms = left_ms.min(*work_ms);
-                *by_wait.entry(minute - *came).or_default() += done_ms;
-                left_ms -= done_ms;
-                *work_ms -= done_ms;
-                if *work_ms == 0 {
-                    queue.pop_front();
-                }
-            }
-        }
-        for (came, work_ms) in queue {
-            *by_wait.entry(served_gpu_ms.len() as u64 - came).or_default() += work_ms;
-        }
-        let all_ms = by_wait.values().sum::<u64>();
-        let mut longer_ms = 0;
-        let p99 = by_wait.iter().rev().find(|(_, work_ms)| {
-            longer_ms += **work_ms;
-            longer_ms > all_ms / 100
-        });
-        p99.map_or(0, |(minutes, _)| minutes * MINUTE_MS)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -285,19 +230,5 @@ mod tests {
         assert_eq!(tokens(csv), [4_810, 4_808]);
         let json = r#"{"timestamp": 0.5, "input_length": 4808.0, "output_length": 2}"#;
         assert_eq!(tokens(json), [4_810]);
-    }
-
-    /// All of the work comes in every second minute.
-    #[test]
-    fn what_comes_while_little_serves_waits() {
-        let requests = Requests { name: "r".into(), tokens: vec![10, 0] };
-        let wait_ms = |served: &[u64]| requests.wait_p99_ms(served, 70);
-        assert_eq!([wait_ms(&[500, 500]), wait_ms(&[1_000, 0])], [60_000, 0]);
-        assert_eq!([wait_ms(&[0, 1_000]), wait_ms(&[0, 0])], [60_000, 0]);
-        let steady = vec![500; 600];
-        assert_eq!(requests.load_percent(&steady), 100, "half of it a minute later");
-        // In one hour of ten no GPU serves.
-        let pauses: Vec<u64> = (0..600).map(|minute| u64::from(minute < 540) * 500).collect();
-        assert_eq!(requests.load_percent(&pauses), 0, "a tenth of the work waits for an hour");
     }
 }

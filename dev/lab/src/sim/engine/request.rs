@@ -1,0 +1,145 @@
+//! Parses the simulated engine's requests and converts their prompts to tokens. Unknown fields are ignored.
+
+use serde::{Deserialize, Deserializer};
+use serde_json::Value;
+
+use super::tokens::{chat, tokenize};
+
+/// The longest sequence of input and output tokens.
+pub(super) const CONTEXT_TOKENS: usize = 131_072;
+
+/// An API that generates text.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Api {
+    Chat,
+    Completions,
+    Responses,
+    Messages,
+}
+
+/// The fields of all routes.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Request {
+    pub(super) model: Option<String>,
+    messages: Value,
+    prompt: Value,
+    input: Value,
+    #[serde(alias = "instructions")]
+    system: Value,
+    /// `Some(None)` is an explicit `null`, which removes the default limit of completions.
+    #[serde(deserialize_with = "present")]
+    max_tokens: Option<Option<usize>>,
+    #[serde(alias = "max_output_tokens")]
+    max_completion_tokens: Option<usize>,
+    pub(super) stream: Option<bool>,
+    pub(super) stream_options: Option<StreamOptions>,
+    pub(super) return_token_ids: Option<bool>,
+    pub(super) cache_salt: Option<String>,
+    pub(super) sim: Behavior,
+}
+
+#[derive(Clone, Copy, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct StreamOptions {
+    pub(super) include_usage: bool,
+    pub(super) continuous_usage_stats: bool,
+}
+
+/// The `sim` field, with which a request changes the engine's behavior for its own answer.
+#[derive(Clone, Copy, Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct Behavior {
+    pub(super) token_interval_ms: Option<u32>,
+    pub(super) fault: Option<Fault>,
+    /// The number of tokens that a stream delivers before the fault.
+    pub(super) after_tokens: usize,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Fault {
+    /// Sends nothing more, and keeps the connection open.
+    Hang,
+    /// Sends half of an event, and then hangs.
+    HalfEvent,
+    /// Ends the body early, without an error.
+    Cut,
+}
+
+fn present<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Option<usize>>, D::Error> {
+    Option::deserialize(from).map(Some)
+}
+
+impl Request {
+    /// Returns the limit on output tokens, if there is one.
+    pub(super) fn limit(&self, api: Api) -> Option<usize> {
+        let default = (api == Api::Completions).then_some(16);
+        self.max_completion_tokens.or(self.max_tokens.unwrap_or(default))
+    }
+
+    pub(super) fn prompt(&self, api: Api) -> Result<Vec<u32>, String> {
+        let messages = match api {
+            Api::Completions => {
+                return match <[_; 1]>::try_from(sequences("prompt", &self.prompt)?) {
+                    Ok([prompt]) => Ok(prompt),
+                    Err(_) => {
+                        Err("prompt: the simulated engine accepts one prompt per request".into())
+                    }
+                };
+            }
+            Api::Responses => &self.input,
+            Api::Chat | Api::Messages => &self.messages,
+        };
+        let mut texts = Vec::new();
+        if !self.system.is_null() {
+            texts.push(("system", text(&self.system)));
+        }
+        match messages {
+            Value::String(input) if api == Api::Responses => texts.push(("user", input.clone())),
+            Value::Array(all) if !all.is_empty() => texts.extend(all.iter().map(|message| {
+                (message["role"].as_str().unwrap_or("tool"), text(&message["content"]))
+            })),
+            _ if api == Api::Responses => return Err("input: expected a string or a list".into()),
+            _ => return Err("messages: expected a list with at least one message".into()),
+        }
+        Ok(chat(texts.iter().map(|(role, text)| (*role, text.as_str()))))
+    }
+
+    /// Returns the tokens that `/tokenize` is asked for.
+    pub(super) fn tokens(&self) -> Result<Vec<u32>, String> {
+        self.prompt(if self.messages.is_null() { Api::Completions } else { Api::Chat })
+    }
+
+    /// Returns the inputs of an embeddings request.
+    pub(super) fn inputs(&self) -> Result<Vec<Vec<u32>>, String> {
+        sequences("input", &self.input)
+    }
+}
+
+/// Returns the text of a message's content, which is a string or a list of parts.
+fn text(content: &Value) -> String {
+    match content {
+        Value::String(text) => text.clone(),
+        Value::Array(parts) => {
+            parts.iter().filter_map(|part| part["text"].as_str()).collect::<Vec<_>>().join(" ")
+        }
+        _ => String::new(),
+    }
+}
+
+/// Reads a string, a list of token IDs, or a list of either.
+fn sequences(field: &str, value: &Value) -> Result<Vec<Vec<u32>>, String> {
+    let one = |value: &Value| match value {
+        Value::String(text) => Some(tokenize(text).collect::<Vec<_>>()),
+        Value::Array(ids) => ids.iter().map(|id| u32::try_from(id.as_u64()?).ok()).collect(),
+        _ => None,
+    };
+    let all = match one(value) {
+        Some(ids) => Some(vec![ids]),
+        None => value.as_array().and_then(|all| all.iter().map(one).collect()),
+    };
+    all.filter(|all| all.iter().all(|ids| !ids.is_empty())).ok_or_else(|| {
+        format!("{field}: expected text or a list of token IDs, and not an empty one")
+    })
+}
