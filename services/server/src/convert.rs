@@ -9,6 +9,7 @@ mod control;
 mod fabric;
 mod filler;
 mod health;
+mod hosting;
 mod job;
 mod lease_access;
 mod market;
@@ -25,7 +26,7 @@ pub use queue::{queue_spec_from_proto, queue_spec_to_proto};
 pub use rowen_convert::{condition_from_proto, filler_spec_from_proto, job_spec_from_proto};
 
 pub(crate) use access::{binding_to_proto, token_to_proto, witness_request, witnessed_from_proto};
-pub(crate) use agent::{Wishes, checkpoint, node_report, secrets_of, task_report};
+pub(crate) use agent::{Wishes, checkpoint, is_for_buyer, node_report, secrets_of, task_report};
 pub(crate) use calendar::{
     check_inventory_request, inventory_to_proto, reservation_spec_from_proto, reservation_to_proto,
 };
@@ -34,11 +35,15 @@ pub(crate) use cluster::{
 };
 pub(crate) use control::{change_from_proto, usage_to_proto};
 pub(crate) use fabric::fabric_from_proto;
-pub(crate) use filler::{filler_to_proto, instance_state};
+pub(crate) use filler::{endpoint, filler_to_proto, instance_state};
 pub(crate) use health::{gpu_reports, health_to_proto, part_reports};
+pub(crate) use hosting::{
+    budget_to_proto, key_change_from_proto, key_to_proto, limits_from_proto, limits_to_proto,
+    report_from_proto, token_price_from_proto, token_price_to_proto,
+};
 pub(crate) use job::job_to_proto;
 pub(crate) use market::{
-    buyer_to_proto, changed_rules, host_key, invoice_to_proto, lease_to_proto, leased_nodes,
+    buyer_to_proto, changed_rules, host_key, invoice_to_proto, lease_to_proto, leased_nodes, money,
     price_from_proto, price_to_proto, rules_to_proto,
 };
 pub(crate) use node::{node_to_proto, occupancy};

@@ -21,7 +21,10 @@ use rowen_raft::task;
 use tonic::service::Routes;
 use tonic_health::{ServingStatus, server::HealthReporter};
 
-use crate::{consensus::membership_check, maintenance::Upkeep, server::Server};
+use crate::{
+    consensus::membership_check, hosting::gateways::Gateways, lock, maintenance::Upkeep,
+    server::Server,
+};
 
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 /// How often the replica checks whether it is ready.
@@ -58,6 +61,8 @@ async fn scraped(State(server): State<Arc<Server>>) -> Response {
             is_ready: server.unready.borrow().is_none(),
             disagreements: server.disagreements.load(Relaxed),
             failed_commands: server.failed_commands.load(Relaxed),
+            gateways: lock(&server.gateways).as_ref().map_or(0, Gateways::count),
+            token_reports: server.token_reports.load(Relaxed),
             upkeep: Upkeep::of(&server, &view),
         };
         metrics::text(&view, &server.replica.metrics(), &own)

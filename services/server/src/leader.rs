@@ -1,5 +1,5 @@
-//! The leader's loop, which runs the planner, sends nodes their desired state, detects unreachable nodes and advances
-//! the cluster clock.
+//! The leader's loop, which runs the planner, sends nodes their desired state, detects unreachable nodes, scales
+//! served fillers and advances the cluster clock.
 //!
 //! The loop owns all leader-only state. A replica discards that state when it loses leadership, and the next leader
 //! rebuilds it from the replicated state.
@@ -19,7 +19,7 @@ use std::{
 
 use rowen_planted::{Bug, planted};
 use rowen_raft::task;
-use rowen_state::{Cluster, Command, Effect, NodeId, Rejected, Replan, Reply, Timing};
+use rowen_state::{Cluster, Command, Effect, Hosting, NodeId, Rejected, Replan, Reply, Timing};
 use tokio::{
     sync::{mpsc, oneshot},
     task::JoinHandle,
@@ -31,11 +31,13 @@ use crate::{
     consensus::{members, state_hashes, state_machine::Pending, timing, versions},
     convert,
     core::Planner,
+    hosting::gateways::Gateways,
     leader::{
         clock::{Pace, boot_ms},
         liveness::Watch,
         push_filter::PushFilter,
     },
+    lock,
     server::{Done, Server},
 };
 
@@ -86,6 +88,8 @@ pub(crate) async fn run(server: Arc<Server>, mut renewals: mpsc::Receiver<Renewa
             pace.led(server.clock.now_ms(), boot_ms());
             server.clock.stop();
             server.sessions.close();
+            *lock(&server.gateways) = None;
+            lock(&server.key_secrets).expire(u64::MAX);
             tracing::info!(term = state.term, "this replica is no longer the leader");
             if ended.is_break() {
                 return;
@@ -123,6 +127,8 @@ struct Term {
     replan: Replan,
     ticking: Option<JoinHandle<()>>,
     ticked: Instant,
+    /// Logs a decision of the autoscaler.
+    scaling: Option<JoinHandle<()>>,
     push_filter: PushFilter,
 }
 
@@ -136,6 +142,7 @@ impl Term {
         let now = Instant::now();
         let fence = server.fence(number);
         server.sessions.open(fence);
+        *lock(&server.gateways) = Some(Gateways::default());
         Term {
             server,
             number,
@@ -151,6 +158,7 @@ impl Term {
             replan: Replan::All,
             ticking: None,
             ticked: now,
+            scaling: None,
             push_filter: PushFilter::default(),
         }
     }
@@ -288,6 +296,8 @@ impl Term {
         for command in self.watch.due(&view, boot_ms()) {
             self.propose(command);
         }
+        self.scale(&view);
+        lock(&self.server.key_secrets).expire(boot_ms());
         // Other entries move the clock too, but only a tick ends jobs that have reached their time limits.
         // Buyers are credited for a gap in the log that exceeds the node lease, so ticks must come sooner than that.
         let timing = self.server.timing();
@@ -309,6 +319,18 @@ impl Term {
                 timing::begin(&server).await;
                 state_hashes::compare(&server).await
             }));
+        }
+    }
+
+    /// Logs the instance counts that the demand at gateways requires. A decision that is lost is made again.
+    fn scale(&mut self, view: &Cluster) {
+        if !self.scaling.as_ref().is_none_or(JoinHandle::is_finished) {
+            return;
+        }
+        let scalings =
+            lock(&self.server.gateways).as_mut().map(|all| all.scalings(view, boot_ms()));
+        if let Some(scalings) = scalings.filter(|scalings| !scalings.is_empty()) {
+            self.scaling = Some(self.propose(Hosting::Scale(scalings).into()));
         }
     }
 

@@ -12,6 +12,7 @@ mod consensus;
 pub mod convert;
 mod core;
 mod hooks;
+mod hosting;
 mod http;
 mod idempotency;
 mod leader;

@@ -3,7 +3,7 @@
 
 use std::{
     net::{IpAddr, Ipv4Addr},
-    sync::{Arc, OnceLock, atomic::AtomicU64},
+    sync::{Arc, Mutex, OnceLock, atomic::AtomicU64},
 };
 
 use futures::Stream;
@@ -70,6 +70,9 @@ impl RunningReplica {
             feed,
             clock: Clock::default(),
             sessions: Sessions::default(),
+            gateways: Mutex::default(),
+            key_secrets: Mutex::default(),
+            token_reports: AtomicU64::new(0),
             audit: AuditOutbox::default(),
             limits: Arc::default(),
             sign_in,

@@ -1,7 +1,7 @@
 //! [`Server`] holds the state shared by all parts of a running replica. It proposes commands to the log and reads the
 //! cluster state; `versions.rs` and `read.rs` extend these two functions.
 
-use std::sync::{Arc, OnceLock, atomic::AtomicU64};
+use std::sync::{Arc, Mutex, OnceLock, atomic::AtomicU64};
 
 use rowen_api::{LEADER_KEY, REASON_KEY};
 use rowen_planted::{Bug, planted};
@@ -20,6 +20,7 @@ use crate::{
     config::{Config, Timing},
     consensus::{peers::Peers, state_machine::Feed},
     core::Answer,
+    hosting::{gateways::Gateways, key_secrets::KeySecrets},
     idempotency,
     leader::{agents::Sessions, clock::Clock},
 };
@@ -31,6 +32,11 @@ pub(crate) struct Server {
     pub(crate) feed: Feed,
     pub(crate) clock: Clock,
     pub(crate) sessions: Sessions,
+    /// `None` unless this replica is the leader.
+    pub(crate) gateways: Mutex<Option<Gateways>>,
+    pub(crate) key_secrets: Mutex<KeySecrets>,
+    /// The number of usage reports that this replica has committed for gateways.
+    pub(crate) token_reports: AtomicU64,
     pub(crate) peers: Peers,
     pub(crate) audit: AuditOutbox,
     pub(crate) limits: Arc<Limits>,

@@ -7,9 +7,11 @@ mod calendar;
 mod cluster;
 mod fabric;
 mod filler;
+mod gateway;
 pub(crate) mod job;
 mod logs;
 mod market;
+mod model;
 mod node;
 mod queue;
 mod replica;
@@ -29,6 +31,8 @@ pub(crate) const OPEN_BYTES: usize = 4 << 10;
 const LOGIN_BYTES: usize = 32 << 10;
 /// A fabric of 16,384 nodes is larger than tonic's 4 MiB.
 const FABRIC_BYTES: usize = 32 << 20;
+/// A gateway's exchange can list 100,000 buckets.
+const GATEWAY_BYTES: usize = 16 << 20;
 
 /// Adds all services of Rowen. `serve.rs` adds those of Raft, for health checks, and for reflection.
 pub(crate) fn add(routes: Routes, server: &Arc<Server>, agents: AgentApi) -> Routes {
@@ -36,8 +40,9 @@ pub(crate) fn add(routes: Routes, server: &Arc<Server>, agents: AgentApi) -> Rou
         access_service_server::AccessServiceServer, agent_service_server::AgentServiceServer,
         calendar_service_server::CalendarServiceServer,
         cluster_service_server::ClusterServiceServer, fabric_service_server::FabricServiceServer,
-        filler_service_server::FillerServiceServer, job_service_server::JobServiceServer,
-        market_service_server::MarketServiceServer, node_service_server::NodeServiceServer,
+        filler_service_server::FillerServiceServer, gateway_service_server::GatewayServiceServer,
+        job_service_server::JobServiceServer, market_service_server::MarketServiceServer,
+        model_service_server::ModelServiceServer, node_service_server::NodeServiceServer,
         queue_service_server::QueueServiceServer, replica_service_server::ReplicaServiceServer,
     };
     let fabric = FabricServiceServer::new(fabric::FabricApi(server.clone()))
@@ -45,6 +50,8 @@ pub(crate) fn add(routes: Routes, server: &Arc<Server>, agents: AgentApi) -> Rou
         .max_encoding_message_size(FABRIC_BYTES);
     let access = AccessServiceServer::new(access::AccessApi(server.clone()))
         .max_decoding_message_size(LOGIN_BYTES);
+    let gateways = GatewayServiceServer::new(gateway::GatewayApi(server.clone()))
+        .max_decoding_message_size(GATEWAY_BYTES);
     routes
         .add_service(access)
         .add_service(AgentServiceServer::new(agents))
@@ -52,8 +59,10 @@ pub(crate) fn add(routes: Routes, server: &Arc<Server>, agents: AgentApi) -> Rou
         .add_service(ClusterServiceServer::new(cluster::ClusterApi(server.clone())))
         .add_service(fabric)
         .add_service(FillerServiceServer::new(filler::FillerApi(server.clone())))
+        .add_service(gateways)
         .add_service(JobServiceServer::new(job::JobApi(server.clone())))
         .add_service(MarketServiceServer::new(market::MarketApi(server.clone())))
+        .add_service(ModelServiceServer::new(model::ModelApi(server.clone())))
         .add_service(NodeServiceServer::new(node::NodeApi(server.clone())))
         .add_service(QueueServiceServer::new(queue::QueueApi(server.clone())))
         .add_service(ReplicaServiceServer::with_interceptor(

@@ -15,7 +15,7 @@ use crate::{
         Principal, Proof,
         Right::{
             self, Buy, Join, Operate, PlanJobs, ReadAudit, ReadCluster, ReadJobs, ReadMarket,
-            ReadUsage, Replicate, Report, SubmitJobs,
+            ReadUsage, Replicate, Report, ServeModels, SubmitJobs,
         },
         Scope, valid_token,
     },
@@ -38,6 +38,7 @@ pub(super) const TENANT: &[Right] = &[ReadJobs, PlanJobs, SubmitJobs];
 /// For every caller on the machine of a replica that runs without certificates.
 const LOCAL: &[Right] = &[
     Report,
+    ServeModels,
     Replicate,
     Join,
     ReadJobs,
@@ -165,7 +166,9 @@ fn identify(
     let scope = match identity.role {
         rowen_tls::Role::Agent => Scope::Node(identity.name.clone()),
         rowen_tls::Role::Tenant => Scope::Tenant(identity.name.clone()),
-        rowen_tls::Role::Replica | rowen_tls::Role::Operator => Scope::All,
+        rowen_tls::Role::Replica | rowen_tls::Role::Operator | rowen_tls::Role::Gateway => {
+            Scope::All
+        }
     };
     let found = principal(name, rights_of_certificate(identity.role), scope, proof);
     let is_operator = identity.role == rowen_tls::Role::Operator;
@@ -186,6 +189,7 @@ fn rights_of_certificate(role: rowen_tls::Role) -> &'static [Right] {
         rowen_tls::Role::Agent => &[Report],
         rowen_tls::Role::Operator => OPERATOR,
         rowen_tls::Role::Tenant => TENANT,
+        rowen_tls::Role::Gateway => &[ServeModels],
     }
 }
 

@@ -1,5 +1,5 @@
 //! Per-caller limits on concurrent connections, requests and expensive queries, which prevent one caller from
-//! exhausting a replica's resources. Operators, replicas and agents are exempt.
+//! exhausting a replica's resources. Operators, replicas, agents and gateways are exempt.
 
 use std::{
     collections::BTreeMap,

@@ -33,10 +33,12 @@ pub(crate) enum Right {
     Operate,
     /// To read the audit.
     ReadAudit,
-    /// To see prices, offers, leases and bills.
+    /// To see prices, offers, leases, bills, hosted models and API keys.
     ReadMarket,
-    /// To ask for quotes, and to buy, extend and end leases.
+    /// To ask for quotes, to buy, extend and end leases, and to manage API keys.
     Buy,
+    /// To read the catalog of hosted models and to report usage, as a gateway does.
+    ServeModels,
 }
 
 impl Right {
@@ -56,6 +58,7 @@ impl Right {
             Right::ReadAudit => "read-audit",
             Right::ReadMarket => "read-market",
             Right::Buy => "buy",
+            Right::ServeModels => "serve-models",
         }
     }
 }
@@ -136,9 +139,9 @@ impl Principal {
     }
 
     /// Whether `auth/limits.rs` limits what it has open at once. That holds for callers who only use the cluster,
-    /// and not for the operators, replicas and agents that run it.
+    /// and not for the operators, replicas, agents and gateways that run it.
     pub(crate) fn is_limited(&self) -> bool {
-        let runs_it = [Right::Report, Right::Replicate, Right::Operate];
+        let runs_it = [Right::Report, Right::Replicate, Right::Operate, Right::ServeModels];
         !self.rights.is_empty() && !self.rights.iter().any(|right| runs_it.contains(right))
     }
 

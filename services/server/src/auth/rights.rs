@@ -6,6 +6,9 @@ use rowen_state::{Cluster, Job};
 
 use crate::auth::principal::{Principal, Right};
 
+/// Replaces the value of an environment variable that the caller may not see.
+pub(crate) const HIDDEN: &str = "(hidden)";
+
 /// What can be done with a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Deed {

@@ -54,6 +54,17 @@ impl Key {
         sealed
     }
 
+    /// The value of a secret, or why a task cannot have it.
+    pub(crate) fn value(&self, view: &Cluster, id: &SecretId) -> Result<String, String> {
+        let name = &id.name;
+        let secret = view.secret(id).ok_or(format!("secret {name} was removed; set it again"))?;
+        let wrong = format!(
+            "secret {name} was set with another `secret_key` than the leader has; set it again"
+        );
+        let open = |id: &SecretId| self.open(id, &secret.sealed);
+        open(id).or_else(|| open(&id.before_upgrade()?)).ok_or(wrong)
+    }
+
     fn open(&self, id: &SecretId, sealed: &[u8]) -> Option<String> {
         let (text, nonce) = sealed.split_last_chunk::<NONCE_LEN>()?;
         let mut text = text.to_vec();
@@ -73,16 +84,7 @@ pub(crate) fn values(
     refs: &SecretRefs,
 ) -> Result<BTreeMap<String, String>, String> {
     let key = Key::read(config)?;
-    let value = |(variable, id): (&String, SecretId)| {
-        let name = &id.name;
-        let secret = view.secret(&id).ok_or(format!("secret {name} was removed; set it again"))?;
-        let wrong = format!(
-            "secret {name} was set with another `secret_key` than the leader has; set it again"
-        );
-        let open = |id: &SecretId| key.open(id, &secret.sealed);
-        Ok((variable.clone(), open(&id).or_else(|| open(&id.before_upgrade()?)).ok_or(wrong)?))
-    };
-    refs.ids().map(value).collect()
+    refs.ids().map(|(variable, id)| Ok((variable.clone(), key.value(view, &id)?))).collect()
 }
 
 #[cfg(test)]

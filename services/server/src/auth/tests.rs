@@ -20,6 +20,7 @@ use crate::{
 const POLICY: &[(&str, &[&str])] = &[
     ("replica/r1", &["ReplicaService/*", "RaftTransport/*", "ClusterService/AdmitReplica"]),
     ("agent/n1", &["AgentService/*"]),
+    ("gateway/g1", &["GatewayService/*"]),
     ("tenant/lab", &["see jobs", "submit jobs"]),
     ("operator/ann", &["operate"]),
     ("token viewer", &["see jobs", "see all"]),
@@ -88,6 +89,9 @@ const SEE_MARKET: &[&str] = &[
     "MarketService/ListOffers",
     "MarketService/ListPrices",
     "MarketService/ReadBilling",
+    "ModelService/GetKey",
+    "ModelService/ListKeys",
+    "ModelService/ListModels",
 ];
 const BUY: &[&str] = &[
     "MarketService/BuyLease",
@@ -96,6 +100,9 @@ const BUY: &[&str] = &[
     "MarketService/ExtendLease",
     "MarketService/GetQuote",
     "MarketService/PreviewLease",
+    "ModelService/CreateKey",
+    "ModelService/RevokeKey",
+    "ModelService/SetKey",
 ];
 const ANYBODY: &[&str] = &[
     "Health/*",
@@ -105,7 +112,8 @@ const ANYBODY: &[&str] = &[
     "AccessService/Logout",
 ];
 /// Called by machines only. No person may call them.
-const MACHINES: &[&str] = &["ReplicaService/*", "RaftTransport/*", "AgentService/*"];
+const MACHINES: &[&str] =
+    &["ReplicaService/*", "RaftTransport/*", "AgentService/*", "GatewayService/*"];
 
 fn is_in(list: &[&str], service: &str, method: &str) -> bool {
     list.iter().any(|entry| {

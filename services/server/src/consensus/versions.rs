@@ -26,12 +26,17 @@ impl Server {
         request: Option<RequestId>,
         command: Command,
     ) -> Result<Done, Status> {
-        let needs = command.since();
+        self.require_version(command.since()).await?;
+        self.commit(principal, request, command).await
+    }
+
+    /// Upgrades the cluster to version `needs`, or fails if a replica does not support it.
+    pub(crate) async fn require_version(&self, needs: u32) -> Result<(), Status> {
         let leads = self.clock.now_ms().is_some(); // if not, `commit` says which replica does
         if leads && needs > self.view().meta().version {
             Box::pin(rise_to(self, needs)).await?; // boxed, because it is large and rarely needed
         }
-        self.commit(principal, request, command).await
+        Ok(())
     }
 }
 

@@ -45,6 +45,7 @@ impl<'a> Wishes<'a> {
             generation,
             term: self.term,
             tasks: tasks.map(|(allocation, rank)| self.task(allocation, rank)).chain(ssh).collect(),
+            for_buyer: is_for_buyer(self.cluster, node),
         }
     }
 
@@ -69,6 +70,13 @@ impl<'a> Wishes<'a> {
         }
         task
     }
+}
+
+/// Whether a node is being leased or runs a buyer's task.
+pub(crate) fn is_for_buyer(cluster: &Cluster, node: NodeId) -> bool {
+    let is_billed = |(allocation, _): &(&Allocation, usize)| allocation.service.billed_to.is_some();
+    cluster.nodes().get(node).is_some_and(|node| node.sold.is_some())
+        || desired_tasks(cluster, node).iter().any(is_billed)
 }
 
 /// The variables that tell a task of an array which one it is.
@@ -148,6 +156,7 @@ fn task(cluster: &Cluster, allocation: &Allocation, rank: usize, now_ms: u64) ->
     let keyed = |file: &rowen_state::CachedFile| v1::KeyedFile {
         key: format!("{:032x}", file.key()),
         file: Some(super::filler::file_to_proto(file)),
+        token: String::new(), // filled in when it is sent
     };
     v1::DesiredTask {
         lease_access: None,
@@ -161,6 +170,9 @@ fn task(cluster: &Cluster, allocation: &Allocation, rank: usize, now_ms: u64) ->
         command: program.command.to_vec(),
         env: program.env.clone(),
         working_dir: on_wire(program.working_dir).to_owned(),
+        working_dir_is_default: program
+            .serving
+            .is_some_and(|serving| *serving.working_dir_is_default),
         workers: allocation.tasks.len() as u32,
         processes_per_worker: program.processes,
         rendezvous: None, // filled in by `Wishes::task`, for gangs

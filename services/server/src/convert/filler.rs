@@ -2,8 +2,8 @@
 
 use rowen_api::v1;
 use rowen_state::{
-    Allocation, CachedFile, Cluster, Filler, FillerSpec, FillerState, Reader, Stage, TaskPhase,
-    Words, gpu_ms,
+    Allocation, CachedFile, Cluster, Filler, FillerSpec, FillerState, Liveness, Reader, Serve,
+    Stage, TaskPhase, Words, gpu_ms,
 };
 
 use super::{
@@ -11,8 +11,27 @@ use super::{
 };
 
 pub(super) fn file_to_proto(file: &CachedFile) -> v1::CachedFile {
-    let CachedFile { from, name, size_bytes, sha256 } = file.clone();
-    v1::CachedFile { from, name, size_bytes, sha256: on_wire(sha256) }
+    let CachedFile { from, name, size_bytes, sha256, private, token_secret, include } =
+        file.clone();
+    v1::CachedFile {
+        from,
+        name,
+        size_bytes,
+        sha256: on_wire(sha256),
+        private: private.0,
+        token_secret: on_wire(token_secret.0),
+        include: include.0,
+    }
+}
+
+fn serve_to_proto(serve: &Serve) -> v1::Serve {
+    v1::Serve {
+        model: serve.model.clone(),
+        engine: serve.engine.as_str().into(),
+        autoscale: serve.autoscale.map(|autoscale| v1::Autoscale { idle_ms: autoscale.idle_ms }),
+        concurrency: serve.concurrency,
+        tenant: on_wire(serve.tenant.clone()),
+    }
 }
 
 /// A file as users see it. Only agents get the password or the signature of its URL.
@@ -37,6 +56,8 @@ fn filler_spec_to_proto(spec: &FillerSpec) -> v1::FillerSpec {
         queue: on_wire(serving.queue.clone()),
         cache: serving.cache.iter().map(shown_file).collect(),
         secrets: serving.secrets.names.clone(),
+        serve: serving.serve.as_ref().map(serve_to_proto),
+        working_dir_is_default: *serving.working_dir_is_default,
         name: spec.name.clone(),
         tenant: spec.tenant.clone(),
         model: spec.model.clone(),
@@ -89,6 +110,10 @@ pub(crate) fn filler_to_proto(cluster: &Cluster, filler: &Filler) -> v1::Filler 
         evictions: filler.evictions,
         restarts: filler.rollout.restarts,
         measured_warm_up_ms: filler.rollout.measured.map(|(warm_up_ms, _)| warm_up_ms),
+        wanted_instances: filler.wanted_instances(),
+        measured_value_micros: filler.measured_value_micros(),
+        outdated_secrets: cluster.outdated_secrets(filler),
+        rolled_back: *filler.rollout.rolled_back,
         stage: match filler.rollout.stage {
             Stage::Proven => "proven",
             Stage::Fresh => "fresh",
@@ -133,6 +158,28 @@ fn instance_to_proto(cluster: &Cluster, filler: &Filler, allocation: &Allocation
         reason: instance_note(cluster, filler, allocation),
         address,
     }
+}
+
+/// The address and preemption times of an instance. `None` if it cannot be reached.
+pub(crate) fn endpoint(
+    view: &Cluster,
+    filler: &Filler,
+    instance: &Allocation,
+) -> Option<v1::Endpoint> {
+    let (task, stop) = (&instance.tasks[0], instance.stop);
+    let node = view.nodes().get(task.node).filter(|node| node.liveness == Liveness::Up)?;
+    let sigterm_ms = stop.map(|stop| stop.since_ms + stop.withdraw_ms);
+    let withdraw_ms = filler.spec_of(instance).withdraw_ms;
+    let drained_ms = instance.service.drained_ms.map(|since_ms| since_ms + filler.drain_limit_ms());
+    Some(v1::Endpoint {
+        instance: instance.owner.number()?,
+        node: node.name.clone(),
+        host: node.addr.clone(),
+        port: task.port?.into(),
+        leaves_unix_ms: sigterm_ms.map(|at_ms| at_ms.saturating_sub(withdraw_ms)).or(drained_ms),
+        sigterm_unix_ms: sigterm_ms,
+        sigkill_unix_ms: stop.map(|stop| stop.deadline_ms),
+    })
 }
 
 /// The word for how far an instance is.

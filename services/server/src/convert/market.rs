@@ -2,13 +2,13 @@
 
 use rowen_api::v1;
 use rowen_state::{
-    Buyer, Cluster, Discount, FieldError, Invoice, InvoiceRow, LEASED_QUEUE, Lease, LeasePhase,
-    MarketRules, Node, Price, Reader, SaleRules, TenureStage, Words,
+    Billed, Buyer, Cluster, Discount, FieldError, Invoice, InvoiceRow, LEASED_QUEUE, Lease,
+    LeasePhase, MarketRules, Node, Price, Reader, SaleRules, TenureStage, Words,
 };
 
 use rowen_topology::hostlist;
 
-use super::on_wire;
+use super::{hosting::charge_to_proto, on_wire};
 use crate::market::{keys::SshKey, ssh_key};
 
 pub(crate) fn price_from_proto(price: v1::Price) -> Result<Price, FieldError> {
@@ -123,7 +123,7 @@ pub(crate) fn rules_to_proto(rules: &MarketRules) -> v1::MarketRules {
     }
 }
 
-fn money(micros: i128) -> i64 {
+pub(crate) fn money(micros: i128) -> i64 {
     micros.clamp(i64::MIN.into(), i64::MAX.into()) as i64
 }
 
@@ -235,10 +235,20 @@ pub(crate) fn invoice_to_proto(
     invoice: Invoice,
 ) -> v1::Invoice {
     let row = |row: InvoiceRow| v1::InvoiceRow {
-        charge: row.of.map_or("correction", |(.., billed)| billed.as_str()).into(),
+        charge: match row.of {
+            Some((.., billed)) => billed.as_str(),
+            None if row.tokens.is_some() => Billed::Usage.as_str(),
+            None => "correction",
+        }
+        .into(),
         lease: row.of.and_then(|(lease, ..)| lease).map_or(0, |lease| lease.0),
         name: row.labels.name,
-        kind: row.of.map_or("", |(_, kind, _)| kind.as_str()).into(),
+        kind: match row.of {
+            Some((_, kind, _)) => kind.as_str(),
+            None if row.tokens.is_some() => "tokens",
+            None => "",
+        }
+        .into(),
         gpu_model: row.model,
         from_unix_ms: row.from_ms,
         to_unix_ms: row.to_ms,
@@ -248,6 +258,7 @@ pub(crate) fn invoice_to_proto(
         amount_micros: money(row.amount_micros),
         records: row.records,
         tags: row.labels.tags,
+        tokens: row.tokens.map(charge_to_proto),
     };
     v1::Invoice {
         id: format!("{tenant}-{month}"),

@@ -13,13 +13,13 @@ use axum::{
 };
 use prost::Message as _;
 use rowen_api::v1;
-use rowen_state::{Allocation, Cluster, Filler, Liveness};
+use rowen_state::{Cluster, Filler};
 use serde::Deserialize;
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Status;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::{auth::principal::Principal, server::Server};
+use crate::{auth::principal::Principal, convert, server::Server};
 
 /// No caller waits longer, so that one whose token was revoked has to show it again.
 const LONGEST_WAIT: Duration = Duration::from_secs(60);
@@ -66,27 +66,9 @@ fn of(view: &Cluster, filler: &Filler) -> v1::Endpoints {
     for instance in view.instances_of(filler).filter(|one| filler.is_ready(one)) {
         let list =
             if filler.lists(instance, view.now_ms()) { &mut all.ready } else { &mut all.leaving };
-        list.extend(endpoint(view, filler, instance));
+        list.extend(convert::endpoint(view, filler, instance));
     }
     v1::Endpoints { version: format!("{:016x}", xxh3_64(&all.encode_to_vec())), ..all }
-}
-
-/// `None`: it cannot be reached.
-fn endpoint(view: &Cluster, filler: &Filler, instance: &Allocation) -> Option<v1::Endpoint> {
-    let (task, stop) = (&instance.tasks[0], instance.stop);
-    let node = view.nodes().get(task.node).filter(|node| node.liveness == Liveness::Up)?;
-    let sigterm_ms = stop.map(|stop| stop.since_ms + stop.withdraw_ms);
-    let withdraw_ms = filler.spec_of(instance).withdraw_ms;
-    let drained_ms = instance.service.drained_ms.map(|since_ms| since_ms + filler.drain_limit_ms());
-    Some(v1::Endpoint {
-        instance: instance.owner.number()?,
-        node: node.name.clone(),
-        host: node.addr.clone(),
-        port: task.port?.into(),
-        leaves_unix_ms: sigterm_ms.map(|at_ms| at_ms.saturating_sub(withdraw_ms)).or(drained_ms),
-        sigterm_unix_ms: sigterm_ms,
-        sigkill_unix_ms: stop.map(|stop| stop.deadline_ms),
-    })
 }
 
 /// The query of `GET /v1/fillers/NAME/endpoints`.

@@ -28,6 +28,10 @@ pub(crate) struct Own {
     pub(crate) disagreements: u64,
     /// See [`crate::server::Server::failed_commands`].
     pub(crate) failed_commands: u64,
+    /// The number of live gateways, or 0 if this replica is not the leader.
+    pub(crate) gateways: usize,
+    /// See [`crate::server::Server::token_reports`].
+    pub(crate) token_reports: u64,
     pub(crate) upkeep: Upkeep,
 }
 
@@ -38,6 +42,7 @@ pub(crate) fn text(view: &Cluster, replica: &ReplicaMetrics, own: &Own) -> Strin
     metrics.queues(view);
     metrics.fillers(view);
     metrics.market(view);
+    metrics.hosting(view, own);
     metrics.replica(view, replica, own);
     let mut out = String::new();
     text::encode(&mut out, &metrics.0).expect("writing to a string cannot fail");
@@ -180,8 +185,8 @@ impl Metrics {
             if filler.state == FillerState::Active { count.into() } else { 0 }
         };
         let (least, most) = (
-            each(&|one| asked(one, one.spec.min_instances)),
-            each(&|one| asked(one, one.spec.max_instances)),
+            each(&|one| asked(one, one.min_instances())),
+            each(&|one| asked(one, one.max_instances())),
         );
         self.gauge(
             "filler_min_instances",
@@ -190,7 +195,7 @@ impl Metrics {
         );
         self.gauge(
             "filler_wanted_instances",
-            "Maximum number of instances; 0 while the filler is drained",
+            "Maximum number of instances, or the number that autoscaling requests; 0 while the filler is drained",
             most,
         );
         self.counter(
@@ -268,6 +273,20 @@ impl Metrics {
             "Number of nodes whose deprovisioning has exceeded its time limit",
             [(Labels::new(), late.count() as f64)],
         );
+    }
+
+    fn hosting(&mut self, view: &Cluster, own: &Own) {
+        let help = "Number of gateways in contact with this replica; 0 unless it is the leader";
+        self.gauge("live_gateways", help, [(Labels::new(), own.gateways as f64)]);
+        let help = "Number of usage reports from gateways that this replica has committed";
+        self.counter("token_reports", help, [(Labels::new(), own.token_reports as f64)]);
+        let mut keys: BTreeMap<&str, f64> = BTreeMap::new();
+        for key in view.keys().values() {
+            *keys.entry(key.state(view.now_ms()).as_str()).or_default() += 1.0;
+        }
+        let rows =
+            keys.into_iter().map(|(state, count)| (vec![("state", state.to_owned())], count));
+        self.gauge("api_keys", "Number of API keys by state", rows);
     }
 
     fn replica(&mut self, view: &Cluster, replica: &ReplicaMetrics, own: &Own) {
@@ -417,7 +436,15 @@ mod tests {
         text(
             &cluster,
             &replica,
-            &Own { is_leader: true, is_ready: true, disagreements: 0, failed_commands: 0, upkeep },
+            &Own {
+                is_leader: true,
+                is_ready: true,
+                disagreements: 0,
+                failed_commands: 0,
+                gateways: 2,
+                token_reports: 5,
+                upkeep,
+            },
         )
     }
 
@@ -437,6 +464,8 @@ mod tests {
             "rowen_pending_gpus{queue=\"lab\"} 6.0",
             "rowen_longest_pending_seconds{queue=\"lab\"} 0.0",
             "rowen_raft_term 7.0",
+            "rowen_live_gateways 2.0",
+            "rowen_token_reports_total 5.0",
         ] {
             assert!(text.lines().any(|own| own == line), "{line} is missing of\n{text}");
         }

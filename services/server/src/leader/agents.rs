@@ -4,6 +4,7 @@
 //! would keep its lease but never receive new tasks.
 
 mod desired;
+mod private_files;
 mod usage;
 
 use std::{
@@ -27,6 +28,7 @@ use tokio::{
 };
 use tonic::Status;
 
+use self::private_files::PrivateFiles;
 use crate::{leader::admission::Admission, lock};
 
 /// Messages that may wait for one agent. If there are more, its stream is ended. The agent connects again, and gets its
@@ -66,6 +68,7 @@ struct Session {
     texts: BTreeSet<Vec<u8>>,
     /// What its running tasks have used.
     measured: Vec<TaskReport>,
+    private_files: PrivateFiles,
     /// Logs that are read from the node. When the session ends these are dropped, and the readers notice.
     reads: BTreeMap<u64, mpsc::Sender<LogChunk>>,
     /// When the session ends this is dropped, and the task that serves the stream ends.
@@ -136,8 +139,16 @@ impl Sessions {
         }
         let (cut, is_cut) = oneshot::channel();
         let (texts, reads) = (BTreeSet::new(), BTreeMap::new());
-        let session =
-            Session { measured: Vec::new(), came, sender, machine, texts, reads, _cut: cut };
+        let session = Session {
+            measured: Vec::new(),
+            private_files: PrivateFiles::default(),
+            came,
+            sender,
+            machine,
+            texts,
+            reads,
+            _cut: cut,
+        };
         attached.nodes.insert(node, session);
         Some(is_cut)
     }

@@ -1,4 +1,5 @@
-//! Derives keys from the market's secret: the signatures of quotes, and the SSH keys of leases.
+//! Derives keys from the market's secret: the signatures of quotes, the SSH keys of leases, the keys of inference
+//! engines, and the salts of their prompt caches.
 //!
 //! Every replica derives the same keys, so they survive a change of leader and are not stored.
 
@@ -7,7 +8,7 @@ use aws_lc_rs::{
     signature::{Ed25519KeyPair, KeyPair},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use rowen_state::{Cluster, Command, Feature, Lease, Trade};
+use rowen_state::{Allocation, Cluster, Command, Feature, Hosting, Lease, Trade};
 use tonic::Status;
 
 use crate::{auth::principal::Principal, server::Server};
@@ -25,6 +26,24 @@ pub(crate) async fn ensure_secret(server: &Server) -> Result<(), Status> {
         .map_err(|_| Status::internal("cannot generate random bytes"))?;
     let command = Command::Trade(Box::new(Trade::SetSecret(secret)));
     server.propose(&Principal::own("leader"), None, command).await.map(drop)
+}
+
+/// Ensures that engine keys and cache salts can be derived before the first served filler or API key exists.
+pub(crate) async fn prepare_hosting(server: &Server) -> Result<(), Status> {
+    server.require_version(Command::from(Hosting::Scale(Vec::new())).since()).await?;
+    ensure_secret(server).await
+}
+
+/// The bearer token that the engine of a served instance requires. The epoch distinguishes allocations that get the same
+/// ID after a restore.
+pub(crate) fn engine_key(view: &Cluster, instance: &Allocation) -> Option<String> {
+    let (id, epoch) = (instance.id.0, instance.epoch);
+    derive(view, &format!("engine key {id} {} {}", epoch.incarnation, epoch.index)).map(hex::encode)
+}
+
+/// The value that separates a tenant's prompt cache from those of other tenants.
+pub(crate) fn cache_salt(view: &Cluster, tenant: &str) -> Option<String> {
+    derive(view, &format!("cache salt {tenant}")).map(hex::encode)
 }
 
 fn derive(view: &Cluster, purpose: &str) -> Option<hmac::Tag> {

@@ -63,10 +63,16 @@ pub(crate) async fn run(server: Arc<Server>) {
         let busy: BTreeSet<NodeId> =
             running.iter().flat_map(|(batch, _)| &batch.nodes).copied().collect();
         let mut due: BTreeMap<(Step, LeaseId), Vec<NodeId>> = BTreeMap::new();
+        let mut awaits_agent = false;
         for (lease, step, node) in
             view.awaited_steps().filter(|(.., node)| leads && !busy.contains(node))
         {
-            due.entry((step, lease)).or_default().push(node);
+            let has_private_files = |node| server.sessions.may_have_private_files(&view, node);
+            if step == Step::HandOver && view.nodes().get(node).is_some_and(has_private_files) {
+                awaits_agent = true;
+            } else {
+                due.entry((step, lease)).or_default().push(node);
+            }
         }
         // Hand-backs go first, because gangs may wait for them.
         for ((step, lease), nodes) in due.into_iter().rev().take(AT_ONCE - running.len()) {
@@ -79,6 +85,8 @@ pub(crate) async fn run(server: Arc<Server>) {
             changed = views.changed() => if changed.is_err() { return },
             changed = leadership.changed() => if changed.is_err() { return },
             Some(_) = tasks.join_next() => {}
+            // Heartbeats do not change the state.
+            () = sleep(LOOK), if awaits_agent => {}
         }
     }
 }

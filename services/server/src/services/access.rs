@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use rowen_api::v1;
 use rowen_raft::{Archive, task};
-use rowen_state::{Cluster, Command, Feature, SecretHash, Token, codec};
+use rowen_state::{Cluster, Command, Feature, SecretHash, SecretId, Token, codec};
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status};
 
@@ -21,6 +21,8 @@ use crate::{
 
 /// Lines of the audit in one message.
 const LINES: u64 = 1_000;
+/// The most fillers and jobs that the response to removing a secret lists.
+const SECRET_USERS: usize = 100;
 
 pub(super) struct AccessApi(pub(super) Arc<Server>);
 
@@ -86,7 +88,7 @@ impl v1::access_service_server::AccessService for AccessApi {
         let view = self.0.read().await?; // the key of the leader counts, because the leader decrypts
         let key =
             crate::auth::secrets::Key::read(&self.0.config).map_err(Status::failed_precondition)?;
-        let id = rowen_state::SecretId { owner: principal.in_log(&view).secret_owner(), name };
+        let id = SecretId { owner: principal.in_log(&view).secret_owner(), name };
         let command = Command::SetSecret { sealed: key.seal(&id, &value), name: id.name };
         let done = self.0.propose(&principal, request, command).await?;
         Ok(Response::new(v1::SetSecretResponse { index: principal.shown_index(done.index) }))
@@ -113,8 +115,12 @@ impl v1::access_service_server::AccessService for AccessApi {
         let request = request.into_inner();
         let id = convert::request_id(request.request).map_err(invalid)?;
         rowen_state::check_secret_name("name", &request.name).map_err(invalid)?;
-        let done = self.0.propose(&principal, id, Command::RemoveSecret(request.name)).await?;
-        Ok(Response::new(v1::RemoveSecretResponse { index: principal.shown_index(done.index) }))
+        let view = self.0.read().await?;
+        let secret = SecretId { owner: principal.in_log(&view).secret_owner(), name: request.name };
+        let used_by = users_of(&view, &principal, &secret);
+        let done = self.0.propose(&principal, id, Command::RemoveSecret(secret.name)).await?;
+        let index = principal.shown_index(done.index);
+        Ok(Response::new(v1::RemoveSecretResponse { index, used_by }))
     }
 
     async fn list_tokens(
@@ -286,6 +292,15 @@ impl v1::access_service_server::AccessService for AccessApi {
         });
         Ok(view.answer(answers(receiver)))
     }
+}
+
+/// The fillers and unfinished jobs that refer to a secret. A tenant knows its jobs by its own numbers.
+fn users_of(view: &Cluster, principal: &Principal, secret: &SecretId) -> Vec<String> {
+    let fillers = view.fillers_using(secret).map(|filler| format!("filler {}", filler.spec.name));
+    let jobs = view.jobs_using(secret).map(|job| {
+        format!("job {}", if principal.tenant().is_some() { job.number } else { job.id.0 })
+    });
+    fillers.chain(jobs).take(SECRET_USERS).collect()
 }
 
 /// The time from which the life of a new token counts. After an outage the state's clock may be far behind, but tokens

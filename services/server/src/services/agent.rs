@@ -289,6 +289,7 @@ impl Session {
                     // add up.
                     patience = (patience + Duration::from_millis(heartbeat_ms)).min(all);
                     self.measured(&heartbeat.measured);
+                    self.server.sessions.observe_private_files(self.node, &heartbeat);
                     self.heartbeat(heartbeat, permit);
                 }
                 agent_message::Kind::Report(report) => self.report(report, permit).await,
@@ -319,8 +320,9 @@ impl Session {
             send(&outgoing, server_message::Kind::HeartbeatAck(ack)).await;
             let behind =
                 view.nodes().get(node).is_some_and(|row| row.generation > heartbeat.generation);
-            if behind {
-                leader::push(&server, &view, [node], fence); // an earlier message was lost
+            // An earlier message was lost, or a lease has taken an idle node, whose tasks did not change.
+            if behind || (heartbeat.has_private_files && convert::is_for_buyer(&view, node)) {
+                leader::push(&server, &view, [node], fence);
             }
         });
     }

@@ -16,9 +16,13 @@ use super::{
     shared::{Answers, archive_status, in_turn, invalid, sent},
 };
 use crate::{
-    auth::principal::{Principal, principal},
+    auth::{
+        principal::{Principal, principal},
+        rights::{HIDDEN, Kind},
+    },
     convert,
     http::endpoints::{self, no_filler},
+    market::keys,
     server::{Done, Server},
 };
 
@@ -40,7 +44,13 @@ impl v1::filler_service_server::FillerService for FillerApi {
         if is_usual && !self.0.view().has(Feature::FillerSettling) {
             spec.settle_ms = 0; // entries of version 1 have no such field, and the client did not ask for it
         }
+        if !self.0.view().has(Feature::HostedModels) {
+            *spec.serving.working_dir_is_default = false; // older versions have no such field
+        }
         spec.validate().map_err(invalid)?;
+        if spec.serving.serve.is_some() {
+            keys::prepare_hosting(&self.0).await?;
+        }
         let command = match request.canary {
             false => Command::DeployFiller(spec),
             true => {
@@ -59,8 +69,8 @@ impl v1::filler_service_server::FillerService for FillerApi {
         &self,
         request: Request<v1::ListFillersRequest>,
     ) -> Result<Response<v1::ListFillersResponse>, Status> {
-        let view = self.0.read_for(&request).await?;
-        let fillers = view.fillers().values().map(|filler| convert::filler_to_proto(&view, filler));
+        let (principal, view) = (principal(&request)?, self.0.read_for(&request).await?);
+        let fillers = view.fillers().values().map(|filler| shown(&view, &principal, filler));
         Ok(view
             .answer(v1::ListFillersResponse { fillers: fillers.collect(), index: view.applied() }))
     }
@@ -69,10 +79,10 @@ impl v1::filler_service_server::FillerService for FillerApi {
         &self,
         request: Request<v1::GetFillerRequest>,
     ) -> Result<Response<v1::Filler>, Status> {
-        let view = self.0.read_for(&request).await?;
+        let (principal, view) = (principal(&request)?, self.0.read_for(&request).await?);
         let name = request.into_inner().name;
         let filler = view.filler_named(&name).ok_or_else(|| no_filler(&name))?;
-        Ok(view.answer(convert::filler_to_proto(&view, filler)))
+        Ok(view.answer(shown(&view, &principal, filler)))
     }
 
     async fn drain_filler(
@@ -110,6 +120,7 @@ impl v1::filler_service_server::FillerService for FillerApi {
         let edit = match sent("change", request.change)? {
             Change::Promote(_) => FillerEdit::Promote,
             Change::Rollback(_) => FillerEdit::Rollback,
+            Change::Restart(_) => FillerEdit::Restart,
             Change::Scale(to) => FillerEdit::Scale { max: to.max_instances, min: to.min_instances },
         };
         let filler = self.named(&request.name).await?;
@@ -158,6 +169,15 @@ impl v1::filler_service_server::FillerService for FillerApi {
             sources(&self.0, &view, filler, &principal, &asked)?,
         )?))
     }
+}
+
+/// A filler as the caller may see it. Only operators deploy fillers, so only they see the values of its variables.
+fn shown(view: &Cluster, principal: &Principal, filler: &Filler) -> v1::Filler {
+    let mut shown = convert::filler_to_proto(view, filler);
+    if let Some(spec) = shown.spec.as_mut().filter(|_| principal.kind() != Kind::Operator) {
+        spec.env.values_mut().for_each(|value| HIDDEN.clone_into(value));
+    }
+    shown
 }
 
 /// The logs that are `asked` for: of one instance, of those that run, or else of the one that failed or ended last.

@@ -71,7 +71,7 @@ impl MarketApi {
 }
 
 /// The tenant that a request is about. `None`: all, which only a caller without a tenant can mean.
-fn tenant_of(principal: &Principal, named: &str) -> Result<Option<String>, Status> {
+pub(super) fn tenant_of(principal: &Principal, named: &str) -> Result<Option<String>, Status> {
     match principal.tenant() {
         Some(own) if named.is_empty() || named == own => Ok(Some(own.to_owned())),
         Some(own) => {
@@ -81,7 +81,7 @@ fn tenant_of(principal: &Principal, named: &str) -> Result<Option<String>, Statu
     }
 }
 
-fn one_tenant(principal: &Principal, named: &str) -> Result<String, Status> {
+pub(super) fn one_tenant(principal: &Principal, named: &str) -> Result<String, Status> {
     let missing = || {
         invalid(FieldError::new(
             "tenant",
@@ -92,7 +92,7 @@ fn one_tenant(principal: &Principal, named: &str) -> Result<String, Status> {
     tenant_of(principal, named)?.ok_or_else(missing)
 }
 
-fn buyer<'v>(view: &'v Cluster, tenant: &str) -> Result<&'v Buyer, Status> {
+pub(super) fn buyer<'v>(view: &'v Cluster, tenant: &str) -> Result<&'v Buyer, Status> {
     view.buyer_named(tenant)
         .ok_or_else(|| Status::not_found(Refusal::from(Absent::Buyer(tenant.into())).to_string()))
 }
@@ -161,7 +161,12 @@ impl v1::market_service_server::MarketService for MarketApi {
             };
             Some(convert::price_to_proto(price, state))
         });
-        Ok(view.answer(v1::ListPricesResponse { prices: prices.collect() }))
+        let token_prices = market
+            .token_price_list(now_ms)
+            .filter(|(_, state)| request.get_ref().all || *state != "past")
+            .map(|(price, state)| convert::token_price_to_proto(price, state))
+            .collect();
+        Ok(view.answer(v1::ListPricesResponse { prices: prices.collect(), token_prices }))
     }
 
     async fn set_rules(&self, request: Request<v1::SetRulesRequest>) -> Answer<v1::Traded> {

@@ -3,14 +3,17 @@
 use std::collections::BTreeSet;
 
 use rowen_api::v1::{Desired, DesiredTask, ServerMessage, Text, server_message::Kind};
-use rowen_state::{AllocationId, Cluster, NodeId, TaskPhase, TextId};
+use rowen_state::{Allocation, AllocationId, Cluster, NodeId, Owner, Serving, TaskPhase, TextId};
 
 use super::Sessions;
-use crate::{auth::secrets, config::Config, consensus::shared_settings, convert};
+use crate::{auth::secrets, config::Config, consensus::shared_settings, convert, market::keys};
 
 /// Why a task fails whose agent is too old for it.
 const TOO_OLD: &str = "the agent of this node is older than the control plane, and knows no scripts, containers, \
                        output files, cached files and secrets yet; update it";
+
+/// The variables that contain the key of a served instance. llama.cpp and vLLM read theirs without a flag.
+const ENGINE_KEY_VARIABLES: [&str; 3] = ["ROWEN_API_KEY", "LLAMA_API_KEY", "VLLM_API_KEY"];
 
 impl Sessions {
     /// Sends `desired` to the agent of a node, if that is connected.
@@ -24,6 +27,7 @@ impl Sessions {
         desired.tasks.retain_mut(|task| add_secrets(config, view, task));
         let mut attached = self.attached();
         let Some(session) = attached.nodes.get_mut(&node) else { return };
+        session.private_files.desire(&desired);
         if !session.machine.takes_texts {
             desired
                 .tasks
@@ -53,13 +57,41 @@ impl Sessions {
 fn add_secrets(config: &Config, view: &Cluster, task: &mut DesiredTask) -> bool {
     let own = view.allocations().get(AllocationId(task.allocation));
     let own = own.filter(|own| own.tasks[task.rank as usize].phase == TaskPhase::Bound);
-    let Some(refs) = own.and_then(|own| convert::secrets_of(view, own)) else { return true };
-    match secrets::values(config, view, refs) {
-        Ok(values) => task.secrets = values,
+    let Some(own) = own else { return true };
+    match fill_secrets(config, view, own, task) {
+        Ok(()) => {}
         Err(_) if shared_settings::differs(view, "secret_key") => return false,
         Err(why) => fail(task, &why),
     }
     true
+}
+
+fn fill_secrets(
+    config: &Config,
+    view: &Cluster,
+    own: &Allocation,
+    task: &mut DesiredTask,
+) -> Result<(), String> {
+    if let Some(refs) = convert::secrets_of(view, own) {
+        task.secrets = secrets::values(config, view, refs)?;
+    }
+    let Some(serving) = serving_of(view, own) else { return Ok(()) };
+    for (keyed, file) in task.cache.iter_mut().zip(&serving.cache) {
+        if let Some(id) = serving.token_of(file) {
+            keyed.token = secrets::Key::read(config)?.value(view, &id)?;
+        }
+    }
+    if serving.serve.is_some() {
+        let key = keys::engine_key(view, own)
+            .ok_or("the cluster has no secret for engine keys; deploy the filler again")?;
+        task.secrets.extend(ENGINE_KEY_VARIABLES.map(|name| (name.to_owned(), key.clone())));
+    }
+    Ok(())
+}
+
+fn serving_of<'a>(view: &'a Cluster, own: &Allocation) -> Option<&'a Serving> {
+    let Owner::Instance { filler, .. } = own.owner else { return None };
+    Some(&view.fillers().get(filler)?.spec_of(own).serving)
 }
 
 /// Makes a task say in its log why it cannot run, and end as one does that could not be launched.

@@ -8,13 +8,10 @@ use rowen_state::{Cluster, Job, JobEvent, JobId, Words, speaks_for};
 use crate::{
     auth::{
         principal::{Principal, Right},
-        rights::Deed,
+        rights::{Deed, HIDDEN},
     },
     convert,
 };
-
-/// Replaces values that only the job's user and operators may see.
-const HIDDEN: &str = "(hidden)";
 
 /// The state, and the caller for whom it is shown.
 pub(super) struct Seen<'a> {

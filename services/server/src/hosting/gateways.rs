@@ -1,0 +1,148 @@
+//! What the leader knows about gateways: which are live, their rate limit use, and their demand. Like heartbeats, this
+//! information is never logged, and a new leader rebuilds it from the next exchanges. Time is passed as an argument.
+
+use std::collections::BTreeMap;
+
+use rowen_api::v1;
+use rowen_state::{Autoscaler, Cluster, Demand, KeyId, Scaling};
+use tonic::Status;
+
+use super::buckets::{Buckets, Member};
+use crate::convert::given;
+
+/// A gateway is live for this long after its last exchange.
+const LIVE_MS: u64 = 2_000;
+const MAX_GATEWAYS: usize = 1_024;
+/// How often unused buckets are forgotten.
+const SWEEP_MS: u64 = 10_000;
+
+/// The gateways of one leader.
+#[derive(Debug, Default)]
+pub(crate) struct Gateways {
+    live: BTreeMap<String, Session>,
+    last_session: u64,
+    buckets: Buckets,
+    swept_ms: u64,
+    autoscaler: Autoscaler,
+}
+
+/// A gateway process that has made exchanges without interruption.
+#[derive(Debug)]
+struct Session {
+    number: u64,
+    process: u64,
+    seen_ms: u64,
+    loads: Vec<v1::InstanceLoad>,
+}
+
+impl Gateways {
+    /// Records a gateway's use, demand and load, and returns its shares and the load of the other gateways.
+    pub(crate) fn exchange(
+        &mut self,
+        view: &Cluster,
+        request: v1::SyncGatewayRequest,
+        now_ms: u64,
+    ) -> Result<v1::SyncGatewayResponse, Status> {
+        let v1::SyncGatewayRequest { gateway, process, buckets, demand, loads } = request;
+        self.expire(now_ms);
+        let known = self.live.get(&gateway);
+        if known.is_some_and(|known| known.process != process) {
+            return Err(Status::already_exists(format!(
+                "another process is running as gateway {gateway}; give each gateway its own \
+                 --data-dir, and do not copy that directory"
+            )));
+        }
+        if known.is_none() && self.live.len() >= MAX_GATEWAYS {
+            return Err(Status::resource_exhausted(format!(
+                "the cluster has reached the limit of {MAX_GATEWAYS} gateways; stop another gateway"
+            )));
+        }
+        let is_new = known.is_none();
+        self.last_session += u64::from(is_new);
+        let number = known.map_or(self.last_session, |known| known.number);
+        self.autoscaler.report(
+            &gateway,
+            demand.into_iter().map(demand_from_proto).collect(),
+            now_ms,
+        );
+        self.live.insert(gateway, Session { number, process, seen_ms: now_ms, loads });
+        let live = self.live.values().map(|one| one.number).collect();
+        let member = Member { session: number, is_new, live: &live };
+        Ok(v1::SyncGatewayResponse {
+            buckets: self.buckets.exchange(member, buckets, |id| limit_of(view, id), now_ms),
+            other_loads: self.loads_except(number),
+            gateways: self.live.len() as u32,
+        })
+    }
+
+    /// The changes to instance counts that the reported demand requires.
+    pub(crate) fn scalings(&mut self, view: &Cluster, now_ms: u64) -> Vec<Scaling> {
+        self.expire(now_ms);
+        self.autoscaler.decide(view, now_ms)
+    }
+
+    /// The number of live gateways.
+    pub(crate) fn count(&self) -> usize {
+        self.live.len()
+    }
+
+    fn expire(&mut self, now_ms: u64) {
+        self.live.retain(|_, session| now_ms < session.seen_ms + LIVE_MS);
+        if now_ms >= self.swept_ms + SWEEP_MS {
+            self.swept_ms = now_ms;
+            self.buckets.sweep(now_ms);
+        }
+    }
+
+    fn loads_except(&self, session: u64) -> Vec<v1::InstanceLoad> {
+        let mut sums: BTreeMap<u64, u32> = BTreeMap::new();
+        let others = self.live.values().filter(|one| one.number != session);
+        for load in others.flat_map(|one| &one.loads) {
+            let sum = sums.entry(load.instance).or_default();
+            *sum = sum.saturating_add(load.requests);
+        }
+        sums.into_iter()
+            .map(|(instance, requests)| v1::InstanceLoad { instance, requests })
+            .collect()
+    }
+}
+
+fn limit_of(view: &Cluster, id: &v1::BucketId) -> Option<u64> {
+    let limits = match id.key {
+        0 => *view.buyer_named(&id.tenant).and(view.market().rations.get(&id.model))?,
+        key => view.keys().get(KeyId(key))?.limits,
+    };
+    if id.counts_tokens { limits.tokens_per_minute } else { limits.requests_per_minute }
+}
+
+fn demand_from_proto(demand: v1::ModelDemand) -> Demand {
+    let v1::ModelDemand { model, tenant, active, rejected, earned_picos } = demand;
+    Demand { model, tenant: given(tenant), active, rejected, earned_picos }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_gateway_counts_until_it_has_been_silent_for_two_seconds() {
+        let (mut gateways, view) = (Gateways::default(), Cluster::newest());
+        let mut sync = |gateway: &str, process, requests, now_ms| {
+            let (gateway, loads) =
+                (gateway.into(), vec![v1::InstanceLoad { instance: 7, requests }]);
+            let request = v1::SyncGatewayRequest { gateway, process, loads, ..Default::default() };
+            let response =
+                gateways.exchange(&view, request, now_ms).map_err(|status| status.code())?;
+            Ok((
+                response.gateways,
+                response.other_loads.iter().map(|one| one.requests).sum::<u32>(),
+            ))
+        };
+        assert_eq!(sync("a", 1, 3, 0), Ok((1, 0)));
+        assert_eq!(sync("b", 2, 4, 1_000), Ok((2, 3)));
+        assert_eq!(sync("c", 3, 5, 1_000), Ok((3, 7)));
+        assert_eq!(sync("a", 9, 1, 1_999), Err(tonic::Code::AlreadyExists));
+        assert_eq!(sync("a", 9, 1, 2_000), Ok((3, 9)), "the gateway was restarted");
+        assert_eq!(sync("a", 9, 1, 3_000), Ok((1, 0)));
+    }
+}

@@ -1,0 +1,83 @@
+//! Tracks whether each node's cache contains private files, so that a node is not provisioned for a buyer before its
+//! agent has deleted them. Agents also delete the files before they start any task of a buyer.
+
+use rowen_api::v1::{Desired, Heartbeat};
+use rowen_state::{Cluster, Filler, Liveness, Node, NodeId};
+
+use super::Sessions;
+
+/// What one agent's stream has shown about its private files.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct PrivateFiles {
+    /// Whether the node may have private files. `None` until the first heartbeat.
+    are_present: Option<bool>,
+    /// The generation of the last desired state that contained a private file.
+    desired_generation: Option<u64>,
+}
+
+impl PrivateFiles {
+    /// Records a desired state that is sent to the agent.
+    pub(super) fn desire(&mut self, desired: &Desired) {
+        let files = desired.tasks.iter().flat_map(|task| &task.cache);
+        if files.filter_map(|keyed| keyed.file.as_ref()).any(|file| file.private) {
+            (self.are_present, self.desired_generation) = (Some(true), Some(desired.generation));
+        }
+    }
+
+    /// An agent can start a download until it has received a later desired state, whatever its heartbeat says.
+    fn observe(&mut self, heartbeat: &Heartbeat) {
+        let may_download = self.desired_generation.is_some_and(|last| heartbeat.generation <= last);
+        self.are_present = Some(heartbeat.has_private_files || may_download);
+    }
+}
+
+impl Sessions {
+    /// Records what a heartbeat says about private files.
+    pub(crate) fn observe_private_files(&self, node: NodeId, heartbeat: &Heartbeat) {
+        if let Some(session) = self.attached().nodes.get_mut(&node) {
+            session.private_files.observe(heartbeat);
+        }
+    }
+
+    /// Whether provisioning a node for its lease has to wait for the deletion of private files.
+    pub(crate) fn may_have_private_files(&self, view: &Cluster, node: &Node) -> bool {
+        let known =
+            self.attached().nodes.get(&node.id).and_then(|one| one.private_files.are_present);
+        known.unwrap_or_else(|| {
+            // An earlier attempt to provision the node may have removed its agent, which then never reports again.
+            let is_removed = node.liveness != Liveness::Up
+                && view.lease_on(node).is_some_and(|lease| lease.removes_agent);
+            !is_removed && view.fillers().values().any(has_private_files)
+        })
+    }
+}
+
+fn has_private_files(filler: &Filler) -> bool {
+    let specs = [&filler.spec, filler.settings()];
+    specs.iter().flat_map(|spec| &spec.serving.cache).any(|file| *file.private)
+}
+
+#[cfg(test)]
+mod tests {
+    use rowen_api::v1::{CachedFile, DesiredTask, KeyedFile};
+
+    use super::*;
+
+    #[test]
+    fn only_a_heartbeat_after_the_last_private_task_shows_that_the_files_are_gone() {
+        let file = Some(CachedFile { private: true, ..Default::default() });
+        let task = DesiredTask {
+            cache: vec![KeyedFile { file, ..Default::default() }],
+            ..Default::default()
+        };
+        let mut files = PrivateFiles::default();
+        files.desire(&Desired { generation: 5, tasks: vec![task], ..Default::default() });
+        files.desire(&Desired { generation: 6, for_buyer: true, ..Default::default() });
+        let mut after = |generation, has_private_files| {
+            files.observe(&Heartbeat { generation, has_private_files, ..Default::default() });
+            files.are_present
+        };
+        assert_eq!([after(4, false), after(5, false), after(6, true)], [Some(true); 3]);
+        assert_eq!(after(6, false), Some(false));
+    }
+}

@@ -1,0 +1,224 @@
+//! `ModelService`: hosted models, their prices and rations, and API keys.
+
+use std::sync::Arc;
+
+use rowen_api::v1;
+use rowen_state::{ApiKey, Cluster, Hosting, KeyId, KeyState, Reply};
+use tonic::{Request, Response, Status};
+
+use super::{
+    market::{buyer, one_tenant, tenant_of},
+    shared::{invalid, planned, sent},
+};
+use crate::{
+    auth::principal::{Principal, principal},
+    convert,
+    hosting::models,
+    leader::clock::boot_ms,
+    lock,
+    market::keys,
+    server::{Done, Server},
+};
+
+pub(super) struct ModelApi(pub(super) Arc<Server>);
+
+type Answer<T> = Result<Response<T>, Status>;
+
+impl ModelApi {
+    async fn propose(
+        &self,
+        principal: &Principal,
+        id: Option<v1::RequestId>,
+        command: Hosting,
+    ) -> Result<Done, Status> {
+        let id = convert::request_id(id).map_err(invalid)?;
+        self.0.propose(principal, id, command.into()).await
+    }
+
+    async fn trade(
+        &self,
+        principal: &Principal,
+        id: Option<v1::RequestId>,
+        command: Hosting,
+    ) -> Answer<v1::Traded> {
+        let index = principal.shown_index(self.propose(principal, id, command).await?.index);
+        Ok(Response::new(v1::Traded { index, ..Default::default() }))
+    }
+
+    /// Proposes a command about one key, and returns the key afterward with the cluster's time.
+    async fn change_key(
+        &self,
+        principal: &Principal,
+        id: Option<v1::RequestId>,
+        command: Hosting,
+    ) -> Result<(ApiKey, u64), Status> {
+        let Done { index, reply: Reply::Key(key) } = self.propose(principal, id, command).await?
+        else {
+            return Err(Status::internal("unexpected reply when changing the key"));
+        };
+        self.0.caught_up(index).await?;
+        let view = self.0.view();
+        let key = view.keys().get(key).ok_or_else(|| no_key(&key.0.to_string()))?;
+        Ok((key.clone(), view.now_ms()))
+    }
+}
+
+/// The key that a selector names. Another tenant's key is reported as not found.
+fn select<'v>(
+    view: &'v Cluster,
+    principal: &Principal,
+    selector: Option<v1::KeySelector>,
+) -> Result<&'v ApiKey, Status> {
+    let v1::KeySelector { id, tenant, name } = sent("key", selector)?;
+    let tenant = tenant_of(principal, &tenant)?;
+    if id > 0 {
+        let is_visible = |key: &&ApiKey| tenant.as_ref().is_none_or(|own| *own == key.tenant);
+        return view
+            .keys()
+            .get(KeyId(id))
+            .filter(is_visible)
+            .ok_or_else(|| no_key(&id.to_string()));
+    }
+    if let Some(tenant) = tenant {
+        return view.key_named(&tenant, &name).ok_or_else(|| no_key(&name));
+    }
+    let named = view.buyers().values().filter_map(|one| view.key_named(&one.spec.tenant, &name));
+    match named.take(2).collect::<Vec<_>>()[..] {
+        [] => Err(no_key(&name)),
+        [key] => Ok(key),
+        _ => Err(Status::invalid_argument(format!(
+            "key: several tenants have a key named {name}; use the key's ID, or specify the tenant"
+        ))),
+    }
+}
+
+fn no_key(key: &str) -> Status {
+    let mut status =
+        Status::not_found(format!("there is no key {key:.80}; run `rowen key list` to list keys"));
+    let reason = tonic::metadata::MetadataValue::from_static("no_such_key");
+    status.metadata_mut().insert(rowen_api::REASON_KEY, reason);
+    status
+}
+
+#[tonic::async_trait]
+impl v1::model_service_server::ModelService for ModelApi {
+    async fn list_models(
+        &self,
+        request: Request<v1::ListModelsRequest>,
+    ) -> Answer<v1::ListModelsResponse> {
+        let (principal, view) = (principal(&request)?, self.0.read_for(&request).await?);
+        let models = models::for_user(&view, principal.tenant());
+        Ok(view.answer(v1::ListModelsResponse { models }))
+    }
+
+    async fn set_token_price(
+        &self,
+        request: Request<v1::SetTokenPriceRequest>,
+    ) -> Answer<v1::Traded> {
+        let (principal, request) = (principal(&request)?, request.into_inner());
+        let price = convert::token_price_from_proto(sent("price", request.price)?);
+        self.trade(&principal, request.request, Hosting::SetPrice(price)).await
+    }
+
+    async fn ration_model(&self, request: Request<v1::RationModelRequest>) -> Answer<v1::Traded> {
+        let principal = principal(&request)?;
+        let v1::RationModelRequest { request, model, limits } = request.into_inner();
+        let limits = limits.map(convert::limits_from_proto);
+        self.trade(&principal, request, Hosting::Ration { model, limits }).await
+    }
+
+    async fn create_key(&self, request: Request<v1::CreateKeyRequest>) -> Answer<v1::CreatedKey> {
+        let principal = principal(&request)?;
+        let v1::CreateKeyRequest { request, tenant, name, settings } = request.into_inner();
+        let tenant = one_tenant(&principal, &tenant)?;
+        let settings = convert::key_change_from_proto(settings).map_err(invalid)?;
+        keys::prepare_hosting(&self.0).await?;
+        let generated = lock(&self.0.key_secrets).generate(boot_ms());
+        let new = generated.map_err(|_| Status::internal("cannot generate random bytes"))?;
+        let command =
+            Hosting::CreateKey { tenant, name, sha256: new.sha256, hint: new.hint(), settings };
+        let (key, now_ms) = self.change_key(&principal, request, command).await?;
+        // The response to a repeated request is the key that the first attempt created.
+        let secret = Some(new).filter(|new| new.sha256 == key.sha256);
+        let secret = secret.or_else(|| lock(&self.0.key_secrets).find(&key.sha256));
+        let Some(secret) = secret.filter(|_| key.revoked_ms.is_none()) else {
+            return Err(Status::failed_precondition(format!(
+                "an earlier attempt of this request created key {id}, and its secret cannot be \
+                 shown again; if you did not receive it, run `rowen key revoke {id}` and create a \
+                 new key",
+                id = key.id.0
+            )));
+        };
+        let key = Some(convert::key_to_proto(&key, now_ms));
+        Ok(Response::new(v1::CreatedKey { key, secret: secret.text }))
+    }
+
+    async fn list_keys(
+        &self,
+        request: Request<v1::ListKeysRequest>,
+    ) -> Answer<v1::ListKeysResponse> {
+        let (principal, view) = (principal(&request)?, self.0.read_for(&request).await?);
+        let v1::ListKeysRequest { tenant, all } = request.into_inner();
+        let tenant = tenant_of(&principal, &tenant)?;
+        let only = tenant.map(|tenant| buyer(&view, &tenant).map(|buyer| buyer.id)).transpose()?;
+        let state = Arc::clone(&view);
+        let list = move || {
+            let now_ms = state.now_ms();
+            let mut keys: Vec<&ApiKey> = match only {
+                Some(buyer) => state.keys_of(buyer).collect(),
+                None => state.keys().values().collect(),
+            };
+            keys.retain(|key| {
+                all || matches!(key.state(now_ms), KeyState::Active | KeyState::Suspended)
+            });
+            keys.sort_by_key(|key| key.id);
+            keys.into_iter().map(|key| convert::key_to_proto(key, now_ms)).collect()
+        };
+        Ok(view.answer(v1::ListKeysResponse { keys: planned(&self.0, &principal, list).await? }))
+    }
+
+    async fn get_key(&self, request: Request<v1::GetKeyRequest>) -> Answer<v1::ApiKey> {
+        let (principal, view) = (principal(&request)?, self.0.read_for(&request).await?);
+        let key = select(&view, &principal, request.into_inner().key)?;
+        Ok(view.answer(convert::key_to_proto(key, view.now_ms())))
+    }
+
+    async fn set_key(&self, request: Request<v1::SetKeyRequest>) -> Answer<v1::ApiKey> {
+        let principal = principal(&request)?;
+        let v1::SetKeyRequest { request, key, settings } = request.into_inner();
+        let change = convert::key_change_from_proto(settings).map_err(invalid)?;
+        let key = select(&*self.0.read().await?, &principal, key)?.id;
+        let (key, now_ms) =
+            self.change_key(&principal, request, Hosting::SetKey { key, change }).await?;
+        Ok(Response::new(convert::key_to_proto(&key, now_ms)))
+    }
+
+    async fn revoke_key(&self, request: Request<v1::RevokeKeyRequest>) -> Answer<v1::ApiKey> {
+        let (principal, request) = (principal(&request)?, request.into_inner());
+        let key = select(&*self.0.read().await?, &principal, request.key)?.id;
+        let (key, now_ms) =
+            self.change_key(&principal, request.request, Hosting::RevokeKey(key)).await?;
+        Ok(Response::new(convert::key_to_proto(&key, now_ms)))
+    }
+
+    async fn confirm_keys(
+        &self,
+        request: Request<v1::ConfirmKeysRequest>,
+    ) -> Answer<v1::ConfirmKeysResponse> {
+        let principal = principal(&request)?;
+        let v1::ConfirmKeysRequest { request, keys, all } = request.into_inner();
+        if all != keys.is_empty() {
+            return Err(Status::invalid_argument("keys: specify either a list of keys or `all`"));
+        }
+        let view = self.0.read().await?;
+        let ids =
+            keys.into_iter().map(|key| select(&view, &principal, Some(key)).map(|key| key.id));
+        let ids: Vec<KeyId> = ids.collect::<Result<_, _>>()?;
+        let command = Hosting::ConfirmKeys((!all).then_some(ids));
+        let Reply::Count(confirmed) = self.propose(&principal, request, command).await?.reply
+        else {
+            return Err(Status::internal("unexpected reply when confirming keys"));
+        };
+        Ok(Response::new(v1::ConfirmKeysResponse { confirmed }))
+    }
+}
