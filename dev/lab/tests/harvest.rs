@@ -74,18 +74,21 @@ fn a_fleet_is_full_between_its_runs_and_no_run_waits() {
     assert_eq!(figure(&report, "reserved_start_delay"), (0.01, Some(0.01)), "to plan it");
 }
 
-/// Requests arrive in one hour of every four, so an autoscaled filler releases its GPUs in the other three.
+/// Requests arrive in one hour of every four, so an autoscaled filler releases its GPUs in the other three. Training
+/// takes half of the GPUs during the last of three such hours, which limits the load.
 #[test]
 fn autoscaling_follows_the_requests() {
-    let demand = Demand { name: "vc".into(), gpus: 16, busy: vec![0; 720] };
+    let busy = (0..720).map(|minute| if minute < 480 { 0 } else { 8 }).collect();
+    let demand = Demand { name: "vc".into(), gpus: 16, busy };
     let kind = Kind { warm_up_ms: 60_000, settle_ms: 0, notice_ms: 30_000 };
     let tokens = (0..240).map(|minute| u64::from((60..120).contains(&minute))).collect();
     let requests = Requests { name: "r".into(), tokens };
     let report = run_harvest(&[demand], &[kind], &[requests], &|_| {});
     assert_eq!(report.failures, Some(Vec::new()));
-    assert_eq!(figure(&report, "load_served_soon"), (25.0, Some(25.0)));
+    assert_eq!(figure(&report, "load_served_soon"), (15.0, Some(25.0)));
     let used = figure(&report, "autoscaled_harvested").0;
-    assert!((24.0..31.0).contains(&used), "{}", report.json());
+    assert!((15.0..25.0).contains(&used), "{used}");
+    // The filler wakes from zero for each hour, so its first requests wait for the warm-up.
     let soon = figure(&report, "autoscaled_served_soon").0;
-    assert!(soon > 0.0 && soon < 100.0, "requests wait for the warm-up: {}", report.json());
+    assert!((80.0..99.0).contains(&soon), "{soon}");
 }

@@ -96,6 +96,8 @@ enum Event {
     Ask(Box<Command>),
     Submit(Box<JobSpec>, u64),
     Up(TaskKey),
+    /// An instance of a served filler has warmed up and passes its probe.
+    Ready(TaskKey),
     Exit(TaskKey, i32),
     /// The hand-overs and hand-backs that are due succeed.
     Hand,
@@ -360,6 +362,10 @@ impl World {
                 Event::Ask(command) => self.ask_now(*command),
                 Event::Submit(spec, duration_ms) => self.submit_now(*spec, duration_ms),
                 Event::Up(key) => reports.extend(self.task_up(key)),
+                Event::Ready(key) => {
+                    let task = self.tasks.get(&key).filter(|task| task.ends_ms.is_none());
+                    reports.extend(task.map(|task| report(key, task, TaskPhase::Ready)));
+                }
                 Event::Exit(key, code) => reports.extend(self.task_exit(key, code)),
                 Event::Hand => self.hand(),
                 Event::Plan => plan = true,
@@ -554,6 +560,13 @@ impl World {
         if let Some(job) = task.job {
             let length_ms = self.work.get(&job).map_or(0, |work| work.length_ms(&self.pace));
             self.events.add(self.now_ms + length_ms, Event::Exit(key, 0));
+        }
+        let cluster = self.core.cluster();
+        if let Some(Owner::Instance { filler, .. }) =
+            cluster.allocations().get(key.0).map(|one| one.owner)
+            && let Some(filler) = cluster.fillers().get(filler).filter(|one| one.serve().is_some())
+        {
+            self.events.add(self.now_ms + filler.spec.warm_up_ms, Event::Ready(key));
         }
         Some(report(key, task, TaskPhase::Running))
     }

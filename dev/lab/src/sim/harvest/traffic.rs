@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use rowen_gateway::routing::{Candidate, Choice, PrefixCache, Request, choose};
-use rowen_state::{Autoscale, Autoscaler, Engine, FillerSpec, Hosting, Resources, Serve};
+use rowen_state::{Autoscale, Autoscaler, Engine, FillerSpec, Hosting, Probe, Resources, Serve};
 
 use super::demand::Demand;
 use super::requests::Requests;
@@ -76,6 +76,8 @@ pub(super) fn autoscaled(
         concurrency: SLOTS,
         tenant: None,
     });
+    filler.readiness = Some(Probe { period_ms: 1_000, ..Probe::default() });
+    filler.validate().expect("the arguments of a simulation are within the limits of a filler");
     world.deploy(0, filler);
     let job = plain(1, Resources { gpus: 1, ..Resources::default() });
     for (from_ms, until_ms) in training.jobs() {
