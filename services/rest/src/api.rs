@@ -129,6 +129,8 @@ fn common_parameters(method: &Method, path: &str) -> Vec<Value> {
     let in_path = name.map(|name| {
         let description = match name {
             "job" => "A job ID, an array task such as `12_3`, or a name that identifies one job.",
+            "key" => "The ID or the name of the API key.",
+            "model" => "The name of the model. Write a slash in the name as `%2F`.",
             "lease" => "The ID of the lease.",
             "month" => "A month in UTC, such as `2026-12`, or `current`.",
             _ => "The name.",

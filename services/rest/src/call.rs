@@ -10,8 +10,8 @@ use rowen_api::v1::{
     RequestId, access_service_client::AccessServiceClient,
     calendar_service_client::CalendarServiceClient, cluster_service_client::ClusterServiceClient,
     filler_service_client::FillerServiceClient, job_service_client::JobServiceClient,
-    market_service_client::MarketServiceClient, node_service_client::NodeServiceClient,
-    queue_service_client::QueueServiceClient,
+    market_service_client::MarketServiceClient, model_service_client::ModelServiceClient,
+    node_service_client::NodeServiceClient, queue_service_client::QueueServiceClient,
 };
 use sha2::{Digest as _, Sha256};
 use tonic::body::Body;
@@ -60,6 +60,7 @@ impl Call {
         fillers: FillerServiceClient,
         jobs: JobServiceClient,
         market: MarketServiceClient,
+        models: ModelServiceClient,
         nodes: NodeServiceClient,
         queues: QueueServiceClient
     }

@@ -1,7 +1,13 @@
 //! Parses query strings and request bodies, and describes them for OpenAPI. Unknown parameters and fields are errors,
 //! because ignoring a misspelled filter or limit would do something that the caller did not intend.
 
-use std::{marker::PhantomData, path::Path};
+use std::{
+    any::TypeId,
+    collections::BTreeMap,
+    marker::PhantomData,
+    path::Path,
+    sync::{Arc, Mutex, PoisonError},
+};
 
 use axum::{
     body::Bytes,
@@ -9,7 +15,7 @@ use axum::{
 };
 use rowen_spec::{FileError, FillerFile, Flags, Format, JobFile, Source};
 use schemars::{JsonSchema, SchemaGenerator};
-use serde::de::DeserializeOwned;
+use serde::{Deserialize, Deserializer, de::DeserializeOwned};
 use serde_json::{Value, json};
 
 use crate::error::{Error, Result};
@@ -50,9 +56,9 @@ impl Params for () {
 impl<T: DeserializeOwned + JsonSchema + Send + 'static> Params for Query<T> {
     fn parse(query: &str) -> Result<Self> {
         // Python formats booleans as `True` and `False`.
-        let schema = T::json_schema(&mut SchemaGenerator::default()).to_value();
+        let booleans = boolean_fields::<T>();
         let pairs = form_urlencoded::parse(query.as_bytes()).map(|(name, value)| {
-            let is_boolean = schema["properties"][&*name]["type"] == "boolean";
+            let is_boolean = booleans.iter().any(|field| *field == name);
             (name, if is_boolean { value.to_lowercase().into() } else { value })
         });
         let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(pairs).finish();
@@ -74,6 +80,21 @@ impl<T: DeserializeOwned + JsonSchema + Send + 'static> Params for Query<T> {
         };
         object["properties"].as_object().into_iter().flatten().map(parameter).collect()
     }
+}
+
+/// The names of the boolean fields of `T`. The schema that lists them is generated once for each type.
+fn boolean_fields<T: JsonSchema + 'static>() -> Arc<[String]> {
+    static KNOWN: Mutex<BTreeMap<TypeId, Arc<[String]>>> = Mutex::new(BTreeMap::new());
+    let find = || {
+        let schema = T::json_schema(&mut SchemaGenerator::default()).to_value();
+        let fields = schema["properties"].as_object().into_iter().flatten();
+        fields
+            .filter(|(_, field)| field["type"] == "boolean")
+            .map(|(name, _)| name.clone())
+            .collect()
+    };
+    let mut known = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
+    known.entry(TypeId::of::<T>()).or_insert_with(find).clone()
 }
 
 impl Input for () {
@@ -203,6 +224,21 @@ impl<K> Upload<K> {
             convert(&source, Path::new("~"))
         });
         Ok(read.await.map_err(Error::internal)??)
+    }
+}
+
+/// Distinguishes a null from an omitted field.
+pub(crate) fn present<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    field: D,
+) -> std::result::Result<Option<T>, D::Error> {
+    T::deserialize(field).map(Some)
+}
+
+/// A generated client would send `"default": null`, and so remove every setting that its user did not specify.
+pub(crate) fn without_defaults(schema: &mut schemars::Schema) {
+    let properties = schema.get_mut("properties").and_then(|all| all.as_object_mut());
+    for property in properties.into_iter().flat_map(|all| all.values_mut()) {
+        property.as_object_mut().map(|property| property.remove("default"));
     }
 }
 

@@ -6,6 +6,7 @@ mod fillers;
 mod job_changes;
 mod jobs;
 mod market;
+mod models;
 mod queues;
 mod streams;
 
@@ -21,5 +22,6 @@ pub(crate) fn all() -> Api {
     fillers::add(&mut api);
     calendar::add(&mut api);
     market::add(&mut api);
+    models::add(&mut api);
     api
 }

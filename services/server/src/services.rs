@@ -22,7 +22,9 @@ use std::sync::Arc;
 use rowen_api::v1;
 use tonic::service::Routes;
 
-pub(crate) use self::{agent::AgentApi, cluster::ClusterApi, job::JobApi, replica::ReplicaApi};
+pub(crate) use self::{
+    agent::AgentApi, cluster::ClusterApi, job::JobApi, model::ModelApi, replica::ReplicaApi,
+};
 use crate::server::Server;
 
 /// Largest request to a service that callers without a certificate may use, except for logins.
@@ -62,7 +64,7 @@ pub(crate) fn add(routes: Routes, server: &Arc<Server>, agents: AgentApi) -> Rou
         .add_service(gateways)
         .add_service(JobServiceServer::new(job::JobApi(server.clone())))
         .add_service(MarketServiceServer::new(market::MarketApi(server.clone())))
-        .add_service(ModelServiceServer::new(model::ModelApi(server.clone())))
+        .add_service(ModelServiceServer::new(ModelApi(server.clone())))
         .add_service(NodeServiceServer::new(node::NodeApi(server.clone())))
         .add_service(QueueServiceServer::new(queue::QueueApi(server.clone())))
         .add_service(ReplicaServiceServer::with_interceptor(

@@ -1,5 +1,7 @@
 //! Tests that need several replicas. Three complete replicas run in this process and communicate over loopback TCP.
 
+mod hosting;
+
 use std::{
     path::Path,
     sync::{

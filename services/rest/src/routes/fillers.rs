@@ -2,7 +2,7 @@
 
 use rowen_api::v1::{
     self,
-    change_filler_request::{Change, Promote, Rollback, Scale},
+    change_filler_request::{Change, Promote, Restart, Rollback, Scale},
 };
 use rowen_spec::FillerFile;
 use rowen_views::{FillerChangedView, FillerListView, FillerView};
@@ -34,6 +34,11 @@ pub(super) fn add(api: &mut Api) {
         "POST /v1/fillers/{name}/rollback",
         "Return to a filler's previous revision",
         roll_back_filler,
+    );
+    api.add(
+        "POST /v1/fillers/{name}/restart",
+        "Replace a filler's instances with a rolling update",
+        restart_filler,
     );
     api.add("POST /v1/fillers/{name}/drain", "Stop a filler's instances", drain_filler);
     api.add("DELETE /v1/fillers/{name}", "Stop a filler's instances and remove it", remove_filler);
@@ -133,6 +138,10 @@ async fn promote_filler(call: Call, (): (), (): ()) -> Changed {
 
 async fn roll_back_filler(call: Call, (): (), (): ()) -> Changed {
     change(call, Change::Rollback(Rollback {})).await
+}
+
+async fn restart_filler(call: Call, (): (), (): ()) -> Changed {
+    change(call, Change::Restart(Restart {})).await
 }
 
 async fn change(call: Call, change: Change) -> Changed {

@@ -3,14 +3,14 @@
 use rowen_api::v1;
 use rowen_views::{QueueChangedView, QueueListView, QueueView};
 use schemars::JsonSchema;
-use serde::{Deserialize, Deserializer};
+use serde::Deserialize;
 use tonic::Status;
 
 use crate::{
     api::Api,
     call::Call,
     error::{Error, Result},
-    input::{Empty, Json, duration_ms},
+    input::{Empty, Json, duration_ms, present, without_defaults},
     page::{Linked, Page, Paged, page},
 };
 
@@ -101,21 +101,6 @@ struct ModelQuota {
     guarantee_gpus: u64,
     /// The maximum number of GPUs of this model.
     limit_gpus: Option<u64>,
-}
-
-/// Distinguishes a null from an omitted field.
-fn present<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
-    field: D,
-) -> std::result::Result<Option<T>, D::Error> {
-    T::deserialize(field).map(Some)
-}
-
-/// A generated client would send `"default": null`, and so remove every setting that its user did not specify.
-fn without_defaults(schema: &mut schemars::Schema) {
-    let properties = schema.get_mut("properties").and_then(|all| all.as_object_mut());
-    for property in properties.into_iter().flat_map(|all| all.values_mut()) {
-        property.as_object_mut().map(|property| property.remove("default"));
-    }
 }
 
 impl QueueRequest {

@@ -149,3 +149,20 @@ fn tenant_row(view: &Cluster, buyer: &Buyer) -> v1::CatalogTenant {
         cache_salt: keys::cache_salt(view, &buyer.spec.tenant).unwrap_or_default(),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_large_update_is_split_without_losing_rows() {
+        let mut parts = Parts::default();
+        for id in 0..3_000 {
+            let key = v1::CatalogKey { id, tenant: "t".repeat(1_000), ..Default::default() };
+            parts.add(key, |part| &mut part.keys);
+        }
+        assert_eq!(parts.all.len(), 3);
+        assert!(parts.all.iter().all(|part| part.encoded_len() < PART_BYTES + PART_BYTES / 100));
+        assert!(parts.all.iter().flat_map(|part| &part.keys).map(|key| key.id).eq(0..3_000));
+    }
+}

@@ -307,8 +307,8 @@ async fn list(
     let wanted = |job: &&Job| {
         (asked.all || !job.state.ended())
             && (asked.tasks || job.task_of.is_none())
-            && seen.has(job)
             && choice.has(&seen, job)
+            && seen.has(job)
             && (asked.tenant.is_empty() || job.spec.is_listed_under(&asked.tenant))
             && (asked.queue.is_empty() || asked.queue == job.spec.queue)
     };

@@ -20,7 +20,7 @@ use crate::{
     server::{Done, Server},
 };
 
-pub(super) struct ModelApi(pub(super) Arc<Server>);
+pub(crate) struct ModelApi(pub(crate) Arc<Server>);
 
 type Answer<T> = Result<Response<T>, Status>;
 

@@ -10,12 +10,15 @@ use crate::convert;
 pub(super) struct Choice {
     asked: v1::JobChoice,
     name: WildMatch,
+    /// The length of the pattern before its first wildcard.
+    literal_bytes: usize,
 }
 
 impl Choice {
     pub(super) fn new(asked: Option<v1::JobChoice>) -> Self {
         let asked = asked.unwrap_or_default();
-        Choice { name: WildMatch::new(&asked.name), asked }
+        let literal_bytes = asked.name.find(['*', '?']).unwrap_or(asked.name.len());
+        Choice { name: WildMatch::new(&asked.name), literal_bytes, asked }
     }
 
     /// Whether the filter selects a job.
@@ -27,9 +30,16 @@ impl Choice {
                 && seen.view.task_counts(job).is_some_and(|counts| counts.queued > 0)
         };
         (self.asked.states.is_empty() || self.asked.states.contains(&state()) || has_queued_tasks())
-            && (self.asked.name.is_empty() || self.name.matches(&job.spec.name))
+            && self.has_name(&job.spec.name)
             && (!self.asked.mine || seen.is_own(job))
             && self.has_user(seen, job)
+    }
+
+    /// Comparing the start of the name is much cheaper than matching the pattern, and rejects most jobs.
+    fn has_name(&self, name: &str) -> bool {
+        let pattern = &self.asked.name;
+        pattern.is_empty()
+            || (name.starts_with(&pattern[..self.literal_bytes]) && self.name.matches(name))
     }
 
     fn has_user(&self, seen: &Seen<'_>, job: &Job) -> bool {

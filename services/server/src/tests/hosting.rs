@@ -1,0 +1,137 @@
+//! Tests API keys, the catalog stream and usage reports on a group of replicas.
+
+use rowen_api::v1::{
+    gateway_service_client::GatewayServiceClient, model_service_server::ModelService as _,
+};
+use rowen_state::{BuyerSpec, LeaseKind, Trade};
+use sha2::{Digest as _, Sha256};
+use tonic::{Code, Streaming, transport::Channel};
+
+use super::*;
+use crate::{lock, services::ModelApi};
+
+/// Three replicas with the buyers `acme` and `beta` and a price for the model `m`. The first replica leads.
+async fn market(dir: &Path) -> (Vec<Arc<Server>>, ModelApi) {
+    let servers = group(configs(dir).map(patient), |_, machine| machine).await;
+    let is_leading = async {
+        while servers[0].clock.now_ms().is_none() {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    in_time("the first replica leads", is_leading).await;
+    for tenant in ["acme", "beta"] {
+        let kinds = LeaseKind::ALL.to_vec();
+        let buyer = BuyerSpec { tenant: tenant.into(), credit_micros: 9_000_000, kinds };
+        let command = Command::Trade(Box::new(Trade::SetBuyer(buyer)));
+        servers[0].propose(&Principal::own("leader"), None, command).await.unwrap();
+    }
+    let models = ModelApi(servers[0].clone());
+    let price =
+        Some(v1::TokenPrice { model: "m".into(), output_micros: 2_000_000, ..Default::default() });
+    let request = v1::SetTokenPriceRequest { request: None, price };
+    models.set_token_price(RunningReplica::authorized(request)).await.unwrap();
+    (servers, models)
+}
+
+async fn create(models: &ModelApi, tenant: &str, name: &str) -> Result<v1::CreatedKey, Code> {
+    let request = Some(v1::RequestId { client: name.into(), seq: 1 });
+    let request = v1::CreateKeyRequest { request, name: name.into(), ..Default::default() };
+    let created = models.create_key(RunningReplica::authorized_for(tenant, request)).await;
+    created.map(tonic::Response::into_inner).map_err(|status| status.code())
+}
+
+async fn connect(server: &Server) -> GatewayServiceClient<Channel> {
+    GatewayServiceClient::connect(format!("http://{}", server.config.listen)).await.unwrap()
+}
+
+/// The next update that contains a row.
+async fn next_rows(updates: &mut Streaming<v1::CatalogUpdate>) -> v1::CatalogUpdate {
+    let next = async {
+        loop {
+            let update = updates.message().await.unwrap().unwrap();
+            if update.keys.len() + update.removed_keys.len() + update.tenants.len() > 0 {
+                return update;
+            }
+        }
+    };
+    in_time("an update arrives", next).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_buyer_reaches_only_its_own_keys_and_a_retry_never_returns_a_wrong_secret() {
+    let dir = tempfile::tempdir().unwrap();
+    let (servers, models) = market(dir.path()).await;
+    let created = create(&models, "acme", "app").await.unwrap();
+    assert_eq!(create(&models, "acme", "app").await.unwrap().secret, created.secret);
+    lock(&servers[0].key_secrets).expire(u64::MAX);
+    assert_eq!(create(&models, "acme", "app").await.unwrap_err(), Code::FailedPrecondition);
+    assert_ne!(create(&models, "beta", "app").await.unwrap().secret, created.secret);
+
+    let id = created.key.unwrap().id;
+    let key = Some(v1::KeySelector { id, ..Default::default() });
+    let revoke = v1::RevokeKeyRequest { request: None, key };
+    let refused = models.revoke_key(RunningReplica::authorized_for("beta", revoke)).await;
+    assert_eq!(refused.unwrap_err().code(), Code::NotFound);
+    let list = RunningReplica::authorized_for("acme", v1::ListKeysRequest::default());
+    let keys = models.list_keys(list).await.unwrap().into_inner().keys;
+    assert_eq!(keys.iter().map(|key| key.id).collect::<Vec<_>>(), [id]);
+    let key = Some(v1::KeySelector { name: "app".into(), ..Default::default() });
+    let ambiguous = models.get_key(RunningReplica::authorized(v1::GetKeyRequest { key })).await;
+    assert_eq!(ambiguous.unwrap_err().code(), Code::InvalidArgument);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_streams_only_the_changes_until_it_loses_the_leader() {
+    let dir = tempfile::tempdir().unwrap();
+    let (servers, models) = market(dir.path()).await;
+    let created = create(&models, "acme", "app").await.unwrap();
+    create(&models, "beta", "other").await.unwrap();
+    let (mut leader, mut follower) = (connect(&servers[0]).await, connect(&servers[1]).await);
+    let watch = v1::WatchCatalogRequest { gateway: "g".into() };
+    let mut updates = follower.watch_catalog(watch.clone()).await.unwrap().into_inner();
+    let all = next_rows(&mut updates).await;
+    assert_eq!((all.is_reset, all.keys.len(), all.tenants.len()), (true, 2, 2));
+    assert_eq!(all.keys[0].sha256, Sha256::digest(&created.secret).to_vec());
+    assert_ne!(all.tenants[0].cache_salt, all.tenants[1].cache_salt);
+
+    let id = all.keys[0].id;
+    let counts = Some(v1::TokenCounts { output_tokens: 500, ..Default::default() });
+    let line =
+        v1::TokenUse { key: id, tenant: "acme".into(), model: "m".into(), is_flex: false, counts };
+    let report = v1::ReportTokensRequest {
+        gateway: "g".into(),
+        number: 1,
+        unix_ms: all.unix_ms,
+        lines: vec![line],
+    };
+    for _ in 0..2 {
+        assert_eq!(leader.report_tokens(report.clone()).await.unwrap().get_ref().reported, 1);
+    }
+    let billed = next_rows(&mut updates).await;
+    assert_eq!((billed.is_reset, billed.reported, billed.keys.len()), (false, 1, 0));
+    let credits: Vec<i64> = billed.tenants.iter().map(|one| one.credit_left_micros).collect();
+    assert_eq!(credits, [8_999_000]);
+
+    let key = Some(v1::KeySelector { id, ..Default::default() });
+    let revoke = v1::RevokeKeyRequest { request: None, key };
+    models.revoke_key(RunningReplica::authorized_for("acme", revoke)).await.unwrap();
+    let revoked = next_rows(&mut updates).await;
+    assert_eq!((revoked.removed_keys, revoked.tenants.len()), (vec![id], 0));
+
+    let sync = v1::SyncGatewayRequest { gateway: "g".into(), ..Default::default() };
+    assert_eq!(leader.sync_gateway(sync.clone()).await.unwrap().get_ref().gateways, 1);
+    assert!(rowen_api::leader(&follower.sync_gateway(sync).await.unwrap_err()).is_some());
+
+    for other in [&servers[0], &servers[2]] {
+        other.replica.shutdown().await;
+    }
+    let end = async {
+        loop {
+            if let Err(status) = updates.message().await {
+                return status.code();
+            }
+        }
+    };
+    assert_eq!(in_time("the stream ends", end).await, Code::Unavailable);
+    assert_eq!(follower.watch_catalog(watch).await.unwrap_err().code(), Code::Unavailable);
+}
