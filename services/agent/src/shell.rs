@@ -222,6 +222,9 @@ impl Shell {
                 if self.core.desire(wire::desired(&desired, clock::boottime_ms()))? {
                     self.tasks.want(desired.tasks, desired.for_buyer);
                     self.tasks.forget(&self.core);
+                } else if desired.for_buyer && desired.generation == self.core.generation() {
+                    // A lease that takes an idle node changes no task, so the generation stays the same.
+                    self.tasks.prepare_for_buyer(&desired.tasks);
                 }
             }
             Some(Kind::ReportAck(ack)) => {

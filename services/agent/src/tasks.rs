@@ -193,6 +193,11 @@ impl Tasks {
         }
     }
 
+    /// Deletes the private cached files. `tasks` are the tasks that the leader already wants here.
+    pub(crate) fn prepare_for_buyer(&mut self, tasks: &[v1::DesiredTask]) {
+        self.privacy.want(&self.cache, tasks, true);
+    }
+
     /// Passes on the signals that the leader has for a task. Its shim knows which of them it has delivered.
     fn signal(&self, key: &TaskKey) {
         let Some(stops) = self.handles.get(key).and_then(|handle| handle.stops.as_ref()) else {
