@@ -1,1 +1,49 @@
-//! The inference gateway.
+//! The inference gateway: it authenticates, routes, limits and meters requests to hosted models.
+//!
+//! A gateway holds nothing that another gateway needs. It forwards the bytes of requests and answers, and reads only
+//! the fields that it needs. It never logs a prompt or an answer, and it reaches the cluster only through the API.
+//!
+//! A request passes through `server`, `proxy`, `admission`, `dispatch` and `forward`. A streamed answer continues in
+//! `relay`. `control` and `reports` talk to the control plane in the background.
+
+pub mod json;
+pub mod routing;
+pub mod sse;
+
+mod activity;
+mod admission;
+mod bill;
+mod buffers;
+mod catalog;
+mod config;
+mod connection;
+mod control;
+mod dispatch;
+mod failure;
+mod forward;
+mod gateway;
+mod https;
+mod instance;
+mod ledger;
+mod limits;
+mod metrics;
+mod pages;
+mod proxy;
+mod relay;
+mod reports;
+mod request;
+mod resume;
+mod route;
+mod server;
+mod shared;
+mod spool;
+mod strangers;
+mod sync;
+mod trace;
+mod transcript;
+mod upload;
+mod usage;
+mod workers;
+
+pub use config::{Config, StartError};
+pub use gateway::Gateway;

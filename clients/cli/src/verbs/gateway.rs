@@ -1,0 +1,108 @@
+//! `gateway`: serves hosted models to API clients until it is stopped.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::ensure;
+use clap::Args;
+use rowen_client::Options;
+use rowen_gateway::{Config, Gateway};
+
+use super::runtime::{interrupted, on_all_cores};
+use crate::exit::{DONE, Outcome};
+use crate::logging;
+
+/// `gateway`.
+#[derive(Debug, Args)]
+pub(crate) struct GatewayArgs {
+    /// Address to serve clients on, as HOST:PORT. Port 0 selects a free port.
+    #[arg(long, value_name = "ADDR")]
+    listen: String,
+    /// Directory for this gateway's ID and its unsent usage reports.
+    ///
+    /// Each gateway needs its own directory. The gateway writes its base URL to the file `address`.
+    #[arg(long, value_name = "DIR")]
+    data_dir: PathBuf,
+    /// PEM file with the certificate chain for HTTPS [default: plain HTTP]
+    ///
+    /// The gateway reloads the certificate and its key when the files change.
+    #[arg(long, value_name = "FILE", requires = "https_key")]
+    https_cert: Option<PathBuf>,
+    /// PEM file with the private key for HTTPS.
+    #[arg(long, value_name = "FILE", requires = "https_cert")]
+    https_key: Option<PathBuf>,
+    /// Serve `/metrics` on this address, over plain HTTP [default: the address of `--listen`]
+    #[arg(long, value_name = "ADDR")]
+    metrics_listen: Option<String>,
+    /// Maximum size of a request body.
+    #[arg(long, value_name = "SIZE", default_value = "32MiB", value_parser = rowen_spec::size_bytes)]
+    max_body_size: u64,
+    /// Maximum total size of the request and response bodies in memory.
+    #[arg(long, value_name = "SIZE", default_value = "512MiB", value_parser = rowen_spec::size_bytes)]
+    max_buffered_size: u64,
+    /// Maximum number of client connections.
+    #[arg(long, value_name = "N", default_value_t = 20_000, value_parser = clap::value_parser!(u32).range(1..))]
+    max_connections: u32,
+    /// How long a request may wait for a model to start.
+    ///
+    /// If the model is expected to take longer, the client gets status 503 with `Retry-After` at once.
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = rowen_spec::duration)]
+    hold: Duration,
+    /// How long an engine may send nothing before its request moves to another instance.
+    ///
+    /// An engine sends nothing until a non-streamed answer is complete, so this also limits the time of those answers.
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = rowen_spec::duration)]
+    stall_timeout: Duration,
+    /// How long a client may be idle, take to send a body, or leave a response unread.
+    #[arg(long, value_name = "DURATION", default_value = "75s", value_parser = rowen_spec::duration)]
+    client_timeout: Duration,
+    /// How long requests in progress may continue after SIGTERM.
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = rowen_spec::duration)]
+    shutdown_timeout: Duration,
+    /// Number of threads that serve clients [default: one for each core, up to 8]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=256))]
+    threads: Option<u16>,
+    /// Command that renews the certificate in `--tls` before it expires.
+    ///
+    /// The command runs in `sh` and must write `tls.crt` and `tls.key` to the directory in `ROWEN_TLS`.
+    #[arg(long, value_name = "COMMAND")]
+    renew_certificate: Option<String>,
+}
+
+/// Runs the gateway.
+pub(super) fn run(args: GatewayArgs, cluster: Options) -> Outcome {
+    let config = config(args, cluster)?;
+    on_all_cores(async {
+        let _logging = logging::start("rowen-gateway");
+        let interrupted = interrupted()?;
+        let gateway = Gateway::start(config).await?;
+        interrupted.await;
+        gateway.stop().await;
+        Ok(ExitCode::from(DONE))
+    })
+}
+
+fn config(args: GatewayArgs, cluster: Options) -> anyhow::Result<Config> {
+    ensure!(
+        args.max_body_size <= args.max_buffered_size / 2,
+        "--max-buffered-size must be at least twice --max-body-size"
+    );
+    ensure!(!args.stall_timeout.is_zero(), "--stall-timeout must be longer than 0");
+    ensure!(!args.client_timeout.is_zero(), "--client-timeout must be longer than 0");
+    let defaults = Config::new(args.listen, args.data_dir, cluster);
+    Ok(Config {
+        renew_certificate: args.renew_certificate,
+        https: args.https_cert.zip(args.https_key),
+        metrics_listen: args.metrics_listen,
+        max_body_bytes: args.max_body_size.try_into()?,
+        max_buffered_bytes: args.max_buffered_size.try_into()?,
+        max_connections: args.max_connections.try_into()?,
+        hold: args.hold,
+        stall_timeout: args.stall_timeout,
+        client_timeout: args.client_timeout,
+        shutdown_timeout: args.shutdown_timeout,
+        threads: args.threads.map_or(defaults.threads, usize::from),
+        ..defaults
+    })
+}

@@ -1,0 +1,189 @@
+//! Decides whether a request may run: its key, its tenant's credit, its budget and its rate limits.
+
+use std::{net::IpAddr, sync::Arc, time::Duration};
+
+use http::{HeaderMap, HeaderName, HeaderValue, header};
+use rowen_api::v1::{BucketId, CatalogKey, CatalogTenant, RateLimits};
+use sha2::{Digest as _, Sha256};
+
+use crate::{
+    catalog::Model,
+    failure::Failure,
+    ledger::{period_start_ms, rates},
+    limits::Reading,
+    request::Request,
+    route::Route,
+    shared::Shared,
+    sync::lock,
+};
+
+/// The rate limit headers for requests and for tokens.
+static HEADERS: [[HeaderName; 3]; 2] = [
+    [
+        HeaderName::from_static("x-ratelimit-limit-requests"),
+        HeaderName::from_static("x-ratelimit-remaining-requests"),
+        HeaderName::from_static("x-ratelimit-reset-requests"),
+    ],
+    [
+        HeaderName::from_static("x-ratelimit-limit-tokens"),
+        HeaderName::from_static("x-ratelimit-remaining-tokens"),
+        HeaderName::from_static("x-ratelimit-reset-tokens"),
+    ],
+];
+
+/// A valid key and its tenant.
+#[derive(Clone)]
+pub(crate) struct Caller {
+    pub(crate) key: Arc<CatalogKey>,
+    pub(crate) tenant: Arc<CatalogTenant>,
+}
+
+/// Finds the key in either kind of header. An address that sends too many invalid keys gets 429 instead of 401.
+pub(crate) fn authenticate(
+    shared: &Shared,
+    headers: &HeaderMap,
+    peer: IpAddr,
+) -> Result<Caller, Failure> {
+    identify(shared, headers).map_err(|failure| {
+        if failure.status != 401 || lock(&shared.strangers).admit(peer, shared.uptime_ms()) {
+            return failure;
+        }
+        let message = "too many requests without a valid API key from this address; check the key";
+        Failure::new(429, "too_many_invalid_keys", message).retry_after(Duration::from_secs(1))
+    })
+}
+
+fn identify(shared: &Shared, headers: &HeaderMap) -> Result<Caller, Failure> {
+    let bearer = headers.get(header::AUTHORIZATION).and_then(|value| {
+        let (scheme, secret) = value.as_bytes().split_at_checked(7)?;
+        scheme.eq_ignore_ascii_case(b"bearer ").then_some(secret)
+    });
+    let secrets = [bearer, headers.get("x-api-key").map(HeaderValue::as_bytes)];
+    let catalog = shared.catalog();
+    if catalog.version.is_none() {
+        let message = "the gateway has not reached its cluster yet; try again shortly";
+        return Err(Failure::new(503, "not_ready", message).retry_after(Duration::from_secs(1)));
+    }
+    let find = |secret: &[u8]| catalog.keys.get(&Sha256::digest(secret.trim_ascii())[..]);
+    let key = secrets.into_iter().flatten().find_map(find);
+    let Some((key, tenant)) = key.and_then(|key| Some((key, catalog.tenants.get(&key.tenant)?)))
+    else {
+        let message = match secrets {
+            [None, None] => {
+                "no API key was sent; set the header `Authorization: Bearer KEY` or `x-api-key`"
+            }
+            _ => "the API key is unknown or revoked; create one with `rowen key create`",
+        };
+        return Err(Failure::new(401, "invalid_api_key", message));
+    };
+    if key.is_suspended {
+        let message =
+            "the API key is suspended after a restore; ask the operator to run `rowen key confirm`";
+        return Err(Failure::new(403, "key_suspended", message));
+    }
+    if key.expires_unix_ms.is_some_and(|at_ms| at_ms <= shared.unix_ms()) {
+        let message = "the API key has expired; extend it with `rowen key set --expires`";
+        return Err(Failure::new(401, "key_expired", message));
+    }
+    Ok(Caller { key: key.clone(), tenant: tenant.clone() })
+}
+
+/// Rejects a request if its key's budget or its tenant's credit is used up. A free model needs neither.
+pub(crate) fn check_funds(shared: &Shared, caller: &Caller, model: &Model) -> Result<(), Failure> {
+    if model.row.price.as_ref().is_none_or(|price| rates(price, false) == [0; 3]) {
+        return Ok(());
+    }
+    // Without a leader, no gateway learns what the others spend.
+    let sharers = if shared.has_leader() { 1 } else { lock(&shared.limits).gateways.max(1) };
+    let is_spent = |left_micros: u64, picos: u128| {
+        picos * u128::from(sharers) >= u128::from(left_micros) * 1_000_000
+    };
+    // The amounts and the ledger change together, and the caller's copy is as old as the start of its upload.
+    let catalog = shared.catalog();
+    let key = catalog.keys.get(&caller.key.sha256).unwrap_or(&caller.key);
+    let tenant = catalog.tenants.get(&key.tenant).unwrap_or(&caller.tenant);
+    let (by_key, by_tenant) = lock(&shared.ledger).unapplied_picos(key.id, &key.tenant);
+    if let Some(budget) = &key.budget {
+        let is_current = period_start_ms(&budget.period, shared.unix_ms()) <= key.period_unix_ms;
+        let spent_micros = if is_current { key.spent_micros } else { 0 };
+        if is_spent(budget.amount_micros.saturating_sub(spent_micros), by_key) {
+            let message = format!(
+                "the API key has spent its budget for this {} (UTC); raise it with `rowen key set --budget`",
+                budget.period
+            );
+            return Err(Failure::new(429, "budget_exceeded", message));
+        }
+    }
+    if is_spent(tenant.credit_left_micros.try_into().unwrap_or(0), by_tenant) {
+        let message = "the account has reached its credit limit; pay the balance or ask the operator to raise the limit";
+        return Err(Failure::new(429, "insufficient_quota", message));
+    }
+    Ok(())
+}
+
+/// Charges the request to the key's limits and the model's ration, and writes the rate limit headers. Returns the
+/// token buckets that were charged the estimate.
+pub(crate) fn check_rates(
+    shared: &Shared,
+    caller: &Caller,
+    model: &Model,
+    request: &Request,
+    headers: &mut HeaderMap,
+) -> Result<Vec<BucketId>, Failure> {
+    let buckets = buckets(caller, model, request.route);
+    if buckets.is_empty() {
+        return Ok(Vec::new());
+    }
+    let amount = |id: &BucketId| if id.counts_tokens { request.estimated_tokens } else { 1 };
+    let (now_ms, mut limits) = (shared.uptime_ms(), lock(&shared.limits));
+    let waits =
+        buckets.iter().map(|(id, limit)| (limits.ask(id, *limit, amount(id), now_ms), id, limit));
+    let longest = waits.max_by_key(|wait| wait.0).filter(|wait| wait.0 > 0);
+    if longest.is_none() {
+        buckets.iter().for_each(|(id, _)| limits.charge(id, amount(id) as i64, now_ms));
+    }
+    for (names, counts_tokens) in HEADERS.iter().zip([false, true]) {
+        let ids = buckets.iter().filter(|(id, _)| id.counts_tokens == counts_tokens);
+        let tightest = ids.filter_map(|(id, _)| limits.read(id)).min_by_key(|it| it.remaining);
+        if let Some(Reading { limit, remaining, reset_ms }) = tightest {
+            let reset = HeaderValue::try_from(duration(reset_ms)).expect("a duration is ASCII");
+            headers.extend(names.iter().cloned().zip([limit.into(), remaining.into(), reset]));
+        }
+    }
+    if let Some((wait_ms, id, limit)) = longest {
+        let unit = if id.counts_tokens { "tokens" } else { "requests" };
+        let owner = if id.key == 0 { "the model is rationed" } else { "the API key is limited" };
+        let message =
+            format!("{owner} to {limit} {unit} per minute; try again in {}", duration(wait_ms));
+        let failure = Failure::new(429, "rate_limit_exceeded", message);
+        return Err(failure.retry_after(Duration::from_millis(wait_ms)));
+    }
+    Ok(buckets.into_iter().map(|bucket| bucket.0).filter(|id| id.counts_tokens).collect())
+}
+
+/// The buckets that apply to a request, with their limits.
+fn buckets(caller: &Caller, model: &Model, route: Route) -> Vec<(BucketId, u64)> {
+    let mut buckets = Vec::new();
+    let mut add = |limits: &RateLimits, id: BucketId| {
+        buckets.extend(limits.requests_per_minute.map(|limit| (id.clone(), limit)));
+        let tokens = limits.tokens_per_minute.filter(|_| route != Route::CountTokens);
+        buckets.extend(tokens.map(|limit| (BucketId { counts_tokens: true, ..id }, limit)));
+    };
+    if let Some(limits) = &caller.key.limits {
+        add(limits, BucketId { key: caller.key.id, ..BucketId::default() });
+    }
+    if let Some(limits) = &model.row.ration {
+        let (tenant, model) = (caller.key.tenant.clone(), model.row.name.clone());
+        add(limits, BucketId { tenant, model, ..BucketId::default() });
+    }
+    buckets
+}
+
+/// A duration as OpenAI writes it: `12ms`, `7s` or `6m0s`.
+fn duration(ms: u64) -> String {
+    match ms.div_ceil(1_000) {
+        _ if ms < 1_000 => format!("{ms}ms"),
+        seconds @ ..60 => format!("{seconds}s"),
+        seconds => format!("{}m{}s", seconds / 60, seconds % 60),
+    }
+}

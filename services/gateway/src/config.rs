@@ -1,0 +1,81 @@
+//! The settings of a gateway, and the errors that prevent it from starting.
+
+use std::{io, num::NonZeroUsize, path::PathBuf, time::Duration};
+
+/// The settings of a gateway.
+#[derive(Clone)]
+pub struct Config {
+    /// The address for clients, as HOST:PORT.
+    pub listen: String,
+    /// The directory for the gateway's ID and its unsent usage reports.
+    pub data_dir: PathBuf,
+    /// How to reach the control plane.
+    pub cluster: rowen_client::Options,
+    /// A shell command that renews the certificate for the control plane before it expires.
+    pub renew_certificate: Option<String>,
+    /// The PEM files with the certificate chain and its key. `None` serves plain HTTP.
+    pub https: Option<(PathBuf, PathBuf)>,
+    /// If set, `/metrics` is served only at this address.
+    pub metrics_listen: Option<String>,
+    /// The maximum size of a request body.
+    pub max_body_bytes: usize,
+    /// The maximum total size of the request and response bodies in memory.
+    pub max_buffered_bytes: usize,
+    /// The maximum number of client connections.
+    pub max_connections: usize,
+    /// How long a request may wait for an instance to become ready.
+    pub hold: Duration,
+    /// How long an engine may send nothing.
+    pub stall_timeout: Duration,
+    /// How long a client may be idle, take to send a body, or leave a response unread.
+    pub client_timeout: Duration,
+    /// How long requests in progress may continue after the gateway is told to stop.
+    pub shutdown_timeout: Duration,
+    /// The number of threads that serve clients.
+    pub threads: usize,
+}
+
+impl Config {
+    /// The default settings.
+    pub fn new(listen: String, data_dir: PathBuf, cluster: rowen_client::Options) -> Config {
+        Config {
+            listen,
+            data_dir,
+            cluster,
+            renew_certificate: None,
+            https: None,
+            metrics_listen: None,
+            max_body_bytes: 32 << 20,
+            max_buffered_bytes: 512 << 20,
+            max_connections: 20_000,
+            hold: Duration::from_secs(30),
+            stall_timeout: Duration::from_secs(300),
+            client_timeout: Duration::from_secs(75),
+            shutdown_timeout: Duration::from_secs(30),
+            threads: std::thread::available_parallelism().map_or(1, NonZeroUsize::get).min(8),
+        }
+    }
+}
+
+/// Why a gateway cannot start.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// An address cannot be bound.
+    #[error("cannot listen on {0}: {1}; choose another address")]
+    Listen(String, io::Error),
+    /// The data directory cannot be read or written.
+    #[error("cannot use the data directory {0}: {1}")]
+    DataDir(PathBuf, io::Error),
+    /// Another process has locked the data directory.
+    #[error("another gateway is using {0}; give each gateway its own --data-dir")]
+    InUse(PathBuf),
+    /// A certificate or key for HTTPS cannot be used.
+    #[error("cannot use {0} for HTTPS: {1}")]
+    Https(PathBuf, String),
+    /// The credentials for the control plane cannot be used.
+    #[error("{0}")]
+    Credentials(String),
+    /// A thread cannot be started.
+    #[error("cannot start a worker thread: {0}; reduce --threads")]
+    Thread(io::Error),
+}

@@ -1,0 +1,244 @@
+//! Finds an instance for an admitted request, and holds the request while one is expected.
+
+use std::{
+    io,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use http::HeaderMap;
+use prometheus_client::metrics::gauge::Gauge;
+use tokio::time::{Instant, timeout};
+
+use crate::{
+    admission::Caller,
+    bill::Bill,
+    buffers::Reservation,
+    failure::Failure,
+    instance::{Instance, Reply},
+    request::{Request, Target},
+    routing::{self, Candidate, Choice},
+    shared::Shared,
+    sync::lock,
+};
+
+/// How often a held request looks again, in addition to every change of the catalog.
+const HOLD_POLL: Duration = Duration::from_millis(250);
+/// How long the catalog may take to show that a failed instance has stopped and will be replaced.
+const CATALOG_DELAY: Duration = Duration::from_secs(2);
+/// How long other instances are preferred after a failed connection.
+const AVOID_MS: u64 = 1_000;
+const DEFAULT_RETRY_MS: u64 = 5_000;
+
+/// An admitted request.
+pub(crate) struct Call {
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) caller: Caller,
+    pub(crate) request: Arc<Request>,
+    /// The headers that engines receive.
+    pub(crate) headers: HeaderMap,
+    pub(crate) number: u64,
+    pub(crate) bill: Bill,
+    /// The instances that have failed this request since it last made progress.
+    pub(crate) failed: Vec<u64>,
+    /// Covers the request body, which is kept for retries.
+    pub(crate) _memory: Reservation,
+}
+
+/// Why no instance was chosen.
+enum Lack {
+    Saturated,
+    /// An instance is expected after this time.
+    Starting(u64),
+    /// No instance is expected. The value is the time that one would take to start.
+    Stopped(u64),
+    /// The model runs only in sites that the key excludes.
+    Elsewhere,
+    Withdrawn,
+}
+
+impl Call {
+    /// Chooses an instance that has not failed this request. With `like`, it must have the same tokenizer.
+    pub(crate) async fn find(&self, like: Option<&Instance>) -> Result<Arc<Instance>, Failure> {
+        let (shared, mut held) = (&*self.shared, None);
+        loop {
+            let changed = shared.instances_changed.notified();
+            let lack = match self.choose(like) {
+                Ok(instance) => return Ok(instance),
+                Err(lack) => lack,
+            };
+            let Held { since, .. } = held.get_or_insert_with(|| Held::new(shared));
+            let left = shared.config.hold.saturating_sub(since.elapsed());
+            let is_worth_waiting = match lack {
+                // An answer that has begun cannot be rejected, so it waits for as long as it may.
+                Lack::Saturated | Lack::Starting(_) | Lack::Stopped(_) if like.is_some() => true,
+                // The estimate is compared with the whole time, because it does not fall until an instance starts.
+                Lack::Starting(wait_ms) => Duration::from_millis(wait_ms) <= shared.config.hold,
+                Lack::Stopped(_) => !self.failed.is_empty() && since.elapsed() < CATALOG_DELAY,
+                Lack::Saturated | Lack::Elsewhere | Lack::Withdrawn => false,
+            };
+            if !is_worth_waiting || left.is_zero() {
+                return Err(self.refusal(lack));
+            }
+            _ = timeout(left.min(HOLD_POLL), changed).await;
+        }
+    }
+
+    /// Whether an instance that has not failed this request could take it now.
+    pub(crate) fn has_alternative(&self) -> bool {
+        self.choose(None).is_ok()
+    }
+
+    /// The client's request, with the fields for this instance.
+    pub(crate) fn body_for(&self, instance: &Instance) -> Vec<Bytes> {
+        self.request.body_for(&Target {
+            engine: instance.engine,
+            model: instance.model_name(&self.request.model),
+            cache_salt: &self.caller.tenant.cache_salt,
+            has_one_tenant: instance.has_one_tenant,
+        })
+    }
+
+    pub(crate) async fn post(
+        &self,
+        instance: &Arc<Instance>,
+        path: &'static str,
+        body: &[Bytes],
+    ) -> io::Result<Reply> {
+        let reply =
+            instance.post(path, &self.headers, body, self.shared.config.stall_timeout).await;
+        // Only a refused connection counts against an instance. A slow answer or an error status may be the fault of
+        // one request, and must not affect other clients.
+        if reply.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused) {
+            instance.avoided_until_ms.store(self.shared.uptime_ms() + AVOID_MS, Relaxed);
+        }
+        reply
+    }
+
+    /// Notes that an instance has failed this request. `why` never contains a prompt or an answer.
+    pub(crate) fn give_up_on(&mut self, instance: &Instance, why: &io::Error) {
+        let request = self.headers.get("x-request-id").and_then(|id| id.to_str().ok());
+        tracing::info!(request, instance = instance.id, "an instance failed a request: {why}");
+        self.failed.push(instance.id);
+    }
+
+    fn choose(&self, like: Option<&Instance>) -> Result<Arc<Instance>, Lack> {
+        let (key, catalog) = (&self.caller.key, self.shared.catalog());
+        let model = catalog.models.get(&self.request.model).ok_or(Lack::Withdrawn)?;
+        let fillers = || {
+            model.row.fillers.iter().filter(|it| it.tenant.is_empty() || it.tenant == key.tenant)
+        };
+        let (now_ms, uptime_ms) = (self.shared.unix_ms(), self.shared.uptime_ms());
+        let (mut candidates, mut avoided) = (Vec::new(), Vec::new());
+        let (mut is_probing, mut is_elsewhere, mut is_here) = (false, false, false);
+        for row in fillers().flat_map(|filler| &filler.instances) {
+            let Some(instance) = catalog.instances.get(&row.id) else { continue };
+            if !key.sites.is_empty() && !key.sites.contains(&row.site) {
+                is_elsewhere = true;
+                continue;
+            }
+            is_here = true;
+            if self.failed.contains(&row.id)
+                || like.is_some_and(|it| it.revision != instance.revision)
+            {
+                continue;
+            }
+            if instance.model_names.get().is_none() {
+                is_probing |= !row.is_leaving && !instance.is_unprotected.load(Relaxed);
+                continue;
+            }
+            let is_avoided = instance.avoided_until_ms.load(Relaxed) > uptime_ms;
+            if is_avoided { &mut avoided } else { &mut candidates }.push(Candidate {
+                id: row.id,
+                load: instance.load.load(Relaxed).saturating_add(instance.other_load.load(Relaxed)),
+                concurrency: row.concurrency,
+                is_leaving: row.is_leaving,
+                sigterm_ms: row
+                    .endpoint
+                    .as_ref()
+                    .and_then(|it| it.sigterm_unix_ms.or(it.leaves_unix_ms)),
+            });
+        }
+        let mut traffic = lock(&model.traffic);
+        let request = routing::Request {
+            now_ms,
+            expected_ms: traffic.times.p95_ms(),
+            is_flex: self.request.is_flex && like.is_none(),
+            prefix: &self.request.prefix,
+            tie_breaker: self.number ^ self.shared.process,
+        };
+        let choice = match routing::choose(&candidates, &request, &traffic.prefixes) {
+            Choice::Unavailable => routing::choose(&avoided, &request, &traffic.prefixes),
+            choice => choice,
+        };
+        let starts = fillers().filter_map(|filler| match filler.next_ready_unix_ms {
+            Some(ready_ms) => Some(ready_ms.saturating_sub(now_ms)),
+            None => filler.can_scale_up.then_some(filler.warm_up_ms),
+        });
+        match choice {
+            Choice::Instance(id) => {
+                traffic.prefixes.record(request.prefix, id);
+                Ok(catalog.instances[&id].clone())
+            }
+            _ if is_probing => Err(Lack::Starting(0)),
+            Choice::Saturated => Err(Lack::Saturated),
+            Choice::Unavailable if is_elsewhere && !is_here => Err(Lack::Elsewhere),
+            Choice::Unavailable => Err(starts.min().map_or_else(
+                || Lack::Stopped(fillers().map(|filler| filler.warm_up_ms).min().unwrap_or(0)),
+                Lack::Starting,
+            )),
+        }
+    }
+
+    fn refusal(&self, lack: Lack) -> Failure {
+        let model = &self.request.model;
+        let (code, why, wait_ms) = match lack {
+            Lack::Withdrawn => return Failure::unknown_model(model),
+            Lack::Elsewhere => (
+                "model_unavailable",
+                "is not running in a site that this API key allows",
+                DEFAULT_RETRY_MS,
+            ),
+            Lack::Saturated => ("overloaded_error", "is overloaded", 1_000),
+            Lack::Starting(wait_ms) => ("model_starting", "is starting", wait_ms.max(1_000)),
+            Lack::Stopped(wait_ms) => {
+                ("model_unavailable", "has no ready instance", wait_ms.max(DEFAULT_RETRY_MS))
+            }
+        };
+        self.bill.reject();
+        let message =
+            format!("the model {model} {why}; try again in {} s", wait_ms.div_ceil(1_000));
+        let failure = match lack {
+            Lack::Saturated | Lack::Stopped(_) if self.request.is_flex => {
+                let message = format!(
+                    "the model {model} has no capacity for the flex tier; try again later, or use the default tier"
+                );
+                Failure::new(429, "resource_unavailable", message)
+            }
+            Lack::Saturated => Failure::overloaded(message),
+            _ => Failure::new(503, code, message),
+        };
+        failure.retry_after(Duration::from_millis(wait_ms))
+    }
+}
+
+/// Counts a request as held until it is dropped.
+struct Held {
+    since: Instant,
+    gauge: Gauge,
+}
+
+impl Held {
+    fn new(shared: &Shared) -> Held {
+        shared.metrics.held.inc();
+        shared.demand_changed.notify_one();
+        Held { since: Instant::now(), gauge: shared.metrics.held.clone() }
+    }
+}
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        self.gauge.dec();
+    }
+}

@@ -1,0 +1,135 @@
+//! Starts and stops a gateway.
+
+use std::{
+    io,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use rowen_client::Client;
+use rowen_tls::Connector;
+use tokio::{
+    net::{TcpListener, TcpSocket, lookup_host},
+    sync::watch,
+    task::JoinSet,
+    time::timeout,
+};
+
+use crate::{
+    config::{Config, StartError},
+    control::{sync_limits, watch_catalog},
+    https::Https,
+    proxy::Paths,
+    reports::Reports,
+    server::Listener,
+    shared::Shared,
+    spool::{Spool, replace},
+    workers::Workers,
+};
+
+/// How long a stopping gateway tries to send its last reports. The next start sends those that remain.
+const LAST_REPORTS: Duration = Duration::from_secs(3);
+/// The descriptors that are kept for files, the control plane and idle engine connections.
+const SPARE_FILES: u64 = 128;
+
+/// A running gateway. Dropping it stops it at once, without a last report.
+pub struct Gateway {
+    url: String,
+    shared: Arc<Shared>,
+    reports: Arc<Reports>,
+    workers: Workers,
+    tasks: JoinSet<()>,
+    stopping: watch::Sender<()>,
+}
+
+impl Gateway {
+    /// Starts to listen, and writes the base URL to the file `address` in the data directory. The control plane does
+    /// not have to be reachable yet.
+    pub async fn start(config: Config) -> Result<Gateway, StartError> {
+        let connector = Connector::open(config.cluster.tls.as_deref())
+            .map_err(|error| StartError::Credentials(format!("{error:#}")))?;
+        let https = config.https.clone().map(Https::open).transpose()?;
+        let (spool, backlog) = Spool::open(&config.data_dir)?;
+        let (socket, address) = listen(&config.listen).await?;
+        let url = format!("{}://{address}", if https.is_some() { "https" } else { "http" });
+        let paths = Paths { api: true, metrics: config.metrics_listen.is_none() };
+        let max_connections = allowed_connections(config.max_connections);
+        let mut listeners = vec![Listener { socket, https, paths, max_connections }];
+        if let Some(address) = &config.metrics_listen {
+            let (socket, paths) = (listen(address).await?.0, Paths { api: false, metrics: true });
+            listeners.push(Listener { socket, https: None, paths, max_connections: 32 });
+        }
+        let workers = Workers::start(config.threads).map_err(StartError::Thread)?;
+        replace(&config.data_dir.join("address"), &url)
+            .map_err(|error| StartError::DataDir(config.data_dir.clone(), error))?;
+        let (shared, id) = (Arc::new(Shared::new(config)), spool.id.clone());
+        tracing::info!(id, url, "the gateway is listening");
+        let reports = Reports::new(shared.clone(), spool, backlog);
+        let (mut tasks, stopping) = (JoinSet::new(), watch::Sender::new(()));
+        for listener in listeners {
+            tasks.spawn(listener.run(
+                shared.clone(),
+                workers.handles.clone(),
+                stopping.subscribe(),
+            ));
+        }
+        tasks.spawn(watch_catalog(shared.clone(), id.clone()));
+        tasks.spawn(sync_limits(shared.clone(), id));
+        tasks.spawn(reports.clone().keep_writing());
+        tasks.spawn(reports.clone().keep_sending());
+        if let Some(credentials) = connector.credentials() {
+            let renew = shared.config.renew_certificate.clone();
+            tasks.spawn(rowen_tls::keep_valid(credentials.clone(), renew));
+        }
+        Ok(Gateway { url, shared, reports, workers, tasks, stopping })
+    }
+
+    /// The base URL, without `/v1`.
+    pub fn url(&self) -> &str {
+        &self.url
+    }
+
+    /// Stops accepting connections, lets the requests in progress finish, and sends the last usage report.
+    pub async fn stop(mut self) {
+        self.shared.is_stopping.store(true, Relaxed);
+        self.stopping.send_replace(());
+        if timeout(self.shared.config.shutdown_timeout, self.stopping.closed()).await.is_err() {
+            tracing::warn!("closing the connections that outlasted the shutdown timeout");
+        }
+        self.workers.stop().await;
+        self.tasks.shutdown().await;
+        self.reports.write().await;
+        let mut client = Client::new(self.shared.config.cluster.clone());
+        if timeout(LAST_REPORTS, self.reports.send(&mut client)).await.is_err() {
+            tracing::warn!(
+                "usage reports are unsent; start a gateway with this data directory to bill them"
+            );
+        }
+    }
+}
+
+async fn listen(address: &str) -> Result<(TcpListener, std::net::SocketAddr), StartError> {
+    let bind = async {
+        let address = lookup_host(address).await?.next().ok_or(io::ErrorKind::AddrNotAvailable)?;
+        let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+        socket.set_reuseaddr(true)?;
+        socket.bind(address)?;
+        let address = socket.local_addr()?;
+        Ok((socket.listen(4_096)?, address))
+    };
+    bind.await.map_err(|error| StartError::Listen(address.to_owned(), error))
+}
+
+/// Raises the limit on open files, and returns how many connections it allows. Each needs a second one to an engine.
+fn allowed_connections(wanted: usize) -> usize {
+    let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) else { return wanted };
+    let files = setrlimit(Resource::RLIMIT_NOFILE, hard, hard).map_or(soft, |()| hard);
+    let allowed = usize::try_from(files.saturating_sub(SPARE_FILES) / 2).unwrap_or(usize::MAX);
+    if allowed < wanted {
+        tracing::warn!(
+            "the limit of {files} open files allows only {allowed} connections; raise it with `ulimit -n`"
+        );
+    }
+    allowed.min(wanted)
+}

@@ -1,0 +1,265 @@
+//! A served instance: its pool of connections, its load, and the requests that the gateway sends to it.
+
+use std::{
+    collections::HashMap,
+    io,
+    pin::pin,
+    sync::{
+        Arc, Mutex, OnceLock,
+        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed},
+    },
+    thread::{self, ThreadId},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
+use hyper::body::Incoming;
+use rowen_api::v1::CatalogInstance;
+use tokio::time::{Instant, timeout};
+
+use crate::{
+    buffers::Reservation,
+    connection::{Connection, Pieces},
+    json::Object,
+    route::{Engine, Route},
+    sync::lock,
+};
+
+/// vLLM and llama.cpp close a connection that has been idle for 5 seconds.
+const MAX_IDLE: Duration = Duration::from_secs(3);
+/// How long an instance that has left the catalog may be silent. A node that loses power closes no connections.
+const SILENCE_WHEN_GONE: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The state of an instance that outlasts catalog updates.
+pub(crate) struct Instance {
+    pub(crate) id: u64,
+    pub(crate) engine: Engine,
+    /// Instances with the same value run the same spec, and so have the same tokenizer.
+    pub(crate) revision: u64,
+    pub(crate) has_one_tenant: bool,
+    /// The requests in progress from this gateway, and from the others.
+    pub(crate) load: AtomicU32,
+    pub(crate) other_load: AtomicU32,
+    pub(crate) is_gone: AtomicBool,
+    pub(crate) is_unprotected: AtomicBool,
+    /// After a failed connection, other instances are preferred until this time.
+    pub(crate) avoided_until_ms: AtomicU64,
+    /// The engine's names for its models. Set when the instance has passed the probe.
+    pub(crate) model_names: OnceLock<Vec<String>>,
+    host: String,
+    port: u16,
+    authority: HeaderValue,
+    authorization: HeaderValue,
+    /// Idle connections, oldest first. A socket belongs to the runtime of the thread that opened it.
+    idle: Mutex<HashMap<ThreadId, Vec<(Instant, Connection)>>>,
+}
+
+impl Instance {
+    /// Returns `None` if this build does not know the engine, or if the address is invalid.
+    pub(crate) fn new(row: &CatalogInstance, has_one_tenant: bool) -> Option<Instance> {
+        let endpoint = row.endpoint.as_ref()?;
+        let (host, port) = (endpoint.host.trim_matches(['[', ']']), endpoint.port);
+        let authority =
+            if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
+        Some(Instance {
+            id: row.id,
+            engine: Engine::of_name(&row.engine)?,
+            revision: row.revision,
+            has_one_tenant,
+            load: AtomicU32::new(0),
+            other_load: AtomicU32::new(0),
+            is_gone: AtomicBool::new(false),
+            is_unprotected: AtomicBool::new(false),
+            avoided_until_ms: AtomicU64::new(0),
+            model_names: OnceLock::new(),
+            host: host.to_owned(),
+            port: port.try_into().ok()?,
+            authority: authority.try_into().ok()?,
+            authorization: format!("Bearer {}", row.engine_key).try_into().ok()?,
+            idle: Mutex::default(),
+        })
+    }
+
+    /// Whether two values describe the same process in the same way. A restore can reuse an ID.
+    pub(crate) fn is_same(&self, other: &Instance) -> bool {
+        (&self.authority, &self.authorization, self.engine, self.has_one_tenant)
+            == (&other.authority, &other.authorization, other.engine, other.has_one_tenant)
+    }
+
+    /// The name under which the engine serves the model `public`.
+    pub(crate) fn model_name<'a>(&'a self, public: &'a str) -> &'a str {
+        let names = self.model_names.get().filter(|names| names.iter().all(|name| name != public));
+        names.and_then(|names| names.first()).map_or(public, String::as_str)
+    }
+
+    /// Sends a request with the engine's key. It fails if the engine is silent for `stall`.
+    pub(crate) async fn post(
+        self: &Arc<Self>,
+        path: &'static str,
+        headers: &HeaderMap,
+        body: &[Bytes],
+        stall: Duration,
+    ) -> io::Result<Reply> {
+        let load = Load::new(self);
+        let request = || {
+            let mut request = self.request(Method::POST, path, headers.clone(), body.to_vec());
+            request.headers_mut().insert(header::AUTHORIZATION, self.authorization.clone());
+            request
+        };
+        let exchange = async {
+            // The engine may close an idle connection just as it is used. Nothing has been billed, so a retry is safe.
+            if let Some(mut connection) = self.take_idle()
+                && let Ok(response) = connection.send(request()).await
+            {
+                return Ok((connection, response));
+            }
+            let mut connection = Box::pin(Connection::open(&self.host, self.port)).await?;
+            let response = connection.send(request()).await?;
+            Ok((connection, response))
+        };
+        let (connection, response) = self.unless_silent(stall, exchange).await?;
+        let (head, body) = response.into_parts();
+        let content_type = head.headers.get(header::CONTENT_TYPE).cloned();
+        Ok(Reply {
+            status: head.status,
+            content_type,
+            body,
+            connection: Some(connection),
+            load,
+            stall,
+        })
+    }
+
+    /// Checks that the engine requires its key, and reads its model names. Returns whether the key is required.
+    pub(crate) async fn probe(&self) -> io::Result<bool> {
+        let probe = async {
+            let empty = vec![Bytes::from_static(b"{}")];
+            let request = self.request(Method::POST, Route::Chat.path(), HeaderMap::new(), empty);
+            match Connection::open(&self.host, self.port).await?.send(request).await?.status() {
+                StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {}
+                StatusCode::SERVICE_UNAVAILABLE => return Err(io::Error::other("still loading")),
+                _ => return Ok(false),
+            }
+            let mut request = self.request(Method::GET, "/v1/models", HeaderMap::new(), Vec::new());
+            request.headers_mut().insert(header::AUTHORIZATION, self.authorization.clone());
+            let mut connection = Connection::open(&self.host, self.port).await?;
+            let (mut body, mut bytes) = (connection.send(request).await?.into_body(), Vec::new());
+            while bytes.len() < 1 << 20
+                && let Some(more) = connection.read(&mut body).await?
+            {
+                bytes.extend_from_slice(&more);
+            }
+            let text = String::from_utf8_lossy(&bytes);
+            let list = Object::parse(&text).unwrap_or_default();
+            let models = list.decode::<Vec<Object>>("data").unwrap_or_default();
+            self.model_names
+                .get_or_init(|| models.iter().filter_map(|it| it.decode("id")).collect());
+            Ok(true)
+        };
+        timeout(PROBE_TIMEOUT, Box::pin(probe)).await?
+    }
+
+    /// Closes the connections that have been idle for too long.
+    pub(crate) fn close_idle(&self) {
+        for connections in lock(&self.idle).values_mut() {
+            connections.retain(|(since, _)| since.elapsed() < MAX_IDLE);
+        }
+    }
+
+    fn take_idle(&self) -> Option<Connection> {
+        loop {
+            let (since, mut connection) =
+                lock(&self.idle).get_mut(&thread::current().id())?.pop()?;
+            if since.elapsed() < MAX_IDLE && connection.is_usable() {
+                return Some(connection);
+            }
+        }
+    }
+
+    fn request(
+        &self,
+        method: Method,
+        path: &'static str,
+        mut headers: HeaderMap,
+        body: Vec<Bytes>,
+    ) -> http::Request<Pieces> {
+        headers.insert(header::HOST, self.authority.clone());
+        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        let mut request = http::Request::new(Pieces(body.into_iter()));
+        (*request.method_mut(), *request.uri_mut()) = (method, Uri::from_static(path));
+        *request.headers_mut() = headers;
+        request
+    }
+
+    async fn unless_silent<T>(
+        &self,
+        stall: Duration,
+        work: impl Future<Output = io::Result<T>>,
+    ) -> io::Result<T> {
+        let (mut work, mut left) = (pin!(work), stall);
+        loop {
+            let was_gone = self.is_gone.load(Relaxed);
+            if let Ok(result) = timeout(left.min(SILENCE_WHEN_GONE), &mut work).await {
+                return result;
+            }
+            left = left.saturating_sub(SILENCE_WHEN_GONE);
+            if left.is_zero() || was_gone {
+                return Err(io::ErrorKind::TimedOut.into());
+            }
+        }
+    }
+}
+
+/// Counts one request in the load of an instance, however the request ends.
+struct Load(Arc<Instance>);
+
+impl Load {
+    fn new(instance: &Arc<Instance>) -> Load {
+        instance.load.fetch_add(1, Relaxed);
+        Load(instance.clone())
+    }
+}
+
+impl Drop for Load {
+    fn drop(&mut self) {
+        self.0.load.fetch_sub(1, Relaxed);
+    }
+}
+
+/// An engine's response. Dropping it before its end closes the connection.
+pub(crate) struct Reply {
+    pub(crate) status: StatusCode,
+    pub(crate) content_type: Option<HeaderValue>,
+    body: Incoming,
+    /// `None` after the end of the body.
+    connection: Option<Connection>,
+    load: Load,
+    stall: Duration,
+}
+
+impl Reply {
+    /// The next bytes of the body, or `None` at its end.
+    pub(crate) async fn read(&mut self) -> io::Result<Option<Bytes>> {
+        let (Load(instance), Some(connection)) = (&self.load, &mut self.connection) else {
+            return Ok(None);
+        };
+        let bytes = instance.unless_silent(self.stall, connection.read(&mut self.body)).await?;
+        if let Some(connection) = self.connection.take_if(|_| bytes.is_none()) {
+            let mut idle = lock(&instance.idle);
+            idle.entry(thread::current().id()).or_default().push((Instant::now(), connection));
+        }
+        Ok(bytes)
+    }
+
+    /// The whole body. It fails with `OutOfMemory` if `memory` cannot grow to its size.
+    pub(crate) async fn read_all(&mut self, memory: &mut Reservation) -> io::Result<Vec<u8>> {
+        let mut body = Vec::new();
+        while let Some(bytes) = self.read().await? {
+            memory.resize(body.len() + bytes.len()).map_err(|_| io::ErrorKind::OutOfMemory)?;
+            body.extend_from_slice(&bytes);
+        }
+        Ok(body)
+    }
+}

@@ -1,0 +1,124 @@
+//! The tokens that this gateway has served and that the catalog's amounts do not include yet.
+//!
+//! Use enters the next report as it is delivered, and counts against budgets until the log has applied that report.
+
+use std::{
+    collections::{HashMap, VecDeque},
+    sync::Arc,
+};
+
+use jiff::{Timestamp, tz::TimeZone};
+use rowen_api::v1::{TokenCounts, TokenPrice, TokenUse};
+
+/// A report has at most this many lines.
+pub(crate) const REPORT_LINES: usize = 10_000;
+const DAY_MS: u64 = 86_400_000;
+
+/// Identifies a line of a report.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Account {
+    pub(crate) key: u64,
+    pub(crate) tenant: Arc<str>,
+    pub(crate) model: Arc<str>,
+    pub(crate) is_flex: bool,
+}
+
+/// Use that has not been applied. Amounts are in trillionths of a dollar.
+#[derive(Debug, Default)]
+pub(crate) struct Ledger {
+    open: HashMap<Account, (TokenCounts, u128)>,
+    /// The report number and the amount of each line that has been reported.
+    reported: VecDeque<(u64, Account, u128)>,
+    by_key: HashMap<u64, u128>,
+    by_tenant: HashMap<Arc<str>, u128>,
+}
+
+impl Ledger {
+    pub(crate) fn add(&mut self, account: &Account, counts: TokenCounts, picos: u128) {
+        let (line, amount) = self.open.entry(account.clone()).or_default();
+        line.requests += counts.requests;
+        line.input_tokens += counts.input_tokens;
+        line.cached_tokens += counts.cached_tokens;
+        line.output_tokens += counts.output_tokens;
+        *amount += picos;
+        *self.by_key.entry(account.key).or_default() += picos;
+        *self.by_tenant.entry(account.tenant.clone()).or_default() += picos;
+    }
+
+    /// The amounts that a key and its tenant have spent, in addition to those in the catalog.
+    pub(crate) fn unapplied_picos(&self, key: u64, tenant: &str) -> (u128, u128) {
+        (*self.by_key.get(&key).unwrap_or(&0), *self.by_tenant.get(tenant).unwrap_or(&0))
+    }
+
+    /// Removes and returns the lines of the report with this number.
+    pub(crate) fn cut(&mut self, number: u64) -> Vec<TokenUse> {
+        let lines = self.open.extract_if(|_, _| true).take(REPORT_LINES);
+        let lines = lines.map(|(account, (counts, picos))| {
+            let (tenant, model) = (account.tenant.to_string(), account.model.to_string());
+            let (key, is_flex) = (account.key, account.is_flex);
+            self.reported.push_back((number, account, picos));
+            TokenUse { key, tenant, model, is_flex, counts: Some(counts) }
+        });
+        lines.collect()
+    }
+
+    /// Notes that the catalog includes all reports up to `number`.
+    pub(crate) fn applied(&mut self, number: u64) {
+        let count = self.reported.partition_point(|line| line.0 <= number);
+        for (_, account, picos) in self.reported.drain(..count) {
+            self.by_key.entry(account.key).and_modify(|amount| *amount -= picos);
+            self.by_tenant.entry(account.tenant).and_modify(|amount| *amount -= picos);
+        }
+        if count > 0 {
+            self.by_key.retain(|_, amount| *amount > 0);
+            self.by_tenant.retain(|_, amount| *amount > 0);
+        }
+    }
+}
+
+/// The prices of one input, cached and output token, in trillionths of a dollar.
+pub(crate) fn rates(price: &TokenPrice, is_flex: bool) -> [u128; 3] {
+    let discount = if is_flex { price.flex_discount_basis_points.min(10_000) } else { 0 };
+    [price.input_micros, price.cached_micros, price.output_micros]
+        .map(|rate| u128::from(rate) * u128::from(10_000 - discount) / 10_000)
+}
+
+/// The start of the UTC `day` or `month` that contains `now_ms`.
+pub(crate) fn period_start_ms(period: &str, now_ms: u64) -> u64 {
+    let day = now_ms / DAY_MS;
+    if period == "day" {
+        return day * DAY_MS;
+    }
+    let now = Timestamp::from_millisecond(now_ms as i64).unwrap_or_default();
+    (day + 1).saturating_sub(TimeZone::UTC.to_datetime(now).day() as u64) * DAY_MS
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn months_start_on_the_first() {
+        // 1 February 2024 is day 19,754, and that February has 29 days.
+        let check = |day: u64, expect: u64| {
+            assert_eq!(period_start_ms("month", day * DAY_MS + 5), expect * DAY_MS);
+        };
+        check(19_753, 19_723);
+        check(19_754, 19_754);
+        check(19_782, 19_754);
+        check(19_783, 19_783);
+    }
+
+    #[test]
+    fn use_counts_until_its_report_is_applied() {
+        let account = Account { key: 1, tenant: "t".into(), model: "m".into(), is_flex: false };
+        let mut ledger = Ledger::default();
+        ledger.add(&account, TokenCounts::default(), 5);
+        assert_eq!(ledger.cut(7).len(), 1);
+        ledger.add(&account, TokenCounts::default(), 2);
+        ledger.applied(6);
+        assert_eq!(ledger.unapplied_picos(1, "t"), (7, 7));
+        ledger.applied(7);
+        assert_eq!(ledger.unapplied_picos(1, "t"), (2, 2));
+    }
+}

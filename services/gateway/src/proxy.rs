@@ -1,0 +1,224 @@
+//! Handles one HTTP request, in these phases: authenticate, read the body, inspect it, admit it, and forward it.
+
+use std::{
+    convert::Infallible,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header, request::Parts};
+use http_body_util::{BodyExt as _, Either, Full, StreamBody, combinators::UnsyncBoxBody};
+use hyper::body::{Frame, Incoming};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::{
+    activity::Activity,
+    admission::{Caller, authenticate, check_funds, check_rates},
+    bill::Bill,
+    buffers::process,
+    dispatch::Call,
+    failure::{Failure, excerpt},
+    forward::{Answer, forward},
+    pages,
+    relay::Relay,
+    request::Request,
+    route::Route,
+    shared::Shared,
+    upload,
+};
+
+const JSON: HeaderValue = HeaderValue::from_static("application/json");
+const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
+const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
+pub(crate) type Response = http::Response<Either<Full<Bytes>, UnsyncBoxBody<Bytes, Infallible>>>;
+
+/// The paths that a listener serves, in addition to `/healthz`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Paths {
+    pub(crate) api: bool,
+    pub(crate) metrics: bool,
+}
+
+/// What the phases learn about a request, for its response and its metrics.
+struct Exchange<'a> {
+    shared: &'a Arc<Shared>,
+    activity: &'a Activity,
+    head: Parts,
+    body: Incoming,
+    number: u64,
+    id: HeaderValue,
+    /// The headers of the response.
+    headers: HeaderMap,
+    /// The name of the model, if it is in the catalog.
+    model: String,
+}
+
+pub(crate) async fn handle(
+    shared: Arc<Shared>,
+    activity: Arc<Activity>,
+    paths: Paths,
+    request: http::Request<Incoming>,
+) -> Result<Response, Infallible> {
+    let (_work, started) = (activity.work(), Instant::now());
+    let (head, body) = request.into_parts();
+    let route = Route::of_path(head.uri.path()).filter(|_| paths.api);
+    let is_anthropic =
+        route.map_or_else(|| head.headers.contains_key("anthropic-version"), Route::is_anthropic);
+    // The number is hashed, so that an ID does not show the gateway's request rate.
+    let number = shared.next_request_number();
+    let id = xxhash_rust::xxh3::xxh3_128_with_seed(&number.to_le_bytes(), shared.process);
+    let id = HeaderValue::try_from(format!("req_{id:032x}")).expect("the ID is ASCII");
+    let (headers, model) = (HeaderMap::with_capacity(4), String::new());
+    let mut exchange =
+        Exchange { shared: &shared, activity: &activity, head, body, number, id, headers, model };
+    let result = match route {
+        Some(route) => exchange.infer(route).await,
+        None => exchange.page(paths),
+    };
+    let Exchange { body, id, mut headers, model, .. } = exchange;
+    let answer = result.unwrap_or_else(|failure| {
+        let is_known = activity.is_authenticated.load(Relaxed);
+        upload::discard(body, Duration::from_secs(if is_known { 10 } else { 1 }));
+        reject(&failure, is_anthropic, &mut headers)
+    });
+    let (status, content_type, body) = match answer {
+        Answer::Whole { status, content_type, body } => {
+            (status, content_type, Either::Left(Full::new(body)))
+        }
+        Answer::Stream(relay) => {
+            headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
+            headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
+            let events = HeaderValue::from_static("text/event-stream");
+            (StatusCode::OK, Some(events), Either::Right(stream(relay, activity.clone())))
+        }
+    };
+    if let Some(route) = route {
+        shared.metrics.count_request(&model, route.path(), status.as_u16());
+        if status.is_success() {
+            shared.metrics.response_seconds.observe(started.elapsed().as_secs_f64());
+        }
+        let request = id.to_str().ok();
+        tracing::debug!(request, model, path = route.path(), status = status.as_u16(), "responded");
+    }
+    headers.insert(header::CONTENT_TYPE, content_type.unwrap_or(JSON));
+    if is_anthropic {
+        headers.insert("request-id", id.clone());
+    }
+    headers.insert(REQUEST_ID, id);
+    let mut response = Response::new(body);
+    (*response.status_mut(), *response.headers_mut()) = (status, headers);
+    Ok(response)
+}
+
+impl Exchange<'_> {
+    async fn infer(&mut self, route: Route) -> Result<Answer, Failure> {
+        self.require("POST")?;
+        let caller = self.caller()?;
+        if self.head.headers.get(header::CONTENT_ENCODING).is_some_and(|it| it != "identity") {
+            let message = "compressed request bodies are not supported; remove Content-Encoding";
+            return Err(Failure::new(415, "unsupported_encoding", message));
+        }
+        let (body, memory) = upload::read(self.shared, &mut self.body).await?;
+        let seed = xxh3_64(caller.tenant.cache_salt.as_bytes());
+        let request = process(body.len(), move || Request::read(route, &body, seed)).await?;
+        let bill = self.admit(&caller, &request)?;
+        let (shared, request) = (self.shared.clone(), Arc::new(request));
+        let (headers, number) = (self.engine_headers(), self.number);
+        let failed = Vec::new();
+        forward(Call { shared, caller, request, headers, number, bill, failed, _memory: memory })
+            .await
+    }
+
+    fn admit(&mut self, caller: &Caller, request: &Request) -> Result<Bill, Failure> {
+        let model = self.shared.catalog().models.get(&request.model).cloned();
+        let model = model.filter(|model| model.is_offered_to(&caller.key));
+        let model = model.ok_or_else(|| Failure::unknown_model(&request.model))?;
+        self.model.clone_from(&request.model);
+        check_funds(self.shared, caller, &model)?;
+        let buckets = check_rates(self.shared, caller, &model, request, &mut self.headers)?;
+        Ok(Bill::open(self.shared, &caller.key, model, request, buckets))
+    }
+
+    /// Only listed headers pass, because engines also read credentials, priorities and ranks from headers.
+    fn engine_headers(&self) -> HeaderMap {
+        let mut headers = HeaderMap::with_capacity(6);
+        for (name, value) in &self.head.headers {
+            if name.as_str().starts_with("anthropic-")
+                || matches!(name.as_str(), "traceparent" | "tracestate")
+            {
+                headers.append(name, value.clone());
+            }
+        }
+        headers.insert(REQUEST_ID, self.id.clone());
+        headers
+    }
+
+    fn page(&mut self, paths: Paths) -> Result<Answer, Failure> {
+        let (shared, uri) = (self.shared, self.head.uri.clone());
+        let (content_type, body) = match (uri.path(), uri.path().strip_prefix("/v1/models/")) {
+            ("/healthz", _) => ("text/plain", pages::health(shared).map(|()| "ok\n".to_owned())?),
+            ("/metrics", _) if paths.metrics => (OPEN_METRICS, pages::metrics(shared)),
+            ("/v1/models", _) if paths.api => {
+                ("application/json", pages::models(shared, &self.caller()?.key))
+            }
+            (_, Some(name)) if paths.api => {
+                ("application/json", pages::model(shared, &self.caller()?.key, name)?)
+            }
+            (path, _) => {
+                let message = format!(
+                    "{:?} does not exist; the base URL ends in /v1 for OpenAI's clients, but not for Anthropic's",
+                    excerpt(path)
+                );
+                return Err(Failure::new(404, "unknown_url", message));
+            }
+        };
+        if self.head.method != Method::HEAD {
+            self.require("GET")?;
+        }
+        let content_type = Some(HeaderValue::from_static(content_type));
+        Ok(Answer::Whole { status: StatusCode::OK, content_type, body: body.into() })
+    }
+
+    fn require(&mut self, method: &'static str) -> Result<(), Failure> {
+        if self.head.method == method {
+            return Ok(());
+        }
+        self.headers.insert(header::ALLOW, HeaderValue::from_static(method));
+        Err(Failure::new(405, "method_not_allowed", format!("this path requires {method}")))
+    }
+
+    fn caller(&self) -> Result<Caller, Failure> {
+        let caller = authenticate(self.shared, &self.head.headers, self.activity.peer)?;
+        self.activity.is_authenticated.store(true, Relaxed);
+        Ok(caller)
+    }
+}
+
+fn reject(failure: &Failure, is_anthropic: bool, headers: &mut HeaderMap) -> Answer {
+    if let Some(wait) = failure.retry_after {
+        let wait_ms = wait.as_millis() as u64;
+        headers.insert(header::RETRY_AFTER, wait_ms.div_ceil(1_000).into());
+        headers.insert("retry-after-ms", wait_ms.into());
+    }
+    // The official clients otherwise retry every 429.
+    if failure.is_about_money() {
+        headers.insert("x-should-retry", HeaderValue::from_static("false"));
+    }
+    if failure.status == 401 {
+        headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+    }
+    let status = StatusCode::from_u16(failure.status).expect("every failure has a valid status");
+    Answer::Whole { status, content_type: None, body: failure.body(is_anthropic).into() }
+}
+
+fn stream(relay: Box<Relay>, activity: Arc<Activity>) -> UnsyncBoxBody<Bytes, Infallible> {
+    let frames = futures::stream::unfold((relay, activity), |(mut relay, activity)| async move {
+        let work = activity.work();
+        let bytes = relay.next().await?;
+        drop(work);
+        Some((Ok(Frame::data(bytes)), (relay, activity)))
+    });
+    StreamBody::new(frames).boxed_unsync()
+}

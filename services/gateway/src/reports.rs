@@ -1,0 +1,140 @@
+//! Turns the ledger into one numbered report a second, and sends the reports to the leader in order.
+//!
+//! Writing and sending are separate tasks, so that use reaches the disk on time while there is no leader.
+
+use std::{
+    collections::VecDeque,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use prost::Message as _;
+use rowen_api::v1::ReportTokensRequest;
+use rowen_client::{CallError, Client};
+use tokio::{
+    sync::Notify,
+    task::spawn_blocking,
+    time::{MissedTickBehavior, interval, sleep},
+};
+use tonic::Code;
+
+use crate::{
+    control::Trouble,
+    shared::Shared,
+    spool::{Backlog, Spool},
+    sync::lock,
+};
+
+/// While the spool is at either limit, use adds up in memory instead, where it takes one line for each key and model.
+const MAX_REPORTS: usize = 20_000;
+const MAX_BYTES: usize = 64 << 20;
+
+/// The reports that the cluster has not acknowledged.
+pub(crate) struct Reports {
+    shared: Arc<Shared>,
+    spool: Spool,
+    /// The last report number. It is locked while a report is written, which keeps the reports in order.
+    number: Mutex<u64>,
+    /// The reports and their total size.
+    queue: Mutex<(VecDeque<ReportTokensRequest>, usize)>,
+    added: Notify,
+}
+
+impl Reports {
+    pub(crate) fn new(shared: Arc<Shared>, spool: Spool, backlog: Backlog) -> Arc<Reports> {
+        let bytes = backlog.reports.iter().map(|report| report.encoded_len()).sum();
+        shared.metrics.spooled_reports.set(backlog.reports.len() as i64);
+        let (number, queue) = (Mutex::new(backlog.number), Mutex::new((backlog.reports, bytes)));
+        Arc::new(Reports { shared, spool, number, queue, added: Notify::new() })
+    }
+
+    /// Writes a report every second, and never returns.
+    pub(crate) async fn keep_writing(self: Arc<Self>) {
+        let mut ticks = interval(Duration::from_secs(1));
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            ticks.tick().await;
+            let has_room = {
+                let (reports, bytes) = &*lock(&self.queue);
+                reports.len() < MAX_REPORTS && *bytes < MAX_BYTES
+            };
+            if has_room {
+                self.write().await;
+            }
+        }
+    }
+
+    /// Moves all use from the ledger into reports.
+    pub(crate) async fn write(self: &Arc<Self>) {
+        let reports = self.clone();
+        _ = spawn_blocking(move || while reports.write_one() {}).await;
+    }
+
+    /// Returns whether the report is full, so that more use may be left.
+    fn write_one(&self) -> bool {
+        let mut last = lock(&self.number);
+        let number = self.shared.catalog().reported.max(*last) + 1;
+        let lines = lock(&self.shared.ledger).cut(number);
+        if lines.is_empty() {
+            return false;
+        }
+        *last = number;
+        let is_full = lines.len() == crate::ledger::REPORT_LINES;
+        let (gateway, unix_ms) = (self.spool.id.clone(), self.shared.unix_ms());
+        let report = ReportTokensRequest { gateway, number, unix_ms, lines };
+        if let Err(error) = self.spool.write(&report) {
+            tracing::error!(
+                number,
+                "cannot save a usage report, so a restart could lose it: {error}"
+            );
+        }
+        let (reports, bytes) = &mut *lock(&self.queue);
+        *bytes += report.encoded_len();
+        reports.push_back(report);
+        self.shared.metrics.spooled_reports.inc();
+        self.added.notify_one();
+        is_full
+    }
+
+    /// Sends reports as they are written, and never returns.
+    pub(crate) async fn keep_sending(self: Arc<Self>) {
+        let mut client = Client::new(self.shared.config.cluster.clone());
+        loop {
+            self.send(&mut client).await;
+            self.added.notified().await;
+        }
+    }
+
+    /// Returns when every report has been acknowledged.
+    pub(crate) async fn send(self: &Arc<Self>, client: &mut Client) {
+        let mut trouble = Trouble::default();
+        loop {
+            let Some(report) = lock(&self.queue).0.front().cloned() else { return };
+            let (number, size) = (report.number, report.encoded_len());
+            match client.report_tokens(report).await {
+                Ok(_) => trouble.clear(),
+                Err(CallError::Refused { status }) if status.code() == Code::InvalidArgument => {
+                    tracing::error!(
+                        number,
+                        "dropping a rejected usage report: {}",
+                        status.message()
+                    );
+                }
+                Err(error) => {
+                    trouble.warn("send usage reports, which stay in the data directory", error);
+                    sleep(Duration::from_millis(200)).await;
+                    continue;
+                }
+            }
+            {
+                let (reports, bytes) = &mut *lock(&self.queue);
+                reports.pop_front();
+                *bytes -= size;
+            }
+            self.shared.metrics.spooled_reports.dec();
+            // If this fails, the report is sent again after a restart, which changes nothing.
+            let reports = self.clone();
+            _ = spawn_blocking(move || reports.spool.acknowledge(number)).await;
+        }
+    }
+}

@@ -1,0 +1,295 @@
+//! Reads the few fields of a request that the gateway needs, and splices in the fields for an engine.
+
+use bytes::Bytes;
+
+use crate::{
+    buffers::LARGE_BYTES,
+    failure::{Failure, excerpt},
+    json::{Object, Text, quote},
+    route::{Engine, Route},
+    routing::prefix_hashes,
+};
+
+/// The fields that only the gateway may set. They select an engine's cache, slot, priority, adapter or peers, can
+/// collide with another client's request, or remove the usage from the response.
+const RESERVED: &[&str] = &[
+    "service_tier",
+    // llama.cpp
+    "cache_prompt",
+    "id_slot",
+    "slot_id",
+    "n_cache_reuse",
+    "response_fields",
+    "lora",
+    // vLLM
+    "cache_salt",
+    "priority",
+    "request_id",
+    "session_id",
+    "kv_transfer_params",
+    "ec_transfer_params",
+    "vllm_xargs",
+    // SGLang
+    "extra_key",
+    "rid",
+    "session_params",
+    "lora_path",
+    "bootstrap_host",
+    "bootstrap_port",
+    "bootstrap_room",
+    "data_parallel_rank",
+    "routed_dp_rank",
+    "disagg_prefill_dp_rank",
+    "disagg_local_prefill",
+    "custom_labels",
+];
+
+/// The fields that make an answer more than plain text, or that a second engine cannot apply to half an answer.
+const NOT_PLAIN: &[&str] = &[
+    "tools",
+    "functions",
+    "grammar",
+    "json_schema",
+    "regex",
+    "ebnf",
+    "structured_outputs",
+    "structural_tag",
+    "guided_json",
+    "guided_regex",
+    "guided_choice",
+    "guided_grammar",
+    "top_logprobs",
+    "n_probs",
+    "prompt_logprobs",
+    "return_token_ids",
+    "echo",
+    "suffix",
+    "use_beam_search",
+    "min_tokens",
+    "stop_regex",
+    "prompt_embeds",
+    "truncate_prompt_tokens",
+];
+
+/// The names of the output limit, in order of precedence.
+pub(crate) const OUTPUT_LIMITS: [&str; 4] =
+    ["n_predict", "max_completion_tokens", "max_tokens", "max_output_tokens"];
+
+/// A valid request.
+#[derive(Debug)]
+pub(crate) struct Request {
+    pub(crate) route: Route,
+    pub(crate) model: String,
+    pub(crate) is_stream: bool,
+    pub(crate) is_flex: bool,
+    /// Whether the client named a service tier, and so expects one in the response.
+    pub(crate) names_tier: bool,
+    pub(crate) max_tokens: Option<u64>,
+    pub(crate) has_one_choice: bool,
+    pub(crate) wants_usage: bool,
+    pub(crate) wants_running_usage: bool,
+    pub(crate) wants_timings: bool,
+    pub(crate) prefix: Vec<u64>,
+    /// The tokens that rate limits charge until the real number is known.
+    pub(crate) estimated_tokens: u64,
+    is_plain_text: bool,
+    has_stop: bool,
+    /// The client's other members, with their original values.
+    members: Vec<Bytes>,
+    /// The stream options to send, which always ask for running totals.
+    stream_options: Option<String>,
+}
+
+/// The properties of an instance that affect the request that it receives.
+pub(crate) struct Target<'a> {
+    pub(crate) engine: Engine,
+    /// The engine's own name for the model.
+    pub(crate) model: &'a str,
+    pub(crate) cache_salt: &'a str,
+    pub(crate) has_one_tenant: bool,
+}
+
+impl Request {
+    /// Validates a body. `seed` identifies the tenant in the prefix hashes.
+    pub(crate) fn read(route: Route, body: &Bytes, seed: u64) -> Result<Request, Failure> {
+        let invalid = |why: String| Failure::new(400, "invalid_json", why);
+        let text = str::from_utf8(body)
+            .map_err(|error| invalid(format!("the request body is not UTF-8: {error}")))?;
+        let mut fields = Object::parse(text.strip_prefix('\u{feff}').unwrap_or(text))
+            .map_err(|error| invalid(format!("the request body is not a JSON object: {error}")))?;
+        if let Some(key) = fields.duplicate() {
+            return Err(invalid(format!("the request body has the key {:?} twice", excerpt(key))));
+        }
+        reject_stored_state(&fields)?;
+        let model: String = fields.decode("model").ok_or_else(|| {
+            Failure::invalid("model", "model is required and must be a string; see GET /v1/models")
+        })?;
+        // Engines also accept 1 and "true", and would then send a stream that the gateway does not expect.
+        let is_stream = match fields.get("stream") {
+            None | Some("false") => false,
+            Some("true") => route.generates(),
+            Some(_) => return Err(Failure::invalid("stream", "stream must be true or false")),
+        };
+        let is_flex = is_flex(&fields)?;
+        let options = fields.object("stream_options").unwrap_or_default();
+        let wants_usage = options.is_set("include_usage");
+        let max_tokens = OUTPUT_LIMITS.iter().find_map(|key| fields.decode::<u64>(key));
+        let has_one_choice =
+            ["n", "n_cmpl", "best_of"].iter().all(|key| fields.get(key).is_none_or(|n| n == "1"))
+                && fields.get("prompt").is_none_or(is_one_prompt);
+        let output = if route.generates() { max_tokens.unwrap_or(256).min(1_024) } else { 0 };
+        let mut request = Request {
+            route,
+            model,
+            is_stream,
+            is_flex,
+            names_tier: fields.get("service_tier").is_some(),
+            max_tokens,
+            has_one_choice,
+            wants_usage,
+            wants_running_usage: wants_usage && options.is_set("continuous_usage_stats"),
+            wants_timings: fields.is_set("timings_per_token"),
+            prefix: prefix(&fields, route, seed),
+            estimated_tokens: (body.len() as u64 / 4).min(32_768) + output,
+            is_plain_text: is_stream && has_one_choice && is_plain_text(&fields, route),
+            has_stop: fields.is_set("stop"),
+            members: Vec::new(),
+            stream_options: (is_stream && route.has_choices()).then(|| with_totals(options)),
+        };
+        fields.remove(RESERVED);
+        fields.remove(&["model"]);
+        if request.stream_options.is_some() {
+            fields.remove(&["stream_options", "timings_per_token"]);
+        }
+        if request.is_plain_text {
+            fields.remove(&["logprobs", "top_logprobs", "n_probs", "return_token_ids"]);
+        }
+        request.members = pieces(&fields, body);
+        Ok(request)
+    }
+
+    /// Whether the gateway records the token IDs of the answer, so that another instance can continue it.
+    pub(crate) fn is_traced_on(&self, engine: Engine) -> bool {
+        // vLLM and SGLang withhold text that may start a stop string, but not its token IDs. SGLang rejects a request
+        // for the token IDs of a chat stream.
+        self.is_plain_text
+            && match engine {
+                Engine::LlamaCpp => true,
+                Engine::Vllm => !self.has_stop,
+                Engine::Sglang => !self.has_stop && self.route == Route::Completions,
+            }
+    }
+
+    /// The body for an engine, in pieces. Large values are not copied.
+    pub(crate) fn body_for(&self, target: &Target<'_>) -> Vec<Bytes> {
+        let mut own = Object::default();
+        own.set("model", quote(target.model));
+        let is_traced = self.is_traced_on(target.engine);
+        if let Some(options) = &self.stream_options {
+            own.set("stream_options", options.as_str());
+        }
+        if target.engine == Engine::LlamaCpp {
+            own.set("cache_prompt", if target.has_one_tenant { "true" } else { "false" });
+            if self.stream_options.is_some() {
+                own.set("timings_per_token", "true");
+            }
+            if is_traced {
+                own.set("n_probs", "1");
+            }
+        } else {
+            let salt = quote(target.cache_salt);
+            // Earlier versions of SGLang separate caches only by this field.
+            if target.engine == Engine::Sglang {
+                own.set("extra_key", salt.clone());
+            }
+            own.set("cache_salt", salt);
+            if is_traced {
+                own.set("return_token_ids", "true");
+            }
+        }
+        let mut start = own.text();
+        if !self.members.is_empty() {
+            start.pop();
+            start.push(',');
+        }
+        std::iter::once(start.into()).chain(self.members.iter().cloned()).collect()
+    }
+}
+
+/// The text of `fields` after the opening brace, or nothing if there are no fields. Large values refer to `body`.
+fn pieces(fields: &Object<'_>, body: &Bytes) -> Vec<Bytes> {
+    if fields.members().next().is_none() {
+        return Vec::new();
+    }
+    let (mut pieces, mut small) = (Vec::new(), Vec::with_capacity(body.len().min(LARGE_BYTES)));
+    fields.write(|text| {
+        if text.len() > 4_096 && body.as_ptr_range().contains(&text.as_ptr()) {
+            pieces.push(Bytes::copy_from_slice(&small));
+            pieces.push(body.slice_ref(text.as_bytes()));
+            small.clear();
+        } else {
+            small.extend_from_slice(text.as_bytes());
+        }
+    });
+    pieces.push(Bytes::copy_from_slice(&small));
+    pieces[0] = pieces[0].slice(1..);
+    pieces
+}
+
+fn reject_stored_state(fields: &Object<'_>) -> Result<(), Failure> {
+    match ["previous_response_id", "background"].into_iter().find(|key| fields.is_set(key)) {
+        None => Ok(()),
+        Some(key) => Err(Failure::invalid(
+            key,
+            format!(
+                "{key} is not supported, because responses are not stored; \
+                 remove it and send the whole conversation as input"
+            ),
+        )),
+    }
+}
+
+fn is_flex(fields: &Object<'_>) -> Result<bool, Failure> {
+    if fields.get("service_tier").is_none() {
+        return Ok(false);
+    }
+    match fields.decode::<Text>("service_tier").as_ref().map(|tier| tier.0.as_ref()) {
+        Some("flex") => Ok(true),
+        Some("auto" | "default" | "standard_only") => Ok(false),
+        _ => Err(Failure::invalid(
+            "service_tier",
+            "this service_tier is not offered; use auto, default or flex",
+        )),
+    }
+}
+
+fn with_totals(mut options: Object<'_>) -> String {
+    options.remove(&["include_usage", "continuous_usage_stats"]);
+    options.set("include_usage", "true");
+    options.set("continuous_usage_stats", "true");
+    options.text()
+}
+
+/// Whether a prompt is one string or one list of token IDs, rather than a batch.
+fn is_one_prompt(prompt: &str) -> bool {
+    prompt.starts_with('"') || memchr::memchr2(b'"', b'[', &prompt.as_bytes()[1..]).is_none()
+}
+
+fn is_plain_text(fields: &Object<'_>, route: Route) -> bool {
+    let is_text = |format: Object<'_>| format.get("type") == Some("\"text\"");
+    route.has_choices()
+        && !NOT_PLAIN.iter().any(|key| fields.is_set(key))
+        && fields.get("logprobs").is_none_or(|wanted| wanted == "false")
+        && fields.object("response_format").is_none_or(is_text)
+}
+
+/// Engines put the system prompt and the tools before the conversation, so a change in them invalidates the cache.
+fn prefix(fields: &Object<'_>, route: Route, seed: u64) -> Vec<u64> {
+    let mut hashes: Vec<u64> = Vec::new();
+    for key in ["system", "instructions", "tools", route.prompt_field()] {
+        if let Some(text) = fields.get(key) {
+            hashes.extend(prefix_hashes(*hashes.last().unwrap_or(&seed), text.as_bytes()));
+        }
+    }
+    hashes
+}

@@ -1,0 +1,80 @@
+//! Asks another instance for the rest of an interrupted answer, starting from the tokens that the client has received.
+
+use std::{io, sync::Arc};
+
+use bytes::Bytes;
+use serde_json::{Value, json};
+
+use crate::{
+    buffers::process,
+    dispatch::Call,
+    instance::{Instance, Reply},
+    json::Object,
+    route::{Engine, Route},
+    trace::{Trace, continuation, has_only_text},
+    transcript::Transcript,
+};
+
+/// Starts the rest of the answer. Returns `None` if it cannot be continued exactly on any instance.
+pub(crate) async fn resume(
+    call: &Call,
+    instance: &Arc<Instance>,
+    transcript: &Transcript,
+) -> io::Result<Option<Reply>> {
+    let (route, body) = (call.request.route, call.body_for(instance));
+    if transcript.is_blank() {
+        return call.post(instance, route.path(), &body).await.map(Some);
+    }
+    let Some(trace) = &transcript.trace else { return Ok(None) };
+    let bytes = body.iter().map(Bytes::len).sum();
+    let join = move || {
+        let body = String::from_utf8(body.concat()).ok()?;
+        Object::parse(&body).is_ok_and(|it| has_only_text(&it)).then(|| Bytes::from(body))
+    };
+    let Some(body) = process(bytes, join).await else { return Ok(None) };
+    let ids = match instance.engine {
+        Engine::LlamaCpp => tokenize(call, instance, &body, trace).await?,
+        Engine::Vllm | Engine::Sglang => trace.ids(transcript.usage.output),
+    };
+    let Some(ids) = ids else { return Ok(None) };
+    let (kind, left) = ((route, instance.engine), transcript.tokens_left());
+    let build = move || {
+        let request = serde_json::from_slice(&body)?;
+        io::Result::Ok(continuation(request, kind, &ids, left))
+    };
+    let body = process(bytes, build).await?;
+    call.post(instance, Route::Completions.path(), &[body.into()]).await.map(Some)
+}
+
+/// Gets the tokens of the prompt and the answer from llama.cpp, and checks that they spell the delivered text.
+async fn tokenize(
+    call: &Call,
+    instance: &Arc<Instance>,
+    body: &Bytes,
+    trace: &Trace,
+) -> io::Result<Option<Vec<u32>>> {
+    let ask = async |path, body: Bytes, field: &'static str| {
+        let mut reply = call.post(instance, path, &[body]).await?;
+        if !reply.status.is_success() {
+            return Err(io::Error::other(format!("{path} returned {}", reply.status)));
+        }
+        let answer = reply.read_all(&mut call.shared.buffers.reserve()).await?;
+        member(answer.into(), field).await
+    };
+    let prompt = match call.request.route {
+        Route::Chat => ask("/apply-template", body.clone(), "prompt").await?,
+        _ => member(body.clone(), "prompt").await?,
+    };
+    let tokens = ask("/tokenize", trace.tokenize_request(prompt).into(), "tokens").await?;
+    let text = ask("/detokenize", json!({"tokens": tokens}).to_string().into(), "content").await?;
+    let is_exact = text.as_str().is_some_and(|text| text.ends_with(&trace.text));
+    Ok(serde_json::from_value(tokens).ok().filter(|_| is_exact))
+}
+
+async fn member(object: Bytes, key: &'static str) -> io::Result<Value> {
+    let bytes = object.len();
+    let decode = move || serde_json::from_slice::<Object>(&object).ok()?.decode(key);
+    process(bytes, decode)
+        .await
+        .ok_or_else(|| io::Error::other(format!("the response has no {key}")))
+}

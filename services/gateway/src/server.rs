@@ -1,0 +1,144 @@
+//! Accepts client connections, and closes those that are idle, unauthenticated or no longer read.
+
+use std::{
+    io::Write as _,
+    net::{IpAddr, TcpStream},
+    pin::pin,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use hyper::service::service_fn;
+use hyper_util::{
+    rt::{TokioExecutor, TokioIo},
+    server::conn::auto,
+};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    net::TcpListener,
+    runtime::Handle,
+    sync::watch,
+    time::{sleep, timeout},
+};
+use tokio_rustls::TlsAcceptor;
+
+use crate::{
+    activity::Activity,
+    https::Https,
+    proxy::{Paths, handle},
+    shared::Shared,
+};
+
+/// How long a connection may take to send a request with a valid key.
+const UNAUTHENTICATED_TIMEOUT: Duration = Duration::from_secs(10);
+/// The maximum size of the request headers, and of the unsent data of one response.
+const BUFFER_BYTES: usize = 64 << 10;
+const FULL: &[u8] =
+    b"HTTP/1.1 503 Service Unavailable\r\nretry-after: 1\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
+
+/// A socket that clients connect to.
+pub(crate) struct Listener {
+    pub(crate) socket: TcpListener,
+    pub(crate) https: Option<Https>,
+    pub(crate) paths: Paths,
+    pub(crate) max_connections: usize,
+}
+
+impl Listener {
+    /// Hands connections to the workers in turn. Every connection holds a copy of `stopping` until it closes.
+    pub(crate) async fn run(
+        mut self,
+        shared: Arc<Shared>,
+        workers: Vec<Handle>,
+        mut stopping: watch::Receiver<()>,
+    ) {
+        let open = Arc::new(());
+        for worker in workers.iter().cycle() {
+            let accepted = tokio::select! {
+                accepted = self.socket.accept() => accepted,
+                _ = stopping.changed() => return,
+            };
+            let (mut socket, peer) =
+                match accepted.and_then(|(it, peer)| Ok((it.into_std()?, peer))) {
+                    Ok(accepted) => accepted,
+                    Err(error) => {
+                        tracing::warn!("cannot accept a connection: {error}");
+                        sleep(Duration::from_millis(100)).await;
+                        continue;
+                    }
+                };
+            if Arc::strong_count(&open) > self.max_connections {
+                shared.metrics.refused_connections.inc();
+                _ = socket.write(if self.https.is_none() { FULL } else { b"" });
+                continue;
+            }
+            let (shared, stopping, paths) = (shared.clone(), stopping.clone(), self.paths);
+            let (tls, open) = (self.https.as_mut().map(Https::acceptor), open.clone());
+            worker.spawn(async move {
+                shared.metrics.connections.inc();
+                Client { shared: &shared, paths, stopping }.accept(socket, peer.ip(), tls).await;
+                shared.metrics.connections.dec();
+                drop(open);
+            });
+        }
+    }
+}
+
+struct Client<'a> {
+    shared: &'a Arc<Shared>,
+    paths: Paths,
+    stopping: watch::Receiver<()>,
+}
+
+impl Client<'_> {
+    async fn accept(self, socket: TcpStream, peer: IpAddr, tls: Option<TlsAcceptor>) {
+        _ = socket.set_nodelay(true);
+        let Ok(socket) = tokio::net::TcpStream::from_std(socket) else { return };
+        let Some(tls) = tls else { return Box::pin(self.serve(socket, peer)).await };
+        if let Ok(Ok(stream)) = Box::pin(timeout(UNAUTHENTICATED_TIMEOUT, tls.accept(socket))).await
+        {
+            Box::pin(self.serve(Box::new(stream), peer)).await;
+        }
+    }
+
+    async fn serve(
+        mut self,
+        stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+        peer: IpAddr,
+    ) {
+        let activity = Activity::new(peer);
+        let service = service_fn(|request| {
+            Box::pin(handle(self.shared.clone(), activity.clone(), self.paths, request))
+        });
+        let mut builder = auto::Builder::new(TokioExecutor::new());
+        builder.http1().max_buf_size(BUFFER_BYTES);
+        builder.http2().max_send_buf_size(BUFFER_BYTES).max_header_list_size(BUFFER_BYTES as u32);
+        let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
+        let mut abandoned = pin!(abandoned(&activity, self.shared.config.client_timeout));
+        tokio::select! {
+            biased;
+            _ = &mut connection => return,
+            () = &mut abandoned => return,
+            _ = self.stopping.changed() => connection.as_mut().graceful_shutdown(),
+        }
+        tokio::select! {
+            _ = connection => {}
+            () = abandoned => {}
+        }
+    }
+}
+
+/// Returns when the gateway has waited for the client for between `patience` and a quarter more.
+async fn abandoned(activity: &Activity, patience: Duration) {
+    sleep(UNAUTHENTICATED_TIMEOUT.min(patience)).await;
+    let (mut last, mut unchanged) = (None, 0);
+    while activity.is_authenticated.load(Relaxed) {
+        let progress = activity.progress();
+        unchanged = if progress.is_some() && progress == last { unchanged + 1 } else { 0 };
+        if unchanged == 4 {
+            return;
+        }
+        last = progress;
+        sleep(patience / 4).await;
+    }
+}

@@ -1,0 +1,107 @@
+//! The state that all requests and background tasks of a gateway share.
+
+use std::{
+    sync::{
+        Arc, Mutex, PoisonError, RwLock, RwLockReadGuard,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    },
+    time::Instant,
+};
+
+use rowen_api::v1::CatalogUpdate;
+use tokio::sync::Notify;
+
+use crate::{
+    buffers::Buffers, catalog::Catalog, config::Config, instance::Instance, ledger::Ledger,
+    limits::Limits, metrics::Metrics, strangers::Strangers, sync::lock,
+};
+
+/// The leader counts as lost after this time without an exchange.
+const LEADER_TIMEOUT_MS: u64 = 1_000;
+
+/// No lock is held across an `await`. The catalog is locked before any other lock.
+pub(crate) struct Shared {
+    pub(crate) config: Config,
+    pub(crate) metrics: Metrics,
+    pub(crate) buffers: Arc<Buffers>,
+    pub(crate) limits: Mutex<Limits>,
+    pub(crate) ledger: Mutex<Ledger>,
+    pub(crate) strangers: Mutex<Strangers>,
+    /// Wakes the held requests when an instance may have become usable.
+    pub(crate) instances_changed: Notify,
+    /// Starts an exchange with the leader early, to wake a model.
+    pub(crate) demand_changed: Notify,
+    pub(crate) is_stopping: AtomicBool,
+    /// A random number that identifies this process.
+    pub(crate) process: u64,
+    catalog: RwLock<Catalog>,
+    requests: AtomicU64,
+    started: Instant,
+    /// The cluster's time at `started`.
+    epoch_ms: AtomicU64,
+    leader_until_ms: AtomicU64,
+}
+
+impl Shared {
+    pub(crate) fn new(config: Config) -> Shared {
+        Shared {
+            metrics: Metrics::new(),
+            buffers: Buffers::new(config.max_buffered_bytes),
+            config,
+            limits: Mutex::default(),
+            ledger: Mutex::default(),
+            strangers: Mutex::default(),
+            instances_changed: Notify::new(),
+            demand_changed: Notify::new(),
+            is_stopping: AtomicBool::new(false),
+            process: xxhash_rust::xxh3::xxh3_64(rowen_client::random_id().as_bytes()),
+            catalog: RwLock::default(),
+            requests: AtomicU64::new(0),
+            started: Instant::now(),
+            epoch_ms: AtomicU64::new(rowen_client::now_ms()),
+            leader_until_ms: AtomicU64::new(0),
+        }
+    }
+
+    pub(crate) fn catalog(&self) -> RwLockReadGuard<'_, Catalog> {
+        self.catalog.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Applies the parts of one update. Returns the new instances.
+    pub(crate) fn update(&self, parts: Vec<CatalogUpdate>) -> Vec<Arc<Instance>> {
+        if let Some(last) = parts.last() {
+            self.epoch_ms.store(last.unix_ms.saturating_sub(self.uptime_ms()), Relaxed);
+        }
+        let has_models =
+            parts.iter().any(|it| !it.models.is_empty() || !it.removed_models.is_empty());
+        let mut catalog = self.catalog.write().unwrap_or_else(PoisonError::into_inner);
+        let new = catalog.apply(parts, &self.metrics);
+        lock(&self.ledger).applied(catalog.reported);
+        if has_models {
+            self.instances_changed.notify_waiters();
+        }
+        new
+    }
+
+    /// A clock that never jumps.
+    pub(crate) fn uptime_ms(&self) -> u64 {
+        self.started.elapsed().as_millis() as u64
+    }
+
+    /// The cluster's time.
+    pub(crate) fn unix_ms(&self) -> u64 {
+        self.epoch_ms.load(Relaxed) + self.uptime_ms()
+    }
+
+    pub(crate) fn next_request_number(&self) -> u64 {
+        self.requests.fetch_add(1, Relaxed)
+    }
+
+    pub(crate) fn note_leader(&self) {
+        self.leader_until_ms.store(self.uptime_ms() + LEADER_TIMEOUT_MS, Relaxed);
+    }
+
+    pub(crate) fn has_leader(&self) -> bool {
+        self.uptime_ms() < self.leader_until_ms.load(Relaxed)
+    }
+}

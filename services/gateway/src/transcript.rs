@@ -1,0 +1,321 @@
+//! Follows an answer from the client's side: what each event delivers, and whether the answer is complete.
+//!
+//! This module does no I/O. It removes the fields that the gateway requested for itself, and makes the chunks of a
+//! continuation look like those of the original answer. Deltas are never decoded and rebuilt, except for plain text.
+
+use std::sync::Arc;
+
+use crate::{
+    json::{Object, Text, quote},
+    request::Request,
+    route::{Engine, Route},
+    sse,
+    trace::{DEFAULT_COMPLETION_TOKENS, Trace},
+    usage::Usage,
+};
+
+/// The state of a stream after an event.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Step {
+    More,
+    /// The stream is over, and the client has been told how it ended.
+    Done,
+    /// The engine gave up. The event was not forwarded.
+    Broken,
+}
+
+/// What the client has received of one answer, from any number of instances.
+#[derive(Clone, Debug)]
+pub(crate) struct Transcript {
+    request: Arc<Request>,
+    engine: Engine,
+    /// The prompt, and the output that was delivered.
+    pub(crate) usage: Usage,
+    /// `None` if the answer cannot be continued.
+    pub(crate) trace: Option<Trace>,
+    pub(crate) events: u64,
+    /// The `id` and `created` of the first chunk, as JSON.
+    identity: Option<(String, String)>,
+    /// The output tokens of earlier instances, if the answer has moved.
+    moved_after: Option<u64>,
+    has_finish_reason: bool,
+    has_totals: bool,
+    has_output: bool,
+}
+
+impl Transcript {
+    pub(crate) fn new(request: Arc<Request>, engine: Engine) -> Transcript {
+        Transcript {
+            engine,
+            usage: Usage::default(),
+            trace: request.is_traced_on(engine).then(Trace::default),
+            events: 0,
+            identity: None,
+            moved_after: None,
+            has_finish_reason: false,
+            has_totals: false,
+            has_output: false,
+            request,
+        }
+    }
+
+    /// Appends the client's version of `event` to `out`.
+    pub(crate) fn relay(&mut self, event: &[u8], out: &mut Vec<u8>) -> Step {
+        let text = String::from_utf8_lossy(event);
+        let Some(data) = sse::data(&text) else {
+            out.extend_from_slice(event);
+            return Step::More;
+        };
+        let step = match Object::parse(&data) {
+            _ if data == "[DONE]" && self.has_finish_reason => {
+                out.extend_from_slice(event);
+                Step::Done
+            }
+            Err(_) => Step::Broken,
+            Ok(object) if object.is_set("error") && !is_client_error(&object) => Step::Broken,
+            Ok(object) if object.is_set("error") => {
+                out.extend_from_slice(event);
+                Step::Done
+            }
+            Ok(object) if self.request.route.has_choices() => self.chunk(object, out),
+            Ok(object) => self.typed_event(object, &text, out),
+        };
+        self.events += u64::from(step != Step::Broken);
+        step
+    }
+
+    /// Whether the client has received at most a role, so that the request can simply be sent again.
+    pub(crate) fn is_blank(&self) -> bool {
+        self.request.route.has_choices() && !self.has_output
+    }
+
+    /// Prepares for the chunks of another instance.
+    pub(crate) fn moved(&mut self) {
+        self.moved_after = Some(self.usage.output);
+        self.trace.iter_mut().for_each(Trace::rewind);
+    }
+
+    /// The number of output tokens that the request still allows, if it has a limit.
+    pub(crate) fn tokens_left(&self) -> Option<u64> {
+        let has_default =
+            self.request.route == Route::Completions && self.engine != Engine::LlamaCpp;
+        let limit = self.request.max_tokens.or(has_default.then_some(DEFAULT_COMPLETION_TOKENS));
+        limit.map(|limit| limit.saturating_sub(self.usage.output))
+    }
+
+    /// Ends a stream whose engine failed after the last token. Returns false if any of the answer may be missing.
+    pub(crate) fn complete(&mut self, out: &mut Vec<u8>) -> bool {
+        let is_at_limit = self.trace.is_some() && self.tokens_left() == Some(0);
+        if !self.request.has_one_choice || !(self.has_finish_reason || is_at_limit) {
+            return false;
+        }
+        let mut write = |choices: &str, usage: Option<Usage>| {
+            let mut chunk = Object::default();
+            self.identify(&mut chunk);
+            chunk.set("choices", choices);
+            usage.into_iter().for_each(|usage| chunk.set("usage", usage.to_json()));
+            sse::write(out, "", &chunk);
+        };
+        if !self.has_finish_reason {
+            let empty =
+                if self.request.route == Route::Chat { r#""delta":{}"# } else { r#""text":"""# };
+            write(&format!(r#"[{{"index":0,{empty},"finish_reason":"length"}}]"#), None);
+        }
+        if self.request.wants_usage && !self.has_totals {
+            write("[]", Some(self.usage));
+        }
+        out.extend_from_slice(b"data: [DONE]\n\n");
+        true
+    }
+
+    /// Handles a chunk of chat completions or completions.
+    fn chunk(&mut self, original: Object<'_>, out: &mut Vec<u8>) -> Step {
+        let mut choices = original.decode::<Vec<Object>>("choices").unwrap_or_default();
+        if choices.iter().any(is_aborted) {
+            return Step::Broken;
+        }
+        let reported = Usage::of(&original, self.request.route);
+        let is_last = choices.iter().any(|choice| choice.is_set("finish_reason"));
+        self.has_finish_reason |= is_last;
+        self.has_totals |= self.has_finish_reason && original.is_set("usage") && choices.is_empty();
+        let has_output = self.count(&original, &choices, reported, is_last);
+        self.has_output |= has_output || is_last;
+        let is_moved = self.moved_after.is_some();
+        if is_moved && !has_output && !self.has_finish_reason {
+            return Step::More;
+        }
+        if choices.is_empty() && reported.is_some() && !self.request.wants_usage {
+            return Step::More;
+        }
+        let (mut chunk, mut is_changed) = (original.clone(), false);
+        for choice in &mut choices {
+            if self.request.is_traced_on(self.engine) {
+                is_changed |= choice.remove(&["token_ids", "prompt_token_ids"]);
+                is_changed |= choice.is_set("logprobs") && choice.remove(&["logprobs"]);
+            }
+            if is_moved
+                && self.request.route == Route::Chat
+                && let Some(text) = choice.get("text")
+            {
+                choice.set("delta", format!(r#"{{"content":{text}}}"#));
+                is_changed |= choice.remove(&["text"]);
+            }
+        }
+        if is_changed {
+            let choices: Vec<String> = choices.iter().map(Object::text).collect();
+            chunk.set("choices", format!("[{}]", choices.join(",")));
+        }
+        if self.request.is_traced_on(self.engine) {
+            chunk.remove(&["prompt_token_ids"]);
+        }
+        if is_moved || !self.request.wants_timings {
+            chunk.remove(&["timings"]);
+        }
+        // llama.cpp puts the totals of a completion into the chunk that has the finish reason.
+        let is_total = choices.is_empty() || (is_last && self.engine == Engine::LlamaCpp);
+        if !self.request.wants_usage {
+            chunk.remove(&["usage"]);
+        } else if !(is_total || self.request.wants_running_usage) {
+            chunk.set("usage", "null");
+        } else if reported.is_some() && (is_moved || !original.is_set("usage")) {
+            chunk.set("usage", self.usage.to_json());
+        }
+        if is_moved {
+            self.identify(&mut chunk);
+        } else if self.identity.is_none() {
+            let field = |key| original.get(key).unwrap_or("null").to_owned();
+            self.identity = Some((field("id"), field("created")));
+        }
+        label(&mut chunk, &self.request);
+        sse::write(out, "", &chunk);
+        Step::More
+    }
+
+    /// Updates the usage and the trace. Returns whether the chunk contains any output.
+    fn count(
+        &mut self,
+        chunk: &Object<'_>,
+        choices: &[Object<'_>],
+        reported: Option<Usage>,
+        is_last: bool,
+    ) -> bool {
+        let (before, none) = (self.usage.output, Object::default());
+        let choice = choices.first().unwrap_or(&none);
+        let delta = choice.object("delta").unwrap_or_default();
+        let text = delta.decode::<Text>("content").or_else(|| choice.decode("text"));
+        let text = text.as_ref().map_or("", |text| &text.0);
+        // Reasoning and tool calls come from a parser whose state a second engine does not have.
+        let is_plain =
+            delta.members().all(|(key, _)| matches!(key, "role" | "content") || !delta.is_set(key));
+        let has_output = !text.is_empty() || !is_plain || choices.len() > 1;
+        match reported {
+            Some(reported) => {
+                // The prompt of a continuation includes the earlier output, which is not billed twice.
+                if self.moved_after.is_none() || (self.usage.prompt == 0 && before == 0) {
+                    self.note_prompt(reported);
+                }
+                if has_output || is_last || self.has_finish_reason {
+                    let total = self.moved_after.unwrap_or(0) + reported.output;
+                    // With several choices, each chunk has the total of its own choice.
+                    let at_least = before + u64::from(has_output && !self.request.has_one_choice);
+                    self.usage.output = total.max(at_least);
+                }
+            }
+            // llama.cpp can send several chunks for one token, and puts its totals into the last.
+            None if self.engine == Engine::LlamaCpp => {}
+            None => self.usage.output += u64::from(has_output),
+        }
+        let tokens = self.usage.output - before;
+        let is_usable = self.trace.as_mut().is_some_and(|trace| match self.engine {
+            Engine::LlamaCpp => trace.add_probabilities(choice, text, tokens),
+            _ => trace.add_ids(chunk, choice, text),
+        });
+        if !is_usable || !is_plain {
+            self.trace = None;
+        }
+        has_output
+    }
+
+    fn note_prompt(&mut self, reported: Usage) {
+        self.usage.prompt = self.usage.prompt.max(reported.prompt);
+        self.usage.cached = reported.cached.or(self.usage.cached);
+    }
+
+    /// Handles an event of Responses or Messages. Neither has running totals, so each delta counts as one token until
+    /// the totals arrive.
+    fn typed_event(&mut self, original: Object<'_>, event: &str, out: &mut Vec<u8>) -> Step {
+        let kind = original.get("type").unwrap_or_default().trim_matches('"');
+        let key = if self.request.route == Route::Messages { "message" } else { "response" };
+        let inner = original.object(key);
+        let is_abandoned = match kind {
+            "message_delta" => !original.object("delta").is_some_and(|it| it.is_set("stop_reason")),
+            "response.completed" => {
+                inner.as_ref().and_then(|it| it.get("status")) == Some("\"cancelled\"")
+            }
+            _ => false,
+        };
+        if is_abandoned || (kind == "message_stop" && !self.has_finish_reason) {
+            return Step::Broken;
+        }
+        self.has_finish_reason |= kind == "message_delta";
+        self.usage.output += u64::from(kind == "content_block_delta" || kind.ends_with(".delta"));
+        if let Some(reported) = Usage::of(inner.as_ref().unwrap_or(&original), self.request.route) {
+            self.note_prompt(reported);
+            if kind != "message_start" && reported.output > 0 {
+                self.usage.output = reported.output;
+            }
+        }
+        if let Some(mut inner) = inner {
+            label(&mut inner, &self.request);
+            let mut object = original.clone();
+            object.set(key, inner.text());
+            sse::write(out, event, &object);
+        } else {
+            out.extend_from_slice(event.as_bytes());
+        }
+        match kind {
+            "message_stop"
+            | "response.completed"
+            | "response.incomplete"
+            | "response.failed"
+            | "error" => Step::Done,
+            _ => Step::More,
+        }
+    }
+
+    fn identify(&self, chunk: &mut Object<'_>) {
+        if let Some((id, created)) = &self.identity {
+            chunk.set("id", id.clone());
+            chunk.set("created", created.clone());
+        }
+        let is_chat = self.request.route == Route::Chat;
+        chunk.set(
+            "object",
+            if is_chat { "\"chat.completion.chunk\"" } else { "\"text_completion\"" },
+        );
+        chunk.set("model", quote(&self.request.model));
+    }
+}
+
+/// Puts the public name of the model, and the tier that served the request, into a response.
+pub(crate) fn label(response: &mut Object<'_>, request: &Request) {
+    if response.get("model").is_some_and(|model| model.trim_matches('"') != request.model) {
+        response.set("model", quote(&request.model));
+    }
+    if request.names_tier && !request.route.is_anthropic() {
+        response.set("service_tier", if request.is_flex { "\"flex\"" } else { "\"default\"" });
+    }
+}
+
+/// vLLM and SGLang end their answers in this way when they shut down.
+pub(crate) fn is_aborted(choice: &Object<'_>) -> bool {
+    matches!(choice.get("finish_reason"), Some("\"abort\"" | "\"error\""))
+}
+
+/// Whether an error event blames the request, so that another instance would reject it too.
+fn is_client_error(event: &Object<'_>) -> bool {
+    event.object("error").is_some_and(|error| {
+        error.decode::<u16>("code").is_some_and(|code| (400..429).contains(&code))
+            || error.get("type") == Some("\"invalid_request_error\"")
+    })
+}

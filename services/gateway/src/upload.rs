@@ -1,0 +1,60 @@
+//! Reads a request body within the limits on its size, its duration and the gateway's memory.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body_util::BodyExt as _;
+use hyper::body::{Body as _, Incoming};
+use tokio::time::{sleep, timeout};
+
+use crate::{
+    buffers::{LARGE_BYTES, Reservation},
+    failure::Failure,
+    shared::Shared,
+};
+
+/// Reads the whole body. The reservation covers it.
+pub(crate) async fn read(
+    shared: &Shared,
+    body: &mut Incoming,
+) -> Result<(Bytes, Reservation), Failure> {
+    let (limit, mut memory) = (shared.config.max_body_bytes, shared.buffers.reserve());
+    let mut reserve = |bytes: usize| {
+        if bytes > limit {
+            let message = format!("the request body is larger than {limit} bytes; send less input");
+            return Err(Failure::new(413, "request_too_large", message));
+        }
+        memory.resize(bytes)
+    };
+    let declared = body.size_hint().lower().try_into().unwrap_or(usize::MAX);
+    reserve(declared)?;
+    let mut all = Vec::with_capacity(declared);
+    let receive = async {
+        while let Some(frame) = body.frame().await {
+            let broken = |_| Failure::new(400, "incomplete_body", "the request body is incomplete");
+            let bytes = frame.map_err(broken)?.into_data().unwrap_or_default();
+            reserve(declared.max(all.len() + bytes.len()))?;
+            all.extend_from_slice(&bytes);
+            // A fast sender always has more data ready, and would keep this thread from its other clients.
+            if all.len() > LARGE_BYTES {
+                tokio::task::yield_now().await;
+            }
+        }
+        Ok(())
+    };
+    let late = |_| Failure::new(408, "request_timeout", "the request body did not arrive in time");
+    timeout(shared.config.client_timeout, receive).await.map_err(late)??;
+    Ok((all.into(), memory))
+}
+
+/// Slowly discards the rest of a rejected body. Most clients read the response only after they have sent the whole
+/// request, and would otherwise report a broken connection instead of the error.
+pub(crate) fn discard(mut body: Incoming, patience: Duration) {
+    if !body.is_end_stream() {
+        tokio::spawn(timeout(patience, async move {
+            while let Some(Ok(_)) = body.frame().await {
+                sleep(Duration::from_millis(1)).await;
+            }
+        }));
+    }
+}
