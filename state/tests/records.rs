@@ -361,6 +361,7 @@ fn commands() -> Vec<(&'static str, Command)> {
             settings: [("hand_back".into(), 7)].into(),
         },
         Command::RerunJob { job: JobId(3), part: rowen_state::Rerun::Task(2) },
+        rowen_state::Hosting::RevokeKey(rowen_state::KeyId(4)).into(),
     ];
     let name = |command: &Command| match command {
         Command::Tick => "tick",
@@ -404,6 +405,7 @@ fn commands() -> Vec<(&'static str, Command)> {
         Command::BindUser(_) => "bind-user",
         Command::SetReplicaSettings { .. } => "set-replica-settings",
         Command::RerunJob { .. } => "rerun-job",
+        Command::Hosting(_) => "hosting",
         Command::ReleaseUser { .. } => "release-user",
     };
     commands.into_iter().map(|command| (name(&command), command)).collect()

@@ -15,6 +15,11 @@
 //! restore                                (restores the cluster from a backup taken now)
 //! settle                                 (all earlier node leases have expired)
 //! health gpu|nvlink n1 0 | health rail n1 LEAF | health uplink LEAF SPINE  [left=MILLI by=agent mended=1]
+//! buyer TENANT [credit=MICROS]           invoice TENANT [day=DAY]    (the month that contains that day of 1970)
+//! price MODEL [input=MICROS cached=MICROS output=MICROS flex=BASIS_POINTS in=SECONDS withdraw=1]
+//! key TENANT NAME [site=SITE expires=SECONDS]     revoke KEY     confirm [KEY…]     ration MODEL [rpm=N]
+//! tokens GATEWAY NUMBER TENANT/KEY/MODEL… [input=N cached=N output=N flex=1 ago=SECONDS]
+//! as PRINCIPAL                           (who sends the next commands)
 //! tick SECONDS                           (the only command that advances the clock)
 //! ```
 //!
@@ -32,9 +37,11 @@ use std::{collections::BTreeMap, fs, path::Path};
 
 use expect_test::expect_file;
 use rowen_state::{
-    AllocationId, AuditLine, Cluster, Command, Decision, Effect, Entry, FillerId, FillerSpec,
-    GpuMask, JobEvent, JobId, JobSpec, NodeId, NodeReport, Outcome, Part, PartReport, Place, Plan,
-    Reader, Rejected, Reply, Resources, Seer, TaskPhase, TaskReport, Timing, Why, Words, codec,
+    AllocationId, AuditLine, BudgetPeriod, BuyerSpec, Cluster, Command, Decision, Effect, Entry,
+    Fact, FillerId, FillerSpec, GpuMask, Hosting, JobEvent, JobId, JobSpec, KeyChange, KeyId,
+    NodeId, NodeReport, Outcome, Part, PartReport, Place, Plan, RateLimits, Reader, Rejected,
+    Reply, Resources, Seer, TaskPhase, TaskReport, Timing, TokenCounts, TokenPrice, TokenRates,
+    TokenReport, TokenUse, Trade, Why, Words, codec, tier_name,
 };
 use rowen_topology::{FaultyLink, drawing};
 
@@ -44,7 +51,8 @@ datatest_stable::harness! {
 
 fn script(path: &Path) -> datatest_stable::Result<()> {
     let text = fs::read_to_string(path)?;
-    let mut world = World { cluster: Cluster::default(), now_ms: 1_000_000 };
+    let mut world =
+        World { cluster: Cluster::default(), now_ms: 1_000_000, principal: "test".into() };
     let blocks: Vec<_> = text.trim_end().split("\n\n").map(|block| world.block(block)).collect();
     expect_file![fs::canonicalize(path)?].assert_eq(&(blocks.join("\n\n") + "\n"));
     Ok(())
@@ -53,6 +61,7 @@ fn script(path: &Path) -> datatest_stable::Result<()> {
 struct World {
     cluster: Cluster,
     now_ms: u64,
+    principal: String,
 }
 
 impl World {
@@ -63,6 +72,10 @@ impl World {
         let mut page = format!("{commands}\n----");
         let mut put = |line: String| page.push_str(&format!("\n{line}"));
         for line in commands.lines().filter(|line| !line.starts_with('#')) {
+            if let Some(rest) = line.strip_prefix("invoice ") {
+                invoice(&self.cluster, rest).into_iter().for_each(&mut put);
+                continue;
+            }
             for command in self.read(line) {
                 let outcome = self.run(command);
                 told(&self.cluster, &outcome).into_iter().for_each(&mut put);
@@ -82,7 +95,12 @@ impl World {
     }
 
     fn run(&mut self, command: Command) -> Outcome {
-        let entry = Entry { at_ms: self.now_ms, principal: "test".into(), request: None, command };
+        let entry = Entry {
+            at_ms: self.now_ms,
+            principal: self.principal.as_str().into(),
+            request: None,
+            command,
+        };
         self.cluster.apply(self.cluster.applied() + 1, &entry)
     }
 
@@ -131,9 +149,85 @@ impl World {
                 self.now_ms += number(words[0]) * 1000;
                 Command::Tick
             }
-            _ => panic!("{line}: no such verb"),
+            "as" => {
+                self.principal = rest.into();
+                return vec![];
+            }
+            "buyer" => {
+                let (tenant, credit_micros) =
+                    (words[0].into(), options.number("credit", 1_000_000));
+                Command::Trade(Box::new(Trade::SetBuyer(BuyerSpec {
+                    tenant,
+                    credit_micros,
+                    kinds: vec![],
+                })))
+            }
+            _ => self.hosting(verb, &words, &options).into(),
         };
         vec![one]
+    }
+
+    fn hosting(&self, verb: &str, words: &[&str], options: &Options<'_>) -> Hosting {
+        let later = |key| options.text(key).map(|seconds| self.now_ms + number(seconds) * 1000);
+        let [input, cached, output] =
+            ["input", "cached", "output"].map(|key| options.number(key, 0));
+        match verb {
+            "price" => Hosting::SetPrice(TokenPrice {
+                model: words[0].into(),
+                rates: TokenRates {
+                    input_micros: input,
+                    cached_micros: cached,
+                    output_micros: output,
+                },
+                flex_discount_basis_points: options.number("flex", 0) as u32,
+                from_ms: later("in").unwrap_or(0),
+                is_withdrawn: options.text("withdraw").is_some(),
+            }),
+            "key" => Hosting::CreateKey {
+                tenant: words[0].into(),
+                name: words[1].into(),
+                sha256: [self.cluster.applied() as u8; 32],
+                hint: "abcd".into(),
+                settings: KeyChange {
+                    sites: options.text("site").map(|site| vec![site.into()]),
+                    expires_ms: Some(later("expires")),
+                    ..KeyChange::default()
+                },
+            },
+            "revoke" => Hosting::RevokeKey(KeyId(number(words[0]))),
+            "confirm" => {
+                let keys: Vec<_> = words.iter().map(|word| KeyId(number(word))).collect();
+                Hosting::ConfirmKeys(Some(keys).filter(|keys| !keys.is_empty()))
+            }
+            "ration" => {
+                let limits = |rpm| RateLimits {
+                    requests_per_minute: Some(number(rpm)),
+                    tokens_per_minute: None,
+                };
+                Hosting::Ration { model: words[0].into(), limits: options.text("rpm").map(limits) }
+            }
+            "tokens" => {
+                let counts = TokenCounts {
+                    requests: 1,
+                    input_tokens: input,
+                    cached_tokens: cached,
+                    output_tokens: output,
+                };
+                let line = |word: &&str| {
+                    let parts: Vec<&str> = word.split('/').collect();
+                    let (tenant, key, model) =
+                        (parts[0].into(), KeyId(number(parts[1])), parts[2].into());
+                    TokenUse { key, tenant, model, is_flex: options.text("flex").is_some(), counts }
+                };
+                Hosting::Report(TokenReport {
+                    gateway: words[0].into(),
+                    number: number(words[1]),
+                    at_ms: self.now_ms - options.number("ago", 0) * 1000,
+                    lines: words[2..].iter().map(line).collect(),
+                })
+            }
+            _ => panic!("there is no command {verb}"),
+        }
     }
 
     fn restore(&mut self) {
@@ -232,6 +326,30 @@ impl World {
         }
         Command::Report(reports)
     }
+}
+
+/// The token rows and the balance of an invoice.
+fn invoice(cluster: &Cluster, arguments: &str) -> Vec<String> {
+    let (tenant, day) = arguments.split_once(" day=").unwrap_or((arguments, "0"));
+    let buyer = cluster.buyer_named(tenant).expect("a buyer").id;
+    let invoice = cluster.invoice(buyer, BudgetPeriod::Month.start_ms(number(day) * 86_400_000));
+    let mut lines =
+        vec![format!("invoice: final {}, balance {}", invoice.is_final, invoice.balance_micros)];
+    for row in &invoice.rows {
+        let one = row.tokens.as_ref().expect("scripts buy no leases");
+        let (tier, kind) = (tier_name(one.is_flex), one.token_type.as_str());
+        lines.push(format!(
+            "  {} {:?} {tier} {kind}: {} x {} (list {}) = {}, records {:?}",
+            one.model,
+            row.labels.name,
+            one.count,
+            one.million_micros,
+            one.list_million_micros,
+            row.amount_micros,
+            row.records
+        ));
+    }
+    lines
 }
 
 fn part_report(words: &[&str], options: &Options<'_>) -> PartReport {
@@ -343,6 +461,8 @@ fn told(cluster: &Cluster, outcome: &Outcome) -> Vec<String> {
         }
         Ok(Reply::Job(id)) => lines.push(format!("answer: job {id}")),
         Ok(Reply::Lease(id)) => lines.push(format!("answer: lease {id}")),
+        Ok(Reply::Key(id)) => lines.push(format!("answer: key {id}")),
+        Ok(Reply::Count(count)) => lines.push(format!("answer: {count}")),
         Ok(Reply::Replica(id)) => lines.push(format!("answer: replica {id}")),
         Ok(Reply::Filler(id)) => lines.push(format!("answer: filler {id}")),
         Err(refusal) => lines.push(format!("refused, {:?}: {refusal}", refusal.kind())),
@@ -372,7 +492,7 @@ fn told(cluster: &Cluster, outcome: &Outcome) -> Vec<String> {
     lines
 }
 
-/// A line for each job, filler and node, by a key that sorts them.
+/// A line for each job, filler, node, API key, buyer and billing record, by a key that sorts them.
 fn lines(cluster: &Cluster) -> BTreeMap<String, String> {
     let mut lines = BTreeMap::new();
     for (id, job) in cluster.jobs().iter() {
@@ -415,6 +535,38 @@ fn lines(cluster: &Cluster) -> BTreeMap<String, String> {
             if health.flaps() { format!(", {} relapses", health.relapses) } else { String::new() };
         let line = format!("{part}: {}, said {}{flaps}", health.left_milli, health.said_milli);
         lines.insert(format!("4{part}"), line);
+    }
+    for key in cluster.keys().values() {
+        let [day, month] =
+            BudgetPeriod::ALL.map(|period| key.spent_micros(period, cluster.now_ms()));
+        let (id, state) = (key.id, key.state(cluster.now_ms()).as_str());
+        let line = format!(
+            "key {id} {}/{} {state}: spent {day} today, {month} this month",
+            key.tenant, key.name
+        );
+        lines.insert(format!("6key {id}"), line);
+    }
+    for buyer in cluster.buyers().values() {
+        let tenant = &buyer.spec.tenant;
+        lines.insert(format!("7buyer {tenant}"), format!("{tenant} owes {}", buyer.owes_micros()));
+    }
+    for (model, limits) in cluster.market().rations.iter() {
+        lines.insert(
+            format!("8ration of {model}"),
+            format!("ration of {model}: {:?}", limits.requests_per_minute),
+        );
+    }
+    for record in cluster.billing(None, 0) {
+        let line = match record.fact {
+            Fact::Tokens(_) => {
+                let mut event: serde_json::Value =
+                    serde_json::from_str(&record.event("")).expect("JSON");
+                event.sort_all_objects();
+                format!("{}: {}", event["type"], event["data"])
+            }
+            ref fact => format!("record {}: {fact:?}", record.number),
+        };
+        lines.insert(format!("9record {:020}", record.number), line);
     }
     for slow in cluster.impaired() {
         let name = &cluster.node_at(slow.pos).name;

@@ -4,8 +4,8 @@ use expect_test::expect_file;
 use rowen_state::{
     Absent, Asker, Asks, Barred, Choice, Cluster, Code, Command, Condition, Counted, DomainOf,
     Entry, FieldError, FillerId, FillerSpec, GpuMask, GuaranteedShape, HeldBy, JobChange, JobId,
-    JobSpec, Lack, LeaseId, LeaseKind, Loss, Missing, Moment, NoSale, NodeId, NodeReport, Note,
-    Out, Parent, PlannedStart, QueueId, QueueSpec, Reader, Refusal, ReplicaId, Reply,
+    JobSpec, KeyId, Lack, LeaseId, LeaseKind, Loss, Missing, Moment, NoSale, NodeId, NodeReport,
+    Note, Out, Parent, PlannedStart, QueueId, QueueSpec, Reader, Refusal, ReplicaId, Reply,
     ReservationId, ReservationSpec, Resources, Start, Taken, TaskCounts, Told, Wait, Why, Words,
 };
 use rowen_topology::{Level, drawing};
@@ -144,10 +144,12 @@ fn refusals() -> Vec<Refusal> {
         Buyer("acme".into());
         Lease(LeaseId(7));
         Binding("ann".into());
+        Key(KeyId(7));
+        PricedModel("smol".into());
     };
     let counted = every! { Counted:
         Jobs; Fillers; Queues; Reservations; Faults; Tokens; Revoked; Replicas; Secrets; Prices;
-        Buyers; Leases; Bindings;
+        Buyers; Leases; Bindings; Keys;
     };
     let no_sale = every! { NoSale:
         Kind(LeaseKind::Spot); Expired; Taken; SoldOut; NoPrice; OtherPrice; AboveMax; AllNotice; TooSoon { least_s: 120 };
@@ -202,6 +204,9 @@ fn refusals() -> Vec<Refusal> {
         QueueHasFiller { queue: "lab".into(), filler: "chat".into() };
         NoSale(no_sale[0]);
         UserBound("ann".into());
+        KeyExists("ci".into());
+        KeyRevoked("ci".into());
+        HasCanary("chat".into());
     };
     // The first of these are in the list above.
     let absent = absent.into_iter().skip(1).map(Refusal::Absent);

@@ -165,13 +165,13 @@ mod tests {
     }
 
     #[test]
-    fn the_cache_key_depends_on_the_selected_files_and_privacy_but_not_on_the_token() {
+    fn the_cache_key_depends_on_the_selected_files_and_the_token_but_not_on_privacy() {
         let key = |change: fn(&mut v1::CachedFile)| {
             convert(|spec| change(&mut spec.cache[0])).unwrap().serving.cache[0].key()
         };
         let plain = key(|_| {});
-        assert_eq!(key(|file| file.token_secret = "hub".into()), plain);
-        assert_ne!(key(|file| file.private = true), plain);
+        assert_ne!(key(|file| file.token_secret = "hub".into()), plain);
+        assert_eq!(key(|file| file.private = true), plain);
         assert_ne!(key(|file| file.include = vec!["*.json".into()]), plain);
     }
 }

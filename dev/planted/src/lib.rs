@@ -226,7 +226,9 @@ bugs! {
     /// A filler takes GPUs from one that earns more.
     CheapOutbids "cheap_outbids",
     /// A token report that a gateway resends is billed again.
-    ReportBilledTwice "report_billed_twice",
+    ReportTwice "report_twice",
+    /// Revoking an API key is acknowledged, but changes nothing.
+    RevokeForgotten "revoke_forgotten",
     /// A filler takes no GPUs from one that earns less.
     DearWaits "dear_waits",
     /// An instance that tries a new file and is not ready keeps a GPU that the minimum lacks.

@@ -4,6 +4,7 @@
 
 mod announced_prices;
 mod arrays;
+mod autoscaling;
 mod backfill;
 mod cells;
 mod changes;
@@ -26,6 +27,7 @@ mod properties;
 mod queues;
 mod restores;
 mod retries;
+mod revisions;
 mod rollouts;
 mod sales;
 mod serving;

@@ -2,8 +2,8 @@
 //! favor of a replacement that is not serving.
 
 use rowen_state::{
-    Allocation, Command, FillerEdit, FillerSpec, InstanceReport, JobId, Probe, Stage, StopReason,
-    TaskPhase, Why,
+    Allocation, Cluster, Command, FillerEdit, FillerSpec, InstanceReport, JobId, Probe, Stage,
+    StopReason, TaskPhase, Why,
 };
 
 use crate::fillers::{deployed, down, drain, listed, up};
@@ -42,19 +42,25 @@ pub(crate) fn after(world: &mut World, ms: u64) {
     world.settle();
 }
 
+/// Instances become ready, and stay ready for long enough to prove a revision.
+pub(crate) fn soak(world: &mut World) {
+    world.run();
+    after(world, 5_000);
+}
+
 /// What each instance that stays runs, oldest first.
-fn programs(world: &World) -> String {
+pub(crate) fn programs(world: &World) -> String {
     let staying = world.cluster.instances_of(deployed(world)).filter(|one| one.stop.is_none());
     staying.map(|one| deployed(world).spec_of(one).command[0].clone()).collect()
 }
 
-fn edit(world: &mut World, edit: FillerEdit) -> Result<(), String> {
+pub(crate) fn edit(world: &mut World, edit: FillerEdit) -> Result<(), String> {
     let done = world.try_apply(Command::ChangeFiller { filler: deployed(world).id, edit });
     world.settle();
     done.map(drop)
 }
 
-fn deploy(world: &mut World, spec: FillerSpec) {
+pub(crate) fn deploy(world: &mut World, spec: FillerSpec) {
     world.deploy(spec);
     world.settle();
 }
@@ -69,6 +75,9 @@ fn an_old_instance_serves_for_as_long_as_the_new_one_warms_up() {
     after(&mut world, 600_000);
     assert_eq!((listed(&world), world.picture()), ("1".into(), "n1  ww\n".into()));
     say(&mut world, &[2], TaskPhase::Ready, None);
+    after(&mut world, 59_999);
+    assert_eq!(listed(&world), "1 2", "the new instance must stay ready for up to a minute");
+    after(&mut world, 1);
     assert_eq!((listed(&world), world.picture()), ("2".into(), "n1  Ww\n".into()));
     assert_eq!(deployed(&world).warm_up_ms(), 600_000, "it is measured, and the file says 10 s");
 }
@@ -78,7 +87,7 @@ fn one_free_gpu_is_enough_to_keep_all_serving() {
     let mut world = serving("block a: n1 x5\n", web("a", 4, 4));
     deploy(&mut world, web("b", 4, 4));
     for _ in 0..8 {
-        world.run();
+        soak(&mut world);
         assert_eq!(listed(&world).split(' ').count(), 4, "{}", world.picture());
     }
     assert_eq!((programs(&world).as_str(), deployed(&world).is_steady()), ("bbbb", true));
@@ -92,8 +101,7 @@ fn without_a_free_gpu_one_tries_and_then_a_quarter_goes_at_a_time() {
         let least = expect.map(|_| {
             let ready = listed(&world).split(' ').count();
             down(&mut world);
-            world.run();
-            world.settle();
+            soak(&mut world);
             ready
         });
         assert_eq!(least, expect);
@@ -106,7 +114,7 @@ fn larger_instances_get_the_room_of_several() {
     let mut larger = web("b", 0, 2);
     larger.resources.gpus = 2;
     deploy(&mut world, larger);
-    (0..6).for_each(|_| world.run());
+    (0..6).for_each(|_| soak(&mut world));
     assert_eq!((programs(&world).as_str(), world.picture().as_str()), ("bb", "n1  wwww\n"));
 }
 
@@ -218,8 +226,10 @@ fn a_command_without_a_probe_has_to_run_for_its_warm_up() {
 }
 
 #[test]
-fn a_file_that_crashes_after_it_got_ready_replaces_no_more() {
-    let mut world = serving("block a: n1 x5\n", web("a", 0, 4));
+fn in_version_3_a_file_that_crashes_after_it_got_ready_replaces_no_more() {
+    let mut world = World::of(Cluster::at_version(3), 1_000_000, "block a: n1 x5\n");
+    world.deploy(web("a", 0, 4));
+    world.run();
     deploy(&mut world, web("b", 0, 4));
     world.run();
     say(&mut world, &[5], FAILED, None);
@@ -245,7 +255,7 @@ fn a_canary_waits_to_be_promoted() {
     edit(&mut world, canary("b")).unwrap();
     world.run();
     edit(&mut world, FillerEdit::Promote).unwrap();
-    (0..3).for_each(|_| world.run());
+    (0..3).for_each(|_| soak(&mut world));
     assert_eq!(programs(&world), "bb");
     edit(&mut world, FillerEdit::Rollback).unwrap();
     (0..4).for_each(|_| world.run());

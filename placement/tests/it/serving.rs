@@ -174,7 +174,7 @@ fn instances_keep_to_their_labels() {
 #[test]
 fn a_node_that_has_the_files_comes_first() {
     let (mut world, mut spec) = (World::new("block a: n[1-3] x1\n"), web("a", 0, 3));
-    let file = CachedFile { from: "/m".into(), name: "m".into(), size_bytes: None, sha256: None };
+    let file = CachedFile { from: "/m".into(), name: "m".into(), ..CachedFile::default() };
     spec.serving.cache = vec![file.clone()];
     let id = world.deploy(spec.clone());
     world.settle();

@@ -280,7 +280,7 @@ impl<'a> Seen<'a> {
             let one = self.cluster.allocations().get(*victim).unwrap();
             let (own, theirs) =
                 (fillers.get(id).unwrap(), fillers.get(one.owner.filler().unwrap()).unwrap());
-            let is_cheaper = theirs.spec.value_micros < own.spec.value_micros && one.is_evictable();
+            let is_cheaper = theirs.value_micros() < own.value_micros() && one.is_evictable();
             let is_own = theirs.id == id && (own.is_former(one) || own.gives_way(one));
             assert!(is_cheaper || is_own, "{victim} may stay");
             assert!(one.stop.is_none() && self.victims.insert(*victim), "{victim} leaves already");
@@ -299,8 +299,8 @@ impl<'a> Seen<'a> {
             .filter(|one| one.stays() && !self.victims.contains(&one.id));
         let started = self.instances.entry(filler).or_default();
         *started += 1;
-        let (instances, most) = (*started + staying.count() as u32, known.spec.max_instances);
-        let beside = if known.is_steady() { 0 } else { most.div_ceil(4) };
+        let (instances, most) = (*started + staying.count() as u32, known.max_instances());
+        let beside = if known.is_steady() { 0 } else { most.div_ceil(4).max(1) };
         assert!(instances <= most + beside, "{filler} has {instances} instances");
         let resources = spec.resources.clone();
         let alone = self.alone.get(&place.node).is_some_and(|(_, whole)| *whole);

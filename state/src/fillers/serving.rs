@@ -128,15 +128,17 @@ impl Patience {
 
 impl CachedFile {
     /// The number under which nodes keep the file. It follows from the checksum, or from the source if there is none.
-    /// A private file never shares its key with a public file, which stays on a leased node.
+    /// `private` is not part of it, so that marking a file as private also applies to the copies that nodes already have.
     pub fn key(&self) -> u128 {
         let mut hasher = Sha256::new_with_prefix(self.sha256.as_ref().unwrap_or(&self.from));
         for pattern in self.include.iter() {
             hasher.update(b"\0");
             hasher.update(pattern);
         }
-        if *self.private {
-            hasher.update(b"\0\0private");
+        // Without a checksum, the token can determine the contents.
+        if let Some(secret) = self.token_secret.as_ref().filter(|_| self.sha256.is_none()) {
+            hasher.update(b"\0\0");
+            hasher.update(secret);
         }
         let digest = hasher.finalize();
         u128::from_be_bytes(digest[..16].try_into().expect("a SHA-256 has 32 bytes"))

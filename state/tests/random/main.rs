@@ -5,6 +5,7 @@
 mod checks;
 mod coverage;
 mod generator;
+mod hosting;
 mod old_log;
 mod plans;
 mod rng;

@@ -16,6 +16,8 @@ pub(super) struct Stay {
     settle_ms: u64,
     /// No reservation wants them back for so long: an instance should serve for at least as long as it warms up.
     least_ms: u64,
+    /// The instance has private files, which an agent refuses while a buyer's job is on its node.
+    avoids_buyers: bool,
 }
 
 /// Which instances may be told to end.
@@ -78,7 +80,8 @@ impl<'a> Wish<'a> {
         let warm_up_ms =
             if revision == Revision::Present { filler.warm_up_ms() } else { spec.warm_up_ms };
         let settle_ms = if tier == Tier::Beyond { filler.settle_ms() } else { 0 };
-        let stay = Stay { settle_ms, least_ms: spec.notice_ms + 2 * warm_up_ms };
+        let avoids_buyers = spec.serving.cache.iter().any(|file| *file.private);
+        let stay = Stay { settle_ms, least_ms: spec.notice_ms + 2 * warm_up_ms, avoids_buyers };
         let files = spec.serving.cache.iter().filter(|_| !planted(Bug::CacheIgnored));
         let files = files.map(CachedFile::key).collect();
         Some(Wish { filler, revision, tier, claim: draft.claim_of(spec), stay, backoff, files })
@@ -97,6 +100,7 @@ impl<'a> Wish<'a> {
         draft.view.kept_empty(node, self.stay.least_ms).is_none()
             && !draft.view.is_sold_within(node, self.stay.least_ms)
             && !self.backoff.pauses(node, draft.view.now_ms())
+            && (!self.stay.avoids_buyers || !has_buyers_job(draft.view, pos))
     }
 
     /// GPUs of a node that will do as soon as they are free.
@@ -128,6 +132,13 @@ impl Stay {
         let mut all = view.reservations().values();
         all.any(|one| one.keeps_empty(view.now_ms(), self.least_ms)) || view.has_promises()
     }
+}
+
+/// Whether a job that is billed by the GPU-hour is on the node.
+fn has_buyers_job(view: &Cluster, pos: NodePos) -> bool {
+    let mut owners =
+        view.node_at(pos).owners().into_iter().filter_map(|id| view.allocations().get(id));
+    owners.any(|one| one.service.billed_to.is_some())
 }
 
 /// Nodes that hold instances, and how many each. Of those that are equally liked, the fullest comes first, and still is the fullest after it got an instance, so

@@ -1,6 +1,8 @@
 //! Creates, changes, revokes, suspends and confirms API keys. A tenant cannot tell another tenant's key from a key that
 //! does not exist.
 
+use rowen_planted::{Bug, planted};
+
 use crate::{
     Absent, ApiKey, Cluster, Counted, FieldError, KeyChange, KeyId, Principal, Problem, Refusal,
     SecretHash, Standing, apply::market::may_see, cluster::clip, jobs::spec::DAY_MS, market::line,
@@ -77,7 +79,7 @@ impl Cluster {
 
     pub(super) fn revoke_key(&mut self, id: KeyId, by: &Principal) -> Result<KeyId, Refusal> {
         let &ApiKey { buyer, revoked_ms, .. } = self.visible_key(id, by)?;
-        if revoked_ms.is_some() {
+        if revoked_ms.is_some() || planted(Bug::RevokeForgotten) {
             return Ok(id);
         }
         let revoked = || self.keys_of(buyer).filter_map(|key| Some((key.revoked_ms?, key.id)));

@@ -27,8 +27,7 @@ impl Cluster {
         rules::range("gateway", report.gateway.len() as u64, 1, 128)?;
         rules::range("lines", report.lines.len() as u64, 0, REPORT_LINES as u64)?;
         let (reported, now_ms) = (self.reported(&report.gateway), self.meta.now_ms);
-        if report.number < reported || report.number == reported && !planted(Bug::ReportBilledTwice)
-        {
+        if report.number < reported || report.number == reported && !planted(Bug::ReportTwice) {
             return Ok(reported);
         }
         if reported == 0 && self.hosted.gateways.len() >= GATEWAYS {
