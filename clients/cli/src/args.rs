@@ -17,12 +17,15 @@ use crate::verbs::{
     debug::DebugVerb,
     fabric::FabricVerb,
     filler::FillerVerb,
+    gateway::GatewayArgs,
     inventory::InventoryArgs,
     invoice::{InvoiceArgs, UsageVerb},
     job::{JobIdArgs, JobVerb},
+    key::KeyVerb,
     lease::LeaseVerb,
     logs::LogsArgs,
     market::MarketArgs,
+    model::ModelVerb,
     node::NodeVerb,
     price::PriceVerb,
     queue::QueueArgs,
@@ -33,6 +36,7 @@ use crate::verbs::{
     serve::RunArgs,
     session::WatchArgs,
     submit::{PlanArgs, SubmitArgs},
+    tenant::TenantVerb,
     token::TokenVerb,
     user::UserVerb,
     whatif::WhatIfArgs,
@@ -122,16 +126,25 @@ pub(crate) enum Verb {
     /// Manage leases: whole nodes that a buyer rents for a period.
     #[command(subcommand, arg_required_else_help = true)]
     Lease(LeaseVerb),
+    /// List hosted models, or set their prices and rations.
+    #[command(subcommand, arg_required_else_help = true)]
+    Model(ModelVerb),
+    /// Manage API keys, which clients use to call hosted models.
+    #[command(subcommand, arg_required_else_help = true)]
+    Key(KeyVerb),
+    /// Export a tenant's data.
+    #[command(subcommand, arg_required_else_help = true)]
+    Tenant(TenantVerb),
     /// Show a buyer's invoice for a month.
     #[command(after_help = "Example:\n  rowen invoice --tenant acme --month 2026-12")]
     Invoice(InvoiceArgs),
     /// Export billing records for a billing system.
     #[command(subcommand, arg_required_else_help = true)]
     Usage(UsageVerb),
-    /// Manage lease prices.
+    /// Set lease prices, or list all prices.
     #[command(subcommand, arg_required_else_help = true)]
     Price(PriceVerb),
-    /// Manage buyers: tenants that are allowed to lease nodes.
+    /// Manage buyers: tenants that are allowed to lease nodes and call hosted models.
     #[command(subcommand, arg_required_else_help = true)]
     Buyer(BuyerVerb),
     /// Show or change the market rules, which apply to all sales.
@@ -143,7 +156,7 @@ pub(crate) enum Verb {
     /// Set up, maintain and back up the control plane.
     #[command(subcommand, arg_required_else_help = true)]
     Cluster(ClusterVerb),
-    /// Manage the TLS certificates that identify replicas, agents and users.
+    /// Manage the TLS certificates that identify replicas, agents, gateways and users.
     #[command(subcommand, arg_required_else_help = true)]
     Cert(CertVerb),
     /// Manage access tokens, which scripts use instead of certificates.
@@ -199,6 +212,11 @@ pub(crate) enum Verb {
         after_help = "Example:\n  rowen agent --server head1:7077 --node node7 --dir /var/lib/rowen-agent --tls /etc/rowen/tls"
     )]
     Agent(AgentArgs),
+    /// Run a gateway, which serves hosted models through the OpenAI and Anthropic APIs.
+    #[command(
+        after_help = "Example:\n  rowen gateway --listen 127.0.0.1:8080 --data-dir /var/lib/rowen-gateway"
+    )]
+    Gateway(GatewayArgs),
     /// Print the JSON Schema of job, filler or fabric files.
     #[command(after_help = "Example:\n  rowen schema job")]
     Schema(SchemaArgs),
@@ -285,6 +303,11 @@ mod tests {
             "rowen fabric import --from ibnetdiscover - --nodes n[1-8] --inside nccl:topo.xml",
             "rowen filler deploy chat.yaml --set instances.max=2",
             "rowen filler rm chat",
+            "rowen model price m --input 0.10 --output $0.40 --cached 0.01 --flex-discount 50 -o json",
+            "rowen model price m --withdraw --from +7d",
+            "rowen model ration m --off",
+            "rowen key confirm app 7 --tenant acme",
+            "rowen tenant export --to dir",
             "rowen calendar -w",
             "rowen calendar reserve night --queue lab --shape 2xblock:32 --start 22:00 --for 8h --every 1d",
             "rowen calendar reserve fans --nodes n[1-4] --for 2h",
@@ -342,6 +365,11 @@ mod tests {
             "rowen cluster transfer-leader --to x",
             "rowen cluster restore rowen.backup",
             "rowen job set 7",
+            "rowen model price m --input 0.10",
+            "rowen model price m --withdraw --input 1",
+            "rowen model ration m --off --rpm 1",
+            "rowen key confirm",
+            "rowen key confirm --all --tenant acme",
             "rowen logs 7 --stdout --stderr",
             "rowen status -o xml",
             "rowen agent --server a:1 --node n1 --dir /d --simulate-gpus 65",

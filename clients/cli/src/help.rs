@@ -7,10 +7,10 @@ use crate::args::RowenArgs;
 /// Each heading with its commands, in display order.
 const GROUPS: [(&str, &str); 6] = [
     ("Job commands", "submit plan queue why logs cancel job secret checkpoint"),
-    ("Buyer commands", "offers quote lease invoice usage"),
+    ("Buyer commands", "offers quote lease model key invoice usage tenant"),
     (
         "Operator commands",
-        "status node fabric filler calendar whatif cluster serve agent debug replay",
+        "status node fabric filler calendar whatif cluster serve agent gateway debug replay",
     ),
     ("Seller commands", "inventory market price buyer"),
     ("Access commands", "login logout whoami cert token user audit"),

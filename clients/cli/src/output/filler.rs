@@ -1,9 +1,9 @@
 //! Formats fillers as a list and a detail page.
 
-use rowen_api::v1::FillerStory;
+use rowen_api::v1::{FillerStory, Serve};
 use rowen_spec::duration_text;
 use rowen_terminal::Printable;
-use rowen_views::{FailureView, FillerListView, FillerSpecView, FillerView, InstanceView};
+use rowen_views::{FailureView, FillerListView, FillerSpecView, FillerView, InstanceView, some};
 
 use super::job::resource_details;
 use super::style::Style;
@@ -22,6 +22,43 @@ pub(crate) fn shape(spec: &FillerSpecView) -> String {
         text += &format!(" ({})", details.join(", "));
     }
     text
+}
+
+/// The warning that instances run with secrets that have since changed.
+pub(crate) fn outdated_secrets(filler: &FillerView) -> Option<String> {
+    let (secrets, name) = (&filler.outdated_secrets, &filler.spec.name);
+    let noun = if secrets.len() == 1 { "value of secret" } else { "values of secrets" };
+    (!secrets.is_empty()).then(|| {
+        format!(
+            "running instances have the old {noun} {}; replace them with `rowen filler restart {name}`",
+            secrets.join(", ")
+        )
+    })
+}
+
+/// `smollm2 on vllm, 32 requests at once per instance, only for tenant acme`.
+fn serving(serve: &Serve) -> String {
+    let mut text = format!("{} on {}", serve.model, serve.engine);
+    if serve.concurrency > 0 {
+        let requests = words::count(serve.concurrency.into(), "request");
+        text += &format!(", {requests} at once per instance");
+    }
+    if !serve.tenant.is_empty() {
+        text += &format!(", only for tenant {}", serve.tenant);
+    }
+    text
+}
+
+fn autoscaling(filler: &FillerView) -> Option<String> {
+    let wanted = words::count(filler.wanted_instances?.into(), "instance");
+    let idle_ms = filler.spec.serve.as_ref().and_then(|serve| some(serve.autoscale?.idle_ms));
+    let idle = idle_ms.map(|ms| format!("; scales down after {} of low demand", duration_text(ms)));
+    Some(format!("{wanted} wanted{}", idle.unwrap_or_default()))
+}
+
+/// The measured value of a GPU-hour, which the scheduler prefers, or else the configured value.
+fn value_micros(filler: &FillerView) -> u64 {
+    filler.measured_value_micros_per_gpu_hour.unwrap_or(filler.spec.value_micros_per_gpu_hour)
 }
 
 fn in_state(filler: &FillerView, state: &str) -> usize {
@@ -56,22 +93,28 @@ pub(crate) fn list(view: &FillerListView, Style { wide, colour }: Style) -> Prin
     }
     let mut header =
         vec!["NAME", "MODEL", "STATE", "READY", "MAX", "GPUS", "$/GPU-H", "EVICTED", "USED"];
+    let has_autoscaling = view.fillers.iter().any(|filler| filler.wanted_instances.is_some());
+    header.extend(has_autoscaling.then_some("WANTED"));
     if wide {
         header.extend(["TENANT", "WARMING", "DRAINING", "NOTICE", "WARM-UP", "REASON"]);
     }
     let row = |filler: &FillerView| {
         let spec = &filler.spec;
+        let served = spec.serve.as_ref().map(|serve| serve.model.as_str());
         let mut row = vec![
             word(&spec.name),
-            word(spec.model.as_deref().unwrap_or("-")),
+            word(served.or(spec.model.as_deref()).unwrap_or("-")),
             state(&filler.state),
             number(in_state(filler, "ready")),
             number(spec.max_instances),
             number(words::gpus(gpus_milli(filler))),
-            number(words::dollars(spec.value_micros_per_gpu_hour)),
+            number(words::dollars(value_micros(filler))),
             number(filler.evictions),
             number(words::gpu_time(filler.gpu_ms)),
         ];
+        if has_autoscaling {
+            row.push(number(filler.wanted_instances.map_or("-".to_owned(), |n| n.to_string())));
+        }
         if wide {
             row.extend([
                 word(&spec.tenant),
@@ -84,7 +127,19 @@ pub(crate) fn list(view: &FillerListView, Style { wide, colour }: Style) -> Prin
         }
         row
     };
-    columns(&header, view.fillers.iter().map(row).collect(), colour)
+    let notes = view.fillers.iter().flat_map(|filler| {
+        let notes = [rolled_back(filler), outdated_secrets(filler)].into_iter().flatten();
+        notes.map(|note| format!("{}: {note}", filler.spec.name))
+    });
+    let table = columns(&header, view.fillers.iter().map(row).collect(), colour);
+    paragraphs([table, Printable::lines(notes)])
+}
+
+fn rolled_back(filler: &FillerView) -> Option<String> {
+    let name = &filler.spec.name;
+    filler.rolled_back.then(|| {
+        format!("the last revision failed and was rolled back; see `rowen filler story {name}`")
+    })
 }
 
 /// `filler show`.
@@ -108,13 +163,19 @@ pub(crate) fn show(filler: &FillerView, now_ms: u64, colour: bool) -> Printable 
     let rollout = match filler.stage.as_str() {
         "trial" => {
             format!(
-                "the new revision has not become ready yet; revert it with `rowen filler rollback {name}`"
+                "the new revision has not stayed ready long enough yet; revert it with `rowen filler rollback {name}`"
             )
         }
         "canary" => {
             format!("the new revision is waiting for `rowen filler promote {name}` or `rollback`")
         }
-        _ => String::new(),
+        _ => rolled_back(filler).unwrap_or_default(),
+    };
+    let measured = match filler.measured_value_micros_per_gpu_hour {
+        Some(_) => {
+            format!(" measured, ${} configured", words::dollars(spec.value_micros_per_gpu_hour))
+        }
+        None => String::new(),
     };
     let guaranteed = filler.instances.iter().filter(|one| one.guaranteed).count() as u64;
     let guarantee = spec.queue.as_ref().map(|queue| {
@@ -132,11 +193,14 @@ pub(crate) fn show(filler: &FillerView, now_ms: u64, colour: bool) -> Printable 
     let pairs = [
         ("Reason", filler.reason.clone().unwrap_or_default()),
         ("Rollout", rollout),
+        ("Secrets", outdated_secrets(filler).unwrap_or_default()),
         (
             "Failed",
             filler.failure.as_ref().map_or_else(String::new, |one| failure_text(one, now_ms)),
         ),
         ("Model", spec.model.clone().unwrap_or_default()),
+        ("Serves", spec.serve.as_ref().map(serving).unwrap_or_default()),
+        ("Autoscale", autoscaling(filler).unwrap_or_default()),
         ("Asks for", format!("{}{settle}", shape(spec))),
         (
             "Has",
@@ -150,8 +214,8 @@ pub(crate) fn show(filler: &FillerView, now_ms: u64, colour: bool) -> Printable 
         (
             "Earns",
             format!(
-                "${} per GPU-hour, tenant {}",
-                words::dollars(spec.value_micros_per_gpu_hour),
+                "${} per GPU-hour{measured}, tenant {}",
+                words::dollars(value_micros(filler)),
                 spec.tenant
             ),
         ),

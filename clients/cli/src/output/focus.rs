@@ -2,11 +2,15 @@
 //!
 //! FOCUS treats a reserved lease as a commitment, so its time appears in two rows: a purchase row with the billed cost,
 //! and a usage row with the effective cost. Each kind of cost therefore adds up to the invoice total.
+//!
+//! The columns and properties for tokens and API keys are newer than FOCUS 1.2, so that version gets them with the `x_`
+//! prefix of custom names.
 
 use clap::ValueEnum;
-use rowen_api::v1::{Invoice, InvoiceRow};
+use rowen_api::v1::{Invoice, InvoiceRow, TokenCharge};
 use rowen_terminal::Printable;
 use rowen_views::some;
+use serde_json::{Map, json};
 
 use super::csv::{harmless, lines};
 use super::words;
@@ -156,5 +160,71 @@ fn cells(
         Version::V1_4 => [("ServiceProviderName", seller.clone()), ("HostProviderName", seller)],
     });
     cells.push(("x_Records", records.join(" ")));
+    cells.push(("SkuPriceDetails", String::new()));
+    cells.extend(credential_columns(version).map(|name| (name, String::new())));
+    for (name, text) in row.tokens.iter().flat_map(|one| token_cells(invoice, row, one, version)) {
+        let cell = cells.iter_mut().find(|(column, _)| *column == name);
+        cell.expect("every row has all columns").1 = text;
+    }
     cells
+}
+
+fn credential_columns(version: Version) -> [&'static str; 3] {
+    match version {
+        Version::V1_2 => ["x_PrincipalId", "x_CredentialId", "x_CredentialDetails"],
+        Version::V1_4 => ["PrincipalId", "CredentialId", "CredentialDetails"],
+    }
+}
+
+/// The cells in which a row for tokens differs from a row for GPU time. Prices are per million tokens, as in the price
+/// book, because six decimals cannot express every price per thousand.
+fn token_cells(
+    invoice: &Invoice,
+    row: &InvoiceRow,
+    tokens: &TokenCharge,
+    version: Version,
+) -> Vec<(&'static str, String)> {
+    let TokenCharge { model, key, token_type, tier, count, list_million_micros, million_micros } =
+        tokens;
+    let (direction, cache_action, meter) = match token_type.as_str() {
+        "input" => ("Input", Some("Uncached"), "Input Tokens"),
+        "cached" => ("Input", Some("Read"), "Cached Input Tokens"),
+        _ => ("Output", None, "Output Tokens"),
+    };
+    let x = if version == Version::V1_2 { "x_" } else { "" };
+    let mut details = Map::new();
+    details.insert(format!("{x}ModelId"), json!(model));
+    details.insert(format!("{x}TokenDirection"), json!(direction));
+    details.extend(cache_action.map(|action| (format!("{x}TokenCacheAction"), json!(action))));
+    details.insert("x_ServiceTier".into(), json!(tier));
+    let (sku, key) = (harmless(format!("{model}/{token_type}/{tier}")), format!("key-{key}"));
+    let caller = json!({
+        "Name": invoice.tenant,
+        "Type": "Tenant",
+        "Credential": { "Id": key, "Type": "API Key", "Name": row.name },
+    });
+    let [principal_id, credential_id, credential_details] = credential_columns(version);
+    vec![
+        ("ListCost", decimal(i128::from(*count) * i128::from(*list_million_micros) / 1_000_000)),
+        ("ChargeDescription", format!("{token_type} tokens of {model} in the {tier} tier")),
+        ("PricingQuantity", decimal((*count).into())),
+        ("PricingUnit", "1000000 Tokens".into()),
+        ("ListUnitPrice", decimal((*list_million_micros).into())),
+        ("ContractedUnitPrice", decimal((*million_micros).into())),
+        ("ConsumedQuantity", format!("{count}.0")),
+        ("ConsumedUnit", "Tokens".into()),
+        ("ServiceCategory", "AI and Machine Learning".into()),
+        ("ServiceSubcategory", "Generative AI".into()),
+        ("ServiceName", "Hosted Models".into()),
+        ("SkuMeter", meter.into()),
+        ("SkuPriceId", format!("{sku}/{list_million_micros}")),
+        ("SkuId", sku),
+        ("SkuPriceDetails", json!(details).to_string()),
+        ("ResourceId", format!("model-{model}")),
+        ("ResourceName", harmless(model.clone())),
+        ("ResourceType", "Model".into()),
+        (principal_id, invoice.tenant.clone()),
+        (credential_id, key),
+        (credential_details, caller.to_string()),
+    ]
 }

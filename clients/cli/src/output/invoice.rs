@@ -6,7 +6,7 @@ use rowen_views::some;
 
 use super::market::money;
 use super::style::Style;
-use super::table::{columns_if_any, number, paragraphs, word};
+use super::table::{Value, columns_if_any, number, paragraphs, word};
 use super::words;
 
 /// `invoice`.
@@ -23,23 +23,48 @@ pub(crate) fn show(invoice: &Invoice, Style { wide, colour }: Style) -> Printabl
             number(money(row.amount_micros)),
             word(&row.name),
         ];
-        cells.extend(
-            wide.then(|| {
-                word(row.records.iter().map(u64::to_string).collect::<Vec<_>>().join(","))
-            }),
-        );
+        cells.extend(wide.then(|| records(row)));
         cells
     };
     let mut header =
         vec!["LEASE", "CHARGE", "KIND", "MODEL", "GPU-HOURS", "GPU-HOUR", "AMOUNT", "NAME"];
     header.extend(wide.then_some("RECORDS"));
+    let leases = invoice.rows.iter().filter(|row| row.tokens.is_none());
     let span =
         format!("{} to {}", words::utc(invoice.from_unix_ms), words::utc(invoice.to_unix_ms));
     let draft = if invoice.is_final { "" } else { " so far (the month has not ended)" };
     paragraphs([
         format!("Invoice {} from {} to {}, for {span}", invoice.id, invoice.seller, invoice.tenant)
             .into(),
-        columns_if_any(&header, invoice.rows.iter().map(row).collect(), colour),
+        columns_if_any(&header, leases.map(row).collect(), colour),
+        tokens(invoice, Style { wide, colour }),
         format!("Total: {}{draft}", money(invoice.total_micros)).into(),
     ])
+}
+
+/// The charges for hosted models, which have other columns than GPU time.
+fn tokens(invoice: &Invoice, Style { wide, colour }: Style) -> Printable {
+    let row = |row: &InvoiceRow| {
+        let tokens = row.tokens.as_ref()?;
+        let mut cells = vec![
+            number(tokens.key),
+            word(&tokens.model),
+            word(&tokens.tier),
+            word(&tokens.token_type),
+            number(tokens.count),
+            number(money(tokens.million_micros)),
+            number(money(row.amount_micros)),
+            word(&row.name),
+        ];
+        cells.extend(wide.then(|| records(row)));
+        Some(cells)
+    };
+    let mut header =
+        vec!["KEY", "MODEL", "TIER", "TYPE", "TOKENS", "PER MILLION", "AMOUNT", "NAME"];
+    header.extend(wide.then_some("RECORDS"));
+    columns_if_any(&header, invoice.rows.iter().filter_map(row).collect(), colour)
+}
+
+fn records(row: &InvoiceRow) -> Value {
+    word(row.records.iter().map(u64::to_string).collect::<Vec<_>>().join(","))
 }

@@ -1,6 +1,6 @@
 //! Formats an invoice as a printable, self-contained HTML page, with amounts in cents.
 
-use rowen_api::v1::{Invoice, InvoiceRow};
+use rowen_api::v1::{Invoice, InvoiceRow, TokenCharge};
 use rowen_experiment::escape;
 use rowen_views::some;
 
@@ -48,7 +48,7 @@ pub(crate) fn page(invoice: &Invoice) -> String {
          <h1>{title}</h1>\n\
          <table>\n<thead><tr><th>From<th>Bill to<th>Details</thead>\n{parties}</table>\n\
          <table class=\"amounts\">\n\
-         <thead><tr><th>Description<th>Dates (UTC)<th>GPU-hours<th>Per GPU-hour<th>Amount</thead>\n{charges}</table>\n\
+         <thead><tr><th>Description<th>Dates (UTC)<th>Quantity<th>Unit price<th>Amount</thead>\n{charges}</table>\n\
          <table class=\"amounts\">\n<thead><tr><th>Account<th>Amount</thead>\n{account}</table>\n\
          <p>Amounts do not include taxes.</p>\n</html>\n"
     )
@@ -67,7 +67,22 @@ fn charges(invoice: &Invoice) -> String {
     html + &row("total", &sum("Total", total))
 }
 
+fn token_charge(one: &InvoiceRow, tokens: &TokenCharge) -> String {
+    let TokenCharge { model, token_type, tier, key, .. } = tokens;
+    let cells = [
+        format!("{model}: {token_type} tokens, {tier} tier\nKey {key}: {}", one.name),
+        period(one.from_unix_ms, one.to_unix_ms),
+        format!("{} tokens", grouped(tokens.count)),
+        format!("${} per million", words::dollars(tokens.million_micros)),
+        dollars(cents(one.amount_micros)),
+    ];
+    row("", &cells)
+}
+
 fn charge(one: &InvoiceRow) -> String {
+    if let Some(tokens) = &one.tokens {
+        return token_charge(one, tokens);
+    }
     let lease = some(one.lease).map_or("Jobs".into(), |id| format!("Lease {id}"));
     let what = match one.charge.as_str() {
         "correction" => "Correction".into(),
@@ -79,8 +94,8 @@ fn charge(one: &InvoiceRow) -> String {
     let cells = [
         format!("{what}\n{}", one.name).trim_end().to_owned(),
         period(one.from_unix_ms, one.to_unix_ms),
-        timed(format!("{:.3}", one.gpu_ms as f64 / 3.6e6)),
-        timed(format!("${}", words::dollars(one.gpu_hour_micros))),
+        timed(format!("{:.3} GPU-hours", one.gpu_ms as f64 / 3.6e6)),
+        timed(format!("${} per GPU-hour", words::dollars(one.gpu_hour_micros))),
         dollars(cents(one.amount_micros)),
     ];
     row("", &cells)
@@ -123,13 +138,18 @@ fn cents(micros: i64) -> i64 {
     micros.saturating_add(5_000 * micros.signum()) / 10_000
 }
 
+/// A number with thousands separators.
+fn grouped(number: u64) -> String {
+    let digits = number.to_string();
+    let groups: Vec<_> = digits.as_bytes().rchunks(3).rev().map(String::from_utf8_lossy).collect();
+    groups.join(",")
+}
+
 fn dollars(cents: i64) -> String {
-    let whole = (cents.unsigned_abs() / 100).to_string();
-    let groups: Vec<_> = whole.as_bytes().rchunks(3).rev().map(String::from_utf8_lossy).collect();
     format!(
         "{}${}.{:02}",
         if cents < 0 { "-" } else { "" },
-        groups.join(","),
+        grouped(cents.unsigned_abs() / 100),
         cents.unsigned_abs() % 100
     )
 }

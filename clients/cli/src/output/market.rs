@@ -1,9 +1,10 @@
 //! Formats prices, market rules and buyers.
 
-use rowen_api::v1::{Buyer, Discount, Limit, MarketRules, Price};
+use rowen_api::v1::{Buyer, Discount, Limit, ListPricesResponse, MarketRules, Price, TokenPrice};
 use rowen_spec::duration_text;
 use rowen_terminal::Printable;
 use rowen_views::some;
+use serde::Serialize;
 
 use super::table::{columns, number, page, state, word};
 use super::words;
@@ -51,8 +52,22 @@ pub(crate) fn price_set(price: &Price) -> String {
     }
 }
 
-/// `price list`.
-pub(crate) fn prices(prices: &[Price], colour: bool) -> Printable {
+/// A row of `price list -o csv`, which has only one table for both kinds of price.
+#[derive(Serialize)]
+#[serde(untagged)]
+pub(crate) enum PriceRow<'a> {
+    Lease(&'a Price),
+    Tokens(&'a TokenPrice),
+}
+
+/// The rows of `price list -o csv`.
+pub(crate) fn price_rows(book: &ListPricesResponse) -> Vec<PriceRow<'_>> {
+    let leases = book.prices.iter().map(PriceRow::Lease);
+    leases.chain(book.token_prices.iter().map(PriceRow::Tokens)).collect()
+}
+
+/// The lease prices in `price list`.
+pub(super) fn prices(prices: &[Price], colour: bool) -> Printable {
     if prices.is_empty() {
         return "No prices: set one with `rowen price set MODEL --kind spot --per-gpu-hour 1.39`."
             .into();

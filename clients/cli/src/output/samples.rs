@@ -373,6 +373,7 @@ pub(crate) fn filler() -> Filler {
             in_a_row: 3,
             next_ms: NOW_MS + 4_000,
         }),
+        ..Filler::default()
     }
 }
 

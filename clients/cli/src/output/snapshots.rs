@@ -13,12 +13,12 @@ use super::{
     calendar, fabric, filler, health, inventory, job, node, plan, samples, status, whatif,
 };
 
-const PLAIN: Style = Style { wide: false, colour: false };
-const WIDE: Style = Style { wide: true, colour: false };
+pub(super) const PLAIN: Style = Style { wide: false, colour: false };
+pub(super) const WIDE: Style = Style { wide: true, colour: false };
 const COLOURED: Style = Style { wide: false, colour: true };
 
 /// Compares with `snapshots/NAME`; escape characters are written as `^`.
-fn check(name: &str, text: &str) {
+pub(super) fn check(name: &str, text: &str) {
     let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src/output/snapshots");
     expect_file![path.join(name)].assert_eq(&(text.replace('\x1b', "^") + "\n"));
 }

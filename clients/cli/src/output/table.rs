@@ -32,9 +32,9 @@ impl Tint {
                 Tint::Good
             }
             "holding" | "starting" | "stopping" | "pending" | "warming" | "draining" | "held"
-            | "bound" | "removing" | "cordoned" | "silent" => Tint::Busy,
-            "failed" | "down" | "lost" | "unready" => Tint::Bad,
-            "cancelled" | "drained" | "unknown" | "exited" => Tint::Faint,
+            | "bound" | "removing" | "cordoned" | "silent" | "unpriced" => Tint::Busy,
+            "failed" | "down" | "lost" | "unready" | "suspended" | "unavailable" => Tint::Bad,
+            "cancelled" | "drained" | "unknown" | "exited" | "revoked" | "expired" => Tint::Faint,
             _ => Tint::Plain,
         }
     }

@@ -2,6 +2,7 @@
 
 use rowen_api::v1::{Secret, Token, User};
 use rowen_terminal::Printable;
+use rowen_views::SecretRemovedView;
 
 use super::table::{columns, word};
 use crate::moment;
@@ -33,6 +34,23 @@ pub(crate) fn users(users: &[User], colour: bool) -> Printable {
     };
     let heads = ["USER", "TENANT", "UNIX USER", "ISSUER", "SUBJECT"];
     columns(&heads, users.iter().map(row).collect(), colour)
+}
+
+/// `secret remove`.
+pub(crate) fn secret_removed(
+    SecretRemovedView { secret, used_by, .. }: &SecretRemovedView,
+) -> Printable {
+    const SHOWN: usize = 20;
+    let mut lines = vec![format!("Removed secret {secret}.")];
+    if !used_by.is_empty() {
+        let mut users = used_by[..used_by.len().min(SHOWN)].join(", ");
+        if used_by.len() > SHOWN {
+            users += &format!(" and {} more", used_by.len() - SHOWN);
+        }
+        lines.push(format!("It is still used by {users}."));
+        lines.push(format!("Their new tasks fail until you run `rowen secret set {secret}`."));
+    }
+    Printable::lines(lines)
 }
 
 /// One line a secret.

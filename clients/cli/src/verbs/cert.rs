@@ -29,7 +29,7 @@ pub(crate) enum CertVerb {
         #[arg(value_name = "FOLDER")]
         dir: PathBuf,
     },
-    /// Issue a certificate and key for a replica, agent, operator or tenant.
+    /// Issue a certificate and key for a replica, agent, gateway, operator or tenant.
     #[command(
         after_help = "Example:\n  rowen cert issue --ca ca --role agent --name node7 --out node7"
     )]
@@ -41,7 +41,7 @@ pub(crate) enum CertVerb {
         #[arg(value_name = "FOLDER")]
         dir: PathBuf,
     },
-    /// Revoke all certificates issued so far to a replica, agent, operator or tenant.
+    /// Revoke all certificates issued so far to a replica, agent, gateway, operator or tenant.
     #[command(after_help = "Example:\n  rowen cert revoke agent/node7")]
     Revoke {
         /// Identity to revoke, as ROLE/NAME, for example agent/node-7.
@@ -56,10 +56,10 @@ pub(crate) enum CertVerb {
 /// `cert issue`.
 #[derive(Debug, Args)]
 pub(crate) struct IssueArgs {
-    /// Role of the certificate: replica, agent, operator or tenant.
+    /// Role of the certificate: replica, agent, gateway, operator or tenant.
     #[arg(long, value_name = "ROLE")]
     role: rowen_tls::Role,
-    /// Name of the replica, agent, operator or tenant; for an agent, use its node's name.
+    /// Name of the replica, agent, gateway, operator or tenant; for an agent, use its node's name.
     #[arg(long, value_name = "NAME")]
     name: String,
     /// Directory of the certificate authority.

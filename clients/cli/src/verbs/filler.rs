@@ -1,18 +1,20 @@
-//! The `filler` subcommands: `deploy`, `promote`, `rollback`, `scale`, `validate`, `list`, `show`, `story`, `logs`,
-//! `drain` and `remove`.
+//! The `filler` subcommands: `deploy`, `promote`, `rollback`, `restart`, `scale`, `validate`, `list`, `show`, `story`,
+//! `logs`, `drain` and `remove`.
 
 use clap::{Args, Subcommand};
 use rowen_api::v1::{
-    ChangeFillerRequest, DeployFillerRequest, DrainFillerRequest, FillerSpec, GetFillerRequest,
-    ListFillersRequest, Probe, ReadFillerStoryRequest, ReadInstanceLogsRequest,
-    RemoveFillerRequest,
-    change_filler_request::{Change, Promote, Rollback, Scale},
+    CachedFile, ChangeFillerRequest, DeployFillerRequest, DrainFillerRequest, FillerSpec,
+    GetFillerRequest, ListFillersRequest, ListModelsRequest, Probe, ReadFillerStoryRequest,
+    ReadInstanceLogsRequest, RemoveFillerRequest,
+    change_filler_request::{Change, Promote, Restart, Rollback, Scale},
 };
 use rowen_client::{Client, now_ms};
 use rowen_spec::{FillerFile, Kind, Source};
+use rowen_state::Feature;
+use rowen_terminal::note;
 use rowen_views::{FillerChangedView, FillerListView, FillerSpecView, FillerView};
 
-use super::choice::needs_version_3;
+use super::choice::{cluster_version, needs_version_3};
 use super::endpoints::{self, EndpointsArgs};
 use super::file::{FileArgs, ValidateArgs, check_each};
 use super::log_sink::Sink;
@@ -36,6 +38,11 @@ pub(crate) enum FillerVerb {
     /// Roll back to the last revision that served, keeping the current instance counts.
     #[command(after_help = "Example:\n  rowen filler rollback chat")]
     Rollback(FillerNameArgs),
+    /// Replace all of a filler's instances with a rolling update.
+    ///
+    /// Use this command after you change a secret, or when a container image changes under the same tag.
+    #[command(after_help = "Example:\n  rowen filler restart chat")]
+    Restart(FillerNameArgs),
     /// Change a filler's instance limits without restarting any instance.
     #[command(after_help = "Example:\n  rowen filler scale chat 8 --min 2")]
     Scale(ScaleArgs),
@@ -153,6 +160,9 @@ pub(super) fn run(global: &GlobalArgs, verb: FillerVerb) -> Outcome {
         FillerVerb::Rollback(args) => client(global, async |s| {
             change(s, &args.name, Change::Rollback(Rollback {}), "Rolled back").await
         }),
+        FillerVerb::Restart(args) => client(global, async |s| {
+            change(s, &args.name, Change::Restart(Restart {}), "Restarting").await
+        }),
         FillerVerb::Scale(ScaleArgs { name, max, min }) => {
             let scale = Change::Scale(Scale { max_instances: max, min_instances: min });
             client(global, async |s| change(s, &name, scale, "Scaled").await)
@@ -172,7 +182,7 @@ pub(super) fn run(global: &GlobalArgs, verb: FillerVerb) -> Outcome {
 /// Validates a filler file, and prints its warnings.
 fn reviewed(source: &Source, cwd: &std::path::Path) -> Result<FillerSpec, rowen_spec::FileError> {
     let spec = FillerFile::spec(source, cwd)?;
-    rowen_spec::review_filler(source).iter().for_each(rowen_terminal::note);
+    rowen_spec::review_filler(source).iter().for_each(note);
     Ok(spec)
 }
 
@@ -196,8 +206,22 @@ async fn deploy(session: &mut Session, args: DeployArgs) -> Outcome {
     if args.canary || is_new(&spec) {
         needs_version_3(&mut session.client, "this deployment").await?;
     }
+    if needs_hosted_models(&spec) {
+        anyhow::ensure!(
+            Feature::HostedModels.is_in(cluster_version(&mut session.client).await?),
+            "the cluster runs an older build, which would ignore `serve` or settings of `cache`; upgrade it first"
+        );
+    }
+    let (model, has_secrets) =
+        (spec.serve.as_ref().map(|serve| serve.model.clone()), !spec.secrets.is_empty());
     let request = DeployFillerRequest { request: None, spec: Some(spec), canary: args.canary };
     let index = session.client.deploy_filler(request).await?.index;
+    if has_secrets {
+        warn_of_old_secrets(&mut session.client, &name).await;
+    }
+    if let Some(model) = model {
+        warn_if_unpriced(&mut session.client, &model).await;
+    }
     let text = match args.canary {
         true => format!(
             "Deployed a canary of filler {name}. To update all instances, run `rowen filler promote {name}`."
@@ -205,6 +229,37 @@ async fn deploy(session: &mut Session, args: DeployArgs) -> Outcome {
         false => format!("Deployed filler {name}."),
     };
     session.done(&FillerChangedView::new(&name, index), &text)
+}
+
+/// The deployment has already succeeded, so a failure to read the filler only omits the warning.
+async fn warn_of_old_secrets(client: &mut Client, name: &str) {
+    let Ok(deployed) = client.get_filler(GetFillerRequest { name: name.to_owned() }).await else {
+        return;
+    };
+    // A rolling update replaces the instances anyway.
+    if deployed.stage != "trial"
+        && let Some(warning) = filler::outdated_secrets(&FillerView::new(&deployed))
+    {
+        note(&format!("warning: {warning}"));
+    }
+}
+
+async fn warn_if_unpriced(client: &mut Client, model: &str) {
+    let models = client.list_models(ListModelsRequest {}).await.unwrap_or_default().models;
+    if models.iter().any(|one| one.name == model && one.price.is_none()) {
+        note(&format!(
+            "warning: gateways do not serve {model} until it has a price; run \
+             `rowen model price {model} --input DOLLARS --output DOLLARS`"
+        ));
+    }
+}
+
+/// Whether a filler has settings that replicas of release 0.2.0 would silently drop.
+fn needs_hosted_models(spec: &FillerSpec) -> bool {
+    let is_new = |file: &CachedFile| {
+        file.private || !file.token_secret.is_empty() || file.from.starts_with("hf://")
+    };
+    spec.serve.is_some() || spec.cache.iter().any(is_new)
 }
 
 /// Whether a filler has fields that replicas of the first release drop without a word.

@@ -22,16 +22,20 @@ pub(crate) mod fabric;
 mod file;
 pub(crate) mod filler;
 mod follow;
+pub(crate) mod gateway;
 mod health;
 mod import;
 pub(crate) mod inventory;
 pub(crate) mod invoice;
 pub(crate) mod job;
+pub(crate) mod key;
 pub(crate) mod lease;
+mod limits;
 mod log_sink;
 mod login;
 pub(crate) mod logs;
 pub(crate) mod market;
+pub(crate) mod model;
 pub(crate) mod node;
 mod one_by_one;
 pub(crate) mod price;
@@ -49,6 +53,7 @@ mod source;
 mod start;
 mod status;
 pub(crate) mod submit;
+pub(crate) mod tenant;
 pub(crate) mod token;
 pub(crate) mod user;
 mod version;
@@ -89,6 +94,9 @@ pub(crate) fn run(args: RowenArgs) -> Outcome {
         Verb::Offers(args) => client(global, async |s| quote::offers(s, args).await),
         Verb::Quote(args) => client(global, async |s| quote::quote(s, args).await),
         Verb::Lease(verb) => client(global, async |s| lease::run(s, verb).await),
+        Verb::Key(verb) => client(global, async |s| key::run(s, verb).await),
+        Verb::Model(verb) => client(global, async |s| model::run(s, verb).await),
+        Verb::Tenant(verb) => client(global, async |s| tenant::run(s, verb).await),
         Verb::Invoice(args) => client(global, async |s| invoice::invoice(s, args).await),
         Verb::Usage(verb) => client(global, async |s| invoice::usage(s, verb).await),
         Verb::Price(verb) => client(global, async |s| price::run(s, verb).await),
@@ -115,6 +123,7 @@ pub(crate) fn run(args: RowenArgs) -> Outcome {
         Verb::Sim(verb) => on_all_cores(rowen_lab::sim::run(verb, sim::READERS)),
         Verb::Serve(args) => serve::run(&args),
         Verb::Agent(args) => agent::run(args, global.cluster.tls.as_deref()),
+        Verb::Gateway(args) => gateway::run(args, global.cluster.options()),
         Verb::Schema(args) => schema::run(&args),
         Verb::Completion(args) => completion::print(&args, RowenArgs::command()),
         Verb::Version => version::print(Output::new(global.output)),

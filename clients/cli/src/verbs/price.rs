@@ -1,4 +1,4 @@
-//! `price set` and `price list`: manage lease prices.
+//! `price set` and `price list`: manage lease prices. The list also contains the token prices.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use rowen_views::PriceChangedView;
 
 use super::session::Session;
 use crate::exit::{Outcome, UsageError};
-use crate::output::market as output;
+use crate::output::{market as output, model};
 
 /// The notice of a spot price that names none.
 const NOTICE: Duration = Duration::from_secs(120);
@@ -24,10 +24,10 @@ pub(crate) enum PriceVerb {
     /// Add a price.
     ///
     /// The new price supersedes the previous one with the same model, kind, grace period and hours. Existing leases
-    /// keep their prices.
+    /// keep their prices. For the prices of hosted models, use `rowen model price`.
     #[command(after_help = "Example:\n  rowen price set H100 --kind on-demand --per-gpu-hour 3.67")]
     Set(SetArgs),
-    /// List current and upcoming prices.
+    /// List current and upcoming prices of leases and hosted models.
     #[command(visible_alias = "ls", after_help = "Example:\n  rowen price list")]
     List {
         /// Include superseded prices.
@@ -73,7 +73,11 @@ pub(super) async fn run(session: &mut Session, verb: PriceVerb) -> Outcome {
         PriceVerb::Set(args) => set(session, args).await,
         PriceVerb::List { all } => {
             let listed = session.client.list_prices(ListPricesRequest { all }).await?;
-            session.print(&listed, |listed| output::prices(&listed.prices, session.out.colour))
+            let text = model::price_book(&listed, session.out.colour);
+            match session.out.is_csv() {
+                true => session.done(&output::price_rows(&listed), &text),
+                false => session.done(&listed, &text),
+            }
         }
     }
 }

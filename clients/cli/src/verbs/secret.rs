@@ -9,7 +9,7 @@ use crossterm::terminal::{disable_raw_mode, enable_raw_mode};
 use rowen_api::v1::{ListSecretsRequest, RemoveSecretRequest, Secret, SetSecretRequest};
 use rowen_state::SECRET_BYTES;
 use rowen_terminal::note;
-use rowen_views::SecretChangedView;
+use rowen_views::{SecretChangedView, SecretRemovedView};
 
 use super::session::Session;
 use crate::exit::Outcome;
@@ -36,7 +36,8 @@ pub(crate) enum SecretVerb {
     List,
     /// Remove a secret.
     ///
-    /// Running tasks keep the value. Tasks that start later and need the secret fail.
+    /// Running tasks keep the value. Tasks that start later and need the secret fail. The command lists the fillers and
+    /// jobs that use the secret.
     #[command(visible_alias = "rm", after_help = "Example:\n  rowen secret remove hf-token")]
     Remove {
         /// Name of the secret.
@@ -74,8 +75,8 @@ pub(super) async fn run(session: &mut Session, verb: SecretVerb) -> Outcome {
         }
         SecretVerb::Remove { name } => {
             let request = RemoveSecretRequest { request: None, name: name.clone() };
-            let index = session.client.remove_secret(request).await?.index;
-            session.done(&SecretChangedView::new(&name, index), &format!("Removed secret {name}."))
+            let removed = session.client.remove_secret(request).await?;
+            session.print(&SecretRemovedView::new(&name, &removed), output::secret_removed)
         }
     }
 }

@@ -1,0 +1,113 @@
+//! Formats API keys. It never receives a key's secret.
+
+use rowen_api::v1::ApiKey;
+use rowen_terminal::Printable;
+
+use super::market::money;
+use super::model::rates;
+use super::style::Style;
+use super::table::{Tint, columns, number, page, state, with_state, word};
+use super::words;
+use crate::moment;
+
+/// The note that accompanies a new key's secret.
+pub(crate) fn created(key: &ApiKey) -> Printable {
+    let until = key.expires_unix_ms.map(|at| format!(", valid until {}", moment::both(at)));
+    Printable::lines([
+        format!(
+            "Created key {} (ID {}) for {}{}. Its secret is shown only once.",
+            key.name,
+            key.id,
+            key.tenant,
+            until.unwrap_or_default()
+        ),
+        "Set OPENAI_API_KEY to the secret and OPENAI_BASE_URL to the gateway's URL followed by /v1,"
+            .to_owned(),
+        "or set ANTHROPIC_API_KEY to the secret and ANTHROPIC_BASE_URL to the gateway's URL.".to_owned(),
+    ])
+}
+
+fn budget(key: &ApiKey) -> Option<String> {
+    key.budget.as_ref().map(|budget| format!("{}/{}", money(budget.amount_micros), budget.period))
+}
+
+fn names(names: &[String]) -> String {
+    if names.is_empty() { "all".to_owned() } else { names.join(",") }
+}
+
+fn time(unix_ms: Option<u64>) -> String {
+    unix_ms.map_or("never".to_owned(), moment::both)
+}
+
+/// `key list`.
+pub(crate) fn list(keys: &[ApiKey], Style { wide, colour }: Style) -> Printable {
+    if keys.is_empty() {
+        return "No API keys: create one with `rowen key create NAME`.".into();
+    }
+    let mut header =
+        vec!["ID", "NAME", "TENANT", "STATE", "SECRET", "RPM", "TPM", "BUDGET", "TODAY", "MONTH"];
+    if wide {
+        header.extend(["MODELS", "SITES", "EXPIRES", "LAST USED"]);
+    }
+    let row = |key: &ApiKey| {
+        let limits = key.limits.unwrap_or_default();
+        let limit = |limit: Option<u64>| number(limit.map_or("-".to_owned(), |n| n.to_string()));
+        let mut row = vec![
+            number(key.id),
+            word(&key.name),
+            word(&key.tenant),
+            state(&key.state),
+            word(format!("…{}", key.hint)),
+            limit(limits.requests_per_minute),
+            limit(limits.tokens_per_minute),
+            number(budget(key).as_deref().unwrap_or("-")),
+            number(money(key.spent_today_micros)),
+            number(money(key.spent_month_micros)),
+        ];
+        if wide {
+            let times = [key.expires_unix_ms, key.last_used_unix_ms].map(time);
+            row.extend([names(&key.models), names(&key.sites)].into_iter().chain(times).map(word));
+        }
+        row
+    };
+    columns(&header, keys.iter().map(row).collect(), colour)
+}
+
+/// `key show`.
+pub(crate) fn show(key: &ApiKey, colour: bool) -> Printable {
+    let used = key.used.unwrap_or_default();
+    let reason = match key.state.as_str() {
+        "suspended" => {
+            format!("the cluster was restored; an operator can run `rowen key confirm {}`", key.id)
+        }
+        _ => String::new(),
+    };
+    let limits = Some(rates(key.limits)).filter(|text| !text.is_empty());
+    let (today, month) = (money(key.spent_today_micros), money(key.spent_month_micros));
+    let pairs = [
+        ("Reason", reason),
+        ("ID", key.id.to_string()),
+        ("Tenant", key.tenant.clone()),
+        ("Secret", format!("…{}", key.hint)),
+        ("Models", names(&key.models)),
+        ("Sites", names(&key.sites)),
+        ("Limits", limits.unwrap_or_else(|| "none".to_owned())),
+        ("Budget", budget(key).unwrap_or_else(|| "none".to_owned())),
+        ("Spent", format!("{today} today, {month} this month (UTC)")),
+        (
+            "Used",
+            format!(
+                "{}; {} input, {} cached and {} output tokens",
+                words::count(used.requests, "request"),
+                used.input_tokens,
+                used.cached_tokens,
+                used.output_tokens
+            ),
+        ),
+        ("Created", moment::both(key.created_unix_ms)),
+        ("Expires", time(key.expires_unix_ms)),
+        ("Last used", time(key.last_used_unix_ms)),
+    ];
+    let pairs = with_state(Tint::of_state(&key.state).paint(&key.state, colour), pairs);
+    page(&format!("Key {}", key.name), &pairs, colour)
+}

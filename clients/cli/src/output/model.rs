@@ -1,0 +1,98 @@
+//! Formats hosted models and their token prices.
+
+use rowen_api::v1::{HostedModel, ListPricesResponse, RateLimits, TokenPrice};
+use rowen_terminal::Printable;
+use rowen_views::some;
+
+use super::market::{self, money};
+use super::style::Style;
+use super::table::{Value, columns, columns_if_any, number, paragraphs, state, word};
+use super::words;
+use crate::moment;
+
+const PRICE_HEADER: [&str; 4] = ["INPUT/1M", "CACHED/1M", "OUTPUT/1M", "FLEX"];
+
+/// `60 requests and 1000 tokens per minute`, or an empty string without limits.
+pub(crate) fn rates(limits: Option<RateLimits>) -> String {
+    let RateLimits { requests_per_minute, tokens_per_minute } = limits.unwrap_or_default();
+    let parts = [(requests_per_minute, "request"), (tokens_per_minute, "token")];
+    let parts: Vec<_> =
+        parts.into_iter().filter_map(|(limit, unit)| Some(words::count(limit?, unit))).collect();
+    if parts.is_empty() { String::new() } else { format!("{} per minute", parts.join(" and ")) }
+}
+
+fn percent(basis_points: u32) -> String {
+    format!("{}%", f64::from(basis_points) / 100.0)
+}
+
+fn price_cells(price: Option<&TokenPrice>) -> [Value; 4] {
+    let Some(price) = price.filter(|price| !price.is_withdrawn) else {
+        return ["not sold", "-", "-", "-"].map(number);
+    };
+    let flex = match price.flex_discount_basis_points {
+        0 => "-".to_owned(),
+        points => format!("{} off", percent(points)),
+    };
+    [money(price.input_micros), money(price.cached_micros), money(price.output_micros), flex]
+        .map(number)
+}
+
+/// `model list`.
+pub(crate) fn list(models: &[HostedModel], Style { wide, colour }: Style) -> Printable {
+    if models.is_empty() {
+        return "No hosted models: deploy a filler that has `serve`, and run `rowen model price`."
+            .into();
+    }
+    let row = |model: &HostedModel| {
+        let ready = model.ready_instances.map_or("-".to_owned(), |ready| ready.to_string());
+        let mut row = vec![word(&model.name), state(&model.state), number(ready)];
+        row.extend(price_cells(model.price.as_ref()));
+        if wide {
+            row.extend([word(model.fillers.join(",")), word(model.sites.join(","))]);
+        }
+        row.push(word(rates(model.ration)));
+        row
+    };
+    let more: &[&str] = if wide { &["FILLERS", "SITES", "RATION"] } else { &["RATION"] };
+    let header = [&["MODEL", "STATE", "READY"][..], &PRICE_HEADER, more].concat();
+    columns(&header, models.iter().map(row).collect(), colour)
+}
+
+/// `price list`: the prices of leases, followed by those of hosted models.
+pub(crate) fn price_book(book: &ListPricesResponse, colour: bool) -> Printable {
+    let tokens = prices(&book.token_prices, colour);
+    if book.prices.is_empty() && !tokens.is_empty() {
+        return tokens;
+    }
+    paragraphs([market::prices(&book.prices, colour), tokens])
+}
+
+fn prices(prices: &[TokenPrice], colour: bool) -> Printable {
+    let row = |price: &TokenPrice| {
+        let mut row = vec![word(&price.model)];
+        row.extend(price_cells(Some(price)));
+        row.extend([state(&price.state), word(moment::both(price.from_unix_ms))]);
+        row
+    };
+    let header = [&["HOSTED MODEL"][..], &PRICE_HEADER, &["STATE", "FROM"]].concat();
+    columns_if_any(&header, prices.iter().map(row).collect(), colour)
+}
+
+/// `model price`.
+pub(crate) fn price_set(price: &TokenPrice) -> String {
+    let from = some(price.from_unix_ms).map_or("now on".into(), moment::both);
+    if price.is_withdrawn {
+        return format!("{} is not for sale from {from}.", price.model);
+    }
+    let flex = match price.flex_discount_basis_points {
+        0 => String::new(),
+        points => format!(" The flex tier gets {} off.", percent(points)),
+    };
+    format!(
+        "{} costs {} per million input tokens ({} if cached) and {} per million output tokens from {from}.{flex}",
+        price.model,
+        money(price.input_micros),
+        money(price.cached_micros),
+        money(price.output_micros),
+    )
+}
