@@ -1,9 +1,11 @@
-"""What happened in a run. Times are seconds since its start, by the monotonic clock."""
+"""The events of a run. Times are seconds since the start of the run, by the monotonic clock."""
 
 import math
 import time
 from collections import Counter
 from dataclasses import dataclass, field
+
+from reference import Reference
 
 
 @dataclass(frozen=True, order=True)
@@ -16,66 +18,81 @@ class Endpoint:
 
 @dataclass
 class Request:
-    """One request. It has no endpoint if the list was empty."""
+    """A streamed request, as its client saw it."""
 
     sent: float
-    to: Endpoint | None
+    reference: Reference
     ended: float = math.inf
-    pieces: int = 0
+    # The number of rejections with `Retry-After` before the request was accepted.
+    retries: int = 0
+    text: str = ""
+    # The input and output tokens in the stream's last chunk.
+    usage: tuple[int, int] | None = None
     error: str | None = None
+    # Whether the error was a well-formed error event.
+    is_interrupted: bool = False
 
 
 @dataclass
-class Harm:
+class Outage:
     """An engine that the harness has killed or stopped."""
 
     kind: str
     instance: int
     at: float
-    # It has to be off the list by this time.
-    seen_by: float
-    # It or a successor has to be on the list by this time.
-    mended_by: float
-    # The harness let it go on at this time.
+    # The deadline for removing the instance from the endpoints.
+    detected_by: float
+    # The deadline for the instance or its replacement to be in the endpoints again.
+    recovered_by: float
+    # When the harness resumed the engine.
     resumed: float = math.inf
 
 
 @dataclass
 class Gang:
-    """A gang, from its submission until an instance can be warm on its GPUs."""
+    """A gang, from its submission until an instance can be ready on its GPUs again."""
 
     gpus: int
     at: float
-    mended_by: float = math.inf
+    recovered_by: float = math.inf
+
+
+@dataclass
+class Rollout:
+    """The period from a deployment until only one revision is running."""
+
+    at: float
+    ended: float = math.inf
 
 
 @dataclass
 class Record:
-    began: float = field(default_factory=time.monotonic)
-    # Each ready list is kept with the time from which the clients used it.
-    lists: list[tuple[float, list[Endpoint]]] = field(default_factory=lambda: [(0.0, [])])
+    started: float = field(default_factory=time.monotonic)
+    # Each version of the endpoints, with the time at which it was received.
+    endpoints: list[tuple[float, list[Endpoint]]] = field(default_factory=lambda: [(0.0, [])])
     requests: list[Request] = field(default_factory=list)
-    harms: list[Harm] = field(default_factory=list)
+    outages: list[Outage] = field(default_factory=list)
     gangs: list[Gang] = field(default_factory=list)
+    rollouts: list[Rollout] = field(default_factory=list)
     faults: Counter[str] = field(default_factory=Counter)
-    diary: list[tuple[float, str]] = field(default_factory=list)
+    events: list[tuple[float, str]] = field(default_factory=list)
 
     def now(self) -> float:
-        return time.monotonic() - self.began
+        return time.monotonic() - self.started
 
     def ready(self) -> list[Endpoint]:
-        return self.lists[-1][1]
+        return self.endpoints[-1][1]
 
-    def note(self, what: str) -> None:
-        self.diary.append((self.now(), what))
+    def note(self, event: str) -> None:
+        self.events.append((self.now(), event))
 
     def fault(self, kind: str, detail: str) -> None:
-        """Counts a fault and tells of it at once."""
+        """Counts a fault and prints it immediately."""
         self.faults[kind] += 1
         self.note(f"{kind}: {detail}")
         print(self.line(self.now(), f"{kind}: {detail}"), flush=True)
 
-    def line(self, at: float, what: str) -> str:
-        """Puts the time of the run before a text, and the time of day by which Rowen's logs go."""
+    def line(self, at: float, event: str) -> str:
+        """Formats an event with the time of the run, and the time of day for comparison with Rowen's logs."""
         unix = time.time() - self.now() + at
-        return f"{at:7.1f} s {time.strftime('%H:%M:%S', time.gmtime(unix))} UTC  {what}"
+        return f"{at:7.1f} s {time.strftime('%H:%M:%S', time.gmtime(unix))} UTC  {event}"

@@ -1,66 +1,66 @@
-"""Prints the counts of a run, and keeps what is needed to find the cause of a broken promise."""
+"""Prints the result of a run, and saves the files that are needed to diagnose a failure."""
 
 import shutil
 import tempfile
 from pathlib import Path
 
-from cluster import Broken, Cluster
-from judge import FATES, Verdict
+from checks import OUTCOMES, Result
+from cluster import Cluster, Failure
 from record import Record
-from terms import FILLER, MIN
+from settings import FILLER, MIN
 
-# So many broken promises are printed, each with so many lines of the diary before it.
+# The number of violations to print, and the number of events to print before each.
 SHOWN, CONTEXT = 8, 10
 # Larger files are copies of the model.
 LARGEST_KEPT = 100 << 20
 
 
-def print_counts(record: Record, verdict: Verdict) -> None:
-    print(f"requests sent: {verdict.fates.total()}")
-    for fate in FATES:
-        print(f"{verdict.fates[fate]:8} {fate}")
-    print(f"requests not sent, because the list was empty: {verdict.unsent}")
-    if took := sorted(one.ended - one.sent for one in record.requests if one.to and not one.error):
-        print(f"an answer took {took[len(took) // 2]:.2f} s in the median, and {took[-1]:.2f} s at most")
-    print(f"seconds with fewer than {MIN} ready:")
-    for cause, seconds in verdict.below.items():
+def print_result(record: Record, result: Result) -> None:
+    print(f"requests: {len(record.requests)}")
+    for outcome in OUTCOMES:
+        print(f"{result.outcomes[outcome]:8} {outcome}")
+    print(f"retries after a rejection: {sum(request.retries for request in record.requests)}")
+    print(f"continuations on another instance: {result.continuations}")
+    for kind in sorted(result.received | result.billed):
+        print(f"{kind} tokens: {result.received[kind]} counted by the clients, {result.billed[kind]} billed")
+    if durations := sorted(request.ended - request.sent for request in record.requests if not request.error):
+        print(f"duration of an answer: median {durations[len(durations) // 2]:.1f} s, maximum {durations[-1]:.1f} s")
+    print(f"seconds with fewer than {MIN} ready instances:")
+    for cause, seconds in result.below_min.items():
         print(f"{seconds:8.1f} {cause}")
     print("faults:")
     for kind, count in sorted(record.faults.items()):
-        seen = f", off the list after {verdict.detection[kind]:.1f} s at most" if kind in verdict.detection else ""
-        print(f"{count:8} {kind}{seen}")
+        detection = f", detected within {result.detection[kind]:.1f} s" if kind in result.detection else ""
+        print(f"{count:8} {kind}{detection}")
+    previous = 0.0
+    for at, violation in result.violations[:SHOWN]:
+        for event in [event for event in record.events if previous < event[0] <= at][-CONTEXT:]:
+            print(record.line(*event))
+        print(record.line(at, f"FAILED: {violation}"))
+        previous = at
 
 
-def print_breaches(record: Record, verdict: Verdict) -> None:
-    told = 0.0
-    for at, what in verdict.breaches[:SHOWN]:
-        for line in [one for one in record.diary if told < one[0] <= at][-CONTEXT:]:
-            print(record.line(*line))
-        print(record.line(at, f"BROKEN: {what}"))
-        told = at
-    if len(verdict.breaches) > SHOWN:
-        print(f"{len(verdict.breaches) - SHOWN} more are in diary.txt")
+def save_events(directory: Path, record: Record) -> None:
+    (directory / "events.txt").write_text("".join(f"{record.line(*event)}\n" for event in sorted(record.events)))
 
 
 def save_views(cluster: Cluster) -> None:
-    """Writes down what Rowen says of the filler and the nodes, while it still runs."""
+    """Saves the state of the filler and the nodes while the cluster is still running."""
     views = {"show": ["filler", "show", FILLER], "story": ["filler", "story", FILLER], "nodes": ["node", "list"]}
-    for name, words in views.items():
+    for name, arguments in views.items():
         try:
-            said = cluster.rowen(*words, "-o", "wide")
-        except Broken as error:
-            said = f"{error}\n"
-        (cluster.folder / f"{name}.txt").write_text(said)
+            output = cluster.rowen(*arguments, "-o", "wide")
+        except Failure as error:
+            output = f"{error}\n"
+        (cluster.directory / f"{name}.txt").write_text(output)
 
 
-def keep(folder: Path, record: Record, verdict: Verdict) -> Path:
-    """Copies the cluster's logs and state into a folder that stays, and adds the diary."""
+def keep(directory: Path) -> Path:
+    """Copies the logs and the state to a directory that outlives the run."""
     kept = Path(tempfile.mkdtemp(prefix="rowen-serving-failed-"))
-    for path in folder.rglob("*"):
+    for path in directory.rglob("*"):
         if path.is_file() and path.stat().st_size <= LARGEST_KEPT:
-            copy = kept / path.relative_to(folder)
+            copy = kept / path.relative_to(directory)
             copy.parent.mkdir(parents=True, exist_ok=True)
             shutil.copy(path, copy)
-    lines = sorted(record.diary + [(at, f"BROKEN: {what}") for at, what in verdict.breaches])
-    (kept / "diary.txt").write_text("".join(f"{record.line(*line)}\n" for line in lines))
     return kept

@@ -1,77 +1,89 @@
 #!/usr/bin/env python3
-"""Serves SmolLM2 by llama.cpp's server under `rowen dev` through faults drawn from a seed. ROWEN names the binary.
+"""Serves SmolLM2 with llama.cpp through `rowen gateway`. Set ROWEN to the path of the binary.
 
-It exits 1 if a request is lost outside an engine that it has killed or stopped, or if fewer than `min` instances are
-ready while GPUs are to be had. `terms.py` has the times that Rowen is held to, and `judge.py` has the excuses.
+clients      Runs the official openai and anthropic clients, and aiperf.
+preemptions  Ten clients stream text through preemptions, drains and leader changes. No request may fail.
+faults       The same clients also face crashes, hangs, dead nodes, scaling, and good and bad deployments.
+
+`settings.py` contains the deadlines, and `checks.py` decides whether a run with streams has passed.
 """
 
 import argparse
 import signal
 import sys
 import tempfile
+import time
 from contextlib import ExitStack
 from pathlib import Path
 
-# The imports below are to leave no files in the repository.
+# Keep the imports below from writing files to the repository.
 sys.dont_write_bytecode = True
 
 import report  # noqa: E402
-from callers import calling, watching  # noqa: E402
-from cluster import Broken, running  # noqa: E402
+from checks import check  # noqa: E402
+from cluster import Failure, running  # noqa: E402
+from compatibility import check_compatibility  # noqa: E402
+from endpoints import watching  # noqa: E402
 from install import Installed, Missing, install  # noqa: E402
-from judge import ANSWERED, Verdict, judge  # noqa: E402
 from record import Record  # noqa: E402
-from scenes import play  # noqa: E402
-from service import Service  # noqa: E402
+from reference import references  # noqa: E402
+from scenarios import ALL_FAULTS, PREEMPTIONS, Choices, play  # noqa: E402
+from service import Service, open_market  # noqa: E402
+from settings import PROPAGATION, TENANT  # noqa: E402
+from streams import streaming  # noqa: E402
 
 
-def serve(folder: Path, installed: Installed, record: Record, seed: int, minutes: float) -> Verdict:
-    """Runs the cluster, the clients and the faults, and judges what happened."""
-    start, failure = None, None
+def check_streams(directory: Path, installed: Installed, choices: Choices, seed: int, minutes: float) -> None:
+    expected, record = references(installed, directory), Record()
     with ExitStack() as stack:
-        try:
-            cluster = stack.enter_context(running(folder))
-            stack.callback(report.save_views, cluster)
-            service = Service(cluster, record, installed)
-            service.wanted = service.deploy()
-            stack.enter_context(watching(cluster.addr, record))
-            service.settle()
-            start = record.now()
-            stack.enter_context(calling(seed, record))
-            play(service, seed, minutes * 60)
-        except Broken as error:
-            failure = str(error)
-        end = record.now()
-    verdict = judge(record, start or end, end)
-    if failure or not verdict.fates[ANSWERED]:
-        verdict.breaches.append((end, failure or "no request was answered"))
-    return verdict
+        stack.callback(report.save_events, directory, record)
+        cluster = stack.enter_context(running(directory))
+        stack.callback(report.save_views, cluster)
+        open_market(cluster)
+        key = cluster.rowen("key", "create", "streams", "--tenant", TENANT).strip()
+        service = Service(cluster, record, installed)
+        service.wanted = service.deploy()
+        stack.enter_context(watching(cluster, record))
+        service.settle()
+        start = record.now()
+        with streaming(cluster.url, key, expected, seed, record):
+            play(service, choices, seed, minutes * 60)
+        print(f"\nseed {seed}, {(record.now() - start) / 60:.1f} minutes")
+        # The gateway reports usage once a second.
+        time.sleep(PROPAGATION)
+        invoice = cluster.query("invoice", "--tenant", TENANT)
+        result = check(record, start, invoice, cluster.counter("rowen_gateway_continuations_total"))
+        record.events += [(at, f"FAILED: {violation}") for at, violation in result.violations]
+    report.print_result(record, result)
+    if result.violations:
+        raise Failure(f"{len(result.violations)} checks failed")
+    if choices is PREEMPTIONS and not result.continuations:
+        raise Failure("no stream was continued, so the run proves nothing; use more --minutes")
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--minutes", type=float, default=30, help="no fault begins after this time (default: 30)")
-    parser.add_argument("--seed", type=int, default=1, help="the faults are drawn from it (default: 1)")
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("part", choices=["clients", "preemptions", "faults"])
+    parser.add_argument("--minutes", type=float, default=5, help="start no scenario after this time (default: 5)")
+    parser.add_argument("--seed", type=int, default=1, help="seed for the order of the faults (default: 1)")
     args = parser.parse_args()
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
-    try:
-        installed = install()
-    except Missing as missing:
-        print(f"!!! SKIPPED serving: {missing}")
-        return 0
-    record = Record()
     with tempfile.TemporaryDirectory(prefix="rowen-serving-") as name:
-        folder = Path(name).resolve()
-        verdict = serve(folder, installed, record, args.seed, args.minutes)
-        print(f"\nseed {args.seed}, {record.now() / 60:.1f} minutes")
-        report.print_counts(record, verdict)
-        if not verdict.breaches:
-            print("every promise was kept")
+        directory = Path(name).resolve()
+        try:
+            if args.part == "clients":
+                check_compatibility(directory, install())
+            else:
+                choices = PREEMPTIONS if args.part == "preemptions" else ALL_FAULTS
+                check_streams(directory, install(), choices, args.seed, args.minutes)
+        except Missing as missing:
+            print(f"!!! SKIPPED serving: {missing}")
             return 0
-        print()
-        report.print_breaches(record, verdict)
-        print(f"diary.txt, story.txt, show.txt and the logs are in {report.keep(folder, record, verdict)}")
-        return 1
+        except Failure as failure:
+            print(f"error: {failure}\nthe logs are in {report.keep(directory)}")
+            return 1
+    print("all checks passed")
+    return 0
 
 
 if __name__ == "__main__":

@@ -1,15 +1,19 @@
-"""Deploys the filler and waits for what is asked of it."""
+"""Deploys and sells the model, and waits for changes to take effect."""
 
-import json
-import time
-from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
-from cluster import Broken, Cluster
+from cluster import Cluster, Failure
 from install import Installed
-from record import Record
-from terms import FILLER, MAX, PATIENCE, filler_file
+from record import Record, Rollout
+from settings import FILLER, MAX, MODEL, TENANT, filler_spec
+
+
+def open_market(cluster: Cluster, *models: str) -> None:
+    """Creates the buyer, and sets a price of $1 per million input tokens and $3 per million output tokens."""
+    cluster.rowen("buyer", "set", TENANT, "--credit", "100")
+    for model in (MODEL, *models):
+        cluster.rowen("model", "price", model, "--input", "1", "--output", "3")
 
 
 @dataclass
@@ -17,60 +21,55 @@ class Service:
     cluster: Cluster
     record: Record
     installed: Installed
-    # So many files were deployed.
+    # The number of specs that were deployed.
     revisions: int = 0
-    # All instances run this file once everything has settled.
+    # The revision that all instances must eventually run.
     wanted: int = 0
 
-    def rowen(self, *words: str) -> str:
-        """Runs a command that changes something, and notes it."""
-        self.record.note(f"rowen {' '.join(words)}")
-        return self.cluster.rowen(*words)
+    def rowen(self, *arguments: str) -> str:
+        """Runs a command that changes the cluster, and records it."""
+        self.record.note(f"rowen {' '.join(arguments)}")
+        return self.cluster.rowen(*arguments)
 
-    def deploy(self, *flags: str, flaw: str | None = None) -> int:
-        """Deploys a new file and gives its revision."""
+    def deploy(self, *flags: str, defect: str | None = None) -> int:
+        """Deploys a new spec and returns its revision."""
         self.revisions += 1
-        name = f"revision-{self.revisions}.yaml"
-        (self.cluster.folder / name).write_text(json.dumps(filler_file(self.installed, self.revisions, flaw), indent=2))
-        self.rowen("filler", "deploy", name, *flags)
+        self.record.rollouts.append(Rollout(self.record.now()))
+        spec = filler_spec(self.installed, self.revisions, defect)
+        self.rowen("filler", "deploy", self.cluster.write(f"revision-{self.revisions}.yaml", spec), *flags)
         return self.revisions
 
     def show(self) -> Any:
-        return self.cluster.ask("filler", "show", FILLER)
+        return self.cluster.query("filler", "show", FILLER)
 
-    def listed(self) -> set[int]:
-        return {one.instance for one in self.record.ready()}
+    def ready(self) -> set[int]:
+        return {endpoint.instance for endpoint in self.record.ready()}
 
-    def listed_of(self, revision: int) -> set[int]:
-        """Gives the instances on the list whose engines run a certain file."""
-        return self.listed() & {number for number, one in self.cluster.engines().items() if one.revision == revision}
-
-    def until(self, what: str, holds: Callable[[], object], every: float = 0.5) -> None:
-        deadline = time.monotonic() + PATIENCE
-        while not holds():
-            self.cluster.ensure_alive()
-            if time.monotonic() > deadline:
-                raise Broken(f"waited {PATIENCE} s in vain until {what}")
-            time.sleep(every)
+    def ready_of(self, revision: int) -> set[int]:
+        """Returns the instances in the endpoints that run a revision."""
+        return self.ready() & {
+            number for number, engine in self.cluster.engines().items() if engine.revision == revision
+        }
 
     def expect_stage(self, stage: str) -> None:
         if (found := self.show()["stage"]) != stage:
-            raise Broken(f"the stage of revision {self.revisions} is {found}, not {stage}")
+            raise Failure(f"the stage of revision {self.revisions} is {found}, not {stage}")
 
     def is_settled(self) -> bool:
-        listed = self.listed()
-        if len(listed) != MAX or self.listed_of(self.wanted) != listed:
+        ready = self.ready()
+        if len(ready) != MAX or self.ready_of(self.wanted) != ready:
             return False
         shown = self.show()
-        return shown["stage"] == "proven" and {one["id"] for one in shown["instances"]} == listed
+        return shown["stage"] == "proven" and {instance["id"] for instance in shown["instances"]} == ready
 
     def settle(self) -> None:
-        """Waits until all is well again. No earlier fault excuses anything from then on."""
-        what = f"the filler is proven and has just {MAX} instances, all ready and of revision {self.wanted}"
-        self.until(what, self.is_settled, 1)
+        """Waits until the filler has recovered. After that, no earlier fault excuses a missing instance."""
+        self.cluster.until(f"exactly {MAX} instances are running revision {self.wanted} and ready", self.is_settled, 1)
         now = self.record.now()
         self.record.note("settled")
-        for harm in self.record.harms:
-            harm.mended_by = min(harm.mended_by, now)
+        for outage in self.record.outages:
+            outage.recovered_by = min(outage.recovered_by, now)
         for gang in self.record.gangs:
-            gang.mended_by = min(gang.mended_by, now)
+            gang.recovered_by = min(gang.recovered_by, now)
+        for rollout in self.record.rollouts:
+            rollout.ended = min(rollout.ended, now)
