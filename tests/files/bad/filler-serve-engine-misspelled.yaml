@@ -1,0 +1,4 @@
+name: chat
+instances: { min: 0, max: 4 }
+command: exec ./serve
+serve: { model: m, engine: llamacpp }
