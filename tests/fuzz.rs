@@ -34,6 +34,8 @@ macro_rules! targets {
 }
 
 targets! {
+    gateway_events "../services/gateway/fuzz/fuzz_targets/events.rs"
+    gateway_json "../services/gateway/fuzz/fuzz_targets/json.rs"
     raft_codec "../raft/fuzz/fuzz_targets/codec.rs"
     raft_snapshot "../raft/fuzz/fuzz_targets/snapshot.rs"
     raft_wal_record "../raft/fuzz/fuzz_targets/wal_record.rs"
@@ -69,7 +71,8 @@ fn every_target_takes_its_corpus() {
 fn no_target_is_left_out() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let mut found = 0;
-    for member in [root.join("common"), root].iter().flat_map(|dir| fs::read_dir(dir).unwrap()) {
+    let parents = [root.join("common"), root.join("services"), root];
+    for member in parents.iter().flat_map(|dir| fs::read_dir(dir).unwrap()) {
         let fuzz = member.unwrap().path().join("fuzz");
         let Ok(package) = fs::read_to_string(fuzz.join("Cargo.toml")) else { continue };
         for target in fs::read_dir(fuzz.join("fuzz_targets")).unwrap() {

@@ -1,0 +1,223 @@
+//! Engines that fail before and during an answer, and clients that leave.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use crate::{
+    engine::{Act, done, event},
+    rig::{CHAT, KEY, Rig, chat, collect, filler, until},
+};
+
+/// The ways in which an engine can stop after a whole event.
+fn endings() -> Vec<Vec<Act>> {
+    vec![
+        vec![Act::Die],
+        vec![],
+        vec![done()],
+        vec![Act::Send(r#"data: {"choices":[{"delta":{"content":"hal"#.into()), Act::Die],
+        vec![event(json!({"choices": [{"delta": {}, "finish_reason": "abort"}]})), done()],
+        vec![event(json!({"error": {"code": 500}})), done()],
+        // The first bytes of a character have an ID, but no text yet.
+        vec![event(
+            json!({"choices": [{"delta": {"content": ""}, "token_ids": [77]}], "usage": {"completion_tokens": 3}}),
+        )],
+    ]
+}
+
+#[tokio::test]
+async fn plain_text_continues_and_is_billed_once() {
+    let mut rig = Rig::start().await;
+    for ending in endings() {
+        rig.engines[0].after(3, ending);
+        let request = json!({"stream": true, "max_tokens": 5, "top_p": 0.5, "stream_options": {"include_usage": true}});
+        let reply = rig.post(CHAT, chat(request)).await;
+        assert_eq!(reply.story(), "3 4 5 6 7 [DONE]");
+        let events = reply.events();
+        assert!(
+            events
+                .iter()
+                .all(|it| it["id"] == events[0]["id"] && it["created"] == events[0]["created"])
+        );
+        assert_eq!(events[4]["choices"][0]["delta"]["content"], "6 ");
+        let usage = &events.last().unwrap()["usage"];
+        assert_eq!([&usage["prompt_tokens"], &usage["completion_tokens"]], [3, 5]);
+        let sent = rig.engines[1].state().seen.pop().unwrap().body;
+        let fields =
+            ["prompt", "max_tokens", "top_p", "cache_salt", "messages"].map(|key| &sent[key]);
+        assert_eq!(json!(fields), json!([[0, 1, 2, 3, 4], 3, 0.5, "salt-a", null]));
+    }
+    assert_eq!(rig.billed().await, [7, 21, 0, 35]);
+}
+
+#[tokio::test]
+async fn a_stream_can_fail_at_any_event() {
+    let mut rig = Rig::start().await;
+    let completion = json!({"model": "m", "prompt": "hi", "stream": true, "max_tokens": 3});
+    for events in 0..=4 {
+        for (path, request) in [
+            (CHAT, chat(json!({"stream": true, "max_tokens": 3}))),
+            ("/v1/completions", completion.clone()),
+        ] {
+            rig.engines[0].after(events, [Act::Die]);
+            assert_eq!(
+                rig.post(path, request).await.story(),
+                "3 4 5 [DONE]",
+                "{path} after {events}"
+            );
+        }
+    }
+    assert_eq!(rig.billed().await, [10, 30, 0, 30]);
+}
+
+#[tokio::test]
+async fn other_streams_end_with_an_error_and_are_billed_for_what_arrived() {
+    let mut rig = Rig::start().await;
+    let image = json!([{"content": [{"type": "image_url"}]}]);
+    let fields = [
+        ("tools", json!([{}])),
+        ("response_format", json!({"type": "json_object"})),
+        ("stop", json!(["x"])),
+        ("logprobs", json!(true)),
+        ("messages", image),
+        ("n", json!(2)),
+        ("structured_outputs", json!({"regex": "a"})),
+    ];
+    for (ending, (key, value)) in endings().into_iter().zip(fields) {
+        rig.engines[0].after(3, ending);
+        let reply = rig.post(CHAT, chat(json!({"stream": true, key: value}))).await;
+        assert_eq!(reply.story(), "3 4 stream_interrupted", "{key}");
+        assert!(reply.events().iter().all(|it| it["choices"][0]["finish_reason"].is_null()));
+    }
+    assert!(rig.engines[1].state().seen.is_empty());
+    assert_eq!(rig.billed().await, [7, 21, 0, 14]);
+}
+
+#[tokio::test]
+async fn reasoning_and_other_tokenizers_prevent_a_continuation() {
+    let rig = Rig::with("vllm", |config| config.hold = Duration::from_millis(100)).await;
+    let thought = json!({"choices": [{"delta": {"reasoning": "hm"}, "token_ids": [3]}], "usage": {"completion_tokens": 1}});
+    rig.engines[0].after(1, [event(thought), Act::Die]);
+    assert_eq!(rig.post(CHAT, chat(json!({"stream": true}))).await.story(), "stream_interrupted");
+    rig.change(|catalog| filler(catalog).instances[1].revision = 9).await;
+    rig.engines[0].after(2, [Act::Die]);
+    assert_eq!(rig.post(CHAT, chat(json!({"stream": true}))).await.story(), "3 stream_interrupted");
+    assert!(rig.engines[1].state().seen.is_empty());
+}
+
+#[tokio::test]
+async fn sglang_continues_completions_but_not_chats() {
+    let rig = Rig::with("sglang", |_| {}).await;
+    rig.engines[0].after(2, [Act::Die]);
+    assert_eq!(rig.post(CHAT, chat(json!({"stream": true}))).await.story(), "3 stream_interrupted");
+    assert!(rig.engines[0].state().seen[0].body["return_token_ids"].is_null());
+    rig.engines[0].after(2, [Act::Die]);
+    let request = json!({"model": "m", "prompt": "hi", "stream": true, "max_tokens": 3});
+    assert_eq!(rig.post("/v1/completions", request).await.story(), "3 4 5 [DONE]");
+}
+
+#[tokio::test]
+async fn llama_cpp_continues_only_if_the_tokens_spell_the_delivered_text() {
+    let mut rig = Rig::with("llama.cpp", |_| {}).await;
+    let token = |mut choice: Value, id: u32, text: &str, prompt_n: u32, predicted_n: u32| {
+        choice["logprobs"] = json!({"content": [{"id": id, "token": text}]});
+        event(
+            json!({"choices": [choice], "timings": {"cache_n": 1, "prompt_n": prompt_n, "predicted_n": predicted_n}}),
+        )
+    };
+    let delta = |id, text: &str, n| token(json!({"delta": {"content": text}}), id, text, 9, n);
+    let json = |value: Value| [Act::Json(200, value.to_string())];
+    for (spelled, expect) in [("<p>a😀b", "a😀bc[DONE]"), ("<p>a 😀b", "a😀bstream_interrupted")]
+    {
+        // The emoji takes three tokens, and its chunk has the ID of the last.
+        rig.engines[0].then([delta(5, "a", 1), delta(218, "😀", 4), delta(6, "b", 5), Act::Die]);
+        rig.engines[1].then(json(json!({"prompt": "<p>"})));
+        rig.engines[1].then(json(json!({"tokens": [1, 5, 216, 217, 218, 6]})));
+        rig.engines[1].then(json(json!({"content": spelled})));
+        rig.engines[1]
+            .then([token(json!({"text": "c", "finish_reason": "stop"}), 7, "c", 14, 1), done()]);
+        let reply = rig.post(CHAT, chat(json!({"stream": true, "max_tokens": 9}))).await;
+        assert_eq!(reply.story(), expect);
+        assert!(!reply.text.contains("timings") && !reply.text.contains("logprobs"));
+    }
+    let seen = rig.engines[1].state().seen.clone();
+    assert_eq!(seen[1].body["content"], json!(["<p>", 5, "😀", 6]));
+    assert_eq!(
+        json!([seen[3].body["prompt"], seen[3].body["max_tokens"]]),
+        json!([[1, 5, 216, 217, 218, 6], 4])
+    );
+    assert_eq!(rig.billed().await, [2, 18, 2, 11]);
+}
+
+#[tokio::test]
+async fn responses_and_messages_end_with_their_own_error_events() {
+    let mut rig = Rig::start().await;
+    let start = json!({"type": "message_start", "message": {"usage": {"input_tokens": 4}}});
+    let stop = event(json!({"type": "message_stop"}));
+    rig.engines[0].then([event(start), event(json!({"type": "content_block_delta"})), stop]);
+    let reply = rig.post("/v1/messages", chat(json!({"stream": true}))).await;
+    assert!(reply.text.contains("event: error\n") && !reply.text.contains("message_stop"));
+    assert_eq!(reply.events()[2]["error"]["type"], "api_error");
+    rig.engines[0].then([event(json!({"type": "response.output_text.delta"})), Act::Die]);
+    let last = rig.post("/v1/responses", chat(json!({"stream": true}))).await.events().remove(1);
+    assert_eq!(
+        [&last["type"], &last["code"], &last["error"]["code"]],
+        ["error", "stream_interrupted", "stream_interrupted"]
+    );
+    assert_eq!(rig.billed().await, [2, 4, 0, 2]);
+}
+
+#[tokio::test]
+async fn whole_answers_are_retried_elsewhere() {
+    let mut rig = Rig::start().await;
+    let aborted = json!({"choices": [{"finish_reason": "abort"}], "usage": {"prompt_tokens": 3}});
+    for act in [
+        Act::Die,
+        Act::Json(503, "{}".into()),
+        Act::Json(200, "{\"cho".into()),
+        Act::Json(200, aborted.to_string()),
+    ] {
+        rig.engines[0].then([act]);
+        assert_eq!(
+            rig.post(CHAT, chat(json!({}))).await.json()["choices"][0]["message"]["content"],
+            "whole"
+        );
+    }
+    rig.engines.iter().for_each(|engine| (0..2).for_each(|_| engine.then([Act::Die])));
+    assert_eq!(rig.post(CHAT, chat(json!({}))).await.error(), (502, "engine_failed".into()));
+    assert_eq!(rig.billed().await, [4, 12, 0, 20]);
+}
+
+#[tokio::test]
+async fn a_hanging_engine_is_left_after_the_stall_timeout() {
+    let rig = Rig::with("vllm", |config| config.stall_timeout = Duration::from_secs(1)).await;
+    rig.engines[0].after(2, [Act::Hang]);
+    assert_eq!(rig.post(CHAT, chat(json!({"stream": true}))).await.story(), "3 4 5 6 7 [DONE]");
+    until(async || rig.engines[0].state().cancelled == 1).await;
+}
+
+#[tokio::test]
+async fn a_silent_instance_is_left_when_it_leaves_the_catalog() {
+    let rig = Rig::start().await;
+    rig.engines[0].after(2, [Act::Hang]);
+    let response = rig.send("POST", CHAT, &[KEY], chat(json!({"stream": true}))).await;
+    rig.change(|catalog| drop(filler(catalog).instances.remove(0))).await;
+    until(async || rig.engines[0].state().cancelled == 1).await;
+    assert_eq!(collect(response).await.story(), "3 4 5 6 7 [DONE]");
+}
+
+#[tokio::test]
+async fn the_engine_is_told_when_a_client_leaves() {
+    let rig = Rig::start().await;
+    for (count, (stream, events)) in (1..).zip([(false, 0), (true, 0), (true, 2)]) {
+        rig.engines[0].after(events, [Act::Hang]);
+        tokio::select! {
+            _ = rig.post(CHAT, chat(json!({"stream": stream}))) => panic!("the engine hangs"),
+            () = until(async || rig.engines[0].state().seen.len() == count) => {}
+        }
+        until(async || rig.engines[0].state().cancelled == count).await;
+    }
+    rig.synced().await;
+    assert!(rig.cluster().syncs.last().unwrap().loads.is_empty());
+    assert!(rig.engines[1].state().seen.is_empty());
+}

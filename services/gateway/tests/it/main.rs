@@ -1,0 +1,16 @@
+//! Tests the gateway over real sockets, between a scripted engine and a scripted control plane.
+//!
+//! The end-to-end tests use the real control plane. These tests need to fail it, and the engines, at exact points.
+
+#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod cluster;
+mod engine;
+mod rig;
+
+mod admission;
+mod billing;
+mod forwarding;
+mod interruption;
+mod resources;
+mod routing;
