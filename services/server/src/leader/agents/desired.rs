@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 
 use rowen_api::v1::{Desired, DesiredTask, ServerMessage, Text, server_message::Kind};
-use rowen_state::{Allocation, AllocationId, Cluster, NodeId, Owner, Serving, TaskPhase, TextId};
+use rowen_state::{
+    Allocation, AllocationId, Cluster, Engine, NodeId, Owner, Serving, TaskPhase, TextId,
+};
 
 use super::Sessions;
 use crate::{auth::secrets, config::Config, consensus::shared_settings, convert, market::keys};
@@ -81,10 +83,14 @@ fn fill_secrets(
             keyed.token = secrets::Key::read(config)?.value(view, &id)?;
         }
     }
-    if serving.serve.is_some() {
+    if let Some(serve) = &*serving.serve {
         let key = keys::engine_key(view, own)
             .ok_or("the cluster has no secret for engine keys; deploy the filler again")?;
         task.secrets.extend(ENGINE_KEY_VARIABLES.map(|name| (name.to_owned(), key.clone())));
+        // llama.cpp ignores cache salts, and drops a request's `cache_prompt` on `/v1/messages`.
+        if serve.engine == Engine::LlamaCpp && serve.tenant.is_none() {
+            task.secrets.insert("LLAMA_ARG_CACHE_PROMPT".into(), "false".into());
+        }
     }
     Ok(())
 }
