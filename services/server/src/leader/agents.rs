@@ -18,9 +18,9 @@ use std::{
 
 use futures::{Stream, StreamExt as _};
 use rowen_api::v1::{
-    BuyerAccess, Gpu, LogChunk, ReadLog, ServerMessage, StopLog, server_message::Kind,
+    BuyerAccess, Gpu, Heartbeat, LogChunk, ReadLog, ServerMessage, StopLog, server_message::Kind,
 };
-use rowen_state::{JobId, NodeId, TaskReport};
+use rowen_state::{Cluster, JobId, Node, NodeId, TaskReport};
 use rowen_tls::Certificate;
 use tokio::{
     sync::{mpsc, oneshot},
@@ -99,6 +99,19 @@ pub(crate) struct LogRead<'a> {
 }
 
 impl Sessions {
+    /// Records what a heartbeat says about private files.
+    pub(crate) fn observe_private_files(&self, node: NodeId, heartbeat: &Heartbeat) {
+        if let Some(session) = self.attached().nodes.get_mut(&node) {
+            session.private_files.observe(heartbeat);
+        }
+    }
+
+    /// Whether provisioning a node for its lease has to wait for the deletion of private files.
+    pub(crate) fn may_have_private_files(&self, view: &Cluster, node: &Node) -> bool {
+        let files = self.attached().nodes.get(&node.id).map(|session| session.private_files);
+        private_files::may_be_present(files, view, node)
+    }
+
     /// Begins to take agents, because this replica leads now.
     pub(crate) fn open(&self, term: u64) {
         *self.attached() = Attached { term: Some(term), ..Attached::default() };

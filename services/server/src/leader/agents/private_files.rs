@@ -2,9 +2,7 @@
 //! agent has deleted them. Agents also delete the files before they start any task of a buyer.
 
 use rowen_api::v1::{Desired, Heartbeat};
-use rowen_state::{Cluster, Filler, Liveness, Node, NodeId};
-
-use super::Sessions;
+use rowen_state::{Cluster, Filler, Liveness, Node};
 
 /// What one agent's stream has shown about its private files.
 #[derive(Clone, Copy, Debug, Default)]
@@ -25,31 +23,21 @@ impl PrivateFiles {
     }
 
     /// An agent can start a download until it has received a later desired state, whatever its heartbeat says.
-    fn observe(&mut self, heartbeat: &Heartbeat) {
+    pub(super) fn observe(&mut self, heartbeat: &Heartbeat) {
         let may_download = self.desired_generation.is_some_and(|last| heartbeat.generation <= last);
         self.are_present = Some(heartbeat.has_private_files || may_download);
     }
 }
 
-impl Sessions {
-    /// Records what a heartbeat says about private files.
-    pub(crate) fn observe_private_files(&self, node: NodeId, heartbeat: &Heartbeat) {
-        if let Some(session) = self.attached().nodes.get_mut(&node) {
-            session.private_files.observe(heartbeat);
-        }
-    }
-
-    /// Whether provisioning a node for its lease has to wait for the deletion of private files.
-    pub(crate) fn may_have_private_files(&self, view: &Cluster, node: &Node) -> bool {
-        let known =
-            self.attached().nodes.get(&node.id).and_then(|one| one.private_files.are_present);
-        known.unwrap_or_else(|| {
-            // An earlier attempt to provision the node may have removed its agent, which then never reports again.
-            let is_removed = node.liveness != Liveness::Up
-                && view.lease_on(node).is_some_and(|lease| lease.removes_agent);
-            !is_removed && view.fillers().values().any(has_private_files)
-        })
-    }
+/// Whether provisioning a node for its lease has to wait for the deletion of private files. `files` is `None` if the
+/// node's agent is not connected.
+pub(super) fn may_be_present(files: Option<PrivateFiles>, view: &Cluster, node: &Node) -> bool {
+    files.and_then(|files| files.are_present).unwrap_or_else(|| {
+        // An earlier attempt to provision the node may have removed its agent, which then never reports again.
+        let is_removed = node.liveness != Liveness::Up
+            && view.lease_on(node).is_some_and(|lease| lease.removes_agent);
+        !is_removed && view.fillers().values().any(has_private_files)
+    })
 }
 
 fn has_private_files(filler: &Filler) -> bool {
