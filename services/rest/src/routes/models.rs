@@ -51,7 +51,7 @@ struct TokenPriceRequest {
     output_micros: u64,
     /// The price of input tokens that are served from a prompt cache. The default is the input price.
     cached_micros: Option<u64>,
-    /// The discount of the `flex` service tier. 100 basis points are 1%. The default is 0.
+    /// The discount of the `flex` service tier. 100 basis points are 1%. The default is 5,000.
     flex_discount_basis_points: Option<u32>,
     /// When the prices take effect, for example `2026-12-24T08:00Z` or `+2h`. The default is now.
     from: Option<String>,
@@ -62,7 +62,7 @@ async fn price_model(call: Call, (): (), Json(body): Json<TokenPriceRequest>) ->
         input_micros: body.input_micros,
         cached_micros: body.cached_micros.unwrap_or(body.input_micros),
         output_micros: body.output_micros,
-        flex_discount_basis_points: body.flex_discount_basis_points.unwrap_or(0),
+        flex_discount_basis_points: body.flex_discount_basis_points.unwrap_or(5_000),
         from_unix_ms: unix_ms("from", body.from.as_deref())?,
         ..Default::default()
     };
