@@ -32,12 +32,17 @@ fn crash(seed: &str) -> Vec<String> {
         "evictions",
         "violations",
         "invoiced",
+        "requests_served",
+        "requests_failed",
+        "tokens_invoiced",
     ] {
         assert!(figures.iter().any(|have| have == name), "no figure {name} in {figures:?}");
     }
     let checks = names(&report, "checks");
     for name in [
         "no acknowledged job is lost or duplicated",
+        "no text is missing or repeated",
+        "the output tokens billed equal the tokens received",
         "a retried submission happens once",
         "the gang continues or is requeued as a whole",
         "no GPU had two owners, no job two attempts",

@@ -11,6 +11,7 @@ mod calendar;
 mod cluster;
 mod demo;
 mod dev_env;
+mod dev_gateway;
 mod fractions;
 mod harvest;
 mod health;

@@ -51,7 +51,7 @@ impl Dev {
         let mut child = Command::new(ROWEN)
             .args(["dev", "--nodes", &nodes.to_string(), "--data"])
             .arg(data)
-            .args(["--listen", &free_addr()])
+            .args(["--listen", "127.0.0.1:0"])
             .args(["--node-lease-ms", &DEV_NODE_LEASE.as_millis().to_string()])
             .arg("--ready-file")
             .arg(&ready_file)

@@ -47,6 +47,10 @@ pub struct DevReadyView {
     pub agent_pids: BTreeMap<String, u32>,
     /// The data directory.
     pub data: PathBuf,
+    /// The base URL of the gateway, without `/v1`.
+    pub gateway: String,
+    /// The process ID of the gateway.
+    pub gateway_pid: Option<u32>,
     /// The process ID of `rowen dev`.
     pub pid: u32,
     /// The process ID of the replica.

@@ -1,4 +1,5 @@
-//! `rowen demo`: a half-minute live demo on real processes, in which a gang preempts fillers and loses a node.
+//! `rowen demo`: a half-minute live demo on real processes, in which a gang preempts fillers and loses a node while a
+//! gateway sells the fillers' tokens.
 //!
 //! The demo is a sequence of steps with checks. It prints its measurements at the end and fails if any check failed.
 //! Where possible, the checks use the tasks' own observations (`rowen_local::journal`) rather than the scheduler's

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use rowen_api::v1::Fabric;
-use rowen_local::{Cluster, Options, Timing, fabric, free_address, interrupted};
+use rowen_local::{Cluster, Gateway, Options, Timing, fabric, free_address, interrupted};
 use rowen_server::convert::fabric_to_proto;
 use rowen_spec::{Source, read_fabric};
 use rowen_terminal::{Printable, line};
@@ -37,9 +37,12 @@ pub(crate) struct Args {
     fabric: Option<String>,
     /// Address that the control plane listens on [default: 127.0.0.1:7077]
     ///
-    /// If the default address is in use, Rowen picks a free port.
+    /// If the default address is in use, or if the port is 0, Rowen picks a free port.
     #[arg(long, value_name = "ADDR")]
     listen: Option<SocketAddr>,
+    /// Address that the gateway listens on [default: a free port on 127.0.0.1]
+    #[arg(long, value_name = "ADDR")]
+    gateway_listen: Option<SocketAddr>,
     /// Write addresses and process IDs to this JSON file once the cluster is ready.
     #[arg(long, value_name = "FILE")]
     ready_file: Option<PathBuf>,
@@ -67,13 +70,13 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     };
     let interrupted = interrupted();
     tokio::pin!(interrupted);
-    let mut cluster = tokio::select! {
-        cluster = Cluster::start(options(&args, data)?) => cluster?,
+    let (mut cluster, mut gateway) = tokio::select! {
+        started = start(&args, data) => started?,
         () = &mut interrupted => return Ok(ExitCode::from(130)),
     };
-    greet(&cluster, temporary.is_some());
+    greet(&cluster, gateway.url(), temporary.is_some());
     if let Some(path) = &args.ready_file {
-        write_ready(&cluster, path)?;
+        write_ready(&cluster, &gateway, path)?;
     }
     loop {
         tokio::select! {
@@ -83,10 +86,25 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         for name in cluster.revive().await? {
             say(&format!("the {name} exited and was restarted"));
         }
+        if gateway.revive().await? {
+            say("the gateway exited and was restarted");
+        }
     }
     say("stopping all processes …");
+    // The gateway stops first, so that the control plane receives its last usage report.
+    gateway.stop(Duration::from_secs(3));
     cluster.stop()?;
     Ok(ExitCode::SUCCESS)
+}
+
+async fn start(args: &Args, data: PathBuf) -> Result<(Cluster, Gateway)> {
+    let cluster = Cluster::start(options(args, data)?).await?;
+    let mut gateway = cluster.gateway("dev")?;
+    if let Some(listen) = args.gateway_listen {
+        gateway = gateway.listen(listen);
+    }
+    gateway.start().await?;
+    Ok((cluster, gateway))
 }
 
 fn options(args: &Args, data: PathBuf) -> Result<Options> {
@@ -114,7 +132,7 @@ fn from_file(path: &str) -> Result<Fabric> {
     Ok(fabric_to_proto(&record))
 }
 
-fn greet(cluster: &Cluster, temporary: bool) {
+fn greet(cluster: &Cluster, gateway: &str, temporary: bool) {
     let (addr, data) = (cluster.addr(), cluster.data().display().to_string());
     let (nodes, gpus) = (cluster.node_names().len(), cluster.gpu_count());
     let fate = if temporary { " (deleted on exit; use --data DIR to keep it)" } else { "" };
@@ -133,6 +151,7 @@ processes are real.
   data            {data}{fate}
   logs            {data}/logs
   REST API        http://{addr}/v1
+  gateway         {gateway}/v1
 
 In another terminal:
 
@@ -147,12 +166,14 @@ Press Ctrl-C to stop the cluster.
 }
 
 // The file is renamed into place, so that a program that waits for it never reads half of it.
-fn write_ready(cluster: &Cluster, path: &Path) -> Result<()> {
+fn write_ready(cluster: &Cluster, gateway: &Gateway, path: &Path) -> Result<()> {
     let (server, agents) = cluster.pids();
     let ready = DevReadyView {
         addr: cluster.addr(),
         agent_pids: agents.into_iter().map(|(node, pid)| (node.to_owned(), pid)).collect(),
         data: cluster.data().to_owned(),
+        gateway: gateway.url().to_owned(),
+        gateway_pid: gateway.pid(),
         pid: std::process::id(),
         server_pid: server,
         simulated: true,

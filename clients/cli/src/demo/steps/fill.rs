@@ -2,10 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
-use rowen_api::v1::{FillerSpec, OwnerKind, Probe, Resources};
+use anyhow::{Context, Result};
+use rowen_api::v1::{FillerSpec, OwnerKind, Probe, Resources, Serve};
 use rowen_experiment::Figure;
 
+use super::tokens::MODEL;
 use crate::demo::stage::{Demo, until};
 
 /// The notice that the demo's fillers get before they are killed.
@@ -19,7 +20,10 @@ pub(super) async fn play(demo: &mut Demo<'_>) -> Result<()> {
     // Together they want more than there is: `chat` goes first. They earn the same, so `chat` takes no GPUs from `embed`
     // when a gang evicts it, and every instance that leaves does so for a gang.
     // Smaller instances would be so many that their starts keep two slow cores from renewing the node leases.
-    demo.rpc.deploy(filler(demo, "chat", 4, gpus as u32 * 3 / 16)).await?;
+    let mut chat = filler(demo, "chat", 4, gpus as u32 * 3 / 16);
+    chat.command.extend(["--token-ms", "40"].map(str::to_string));
+    chat.serve = Some(Serve { model: MODEL.into(), engine: "vllm".into(), ..Default::default() });
+    demo.rpc.deploy(chat).await?;
     demo.rpc.deploy(filler(demo, "embed", 2, gpus as u32)).await?;
     filled(demo, "fillers take every idle GPU").await?;
     let seconds = begun.elapsed().as_secs_f64();
@@ -53,18 +57,21 @@ async fn filled(demo: &mut Demo<'_>, check: &str) -> Result<()> {
     Ok(())
 }
 
-/// Each filler answers a request where it says that it does.
+/// `embed` responds at its listed address. `chat` is a hosted model, so it responds only to gateways.
 async fn serve(demo: &mut Demo<'_>) -> Result<()> {
     let instances = demo.instances().await?;
-    for name in ["chat", "embed"] {
+    let ready = |name: &str| {
         let found = instances.iter().find(|(n, i)| n == name && i.state == "ready");
-        let Some((_, instance)) = found else { continue };
-        let answer = get(&instance.address, "/").await;
-        let expected = format!("{name} instance {}\n", instance.id);
-        let ok = answer.as_ref().is_ok_and(|answer| *answer == (200, expected));
-        let detail = format!("{} answered {answer:?}", instance.address);
-        demo.check(&format!("an instance of {name} serves"), ok, detail);
-    }
+        found.map(|(_, instance)| instance).with_context(|| format!("{name} has no ready instance"))
+    };
+    let (embed, chat) = (ready("embed")?, ready("chat")?);
+    let answer = get(&embed.address, "/").await;
+    let expected = format!("embed instance {}\n", embed.id);
+    let ok = answer.as_ref().is_ok_and(|answer| *answer == (200, expected));
+    demo.check("an instance of embed serves", ok, format!("{} answered {answer:?}", embed.address));
+    let (status, _) = get(&chat.address, "/v1/models").await?;
+    let detail = format!("{} answered with status {status}", chat.address);
+    demo.check("an instance of chat rejects a request without its key", status == 401, detail);
     Ok(())
 }
 

@@ -7,6 +7,7 @@ mod hello;
 mod node_dies;
 mod pretrain;
 mod sell;
+mod tokens;
 mod too_large;
 
 use anyhow::Result;
@@ -17,6 +18,7 @@ use super::stage::Demo;
 pub(super) async fn all(demo: &mut Demo<'_>) -> Result<()> {
     hello::play(demo).await?;
     fill::play(demo).await?;
+    let traffic = tokens::start(demo).await?;
     pretrain::play(demo).await?;
     fill::again(demo, "fillers return to the idle GPUs").await?;
     let gangs = too_large::play(demo).await?;
@@ -25,5 +27,6 @@ pub(super) async fn all(demo: &mut Demo<'_>) -> Result<()> {
     }
     node_dies::play(demo, &gangs).await?;
     fill::again(demo, "fillers return to the idle GPUs again").await?;
-    sell::play(demo).await
+    sell::play(demo).await?;
+    tokens::finish(demo, traffic).await
 }
