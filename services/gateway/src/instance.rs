@@ -86,6 +86,7 @@ impl Instance {
     pub(crate) fn is_same(&self, other: &Instance) -> bool {
         (&self.authority, &self.authorization, self.engine, self.has_one_tenant)
             == (&other.authority, &other.authorization, other.engine, other.has_one_tenant)
+            && self.revision == other.revision
     }
 
     /// The name under which the engine serves the model `public`.

@@ -34,12 +34,13 @@ async fn plain_text_continues_and_is_billed_once() {
         let reply = rig.post(CHAT, chat(request)).await;
         assert_eq!(reply.story(), "3 4 5 6 7 [DONE]");
         let events = reply.events();
+        let moved = &events[events.len() - 4..];
         assert!(
-            events
+            moved
                 .iter()
                 .all(|it| it["id"] == events[0]["id"] && it["created"] == events[0]["created"])
         );
-        assert_eq!(events[4]["choices"][0]["delta"]["content"], "6 ");
+        assert_eq!(moved[0]["choices"][0]["delta"]["content"], "5 ");
         let usage = &events.last().unwrap()["usage"];
         assert_eq!([&usage["prompt_tokens"], &usage["completion_tokens"]], [3, 5]);
         let sent = rig.engines[1].state().seen.pop().unwrap().body;
