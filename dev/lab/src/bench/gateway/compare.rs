@@ -20,9 +20,9 @@ const CLIENTS: usize = 16;
 const TOKENS: u64 = 50;
 const TOKEN_INTERVAL_MS: u32 = 10;
 /// The numbers of requests in one round. Latency is measured with one client, so that it includes no queueing.
-const REQUESTS: u64 = 1_600;
+const REQUESTS: u64 = 800;
 const STREAMS: u64 = 32;
-const LATENCY_REQUESTS: u64 = 400;
+const LATENCY_REQUESTS: u64 = 200;
 /// The file descriptors that a proxy needs in addition to two for each stream.
 const OTHER_FILES: u64 = 400;
 

@@ -22,16 +22,17 @@ use crate::sim::engine::expected_answer;
 
 /// The p99 latency of other clients may grow by at most this factor.
 const LATENCY_BAR: f64 = 2.0;
-/// A gateway that buffered the unread answers or the oversized bodies would grow by about 400 MiB.
+/// A gateway that buffered the unread answers or the oversized bodies would grow by at least 300 MB.
 const GROWTH_BAR_MIB: f64 = 200.0;
 /// The other clients, the pause after each of their requests, and the duration of one round.
 const CLIENTS: usize = 4;
 const PAUSE: Duration = Duration::from_millis(4);
 const ROUND: Duration = Duration::from_millis(700);
 const HANGING_STREAMS: usize = 1_000;
-/// Each unread answer has about 25 MB of events.
+/// Each unread answer has about 64 MB of events, which is more than the sockets buffer.
 const UNREAD_STREAMS: usize = 16;
-const UNREAD_TOKENS: u64 = 100_000;
+const UNREAD_TOKENS: u64 = 2_000;
+const UNREAD_EVENT_BYTES: u16 = 32_000;
 const UPLOADERS: usize = 4;
 const UPLOAD_BYTES: usize = 100_000_000;
 /// Each uploader sends about 25 MB per second. Without pauses, the uploaders themselves would saturate the cores.
@@ -66,7 +67,11 @@ impl Fault {
         match self {
             Fault::Hang => faulty("hang"),
             Fault::HalfEvent => faulty("half_event"),
-            Fault::Unread => (chat(UNREAD_TOKENS, true), UNREAD_STREAMS),
+            Fault::Unread => {
+                let mut chat = chat(UNREAD_TOKENS, true);
+                chat.extra.insert("sim".into(), json!({"padding_bytes": UNREAD_EVENT_BYTES}));
+                (chat, UNREAD_STREAMS)
+            }
             Fault::Oversized => (chat(1, true), 0),
         }
     }

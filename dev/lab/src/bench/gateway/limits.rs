@@ -26,7 +26,7 @@ const LIVES_MS: [u64; 3] = [3_100, 3_400, 3_700];
 const REVOCATION_BAR_MS: f64 = 1_000.0;
 
 pub(super) async fn measure(stage: &mut Stage, minutes: u32) -> Result<()> {
-    stage.set_token_interval(10).await?;
+    stage.set_token_interval(1).await?;
     let mut gateways = Vec::new();
     for number in 1..=GATEWAYS {
         gateways.push(stage.gateway(&format!("limits-{number}")).await?);
@@ -35,6 +35,7 @@ pub(super) async fn measure(stage: &mut Stage, minutes: u32) -> Result<()> {
     revocation(stage, &urls).await?;
     rate(stage, &urls, minutes).await?;
     drop(gateways);
+    stage.set_token_interval(10).await?;
     for life_ms in LIVES_MS {
         kill(stage, life_ms).await?;
     }
@@ -68,6 +69,14 @@ async fn rate(stage: &mut Stage, urls: &[String], minutes: u32) -> Result<()> {
             _ if figure.value < LOWEST => figure.at_least(LOWEST),
             _ => figure.at_most(HIGHEST),
         });
+        if minute == 1 {
+            let detail = format!("{} requests were rejected", tally.retried);
+            stage.check(
+                "the clients reach the limit in the first minute",
+                tally.retried > 0,
+                detail,
+            );
+        }
         earlier = total;
     }
     let tally = load.stop().await;

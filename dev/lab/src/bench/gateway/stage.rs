@@ -239,7 +239,11 @@ pub(super) async fn open_streams(
     };
     let (mut streams, mut opening) =
         (Vec::new(), futures::stream::iter(0..count).map(open).buffer_unordered(64));
-    while let Ok(Some(stream)) = timeout(Duration::from_secs(10), opening.next()).await {
+    // A proxy that limits its streams may hold the remaining requests instead of rejecting them.
+    let deadline = Instant::now() + READY;
+    while Instant::now() < deadline
+        && let Ok(Some(stream)) = timeout(Duration::from_secs(10), opening.next()).await
+    {
         streams.extend(stream);
     }
     streams

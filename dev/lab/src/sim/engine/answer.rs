@@ -106,7 +106,10 @@ impl Answer {
                     self.generate().await;
                 }
                 let is_last = self.is_complete();
-                (self.draft.delta(is_last), if is_last { Phase::End } else { Phase::Tokens })
+                let mut event = self.draft.delta(is_last);
+                let json_end = event.len() - "}\n\n".len();
+                event.insert_str(json_end, &" ".repeat(self.behavior.padding_bytes.into()));
+                (event, if is_last { Phase::End } else { Phase::Tokens })
             }
             (Phase::End, None) => (self.draft.end(), Phase::Over),
         };
