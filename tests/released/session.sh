@@ -167,6 +167,7 @@ ask "filler endpoints" web
 get /v1/fillers/web/endpoints >"answers/GET endpoints"
 ask "filler deploy" web.yaml --canary --set env.REVISION=2
 ask "filler show" web
+ask "filler list"
 ask "filler promote" web
 ask "filler promote" web
 ask "filler rollback" web
