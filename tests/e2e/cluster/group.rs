@@ -1,4 +1,4 @@
-//! Test fixture: a group of replicas and agents that a test can start, kill and inspect.
+//! Test fixture: a group of replicas, agents and gateways that a test can start, kill and inspect.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -29,6 +29,7 @@ pub(super) struct Group {
     secure: bool,
     replicas: BTreeMap<usize, Child>,
     agents: BTreeMap<String, Child>,
+    gateways: BTreeMap<String, Child>,
     guard: Child,
 }
 
@@ -73,6 +74,7 @@ impl Group {
             secure,
             replicas,
             agents,
+            gateways: BTreeMap::new(),
             guard,
         };
         for number in 1..=count {
@@ -194,6 +196,29 @@ impl Group {
     /// Ends an agent; its tasks go on.
     pub(super) fn end_agent(&mut self, name: &str, signal: Signal) {
         let mut child = self.agents.remove(name).unwrap();
+        kill(Pid::from_raw(child.id() as i32), signal).unwrap();
+        child.wait().unwrap();
+    }
+
+    /// Starts a gateway on a free port, and returns its base URL. A gateway keeps its data across restarts.
+    pub(super) fn start_gateway(&mut self, name: &str, flags: &[&str]) -> String {
+        let (dir, servers) = (self.folder.join("gateways").join(name), self.addrs.join(","));
+        let address = dir.join("address");
+        let _ = fs::remove_file(&address);
+        let mut args = vec!["gateway", "--addr", &servers, "--listen", "127.0.0.1:0"];
+        args.extend(["--data-dir", dir.to_str().unwrap()]);
+        let tls = self.secure.then(|| self.issue("gateway", name, &format!("gateway-{name}")));
+        args.extend(tls.iter().flat_map(|tls| ["--tls", tls]));
+        let child = self.spawn(&[&args, flags].concat(), name);
+        self.gateways.insert(name.to_owned(), child);
+        wait("the gateway's address", 10, || {
+            Some(text(&fs::read(&address).ok()?)).filter(|url| !url.is_empty())
+        })
+    }
+
+    /// Sends a signal to a gateway and waits for its exit.
+    pub(super) fn end_gateway(&mut self, name: &str, signal: Signal) {
+        let mut child = self.gateways.remove(name).unwrap();
         kill(Pid::from_raw(child.id() as i32), signal).unwrap();
         child.wait().unwrap();
     }
@@ -330,7 +355,8 @@ impl Drop for Group {
         if std::thread::panicking() {
             show_logs(&self.folder);
         }
-        for child in self.replicas.values_mut().chain(self.agents.values_mut()) {
+        let others = self.agents.values_mut().chain(self.gateways.values_mut());
+        for child in self.replicas.values_mut().chain(others) {
             let _ = child.kill();
             let _ = child.wait();
         }

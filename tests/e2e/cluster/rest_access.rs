@@ -28,6 +28,9 @@ const POLICY: &[(&str, &str)] = &[
     ("viewer submitter auditor", "list_nodes get_node list_fillers get_filler get_filler_events"),
     ("auditor billing buyer", "list_offers list_prices list_leases get_lease get_invoice"),
     ("buyer", "get_quote buy_lease preview_lease extend_lease change_lease_keys end_lease"),
+    ("auditor billing buyer", "list_models list_keys get_key"),
+    ("buyer", "create_key set_key revoke_key"),
+    ("", "price_model withdraw_model ration_model confirm_key restart_filler"),
     (
         "",
         "cordon_node drain_node undrain_node set_queue remove_queue reserve_nodes cancel_reservation deploy_filler \
@@ -50,6 +53,8 @@ fn body(operation: &str) -> Value {
         "get_quote" => json!({"gpus": 8, "duration": "1h"}),
         "buy_lease" | "preview_lease" => json!({"quote": "none"}),
         "extend_lease" => json!({"duration": "1h"}),
+        "create_key" => json!({"name": "k"}),
+        "price_model" => json!({"input_micros": 1, "output_micros": 1}),
         _ => json!({}),
     }
 }
@@ -80,6 +85,7 @@ fn a_follower_serves_each_caller_with_its_own_permissions() {
     let roles = ["buyer", "viewer", "submitter", "auditor", "billing", "operator"].map(token);
 
     a_buyer_leases_a_node(&roles[0].1);
+    a_buyer_manages_a_key(&roles[0].1);
     certificates_identify_forwarded_requests(&group, &anonymous, &roles[2].1, &roles[5].1);
     the_role_matrix_holds(&anonymous, &roles);
 }
@@ -127,6 +133,21 @@ fn a_buyer_leases_a_node(buyer: &Curl) {
     assert!(buyer.get("/v1/invoices/current").json()["total_micros"].as_i64().unwrap() > 0);
 }
 
+fn a_buyer_manages_a_key(buyer: &Curl) {
+    // A retry must return the same secret, although the cluster does not store it.
+    let keyed = buyer.header("Idempotency-Key: app");
+    let body = json!({"name": "app", "tokens_per_minute": 1000});
+    let [created, retried] = [(); 2].map(|()| keyed.post("/v1/keys", &body).json());
+    assert!(created["secret"].as_str().unwrap().starts_with("sk-rowen-"));
+    assert_eq!(created, retried);
+    assert_eq!(buyer.get("/v1/keys").json()["keys"], json!([created["key"]]));
+    let change = json!({"requests_per_minute": 5, "tokens_per_minute": null});
+    let limits = buyer.send("PATCH", "/v1/keys/app", &change).json()["limits"].clone();
+    assert_eq!(limits["requests_per_minute"], 5);
+    assert_eq!(limits["tokens_per_minute"], Value::Null);
+    assert_eq!(buyer.post("/v1/keys/app/revoke", &json!({})).json()["state"], "revoked");
+}
+
 fn certificates_identify_forwarded_requests(
     group: &Group,
     anonymous: &Curl,
@@ -162,7 +183,7 @@ fn the_role_matrix_holds(anonymous: &Curl, roles: &[(String, Curl)]) {
     let description = anonymous.get("/openapi.json").json();
     let mut operations = 0;
     for (path, methods) in description["paths"].as_object().unwrap() {
-        let path = ["{job}", "{name}", "{lease}"]
+        let path = ["{job}", "{name}", "{lease}", "{key}", "{model}"]
             .iter()
             .fold(path.clone(), |path, name| path.replace(name, "999"));
         let path = path.replace("{month}", "current");

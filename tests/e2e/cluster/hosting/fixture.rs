@@ -1,0 +1,119 @@
+//! Test fixture: deploys simulated engines, calls them through a gateway, and reads the resulting invoice.
+
+use std::fs;
+
+use rowen_lab::load::{Chat, Tally};
+use serde_json::{Value, json};
+
+use crate::cluster::curl::{Curl, Reply};
+use crate::cluster::group::Group;
+use crate::rig::{ROWEN, wait, wait_for};
+
+pub(super) const PROMPT: &str = "a confidential question";
+
+/// Returns a shell command that records its process ID and then runs the simulated engine.
+pub(super) fn engine_command(group: &Group) -> String {
+    let pid_file = group.folder.join("$ROWEN_FILLER-$ROWEN_INSTANCE.pid");
+    format!("echo $$ > \"{}\"; exec '{ROWEN}' sim engine", pid_file.display())
+}
+
+/// Deploys a filler with one instance that serves the model `name`. The keys of `changes` replace those of the spec,
+/// and a null removes a key.
+pub(super) fn deploy(group: &Group, name: &str, changes: &Value) {
+    let mut spec = json!({
+        "name": name, "model": name, "command": engine_command(group),
+        "resources": {"gpus": 1}, "instances": {"min": 1, "max": 1}, "value_per_gpu_hour": 1,
+        "warm_up": "100ms", "notice": "1s", "withdraw": "200ms", "settle": "0s",
+        "readiness": {"http": "/health", "period": "100ms"},
+        "serve": {"model": name, "engine": "vllm"},
+    });
+    let keys = spec.as_object_mut().unwrap();
+    keys.extend(changes.as_object().unwrap().clone());
+    keys.retain(|_, value| !value.is_null());
+    let file = group.folder.join(format!("{name}.json"));
+    fs::write(&file, spec.to_string()).unwrap();
+    group.ok(&["filler", "deploy", file.to_str().unwrap()]);
+}
+
+/// Prices a model at $0.001 per input token and $0.002 per output token, with half off for the flex tier.
+pub(super) fn set_price(group: &Group, model: &str) {
+    let prices = ["--input", "1000", "--output", "2000", "--flex-discount", "50"];
+    group.ok(&[&["model", "price", model], &prices[..]].concat());
+}
+
+/// Deploys and prices the model `chat`, and returns the secret of a key of the new buyer `acme`.
+pub(super) fn sell_chat(group: &Group, changes: &Value) -> String {
+    deploy(group, "chat", changes);
+    set_price(group, "chat");
+    group.ok(&["buyer", "set", "acme", "--credit", "1000"]);
+    create_key(group, "acme", "app", &[])
+}
+
+pub(super) fn create_key(group: &Group, tenant: &str, name: &str, flags: &[&str]) -> String {
+    group.ok(&[&["key", "create", name, "--tenant", tenant], flags].concat())
+}
+
+/// Returns a client once the gateway accepts the key.
+pub(super) fn connect(gateway: &Curl, secret: &str) -> Curl {
+    let client = gateway.header(&format!("Authorization: Bearer {secret}"));
+    wait("the key to reach the gateway", 10, || {
+        (client.get("/v1/models").status == 200).then_some(())
+    });
+    client
+}
+
+/// Sends a non-streamed chat request, which has 6 input tokens and 10 output tokens.
+pub(super) fn ask(client: &Curl, model: &str) -> Reply {
+    let chat = Chat { stream: false, ..Chat::new(model, PROMPT, 10) };
+    client.upload("/v1/chat/completions", "application/json", &chat.body())
+}
+
+/// Repeats [`ask`] until the response has this status.
+pub(super) fn ask_until(client: &Curl, model: &str, status: u16) -> Reply {
+    let mut last = None;
+    wait_for(10, || (last.insert(ask(client, model)).status == status).then_some(()));
+    let reply = last.unwrap();
+    assert_eq!(reply.status, status, "{reply:?}");
+    reply
+}
+
+/// Returns the filler's ready endpoints.
+pub(super) fn endpoints(group: &Group, filler: &str) -> Vec<Value> {
+    group.json(&["filler", "endpoints", filler])["ready"].as_array().unwrap().clone()
+}
+
+pub(super) fn wait_ready(group: &Group, filler: &str, count: usize) -> Vec<Value> {
+    wait(&format!("{count} ready instances of {filler}"), 20, || {
+        Some(endpoints(group, filler)).filter(|ready| ready.len() == count)
+    })
+}
+
+/// Returns a client that bypasses the gateway.
+pub(super) fn engine(endpoint: &Value) -> Curl {
+    Curl::new(format!("http://127.0.0.1:{}", endpoint["port"]))
+}
+
+/// Returns the sum of all series of a Prometheus metric.
+pub(super) fn metric(server: &Curl, name: &str) -> f64 {
+    let page = server.get("/metrics").body;
+    let series = page.lines().filter(|line| line.split(['{', ' ']).next() == Some(name));
+    series.map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap()).sum()
+}
+
+/// Returns the input tokens (including cached ones) and the output tokens on the invoice of `acme`.
+pub(super) fn billed(group: &Group) -> (u64, u64) {
+    let invoice = group.json(&["invoice", "--tenant", "acme"]);
+    let sum = |types: &[&str]| {
+        let charges = invoice["rows"].as_array().unwrap().iter().map(|row| &row["tokens"]);
+        let charges = charges.filter(|charge| types.iter().any(|is| charge["token_type"] == *is));
+        charges.map(|charge| charge["count"].as_u64().unwrap()).sum()
+    };
+    (sum(&["input", "cached"]), sum(&["output"]))
+}
+
+#[track_caller]
+pub(super) fn assert_all_served(tally: &Tally) {
+    let problems = (tally.failed, tally.wrong_text);
+    assert_eq!(problems, (0, 0), "{} served; {:?}", tally.served, tally.first_failure);
+    assert!(tally.served > 0);
+}

@@ -1,0 +1,85 @@
+//! Tests that each restriction on a key, a tenant or a model reaches the gateway and affects no other client.
+
+use std::fs;
+
+use serde_json::json;
+
+use super::fixture::{ask, ask_until, connect, create_key, sell_chat, wait_ready};
+use crate::cluster::curl::Curl;
+use crate::cluster::group::Group;
+use crate::rig::{shared, wait};
+
+#[test]
+fn the_gateway_enforces_every_limit() {
+    let (_slot, folder) = (shared(), tempfile::tempdir().unwrap());
+    let mut group = Group::start(folder.path(), 1);
+    group.start_agents(1);
+    add_sites(&group);
+    let gateway = Curl::new(group.start_gateway("g1", &["--hold", "1s"]));
+    let secret = sell_chat(&group, &json!({}));
+    wait_ready(&group, "chat", 1);
+    let unlimited = connect(&gateway, &secret);
+    ask_until(&unlimited, "chat", 200);
+    let client = |tenant: &str, name: &str, flags: &[&str]| {
+        connect(&gateway, &create_key(&group, tenant, name, flags))
+    };
+    let set = |name: &str, flags: &[&str]| {
+        group.ok(&[&["key", "set", name, "--tenant", "acme"], flags].concat());
+    };
+
+    // A request costs $0.026, so the second request exhausts $0.05.
+    let budgeted = client("acme", "budgeted", &["--budget", "0.05/day"]);
+    assert_eq!([(); 2].map(|()| ask(&budgeted, "chat").status), [200; 2]);
+    assert_eq!(ask(&budgeted, "chat").error(), "429 budget_exceeded");
+    set("budgeted", &["--budget", "1/day"]);
+    ask_until(&budgeted, "chat", 200);
+
+    group.ok(&["buyer", "set", "bolt", "--credit", "0.05"]);
+    let (first, second) = (client("bolt", "first", &[]), client("bolt", "second", &[]));
+    assert_eq!([&first, &second].map(|key| ask(key, "chat").status), [200; 2]);
+    assert_eq!(ask(&first, "chat").error(), "429 insufficient_quota");
+    group.ok(&["buyer", "paid", "bolt", "10", "--reason", "wire transfer"]);
+    ask_until(&first, "chat", 200);
+
+    let slow = client("acme", "slow", &["--rpm", "1"]);
+    assert_eq!(ask(&slow, "chat").status, 200);
+    assert!(ask_until(&slow, "chat", 429).header("retry-after").is_some());
+
+    assert_eq!(ask(&client("acme", "near", &["--site", "fra"]), "chat").status, 200);
+    assert_eq!(ask(&client("acme", "far", &["--site", "nyc"]), "chat").status, 503);
+    assert_eq!(ask(&client("acme", "other", &["--model", "embed"]), "chat").status, 404);
+
+    let expiring = client("acme", "expiring", &[]);
+    set("expiring", &["--expires", "2s"]);
+    assert_eq!(ask_until(&expiring, "chat", 401).error(), "401 key_expired");
+    let revoked = client("acme", "revoked", &[]);
+    group.ok(&["key", "revoke", "revoked", "--tenant", "acme"]);
+    ask_until(&revoked, "chat", 401);
+    assert_eq!(ask(&unlimited, "chat").status, 200);
+
+    // All keys of a tenant share its ration, and other tenants have their own.
+    group.ok(&["model", "ration", "chat", "--tpm", "1"]);
+    ask_until(&unlimited, "chat", 429);
+    assert_eq!(ask(&budgeted, "chat").status, 429);
+    assert_eq!(ask(&first, "chat").status, 200);
+    group.ok(&["model", "ration", "chat", "--off"]);
+    wait("the ration to end", 10, || (ask(&unlimited, "chat").status == 200).then_some(()));
+}
+
+/// Moves the running node to the site `fra`, and adds the site `nyc`, which has no agent.
+fn add_sites(group: &Group) {
+    let node = |name: &str, site: &str, leafs: &str| {
+        json!({
+            "names": name, "site": site, "rack": format!("rack-{site}"), "leafs": leafs,
+            "gpu": {"model": "H100", "count": 8, "memory_mib": 81920},
+            "cpus": 192, "memory_mib": 2_097_152,
+        })
+    };
+    let fabric = json!({
+        "leafs": [{"names": "leaf[1-8]"}, {"names": "far[1-8]"}],
+        "nodes": [node("n1", "fra", "leaf[1-8]"), node("n2", "nyc", "far[1-8]")],
+    });
+    let file = group.folder.join("sites.json");
+    fs::write(&file, fabric.to_string()).unwrap();
+    group.ok(&["fabric", "set", file.to_str().unwrap()]);
+}

@@ -1,0 +1,11 @@
+//! Tests hosted models with real replicas, agents and gateways. The engine is `rowen sim engine`.
+
+mod access;
+mod billing;
+mod fixture;
+mod limits;
+mod outages;
+mod private_files;
+mod rollouts;
+mod scaling;
+mod streams;

@@ -1,0 +1,61 @@
+//! Tests that demand wakes models and puts them to sleep, and that the more valuable model gets the last GPUs.
+
+use rowen_lab::load::{Chat, Load};
+use serde_json::json;
+use tokio::runtime::Runtime;
+
+use super::fixture::{
+    PROMPT, ask, assert_all_served, connect, create_key, deploy, endpoints, set_price, wait_ready,
+};
+use crate::cluster::curl::Curl;
+use crate::cluster::group::Group;
+use crate::rig::{shared, wait};
+
+#[test]
+fn requests_wake_a_model_and_the_more_valuable_model_wins() {
+    let (_slot, folder) = (shared(), tempfile::tempdir().unwrap());
+    let mut group = Group::start(folder.path(), 1);
+    group.start_agents(1);
+    let url = group.start_gateway("g1", &[]);
+    // Each model needs the whole node.
+    for (model, value) in [("cheap", 1), ("premium", 5)] {
+        let changes = json!({
+            "resources": {"gpus": 8}, "instances": {"min": 0, "max": 1}, "value_per_gpu_hour": value,
+            "serve": {"model": model, "engine": "vllm", "autoscale": {"idle": "1s"}},
+        });
+        deploy(&group, model, &changes);
+        set_price(&group, model);
+    }
+    group.ok(&["buyer", "set", "acme", "--credit", "1000"]);
+    let secret = create_key(&group, "acme", "app", &[]);
+    let client = connect(&Curl::new(url.clone()), &secret);
+    let wait_asleep = |model: &str| {
+        wait(&format!("{model} to scale to zero"), 15, || {
+            let filler = group.json(&["filler", "show", model]);
+            (filler["wanted_instances"] == 0 && endpoints(&group, model).is_empty()).then_some(())
+        });
+    };
+    wait_asleep("premium");
+    wait_asleep("cheap");
+    assert_eq!(ask(&client, "cheap").status, 200, "the first request is held");
+
+    let runtime = Runtime::new().unwrap();
+    let start = |model: &str| {
+        let chat = Chat { stream: false, ..Chat::new(model, PROMPT, 10) };
+        runtime.block_on(async { Load::start(std::slice::from_ref(&url), &secret, &chat, 1) })
+    };
+    let cheap = start("cheap");
+    wait("the cheap model to serve", 10, || (cheap.tally().served > 0).then_some(()));
+    let premium = start("premium");
+    wait("the premium model to serve", 10, || (premium.tally().served > 0).then_some(()));
+    let stalled = cheap.tally().served;
+    wait("more premium answers", 10, || (premium.tally().served > 15).then_some(()));
+    assert_eq!(cheap.tally().served, stalled);
+    assert_eq!(group.json(&["filler", "show", "cheap"])["wanted_instances"], 1);
+
+    assert_all_served(&runtime.block_on(premium.stop()));
+    wait_ready(&group, "cheap", 1);
+    wait("the cheap model to serve again", 10, || (cheap.tally().served > stalled).then_some(()));
+    assert_all_served(&runtime.block_on(cheap.stop()));
+    wait_asleep("cheap");
+}

@@ -1,0 +1,70 @@
+//! Tests that streamed answers continue on another instance, and that clients pay only for the tokens they receive.
+
+use std::fs;
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use rowen_lab::load::{Chat, Load};
+use serde_json::json;
+use tokio::runtime::Runtime;
+
+use super::fixture::{
+    PROMPT, assert_all_served, billed, connect, engine, metric, sell_chat, wait_ready,
+};
+use crate::cluster::curl::Curl;
+use crate::cluster::group::Group;
+use crate::rig::{shared, wait};
+
+const CLIENTS: u64 = 8;
+/// At 25 ms per token, an answer lasts long enough for a fault to interrupt it.
+const TOKENS: u64 = 240;
+
+#[test]
+fn streams_survive_a_preemption_an_engine_crash_and_a_leader_change() {
+    let (_slot, folder) = (shared(), tempfile::tempdir().unwrap());
+    let mut group = Group::start(folder.path(), 3);
+    group.start_agents(2);
+    let url = group.start_gateway("g1", &[]);
+    let two_nodes = json!({"resources": {"gpus": 8}, "instances": {"min": 0, "max": 2}});
+    let secret = sell_chat(&group, &two_nodes);
+    let gateway = connect(&Curl::new(url.clone()), &secret);
+    let runtime = Runtime::new().unwrap();
+    let mut chat = Chat::new("chat", PROMPT, TOKENS);
+    chat.extra.insert("sim".into(), json!({"token_interval_ms": 25}));
+
+    for is_crash in [false, true] {
+        let (ready, leader) = (wait_ready(&group, "chat", 2), group.leader());
+        let continued = metric(&gateway, "rowen_gateway_continuations_total");
+        let generated = |endpoint| metric(&engine(endpoint), "vllm:generation_tokens_total");
+        let before: Vec<f64> = ready.iter().map(generated).collect();
+        let load = runtime.block_on(async {
+            Load::start(std::slice::from_ref(&url), &secret, &chat, CLIENTS as usize)
+        });
+        let (victim, _) = wait("answers to be in progress", 10, || {
+            ready
+                .iter()
+                .zip(&before)
+                .find(|(endpoint, before)| generated(endpoint) > *before + 40.0)
+        });
+        let tally = runtime.spawn(load.stop());
+        if is_crash {
+            let pid_file = group.folder.join(format!("chat-{}.pid", victim["instance"]));
+            let pid = fs::read_to_string(pid_file).unwrap().trim().parse().unwrap();
+            group.end(leader, Signal::SIGKILL);
+            kill(Pid::from_raw(pid), Signal::SIGKILL).unwrap();
+        } else {
+            let node = victim["node"].as_str().unwrap();
+            let job = group.submit(&["--nodes", node, "--gpus", "8", "--", "true"]);
+            group.wait_state(&job, "completed");
+        }
+        let tally = runtime.block_on(tally).unwrap();
+        assert_all_served(&tally);
+        assert_eq!((tally.served, tally.received_tokens), (CLIENTS, CLIENTS * TOKENS));
+        let usage = (tally.usage.prompt_tokens, tally.usage.completion_tokens);
+        assert_eq!(usage, (CLIENTS * 7, CLIENTS * TOKENS), "a continuation is not new input");
+        assert!(metric(&gateway, "rowen_gateway_continuations_total") > continued);
+    }
+    group.end_gateway("g1", Signal::SIGTERM);
+    assert_eq!(billed(&group), (2 * CLIENTS * 7, 2 * CLIENTS * TOKENS));
+    assert_eq!(group.json(&["status"])["violations"], json!([]));
+}
