@@ -107,8 +107,11 @@ impl Answer {
                 }
                 let is_last = self.is_complete();
                 let mut event = self.draft.delta(is_last);
-                let json_end = event.len() - "}\n\n".len();
-                event.insert_str(json_end, &" ".repeat(self.behavior.padding_bytes.into()));
+                if self.behavior.padding_bytes > 0 {
+                    let padding = "x".repeat(self.behavior.padding_bytes.into());
+                    let json_end = event.len() - "}\n\n".len();
+                    event.insert_str(json_end, &format!(r#","padding":"{padding}""#));
+                }
                 (event, if is_last { Phase::End } else { Phase::Tokens })
             }
             (Phase::End, None) => (self.draft.end(), Phase::Over),

@@ -54,7 +54,7 @@ pub(super) struct Behavior {
     pub(super) fault: Option<Fault>,
     /// The number of tokens that a stream delivers before the fault.
     pub(super) after_tokens: usize,
-    /// The number of spaces that are added to the JSON of each token's event, to fill buffers with little CPU time.
+    /// The length of a `padding` string in each token's event, which fills buffers with little CPU time.
     pub(super) padding_bytes: u16,
 }
 
