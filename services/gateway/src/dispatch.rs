@@ -25,7 +25,7 @@ use crate::{
 
 /// How often a held request looks again, in addition to every change of the catalog.
 const HOLD_POLL: Duration = Duration::from_millis(250);
-/// How long the catalog may take to show that a failed instance has stopped and will be replaced.
+/// How long the catalog may take to show that an instance is starting, after a failure or a decision to scale up.
 const CATALOG_DELAY: Duration = Duration::from_secs(2);
 /// How long other instances are preferred after a failed connection.
 const AVOID_MS: u64 = 1_000;
@@ -61,7 +61,7 @@ enum Lack {
 impl Call {
     /// Chooses an instance that has not failed this request. With `like`, it must have the same tokenizer.
     pub(crate) async fn find(&self, like: Option<&Instance>) -> Result<Arc<Instance>, Failure> {
-        let (shared, mut held) = (&*self.shared, None);
+        let (shared, mut held, mut starting_at) = (&*self.shared, None, None);
         loop {
             let changed = shared.instances_changed.notified();
             let lack = match self.choose(like) {
@@ -70,12 +70,19 @@ impl Call {
             };
             let Held { since, .. } = held.get_or_insert_with(|| Held::new(shared));
             let left = shared.config.hold.saturating_sub(since.elapsed());
+            if matches!(lack, Lack::Starting(_)) {
+                starting_at = Some(since.elapsed());
+            }
             let is_worth_waiting = match lack {
                 // An answer that has begun cannot be rejected, so it waits for as long as it may.
                 Lack::Saturated | Lack::Starting(_) | Lack::Stopped(_) if like.is_some() => true,
                 // The estimate is compared with the whole time, because it does not fall until an instance starts.
                 Lack::Starting(wait_ms) => Duration::from_millis(wait_ms) <= shared.config.hold,
-                Lack::Stopped(_) => !self.failed.is_empty() && since.elapsed() < CATALOG_DELAY,
+                // A model that is waking looks stopped from the decision to scale it until its instance is placed.
+                Lack::Stopped(_) => match starting_at {
+                    Some(at) => since.elapsed() < at + CATALOG_DELAY,
+                    None => !self.failed.is_empty() && since.elapsed() < CATALOG_DELAY,
+                },
                 Lack::Saturated | Lack::Elsewhere | Lack::Withdrawn => false,
             };
             if !is_worth_waiting || left.is_zero() {
