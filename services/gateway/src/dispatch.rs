@@ -42,6 +42,8 @@ pub(crate) struct Call {
     pub(crate) bill: Bill,
     /// The instances that have failed this request since it last made progress.
     pub(crate) failed: Vec<u64>,
+    /// The number of those instances that accepted the connection.
+    pub(crate) attempts: usize,
     /// Covers the request body, which is kept for retries.
     pub(crate) _memory: Reservation,
 }
@@ -128,6 +130,14 @@ impl Call {
         let request = self.headers.get("x-request-id").and_then(|id| id.to_str().ok());
         tracing::info!(request, instance = instance.id, "an instance failed a request: {why}");
         self.failed.push(instance.id);
+        // A refused connection costs no engine any work, and many instances can stop at once, for example with a node.
+        self.attempts += usize::from(why.kind() != io::ErrorKind::ConnectionRefused);
+    }
+
+    /// Notes that the request has made progress, so that every instance may be tried again.
+    pub(crate) fn forget_failures(&mut self) {
+        self.failed.clear();
+        self.attempts = 0;
     }
 
     fn choose(&self, like: Option<&Instance>) -> Result<Arc<Instance>, Lack> {

@@ -62,7 +62,7 @@ pub(crate) async fn forward(mut call: Call) -> Result<Answer, Failure> {
             }
             Ok(Attempt::Refused(answer)) => {
                 call.give_up_on(&instance, &io::Error::other("it returned a server error"));
-                if call.failed.len() == MAX_ATTEMPTS || !call.has_alternative() {
+                if call.attempts == MAX_ATTEMPTS || !call.has_alternative() {
                     call.bill.close();
                     return Ok(answer);
                 }
@@ -74,7 +74,7 @@ pub(crate) async fn forward(mut call: Call) -> Result<Answer, Failure> {
             }
             Err(why) => call.give_up_on(&instance, &why),
         }
-        if call.failed.len() == MAX_ATTEMPTS {
+        if call.attempts == MAX_ATTEMPTS {
             break engine_failed();
         }
     };

@@ -126,9 +126,19 @@ impl Exchange<'_> {
         let bill = self.admit(&caller, &request)?;
         let (shared, request) = (self.shared.clone(), Arc::new(request));
         let (headers, number) = (self.engine_headers(), self.number);
-        let failed = Vec::new();
-        forward(Call { shared, caller, request, headers, number, bill, failed, _memory: memory })
-            .await
+        let (failed, attempts) = (Vec::new(), 0);
+        forward(Call {
+            shared,
+            caller,
+            request,
+            headers,
+            number,
+            bill,
+            failed,
+            attempts,
+            _memory: memory,
+        })
+        .await
     }
 
     fn admit(&mut self, caller: &Caller, request: &Request) -> Result<Bill, Failure> {

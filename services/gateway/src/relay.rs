@@ -19,7 +19,7 @@ use crate::{
 };
 
 const MAX_EVENT_BYTES: usize = 16 << 20;
-/// The number of instances that may fail a request in a row.
+/// The number of instances that may accept and then fail a request in a row.
 pub(crate) const MAX_ATTEMPTS: usize = 4;
 /// How long to wait for the end of a body after its last event, so that the connection can be used again.
 const END_OF_BODY: Duration = Duration::from_millis(100);
@@ -97,7 +97,7 @@ impl Relay {
         first: Vec<u8>,
         started: Instant,
     ) -> Relay {
-        call.failed.clear();
+        call.forget_failures();
         Relay { call, source: Some(source), transcript, first: Some(first), started }
     }
 
@@ -121,7 +121,7 @@ impl Relay {
             }
         };
         if self.transcript.usage.output > before {
-            self.call.failed.clear();
+            self.call.forget_failures();
         }
         if let Some(mut source) = self.source.take_if(|source| source.step == Step::Done) {
             self.call.bill.close();
@@ -142,7 +142,7 @@ impl Relay {
         }
         let route = self.call.request.route;
         let can_move = self.transcript.trace.is_some() || self.transcript.is_blank();
-        while can_move && self.call.failed.len() < MAX_ATTEMPTS {
+        while can_move && self.call.attempts < MAX_ATTEMPTS {
             let Ok(instance) = self.call.find(Some(&failed)).await else { break };
             match resume(&self.call, &instance, &self.transcript).await {
                 Ok(Some(reply)) if reply.status.is_success() => {

@@ -43,11 +43,6 @@ impl Demo<'_> {
         self.figures.push(figure);
     }
 
-    /// Whether the control plane is killed for longer than the heartbeat timeout.
-    pub(super) fn has_long_outage(&self) -> bool {
-        self.crash && self.seed.is_multiple_of(2)
-    }
-
     pub(super) fn lines(&self) -> Result<Vec<Line>> {
         journal::read(&self.journal)
     }

@@ -2,6 +2,8 @@
 
 use std::fs;
 
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use rowen_lab::load::{Chat, Tally};
 use serde_json::{Value, json};
 
@@ -15,6 +17,13 @@ pub(super) const PROMPT: &str = "a confidential question";
 pub(super) fn engine_command(group: &Group) -> String {
     let pid_file = group.folder.join("$ROWEN_FILLER-$ROWEN_INSTANCE.pid");
     format!("echo $$ > \"{}\"; exec '{ROWEN}' sim engine", pid_file.display())
+}
+
+/// Sends SIGKILL to an engine of the filler `chat`.
+pub(super) fn kill_engine(group: &Group, endpoint: &Value) {
+    let pid_file = group.folder.join(format!("chat-{}.pid", endpoint["instance"]));
+    let pid = fs::read_to_string(pid_file).unwrap().trim().parse().unwrap();
+    kill(Pid::from_raw(pid), Signal::SIGKILL).unwrap();
 }
 
 /// Deploys a filler with one instance that serves the model `name`. The keys of `changes` replace those of the spec,

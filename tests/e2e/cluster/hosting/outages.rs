@@ -1,11 +1,14 @@
-//! Tests billing and keys when a gateway is killed, when there is no leader, and after a restore.
+//! Tests billing and keys when engines or a gateway are killed, when there is no leader, and after a restore.
 
 use nix::sys::signal::Signal;
 use rowen_lab::load::{Chat, Load};
 use serde_json::json;
 use tokio::runtime::Runtime;
 
-use super::fixture::{PROMPT, ask, ask_until, billed, connect, create_key, sell_chat, wait_ready};
+use super::fixture::{
+    PROMPT, ask, ask_until, billed, connect, create_key, engine, kill_engine, metric, sell_chat,
+    wait_ready,
+};
 use crate::cluster::curl::Curl;
 use crate::cluster::group::Group;
 use crate::rig::{ROWEN, shared, wait};
@@ -61,6 +64,29 @@ fn the_gateway_serves_without_a_leader_and_bills_afterwards() {
     wait("the stored reports", 10, || (billed(&group).1 >= 41 * 10).then_some(()));
     group.end_gateway("g1", Signal::SIGTERM);
     assert_eq!(billed(&group), (41 * 6, 41 * 10));
+}
+
+#[test]
+fn a_request_finds_the_last_running_engine_before_the_catalog_changes() {
+    let (_slot, folder) = (shared(), tempfile::tempdir().unwrap());
+    let mut group = Group::start_as(ROWEN.into(), 120_000, folder.path(), 1);
+    group.start_agents(1);
+    let secret = sell_chat(&group, &json!({"instances": {"min": 8, "max": 8}}));
+    let ready = wait_ready(&group, "chat", 8);
+    let url = group.start_gateway("g1", &[]);
+    let client = connect(&Curl::new(url.clone()), &secret);
+    // The survivor is busy, so the gateway prefers every other instance.
+    let (runtime, endless) = (Runtime::new().unwrap(), Chat::new("chat", PROMPT, 20_000));
+    let _load = runtime.block_on(async { Load::start(&[url], &secret, &endless, 1) });
+    let survivor = wait("a busy engine", 10, || {
+        ready.iter().find(|endpoint| metric(&engine(endpoint), "vllm:num_requests_running") > 0.0)
+    });
+    group.end(1, Signal::SIGKILL);
+    for endpoint in ready.iter().filter(|endpoint| *endpoint != survivor) {
+        kill_engine(&group, endpoint);
+    }
+    assert_eq!(ask(&client, "chat").status, 200);
+    assert!(metric(&client, "rowen_gateway_retries_total") > 4.0);
 }
 
 #[test]

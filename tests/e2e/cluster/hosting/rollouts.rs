@@ -1,16 +1,12 @@
 //! Tests that clients are served throughout `filler restart` and the automatic rollback of a bad revision.
 
-use std::fs;
-
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
 use rowen_lab::load::{Chat, Load};
 use serde_json::json;
 use tokio::runtime::Runtime;
 
 use super::fixture::{
-    PROMPT, ask_until, assert_all_served, connect, deploy, endpoints, engine_command, sell_chat,
-    wait_ready,
+    PROMPT, ask_until, assert_all_served, connect, deploy, endpoints, engine_command, kill_engine,
+    sell_chat, wait_ready,
 };
 use crate::cluster::curl::Curl;
 use crate::cluster::group::Group;
@@ -33,9 +29,7 @@ fn a_rollback_and_a_restart_fail_no_request() {
     // The new revision becomes ready, and then crashes.
     deploy(&group, "chat", &json!({"command": format!("true; {}", engine_command(&group))}));
     let trial = wait_ready(&group, "chat", 2).into_iter().find(|endpoint| *endpoint != first);
-    let pid_file = group.folder.join(format!("chat-{}.pid", trial.unwrap()["instance"]));
-    let pid = fs::read_to_string(pid_file).unwrap().trim().parse().unwrap();
-    kill(Pid::from_raw(pid), Signal::SIGKILL).unwrap();
+    kill_engine(&group, &trial.unwrap());
     wait("the automatic rollback", 10, || {
         (group.json(&["filler", "show", "chat"])["rolled_back"] == true).then_some(())
     });

@@ -1,15 +1,12 @@
 //! Tests that streamed answers continue on another instance, and that clients pay only for the tokens they receive.
 
-use std::fs;
-
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::sys::signal::Signal;
 use rowen_lab::load::{Chat, Load};
 use serde_json::json;
 use tokio::runtime::Runtime;
 
 use super::fixture::{
-    PROMPT, assert_all_served, billed, connect, engine, metric, sell_chat, wait_ready,
+    PROMPT, assert_all_served, billed, connect, engine, kill_engine, metric, sell_chat, wait_ready,
 };
 use crate::cluster::curl::Curl;
 use crate::cluster::group::Group;
@@ -48,10 +45,8 @@ fn streams_survive_a_preemption_an_engine_crash_and_a_leader_change() {
         });
         let tally = runtime.spawn(load.stop());
         if is_crash {
-            let pid_file = group.folder.join(format!("chat-{}.pid", victim["instance"]));
-            let pid = fs::read_to_string(pid_file).unwrap().trim().parse().unwrap();
             group.end(leader, Signal::SIGKILL);
-            kill(Pid::from_raw(pid), Signal::SIGKILL).unwrap();
+            kill_engine(&group, victim);
         } else {
             let node = victim["node"].as_str().unwrap();
             let job = group.submit(&["--nodes", node, "--gpus", "8", "--", "true"]);

@@ -47,7 +47,7 @@ pub(super) async fn play(demo: &mut Demo<'_>, gangs: &Gangs) -> Result<()> {
 /// given the GPUs to others.
 async fn stays_away(demo: &mut Demo<'_>, pids: &BTreeSet<u32>) -> Duration {
     let past_lease = Duration::from_millis(demo.cluster.timing().node_lease_ms + 2000);
-    let short = !demo.has_long_outage();
+    let short = demo.seed % 2 == 1;
     let away = if short { SHORT } else { past_lease };
     tokio::time::sleep(away).await;
     let alive = || pids.iter().filter(|pid| is_alive(**pid)).count();

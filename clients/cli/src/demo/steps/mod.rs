@@ -18,12 +18,12 @@ use super::stage::Demo;
 pub(super) async fn all(demo: &mut Demo<'_>) -> Result<()> {
     hello::play(demo).await?;
     fill::play(demo).await?;
-    let traffic = tokens::start(demo).await?;
+    let mut traffic = tokens::start(demo).await?;
     pretrain::play(demo).await?;
     fill::again(demo, "fillers return to the idle GPUs").await?;
     let gangs = too_large::play(demo).await?;
     if demo.crash {
-        control_plane_dies::play(demo, &gangs).await?;
+        traffic.during_outage(Box::pin(control_plane_dies::play(demo, &gangs))).await?;
     }
     node_dies::play(demo, &gangs).await?;
     fill::again(demo, "fillers return to the idle GPUs again").await?;

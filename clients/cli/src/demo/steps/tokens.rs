@@ -25,6 +25,21 @@ pub(super) struct Traffic {
     load: Load,
     /// The output tokens that were received before the load started.
     first_tokens: u64,
+    /// The requests that failed during the control plane's outage.
+    outage_failures: u64,
+}
+
+impl Traffic {
+    /// Runs a step in which requests may fail. An outage that outlasts the heartbeat timeout stops every engine.
+    pub(super) async fn during_outage(
+        &mut self,
+        step: impl Future<Output = Result<()>>,
+    ) -> Result<()> {
+        let before = self.load.tally().failed;
+        step.await?;
+        self.outage_failures += self.load.tally().failed - before;
+        Ok(())
+    }
 }
 
 /// Starts a gateway, sets a price, creates a key and starts the clients.
@@ -58,15 +73,15 @@ pub(super) async fn start(demo: &mut Demo<'_>) -> Result<Traffic> {
     let chat = Chat::new(MODEL, PROMPT, ANSWER_TOKENS);
     let load = Load::start(&[gateway.url().to_owned()], &secret, &chat, CLIENTS);
     demo.event(format!("{CLIENTS} clients of {BUYER} stream answers until the demo ends"));
-    Ok(Traffic { gateway, load, first_tokens: first.max_tokens })
+    Ok(Traffic { gateway, load, first_tokens: first.max_tokens, outage_failures: 0 })
 }
 
 /// Stops the clients, and compares the answers that they received with their invoice.
 pub(super) async fn finish(demo: &mut Demo<'_>, traffic: Traffic) -> Result<()> {
     demo.screen.step("the clients stop, and their tokens are invoiced");
-    let Traffic { mut gateway, load, first_tokens } = traffic;
+    let Traffic { mut gateway, load, first_tokens, outage_failures } = traffic;
     let tally = load.stop().await;
-    check_answers(demo, &tally);
+    check_answers(demo, &tally, outage_failures);
     gateway.ensure_alive()?;
     // A gateway sends its last usage report before it exits.
     tokio::task::spawn_blocking(move || gateway.stop(Duration::from_secs(10))).await?;
@@ -91,27 +106,19 @@ pub(super) async fn finish(demo: &mut Demo<'_>, traffic: Traffic) -> Result<()> 
     let case = format!("clients={CLIENTS}");
     let failed = Figure::new("requests_failed", &case, tally.failed as f64, "requests");
     demo.figure(Figure::new("requests_served", &case, tally.served as f64, "requests"));
-    demo.figure(failed.at_most(allowed_failures(demo) as f64));
+    demo.figure(failed.at_most(0.0));
     demo.figure(Figure::new("output_tokens_billed", BUYER, billed as f64, "tokens"));
     demo.figure(Figure::new("tokens_invoiced", BUYER, invoice.total_micros as f64 / 1e6, "$"));
     Ok(())
 }
 
-fn check_answers(demo: &mut Demo<'_>, tally: &Tally) {
+fn check_answers(demo: &mut Demo<'_>, tally: &Tally, outage_failures: u64) {
     let cause = tally.first_failure.as_ref().map(|cause| format!(": {cause}")).unwrap_or_default();
-    let name = match allowed_failures(demo) {
-        0 => "no request fails",
-        _ => "only the requests in progress during the outage can fail",
-    };
-    let is_served = tally.served > 0 && tally.failed <= allowed_failures(demo);
+    let name = if demo.crash { "no request fails outside the outage" } else { "no request fails" };
+    let is_served = tally.served > 0 && tally.failed == outage_failures;
     demo.check(name, is_served, format!("{} served, {} failed{cause}", tally.served, tally.failed));
     let detail = format!("{} wrong answers", tally.wrong_text);
     demo.check("no text is missing or repeated", tally.wrong_text == 0, detail);
-}
-
-/// An outage that outlasts the heartbeat timeout stops every engine, so no instance is left to continue a stream.
-fn allowed_failures(demo: &Demo<'_>) -> u64 {
-    if demo.has_long_outage() { CLIENTS as u64 } else { 0 }
 }
 
 fn output_tokens(invoice: &Invoice) -> u64 {
