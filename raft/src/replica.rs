@@ -463,6 +463,10 @@ impl Replica {
         if !leadership.is_leader {
             return Err(RaftError::NotLeader { leader: leadership.leader });
         }
+        // openraft would step down all the same, and any member could win the election.
+        if to == self.id() {
+            return Ok(());
+        }
         let transfer = |raft: OpenRaft| async move { raft.trigger().transfer_leader(to.0).await };
         let asked = self.inner.core.ask(transfer).await;
         asked.map_err(|fatal| RaftError::Stopped(self.why_stopped(&fatal)))

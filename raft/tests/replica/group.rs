@@ -194,10 +194,14 @@ async fn elects_replicates_and_survives_its_leader() {
 
     let target = (group.leader().await + 1) % 3;
     let old = group.leader().await;
+    // A transfer to the leader itself must not interrupt writes.
+    let replica = &group.node(old).replica;
+    replica.transfer_leadership(replica.id()).await.unwrap();
+    replica.propose(b"still leading".to_vec()).await.unwrap();
     let to = ReplicaId(target as u64 + 1);
     group.node(old).replica.transfer_leadership(to).await.unwrap();
     eventually("leadership transferred", || group.node(target).is_ready_leader()).await;
-    group.propose("third", 10, 0).await;
+    group.propose("third", 9, 0).await;
     group.all_hold(110).await;
     assert!(group.running().all(|node| node.replica.failed().borrow().is_none()));
     group.stop_all().await;
