@@ -94,9 +94,9 @@ impl Call {
         }
     }
 
-    /// Whether an instance that has not failed this request could take it now.
-    pub(crate) fn has_alternative(&self) -> bool {
-        self.choose(None).is_ok()
+    /// An instance that has not failed this request and could take it now.
+    pub(crate) fn alternative(&self) -> Option<Arc<Instance>> {
+        self.choose(None).ok()
     }
 
     /// The client's request, with the fields for this instance.

@@ -62,7 +62,7 @@ pub(crate) async fn forward(mut call: Call) -> Result<Answer, Failure> {
             }
             Ok(Attempt::Refused(answer)) => {
                 call.give_up_on(&instance, &io::Error::other("it returned a server error"));
-                if call.attempts == MAX_ATTEMPTS || !call.has_alternative() {
+                if call.attempts == MAX_ATTEMPTS || call.alternative().is_none() {
                     call.bill.close();
                     return Ok(answer);
                 }

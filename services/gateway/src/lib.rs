@@ -29,6 +29,7 @@ mod limits;
 mod metrics;
 mod pages;
 mod proxy;
+mod recount;
 mod relay;
 mod reports;
 mod request;

@@ -223,10 +223,20 @@ fn reject(failure: &Failure, is_anthropic: bool, headers: &mut HeaderMap) -> Ans
     Answer::Whole { status, content_type: None, body: failure.body(is_anthropic).into() }
 }
 
+/// Ends a relay when its response is dropped, whether or not the client has read all of it.
+struct Ending(Option<Box<Relay>>);
+
+impl Drop for Ending {
+    fn drop(&mut self) {
+        self.0.take().into_iter().for_each(|relay| relay.end());
+    }
+}
+
 fn stream(relay: Box<Relay>, activity: Arc<Activity>) -> UnsyncBoxBody<Bytes, Infallible> {
+    let relay = Ending(Some(relay));
     let frames = futures::stream::unfold((relay, activity), |(mut relay, activity)| async move {
         let work = activity.work();
-        let bytes = relay.next().await?;
+        let bytes = relay.0.as_mut()?.next().await?;
         drop(work);
         Some((Ok(Frame::data(bytes)), (relay, activity)))
     });

@@ -6,14 +6,19 @@
 use std::{io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use tokio::time::{Instant, timeout};
+use tokio::{
+    runtime::Handle,
+    time::{Instant, timeout},
+};
 
 use crate::{
     buffers::{LARGE_BYTES, Reservation, process},
     dispatch::Call,
     failure::Failure,
     instance::{Instance, Reply},
+    recount::bill_prompt,
     resume::resume,
+    route::Route,
     sse::Splitter,
     transcript::{Step, Transcript},
 };
@@ -130,6 +135,18 @@ impl Relay {
         }
         self.call.bill.deliver(self.transcript.usage);
         Some(out.into())
+    }
+
+    /// Closes the engine's connection and settles the bill.
+    pub(crate) fn end(self) {
+        let usage = self.transcript.usage;
+        let lacks_prompt = usage.prompt == 0 && usage.output > 0;
+        if lacks_prompt
+            && self.call.request.route == Route::Responses
+            && let Ok(runtime) = Handle::try_current()
+        {
+            runtime.spawn(bill_prompt(self.call, usage));
+        }
     }
 
     /// Replaces the failed source. If that is impossible, returns the last bytes of the stream.

@@ -101,6 +101,8 @@ async fn reasoning_and_other_tokenizers_prevent_a_continuation() {
     rig.engines[0].after(1, [event(thought), Act::Die]);
     assert_eq!(rig.post(CHAT, chat(json!({"stream": true}))).await.story(), "stream_interrupted");
     rig.change(|catalog| filler(catalog).instances[1].revision = 9).await;
+    // The changed instance counts as new, and has no other load until the next exchange.
+    rig.synced().await;
     rig.engines[0].after(2, [Act::Die]);
     assert_eq!(rig.post(CHAT, chat(json!({"stream": true}))).await.story(), "3 stream_interrupted");
     assert!(rig.engines[1].state().seen.is_empty());
@@ -160,12 +162,31 @@ async fn responses_and_messages_end_with_their_own_error_events() {
     assert!(reply.text.contains("event: error\n") && !reply.text.contains("message_stop"));
     assert_eq!(reply.events()[2]["error"]["type"], "api_error");
     rig.engines[0].then([event(json!({"type": "response.output_text.delta"})), Act::Die]);
+    rig.engines[1].then([Act::Json(200, json!({"input_tokens": 30}).to_string())]);
     let last = rig.post("/v1/responses", chat(json!({"stream": true}))).await.events().remove(1);
     assert_eq!(
         [&last["type"], &last["code"], &last["error"]["code"]],
         ["error", "stream_interrupted", "stream_interrupted"]
     );
-    assert_eq!(rig.billed().await, [2, 4, 0, 2]);
+    until(async || rig.reported()[1] > 4).await;
+    assert_eq!(rig.billed().await, [2, 34, 0, 2]);
+}
+
+#[tokio::test]
+async fn a_client_that_leaves_a_responses_stream_pays_for_its_prompt() {
+    let mut rig = Rig::start().await;
+    rig.engines[0].then([event(json!({"type": "response.output_text.delta"})), Act::Hang]);
+    rig.engines[0].then([Act::Json(200, json!({"input_tokens": 30}).to_string())]);
+    let input = json!([
+        {"role": "user", "content": [{"type": "input_text", "text": "a"}]},
+        {"type": "function_call_output", "call_id": "1", "output": "b"},
+    ]);
+    let request = json!({"model": "m", "stream": true, "instructions": "c", "input": input});
+    drop(rig.send("POST", "/v1/responses", &[KEY], request).await);
+    until(async || rig.reported()[1] > 0).await;
+    let count = rig.engines[0].state().seen.pop().unwrap().body;
+    assert_eq!([&count["messages"][0]["content"], &count["system"]], ["ab", "c"]);
+    assert_eq!(rig.billed().await, [1, 30, 0, 1]);
 }
 
 #[tokio::test]
