@@ -85,13 +85,20 @@ impl Connection {
 
     /// The next bytes of `body`, or `None` at its end.
     pub(crate) async fn read(&mut self, body: &mut Incoming) -> io::Result<Option<Bytes>> {
+        // The body and the driver wake each other for every frame, which would poll the whole task again. Only the
+        // driver needs the task's waker, and only when no frame is ready.
+        let mut is_woken = false;
         let poll = |context: &mut Context<'_>| {
-            let frame = Pin::new(&mut *body).poll_frame(context);
+            let quiet = &mut Context::from_waker(Waker::noop());
+            if std::mem::replace(&mut is_woken, true) {
+                self.drive(quiet);
+            }
+            let frame = Pin::new(&mut *body).poll_frame(quiet);
             if frame.is_ready() {
                 return frame;
             }
             self.drive(context);
-            Pin::new(&mut *body).poll_frame(context)
+            Pin::new(&mut *body).poll_frame(quiet)
         };
         let frame = poll_fn(poll).await.transpose().map_err(io::Error::other)?;
         Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))

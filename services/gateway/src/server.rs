@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use futures::{StreamExt as _, stream::FuturesUnordered};
 use hyper::service::service_fn;
 use hyper_util::{
     rt::{TokioExecutor, TokioIo},
@@ -115,12 +116,23 @@ impl Client<'_> {
         builder.http2().max_send_buf_size(BUFFER_BYTES).max_header_list_size(BUFFER_BYTES as u32);
         let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
         let mut abandoned = pin!(abandoned(&activity, self.shared.config.client_timeout));
+        let is_stopping = async {
+            tokio::select! {
+                () = &mut abandoned => false,
+                _ = self.stopping.changed() => true,
+            }
+        };
+        // The set gives the future its own waker, so that it is not polled for every event of a stream.
+        let mut ending = FuturesUnordered::from_iter([is_stopping]);
         tokio::select! {
             biased;
             _ = &mut connection => return,
-            () = &mut abandoned => return,
-            _ = self.stopping.changed() => connection.as_mut().graceful_shutdown(),
+            is_stopping = ending.next() => match is_stopping {
+                Some(true) => connection.as_mut().graceful_shutdown(),
+                _ => return,
+            },
         }
+        drop(ending);
         tokio::select! {
             _ = connection => {}
             () = abandoned => {}

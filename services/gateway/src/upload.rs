@@ -8,7 +8,7 @@ use hyper::body::{Body as _, Incoming};
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    buffers::{LARGE_BYTES, Reservation},
+    buffers::{LARGE_BYTES, Reservation, process},
     failure::Failure,
     shared::Shared,
 };
@@ -28,15 +28,20 @@ pub(crate) async fn read(
     };
     let declared = body.size_hint().lower().try_into().unwrap_or(usize::MAX);
     reserve(declared)?;
-    let mut all = Vec::with_capacity(declared);
+    let (mut blocks, mut last, mut total) = (Vec::new(), Vec::with_capacity(declared), 0);
     let receive = async {
         while let Some(frame) = body.frame().await {
             let broken = |_| Failure::new(400, "incomplete_body", "the request body is incomplete");
             let bytes = frame.map_err(broken)?.into_data().unwrap_or_default();
-            reserve(declared.max(all.len() + bytes.len()))?;
-            all.extend_from_slice(&bytes);
+            total += bytes.len();
+            reserve(declared.max(total))?;
+            // A body of unknown size is kept in blocks, because moving a large buffer would stall other clients.
+            if total > LARGE_BYTES && last.len() + bytes.len() > last.capacity() {
+                blocks.push(std::mem::replace(&mut last, Vec::with_capacity(LARGE_BYTES)));
+            }
+            last.extend_from_slice(&bytes);
             // A fast sender always has more data ready, and would keep this thread from its other clients.
-            if all.len() > LARGE_BYTES {
+            if total > LARGE_BYTES {
                 tokio::task::yield_now().await;
             }
         }
@@ -44,7 +49,11 @@ pub(crate) async fn read(
     };
     let late = |_| Failure::new(408, "request_timeout", "the request body did not arrive in time");
     timeout(shared.config.client_timeout, receive).await.map_err(late)??;
-    Ok((all.into(), memory))
+    if !blocks.is_empty() {
+        blocks.push(last);
+        last = process(total, move || blocks.concat()).await;
+    }
+    Ok((last.into(), memory))
 }
 
 /// Slowly discards the rest of a rejected body. Most clients read the response only after they have sent the whole

@@ -33,6 +33,11 @@ async fn large_bodies_are_refused_and_leave_room_for_small_ones() {
     assert_eq!(status_of(&rig, head("content-length: 100000000")).await, "413");
     let chunked = head("transfer-encoding: chunked") + "200000\r\n" + &"x".repeat(2 << 20);
     assert_eq!(status_of(&rig, chunked).await, "413");
+    let body = chat(json!({"numbers": Vec::from_iter(0..100_000)})).to_string();
+    let chunks = format!("{:x}\r\n{body}\r\n0\r\n\r\n", body.len());
+    assert_eq!(status_of(&rig, head("transfer-encoding: chunked") + &chunks).await, "200");
+    assert!(rig.engines[0].state().seen[0].body["numbers"] == json!(Vec::from_iter(0..100_000)));
+    until(async || rig.metric("buffered_bytes").await == 0).await;
     let mut slow = rig.connect().await;
     slow.write_all(head("content-length: 1000000").as_bytes()).await.unwrap();
     until(async || rig.metric("buffered_bytes").await == 1_000_000).await;
