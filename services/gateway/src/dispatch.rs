@@ -57,13 +57,15 @@ enum Lack {
     Stopped(u64),
     /// The model runs only in sites that the key excludes.
     Elsewhere,
+    /// The model's instances would share a prompt cache between tenants on this route.
+    Unsalted,
     Withdrawn,
 }
 
 impl Call {
     /// Chooses an instance that has not failed this request. With `like`, it must have the same tokenizer.
     pub(crate) async fn find(&self, like: Option<&Instance>) -> Result<Arc<Instance>, Failure> {
-        let (shared, mut held, mut starting_at) = (&*self.shared, None, None);
+        let (shared, mut held, mut starting_at) = (&*self.shared, None, Duration::ZERO);
         loop {
             let changed = shared.instances_changed.notified();
             let lack = match self.choose(like) {
@@ -73,7 +75,7 @@ impl Call {
             let Held { since, .. } = held.get_or_insert_with(|| Held::new(shared));
             let left = shared.config.hold.saturating_sub(since.elapsed());
             if matches!(lack, Lack::Starting(_)) {
-                starting_at = Some(since.elapsed());
+                starting_at = since.elapsed();
             }
             let is_worth_waiting = match lack {
                 // An answer that has begun cannot be rejected, so it waits for as long as it may.
@@ -81,11 +83,8 @@ impl Call {
                 // The estimate is compared with the whole time, because it does not fall until an instance starts.
                 Lack::Starting(wait_ms) => Duration::from_millis(wait_ms) <= shared.config.hold,
                 // A model that is waking looks stopped from the decision to scale it until its instance is placed.
-                Lack::Stopped(_) => match starting_at {
-                    Some(at) => since.elapsed() < at + CATALOG_DELAY,
-                    None => !self.failed.is_empty() && since.elapsed() < CATALOG_DELAY,
-                },
-                Lack::Saturated | Lack::Elsewhere | Lack::Withdrawn => false,
+                Lack::Stopped(_) => since.elapsed() < starting_at + CATALOG_DELAY,
+                Lack::Saturated | Lack::Elsewhere | Lack::Unsalted | Lack::Withdrawn => false,
             };
             if !is_worth_waiting || left.is_zero() {
                 return Err(self.refusal(lack));
@@ -149,10 +148,15 @@ impl Call {
         let (now_ms, uptime_ms) = (self.shared.unix_ms(), self.shared.uptime_ms());
         let (mut candidates, mut avoided) = (Vec::new(), Vec::new());
         let (mut is_probing, mut is_elsewhere, mut is_here) = (false, false, false);
+        let mut is_unsalted = false;
         for row in fillers().flat_map(|filler| &filler.instances) {
             let Some(instance) = catalog.instances.get(&row.id) else { continue };
             if !key.sites.is_empty() && !key.sites.contains(&row.site) {
                 is_elsewhere = true;
+                continue;
+            }
+            if !instance.separates_tenants_on(self.request.route) {
+                is_unsalted = true;
                 continue;
             }
             is_here = true;
@@ -200,6 +204,7 @@ impl Call {
             }
             _ if is_probing => Err(Lack::Starting(0)),
             Choice::Saturated => Err(Lack::Saturated),
+            Choice::Unavailable if is_unsalted && !is_here => Err(Lack::Unsalted),
             Choice::Unavailable if is_elsewhere && !is_here => Err(Lack::Elsewhere),
             Choice::Unavailable => Err(starts.min().map_or_else(
                 || Lack::Stopped(fillers().map(|filler| filler.warm_up_ms).min().unwrap_or(0)),
@@ -212,6 +217,13 @@ impl Call {
         let model = &self.request.model;
         let (code, why, wait_ms) = match lack {
             Lack::Withdrawn => return Failure::unknown_model(model),
+            Lack::Unsalted => {
+                let message = format!(
+                    "the model {model} does not support /v1/messages, because its engine would share \
+                     a prompt cache between tenants; use /v1/chat/completions"
+                );
+                return Failure::invalid("model", message);
+            }
             Lack::Elsewhere => (
                 "model_unavailable",
                 "is not running in a site that this API key allows",

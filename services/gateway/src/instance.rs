@@ -3,7 +3,7 @@
 use std::{
     collections::HashMap,
     io,
-    pin::pin,
+    pin::{Pin, pin},
     sync::{
         Arc, Mutex, OnceLock,
         atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed},
@@ -16,7 +16,7 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
 use hyper::body::Incoming;
 use rowen_api::v1::CatalogInstance;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, Sleep, sleep, timeout};
 
 use crate::{
     buffers::Reservation,
@@ -89,6 +89,11 @@ impl Instance {
             && self.revision == other.revision
     }
 
+    /// Whether tenants have separate prompt caches on a route. SGLang's Messages API has no field for a salt.
+    pub(crate) fn separates_tenants_on(&self, route: Route) -> bool {
+        self.has_one_tenant || (self.engine, route) != (Engine::Sglang, Route::Messages)
+    }
+
     /// The name under which the engine serves the model `public`.
     pub(crate) fn model_name<'a>(&'a self, public: &'a str) -> &'a str {
         let names = self.model_names.get().filter(|names| names.iter().all(|name| name != public));
@@ -120,7 +125,8 @@ impl Instance {
             let response = connection.send(request()).await?;
             Ok((connection, response))
         };
-        let (connection, response) = self.unless_silent(stall, exchange).await?;
+        let mut silence = Silence::new(stall);
+        let (connection, response) = silence.limit(self, exchange).await?;
         let (head, body) = response.into_parts();
         let content_type = head.headers.get(header::CONTENT_TYPE).cloned();
         Ok(Reply {
@@ -129,7 +135,7 @@ impl Instance {
             body,
             connection: Some(connection),
             load,
-            stall,
+            silence,
         })
     }
 
@@ -193,17 +199,40 @@ impl Instance {
         *request.headers_mut() = headers;
         request
     }
+}
 
-    async fn unless_silent<T>(
-        &self,
-        stall: Duration,
+/// Detects an engine that has stopped sending.
+struct Silence {
+    stall: Duration,
+    /// Moved only when it fires, because setting a timer for every event is slow.
+    timer: Pin<Box<Sleep>>,
+}
+
+impl Silence {
+    fn new(stall: Duration) -> Silence {
+        Silence { stall, timer: Box::pin(sleep(stall.min(SILENCE_WHEN_GONE))) }
+    }
+
+    /// Fails if `work` takes longer than the stall timeout, or soon after the instance has left the catalog.
+    async fn limit<T>(
+        &mut self,
+        instance: &Instance,
         work: impl Future<Output = io::Result<T>>,
     ) -> io::Result<T> {
-        let (mut work, mut left) = (pin!(work), stall);
+        let (mut work, mut left) = (pin!(work), self.stall);
         loop {
-            let was_gone = self.is_gone.load(Relaxed);
-            if let Ok(result) = timeout(left.min(SILENCE_WHEN_GONE), &mut work).await {
-                return result;
+            let was_gone = instance.is_gone.load(Relaxed);
+            let deadline = Instant::now() + left.min(SILENCE_WHEN_GONE);
+            loop {
+                tokio::select! {
+                    biased;
+                    result = &mut work => return result,
+                    () = &mut self.timer => {}
+                }
+                if self.timer.deadline() >= deadline {
+                    break;
+                }
+                self.timer.as_mut().reset(deadline);
             }
             left = left.saturating_sub(SILENCE_WHEN_GONE);
             if left.is_zero() || was_gone {
@@ -237,7 +266,7 @@ pub(crate) struct Reply {
     /// `None` after the end of the body.
     connection: Option<Connection>,
     load: Load,
-    stall: Duration,
+    silence: Silence,
 }
 
 impl Reply {
@@ -246,7 +275,7 @@ impl Reply {
         let (Load(instance), Some(connection)) = (&self.load, &mut self.connection) else {
             return Ok(None);
         };
-        let bytes = instance.unless_silent(self.stall, connection.read(&mut self.body)).await?;
+        let bytes = self.silence.limit(instance, connection.read(&mut self.body)).await?;
         if let Some(connection) = self.connection.take_if(|_| bytes.is_none()) {
             let mut idle = lock(&instance.idle);
             idle.entry(thread::current().id()).or_default().push((Instant::now(), connection));

@@ -3,7 +3,7 @@
 //! This module does no I/O. It removes the fields that the gateway requested for itself, and makes the chunks of a
 //! continuation look like those of the original answer. Deltas are never decoded and rebuilt, except for plain text.
 
-use std::sync::Arc;
+use std::{borrow::Cow, sync::Arc};
 
 use crate::{
     json::{Object, Text, quote},
@@ -61,7 +61,8 @@ impl Transcript {
 
     /// Appends the client's version of `event` to `out`.
     pub(crate) fn relay(&mut self, event: &[u8], out: &mut Vec<u8>) -> Step {
-        let text = String::from_utf8_lossy(event);
+        // The strict check is much faster than the lossy one.
+        let text = str::from_utf8(event).map_or_else(|_| String::from_utf8_lossy(event), Cow::from);
         let Some(data) = sse::data(&text) else {
             out.extend_from_slice(event);
             return Step::More;
@@ -91,7 +92,8 @@ impl Transcript {
 
     /// Prepares for the chunks of another instance.
     pub(crate) fn moved(&mut self) {
-        self.moved_after = Some(self.usage.output);
+        // If the client has received only comments, the answer starts again.
+        self.moved_after = self.identity.is_some().then_some(self.usage.output);
         self.trace.iter_mut().for_each(Trace::rewind);
     }
 

@@ -37,6 +37,15 @@ async fn clients_cannot_set_cache_slot_or_priority_fields() {
 }
 
 #[tokio::test]
+async fn sglang_serves_messages_only_for_one_tenant() {
+    let rig = Rig::with("sglang", |_| {}).await;
+    assert_eq!(rig.post("/v1/messages", chat(json!({}))).await.status, 400);
+    assert!(rig.engines.iter().all(|engine| engine.state().seen.is_empty()));
+    rig.change(|catalog| crate::rig::filler(catalog).tenant = "a".into()).await;
+    assert_eq!(rig.post("/v1/messages", chat(json!({}))).await.status, 200);
+}
+
+#[tokio::test]
 async fn anthropic_headers_pass_and_credentials_do_not() {
     let rig = Rig::start().await;
     let headers = [

@@ -72,6 +72,15 @@ async fn a_stream_can_fail_at_any_event() {
 }
 
 #[tokio::test]
+async fn a_stream_that_fails_after_a_comment_keeps_its_role() {
+    let rig = Rig::start().await;
+    rig.engines[0].then([Act::Send(": ping\n\n".into()), Act::Die]);
+    let reply = rig.post(CHAT, chat(json!({"stream": true}))).await;
+    assert_eq!(reply.story(), "3 4 5 6 7 [DONE]");
+    assert_eq!(reply.events()[0]["choices"][0]["delta"]["role"], "assistant");
+}
+
+#[tokio::test]
 async fn other_streams_end_with_an_error_and_are_billed_for_what_arrived() {
     let mut rig = Rig::start().await;
     let image = json!([{"content": [{"type": "image_url"}]}]);
