@@ -4,7 +4,7 @@ use clap::{Args, Subcommand};
 use rowen_api::v1::{
     Limit, ListModelsRequest, RateLimits, RationModelRequest, SetTokenPriceRequest, TokenPrice,
 };
-use rowen_client::Client;
+use rowen_client::{Client, now_ms};
 use rowen_spec::Moment;
 use rowen_terminal::note;
 use rowen_views::ModelChangedView;
@@ -97,7 +97,7 @@ async fn price(session: &mut Session, args: TokenPriceArgs) -> Outcome {
         cached_micros: args.cached.or(args.input).unwrap_or(0),
         output_micros: args.output.unwrap_or(0),
         flex_discount_basis_points: args.flex_discount.unwrap_or(5_000),
-        from_unix_ms: args.from.map_or(0, |from| from.unix_ms),
+        from_unix_ms: args.from.map(|from| from.unix_ms).filter(|ms| *ms > now_ms()).unwrap_or(0),
         is_withdrawn: args.withdraw,
         state: String::new(),
     };

@@ -65,6 +65,16 @@ pub(crate) fn for_user(view: &Cluster, tenant: Option<&str>) -> Vec<v1::HostedMo
     models.into_iter().filter_map(model).collect()
 }
 
+/// The models whose fillers all serve only other tenants.
+pub(crate) fn hidden_from<'v>(view: &'v Cluster, tenant: &str) -> BTreeSet<&'v str> {
+    let served = || view.fillers().values().filter_map(Filler::serve);
+    let mut hidden: BTreeSet<&str> = served().map(|serve| serve.model.as_str()).collect();
+    for serve in served().filter(|serve| serve.tenant.as_ref().is_none_or(|own| own == tenant)) {
+        hidden.remove(serve.model.as_str());
+    }
+    hidden
+}
+
 /// During a rolling update, the instances of one filler can serve different models or tenants. The filler then has one
 /// row for each, so that a request never reaches an instance that was started for another model or tenant.
 fn fillers_by_model(view: &Cluster, now_ms: u64) -> BTreeMap<String, Vec<v1::CatalogFiller>> {
@@ -72,7 +82,9 @@ fn fillers_by_model(view: &Cluster, now_ms: u64) -> BTreeMap<String, Vec<v1::Cat
     for filler in view.fillers().values() {
         let mut rows = BTreeMap::new();
         if let Some(serve) = filler.serve() {
+            // A filler that lacks GPUs for the instances that it already wants cannot start more.
             let can_scale_up = filler.state == FillerState::Active
+                && view.instances_of(filler).count() >= filler.max_instances() as usize
                 && serve.autoscale.is_some()
                 && filler.max_instances() < filler.settings().max_instances;
             let row = v1::CatalogFiller { can_scale_up, ..empty_row(filler, serve) };

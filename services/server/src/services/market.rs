@@ -17,6 +17,7 @@ use crate::{
         root_buyers,
     },
     convert::{self, given},
+    hosting::models,
     market::{keys, ssh_key},
     server::{Done, Server, refusal_status},
 };
@@ -161,8 +162,11 @@ impl v1::market_service_server::MarketService for MarketApi {
             };
             Some(convert::price_to_proto(price, state))
         });
+        let hidden = principal(&request)?.tenant().map(|own| models::hidden_from(&view, own));
+        let hidden = hidden.unwrap_or_default();
         let token_prices = market
             .token_price_list(now_ms)
+            .filter(|(price, _)| !hidden.contains(price.model.as_str()))
             .filter(|(_, state)| request.get_ref().all || *state != "past")
             .map(|(price, state)| convert::token_price_to_proto(price, state))
             .collect();

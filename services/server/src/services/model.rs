@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rowen_api::v1;
-use rowen_state::{ApiKey, Cluster, Hosting, KeyId, KeyState, Reply};
+use rowen_state::{ApiKey, Cluster, Hosting, KeyId, KeyState, Reply, TokenPrice};
 use tonic::{Request, Response, Status};
 
 use super::{
@@ -92,6 +92,20 @@ fn select<'v>(
     }
 }
 
+/// A warning if a scheduled price ends a withdrawal.
+fn sold_again(view: &Cluster, withdrawal: &TokenPrice) -> Option<String> {
+    let later = view.market().token_price_list(view.now_ms()).filter(|(price, state)| {
+        (&price.model, *state, price.is_withdrawn) == (&withdrawal.model, "coming", false)
+            && price.from_ms > withdrawal.from_ms
+    });
+    let from_ms = later.map(|(price, _)| price.from_ms).min()?;
+    let from = jiff::Timestamp::from_millisecond(from_ms.try_into().ok()?).ok()?;
+    Some(format!(
+        "a scheduled price puts the model on sale again at {from}; to cancel it, withdraw the model \
+         with `--from {from}`"
+    ))
+}
+
 fn no_key(key: &str) -> Status {
     let mut status =
         Status::not_found(format!("there is no key {key:.80}; run `rowen key list` to list keys"));
@@ -117,7 +131,10 @@ impl v1::model_service_server::ModelService for ModelApi {
     ) -> Answer<v1::Traded> {
         let (principal, request) = (principal(&request)?, request.into_inner());
         let price = convert::token_price_from_proto(sent("price", request.price)?);
-        self.trade(&principal, request.request, Hosting::SetPrice(price)).await
+        let withdrawal = price.is_withdrawn.then(|| price.clone());
+        let mut traded = self.trade(&principal, request.request, Hosting::SetPrice(price)).await?;
+        traded.get_mut().warnings.extend(withdrawal.and_then(|it| sold_again(&self.0.view(), &it)));
+        Ok(traded)
     }
 
     async fn ration_model(&self, request: Request<v1::RationModelRequest>) -> Answer<v1::Traded> {

@@ -12,7 +12,7 @@ use tokio::runtime::Runtime;
 use tonic::Code;
 use tonic::transport::Endpoint;
 
-use super::fixture::{ask, ask_until, connect, sell_chat};
+use super::fixture::{ask, ask_until, connect, deploy, sell_chat, set_price};
 use crate::cluster::curl::Curl;
 use crate::cluster::group::Group;
 use crate::rig::{ROWEN, shared, text};
@@ -60,6 +60,18 @@ fn with_tls_each_role_has_only_its_own_permissions() {
         let output = bolt(args);
         assert!(!matches!(output.status.code(), Some(0 | 2)), "{args:?}: {output:?}");
     }
+    deploy(&group, "own", &json!({"serve": {"model": "own", "engine": "vllm", "tenant": "acme"}}));
+    set_price(&group, "own");
+    let prices = as_bolt(&["price", "list"]).to_string();
+    assert!(prices.contains(r#""chat""#) && !prices.contains(r#""own""#), "{prices}");
+    group.ok(&["model", "price", "own", "--input", "1", "--output", "1", "--from", "+7d"]);
+    let withdraw = |flags: &[&str]| {
+        text(&group.rowen(&[&["model", "price", "own", "--withdraw"], flags].concat()).stderr)
+    };
+    let warning = withdraw(&[]);
+    let from = warning.split("`--from ").nth(1).unwrap().split('`').next().unwrap();
+    assert_eq!([withdraw(&["--from", from]), withdraw(&[])], ["", ""]);
+
     let own = connect(&gateway, created["secret"].as_str().unwrap());
     assert_eq!(ask(&own, "chat").status, 200);
     as_bolt(&["key", "revoke", "app"]);

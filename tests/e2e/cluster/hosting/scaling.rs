@@ -20,7 +20,7 @@ fn requests_wake_a_model_and_the_more_valuable_model_wins() {
     // Each model needs the whole node.
     for (model, value) in [("cheap", 1), ("premium", 5)] {
         let changes = json!({
-            "resources": {"gpus": 8}, "instances": {"min": 0, "max": 1}, "value_per_gpu_hour": value,
+            "resources": {"gpus": 8}, "instances": {"min": 0, "max": 2}, "value_per_gpu_hour": value,
             "serve": {"model": model, "engine": "vllm", "autoscale": {"idle": "1s"}},
         });
         deploy(&group, model, &changes);
@@ -52,6 +52,7 @@ fn requests_wake_a_model_and_the_more_valuable_model_wins() {
     wait("more premium answers", 10, || (premium.tally().served > 15).then_some(()));
     assert_eq!(cheap.tally().served, stalled);
     assert_eq!(group.json(&["filler", "show", "cheap"])["wanted_instances"], 1);
+    assert_eq!(group.json(&["model", "list"])["models"][0]["state"], "unavailable");
 
     assert_all_served(&runtime.block_on(premium.stop()));
     wait_ready(&group, "cheap", 1);

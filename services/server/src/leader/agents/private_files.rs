@@ -34,9 +34,10 @@ impl PrivateFiles {
 pub(super) fn may_be_present(files: Option<PrivateFiles>, view: &Cluster, node: &Node) -> bool {
     files.and_then(|files| files.are_present).unwrap_or_else(|| {
         // An earlier attempt to provision the node may have removed its agent, which then never reports again.
-        let is_removed = node.liveness != Liveness::Up
-            && view.lease_on(node).is_some_and(|lease| lease.removes_agent);
-        !is_removed && view.fillers().values().any(has_private_files)
+        let is_removed = view.lease_on(node).is_some_and(|lease| lease.removes_agent);
+        // Cached files outlive their filler, so a node that is up must report first.
+        node.liveness == Liveness::Up
+            || (!is_removed && view.fillers().values().any(has_private_files))
     })
 }
 
