@@ -41,8 +41,9 @@ async fn sglang_serves_messages_only_for_one_tenant() {
     let rig = Rig::with("sglang", |_| {}).await;
     assert_eq!(rig.post("/v1/messages", chat(json!({}))).await.status, 400);
     assert!(rig.engines.iter().all(|engine| engine.state().seen.is_empty()));
-    rig.change(|catalog| crate::rig::filler(catalog).tenant = "a".into()).await;
-    assert_eq!(rig.post("/v1/messages", chat(json!({}))).await.status, 200);
+    rig.change(|catalog| crate::rig::filler(catalog).tenant = "b".into()).await;
+    let reply = rig.send("POST", "/v1/messages", &[("x-api-key", "sk-b")], chat(json!({}))).await;
+    assert_eq!(reply.status(), 200);
 }
 
 #[tokio::test]
