@@ -21,6 +21,9 @@ use crate::{launch::cache::cause, shim, spec::ProbeSpec, user::TaskUser};
 
 /// A try that hangs is given up after this, unless the probe says otherwise.
 const TRY: Duration = Duration::from_secs(5);
+/// With the default settings, the time limit of the probes that follow a timeout of a ready instance. One slow response
+/// then does not remove an instance from the endpoints, but a hang does so within ten seconds.
+const RETRY: Duration = Duration::from_secs(1);
 /// So many failed tries in a row are told, unless the probe says otherwise.
 const FAILURES: u32 = 3;
 /// What a failing probe gets is told at most this often, because each time is an entry of the log.
@@ -62,16 +65,19 @@ pub(crate) struct Target {
 
 /// Asks an instance for ever. `tell` hears when it passes, and when it has failed often enough, with what the probe got.
 pub(crate) async fn watch<F: Future<Output = ()>>(
-    target: Target,
+    mut target: Target,
     tell: impl Fn(Result<(), String>) -> F,
 ) {
     let period = Duration::from_millis(target.probe.period_ms.max(10));
     let most = if target.probe.failures == 0 { FAILURES } else { target.probe.failures };
     let (mut failures, mut told, mut told_at) = (0_u32, None, Instant::now());
+    let has_defaults = target.probe.failures == 0 && target.probe.timeout_ms == 0;
     loop {
+        let begun = Instant::now();
         let got = ask(&target).await;
         // A timeout is one failure, because a busy engine can be slow to answer once.
         failures = if got.is_ok() { 0 } else { failures.saturating_add(1) };
+        let has_hung = got.is_err() && begun.elapsed() >= RETRY;
         let is_news = match (&told, &got) {
             (Some(Err(before)), Err(now)) => before != now && told_at.elapsed() >= RETELL,
             (_, Err(_)) => failures >= most,
@@ -81,6 +87,10 @@ pub(crate) async fn watch<F: Future<Output = ()>>(
         if is_news {
             tell(got.clone()).await;
             (told, told_at) = (Some(got), Instant::now());
+        }
+        if has_defaults {
+            let is_suspect = has_hung && told == Some(Ok(()));
+            target.probe.timeout_ms = if is_suspect { RETRY.as_millis() as u64 } else { 0 };
         }
         sleep(pause).await;
     }
@@ -314,6 +324,22 @@ mod tests {
         assert_eq!(told.recv().await, Some(Ok(())));
         let failure = told.recv().await.unwrap().unwrap_err();
         assert!(failure.ends_with("503 Service Unavailable"), "{failure}");
+    }
+
+    #[tokio::test]
+    async fn a_hang_is_confirmed_with_short_probes() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (sender, mut told) = tokio::sync::mpsc::unbounded_channel();
+        tokio::spawn(watch(http(&listener, "/health"), move |got| {
+            sender.send(got).unwrap();
+            std::future::ready(())
+        }));
+        let (mut stream, _) = listener.accept().await.unwrap();
+        request(&mut stream).await;
+        stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
+        assert_eq!(told.recv().await, Some(Ok(())));
+        let failure = told.recv().await.unwrap().unwrap_err();
+        assert!(failure.ends_with("no response within 1s"), "{failure}");
     }
 
     #[test]
