@@ -138,6 +138,15 @@ class OpenAI(GatewayTest):
         self.assertEqual((text, events[-1].type), (whole.output_text, "response.completed"))
         self.assert_billed(2 * whole.usage.input_tokens, 2 * whole.usage.output_tokens)
 
+    def test_abandoned_response_is_billed_for_its_prompt(self) -> None:
+        request: Any = {"input": "Count from 1 to 100.", "instructions": "Use digits.", **GREEDY}
+        whole = self.openai.responses.create(max_output_tokens=1, **request)
+        with self.openai.responses.create(max_output_tokens=200, stream=True, **request) as events:
+            next(event for event in events if event.type == "response.output_text.delta")
+        time.sleep(PROPAGATION)
+        used = rowen("key", "show", self.key)["used"]
+        self.assertEqual(used["input_tokens"], 2 * whole.usage.input_tokens)
+
     def test_responses_with_tools(self) -> None:
         *_, last = self.openai.responses.create(stream=True, **RESPONSES_TOOLS, **GREEDY)
         [call] = [item for item in last.response.output if item.type == "function_call"]
