@@ -77,7 +77,9 @@ fn scripts(dev: &Dev) {
     dev.wait_state(&id, "running");
     assert_eq!(String::from_utf8(dev.rowen(&["job", "script", &id]).stdout).unwrap(), script);
     let shown = text(&dev.rowen(&["job", "show", &id]).stdout);
-    assert!(shown.contains("Arguments  0.1") && shown.contains("4 lines"), "{shown}");
+    // The column widens when the agent first reports usage, which adds rows with longer labels.
+    let has_arguments = shown.lines().any(|line| line.split_whitespace().eq(["Arguments", "0.1"]));
+    assert!(has_arguments && shown.contains("4 lines"), "{shown}");
     assert!(dev.rowen(&["cancel", &id]).status.success());
     dev.wait_state(&id, "cancelled");
     let gone = dev.rowen(&["job", "script", &id]);
