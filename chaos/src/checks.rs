@@ -18,6 +18,7 @@ pub(crate) mod serving;
 pub(crate) mod tenants;
 pub(crate) mod tokens;
 pub(crate) mod users;
+mod witnesses;
 
 use std::collections::{BTreeMap, BTreeSet};
 

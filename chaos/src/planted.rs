@@ -25,8 +25,29 @@ fn breaks(bug: Bug) -> &'static [Invariant] {
         Bug::ShareBesideStranger => &[I::LastOwnerGone],
         Bug::ShareBeyondWhole => &[I::OneAllocation, I::OneOwner],
         Bug::DropEpochCheck => &[I::EpochsRise],
-        Bug::NoMargin | Bug::RestoreIsSure => &[I::NotTooEarly],
-        Bug::AnyEpochReports | Bug::RenewWithoutQuorum => &[I::NotTooEarly, I::OneOwner],
+        Bug::NoMargin | Bug::RestoreIsSure => &[I::NotTooEarly, I::Witnessed],
+        Bug::HalfVouches
+        | Bug::LateVouchExtends
+        | Bug::CountsFromAnswer
+        | Bug::VouchLaunches
+        | Bug::RejectionIgnored
+        | Bug::StartIsQuiet
+        | Bug::WitnessesNotSaved
+        | Bug::ReportProvesFuture
+        | Bug::VouchAgeIgnored
+        | Bug::OneWitnessProves
+        | Bug::OldWitnessesIgnored
+        | Bug::NewWitnessesIgnored
+        | Bug::GraceFromHeartbeat
+        | Bug::RestoreIgnoresNodes => &[I::Witnessed, I::NotTooEarly],
+        Bug::NeverAsks
+        | Bug::AlwaysVouches
+        | Bug::VouchingEndsAtOnce
+        | Bug::UnreachableStopsGang
+        | Bug::DeadlineIgnored => &[I::OutlastsOutage],
+        Bug::AnyEpochReports | Bug::RenewWithoutQuorum => {
+            &[I::NotTooEarly, I::OneOwner, I::Witnessed]
+        }
         Bug::PartialGang | Bug::GangLeftRunning => &[I::AllOrNone],
         Bug::CancelForgotten | Bug::LostIsFailed | Bug::RevokeForgotten => &[I::NothingLost],
         Bug::DrainForgotten | Bug::RefusedButDone | Bug::StaleRead => &[I::Linearizable],

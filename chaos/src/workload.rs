@@ -8,6 +8,7 @@ pub(crate) mod job_control;
 pub(crate) mod logs;
 pub(crate) mod market;
 pub(crate) mod operators;
+pub(crate) mod outages;
 pub(crate) mod queues;
 pub(crate) mod scenarios;
 pub(crate) mod watches;

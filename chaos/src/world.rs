@@ -14,6 +14,7 @@ pub(crate) mod inbox;
 pub(crate) mod machine;
 pub(crate) mod message;
 pub(crate) mod net;
+pub(crate) mod peers;
 pub(crate) mod restore;
 pub(crate) mod rng;
 pub(crate) mod setup;
@@ -49,7 +50,7 @@ use crate::{
         group::Group,
         inbox::{Arrived, Inbox},
         machine::Machine,
-        message::{Event, MachineAt, ReplicaAt},
+        message::{Asks, Event, MachineAt, ReplicaAt},
         net::Net,
         restore::Restores,
         rng::Rng,
@@ -182,6 +183,9 @@ async fn live(options: &Options) -> Outcome {
     world.context.later(faults_ms, Event::Heal);
     world.may_restore(faults_ms);
     world.until_rest(began_ms + faults_ms + REST_WITHIN_MS).await;
+    if world.context.findings.is_empty() && world.may_outlast().await {
+        world.until_rest(world.context.now_ms + REST_WITHIN_MS).await;
+    }
     if world.context.findings.is_empty() && world.may_squeeze().await {
         world.until_rest(world.context.now_ms + REST_WITHIN_MS).await;
     }
@@ -256,10 +260,12 @@ impl World {
             (node.id, node.gpus.len() as u32)
         });
         let nodes: Vec<(NodeId, u32)> = nodes.collect();
+        let older_percent = if self.context.rng.chance(15) { 40 } else { 0 };
         for (at, (node, gpus)) in nodes.into_iter().enumerate() {
             let drift_ppm = self.context.rng.between(0, 2 * half_ppm) as i64 - half_ppm as i64;
             let mut machine = Machine::new(at, node, gpus, drift_ppm);
             machine.booted(&self.context);
+            machine.is_older = self.context.rng.chance(older_percent);
             self.machines.push(machine);
             self.context.later(10, Event::StartAgent { machine: at });
         }
@@ -440,6 +446,13 @@ impl World {
                     machines[machine].hear(session, message, timing, context);
                 }
             }
+            Event::Asks(asks) => self.send_to_peer(asks.machine, asks.witness, &Event::Asked(asks)),
+            Event::Asked(asks) => self.asked_to_vouch(asks),
+            Event::Vouched(Asks { machine, life, request, position, .. }) => {
+                if lives(&machines[machine], life) {
+                    machines[machine].vouched(request, Some(position), context);
+                }
+            }
             Event::Flush { session } => self.flush(session),
             Event::Loop { machine, left } => self.next_loop(machine, left),
             Event::Hangup { machine, session } => machines[machine].hangup(session, context),
@@ -493,6 +506,8 @@ impl World {
         | Event::Turn { machine, .. }
         | Event::News { machine, .. }
         | Event::Down { machine, .. }
+        | Event::Asked(Asks { witness: machine, .. })
+        | Event::Vouched(Asks { machine, .. })
         | Event::Hangup { machine, .. }) = event
         else {
             return None;

@@ -12,8 +12,8 @@
  * Each BUG_* macro removes one rule, and must make the assertion fail.
  */
 #define T 2
-#define X 5
-#define END 8
+#define X 4
+#define END 5
 #define WITNESSES 4
 #define OLD 7  /* {0, 1, 2} */
 #define NEW 12 /* {2, 3} */

@@ -5,9 +5,21 @@ use std::sync::Arc;
 
 use rowen_planted::{Bug, planted};
 
-use crate::{Cluster, InForce, Outcome, Record, Replica, ReplicaId, Timing, codec::READS_VERSION};
+use crate::{
+    Cluster, InForce, Job, JobId, NodeId, Outcome, Record, Replica, ReplicaId, Timing, Witnessing,
+    codec::READS_VERSION,
+};
 
 impl Cluster {
+    /// Whether an attempt of the job may run that this state does not know. That is so after a restore from a backup:
+    /// the attempt may have started after the backup was made, and its nodes may still have a lease. No new attempt of
+    /// the job starts before all those leases have run out, because two attempts at once would corrupt its checkpoints.
+    pub fn is_unsure_of(&self, job: JobId) -> bool {
+        // A task of an array may have run although the backup has no row of it.
+        let oldest = || self.jobs.get(job).map_or(job, Job::turn);
+        self.meta.unsure_jobs > 0 && (1..=self.meta.unsure_jobs).contains(&oldest().0)
+    }
+
     /// Turns the state of a backup into the one with which the restored cluster begins.
     ///
     /// It gets a new incarnation, so that every epoch from before is older than every later one. It has a single
@@ -53,6 +65,7 @@ impl Cluster {
         let earlier = Some(granted.widest(longest));
         self.meta.timing = Some(InForce { timing, since, earlier });
         self.meta.unsure_jobs = if planted(Bug::RestoreIsSure) { 0 } else { self.meta.last_job };
+        self.forget_witnesses();
         // Some of the tokens may have been removed after the backup was made.
         Arc::make_mut(&mut self.access).tokens.clear();
         let mut outcome = Outcome::default();
@@ -66,6 +79,21 @@ impl Cluster {
         );
         self.settle(&mut outcome);
         (self, id, outcome.records)
+    }
+
+    /// Any node may have received other witnesses after the backup, even a node that the backup lists as lost. No
+    /// testimony can then show that its tasks have stopped.
+    fn forget_witnesses(&mut self) {
+        let is_on = self.uses_witnesses();
+        for id in self.nodes.iter().map(|(id, _)| id).collect::<Vec<NodeId>>() {
+            let witnessing = self.witnessing_mut(id);
+            *witnessing = Witnessing {
+                is_unknown: (is_on || witnessing.may_extend())
+                    && !planted(Bug::RestoreIgnoresNodes),
+                is_awaited: witnessing.is_awaited,
+                ..Witnessing::default()
+            };
+        }
     }
 }
 

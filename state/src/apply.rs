@@ -18,6 +18,7 @@ mod health;
 mod hosting;
 mod instances;
 mod jobs;
+mod late_ends;
 mod liveness;
 mod market;
 mod nodes;
@@ -37,6 +38,7 @@ mod swap;
 mod tick;
 mod timing;
 mod version;
+mod witnesses;
 
 pub use probes::CACHED_FILES;
 
@@ -44,7 +46,7 @@ pub use rerun::Rerun;
 
 use crate::{
     Cluster, Command, Entry, Feature, Hosting, JobId, Meta, Outcome, Refusal, Replan, Reply,
-    Standing, cluster::ENDED_JOBS, reasons::messages::NoMessages, requests::Seen,
+    Standing, Vouching, cluster::ENDED_JOBS, reasons::messages::NoMessages, requests::Seen,
 };
 
 /// The most by which one entry may move the clock. Otherwise a single leader whose clock is far in the future would end
@@ -145,6 +147,7 @@ impl Cluster {
             | Command::RemoveSecret(_)
             | Command::BindUser(_)
             | Command::ReleaseUser { .. }
+            | Command::Vouching(Vouching::Update(_) | Vouching::SetEnabled(_))
             | Command::Witness(_) => Replan::No,
             // A new price can change the values of fillers.
             Command::Hosting(command) if !matches!(**command, Hosting::SetPrice(_)) => Replan::No,
@@ -161,6 +164,7 @@ impl Cluster {
             }
             Command::Trade(trade) => self.trade(trade, &entry.principal, outcome),
             Command::Hosting(command) => self.host(command, &entry.principal, outcome),
+            Command::Vouching(command) => self.vouching(command, outcome),
             Command::EndsTold(number) => self.ends_told(*number),
             Command::DeployFiller(spec) => self.deploy_filler(spec, &entry.principal, outcome),
             Command::ChangeFiller { filler, edit } => {

@@ -122,6 +122,7 @@ impl Cluster {
                 launch_failures: Default::default(),
                 events_delivered: Default::default(),
                 last_key: Default::default(),
+                witnesses_are_off: Default::default(),
             },
             nodes: Table::new(1),
             jobs: Table::new(2),
@@ -174,15 +175,6 @@ impl Cluster {
     /// one.
     pub fn is_timed(&self) -> bool {
         !self.derived.timed.is_empty()
-    }
-
-    /// Whether an attempt of the job may run that this state does not know. That is so after a restore from a backup:
-    /// the attempt may have started after the backup was made, and its nodes may still have a lease. No new attempt of
-    /// the job starts before all those leases have run out, because two attempts at once would corrupt its checkpoints.
-    pub fn is_unsure_of(&self, job: JobId) -> bool {
-        // A task of an array may have run although the backup has no row of it.
-        let oldest = || self.jobs.get(job).map_or(job, Job::turn);
-        self.meta.unsure_jobs > 0 && (1..=self.meta.unsure_jobs).contains(&oldest().0)
     }
 
     /// The state's clock, unix time.
@@ -585,6 +577,17 @@ impl Cluster {
     /// Gives the GPUs of a task back to their node and books their time. A second call for the same task changes
     /// nothing.
     pub(crate) fn release_task(&mut self, id: AllocationId, rank: usize, outcome: &mut Outcome) {
+        self.release_task_at(id, rank, self.meta.now_ms, outcome);
+    }
+
+    /// Like [`Cluster::release_task`], but books the time only until `ended_ms`, or until the last change of the GPUs.
+    pub(crate) fn release_task_at(
+        &mut self,
+        id: AllocationId,
+        rank: usize,
+        ended_ms: u64,
+        outcome: &mut Outcome,
+    ) {
         let now_ms = self.meta.now_ms;
         let allocation = self.allocations.get_mut(id).expect("the allocation exists");
         let task = &mut allocation.tasks[rank];
@@ -596,7 +599,10 @@ impl Cluster {
         let allocation = self.allocations.get(id).expect("it was just changed");
         let (owner, tenant) = (allocation.owner, self.accounted_to(allocation).to_owned());
         let milli = allocation.resources.taken_milli() as u16;
-        let gpu_us = allocation.task_us(&allocation.tasks[rank], now_ms);
+        let slots = &self.nodes.get(node_id).expect("a node with an owner stays").gpus;
+        let ended_ms =
+            gpus.iter().map(|gpu| slots[gpu as usize].meter.since_ms).fold(ended_ms, u64::max);
+        let gpu_us = allocation.task_us(&allocation.tasks[rank], ended_ms);
         let billed_to = allocation.service.billed_to;
         let gang_left = matches!(owner, Owner::Gang { .. }) && self.has(Feature::FillerSettling);
         let node = self.nodes.get_mut(node_id).expect("a node with an owner stays");
@@ -614,7 +620,7 @@ impl Cluster {
                 Some(at) => drop(slot.sharers.remove(at)),
                 None => slot.owner = None,
             }
-            slot.meter.take_back(now_ms, owner.class(), milli);
+            slot.meter.take_back(ended_ms, owner.class(), milli);
             if gang_left {
                 slot.meter.gang_left_ms = now_ms;
             }

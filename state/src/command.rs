@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     AllocationId, Binding, Epoch, Feature, FillerEdit, FillerId, FillerSpec, Hosting, JobChange,
     JobId, JobSpec, KeyId, LeaseId, NodeId, PartReport, Plan, Principal, QueueSpec, Refusal,
-    Rejected, ReplicaId, ReservationSpec, Role, SecretHash, TaskPhase, Timing, Token, Trade, Usage,
+    Rejected, ReplicaId, ReservationSpec, Role, SecretHash, Since, TaskPhase, Timing, Token, Trade,
+    Usage, Vouching, Witness,
 };
 
 /// One entry of the log. Variants are only ever appended to the enums in it, because the encoding numbers them.
@@ -216,6 +217,8 @@ pub enum Command {
     },
     /// Manages or bills hosted models.
     Hosting(Box<Hosting>),
+    /// Manages the witnesses that keep tasks running during a control plane outage.
+    Vouching(Vouching),
 }
 
 /// A request that only the audit has to know about.
@@ -251,6 +254,11 @@ impl Command {
     /// The newest feature that the command needs, if any. Newer features must come first in the match.
     fn needs(&self) -> Option<Feature> {
         Some(match self {
+            Command::Vouching(_) => Feature::Witnesses,
+            Command::NodeUp(report) if report.witness.is_some() || has_late_end(&report.tasks) => {
+                Feature::Witnesses
+            }
+            Command::Report(tasks) if has_late_end(tasks) => Feature::Witnesses,
             Command::Hosting(_) => Feature::HostedModels,
             Command::DeployFiller(spec) if spec.serving.is_hosted() => Feature::HostedModels,
             Command::ChangeFiller { edit: FillerEdit::Canary(spec), .. }
@@ -315,6 +323,10 @@ impl Command {
     }
 }
 
+fn has_late_end(tasks: &[TaskReport]) -> bool {
+    tasks.iter().any(|task| task.ended_ms.is_some())
+}
+
 /// What an agent reports when it connects.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeReport {
@@ -340,6 +352,8 @@ pub struct NodeReport {
     pub said_ms: Option<u64>,
     /// Every task that the agent knows.
     pub tasks: Vec<TaskReport>,
+    /// The agent as a witness, if it supports that.
+    pub witness: Since<4, Option<Witness>>,
 }
 
 /// What an agent reports of a task.
@@ -363,6 +377,8 @@ pub struct TaskReport {
     pub usage: Option<Box<Usage>>,
     /// What else there is to say of an instance. From version 3 on.
     pub instance: Option<Box<InstanceReport>>,
+    /// When the task ended, if that was long before the report.
+    pub ended_ms: Since<4, Option<u64>>,
 }
 
 /// What an agent reports of an instance beside its phase.

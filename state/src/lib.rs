@@ -100,6 +100,7 @@ pub use nodes::allocation::{
 pub use nodes::health::{Health, Part, PartReport, Seer, WHOLE_MILLI};
 pub use nodes::launch::LaunchFailure;
 pub use nodes::node::{Duty, GpuSlot, Liveness, Node, Share};
+pub use nodes::witnesses::{Vouching, Witness, WitnessChange, WitnessSet, Witnessing};
 pub use plan::{Decision, Place, Plan};
 pub use queues::cell::{Cell, GuaranteedShape};
 pub use queues::guarantee::GivenBack;

@@ -53,6 +53,7 @@ pub struct Meta {
     /// The operator's hook has received the billing records up to this number.
     pub events_delivered: Since<4, u64>,
     pub(crate) last_key: Since<4, u64>,
+    pub(crate) witnesses_are_off: Since<4, bool>,
 }
 
 /// The ends of jobs are numbered from 1, so that a new leader knows for which it still has to run the operator's program.

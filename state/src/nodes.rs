@@ -6,3 +6,4 @@ pub(crate) mod holds;
 pub(crate) mod launch;
 pub(crate) mod node;
 pub(crate) mod pools;
+pub(crate) mod witnesses;

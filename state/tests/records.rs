@@ -175,6 +175,7 @@ fn task_report(phase: TaskPhase) -> TaskReport {
         message: "out of memory".into(),
         usage: None,
         instance: None,
+        ended_ms: Default::default(),
     }
 }
 
@@ -190,6 +191,7 @@ fn node_report() -> NodeReport {
         folder: Some("6c0f".into()),
         said_ms: Some(81_000),
         tasks: vec![task_report(TaskPhase::Running)],
+        witness: Default::default(),
     }
 }
 
@@ -362,6 +364,7 @@ fn commands() -> Vec<(&'static str, Command)> {
         },
         Command::RerunJob { job: JobId(3), part: rowen_state::Rerun::Task(2) },
         rowen_state::Hosting::RevokeKey(rowen_state::KeyId(4)).into(),
+        Command::Vouching(rowen_state::Vouching::Unreachable { node, came: 12 }),
     ];
     let name = |command: &Command| match command {
         Command::Tick => "tick",
@@ -406,6 +409,7 @@ fn commands() -> Vec<(&'static str, Command)> {
         Command::SetReplicaSettings { .. } => "set-replica-settings",
         Command::RerunJob { .. } => "rerun-job",
         Command::Hosting(_) => "hosting",
+        Command::Vouching(_) => "vouching",
         Command::ReleaseUser { .. } => "release-user",
     };
     commands.into_iter().map(|command| (name(&command), command)).collect()

@@ -3,14 +3,16 @@
 //!
 //! ```text
 //! fabric block a: n[1-2] x4              ; is a line break
-//! up n1 n2 [sick=0-1] [knows=ALLOCATION] [folder=WORD] [said=MS]
+//! up n1 n2 [sick=0-1] [knows=ALLOCATION] [folder=WORD] [said=MS] [key=N]
 //!                                         (agents connect; the tasks of a known allocation are running)
-//! reboot|silent|lost|forget|cordon|drain|undrain n1 [came=INDEX]
+//! assign n1 WITNESS…          saved n1    (the agent confirms its next witnesses)
+//! timing                                 (sets a heartbeat timeout of 10 s)
+//! reboot|unreachable|silent|lost|forget|cordon|drain|undrain n1 [came=INDEX]
 //! submit NAME workers=2 gpus=4 [notice=S limit=S restarts=N priority=N required=LEVEL]
 //! filler NAME gpus=1 max=4 [notice=S command=WORD]     (milli=250 instead of gpus: a fraction of a GPU)
 //! cancel|requeue JOB          drain-filler|remove-filler FILLER
 //! start JOB n1:0-3 n2:0-3     hold JOB n1:0-3 evict ALLOCATION…     instance FILLER n1:0
-//! report ALLOCATION[/RANK] running|ready|exit=N|lost [epoch=INDEX said=WORD]
+//! report ALLOCATION[/RANK] running|ready|exit=N|lost [epoch=INDEX said=WORD ago=SECONDS]
 //! rise VERSION
 //! restore                                (restores the cluster from a backup taken now)
 //! settle                                 (all earlier node leases have expired)
@@ -20,7 +22,7 @@
 //! key TENANT NAME [site=SITE expires=SECONDS]     revoke KEY     confirm [KEY…]     ration MODEL [rpm=N]
 //! tokens GATEWAY NUMBER TENANT/KEY/MODEL… [input=N cached=N output=N flex=1 ago=SECONDS]
 //! as PRINCIPAL                           (who sends the next commands)
-//! tick SECONDS                           (the only command that advances the clock)
+//! tick SECONDS                           wait SECONDS    (like tick, but without a log entry)
 //! ```
 //!
 //! The output shows each GPU as one of the following:
@@ -41,7 +43,7 @@ use rowen_state::{
     Fact, FillerId, FillerSpec, GpuMask, Hosting, JobEvent, JobId, JobSpec, KeyChange, KeyId,
     NodeId, NodeReport, Outcome, Part, PartReport, Place, Plan, RateLimits, Reader, Rejected,
     Reply, Resources, Seer, TaskPhase, TaskReport, Timing, TokenCounts, TokenPrice, TokenRates,
-    TokenReport, TokenUse, Trade, Why, Words, codec, tier_name,
+    TokenReport, TokenUse, Trade, Vouching, Why, Witness, WitnessChange, Words, codec, tier_name,
 };
 use rowen_topology::{FaultyLink, drawing};
 
@@ -122,6 +124,29 @@ impl World {
             "silent" => {
                 Command::NodeSilent { node: node(self), came: self.came(words[0], &options) }
             }
+            "unreachable" => {
+                let came = self.came(words[0], &options);
+                Command::Vouching(Vouching::Unreachable { node: node(self), came })
+            }
+            "assign" | "saved" => {
+                let next = &self.cluster.nodes().get(node(self)).expect("a node").witnessing.next;
+                let change = match verb {
+                    "saved" => WitnessChange::Confirm(next.as_ref().expect("an assignment").index),
+                    _ => WitnessChange::Assign(Some(
+                        words[1..].iter().map(|name| self.node(name)).collect(),
+                    )),
+                };
+                Command::Vouching(Vouching::Update(vec![(node(self), change)]))
+            }
+            "timing" => {
+                let timing = Timing {
+                    node_lease_ms: 10_000,
+                    heartbeat_ms: 1_000,
+                    kill_ms: 2_000,
+                    drift_ppm: 1_000,
+                };
+                Command::SetTiming { timing, granted: Some(timing) }
+            }
             "lost" => Command::NodeLost { node: node(self), came: self.came(words[0], &options) },
             "forget" => Command::ForgetNode(node(self)),
             "cordon" => Command::CordonNode { node: node(self), reason },
@@ -148,6 +173,10 @@ impl World {
             "tick" => {
                 self.now_ms += number(words[0]) * 1000;
                 Command::Tick
+            }
+            "wait" => {
+                self.now_ms += number(words[0]) * 1000;
+                return vec![];
             }
             "as" => {
                 self.principal = rest.into();
@@ -269,6 +298,10 @@ impl World {
             folder: options.text("folder").map(str::to_owned),
             said_ms: Some(options.number("said", 0)).filter(|ms| *ms > 0),
             tasks,
+            witness: options
+                .text("key")
+                .map(|key| Witness { node, key: [number(key) as u8; 32], addr: name.into() })
+                .into(),
         })
     }
 
@@ -307,6 +340,7 @@ impl World {
                 message: String::new(),
                 usage: None,
                 instance: None,
+                ended_ms: Default::default(),
             })
             .collect()
     }
@@ -322,6 +356,8 @@ impl World {
         let mut reports = self.tasks(what, phase);
         for report in &mut reports {
             report.epoch.index = options.number("epoch", report.epoch.index);
+            *report.ended_ms =
+                options.text("ago").map(|seconds| self.now_ms - number(seconds) * 1000);
             report.message = options.text("said").unwrap_or_default().into();
         }
         Command::Report(reports)

@@ -291,6 +291,7 @@ fn report(node: NodeId) -> NodeReport {
         folder: None,
         said_ms: None,
         tasks: Vec::new(),
+        witness: Default::default(),
     }
 }
 

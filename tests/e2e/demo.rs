@@ -15,7 +15,7 @@ fn demo_with_a_short_crash_holds() {
 #[test]
 fn demo_with_a_crash_longer_than_the_node_lease_holds() {
     let checks = crash("2");
-    assert!(checks.iter().any(|have| have == "no task outlives its node lease"));
+    assert!(checks.iter().any(|have| have == "the gang keeps running without a control plane"));
 }
 
 fn crash(seed: &str) -> Vec<String> {

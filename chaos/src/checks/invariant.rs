@@ -57,11 +57,13 @@ pub(crate) enum Invariant {
     StaysServed = 29,
     SoldRightly = 30,
     TokensBilledOnce = 31,
+    Witnessed = 32,
+    OutlastsOutage = 33,
 }
 
 impl Invariant {
     /// All invariants, in the order of their numbers.
-    pub(crate) const ALL: [Invariant; 32] = [
+    pub(crate) const ALL: [Invariant; 34] = [
         Invariant::Assertion,
         Invariant::OneAllocation,
         Invariant::OneOwner,
@@ -94,6 +96,8 @@ impl Invariant {
         Invariant::StaysServed,
         Invariant::SoldRightly,
         Invariant::TokensBilledOnce,
+        Invariant::Witnessed,
+        Invariant::OutlastsOutage,
     ];
 
     /// The number by which reports and findings name the invariant.
@@ -165,6 +169,12 @@ impl Invariant {
                 "a node has one lease at a time and is billed once, and any shortfall is an SLA violation"
             }
             Invariant::TokensBilledOnce => "each acknowledged token report is billed exactly once",
+            Invariant::Witnessed => {
+                "a lease is extended only by a timely majority, and a node is lost only on enough true testimony"
+            }
+            Invariant::OutlastsOutage => {
+                "an outage stops only jobs that reach their time limits, and does not slow the fencing of a node"
+            }
             Invariant::StaysServed => {
                 "an instance stops only when replaced or for a valid reason, and is an endpoint only while ready"
             }

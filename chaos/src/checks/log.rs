@@ -167,6 +167,9 @@ impl World {
             self.control.account.go_on(self.control.core.cluster());
             self.check_audit(&entry, &step);
             self.check_bills(&before, &entry.command);
+            if step.answer.is_ok() {
+                self.check_witnesses(&before, &entry.command);
+            }
             self.check_plan(&before, index, &entry, &step.answer);
             let Control { core, asked, .. } = &mut self.control;
             let found = asked.go_on(core.cluster(), &entry.command, &step.answer);

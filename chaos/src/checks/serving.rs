@@ -241,7 +241,8 @@ impl<'a> Served<'a> {
             (self.after.now_ms(), &one.tasks[0], filler.spec.serving.patience);
         let is_listed = filler.lists(one, now_ms);
         let is_up = |cluster: &Cluster| {
-            cluster.nodes().get(task.node).is_some_and(|node| node.liveness == Liveness::Up)
+            let node = cluster.nodes().get(task.node);
+            node.is_some_and(|node| node.liveness == Liveness::Up || node.witnessing.is_awaited)
         };
         let reports = if let Command::Report(reports) = self.done { &reports[..] } else { &[] };
         let said =

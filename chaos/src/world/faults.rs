@@ -139,6 +139,7 @@ impl World {
         let link = &mut self.machines[machine].link;
         link.up &= !up;
         link.down &= !down;
+        link.keeps_peers = for_ms.is_multiple_of(2);
         self.context.note(format_args!("m{machine}: the link is cut for {for_ms} ms"));
         self.context.later(for_ms, Event::Mend { machine });
     }
@@ -280,7 +281,8 @@ impl World {
             active.iter().map(|at| Host::Replica(self.group.seats[*at].id)).collect();
         let long = rng.chance(30);
         let in_ms = rng.between(500, if long { 60_000 } else { 6_000 });
-        match rng.between(0, 9) {
+        match rng.between(0, 10) {
+            10 => self.outage(rng),
             0..=3 => {
                 let (Some(from), Some(to)) = (rng.pick(&hosts), rng.pick(&hosts)) else { return };
                 self.count("one-way cut", None);
@@ -295,10 +297,7 @@ impl World {
                     hosts.into_iter().filter(|_| rng.chance(40)).collect();
                 let machines = (0..self.machines.len()).filter(|_| rng.chance(40));
                 island.extend(machines.map(Host::Machine));
-                self.context.note(format_args!("{island:?} are cut off for {in_ms} ms"));
-                self.group.net().split(Some(island));
-                self.splits += 1;
-                self.context.later(in_ms, Event::Unsplit { number: self.splits });
+                self.split(island, in_ms);
             }
             _ => {
                 self.count("links change", None);
@@ -316,10 +315,7 @@ impl World {
         let mut island: BTreeSet<Host> = machines.collect();
         island.insert(Host::Replica(self.group.seats[leader].id));
         let in_ms = rng.between(5_000, 60_000);
-        self.context.note(format_args!("{island:?} are cut off for {in_ms} ms"));
-        self.group.net().split(Some(island));
-        self.splits += 1;
-        self.context.later(in_ms, Event::Unsplit { number: self.splits });
+        self.split(island, in_ms);
     }
 
     fn replica_fault(&mut self, rng: &mut Rng) {

@@ -1,25 +1,31 @@
 //! A simulated machine: its clock, disk and task shims, and an agent that runs the production `rowen_agent::core`. A
 //! machine acts only on the messages it receives and has no access to the Raft log.
 
+mod outage;
 mod reports;
+mod shims;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_agent::{
-    core::{
-        Action, Core, Desired, Fence, LAUNCH_FAILED, Ordinal, Phase, StopAt, Task, TaskKey, Wanted,
-    },
+    core::{Action, Core, Desired, Fence, LAUNCH_FAILED, Phase, Saved, StopAt, TaskKey},
     stream::patience_ms,
+    wire,
 };
 use rowen_state::{GpuMask, NodeId, Owner};
 
-use self::reports::report;
+pub(crate) use self::outage::Record;
+use self::{
+    reports::report,
+    shims::{advance, found, order, wanted, writer},
+};
 use crate::{
     checks::{invariant::Invariant, log::LEASE_RAN_OUT},
     report::timeline::Lane,
     workload::{
         deploys::{Answers, TYPO},
-        logs::{Logs, Writer},
+        logs::Logs,
+        outages::ENDLESS,
     },
     world::{
         context::Context,
@@ -50,6 +56,9 @@ pub(crate) struct Machine {
     pub(crate) link: Link,
     pub(crate) powered: bool,
     pub(crate) agent: Option<Agent>,
+    /// Its agent predates witnesses.
+    pub(crate) is_older: bool,
+    pub(crate) record: Record,
     /// GPUs that the driver does not show.
     pub(crate) sick: GpuMask,
     /// The agent is frozen until this time.
@@ -72,6 +81,8 @@ pub(crate) struct Machine {
 pub(crate) struct Link {
     pub(crate) up: bool,
     pub(crate) down: bool,
+    /// A cut affects only the route to the replicas, so other machines remain reachable.
+    pub(crate) keeps_peers: bool,
     /// When the last message of each direction arrives. Later messages arrive after it, because a stream keeps its
     /// order.
     up_last_ms: u64,
@@ -83,6 +94,7 @@ pub(crate) struct Link {
 struct Disk {
     fence: Fence,
     lease_ms: u64,
+    witnesses: Saved,
     acked: BTreeSet<TaskKey>,
     /// The keys of the files that the node keeps.
     cached: BTreeSet<u128>,
@@ -147,9 +159,11 @@ impl Machine {
             at,
             node,
             gpus,
-            link: Link { up: true, down: true, up_last_ms: 0, down_last_ms: 0 },
+            link: Link { up: true, down: true, keeps_peers: false, up_last_ms: 0, down_last_ms: 0 },
             powered: true,
             agent: None,
+            is_older: false,
+            record: Record::default(),
             sick: GpuMask::default(),
             frozen_until_ms: 0,
             frozen_ms: 0,
@@ -253,7 +267,8 @@ impl Machine {
         self.powered = true;
         self.boot += 1;
         self.booted(context);
-        self.disk.lease_ms = 0;
+        (self.disk.lease_ms, self.disk.witnesses) = Default::default();
+        self.record = self.record.after_reboot();
     }
 
     /// The agent starts, and takes over the tasks that it finds.
@@ -264,6 +279,8 @@ impl Machine {
         self.lives += 1;
         let tasks = self.shims.iter().map(|(key, shim)| (*key, found(shim))).collect();
         let mut core = Core::new(self.disk.fence.clone(), tasks, self.disk.lease_ms);
+        core.resume(self.disk.witnesses.clone(), self.local_ms(context.now_ms));
+        self.record.is_rejected = false;
         self.disk.acked.iter().for_each(|key| core.acknowledged(*key));
         context.timeline.begin(Lane::Agent(self.at), "agent".into(), context.now_ms);
         self.agent = Some(Agent {
@@ -297,6 +314,8 @@ impl Machine {
             term: agent.core.term(),
             boot: self.boot,
             said_ms,
+            cluster_ms: agent.core.outage.cluster_ms(said_ms).filter(|_| !self.is_older),
+            is_older: self.is_older,
             healthy,
             tasks: tasks
                 .map(|(key, task)| {
@@ -348,7 +367,11 @@ impl Machine {
         };
         agent.heard_ms = local_ms;
         let stale = match message {
-            ToAgent::Refused { leader, retry_after_ms } => {
+            ToAgent::Refused { leader, retry_after_ms, until_mended } => {
+                if until_mended {
+                    agent.core.outage.rejected();
+                    self.record.is_rejected = true;
+                }
                 agent.go_to = Some(leader).filter(|leader| !leader.is_empty());
                 return match retry_after_ms {
                     0 => self.hangup(session, context),
@@ -367,16 +390,27 @@ impl Machine {
                 self.logs.stop(read);
                 None
             }
-            ToAgent::Welcome { term, node_lease_ms, heartbeat_ms } => {
+            ToAgent::Briefing(briefing) => {
+                agent.core.outage.brief(wire::briefing(briefing));
+                None
+            }
+            ToAgent::Welcome(welcome) => {
+                let rowen_api::v1::Welcome { term, node_lease_ms, heartbeat_ms, .. } = welcome;
                 let done = agent.core.welcome(term, node_lease_ms);
+                if done.is_ok() {
+                    wire::welcome_witnesses(&mut agent.core, &welcome);
+                    self.record.welcomed(node_lease_ms);
+                }
                 agent.welcomed = done.is_ok();
                 agent.heartbeat_ms = heartbeat_ms;
                 agent.patience_ms = patience_ms(heartbeat_ms, node_lease_ms);
                 agent.heartbeat_at_ms = 0;
                 done.err()
             }
-            ToAgent::HeartbeatAck { seq, term } => match agent.core.heartbeat_ack(seq, term) {
+            ToAgent::HeartbeatAck(ack) => match agent.core.heartbeat_ack(ack.seq, ack.term) {
                 Ok(expires_ms) => {
+                    agent.core.outage.answered(ack.leader_ms, ack.cluster_ms, local_ms);
+                    self.record.answered(ack.seq);
                     self.disk.lease_ms = expires_ms.unwrap_or(self.disk.lease_ms);
                     None
                 }
@@ -415,6 +449,7 @@ impl Machine {
     /// The agent acts on what it knows. This runs after every event that tells it something.
     pub(crate) fn turn(&mut self, timing: &Timing, context: &mut Context) {
         let local_ms = self.local_ms(context.now_ms);
+        self.outlast(context);
         let Some(agent) = &mut self.agent else { return };
         agent.probe(&self.shims, context.now_ms);
         let actions = agent.core.reconcile(local_ms);
@@ -463,7 +498,11 @@ impl Machine {
                 context.finding(Invariant::LastOwnerGone, what);
             }
         }
+        self.check_launch(context);
         let mut life = Life::draw(told.owner, key.rank, &mut context.rng);
+        if told.program == ENDLESS {
+            life.runs_ms = u64::MAX;
+        }
         if told.program == TYPO {
             (life.runs_ms, life.code) = (200, 127);
         }
@@ -636,7 +675,12 @@ impl Machine {
             agent.heartbeat_at_ms = local_ms + agent.heartbeat_ms;
             let (seq, generation) = agent.core.heartbeat(local_ms);
             let saves = agent.core.tasks().keys().next().copied().filter(|_| context.rng.chance(2));
-            self.send(session, ToLeader::Heartbeat { seq, generation }, context);
+            let (testimony, sent_ms) = (self.testify(seq, context), context.now_ms);
+            self.send(
+                session,
+                ToLeader::Heartbeat { seq, generation, testimony, sent_ms },
+                context,
+            );
             if let Some(key) = saves {
                 self.send(session, ToLeader::Checkpoint { key }, context);
             }
@@ -693,79 +737,5 @@ impl Machine {
             context.events.add(again_ms, Event::Down { machine, session, message });
         }
         context.events.add(self.link.down_last_ms, Event::Down { machine, session, message });
-    }
-}
-
-/// The writer of a gang's log. `None`: instances of fillers write no log here.
-fn writer(owner: Owner, key: TaskKey) -> Option<Writer> {
-    match owner {
-        Owner::Gang { job, attempt } => Some(Writer { job, attempt, rank: key.rank }),
-        Owner::Instance { .. } => None,
-    }
-}
-
-/// Sends SIGTERM and SIGKILL when they are due.
-fn advance(shim: &mut Shim, local_ms: u64, now_ms: u64, timing: &Timing, context: &mut Context) {
-    let Some(stop) = &shim.stop else { return };
-    let killing = local_ms >= stop.kill_at_ms;
-    if !shim.terminated && (killing || local_ms >= stop.term_at_ms) {
-        shim.terminated = true;
-        shim.lost = shim.losing;
-        if let Some((after_ms, code)) = shim.life.on_term {
-            let dies_at_ms = now_ms + after_ms;
-            if dies_at_ms < shim.dies_at_ms {
-                (shim.dies_at_ms, shim.code) = (dies_at_ms, code);
-            }
-        }
-    }
-    if killing && !shim.killed {
-        shim.killed = true;
-        let dies_at_ms = now_ms + context.rng.between(1, timing.kill_ms * 9 / 10);
-        if dies_at_ms < shim.dies_at_ms {
-            (shim.dies_at_ms, shim.code) = (dies_at_ms, 137);
-        }
-    }
-}
-
-/// Tells a shim to end its task. If it was already told to, the earlier times count.
-fn order(shim: &mut Shim, stop: StopAt, decided_ms: u64) {
-    shim.ordered_ms = shim.ordered_ms.min(decided_ms);
-    shim.stop = Some(match shim.stop.take() {
-        None => stop,
-        Some(known) => StopAt {
-            term_at_ms: known.term_at_ms.min(stop.term_at_ms),
-            kill_at_ms: known.kill_at_ms.min(stop.kill_at_ms),
-            reason: known.reason,
-        },
-    });
-}
-
-fn found(shim: &Shim) -> Task {
-    Task {
-        gpus: shim.gpus.iter().map(Ordinal).collect(),
-        share_milli: shim.share_milli,
-        notice_ms: shim.notice_ms,
-        is_firm: false,
-        is_ssh: false,
-        phase: shim.phase.clone(),
-        stopping: shim.stop.clone(),
-        port: 0,
-    }
-}
-
-fn wanted(task: &DesiredTask, local_ms: u64) -> Wanted {
-    let stop = task.stop.map(|(term_in_ms, kill_in_ms)| StopAt {
-        term_at_ms: local_ms + term_in_ms.min(kill_in_ms),
-        kill_at_ms: local_ms + kill_in_ms,
-        reason: "ordered by the leader".to_owned(),
-    });
-    let gpus = task.gpus.iter().map(Ordinal).collect();
-    Wanted {
-        gpus,
-        share_milli: task.share_milli,
-        notice_ms: task.notice_ms,
-        is_firm: false,
-        is_ssh: false,
-        stop,
     }
 }

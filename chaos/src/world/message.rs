@@ -1,7 +1,8 @@
 //! Defines the messages between agents and replicas, and the simulation's events. To add an event, add a variant to
 //! [`Event`] and a match arm to `World::carry_out`.
 
-use rowen_agent::core::TaskKey;
+use rowen_agent::core::{Request, TaskKey};
+use rowen_api::v1;
 use rowen_state::{GpuMask, Owner, Part, TaskReport};
 
 use crate::{
@@ -22,12 +23,17 @@ pub(crate) enum ToLeader {
         term: u64,
         boot: u32,
         said_ms: u64,
+        cluster_ms: Option<u64>,
+        is_older: bool,
         healthy: GpuMask,
         tasks: Vec<TaskReport>,
     },
     Heartbeat {
         seq: u64,
         generation: u64,
+        testimony: Option<v1::Testimony>,
+        /// The true time, for the checks.
+        sent_ms: u64,
     },
     Report {
         seq: u64,
@@ -52,15 +58,9 @@ pub(crate) enum ToLeader {
 /// What a replica says to an agent.
 #[derive(Clone, Debug)]
 pub(crate) enum ToAgent {
-    Welcome {
-        term: u64,
-        node_lease_ms: u64,
-        heartbeat_ms: u64,
-    },
-    HeartbeatAck {
-        seq: u64,
-        term: u64,
-    },
+    Welcome(v1::Welcome),
+    HeartbeatAck(v1::HeartbeatAck),
+    Briefing(v1::Briefing),
     ReportAck {
         seq: u64,
     },
@@ -74,6 +74,7 @@ pub(crate) enum ToAgent {
     Refused {
         leader: String,
         retry_after_ms: u64,
+        until_mended: bool,
     },
     ReadLog {
         read: u64,
@@ -101,6 +102,17 @@ pub(crate) struct DesiredTask {
     pub(crate) has_probe: bool,
     /// The keys of the files that it needs.
     pub(crate) files: Vec<u128>,
+}
+
+/// The request of an agent to one of its witnesses.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Asks {
+    pub(crate) machine: MachineAt,
+    pub(crate) life: u64,
+    pub(crate) request: Request,
+    pub(crate) witness: MachineAt,
+    /// The witness's position in the set.
+    pub(crate) position: usize,
 }
 
 /// A task was sent SIGKILL.
@@ -156,6 +168,13 @@ pub(crate) enum Event {
     Repaired {
         machine: MachineAt,
     },
+    // Between agents
+    /// A request to vouch leaves.
+    Asks(Asks),
+    /// It arrives at the witness.
+    Asked(Asks),
+    /// The vouch arrives.
+    Vouched(Asks),
     // Between agents and replicas
     /// A message of an agent arrives at the replica, or is held where the link is cut.
     Up {

@@ -189,9 +189,12 @@ impl World {
         // Whatever took all replicas took more. Some machines hear nothing of the restore for a long time, and the
         // tasks that started there since the backup go on.
         let mut out_of_reach = Vec::new();
+        // If most machines are affected, they keep vouching for each other.
+        let (percent, least_ms) = if rng.chance(30) { (85, 70_000) } else { (50, 10_000) };
         for machine in 0..self.machines.len() {
-            if rng.chance(50) {
-                self.cut_for(machine, (true, true), rng.between(10_000, 60_000));
+            if rng.chance(percent) {
+                self.cut_for(machine, (true, true), least_ms + rng.between(0, 50_000));
+                self.machines[machine].link.keeps_peers = true;
                 out_of_reach.push(self.machines[machine].node);
             }
         }

@@ -71,6 +71,7 @@ impl Timing {
         let heartbeat_ms = rng.between(700, 4_000);
         let own = |rng: &mut Rng, value| rng.chance(70).then_some(value);
         v1::TimingChange {
+            witnesses: rng.chance(30).then(|| rng.chance(60)),
             node_lease_ms: Some(heartbeat_ms * rng.between(3, 9)),
             heartbeat_ms: Some(heartbeat_ms),
             kill_ms: {

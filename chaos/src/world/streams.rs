@@ -136,6 +136,10 @@ impl World {
             return self.context.later(1, Event::Hangup { machine, session });
         }
         for message in held {
+            if let ToLeader::Heartbeat { testimony: Some(_), sent_ms, .. } = message {
+                let record = &mut self.machines[machine].record;
+                record.testified_ms = record.testified_ms.max(sent_ms);
+            }
             let (name, gpus) = (self.names[machine].clone(), self.machines[machine].gpus);
             let message = from_agent(message, machine, gpus, name);
             if stream.up.send(Ok(message)).is_err() {
@@ -160,6 +164,9 @@ impl World {
     pub(crate) fn said(&mut self, session: u64, message: ToAgent) {
         let Some(stream) = self.streams.open.get(&session) else { return };
         let (machine, replica) = (stream.machine, stream.replica);
+        if matches!(message, ToAgent::Briefing(_)) {
+            self.may_interrupt_briefing(machine);
+        }
         if !self.reaches(machine, replica) {
             let in_ms = self.context.rng.between(500, 6_000);
             return self.context.later(in_ms, Event::Hangup { machine, session });
@@ -202,7 +209,7 @@ impl World {
 
 fn from_agent(message: ToLeader, machine: MachineAt, gpus: u32, node: String) -> AgentMessage {
     let kind = match message {
-        ToLeader::Hello { term, boot, said_ms, healthy, tasks } => {
+        ToLeader::Hello { term, boot, said_ms, cluster_ms, is_older, healthy, tasks } => {
             let gpu = |ordinal| v1::Gpu {
                 ordinal,
                 healthy: healthy.contains(ordinal),
@@ -224,11 +231,19 @@ fn from_agent(message: ToLeader, machine: MachineAt, gpus: u32, node: String) ->
                 said_ms,
                 unlimited: String::new(),
                 takes_texts: true,
+                witness_key: vec![machine as u8; if is_older { 0 } else { 32 }],
+                witness_port: 1,
+                cluster_ms: cluster_ms.unwrap_or(0),
                 buyer_access: v1::BuyerAccess::Unprivileged.into(),
             })
         }
-        ToLeader::Heartbeat { seq, generation } => {
-            agent_message::Kind::Heartbeat(v1::Heartbeat { seq, generation, ..Default::default() })
+        ToLeader::Heartbeat { seq, generation, testimony, .. } => {
+            agent_message::Kind::Heartbeat(v1::Heartbeat {
+                seq,
+                generation,
+                testimony,
+                ..Default::default()
+            })
         }
         ToLeader::Report { seq, tasks } => {
             let tasks = tasks.into_iter().map(report).collect();
@@ -287,20 +302,16 @@ fn report(task: TaskReport) -> v1::TaskReport {
         message: task.message,
         port: task.port.into(),
         usage: None,
+        ended_ms: Default::default(),
     }
 }
 
 /// Translates what the replica at `addr` says to an agent.
 fn to_agent(message: v1::ServerMessage, addr: &str) -> Option<ToAgent> {
     Some(match message.kind? {
-        server_message::Kind::Welcome(welcome) => ToAgent::Welcome {
-            term: welcome.term,
-            node_lease_ms: welcome.node_lease_ms,
-            heartbeat_ms: welcome.heartbeat_ms,
-        },
-        server_message::Kind::HeartbeatAck(ack) => {
-            ToAgent::HeartbeatAck { seq: ack.seq, term: ack.term }
-        }
+        server_message::Kind::Welcome(welcome) => ToAgent::Welcome(welcome),
+        server_message::Kind::HeartbeatAck(ack) => ToAgent::HeartbeatAck(ack),
+        server_message::Kind::Briefing(briefing) => ToAgent::Briefing(briefing),
         server_message::Kind::ReportAck(ack) => ToAgent::ReportAck { seq: ack.seq },
         server_message::Kind::Desired(desired) => ToAgent::Desired {
             generation: desired.generation,
@@ -311,7 +322,7 @@ fn to_agent(message: v1::ServerMessage, addr: &str) -> Option<ToAgent> {
             let retry_after_ms = refused.retry_after_ms;
             // This replica leads, and takes the agent later.
             let leader = if retry_after_ms > 0 { addr.to_owned() } else { refused.leader };
-            ToAgent::Refused { leader, retry_after_ms }
+            ToAgent::Refused { leader, retry_after_ms, until_mended: refused.until_mended }
         }
         server_message::Kind::ReadLog(read) => {
             let owner = read.owner.unwrap_or_default();

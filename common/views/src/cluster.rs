@@ -69,6 +69,7 @@ fn timing(status: &ClusterStatus) -> TimingView {
         drift_ppm: timing.drift_ppm,
         since_index: status.timing_since,
         settling: status.timing_settling,
+        witnesses: status.witnesses,
     }
 }
 
@@ -95,6 +96,8 @@ pub struct TimingView {
     pub since_index: u64,
     /// Whether some agents may still use earlier settings. The earlier fencing delay then also applies.
     pub settling: bool,
+    /// Whether nodes are assigned witnesses, which keep tasks running during a control plane outage.
+    pub witnesses: bool,
 }
 
 /// A member of the Raft group and its replication progress.
@@ -147,6 +150,8 @@ pub struct TimingChangedView {
     pub kill_ms: u64,
     /// The maximum clock drift between two machines, in parts per million.
     pub drift_ppm: u64,
+    /// Whether nodes are assigned witnesses, which keep tasks running during a control plane outage.
+    pub witnesses: bool,
 }
 
 impl TimingChangedView {
@@ -155,6 +160,7 @@ impl TimingChangedView {
         let timing = response.timing.unwrap_or_default();
         TimingChangedView {
             index: response.index,
+            witnesses: response.witnesses,
             node_lease_ms: timing.node_lease_ms,
             heartbeat_ms: timing.heartbeat_ms,
             kill_ms: timing.kill_ms,

@@ -65,6 +65,13 @@ pub struct NodeView {
     /// The job of each task that runs on the node without GPUs. Omitted if there are none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub cpu_tasks: Vec<OwnerView>,
+    /// The nodes that keep this node's tasks running during a control plane outage. Omitted in lists, and if there are
+    /// none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub witnesses: Vec<String>,
+    /// Whether the node's tasks keep running during a control plane outage. Omitted in lists, and if they do not.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub outlasts_outage: bool,
 }
 
 impl NodeView {
@@ -89,6 +96,8 @@ impl NodeView {
             boot_id: some_text(&node.boot_id),
             agent_version: some_text(&node.agent_version),
             gpus: node.gpus.iter().map(|slot| GpuView::new(slot, hardware(slot))).collect(),
+            witnesses: node.witnesses.clone(),
+            outlasts_outage: node.outlasts_outage,
             cpu_tasks: node.cpu_tasks.iter().map(OwnerView::new).collect(),
         }
     }

@@ -135,6 +135,9 @@ pub struct WhyView {
     pub start_estimate_unix_ms: Option<u64>,
     /// The Raft log index of the scheduling decision, or 0 if there is none.
     pub decided_index: u64,
+    /// Unreachable nodes on which an attempt of the job may still be running. Omitted if there are none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub awaited_nodes: Vec<String>,
 }
 
 impl WhyView {
@@ -161,6 +164,7 @@ impl WhyView {
             cheapest_change: some_text(&why.cheapest_change),
             start_estimate_unix_ms: why.start_estimate_ms,
             decided_index: why.decided_index,
+            awaited_nodes: why.awaited_nodes.clone(),
         }
     }
 }

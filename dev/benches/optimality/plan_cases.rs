@@ -128,6 +128,7 @@ fn up(node: rowen_state::NodeId) -> NodeReport {
         folder: None,
         said_ms: None,
         tasks: Vec::new(),
+        witness: Default::default(),
     }
 }
 

@@ -55,9 +55,20 @@ impl Group {
 
     /// The same; with `tls` they have an authority, certificates and TLS.
     pub async fn start_with(data: &Path, count: usize, timing: Timing, tls: bool) -> Result<Group> {
+        let exe = std::env::current_exe().context("cannot find the rowen executable")?;
+        Group::start_of(exe, data, count, timing, tls).await
+    }
+
+    /// Like [`Group::start_with`], but all processes run the given executable.
+    pub async fn start_of(
+        exe: PathBuf,
+        data: &Path,
+        count: usize,
+        timing: Timing,
+        tls: bool,
+    ) -> Result<Group> {
         fs::create_dir_all(data.join("logs"))?;
         let data = data.canonicalize()?;
-        let exe = std::env::current_exe().context("cannot find the rowen executable")?;
         let guard = guard::Guard::start(&exe, &data)?;
         let addresses = free_addresses(count)?.into_iter();
         let replicas = addresses.map(|addr| Replica { addr, process: None }).collect();

@@ -249,6 +249,44 @@ bugs! {
     BreachForgotten "breach_forgotten",
     /// Each billing record of a lease has the last minute of the one before it again.
     MinuteBilledTwice "minute_billed_twice",
+    /// A node never asks its witnesses.
+    NeverAsks "never_asks",
+    /// A witness vouches even though the leader answers its heartbeats.
+    AlwaysVouches "always_vouches",
+    /// A witness stops vouching as soon as it has reconnected.
+    VouchingEndsAtOnce "vouching_ends_at_once",
+    /// Half of the witnesses are enough to extend a timeout.
+    HalfVouches "half_vouches",
+    /// Vouches extend a timeout that has expired.
+    LateVouchExtends "late_vouch_extends",
+    /// An extension counts from the last answer instead of the request.
+    CountsFromAnswer "counts_from_answer",
+    /// An extension permits launches.
+    VouchLaunches "vouch_launches",
+    /// An agent that the leader has rejected keeps asking and vouching.
+    RejectionIgnored "rejection_ignored",
+    /// An agent that has just started claims that it has never vouched.
+    StartIsQuiet "start_is_quiet",
+    /// An agent confirms its witnesses without saving them.
+    WitnessesNotSaved "witnesses_not_saved",
+    /// The leader assumes that a witness has not vouched since its last report.
+    ReportProvesFuture "report_proves_future",
+    /// The leader ignores when a witness last vouched.
+    VouchAgeIgnored "vouch_age_ignored",
+    /// The leader accepts the testimony of a single witness.
+    OneWitnessProves "one_witness_proves",
+    /// The leader ignores a node's earlier witnesses while it replaces them.
+    OldWitnessesIgnored "old_witnesses_ignored",
+    /// The leader ignores a node's new witnesses until the node has confirmed them.
+    NewWitnessesIgnored "new_witnesses_ignored",
+    /// The grace period counts from the last heartbeat instead of the end of the last extension.
+    GraceFromHeartbeat "grace_from_heartbeat",
+    /// A gang is stopped as soon as one of its nodes is unreachable.
+    UnreachableStopsGang "unreachable_stops_gang",
+    /// A restored cluster starts its jobs without waiting for its nodes.
+    RestoreIgnoresNodes "restore_ignores_nodes",
+    /// An agent ignores time limits during an outage.
+    DeadlineIgnored "deadline_ignored",
 }
 
 #[cfg(rowen_planted)]

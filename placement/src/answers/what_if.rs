@@ -210,6 +210,7 @@ impl World {
                     message: String::new(),
                     usage: None,
                     instance: None,
+                    ended_ms: Default::default(),
                 });
             }
         }

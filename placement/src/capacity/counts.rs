@@ -519,6 +519,7 @@ pub(crate) mod tests {
                     folder: None,
                     said_ms: None,
                     tasks: Vec::new(),
+                    witness: Default::default(),
                 }),
             );
         }

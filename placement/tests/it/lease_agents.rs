@@ -25,6 +25,7 @@ fn connect(world: &mut World, node: NodeId, folder: &str, boot_id: &str) -> Opti
         folder: Some(folder.into()),
         said_ms: None,
         tasks: Vec::new(),
+        witness: Default::default(),
     });
     world.index += 1;
     let entry = Entry { at_ms: world.now_ms, principal: "agent".into(), request: None, command };

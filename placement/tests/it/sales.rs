@@ -49,6 +49,7 @@ impl World {
             message,
             usage: None,
             instance: None,
+            ended_ms: Default::default(),
         };
         self.apply(Command::Report(vec![report]));
     }

@@ -82,6 +82,7 @@ impl World {
             folder: None,
             said_ms: None,
             tasks,
+            witness: Default::default(),
         }));
     }
 
@@ -182,6 +183,7 @@ impl World {
                         message: String::new(),
                         usage: None,
                         instance: None,
+                        ended_ms: Default::default(),
                     });
                 }
             }

@@ -236,6 +236,7 @@ pub(crate) fn node_up(node: NodeId) -> Command {
         folder: None,
         said_ms: None,
         tasks: Vec::new(),
+        witness: Default::default(),
     })
 }
 
@@ -251,5 +252,6 @@ pub(crate) fn reports(one: &Allocation, phase: TaskPhase) -> impl Iterator<Item 
         message: String::new(),
         usage: None,
         instance: None,
+        ended_ms: Default::default(),
     })
 }

@@ -12,10 +12,10 @@
 use std::{collections::BTreeMap, io};
 
 use rowen_api::v1;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 use crate::{
-    core::{Ordinal, Phase, TaskKey},
+    core::{Ordinal, Phase, Request, TaskKey},
     discover::{Load, Usage},
     fencing::fence::FenceFile,
     stream::Link,
@@ -43,6 +43,10 @@ pub(crate) enum Event {
     GpuLoad(BTreeMap<u32, Load>),
     /// The processes of these tasks have had so much CPU time (ms), and have so much memory (MiB).
     Processes(Vec<(TaskKey, (u64, u64))>),
+    /// Another node asks this agent to vouch for it.
+    Asked(oneshot::Sender<bool>),
+    /// The witness at this position in the set has vouched.
+    Vouched { request: Request, witness: usize },
     /// The fence is on disk, or could not be written.
     Fence(io::Result<FenceFile>),
 }

@@ -13,6 +13,9 @@ mod logs;
 pub mod stream;
 pub mod wire;
 
+// Communication with other agents.
+mod witnesses;
+
 // The node's persistent state and GPUs.
 mod agent_dir;
 pub mod discover;
@@ -58,6 +61,8 @@ pub struct Config {
     pub dir: PathBuf,
     /// The address at which other nodes reach this node's tasks.
     pub addr: String,
+    /// The UDP port on which the agent answers other agents. Defaults to a free port, which the agent then keeps.
+    pub witness_port: Option<u16>,
     /// Simulate GPUs instead of discovering them.
     pub simulate: Option<Simulate>,
     /// The executable to run as `<shim> shim <task dir>` and `<shim> probe-gpus`.

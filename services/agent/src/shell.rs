@@ -14,7 +14,7 @@ use crate::{
     Config,
     agent_dir::AgentDir,
     clock,
-    core::{Action, Core, Fence, Ordinal, Phase, StaleTerm, Task, TaskKey},
+    core::{Action, Core, Fence, Ordinal, Phase, Request, Saved, StaleTerm, Task, TaskKey},
     discover::{self, Gpu},
     events::{self, Event},
     fencing::{fence::FenceFile, lease::LeaseFile, writer::FenceWriter},
@@ -24,6 +24,7 @@ use crate::{
     stream::{self, Link, leader::Leader},
     tasks::{self, Found, Tasks},
     wire,
+    witnesses::Witnesses,
 };
 
 /// The file in the agent's folder that says whose certificates were revoked.
@@ -32,6 +33,8 @@ const REVOKED_FILE: &str = "revoked";
 const TICK_MS: u64 = 100;
 /// A report that is not acknowledged is sent again after this.
 const RESEND_MS: u64 = 1000;
+/// The report of a task that ended longer ago than this contains the time of the end.
+const LATE_MS: u64 = 2000;
 
 /// Runs the agent until `shutdown` resolves. Its tasks go on: their shims do not need the agent, but before long they
 /// need a renewed node lease.
@@ -76,8 +79,10 @@ async fn serve(
             Some(event) = queue.recv() => shell.hear(event)?,
             () = sleep(Duration::from_millis(TICK_MS)) => {}
         }
+        shell.outlast()?;
         shell.turn();
     };
+    shell.witnesses.close().await;
     shell.reads.stop_all();
     if shell.fence.is_writing() {
         // The next agent begins with it.
@@ -97,10 +102,13 @@ struct Shell {
     lease: LeaseFile,
     /// Whether the node lease held when this was last looked at.
     holds_lease: bool,
+    /// Whether witnesses have extended the lease since the leader last renewed it.
+    is_extended: bool,
     buyer_access: v1::BuyerAccess,
     gpus: Gpus,
     tasks: Tasks,
     leader: Leader,
+    witnesses: Witnesses,
     reads: Reads,
 }
 
@@ -125,6 +133,10 @@ impl Shell {
         // CLOCK_BOOTTIME starts anew with the machine, so a lease of an earlier boot means nothing.
         let same_boot = fenced_boot == dir.boot_id;
         let lease_expires_ms = lease.read().filter(|_| same_boot).unwrap_or(0);
+        let mut witnesses = Witnesses::open(&config, &dir, events.clone()).await?;
+        if !lease.is_witnessed() {
+            witnesses.save(&Saved::default())?;
+        }
         lease.write(lease_expires_ms)?;
         // The fence says that an agent ran in this boot only once it is written down which GPU is which.
         let gpus = Gpus::find(&config, seen, &dir.path, same_boot, events.clone()).await?;
@@ -137,6 +149,8 @@ impl Shell {
             tokio::task::spawn_blocking(move || tasks::find(&tasks, &boot_id, same_boot)).await??
         };
         let mut core = remember(fence, &found, lease_expires_ms);
+        core.resume(witnesses.load(), clock::boottime_ms());
+        witnesses.follow(core.outage.set());
         core.suspect(gpus.handover.known()); // the agent before may have ended before it could ask the driver
         let count = gpus.by_driver().len();
         Ok(Shell {
@@ -145,10 +159,12 @@ impl Shell {
             fence: FenceWriter::new(fence_file, term, dir.boot_id.clone(), events.clone()),
             lease,
             holds_lease: false,
+            is_extended: false,
             buyer_access: crate::launch::root_buyers::access(&config).await,
             gpus,
             tasks: Tasks::new(config.clone(), dir.clone(), count, found, events)?,
             leader: Leader::default(),
+            witnesses,
             reads: Reads::default(),
             config,
             dir,
@@ -164,6 +180,9 @@ impl Shell {
                 let hello = self.hello();
                 self.leader.send(agent_message::Kind::Hello(hello));
             }
+            Event::Link(Link::Rejected) => self.core.outage.rejected(),
+            Event::Asked(answer) => drop(answer.send(self.core.outage.vouch(clock::boottime_ms()))),
+            Event::Vouched { request, witness } => self.on_vouch(request, Some(witness))?,
             Event::Link(Link::Down) => {
                 self.leader.disconnected();
                 self.reads.disconnected();
@@ -208,12 +227,15 @@ impl Shell {
         match message {
             Some(Kind::Welcome(welcome)) => {
                 self.core.welcome(welcome.term, welcome.node_lease_ms)?;
+                wire::welcome_witnesses(&mut self.core, &welcome);
                 self.leader.welcomed(welcome);
             }
             Some(Kind::HeartbeatAck(ack)) => {
                 if let Some(expires_ms) = self.core.heartbeat_ack(ack.seq, ack.term)? {
                     self.lease.write(expires_ms).context("cannot write the node lease")?;
                 }
+                self.core.outage.answered(ack.leader_ms, ack.cluster_ms, clock::boottime_ms());
+                self.is_extended = false;
                 if self.leader.welcome().is_some_and(|welcome| welcome.tells_revoked) {
                     self.distrust(&ack.revoked);
                 }
@@ -240,6 +262,14 @@ impl Shell {
                 }
             }
             Some(Kind::StopLog(stop)) => self.reads.stop(stop.read),
+            Some(Kind::Briefing(briefing)) => {
+                let before = self.core.outage.set().map(|set| set.id);
+                self.core.outage.brief(wire::briefing(briefing));
+                if self.core.outage.set().map(|set| set.id) != before {
+                    self.witnesses.follow(self.core.outage.set());
+                    self.leader.beat_now(); // until the set is confirmed, the leader needs two majorities
+                }
+            }
             Some(Kind::Text(text)) => self.tasks.keep(text),
             Some(Kind::Refused(_)) | None => {}
         }
@@ -280,14 +310,48 @@ impl Shell {
         }
     }
 
+    /// Saves changed witnesses, and asks them to vouch if the leader does not answer.
+    fn outlast(&mut self) -> anyhow::Result<()> {
+        if let Some(saved) = self.core.outage.unsaved() {
+            self.witnesses.save(saved)?;
+        }
+        let now = clock::boottime_ms();
+        let Some(request) = self.core.ask(now) else { return Ok(()) };
+        let left_ms = self.core.lease_expires_ms().saturating_sub(now);
+        self.witnesses.ask(request, Duration::from_millis(left_ms));
+        self.on_vouch(request, None)
+    }
+
+    fn on_vouch(&mut self, request: Request, witness: Option<usize>) -> anyhow::Result<()> {
+        let Some(expires_ms) = self.core.vouched(request, witness, clock::boottime_ms()) else {
+            return Ok(());
+        };
+        self.lease.write(expires_ms).context("cannot write the node lease")?;
+        if !std::mem::replace(&mut self.is_extended, true) {
+            tracing::warn!(
+                "the control plane is unavailable; this node's tasks keep running, but none can start"
+            );
+        }
+        Ok(())
+    }
+
+    /// The report of a task, with the time of its end if that is long past.
+    fn task_report(&self, key: &TaskKey, task: &Task) -> v1::TaskReport {
+        let ended_ms =
+            self.tasks.meters.ended_ms(key).filter(|ms| ms + LATE_MS < clock::boottime_ms());
+        let ended_ms = ended_ms.and_then(|ms| self.core.outage.cluster_ms(ms)).unwrap_or(0);
+        v1::TaskReport { ended_ms, ..self.tasks.report(key, task) }
+    }
+
     /// Does what is due after an event, or because time has passed.
     fn turn(&mut self) {
         let now = clock::boottime_ms();
         let held_lease = std::mem::replace(&mut self.holds_lease, self.core.holds_lease(now));
-        if held_lease && !self.holds_lease {
+        let is_affected = |task: &Task| task.lives() && !task.is_firm;
+        if held_lease && !self.holds_lease && self.core.tasks().values().any(is_affected) {
             tracing::warn!(
-                "the node lease expired because no leader responded in time; terminating this \
-                 node's tasks, which the cluster may restart elsewhere"
+                "the node lease expired because no leader responded in time and no witnesses extended it; \
+                 terminating this node's tasks, which the cluster may restart elsewhere"
             );
         }
         let actions = self.fence.decide(&mut self.core, now);
@@ -308,6 +372,7 @@ impl Shell {
                 seq,
                 generation,
                 measured,
+                testimony: wire::testimony(&self.core, now),
                 has_private_files: self.tasks.cache.has_private_files(),
             }));
         }
@@ -338,7 +403,7 @@ impl Shell {
             return;
         }
         if let Some((seq, keys)) = self.core.report(now, RESEND_MS) {
-            let task = |key: &TaskKey| Some(self.tasks.report(key, self.core.task(key)?));
+            let task = |key: &TaskKey| Some(self.task_report(key, self.core.task(key)?));
             let tasks = keys.iter().filter_map(task).collect();
             self.leader.send(agent_message::Kind::Report(v1::Report { seq, tasks }));
         }
@@ -347,7 +412,7 @@ impl Shell {
     fn hello(&self) -> v1::Hello {
         // Tasks that are starting are named, too. The agent before may have reported one of them as running, and the
         // leader takes a task that is not named here for lost.
-        let report = |(key, task): (&TaskKey, &Task)| self.tasks.report(key, &task.at_hello());
+        let report = |(key, task): (&TaskKey, &Task)| self.task_report(key, &task.at_hello());
         v1::Hello {
             protocol: rowen_api::AGENT_PROTOCOL,
             node: self.config.node.clone(),
@@ -363,6 +428,9 @@ impl Shell {
             folder: self.dir.id.clone(),
             said_ms: clock::boottime_ms(),
             takes_texts: true,
+            witness_key: self.witnesses.key.clone(),
+            witness_port: self.witnesses.port.into(),
+            cluster_ms: self.core.outage.cluster_ms(clock::boottime_ms()).unwrap_or(0),
             buyer_access: self.buyer_access.into(),
             unlimited: unlimited(self.tasks.cgroups.unlimited, self.gpus.open_to_all()),
         }

@@ -49,6 +49,8 @@ pub enum Link {
     Up(Outbox),
     /// The server says something.
     Message(Box<ServerMessage>),
+    /// The cluster rejects this node until an operator intervenes.
+    Rejected,
     /// Nothing can be sent until the next `Up`.
     Down,
 }
@@ -137,6 +139,9 @@ pub async fn run<E: From<Link>>(
             Ok(End::Served) => {}
             Ok(End::Refused { why, until_mended }) => {
                 outage.met(&server, &why, until_mended, Instant::now());
+                if until_mended && links.send(Link::Rejected.into()).await.is_err() {
+                    return Ok(());
+                }
             }
             Err(error) => {
                 // HTTP/2 tells only that the connection is lost, and not that the certificate was refused.

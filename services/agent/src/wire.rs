@@ -5,7 +5,10 @@ use std::collections::BTreeMap;
 use rowen_api::v1;
 
 use crate::{
-    core::{Desired, Epoch, Ordinal, Phase, StopAt, Task, TaskKey, Wanted},
+    core::{
+        Briefing, Core, Deadline, Desired, Epoch, Ordinal, Phase, StopAt, Task, TaskKey, Wanted,
+        Witness, WitnessSet,
+    },
     spec::{OwnerKind, OwnerSpec, ProbeSpec, Spec},
 };
 
@@ -14,8 +17,7 @@ const PROBE_PERIOD_MS: u64 = 500;
 
 /// The key of a task that the leader wants.
 pub fn key(task: &v1::DesiredTask) -> TaskKey {
-    let epoch = task.epoch.unwrap_or_default();
-    let epoch = Epoch { incarnation: epoch.incarnation, index: epoch.index };
+    let epoch = epoch_from_proto(task.epoch.unwrap_or_default());
     TaskKey { allocation: task.allocation, rank: task.rank, epoch }
 }
 
@@ -41,6 +43,44 @@ fn wanted(task: &v1::DesiredTask, now: u64) -> Wanted {
         is_ssh: task.owner.as_ref().is_some_and(|owner| owner.kind() == v1::OwnerKind::Lease),
         stop,
     }
+}
+
+/// Passes the parts of a welcome that concern witnesses to the core.
+pub fn welcome_witnesses(core: &mut Core, welcome: &v1::Welcome) {
+    let known = [welcome.saved_witnesses, welcome.next_witnesses].into_iter().flatten();
+    let known: Vec<Epoch> = known.map(epoch_from_proto).collect();
+    core.outage.welcome(welcome.node_lease_ms, welcome.heartbeat_ms, &known);
+}
+
+/// Converts the leader's instructions for an outage.
+pub fn briefing(message: v1::Briefing) -> Briefing {
+    let witness = |v1::WitnessAddress { key, addr }| Witness { key, addr };
+    let deadline = |v1::Deadline { allocation, cluster_ms, reason }| Deadline {
+        allocation,
+        cluster_ms,
+        reason,
+    };
+    let set = message.witnesses.map(|set| WitnessSet {
+        id: epoch_from_proto(set.id.unwrap_or_default()),
+        timeout_ms: set.timeout_ms,
+        witnesses: set.witnesses.into_iter().map(witness).collect(),
+    });
+    Briefing { set, deadlines: message.deadlines.into_iter().map(deadline).collect() }
+}
+
+/// The testimony for a heartbeat that is sent at `now`.
+pub fn testimony(core: &Core, now: u64) -> Option<v1::Testimony> {
+    let (leader_ms, held_ms, quiet_ms) = core.outage.quiet(now)?;
+    Some(v1::Testimony {
+        quiet_ms,
+        leader_ms,
+        held_ms,
+        saved_index: core.confirmed_set(now).unwrap_or(0),
+    })
+}
+
+fn epoch_from_proto(v1::Epoch { incarnation, index }: v1::Epoch) -> Epoch {
+    Epoch { incarnation, index }
 }
 
 pub(crate) fn owner(owner: Option<&v1::Owner>) -> OwnerSpec {

@@ -3,6 +3,7 @@
 
 mod access;
 mod agent;
+mod briefing;
 mod calendar;
 mod cluster;
 mod control;
@@ -20,13 +21,14 @@ mod quote;
 mod reason;
 mod unix_user;
 
-pub use fabric::fabric_to_proto;
+pub use fabric::{fabric_from_proto, fabric_to_proto};
 pub use job::job_state_to_proto;
 pub use queue::{queue_spec_from_proto, queue_spec_to_proto};
 pub use rowen_convert::{condition_from_proto, filler_spec_from_proto, job_spec_from_proto};
 
 pub(crate) use access::{binding_to_proto, token_to_proto, witness_request, witnessed_from_proto};
 pub(crate) use agent::{Wishes, checkpoint, is_for_buyer, node_report, secrets_of, task_report};
+pub(crate) use briefing::{briefing, deadlines, witness_set_id};
 pub(crate) use calendar::{
     check_inventory_request, inventory_to_proto, reservation_spec_from_proto, reservation_to_proto,
 };
@@ -34,8 +36,7 @@ pub(crate) use cluster::{
     changed_timing, cluster_to_proto, replicas_to_proto, timing_from_proto, timing_to_proto,
 };
 pub(crate) use control::{change_from_proto, usage_to_proto};
-pub(crate) use fabric::fabric_from_proto;
-pub(crate) use filler::{endpoint, filler_to_proto, instance_state};
+pub(crate) use filler::{endpoint, filler_to_proto, instance_state, routable};
 pub(crate) use health::{gpu_reports, health_to_proto, part_reports};
 pub(crate) use hosting::{
     budget_to_proto, key_change_from_proto, key_to_proto, limits_from_proto, limits_to_proto,

@@ -10,6 +10,9 @@ pub(crate) mod clock;
 pub(crate) mod liveness;
 pub(crate) mod push_filter;
 pub(crate) mod reports;
+pub(crate) mod testimony;
+mod witness_choice;
+mod witnesses;
 
 use std::{
     ops::ControlFlow,
@@ -36,6 +39,8 @@ use crate::{
         clock::{Pace, boot_ms},
         liveness::Watch,
         push_filter::PushFilter,
+        testimony::Testimony,
+        witnesses::Round,
     },
     lock,
     server::{Done, Server},
@@ -48,6 +53,7 @@ pub(crate) struct Renewal {
     pub(crate) node: Option<NodeId>,
     /// The timing that the agent was given when it connected.
     pub(crate) welcomed: Timing,
+    pub(crate) testimony: Option<Testimony>,
     /// Gets the answer after a majority was asked. That has to begin after the heartbeat came.
     pub(crate) done: oneshot::Sender<Verdict>,
 }
@@ -55,8 +61,8 @@ pub(crate) struct Renewal {
 /// The answer to a [`Renewal`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// The heartbeat may be acknowledged.
-    Confirmed,
+    /// The heartbeat may be acknowledged, with these readings of the boot clock and the cluster clock.
+    Confirmed { leader_ms: u64, cluster_ms: u64 },
     /// No majority has confirmed that this replica leads.
     Unconfirmed,
     /// The agent has to connect again, because the state counts its node as silent or lost, or the timing has changed.
@@ -130,6 +136,9 @@ struct Term {
     /// Logs a decision of the autoscaler.
     scaling: Option<JoinHandle<()>>,
     push_filter: PushFilter,
+    round: Round,
+    /// Logs changes of witnesses.
+    assigning: Option<JoinHandle<()>>,
 }
 
 type Leadership = tokio::sync::watch::Receiver<rowen_raft::Leadership>;
@@ -160,6 +169,8 @@ impl Term {
             ticked: now,
             scaling: None,
             push_filter: PushFilter::default(),
+            round: Round::default(),
+            assigning: None,
         }
     }
 
@@ -276,14 +287,20 @@ impl Term {
     fn renew(&mut self, batch: Vec<Renewal>, confirmed: bool) {
         let (view, now_ms) = (self.server.view(), boot_ms());
         let in_force = timing::in_force(&self.server, &view);
-        for Renewal { node, welcomed, done } in batch {
+        let cluster_ms = self.server.clock.now_ms().unwrap_or(0);
+        for Renewal { node, welcomed, testimony, done } in batch {
             let verdict = match node {
                 _ if !confirmed => Verdict::Unconfirmed,
                 Some(_) if welcomed != in_force => Verdict::ComeAgain,
                 Some(node) if !self.watch.renew(&view, node, welcomed, now_ms) => {
                     Verdict::ComeAgain
                 }
-                _ => Verdict::Confirmed,
+                _ => {
+                    if let Some((node, testimony)) = node.zip(testimony) {
+                        self.watch.testify(&view, node, testimony);
+                    }
+                    Verdict::Confirmed { leader_ms: now_ms, cluster_ms }
+                }
             };
             let _ = done.send(verdict); // the agent may be gone
         }
@@ -295,6 +312,10 @@ impl Term {
         push(&self.server, &view, self.push_filter.postponed(), self.fence);
         for command in self.watch.due(&view, boot_ms()) {
             self.propose(command);
+        }
+        if self.assigning.as_ref().is_none_or(JoinHandle::is_finished) {
+            let changes = self.round.step(&view, &self.watch, &self.server.sessions, boot_ms());
+            self.assigning = changes.map(|command| self.propose(command));
         }
         self.scale(&view);
         lock(&self.server.key_secrets).expire(boot_ms());

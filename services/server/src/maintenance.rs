@@ -8,6 +8,7 @@ use std::{
 
 use rowen_state::Cluster;
 use rowen_tls::{Certificate, Role};
+use rowen_topology::hostlist;
 
 use crate::{
     leader::{clock::unix_s, liveness},
@@ -35,6 +36,10 @@ pub(crate) struct Upkeep {
     pub(crate) suspects: Vec<(String, String)>,
     /// After a restore: how long a new leader waits before it starts the jobs of the backup.
     restore_wait_ms: Option<u64>,
+    /// Unreachable nodes whose tasks may still be running.
+    awaited: Vec<String>,
+    /// Nodes that have not connected since a restore, or still run tasks from before it.
+    unknown: Vec<String>,
 }
 
 impl Upkeep {
@@ -67,6 +72,8 @@ impl Upkeep {
             backup_s,
             suspects: suspects.collect(),
             restore_wait_ms: liveness::restore_wait_ms(view),
+            awaited: view.awaited_nodes().map(|node| node.name.clone()).collect(),
+            unknown: view.unknown_nodes().map(|node| node.name.clone()).collect(),
         }
     }
 
@@ -107,6 +114,20 @@ impl Upkeep {
     /// What there is to do, in sentences.
     pub(crate) fn tasks(&self) -> Vec<String> {
         let mut tasks = Vec::from_iter(self.clock());
+        if !self.awaited.is_empty() {
+            let nodes = hostlist::compress(&self.awaited);
+            tasks.push(format!(
+                "jobs are waiting for {nodes}, whose tasks may still be running; restore the connection, or power off \
+                 the machines and run `rowen node forget '{nodes}' --i-checked`"
+            ));
+        }
+        if !self.unknown.is_empty() {
+            let nodes = hostlist::compress(&self.unknown);
+            tasks.push(format!(
+                "the jobs in the restored backup are waiting for {nodes}, which may be running earlier attempts; start \
+                 the agents, or power off the machines and run `rowen node forget '{nodes}' --i-checked`"
+            ));
+        }
         let ending = self.certificates.iter().filter(|one| one.is_ending(self.now_s));
         let ending: Vec<String> = ending.map(|one| one.end(self.now_s)).collect();
         tasks.extend(ending.iter().take(NAMED).cloned());
@@ -129,8 +150,8 @@ impl Upkeep {
         }));
         tasks.extend(self.restore_wait_ms.map(|wait_ms| {
             format!(
-                "the cluster was restored from a backup; the jobs in that backup start {} minutes after the current \
-                 leader was elected, when no earlier attempt can still be running",
+                "the cluster was restored from a backup; the jobs in that backup start at least {} minutes after the \
+                 current leader was elected, when no earlier attempt can still be running",
                 wait_ms.div_ceil(60_000)
             )
         }));
@@ -162,7 +183,7 @@ mod tests {
             certificates,
             backup_s,
             suspects: vec![],
-            restore_wait_ms: None,
+            ..Upkeep::default()
         };
         let ends = upkeep.first_ends();
         assert_eq!((ends[&Role::Agent], ends[&Role::Replica]), (1_001 * DAY_S, 1_100 * DAY_S));

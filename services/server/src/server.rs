@@ -92,6 +92,15 @@ impl Server {
             // Older versions have no place for these.
             tasks.iter_mut().for_each(|task| (task.usage, task.instance) = (None, None));
         }
+        if !Feature::Witnesses.is_in(version) {
+            if let Command::NodeUp(report) = &mut command {
+                *report.witness = None;
+            }
+            if let Command::Report(tasks) | Command::NodeUp(NodeReport { tasks, .. }) = &mut command
+            {
+                tasks.iter_mut().for_each(|task| *task.ended_ms = None);
+            }
+        }
         let request =
             request.map(|id| idempotency::scoped(&self.view(), principal, id)).transpose()?;
         let asked =

@@ -146,6 +146,9 @@ impl Cluster {
         let lost = allocation.tasks.iter().position(|task| task.phase == TaskPhase::Lost);
         let all_came = allocation.tasks.iter().all(|task| task.phase != TaskPhase::Bound);
         let live = allocation.live();
+        if !live {
+            self.withdraw_limit(job_id, id);
+        }
         let job = self.jobs.get(job_id).expect("an allocation's owner exists");
         if job.state == JobState::Starting && all_came && failed.is_none() && lost.is_none() {
             self.gang_is_up(job_id, outcome);
@@ -207,8 +210,12 @@ impl Cluster {
     /// next attempt.
     fn finish_attempt(&mut self, job_id: JobId, id: AllocationId, outcome: &mut Outcome) {
         let ranks = self.allocations.get(id).map_or(0, |allocation| allocation.tasks.len());
+        let ended_ms = self.ended_ms(id);
+        if let Some(attempt) = self.allocations.get(id).filter(|_| ended_ms < self.meta.now_ms) {
+            self.refund_hours(&attempt.clone(), ended_ms);
+        }
         for rank in 0..ranks {
-            self.release_task(id, rank, outcome);
+            self.release_task_at(id, rank, ended_ms, outcome);
         }
         let allocation = self.forget_allocation(id).expect("checked by the caller");
         let mut nodes: Vec<NodeId> = self.reach(&allocation).into_iter().collect();

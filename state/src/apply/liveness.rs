@@ -1,11 +1,14 @@
 //! Handles changes in node liveness: an agent connects, a node becomes unreachable, or a node is declared lost.
 
+use std::sync::Arc;
+
 use rowen_planted::{Bug, hash_order, planted};
 
 use super::Answer;
 use crate::{
     Absent, AllocationId, Cluster, Effect, Feature, Liveness, Loss, Node, NodeId, NodeReport, Out,
-    Outcome, Owner, Refusal, Reply, SshEnd, StopReason, TaskPhase, Why, format::stored_text,
+    Outcome, Owner, Refusal, Reply, SshEnd, StopReason, TaskPhase, Why, Witnessing,
+    format::stored_text,
 };
 
 impl Cluster {
@@ -23,6 +26,12 @@ impl Cluster {
         (node.said_ms, node.came) = (report.said_ms, index);
         node.simulated = report.simulated;
         node.liveness = Liveness::Up;
+        let witnessing = Arc::make_mut(&mut node.witnessing);
+        if rebooted {
+            // Agents discard the witnesses of an earlier boot. After a restore, the reboot may itself be long past.
+            *witnessing = Witnessing { is_unknown: witnessing.is_unknown, ..Witnessing::default() };
+        }
+        (witnessing.own, witnessing.is_awaited) = (report.witness.0.clone(), false);
         if planted(Bug::DrainForgotten) {
             node.duty = crate::Duty::InService;
         }
@@ -133,21 +142,15 @@ impl Cluster {
     /// here are ended by the shims when the node lease runs out. Its instances leave the ready list, and their successors
     /// may start at once. The GPUs of the node stay with their owners. The tasks of a reserved or on-demand lease go on.
     pub(super) fn node_silent(&mut self, id: NodeId, outcome: &mut Outcome) -> Answer {
-        let now_ms = self.meta.now_ms;
-        let node = self.nodes.get_mut(id).ok_or(Absent::Node(id))?;
-        if node.liveness != Liveness::Up {
-            return Ok(Reply::Done);
-        }
-        node.liveness = Liveness::Silent;
-        node.meter_unowned(now_ms);
+        let node = self.nodes.get(id).ok_or(Absent::Node(id))?;
         let mut owners = if node.is_firm() { Vec::new() } else { node.owners() };
-        // A hand-back may restart the node. A gang waits for it until its time limit all the same.
-        let is_awaited = node.sold.as_ref().is_some_and(|tenure| tenure.returns());
+        match node.liveness {
+            Liveness::Up => self.mark_silent(id, outcome),
+            _ if node.witnessing.is_awaited => self.witnessing_mut(id).is_awaited = false,
+            _ => return Ok(Reply::Done),
+        }
         if planted(Bug::HashOrder) {
             hash_order(&mut owners);
-        }
-        if !is_awaited {
-            self.release_holds_on(id, Out::Silent, outcome);
         }
         for owner in owners {
             match self.allocations.get(owner).map(|a| a.owner) {
@@ -162,6 +165,17 @@ impl Cluster {
             }
         }
         Ok(Reply::Done)
+    }
+
+    /// Keeps new work off a node, and leaves its tasks alone.
+    pub(super) fn mark_silent(&mut self, id: NodeId, outcome: &mut Outcome) {
+        let node = self.nodes.get_mut(id).expect("the caller looked it up");
+        node.liveness = Liveness::Silent;
+        node.meter_unowned(self.meta.now_ms);
+        // A hand-back may restart the node. A gang waits for it until its time limit all the same.
+        if !node.sold.as_ref().is_some_and(|tenure| tenure.returns()) {
+            self.release_holds_on(id, Out::Silent, outcome);
+        }
     }
 
     /// The margin has passed, so no task that was started on the node can still run.
@@ -188,6 +202,7 @@ impl Cluster {
         }
         let is_firm = node.is_firm();
         self.node_lost(id, outcome)?;
+        self.witnessing_mut(id).is_unknown = false;
         if is_firm {
             self.lose_all(id, outcome);
         }
@@ -224,7 +239,7 @@ impl Cluster {
                     self.stop_gang(job, StopReason::NodeLost, &why, outcome);
                     self.release_task(owner, rank, outcome);
                 }
-                self.task_changed(owner, rank, TaskPhase::Lost, 0, message, outcome);
+                self.task_changed(owner, rank, (TaskPhase::Lost, None), 0, message, outcome);
             }
         }
         self.advance_holds(&[id], outcome);

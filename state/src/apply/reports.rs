@@ -61,10 +61,11 @@ impl Cluster {
             if was_bound && report.phase.up() && !report.message.is_empty() {
                 self.changed_hands(report, outcome);
             }
+            self.catch_up_on_limit(report, outcome);
             self.task_changed(
                 report.allocation,
                 rank,
-                report.phase,
+                (report.phase, *report.ended_ms),
                 report.port,
                 &report.message,
                 outcome,
@@ -108,7 +109,7 @@ impl Cluster {
         &mut self,
         id: AllocationId,
         rank: usize,
-        phase: TaskPhase,
+        (phase, ended_ms): (TaskPhase, Option<u64>),
         port: u16,
         message: &str,
         outcome: &mut Outcome,
@@ -124,7 +125,9 @@ impl Cluster {
         let task = &mut allocation.tasks[rank];
         // The probe of a crashing instance often fails before its process exits.
         let before = (served || is_watched && task.phase == TaskPhase::Ready, task.since_ms);
-        (task.phase, task.since_ms) = (phase, now_ms);
+        let ended_ms = ended_ms.filter(|_| !phase.live() && owner.filler().is_none());
+        let since_ms = ended_ms.map_or(now_ms, |ended_ms| ended_ms.clamp(task.since_ms, now_ms));
+        (task.phase, task.since_ms) = (phase, since_ms);
         if port != 0 {
             task.port = Some(port);
         }

@@ -3,7 +3,9 @@
 //! This text is a stored format, not a message: it is part of the state hash, and programs filter on it. Changing it for
 //! an existing command needs a [`crate::Feature`].
 
-use crate::{Adjustment, Command, FillerEdit, Hosting, JobChange, NewLimit, Settings, Step, Trade};
+use crate::{
+    Adjustment, Command, FillerEdit, Hosting, JobChange, NewLimit, Settings, Step, Trade, Vouching,
+};
 
 impl Command {
     /// The command as the audit log records it. A job's environment is omitted, because it may contain secrets.
@@ -72,6 +74,14 @@ impl Command {
             Command::Trade(trade) => self::trade(trade),
             Command::Hosting(command) => hosting(command),
             Command::EndsTold(number) => format!("ends of jobs are told up to {number}"),
+            Command::Vouching(Vouching::SetEnabled(true)) => "turn witnesses on".into(),
+            Command::Vouching(Vouching::SetEnabled(false)) => "turn witnesses off".into(),
+            Command::Vouching(Vouching::Update(all)) => {
+                format!("update the witnesses of {} nodes", all.len())
+            }
+            Command::Vouching(Vouching::Unreachable { node, .. }) => {
+                format!("node {node} is unreachable")
+            }
             Command::Witness(all) => format!("witness {} requests", all.len()),
         }
     }

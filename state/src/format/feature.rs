@@ -171,6 +171,8 @@ features! {
         SkippedParents,
         /// Extending a time limit withdraws its warning.
         WarningWithdrawal,
+        /// Nodes vouch for each other during a control plane outage, and report when their tasks ended during one.
+        Witnesses,
     }
 }
 

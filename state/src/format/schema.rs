@@ -48,7 +48,7 @@ fn schema(version: u32) -> Registry {
                 Counted Decision Duty Fact FillerEdit FillerState Happened HeldBy JobChange JobOrder JobState LabelTest
                 Lack LeaseKind LeasePhase Liveness Loss Misfit Missing Moment NewLimit NoSale Note Out Owner Packing
                 ParentEnd Part Phase Problem Refusal Reply Rerun Role Seer Stage Standing Start Step StopReason Taken TaskPhase
-                TenureStage Text Trade Unit Why Wrong BudgetPeriod Hosting
+                TenureStage Text Trade Unit Why Wrong BudgetPeriod Hosting Vouching WitnessChange
             );
             if Feature::HostedModels.is_in(version) {
                 trace!(tracer, crate: Engine);

@@ -161,14 +161,14 @@ impl Cluster {
         self.list_hours(id);
     }
 
-    /// Takes back the time of an attempt that could not be launched, as far as it is in no billing record yet.
-    pub(crate) fn refund_hours(&mut self, attempt: &Allocation) {
+    /// Takes back the time of an attempt since `from_ms`, as far as it is in no billing record yet.
+    pub(crate) fn refund_hours(&mut self, attempt: &Allocation, from_ms: u64) {
         let Some(id) = attempt.service.billed_to else { return };
         self.count_hours(id);
         let milli = u128::from(attempt.resources.gpu_milli.unwrap_or(WHOLE_MILLI.into()));
         let prices = self.market.prices_at(self.meta.now_ms);
         let time = &mut self.buyers.get_mut(id).expect("buyers are never removed").job_time;
-        let span = (attempt.bound_ms.max(time.from_ms), self.meta.now_ms);
+        let span = (from_ms.max(time.from_ms), self.meta.now_ms);
         for task in attempt.tasks.iter().filter(|task| !task.released) {
             let model = &self.nodes.get(task.node).expect("a task is on a node").gpu_model;
             let tariff = Tariff::of(&prices, (model, LeaseKind::OnDemand, 0), 0);

@@ -78,7 +78,7 @@ impl Cluster {
         let (tenant, user, own) = (job.spec.tenant.clone(), job.spec.user.clone(), job.allocation);
         let attempt = own.filter(|_| !is_counted).and_then(|own| self.allocations.get(own));
         if let Some(attempt) = attempt.cloned() {
-            self.refund_hours(&attempt);
+            self.refund_hours(&attempt, attempt.bound_ms);
         }
         // A buyer without a Unix user must not take a node from everyone else.
         if self.buyer_named(&tenant).is_some() && cause.starts_with("task-user:") {

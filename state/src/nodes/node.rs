@@ -1,11 +1,13 @@
 //! The stored representation of a node, including the allocations that use its GPUs.
 
+use std::sync::Arc;
+
 use rowen_planted::{Bug, planted};
 use rowen_topology::NodeRecord;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    AllocationId, GpuMask, JobId, NodeId, ReservationId, Tenure, WHOLE_MILLI,
+    AllocationId, GpuMask, JobId, NodeId, ReservationId, Since, Tenure, WHOLE_MILLI, Witnessing,
     accounting::ledger::{Class, Meter},
 };
 
@@ -133,6 +135,8 @@ pub struct Node {
     pub cached: std::collections::BTreeSet<u128>,
     /// It is closed to others for a lease. From version 3 on.
     pub sold: Option<Box<Tenure>>,
+    /// Its witnesses, and its own role as one.
+    pub witnessing: Since<4, Arc<Witnessing>>,
 }
 
 /// Cores and memory (MiB) of a node in the fabric. `None`: the fabric does not say, and has a 0 there.
@@ -173,6 +177,7 @@ impl Node {
             cpu_tasks: Vec::new(),
             cached: Default::default(),
             sold: None,
+            witnessing: Default::default(),
             gpus: vec![slot; record.gpu_count.into()],
         }
     }

@@ -384,6 +384,7 @@ fn scene() -> Cluster {
         message: String::new(),
         usage: None,
         instance: None,
+        ended_ms: Default::default(),
     };
     let reports = vec![report(1, 0), report(2, 1)];
     run(&mut c, Command::Report(reports));
@@ -472,6 +473,7 @@ fn agent(node: NodeId) -> NodeReport {
         folder: None,
         said_ms: None,
         tasks: vec![],
+        witness: Default::default(),
     }
 }
 

@@ -140,6 +140,7 @@ impl Generator {
             folder: Some("folder-0".into()),
             said_ms: Some(self.now_ms),
             tasks: vec![],
+            witness: Default::default(),
         })
     }
 

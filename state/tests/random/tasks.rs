@@ -21,6 +21,7 @@ pub(crate) fn tasks_of(cluster: &Cluster, id: AllocationId) -> Vec<TaskReport> {
         message: String::new(),
         usage: None,
         instance: None,
+        ended_ms: Default::default(),
     })
     .collect()
 }

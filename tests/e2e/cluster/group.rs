@@ -234,6 +234,16 @@ impl Group {
         });
     }
 
+    /// Waits until each of the nodes has confirmed all the others as its witnesses.
+    pub(super) fn wait_witnessed(&self, count: usize) {
+        for node in (1..=count).map(|number| format!("n{number}")) {
+            wait("the witnesses", 30, || {
+                let shown = self.json(&["node", "show", &node]);
+                (shown["witnesses"].as_array()?.len() == count - 1).then_some(())
+            });
+        }
+    }
+
     pub(super) fn node_dir(&self, node: &str) -> PathBuf {
         self.folder.join("nodes").join(node)
     }

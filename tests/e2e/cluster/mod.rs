@@ -14,6 +14,7 @@ mod hosting;
 mod leases;
 mod market;
 mod members;
+mod outage;
 mod pipeline;
 mod proxy;
 mod reads;

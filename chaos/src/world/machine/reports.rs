@@ -59,5 +59,6 @@ pub(super) fn report(node: NodeId, key: TaskKey, task: &Task) -> TaskReport {
         message,
         usage: None,
         instance: None,
+        ended_ms: Default::default(),
     }
 }

@@ -48,6 +48,7 @@ pub(crate) fn show(view: &ClusterView, colour: bool) -> Printable {
                 },
             ),
         ),
+        ("Witnesses", if view.timing.witnesses { "on" } else { "off" }.to_owned()),
         ("Version", format!("{}, cluster version {}", view.version, view.cluster_version)),
     ];
     let replicas = columns(&head, view.replicas.iter().map(row).collect(), colour);
@@ -125,6 +126,7 @@ mod tests {
               Checkpoint   a majority agreed at 4096
               Incarnation  1
               Timing       node lease 10000 ms, heartbeat 1000 ms, kill 2000 ms, drift 1000 ppm; since index 3
+              Witnesses    off
               Version      0.1.0, cluster version 1"#]]
         .assert_eq(&show(&ClusterView::new(&status), false));
     }

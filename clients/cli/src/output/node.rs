@@ -143,6 +143,14 @@ pub(crate) fn show(node: &NodeView, colour: bool) -> Printable {
         ("Memory", words::memory(node.memory_mib)),
         ("CPU jobs", cpu_jobs(&node.cpu_tasks)),
         ("Limits", node.unlimited.as_deref().map_or(String::new(), limits)),
+        (
+            "Outage",
+            match (node.outlasts_outage, rowen_topology::hostlist::compress(&node.witnesses)) {
+                (false, _) => "tasks stop at the heartbeat timeout".to_owned(),
+                (true, witnesses) if witnesses.is_empty() => "tasks keep running".to_owned(),
+                (true, witnesses) => format!("tasks keep running, with the witnesses {witnesses}"),
+            },
+        ),
         ("Agent", node.agent_version.clone().unwrap_or_default()),
         ("Boot", node.boot_id.clone().unwrap_or_default()),
     ];

@@ -132,6 +132,15 @@ pub(crate) fn why(view: &WhyView, now_ms: u64, colour: bool) -> Printable {
     };
     let place = view.queue_position.map(|at| format!("{at} of {}", view.queue_length));
     let pairs = [
+        (
+            "Waiting for",
+            match rowen_topology::hostlist::compress(&view.awaited_nodes) {
+                nodes if nodes.is_empty() => nodes,
+                nodes => format!(
+                    "{nodes} to connect or be forgotten; an attempt may still be running there"
+                ),
+            },
+        ),
         ("Bound by", view.binding_constraint.clone().unwrap_or_default()),
         ("Place in queue", place.unwrap_or_default()),
         ("Starts", estimate),

@@ -240,6 +240,7 @@ pub(crate) fn why() -> WhyJobResponse {
         cheapest_change: "--set topology.required=site".into(),
         start_estimate_ms: Some(NOW_MS + 95_000),
         decided_index: 42,
+        awaited_nodes: Default::default(),
     }
 }
 

@@ -28,6 +28,11 @@ pub(crate) struct AgentArgs {
     /// Address at which other nodes reach this node's tasks [default: the host name]
     #[arg(long, value_name = "HOST")]
     pub(crate) addr: Vec<String>,
+    /// UDP port on which other agents ask this one to vouch for them [default: a free port, kept across restarts]
+    ///
+    /// Set it if a firewall separates the nodes. Without this traffic, a control plane outage stops running tasks.
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
+    witness_port: Option<u16>,
     /// Simulate this many GPUs instead of detecting real ones.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(0..=64))]
     simulate_gpus: Option<u16>,
@@ -120,6 +125,7 @@ fn config(args: AgentArgs, tls: Option<&Path>) -> anyhow::Result<Config> {
         renew_certificate: args.renew_certificate,
         dir: args.dir,
         addr,
+        witness_port: args.witness_port,
         simulate,
         task_user: args.task_user,
         allow_root_buyers: args.allow_root_buyers,

@@ -53,14 +53,14 @@ pub(crate) enum ClusterVerb {
     /// Transfer leadership to another replica.
     #[command(after_help = "Example:\n  rowen cluster transfer-leader --to 2")]
     TransferLeader(TransferArgs),
-    /// Change the cluster's heartbeat timeout, heartbeat interval or kill time.
+    /// Change the cluster's heartbeat timeout, heartbeat interval, kill time or use of witnesses.
     ///
     /// Settings that you omit keep their current values.
     #[command(after_help = "Example:\n  rowen cluster set-timing --node-lease 30s --heartbeat 3s")]
     SetTiming(TimingArgs),
     /// Advance the cluster's clock to this machine's time.
     ///
-    /// The cluster's clock lags after a long outage. The skipped time counts against the time limits of running jobs.
+    /// The cluster's clock can lag after a long outage that no agent outlasted. The skipped time counts against the time limits of running jobs.
     #[command(after_help = "Example:\n  rowen cluster set-clock")]
     SetClock,
     /// Back up the cluster state and the archive to one file.
@@ -104,7 +104,7 @@ pub(crate) struct TransferArgs {
 #[derive(Debug, Args)]
 #[group(required = true, multiple = true)]
 pub(crate) struct TimingArgs {
-    /// Heartbeat timeout: how long tasks may run without contact with the leader [new clusters: 10s]
+    /// Heartbeat timeout: how long tasks may run on a node that is cut off from the leader [new clusters: 10s]
     #[arg(long, value_name = "TIME", value_parser = rowen_spec::duration)]
     node_lease: Option<Duration>,
     /// Interval between agent heartbeats; at most a third of --node-lease [new clusters: 1s]
@@ -116,6 +116,9 @@ pub(crate) struct TimingArgs {
     /// Maximum clock drift between two machines, in parts per million [new clusters: 1000]
     #[arg(long, value_name = "N")]
     drift_ppm: Option<u64>,
+    /// Whether nodes vouch for each other, so that tasks keep running during a control plane outage [new clusters: on]
+    #[arg(long, value_name = "on|off", value_parser = clap::builder::BoolishValueParser::new(), hide_possible_values = true)]
+    witnesses: Option<bool>,
 }
 
 /// `cluster backup`.
@@ -137,9 +140,8 @@ pub(crate) struct RestoreArgs {
     file: PathBuf,
     /// Longest node lease (heartbeat timeout) that an agent may still hold from before the restore.
     ///
-    /// The GPUs of a node that does not reconnect stay allocated for this long. Jobs from the backup start only after
-    /// this time, because they may have started since the backup and still be running. Jobs submitted after the restore
-    /// start immediately.
+    /// Jobs from the backup start only after this time, and after every node has connected or been forgotten, because
+    /// they may have started since the backup and still be running. Jobs submitted after the restore start immediately.
     ///
     /// The default is the longest possible node lease. Use a shorter time only if you know which node leases were
     /// granted since the backup.
@@ -249,15 +251,21 @@ async fn set_timing(session: &mut Session, args: TimingArgs) -> Outcome {
         heartbeat_ms: ms(args.heartbeat),
         kill_ms: ms(args.kill),
         drift_ppm: args.drift_ppm,
+        witnesses: args.witnesses,
     };
     let request = SetTimingRequest { request: None, change: Some(change) };
     let answer = session.client.set_timing(request).await?;
     let view = TimingChangedView::new(&answer);
     let text = format!(
         "In effect since log index {}: node lease {} ms, heartbeat {} ms, kill time {} ms, drift \
-         {} ppm. Until all previous node leases expire, the GPUs of unreachable nodes are released \
-         after the longer of the two timeouts.",
-        view.index, view.node_lease_ms, view.heartbeat_ms, view.kill_ms, view.drift_ppm
+         {} ppm, witnesses {}. Until all previous node leases expire, the GPUs of unreachable nodes are \
+         released after the longer of the two timeouts.",
+        view.index,
+        view.node_lease_ms,
+        view.heartbeat_ms,
+        view.kill_ms,
+        view.drift_ppm,
+        if view.witnesses { "on" } else { "off" }
     );
     session.done(&view, &text)
 }

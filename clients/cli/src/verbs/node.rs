@@ -1,11 +1,14 @@
 //! The `node` subcommands: `list`, `show`, `cordon`, `drain`, `undrain` and `forget`.
 
+use std::collections::BTreeSet;
+
 use clap::{Args, Subcommand};
 use rowen_api::v1::{
-    CordonNodeRequest, DrainNodeRequest, ForgetNodeRequest, GetNodeRequest, ListNodesRequest,
-    UndrainNodeRequest,
+    CordonNodeRequest, DrainNodeRequest, Fabric, ForgetNodeRequest, GetFabricRequest,
+    GetNodeRequest, ListNodesRequest, UndrainNodeRequest,
 };
 use rowen_client::Client;
+use rowen_topology::{FlatIndex, Level, NodePos, NodeRecord, hostlist};
 use rowen_views::{NodeChangedView, NodeListView, NodeView};
 
 use super::session::{Session, WatchArgs};
@@ -37,20 +40,32 @@ pub(crate) enum NodeVerb {
         after_help = "Example:\n  rowen node undrain node7 node8"
     )]
     Undrain(NodeNamesArgs),
-    /// Release a node's GPUs immediately, after you have verified that the node is powered off.
-    #[command(after_help = "Example:\n  rowen node forget node7 --i-checked")]
+    /// Release the GPUs of nodes immediately, after you have verified that the nodes are powered off.
+    ///
+    /// If one of the nodes is still sending heartbeats, none is forgotten.
+    #[command(
+        after_help = "Example:\n  rowen node forget node7 --i-checked\n  rowen node forget --rack r12 --i-checked\n  rowen node forget --domain power=feed-a --i-checked"
+    )]
     Forget(ForgetArgs),
 }
 
 /// `node forget`.
 #[derive(Debug, Args)]
 pub(crate) struct ForgetArgs {
-    /// Name of the node.
-    #[arg(value_name = "NODE")]
-    name: String,
-    /// Confirm that the machine is powered off or disconnected from its GPUs.
+    /// Node names or host lists, for example node[1-4].
+    #[arg(value_name = "NODE", required_unless_present_any = ["rack", "domain"])]
+    names: Vec<String>,
+    /// Forget all nodes in this rack (repeatable).
+    #[arg(long, value_name = "NAME")]
+    rack: Vec<String>,
+    /// Forget all nodes in this domain (repeatable).
     ///
-    /// If the machine is still running, two jobs may use the same GPU.
+    /// KIND is site, pod, block, nvlink, rack, or a kind of failure domain from the fabric.
+    #[arg(long, value_name = "KIND=NAME")]
+    domain: Vec<String>,
+    /// Confirm that the machines are powered off or disconnected from their GPUs.
+    ///
+    /// If a machine is still running, two attempts of a job may run at once.
     #[arg(long)]
     i_checked: bool,
 }
@@ -141,25 +156,89 @@ async fn undrain(session: &mut Session, args: NodeNamesArgs) -> Outcome {
 }
 
 async fn forget(session: &mut Session, args: ForgetArgs) -> Outcome {
-    let ForgetArgs { name, i_checked: checked } = args;
+    let ForgetArgs { names: lists, rack, domain, i_checked: checked } = args;
+    let mut all = names(&NodeNamesArgs { names: lists })?;
+    let domains: Vec<String> =
+        rack.iter().map(|rack| format!("rack={rack}")).chain(domain).collect();
+    if !domains.is_empty() {
+        let fabric = session.client.get_fabric(GetFabricRequest {}).await?.fabric;
+        all.extend(nodes_in(fabric.unwrap_or_default(), &domains)?);
+    }
+    let mut seen = BTreeSet::new();
+    all.retain(|name| seen.insert(name.clone()));
     if !checked {
+        let nodes = hostlist::compress(&all);
         let text = format!(
-            "--i-checked is missing: verify that {name} is powered off, then add the option; if \
-             {name} is still running, two jobs may use the same GPU"
+            "--i-checked is missing: verify that {nodes} is powered off, then add the option; if \
+             {nodes} is still running, two jobs may use the same GPU"
         );
         return Err(UsageError(text).into());
     }
-    let request = ForgetNodeRequest { request: None, name: name.clone(), checked };
-    let index = session.client.forget_node(request).await?.index;
-    let text = format!("Forgot the tasks on {name}: its GPUs are free and its jobs are requeued.");
-    session.done(&NodeChangedView::new(&name, index), &text)
+    // A node that is up disproves the confirmation for the other nodes too.
+    if all.len() > 1 {
+        let nodes = session.client.list_nodes(ListNodesRequest {}).await?.nodes.into_iter();
+        let up = nodes.filter(|node| node.state == "up" && seen.contains(&node.name));
+        let up: Vec<String> = up.map(|node| node.name).collect();
+        anyhow::ensure!(
+            up.is_empty(),
+            "no node was forgotten, because {} is still sending heartbeats; name only nodes that are powered off",
+            hostlist::compress(&up)
+        );
+    }
+    let forget = async |session: &mut Session, name: &String| {
+        let request = ForgetNodeRequest { request: None, name: name.clone(), checked };
+        let index = session.client.forget_node(request).await?.index;
+        let text =
+            format!("Forgot the tasks on {name}: its GPUs are free and its jobs are requeued.");
+        session.done(&NodeChangedView::new(name, index), &text)
+    };
+    session.each(&all, forget).await
+}
+
+/// The nodes in the domains, each given as `KIND=NAME`.
+fn nodes_in(fabric: Fabric, domains: &[String]) -> anyhow::Result<Vec<String>> {
+    let record = rowen_server::convert::fabric_from_proto(fabric)?;
+    let index = FlatIndex::build(&record)?;
+    let mut all = Vec::new();
+    for domain in domains {
+        let (kind, name) = domain.split_once('=').ok_or_else(|| {
+            UsageError(format!("--domain: {domain:?} is not KIND=NAME; for example, use block=b1"))
+        })?;
+        let nodes: Vec<&NodeRecord> = match kind.parse::<Level>() {
+            Ok(level) => {
+                let found = index.domains(level).iter().filter(|one| one.name == name);
+                found
+                    .flat_map(|one| one.nodes.clone().map(NodePos))
+                    .map(|pos| &record.nodes[index.node_record(pos)])
+                    .collect()
+            }
+            Err(_) if kind == "rack" => {
+                record.nodes.iter().filter(|node| node.rack == name).collect()
+            }
+            Err(_) => {
+                let is_in = |node: &&NodeRecord| {
+                    node.failure_domains.get(kind).is_some_and(|own| own == name)
+                };
+                record.nodes.iter().filter(is_in).collect()
+            }
+        };
+        let Some(first) = nodes.first().filter(|_| !name.is_empty()) else {
+            anyhow::bail!("the fabric has no {kind} named {name:?}; see `rowen fabric show`");
+        };
+        // Rack names are unique only within a site.
+        if kind == "rack" && nodes.iter().any(|node| node.site != first.site) {
+            anyhow::bail!("several sites have a rack named {name:?}; name the nodes instead");
+        }
+        all.extend(nodes.iter().map(|node| node.name.clone()));
+    }
+    Ok(all)
 }
 
 /// The names that the arguments stand for: `node[1-4]` is four of them.
 fn names(args: &NodeNamesArgs) -> Result<Vec<String>, UsageError> {
     let mut names = Vec::new();
     for list in &args.names {
-        let grown = rowen_topology::hostlist::expand(list).map_err(|error| {
+        let grown = hostlist::expand(list).map_err(|error| {
             UsageError(format!("NODE: {error}; use a host list such as node[1-4]"))
         })?;
         names.extend(grown);

@@ -6,6 +6,7 @@
 //! from the new leader, and checks that nothing was lost.
 
 mod agents;
+pub(super) mod heartbeats;
 mod journal;
 pub(super) mod kueue;
 mod load;

@@ -69,6 +69,9 @@ enum What {
     /// Throughput is the number of jobs submitted, placed and running per second.
     #[command(after_help = "Example:\n  rowen bench jobs --agents 100 --seconds 10")]
     Jobs(jobs::Args),
+    /// Measure the CPU time that the heartbeats of idle agents cost the leader.
+    #[command(after_help = "Example:\n  rowen bench heartbeats --agents 1000 --baseline old/rowen")]
+    Heartbeats(jobs::heartbeats::Args),
     /// Measure a replica's disk usage and restart time over millions of log entries.
     #[command(after_help = "Example:\n  rowen bench disk --entries 200000")]
     Disk(disk::Args),
@@ -110,6 +113,9 @@ pub async fn run(args: Args) -> Result<ExitCode> {
             report(&args.common, async |at| gateway::measure(&args, at).await).await
         }
         What::Jobs(args) => report(&args.common, async |at| jobs::measure(&args, at).await).await,
+        What::Heartbeats(args) => {
+            report(&args.common, async |at| jobs::heartbeats::measure(&args, at).await).await
+        }
         What::Disk(args) => report(&args.common, async |at| disk::measure(&args, at).await).await,
         What::Soak(args) => report(&args.common, async |at| soak::measure(&args, at).await).await,
     }

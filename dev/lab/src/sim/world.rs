@@ -598,6 +598,7 @@ fn report((allocation, rank): TaskKey, task: &Task, phase: TaskPhase) -> TaskRep
         message: String::new(),
         usage: None,
         instance: None,
+        ended_ms: Default::default(),
     }
 }
 
@@ -614,5 +615,6 @@ pub(crate) fn hello(node: NodeId) -> NodeReport {
         folder: None,
         said_ms: None,
         tasks: Vec::new(),
+        witness: Default::default(),
     }
 }

@@ -4,11 +4,13 @@
 //! the chaos simulator does in tests. This module never launches or kills a process, or writes a file.
 
 mod fence;
+mod outage;
 mod reconcile;
 mod state;
 mod task;
 
 pub use fence::{Fence, Seen};
+pub use outage::{Briefing, Deadline, Outage, Request, Saved, Witness, WitnessSet};
 pub use reconcile::{Action, Observed, reconcile};
 pub use state::{Core, StaleTerm};
 pub use task::{Desired, Epoch, LAUNCH_FAILED, Ordinal, Phase, StopAt, Task, TaskKey, Wanted};

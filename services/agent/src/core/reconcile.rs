@@ -26,13 +26,22 @@ pub struct Observed {
     pub tasks: BTreeMap<TaskKey, Task>,
     /// The newest owners seen of each GPU.
     pub fence: BTreeMap<Ordinal, Seen>,
-    /// When the node lease runs out, on CLOCK_BOOTTIME; 0: the node never held one.
+    /// When the node lease that a leader granted runs out, on CLOCK_BOOTTIME; 0: the node never held one.
     pub lease_expires_ms: u64,
+    /// The time to which witnesses have extended the lease. Running tasks continue, but none is launched.
+    pub extended_ms: u64,
+    /// Why the tasks of an allocation must stop, although no leader has said so.
+    pub overdue: BTreeMap<u64, String>,
     /// GPUs on which an earlier owner may have left something. No task starts there.
     pub unclean: BTreeSet<Ordinal>,
 }
 
 impl Observed {
+    /// When running tasks must stop.
+    pub(super) fn expires_ms(&self) -> u64 {
+        self.lease_expires_ms.max(self.extended_ms)
+    }
+
     /// Whether a buyer can log in. Whatever is on the GPUs is then that buyer's own.
     pub(super) fn has_ssh(&self) -> bool {
         self.tasks.values().any(|task| task.is_ssh && task.lives())
@@ -189,7 +198,9 @@ fn start(
 ) -> Option<Action> {
     let shows_leftovers =
         wanted.is_ssh && observed.unclean.iter().any(|gpu| !users.contains_key(gpu));
-    if now >= observed.lease_expires_ms || !observed.has_room(users, wanted) || shows_leftovers {
+    let until_ms =
+        if planted(Bug::VouchLaunches) { observed.expires_ms() } else { observed.lease_expires_ms };
+    if now >= until_ms || !observed.has_room(users, wanted) || shows_leftovers {
         return None;
     }
     let milli = used_milli(wanted.share_milli);
@@ -225,9 +236,12 @@ fn stop(
             add(on_notice(now, "its GPUs have a newer owner"));
         }
     }
-    if now >= observed.lease_expires_ms && !task.is_firm {
+    if let Some(reason) = observed.overdue.get(&key.allocation) {
+        add(on_notice(now, reason));
+    }
+    if now >= observed.expires_ms() && !task.is_firm {
         // The shim counts from the same moment, whether the agent is there or not.
-        add(on_notice(observed.lease_expires_ms, "the node lease ran out"));
+        add(on_notice(observed.expires_ms(), "the node lease ran out"));
     }
     let order = order?;
     match &task.stopping {

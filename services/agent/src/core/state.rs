@@ -7,6 +7,7 @@ use rowen_planted::{Bug, planted};
 
 use super::{
     fence::{Fence, NO_GPU},
+    outage::{Outage, Request, Saved},
     reconcile::{Action, Observed, reconcile},
     task::{Desired, Ordinal, Phase, Task, TaskKey, Wanted},
 };
@@ -31,6 +32,8 @@ const HEARTBEATS_MAX: usize = 64;
 /// The state of a node's decisions.
 #[derive(Debug, Clone)]
 pub struct Core {
+    /// The node's state in the witness protocol.
+    pub outage: Outage,
     term: u64,
     /// `None` until a leader has said what it wants. Until then what runs goes on.
     desired: Option<Desired>,
@@ -56,9 +59,10 @@ impl Core {
     pub fn new(fence: Fence, mut tasks: BTreeMap<TaskKey, Task>, lease_expires_ms: u64) -> Self {
         tasks.retain(|_, task| task.lives() || !planted(Bug::RestartForgetsExits));
         let unacknowledged = tasks.keys().map(|key| (*key, 0)).collect();
-        let unclean = BTreeSet::new();
-        let observed = Observed { tasks, fence: fence.epochs, lease_expires_ms, unclean };
+        let observed =
+            Observed { tasks, fence: fence.epochs, lease_expires_ms, ..Observed::default() };
         Core {
+            outage: Outage::default(),
             term: fence.term,
             desired: None,
             observed,
@@ -70,6 +74,43 @@ impl Core {
             reported_ms: 0,
             waiting: BTreeMap::new(),
         }
+    }
+
+    /// Continues the previous agent's part in the witness protocol. Its lease may have been an extension.
+    pub fn resume(&mut self, saved: Saved, now: u64) {
+        self.outage = Outage::resume(saved, now);
+        self.observed.extended_ms = std::mem::take(&mut self.observed.lease_expires_ms);
+    }
+
+    /// The request to send to all witnesses now, if one is due. Pass it to [`Core::vouched`] once without a witness,
+    /// because a node that has none needs no answer.
+    pub fn ask(&mut self, now: u64) -> Option<Request> {
+        let needs_lease = self.tasks().values().any(|task| task.lives() && !task.is_firm);
+        let can_extend = self.holds_lease(now) || planted(Bug::LateVouchExtends);
+        (needs_lease && can_extend).then(|| self.outage.ask(self.observed.expires_ms(), now))?
+    }
+
+    /// The witness at this position in the set has vouched. Returns when the node lease runs out now, if that has changed.
+    pub fn vouched(&mut self, request: Request, witness: Option<usize>, now: u64) -> Option<u64> {
+        (self.holds_lease(now) || planted(Bug::LateVouchExtends)).then_some(())?;
+        let until_ms = self.outage.count(request, witness, now)?;
+        (until_ms > self.observed.expires_ms()).then_some(())?;
+        self.observed.extended_ms = until_ms;
+        Some(until_ms)
+    }
+
+    /// The log index of the witness set to confirm in a heartbeat. The leader then disregards everything before that set,
+    /// so no longer lease may remain, and no task from before a restore.
+    pub fn confirmed_set(&self, now: u64) -> Option<u64> {
+        let set = self.outage.saved_set()?;
+        let desired = self.desired.as_ref().filter(|desired| desired.term == self.term)?;
+        let is_stray = |(key, task): (&TaskKey, &Task)| {
+            task.lives()
+                && key.epoch.incarnation != set.incarnation
+                && !desired.tasks.contains_key(key)
+        };
+        let is_covered = self.observed.expires_ms() <= now + self.node_lease_ms;
+        (is_covered && !self.tasks().iter().any(is_stray)).then_some(set.index)
     }
 
     /// A leader took the agent in. Everything that is not acknowledged is sent to it anew.
@@ -108,12 +149,12 @@ impl Core {
             return Ok(None);
         }
         self.observed.lease_expires_ms = expires_ms;
-        Ok(Some(expires_ms))
+        Ok(Some(self.observed.expires_ms()))
     }
 
     /// Whether the node lease holds. When it has run out, the tasks of the node are ended.
     pub fn holds_lease(&self, now: u64) -> bool {
-        now < self.observed.lease_expires_ms
+        now < self.observed.expires_ms()
     }
 
     /// The leader says what should run here. Returns whether that was taken over. Within a term it is only if its
@@ -138,6 +179,8 @@ impl Core {
 
     /// What to do now. From here on the actions count as performed: asking again returns nothing new.
     pub fn reconcile(&mut self, now: u64) -> Vec<Action> {
+        let overdue = self.outage.overdue(now);
+        self.observed.overdue = overdue.map(|one| (one.allocation, one.reason.clone())).collect();
         let actions = reconcile(self.desired.as_ref(), &self.observed, now);
         for action in &actions {
             self.note(action);
@@ -154,7 +197,7 @@ impl Core {
             .filter(|(key, _)| !self.observed.tasks.contains_key(key))
             .map(|(key, wanted)| (*key, wanted))
             .collect();
-        let held = self.holds_lease(now);
+        let held = now < self.observed.lease_expires_ms;
         self.waiting.retain(|key, _| held && new.contains_key(key));
         let mut late = Vec::new();
         for key in new.keys().copied().filter(|_| held) {
@@ -384,7 +427,7 @@ impl Core {
 
     /// When the node lease runs out, on CLOCK_BOOTTIME.
     pub fn lease_expires_ms(&self) -> u64 {
-        self.observed.lease_expires_ms
+        self.observed.expires_ms()
     }
 
     /// A task as it is.

@@ -1,8 +1,8 @@
 //! Stores the node lease in a file, so that shims can read it even when the agent is not running. The node lease
 //! expires when the heartbeat timeout passes without a renewal from the leader.
 //!
-//! The file has 16 bytes: the expiration time on CLOCK_BOOTTIME, followed by its bitwise inverse, which lets a reader
-//! detect a partial update. This module does not decide how to respond to an expired lease.
+//! The file starts with the expiration time on CLOCK_BOOTTIME, followed by its bitwise inverse, which lets a reader
+//! detect a partial update. A copy of the time follows, which agents without witnesses do not update. This module does not decide how to respond to an expired lease.
 
 use std::{
     fs::File,
@@ -45,10 +45,14 @@ impl LeaseFile {
 
     /// Shims see it before the lease that they know runs out.
     pub(crate) fn write(&self, expires_ms: u64) -> io::Result<()> {
-        let mut bytes = [0; 16];
-        bytes[..8].copy_from_slice(&expires_ms.to_le_bytes());
-        bytes[8..].copy_from_slice(&(!expires_ms).to_le_bytes());
-        self.0.write_all_at(&bytes, 0)
+        let words = [expires_ms, !expires_ms, expires_ms].map(u64::to_le_bytes);
+        self.0.write_all_at(words.as_flattened(), 0)
+    }
+
+    /// Whether the last agent that renewed the lease supported witnesses. If not, the saved witnesses are outdated.
+    pub(crate) fn is_witnessed(&self) -> bool {
+        let mut copy = [0; 8];
+        self.0.read_exact_at(&mut copy, 16).is_ok() && self.read() == Some(u64::from_le_bytes(copy))
     }
 }
 
@@ -133,6 +137,17 @@ fn read(file: &File) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_renewal_by_an_older_agent_is_detected() {
+        let dir = tempfile::tempdir().unwrap();
+        let lease = LeaseFile::open(&dir.path().join("lease")).unwrap();
+        assert!(!lease.is_witnessed());
+        lease.write(5).unwrap();
+        assert!(lease.is_witnessed());
+        lease.0.write_all_at([6, !6].map(u64::to_le_bytes).as_flattened(), 0).unwrap();
+        assert_eq!((lease.read(), lease.is_witnessed()), (Some(6), false));
+    }
 
     /// A reading that hangs must neither keep a lease alive nor end one too soon.
     #[test]

@@ -55,6 +55,11 @@ impl Leader {
         true
     }
 
+    /// Makes the next heartbeat due immediately.
+    pub(crate) fn beat_now(&mut self) {
+        self.heartbeat_at_ms = 0;
+    }
+
     /// Whether the health of the GPUs has to be sent now.
     pub(crate) fn is_health_due(&mut self, now: u64) -> bool {
         let hears = self.welcome.is_some_and(|welcome| welcome.hears_gpu_health);

@@ -37,6 +37,8 @@ struct Meter {
     /// The task's folder. `None`: it has ended.
     dir: Option<PathBuf>,
     since_ms: u64,
+    /// When the agent saw the task end.
+    ended_ms: Option<u64>,
     usage: TaskUsage,
     /// When each of its GPUs was last seen at work, by ordinal.
     busy_ms: BTreeMap<u32, u64>,
@@ -58,6 +60,7 @@ impl Meters {
             Meter {
                 dir: Some(dir.to_owned()),
                 since_ms: now,
+                ended_ms: None,
                 usage: TaskUsage::default(),
                 busy_ms,
             },
@@ -65,12 +68,18 @@ impl Meters {
     }
 
     /// Adds what the kernel told the shim when the task ended. So a task that was never looked at has figures, too.
-    pub(crate) fn end(&mut self, key: TaskKey) {
+    pub(crate) fn end(&mut self, key: TaskKey, ended_ms: Option<u64>) {
         let Some(meter) = self.tasks.get_mut(&key) else { return };
+        meter.ended_ms = meter.ended_ms.or(ended_ms);
         meter.usage.idle_gpus.clear();
         if let Some(status) = meter.dir.take().and_then(|dir| status(&dir)) {
             meter.raise((status.cpu_ms, status.peak_memory_mib));
         }
+    }
+
+    /// When a task ended, on the boot clock.
+    pub(crate) fn ended_ms(&self, key: &TaskKey) -> Option<u64> {
+        self.tasks.get(key)?.ended_ms
     }
 
     /// Forgets all tasks but these.

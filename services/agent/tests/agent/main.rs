@@ -348,6 +348,8 @@ async fn goes_where_the_leader_is_and_refuses_older_ones() {
             hears_checkpoints: false,
             tells_revoked: false,
             takes_logs: false,
+            next_witnesses: Default::default(),
+            saved_witnesses: Default::default(),
         }))
         .await;
     leader

@@ -118,6 +118,8 @@ impl Server {
             hears_checkpoints: true,
             tells_revoked: true,
             takes_logs: self.takes_logs,
+            next_witnesses: Default::default(),
+            saved_witnesses: Default::default(),
         };
         leader.say(Kind::Welcome(welcome)).await;
         (leader, hello)
@@ -280,6 +282,7 @@ pub(crate) fn config(dir: &Path, server: &str) -> Config {
         turns: None,
         copy_logs: None,
         cache_bytes: None,
+        witness_port: None,
     }
 }
 

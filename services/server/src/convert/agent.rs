@@ -330,6 +330,7 @@ pub(crate) fn node_report(node: NodeId, hello: &v1::Hello) -> Result<NodeReport,
         folder: given(hello.folder.clone()),
         said_ms: given(hello.said_ms),
         tasks: hello.running.iter().map(|task| task_report(node, task)).collect(),
+        witness: super::briefing::witness(node, hello).into(),
     })
 }
 
@@ -380,6 +381,7 @@ pub(crate) fn task_report(node: NodeId, report: &v1::TaskReport) -> TaskReport {
         },
         port: u16::try_from(report.port).unwrap_or(0),
         message: report.message.chars().take(500).collect(),
+        ended_ms: given(report.ended_ms).into(),
         usage: report.usage.as_ref().map(|usage| Box::new(usage_from_proto(usage))),
         instance: (!report.probe_got.is_empty() || report.cached.is_some()).then(|| {
             let keys = |cached: &v1::CachedKeys| {

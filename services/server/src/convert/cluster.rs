@@ -40,6 +40,7 @@ pub(crate) fn cluster_to_proto(view: &Cluster) -> v1::ClusterStatus {
         cluster_version: view.meta().version,
         timing_since: in_force.map_or(0, |in_force| in_force.since),
         timing_settling: in_force.is_some_and(|in_force| in_force.earlier.is_some()),
+        witnesses: view.uses_witnesses(),
         ..Default::default()
     }
 }

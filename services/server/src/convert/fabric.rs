@@ -22,7 +22,7 @@ pub fn fabric_to_proto(record: &FabricRecord) -> v1::Fabric {
 }
 
 /// The caller still has to check the record.
-pub(crate) fn fabric_from_proto(fabric: v1::Fabric) -> Result<FabricRecord, FieldError> {
+pub fn fabric_from_proto(fabric: v1::Fabric) -> Result<FabricRecord, FieldError> {
     let nodes = fabric.nodes.into_iter().enumerate().map(|(at, node)| node_from_proto(at, node));
     let leafs = fabric.leafs.into_iter().enumerate().map(|(at, leaf)| {
         let rail =

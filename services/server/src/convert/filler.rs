@@ -160,14 +160,28 @@ fn instance_to_proto(cluster: &Cluster, filler: &Filler, allocation: &Allocation
     }
 }
 
-/// The address and preemption times of an instance. `None` if it cannot be reached.
+/// Selects the ready instances to which clients are sent. Instances on unreachable nodes are a last resort: if the
+/// leader reaches none, the leader itself may be cut off.
+pub(crate) fn routable<'a>(
+    view: &'a Cluster,
+    filler: &'a Filler,
+) -> impl Fn(&Allocation) -> bool + 'a {
+    let is_reached = |one: &Allocation| {
+        view.nodes().get(one.tasks[0].node).is_some_and(|node| node.liveness == Liveness::Up)
+    };
+    let any = view.instances_of(filler).any(|one| filler.is_ready(one) && is_reached(one));
+    move |one| filler.is_ready(one) && (!any || is_reached(one))
+}
+
+/// The address and preemption times of an instance. `None` unless its node is up or may still be running its tasks.
 pub(crate) fn endpoint(
     view: &Cluster,
     filler: &Filler,
     instance: &Allocation,
 ) -> Option<v1::Endpoint> {
     let (task, stop) = (&instance.tasks[0], instance.stop);
-    let node = view.nodes().get(task.node).filter(|node| node.liveness == Liveness::Up)?;
+    let node = view.nodes().get(task.node)?;
+    (node.liveness == Liveness::Up || node.witnessing.is_awaited).then_some(())?;
     let sigterm_ms = stop.map(|stop| stop.since_ms + stop.withdraw_ms);
     let withdraw_ms = filler.spec_of(instance).withdraw_ms;
     let drained_ms = instance.service.drained_ms.map(|since_ms| since_ms + filler.drain_limit_ms());

@@ -36,6 +36,8 @@ pub(crate) fn node_to_proto(cluster: &Cluster, node: &Node) -> v1::Node {
         gpus: (0..node.gpus.len()).map(|ordinal| slot_to_proto(cluster, node, ordinal)).collect(),
         hardware: Vec::new(),
         unlimited: String::new(),
+        witnesses: Vec::new(),
+        outlasts_outage: false,
         boot_id: node.boot_id.clone(),
         agent_version: node.version.clone(),
         simulated: node.simulated,

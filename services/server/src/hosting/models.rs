@@ -90,13 +90,15 @@ fn fillers_by_model(view: &Cluster, now_ms: u64) -> BTreeMap<String, Vec<v1::Cat
             let row = v1::CatalogFiller { can_scale_up, ..empty_row(filler, serve) };
             rows.insert((&serve.model, &serve.tenant), row);
         }
+        let is_routable = convert::routable(view, filler);
         for instance in view.instances_of(filler) {
             let Some(serve) = &*filler.spec_of(instance).serving.serve else { continue };
             let row = rows.entry((&serve.model, &serve.tenant));
             let row = row.or_insert_with(|| empty_row(filler, serve));
             let task = &instance.tasks[0];
             if filler.is_ready(instance) {
-                row.instances.extend(ready_instance(view, filler, instance, serve, now_ms));
+                let ready = ready_instance(view, filler, instance, serve, now_ms);
+                row.instances.extend(ready.filter(|_| is_routable(instance)));
             } else if instance.stop.is_none()
                 && matches!(task.phase, TaskPhase::Bound | TaskPhase::Running)
             {

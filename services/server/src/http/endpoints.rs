@@ -63,7 +63,8 @@ pub(crate) fn no_filler(name: &str) -> Status {
 fn of(view: &Cluster, filler: &Filler) -> v1::Endpoints {
     let (name, model) = (filler.spec.name.clone(), filler.spec.model.clone());
     let mut all = v1::Endpoints { filler: name, model, ..Default::default() };
-    for instance in view.instances_of(filler).filter(|one| filler.is_ready(one)) {
+    let is_routable = convert::routable(view, filler);
+    for instance in view.instances_of(filler).filter(|one| is_routable(one)) {
         let list =
             if filler.lists(instance, view.now_ms()) { &mut all.ready } else { &mut all.leaving };
         list.extend(convert::endpoint(view, filler, instance));

@@ -18,7 +18,8 @@ use std::{
 
 use futures::{Stream, StreamExt as _};
 use rowen_api::v1::{
-    BuyerAccess, Gpu, Heartbeat, LogChunk, ReadLog, ServerMessage, StopLog, server_message::Kind,
+    BuyerAccess, Deadline, Gpu, Heartbeat, LogChunk, ReadLog, ServerMessage, StopLog,
+    server_message::Kind,
 };
 use rowen_state::{Cluster, JobId, Node, NodeId, TaskReport};
 use rowen_tls::Certificate;
@@ -29,7 +30,7 @@ use tokio::{
 use tonic::Status;
 
 use self::private_files::PrivateFiles;
-use crate::{leader::admission::Admission, lock};
+use crate::{convert, leader::admission::Admission, lock};
 
 /// Messages that may wait for one agent. If there are more, its stream is ended. The agent connects again, and gets its
 /// whole desired state.
@@ -69,6 +70,8 @@ struct Session {
     /// What its running tasks have used.
     measured: Vec<TaskReport>,
     private_files: PrivateFiles,
+    /// The index of the witness set, and the deadlines, in the last briefing.
+    briefed: Option<(u64, Vec<Deadline>)>,
     /// Logs that are read from the node. When the session ends these are dropped, and the readers notice.
     reads: BTreeMap<u64, mpsc::Sender<LogChunk>>,
     /// When the session ends this is dropped, and the task that serves the stream ends.
@@ -155,6 +158,7 @@ impl Sessions {
         let session = Session {
             measured: Vec::new(),
             private_files: PrivateFiles::default(),
+            briefed: None,
             came,
             sender,
             machine,
@@ -203,6 +207,21 @@ impl Sessions {
         tracing::warn!(%node, "an agent is not reading its messages; closing its connection");
         attached.nodes.remove(&node);
         false
+    }
+
+    /// Sends a node its briefing, if that has changed. A briefing from before the agent connected is never sent, because
+    /// the state may have dropped its witnesses.
+    pub(crate) fn brief(&self, view: &Cluster, node: &Node) {
+        let set = node.witnessing.next.as_ref().unwrap_or(&node.witnessing.saved);
+        let news = (set.index, convert::deadlines(view, node));
+        let mut attached = self.attached();
+        let session = attached.nodes.get_mut(&node.id).filter(|session| session.came == node.came);
+        let Some(session) = session.filter(|one| one.briefed.as_ref() != Some(&news)) else {
+            return;
+        };
+        let kind = Some(Kind::Briefing(convert::briefing(view, set, news.1.clone())));
+        session.briefed =
+            session.sender.try_send(Ok(ServerMessage { kind })).is_ok().then_some(news);
     }
 
     /// The GPUs that the agent found when it connected, and why it does not limit its tasks.

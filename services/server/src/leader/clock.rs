@@ -14,11 +14,12 @@ use rowen_raft::sim::Process;
 use crate::lock;
 
 /// How far a new leader may move the state's clock forward to reach the wall clock. After a longer outage, the state's
-/// clock stays behind until an operator sets it with `rowen cluster set-clock`.
+/// clock stays behind until an agent confirms the time, or an operator sets it with `rowen cluster set-clock`.
 const MAX_CATCH_UP_MS: u64 = 86_400_000;
-/// The same while jobs with time limits run. A machine with a wrong clock must not use up their time. After a longer
-/// outage no job runs any more, because all node leases have ended.
+/// The same while jobs with time limits run. A machine with a wrong clock must not use up their time.
 const MAX_TIMED_CATCH_UP_MS: u64 = 60_000;
+/// How far one agent can move the clock past the last entry. Apply rejects a jump of seven days.
+const MAX_CONFIRMED_MS: u64 = 6 * 86_400_000;
 
 /// How long a replica must have seen the state's clock run at the right speed, before it may go on from it as leader.
 const FOLLOWED_MS: u64 = 3_000;
@@ -53,9 +54,9 @@ impl Clock {
             tracing::warn!(
                 wall_ms = wall,
                 state_ms,
-                "the system clock differs from the cluster clock by more than a minute, and the \
-                 cluster clock takes precedence; correct the system clock, or see `rowen cluster \
-                 set-clock`"
+                "the system clock differs from the cluster clock by more than a minute; the cluster \
+                 clock takes precedence until an agent confirms the system clock, or you run `rowen \
+                 cluster set-clock`"
             );
         }
         *lock(&self.base) = Some(Base { unix_ms, boot_ms: boot_ms() });
@@ -68,6 +69,16 @@ impl Clock {
         let by_ms = unix_ms.saturating_sub(now_ms);
         lock(&self.base).as_mut()?.unix_ms += by_ms;
         Some(by_ms)
+    }
+
+    /// Catches up after an outage, as far as two independent clocks agree: this machine's wall clock, and `agent_ms`, the
+    /// cluster's time as an agent has kept it. `state_ms` is the time of the last entry.
+    pub(crate) fn catch_up(&self, state_ms: u64, agent_ms: u64) {
+        let agreed_ms = agent_ms.min(wall_ms()).min(state_ms + MAX_CONFIRMED_MS);
+        if self.now_ms().is_some_and(|now_ms| agreed_ms > now_ms + STEP_MS) {
+            let by_ms = self.advance(agreed_ms);
+            tracing::info!(by_ms, "advanced the cluster clock to the time that an agent confirmed");
+        }
     }
 
     /// Stops the clock, because this replica does not lead any more.
@@ -155,6 +166,18 @@ mod tests {
             pace.saw(9_000_000 + second * 1_000, 60_000 + second * 1_010);
         }
         assert_eq!(pace.expect(65_050 + 2_500), Some(9_005_000 + 2_500));
+    }
+
+    #[test]
+    fn catching_up_needs_both_the_wall_clock_and_an_agent() {
+        const HOUR_MS: u64 = 3_600_000;
+        let state_ms = wall_ms() - 3 * HOUR_MS;
+        for (agent_hours, expect_hours) in [(0, 0), (2, 2), (3, 3), (50, 3)] {
+            let clock = Clock::default();
+            clock.start(state_ms, None, true);
+            clock.catch_up(state_ms, state_ms + agent_hours * HOUR_MS);
+            assert_eq!((clock.now_ms().unwrap() - state_ms) / HOUR_MS, expect_hours);
+        }
     }
 
     #[test]

@@ -7,7 +7,9 @@
 use std::collections::BTreeMap;
 
 use rowen_planted::{Bug, planted};
-use rowen_state::{Cluster, Command, Liveness, Node, NodeId, Timing};
+use rowen_state::{Cluster, Command, Liveness, Node, NodeId, Timing, Vouching};
+
+use super::testimony::{Testimonies, Testimony, with_drift};
 
 /// If a command is lost, it is proposed again after this time, and from then on each time after twice as long.
 const PROPOSE_AGAIN_MS: u64 = 500;
@@ -27,7 +29,11 @@ pub(crate) struct Watch {
     earlier: Option<(u64, Timing)>,
     /// When to propose [`Command::SettleTiming`] again, in case the last one was lost.
     settle_again_at_ms: u64,
+    /// By this time, all leases of earlier timings have run out. Unlike `earlier`, it is never forgotten, because witnesses
+    /// may have extended such a lease at its very end.
+    earlier_end_ms: u64,
     nodes: BTreeMap<NodeId, Heard>,
+    testimonies: Testimonies,
     /// Log index of the state with which `nodes` was last compared.
     followed: Option<u64>,
 }
@@ -39,6 +45,14 @@ struct Heard {
     came: u64,
     /// When a heartbeat was last acknowledged, or when the agent connected.
     at_ms: u64,
+    /// When this leader first knew of this connection.
+    first_ms: u64,
+    /// The witness set that the agent last confirmed.
+    saved_index: u64,
+    /// When the node's timeout had expired, according to its witnesses.
+    expired_ms: Option<u64>,
+    /// The last proposal about the node.
+    proposed: Option<Verdict>,
     /// The leader has proposed to count the node as lost. Until the log has decided, no heartbeat is acknowledged.
     doomed: bool,
     /// When to propose the same again, and how long to wait after that.
@@ -48,8 +62,58 @@ struct Heard {
 
 impl Heard {
     fn new(came: u64, at_ms: u64) -> Self {
-        Heard { came, at_ms, doomed: false, again_at_ms: 0, again_in_ms: PROPOSE_AGAIN_MS }
+        Heard {
+            came,
+            at_ms,
+            first_ms: at_ms,
+            saved_index: 0,
+            expired_ms: None,
+            proposed: None,
+            doomed: false,
+            again_at_ms: 0,
+            again_in_ms: PROPOSE_AGAIN_MS,
+        }
     }
+
+    /// The command for a verdict, unless it was proposed recently.
+    fn propose(&mut self, node: NodeId, verdict: Verdict, now_ms: u64) -> Option<Command> {
+        if self.proposed.replace(verdict) != Some(verdict) {
+            (self.again_at_ms, self.again_in_ms) = (0, PROPOSE_AGAIN_MS);
+        }
+        if now_ms < self.again_at_ms {
+            return None;
+        }
+        self.again_at_ms = now_ms + self.again_in_ms;
+        self.again_in_ms = (self.again_in_ms * 2).min(PROPOSE_AGAIN_MAX_MS);
+        self.doomed |= verdict == Verdict::Lost;
+        let came = self.came;
+        Some(match verdict {
+            Verdict::Unreachable => Command::Vouching(Vouching::Unreachable { node, came }),
+            Verdict::Stopping => Command::NodeSilent { node, came },
+            Verdict::Lost => Command::NodeLost { node, came },
+        })
+    }
+}
+
+/// What is known about the tasks of a node that has missed its heartbeat timeout.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Verdict {
+    /// They may still be running.
+    Unreachable,
+    /// They have been told to stop.
+    Stopping,
+    /// They have exited.
+    Lost,
+}
+
+/// This leader's contact with the connected agent of a node.
+pub(crate) struct Contact {
+    /// When it began.
+    pub(crate) first_ms: u64,
+    /// When a heartbeat was last acknowledged.
+    pub(crate) last_ms: u64,
+    /// The witness set that the agent last confirmed.
+    pub(crate) saved_index: u64,
 }
 
 impl Watch {
@@ -61,12 +125,14 @@ impl Watch {
             since: 0,
             earlier: None,
             settle_again_at_ms: 0,
+            earlier_end_ms: 0,
             nodes: BTreeMap::new(),
+            testimonies: Testimonies::default(),
             followed: None,
         };
         if let Some(in_force) = cluster.meta().timing {
             (watch.timing, watch.since) = (in_force.timing, in_force.since);
-            watch.earlier = in_force.earlier.map(|earlier| (now_ms, earlier));
+            in_force.earlier.into_iter().for_each(|earlier| watch.remember(earlier, now_ms));
         }
         watch.follow(cluster, now_ms);
         watch
@@ -92,9 +158,29 @@ impl Watch {
         };
         let heard = self.heard(row, now_ms);
         if !heard.doomed {
-            *heard = Heard::new(row.came, heard.at_ms.max(now_ms));
+            let Heard { first_ms, saved_index, .. } = *heard;
+            *heard =
+                Heard { first_ms, saved_index, ..Heard::new(row.came, heard.at_ms.max(now_ms)) };
         }
         !heard.doomed
+    }
+
+    /// Records the testimony in a heartbeat that [`Watch::renew`] has just accepted.
+    pub(crate) fn testify(&mut self, cluster: &Cluster, node: NodeId, testimony: Testimony) {
+        let row = cluster.nodes().get(node).filter(|row| row.came == testimony.came);
+        let Some(own) = row.and_then(|row| row.witnessing.own.as_ref()) else { return };
+        self.testimonies.record(node, own.key, testimony, self.timing.drift_ppm);
+        self.nodes.entry(node).and_modify(|heard| heard.saved_index = testimony.said.saved_index);
+    }
+
+    /// `None` if this leader does not know the node's current connection yet.
+    pub(crate) fn contact(&self, node: &Node) -> Option<Contact> {
+        let heard = self.nodes.get(&node.id).filter(|heard| heard.came == node.came)?;
+        Some(Contact {
+            first_ms: heard.first_ms,
+            last_ms: heard.at_ms,
+            saved_index: heard.saved_index,
+        })
     }
 
     /// The commands that are due: for nodes that are silent or lost, and for the timing.
@@ -112,26 +198,50 @@ impl Watch {
         let earlier = cluster.meta().timing.and_then(|in_force| in_force.earlier);
         let beats_ms = earlier.map_or(0, |earlier| earlier.heartbeat_ms * BEATS_A_LEASE);
         let lease_ms = self.timing.node_lease_ms.max(beats_ms);
+        let Timing { kill_ms, drift_ppm, .. } =
+            earlier.map_or(self.timing, |earlier| earlier.widest(self.timing));
         for (id, heard) in &mut self.nodes {
             let silence_ms = now_ms.saturating_sub(heard.at_ms);
-            if silence_ms <= lease_ms || now_ms < heard.again_at_ms {
+            if silence_ms <= lease_ms {
                 continue;
             }
             let Some(node) = cluster.nodes().get(*id) else { continue };
-            let came = heard.came;
             let notice_ms = longest_notice_ms(cluster, node);
-            let command =
-                if silence_ms > until_lost_ms(self.timing, notice_ms) && earlier_over(notice_ms) {
-                    heard.doomed = true;
-                    Command::NodeLost { node: *id, came }
-                } else if node.liveness == Liveness::Up {
-                    Command::NodeSilent { node: *id, came }
-                } else {
-                    continue;
+            let mut verdict = match silence_ms > until_lost_ms(self.timing, notice_ms)
+                && earlier_over(notice_ms)
+            {
+                true => Verdict::Lost,
+                false => Verdict::Stopping,
+            };
+            // An extension permits no launch, so it is harmless on a node without allocations.
+            if node.witnessing.may_extend() && !node.is_firm() && !node.owners().is_empty() {
+                // An agent confirms a set only after its leases of earlier timings have run out.
+                let earlier_ms =
+                    if node.witnessing.saved.index > self.since { 0 } else { self.earlier_end_ms };
+                let granted_ms =
+                    earlier_ms.max(heard.at_ms + with_drift(self.timing.node_lease_ms, drift_ppm));
+                let proven =
+                    || self.testimonies.expired_ms(&node.witnessing, granted_ms, drift_ppm);
+                heard.expired_ms = heard.expired_ms.or_else(proven);
+                let exit_ms = with_drift(notice_ms + kill_ms, drift_ppm);
+                verdict = match heard.expired_ms {
+                    None if planted(Bug::UnreachableStopsGang) => Verdict::Stopping,
+                    None => Verdict::Unreachable,
+                    Some(_) if planted(Bug::GraceFromHeartbeat) || planted(Bug::NoMargin) => {
+                        verdict
+                    }
+                    Some(expired_ms) if now_ms <= expired_ms + exit_ms => Verdict::Stopping,
+                    Some(_) => verdict,
                 };
-            heard.again_at_ms = now_ms + heard.again_in_ms;
-            heard.again_in_ms = (heard.again_in_ms * 2).min(PROPOSE_AGAIN_MAX_MS);
-            commands.push(command);
+            }
+            let is_news = match verdict {
+                Verdict::Unreachable => node.liveness == Liveness::Up,
+                Verdict::Stopping => node.liveness == Liveness::Up || node.witnessing.is_awaited,
+                Verdict::Lost => true,
+            };
+            if is_news {
+                commands.extend(heard.propose(*id, verdict, now_ms));
+            }
         }
         commands
     }
@@ -145,7 +255,12 @@ impl Watch {
         self.since = in_force.since;
         let more = [self.earlier.map(|(_, timing)| timing), in_force.earlier];
         let widest = more.into_iter().flatten().fold(before, Timing::widest);
-        self.earlier = Some((now_ms, widest));
+        self.remember(widest, now_ms);
+    }
+
+    fn remember(&mut self, earlier: Timing, now_ms: u64) {
+        self.earlier = Some((now_ms, earlier));
+        self.earlier_end_ms = now_ms + with_drift(earlier.node_lease_ms, earlier.drift_ppm);
     }
 
     /// The command that says that no lease of an earlier timing is left, once that is sure.
@@ -160,7 +275,7 @@ impl Watch {
             self.earlier = None;
             return None;
         };
-        if now_ms < self.settle_again_at_ms {
+        if now_ms < self.settle_again_at_ms || cluster.unknown_nodes().next().is_some() {
             return None;
         }
         self.settle_again_at_ms = now_ms + PROPOSE_AGAIN_MAX_MS;
@@ -213,8 +328,7 @@ fn until_lost_ms(timing: Timing, notice_ms: u64) -> u64 {
     if planted(Bug::NoMargin) {
         return timing.node_lease_ms;
     }
-    let nominal_ms = timing.node_lease_ms + notice_ms + timing.kill_ms;
-    nominal_ms + (nominal_ms * timing.drift_ppm).div_ceil(1_000_000)
+    with_drift(timing.node_lease_ms + notice_ms + timing.kill_ms, timing.drift_ppm)
 }
 
 /// The longest time that a task on the node may get to end itself when the lease runs out.
@@ -276,6 +390,7 @@ mod tests {
                 folder: None,
                 said_ms: None,
                 tasks: vec![],
+                witness: Default::default(),
             };
             self.apply(Command::NodeUp(report)).unwrap();
         }

@@ -115,6 +115,7 @@ mod tests {
             message: String::new(),
             usage: None,
             instance: None,
+            ended_ms: Default::default(),
         };
         apply(core, Command::Report(vec![report]));
     }

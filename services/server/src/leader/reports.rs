@@ -119,6 +119,7 @@ mod tests {
             message: "m".repeat(message),
             usage: None,
             instance: None,
+            ended_ms: Default::default(),
         };
         let permit = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
         Report {

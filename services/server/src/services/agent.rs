@@ -27,6 +27,7 @@ use crate::{
         agents::{Machine, QUEUE},
         clock::boot_ms,
         reports::{self, Report},
+        testimony::Testimony,
     },
     server::Server,
 };
@@ -159,6 +160,8 @@ struct Session {
     came: u64,
     /// The timing that the agent was given when it connected.
     timing: Timing,
+    /// The agent can be a witness, but the cluster version could not record that when it connected.
+    registers_later: bool,
     /// Limits how many of its messages are handled at once.
     busy: Arc<Semaphore>,
     /// Resolves when this replica has to end the stream.
@@ -196,14 +199,21 @@ impl Session {
             convert::node_report(node, &hello).map_err(|error| refused(error.to_string(), true))?;
         admit(&server, &view, node)?;
         let timing = timing::in_force(&server, &view);
-        if renew(&renewals, None, timing).await != Verdict::Confirmed {
+        if !matches!(renew(&renewals, None, timing, None).await, Verdict::Confirmed { .. }) {
             return Err(not_leading(&server));
         }
         if outgoing.is_closed() {
             // The agent did not wait for the answer, and will say hello again on another stream.
             return Err(refused("the agent disconnected".into(), false));
         }
+        let view = server.view();
+        server.clock.catch_up(view.now_ms(), hello.cluster_ms);
+        let witnessing = view.nodes().get(node).map(|row| &row.witnessing);
+        let registers_later = report.witness.is_some() && !view.has(Feature::Witnesses);
         let welcome = v1::Welcome {
+            saved_witnesses: witnessing.and_then(|of| convert::witness_set_id(&view, &of.saved)),
+            next_witnesses: witnessing
+                .and_then(|of| convert::witness_set_id(&view, of.next.as_ref()?)),
             term: fence,
             node_lease_ms: timing.node_lease_ms,
             heartbeat_ms: timing.heartbeat_ms,
@@ -251,6 +261,7 @@ impl Session {
             fence,
             came,
             timing,
+            registers_later,
             busy,
             cut,
         })
@@ -307,16 +318,28 @@ impl Session {
         let (renewals, outgoing, server) =
             (self.renewals.clone(), self.outgoing.clone(), self.server.clone());
         let (node, fence, came, timing) = (self.node, self.fence, self.came, self.timing);
+        if self.registers_later && server.view().has(Feature::Witnesses) {
+            return server.sessions.detach(node, came);
+        }
+        let testimony =
+            heartbeat.testimony.map(|said| Testimony { came, received_ms: boot_ms(), said });
         task::spawn(async move {
             let _permit = permit;
-            match renew(&renewals, Some(node), timing).await {
-                Verdict::Confirmed => {}
-                Verdict::Unconfirmed => return, // the agent looks for the leader when it gets no answer
-                Verdict::ComeAgain => return server.sessions.detach(node, came),
-            }
+            let (leader_ms, cluster_ms) =
+                match renew(&renewals, Some(node), timing, testimony).await {
+                    Verdict::Confirmed { leader_ms, cluster_ms } => (leader_ms, cluster_ms),
+                    Verdict::Unconfirmed => return, // the agent looks for the leader when it gets no answer
+                    Verdict::ComeAgain => return server.sessions.detach(node, came),
+                };
             let view = server.view();
             let revoked = view.revoked_replicas();
-            let ack = v1::HeartbeatAck { seq: heartbeat.seq, term: fence, revoked };
+            let ack = v1::HeartbeatAck {
+                seq: heartbeat.seq,
+                term: fence,
+                revoked,
+                leader_ms,
+                cluster_ms,
+            };
             send(&outgoing, server_message::Kind::HeartbeatAck(ack)).await;
             let behind =
                 view.nodes().get(node).is_some_and(|row| row.generation > heartbeat.generation);
@@ -436,9 +459,10 @@ async fn renew(
     renewals: &mpsc::Sender<Renewal>,
     node: Option<NodeId>,
     welcomed: Timing,
+    testimony: Option<Testimony>,
 ) -> Verdict {
     let (done, verdict) = oneshot::channel();
-    match renewals.send(Renewal { node, welcomed, done }).await {
+    match renewals.send(Renewal { node, welcomed, testimony, done }).await {
         Ok(()) => verdict.await.unwrap_or(Verdict::Unconfirmed),
         Err(_) => Verdict::Unconfirmed,
     }

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use rowen_api::v1;
 use rowen_raft::task;
-use rowen_state::{Cluster, Command, ReplicaId, Reply};
+use rowen_state::{Cluster, Command, ReplicaId, Reply, Vouching};
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status};
 
@@ -152,12 +152,19 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
             self.0.read().await?; // the view contains the timing from here on
         }
         let timing = timing::in_force(&self.0, &self.0.view());
-        let timing = convert::changed_timing(timing, &change.unwrap_or_default());
+        let change = change.unwrap_or_default();
+        let timing = convert::changed_timing(timing, &change);
         timing.validate().map_err(invalid)?;
+        if let Some(is_on) = change.witnesses {
+            self.0
+                .propose(&principal, None, Command::Vouching(Vouching::SetEnabled(is_on)))
+                .await?;
+        }
         let command = Command::SetTiming { timing, granted: None };
         let index = self.0.propose(&principal, id, command).await?.index;
         let timing = Some(convert::timing_to_proto(timing));
-        Ok(Response::new(v1::SetTimingResponse { index, timing }))
+        let witnesses = change.witnesses.unwrap_or_else(|| self.0.view().uses_witnesses());
+        Ok(Response::new(v1::SetTimingResponse { index, timing, witnesses }))
     }
 
     async fn set_clock(

@@ -187,6 +187,8 @@ impl v1::job_service_server::JobService for JobApi {
         let found = planned(&self.0, &principal, move || placement::explain(&copied, &asked));
         let mut found = convert::explanation_to_proto(&explained, found.await?, seen.words());
         found.id = job.id.0;
+        found.awaited_nodes =
+            view.nodes_awaited_by(&job).iter().map(|node| node.name.clone()).collect();
         found.set_state(convert::job_state_to_proto(view.shown_state(&job)));
         Ok(view.answer(seen.why(&job, found)))
     }

@@ -38,6 +38,9 @@ impl v1::node_service_server::NodeService for NodeApi {
         let node = view.node_named(&name).ok_or_else(|| no_node(&name))?;
         let mut answer = convert::node_to_proto(&view, node);
         (answer.hardware, answer.unlimited) = self.0.sessions.machine(node.id);
+        let witnesses = node.witnessing.saved.witnesses.iter();
+        answer.witnesses = witnesses.map(|one| convert::node_name(&view, one.node)).collect();
+        answer.outlasts_outage = node.witnessing.protects() || node.is_firm();
         Ok(view.answer(answer))
     }
 

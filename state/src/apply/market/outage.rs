@@ -3,7 +3,9 @@
 //! While anything is being billed, the leader writes several entries per heartbeat timeout. A longer gap between two
 //! entries is therefore either an outage or the correction of a clock that fell behind during an outage.
 
-use crate::{Cluster, Feature, LeaseId, Node, NodeId, Tenure};
+use std::collections::BTreeSet;
+
+use crate::{BuyerId, Cluster, Feature, LeaseId, Node, NodeId, Task, Tenure};
 
 impl Cluster {
     /// Call this before the clock moves to `at_ms`. It marks the nodes that were unusable in the gap as out of service
@@ -15,12 +17,11 @@ impl Cluster {
         if !is_outage || !self.has(Feature::FaultCredits) {
             return;
         }
-        self.derived
-            .market
-            .metered
-            .clone()
-            .into_iter()
-            .for_each(|buyer| self.skip_hours(buyer, at_ms));
+        let is_stopped =
+            |task: &Task| self.nodes.get(task.node).is_none_or(|node| !node.witnessing.protects());
+        let stopped = self.allocations.values().filter(|one| one.tasks.iter().any(is_stopped));
+        let buyers: BTreeSet<BuyerId> = stopped.filter_map(|one| one.service.billed_to).collect();
+        buyers.into_iter().for_each(|buyer| self.skip_hours(buyer, at_ms));
         let promising: Vec<LeaseId> =
             self.derived.market.promising.iter().map(|(_, id)| *id).collect();
         for id in promising {
@@ -42,6 +43,7 @@ impl Cluster {
 
     /// Whether the buyer can use a node without the control plane: a job or the SSH server keeps running there.
     fn outlasts_outage(&self, node: &Node, tenure: &Tenure) -> bool {
-        tenure.is_firm && (tenure.live_ssh().is_some() || self.runs_something(node))
+        (tenure.is_firm || node.witnessing.protects())
+            && (tenure.live_ssh().is_some() || self.runs_something(node))
     }
 }

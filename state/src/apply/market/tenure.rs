@@ -52,7 +52,11 @@ impl Cluster {
             TenureStage::Clearing if node.owners().is_empty() => {
                 self.tenure_mut(id).stage = TenureStage::HandingOver
             }
-            TenureStage::Leaving if is_empty || now_ms >= tenure.left_ms + CLEAR_MS => {
+            // Deprovisioning restarts the buyer's jobs elsewhere, so it waits while they may still be running.
+            TenureStage::Leaving
+                if is_empty
+                    || now_ms >= tenure.left_ms + CLEAR_MS && !node.witnessing.is_awaited =>
+            {
                 self.tenure_mut(id).stage = TenureStage::HandingBack;
             }
             _ => {}

@@ -62,15 +62,15 @@ frozen! {
         RevokeCertificates { identity: String, until_s: u64 },
         Witness(Vec<Witnessed>),
     } later { ChangeJob, EndsTold, ChangeFiller, SetSecret, RemoveSecret, Trade, BindUser, ReleaseUser,
-        SetReplicaSettings, RerunJob, Hosting }
+        SetReplicaSettings, RerunJob, Hosting, Vouching }
     struct NodeReport {
         node: NodeId, boot_id: String, addr: String, ports: Vec<u16>, healthy: GpuMask,
         simulated: bool, version: String, folder: String, said_ms: u64, tasks: Vec<TaskReport>,
-    }
+    } later { witness: Default::default() }
     struct TaskReport {
         node: NodeId, allocation: AllocationId, rank: u32, epoch: Epoch, phase: TaskPhase,
         port: u16, message: String,
-    } later { usage: None, instance: None }
+    } later { usage: None, instance: None, ended_ms: Default::default() }
     struct PartReport { part: Part, left_milli: u16, mended: bool, seer: Seer, reason: String }
     struct Witnessed { who: String, what: String, outcome: String, times: u64 }
 
@@ -110,7 +110,7 @@ frozen! {
         last_allocation: u64, last_node: u32, last_replica: u64, timing: Option<InForce>,
         last_queue: u64, last_reservation: u64, unsure_jobs: u64, audit: AuditHead,
     } later { blames: Vec::new(), ends: None, last_lease: 0, last_billing: 0, launch_failures: Default::default(),
-        events_delivered: Default::default(), last_key: Default::default() }
+        events_delivered: Default::default(), last_key: Default::default(), witnesses_are_off: Default::default() }
     struct Timing { node_lease_ms: u64, heartbeat_ms: u64, kill_ms: u64, drift_ppm: u64 }
     struct InForce { timing: Timing, since: u64, earlier: Option<Timing> }
     struct AuditHead { number: u64, hash: [u8; 32] }
@@ -273,7 +273,7 @@ frozen! {
         liveness: Liveness, duty: Duty, reason: String, boot_id: String, addr: String,
         ports: Vec<u16>, simulated: bool, version: String, folder: String, said_ms: u64, came: u64,
         generation: u64, gpus: Vec<GpuSlot>,
-    } later { set_aside: None, cpu_tasks: Vec::new(), cached: BTreeSet::new(), sold: None }
+    } later { set_aside: None, cpu_tasks: Vec::new(), cached: BTreeSet::new(), sold: None, witnessing: Default::default() }
     enum Liveness { Unknown, Up, Silent, Lost }
     enum Duty { InService, Cordoned, Draining }
     struct GpuSlot {

@@ -36,7 +36,7 @@ impl Words<'_> {
 
             Why::MayStillRun => say!(
                 "may_still_run",
-                "the cluster was restored from a backup; waiting for node leases granted before the restore to expire"
+                "the cluster was restored from a backup; waiting until no attempt from before the restore can still be running"
             ),
             Why::Failed { times, until_ms } => {
                 let mut told = say!(

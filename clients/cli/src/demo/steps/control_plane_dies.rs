@@ -16,7 +16,7 @@ use crate::demo::stage::{Demo, until};
 
 /// A time well within the node lease, in which no task may end.
 const SHORT: Duration = Duration::from_millis(500);
-/// How long a busy machine may take to end processes.
+/// How long a busy machine may take to start processes.
 const BUSY: Duration = Duration::from_secs(10);
 
 pub(super) async fn play(demo: &mut Demo<'_>, gangs: &Gangs) -> Result<()> {
@@ -42,26 +42,15 @@ pub(super) async fn play(demo: &mut Demo<'_>, gangs: &Gangs) -> Result<()> {
     goes_on_or_requeues(demo, gangs, &before, &pids).await
 }
 
-/// With an odd seed the control plane is away for a moment, which the tasks must not notice. With an even one it is
-/// away for longer than the node lease. Then the shim of each task must have ended it, since a new leader may have
-/// given the GPUs to others.
+/// With an odd seed the control plane is away for a moment. With an even seed it is away for longer than the node lease,
+/// and the nodes keep the gang running by vouching for each other.
 async fn stays_away(demo: &mut Demo<'_>, pids: &BTreeSet<u32>) -> Duration {
     let past_lease = Duration::from_millis(demo.cluster.timing().node_lease_ms + 2000);
-    let short = demo.seed % 2 == 1;
-    let away = if short { SHORT } else { past_lease };
+    let away = if demo.seed % 2 == 1 { SHORT } else { past_lease };
     tokio::time::sleep(away).await;
-    let alive = || pids.iter().filter(|pid| is_alive(**pid)).count();
-    let begun = Instant::now();
-    while !short && alive() > 0 && begun.elapsed() < BUSY {
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    let alive = alive();
+    let alive = pids.iter().filter(|pid| is_alive(**pid)).count();
     let detail = format!("{alive} of {} processes live after {away:?}", pids.len());
-    if short {
-        demo.check("the gang keeps running without a control plane", alive == 8, detail)
-    } else {
-        demo.check("no task outlives its node lease", alive == 0, detail)
-    }
+    demo.check("the gang keeps running without a control plane", alive == 8, detail);
     away
 }
 

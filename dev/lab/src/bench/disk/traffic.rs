@@ -164,6 +164,7 @@ impl Traffic {
                     message: String::new(),
                     usage: None,
                     instance: None,
+                    ended_ms: Default::default(),
                 });
             }
         }
@@ -239,5 +240,6 @@ fn hello(node: NodeId) -> NodeReport {
         folder: None,
         said_ms: None,
         tasks: Vec::new(),
+        witness: Default::default(),
     }
 }

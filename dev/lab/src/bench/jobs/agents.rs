@@ -1,7 +1,8 @@
 //! Runs a thousand agents in one process. Each uses the production agent's connection and core but launches no
 //! processes: its tasks simply finish after a random time.
 //!
-//! The agents write nothing to disk, because they are never restarted.
+//! The agents write nothing to disk, because they are never restarted. They confirm witnesses and testify, which costs the
+//! leader time, but never ask each other to vouch.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -159,6 +160,7 @@ impl Shell {
                 let hello = self.hello();
                 self.send(agent_message::Kind::Hello(hello));
             }
+            Link::Rejected => {}
             Link::Down => (self.outbox, self.welcomed) = (None, false),
             Link::Message(message) => {
                 let stale = message.kind.is_some_and(|kind| !self.on_message(kind));
@@ -177,14 +179,22 @@ impl Shell {
                 if self.core.welcome(welcome.term, welcome.node_lease_ms).is_err() {
                     return false;
                 }
+                wire::welcome_witnesses(&mut self.core, &welcome);
                 (self.welcomed, self.heartbeat_at_ms) = (true, 0);
                 self.heartbeat_ms = welcome.heartbeat_ms.max(10);
             }
-            Kind::HeartbeatAck(ack) => match self.core.heartbeat_ack(ack.seq, ack.term) {
-                Ok(Some(_)) => self.setting.journal.renewed(self.number, ack.term),
-                Ok(None) => {}
-                Err(_) => return false,
-            },
+            Kind::HeartbeatAck(ack) => {
+                match self.core.heartbeat_ack(ack.seq, ack.term) {
+                    Ok(Some(_)) => self.setting.journal.renewed(self.number, ack.term),
+                    Ok(None) => {}
+                    Err(_) => return false,
+                }
+                self.core.outage.answered(ack.leader_ms, ack.cluster_ms, clock::boottime_ms());
+            }
+            Kind::Briefing(briefing) => {
+                self.core.outage.brief(wire::briefing(briefing));
+                self.core.outage.unsaved();
+            }
             Kind::Desired(desired) => return self.on_desired(&desired),
             Kind::ReportAck(ack) => self.on_report_ack(ack.seq),
             Kind::ReadLog(_) | Kind::StopLog(_) | Kind::Refused(_) | Kind::Text(_) => {}
@@ -255,6 +265,7 @@ impl Shell {
                 seq,
                 generation,
                 has_private_files: false,
+                testimony: wire::testimony(&self.core, now).filter(|said| said.leader_ms > 0),
                 measured: Vec::new(),
             }));
         }
@@ -301,6 +312,9 @@ impl Shell {
             simulated: true,
             unlimited: String::new(),
             takes_texts: true,
+            witness_key: vec![0; 32],
+            witness_port: 1,
+            cluster_ms: 0,
             buyer_access: v1::BuyerAccess::Unprivileged.into(),
             version: env!("CARGO_PKG_VERSION").into(),
             highest_term: self.core.term(),

@@ -24,6 +24,7 @@ struct Inner {
     faults: Vec<String>,
     /// For each agent the term of its newest node lease, and when it got the first lease of that term.
     leases: BTreeMap<usize, (u64, u64)>,
+    renewals: u64,
     over: usize,
 }
 
@@ -94,10 +95,16 @@ impl Journal {
         }
     }
 
+    /// How many heartbeats have renewed a node lease.
+    pub(super) fn renewals(&self) -> u64 {
+        self.lock().renewals
+    }
+
     /// Notes that the leader of `term` has renewed an agent's node lease.
     pub(super) fn renewed(&self, agent: usize, term: u64) {
         let now_us = self.now_us();
         let mut inner = self.lock();
+        inner.renewals += 1;
         let held = inner.leases.entry(agent).or_insert((term, now_us));
         if held.0 < term {
             *held = (term, now_us);

@@ -143,6 +143,7 @@ impl World {
             message: String::new(),
             usage: None,
             instance: None,
+            ended_ms: Default::default(),
         };
         let reports = (0..).zip(&allocation.tasks).map(report).collect();
         self.apply(Command::Report(reports)).map(drop)
@@ -269,6 +270,7 @@ fn node_report(node: NodeId) -> NodeReport {
         folder: None,
         said_ms: None,
         tasks: Vec::new(),
+        witness: Default::default(),
     }
 }
 

@@ -1,0 +1,109 @@
+//! Keeps every node prepared for an outage: assigns its witnesses, logs its confirmations, and sends it its briefing.
+//!
+//! The leader visits a fixed number of nodes per beat, so the cost does not depend on the size of the cluster or on how
+//! many nodes change at once. This module never decides that a node is unreachable.
+
+use std::collections::BTreeMap;
+
+use rowen_state::{Cluster, Command, Feature, Liveness, Node, NodeId, Vouching, WitnessChange};
+
+use super::{agents::Sessions, liveness::Watch, witness_choice::Ring};
+
+/// At ten beats per second, a round over 16,384 nodes takes 6.4 s.
+const NODES_PER_BEAT: usize = 256;
+
+/// The position of the leader's round over all nodes.
+#[derive(Debug, Default)]
+pub(crate) struct Round {
+    /// The nodes that this round has not visited yet.
+    left: Vec<NodeId>,
+    ring: Ring,
+    /// Whether witnesses are turned on, and the heartbeat timeout.
+    settings: (bool, Option<u64>),
+    /// The nodes that need no change, with the index of their set. It is cleared when the ring or the settings change.
+    settled: BTreeMap<NodeId, u64>,
+}
+
+impl Round {
+    /// Visits the next nodes, and returns the changes to log.
+    pub(crate) fn step(
+        &mut self,
+        view: &Cluster,
+        watch: &Watch,
+        sessions: &Sessions,
+        now_ms: u64,
+    ) -> Option<Command> {
+        if !view.has(Feature::Witnesses) {
+            return None;
+        }
+        if self.left.is_empty() {
+            self.left = view.nodes().iter().map(|(id, _)| id).collect();
+            let settings =
+                (view.uses_witnesses(), view.meta().timing.map(|one| one.timing.node_lease_ms));
+            if self.ring.follow(view)
+                | (std::mem::replace(&mut self.settings, settings) != settings)
+            {
+                self.settled.clear();
+            }
+        }
+        let ids = self.left.split_off(self.left.len().saturating_sub(NODES_PER_BEAT));
+        let mut changes = Vec::new();
+        for node in ids.into_iter().filter_map(|id| view.nodes().get(id)) {
+            if node.liveness != Liveness::Up {
+                continue;
+            }
+            if node.witnessing.own.is_some() {
+                sessions.brief(view, node);
+            }
+            let of = &node.witnessing;
+            if of.next.is_none() && self.settled.get(&node.id) == Some(&of.saved.index) {
+                continue;
+            }
+            changes.extend(self.change(view, watch, node, now_ms).map(|change| (node.id, change)));
+        }
+        (!changes.is_empty()).then_some(Command::Vouching(Vouching::Update(changes)))
+    }
+
+    fn change(
+        &mut self,
+        view: &Cluster,
+        watch: &Watch,
+        node: &Node,
+        now_ms: u64,
+    ) -> Option<WitnessChange> {
+        let (of, timing) = (&node.witnessing, view.meta().timing?.timing);
+        let contact = watch.contact(node)?;
+        if of.own.is_none() {
+            let timeout_ms =
+                of.sets().filter_map(|set| set.timeout_ms).fold(timing.node_lease_ms, u64::max);
+            let is_over = of.may_extend() && contact.last_ms > contact.first_ms + 2 * timeout_ms;
+            return is_over.then_some(WitnessChange::Clear { came: node.came });
+        }
+        if let Some(next) = &of.next {
+            return (contact.saved_index == next.index)
+                .then_some(WitnessChange::Confirm(next.index));
+        }
+        // A node that has just died would never confirm, and would then need two majorities.
+        if now_ms > contact.last_ms + 2 * timing.heartbeat_ms {
+            return None;
+        }
+        let chosen =
+            view.uses_witnesses().then(|| self.ring.choose(view, node.id, &of.saved.witnesses));
+        // A node without witnesses is lost only when it is forgotten. Other agents may still be about to connect, and
+        // among older agents it is better to keep their rule.
+        let is_alone = chosen.as_ref().is_some_and(Vec::is_empty);
+        let is_new = contact.last_ms < contact.first_ms + timing.node_lease_ms;
+        if is_alone && is_new && view.nodes().len() > 1 {
+            return None;
+        }
+        let chosen = chosen.filter(|_| !(is_alone && self.ring.has_older_agents));
+        let timeout_ms = chosen.is_some().then_some(timing.node_lease_ms);
+        let is_same = of.saved.timeout_ms == timeout_ms
+            && of.saved.witnesses == chosen.as_deref().unwrap_or_default();
+        if is_same && !of.is_unknown {
+            self.settled.insert(node.id, of.saved.index);
+            return None;
+        }
+        Some(WitnessChange::Assign(chosen.map(|all| all.iter().map(|one| one.node).collect())))
+    }
+}

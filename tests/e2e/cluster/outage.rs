@@ -1,0 +1,149 @@
+//! Tests that running jobs outlive a control plane outage, and that the leader waits for nodes that it cannot judge.
+//! `tests/partitions/run.py` tests real network partitions.
+
+use std::{fs, thread::sleep, time::Duration};
+
+use nix::sys::signal::Signal;
+use serde_json::{Value, json};
+
+use super::{
+    group::{Group, NODE_LEASE_MS},
+    proxy::Proxy,
+};
+use crate::rig::{lives, shared, wait};
+
+const TWO_TIMEOUTS: Duration = Duration::from_millis(2 * NODE_LEASE_MS);
+
+/// Starts a job that runs until the file `NAME.done` exists, and returns its ID and the PID of its first worker.
+fn start(group: &Group, name: &str, flags: &[&str]) -> (String, u32) {
+    let path = group.folder.join(name).display().to_string();
+    let script = format!("echo $$ > {path}.$RANK; until [ -e {path}.done ]; do sleep 0.1; done");
+    let args = ["--name", name, "--set", "notice=0s"];
+    let id = group.submit(&[&args, flags, &["--", "sh", "-c", &script]].concat());
+    group.wait_state(&id, "running");
+    let pid = || fs::read_to_string(format!("{path}.0")).ok()?.trim().parse().ok();
+    (id, wait("the job to write its PID", 20, pid))
+}
+
+fn show(group: &Group, id: &str) -> Value {
+    group.json(&["job", "show", id])
+}
+
+fn upkeep(group: &Group) -> String {
+    group.json(&["status"]).to_string()
+}
+
+#[test]
+fn jobs_outlast_an_outage_and_keep_their_time_limits() {
+    let _slot = shared();
+    let folder = tempfile::tempdir().unwrap();
+    let mut group = Group::start(folder.path(), 1);
+    group.start_agents(4);
+    group.wait_witnessed(4);
+    let (gang, gang_pid) = start(&group, "gang", &["-n", "2", "-g", "8"]);
+    let limit = ["-g", "1", "--set", "time_limit=15s"];
+    let (quick, _) = start(&group, "quick", &limit);
+    let (slow, slow_pid) = start(&group, "slow", &limit);
+    let node = show(&group, &slow)["nodes"][0].as_str().unwrap().to_owned();
+    wait("the agent to save the time limit", 10, || {
+        let saved = fs::read_to_string(group.node_dir(&node).join("witnesses")).ok()?;
+        let shown = show(&group, &slow);
+        let limit_ms = shown["running_unix_ms"].as_u64()? + 15_000;
+        saved.contains(&limit_ms.to_string()).then_some(())
+    });
+
+    group.end(1, Signal::SIGKILL);
+    fs::write(group.folder.join("quick.done"), "").unwrap();
+    sleep(TWO_TIMEOUTS);
+    assert!(lives(gang_pid) && lives(slow_pid));
+    wait("the agent to enforce the time limit", 20, || (!lives(slow_pid)).then_some(()));
+    sleep(Duration::from_secs(3));
+    group.serve(1);
+
+    group.wait_voters(&[1]);
+    assert_eq!(group.wait_state(&slow, "failed")["why"]["code"], "time_limit");
+    let quick = group.wait_state(&quick, "completed");
+    assert!(quick["gpu_ms"].as_u64().unwrap() < 15_000, "it is charged for the outage: {quick:#}");
+    let after = show(&group, &gang);
+    assert_eq!((&after["state"], &after["attempt"]), (&json!("running"), &json!(1)));
+    assert!(lives(gang_pid));
+    assert_eq!(group.json(&["status"])["violations"], json!([]));
+
+    group.ok(&["cluster", "set-timing", "--witnesses", "off"]);
+    for node in ["n1", "n2", "n3", "n4"] {
+        wait("the node to give up its witnesses", 20, || {
+            group.json(&["node", "show", node])["outlasts_outage"].is_null().then_some(())
+        });
+    }
+    group.end(1, Signal::SIGKILL);
+    wait("the heartbeat timeout", 20, || (!lives(gang_pid)).then_some(()));
+}
+
+#[test]
+fn a_leader_without_witnesses_waits_for_the_operator() {
+    let _slot = shared();
+    let folder = tempfile::tempdir().unwrap();
+    let mut group = Group::start(folder.path(), 1);
+    let proxy = Proxy::start(&group.addrs[0]);
+    group.start_agents_at(3, |_| proxy.addr.clone());
+    group.wait_witnessed(3);
+    let (job, pid) = start(&group, "gang", &["-n", "2", "-g", "8"]);
+    let nodes = show(&group, &job)["nodes"].clone();
+    let forget = ["node", "forget", "--rack", "r1", "--i-checked"];
+    assert!(group.refused(1, &forget).contains("n[1-3] is still sending heartbeats"));
+    let unknown = ["node", "forget", "--domain", "power=a", "--i-checked"];
+    assert!(group.refused(1, &unknown).contains("no power named"));
+
+    proxy.cut(true, true);
+    wait("the leader to name the nodes", 20, || {
+        (group.json(&["why", &job])["awaited_nodes"] == nodes).then_some(())
+    });
+    sleep(TWO_TIMEOUTS);
+    assert!(upkeep(&group).contains("whose tasks may still be running"));
+    assert!(lives(pid) && show(&group, &job)["state"] == "running");
+
+    for node in ["n1", "n2", "n3"] {
+        group.end_agent(node, Signal::SIGKILL);
+        rowen_agent::power_off(&group.node_dir(node));
+    }
+    group.ok(&forget);
+    assert!(!upkeep(&group).contains("may still be running"));
+    assert_ne!(show(&group, &job)["state"], "running");
+}
+
+#[test]
+fn a_restore_adopts_running_tasks_and_waits_for_missing_nodes() {
+    let _slot = shared();
+    let folder = tempfile::tempdir().unwrap();
+    let mut group = Group::start(folder.path(), 1);
+    group.start_agents(4);
+    group.wait_witnessed(4);
+    let (gang, pid) = start(&group, "gang", &["-n", "3", "-g", "8"]);
+    let waits = ["--name", "waits", "-n", "3", "-g", "8", "--set", "notice=0s", "--", "true"];
+    let waits = group.submit(&waits);
+    let busy = show(&group, &gang)["nodes"].clone();
+    let is_idle = |node: &&str| !busy.as_array().unwrap().contains(&json!(node));
+    let idle = ["n1", "n2", "n3", "n4"].into_iter().find(is_idle).unwrap();
+    let file = group.folder.join("backup").display().to_string();
+    group.ok(&["cluster", "backup", &file]);
+
+    group.end(1, Signal::SIGKILL);
+    group.end_agent(idle, Signal::SIGKILL);
+    sleep(TWO_TIMEOUTS);
+    let config = group.write_config(1, "restored");
+    group.ok(&["cluster", "restore", &file, "--config", &config, "--longest-lease", "4s"]);
+    group.serve(1);
+    group.wait_up(3);
+    wait("the leader to name the missing node", 20, || {
+        (group.json(&["why", &waits])["awaited_nodes"] == json!([idle])).then_some(())
+    });
+    assert!(lives(pid) && show(&group, &gang)["attempt"] == 1);
+
+    fs::write(group.folder.join("gang.done"), "").unwrap();
+    group.wait_state(&gang, "completed");
+    sleep(TWO_TIMEOUTS);
+    assert_eq!(show(&group, &waits)["state"], "queued");
+    assert!(upkeep(&group).contains(&format!("waiting for {idle},")));
+    group.ok(&["node", "forget", idle, "--i-checked"]);
+    group.wait_state(&waits, "completed");
+}

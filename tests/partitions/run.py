@@ -1,0 +1,297 @@
+#!/usr/bin/env python3
+"""Tests outages and partitions with three replicas, nine nodes and a gateway, each in a network namespace.
+
+Usage: ROWEN=target/debug/rowen tests/partitions/run.py [OUTAGE_SECONDS]
+
+The test needs root, and changes nothing outside its own namespaces. Timing settings have their defaults. Each worker
+holds a lock that is named after its job and rank, so a second attempt that starts too early finds the lock taken.
+"""
+
+import json
+import os
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+import urllib.request
+from pathlib import Path
+
+ROWEN = str(Path(os.environ["ROWEN"]).resolve())
+REPLICAS = ["c1", "c2", "c3"]
+NODES = [f"n{number}" for number in range(1, 10)]
+HOSTS = [*REPLICAS, *NODES, "gw"]
+NOTICE_S = 3
+# The heartbeat timeout, the grace period and the kill time.
+FENCING_S = 10 + NOTICE_S + 2
+
+
+def address(host):
+    return f"10.44.0.{HOSTS.index(host) + 1}"
+
+
+def ip(line, host=None):
+    subprocess.run(["ip", *(["-n", host] if host else []), *line.split()], check=True)
+
+
+def wait(what, seconds, look):
+    deadline = time.monotonic() + seconds
+    while not (found := look()):
+        assert time.monotonic() < deadline, f"timed out waiting for {what}"
+        time.sleep(0.2)
+    return found
+
+
+class Cluster:
+    def __init__(self, work):
+        self.work, self.processes, self.cuts = work, {}, set()
+        self.servers = ",".join(f"{address(host)}:7077" for host in REPLICAS)
+        self.env = {**os.environ, "ROWEN_ADDR": self.servers, "ROWEN_TLS": f"{work}/c1.tls/operator"}
+        self.connect()
+        for host in REPLICAS:
+            self.add_replica(host)
+        gpu = {"model": "H100", "count": 2, "memory_mib": 81920}
+        common = {"leafs": "l1", "gpu": gpu, "cpus": 16, "memory_mib": 65536}
+        racks = [{"names": f"n[{3 * at + 1}-{3 * at + 3}]", "rack": f"r{at + 1}", **common} for at in range(3)]
+        self.rowen("fabric", "set", self.write("fabric.json", json.dumps({"leafs": [{"names": "l1"}], "nodes": racks})))
+        for node in NODES:
+            flags = ["--server", self.servers, "--node", node, "--dir", f"{work}/{node}", "--addr", address(node)]
+            self.spawn(node, "agent", *flags, "--simulate-gpus", "2", "--no-cgroup", "--tls", self.issue("agent", node))
+        self.host_model()
+        self.settle()
+
+    def host_model(self):
+        filler = {"name": "sim", "serve": {"model": "sim-1", "engine": "vllm"}, "resources": {"gpus": 1}}
+        filler |= {"instances": {"min": 2, "max": 2}, "value_per_gpu_hour": 1, "command": [ROWEN, "sim", "engine", "--host", "0.0.0.0"]}
+        self.rowen("model", "price", "sim-1", "--input", "0.10", "--output", "0.40")
+        self.rowen("filler", "deploy", self.write("sim.json", json.dumps(filler)))
+        self.rowen("buyer", "set", "acme", "--credit", "100")
+        self.key = self.rowen("key", "create", "app", "--tenant", "acme")
+        flags = ["--addr", self.servers, "--listen", f"{address('gw')}:8000", "--data-dir", f"{self.work}/gw"]
+        self.spawn("gw", "gateway", *flags, "--tls", self.issue("gateway", "gw"))
+
+    def connect(self):
+        ip("link set lo up")
+        ip("link add hub type bridge")
+        ip("addr add 10.44.0.254/24 dev hub")
+        ip("link set hub up")
+        for host in HOSTS:
+            ip(f"netns add {host}")
+            ip(f"link add v{host} type veth peer name eth0 netns {host}")
+            ip(f"link set v{host} master hub up")
+            for line in ["link set lo up", f"addr add {address(host)}/24 dev eth0", "link set eth0 up"]:
+                ip(line, host)
+
+    def add_replica(self, host):
+        tls = f"{self.work}/c1.tls" if host == "c1" else self.issue("replica", host)
+        config = f'data = "{self.work}/{host}"\nlisten = "{address(host)}:7077"\ntls = "{tls}"\n'
+        config = self.write(f"{host}.toml", config)
+        how = ["init"] if host == "c1" else ["join", "--peer", f"{address('c1')}:7077"]
+        subprocess.run([ROWEN, "cluster", *how, "--config", config], check=True, stdout=subprocess.DEVNULL)
+        self.serve(host)
+        count = REPLICAS.index(host) + 1
+        wait("the replica to vote", 60, lambda: len(self.voters()) == count)
+
+    def voters(self):
+        return [one for one in self.json("cluster", "status").get("replicas", []) if one["role"] != "learner"]
+
+    def serve(self, host):
+        self.spawn(host, "serve", "--config", f"{self.work}/{host}.toml")
+
+    def kill(self, host):
+        self.processes[host].kill()
+        self.processes[host].wait()
+
+    def write(self, name, text):
+        (self.work / name).write_text(text)
+        return str(self.work / name)
+
+    def issue(self, role, name):
+        out = f"{self.work}/{name}.tls"
+        self.rowen("cert", "issue", "--ca", f"{self.work}/c1.tls", "--role", role, "--name", name, "--out", out)
+        return out
+
+    def spawn(self, host, *args):
+        env = {key: value for key, value in os.environ.items() if not key.startswith("ROWEN_")}
+        with open(self.work / f"{host}.log", "a") as log:
+            command = ["nsenter", f"--net=/run/netns/{host}", ROWEN, *args]
+            self.processes[host] = subprocess.Popen(command, env=env, stdout=log, stderr=log)
+
+    def rowen(self, *args):
+        done = subprocess.run([ROWEN, *args], env=self.env, capture_output=True, text=True, check=False)
+        assert done.returncode == 0, f"{args}: {done.stderr}"
+        return done.stdout.strip()
+
+    def json(self, *args):
+        done = subprocess.run([ROWEN, "-o", "json", *args], env=self.env, capture_output=True, check=False)
+        return json.loads(done.stdout or "{}")
+
+    def settle(self):
+        """Waits until every node is up, has five witnesses in other racks, and has stopped vouching."""
+
+        def is_ready(node):
+            shown = self.json("node", "show", node)
+            others = set(shown.get("witnesses", [])) - set(rack_of(node))
+            return shown.get("state") == "up" and len(others) == 5
+
+        wait("all nodes to have witnesses", 60, lambda: all(map(is_ready, NODES)))
+        time.sleep(21)
+
+    def cut(self, some, others):
+        """Silently drops all packets between two groups, by sending them to a MAC address that nobody has."""
+        pairs = {(one, other) for one in some for other in others if one != other}
+        for one, other in pairs | {pair[::-1] for pair in pairs}:
+            ip(f"neigh replace {address(other)} lladdr 02:00:00:00:00:ff nud permanent dev eth0", one)
+            self.cuts.add((one, other))
+
+    def heal(self):
+        while self.cuts:
+            one, other = self.cuts.pop()
+            ip(f"neigh del {address(other)} dev eth0", one)
+
+    def submit(self, name, workers):
+        base = self.work / name
+        script = f"exec 9>{base}.$RANK; flock -n 9 || echo clash >>{base}; echo start >>{base}; trap '' TERM; sleep 1d"
+        flags = ["--name", name, "-n", str(workers), "-g", "2", "--set", f"notice={NOTICE_S}s"]
+        self.rowen("submit", *flags, "--", "sh", "-c", script)
+        wait(f"{name} to start", 30, lambda: self.starts(name) == workers and self.job(name)["state"] == "running")
+
+    def job(self, name):
+        return self.json("job", "show", name)
+
+    def starts(self, name):
+        lines = (self.work / name).read_text().split() if (self.work / name).exists() else []
+        assert "clash" not in lines, f"two attempts of {name} ran at once"
+        return len(lines)
+
+    def cancel(self, name):
+        self.rowen("cancel", name)
+        wait(f"{name} to be canceled", 60, lambda: self.job(name)["state"] == "cancelled")
+
+
+def rack_of(node):
+    first = NODES.index(node) // 3 * 3
+    return NODES[first : first + 3]
+
+
+class Client(threading.Thread):
+    """Calls a hosted model five times a second."""
+
+    def __init__(self, cluster):
+        super().__init__(daemon=True)
+        self.key = cluster.key
+        wait("the model to answer", 60, lambda: self.ask() is None)
+        self.results, self.is_over = [], threading.Event()
+        self.start()
+
+    def ask(self):
+        body = {"model": "sim-1", "messages": [{"role": "user", "content": "Hello"}], "max_tokens": 2}
+        headers = {"Authorization": f"Bearer {self.key}", "Content-Type": "application/json"}
+        url = f"http://{address('gw')}:8000/v1/chat/completions"
+        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        try:
+            opener.open(urllib.request.Request(url, json.dumps(body).encode(), headers), timeout=10).read()
+        except OSError as error:
+            return error
+        return None
+
+    def run(self):
+        while not self.is_over.wait(0.2):
+            self.results.append(self.ask())
+
+    def finish(self):
+        self.is_over.set()
+        self.join()
+        assert self.results and not any(self.results), [error for error in self.results if error]
+        return len(self.results)
+
+
+def outage(cluster, seconds):
+    client = Client(cluster)
+    cluster.submit("through", 4)
+    before = cluster.job("through")
+    cluster.cut(REPLICAS, HOSTS)
+    time.sleep(seconds / 2)
+    cluster.kill(before["nodes"][0])
+    cluster.spawn(before["nodes"][0], *cluster.processes[before["nodes"][0]].args[3:])
+    time.sleep(seconds / 2)
+    cluster.heal()
+    cluster.settle()
+    assert cluster.starts("through") == 4 and cluster.job("through")["attempt"] == 1
+    result = f"{seconds} s, no job stopped, {client.finish()} requests served and none failed"
+    cluster.cancel("through")
+    return result
+
+
+def leader_cut_off_from_all_agents(cluster):
+    client = Client(cluster)
+    cluster.submit("unseen", 2)
+    cluster.cut(REPLICAS, NODES)
+    time.sleep(3 * FENCING_S)
+    assert cluster.json("why", "unseen")["awaited_nodes"] == cluster.job("unseen")["nodes"]
+    cluster.heal()
+    cluster.settle()
+    assert cluster.starts("unseen") == 2 and cluster.job("unseen")["attempt"] == 1
+    cluster.cancel("unseen")
+    return f"nothing started twice, {client.finish()} requests served and none failed"
+
+
+def fenced(cluster, name, victims_of):
+    cluster.submit(name, 2)
+    victims = victims_of(cluster.job(name)["nodes"][0])
+    cluster.cut(victims, [host for host in HOSTS if host not in victims])
+    begun = time.monotonic()
+    wait("the second attempt", FENCING_S + 3, lambda: cluster.starts(name) == 4)
+    result = f"restarted after {time.monotonic() - begun:.1f} s, with a fencing delay of {FENCING_S} s"
+    cluster.heal()
+    cluster.settle()
+    cluster.cancel(name)
+    return result
+
+
+def overlap(cluster, name, order):
+    """Cuts a node off from the replicas only, so that its witnesses can vouch for it whenever they are willing."""
+    cluster.submit(name, 1)
+    nodes = cluster.job(name)["nodes"]
+    for step, pause_s in order:
+        if step == "partition":
+            cluster.cut(nodes, REPLICAS)
+        for host in REPLICAS if step == "outage" else []:
+            cluster.kill(host)
+        time.sleep(pause_s)
+    assert cluster.starts(name) == 1
+    for host in REPLICAS:
+        cluster.serve(host)
+    begun = time.monotonic()
+    wait("the second attempt", 60, lambda: cluster.starts(name) == 2)
+    result = f"restarted {time.monotonic() - begun:.1f} s after the outage, and never ran twice"
+    cluster.heal()
+    cluster.settle()
+    cluster.cancel(name)
+    return result
+
+
+def main():
+    if os.getpid() != 1:
+        # As the first process of a PID namespace, the test takes all others with it when it exits.
+        flags = ["--net", "--mount", "--pid", "--mount-proc", "--kill-child"]
+        os.execvp("unshare", ["unshare", *flags, sys.executable, *sys.argv])
+    subprocess.run(["mount", "-t", "tmpfs", "none", "/run"], check=True)
+    work = Path(tempfile.mkdtemp(prefix="rowen-partitions-"))
+    print(f"logs: {work}", flush=True)
+    cluster = Cluster(work)
+    cases = {
+        "outage": lambda: outage(cluster, int(sys.argv[1]) if sys.argv[1:] else 180),
+        "leader cut off from all agents": lambda: leader_cut_off_from_all_agents(cluster),
+        "node cut off": lambda: fenced(cluster, "node", lambda node: [node]),
+        "rack cut off": lambda: fenced(cluster, "rack", rack_of),
+        "outage begins during a partition": lambda: overlap(cluster, "begins", [("partition", 4), ("outage", 30)]),
+        "outage ends during a partition": lambda: overlap(cluster, "ends", [("outage", 15), ("partition", 15)]),
+    }
+    for name, case in cases.items():
+        print(f"{name}: {case()}", flush=True)
+    assert cluster.json("status")["violations"] == []
+
+
+if __name__ == "__main__":
+    main()
