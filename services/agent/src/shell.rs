@@ -314,6 +314,8 @@ impl Shell {
     fn outlast(&mut self) -> anyhow::Result<()> {
         if let Some(saved) = self.core.outage.unsaved() {
             self.witnesses.save(saved)?;
+        } else if self.witnesses.has_moved() {
+            self.witnesses.save(self.core.outage.saved())?;
         }
         let now = clock::boottime_ms();
         let Some(request) = self.core.ask(now) else { return Ok(()) };
@@ -372,6 +374,7 @@ impl Shell {
                 seq,
                 generation,
                 measured,
+                lacks_witnesses: self.witnesses.lacks_majority(),
                 testimony: wire::testimony(&self.core, now),
                 has_private_files: self.tasks.cache.has_private_files(),
             }));

@@ -370,6 +370,7 @@ impl Shim {
         let guard = Some(self.guard);
         let (cpu_ms, peak_memory_mib) = children::used();
         Status {
+            ended_ms: if phase == ShimPhase::Exited { clock::boottime_ms() } else { 0 },
             phase,
             shim,
             processes,

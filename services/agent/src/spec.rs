@@ -230,6 +230,9 @@ pub struct Status {
     /// Once exited: the most memory that one of its processes had.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub peak_memory_mib: u64,
+    /// Once exited: when that was, on CLOCK_BOOTTIME. 0 in files of older builds.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub ended_ms: u64,
 }
 
 fn is_zero<N: Default + PartialEq>(value: &N) -> bool {
@@ -360,6 +363,7 @@ mod tests {
             guard: None,
             cpu_ms: 0,
             peak_memory_mib: 0,
+            ended_ms: Default::default(),
         };
         check("status", &Status { guard: Some(process(9)), ..first.clone() }, &first);
     }

@@ -167,7 +167,7 @@ impl Tasks {
         }
         self.meters.begin(key, &found.dir, &found.spec.gpus, clock::boottime_ms());
         if stops.is_none() {
-            self.meters.end(key, None);
+            self.meters.end(key);
             cache::release(&found.dir);
         }
         let (dir, clean) = (found.dir, found.spec.found);
@@ -393,7 +393,7 @@ impl Tasks {
 
     /// No process of the task lives.
     pub(crate) fn has_ended(&mut self, key: TaskKey) {
-        self.meters.end(key, Some(clock::boottime_ms()));
+        self.meters.end(key);
         let Some(handle) = self.handles.get_mut(&key) else { return };
         (handle.stops, handle.prober) = (None, None);
         cache::release(&handle.dir);

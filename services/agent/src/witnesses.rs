@@ -6,10 +6,14 @@
 //! amplify traffic.
 
 use std::{
+    collections::BTreeMap,
     fs, io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     path::PathBuf,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
@@ -18,9 +22,9 @@ use aws_lc_rs::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
 use serde::{Deserialize, Serialize};
 use tokio::{
     net::{UdpSocket, lookup_host},
-    sync::{OnceCell, mpsc, oneshot},
-    task::JoinSet,
-    time::timeout,
+    sync::{mpsc, oneshot, watch},
+    task::{AbortHandle, JoinSet},
+    time::{Instant, sleep, sleep_until, timeout},
 };
 
 use crate::{
@@ -36,7 +40,9 @@ const VOUCH: &[u8; 16] = b"rowen vouch v1\0\0";
 const PROBE: &[u8; 16] = b"rowen probe v1\0\0";
 const REQUEST_BYTES: usize = 80;
 const SIGNATURE_BYTES: usize = 64;
-/// A new witness is tested this many times, each with this time to answer.
+/// The connection to each witness is tested this often, so that a firewall or a wrong address shows before an outage.
+const PROBE_PERIOD: Duration = Duration::from_secs(15);
+/// A test fails after this many tries, each with this time to answer.
 const PROBES: usize = 3;
 const PROBE_LIMIT: Duration = Duration::from_secs(2);
 
@@ -46,9 +52,12 @@ pub(crate) struct Witnesses {
     pub(crate) port: u16,
     file: PathBuf,
     boot_id: String,
-    peers: Vec<Arc<Peer>>,
+    /// The witnesses in the order of their set, each with the task that tests it.
+    peers: Vec<(Arc<Peer>, AbortHandle)>,
+    /// The addresses that are in the file.
+    resolved: Resolved,
     events: mpsc::Sender<Event>,
-    /// The task that answers requests, and the requests that wait for answers.
+    /// The tasks that answer requests, test witnesses and wait for vouches.
     tasks: JoinSet<()>,
 }
 
@@ -65,12 +74,17 @@ struct Identity {
 struct File {
     boot_id: String,
     saved: Saved,
+    resolved: Resolved,
 }
+
+/// The last known IP addresses of each witness's `HOST:PORT`. An outage may include the name servers.
+type Resolved = BTreeMap<String, Vec<SocketAddr>>;
 
 struct Peer {
     witness: Witness,
-    /// Resolved as soon as the witness is assigned, because an outage may include the name servers.
-    addrs: OnceCell<Vec<SocketAddr>>,
+    addrs: watch::Sender<Vec<SocketAddr>>,
+    /// Whether the last test failed.
+    is_unreachable: AtomicBool,
 }
 
 impl Witnesses {
@@ -84,25 +98,26 @@ impl Witnesses {
         let known = json_file::read::<Identity>(&path).ok().filter(|known| known.folder == dir.id);
         let mut identity =
             known.unwrap_or_else(|| Identity { folder: dir.id.clone(), seed: random(), port: 0 });
-        let socket = match (
-            bind(&config.addr, config.witness_port.unwrap_or(identity.port)).await,
-            config.witness_port,
-        ) {
-            (Err(_), None) => bind(&config.addr, 0).await,
-            (bound, _) => bound,
+        let sockets = match bind(&config.addr, config.witness_port.unwrap_or(identity.port)).await {
+            Err(_) if config.witness_port.is_none() => bind(&config.addr, 0).await,
+            bound => bound,
         };
-        let socket =
-            socket.context("witness-port: cannot listen on the UDP port; choose a free one")?;
-        identity.port = socket.local_addr()?.port();
+        let sockets =
+            sockets.context("witness-port: cannot listen on the UDP port; choose a free one")?;
+        identity.port = sockets[0].local_addr()?.port();
         if let Err(error) = json_file::write(&path, &identity) {
             tracing::warn!(%error, "cannot save the witness key; the next agent will use a new one");
         }
         let pair =
             Ed25519KeyPair::from_seed_unchecked(&identity.seed).expect("any 32 bytes are a seed");
-        let (key, mut tasks) = (pair.public_key().as_ref().to_vec(), JoinSet::new());
-        tasks.spawn(answer(socket, pair, events.clone()));
+        let (key, pair, mut tasks) =
+            (pair.public_key().as_ref().to_vec(), Arc::new(pair), JoinSet::new());
+        for socket in sockets {
+            tasks.spawn(answer(socket, pair.clone(), events.clone()));
+        }
         let (file, boot_id) = (dir.path.join("witnesses"), dir.boot_id.clone());
-        Ok(Witnesses { key, port: identity.port, file, boot_id, peers: Vec::new(), events, tasks })
+        let (peers, resolved) = Default::default();
+        Ok(Witnesses { key, port: identity.port, file, boot_id, peers, resolved, events, tasks })
     }
 
     /// Closes the port, so that the next agent in this process can open it.
@@ -111,14 +126,40 @@ impl Witnesses {
     }
 
     /// The data of the previous agent in this boot.
-    pub(crate) fn load(&self) -> Saved {
+    pub(crate) fn load(&mut self) -> Saved {
         let file = json_file::read::<File>(&self.file).ok();
-        file.filter(|file| file.boot_id == self.boot_id).map(|file| file.saved).unwrap_or_default()
+        let Some(file) = file.filter(|file| file.boot_id == self.boot_id) else {
+            return Saved::default();
+        };
+        self.resolved = file.resolved;
+        file.saved
+    }
+
+    /// Whether an address has changed since the last save.
+    pub(crate) fn has_moved(&self) -> bool {
+        self.peers
+            .iter()
+            .any(|(peer, _)| self.resolved.get(&peer.witness.addr) != Some(&*peer.addrs.borrow()))
+    }
+
+    /// Whether too few witnesses passed their last test to extend the lease.
+    pub(crate) fn lacks_majority(&self) -> bool {
+        let failed =
+            self.peers.iter().filter(|(peer, _)| peer.is_unreachable.load(Relaxed)).count();
+        failed > 0 && 2 * failed >= self.peers.len()
     }
 
     /// Saves the data for the next agent. If that fails, the next agent must at least not find outdated witnesses.
-    pub(crate) fn save(&self, saved: &Saved) -> anyhow::Result<()> {
-        let file = File { boot_id: self.boot_id.clone(), saved: saved.clone() };
+    pub(crate) fn save(&mut self, saved: &Saved) -> anyhow::Result<()> {
+        let peers = self.peers.iter();
+        self.resolved = peers
+            .map(|(peer, _)| (peer.witness.addr.clone(), peer.addrs.borrow().clone()))
+            .collect();
+        let file = File {
+            boot_id: self.boot_id.clone(),
+            saved: saved.clone(),
+            resolved: self.resolved.clone(),
+        };
         let Err(error) = json_file::write(&self.file, &file) else { return Ok(()) };
         tracing::warn!(%error, "cannot save the witnesses; restarting the agent during an outage will stop its tasks");
         match fs::remove_file(&self.file) {
@@ -129,24 +170,24 @@ impl Witnesses {
         }
     }
 
-    /// Uses this set from now on, and tests the connection to each new witness.
+    /// Uses this set from now on.
     pub(crate) fn follow(&mut self, set: Option<&WitnessSet>) {
         while self.tasks.try_join_next().is_some() {}
         let before = std::mem::take(&mut self.peers);
+        before.iter().for_each(|(_, testing)| testing.abort());
         for witness in set.iter().flat_map(|set| &set.witnesses) {
-            let known = before.iter().find(|peer| peer.witness == *witness).cloned();
-            self.peers.push(known.unwrap_or_else(|| {
-                let peer = Arc::new(Peer { witness: witness.clone(), addrs: OnceCell::new() });
-                self.tasks.spawn(probe(peer.clone()));
-                peer
-            }));
+            let known = self.resolved.get(&witness.addr).cloned();
+            let addrs =
+                witness.addr.parse().ok().map(|addr| vec![addr]).or(known).unwrap_or_default();
+            let peer = Arc::new(Peer::new(witness.clone(), addrs));
+            self.peers.push((peer.clone(), self.tasks.spawn(peer.keep_testing())));
         }
     }
 
     /// Asks all witnesses. Each vouch that arrives within `limit` becomes an event.
     pub(crate) fn ask(&mut self, request: Request, limit: Duration) {
         while self.tasks.try_join_next().is_some() {}
-        for (witness, peer) in self.peers.iter().cloned().enumerate() {
+        for (witness, (peer, _)) in self.peers.iter().cloned().enumerate() {
             let events = self.events.clone();
             self.tasks.spawn(async move {
                 if let Ok(Ok(())) = timeout(limit, peer.exchange(VOUCH)).await {
@@ -158,10 +199,46 @@ impl Witnesses {
 }
 
 impl Peer {
+    fn new(witness: Witness, addrs: Vec<SocketAddr>) -> Peer {
+        Peer { witness, addrs: watch::Sender::new(addrs), is_unreachable: AtomicBool::new(false) }
+    }
+
+    /// Tests the connection periodically, and logs when the result changes.
+    async fn keep_testing(self: Arc<Self>) {
+        loop {
+            let (result, addr) = (self.test().await, &self.witness.addr);
+            match (self.is_unreachable.swap(result.is_err(), Relaxed), result) {
+                (false, Err(cause)) => tracing::warn!(
+                    "cannot reach the witness at {addr} over UDP ({cause}); if that node is up, check the firewall, and \
+                     its agent's --addr and --witness-port"
+                ),
+                (true, Ok(())) => tracing::info!("the witness at {addr} is reachable again"),
+                _ => {}
+            }
+            sleep(PROBE_PERIOD).await;
+        }
+    }
+
+    /// Resolves the name only after a failure, because thousands of agents would otherwise load the name servers.
+    async fn test(&self) -> io::Result<()> {
+        let mut cause = io::ErrorKind::TimedOut.into();
+        for _ in 0..PROBES {
+            let next_try = Instant::now() + PROBE_LIMIT;
+            if let Ok(Ok(())) = timeout(PROBE_LIMIT, self.exchange(PROBE)).await {
+                return Ok(());
+            }
+            match lookup_host(&self.witness.addr).await {
+                Ok(addrs) => drop(self.addrs.send_replace(addrs.collect())),
+                Err(error) => cause = error,
+            }
+            sleep_until(next_try).await;
+        }
+        Err(cause)
+    }
+
     /// Sends one request to each address of the witness, and waits for the first valid answer.
     async fn exchange(&self, kind: &[u8; 16]) -> io::Result<()> {
-        let resolve = async || lookup_host(&self.witness.addr).await.map(Iterator::collect);
-        let addrs = self.addrs.get_or_try_init(resolve).await?;
+        let addrs = self.addrs.borrow().clone();
         let mut request: [u8; REQUEST_BYTES] = random();
         request[..kind.len()].copy_from_slice(kind);
         if addrs.is_empty() {
@@ -191,21 +268,24 @@ impl Peer {
     }
 }
 
-/// Listens on all interfaces, unless other nodes reach this one through the loopback interface.
-async fn bind(host: &str, port: u16) -> io::Result<UdpSocket> {
-    if let Some(ip) = host.parse::<IpAddr>().ok().filter(IpAddr::is_loopback) {
-        return UdpSocket::bind((ip, port)).await;
-    }
-    if host.parse::<Ipv4Addr>().is_err()
-        && let Ok(both) = UdpSocket::bind((Ipv6Addr::UNSPECIFIED, port)).await
+/// Listens on `host` if it is one of this machine's IP addresses, so that answers come from the address that a stateful
+/// firewall expects. Otherwise, listens on all addresses.
+async fn bind(host: &str, port: u16) -> io::Result<Vec<UdpSocket>> {
+    if let Ok(ip) = host.parse::<IpAddr>()
+        && let Ok(socket) = UdpSocket::bind((ip, port)).await
     {
-        return Ok(both);
+        return Ok(vec![socket]);
     }
-    UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)).await
+    let Ok(ipv6) = UdpSocket::bind((Ipv6Addr::UNSPECIFIED, port)).await else {
+        return Ok(vec![UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)).await?]);
+    };
+    // This fails if the first socket also receives IPv4, which depends on `net.ipv6.bindv6only`.
+    let ipv4 = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, ipv6.local_addr()?.port())).await;
+    Ok([ipv6].into_iter().chain(ipv4).collect())
 }
 
 /// Signs probes, and the requests for which the agent vouches. It ignores everything else.
-async fn answer(socket: UdpSocket, pair: Ed25519KeyPair, events: mpsc::Sender<Event>) {
+async fn answer(socket: UdpSocket, pair: Arc<Ed25519KeyPair>, events: mpsc::Sender<Event>) {
     let mut buffer = [0; REQUEST_BYTES + 1];
     loop {
         let Ok((REQUEST_BYTES, from)) = socket.recv_from(&mut buffer).await else { continue };
@@ -222,23 +302,6 @@ async fn answer(socket: UdpSocket, pair: Ed25519KeyPair, events: mpsc::Sender<Ev
     }
 }
 
-/// Reports a firewall or a wrong address before an outage does.
-async fn probe(peer: Arc<Peer>) {
-    let mut cause = String::new();
-    for _ in 0..PROBES {
-        cause = match timeout(PROBE_LIMIT, peer.exchange(PROBE)).await {
-            Ok(Ok(())) => return,
-            Ok(Err(error)) => error.to_string(),
-            Err(_) => "no answer".into(),
-        };
-    }
-    tracing::warn!(
-        "cannot reach the witness at {} over UDP ({cause}); if most witnesses are unreachable, a control plane outage \
-         stops this node's tasks; check the firewall, and the other agent's --addr and --witness-port",
-        peer.witness.addr
-    );
-}
-
 fn random<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
     getrandom::fill(&mut bytes).expect("the kernel provides random bytes");
@@ -250,12 +313,23 @@ mod tests {
     use super::*;
 
     #[tokio::test]
+    async fn a_name_is_resolved_again_when_its_address_stops_answering() {
+        let pair = Ed25519KeyPair::from_seed_unchecked(&[1; 32]).unwrap();
+        let socket = bind("127.0.0.1", 0).await.unwrap().remove(0);
+        let addr = format!("localhost:{}", socket.local_addr().unwrap().port());
+        let outdated = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let witness = Witness { key: pair.public_key().as_ref().to_vec(), addr };
+        tokio::spawn(answer(socket, pair.into(), crate::events::queue().0));
+        Peer::new(witness, vec![outdated.local_addr().unwrap()]).test().await.unwrap();
+    }
+
+    #[tokio::test]
     async fn only_a_willing_witness_with_the_right_key_is_counted() {
         let pair = |seed| Ed25519KeyPair::from_seed_unchecked(&[seed; 32]).unwrap();
-        let socket = bind("127.0.0.1", 0).await.unwrap();
+        let socket = bind("127.0.0.1", 0).await.unwrap().remove(0);
         let addr = socket.local_addr().unwrap().to_string();
         let (events, mut asked) = crate::events::queue();
-        tokio::spawn(answer(socket, pair(1), events));
+        tokio::spawn(answer(socket, pair(1).into(), events));
         let noise = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         for bytes in [0, 1, REQUEST_BYTES - 1, REQUEST_BYTES + 1, 9_000] {
             let datagram: Vec<u8> = VOUCH.iter().copied().cycle().take(bytes).collect();
@@ -264,7 +338,7 @@ mod tests {
         let peer = |seed| {
             let witness =
                 Witness { key: pair(seed).public_key().as_ref().to_vec(), addr: addr.clone() };
-            Peer { witness, addrs: OnceCell::new() }
+            Peer::new(witness, vec![addr.parse().unwrap()])
         };
         for (seed, vouches) in [(1, true), (1, false), (2, true)] {
             let (asking, testing) = (peer(seed), peer(1));

@@ -146,7 +146,7 @@ type Leadership = tokio::sync::watch::Receiver<rowen_raft::Leadership>;
 impl Term {
     fn begin(server: Arc<Server>, number: u64, lived: Option<u64>) -> Self {
         let view = server.view();
-        server.clock.start(view.now_ms(), lived, view.is_timed());
+        server.clock.start(view.now_ms(), lived, clock::catch_up_ms(&view));
         let watch = Watch::new(server.timing().initial(), &view, boot_ms());
         let now = Instant::now();
         let fence = server.fence(number);
@@ -310,6 +310,7 @@ impl Term {
     fn beat(&mut self) {
         let view = self.server.view();
         push(&self.server, &view, self.push_filter.postponed(), self.fence);
+        self.watch.wake(boot_ms());
         for command in self.watch.due(&view, boot_ms()) {
             self.propose(command);
         }

@@ -2,15 +2,18 @@
 //! suspect nodes. The metrics expose the figures, and `rowen status` recommends actions.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, atomic::Ordering::Relaxed},
 };
 
-use rowen_state::Cluster;
+use rowen_raft::Leadership;
+use rowen_state::{Cluster, Liveness};
 use rowen_tls::{Certificate, Role};
 use rowen_topology::hostlist;
 
 use crate::{
+    auth::root_buyers,
+    convert,
     leader::{clock::unix_s, liveness},
     server::Server,
 };
@@ -38,8 +41,10 @@ pub(crate) struct Upkeep {
     restore_wait_ms: Option<u64>,
     /// Unreachable nodes whose tasks may still be running.
     awaited: Vec<String>,
-    /// Nodes that have not connected since a restore, or still run tasks from before it.
-    unknown: Vec<String>,
+    /// Nodes that have not connected since a restore.
+    missing: Vec<String>,
+    /// Nodes that have connected since a restore, but may still run tasks from before it.
+    clearing: Vec<String>,
 }
 
 impl Upkeep {
@@ -65,6 +70,12 @@ impl Upkeep {
             };
             Some((name.clone(), evidence))
         });
+        let unknown = |is_up: bool| -> BTreeSet<String> {
+            let nodes =
+                view.unknown_nodes().filter(|node| is_up == (node.liveness == Liveness::Up));
+            nodes.map(|node| node.name.clone()).collect()
+        };
+        let (missing, clearing) = (unknown(false), unknown(true));
         Upkeep {
             now_s,
             clock_behind_s,
@@ -72,8 +83,13 @@ impl Upkeep {
             backup_s,
             suspects: suspects.collect(),
             restore_wait_ms: liveness::restore_wait_ms(view),
-            awaited: view.awaited_nodes().map(|node| node.name.clone()).collect(),
-            unknown: view.unknown_nodes().map(|node| node.name.clone()).collect(),
+            awaited: view
+                .awaited_nodes()
+                .map(|node| node.name.clone())
+                .filter(|name| !missing.contains(name))
+                .collect(),
+            missing: missing.into_iter().collect(),
+            clearing: clearing.into_iter().collect(),
         }
     }
 
@@ -104,8 +120,8 @@ impl Upkeep {
         let is_late = self.clock_behind_s > CLOCK_BEHIND_S;
         is_late.then(|| {
             format!(
-                "the cluster clock is {} s behind, so reservations start late; correct it with \
-                 `rowen cluster set-clock`",
+                "the cluster clock is {} s behind, so reservations start late; if this replica's \
+                 system clock is right, run `rowen cluster set-clock`",
                 self.clock_behind_s
             )
         })
@@ -121,8 +137,14 @@ impl Upkeep {
                  the machines and run `rowen node forget '{nodes}' --i-checked`"
             ));
         }
-        if !self.unknown.is_empty() {
-            let nodes = hostlist::compress(&self.unknown);
+        if !self.clearing.is_empty() {
+            tasks.push(format!(
+                "the jobs in the restored backup are waiting for {} to confirm that no earlier attempt is running",
+                hostlist::compress(&self.clearing)
+            ));
+        }
+        if !self.missing.is_empty() {
+            let nodes = hostlist::compress(&self.missing);
             tasks.push(format!(
                 "the jobs in the restored backup are waiting for {nodes}, which may be running earlier attempts; start \
                  the agents, or power off the machines and run `rowen node forget '{nodes}' --i-checked`"
@@ -156,6 +178,29 @@ impl Upkeep {
             )
         }));
         tasks
+    }
+}
+
+/// Warnings about the agents that are connected to this replica.
+pub(crate) fn agent_warnings(server: &Server, view: &Cluster) -> Vec<String> {
+    let nodes = server.sessions.lacking_witnesses().into_iter();
+    let nodes: Vec<String> = nodes.map(|node| convert::node_name(view, node)).collect();
+    let lacking = (!nodes.is_empty()).then(|| {
+        format!(
+            "{} cannot reach enough witnesses, so a control plane outage would stop their tasks; allow UDP between the \
+             agents (see `rowen agent --witness-port`)",
+            hostlist::compress(&nodes)
+        )
+    });
+    root_buyers::warnings(server, view).into_iter().chain(lacking).collect()
+}
+
+/// Agents connect to the leader, so a follower asks it for its [`agent_warnings`]. Empty if the leader does not answer.
+pub(crate) async fn agent_warnings_of_leader(server: &Server) -> Vec<String> {
+    let Leadership { leader, is_leader, .. } = server.replica.leadership().borrow().clone();
+    match leader.filter(|_| !is_leader) {
+        Some(leader) => server.peers.about(&leader, 0).await.unwrap_or_default().agent_warnings,
+        None => Vec::new(),
     }
 }
 

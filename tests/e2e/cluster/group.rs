@@ -24,6 +24,8 @@ pub(super) struct Group {
     pub(super) node_lease_ms: u64,
     /// Additional flags for agents that are started from now on.
     pub(super) agent_flags: Vec<&'static str>,
+    /// The address that agents advertise from now on.
+    pub(super) agent_addr: &'static str,
     /// Whether the group has certificates. Those of replica N are in `tls-N`. The authority's and an operator's are
     /// in `tls-1`.
     secure: bool,
@@ -71,6 +73,7 @@ impl Group {
             exe,
             node_lease_ms,
             agent_flags,
+            agent_addr: "127.0.0.1",
             secure,
             replicas,
             agents,
@@ -183,7 +186,7 @@ impl Group {
     fn start_agent_with(&mut self, name: &str, servers: &str) {
         let dir = self.node_dir(name);
         fs::create_dir_all(&dir).unwrap();
-        let (dir, addr) = (dir.to_str().unwrap(), "127.0.0.1");
+        let (dir, addr) = (dir.to_str().unwrap(), self.agent_addr);
         let args = ["agent", "--server", servers, "--node", name, "--dir", dir];
         let args =
             [&args[..], &["--addr", addr, "--simulate-gpus", "8"], &self.agent_flags].concat();

@@ -44,6 +44,7 @@ fn jobs_outlast_an_outage_and_keep_their_time_limits() {
     let limit = ["-g", "1", "--set", "time_limit=15s"];
     let (quick, _) = start(&group, "quick", &limit);
     let (slow, slow_pid) = start(&group, "slow", &limit);
+    let quick_node = show(&group, &quick)["nodes"][0].as_str().unwrap().to_owned();
     let node = show(&group, &slow)["nodes"][0].as_str().unwrap().to_owned();
     wait("the agent to save the time limit", 10, || {
         let saved = fs::read_to_string(group.node_dir(&node).join("witnesses")).ok()?;
@@ -57,6 +58,9 @@ fn jobs_outlast_an_outage_and_keep_their_time_limits() {
     sleep(TWO_TIMEOUTS);
     assert!(lives(gang_pid) && lives(slow_pid));
     wait("the agent to enforce the time limit", 20, || (!lives(slow_pid)).then_some(()));
+    // The time at which a task ended must survive a restart of its agent.
+    group.end_agent(&quick_node, Signal::SIGKILL);
+    group.start_agent(&quick_node);
     sleep(Duration::from_secs(3));
     group.serve(1);
 
@@ -80,6 +84,42 @@ fn jobs_outlast_an_outage_and_keep_their_time_limits() {
 }
 
 #[test]
+fn a_job_that_finished_is_not_repeated_if_its_node_reconnects_late() {
+    let _slot = shared();
+    let folder = tempfile::tempdir().unwrap();
+    let mut group = Group::start(folder.path(), 1);
+    let proxies: Vec<Proxy> = (0..3).map(|_| Proxy::start(&group.addrs[0])).collect();
+    group.start_agents_at(3, |node| proxies[node as usize - 1].addr.clone());
+    group.wait_witnessed(3);
+    let (job, _) = start(&group, "once", &["-g", "1", "--nodes", "n1"]);
+    proxies.iter().for_each(|proxy| proxy.cut(true, true));
+    fs::write(group.folder.join("once.done"), "").unwrap();
+    sleep(TWO_TIMEOUTS);
+    proxies[1..].iter().for_each(|proxy| proxy.cut(false, false));
+    group.wait_up(2);
+    sleep(TWO_TIMEOUTS / 4);
+    proxies[0].cut(false, false);
+    assert_eq!(group.wait_state(&job, "completed")["attempt"], 1);
+}
+
+#[test]
+fn status_names_a_node_that_cannot_reach_its_witnesses() {
+    let _slot = shared();
+    let folder = tempfile::tempdir().unwrap();
+    let mut group = Group::start(folder.path(), 1);
+    group.start_agents(2);
+    group.wait_witnessed(2);
+    // No socket can send to the broadcast address without asking for it, so no packet leaves.
+    group.end_agent("n2", Signal::SIGKILL);
+    group.agent_addr = "255.255.255.255";
+    group.start_agent("n2");
+    wait("the warning", 30, || {
+        upkeep(&group).contains("n1 cannot reach enough witnesses").then_some(())
+    });
+    assert!(group.json(&["node", "show", "n1"])["outlasts_outage"].is_null());
+}
+
+#[test]
 fn a_leader_without_witnesses_waits_for_the_operator() {
     let _slot = shared();
     let folder = tempfile::tempdir().unwrap();
@@ -90,9 +130,9 @@ fn a_leader_without_witnesses_waits_for_the_operator() {
     let (job, pid) = start(&group, "gang", &["-n", "2", "-g", "8"]);
     let nodes = show(&group, &job)["nodes"].clone();
     let forget = ["node", "forget", "--rack", "r1", "--i-checked"];
-    assert!(group.refused(1, &forget).contains("n[1-3] is still sending heartbeats"));
+    assert!(group.refused(1, &forget).contains("still arrive from n[1-3]"));
     let unknown = ["node", "forget", "--domain", "power=a", "--i-checked"];
-    assert!(group.refused(1, &unknown).contains("no power named"));
+    assert!(group.refused(1, &unknown).contains("no node is in the domain"));
 
     proxy.cut(true, true);
     wait("the leader to name the nodes", 20, || {

@@ -169,8 +169,8 @@ async fn forget(session: &mut Session, args: ForgetArgs) -> Outcome {
     if !checked {
         let nodes = hostlist::compress(&all);
         let text = format!(
-            "--i-checked is missing: verify that {nodes} is powered off, then add the option; if \
-             {nodes} is still running, two jobs may use the same GPU"
+            "--i-checked is missing: verify that you have powered off {nodes}, then add the option; if a \
+             machine is still running, two attempts of a job may run at once"
         );
         return Err(UsageError(text).into());
     }
@@ -181,7 +181,7 @@ async fn forget(session: &mut Session, args: ForgetArgs) -> Outcome {
         let up: Vec<String> = up.map(|node| node.name).collect();
         anyhow::ensure!(
             up.is_empty(),
-            "no node was forgotten, because {} is still sending heartbeats; name only nodes that are powered off",
+            "no node was forgotten, because heartbeats still arrive from {}; name only nodes that are powered off",
             hostlist::compress(&up)
         );
     }
@@ -223,7 +223,9 @@ fn nodes_in(fabric: Fabric, domains: &[String]) -> anyhow::Result<Vec<String>> {
             }
         };
         let Some(first) = nodes.first().filter(|_| !name.is_empty()) else {
-            anyhow::bail!("the fabric has no {kind} named {name:?}; see `rowen fabric show`");
+            anyhow::bail!(
+                "no node is in the domain {domain:?}; check its kind and name with `rowen fabric show`"
+            );
         };
         // Rack names are unique only within a site.
         if kind == "rack" && nodes.iter().any(|node| node.site != first.site) {

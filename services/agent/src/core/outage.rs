@@ -79,6 +79,8 @@ pub struct Outage {
     on_disk: Saved,
     /// When the last acknowledgement arrived, or when the agent started.
     answered_ms: u64,
+    /// Whether any heartbeat of this agent has been acknowledged.
+    was_answered: bool,
     /// The leader's clock in the last acknowledgement on this connection.
     leader_ms: Option<u64>,
     /// Whether the briefing was received on this connection.
@@ -124,13 +126,15 @@ impl Outage {
             self.settled_ms = self.settled_ms.max(now + settling_ms);
         }
         (self.answered_ms, self.leader_ms, self.is_rejected) = (now, Some(leader_ms), false);
+        self.was_answered = true;
         self.saved.offset_ms = cluster_ms.checked_sub(now);
     }
 
-    /// Two heartbeats are unanswered. If heartbeats are rare, waiting for two would leave no time to extend a lease.
+    /// Whether two heartbeats, or all since the start, are unanswered. If heartbeats are rare, waiting for two would leave
+    /// no time to extend a lease.
     fn is_unanswered(&self, now: u64) -> bool {
         let Saved { heartbeat_ms, node_lease_ms, .. } = self.saved;
-        heartbeat_ms > 0 && now >= self.answered_ms + (2 * heartbeat_ms).min(node_lease_ms / 2)
+        !self.was_answered || now >= self.answered_ms + (2 * heartbeat_ms).min(node_lease_ms / 2)
     }
 
     /// Another node asks whether the control plane is unavailable. Send the answer only after this call.
@@ -204,6 +208,11 @@ impl Outage {
         let has_leader = now < self.answered_ms + self.saved.node_lease_ms;
         let now_ms = self.cluster_ms(now).filter(|_| !has_leader && !planted(Bug::DeadlineIgnored));
         self.saved.briefing.deadlines.iter().filter(move |one| Some(one.cluster_ms) <= now_ms)
+    }
+
+    /// The data to pass to the next agent.
+    pub fn saved(&self) -> &Saved {
+        &self.saved
     }
 
     /// Returns the data to save, if it has changed. Save it before the next heartbeat, or delete the file: a file with an

@@ -85,9 +85,9 @@ impl Core {
     /// The request to send to all witnesses now, if one is due. Pass it to [`Core::vouched`] once without a witness,
     /// because a node that has none needs no answer.
     pub fn ask(&mut self, now: u64) -> Option<Request> {
-        let needs_lease = self.tasks().values().any(|task| task.lives() && !task.is_firm);
-        let can_extend = self.holds_lease(now) || planted(Bug::LateVouchExtends);
-        (needs_lease && can_extend).then(|| self.outage.ask(self.observed.expires_ms(), now))?
+        // A node without live tasks asks too. Otherwise, it could be lost before it has reported how its tasks ended.
+        (self.holds_lease(now) || planted(Bug::LateVouchExtends)).then_some(())?;
+        self.outage.ask(self.observed.expires_ms(), now)
     }
 
     /// The witness at this position in the set has vouched. Returns when the node lease runs out now, if that has changed.

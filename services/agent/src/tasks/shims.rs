@@ -412,6 +412,7 @@ mod tests {
             guard: None,
             cpu_ms: 0,
             peak_memory_mib: 0,
+            ended_ms: Default::default(),
         };
         let mut say = async |status: &Status| {
             let line = serde_json::to_string(status).unwrap() + "\n";

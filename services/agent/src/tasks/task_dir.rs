@@ -80,6 +80,7 @@ pub(super) fn record_end(dir: &Path, exit_code: i32, message: &str, lost: bool) 
         guard: None,
         cpu_ms: 0,
         peak_memory_mib: 0,
+        ended_ms: Default::default(),
     };
     if let Err(error) = json_file::write(&dir.join(spec::STATUS_FILE), &status) {
         tracing::warn!(task = %dir.display(), %error, "cannot save a task's exit status");

@@ -37,7 +37,7 @@ struct Meter {
     /// The task's folder. `None`: it has ended.
     dir: Option<PathBuf>,
     since_ms: u64,
-    /// When the agent saw the task end.
+    /// When the task ended, if its shim recorded that.
     ended_ms: Option<u64>,
     usage: TaskUsage,
     /// When each of its GPUs was last seen at work, by ordinal.
@@ -68,11 +68,11 @@ impl Meters {
     }
 
     /// Adds what the kernel told the shim when the task ended. So a task that was never looked at has figures, too.
-    pub(crate) fn end(&mut self, key: TaskKey, ended_ms: Option<u64>) {
+    pub(crate) fn end(&mut self, key: TaskKey) {
         let Some(meter) = self.tasks.get_mut(&key) else { return };
-        meter.ended_ms = meter.ended_ms.or(ended_ms);
         meter.usage.idle_gpus.clear();
         if let Some(status) = meter.dir.take().and_then(|dir| status(&dir)) {
+            meter.ended_ms = Some(status.ended_ms).filter(|ms| *ms > 0);
             meter.raise((status.cpu_ms, status.peak_memory_mib));
         }
     }

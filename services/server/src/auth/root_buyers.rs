@@ -4,7 +4,6 @@
 //! keep a buyer from paying for an unusable node. The agent is the security boundary.
 
 use rowen_api::v1::BuyerAccess;
-use rowen_raft::Leadership;
 use rowen_state::{Cluster, JobSpec, Liveness, NodeId};
 use rowen_topology::hostlist;
 use tonic::Status;
@@ -76,15 +75,6 @@ pub(crate) fn warnings(server: &Server, view: &Cluster) -> Vec<String> {
     let unknown = having(BuyerAccess::Unspecified).map(|nodes| unknown(&nodes));
     let tolerated = having(BuyerAccess::RootTolerated).map(|nodes| tolerated(&nodes));
     [refused, tolerated, unknown].into_iter().flatten().collect()
-}
-
-/// Agents connect to the leader, so a follower asks it for its [`warnings`]. Empty if the leader does not answer.
-pub(crate) async fn warnings_of_leader(server: &Server, view: &Cluster) -> Vec<String> {
-    let Leadership { leader, is_leader, .. } = server.replica.leadership().borrow().clone();
-    match leader.filter(|_| !is_leader && !view.market().prices.is_empty()) {
-        Some(leader) => server.peers.about(&leader, 0).await.unwrap_or_default().agent_warnings,
-        None => Vec::new(),
-    }
 }
 
 fn unknown(nodes: &str) -> String {

@@ -70,6 +70,7 @@ struct Session {
     /// What its running tasks have used.
     measured: Vec<TaskReport>,
     private_files: PrivateFiles,
+    lacks_witnesses: bool,
     /// The index of the witness set, and the deadlines, in the last briefing.
     briefed: Option<(u64, Vec<Deadline>)>,
     /// Logs that are read from the node. When the session ends these are dropped, and the readers notice.
@@ -102,10 +103,22 @@ pub(crate) struct LogRead<'a> {
 }
 
 impl Sessions {
-    /// Records what a heartbeat says about private files.
-    pub(crate) fn observe_private_files(&self, node: NodeId, heartbeat: &Heartbeat) {
+    /// The nodes whose agents reach too few of their witnesses.
+    pub(crate) fn lacking_witnesses(&self) -> Vec<NodeId> {
+        let attached = self.attached();
+        attached
+            .nodes
+            .iter()
+            .filter(|(_, session)| session.lacks_witnesses)
+            .map(|(node, _)| *node)
+            .collect()
+    }
+
+    /// Records what a heartbeat says about private files and witnesses.
+    pub(crate) fn observe(&self, node: NodeId, heartbeat: &Heartbeat) {
         if let Some(session) = self.attached().nodes.get_mut(&node) {
             session.private_files.observe(heartbeat);
+            session.lacks_witnesses = heartbeat.lacks_witnesses;
         }
     }
 
@@ -159,6 +172,7 @@ impl Sessions {
             measured: Vec::new(),
             private_files: PrivateFiles::default(),
             briefed: None,
+            lacks_witnesses: false,
             came,
             sender,
             machine,

@@ -10,6 +10,7 @@ use std::{
 
 use nix::time::{ClockId, clock_gettime};
 use rowen_raft::sim::Process;
+use rowen_state::{Cluster, Liveness, Node};
 
 use crate::lock;
 
@@ -18,6 +19,8 @@ use crate::lock;
 const MAX_CATCH_UP_MS: u64 = 86_400_000;
 /// The same while jobs with time limits run. A machine with a wrong clock must not use up their time.
 const MAX_TIMED_CATCH_UP_MS: u64 = 60_000;
+/// The same if agents can confirm the rest.
+const MAX_UNCONFIRMED_MS: u64 = 3_000;
 /// How far one agent can move the clock past the last entry. Apply rejects a jump of seven days.
 const MAX_CONFIRMED_MS: u64 = 6 * 86_400_000;
 
@@ -25,6 +28,16 @@ const MAX_CONFIRMED_MS: u64 = 6 * 86_400_000;
 const FOLLOWED_MS: u64 = 3_000;
 /// How much the time between two entries may differ from the time that has passed here. Entries take a while to arrive.
 const STEP_MS: u64 = 1_000;
+
+/// How far a new leader may move the clock on the word of its own wall clock.
+pub(crate) fn catch_up_ms(view: &Cluster) -> u64 {
+    let keeps_time = |node: &Node| node.liveness == Liveness::Up && node.witnessing.own.is_some();
+    match view.is_timed() {
+        false => MAX_CATCH_UP_MS,
+        true if view.nodes().values().any(keeps_time) => MAX_UNCONFIRMED_MS,
+        true => MAX_TIMED_CATCH_UP_MS,
+    }
+}
 
 /// Runs only while this replica leads.
 #[derive(Debug, Default)]
@@ -41,10 +54,9 @@ struct Base {
 impl Clock {
     /// Starts the clock when this replica begins to lead. `state_ms`: what the state's clock shows. `lived`: what the
     /// clock has to show now, if this replica followed the log of the previous leader; then the wall clock does not
-    /// matter. `timed`: jobs with time limits run.
-    pub(crate) fn start(&self, state_ms: u64, lived: Option<u64>, timed: bool) {
+    /// matter. `catch_up_ms`: see [`catch_up_ms`].
+    pub(crate) fn start(&self, state_ms: u64, lived: Option<u64>, catch_up_ms: u64) {
         let wall = wall_ms();
-        let catch_up_ms = if timed { MAX_TIMED_CATCH_UP_MS } else { MAX_CATCH_UP_MS };
         let unix_ms = match lived {
             _ if state_ms == 0 => wall,
             Some(lived_ms) => lived_ms.max(state_ms),
@@ -174,7 +186,7 @@ mod tests {
         let state_ms = wall_ms() - 3 * HOUR_MS;
         for (agent_hours, expect_hours) in [(0, 0), (2, 2), (3, 3), (50, 3)] {
             let clock = Clock::default();
-            clock.start(state_ms, None, true);
+            clock.start(state_ms, None, MAX_TIMED_CATCH_UP_MS);
             clock.catch_up(state_ms, state_ms + agent_hours * HOUR_MS);
             assert_eq!((clock.now_ms().unwrap() - state_ms) / HOUR_MS, expect_hours);
         }
@@ -184,11 +196,11 @@ mod tests {
     fn only_a_leader_has_a_stamp_and_what_was_followed_beats_wall_time() {
         let clock = Clock::default();
         assert_eq!(clock.now_ms(), None);
-        clock.start(5_000, Some(7_000), false);
+        clock.start(5_000, Some(7_000), MAX_CATCH_UP_MS);
         assert!((7_000..8_000).contains(&clock.now_ms().unwrap()));
-        clock.start(5_000, None, false);
+        clock.start(5_000, None, MAX_CATCH_UP_MS);
         assert!(clock.now_ms().unwrap() >= 5_000 + MAX_CATCH_UP_MS, "wall time is far ahead");
-        clock.start(5_000, None, true);
+        clock.start(5_000, None, MAX_TIMED_CATCH_UP_MS);
         let shows_ms = clock.now_ms().unwrap();
         assert!(shows_ms < 5_000 + 3_600_000, "a job of an hour would be ended at {shows_ms}");
         assert!(clock.advance(90_000_000).unwrap() > 86_400_000, "an operator may");

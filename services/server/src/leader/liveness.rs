@@ -32,6 +32,8 @@ pub(crate) struct Watch {
     /// By this time, all leases of earlier timings have run out. Unlike `earlier`, it is never forgotten, because witnesses
     /// may have extended such a lease at its very end.
     earlier_end_ms: u64,
+    /// The time of the last beat.
+    awake_ms: u64,
     nodes: BTreeMap<NodeId, Heard>,
     testimonies: Testimonies,
     /// Log index of the state with which `nodes` was last compared.
@@ -126,6 +128,7 @@ impl Watch {
             earlier: None,
             settle_again_at_ms: 0,
             earlier_end_ms: 0,
+            awake_ms: now_ms,
             nodes: BTreeMap::new(),
             testimonies: Testimonies::default(),
             followed: None,
@@ -181,6 +184,18 @@ impl Watch {
             last_ms: heard.at_ms,
             saved_index: heard.saved_index,
         })
+    }
+
+    /// Call this on every beat. A leader that was frozen has missed heartbeats through its own fault, so it waits for all
+    /// nodes again, as a new leader does.
+    pub(crate) fn wake(&mut self, now_ms: u64) {
+        if now_ms.saturating_sub(std::mem::replace(&mut self.awake_ms, now_ms))
+            > self.timing.node_lease_ms / 2
+        {
+            for heard in self.nodes.values_mut().filter(|heard| heard.proposed.is_none()) {
+                (heard.at_ms, heard.first_ms) = (now_ms, now_ms);
+            }
+        }
     }
 
     /// The commands that are due: for nodes that are silent or lost, and for the timing.
@@ -441,6 +456,15 @@ mod tests {
         assert!(matches!(due(10_001)[..], [Command::NodeSilent { .. }]));
         assert!(matches!(due(12_012)[..], [Command::NodeSilent { .. }]));
         assert!(matches!(due(12_013)[..], [Command::NodeLost { .. }]));
+    }
+
+    #[test]
+    fn a_leader_that_was_frozen_blames_no_node() {
+        let world = World::new();
+        let mut watch = Watch::new(CONFIGURED, &world.0, 0);
+        watch.wake(60_000);
+        assert_eq!(watch.due(&world.0, 70_000), []);
+        assert!(matches!(watch.due(&world.0, 70_001)[..], [Command::NodeSilent { .. }]));
     }
 
     #[test]

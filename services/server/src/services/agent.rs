@@ -300,7 +300,7 @@ impl Session {
                     // add up.
                     patience = (patience + Duration::from_millis(heartbeat_ms)).min(all);
                     self.measured(&heartbeat.measured);
-                    self.server.sessions.observe_private_files(self.node, &heartbeat);
+                    self.server.sessions.observe(self.node, &heartbeat);
                     self.heartbeat(heartbeat, permit);
                 }
                 agent_message::Kind::Report(report) => self.report(report, permit).await,

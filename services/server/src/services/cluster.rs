@@ -10,10 +10,10 @@ use tonic::{Request, Response, Status};
 
 use super::shared::{Answers, answers, in_turn, invalid};
 use crate::{
-    auth::{principal::principal, root_buyers},
+    auth::principal::principal,
     consensus::{members, shared_settings, timing, versions},
     convert,
-    maintenance::Upkeep,
+    maintenance::{self, Upkeep},
     market::warnings,
     server::{Done, Server},
     storage::backup::{self, BackupError},
@@ -45,7 +45,9 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
                 in_turn(&self.0.verifying, move || walked.verify()).await.map_err(failed)?;
             status.violations = found.iter().map(ToString::to_string).collect();
         }
-        status.upkeep.extend(root_buyers::warnings_of_leader(&self.0, &view).await);
+        if !asked.skip_invariants || !view.market().prices.is_empty() {
+            status.upkeep.extend(maintenance::agent_warnings_of_leader(&self.0).await);
+        }
         if asked.ask_replicas {
             for (id, reads) in
                 self.0.peers.versions_read(self.0.replica.id(), &self.0.replica.members()).await
@@ -225,7 +227,7 @@ fn status(server: &Server, view: &Cluster) -> v1::ClusterStatus {
         timing: Some(convert::timing_to_proto(timing::in_force(server, view))),
         upkeep: [
             Upkeep::of(server, view).tasks(),
-            root_buyers::warnings(server, view),
+            maintenance::agent_warnings(server, view),
             warnings::warnings(view),
             shared_settings::warnings(view),
         ]

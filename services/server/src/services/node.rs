@@ -40,7 +40,9 @@ impl v1::node_service_server::NodeService for NodeApi {
         (answer.hardware, answer.unlimited) = self.0.sessions.machine(node.id);
         let witnesses = node.witnessing.saved.witnesses.iter();
         answer.witnesses = witnesses.map(|one| convert::node_name(&view, one.node)).collect();
-        answer.outlasts_outage = node.witnessing.protects() || node.is_firm();
+        answer.outlasts_outage = node.is_firm()
+            || node.witnessing.protects()
+                && !self.0.sessions.lacking_witnesses().contains(&node.id);
         Ok(view.answer(answer))
     }
 

@@ -8,9 +8,8 @@ use tonic::{Request, Response, Status};
 use super::shared::{invalid, sent};
 use crate::{
     audit::delivery,
-    auth::root_buyers,
     consensus::{shared_settings, state_hashes},
-    convert,
+    convert, maintenance,
     server::Server,
 };
 
@@ -29,7 +28,7 @@ impl v1::replica_service_server::ReplicaService for ReplicaApi {
         let members = self.0.replica.members().into_iter().filter(|_| leads);
         Ok(Response::new(v1::Checkpoint {
             members: members.map(|status| status.member.id.0).collect(),
-            agent_warnings: root_buyers::warnings(&self.0, &self.0.view()),
+            agent_warnings: maintenance::agent_warnings(&self.0, &self.0.view()),
             settings: shared_settings::digests(&self.0.config),
             index,
             state_hash,

@@ -265,6 +265,7 @@ impl Shell {
                 seq,
                 generation,
                 has_private_files: false,
+                lacks_witnesses: false,
                 testimony: wire::testimony(&self.core, now).filter(|said| said.leader_ms > 0),
                 measured: Vec::new(),
             }));
