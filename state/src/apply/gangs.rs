@@ -147,7 +147,7 @@ impl Cluster {
         let all_came = allocation.tasks.iter().all(|task| task.phase != TaskPhase::Bound);
         let live = allocation.live();
         if !live {
-            self.withdraw_limit(job_id, id);
+            self.withdraw_stop(job_id, id, outcome);
         }
         let job = self.jobs.get(job_id).expect("an allocation's owner exists");
         if job.state == JobState::Starting && all_came && failed.is_none() && lost.is_none() {

@@ -23,24 +23,38 @@ impl Cluster {
         }
     }
 
-    /// Withdraws the time limit and its warning from a gang that has turned out to have ended before them.
-    pub(super) fn withdraw_limit(&mut self, id: JobId, allocation: AllocationId) {
+    /// Withdraws the stop and the time limit warning of a gang that has turned out to have ended before them. Its exit
+    /// codes then decide its result. A user's request stands.
+    pub(super) fn withdraw_stop(
+        &mut self,
+        id: JobId,
+        allocation: AllocationId,
+        outcome: &mut Outcome,
+    ) {
         let ended_ms = self.ended_ms(allocation);
         if ended_ms == self.meta.now_ms {
             return;
         }
-        let stop = self.allocations.get(allocation).and_then(|allocation| allocation.stop);
+        let allocation = self.allocations.get(allocation).expect("the caller looked it up");
         let job = self.jobs.get_mut(id).expect("an allocation's owner exists");
-        let Some(limit_ms) = job.limit_ms() else { return };
-        if job.stopping == Some(StopReason::TimeLimit)
-            && stop.is_some_and(|stop| ended_ms < limit_ms.min(stop.since_ms))
-        {
-            job.stopping = None;
-        }
+        let is_void = match job.stopping {
+            None | Some(StopReason::Cancelled | StopReason::Requeued | StopReason::TaskFailed) => {
+                false
+            }
+            Some(StopReason::TimeLimit) => {
+                job.limit_ms().is_some_and(|limit_ms| ended_ms < limit_ms)
+            }
+            Some(_) => allocation.tasks.iter().all(|task| task.phase != TaskPhase::Lost),
+        } && allocation.stop.is_some_and(|stop| ended_ms < stop.since_ms);
         if let (Some(warning), Some(signals)) = (job.spec.control.warning, &mut job.signals)
             && signals.warned_of_ms.is_some_and(|of_ms| ended_ms + warning.before_ms < of_ms)
         {
             signals.warned_of_ms = None;
+        }
+        if is_void {
+            job.stopping = None;
+            let why = job.reason.cause();
+            self.let_go(id, &why, outcome);
         }
     }
 

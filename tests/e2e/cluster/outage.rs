@@ -58,9 +58,11 @@ fn jobs_outlast_an_outage_and_keep_their_time_limits() {
     sleep(TWO_TIMEOUTS);
     assert!(lives(gang_pid) && lives(slow_pid));
     wait("the agent to enforce the time limit", 20, || (!lives(slow_pid)).then_some(()));
-    // The time at which a task ended must survive a restart of its agent.
-    group.end_agent(&quick_node, Signal::SIGKILL);
-    group.start_agent(&quick_node);
+    // When and why a task ended must survive a restart of its agent.
+    for node in std::collections::BTreeSet::from([&quick_node, &node]) {
+        group.end_agent(node, Signal::SIGKILL);
+        group.start_agent(node);
+    }
     sleep(Duration::from_secs(3));
     group.serve(1);
 

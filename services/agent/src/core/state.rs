@@ -9,7 +9,7 @@ use super::{
     fence::{Fence, NO_GPU},
     outage::{Outage, Request, Saved},
     reconcile::{Action, Observed, reconcile},
-    task::{Desired, Ordinal, Phase, Task, TaskKey, Wanted},
+    task::{Desired, Ordinal, Phase, Task, TaskKey, WITHOUT_LEADER, Wanted},
 };
 
 /// A message of an older leader, which the agent does not obey.
@@ -58,6 +58,7 @@ impl Core {
     /// `lease_expires_ms` is 0.
     pub fn new(fence: Fence, mut tasks: BTreeMap<TaskKey, Task>, lease_expires_ms: u64) -> Self {
         tasks.retain(|_, task| task.lives() || !planted(Bug::RestartForgetsExits));
+        tasks.values_mut().for_each(|task| task.phase = task.phase.clone().judged());
         let unacknowledged = tasks.keys().map(|key| (*key, 0)).collect();
         let observed =
             Observed { tasks, fence: fence.epochs, lease_expires_ms, ..Observed::default() };
@@ -180,7 +181,8 @@ impl Core {
     /// What to do now. From here on the actions count as performed: asking again returns nothing new.
     pub fn reconcile(&mut self, now: u64) -> Vec<Action> {
         let overdue = self.outage.overdue(now);
-        self.observed.overdue = overdue.map(|one| (one.allocation, one.reason.clone())).collect();
+        self.observed.overdue =
+            overdue.map(|one| (one.allocation, one.reason.clone() + WITHOUT_LEADER)).collect();
         let actions = reconcile(self.desired.as_ref(), &self.observed, now);
         for action in &actions {
             self.note(action);
@@ -271,6 +273,7 @@ impl Core {
     /// A task changed. Whatever is heard of a task after its end is ignored.
     pub fn observe(&mut self, key: TaskKey, phase: Phase) {
         let Some(task) = self.observed.tasks.get_mut(&key) else { return };
+        let phase = phase.judged();
         let back = matches!((&task.phase, &phase), (Phase::Ready, Phase::Running));
         if !task.lives() || task.phase == phase || back {
             return;

@@ -78,6 +78,10 @@ pub struct Desired {
 /// Exit code of a task that could not be launched.
 pub const LAUNCH_FAILED: i32 = 125;
 
+/// Ends the reason of a stop that the agent decided by itself. The shim repeats the reason in the task's exit message, so
+/// a later agent recognizes such a stop too.
+pub(super) const WITHOUT_LEADER: &str = " while no leader was available";
+
 /// How far a task is.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Phase {
@@ -103,6 +107,16 @@ pub enum Phase {
 }
 
 impl Phase {
+    /// A task that the agent stopped by itself has neither completed nor failed, whatever its exit code.
+    pub(super) fn judged(self) -> Phase {
+        match self {
+            Phase::Exited { message, .. } if message.ends_with(WITHOUT_LEADER) => {
+                Phase::Lost { message }
+            }
+            phase => phase,
+        }
+    }
+
     /// Whether no process of the task lives.
     pub fn ended(&self) -> bool {
         matches!(self, Phase::Exited { .. } | Phase::Lost { .. })
