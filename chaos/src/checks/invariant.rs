@@ -327,7 +327,7 @@ mod tests {
     fn the_list_is_in_order_and_whole() {
         let numbers: Vec<u8> = Invariant::ALL.iter().map(|invariant| invariant.number()).collect();
         assert!(numbers.windows(2).all(|pair| pair[0] < pair[1]), "{numbers:?}");
-        assert_eq!(numbers, (0..=Invariant::TokensBilledOnce.number()).collect::<Vec<u8>>());
+        assert_eq!(numbers, (0..=Invariant::OutlastsOutage.number()).collect::<Vec<u8>>());
     }
 
     #[test]

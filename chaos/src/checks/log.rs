@@ -124,6 +124,7 @@ impl Control {
         self.noted.clear();
         let ended = cluster.jobs().values().filter(|job| job.state.ended());
         self.ended = ended.map(|job| (job.id, job.state)).collect();
+        self.note_looks(index); // the restore itself stops the jobs on nodes that were for sale
         let stops = |id| cluster.allocations().get(id).is_some_and(|a| a.stop.is_some());
         self.stopped_ms.retain(|id, _| stops(*id));
     }

@@ -190,11 +190,12 @@ impl World {
         // tasks that started there since the backup go on.
         let mut out_of_reach = Vec::new();
         // If most machines are affected, they keep vouching for each other.
-        let (percent, least_ms) = if rng.chance(30) { (85, 70_000) } else { (50, 10_000) };
+        let (percent, least_ms) = if rng.chance(50) { (90, 70_000) } else { (50, 10_000) };
         for machine in 0..self.machines.len() {
             if rng.chance(percent) {
                 self.cut_for(machine, (true, true), least_ms + rng.between(0, 50_000));
                 self.machines[machine].link.keeps_peers = true;
+                self.machines[machine].prolong_tasks(least_ms);
                 out_of_reach.push(self.machines[machine].node);
             }
         }

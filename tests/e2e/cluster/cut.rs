@@ -14,10 +14,14 @@ use super::proxy::Proxy;
 use crate::rig::{has_event, lives, processes_of, shared, wait};
 
 #[test]
-fn a_node_that_task_user_errorard_ends_its_tasks_before_others_begin() {
+fn an_unreachable_node_ends_its_tasks_before_others_begin() {
     let _slot = shared();
     let folder = tempfile::tempdir().unwrap();
     let mut group = Group::start(folder.path(), 1);
+    // With witnesses, a leader that reaches one node of five would wait for the operator.
+    wait("witnesses to be turned off", 20, || {
+        group.rowen(&["cluster", "set-timing", "--witnesses", "off"]).status.success().then_some(())
+    });
     let proxies: Vec<Proxy> = (0..5).map(|_| Proxy::start(&group.addrs[0])).collect();
     group.start_agents_at(5, |node| proxies[node as usize - 1].addr.clone());
     let journal = group.folder.join("journal");

@@ -271,6 +271,7 @@ fn nothing_of_a_reserved_lease_ends_while_the_control_plane_is_away() {
     let folder = tempfile::tempdir().unwrap();
     let mut group = selling(folder.path());
     group.ok(&["market", "set", "--hand-over", "1s"]);
+    group.ok(&["cluster", "set-timing", "--witnesses", "off"]); // a reserved lease must not depend on them
     let (buyer, key) = (Buyer::of(&group, "acme"), key(&group.folder));
     let public = key.as_ref().map(|key| format!("{key}.pub"));
     let keys: Vec<&str> = public.iter().flat_map(|public| ["--ssh-key", public]).collect();

@@ -144,6 +144,13 @@ impl Machine {
         has_lease.then(|| (self.true_ms(self.record.granted_ms), self.true_ms(self.disk.lease_ms)))
     }
 
+    /// Makes the running tasks take longer, unless they were told to stop.
+    pub(crate) fn prolong_tasks(&mut self, by_ms: u64) {
+        for shim in self.shims.values_mut().filter(|shim| shim.stop.is_none()) {
+            shim.dies_at_ms = shim.dies_at_ms.saturating_add(by_ms);
+        }
+    }
+
     /// The running tasks that have not been told to stop.
     pub(crate) fn undisturbed(&self) -> impl Iterator<Item = TaskKey> {
         let shims =
