@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::{env, error::Error, fs, path::PathBuf};
 
-const FILES: [&str; 11] = [
+const FILES: [&str; 12] = [
     "rowen/v1/access.proto",
     "rowen/v1/agent.proto",
     "rowen/v1/calendar.proto",
@@ -15,6 +15,7 @@ const FILES: [&str; 11] = [
     "rowen/v1/market.proto",
     "rowen/v1/model.proto",
     "rowen/v1/queue.proto",
+    "rowen/v1/session.proto",
 ];
 
 /// The messages that users see as JSON. They and the messages that they contain derive `JsonSchema`, so their comments

@@ -40,6 +40,7 @@ targets! {
     raft_snapshot "../raft/fuzz/fuzz_targets/snapshot.rs"
     raft_wal_record "../raft/fuzz/fuzz_targets/wal_record.rs"
     raft_wal_segment "../raft/fuzz/fuzz_targets/wal_segment.rs"
+    session_pmi "../common/session/fuzz/fuzz_targets/pmi.rs"
     spec_filler "../common/spec/fuzz/fuzz_targets/filler.rs"
     spec_job "../common/spec/fuzz/fuzz_targets/job.rs"
     spec_script "../common/spec/fuzz/fuzz_targets/script.rs"

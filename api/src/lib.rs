@@ -21,6 +21,8 @@ pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descrip
 pub const AGENT_PROTOCOL: u32 = 1;
 /// The variable that contains the URL of a task's preemption notice.
 pub const NOTICE_URL: &str = "ROWEN_NOTICE_URL";
+/// The path of the RPC that carries a session. It stays open for as long as a step runs, so it has its own limits.
+pub const ENTER_PATH: &str = "/rowen.v1.SessionService/Enter";
 /// Metadata of a refusal: the address of the leader.
 pub const LEADER_KEY: &str = "rowen-leader";
 /// Says why a command was refused: one word that never changes.

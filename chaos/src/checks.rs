@@ -15,6 +15,7 @@ pub(crate) mod preemption;
 pub(crate) mod reference_log;
 pub(crate) mod resources;
 pub(crate) mod serving;
+pub(crate) mod steps;
 pub(crate) mod tenants;
 pub(crate) mod tokens;
 pub(crate) mod users;

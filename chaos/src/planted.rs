@@ -126,6 +126,9 @@ fn breaks(bug: Bug) -> &'static [Invariant] {
         | Bug::LabelsIgnored
         | Bug::EndUntold => &[I::StaysServed],
         Bug::SoldTwice | Bug::BreachForgotten | Bug::MinuteBilledTwice => &[I::SoldRightly],
+        Bug::StepOutlivesJob | Bug::StepNeverWaits | Bug::StepUnfenced | Bug::StepEndsEarly => {
+            &[I::StepsInside]
+        }
         Bug::ReportTwice => &[I::TokensBilledOnce],
         Bug::ScriptLost => &[I::AsAsked, I::CountersAgree],
         Bug::PriorityIgnored

@@ -11,4 +11,5 @@ pub(crate) mod operators;
 pub(crate) mod outages;
 pub(crate) mod queues;
 pub(crate) mod scenarios;
+pub(crate) mod steps;
 pub(crate) mod watches;

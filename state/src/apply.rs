@@ -34,6 +34,7 @@ mod revisions;
 mod rollout;
 mod secrets;
 mod shapes;
+mod steps;
 mod swap;
 mod tick;
 mod timing;
@@ -143,6 +144,7 @@ impl Cluster {
             | Command::RemoveToken(_)
             | Command::RevokeCertificates { .. }
             | Command::EndsTold(_)
+            | Command::Step(_)
             | Command::SetSecret { .. }
             | Command::RemoveSecret(_)
             | Command::BindUser(_)
@@ -165,6 +167,7 @@ impl Cluster {
             Command::Trade(trade) => self.trade(trade, &entry.principal, outcome),
             Command::Hosting(command) => self.host(command, &entry.principal, outcome),
             Command::Vouching(command) => self.vouching(command, outcome),
+            Command::Step(command) => self.step_command(command, outcome),
             Command::EndsTold(number) => self.ends_told(*number),
             Command::DeployFiller(spec) => self.deploy_filler(spec, &entry.principal, outcome),
             Command::ChangeFiller { filler, edit } => {

@@ -5,7 +5,6 @@ use std::{collections::BTreeMap, sync::Arc};
 use imbl::OrdMap;
 use rowen_planted::{Bug, planted};
 use rowen_topology::{FabricRecord, FlatIndex, Impaired, NodePos, Offers};
-use xxhash_rust::xxh3::xxh3_128;
 
 use crate::{
     Access, Allocation, AllocationId, AuditHead, BillingRecord, Buyer, BuyerId, Effect, Epoch,
@@ -14,7 +13,7 @@ use crate::{
     ReplicaId, Reservation, ReservationId, Secret, SecretId, Share, SharedText, StopReason, Table,
     TaskPhase, TextId, WHOLE_MILLI,
     accounting::{ledger::UsageKey, tenant::Tenant},
-    codec::{self, READS_VERSION, Row},
+    codec::READS_VERSION,
     hosting::Hosted,
     index::{
         derived::{Derived, usage_hash},
@@ -37,18 +36,6 @@ const TEXT_BYTES: usize = 512;
 const FIRST_VERSION: u32 = 1;
 /// How many fillers there may be at once.
 pub(crate) const FILLERS: usize = 4_096;
-
-/// What a record of the archive adds to [`Meta::archive_digest`]. Each key is written only once.
-pub fn record_digest(key: &[u8], value: &[u8]) -> u128 {
-    // These are the canonical bytes of the pair. They are put together by hand, because serde would write them one by
-    // one.
-    let mut bytes = Vec::with_capacity(key.len() + value.len() + 16);
-    for part in [key, value] {
-        bytes.extend_from_slice(&(part.len() as u64).to_le_bytes());
-        bytes.extend_from_slice(part);
-    }
-    xxh3_128(&bytes)
-}
 
 /// The state of the whole cluster. A clone is cheap: maps are persistent and share what does not change, and the flat
 /// index has a few hundred kilobytes at most.
@@ -83,6 +70,7 @@ pub struct Cluster {
     pub(crate) leases: Table<LeaseId, Lease>,
     pub(crate) billing: Table<u64, BillingRecord>,
     pub(crate) hosted: Hosted,
+    pub(crate) steps: Table<crate::StepId, crate::JobStep>,
     pub(crate) derived: Derived,
 }
 
@@ -144,6 +132,7 @@ impl Cluster {
             leases: Table::new(13),
             billing: Table::new(14),
             hosted: Hosted::new(),
+            steps: Table::new(18),
             derived: Derived::empty(&fabric, FIRST_VERSION),
             fabric: Arc::new(fabric),
         }
@@ -349,48 +338,6 @@ impl Cluster {
             }
         }
         usage
-    }
-
-    /// The hash of the whole state. All replicas that have applied the log up to the same index have the same hash.
-    pub fn state_hash(&self) -> u128 {
-        let mut bytes = Vec::with_capacity(256);
-        self.meta.canonical(self.meta.version, &mut bytes);
-        codec::canonical(
-            &[
-                self.nodes.digest(),
-                self.jobs.digest(),
-                self.fillers.digest(),
-                self.allocations.digest(),
-                self.replicas.digest(),
-                self.requests.digest(),
-                self.derived.fabric_hash,
-                self.derived.usage_digest,
-            ],
-            &mut bytes,
-        );
-        if self.has(Feature::Queues) {
-            codec::canonical(&self.health.digest(), &mut bytes);
-            codec::canonical(&self.queues.digest(), &mut bytes);
-            codec::canonical(&self.reservations.digest(), &mut bytes);
-            codec::canonical(&self.loads.digest(), &mut bytes);
-            codec::canonical(&self.derived.access_hash, &mut bytes);
-            codec::canonical(&self.derived.tenants_digest, &mut bytes);
-        }
-        if self.has(Feature::Market) {
-            codec::canonical(&self.texts.digest(), &mut bytes);
-            codec::canonical(&self.derived.secrets_digest, &mut bytes);
-            let market = [
-                self.derived.market_hash,
-                self.buyers.digest(),
-                self.leases.digest(),
-                self.billing.digest(),
-            ];
-            codec::canonical(&market, &mut bytes);
-        }
-        if self.has(Feature::HostedModels) {
-            codec::canonical(&self.hosted.digests(), &mut bytes);
-        }
-        xxh3_128(&bytes)
     }
 
     /// The faulty GPUs and links of the fabric, and those that are not trusted again yet.
@@ -737,52 +684,6 @@ impl Cluster {
 
     pub(crate) fn epoch(&self) -> Epoch {
         Epoch { incarnation: self.meta.incarnation, index: self.meta.applied }
-    }
-
-    /// Ends an entry: brings the generations of nodes, the digests and the flat index up to date with what the entry
-    /// changed.
-    pub(crate) fn settle(&mut self, outcome: &mut Outcome) {
-        outcome.effects.sort_unstable();
-        outcome.effects.dedup();
-        for Effect::Push(node) in &outcome.effects {
-            if let Some(node) = self.nodes.get_mut(*node) {
-                node.generation += 1;
-            }
-        }
-        for record in &outcome.records {
-            self.meta.archive_digest = match self.has(Feature::ArchiveDigest) {
-                false => {
-                    let mut bytes = self.meta.archive_digest.to_le_bytes().to_vec();
-                    codec::canonical(&(&record.key, &record.value), &mut bytes);
-                    xxh3_128(&bytes)
-                }
-                true => {
-                    self.meta.archive_digest.wrapping_add(record_digest(&record.key, &record.value))
-                }
-            };
-        }
-        for id in self.nodes.dirty() {
-            self.refresh_index(id);
-        }
-        self.settle_tables();
-    }
-
-    /// Brings the digests of the tables up to date.
-    pub(crate) fn settle_tables(&mut self) {
-        let version = self.meta.version;
-        self.nodes.settle(version);
-        self.jobs.settle(version);
-        self.fillers.settle(version);
-        self.allocations.settle(version);
-        self.replicas.settle(version);
-        self.queues.settle(version);
-        self.reservations.settle(version);
-        self.loads.settle(version);
-        self.texts.settle(version);
-        self.buyers.settle(version);
-        self.leases.settle(version);
-        self.billing.settle(version);
-        self.hosted.settle(version);
     }
 }
 

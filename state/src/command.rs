@@ -219,6 +219,8 @@ pub enum Command {
     Hosting(Box<Hosting>),
     /// Manages the witnesses that keep tasks running during a control plane outage.
     Vouching(Vouching),
+    /// Manages the steps of a job.
+    Step(crate::StepCommand),
 }
 
 /// A request that only the audit has to know about.
@@ -254,6 +256,8 @@ impl Command {
     /// The newest feature that the command needs, if any. Newer features must come first in the match.
     fn needs(&self) -> Option<Feature> {
         Some(match self {
+            Command::Step(_) => Feature::Steps,
+            Command::SubmitJob(spec) if spec.runs_once() => Feature::Steps,
             Command::Vouching(_) => Feature::Witnesses,
             Command::NodeUp(report) if report.witness.is_some() || has_late_end(&report.tasks) => {
                 Feature::Witnesses
@@ -437,7 +441,7 @@ pub enum Reply {
     Lease(LeaseId),
     /// The ID of the API key.
     Key(KeyId),
-    /// The number of confirmed keys, or the number of a gateway's last applied report.
+    /// The number of confirmed keys, of a gateway's last applied report, or of a new step.
     Count(u64),
 }
 

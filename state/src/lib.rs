@@ -18,6 +18,7 @@ mod fillers;
 mod format;
 #[doc(hidden)]
 pub mod fuzz;
+mod hash;
 mod hosting;
 mod id;
 mod identity;
@@ -32,6 +33,7 @@ mod reasons;
 mod replica;
 mod requests;
 mod rules;
+mod steps;
 mod timing;
 mod verify;
 
@@ -43,7 +45,7 @@ pub use accounting::tenant::{Tenant, speaks_for};
 pub use apply::CACHED_FILES;
 pub use apply::Rerun;
 pub use audit::{AuditError, AuditHead, AuditLine, check_audit};
-pub use cluster::{Cluster, gpu_ms, record_digest};
+pub use cluster::{Cluster, gpu_ms};
 pub use command::{
     Command, Effect, Entry, InstanceReport, NodeReport, Outcome, Record, Replan, Reply, RequestId,
     TaskReport, Witnessed,
@@ -56,6 +58,7 @@ pub use fillers::serving::{CachedFile, Patience, Serving};
 pub use format::feature::Feature;
 pub use format::since::Since;
 pub use format::snapshot::SnapshotError;
+pub use hash::record_digest;
 pub use hosting::{
     ApiKey, Autoscaler, Budget, BudgetPeriod, Demand, Hosting, KeyChange, KeyState, REPORT_LINES,
     Scaling, TokenReport, TokenUse,
@@ -118,5 +121,8 @@ pub use reasons::why::{
 };
 pub use replica::Replica;
 pub use rules::{FieldError, Unit, Wrong};
+pub use steps::{
+    JobKind, JobStep, LIVE_STEPS, STEP_TASKS_PER_WORKER, StepCommand, StepId, StepPart, StepSpec,
+};
 pub use timing::{InForce, MAX_NODE_LEASE_MS, Timing};
 pub use verify::{Check, Violation};

@@ -15,6 +15,7 @@ mod check;
 mod control;
 mod hosting;
 mod market;
+mod steps;
 #[cfg(test)]
 pub(crate) mod tests;
 
@@ -60,6 +61,7 @@ impl Cluster {
         self.verify_calendar(&mut findings);
         self.verify_market(&mut findings);
         self.verify_hosting(&mut findings);
+        self.verify_steps(&mut findings);
         self.verify_counters(&mut findings);
         self.verify_texts(&mut findings);
         self.verify_version(&mut findings);
@@ -555,6 +557,7 @@ impl Cluster {
             && self.leases.fresh_digest(version) == self.leases.digest()
             && self.billing.fresh_digest(version) == self.billing.digest()
             && self.hosted.fresh_digests(version) == self.hosted.digests()
+            && self.steps.fresh_digest(version) == self.steps.digest()
             && fresh.derived.market_hash == self.derived.market_hash
             && fresh.derived.fabric_hash == self.derived.fabric_hash
             && fresh.derived.access_hash == self.derived.access_hash

@@ -365,6 +365,10 @@ fn commands() -> Vec<(&'static str, Command)> {
         Command::RerunJob { job: JobId(3), part: rowen_state::Rerun::Task(2) },
         rowen_state::Hosting::RevokeKey(rowen_state::KeyId(4)).into(),
         Command::Vouching(rowen_state::Vouching::Unreachable { node, came: 12 }),
+        Command::Step(rowen_state::StepCommand::End(
+            rowen_state::StepId { job: JobId(3), number: 1 },
+            2,
+        )),
     ];
     let name = |command: &Command| match command {
         Command::Tick => "tick",
@@ -410,6 +414,7 @@ fn commands() -> Vec<(&'static str, Command)> {
         Command::RerunJob { .. } => "rerun-job",
         Command::Hosting(_) => "hosting",
         Command::Vouching(_) => "vouching",
+        Command::Step(_) => "step",
         Command::ReleaseUser { .. } => "release-user",
     };
     commands.into_iter().map(|command| (name(&command), command)).collect()
@@ -492,6 +497,7 @@ fn archive() {
     };
     let job = Job {
         inputs: None.into(),
+        steps: 0.into(),
         id: JobId(3),
         spec: job_spec().into(),
         state: JobState::Failed,

@@ -13,6 +13,9 @@
 //! cancel|requeue JOB          drain-filler|remove-filler FILLER
 //! start JOB n1:0-3 n2:0-3     hold JOB n1:0-3 evict ALLOCATION…     instance FILLER n1:0
 //! report ALLOCATION[/RANK] running|ready|exit=N|lost [epoch=INDEX said=WORD ago=SECONDS]
+//! step JOB SESSION [nodes=N tasks=PER_NODE gpus=PER_TASK overlap=1]     (submit … batch=1 makes a batch job)
+//! end-step JOB STEP [exit=N]  signal-step JOB STEP SIGNAL
+//! thousand-steps JOB                     (starts and ends 1,000 steps)
 //! rise VERSION
 //! restore                                (restores the cluster from a backup taken now)
 //! settle                                 (all earlier node leases have expired)
@@ -40,10 +43,11 @@ use std::{collections::BTreeMap, fs, path::Path};
 use expect_test::expect_file;
 use rowen_state::{
     AllocationId, AuditLine, BudgetPeriod, BuyerSpec, Cluster, Command, Decision, Effect, Entry,
-    Fact, FillerId, FillerSpec, GpuMask, Hosting, JobEvent, JobId, JobSpec, KeyChange, KeyId,
-    NodeId, NodeReport, Outcome, Part, PartReport, Place, Plan, RateLimits, Reader, Rejected,
-    Reply, Resources, Seer, TaskPhase, TaskReport, Timing, TokenCounts, TokenPrice, TokenRates,
-    TokenReport, TokenUse, Trade, Vouching, Why, Witness, WitnessChange, Words, codec, tier_name,
+    Fact, FillerId, FillerSpec, GpuMask, Hosting, JobEvent, JobId, JobKind, JobSpec, KeyChange,
+    KeyId, NodeId, NodeReport, Outcome, Part, PartReport, Place, Plan, RateLimits, Reader,
+    Rejected, Reply, Resources, RunOptions, Seer, StepCommand, StepId, StepSpec, TaskPhase,
+    TaskReport, Timing, TokenCounts, TokenPrice, TokenRates, TokenReport, TokenUse, Trade,
+    Vouching, Why, Witness, WitnessChange, Words, codec, tier_name,
 };
 use rowen_topology::{FaultyLink, drawing};
 
@@ -76,6 +80,10 @@ impl World {
         for line in commands.lines().filter(|line| !line.starts_with('#')) {
             if let Some(rest) = line.strip_prefix("invoice ") {
                 invoice(&self.cluster, rest).into_iter().for_each(&mut put);
+                continue;
+            }
+            if let Some(job) = line.strip_prefix("thousand-steps ") {
+                put(format!("the snapshot grew by {} bytes", self.growth_by_steps(job)));
                 continue;
             }
             for command in self.read(line) {
@@ -160,6 +168,7 @@ impl World {
             "remove-filler" => Command::RemoveFiller(self.filler(words[0])),
             "start" | "hold" | "instance" => self.plan(verb, &words),
             "report" => self.report(words[0], words.get(1).copied(), &options),
+            "step" | "end-step" | "signal-step" => Command::Step(self.step(verb, &words, &options)),
             "restore" => {
                 self.restore();
                 return vec![];
@@ -257,6 +266,41 @@ impl World {
             }
             _ => panic!("there is no command {verb}"),
         }
+    }
+
+    fn step(&self, verb: &str, words: &[&str], options: &Options<'_>) -> StepCommand {
+        let job = JobId(number(words[0]));
+        let id = StepId { job, number: number(words[1]) as u32 };
+        let spec = StepSpec {
+            session: id.number.into(),
+            name: "work".into(),
+            tasks: vec![options.number("tasks", 1) as u32; options.number("nodes", 1) as usize],
+            gpus_per_task: options.text("gpus").map(|gpus| number(gpus) as u32),
+            overlap: options.text("overlap").is_some(),
+            ..StepSpec::default()
+        };
+        match verb {
+            "step" => StepCommand::Start {
+                job,
+                attempt: self.cluster.jobs().get(job).expect("a job").attempt,
+                spec,
+            },
+            "end-step" => StepCommand::End(id, options.number("exit", 0) as i32),
+            _ => StepCommand::Signal(id, number(words[2]) as u32),
+        }
+    }
+
+    fn growth_by_steps(&mut self, job: &str) -> usize {
+        let size = |world: &World| world.cluster.to_snapshot().expect("a small state").len();
+        let before = size(self);
+        for _ in 0..1_000 {
+            let step = *self.cluster.jobs().get(JobId(number(job))).expect("a job").steps;
+            for line in [format!("step {job} {step}"), format!("end-step {job} {step}")] {
+                let command = self.read(&line).remove(0);
+                assert!(self.run(command).answer.expect("an answer").is_ok());
+            }
+        }
+        size(self) - before
     }
 
     fn restore(&mut self) {
@@ -430,9 +474,10 @@ fn mask(text: &str) -> GpuMask {
 }
 
 fn job_spec(name: &str, options: &Options<'_>) -> JobSpec {
+    let kind = if options.text("batch").is_some() { JobKind::Batch } else { JobKind::Gang };
     JobSpec {
         user: String::new(),
-        run: Default::default(),
+        run: Box::new(RunOptions { kind: kind.into(), ..RunOptions::default() }),
         name: name.into(),
         tenant: "lab".into(),
         queue: "main".into(),
@@ -539,6 +584,19 @@ fn lines(cluster: &Cluster) -> BTreeMap<String, String> {
             format!("1job {id:03}"),
             format!("job {id} {:?}{attempt}: {reason}", job.state),
         );
+    }
+    for step in cluster.jobs().values().flat_map(|job| cluster.steps_of(job.id)) {
+        let name = format!("step {}.{}", step.id.job, step.id.number);
+        let parts = step
+            .parts
+            .iter()
+            .map(|part| format!("rank {} {:?}", part.rank, part.gpus.iter().collect::<Vec<_>>()));
+        let parts = if step.parts.is_empty() {
+            "waiting".into()
+        } else {
+            parts.collect::<Vec<_>>().join(", ")
+        };
+        lines.insert(format!("1{name}"), format!("{name}: {parts}, signals {:?}", step.signals));
     }
     for filler in cluster.fillers().values() {
         let backoff = filler.backoff_until_ms.saturating_sub(cluster.now_ms()) / 1000;

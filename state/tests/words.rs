@@ -149,7 +149,7 @@ fn refusals() -> Vec<Refusal> {
     };
     let counted = every! { Counted:
         Jobs; Fillers; Queues; Reservations; Faults; Tokens; Revoked; Replicas; Secrets; Prices;
-        Buyers; Leases; Bindings; Keys;
+        Buyers; Leases; Bindings; Keys; Steps;
     };
     let no_sale = every! { NoSale:
         Kind(LeaseKind::Spot); Expired; Taken; SoldOut; NoPrice; OtherPrice; AboveMax; AllNotice; TooSoon { least_s: 120 };
@@ -207,6 +207,8 @@ fn refusals() -> Vec<Refusal> {
         KeyExists("ci".into());
         KeyRevoked("ci".into());
         HasCanary("chat".into());
+        StepNotRunning(3);
+        StepTooLarge { tasks: 4, gpus: 2, cpus: 16 };
     };
     // The first of these are in the list above.
     let absent = absent.into_iter().skip(1).map(Refusal::Absent);

@@ -32,6 +32,7 @@ main() {
   venv submitit
   conda mpi4
   conda mpi5
+  conda steps
   if [[ -n $all ]]; then
     venv smollm
     conda launchers
@@ -46,6 +47,8 @@ main() {
   if command -v micromamba >/dev/null; then
     PYTHON=$(python_of mpi4) python3 "$here/test_mpi.py" || failed=1
     PYTHON=$(python_of mpi5) python3 "$here/test_mpi.py" || failed=1
+    # The batch script also runs torchrun if PyTorch is installed.
+    TORCH_PYTHON=${all:+$(python_of launchers)} PYTHON=$(python_of steps) python3 "$here/test_sessions.py" || failed=1
   fi
   if [[ $all == --all ]] && command -v micromamba >/dev/null; then
     PYTHON=$(python_of smollm) python3 "$here/test_smollm.py" || failed=1

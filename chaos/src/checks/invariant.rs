@@ -59,11 +59,12 @@ pub(crate) enum Invariant {
     TokensBilledOnce = 31,
     Witnessed = 32,
     OutlastsOutage = 33,
+    StepsInside = 34,
 }
 
 impl Invariant {
     /// All invariants, in the order of their numbers.
-    pub(crate) const ALL: [Invariant; 34] = [
+    pub(crate) const ALL: [Invariant; 35] = [
         Invariant::Assertion,
         Invariant::OneAllocation,
         Invariant::OneOwner,
@@ -98,6 +99,7 @@ impl Invariant {
         Invariant::TokensBilledOnce,
         Invariant::Witnessed,
         Invariant::OutlastsOutage,
+        Invariant::StepsInside,
     ];
 
     /// The number by which reports and findings name the invariant.
@@ -175,6 +177,9 @@ impl Invariant {
             Invariant::OutlastsOutage => {
                 "an outage stops only jobs that reach their time limits, and does not slow the fencing of a node"
             }
+            Invariant::StepsInside => {
+                "a step runs only inside its allocation, and ends with its processes"
+            }
             Invariant::StaysServed => {
                 "an instance stops only when replaced or for a valid reason, and is an endpoint only while ready"
             }
@@ -193,6 +198,7 @@ impl Invariant {
             | Check::HoldSchedulable
             | Check::OwnerKnows
             | Check::InstancesListed => Invariant::OneAllocation,
+            Check::StepInside => Invariant::StepsInside,
             Check::NothingOnLost => Invariant::NotTooEarly,
             Check::EpochsFromLog => Invariant::EpochsRise,
             Check::AllOrNothing
@@ -327,7 +333,7 @@ mod tests {
     fn the_list_is_in_order_and_whole() {
         let numbers: Vec<u8> = Invariant::ALL.iter().map(|invariant| invariant.number()).collect();
         assert!(numbers.windows(2).all(|pair| pair[0] < pair[1]), "{numbers:?}");
-        assert_eq!(numbers, (0..=Invariant::OutlastsOutage.number()).collect::<Vec<u8>>());
+        assert_eq!(numbers, (0..=Invariant::StepsInside.number()).collect::<Vec<u8>>());
     }
 
     #[test]

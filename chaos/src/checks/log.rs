@@ -28,7 +28,7 @@ use crate::{
 /// The reason that a shim gives when it ends its task because the agent has heard of no leader for too long.
 pub(crate) const LEASE_RAN_OUT: &str = "the node lease ran out";
 /// The invariants that `verify_now` checks.
-const VERIFIED: [Invariant; 10] = [
+const VERIFIED: [Invariant; 11] = [
     Invariant::OneAllocation,
     Invariant::NotTooEarly,
     Invariant::AllOrNone,
@@ -39,6 +39,7 @@ const VERIFIED: [Invariant; 10] = [
     Invariant::SnapshotReplays,
     Invariant::AsAsked,
     Invariant::SoldRightly,
+    Invariant::StepsInside,
 ];
 
 /// A state with fewer rows is verified after each entry. Each further `VERIFY_ROWS` rows let one more entry pass in
@@ -168,6 +169,7 @@ impl World {
             self.control.account.go_on(self.control.core.cluster());
             self.check_audit(&entry, &step);
             self.check_bills(&before, &entry.command);
+            self.check_step_end(&before, &entry.command);
             if step.answer.is_ok() {
                 self.check_witnesses(&before, &entry.command);
             }
@@ -410,7 +412,10 @@ impl World {
             if job.state.ended() && ended.is_none() {
                 control.ended.insert(id, job.state);
                 let ran = context.journal.done(id, job.attempt);
-                let whole = job.spec.shape.admits_size(job.spec.workers, ran);
+                let whole = match job.spec.runs_once() {
+                    true => ran == 1,
+                    false => job.spec.shape.admits_size(job.spec.workers, ran),
+                };
                 if job.state == JobState::Completed && !whole && job.array.is_none() {
                     let what = format!(
                         "job {id} completed, but only {ran} of {} workers finished",

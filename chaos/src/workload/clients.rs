@@ -23,7 +23,7 @@ use crate::{
         tenants::{Heard, Visit},
         users,
     },
-    workload::{calendar, job_control, queues},
+    workload::{calendar, job_control, queues, steps},
     world::{
         World,
         draws::Drawn,
@@ -162,6 +162,9 @@ impl World {
             && let Some(change) = job_control::change(self.control.core.cluster(), &mut rng)
         {
             self.begin(change);
+        }
+        if rng.chance(30) {
+            self.run_steps(&mut rng);
         }
         if let Some(command) = self.draw_command(&mut rng) {
             self.begin(command);
@@ -423,7 +426,7 @@ impl World {
             0..=49 => {
                 self.jobs += 1;
                 let spec = setup::job(self.jobs, rng, cluster.meta().version);
-                let spec = job_control::job(spec, cluster, rng);
+                let spec = steps::job(job_control::job(spec, cluster, rng), cluster, rng);
                 Command::SubmitJob(JobSpec { queue: queues::of_job(cluster, rng), ..spec })
             }
             50..=57 => Command::CancelJob(rng.pick(&live)?),

@@ -34,6 +34,7 @@ pub(crate) struct Context {
     pub(crate) rng: Rng,
     pub(crate) events: Events<Event>,
     pub(crate) journal: Journal,
+    pub(crate) steps: crate::checks::steps::Parts,
     /// Tasks killed since the world last looked.
     pub(crate) killed: Vec<Killed>,
     pub(crate) findings: Vec<Finding>,
@@ -52,6 +53,7 @@ impl Context {
             rng: Rng::new(seed),
             events: Events::default(),
             journal: Journal::default(),
+            steps: Default::default(),
             killed: Vec::new(),
             findings: Vec::new(),
             checked: Checked::default(),

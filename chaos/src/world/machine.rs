@@ -4,11 +4,14 @@
 mod outage;
 mod reports;
 mod shims;
+mod steps;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_agent::{
-    core::{Action, Core, Desired, Fence, LAUNCH_FAILED, Phase, Saved, StopAt, TaskKey},
+    core::{
+        Action, Core, Desired, Fence, LAUNCH_FAILED, Phase, Saved, StepKey, Steps, StopAt, TaskKey,
+    },
     stream::patience_ms,
     wire,
 };
@@ -112,6 +115,9 @@ pub(crate) struct Agent {
     /// When it last heard anything, or connected.
     heard_ms: u64,
     core: Core,
+    steps: Steps,
+    /// The running steps whose exits it waits for.
+    followed: BTreeSet<StepKey>,
     welcomed: bool,
     /// How often the leader wants a heartbeat.
     heartbeat_ms: u64,
@@ -290,6 +296,8 @@ impl Machine {
             tried: self.at,
             heard_ms: 0,
             core,
+            steps: Steps::default(),
+            followed: BTreeSet::new(),
             welcomed: false,
             heartbeat_ms: 0,
             patience_ms: 0,
@@ -420,11 +428,12 @@ impl Machine {
                 self.disk.acked.extend(agent.core.report_ack(seq));
                 None
             }
-            ToAgent::Desired { generation, term, tasks } => {
+            ToAgent::Desired { generation, term, tasks, steps } => {
                 let wanted = tasks.iter().map(|task| (task.key, wanted(task, local_ms))).collect();
                 match agent.core.desire(Desired { generation, term, tasks: wanted }) {
                     Ok(taken) => {
                         if taken {
+                            agent.steps.want(steps);
                             agent.told = tasks.into_iter().map(|task| (task.key, task)).collect();
                         }
                         None
@@ -466,6 +475,7 @@ impl Machine {
                 }
             }
         }
+        self.run_steps(context);
         self.tell(local_ms, context);
         self.forget();
         self.lose_patience(local_ms, context);
@@ -500,7 +510,7 @@ impl Machine {
         }
         self.check_launch(context);
         let mut life = Life::draw(told.owner, key.rank, &mut context.rng);
-        if told.program == ENDLESS {
+        if told.program == ENDLESS || told.is_holder {
             life.runs_ms = u64::MAX;
         }
         if told.program == TYPO {

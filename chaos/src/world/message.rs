@@ -1,7 +1,9 @@
 //! Defines the messages between agents and replicas, and the simulation's events. To add an event, add a variant to
 //! [`Event`] and a match arm to `World::carry_out`.
 
-use rowen_agent::core::{Request, TaskKey};
+use std::collections::BTreeSet;
+
+use rowen_agent::core::{Request, StepKey, TaskKey};
 use rowen_api::v1;
 use rowen_state::{GpuMask, Owner, Part, TaskReport};
 
@@ -43,6 +45,7 @@ pub(crate) enum ToLeader {
     Checkpoint {
         key: TaskKey,
     },
+    StepExit(v1::StepExit),
     /// All GPUs that are unfit at the moment.
     GpuHealth {
         sick: GpuMask,
@@ -68,6 +71,7 @@ pub(crate) enum ToAgent {
         generation: u64,
         term: u64,
         tasks: Vec<DesiredTask>,
+        steps: BTreeSet<StepKey>,
     },
     /// The agent must go to the replica at `leader`, or to any replica where that is empty, after this time at the
     /// earliest.
@@ -99,6 +103,8 @@ pub(crate) struct DesiredTask {
     pub(crate) stop: Option<(u64, u64)>,
     /// The first word of its command.
     pub(crate) program: String,
+    /// Whether it only holds its GPUs for the steps of a batch job.
+    pub(crate) is_holder: bool,
     pub(crate) has_probe: bool,
     /// The keys of the files that it needs.
     pub(crate) files: Vec<u128>,

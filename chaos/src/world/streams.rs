@@ -5,7 +5,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use rowen_agent::core::{Epoch, TaskKey};
+use rowen_agent::{
+    core::{Epoch, TaskKey},
+    spec::Role,
+    wire,
+};
 use rowen_api::v1::{self, AgentMessage, agent_message, server_message};
 use rowen_state::{FillerId, GpuMask, JobId, Owner, TaskPhase, TaskReport};
 use tokio::sync::mpsc;
@@ -231,6 +235,7 @@ fn from_agent(message: ToLeader, machine: MachineAt, gpus: u32, node: String) ->
                 said_ms,
                 unlimited: String::new(),
                 takes_texts: true,
+                has_sessions: true,
                 witness_key: vec![machine as u8; if is_older { 0 } else { 32 }],
                 witness_port: 1,
                 cluster_ms: cluster_ms.unwrap_or(0),
@@ -266,6 +271,7 @@ fn from_agent(message: ToLeader, machine: MachineAt, gpus: u32, node: String) ->
             let allocation = key.allocation;
             agent_message::Kind::WorkSaved(v1::WorkSaved { allocation, epoch: Some(epoch) })
         }
+        ToLeader::StepExit(exit) => agent_message::Kind::StepExit(exit),
         ToLeader::GpuHealth { sick } => {
             let trouble = |ordinal| match sick.contains(ordinal) {
                 true => String::from("XID 79"),
@@ -316,6 +322,7 @@ fn to_agent(message: v1::ServerMessage, addr: &str) -> Option<ToAgent> {
         server_message::Kind::Desired(desired) => ToAgent::Desired {
             generation: desired.generation,
             term: desired.term,
+            steps: wire::steps(&desired.tasks).map(|(key, _)| key).collect(),
             tasks: desired.tasks.into_iter().map(desired_task).collect(),
         },
         server_message::Kind::Refused(refused) => {
@@ -331,12 +338,13 @@ fn to_agent(message: v1::ServerMessage, addr: &str) -> Option<ToAgent> {
             ToAgent::ReadLog { read: read.read, writer, follow: read.follow }
         }
         server_message::Kind::StopLog(stop) => ToAgent::StopLog { read: stop.read },
-        // Agents of these worlds run no programs, so they need no texts.
-        server_message::Kind::Text(_) => return None,
+        // Agents of these worlds run no programs, so they need no texts and relay no sessions.
+        server_message::Kind::Text(_) | server_message::Kind::Bridge(_) => return None,
     })
 }
 
 fn desired_task(task: v1::DesiredTask) -> DesiredTask {
+    let is_holder = wire::role(&task) == Role::Holder;
     let epoch = task.epoch.unwrap_or_default();
     let epoch = Epoch { incarnation: epoch.incarnation, index: epoch.index };
     let owner = task.owner.unwrap_or_default();
@@ -350,6 +358,7 @@ fn desired_task(task: v1::DesiredTask) -> DesiredTask {
         gpus: task.gpus.into_iter().collect::<GpuMask>(),
         share_milli: task.gpu_milli,
         program: task.command.into_iter().next().unwrap_or_default(),
+        is_holder,
         has_probe: task.has_probe,
         files: task
             .cache

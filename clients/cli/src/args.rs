@@ -14,7 +14,9 @@ use crate::verbs::{
     choice::JobIdsArgs,
     cluster::ClusterVerb,
     completion::CompletionArgs,
+    copy::CopyArgs,
     debug::DebugVerb,
+    exec::{ExecArgs, WorkerArgs},
     fabric::FabricVerb,
     filler::FillerVerb,
     gateway::GatewayArgs,
@@ -27,14 +29,17 @@ use crate::verbs::{
     market::MarketArgs,
     model::ModelVerb,
     node::NodeVerb,
+    port_forward::PortForwardArgs,
     price::PriceVerb,
     queue::QueueArgs,
     quote::QuoteArgs,
     replay::ReplayArgs,
+    run::RunJobArgs,
     schema::SchemaArgs,
     secret::SecretVerb,
     serve::RunArgs,
     session::WatchArgs,
+    step::StepArgs,
     submit::{PlanArgs, SubmitArgs},
     tenant::TenantVerb,
     token::TokenVerb,
@@ -95,6 +100,41 @@ pub(crate) enum Verb {
     /// Cancel jobs (shortcut for `job cancel`).
     #[command(after_help = "Example:\n  rowen cancel 42 43")]
     Cancel(JobIdsArgs),
+    /// Allocate GPUs and run a command on them interactively.
+    ///
+    /// The command runs once, on the first worker, with your standard input and output. The job ends when the command
+    /// exits or you leave. In a terminal, type `~.` at the start of a line to leave.
+    #[command(after_help = "Example:\n  rowen run --gpus 1 --pty -- bash")]
+    Run(RunJobArgs),
+    /// Run a command inside a running job.
+    ///
+    /// The command has the job's user, GPUs, limits, environment and container image. Its exit code becomes the exit
+    /// code of `rowen exec`.
+    #[command(after_help = "Example:\n  rowen exec 42 --all -- nvidia-smi")]
+    Exec(ExecArgs),
+    /// Start processes on some or all nodes of a running job, as srun does.
+    ///
+    /// The step waits until other steps have released the resources that it needs. Inside the job, the step inherits
+    /// your environment and current directory. The exit code is the highest of the step's tasks.
+    #[command(
+        after_help = "Example:\n  rowen step --job 42 --tasks 8 --gpus-per-task 1 -- python evaluate.py"
+    )]
+    Step(StepArgs),
+    /// Forward local ports to a running job, for example to reach a notebook.
+    #[command(after_help = "Example:\n  rowen port-forward 42 8888")]
+    PortForward(PortForwardArgs),
+    /// Copy a file or directory into or out of a running job.
+    ///
+    /// A relative path in the job starts at the job's working directory.
+    #[command(name = "cp", after_help = "Example:\n  rowen cp 42:checkpoints/last.pt .")]
+    Copy(CopyArgs),
+    /// Connect ssh to a running job, as an OpenSSH ProxyCommand.
+    ///
+    /// The suffix `.rowen` is removed from JOB, so that you can pass a host name such as `42.rowen`.
+    #[command(
+        after_help = "Example:\n  rowen ssh-proxy 42\n\nTo use it:\n  ssh -o ProxyCommand='rowen ssh-proxy %h' 42.rowen"
+    )]
+    SshProxy(WorkerArgs),
     /// Manage training jobs, whose workers start together or not at all.
     #[command(subcommand, arg_required_else_help = true)]
     Job(JobVerb),

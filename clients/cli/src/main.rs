@@ -50,6 +50,7 @@ fn internal() -> Option<ExitCode> {
             let dir = argv.next()?;
             Some(rowen_agent::shim::run(dir.as_ref()))
         }
+        "shim-session" => Some(rowen_agent::shim::run_session(argv.next()?.to_str()?)),
         "probe-gpus" => Some(rowen_agent::discover::probe_main()),
         "demo-worker" => Some(demo::worker::run()),
         "demo-filler" => Some(demo::filler::run()),

@@ -5,6 +5,8 @@
 use std::time::Duration;
 
 use rowen_api::v1::*;
+use tokio::sync::mpsc;
+use tokio_stream::{StreamExt as _, wrappers::ReceiverStream};
 use tonic::Streaming;
 
 use crate::{CallError, Client, services};
@@ -48,6 +50,9 @@ calls! {
         watch_job(WatchJobRequest) -> Streaming<Job>;
         read_logs(ReadLogsRequest) -> Streaming<LogLine>;
         list_ended_jobs(ListEndedJobsRequest) -> Streaming<Job>;
+    }
+    sessions {
+        signal_step(SignalStepRequest, request) -> SignalStepResponse;
     }
     nodes {
         list_nodes(ListNodesRequest) -> ListNodesResponse;
@@ -151,6 +156,23 @@ impl Client {
         request: ListJobsRequest,
     ) -> Result<ListJobsResponse, CallError> {
         self.call(request, services::list_jobs).await
+    }
+
+    /// Starts or resumes a session on any replica, with retries. Returns both directions of the call.
+    pub async fn enter(
+        &mut self,
+        open: OpenSession,
+    ) -> Result<(mpsc::Sender<EnterRequest>, Streaming<EnterResponse>), CallError> {
+        let send = |channel, open| async move {
+            let (sender, later) = mpsc::channel(4);
+            let first = EnterRequest { kind: Some(enter_request::Kind::Open(open)) };
+            let requests = tokio_stream::once(first).chain(ReceiverStream::new(later));
+            Ok(services::sessions(channel)
+                .enter(requests)
+                .await?
+                .map(|responses| (sender, responses)))
+        };
+        self.call(open, send).await
     }
 
     /// Submits several jobs, with retries. Generates a request ID for each job that has none.

@@ -11,6 +11,7 @@ use rowen_api::v1::market_service_client::MarketServiceClient;
 use rowen_api::v1::model_service_client::ModelServiceClient;
 use rowen_api::v1::node_service_client::NodeServiceClient;
 use rowen_api::v1::queue_service_client::QueueServiceClient;
+use rowen_api::v1::session_service_client::SessionServiceClient;
 use rowen_api::v1::{ListJobsRequest, ListJobsResponse};
 use tonic::{Response, Status, Streaming};
 
@@ -27,6 +28,11 @@ pub fn access(channel: Channel) -> AccessServiceClient<Channel> {
 /// Jobs.
 pub fn jobs(channel: Channel) -> JobServiceClient<Channel> {
     JobServiceClient::new(channel).max_decoding_message_size(MAX_ANSWER_BYTES)
+}
+
+/// Sessions and steps inside jobs.
+pub(crate) fn sessions(channel: Channel) -> SessionServiceClient<Channel> {
+    SessionServiceClient::new(channel)
 }
 
 /// Nodes.

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use rowen_api::v1;
 use rowen_state::{
-    FieldError, Group, JobSpec, LabelRule, LabelTest, NodeFilter, Packing, Resources, RunOptions,
-    Shape, Spread, Text,
+    FieldError, Group, JobKind, JobSpec, LabelRule, LabelTest, NodeFilter, Packing, Resources,
+    RunOptions, Shape, Spread, Text,
 };
 use rowen_topology::{Level, hostlist};
 
@@ -18,6 +18,7 @@ const DEFAULT_NOTICE_MS: u64 = 120_000;
 pub fn job_spec_from_proto(spec: v1::JobSpec) -> Result<JobSpec, FieldError> {
     check_values("env", &spec.env)?;
     check_values("environment", &spec.environment)?;
+    let kind = kind(&spec)?;
     let brought = spec.environment.iter();
     if let Some(name) =
         spec.environment.keys().find(|name| name.is_empty() || name.contains(['=', '\0']))
@@ -32,6 +33,7 @@ pub fn job_spec_from_proto(spec: v1::JobSpec) -> Result<JobSpec, FieldError> {
         account: None.into(),
         run: Box::new(RunOptions {
             ranks: spec.ranks,
+            kind: kind.into(),
             container: given(spec.container),
             output: given(spec.output),
             error: given(spec.error),
@@ -77,6 +79,31 @@ pub fn job_spec_from_proto(spec: v1::JobSpec) -> Result<JobSpec, FieldError> {
             move_after_ms: given(spec.move_after_ms),
         },
     })
+}
+
+fn kind(spec: &v1::JobSpec) -> Result<JobKind, FieldError> {
+    let restarting = [
+        ("array", !spec.array.is_empty()),
+        ("restarts", spec.restarts > 0),
+        ("on_time_limit", spec.requeue_at_limit),
+        ("grow_after", spec.grow_after_ms > 0),
+        ("move_after", spec.move_after_ms > 0),
+    ];
+    match (spec.kind.as_str(), restarting.iter().find(|(_, is_set)| *is_set)) {
+        ("" | "gang", _) => Ok(JobKind::Gang),
+        ("batch", _) => Ok(JobKind::Batch),
+        ("interactive", None) => Ok(JobKind::Interactive),
+        ("interactive", Some((field, _))) => Err(FieldError::new(
+            field,
+            "an interactive job runs only once",
+            "remove this setting, or use `rowen submit`",
+        )),
+        (other, _) => Err(FieldError::new(
+            "kind",
+            format!("{other:.64?} is not a kind of job"),
+            "use gang or batch",
+        )),
+    }
 }
 
 fn hosts(field: &str, list: &str) -> Result<BTreeSet<String>, FieldError> {

@@ -25,6 +25,9 @@ pub struct JobFile {
     /// Name of the job. It does not have to be unique.
     #[schemars(regex(pattern = LABEL_PATTERN))]
     name: String,
+    /// Where the command runs.
+    #[serde(default)]
+    kind: JobKind,
     /// Tenant that the job is billed to.
     #[serde(default = "default_word")]
     #[schemars(regex(pattern = NAME_PATTERN))]
@@ -132,6 +135,17 @@ pub struct JobFile {
     preemptible: Option<bool>,
 }
 
+/// Where a job's command runs.
+#[derive(Debug, Default, PartialEq, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+enum JobKind {
+    /// On every worker. This is the default.
+    #[default]
+    Gang,
+    /// Once, on the first worker. Use `rowen step` to start processes on the other workers.
+    Batch,
+}
+
 fn default_word() -> String {
     "default".to_owned()
 }
@@ -201,6 +215,7 @@ impl JobFile {
         let mut spec = JobSpec {
             resources: Some(self.resources.message()),
             name: self.name,
+            kind: if self.kind == JobKind::Batch { "batch" } else { "" }.to_owned(),
             tenant: self.tenant,
             queue: self.queue,
             priority: self.priority,

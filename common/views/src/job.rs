@@ -7,7 +7,7 @@ use rowen_api::v1::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::{JobSpecView, ReasonView, some, some_text};
+use crate::{JobSpecView, ReasonView, StepView, some, some_text};
 
 /// A list of jobs.
 #[derive(Debug, Serialize, JsonSchema)]
@@ -93,6 +93,9 @@ pub struct JobView {
     /// The event history, oldest first. Omitted in lists.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub events: Vec<JobEventView>,
+    /// The active steps and the latest finished steps. Omitted in lists.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub steps: Vec<StepView>,
 }
 
 impl JobView {
@@ -139,6 +142,7 @@ impl JobView {
             ),
             task_of: job.task_of.map(|task| TaskOfView { array: task.array, index: task.index }),
             events: job.events.iter().map(JobEventView::new).collect(),
+            steps: job.steps.iter().map(StepView::new).collect(),
         }
     }
 }

@@ -66,6 +66,9 @@ pub struct JobSpecView {
     /// Whether `RANK` and related variables are also set for a single process with several GPUs. Omitted if false.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub ranks: bool,
+    /// `batch` or `interactive` if only the first worker runs the command. Omitted for a gang.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub kind: String,
     /// Additional placement constraints. Omitted if there are none.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "ShapeView")]
@@ -101,6 +104,7 @@ impl JobSpecView {
             output: some_text(&spec.output),
             error: some_text(&spec.error),
             ranks: spec.ranks,
+            kind: spec.kind.clone(),
             shape: ShapeView::new(spec),
             control: ControlView::new(spec),
         }

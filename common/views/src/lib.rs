@@ -40,6 +40,7 @@ mod plan;
 mod queue;
 mod reason;
 mod status;
+mod step;
 #[cfg(test)]
 mod tests;
 mod whatif;
@@ -64,6 +65,7 @@ pub use plan::*;
 pub use queue::*;
 pub use reason::*;
 pub use status::*;
+pub use step::*;
 pub use whatif::*;
 
 /// Converts the protocol's `0` for an absent number to `None`.

@@ -287,6 +287,14 @@ bugs! {
     RestoreIgnoresNodes "restore_ignores_nodes",
     /// An agent ignores time limits during an outage.
     DeadlineIgnored "deadline_ignored",
+    /// A step stays in the state after its workers have exited.
+    StepOutlivesJob "step_outlives_job",
+    /// A step starts without waiting for other steps to release their resources.
+    StepNeverWaits "step_never_waits",
+    /// An agent starts a step in a task that is not running under a current node lease.
+    StepUnfenced "step_unfenced",
+    /// A step ends when its first worker reports an exit.
+    StepEndsEarly "step_ends_early",
 }
 
 #[cfg(rowen_planted)]

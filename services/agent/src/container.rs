@@ -51,6 +51,9 @@ pub struct Container {
     /// What the job sets of the variables that would be the image's.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub own: Env,
+    /// Whether the process runs in a terminal, which only a session can provide.
+    #[serde(skip)]
+    pub has_terminal: bool,
 }
 
 impl Runtime {
@@ -111,6 +114,7 @@ pub(crate) fn choose(
     Some(Container {
         image: task.container.clone(),
         runtime: runtime.cloned(),
+        has_terminal: false,
         gpus,
         own: own.map(|(name, value)| (name.clone(), value.clone())).collect(),
     })
@@ -127,6 +131,16 @@ pub(crate) struct Place<'a> {
 }
 
 impl Container {
+    /// Keeps a session's own values of the image's variables away from the runtime, which needs those in `task`.
+    pub(crate) fn separate(&mut self, session: &mut Env, task: &Env) {
+        for name in OF_IMAGE {
+            self.own.extend(
+                session.remove_entry(name).filter(|(_, value)| task.get(name) != Some(value)),
+            );
+            session.extend(task.get(name).map(|value| (name.to_owned(), value.clone())));
+        }
+    }
+
     /// What to run so that `command` runs in the image with the variables of `env`, and the environment of that itself.
     pub(crate) fn wrap(
         &self,
@@ -167,6 +181,7 @@ impl Container {
             ("dir", place.dir.display().to_string()),
             ("enter", place.enter.display().to_string()),
             ("gpus", gpus),
+            ("terminal", self.has_terminal.to_string()),
         ]);
         let with = |more: Vec<(&'static str, String)>| {
             once.clone().into_iter().chain(more).collect::<BTreeMap<_, _>>()

@@ -3,12 +3,15 @@
 //! This module defines every variable that Rowen sets and documents which programs read it. It is a pure function: the
 //! agent's own environment is passed in as `base`.
 
+mod step;
+
 use std::{collections::BTreeMap, path::Path};
 
 pub use rowen_api::NOTICE_URL;
 use rowen_api::v1::{DesiredTask, Owner, OwnerKind, Rendezvous};
 use rowen_topology::hostlist;
 
+pub(crate) use self::step::{inherit, of_step};
 use crate::spec::NOTICE_FILE;
 
 /// The variables that tasks inherit from the agent. They get no others.
@@ -49,10 +52,15 @@ pub fn build(task: &DesiredTask, node: &Node<'_>, dir: &Path, port: u16, local: 
     let place = Place::new(task, node, local);
     let mut env = node.base.clone();
     env.extend(node.brought.clone());
-    ranks(&mut env, &place);
-    torchrun(&mut env, task, &place);
-    jax(&mut env, task, node, &place);
     slurm(&mut env, task, node, &place);
+    if task.kind.is_empty() {
+        ranks(&mut env, &place);
+        torchrun(&mut env, &place);
+        jax(&mut env, &place, !node.simulated);
+    } else {
+        // A batch command runs alone. With these variables, a framework would wait for peers.
+        env.retain(|name, _| !name.starts_with("SLURM_STEP_") && !name.starts_with("SLURM_NTASKS"));
+    }
     rowen(&mut env, task, node, port);
     share(&mut env, task.gpu_milli);
     if !task.cache.is_empty() {
@@ -60,6 +68,9 @@ pub fn build(task: &DesiredTask, node: &Node<'_>, dir: &Path, port: u16, local: 
     }
     env.extend(task.hints.clone());
     env.extend(task.env.clone());
+    if let Some(path) = env.get_mut("PATH").filter(|_| !task.kind.is_empty()) {
+        *path = format!("{}:{path}", dir.join(crate::launch::script::BIN).display());
+    }
     fencing(&mut env, task, node, dir);
     env
 }
@@ -69,6 +80,8 @@ struct Place<'a> {
     worker: u32,
     workers: u32,
     per_worker: u32,
+    /// The number of GPUs that the process sees.
+    gpus: u32,
     local: u32,
     rank: u32,
     world: u32,
@@ -95,6 +108,7 @@ impl<'a> Place<'a> {
             worker: task.rank,
             workers,
             per_worker,
+            gpus: task.gpus.len() as u32,
             local,
             rank: task.rank * per_worker + local,
             world: workers * per_worker,
@@ -126,8 +140,8 @@ fn ranks(env: &mut Env, place: &Place<'_>) {
 
 /// torchrun takes each option from `PET_<OPTION>` that its command line does not give. It starts the processes of its
 /// node itself: one for each GPU, unless Rowen was asked to start several.
-fn torchrun(env: &mut Env, task: &DesiredTask, place: &Place<'_>) {
-    let gpus = u32::try_from(task.gpus.len()).unwrap_or(0).max(1);
+fn torchrun(env: &mut Env, place: &Place<'_>) {
+    let gpus = place.gpus.max(1);
     set(env, "PET_NNODES", place.workers);
     set(env, "PET_NODE_RANK", place.worker);
     set(env, "PET_NPROC_PER_NODE", if place.per_worker > 1 { place.per_worker } else { gpus });
@@ -142,13 +156,12 @@ fn torchrun(env: &mut Env, task: &DesiredTask, place: &Place<'_>) {
 /// coordinator, on a port made of the job id, so JAX_COORDINATOR_ADDRESS names the right one. Under Slurm it gives
 /// each process one GPU, unless JAX_LOCAL_DEVICE_IDS says which GPUs are its own. These are positions in
 /// CUDA_VISIBLE_DEVICES.
-fn jax(env: &mut Env, task: &DesiredTask, node: &Node<'_>, place: &Place<'_>) {
+fn jax(env: &mut Env, place: &Place<'_>, divides_gpus: bool) {
     if let Some((host, port)) = place.master {
         set(env, "JAX_COORDINATOR_ADDRESS", format!("{host}:{port}"));
     }
-    let gpus = u32::try_from(task.gpus.len()).unwrap_or(0);
-    let each = gpus / place.per_worker;
-    if each > 1 && gpus.is_multiple_of(place.per_worker) && !node.simulated {
+    let each = place.gpus / place.per_worker;
+    if each > 1 && place.gpus.is_multiple_of(place.per_worker) && divides_gpus {
         let first = place.local * each;
         set(env, "JAX_LOCAL_DEVICE_IDS", join(first..first + each));
     }

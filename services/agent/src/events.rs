@@ -9,15 +9,16 @@
 //! - The loop only receives. It never waits for a slot, so a full queue cannot block it.
 //! - Sending returns an error once the agent has stopped.
 
-use std::{collections::BTreeMap, io};
+use std::{collections::BTreeMap, io, path::PathBuf};
 
 use rowen_api::v1;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::{
-    core::{Ordinal, Phase, Request, TaskKey},
+    core::{Ordinal, Phase, Request, StepKey, TaskKey},
     discover::{Load, Usage},
     fencing::fence::FenceFile,
+    spec::Order,
     stream::Link,
 };
 
@@ -47,8 +48,22 @@ pub(crate) enum Event {
     Asked(oneshot::Sender<bool>),
     /// The witness at this position in the set has vouched.
     Vouched { request: Request, witness: usize },
+    /// All processes of a step on one worker have exited, with this code.
+    StepExited(StepKey, i32),
+    /// A client wants to enter a task. The answer is `None` unless the task is current.
+    Enter(TaskKey, oneshot::Sender<Option<Entrance>>),
     /// The fence is on disk, or could not be written.
     Fence(io::Result<FenceFile>),
+}
+
+/// Everything that is needed to start a session in a task.
+#[derive(Debug)]
+pub(crate) struct Entrance {
+    /// The task's directory.
+    pub(crate) dir: PathBuf,
+    pub(crate) shim: mpsc::UnboundedSender<Order>,
+    /// The node's address.
+    pub(crate) addr: String,
 }
 
 impl From<Link> for Event {

@@ -7,3 +7,4 @@ pub(crate) mod outputs;
 pub(crate) mod ports;
 pub(crate) mod root_buyers;
 pub(crate) mod script;
+pub(crate) mod session;

@@ -26,12 +26,14 @@ mod gpus;
 pub mod container;
 pub mod env;
 mod launch;
+mod sessions;
 mod task_api;
 mod tasks;
 pub mod user;
 
 // The process that supervises each task, and the files that it shares with the agent.
 mod process;
+mod session_dir;
 pub mod shim;
 pub mod spec;
 

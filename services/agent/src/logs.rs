@@ -27,6 +27,7 @@ use crate::{
         reader::{Log, Part},
         upload::Way,
     },
+    session_dir,
     spec::{self, Spec},
     tasks::task_dir,
     wire,
@@ -120,10 +121,24 @@ fn read(
         )));
         return;
     };
+    let task = dir.clone();
+    let dir = if session_dir::is_id(&request.session) {
+        session_dir::path(&task, &request.session)
+    } else {
+        dir
+    };
+    if !dir.exists() {
+        send(end(format!(
+            "rank {}: the step has not started here, or its logs were deleted",
+            request.rank
+        )));
+        return;
+    }
     let mut logs: Vec<Log> = Vec::new();
     while wanted() {
         // Asked before reading, so that everything is read that the task wrote before its end.
-        let ended = task_dir::end_of(&dir).is_some();
+        let ended =
+            task_dir::end_of(&dir).is_some() || (dir != task && task_dir::end_of(&task).is_some());
         add_new(&mut logs, &dir, request);
         let mut any = false;
         for log in &mut logs {

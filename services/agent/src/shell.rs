@@ -21,6 +21,7 @@ use crate::{
     gpus::Gpus,
     json_file,
     logs::{Reads, copies},
+    sessions::Sessions,
     stream::{self, Link, leader::Leader},
     tasks::{self, Found, Tasks},
     wire,
@@ -110,6 +111,7 @@ struct Shell {
     leader: Leader,
     witnesses: Witnesses,
     reads: Reads,
+    sessions: Sessions,
 }
 
 impl Shell {
@@ -162,6 +164,7 @@ impl Shell {
             is_extended: false,
             buyer_access: crate::launch::root_buyers::access(&config).await,
             gpus,
+            sessions: Sessions::new(dir.path.clone(), events.clone()),
             tasks: Tasks::new(config.clone(), dir.clone(), count, found, events)?,
             leader: Leader::default(),
             witnesses,
@@ -195,6 +198,11 @@ impl Shell {
                 done => done?,
             },
             Event::Task(key, phase) => self.on_task(key, phase),
+            Event::StepExited(key, code) => self.sessions.steps.exited(&key, code),
+            Event::Enter(key, answer) => {
+                let is_current = self.core.may_enter(&key, clock::boottime_ms());
+                let _ = answer.send(self.tasks.entrance(&key).filter(|_| is_current));
+            }
             Event::Probed(key, got) => {
                 if got.is_ok() {
                     self.core.observe(key, Phase::Ready);
@@ -242,6 +250,7 @@ impl Shell {
             }
             Some(Kind::Desired(desired)) => {
                 if self.core.desire(wire::desired(&desired, clock::boottime_ms()))? {
+                    self.sessions.want(&desired.tasks);
                     self.tasks.want(desired.tasks, desired.for_buyer);
                     self.tasks.forget(&self.core);
                 } else if desired.for_buyer && desired.generation == self.core.generation() {
@@ -259,6 +268,11 @@ impl Shell {
                 let Some(way) = way else { return Ok(()) };
                 if let Err(refusal) = self.reads.start(&self.dir.tasks, read, way) {
                     self.leader.send(agent_message::Kind::Log(refusal));
+                }
+            }
+            Some(Kind::Bridge(ticket)) => {
+                if let Some(server) = self.leader.addr() {
+                    self.sessions.bridge(server, &self.config.connector, ticket);
                 }
             }
             Some(Kind::StopLog(stop)) => self.reads.stop(stop.read),
@@ -358,6 +372,8 @@ impl Shell {
         }
         let actions = self.fence.decide(&mut self.core, now);
         self.act(actions);
+        self.sessions.set_online(self.leader.welcome().is_some());
+        self.sessions.start_steps(&self.core, &self.tasks, now);
         self.report(now);
         self.gpus.handover.look(self.core.suspected(), now);
         if self.gpus.handover.has_news(now) {
@@ -405,6 +421,9 @@ impl Shell {
         if self.leader.welcome().is_none() {
             return;
         }
+        for (key, code) in self.sessions.steps.reports(now) {
+            self.leader.send(agent_message::Kind::StepExit(wire::step_exit(key, code)));
+        }
         if let Some((seq, keys)) = self.core.report(now, RESEND_MS) {
             let task = |key: &TaskKey| Some(self.task_report(key, self.core.task(key)?));
             let tasks = keys.iter().filter_map(task).collect();
@@ -431,6 +450,7 @@ impl Shell {
             folder: self.dir.id.clone(),
             said_ms: clock::boottime_ms(),
             takes_texts: true,
+            has_sessions: true,
             witness_key: self.witnesses.key.clone(),
             witness_port: self.witnesses.port.into(),
             cluster_ms: self.core.outage.cluster_ms(clock::boottime_ms()).unwrap_or(0),

@@ -19,6 +19,8 @@ mod log_file;
 mod output_file;
 mod program;
 mod pump;
+mod session;
+mod supervisors;
 
 use std::{
     fs, io,
@@ -40,6 +42,7 @@ use nix::{
 pub(crate) use cgroup::Parents;
 pub(crate) use devices::{hide, obstacle};
 pub(crate) use log_file::{segments, sizes};
+pub use session::run as run_session;
 
 use self::{
     children::Children,
@@ -213,6 +216,7 @@ impl Shim {
             for order in self.clients.serve() {
                 match order {
                     Order::Stop(line) => self.stop(line),
+                    Order::Session { session } => self.children.supervisors.start(session),
                     Order::Signal { seq, number, to_children } => {
                         self.children.signal(seq, number, to_children)
                     }
@@ -222,6 +226,7 @@ impl Shim {
         }
         self.children.drain_logs();
         let (code, message) = self.failure.take().unwrap_or_default();
+        let message = children::main_message(&self.spec).unwrap_or(message);
         let refusal = children::refusal(&self.spec, code);
         let (code, message) = refusal.map_or((code, message), |why| (LAUNCH_FAILED, why));
         self.finish(code, message);

@@ -140,6 +140,24 @@ pub struct Spec {
     pub log_max_bytes: u64,
     /// Rotated files kept of each log, beside the first one.
     pub log_keep: u32,
+    /// Whether and when the shim starts the command.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub role: Role,
+}
+
+/// The part that a task plays in its job.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Role {
+    /// Like `Command`, under the shim of an older build, which supports no sessions.
+    #[default]
+    Legacy,
+    /// The task runs its command.
+    Command,
+    /// The task runs its command when a client attaches.
+    Attached,
+    /// The task runs only sessions, until it is stopped.
+    Holder,
 }
 
 impl Spec {
@@ -182,6 +200,7 @@ impl Spec {
             outputs: BTreeMap::new(),
             log_max_bytes: 0,
             log_keep: 0,
+            role: Role::Command,
         }
     }
 }
@@ -239,7 +258,7 @@ fn is_zero<N: Default + PartialEq>(value: &N) -> bool {
     *value == N::default()
 }
 
-/// A line to a shim. Shims of the first release know only the first kind, and pass over the other.
+/// A line to a shim. A shim ignores the kinds that its build does not support.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum Order {
@@ -253,6 +272,11 @@ pub enum Order {
         number: u32,
         /// It is for the processes that the command has started.
         to_children: bool,
+    },
+    /// Start the supervisor of a session whose directory exists.
+    Session {
+        /// The session's ID.
+        session: String,
     },
 }
 
@@ -348,6 +372,7 @@ mod tests {
             outputs: BTreeMap::new(),
             log_max_bytes: 1_000_000,
             log_keep: 3,
+            role: Role::Legacy,
         };
         let now =
             Spec { gpu_milli: 250, found: "clean".into(), tenant: "lab".into(), ..first.clone() };

@@ -33,6 +33,8 @@ const BACKOFF_MAX_MS: u64 = 2000;
 const LASTING: Duration = Duration::from_secs(2);
 /// A server has this long to take the connection, and as long again to answer the first message.
 pub(crate) const CONNECT_LIMIT: Duration = Duration::from_secs(2);
+/// The interval between pings on a connection, and the time for the response.
+pub(crate) const KEEP_ALIVE: Duration = Duration::from_secs(5);
 /// The desired state of a node with 64 tasks and long environments is far smaller.
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
 /// Messages that may wait to be sent.
@@ -263,8 +265,8 @@ pub(crate) async fn connect(server: &str, connector: &Connector) -> anyhow::Resu
         .with_context(|| format!("server: invalid address {server}; use HOST:PORT"))?
         .connect_timeout(CONNECT_LIMIT)
         .tcp_nodelay(true)
-        .http2_keep_alive_interval(Duration::from_secs(5))
-        .keep_alive_timeout(Duration::from_secs(5))
+        .http2_keep_alive_interval(KEEP_ALIVE)
+        .keep_alive_timeout(KEEP_ALIVE)
         .keep_alive_while_idle(true);
     connector.connect(&endpoint).await.with_context(|| format!("cannot connect to {server}"))
 }

@@ -32,7 +32,7 @@ use tokio::{
 use self::{failures::Failures, privacy::Privacy};
 pub(crate) use self::{
     found::{Found, find},
-    shims::Stops,
+    shims::{Stops, at_socket},
 };
 use crate::{
     Config,
@@ -40,7 +40,7 @@ use crate::{
     clock, container,
     core::{Core, Phase, StopAt, Task, TaskKey},
     env,
-    events::Event,
+    events::{Entrance, Event},
     gpus::Gpus,
     json_file,
     launch::{
@@ -285,6 +285,9 @@ impl Tasks {
             }
             None => task.command.clone(),
         };
+        if !task.kind.is_empty() {
+            script::link_commands(&self.config.shim, &dir).context("cannot link the commands")?;
+        }
         // NCCL connects the workers on one node through CUDA IPC, for which each must be able to open the others' GPUs.
         let of_job = core.job_gpus(&key).into_iter().map(|gpu| gpu.0);
         let open = gpus.in_bus_order(if is_ssh { seeing.gpus.clone() } else { of_job.collect() });
@@ -299,7 +302,7 @@ impl Tasks {
             base: &self.inherited,
             brought: &self.texts.environment(&task.environment)?,
         };
-        let locals = 0..task.processes_per_worker.max(1);
+        let locals = 0..wire::processes(task);
         let name = dir.file_name().unwrap_or_default();
         let mut cgroups = self.cgroups.folders.iter().map(|parent| parent.join(name));
         let mut spec = Spec {
@@ -340,6 +343,7 @@ impl Tasks {
             outputs: outputs::of(task, &self.config.node),
             log_max_bytes: LOG_MAX_BYTES,
             log_keep: LOG_KEEP,
+            role: wire::role(task),
         };
         let runtime = self.config.container_runtime.as_ref();
         let real = open.iter().filter(|_| self.config.simulate.is_none());
@@ -382,6 +386,16 @@ impl Tasks {
             // This fails only if the shim is gone. Then the loop is about to hear how the task ended.
             let _ = stops.send(Order::Stop(StopLine { term_at_ms, kill_at_ms, reason }));
         }
+    }
+
+    /// Returns `None` if the task has ended.
+    pub(crate) fn entrance(&self, key: &TaskKey) -> Option<Entrance> {
+        let handle = self.handles.get(key)?;
+        Some(Entrance {
+            dir: handle.dir.clone(),
+            shim: handle.stops.clone()?,
+            addr: self.config.addr.clone(),
+        })
     }
 
     /// The task's processes are up.

@@ -6,10 +6,10 @@ use rowen_api::v1;
 
 use crate::{
     core::{
-        Briefing, Core, Deadline, Desired, Epoch, Ordinal, Phase, StopAt, Task, TaskKey, Wanted,
-        Witness, WitnessSet,
+        Briefing, Core, Deadline, Desired, Epoch, Ordinal, Phase, StepKey, StopAt, Task, TaskKey,
+        Wanted, Witness, WitnessSet,
     },
-    spec::{OwnerKind, OwnerSpec, ProbeSpec, Spec},
+    spec::{OwnerKind, OwnerSpec, ProbeSpec, Role, Spec},
 };
 
 /// The time between two tries if a probe does not say it.
@@ -26,6 +26,39 @@ pub fn desired(message: &v1::Desired, now: u64) -> Desired {
     let tasks: BTreeMap<TaskKey, Wanted> =
         message.tasks.iter().map(|task| (key(task), wanted(task, now))).collect();
     Desired { generation: message.generation, term: message.term, tasks }
+}
+
+/// The steps of a desired state.
+pub fn steps(tasks: &[v1::DesiredTask]) -> impl Iterator<Item = (StepKey, &v1::DesiredStep)> {
+    tasks.iter().flat_map(|task| {
+        task.steps
+            .iter()
+            .map(|step| (StepKey { task: key(task), session: step.session.clone() }, step))
+    })
+}
+
+/// The report that a step's part has exited.
+pub fn step_exit(StepKey { task, session }: StepKey, exit_code: i32) -> v1::StepExit {
+    v1::StepExit { allocation: task.allocation, rank: task.rank, session, exit_code }
+}
+
+pub(crate) fn target(target: &v1::BridgeTarget) -> TaskKey {
+    let epoch = epoch_from_proto(target.epoch.unwrap_or_default());
+    TaskKey { allocation: target.allocation, rank: target.rank, epoch }
+}
+
+/// The part that a task plays in its job.
+pub fn role(task: &v1::DesiredTask) -> Role {
+    match (task.kind.as_str(), task.rank) {
+        ("", _) | ("batch", 0) => Role::Command,
+        (_, 0) => Role::Attached,
+        _ => Role::Holder,
+    }
+}
+
+/// The number of copies of its command that a task runs.
+pub(crate) fn processes(task: &v1::DesiredTask) -> u32 {
+    if task.kind.is_empty() { task.processes_per_worker.max(1) } else { 1 }
 }
 
 fn wanted(task: &v1::DesiredTask, now: u64) -> Wanted {

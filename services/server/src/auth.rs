@@ -78,6 +78,7 @@ const RULES: &[(&str, &str, Right)] = &[
     ("rowen.v1.AccessService", "SetSecret", SubmitJobs),
     ("rowen.v1.AccessService", "WhoAmI", Ask),
     ("rowen.v1.AgentService", "Attach", Report),
+    ("rowen.v1.AgentService", "Bridge", Report),
     ("rowen.v1.AgentService", "SendLog", Report),
     ("rowen.v1.CalendarService", "CancelReservation", Operate),
     ("rowen.v1.CalendarService", "GetInventory", ReadUsage),
@@ -160,6 +161,8 @@ const RULES: &[(&str, &str, Right)] = &[
     ("rowen.v1.ReplicaService", "GetCheckpoint", Replicate),
     ("rowen.v1.ReplicaService", "Quarantine", Replicate),
     ("rowen.v1.ReplicaService", "Witness", Replicate),
+    ("rowen.v1.SessionService", "Enter", SubmitJobs),
+    ("rowen.v1.SessionService", "SignalStep", SubmitJobs),
 ];
 
 /// The HTTP paths outside of `/v1/`. Any web page can make a browser request them, so none may change anything.
@@ -308,10 +311,18 @@ impl<S> Authorized<S> {
     }
 
     /// Counts the request against the caller's limits.
-    fn permit(&self, caller: Option<&Caller>, principal: &Principal) -> Result<Permit, Status> {
+    fn permit(
+        &self,
+        caller: Option<&Caller>,
+        principal: &Principal,
+        path: &str,
+    ) -> Result<Permit, Status> {
         let limits = &self.server.limits;
         caller.map_or(Ok(()), |caller| caller.asks(principal, limits))?;
-        limits.take(Limited::Requests, principal)
+        limits.take(
+            if path == rowen_api::ENTER_PATH { Limited::Sessions } else { Limited::Requests },
+            principal,
+        )
     }
 }
 
@@ -359,7 +370,7 @@ where
         {
             return refuse(Status::unavailable(why), request); // the client asks the next replica
         }
-        let permit = match self.permit(caller.as_ref(), &principal) {
+        let permit = match self.permit(caller.as_ref(), &principal, request.uri().path()) {
             Ok(permit) => permit,
             Err(status) => return refuse(status, request),
         };

@@ -19,6 +19,7 @@ mod plan;
 mod queue;
 mod quote;
 mod reason;
+mod step;
 mod unix_user;
 
 pub use fabric::{fabric_from_proto, fabric_to_proto};
@@ -53,6 +54,7 @@ pub(crate) use queue::queue_to_proto;
 pub(crate) use quote::{inquiry_from_proto, offers_to_proto, order_from_proto, quote_to_proto};
 pub(crate) use reason::reason_to_proto;
 pub(crate) use rowen_convert::given;
+pub(crate) use step::{session_from_proto, session_to_proto, step_spec, step_to_proto};
 
 use rowen_api::v1;
 use rowen_state::{
@@ -119,7 +121,7 @@ fn resources_to_proto(resources: &Resources) -> v1::Resources {
     }
 }
 
-fn epoch_to_proto(epoch: Epoch) -> v1::Epoch {
+pub(crate) fn epoch_to_proto(epoch: Epoch) -> v1::Epoch {
     v1::Epoch { incarnation: epoch.incarnation, index: epoch.index }
 }
 

@@ -6,10 +6,12 @@
 
 pub(crate) mod admission;
 pub(crate) mod agents;
+pub(crate) mod bridges;
 pub(crate) mod clock;
 pub(crate) mod liveness;
 pub(crate) mod push_filter;
 pub(crate) mod reports;
+pub(crate) mod step_exits;
 pub(crate) mod testimony;
 mod witness_choice;
 mod witnesses;

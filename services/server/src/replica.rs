@@ -70,6 +70,8 @@ impl RunningReplica {
             feed,
             clock: Clock::default(),
             sessions: Sessions::default(),
+            bridges: Default::default(),
+            step_exits: Mutex::default(),
             gateways: Mutex::default(),
             key_secrets: Mutex::default(),
             token_reports: AtomicU64::new(0),

@@ -22,7 +22,7 @@ use crate::{
     core::Answer,
     hosting::{gateways::Gateways, key_secrets::KeySecrets},
     idempotency,
-    leader::{agents::Sessions, clock::Clock},
+    leader::{agents::Sessions, bridges::Bridges, clock::Clock, step_exits::StepExits},
 };
 
 /// The shared part of one running replica.
@@ -32,6 +32,8 @@ pub(crate) struct Server {
     pub(crate) feed: Feed,
     pub(crate) clock: Clock,
     pub(crate) sessions: Sessions,
+    pub(crate) bridges: Bridges,
+    pub(crate) step_exits: Mutex<StepExits>,
     /// `None` unless this replica is the leader.
     pub(crate) gateways: Mutex<Option<Gateways>>,
     pub(crate) key_secrets: Mutex<KeySecrets>,

@@ -15,6 +15,7 @@ mod model;
 mod node;
 mod queue;
 mod replica;
+mod session;
 mod shared;
 
 use std::sync::Arc;
@@ -46,6 +47,7 @@ pub(crate) fn add(routes: Routes, server: &Arc<Server>, agents: AgentApi) -> Rou
         job_service_server::JobServiceServer, market_service_server::MarketServiceServer,
         model_service_server::ModelServiceServer, node_service_server::NodeServiceServer,
         queue_service_server::QueueServiceServer, replica_service_server::ReplicaServiceServer,
+        session_service_server::SessionServiceServer,
     };
     let fabric = FabricServiceServer::new(fabric::FabricApi(server.clone()))
         .max_decoding_message_size(FABRIC_BYTES)
@@ -67,6 +69,7 @@ pub(crate) fn add(routes: Routes, server: &Arc<Server>, agents: AgentApi) -> Rou
         .add_service(ModelServiceServer::new(ModelApi(server.clone())))
         .add_service(NodeServiceServer::new(node::NodeApi(server.clone())))
         .add_service(QueueServiceServer::new(queue::QueueApi(server.clone())))
+        .add_service(SessionServiceServer::new(session::SessionApi(server.clone())))
         .add_service(ReplicaServiceServer::with_interceptor(
             replica::ReplicaApi(server.clone()),
             server.replica.within_cluster(),

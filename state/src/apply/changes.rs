@@ -246,7 +246,12 @@ impl Cluster {
 
     /// Sends a signal to the present attempt of a job, if it has one.
     pub(super) fn signal(&mut self, id: JobId, signal: Signal, outcome: &mut Outcome) {
+        let has_steps = self.signal_steps(id, signal.number, outcome);
         let job = self.jobs.get_mut(id).expect("the caller looked it up");
+        // The children of a batch script include the clients of its steps, which would forward the signal again.
+        if has_steps && signal.to_children && job.spec.runs_once() {
+            return;
+        }
         let Some(own) = job.allocation.and_then(|own| self.allocations.get(own)) else { return };
         let sent = &mut job.signals.get_or_insert_default().sent;
         sent.push((sent.last().map_or(1, |(last, _)| last + 1), signal));

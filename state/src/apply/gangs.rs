@@ -3,8 +3,9 @@
 use rowen_planted::{Bug, planted};
 
 use crate::{
-    Allocation, AllocationId, Asker, AttemptNodes, Cluster, Feature, JobId, JobState, Loss, Moment,
-    NodeId, Note, Outcome, Owner, Place, StopReason, Task, TaskPhase, Why, queues::queue::Charge,
+    Allocation, AllocationId, Asker, AttemptNodes, Cluster, Feature, JobId, JobKind, JobState,
+    Loss, Moment, NodeId, Note, Outcome, Owner, Place, StopReason, Task, TaskPhase, Why,
+    queues::queue::Charge,
 };
 
 impl Cluster {
@@ -121,10 +122,10 @@ impl Cluster {
     /// A job that has to make room gets its warning signal at once, and SIGTERM later. Both lie within its notice, so
     /// the job that waits for the GPUs waits no longer.
     fn warn_of_stop(&mut self, id: JobId, reason: StopReason, outcome: &mut Outcome) {
-        use StopReason::{Cancelled, TaskFailed, TimeLimit};
+        use StopReason::{Cancelled, Finished, TaskFailed, TimeLimit};
         let job = self.jobs.get(id).expect("the allocation was just marked as stopping");
         let (Some(warning), Some(own)) = (job.spec.control.warning, job.allocation) else { return };
-        if matches!(reason, Cancelled | TaskFailed | TimeLimit) || job.is_warned() {
+        if matches!(reason, Cancelled | Finished | TaskFailed | TimeLimit) || job.is_warned() {
             return;
         }
         let own = self.allocations.get_mut(own).expect("the job's allocation exists");
@@ -146,12 +147,21 @@ impl Cluster {
         let lost = allocation.tasks.iter().position(|task| task.phase == TaskPhase::Lost);
         let all_came = allocation.tasks.iter().all(|task| task.phase != TaskPhase::Bound);
         let live = allocation.live();
+        let has_succeeded = allocation.tasks[0].phase == TaskPhase::Exited { code: 0 };
         if !live {
             self.withdraw_stop(job_id, id, outcome);
         }
         let job = self.jobs.get(job_id).expect("an allocation's owner exists");
-        if job.state == JobState::Starting && all_came && failed.is_none() && lost.is_none() {
+        let is_finished = job.spec.runs_once() && has_succeeded && (live || lost.is_some());
+        if job.state == JobState::Starting
+            && (all_came || is_finished)
+            && failed.is_none()
+            && lost.is_none()
+        {
             self.gang_is_up(job_id, outcome);
+        }
+        if is_finished {
+            self.stop_gang(job_id, StopReason::Finished, &Why::Completed, outcome);
         }
         if let Some(rank) = failed {
             self.task_failed(job_id, id, rank, outcome);
@@ -159,6 +169,7 @@ impl Cluster {
         if let Some(rank) = lost {
             self.task_lost(job_id, id, rank, outcome);
         }
+        self.advance_steps(job_id, outcome);
         if !live {
             self.finish_attempt(job_id, id, outcome);
         }
@@ -230,7 +241,16 @@ impl Cluster {
         job.last_tasks = allocation.tasks;
         let why = job.reason.cause();
         let goes_on = job.spec.control.requeue_at_limit && !planted(Bug::ChainBreaks);
-        match job.stopping.take() {
+        match job.stopping.take().filter(|reason| *reason != StopReason::Finished) {
+            // Another attempt would have no client.
+            Some(reason)
+                if *job.spec.run.kind == JobKind::Interactive
+                    && reason != StopReason::Cancelled =>
+            {
+                job.failures += u32::from(reason == StopReason::TaskFailed && !lost);
+                self.release_hold(job_id, &why, outcome);
+                self.end_job(job_id, JobState::Failed, why, outcome);
+            }
             Some(StopReason::TimeLimit) if goes_on => self.queue_again(job_id, why, outcome),
             // A program that is warned of its time limit saves its work and exits, with any code.
             None | Some(StopReason::TaskFailed) if goes_on && job.is_warned() => {

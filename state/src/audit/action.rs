@@ -4,7 +4,8 @@
 //! an existing command needs a [`crate::Feature`].
 
 use crate::{
-    Adjustment, Command, FillerEdit, Hosting, JobChange, NewLimit, Settings, Step, Trade, Vouching,
+    Adjustment, Command, FillerEdit, Hosting, JobChange, NewLimit, Settings, Step, StepCommand,
+    Trade, Vouching,
 };
 
 impl Command {
@@ -82,6 +83,13 @@ impl Command {
             Command::Vouching(Vouching::Unreachable { node, .. }) => {
                 format!("node {node} is unreachable")
             }
+            Command::Step(StepCommand::Start { job, spec, .. }) => {
+                format!("enter job {job}: step {}", spec.name)
+            }
+            Command::Step(StepCommand::Signal(id, signal)) => {
+                format!("send signal {signal} to step {}.{}", id.job, id.number)
+            }
+            Command::Step(StepCommand::End(id, _)) => format!("end step {}.{}", id.job, id.number),
             Command::Witness(all) => format!("witness {} requests", all.len()),
         }
     }

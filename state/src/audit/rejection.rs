@@ -37,6 +37,10 @@ fn describe(refusal: &Refusal) -> (&'static str, Value) {
         Refusal::KeyExists(key) => ("key_exists", json!({ "key": key })),
         Refusal::KeyRevoked(key) => ("key_revoked", json!({ "key": key })),
         Refusal::HasCanary(filler) => ("has_canary", json!({ "filler": filler })),
+        Refusal::StepNotRunning(step) => ("step_not_running", json!({ "step": step })),
+        Refusal::StepTooLarge { tasks, gpus, cpus } => {
+            ("step_too_large", json!({ "tasks": tasks, "gpus": gpus, "cpus": cpus }))
+        }
         Refusal::SecretExists => ("secret_exists", Value::Null),
         Refusal::ReservationExists(reservation) => {
             ("reservation_exists", json!({ "reservation": reservation }))
@@ -169,6 +173,7 @@ fn too_many(what: Counted) -> &'static str {
         Counted::Faults => "many_faults",
         Counted::Tokens => "many_tokens",
         Counted::Keys => "many_keys",
+        Counted::Steps => "many_steps",
         Counted::Secrets => "many_secrets",
         Counted::Prices => "many_prices",
         Counted::Buyers => "many_buyers",

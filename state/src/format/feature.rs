@@ -169,6 +169,8 @@ features! {
         ShrinkingLeases,
         /// A job that was cancelled for an unmet dependency does not satisfy `not-ok`.
         SkippedParents,
+        /// Steps, batch jobs and interactive jobs.
+        Steps,
         /// Extending a time limit withdraws its warning.
         WarningWithdrawal,
         /// Nodes vouch for each other during a control plane outage, and report when their tasks ended during one.

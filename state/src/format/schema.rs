@@ -48,10 +48,13 @@ fn schema(version: u32) -> Registry {
                 Counted Decision Duty Fact FillerEdit FillerState Happened HeldBy JobChange JobOrder JobState LabelTest
                 Lack LeaseKind LeasePhase Liveness Loss Misfit Missing Moment NewLimit NoSale Note Out Owner Packing
                 ParentEnd Part Phase Problem Refusal Reply Rerun Role Seer Stage Standing Start Step StopReason Taken TaskPhase
-                TenureStage Text Trade Unit Why Wrong BudgetPeriod Hosting Vouching WitnessChange
+                TenureStage Text Trade Unit Why Wrong BudgetPeriod Hosting Vouching WitnessChange StepCommand
             );
             if Feature::HostedModels.is_in(version) {
                 trace!(tracer, crate: Engine);
+            }
+            if Feature::Steps.is_in(version) {
+                trace!(tracer, crate: JobKind);
             }
             if Feature::ErrorCodes.is_in(version) {
                 trace!(tracer, crate: SshEnd);

@@ -43,6 +43,7 @@ pub(crate) struct Snapshot {
     pub(crate) leases: Vec<Lease>,
     pub(crate) billing: Vec<BillingRecord>,
     pub(crate) hosted: Since<4, HostedRows>,
+    pub(crate) steps: Since<4, Vec<crate::JobStep>>,
 }
 
 /// Why bytes cannot be used as a snapshot.
@@ -100,6 +101,7 @@ impl Cluster {
             leases: self.leases.values().cloned().collect(),
             billing: self.billing.values().cloned().collect(),
             hosted: Since(self.hosted.rows()),
+            steps: Since(self.steps.values().cloned().collect()),
         };
         Ok(codec::encode(self.meta.version, snapshot)?)
     }
@@ -127,6 +129,7 @@ impl Cluster {
         fill(&mut cluster.buyers, snapshot.buyers, version, |buyer| buyer.id);
         fill(&mut cluster.leases, snapshot.leases, version, |lease| lease.id);
         fill(&mut cluster.billing, snapshot.billing, version, |record| record.number);
+        fill(&mut cluster.steps, snapshot.steps.0, version, |step| step.id);
         cluster.hosted = Hosted::from_rows(snapshot.hosted.0, version);
         cluster.market = Arc::new(snapshot.market);
         cluster.secrets = snapshot.secrets.into_iter().map(|one| (one.id.clone(), one)).collect();

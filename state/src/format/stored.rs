@@ -8,8 +8,8 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
     Access, Allocation, AttemptNodes, Entry, Filler, FillerEvent, Health, Job, JobEvent, JobId,
-    Load, Meta, Node, Part, Queue, Refusal, Replica, Reply, RequestId, Reservation, Tenant,
-    UsageKey,
+    JobStep, Load, Meta, Node, Part, Queue, Refusal, Replica, Reply, RequestId, Reservation,
+    Tenant, UsageKey,
     codec::{self, Body, CodecError, Kind, Row, Stored},
     command::Command,
     format::{
@@ -97,7 +97,7 @@ macro_rules! plain_rows {
 }
 
 plain_rows! { u64, u128, &str, crate::Secret, crate::Market, crate::Buyer, crate::Lease, crate::BillingRecord }
-plain_rows! { crate::ApiKey, crate::hosting::Gateway, crate::hosting::OpenSum }
+plain_rows! { crate::ApiKey, crate::hosting::Gateway, crate::hosting::OpenSum, JobStep }
 
 impl Shaped for Result<Reply, Refusal> {
     type V1 = Result<v1::Reply, v1::Refusal>;
@@ -197,5 +197,5 @@ macro_rules! unchanged {
 }
 
 // A line of the audit is stored as text, because the next line contains its hash.
-unchanged! { AttemptNodes, FillerEvent, JobId, String }
-lines! { AttemptNodes, FillerEvent, Job, JobEvent, JobId, String }
+unchanged! { AttemptNodes, FillerEvent, JobId, JobStep, String }
+lines! { AttemptNodes, FillerEvent, Job, JobEvent, JobId, JobStep, String }

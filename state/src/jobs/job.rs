@@ -150,6 +150,8 @@ pub struct Job {
     pub used: Usage,
     /// The inputs of a finished job, while it can be requeued.
     pub inputs: crate::Since<4, Option<Box<crate::Inputs>>>,
+    /// The number of steps that all attempts have requested.
+    pub steps: crate::Since<4, u32>,
 }
 
 /// The nodes on which the workers of an earlier attempt ran, by rank. Their logs are still there.
@@ -213,6 +215,7 @@ impl Job {
             signals: None,
             used: Usage::default(),
             inputs: None.into(),
+            steps: 0.into(),
             spec,
             state: JobState::Queued,
             reason: Note::Submitted,

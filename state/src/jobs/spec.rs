@@ -117,6 +117,8 @@ pub struct RunOptions {
     pub environment: Option<Text>,
     /// Variables whose values are secrets.
     pub secrets: SecretRefs,
+    /// Where the command runs.
+    pub kind: crate::Since<4, crate::JobKind>,
 }
 
 impl RunOptions {
@@ -300,6 +302,11 @@ impl JobSpec {
             || *self.run != RunOptions::default()
             || self.resources.preemptible
             || self.shape.nodes.names().next().is_some()
+    }
+
+    /// Whether only the first worker runs the command.
+    pub fn runs_once(&self) -> bool {
+        *self.run.kind != crate::JobKind::Gang
     }
 
     /// Whether it runs on the nodes that its tenant has leased.

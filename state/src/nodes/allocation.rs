@@ -157,6 +157,8 @@ pub enum StopReason {
     Leased,
     /// The lease of its node ends.
     LeaseEnds,
+    /// The command of a batch job has succeeded, so its other workers are no longer needed.
+    Finished,
 }
 
 impl StopReason {

@@ -187,6 +187,17 @@ pub enum Refusal {
     KeyRevoked(String),
     /// The filler cannot be restarted while it has a canary.
     HasCanary(String),
+    /// The step with this number is not running.
+    StepNotRunning(u32),
+    /// A step would not fit even if its job had no other steps.
+    StepTooLarge {
+        /// The step's tasks on one worker.
+        tasks: u32,
+        /// The GPUs of each worker.
+        gpus: u32,
+        /// The cores of each worker, or 0 if the job requested none.
+        cpus: u32,
+    },
 }
 
 /// Why a lease cannot be bought, extended or ended.
@@ -351,6 +362,8 @@ pub enum Counted {
     Bindings,
     /// API keys.
     Keys,
+    /// The steps of one job that wait or run.
+    Steps,
 }
 
 /// Kinds of refusal.

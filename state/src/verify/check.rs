@@ -111,5 +111,6 @@ checks! {
     AttemptOwns "an attempt owns its allocation",
     AllOrNothing "a gang has a number of workers that its job allows",
     StoppingNoticed "a stopping gang has a stop request",
+    StepInside "a step uses only resources of its job's current allocation that no other step has",
     RunsWhole "a gang is running only when all of its tasks have started",
 }

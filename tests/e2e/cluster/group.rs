@@ -283,7 +283,7 @@ impl Group {
         self.command(&self.addrs.join(","), args).output().unwrap()
     }
 
-    fn command(&self, addrs: &str, args: &[&str]) -> Command {
+    pub(super) fn command(&self, addrs: &str, args: &[&str]) -> Command {
         let mut command = Command::new(&self.exe);
         command.args(args).env("ROWEN_ADDR", addrs);
         if self.secure {

@@ -23,6 +23,8 @@ mod rest;
 mod rest_access;
 mod root_buyers;
 mod security;
+mod sessions;
+mod steps;
 mod swap;
 mod tenants;
 mod upgrade;

@@ -8,14 +8,14 @@ use super::group::Group;
 use crate::rig::{ROWEN, shared, text};
 
 /// A client with a token of its own. It needs no certificate, only the authority that it must trust.
-struct Asker<'g> {
+pub(super) struct Asker<'g> {
     group: &'g Group,
     trust: PathBuf,
     token: String,
 }
 
 impl<'g> Asker<'g> {
-    fn new(group: &'g Group, name: &str, more: &[&str]) -> Asker<'g> {
+    pub(super) fn new(group: &'g Group, name: &str, more: &[&str]) -> Asker<'g> {
         let trust = group.folder.join(format!("trust-{name}"));
         fs::create_dir(&trust).unwrap();
         fs::copy(group.folder.join("tls-1/ca.crt"), trust.join("ca.crt")).unwrap();
@@ -24,13 +24,17 @@ impl<'g> Asker<'g> {
     }
 
     /// The exit code, and all that it prints.
-    fn asks(&self, args: &[&str]) -> (i32, String) {
+    pub(super) fn asks(&self, args: &[&str]) -> (i32, String) {
+        let output = self.command(args).output().unwrap();
+        let all = format!("{}\n{}", text(&output.stdout), text(&output.stderr));
+        (output.status.code().unwrap(), all)
+    }
+
+    pub(super) fn command(&self, args: &[&str]) -> Command {
         let mut command = Command::new(ROWEN);
         command.args(args).env("ROWEN_ADDR", self.group.addrs.join(","));
         command.env("ROWEN_TLS", &self.trust).env("ROWEN_TOKEN", &self.token);
-        let output = command.output().unwrap();
-        let all = format!("{}\n{}", text(&output.stdout), text(&output.stderr));
-        (output.status.code().unwrap(), all)
+        command
     }
 
     fn json(&self, args: &[&str]) -> Value {
@@ -39,7 +43,7 @@ impl<'g> Asker<'g> {
         serde_json::Deserializer::from_str(&said).into_iter().next().unwrap().unwrap()
     }
 
-    fn submits(&self, name: &str) -> String {
+    pub(super) fn submits(&self, name: &str) -> String {
         let args = ["submit", "--parsable", "--name", name, "--set", "env.KEY=canary"];
         let (code, id) = self.asks(&[&args[..], &["--", "sleep", "600"]].concat());
         assert!([0, 3].contains(&code), "{id}");

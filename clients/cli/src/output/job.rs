@@ -5,9 +5,9 @@ use rowen_terminal::Printable;
 use rowen_views::{JobEventView, JobSpecView, JobView, ResourcesView, TaskView};
 
 use super::job_control::{USAGE_HEADER, control_pairs, usage_cells};
-use super::shape;
 use super::table::{Tint, columns, number, page, paragraphs, state, with_state, word};
 use super::words::{self, count, span};
+use super::{shape, steps};
 
 /// A page lists this many tasks; more are summed up.
 const MAX_TASK_LINES: usize = 64;
@@ -117,6 +117,7 @@ pub(crate) fn show(job: &JobView, now_ms: u64, colour: bool) -> Printable {
     };
     let mut pairs = vec![
         ("Reason", job.reason.clone().unwrap_or_default()),
+        ("Kind", spec.kind.clone()),
         ("Gang", gang(spec)),
         ("Nodes", words::host_list(&job.nodes)),
         ("Spare nodes", words::host_list(&job.spare_nodes)),
@@ -163,7 +164,13 @@ pub(crate) fn show(job: &JobView, now_ms: u64, colour: bool) -> Printable {
     ];
     pairs.splice(2..2, spec.control.iter().flat_map(control_pairs));
     let pairs = with_state(state_line(job, now_ms, colour), pairs);
-    paragraphs([page(&title, &pairs, colour), tasks(&job.tasks, colour), story(job)])
+    let steps = steps::table([(label(job), job)].into_iter(), now_ms, colour);
+    paragraphs([page(&title, &pairs, colour), tasks(&job.tasks, colour), steps, story(job)])
+}
+
+/// Appends the steps of finished jobs to their list.
+pub(crate) fn with_steps(list: Printable, jobs: &[JobView], colour: bool) -> Printable {
+    paragraphs([list, steps::table(jobs.iter().map(|job| (label(job), job)), 0, colour)])
 }
 
 fn state_line(job: &JobView, now_ms: u64, colour: bool) -> Printable {

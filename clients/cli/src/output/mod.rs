@@ -36,6 +36,7 @@ mod shape;
 #[cfg(test)]
 mod snapshots;
 pub(crate) mod status;
+mod steps;
 mod style;
 mod table;
 pub(crate) mod token;

@@ -1,7 +1,9 @@
 //! `job hold`, `release`, `set` and `signal`: modify or signal existing jobs.
 
 use clap::{ArgGroup, Args};
-use rowen_api::v1::{JobSettings, Signal, change_jobs_request::Change, job_settings::TimeLimit};
+use rowen_api::v1::{
+    JobSettings, Signal, SignalStepRequest, change_jobs_request::Change, job_settings::TimeLimit,
+};
 
 use super::action::Action;
 use super::bulk;
@@ -48,6 +50,9 @@ pub(crate) struct SignalArgs {
     /// Signal the processes started by the job's command, instead of the command itself.
     #[arg(long)]
     children: bool,
+    /// Signal only the tasks of the step with this number.
+    #[arg(long, value_name = "N", conflicts_with = "children")]
+    step: Option<u32>,
     /// The jobs, followed by the signal as the last argument.
     #[command(flatten)]
     jobs: JobIdsArgs,
@@ -74,6 +79,18 @@ pub(super) async fn set(session: &mut Session, args: SetArgs) -> Outcome {
 pub(super) async fn signal(session: &mut Session, mut args: SignalArgs) -> Outcome {
     let signal_name = pop_signal(&mut args.jobs.ids)?;
     let number = rowen_spec::signal_number(&signal_name).map_err(UsageError)?;
+    if let Some(step) = args.step {
+        let [job] = &args.jobs.ids[..] else {
+            return Err(UsageError(
+                "--step needs exactly one job: rowen job signal 12 --step 0 USR1".into(),
+            )
+            .into());
+        };
+        let request = SignalStepRequest { request: None, job: job.clone(), step, signal: number };
+        session.client.signal_step(request).await?;
+        let view = serde_json::json!({ "job": job, "step": step, "signal": number });
+        return session.done(&view, &format!("Sent {signal_name} to step {job}.{step}."));
+    }
     let change = Change::Signal(Signal { number, to_children: args.children });
     bulk::apply(session, args.jobs, Action { signal_name, ..Action::new(change) }).await
 }

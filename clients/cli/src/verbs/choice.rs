@@ -118,8 +118,13 @@ pub(super) async fn cluster_version(client: &mut Client) -> Result<u32, CallErro
 
 /// Refuses a request with new fields until all replicas are upgraded. Until then the leader may be one that drops them.
 pub(super) async fn needs_version_3(client: &mut Client, what: &str) -> anyhow::Result<()> {
+    needs(client, Feature::JobControl, what).await
+}
+
+/// Fails unless the cluster's version has `feature`.
+pub(super) async fn needs(client: &mut Client, feature: Feature, what: &str) -> anyhow::Result<()> {
     anyhow::ensure!(
-        Feature::JobControl.is_in(cluster_version(client).await?),
+        feature.is_in(cluster_version(client).await?),
         "the cluster runs an older build, which would ignore some settings of {what}; upgrade it first"
     );
     Ok(())

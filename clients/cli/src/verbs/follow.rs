@@ -17,7 +17,7 @@ use super::logs::LogTail;
 use super::session::Session;
 use super::start::{never_starts, started};
 use crate::exit::{DONE, Outcome, ROWEN_FAILED, WAIT_EXPIRED, WAITS, code_of_job};
-use crate::output::words;
+use crate::output::{Output, words};
 
 /// After a job's end each of its last lines may take this long to arrive.
 const LAST_LINES: Duration = Duration::from_secs(5);
@@ -60,7 +60,7 @@ fn exit_code(job: &Job) -> u8 {
     }
 }
 
-fn ending(job: &Job) -> String {
+pub(super) fn ending(job: &Job) -> String {
     if job.state() == JobState::Queued {
         return format!("job {0} stays in the queue; to remove it, run `rowen cancel {0}`", job.id);
     }
@@ -98,7 +98,7 @@ async fn watch(session: &mut Session, id: u64, logs: bool) -> anyhow::Result<Job
                 Err(status) if may_pass(&status) => break,
                 Err(status) => return Err(CallError::from(status).into()),
             };
-            tell(session, &job, &mut told);
+            tell(session.out, &job, &mut told);
             if logs && job.attempt > 0 && started(&job) {
                 turn_to_attempt(session, &job, &mut tail).await?;
             }
@@ -112,6 +112,18 @@ async fn watch(session: &mut Session, id: u64, logs: bool) -> anyhow::Result<Job
             }
         }
     }
+}
+
+/// Reports the job's progress until it runs, has ended, or can never start.
+pub(super) async fn to_start(session: &mut Session, id: u64) -> Result<Job, CallError> {
+    let (out, mut told) = (session.out, String::new());
+    let is_settled =
+        |job: &Job| job.state() == JobState::Running || has_ended(job.state()) || never_starts(job);
+    super::start::watch_until(&mut session.client, &id.to_string(), |job| {
+        tell(out, job, &mut told);
+        is_settled(job)
+    })
+    .await
 }
 
 /// Opens a stream with the job at each of its changes.
@@ -130,7 +142,8 @@ async fn turn_to_attempt(
     }
     let unseen = tail.as_ref().map_or(0, LogTail::attempt) + 1..job.attempt;
     drain(session, tail).await?;
-    let workers = job.spec.as_ref().map_or(1, |spec| spec.workers);
+    let workers =
+        job.spec.as_ref().filter(|spec| spec.kind.is_empty()).map_or(1, |spec| spec.workers);
     // A short attempt may begin and end between two messages of the watch.
     for attempt in unseen {
         let sink = Sink::new(session.out, workers > 1);
@@ -191,8 +204,8 @@ async fn drain(session: &mut Session, tail: &mut Option<LogTail>) -> anyhow::Res
 }
 
 /// A line of progress where the state or its reason changed.
-fn tell(session: &Session, job: &Job, told: &mut String) {
-    if !session.out.is_text() || has_ended(job.state()) {
+fn tell(out: Output, job: &Job, told: &mut String) {
+    if !out.is_text() || has_ended(job.state()) {
         return;
     }
     let state = job_state(job.state());

@@ -133,6 +133,9 @@ pub(crate) struct HistoryArgs {
     /// Maximum number of jobs to list.
     #[arg(short = 'n', long, value_name = "N", default_value_t = 1_000)]
     limit: usize,
+    /// Also list the last 1,000 steps of each job.
+    #[arg(long)]
+    steps: bool,
     /// Display options.
     #[command(flatten)]
     shown: ShownArgs,
@@ -236,6 +239,7 @@ pub(super) async fn history(session: &mut Session, args: HistoryArgs) -> Outcome
     let request = ListEndedJobsRequest {
         since_ms: now_ms().saturating_sub(args.since.as_millis() as u64),
         user,
+        steps: args.steps,
         tasks: args.shown.tasks,
         tenant: choice.tenant(),
         queue: choice.queue(),
@@ -253,7 +257,9 @@ pub(super) async fn history(session: &mut Session, args: HistoryArgs) -> Outcome
     }
     out.with_own_csv().emit(&jobs, |jobs| match out.is_csv() {
         true => job_columns::csv(jobs, &columns, now_ms()),
-        false => job_columns::history(jobs, &columns, out.colour),
+        false => {
+            job::with_steps(job_columns::history(jobs, &columns, out.colour), jobs, out.colour)
+        }
     })?;
     if !is_all {
         note(&format!("there are more than {} jobs; list more with --limit", args.limit));

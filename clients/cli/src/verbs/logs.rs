@@ -32,6 +32,9 @@ pub(crate) struct LogsArgs {
     /// Attempt to print the logs of; each start of the job is one attempt [default: the latest]
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     attempt: u32,
+    /// Print the logs of the step with this number instead of the job's own.
+    #[arg(long, value_name = "N", conflicts_with = "attempt")]
+    step: Option<u32>,
 }
 
 /// Options that select part of each log.
@@ -71,7 +74,9 @@ pub(super) async fn logs(session: &mut Session, args: LogsArgs) -> Outcome {
     let request = GetJobRequest { id: args.id.clone(), at_leader: false };
     let job = session.client.get_job(request).await?;
     let workers = job.spec.as_ref().map_or(1, |spec| spec.workers);
-    let sink = Sink::new(session.out, workers > 1 && args.rank.is_none());
+    let runs_once =
+        job.spec.as_ref().is_some_and(|spec| !spec.kind.is_empty()) && args.step.is_none();
+    let sink = Sink::new(session.out, workers > 1 && args.rank.is_none() && !runs_once);
     let id = if job.task_of.is_some() { args.id } else { job.id.to_string() };
     if args.follow && job.attempt == 0 && job.array.is_none() {
         start::until_started(session, &id).await?;
@@ -85,6 +90,7 @@ pub(super) async fn logs(session: &mut Session, args: LogsArgs) -> Outcome {
         tail_lines: args.part.tail.unwrap_or(0),
         pieces: sink.takes_pieces(),
         gaps: true,
+        step: args.step,
     };
     read(session, Log::Job(request), sink).await
 }

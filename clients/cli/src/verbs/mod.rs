@@ -16,8 +16,10 @@ mod checkpoint;
 pub(crate) mod choice;
 pub(crate) mod cluster;
 pub(crate) mod completion;
+pub(crate) mod copy;
 pub(crate) mod debug;
 mod endpoints;
+pub(crate) mod exec;
 pub(crate) mod fabric;
 mod file;
 pub(crate) mod filler;
@@ -38,11 +40,13 @@ pub(crate) mod market;
 pub(crate) mod model;
 pub(crate) mod node;
 mod one_by_one;
+pub(crate) mod port_forward;
 pub(crate) mod price;
 pub(crate) mod queue;
 pub(crate) mod quote;
 pub(crate) mod replay;
 pub(crate) mod report;
+pub(crate) mod run;
 mod runtime;
 pub(crate) mod schema;
 pub(crate) mod secret;
@@ -52,6 +56,7 @@ mod sim;
 mod source;
 mod start;
 mod status;
+pub(crate) mod step;
 pub(crate) mod submit;
 pub(crate) mod tenant;
 pub(crate) mod token;
@@ -85,6 +90,14 @@ pub(crate) fn run(args: RowenArgs) -> Outcome {
         Verb::WhatIf(args) => whatif::run(global, args),
         Verb::Logs(args) => client(global, async |s| logs::logs(s, args).await),
         Verb::Cancel(args) => client(global, async |s| job::cancel(s, args).await),
+        Verb::Run(args) => client(global, async |s| run::run(s, args).await),
+        Verb::Exec(args) => client(global, async |s| exec::exec(s, args).await),
+        Verb::Step(args) => client(global, async |s| step::step(s, args).await),
+        Verb::PortForward(args) => {
+            client(global, async |s| port_forward::run(s, &global.cluster, args).await)
+        }
+        Verb::Copy(args) => client(global, async |s| copy::run(s, args).await),
+        Verb::SshProxy(args) => client(global, async |s| exec::ssh_proxy(s, args).await),
         Verb::Job(verb) => job::run(global, verb),
         Verb::Node(verb) => client(global, async |s| node::run(s, verb).await),
         Verb::Fabric(verb) => fabric::run(global, verb),

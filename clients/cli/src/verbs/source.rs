@@ -34,6 +34,9 @@ pub(crate) struct JobSource {
     /// Name of the job [default: derived from the command or script name]
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
+    /// Run the command once, on the first worker; use `rowen step` to start processes on the others.
+    #[arg(long)]
+    batch: bool,
     /// Queue to submit to [default: default]
     #[arg(long, value_name = "NAME")]
     queue: Option<String>,
@@ -195,11 +198,8 @@ pub(super) fn spec(args: &JobSource) -> anyhow::Result<JobSpec> {
     for assignment in &args.set {
         source.set_text(assignment)?;
     }
-    for variable in &args.env {
-        let (name, value) = match variable.split_once('=') {
-            Some((name, value)) => (name, value.to_owned()),
-            None => (&variable[..], rowen_spec::variable(variable).map_err(usage("--env"))?),
-        };
+    for assignment in &args.env {
+        let (name, value) = variable(assignment)?;
         source.set_env(name, &value)?;
     }
     for (path, value) in overrides(args) {
@@ -215,8 +215,15 @@ pub(super) fn spec(args: &JobSource) -> anyhow::Result<JobSpec> {
     Ok(spec)
 }
 
-fn usage(flag: &str) -> impl Fn(String) -> UsageError {
-    move |text| UsageError(format!("{flag}: {text}"))
+/// The name and value that an `--env` option sets.
+pub(super) fn variable(text: &str) -> Result<(&str, String), UsageError> {
+    match text.split_once('=') {
+        Some((name, value)) => Ok((name, value.to_owned())),
+        None => Ok((
+            text,
+            rowen_spec::variable(text).map_err(|why| UsageError(format!("--env: {why}")))?,
+        )),
+    }
 }
 
 /// What the flags say that lines of a script depend on.
@@ -260,6 +267,7 @@ fn overrides(args: &JobSource) -> Vec<(&'static str, Value)> {
     let mut set = Vec::new();
     let mut put = |path, value: Option<Value>| set.extend(value.map(|value| (path, value)));
     put("name", args.name.clone().map(Value::from));
+    put("kind", args.batch.then(|| Value::from("batch")));
     put("queue", args.queue.clone().map(Value::from));
     put("workers", args.workers.map(Value::from));
     put("resources.gpus", args.gpus.map(Value::from));

@@ -1,7 +1,7 @@
 //! Determines whether a job has started or can never start, and waits for either.
 
 use rowen_api::v1::{Job, JobState, Reason, WatchJobRequest, reason_field::Value};
-use rowen_client::{CallError, may_pass};
+use rowen_client::{CallError, Client, may_pass};
 use rowen_terminal::note;
 use rowen_views::has_ended;
 
@@ -9,20 +9,31 @@ use super::session::Session;
 
 /// Waits until the job has started or finished, or can never start.
 pub(super) async fn until_started(session: &mut Session, id: &str) -> Result<(), CallError> {
-    let mut is_first = true;
+    let mut is_untold = session.out.is_text();
+    let is_settled = |job: &Job| {
+        let is_settled = started(job) || has_ended(job.state()) || never_starts(job);
+        if !is_settled && std::mem::take(&mut is_untold) {
+            note(&format!("waiting for job {id} to start"));
+        }
+        is_settled
+    };
+    watch_until(&mut session.client, id, is_settled).await.map(drop)
+}
+
+/// Watches a job across leader changes, and returns its first state that satisfies `is_reached`.
+pub(super) async fn watch_until(
+    client: &mut Client,
+    id: &str,
+    mut is_reached: impl FnMut(&Job) -> bool,
+) -> Result<Job, CallError> {
     loop {
-        let mut changes = session.client.watch_job(WatchJobRequest { id: id.to_owned() }).await?;
+        let mut changes = client.watch_job(WatchJobRequest { id: id.to_owned() }).await?;
         loop {
-            let job = match changes.message().await {
-                Ok(Some(job)) => job,
+            match changes.message().await {
+                Ok(Some(job)) if is_reached(&job) => return Ok(job),
+                Ok(Some(_)) => {}
                 Err(status) if !may_pass(&status) => return Err(status.into()),
                 _ => break,
-            };
-            if started(&job) || has_ended(job.state()) || never_starts(&job) {
-                return Ok(());
-            }
-            if std::mem::take(&mut is_first) && session.out.is_text() {
-                note(&format!("waiting for job {id} to start"));
             }
         }
     }

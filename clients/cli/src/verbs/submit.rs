@@ -7,10 +7,11 @@ use clap::Args;
 use jiff::tz::TimeZone;
 use rowen_api::v1::{Job, JobSpec, JobState, PlanJobRequest, SubmitJobRequest, SubmitJobResponse};
 use rowen_spec::{Flags, JobFile, Source};
+use rowen_state::Feature;
 use rowen_terminal::{line, note};
 use rowen_views::{JobSpecView, PlanView, SubmittedView};
 
-use super::choice::{id_of, needs_version_3};
+use super::choice::{id_of, needs, needs_version_3};
 use super::file::{ValidateArgs, check_each};
 use super::follow::{self, is_undecided};
 use super::session::Session;
@@ -101,7 +102,7 @@ pub(super) async fn submit(session: &mut Session, args: SubmitArgs) -> Outcome {
 }
 
 /// With --wait an error of the control plane has another exit code than a failure of the job.
-fn blame(error: anyhow::Error, format: OutputFormat) -> Outcome {
+pub(super) fn blame(error: anyhow::Error, format: OutputFormat) -> Outcome {
     match code_of(&error) {
         crate::exit::FAILED => {
             super::report::report(&error, format);
@@ -111,8 +112,13 @@ fn blame(error: anyhow::Error, format: OutputFormat) -> Outcome {
     }
 }
 
-async fn send(session: &mut Session, mut spec: JobSpec) -> anyhow::Result<SubmitJobResponse> {
-    if is_new(&spec) {
+pub(super) async fn send(
+    session: &mut Session,
+    mut spec: JobSpec,
+) -> anyhow::Result<SubmitJobResponse> {
+    if !spec.kind.is_empty() {
+        needs(&mut session.client, Feature::Steps, "this job").await?;
+    } else if is_new(&spec) {
         needs_version_3(&mut session.client, "this job").await?;
     }
     for parent in spec.after.iter_mut().filter(|parent| parent.job == spec.name) {
@@ -234,7 +240,7 @@ pub(super) fn spec_of(file: &str) -> anyhow::Result<JobSpec> {
 
 /// Where the script of a job runs. Slurm would run it once, on the first node, and a user who counts on that has to know.
 fn runs(spec: &JobSpec) -> String {
-    match (spec.script.is_empty(), spec.workers) {
+    match (spec.script.is_empty() || !spec.kind.is_empty(), spec.workers) {
         (false, workers @ 2..) => format!(" The script runs on each of its {workers} workers."),
         _ => String::new(),
     }

@@ -116,7 +116,9 @@ pub async fn run(args: Args) -> Result<ExitCode> {
         What::Heartbeats(args) => {
             report(&args.common, async |at| jobs::heartbeats::measure(&args, at).await).await
         }
-        What::Disk(args) => report(&args.common, async |at| disk::measure(&args, at).await).await,
+        What::Disk(args) => {
+            Box::pin(report(&args.common, async |at| disk::measure(&args, at).await)).await
+        }
         What::Soak(args) => report(&args.common, async |at| soak::measure(&args, at).await).await,
     }
 }

@@ -6,7 +6,7 @@
 use anyhow::{Context, bail, ensure};
 
 /// The placeholders that have one value.
-const SINGLE: [&str; 5] = ["image", "command", "dir", "enter", "gpus"];
+const SINGLE: [&str; 6] = ["image", "command", "dir", "enter", "gpus", "terminal"];
 /// The placeholders that repeat their line, grouped by the list that they iterate over.
 const REPEATING: [&[&str]; 3] = [&["variable", "name", "value"], &["folder"], &["gpu"]];
 

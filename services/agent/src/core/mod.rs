@@ -7,12 +7,14 @@ mod fence;
 mod outage;
 mod reconcile;
 mod state;
+mod steps;
 mod task;
 
 pub use fence::{Fence, Seen};
 pub use outage::{Briefing, Deadline, Outage, Request, Saved, Witness, WitnessSet};
 pub use reconcile::{Action, Observed, reconcile};
 pub use state::{Core, StaleTerm};
+pub use steps::{StepKey, Steps};
 pub use task::{Desired, Epoch, LAUNCH_FAILED, Ordinal, Phase, StopAt, Task, TaskKey, Wanted};
 
 #[cfg(test)]

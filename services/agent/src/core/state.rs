@@ -158,6 +158,14 @@ impl Core {
         now < self.observed.expires_ms()
     }
 
+    /// Whether a step or a client may enter a task: its allocation and epoch must be current, and a leader must have
+    /// granted the node lease.
+    pub fn may_enter(&self, key: &TaskKey, now: u64) -> bool {
+        self.desired.as_ref().is_some_and(|desired| desired.tasks.contains_key(key))
+            && self.task(key).is_some_and(|task| task.phase == Phase::Running)
+            && now < self.observed.lease_expires_ms
+    }
+
     /// The leader says what should run here. Returns whether that was taken over. Within a term it is only if its
     /// generation is newer: an older one that arrives late would start tasks again that have ended since.
     pub fn desire(&mut self, desired: Desired) -> Result<bool, StaleTerm> {

@@ -14,7 +14,7 @@ const NO_ARRAY: u64 = 0xffff_fffe;
 /// The file of each stream that has one: see `Spec::outputs`. `node` is the name of this node. Relative ones start in
 /// the working folder of the task.
 pub(crate) fn of(task: &DesiredTask, node: &str) -> BTreeMap<String, PathBuf> {
-    let per_worker = task.processes_per_worker.max(1);
+    let per_worker = crate::wire::processes(task);
     let mut files = BTreeMap::new();
     for local in 0..per_worker {
         let place = Place { task, node, worker: task.rank, local };

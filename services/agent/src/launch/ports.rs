@@ -39,20 +39,25 @@ pub(crate) struct Ports {
 }
 
 impl Ports {
-    /// Reserves a port for each GPU and a few more, and at least [`PORTS_MIN`]. `seed` says where the search for free ones begins.
-    pub(crate) fn reserve(addr: &str, gpus: usize, seed: u64) -> io::Result<Self> {
+    /// Reserves no port yet.
+    pub(crate) fn new(addr: &str, seed: u64) -> Self {
         let range = (LOWEST, ephemeral_start().max(LOWEST + 1000) - 1);
         let span = u64::from(range.1 - range.0);
         let start =
             u16::try_from(seed % span).expect("the remainder is smaller than the port range");
-        let mut ports = Ports {
+        Ports {
             addr: resolve(addr),
             range,
             next: range.0 + start,
             offered: BTreeMap::new(),
             used: BTreeSet::new(),
             claims: BTreeMap::new(),
-        };
+        }
+    }
+
+    /// Reserves a port for each GPU and a few more, and at least [`PORTS_MIN`]. `seed` says where the search for free ones begins.
+    pub(crate) fn reserve(addr: &str, gpus: usize, seed: u64) -> io::Result<Self> {
+        let mut ports = Ports::new(addr, seed);
         for _ in 0..(gpus + PORTS_WITHOUT_GPU).max(PORTS_MIN) {
             let (port, socket) = ports.bind_any()?;
             ports.offered.insert(port, Some(socket));

@@ -10,6 +10,17 @@ use std::{
 /// The script's file, in the folder of its task.
 const FILE: &str = "script";
 
+/// The directory of a batch task that contains Rowen's commands. It is first in the task's `PATH`.
+pub(crate) const BIN: &str = "bin";
+
+/// Makes `program` available to a batch task as `rowen`.
+pub(crate) fn link_commands(program: &Path, dir: &Path) -> io::Result<()> {
+    let bin = dir.join(BIN);
+    fs::create_dir(&bin)?;
+    fs::set_permissions(&bin, Permissions::from_mode(0o755))?;
+    std::os::unix::fs::symlink(program, bin.join("rowen"))
+}
+
 /// Writes the script into the folder of its task. Returns the command that runs it with these arguments. The program that its
 /// first line names is started by name and not by the kernel: so the error names it if the node does not have it, and a file
 /// system that forbids programs does no harm.

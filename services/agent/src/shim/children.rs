@@ -31,12 +31,13 @@ use super::{
     output_file,
     program::{self, Program},
     pump::{Pipe, Pump},
+    supervisors::{self, Supervisors},
 };
 use crate::{
-    clock,
+    clock, json_file,
     launch::limits,
-    process,
-    spec::{ProcessId, Spec},
+    process, session_dir,
+    spec::{ProcessId, Role, STATUS_FILE, Spec, Status},
 };
 
 /// When a task has ended, what is left in its pipes has this long to reach the logs.
@@ -97,6 +98,11 @@ pub(super) struct Children {
     told: Option<Told>,
     /// The sequence number of the last signal that a user or the time limit asked for.
     signalled: u32,
+    pub(super) supervisors: Supervisors,
+    /// A holder lives without processes until it is terminated.
+    is_holding: bool,
+    /// The only launched process is the supervisor of the main session.
+    is_attached: bool,
 }
 
 /// SIGTERM went to these processes at this time, and to this process group.
@@ -118,10 +124,15 @@ impl Children {
         })?;
         self.cgroups = Some(Cgroups::enter(spec));
         self.contained = spec.container.is_some();
+        (self.is_holding, self.is_attached) =
+            (spec.role == Role::Holder, spec.role == Role::Attached);
+        self.supervisors.open();
+        let commands = if self.is_holding || self.is_attached { 0 } else { spec.processes.len() };
         // All logs are opened before any process is started. If the disk hangs here, nothing runs yet.
-        let logs: Result<Vec<Logs>, String> = program::prepare(spec)
-            .map_err(|error| format!("task directory: {error}"))
-            .and_then(|()| (0..spec.processes.len()).map(|local| open_logs(spec, local)).collect());
+        let logs: Result<Vec<Logs>, String> =
+            program::prepare(spec).map_err(|error| format!("task directory: {error}")).and_then(
+                |()| (0..commands).map(|local| open_logs(spec, local, Path::new(""))).collect(),
+            );
         let mut pipes = Vec::new();
         let launched = logs.and_then(|logs| {
             logs.into_iter()
@@ -130,6 +141,13 @@ impl Children {
         });
         self.cgroups.iter().for_each(Cgroups::leave);
         launched?;
+        if self.is_attached {
+            let main = self
+                .supervisors
+                .start_main()
+                .map_err(|error| format!("cannot start the session: {error}"))?;
+            self.note(&main, 0);
+        }
         self.pump = Some(Pump::start(pipes).map_err(|error| format!("logs: {error}"))?);
         Ok(())
     }
@@ -141,21 +159,15 @@ impl Children {
         logs: Logs,
         pipes: &mut Vec<Pipe>,
     ) -> Result<(), String> {
-        let Program { file, words, env, dir } = program::find(spec, local)?;
-        let name = words[0].as_str();
-        let mut command = Command::new(&file);
-        command.arg0(name).args(&words[1..]).env_clear().envs(env);
+        let program = program::find(spec, local)?;
+        let mut command = command_for(spec, &program)?;
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         command.process_group(self.group.unwrap_or(0));
-        match &spec.user {
-            Some(user) => user.runs(&mut command, &dir).map_err(program::task_user_error)?,
-            None => drop(command.current_dir(&dir)),
-        }
-        end_with_shim(&mut command);
         let failed = |error: io::Error| format!("logs: {error}");
         let joined = output_file::join(&mut command, spec, local).map_err(failed)?;
-        let mut child =
-            command.spawn().map_err(|error| program::cannot_start(spec, name, &file, &error))?;
+        let mut child = command.spawn().map_err(|error| {
+            program::cannot_start(spec, &program.words[0], &program.file, &error)
+        })?;
         self.note(&child, local);
         let out = joined.map(OwnedFd::from).or(child.stdout.take().map(OwnedFd::from));
         let err = child.stderr.take().map(OwnedFd::from);
@@ -186,6 +198,7 @@ impl Children {
     /// is a subreaper, so it has a child as long as a descendant lives.
     pub(super) fn reap(&mut self) -> (Vec<Exit>, bool) {
         let mut exits = Vec::new();
+        let lives_on = self.supervisors.is_starting() || self.is_holding;
         loop {
             let (pid, code, signal) = match waitpid(None::<Pid>, Some(WaitPidFlag::WNOHANG)) {
                 Ok(WaitStatus::Exited(pid, code)) => (pid, code, None),
@@ -193,17 +206,20 @@ impl Children {
                     (pid, 128 + signal as i32, Some(signal))
                 }
                 Ok(WaitStatus::StillAlive) => {
-                    if self.contained && self.mains.is_empty() {
+                    if self.contained && self.mains.is_empty() && !lives_on {
                         self.clear_up();
                     }
                     self.terminate_escaped();
                     return (exits, true);
                 }
                 Ok(_) | Err(Errno::EINTR) => continue,
-                Err(_) => return (exits, false), // ECHILD
+                Err(_) => return (exits, lives_on), // ECHILD
             };
             if let Some(local) = self.mains.remove(&pid.as_raw()) {
                 exits.push(Exit { local, code, signal });
+                if self.mains.is_empty() {
+                    self.supervisors.close();
+                }
             }
         }
     }
@@ -234,8 +250,12 @@ impl Children {
             return;
         };
         self.signalled = seq;
-        let all = if self.contained { inside(&below(), self.group) } else { below() };
-        let is_command = |pid: &i32| match self.contained {
+        let mut all = if self.contained { inside(&below(), self.group) } else { below() };
+        // Steps receive their signals through the agent, and other sessions receive none.
+        all.retain(|pid| {
+            !(self.supervisors.owns(*pid) || (self.is_attached && self.mains.contains_key(pid)))
+        });
+        let is_command = |pid: &i32| match self.contained || self.is_attached {
             true => process::parent(*pid).is_none_or(|parent| !all.contains(&parent)),
             false => self.mains.contains_key(pid),
         };
@@ -249,6 +269,10 @@ impl Children {
     /// many programs take a second one as an order to end at once. A stopped process is made to go on, so that it can
     /// act on it.
     pub(super) fn terminate(&mut self, kill_at_ms: u64) {
+        if std::mem::take(&mut self.is_holding) {
+            self.supervisors.close();
+            supervisors::wake();
+        }
         let at_ms = clock::boottime_ms();
         let has_time = kill_at_ms >= at_ms + 4 * SEARCH_AFTER_MS;
         let members = has_time.then(|| self.members()).filter(|members| !members.is_empty());
@@ -329,6 +353,26 @@ impl Children {
     }
 }
 
+/// A command that runs `program` as the task's user, and dies with the calling process.
+pub(super) fn command_for(spec: &Spec, program: &Program) -> Result<Command, String> {
+    let mut command = Command::new(&program.file);
+    command.arg0(&program.words[0]).args(&program.words[1..]).env_clear().envs(&program.env);
+    match &spec.user {
+        Some(user) => user.runs(&mut command, &program.dir).map_err(program::task_user_error)?,
+        None => drop(command.current_dir(&program.dir)),
+    }
+    end_with_shim(&mut command);
+    Ok(command)
+}
+
+/// Why the command of an interactive job has ended, according to its supervisor.
+pub(super) fn main_message(spec: &Spec) -> Option<String> {
+    let dir = (spec.role == Role::Attached)
+        .then(|| session_dir::path(Path::new("."), session_dir::MAIN))?;
+    let status: Status = json_file::read(&dir.join(STATUS_FILE)).ok()?;
+    Some(status.message).filter(|message| !message.is_empty())
+}
+
 /// The CPU time (ms) of all processes that have ended, and the most memory (MiB) that one of them had.
 pub(super) fn used() -> (u64, u64) {
     let Ok(used) = getrusage(UsageWho::RUSAGE_CHILDREN) else { return (0, 0) };
@@ -353,11 +397,11 @@ fn go_on(pid: i32) {
     }
 }
 
-fn open_logs(spec: &Spec, local: usize) -> Result<Logs, String> {
+pub(super) fn open_logs(spec: &Spec, local: usize, dir: &Path) -> Result<Logs, String> {
     let open = |stream: &str| -> Result<LogFile, String> {
         let name = output_file::stream(spec, stream, local);
-        let path = format!("{name}.log");
-        let log = LogFile::open(Path::new(&path), spec.log_max_bytes, spec.log_keep);
+        let path = dir.join(format!("{name}.log"));
+        let log = LogFile::open(&path, spec.log_max_bytes, spec.log_keep);
         let log = log.map_err(|error| format!("logs: {error}"))?;
         Ok(log.and_into(output_file::open(spec, &name, local)?))
     };
@@ -397,6 +441,6 @@ fn end_with_shim(command: &mut Command) {
     }
 }
 
-fn below() -> Vec<i32> {
+pub(super) fn below() -> Vec<i32> {
     process::descendants(i32::try_from(std::process::id()).expect("a PID fits in i32"))
 }

@@ -75,6 +75,11 @@ impl Leader {
         self.health_at_ms = 0;
     }
 
+    /// The leader's address.
+    pub(crate) fn addr(&self) -> Option<&str> {
+        self.outbox.as_ref().map(|outbox| outbox.server.as_str())
+    }
+
     /// The way for a log.
     pub(crate) fn way_of_log(&self, connector: &Connector) -> Option<Way> {
         let outbox = self.outbox.as_ref()?;

@@ -20,6 +20,8 @@ use crate::{core::TaskKey, spec::Order, tasks::Stops};
 
 /// A task may have this many requests that wait: one for each of its processes.
 const WAITS: usize = 64;
+/// A task may be the client of this many sessions. Further steps wait for their turn.
+const SESSIONS: usize = 512;
 /// The leader hears this often, at most, that a task has saved its work.
 const SAVED_MIN: Duration = Duration::from_secs(10);
 
@@ -37,6 +39,7 @@ pub(crate) struct Asker {
     stops: WeakUnboundedSender<Order>,
     /// Places for requests that wait.
     pub(crate) waits: Arc<Semaphore>,
+    pub(crate) sessions: Arc<Semaphore>,
     /// When the leader was last told that the task has saved its work.
     saved: Option<Instant>,
 }
@@ -55,6 +58,7 @@ impl Askers {
             dir: dir.to_path_buf(),
             stops: stops.downgrade(),
             waits: Arc::new(Semaphore::new(WAITS)),
+            sessions: Arc::new(Semaphore::new(SESSIONS)),
             saved: None,
         };
         let mut askers = self.lock();

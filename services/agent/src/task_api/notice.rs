@@ -62,7 +62,7 @@ pub(crate) struct Notices {
 /// Connections at a time. The agent needs file descriptors for other things, too.
 const CONNECTIONS: usize = 1_024;
 /// This many of them may be of `rowen` inside tasks. The others stay free for notices.
-const RELAYED: usize = 256;
+const RELAYED: usize = 768;
 /// After this long `rowen` has to connect anew for its next request, so that others get a connection.
 const VISIT: Duration = Duration::from_secs(60);
 /// A client has this long to send its request.

@@ -12,7 +12,7 @@ use axum::{
     http::{HeaderValue, Response, header},
 };
 use http_body_util::BodyExt;
-use rowen_api::{LEADER_KEY, TASK_KEY};
+use rowen_api::{ENTER_PATH, LEADER_KEY, TASK_KEY};
 use rowen_tls::Connector;
 use tonic::{
     Status,
@@ -20,11 +20,14 @@ use tonic::{
 };
 use tower::ServiceExt;
 
-use crate::{stream::CONNECT_LIMIT, task_api::auth::Askers};
+use crate::{
+    stream::{CONNECT_LIMIT, KEEP_ALIVE},
+    task_api::auth::Askers,
+};
 
 /// The connection to the replica that leads, as far as the agent knows.
 #[derive(Clone, Default)]
-pub(crate) struct Upstream(Arc<Mutex<Option<Channel>>>);
+pub(crate) struct Upstream(Arc<Mutex<Option<(Channel, Endpoint, Connector)>>>);
 
 impl Upstream {
     /// From now on requests go to `server`. They have a connection of their own, made for the first of them, so that
@@ -32,13 +35,19 @@ impl Upstream {
     pub(crate) fn lead_to(&self, server: &str, connector: &Connector) {
         let endpoint = Endpoint::from_shared(format!("http://{server}")).ok();
         let channel = endpoint.map(|endpoint| {
-            connector.connect_lazy(&endpoint.connect_timeout(CONNECT_LIMIT).tcp_nodelay(true))
+            let endpoint = endpoint.connect_timeout(CONNECT_LIMIT).tcp_nodelay(true);
+            let endpoint =
+                endpoint.http2_keep_alive_interval(KEEP_ALIVE).keep_alive_timeout(KEEP_ALIVE);
+            (connector.connect_lazy(&endpoint), endpoint, connector.clone())
         });
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = channel;
     }
 
-    fn channel(&self) -> Option<Channel> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    /// A session gets its own connection, because a suspended client would use up the window of a shared one.
+    fn channel(&self, is_session: bool) -> Option<Channel> {
+        let upstream = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (shared, endpoint, connector) = upstream.as_ref()?;
+        Some(if is_session { connector.connect_lazy(endpoint) } else { shared.clone() })
     }
 }
 
@@ -57,6 +66,7 @@ async fn ask(
     request: Request,
 ) -> Result<Response<Body>, Status> {
     let mut request = request.map(tonic::body::Body::new);
+    let is_session = request.uri().path() == ENTER_PATH;
     let headers = request.headers_mut();
     let secret = headers.remove(header::AUTHORIZATION);
     let secret = secret.as_ref().and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
@@ -64,7 +74,7 @@ async fn ask(
         Status::unauthenticated("this address serves only tasks running on this node")
     })?;
     let (asker, _) = askers.find(secret).map_err(|(_, why)| Status::unauthenticated(why.trim()))?;
-    let seat = asker.waits.clone().try_acquire_owned();
+    let seat = if is_session { &asker.sessions } else { &asker.waits }.clone().try_acquire_owned();
     let seat = seat.map_err(|_| {
         Status::resource_exhausted(
             "this task has too many requests in progress; wait for one to finish",
@@ -76,7 +86,7 @@ async fn ask(
     );
     headers.insert(TASK_KEY, HeaderValue::from_str(&task).expect("numbers are ASCII"));
     let away = || Status::unavailable("this node is not connected to the cluster; try again");
-    let channel = upstream.channel().ok_or_else(away)?;
+    let channel = upstream.channel(is_session).ok_or_else(away)?;
     let answer = channel.oneshot(request).await.map_err(|_| away())?;
     let mut answer = answer.map(|body| {
         Body::new(body.map_frame(move |frame| {

@@ -228,7 +228,7 @@ fn start_shim(
 
 /// Opens the socket of the task in `dir`. The path of a socket may have 107 bytes, and that of a task's folder may
 /// have more. Through the descriptor of the folder it is short.
-pub(super) fn at_socket<T>(dir: &Path, open: impl Fn(PathBuf) -> io::Result<T>) -> io::Result<T> {
+pub(crate) fn at_socket<T>(dir: &Path, open: impl Fn(PathBuf) -> io::Result<T>) -> io::Result<T> {
     let folder = File::open(dir)?;
     open(PathBuf::from(format!("/proc/self/fd/{}/{}", folder.as_raw_fd(), spec::SOCKET)))
 }

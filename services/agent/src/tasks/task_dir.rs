@@ -69,7 +69,7 @@ pub(crate) fn end_of(dir: &Path) -> Option<Phase> {
 }
 
 /// Writes down how a task ended whose shim cannot do that.
-pub(super) fn record_end(dir: &Path, exit_code: i32, message: &str, lost: bool) {
+pub(crate) fn record_end(dir: &Path, exit_code: i32, message: &str, lost: bool) {
     let status = Status {
         phase: ShimPhase::Exited,
         shim: ProcessId { pid: 0, start_ticks: 0 },

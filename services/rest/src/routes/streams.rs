@@ -48,6 +48,8 @@ struct JobLogOptions {
     rank: Option<u32>,
     /// The attempt to return the logs of. The default is the latest.
     attempt: Option<u32>,
+    /// Returns the logs of the step with this number instead of the job's own.
+    step: Option<u32>,
     /// Return only `stdout` or only `stderr`.
     stream: Option<String>,
     /// Return only this many lines from the end of each log.
@@ -99,6 +101,7 @@ async fn stream_job_logs(
         tail_lines: tail_lines(options.tail)?,
         pieces: false,
         gaps: true,
+        step: options.step,
     };
     if !options.follow || job.attempt > 0 || job.array.is_some() || has_ended(job.state()) {
         let lines = call.jobs().read_logs(request).await?.into_inner();

@@ -18,6 +18,8 @@ pub(crate) enum Limited {
     Connections,
     /// Each counts until its whole answer is sent.
     Requests,
+    /// Steps and interactive sessions. Each running batch job usually has one.
+    Sessions,
     /// Requests that the planner answers, and requests with long answers.
     Questions,
     /// Logs that are read from one node. Each costs that node a thread.
@@ -27,7 +29,7 @@ pub(crate) enum Limited {
 impl Limited {
     fn most(self) -> usize {
         match self {
-            Limited::Connections => most_connections() / 4,
+            Limited::Connections | Limited::Sessions => most_connections() / 4,
             Limited::Requests => 512,
             Limited::Questions => 8,
             Limited::Logs(_) => 64,
@@ -38,6 +40,7 @@ impl Limited {
         match self {
             Limited::Connections => "connections",
             Limited::Requests => "requests",
+            Limited::Sessions => "sessions",
             Limited::Questions => "long-running queries",
             Limited::Logs(_) => "log streams per node",
         }

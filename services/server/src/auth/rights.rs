@@ -18,6 +18,8 @@ pub(crate) enum Deed {
     SeeEnv,
     /// Cancel, requeue, change or signal it.
     End,
+    /// Start processes in it, or connect to its ports.
+    Enter,
 }
 
 /// The kinds of callers that the table distinguishes.
@@ -51,6 +53,7 @@ impl Deed {
             (_, _, Whose::Hidden) => false,
             (_, Kind::Operator, _) | (_, _, Whose::Own) | (Deed::See, _, Whose::Others) => true,
             (Deed::SeeEnv, Kind::User | Kind::Program, Whose::Others) => planted(Bug::EnvShown),
+            (Deed::Enter, _, Whose::Others) => false,
             (Deed::End, Kind::Program, Whose::Others) => true,
             (Deed::End, Kind::User, Whose::Others) => planted(Bug::UserEndsOthers),
         }
@@ -98,20 +101,20 @@ mod tests {
         let mut text = String::new();
         for kind in [Kind::Operator, Kind::User, Kind::Program] {
             for whose in [Whose::Own, Whose::Others, Whose::Hidden] {
-                let deeds = [Deed::See, Deed::SeeEnv, Deed::End];
+                let deeds = [Deed::See, Deed::SeeEnv, Deed::End, Deed::Enter];
                 let may = deeds.into_iter().filter(|deed| deed.is_allowed(kind, whose));
                 let may: Vec<String> = may.map(|deed| format!("{deed:?}")).collect();
                 text += &format!("{kind:?} {whose:?}: {}\n", may.join(" "));
             }
         }
         expect![[r#"
-            Operator Own: See SeeEnv End
-            Operator Others: See SeeEnv End
+            Operator Own: See SeeEnv End Enter
+            Operator Others: See SeeEnv End Enter
             Operator Hidden: 
-            User Own: See SeeEnv End
+            User Own: See SeeEnv End Enter
             User Others: See
             User Hidden: 
-            Program Own: See SeeEnv End
+            Program Own: See SeeEnv End Enter
             Program Others: See End
             Program Hidden: 
         "#]]

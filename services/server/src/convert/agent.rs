@@ -54,6 +54,8 @@ impl<'a> Wishes<'a> {
         if let Owner::Gang { job, .. } = allocation.owner {
             let job = self.cluster.jobs().get(job).expect("an owner outlives its allocation");
             task.env.extend(array_variables(self.cluster, job).into_iter().flatten());
+            task.kind = super::step::kind_to_proto(&job.spec);
+            task.steps = super::step::desired_steps(self.cluster, job.id, task.rank);
             let sent = job.signals.iter().flat_map(|signals| &signals.sent);
             task.signals = sent.map(|(seq, signal)| (*seq, signal_to_proto(*signal))).collect();
             let gang = self.gangs.entry(allocation.id).or_insert_with(|| Gang {
@@ -206,6 +208,8 @@ fn task(cluster: &Cluster, allocation: &Allocation, rank: usize, now_ms: u64) ->
         user: String::new(), // filled in by `Wishes::task`, for gangs
         hints: BTreeMap::new(),
         signals: BTreeMap::new(),
+        kind: String::new(),
+        steps: Vec::new(),
         ranks: program.run.ranks,
         container: on_wire(program.run.container),
         output: on_wire(program.run.output),

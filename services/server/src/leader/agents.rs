@@ -89,6 +89,7 @@ pub(crate) struct Machine {
     pub(crate) unlimited: String,
     /// Whether it takes scripts and environments apart from the tasks that need them.
     pub(crate) takes_texts: bool,
+    pub(crate) has_sessions: bool,
     pub(crate) buyer_access: BuyerAccess,
     pub(crate) certificate: Option<Arc<Certificate>>,
 }
@@ -221,6 +222,21 @@ impl Sessions {
         tracing::warn!(%node, "an agent is not reading its messages; closing its connection");
         attached.nodes.remove(&node);
         false
+    }
+
+    /// Sends a message only if the agent's queue is at most half full, so that clients cannot make it overflow.
+    pub(crate) fn offer(&self, node: NodeId, kind: Kind) -> bool {
+        let has_room = self
+            .attached()
+            .nodes
+            .get(&node)
+            .is_some_and(|session| session.sender.capacity() > QUEUE / 2);
+        has_room && self.send(node, kind)
+    }
+
+    /// Whether the node's agent is connected, but too old for sessions.
+    pub(crate) fn lacks_sessions(&self, node: NodeId) -> bool {
+        self.attached().nodes.get(&node).is_some_and(|session| !session.machine.has_sessions)
     }
 
     /// Sends a node its briefing, if that has changed. A briefing from before the agent connected is never sent, because

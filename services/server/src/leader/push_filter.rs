@@ -7,12 +7,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rowen_state::{AllocationId, Cluster, NodeId};
+use rowen_state::{AllocationId, Cluster, NodeId, Owner};
 
 use crate::core::desired_tasks;
 
-/// What an agent has to do about a task: the allocation and the rank of the task, and whether it must end.
-type Act = (AllocationId, usize, bool);
+/// What an agent has to do about a task: the allocation and the rank of the task, whether it must end, and
+/// the number of a step to start in it.
+type Act = (AllocationId, usize, bool, Option<u32>);
 
 /// Remembers what each node was last sent.
 #[derive(Debug, Default)]
@@ -34,7 +35,18 @@ impl PushFilter {
         for node in changed {
             let acts = desired_tasks(view, node).into_iter();
             let acts: Vec<Act> = acts
-                .map(|(allocation, rank)| (allocation.id, rank, allocation.stop.is_some()))
+                .flat_map(|(allocation, rank)| {
+                    let job = match allocation.owner {
+                        Owner::Gang { job, .. } => Some(job),
+                        Owner::Instance { .. } => None,
+                    };
+                    let steps = job
+                        .into_iter()
+                        .flat_map(|job| view.steps_of(job))
+                        .filter(move |step| step.part(rank as u32).is_some());
+                    let steps = steps.map(|step| Some(step.id.number)).chain([None]);
+                    steps.map(move |step| (allocation.id, rank, allocation.stop.is_some(), step))
+                })
                 .chain(ssh(view, node))
                 .collect();
             let before = self.nodes.entry(node).or_default();
@@ -57,7 +69,7 @@ impl PushFilter {
 
 fn ssh(view: &Cluster, node: NodeId) -> Option<Act> {
     let node = view.nodes().get(node).filter(|_| !view.leases().is_empty())?;
-    Some((node.sold.as_ref()?.live_ssh()?.allocation, 0, view.ssh_ends_ms(node).is_some()))
+    Some((node.sold.as_ref()?.live_ssh()?.allocation, 0, view.ssh_ends_ms(node).is_some(), None))
 }
 
 #[cfg(test)]

@@ -25,6 +25,7 @@ use crate::{
         self, Renewal, Verdict,
         admission::enough_per_s,
         agents::{Machine, QUEUE},
+        bridges::Bridge,
         clock::boot_ms,
         reports::{self, Report},
         testimony::Testimony,
@@ -111,6 +112,24 @@ impl v1::agent_service_server::AgentService for AgentApi {
         let caller = request.extensions().get::<Caller>();
         let certificate = caller.and_then(|caller| caller.certificate.clone());
         Ok(Response::new(answers(self.serve(request.into_inner(), certificate))))
+    }
+
+    type BridgeStream = Answers<v1::BridgeMessage>;
+
+    async fn bridge(
+        &self,
+        request: Request<Streaming<v1::BridgeMessage>>,
+    ) -> Result<Response<Self::BridgeStream>, Status> {
+        let certificate =
+            request.extensions().get::<Caller>().and_then(|caller| caller.certificate.clone());
+        let (mut incoming, (outgoing, receiver)) = (request.into_inner(), mpsc::channel(4));
+        if let Some(v1::bridge_message::Kind::Ticket(ticket)) =
+            incoming.message().await?.and_then(|first| first.kind)
+        {
+            let node = certificate.as_ref().map(|own| own.identity.name.as_str());
+            self.server.bridges.arrive(ticket, node, Bridge { incoming, outgoing });
+        }
+        Ok(Response::new(answers(receiver)))
     }
 
     /// Takes a log that was asked for, on a connection of its own.
@@ -240,6 +259,7 @@ impl Session {
             hardware: hello.gpus.clone(),
             unlimited: hello.unlimited.clone(),
             takes_texts: hello.takes_texts,
+            has_sessions: hello.has_sessions,
             buyer_access: hello.buyer_access(),
             certificate,
         };
@@ -309,6 +329,17 @@ impl Session {
                 }
                 agent_message::Kind::GpuHealth(said) => self.gpu_health(&said, permit),
                 agent_message::Kind::WorkSaved(said) => self.checkpoint(said, permit),
+                agent_message::Kind::StepExit(exit) => {
+                    let end = crate::lock(&self.server.step_exits).report(
+                        &self.server.view(),
+                        self.node,
+                        &exit,
+                        boot_ms(),
+                    );
+                    if let Some(end) = end {
+                        task::spawn(self.write_down(end, permit));
+                    }
+                }
             }
         }
     }

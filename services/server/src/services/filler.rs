@@ -236,6 +236,7 @@ fn sources(
             tail_lines: asked.tail_lines,
             pieces: asked.pieces,
             gaps: asked.gaps,
+            session: String::new(),
         };
         Source::new(view, u32::try_from(number).unwrap_or(u32::MAX), node, log)
     };

@@ -33,9 +33,9 @@ mod choice;
 pub(crate) mod ends;
 mod history;
 mod logs;
-mod lookup;
+pub(super) mod lookup;
 mod rerun;
-mod tenant;
+pub(super) mod tenant;
 
 use choice::Choice;
 use tenant::{Seen, is_buyer};
@@ -44,6 +44,8 @@ pub(crate) struct JobApi(pub(crate) Arc<Server>);
 
 /// Most jobs in one `SubmitJobs`. The state remembers the answers to that many requests of a client.
 const TOGETHER: usize = 64;
+/// How many of the latest steps `GetJob` returns, in addition to the active ones.
+const SHOWN_STEPS: u32 = 100;
 /// While nothing happens, a watch checks this often that the replica is not cut off from the others.
 const CONFIRM_PERIOD: Duration = Duration::from_secs(5);
 /// Size of the messages in which a list of jobs is sent, about.
@@ -168,6 +170,7 @@ impl v1::job_service_server::JobService for JobApi {
             spec.script = view.text(id).map(ToString::to_string).unwrap_or_default();
         }
         add_usage(&self.0, seen.view, &job, &mut answer);
+        answer.steps = lookup::steps(self.0.replica.archive(), &view, &job, SHOWN_STEPS)?;
         let story = lookup::story(self.0.replica.archive(), job.id)?;
         answer.events = story.iter().map(|event| seen.event(&job, event)).collect();
         Ok(view.answer(answer))

@@ -4,8 +4,8 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use crate::{
-    AllocationId, AttemptNodes, FillerEvent, FillerId, GpuMask, JobId, NodeId, QueueId, ReplicaId,
-    ReservationId,
+    AllocationId, AttemptNodes, FillerEvent, FillerId, GpuMask, JobId, JobStep, NodeId, QueueId,
+    ReplicaId, ReservationId,
 };
 
 /// A type of an older version that can be converted to its successor in the next version.
@@ -118,7 +118,7 @@ pub(crate) use {bind, frozen, same};
 
 same! {
     bool, u8, u16, u32, u64, u128, i32, String, [u8; 32], [u16; 4], [u64; 4], [u128; 4],
-    AllocationId, AttemptNodes, FillerEvent, FillerId, GpuMask, JobId,
+    AllocationId, AttemptNodes, FillerEvent, FillerId, GpuMask, JobId, JobStep,
     NodeId, QueueId, ReplicaId, ReservationId,
 }
 

@@ -69,6 +69,7 @@ impl Words<'_> {
             StopReason::Resized => "the job is restarting with more workers or on other nodes",
             StopReason::GpuDown => "one of its GPUs is down",
             StopReason::Leased => "a lease of the node is starting",
+            StopReason::Finished => "the job's command has finished",
             StopReason::LeaseEnds => "the lease of the node is ending",
             StopReason::Reserved => "a reservation of the node is starting",
             StopReason::Outbid { by } => match self.view.fillers().get(by) {

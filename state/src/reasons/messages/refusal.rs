@@ -53,6 +53,14 @@ fn sentence(refusal: &Refusal, job: impl Fn(JobId) -> String) -> String {
         Refusal::HasCanary(name) => format!(
             "filler {name} has a canary; run `rowen filler promote {name}` or `rowen filler rollback {name}` first"
         ),
+        Refusal::StepNotRunning(step) => format!("step {step} is not running; `rowen job show` lists the job's steps"),
+        Refusal::StepTooLarge { tasks, gpus, cpus } => {
+            let cpus = if *cpus > 0 { format!(", CPUs: {cpus}") } else { String::new() };
+            format!(
+                "the step needs more than the job has on each node (GPUs: {gpus}{cpus}; step tasks: {tasks}); request fewer \
+                 tasks, or less for each task"
+            )
+        }
         Refusal::SecretExists => {
             "another token already uses this secret; generate a new secret".into()
         }
@@ -305,6 +313,9 @@ fn too_many(what: Counted, limit: u64) -> String {
         ),
         Counted::Tokens => there_are("tokens", "remove"),
         Counted::Keys => there_are("API keys", "revoke"),
+        Counted::Steps => format!(
+            "the job already has {limit} waiting and running steps; wait for some to finish"
+        ),
         Counted::Secrets => there_are("secrets", "remove"),
         Counted::Bindings => {
             format!("the limit of {limit} users is reached; remove some with `rowen user release`")

@@ -197,7 +197,11 @@ impl Shell {
             }
             Kind::Desired(desired) => return self.on_desired(&desired),
             Kind::ReportAck(ack) => self.on_report_ack(ack.seq),
-            Kind::ReadLog(_) | Kind::StopLog(_) | Kind::Refused(_) | Kind::Text(_) => {}
+            Kind::ReadLog(_)
+            | Kind::StopLog(_)
+            | Kind::Refused(_)
+            | Kind::Text(_)
+            | Kind::Bridge(_) => {}
         }
         true
     }
@@ -313,6 +317,7 @@ impl Shell {
             simulated: true,
             unlimited: String::new(),
             takes_texts: true,
+            has_sessions: false,
             witness_key: vec![0; 32],
             witness_port: 1,
             cluster_ms: 0,

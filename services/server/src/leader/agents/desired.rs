@@ -37,6 +37,16 @@ impl Sessions {
                 .filter(|task| is_new(task))
                 .for_each(|task| fail(task, TOO_OLD));
         }
+        for task in desired
+            .tasks
+            .iter_mut()
+            .filter(|task| !task.kind.is_empty() && !session.machine.has_sessions)
+        {
+            fail(
+                task,
+                "the agent of this node does not support batch and interactive jobs; upgrade it",
+            );
+        }
         let keys = desired.tasks.iter().flat_map(|task| [&task.script, &task.environment]);
         let named: BTreeSet<Vec<u8>> = keys.filter(|key| !key.is_empty()).cloned().collect();
         let new = named.difference(&session.texts).filter(|_| session.machine.takes_texts);
@@ -105,6 +115,7 @@ fn fail(task: &mut DesiredTask, why: &str) {
     task.command =
         ["sh", "-c", r#"echo "rowen: $0" >&2; exit 125"#, why].map(str::to_owned).to_vec();
     (task.script, task.container, task.cache, task.secrets) = Default::default();
+    task.kind.clear();
 }
 
 /// Whether the first release's agent would run something else than was asked for.

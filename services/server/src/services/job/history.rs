@@ -16,6 +16,8 @@ use crate::{
 
 /// How many ids are looked up at once, before another search gets its turn.
 const TOGETHER: u64 = 512;
+/// How many of its latest steps are listed for a job.
+const STEPS: u32 = 1_000;
 /// The search ends at the first job that was submitted this long before the time that the client asks for. Ids follow
 /// the order in which jobs were submitted, not the one in which they ended. So a job that took longer may be missing.
 const LONGEST_MS: u64 = 90 * 86_400_000;
@@ -84,7 +86,10 @@ impl History {
             if !self.wants(&job) || !seen.has(&job) || !self.choice.has(&seen, &job) {
                 continue;
             }
-            let answer = seen.job(&job);
+            let mut answer = seen.job(&job);
+            if self.asked.steps {
+                answer.steps = lookup::steps(archive, &view, &job, STEPS)?;
+            }
             if is(&self.asked.user, &answer.user) {
                 found.push(answer);
             }

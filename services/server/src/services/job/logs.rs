@@ -1,7 +1,7 @@
 //! Locates a job's logs. Each worker has one log, on the node where it runs or ran.
 
 use rowen_api::v1;
-use rowen_state::{AttemptNodes, Cluster, Job, NodeId, Task, codec};
+use rowen_state::{AttemptNodes, Cluster, Job, NodeId, StepId, Task, codec};
 use tonic::Status;
 
 use super::tenant::Seen;
@@ -36,6 +36,19 @@ pub(super) fn sources(
         )));
     }
     let attempt = if request.attempt == 0 { job.attempt } else { request.attempt };
+    let step = request.step.map(|number| {
+        let step =
+            super::lookup::step(server.replica.archive(), view, StepId { job: job.id, number })?;
+        let missing = || {
+            Status::not_found(format!(
+                "step {number} of job {} has not started; see `rowen job show`",
+                seen.label(job)
+            ))
+        };
+        step.filter(|step| step.started_ms.is_some()).ok_or_else(missing)
+    });
+    let step = step.transpose()?;
+    let attempt = step.as_ref().map_or(attempt, |step| step.attempt);
     let nodes = nodes(server, seen, job, attempt)?;
     if request.rank.is_some_and(|rank| rank as usize >= nodes.len()) {
         let workers = nodes.len();
@@ -45,6 +58,10 @@ pub(super) fn sources(
         )));
     }
     let wanted = (0..).zip(nodes).filter(|(rank, _)| request.rank.is_none_or(|only| only == *rank));
+    let has_log = |rank: u32| {
+        step.as_ref().map_or(rank == 0 || !job.spec.runs_once(), |step| step.part(rank).is_some())
+    };
+    let wanted = wanted.filter(|(rank, _)| has_log(*rank));
     let source = |(rank, node): (u32, NodeId)| {
         let log = v1::ReadLog {
             read: 0, // set when the agent is asked
@@ -61,6 +78,10 @@ pub(super) fn sources(
             tail_lines: request.tail_lines,
             pieces: request.pieces,
             gaps: request.gaps,
+            session: step
+                .iter()
+                .map(|step| crate::convert::session_to_proto(step.spec.session))
+                .collect(),
         };
         Source::new(view, rank, node, log)
     };

@@ -1,22 +1,23 @@
 //! Looks up jobs by number or name in the state and the archive. A job that the caller may not view is reported as not
 //! found.
 
+use rowen_api::v1;
 use rowen_raft::Archive;
 use rowen_state::{
-    Cluster, Job, JobEvent, JobId,
+    Cluster, Job, JobEvent, JobId, JobStep, StepId,
     codec::{self, Stored},
 };
 use tonic::Status;
 
 use super::tenant::Seen;
-use crate::{auth::rights::Kind, services::shared::archive_status};
+use crate::{auth::rights::Kind, convert, services::shared::archive_status};
 
 /// How many lines of a job's story `GetJob` sends. They are the newest.
 const STORY_LINES: usize = 100;
 
 /// The job that a caller asks for. `text` is its number, `ARRAY_INDEX`, or a name that only one live job has. Tenants have numbers of
 /// their own for their jobs.
-pub(super) fn find(archive: &Archive, seen: &Seen<'_>, text: &str) -> Result<Job, Status> {
+pub(crate) fn find(archive: &Archive, seen: &Seen<'_>, text: &str) -> Result<Job, Status> {
     let view = seen.view;
     if let Ok(number) = text.parse() {
         let id = match seen.principal.tenant() {
@@ -92,11 +93,37 @@ pub(super) fn get(
 }
 
 /// The job with that id, even if the caller may not see it.
-pub(super) fn known(archive: &Archive, view: &Cluster, id: JobId) -> Result<Option<Job>, Status> {
+pub(crate) fn known(archive: &Archive, view: &Cluster, id: JobId) -> Result<Option<Job>, Status> {
     match view.jobs().get(id) {
         Some(job) => Ok(Some(job.clone())),
         None => archived(archive, &Cluster::job_key(id)),
     }
+}
+
+/// An active or finished step.
+pub(crate) fn step(
+    archive: &Archive,
+    view: &Cluster,
+    id: StepId,
+) -> Result<Option<JobStep>, Status> {
+    view.step(id)
+        .map_or_else(|| archived(archive, &Cluster::step_key(id)), |step| Ok(Some(step.clone())))
+}
+
+/// The `latest` steps of a job, after any older steps that are still active.
+pub(super) fn steps(
+    archive: &Archive,
+    view: &Cluster,
+    job: &Job,
+    latest: u32,
+) -> Result<Vec<v1::Step>, Status> {
+    let first = job.steps.saturating_sub(latest);
+    let older =
+        view.steps_of(job.id).map(|step| step.id.number).take_while(|number| *number < first);
+    let found = older
+        .chain(first..*job.steps)
+        .filter_map(|number| step(archive, view, StepId { job: job.id, number }).transpose());
+    found.map(|step| Ok(convert::step_to_proto(view, &step?))).collect()
 }
 
 /// The story of a job: what happened to it, the oldest event first.

@@ -14,9 +14,9 @@ use crate::{
 };
 
 /// The state, and the caller for whom it is shown.
-pub(super) struct Seen<'a> {
-    pub(super) view: &'a Cluster,
-    pub(super) principal: &'a Principal,
+pub(crate) struct Seen<'a> {
+    pub(crate) view: &'a Cluster,
+    pub(crate) principal: &'a Principal,
 }
 
 impl Seen<'_> {
@@ -36,7 +36,7 @@ impl Seen<'_> {
     }
 
     /// What the caller calls a job: its number, or `12_3` for a task of an array.
-    pub(super) fn label(&self, job: &Job) -> String {
+    pub(crate) fn label(&self, job: &Job) -> String {
         match job.task_of {
             Some(task) if self.principal.tenant().is_some() => {
                 format!("{}_{}", task.number, task.index)
@@ -52,7 +52,7 @@ impl Seen<'_> {
     }
 
     /// Makes sentences of reasons, with only those names that the caller may read.
-    pub(super) fn words(&self) -> Words<'_> {
+    pub(crate) fn words(&self) -> Words<'_> {
         Words::new(self.view, self.principal.reader())
     }
 

@@ -1,0 +1,42 @@
+//! Turns some jobs into batch jobs, and starts and signals steps in running jobs.
+
+use rowen_state::{Cluster, Command, Feature, JobKind, JobSpec, StepCommand, StepId, StepSpec};
+
+use crate::world::{World, rng::Rng};
+
+const SIGNALS: [u32; 3] = [9, 10, 15];
+
+/// Makes a job a batch job, now and then.
+pub(crate) fn job(mut spec: JobSpec, cluster: &Cluster, rng: &mut Rng) -> JobSpec {
+    if cluster.has(Feature::Steps) && rng.chance(25) {
+        *spec.run.kind = JobKind::Batch;
+    }
+    spec
+}
+
+impl World {
+    /// Requests a few steps of one job, so that some of them have to wait.
+    pub(crate) fn run_steps(&mut self, rng: &mut Rng) {
+        let cluster = self.control.core.cluster();
+        let jobs = cluster.jobs().values().filter(|job| job.allocation.is_some());
+        let jobs: Vec<_> = jobs.map(|job| (job.id, job.attempt, job.spec.workers)).collect();
+        let Some((job, attempt, workers)) = rng.pick(&jobs).filter(|_| cluster.has(Feature::Steps))
+        else {
+            return;
+        };
+        let steps: Vec<StepId> = cluster.steps_of(job).map(|step| step.id).collect();
+        if let (Some(step), Some(signal)) = (rng.pick(&steps), rng.pick(&SIGNALS)) {
+            self.begin(Command::Step(StepCommand::Signal(step, signal)));
+        }
+        for _ in 0..rng.between(1, 3) {
+            let spec = StepSpec {
+                session: self.operations.len() as u128,
+                tasks: vec![rng.between(1, 2) as u32; rng.between(1, workers.into()) as usize],
+                gpus_per_task: rng.chance(50).then_some(1),
+                overlap: rng.chance(20),
+                ..StepSpec::default()
+            };
+            self.begin(Command::Step(StepCommand::Start { job, attempt, spec }));
+        }
+    }
+}

@@ -1,0 +1,18 @@
+//! The client side of sessions inside a running job. This crate does not parse command lines.
+//!
+//! `exchange.rs` implements the protocol without I/O, and `connection.rs` carries it over a series of connections. The
+//! other modules connect a session to this process's standard streams, to a TCP socket, or to local files.
+
+mod connection;
+pub mod copy;
+mod exchange;
+mod port;
+mod request;
+mod stdio;
+
+pub use port::{check_access, forward};
+pub use request::{Ending, Request};
+pub use stdio::{Stdio, attach};
+
+/// A shell script that runs an SSH server on its standard streams, with the environment of the job.
+pub const SSH_SERVER: &str = include_str!("sshd.sh");

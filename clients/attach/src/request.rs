@@ -1,0 +1,91 @@
+//! Describes a session to start, and how it ended.
+
+use rowen_api::v1::{Launch, StepRequest, open_session::Start};
+
+/// A session to start.
+#[derive(Clone, Debug)]
+pub struct Request {
+    pub(crate) job: String,
+    pub(crate) ranks: Vec<u32>,
+    pub(crate) start: Start,
+    /// The program of a step or of an interactive job, which is sent when all workers are ready.
+    pub(crate) launch: Launch,
+    pub(crate) purpose: &'static str,
+    /// Whether the other tasks continue after one has failed.
+    pub(crate) keeps_going: bool,
+    /// Whether the session waits for a leader before it has started, for as long as that takes.
+    pub(crate) waits_for_leader: bool,
+}
+
+impl Request {
+    /// Runs a command on the workers with these ranks, or on all workers if there are none. `purpose` appears in the
+    /// audit log.
+    pub fn exec(job: &str, ranks: Vec<u32>, launch: Launch, purpose: &'static str) -> Request {
+        Request { ranks, purpose, ..Request::new(job, Start::Exec(launch)) }
+    }
+
+    /// Runs a step.
+    pub fn step(job: &str, step: StepRequest, launch: Launch, keeps_going: bool) -> Request {
+        let waits_for_leader = !launch.inherited.is_empty();
+        Request { launch, keeps_going, waits_for_leader, ..Request::new(job, Start::Step(step)) }
+    }
+
+    /// Starts the command of an interactive job.
+    pub fn main(job: &str) -> Request {
+        Request::new(job, Start::Main(true))
+    }
+
+    pub(crate) fn port(job: &str, rank: u32, port: u16) -> Request {
+        Request { ranks: vec![rank], ..Request::new(job, Start::Port(port.into())) }
+    }
+
+    fn new(job: &str, start: Start) -> Request {
+        Request {
+            job: job.to_owned(),
+            ranks: vec![0],
+            start,
+            launch: Launch::default(),
+            purpose: "",
+            keeps_going: true,
+            waits_for_leader: false,
+        }
+    }
+
+    pub(crate) fn launch_mut(&mut self) -> &mut Launch {
+        match &mut self.start {
+            Start::Exec(launch) => launch,
+            _ => &mut self.launch,
+        }
+    }
+
+    pub(crate) fn is_step(&self) -> bool {
+        matches!(self.start, Start::Step(_))
+    }
+
+    /// Whether the processes wait for a `launch` frame. Such a session does the job's work.
+    pub(crate) fn is_launched_by_client(&self) -> bool {
+        matches!(self.start, Start::Step(_) | Start::Main(_))
+    }
+}
+
+/// How a session ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ending {
+    /// All processes have exited, and this is the highest of their exit codes.
+    Exited(u8),
+    /// The session ended on some worker without an exit code, or its step was canceled before it started.
+    Interrupted,
+    /// The client left first, because of this signal.
+    Left(u8),
+}
+
+impl Ending {
+    /// The exit code for the client's process.
+    pub fn code(self) -> u8 {
+        match self {
+            Ending::Exited(code) => code,
+            Ending::Interrupted => 125,
+            Ending::Left(signal) => 128 + signal,
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! `port-forward`: makes ports on a job's node available on this machine.
+
+use std::{
+    net::{IpAddr, Ipv4Addr},
+    process::ExitCode,
+    sync::Arc,
+    time::Duration,
+};
+
+use anyhow::Context as _;
+use clap::Args;
+use rowen_api::v1::GetJobRequest;
+use rowen_terminal::{ClusterArgs, line, note};
+use rowen_views::has_ended;
+use tokio::{net::TcpListener, task::JoinSet, time::sleep};
+
+use super::{exec::WorkerArgs, session::Session, start::watch_until};
+use crate::exit::{DONE, Outcome};
+
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// `port-forward`.
+#[derive(Debug, Args)]
+pub(crate) struct PortForwardArgs {
+    #[command(flatten)]
+    worker: WorkerArgs,
+    /// Ports to forward, such as 8888, 9000:8888 for local port 9000, or :8888 for any free local port.
+    #[arg(value_name = "[LOCAL:]PORT", required = true, value_parser = ports)]
+    ports: Vec<(u16, u16)>,
+    /// Local address to listen on. Anyone who can reach it can use the forwarded ports.
+    #[arg(long, value_name = "IP", default_value_t = Ipv4Addr::LOCALHOST.into())]
+    listen: IpAddr,
+}
+
+/// Parses a local port and a port in the job.
+fn ports(text: &str) -> Result<(u16, u16), String> {
+    let (local, remote) = text.split_once(':').unwrap_or((text, text));
+    let local = if local.is_empty() { Some(0) } else { local.parse().ok() };
+    let remote = remote.parse().ok().filter(|port| *port > 0);
+    local
+        .zip(remote)
+        .ok_or_else(|| "expected PORT or LOCAL:PORT, with ports from 1 to 65535".into())
+}
+
+/// Forwards the ports until the job ends.
+pub(super) async fn run(
+    session: &mut Session,
+    cluster: &ClusterArgs,
+    args: PortForwardArgs,
+) -> Outcome {
+    let WorkerArgs { job, rank } = args.worker;
+    rowen_attach::check_access(&mut session.client, &job, rank).await?;
+    // A name could later refer to another job.
+    let found = session.client.get_job(GetJobRequest { id: job.clone(), at_leader: false }).await?;
+    let job: Arc<str> = if found.task_of.is_some() { job } else { found.id.to_string() }.into();
+    let mut listeners = JoinSet::new();
+    for (local, port) in args.ports {
+        let failed =
+            || format!("cannot listen on local port {local}; use :{port} to select a free port");
+        let listener = TcpListener::bind((args.listen, local)).await.with_context(failed)?;
+        line(&format!("Forwarding {} to port {port} of job {job}.", listener.local_addr()?))?;
+        listeners.spawn(accept(listener, cluster.clone(), job.clone(), rank, port));
+    }
+    // Open connections outlast an outage, so this command does too.
+    while watch_until(&mut session.client, &job, |job| has_ended(job.state())).await.is_err() {
+        sleep(RETRY_PAUSE).await;
+    }
+    note(&format!("Job {job} has ended."));
+    Ok(ExitCode::from(DONE))
+}
+
+async fn accept(listener: TcpListener, cluster: ClusterArgs, job: Arc<str>, rank: u32, port: u16) {
+    loop {
+        let Ok((socket, _)) = listener.accept().await else {
+            sleep(RETRY_PAUSE).await;
+            continue;
+        };
+        let (mut client, job) = (cluster.client(), job.clone());
+        tokio::spawn(async move {
+            if let Err(error) = rowen_attach::forward(&mut client, &job, rank, port, socket).await {
+                note(&format!("cannot forward a connection to port {port}: {error}"));
+            }
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_local_port_defaults_to_the_jobs_port() {
+        let cases = [("8888", Some((8888, 8888))), ("1:2", Some((1, 2))), (":2", Some((0, 2)))];
+        let invalid = ["", "0", "1:", "65536", "1:2:3", "http"].map(|text| (text, None));
+        for (text, expect) in cases.into_iter().chain(invalid) {
+            assert_eq!(ports(text).ok(), expect, "{text}");
+        }
+    }
+}

@@ -1,0 +1,182 @@
+#!/usr/bin/env python3
+"""Measures `rowen exec`, `rowen step` and `rowen cp` on a local cluster. ROWEN names the binary.
+
+    ROWEN=target/release/rowen dev/benches/sessions/run.py
+
+Each figure has its bound from the same run: a command that only asks the cluster, a gang of the step's size, and the
+heartbeats of the idle cluster. The run fails if a figure exceeds its limit.
+"""
+
+import json
+import os
+import statistics
+import struct
+import subprocess
+import tempfile
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+ROWEN = str(Path(os.environ.get("ROWEN", "target/release/rowen")).resolve())
+ENV = {name: value for name, value in os.environ.items() if not name.startswith("ROWEN_")}
+NODES = 8
+RUNS = 51
+STEPS = 1_000
+COPY_BYTES = 2 * 10**9
+HEARTBEAT_MS = 300
+EXEC_LIMIT_MS = 50
+
+
+@dataclass(frozen=True)
+class Cluster:
+    addr: str
+    server_pid: int
+    directory: Path
+
+    def start(self, *words: str) -> "subprocess.Popen[str]":
+        env = ENV | {"ROWEN_ADDR": self.addr}
+        return subprocess.Popen([ROWEN, *words], env=env, text=True, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE)
+
+    def rowen(self, *words: str) -> str:
+        with self.start(*words) as process:
+            output = process.communicate(timeout=600)[0]
+        if process.returncode not in (0, 3):
+            raise SystemExit(f"rowen {' '.join(words)} exited with code {process.returncode}")
+        return output.strip()
+
+    def wait_for(self, job: str, state: str) -> None:
+        deadline = time.monotonic() + 600
+        while (now := json.loads(self.rowen("job", "show", job, "-o", "json"))["state"]) != state:
+            if now in ("failed", "cancelled") or time.monotonic() > deadline:
+                raise SystemExit(f"job {job} is {now} instead of {state}")
+            time.sleep(0.05)
+
+    def memory_mib(self) -> float:
+        return int(Path(f"/proc/{self.server_pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGESIZE") / 2**20
+
+
+@contextmanager
+def start_cluster() -> Iterator[Cluster]:
+    with tempfile.TemporaryDirectory() as directory:
+        ready = Path(directory, "ready")
+        words = ["dev", "--nodes", str(2 * NODES), "--listen", "127.0.0.1:0", "--data", f"{directory}/dev"]
+        words += ["--heartbeat-ms", str(HEARTBEAT_MS), "--node-lease-ms", "10000", "--ready-file", str(ready)]
+        with subprocess.Popen([ROWEN, *words], env=ENV, stdout=subprocess.DEVNULL) as dev:
+            try:
+                while not ready.exists():
+                    if dev.poll() is not None:
+                        raise SystemExit("rowen dev exited before the cluster was ready")
+                    time.sleep(0.1)
+                started = json.loads(ready.read_text())
+                yield Cluster(started["addr"], started["server_pid"], Path(directory))
+            finally:
+                dev.terminate()
+
+
+def first_byte_ms(cluster: Cluster, *words: str) -> float:
+    began = time.monotonic()
+    with cluster.start(*words) as process:
+        if process.stdout is None or not process.stdout.read(1):
+            raise SystemExit(f"rowen {words[0]} printed nothing")
+        took_ms = (time.monotonic() - began) * 1000
+        process.communicate()
+    return took_ms
+
+
+def start_ms(cluster: Cluster, launch: Callable[[list[str]], object]) -> float:
+    """Returns the time from the start of the client until the last process has started."""
+    stamps = cluster.directory / "stamps"
+    stamps.write_text("")
+    began_ns = time.time_ns()
+    launch(["--", "sh", "-c", f"date +%s%N >>{stamps}"])
+    started_ns = [int(stamp) for stamp in stamps.read_text().split()]
+    if len(started_ns) != NODES:
+        raise SystemExit(f"{len(started_ns)} of {NODES} processes started")
+    return (max(started_ns) - began_ns) / 1e6
+
+
+def longest_heartbeat_gap_ms(cluster: Cluster, action: Callable[[], object]) -> float:
+    """Returns the longest time between two answered heartbeats of any agent, each of which renews its lease file."""
+    files = list(cluster.directory.glob("dev/nodes/*/lease"))
+    done, gaps = threading.Event(), []
+
+    def watch() -> None:
+        seen: dict[Path, tuple[int, float]] = {}
+        while not done.wait(0.01):
+            for file in files:
+                (expiry,), now = struct.unpack_from("<Q", file.read_bytes()), time.monotonic()
+                before, since = seen.setdefault(file, (expiry, now))
+                gaps.append((now - since) * 1000)
+                if expiry != before:
+                    seen[file] = (expiry, now)
+
+    watcher = threading.Thread(target=watch)
+    watcher.start()
+    try:
+        action()
+    finally:
+        done.set()
+        watcher.join()
+    return max(gaps)
+
+
+def measure_starts(cluster: Cluster, job: str) -> list[str]:
+    def gang(command: list[str]) -> None:
+        cluster.wait_for(cluster.rowen("submit", "--parsable", "-n", str(NODES), "-g", "8", *command), "completed")
+
+    def step(command: list[str]) -> None:
+        cluster.rowen("step", "--job", job, *command)
+
+    samples = [
+        (
+            first_byte_ms(cluster, "exec", job, "--", "echo"),
+            first_byte_ms(cluster, "why", job),
+            start_ms(cluster, step),
+            start_ms(cluster, gang),
+        )
+        for _ in range(RUNS)
+    ]
+    exec_ms, why_ms, step_ms, gang_ms = (statistics.median(column) for column in zip(*samples))
+    print(f"exec to first byte: {exec_ms:.1f} ms; rowen why: {why_ms:.1f} ms")
+    print(f"start on {NODES} nodes: step {step_ms:.1f} ms, gang {gang_ms:.1f} ms, ratio {step_ms / gang_ms:.2f}")
+    return ["exec"] * (exec_ms >= EXEC_LIMIT_MS) + ["step"] * (step_ms > 2 * gang_ms)
+
+
+def measure_loop(cluster: Cluster) -> None:
+    loop = f"for n in $(seq {STEPS}); do rowen step -- true; done"
+    began, before_mib = time.monotonic(), cluster.memory_mib()
+    cluster.wait_for(cluster.rowen("submit", "--parsable", "--batch", "--", "sh", "-ec", loop), "completed")
+    each_ms = (time.monotonic() - began) * 1000 / STEPS
+    print(f"{STEPS} steps: {each_ms:.1f} ms each; replica memory {before_mib:.0f} to {cluster.memory_mib():.0f} MiB")
+
+
+def measure_copy(cluster: Cluster, job: str) -> list[str]:
+    source = cluster.directory / "source"
+    with source.open("wb") as file:
+        file.truncate(COPY_BYTES)
+    idle_ms = longest_heartbeat_gap_ms(cluster, lambda: time.sleep(5))
+    late = []
+    for name, words in (("upload", (str(source), f"{job}:/dev/null")), ("download", (f"{job}:{source}", "/dev/null"))):
+        began = time.monotonic()
+        gap_ms = longest_heartbeat_gap_ms(cluster, lambda: cluster.rowen("cp", *words))  # noqa: B023
+        rate = COPY_BYTES / 1e6 / (time.monotonic() - began)
+        print(f"{name} of 2 GB: {rate:.0f} MB/s; longest heartbeat gap {gap_ms:.0f} ms, idle {idle_ms:.0f} ms")
+        late += [f"heartbeats during the {name}"] * (gap_ms >= idle_ms + HEARTBEAT_MS)
+    return late
+
+
+def main() -> None:
+    with start_cluster() as cluster:
+        job = cluster.rowen("submit", "--parsable", "--batch", "-n", str(NODES), "-g", "8", "--", "sleep", "1d")
+        cluster.wait_for(job, "running")
+        failed = measure_starts(cluster, job) + measure_copy(cluster, job)
+        measure_loop(cluster)
+    if failed:
+        raise SystemExit(f"over the limit: {', '.join(failed)}")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,138 @@
+//! Builds the environment of a step's tasks.
+
+use rowen_api::v1::{DesiredStep, Launch};
+
+use super::{Env, FENCING, Place, jax, join, ranks, set, torchrun};
+
+/// The variables that describe a worker or its node, in addition to [`FENCING`].
+const OF_WORKER: [&str; 6] =
+    ["HOSTNAME", "ROWEN_GPUS", "ROWEN_NODE", "ROWEN_RANK", "SLURMD_NODENAME", "SLURM_JOB_GPUS"];
+/// The variables that are the same in all tasks. A batch script does not receive them, and can set its own values.
+const OF_RENDEZVOUS: [&str; 8] = [
+    "JAX_COORDINATOR_ADDRESS",
+    "MASTER_ADDR",
+    "MASTER_PORT",
+    "PET_MASTER_ADDR",
+    "PET_MASTER_PORT",
+    "PET_NNODES",
+    "PET_NPROC_PER_NODE",
+    "WORLD_SIZE",
+];
+/// The variables that must not pass from a task to the steps that it starts.
+const OF_TASK: [&str; 8] = [
+    "JAX_LOCAL_DEVICE_IDS",
+    "LOCAL_RANK",
+    "LOCAL_WORLD_SIZE",
+    "PMI_FD",
+    "PMI_JOBID",
+    "PMI_RANK",
+    "PMI_SIZE",
+    "RANK",
+];
+
+/// Adapts the environment of a caller in the same job to the worker whose environment is `own`. `caller` may be empty.
+pub(crate) fn inherit(own: &Env, caller: Env) -> Env {
+    let mut env = if caller.is_empty() { own.clone() } else { caller };
+    for name in FENCING.into_iter().chain(OF_WORKER) {
+        env.remove(name);
+        env.extend(own.get(name).map(|value| (name.to_owned(), value.clone())));
+    }
+    // Only the tasks of gangs and steps have this variable, and their rendezvous is not that of the new step.
+    if env.contains_key("PET_NODE_RANK") {
+        env.retain(|name, _| !OF_RENDEZVOUS.iter().chain(&OF_TASK).any(|stale| name == stale));
+    }
+    env
+}
+
+/// The environment of each task on a worker that has `worker_gpus`. Returns `None` if the layout does not match the step.
+pub(crate) fn of_step(
+    base: &Env,
+    worker_gpus: &[u32],
+    step: &DesiredStep,
+    launch: &Launch,
+) -> Option<Vec<Env>> {
+    let layout = launch.layout.as_ref()?;
+    let counts = &layout.tasks_per_node;
+    counts.get(layout.node as usize).filter(|tasks| **tasks == step.tasks)?;
+    let world = counts.iter().try_fold(0_u32, |sum, tasks| sum.checked_add(*tasks))?;
+    let first: u32 = counts[..layout.node as usize].iter().sum();
+    let task = |local: u32| {
+        let gpus = match step.gpus_per_task {
+            0 => &step.gpus,
+            each => step.gpus.chunks(each as usize).nth(local as usize)?,
+        };
+        let place = Place {
+            worker: layout.node,
+            workers: counts.len() as u32,
+            per_worker: step.tasks,
+            gpus: gpus.len() as u32,
+            local,
+            rank: first + local,
+            world,
+            is_ranked: world > 1 || gpus.len() == 1,
+            master: Some((&layout.master_addr, layout.master_port)),
+            hosts: &[],
+        };
+        let mut env = Env::new();
+        ranks(&mut env, &place);
+        torchrun(&mut env, &place);
+        jax(&mut env, &place, step.gpus_per_task == 0);
+        if step.gpus_per_task > 0 {
+            set(&mut env, "JAX_LOCAL_DEVICE_IDS", join(0..step.gpus_per_task));
+        }
+        env.retain(|name, _| !(OF_RENDEZVOUS.contains(&name.as_str()) && base.contains_key(name)));
+        let devices = base.get("CUDA_VISIBLE_DEVICES")?.split(',').zip(worker_gpus);
+        set(
+            &mut env,
+            "CUDA_VISIBLE_DEVICES",
+            join(devices.filter(|(_, gpu)| gpus.contains(gpu)).map(|(device, _)| device)),
+        );
+        set(&mut env, "ROWEN_GPUS", join(gpus.iter()));
+        set(&mut env, "ROWEN_STEP_ID", step.number);
+        set(&mut env, "ROWEN_STEP_RANK", place.rank);
+        set(&mut env, "SLURM_STEP_NODELIST", &layout.hosts);
+        slurm(&mut env, &place, step, counts);
+        if launch.pmi {
+            set(&mut env, "PMI_RANK", place.rank);
+            set(&mut env, "PMI_SIZE", world);
+            set(
+                &mut env,
+                "PMI_JOBID",
+                format!("{}.{}", base.get("ROWEN_JOB_ID").map_or("0", String::as_str), step.number),
+            );
+        }
+        Some(base.clone().into_iter().chain(env).collect())
+    };
+    (0..step.tasks).map(task).collect()
+}
+
+fn slurm(env: &mut Env, place: &Place<'_>, step: &DesiredStep, counts: &[u32]) {
+    let numbers = [
+        ("SLURM_STEP_ID", step.number),
+        ("SLURM_STEPID", step.number),
+        ("SLURM_PROCID", place.rank),
+        ("SLURM_LOCALID", place.local),
+        ("SLURM_NODEID", place.worker),
+        ("SLURM_NNODES", place.workers),
+        ("SLURM_STEP_NUM_NODES", place.workers),
+        ("SLURM_NPROCS", place.world),
+        ("SLURM_STEP_NUM_TASKS", place.world),
+        ("SLURM_GPUS_ON_NODE", step.gpus.len() as u32),
+    ];
+    numbers.into_iter().for_each(|(name, value)| set(env, name, value));
+    if place.is_ranked {
+        set(env, "SLURM_NTASKS", place.world);
+        set(env, "SLURM_NTASKS_PER_NODE", counts[0]);
+    }
+    if step.cpus_per_task > 0 {
+        set(env, "SLURM_CPUS_PER_TASK", step.cpus_per_task);
+    }
+    let runs = counts.chunk_by(u32::eq).map(|run| match run.len() {
+        1 => run[0].to_string(),
+        times => format!("{}(x{times})", run[0]),
+    });
+    let per_node = join(runs);
+    set(env, "SLURM_TASKS_PER_NODE", &per_node);
+    set(env, "SLURM_STEP_TASKS_PER_NODE", per_node);
+    set(env, "SLURM_STEP_GPUS", join(step.gpus.iter()));
+}

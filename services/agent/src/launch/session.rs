@@ -1,0 +1,60 @@
+//! Derives the processes of a session from the specification of its task. This module performs no I/O.
+
+use std::collections::BTreeMap;
+
+use rowen_api::v1::{Launch, session_spec::Kind};
+
+use crate::{
+    env,
+    spec::{NOTICE_FILE, Spec},
+};
+
+/// A copy of `task` that runs the session's program.
+pub(crate) fn spec_for(task: &Spec, kind: &Kind, launch: &Launch) -> Result<Spec, String> {
+    let mut spec = task.clone();
+    if matches!(kind, Kind::Main(_)) {
+        return Ok(spec);
+    }
+    let own = &task.processes[0];
+    // Paths in the caller's task directory, such as that of the batch script, have a counterpart on every worker.
+    let dirs = task_dir(&launch.inherited).zip(task_dir(own));
+    let localize = |text: &String| {
+        dirs.map_or_else(|| text.clone(), |(theirs, ours)| text.replace(theirs, ours))
+    };
+    let inherited = launch.inherited.iter().map(|(name, value)| (name.clone(), localize(value)));
+    let base = env::inherit(own, inherited.collect());
+    spec.processes = match kind {
+        Kind::Step(step) => {
+            env::of_step(&base, &task.gpus, step, launch).ok_or("the step's layout is not valid")?
+        }
+        _ => vec![if launch.inherited.is_empty() { own.clone() } else { base }],
+    };
+    for env in &mut spec.processes {
+        env.extend(
+            launch
+                .env
+                .clone()
+                .into_iter()
+                .filter(|(name, _)| !env::FENCING.contains(&name.as_str())),
+        );
+        spec.container.iter_mut().for_each(|container| container.separate(env, own));
+    }
+    spec.command = launch.command.iter().map(localize).collect();
+    spec.outputs.clear();
+    match localize(&launch.working_dir) {
+        dir if dir.is_empty() => {}
+        dir if dir.starts_with(['/', '~']) => spec.working_dir = dir,
+        dir if task.working_dir.is_empty() => {
+            spec.working_dir = format!("{}/{dir}", own["ROWEN_TASK_DIR"])
+        }
+        dir => spec.working_dir = format!("{}/{dir}", task.working_dir),
+    }
+    Ok(spec)
+}
+
+fn task_dir(env: &BTreeMap<String, String>) -> Option<&str> {
+    env.get("ROWEN_NOTICE_FILE")?
+        .strip_suffix(NOTICE_FILE)?
+        .strip_suffix('/')
+        .filter(|dir| !dir.is_empty())
+}

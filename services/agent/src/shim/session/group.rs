@@ -1,0 +1,203 @@
+//! The processes of a session on one worker: their input, output, MPI messages and signals.
+
+use std::path::Path;
+
+use nix::{
+    poll::PollFd,
+    sys::{
+        signal::{Signal, kill, killpg},
+        wait::{WaitPidFlag, WaitStatus, waitpid},
+    },
+    unistd::Pid,
+};
+use rowen_api::v1::{Data, Exit, Fence, Launch, frame::Body};
+use rowen_session::pmi;
+
+use super::{client::Client, pipe::Pipe, task::Task};
+use crate::{
+    process,
+    shim::{children::below, inside::inside},
+    spec::Spec,
+};
+
+#[derive(Default)]
+pub(super) struct Group {
+    pub(super) tasks: Vec<Task>,
+    pub(super) has_input_ended: bool,
+    /// The code that a task has passed to `MPI_Abort`.
+    pub(super) aborted: Option<i32>,
+    pmi: Option<pmi::Server>,
+    is_contained: bool,
+}
+
+impl Group {
+    /// Starts the processes of `spec`. After an error, the processes that have started remain in the group.
+    pub(super) fn launch(
+        &mut self,
+        mut spec: Spec,
+        launch: &Launch,
+        log_dir: Option<&Path>,
+    ) -> Result<(), String> {
+        self.is_contained = spec.container.is_some();
+        let layout = launch.layout.clone().unwrap_or_default();
+        let first: u32 = layout.tasks_per_node.iter().take(layout.node as usize).sum();
+        if let Some(name) = spec.processes[0].get("PMI_JOBID").filter(|_| launch.pmi).cloned() {
+            self.pmi = Some(pmi::Server::new(pmi::Layout {
+                name,
+                tasks_per_node: layout.tasks_per_node,
+                node: layout.node as usize,
+            }));
+        }
+        for (local, rank) in (0..spec.processes.len()).zip(first..) {
+            let terminal = launch.terminal.as_ref().filter(|_| rank == 0);
+            let mut task = Task::spawn(&mut spec, local, terminal, self.pmi.is_some(), log_dir)?;
+            if launch.input_task.is_some_and(|only| only != rank) {
+                task.end_input();
+            }
+            self.tasks.push(task);
+        }
+        Ok(())
+    }
+
+    pub(super) fn write(&mut self, bytes: &[u8]) {
+        self.tasks.iter_mut().flat_map(|task| &mut task.input).for_each(|input| input.write(bytes));
+    }
+
+    /// The most input that any process has yet to read.
+    pub(super) fn backlog(&self) -> usize {
+        self.tasks.iter().flat_map(|task| &task.input).map(Pipe::backlog).max().unwrap_or(0)
+    }
+
+    /// Moves data in both directions. Returns true if no output was waiting.
+    pub(super) fn pump(&mut self, client: &mut Client) -> bool {
+        // The room is checked once, so that one talkative process cannot starve the others.
+        let has_room = client.has_room();
+        let (mut is_drained, mut actions) = (has_room, Vec::new());
+        for (local, task) in self.tasks.iter_mut().enumerate() {
+            task.input.iter_mut().chain(&mut task.pmi).for_each(Pipe::flush);
+            if self.has_input_ended {
+                task.end_input();
+            }
+            match task.pmi.as_mut().and_then(Pipe::read).zip(self.pmi.as_mut()) {
+                Some((bytes, server)) => actions.extend(server.receive(local, &bytes)),
+                None => task.pmi = None,
+            }
+            for (stream, output) in task.outputs.iter_mut().enumerate().filter(|_| has_room) {
+                match output.as_mut().and_then(Pipe::read) {
+                    None => *output = None,
+                    Some(bytes) if bytes.is_empty() => {}
+                    Some(bytes) => {
+                        is_drained = false;
+                        task.logs.iter_mut().for_each(|logs| logs[stream].append(&bytes));
+                        client.send(Body::Data(Data {
+                            bytes,
+                            task: local as u32,
+                            stderr: stream == 1,
+                        }));
+                    }
+                }
+            }
+        }
+        self.act(actions, client);
+        is_drained
+    }
+
+    /// Applies the keys and values that other workers have published.
+    pub(super) fn fence(&mut self, fence: Fence, client: &mut Client) {
+        let Some(server) = &mut self.pmi else { return };
+        server.merge(fence.pairs);
+        if fence.complete {
+            let actions = server.release();
+            self.act(actions, client);
+        }
+    }
+
+    fn act(&mut self, actions: Vec<pmi::Action>, client: &mut Client) {
+        for action in actions {
+            match action {
+                pmi::Action::Reply { local, bytes } => {
+                    self.tasks[local].pmi.iter_mut().for_each(|socket| socket.write(&bytes))
+                }
+                pmi::Action::Fence(pairs) => {
+                    client.send(Body::Fence(Fence { pairs, complete: false }))
+                }
+                pmi::Action::Abort { code, message } => {
+                    self.aborted = Some(code & 0xff);
+                    client.send(Body::TaskExit(Exit { code, message, task: 0, abort: true }));
+                }
+            }
+        }
+    }
+
+    pub(super) fn interests(&self, has_room: bool) -> impl Iterator<Item = PollFd<'_>> {
+        self.tasks.iter().flat_map(move |task| {
+            let pipes = [
+                (&task.input, false),
+                (&task.outputs[0], has_room),
+                (&task.outputs[1], has_room),
+                (&task.pmi, true),
+            ];
+            pipes.into_iter().filter_map(|(pipe, reads)| pipe.as_ref()?.interest(reads))
+        })
+    }
+
+    /// Returns the tasks that have exited, and whether any descendant remains.
+    pub(super) fn reap(&mut self) -> (Vec<Exit>, bool) {
+        let mut exits = Vec::new();
+        loop {
+            let (pid, code, message) = match waitpid(None::<Pid>, Some(WaitPidFlag::WNOHANG)) {
+                Ok(WaitStatus::Exited(pid, code)) => {
+                    (pid, code, format!("exited with code {code}"))
+                }
+                Ok(WaitStatus::Signaled(pid, signal, _)) => {
+                    (pid, 128 + signal as i32, format!("killed by {signal}"))
+                }
+                other => return (exits, other.is_ok()),
+            };
+            if let Some(local) = self.tasks.iter().position(|task| task.pid == Some(pid.as_raw())) {
+                self.tasks[local].pid = None;
+                exits.push(Exit { code, message, task: local as u32, abort: false });
+            }
+        }
+    }
+
+    /// Signals that interrupt or stop a program reach each task's process group, as they would from a terminal. The others
+    /// reach only the task itself, because they would kill children that have no handler.
+    pub(super) fn signal(&self, signal: Signal) {
+        use Signal::{SIGCONT, SIGHUP, SIGINT, SIGKILL, SIGQUIT, SIGSTOP, SIGTERM};
+        let is_for_group =
+            matches!(signal, SIGCONT | SIGHUP | SIGINT | SIGKILL | SIGQUIT | SIGSTOP | SIGTERM);
+        let contained = self.contained();
+        let is_task = |pid: &&i32| {
+            is_for_group || process::parent(**pid).is_none_or(|parent| !contained.contains(&parent))
+        };
+        for pid in contained.iter().filter(is_task) {
+            let _ = kill(Pid::from_raw(*pid), signal);
+        }
+        for pid in self
+            .tasks
+            .iter()
+            .filter_map(|task| task.pid.map(Pid::from_raw))
+            .filter(|_| contained.is_empty())
+        {
+            let _ = if is_for_group { killpg(pid, signal) } else { kill(pid, signal) };
+        }
+    }
+
+    /// Signals all descendants. A container runtime is spared until its container is empty, so that it can clean up.
+    pub(super) fn signal_all(&self, signal: Signal) {
+        let contained = self.contained();
+        for pid in if contained.is_empty() { below() } else { contained } {
+            let _ = kill(Pid::from_raw(pid), signal);
+            let _ = kill(Pid::from_raw(pid), Signal::SIGCONT);
+        }
+    }
+
+    fn contained(&self) -> Vec<i32> {
+        if self.is_contained {
+            inside(&below(), self.tasks.first().and_then(|task| task.pid))
+        } else {
+            Vec::new()
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! Collects the exit codes of a step's workers, so that one log entry records the end of the whole step.
+//!
+//! Agents repeat their reports until the step has ended, so a new leader needs nothing from the previous one.
+
+use std::collections::BTreeMap;
+
+use rowen_api::v1;
+use rowen_planted::{Bug, planted};
+use rowen_state::{AllocationId, Cluster, Command, NodeId, Owner, StepCommand, StepId};
+
+use crate::convert;
+
+/// The exit code that counts for a worker whose task ended before it reported the step's exit.
+const KILLED: i32 = 137;
+/// A proposal that has not taken effect after this long is repeated.
+const RETRY_MS: u64 = 1_000;
+
+#[derive(Debug, Default)]
+pub(crate) struct StepExits {
+    steps: BTreeMap<StepId, Exits>,
+    pruned_ms: u64,
+}
+
+#[derive(Debug, Default)]
+struct Exits {
+    by_rank: BTreeMap<u32, i32>,
+    retry_at_ms: u64,
+}
+
+impl StepExits {
+    /// Records a report from `node`. Returns the command to propose if the step has now ended everywhere.
+    pub(crate) fn report(
+        &mut self,
+        view: &Cluster,
+        node: NodeId,
+        exit: &v1::StepExit,
+        now_ms: u64,
+    ) -> Option<Command> {
+        if now_ms >= self.pruned_ms + RETRY_MS {
+            self.pruned_ms = now_ms;
+            self.steps.retain(|id, _| view.step(*id).is_some());
+        }
+        let allocation = view.allocations().get(AllocationId(exit.allocation))?;
+        let Owner::Gang { job, .. } = allocation.owner else { return None };
+        let session = convert::session_from_proto(&exit.session)?;
+        let step = view.steps_of(job).find(|step| step.spec.session == session)?;
+        step.part(exit.rank).filter(|part| part.node == node)?;
+        let exits = self.steps.entry(step.id).or_default();
+        exits.by_rank.insert(exit.rank, exit.exit_code);
+        let code = step.parts.iter().try_fold(0, |highest: i32, part| {
+            let is_gone =
+                !allocation.tasks[part.rank as usize].phase.live() || planted(Bug::StepEndsEarly);
+            Some(highest.max(exits.by_rank.get(&part.rank).copied().or(is_gone.then_some(KILLED))?))
+        })?;
+        (now_ms >= exits.retry_at_ms).then(|| {
+            exits.retry_at_ms = now_ms + RETRY_MS;
+            Command::Step(StepCommand::End(step.id, code))
+        })
+    }
+}

@@ -1,0 +1,152 @@
+//! Starts, signals and ends the steps of jobs.
+
+use rowen_planted::{Bug, planted};
+
+use super::Answer;
+use crate::{
+    Allocation, Cluster, Counted, Effect, JobId, JobStep, LIVE_STEPS, Outcome, Refusal, Reply,
+    STEP_TASKS_PER_WORKER, Signal, StepCommand, StepId, StepSpec,
+    rules::{length, range},
+    steps::fit::Unused,
+};
+
+/// How many signals of a step are kept for its nodes.
+const SIGNALS: usize = 16;
+/// SIGHUP, SIGINT, SIGKILL and SIGTERM cancel a step that is waiting.
+const CANCELING: [u32; 4] = [1, 2, 9, 15];
+const NAME_BYTES: usize = 128;
+
+impl Cluster {
+    pub(super) fn step_command(&mut self, command: &StepCommand, outcome: &mut Outcome) -> Answer {
+        match *command {
+            StepCommand::Start { job, attempt, ref spec } => {
+                return self
+                    .start_step(job, attempt, spec, outcome)
+                    .map(|number| Reply::Count(number.into()));
+            }
+            StepCommand::Signal(id, number) => {
+                Signal { number, to_children: false }.check()?;
+                match self.steps.get(id).map(|step| step.started_ms) {
+                    Some(Some(_)) => self.signal_step(id, number, outcome),
+                    Some(None) if CANCELING.contains(&number) => self.end_step(id, None, outcome),
+                    _ => return Err(Refusal::StepNotRunning(id.number)),
+                }
+            }
+            StepCommand::End(id, code) => {
+                self.end_step(id, Some(code), outcome);
+                self.advance_steps(id.job, outcome);
+            }
+        }
+        Ok(Reply::Done)
+    }
+
+    fn start_step(
+        &mut self,
+        job: JobId,
+        attempt: u32,
+        spec: &StepSpec,
+        outcome: &mut Outcome,
+    ) -> Result<u32, Refusal> {
+        let number = *self.live_job(job)?.steps;
+        if let Some(step) = self.steps_of(job).find(|step| step.spec.session == spec.session) {
+            return Ok(step.id.number);
+        }
+        let allocation = self.allocation_of(job, attempt).filter(|own| self.accepts_steps(own));
+        let allocation = allocation.ok_or(Refusal::JobStops(job))?;
+        let workers = allocation.tasks.len() as u64;
+        length("name", spec.name.len(), NAME_BYTES)?;
+        range("nodes", spec.tasks.len() as u64, 1, workers)?;
+        range("nodes", spec.among.len() as u64, 0, workers)?;
+        for tasks in &spec.tasks {
+            range("tasks_per_node", (*tasks).into(), 1, STEP_TASKS_PER_WORKER.into())?;
+        }
+        if Unused::all(allocation).fit(spec).is_none() {
+            let (gpus, cpus) = (allocation.resources.place_gpus(), allocation.resources.cpus);
+            let gpus = if allocation.resources.is_cpu_only() { 0 } else { gpus };
+            return Err(Refusal::StepTooLarge { tasks: spec.tasks[0], gpus, cpus });
+        }
+        if self.steps_of(job).count() >= LIVE_STEPS || number == u32::MAX {
+            return Err(Refusal::too_many(Counted::Steps, LIVE_STEPS));
+        }
+        *self.jobs.get_mut(job).expect("looked up above").steps += 1;
+        let step = JobStep {
+            id: StepId { job, number },
+            attempt,
+            spec: spec.clone(),
+            parts: Vec::new(),
+            submitted_ms: self.meta.now_ms,
+            started_ms: None,
+            ended_ms: None,
+            exit_code: None,
+            signals: Vec::new(),
+        };
+        self.steps.insert(step.id, step);
+        self.advance_steps(job, outcome);
+        Ok(number)
+    }
+
+    /// A job can start steps until SIGTERM is due, for example to save a checkpoint after its warning signal.
+    fn accepts_steps(&self, allocation: &Allocation) -> bool {
+        allocation.stop.is_none_or(|stop| self.meta.now_ms < stop.since_ms + stop.withdraw_ms)
+    }
+
+    /// Starts the waiting steps that fit, oldest first, and ends the steps that cannot continue.
+    pub(super) fn advance_steps(&mut self, job: JobId, outcome: &mut Outcome) {
+        let Some(attempt) = self.steps_of(job).next().map(|step| step.attempt) else { return };
+        let Some(allocation) = self.allocation_of(job, attempt) else { return };
+        let all = Unused::all(allocation);
+        let (mut unused, mut started, mut ended) = (all.clone(), Vec::new(), Vec::new());
+        let (running, waiting): (Vec<_>, Vec<_>) =
+            self.steps_of(job).partition(|step| step.started_ms.is_some());
+        for step in running {
+            unused.take(step);
+            let is_live =
+                step.parts.iter().any(|part| allocation.tasks[part.rank as usize].phase.live());
+            if !is_live && !planted(Bug::StepOutlivesJob) {
+                ended.push(step.id);
+            }
+        }
+        for step in waiting {
+            let available =
+                if step.spec.overlap || planted(Bug::StepNeverWaits) { &all } else { &unused };
+            if !self.accepts_steps(allocation) || all.fit(&step.spec).is_none() {
+                ended.push(step.id);
+            } else if let Some(parts) = available.fit(&step.spec) {
+                let step = JobStep { parts, started_ms: Some(self.meta.now_ms), ..step.clone() };
+                unused.take(&step);
+                started.push(step);
+            }
+        }
+        for step in started {
+            push(&step, outcome);
+            self.steps.insert(step.id, step);
+        }
+        ended.into_iter().for_each(|id| self.end_step(id, None, outcome));
+    }
+
+    /// Signals all running steps of a job, and returns whether there were any.
+    pub(super) fn signal_steps(&mut self, job: JobId, number: u32, outcome: &mut Outcome) -> bool {
+        let running = self.steps_of(job).filter(|step| step.started_ms.is_some());
+        let running: Vec<StepId> = running.map(|step| step.id).collect();
+        running.iter().for_each(|id| self.signal_step(*id, number, outcome));
+        !running.is_empty()
+    }
+
+    fn signal_step(&mut self, id: StepId, number: u32, outcome: &mut Outcome) {
+        let step = self.steps.get_mut(id).expect("the caller looked it up");
+        step.signals.push((step.signals.last().map_or(1, |(seq, _)| seq + 1), number));
+        step.signals.drain(..step.signals.len().saturating_sub(SIGNALS));
+        push(step, outcome);
+    }
+
+    fn end_step(&mut self, id: StepId, exit_code: Option<i32>, outcome: &mut Outcome) {
+        let Some(step) = self.steps.remove(id) else { return };
+        push(&step, outcome);
+        let step = JobStep { ended_ms: Some(self.meta.now_ms), exit_code, ..step };
+        outcome.records.push(self.record(Cluster::step_key(id), step));
+    }
+}
+
+fn push(step: &JobStep, outcome: &mut Outcome) {
+    outcome.effects.extend(step.parts.iter().map(|part| Effect::Push(part.node)));
+}

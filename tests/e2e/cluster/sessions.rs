@@ -1,0 +1,332 @@
+//! Tests `exec`, `run`, `cp` and `port-forward`, and who may use them. `tests/frameworks/test_sessions.py` runs real
+//! terminal programs, ssh and Jupyter.
+
+use std::{
+    fs,
+    io::{BufRead as _, BufReader, Read as _, Write as _},
+    net::{TcpListener, TcpStream},
+    os::unix::fs::{PermissionsExt as _, symlink},
+    process::{Child, ChildStdout, Command, Stdio},
+    thread,
+};
+
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
+use serde_json::Value;
+
+use super::{group::Group, users::Asker};
+use crate::rig::{lives, shared, text, wait};
+
+/// A command with piped standard input and output. It is killed when dropped.
+pub(super) struct Client {
+    pub(super) child: Child,
+    output: BufReader<ChildStdout>,
+}
+
+impl Client {
+    pub(super) fn start(group: &Group, args: &[&str]) -> Client {
+        Client::of(group.command(&group.addrs.join(","), args))
+    }
+
+    fn of(mut command: Command) -> Client {
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        Client { output: BufReader::new(child.stdout.take().unwrap()), child }
+    }
+
+    pub(super) fn line(&mut self) -> String {
+        let mut line = String::new();
+        assert_ne!(self.output.read_line(&mut line).unwrap(), 0, "the output has ended");
+        line.trim_end().to_owned()
+    }
+
+    pub(super) fn send(&mut self, input: &str) {
+        self.child.stdin.as_mut().unwrap().write_all(input.as_bytes()).unwrap();
+    }
+
+    pub(super) fn signal(&self, signal: Signal) {
+        kill(Pid::from_raw(self.child.id() as i32), signal).unwrap();
+    }
+
+    pub(super) fn code(&mut self) -> i32 {
+        wait("the client to exit", 20, || self.child.try_wait().unwrap()).code().unwrap()
+    }
+}
+
+impl Drop for Client {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+fn running_job(group: &Group, flags: &[&str]) -> String {
+    let job = group.submit(&[flags, &["--", "sleep", "600"]].concat());
+    group.wait_state(&job, "running");
+    job
+}
+
+fn wait_gone(pid: &str) {
+    wait("the process to end", 20, || (!lives(pid.parse().unwrap())).then_some(()));
+}
+
+#[test]
+fn a_command_runs_inside_the_job_and_ends_with_it() {
+    let _slot = shared();
+    let folder = tempfile::tempdir().unwrap();
+    let mut group = Group::start(folder.path(), 1);
+    group.start_agents(2);
+    let job = running_job(&group, &["-n", "2", "-g", "8", "--env", "COLOR=blue"]);
+    let exec = |args: &[&str]| group.rowen(&[&["exec", &job], args].concat());
+
+    let output = exec(&[
+        "--rank",
+        "1",
+        "--env",
+        "N=1",
+        "--",
+        "sh",
+        "-c",
+        "echo $COLOR $N $ROWEN_NODE; echo oh >&2; exit 7",
+    ]);
+    assert_eq!(
+        (output.status.code(), text(&output.stdout), text(&output.stderr)),
+        (Some(7), "blue 1 n2".into(), "oh".into())
+    );
+    let output = text(&exec(&["--all", "--", "sh", "-c", "echo $ROWEN_GPUS"]).stdout);
+    let mut lines: Vec<&str> = output.lines().collect();
+    lines.sort_unstable();
+    assert_eq!(lines, ["0: 0,1,2,3,4,5,6,7", "1: 0,1,2,3,4,5,6,7"]);
+    assert_eq!(exec(&["--", "no-such-program"]).status.code(), Some(127));
+    assert_eq!(exec(&["--rank", "2", "--", "true"]).status.code(), Some(2));
+
+    let script = [
+        "exec",
+        &job,
+        "--",
+        "sh",
+        "-c",
+        "trap 'exit 42' INT; echo $$; while :; do sleep 0.1; done",
+    ];
+    let mut interrupted = Client::start(&group, &script);
+    interrupted.line();
+    interrupted.signal(Signal::SIGINT);
+    assert_eq!(interrupted.code(), 42);
+
+    let mut hung_up = Client::start(&group, &script);
+    let pid = hung_up.line();
+    hung_up.signal(Signal::SIGHUP);
+    wait_gone(&pid);
+
+    let mut last = Client::start(&group, &script);
+    let pid = last.line();
+    group.ok(&["cancel", &job]);
+    assert_eq!(last.code(), 143);
+    group.wait_state(&job, "cancelled");
+    assert!(!lives(pid.parse().unwrap()));
+    assert_eq!(exec(&["--", "true"]).status.code(), Some(5));
+}
+
+#[test]
+fn an_interactive_job_ends_when_its_user_leaves() {
+    let _slot = shared();
+    let folder = tempfile::tempdir().unwrap();
+    let mut group = Group::start(folder.path(), 1);
+    group.start_agents(1);
+    let mut first = Client::start(
+        &group,
+        &["run", "-g", "8", "--", "sh", "-c", "read word; echo $word; read code; exit $code"],
+    );
+    first.send("hello\n");
+    assert_eq!(first.line(), "hello");
+
+    let mut waiting = Client::start(&group, &["run", "--", "true"]);
+    wait("the second job", 10, || group.rowen(&["why", "2"]).status.success().then_some(()));
+    waiting.signal(Signal::SIGINT);
+    assert_eq!(waiting.code(), 130);
+    group.wait_state("2", "cancelled");
+
+    first.send("3\n");
+    assert_eq!(first.code(), 3);
+    assert_eq!(group.wait_state("1", "failed")["exit_code"], 3);
+
+    let mut leaving = Client::start(&group, &["run", "--pty", "--", "sh", "-c", "tty; sleep 600"]);
+    assert!(leaving.line().starts_with("/dev/pts/"));
+    leaving.signal(Signal::SIGHUP);
+    assert_eq!(leaving.code(), 129);
+    wait("the job to end", 10, || group.json(&["job", "show", "3"])["ended_unix_ms"].as_u64());
+}
+
+#[test]
+fn a_terminal_loses_and_repeats_nothing_through_five_leader_kills() {
+    let _slot = shared();
+    let folder = tempfile::tempdir().unwrap();
+    let mut group = Group::start_secure(folder.path(), 3);
+    group.start_agents(1);
+    group.wait_witnessed(1);
+    let job = running_job(&group, &[]);
+    // The counter runs by itself, and each typed line is echoed with a prefix.
+    let script = "stty -echo; (n=0; while :; do n=$((n + 1)); echo $n; sleep 0.01; done) & while read w; do echo got $w; done";
+    // This client knows only one replica, which is the leader in some rounds and a follower in the others.
+    let mut client = Client::of(
+        group.command(&group.addrs[0], &["exec", &job, "--pty", "--", "sh", "-c", script]),
+    );
+    assert_eq!(client.line(), "1");
+    let mut counted = 1;
+    for round in 0..6 {
+        let leader = group.leader();
+        if round < 5 {
+            group.end(leader, Signal::SIGKILL);
+        } else {
+            group.end_agent("n1", Signal::SIGKILL);
+        }
+        client.send(&format!("{round}\n"));
+        if round < 5 {
+            group.serve(leader)
+        } else {
+            group.start_agent("n1")
+        }
+        let mut line = client.line();
+        while line != format!("got {round}") {
+            counted += 1;
+            assert_eq!(line, counted.to_string());
+            line = client.line();
+        }
+        group.wait_voters(&[1, 2, 3]);
+    }
+    assert_eq!(group.json(&["job", "show", &job])["attempt"], 1);
+}
+
+#[test]
+fn files_and_connections_pass_unchanged() {
+    let _slot = shared();
+    let folder = tempfile::tempdir().unwrap();
+    let mut group = Group::start(folder.path(), 1);
+    group.start_agents(1);
+    let (here, there) = (group.folder.join("here"), group.folder.join("there"));
+    fs::create_dir_all(here.join("tree/sub dir")).unwrap();
+    fs::create_dir(&there).unwrap();
+    let job =
+        running_job(&group, &["--name", "j", "--set", &format!("working_dir={}", there.display())]);
+    let data: Vec<u8> =
+        (0..5_000_000_u32).map(|at| (at.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
+    let odd = "-$(odd) 'name'";
+    fs::write(here.join(odd), &data).unwrap();
+    fs::write(here.join("tree/sub dir/run"), "x").unwrap();
+    fs::set_permissions(here.join("tree/sub dir/run"), fs::Permissions::from_mode(0o755)).unwrap();
+    symlink("/etc/passwd", here.join("tree/link")).unwrap();
+    let copy = |source: &str, target: &str| {
+        group
+            .command(&group.addrs[0], &["cp", "--", source, target])
+            .current_dir(&here)
+            .output()
+            .unwrap()
+            .status
+            .code()
+    };
+    for (source, target) in
+        [(odd, "j:"), (&format!("j:{odd}"), "back"), ("tree", "j:."), ("j:tree", "copy")]
+    {
+        assert_eq!(copy(source, target), Some(0), "{source} {target}");
+    }
+    assert!(
+        fs::read(there.join(odd)).unwrap() == data && fs::read(here.join("back")).unwrap() == data
+    );
+    assert_ne!(here.join("copy/sub dir/run").metadata().unwrap().permissions().mode() & 0o100, 0);
+    assert_eq!(fs::read_link(here.join("copy/link")).unwrap().to_str(), Some("/etc/passwd"));
+    for (source, target) in
+        [("j:missing", "back"), ("missing", "j:"), ("back", "j:missing/"), ("j:tree", "back")]
+    {
+        assert_eq!(copy(source, target), Some(1), "{source} {target}");
+    }
+    assert!(fs::read(here.join("back")).unwrap() == data);
+
+    // The server answers only after the client has closed its half of the connection.
+    let server = TcpListener::bind("127.0.0.1:0").unwrap();
+    let mut forwarder = Client::start(
+        &group,
+        &["port-forward", "j", &format!(":{}", server.local_addr().unwrap().port())],
+    );
+    let echo = thread::spawn(move || {
+        let (mut socket, mut all) = (server.accept().unwrap().0, Vec::new());
+        socket.read_to_end(&mut all).unwrap();
+        socket.write_all(&all).unwrap();
+    });
+    let mut socket = TcpStream::connect(forwarder.line().split(' ').nth(1).unwrap()).unwrap();
+    socket.write_all(&data).unwrap();
+    socket.shutdown(std::net::Shutdown::Write).unwrap();
+    let mut echoed = Vec::new();
+    socket.read_to_end(&mut echoed).unwrap();
+    echo.join().unwrap();
+    assert!(echoed == data);
+    group.ok(&["cancel", &job]);
+    assert_eq!(forwarder.code(), 0);
+}
+
+#[test]
+fn only_the_jobs_user_and_operators_enter_it() {
+    let _slot = shared();
+    let folder = tempfile::tempdir().unwrap();
+    let mut group = Group::start_secure(folder.path(), 1);
+    group.start_agents(1);
+    let person = |name, tenant| {
+        Asker::new(&group, name, &["--role", "submitter", "--user", name, "--tenant", tenant])
+    };
+    let (ann, ben, stranger) = (person("ann", "lab"), person("ben", "lab"), person("cy", "acme"));
+    let viewer = Asker::new(&group, "wall", &["--role", "viewer"]);
+    let program = Asker::new(&group, "ci", &["--role", "submitter"]);
+    let job = ann.submits("train");
+    group.wait_state(&job, "running");
+    let (marker, source) = (group.folder.join("marker").display().to_string(), group.config(1));
+    let (remote_marker, remote_source) = (format!("{job}:{marker}"), format!("{job}:{source}"));
+    let routes: [&[&str]; 8] = [
+        &["exec", &job, "--", "touch", &marker],
+        &["exec", &job, "--pty", "--", "touch", &marker],
+        &["step", "--job", &job, "--", "touch", &marker],
+        &["cp", &source, &remote_marker],
+        &["cp", &remote_source, &marker],
+        &["port-forward", &job, ":80"],
+        &["ssh-proxy", &job],
+        &["job", "signal", &job, "--step", "0", "KILL"],
+    ];
+    for route in routes {
+        for who in [&ben, &viewer] {
+            assert_eq!(who.asks(route).0, 4, "{route:?}");
+        }
+        let (code, said) = stranger.asks(route);
+        assert!(
+            code != 0 && said.contains("does not exist") && !said.contains("train"),
+            "{route:?}: {said}"
+        );
+    }
+    assert!(routes[..7].iter().all(|route| program.asks(route).0 == 4));
+    assert!(!fs::exists(&marker).unwrap());
+    assert_eq!(group.ok(&["exec", &job, "--", "echo", "operator"]), "operator");
+
+    let mut session =
+        Client::of(ann.command(&["exec", &job, "--", "sh", "-c", "echo $$; sleep 600 # secret"]));
+    let pid = session.line();
+    group.ok(&["token", "remove", "ann"]);
+    assert_eq!(session.code(), 4);
+    wait_gone(&pid);
+
+    wait("the entry and the denials to be audited", 20, || {
+        let audit = group.ok(&["audit", "export"]);
+        assert!(!audit.contains("# secret"));
+        let lines: Vec<Value> = audit.lines().map(|line| line.parse().unwrap()).collect();
+        let has = |who: &str, outcome: &str| {
+            let is_entry =
+                |line: &&Value| line["what"].as_str().unwrap().to_lowercase().contains("enter");
+            let field =
+                |line: &Value, name: &str, part: &str| line[name].as_str().unwrap().contains(part);
+            lines
+                .iter()
+                .filter(is_entry)
+                .any(|line| field(line, "who", who) && field(line, "outcome", outcome))
+        };
+        (has("/ann", "done")
+            && ["/ben", "/cy", "/wall", "/ci"].iter().all(|who| has(who, "denied")))
+        .then_some(())
+    });
+}

@@ -1,0 +1,11 @@
+"""Sums the numbers of all MPI ranks, counted from 1. With an argument, rank 3 aborts instead."""
+
+import sys
+
+from mpi4py import MPI
+
+world = MPI.COMM_WORLD
+if sys.argv[1:] and world.rank == 3:
+    world.Abort(7)
+total = world.allreduce(world.rank + 1)
+print(f"mpi {world.size}: {total}")
