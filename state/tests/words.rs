@@ -207,6 +207,7 @@ fn refusals() -> Vec<Refusal> {
         KeyExists("ci".into());
         KeyRevoked("ci".into());
         HasCanary("chat".into());
+        JobInteractive(JobId(3));
         StepNotRunning(3);
         StepTooLarge { tasks: 4, gpus: 2, cpus: 16 };
     };

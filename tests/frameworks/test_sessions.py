@@ -112,7 +112,7 @@ def vim():
 def ssh_and_rsync():
     subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", WORK / "key"], check=True)
     (WORK / "ssh_config").write_text(
-        f"Host *.rowen\n ProxyCommand {ROWEN} ssh-proxy %h\n IdentityFile {WORK}/key\n BatchMode yes\n"
+        f"Host *.rowen\n ProxyCommand {ROWEN} ssh-proxy %n\n IdentityFile {WORK}/key\n BatchMode yes\n"
         " StrictHostKeyChecking no\n UserKnownHostsFile /dev/null\n LogLevel ERROR\n"
     )
     ssh = ["ssh", "-F", f"{WORK}/ssh_config"]
@@ -123,8 +123,10 @@ def ssh_and_rsync():
         host = f"{job}.rowen"
         done = subprocess.run([*ssh, host, 'printf %s "$ROWEN_JOB_ID $ODD"; exit 3'], text=True, capture_output=True)
         assert (done.returncode, done.stdout) == (3, f"{job} {value}"), done
+        daemon = subprocess.check_output([*ssh, host, "setsid sleep 600 >/dev/null 2>&1 & echo $!"], text=True).strip()
         subprocess.run(["rsync", "-a", "-e", " ".join(ssh), WORK / "tree", f"{host}:{WORK}/synced"], check=True)
         subprocess.run(["scp", "-q", *ssh[1:], f"{host}:{WORK}/synced/tree/data", WORK / "back"], check=True)
+        subprocess.run([*ssh, host, f"kill {daemon}"], check=True)
     assert filecmp.cmp(WORK / "tree/data", WORK / "back", shallow=False)
 
 

@@ -217,7 +217,7 @@ impl Session {
             (false, true) => "the connection to the cluster was lost; reconnecting",
             (false, false) => "waiting for the cluster",
             _ if self.exchange.is_queued() => {
-                "the step is waiting for other steps to release their resources"
+                "the step is waiting for other steps to release their resources; use --overlap to share them"
             }
             _ => return,
         };

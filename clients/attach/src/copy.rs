@@ -2,6 +2,8 @@
 //!
 //! A shell script in the job does the remote half, so a copy sees the job's container and has its user's permissions.
 
+mod archive;
+
 use std::{
     fs::{self, File, Permissions},
     io::{self, BufWriter, Read, Write},
@@ -14,15 +16,22 @@ use rowen_api::v1::Launch;
 use rowen_client::{CallError, Client};
 use rowen_session::CHUNK_BYTES;
 use rowen_terminal::note;
-use tokio::{sync::mpsc, task::spawn_blocking};
+use tokio::{
+    signal::unix::{SignalKind, signal},
+    sync::mpsc,
+    task::{JoinSet, spawn_blocking},
+};
 
 use crate::{
     connection::{Control, Session, Streams},
     exchange::Event,
     request::{Ending, Request},
+    stdio::is_ignored,
 };
 
 const SCRIPT: &str = include_str!("copy/remote.sh");
+/// The ending of a session whose local side has failed.
+const LOCAL_FAILURE: u8 = Signal::SIGPIPE as u8;
 
 /// A path inside a job.
 #[derive(Clone, Copy, Debug)]
@@ -52,6 +61,9 @@ pub enum Error {
     /// The script in the job has failed, and its messages have been printed.
     #[error("the copy failed in the job")]
     Remote,
+    /// This process has received the signal with this number.
+    #[error("the copy was interrupted")]
+    Interrupted(u8),
 }
 
 /// Copies a local file or directory into a job.
@@ -67,26 +79,29 @@ pub async fn upload(client: &mut Client, source: &Path, target: Remote<'_>) -> R
     let action = if metadata.is_dir() { "receive-directory" } else { "receive-file" };
     let (session, Streams { input, control, events }) =
         open(target, &[action, target.path, name, &mode]);
-    let directory = source.to_owned();
+    let (directory, _signals) = (source.to_owned(), leave_on_signals(&control));
     let send = spawn_blocking(move || {
         let mut writer = BufWriter::with_capacity(CHUNK_BYTES, Upload(input));
         let sent = match metadata.is_dir() {
-            true => archive(&directory, &mut writer),
+            true => archive::pack(&directory, &mut writer),
             false => io::copy(&mut file, &mut writer).map(drop),
         };
         let sent = sent.and_then(|()| writer.flush());
         if sent.is_err() {
-            let _ = control.send(Control::Leave(Signal::SIGTERM));
+            let _ = control.send(Control::Leave(Signal::SIGPIPE));
         }
         // After an error the input stays open, so that the script cannot take a part for the whole.
-        sent.map_err(|error| (error, writer))
+        sent.map_err(|error| (error, writer.into_parts().0))
     });
     let messages = spawn_blocking(move || io::copy(&mut Download::new(events), &mut io::sink()));
     let ending = session.run(client).await;
     let _ = messages.await;
-    match (ending?, send.await.expect("the closure does not panic")) {
-        (Ending::Left(_), Err((cause, _))) => Err(local(cause)),
-        (Ending::Exited(0), _) => Ok(()),
+    match ending? {
+        Ending::Left(LOCAL_FAILURE) => {
+            send.await.expect("the closure does not panic").map_err(|(cause, _)| local(cause))
+        }
+        Ending::Left(signal) => Err(Error::Interrupted(signal)),
+        Ending::Exited(0) => Ok(()),
         _ => Err(Error::Remote),
     }
 }
@@ -96,14 +111,15 @@ pub async fn download(client: &mut Client, source: Remote<'_>, target: &Path) ->
     let is_contents = source.path.ends_with("/.");
     let name = Path::new(source.path).file_name().filter(|_| target.is_dir() && !is_contents);
     let path = name.map_or_else(|| target.to_owned(), |name| target.join(name));
-    let (session, Streams { events, .. }) = open(source, &["send", source.path]);
-    let destination = path.clone();
+    let (session, Streams { control, events, .. }) = open(source, &["send", source.path]);
+    let (destination, _signals) = (path.clone(), leave_on_signals(&control));
     let receive = spawn_blocking(move || receive(Download::new(events), &destination));
     let ending = session.run(client).await;
     let local = |cause| Error::Local { path: path.clone(), cause };
     match (receive.await.expect("the closure does not panic"), ending?) {
         (Ok(finish), Ending::Exited(0)) => finish().map_err(local),
-        (Err(cause), Ending::Left(_) | Ending::Exited(0)) => Err(local(cause)),
+        (Err(cause), Ending::Left(LOCAL_FAILURE) | Ending::Exited(0)) => Err(local(cause)),
+        (_, Ending::Left(signal)) => Err(Error::Interrupted(signal)),
         _ => Err(Error::Remote),
     }
 }
@@ -115,11 +131,18 @@ fn open(remote: Remote<'_>, arguments: &[&str]) -> (Session, Streams) {
     Session::new(Request::exec(remote.job, vec![remote.rank], launch, "cp"))
 }
 
-fn archive(directory: &Path, writer: impl Write) -> io::Result<()> {
-    let mut archive = tar::Builder::new(writer);
-    archive.follow_symlinks(false);
-    archive.append_dir_all(".", directory)?;
-    archive.finish()
+/// Ends the session instead of this process, so that both sides delete their temporary files.
+fn leave_on_signals(control: &mpsc::UnboundedSender<Control>) -> JoinSet<()> {
+    let numbers = [Signal::SIGHUP, Signal::SIGINT, Signal::SIGTERM];
+    let listen = |number: Signal| {
+        let (mut arrivals, control) =
+            (signal(SignalKind::from_raw(number as i32)).ok()?, control.clone());
+        Some(async move {
+            arrivals.recv().await;
+            let _ = control.send(Control::Leave(number));
+        })
+    };
+    numbers.into_iter().filter(|number| !is_ignored(*number)).filter_map(listen).collect()
 }
 
 type Finish = Box<dyn FnOnce() -> io::Result<()> + Send>;
@@ -133,8 +156,7 @@ fn receive(mut download: Download, path: &Path) -> io::Result<Finish> {
         if !path.is_dir() {
             fs::create_dir(path)?;
         }
-        // The job controls the archive. This function writes nothing outside `path`, and drops set-user-ID bits.
-        tar::Archive::new(&mut download).unpack(path)?;
+        archive::unpack(&mut download, path)?;
         io::copy(&mut download, &mut io::sink())?;
     } else if is_special || path.as_os_str().as_encoded_bytes().ends_with(b"/") {
         io::copy(&mut download, &mut File::create(path)?)?;

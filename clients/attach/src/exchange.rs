@@ -206,6 +206,14 @@ impl Exchange {
     }
 
     fn launch(&mut self) {
+        if let Some(task) = self.request.launch.input_task.filter(|task| *task >= self.tasks()) {
+            self.notify(format!(
+                "cannot send input to task {task}: the step has ranks 0 to {}",
+                self.tasks() - 1
+            ));
+            self.is_interrupted = true;
+            return self.stop(true);
+        }
         let addrs: Vec<String> = self.workers.iter().map(|one| one.about.addr.clone()).collect();
         let layout = StepLayout {
             tasks_per_node: self.workers.iter().map(|worker| worker.about.tasks).collect(),

@@ -8,11 +8,10 @@ pub mod copy;
 mod exchange;
 mod port;
 mod request;
+mod ssh;
 mod stdio;
 
 pub use port::{check_access, forward};
 pub use request::{Ending, Request};
+pub use ssh::ssh_server;
 pub use stdio::{Stdio, attach};
-
-/// A shell script that runs an SSH server on its standard streams, with the environment of the job.
-pub const SSH_SERVER: &str = include_str!("sshd.sh");

@@ -21,7 +21,7 @@ pub async fn check_access(client: &mut Client, job: &str, rank: u32) -> Result<(
     tokio::join!(session.run(client), discard).0.map(drop)
 }
 
-/// Relays one connection until the program in the job has closed it.
+/// Relays one connection until both sides have closed it.
 pub async fn forward(
     client: &mut Client,
     job: &str,
@@ -48,6 +48,7 @@ pub async fn forward(
     let download = async move {
         while let Some(event) = events.recv().await {
             match event {
+                Event::Output { bytes, .. } if bytes.is_empty() => drop(writer.shutdown().await),
                 Event::Output { bytes, .. } if writer.write_all(&bytes).await.is_err() => return,
                 Event::Notice(text) => note(&format!("rowen: {text}")),
                 _ => {}

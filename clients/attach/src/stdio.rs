@@ -40,6 +40,8 @@ pub struct Stdio {
     pub no_input: bool,
     /// Starts each line of output with the number of its task.
     pub label: bool,
+    /// Ignores SIGHUP, so that only the end of the input ends the command.
+    pub ignores_hangup: bool,
 }
 
 /// Runs a session on the standard streams. From then on, this process no longer terminates on SIGINT or SIGTERM.
@@ -50,7 +52,7 @@ pub async fn attach(
 ) -> Result<Ending, CallError> {
     request.launch_mut().terminal = stdio.pty.then(window);
     let (session, streams) = Session::new(request);
-    let _signals = forward_signals(&streams.control, stdio.pty);
+    let _signals = forward_signals(&streams.control, stdio);
     let (done, printed) = oneshot::channel();
     thread::spawn(move || done.send(print(streams, stdio)));
     let ending = session.run(client).await;
@@ -82,8 +84,8 @@ fn print(Streams { input, control, mut events }: Streams, stdio: Stdio) -> io::R
             if printer.is_raw {
                 let _ = control.send(Control::Resize(window()));
             }
-            let escape = printer.is_raw.then(|| control.clone());
-            input.take().map(|input| thread::spawn(move || input::read(&input, escape.as_ref())));
+            let (control, escapes) = (control.clone(), printer.is_raw);
+            input.take().map(|input| thread::spawn(move || input::read(&input, &control, escapes)));
         }
         printer.print(event)?;
     }
@@ -96,7 +98,8 @@ fn window() -> Terminal {
     Terminal { rows, columns, name: env::var("TERM").unwrap_or_else(|_| "dumb".into()) }
 }
 
-fn forward_signals(control: &mpsc::UnboundedSender<Control>, has_terminal: bool) -> JoinSet<()> {
+fn forward_signals(control: &mpsc::UnboundedSender<Control>, stdio: Stdio) -> JoinSet<()> {
+    let has_terminal = stdio.pty;
     use Signal::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGWINCH};
     let mut listeners = JoinSet::new();
     for number in [SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGWINCH] {
@@ -115,6 +118,7 @@ fn forward_signals(control: &mpsc::UnboundedSender<Control>, has_terminal: bool)
                 let _ = control.send(match number {
                     SIGWINCH => Control::Resize(window()),
                     SIGTERM if is_job_stopping() => continue,
+                    SIGHUP if stdio.ignores_hangup => continue,
                     SIGHUP => Control::Leave(number),
                     SIGINT | SIGTERM if has_terminal => Control::Leave(number),
                     SIGINT if is_repeated => Control::Leave(number),
@@ -127,7 +131,7 @@ fn forward_signals(control: &mpsc::UnboundedSender<Control>, has_terminal: bool)
 }
 
 /// Whether the caller has asked for this process to survive a hangup, as `nohup` does.
-fn is_ignored(signal: Signal) -> bool {
+pub(crate) fn is_ignored(signal: Signal) -> bool {
     let mask = || {
         let status = std::fs::read_to_string("/proc/self/status").ok()?;
         let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"))?;

@@ -132,7 +132,7 @@ pub(crate) enum Verb {
     ///
     /// The suffix `.rowen` is removed from JOB, so that you can pass a host name such as `42.rowen`.
     #[command(
-        after_help = "Example:\n  rowen ssh-proxy 42\n\nTo use it:\n  ssh -o ProxyCommand='rowen ssh-proxy %h' 42.rowen"
+        after_help = "Example:\n  rowen ssh-proxy 42\n\nTo use it:\n  ssh -o ProxyCommand='rowen ssh-proxy %n' 42.rowen"
     )]
     SshProxy(WorkerArgs),
     /// Manage training jobs, whose workers start together or not at all.

@@ -95,6 +95,14 @@ impl Server {
         actions
     }
 
+    /// Handles the exit of a process. Returns an abort if the process has not finalized.
+    pub fn exited(&mut self, local: usize) -> Option<Action> {
+        let is_missed = !self.aborted && self.clients.get(local)?.initialized;
+        let message =
+            format!("rank {}: exited without calling MPI_Finalize", self.layout.rank(local));
+        is_missed.then(|| self.abort(1, &message))
+    }
+
     /// Stores pairs from the fences of any nodes. If the pairs exceed a limit, the next `release` aborts.
     pub fn merge(&mut self, pairs: BTreeMap<String, String>) {
         if let Err(error) =

@@ -58,8 +58,12 @@ pub fn build(task: &DesiredTask, node: &Node<'_>, dir: &Path, port: u16, local: 
         torchrun(&mut env, &place);
         jax(&mut env, &place, !node.simulated);
     } else {
-        // A batch command runs alone. With these variables, a framework would wait for peers.
-        env.retain(|name, _| !name.starts_with("SLURM_STEP_") && !name.starts_with("SLURM_NTASKS"));
+        // A batch command runs alone. With these variables, a framework would wait for peers. As in Slurm, it
+        // receives a task count only if the job requests one.
+        env.retain(|name, _| !name.starts_with("SLURM_STEP_"));
+        if place.per_worker == 1 {
+            env.retain(|name, _| !name.starts_with("SLURM_NTASKS"));
+        }
     }
     rowen(&mut env, task, node, port);
     share(&mut env, task.gpu_milli);

@@ -316,6 +316,10 @@ impl Shim {
             kill_at_ms: now + self.spec.notice_ms.min(FALL_APART_MS),
             reason: String::new(),
         };
+        // Without a notice, the client of a step would forward its SIGTERM, and the step would receive two.
+        if any_left && self.children.supervisors.is_any_running() {
+            return self.stop(line);
+        }
         let line = earlier(self.end.as_ref(), line);
         let kill_at_ms = line.kill_at_ms;
         self.end = Some(End { line, notice: None, terminated: true });
@@ -446,6 +450,9 @@ fn notice(line: &StopLine) -> Notice {
         action: "stop".to_string(),
         not_before_unix_ms: unix + line.term_at_ms.saturating_sub(now),
         deadline_unix_ms: unix + line.kill_at_ms.saturating_sub(now),
-        reason: line.reason.clone(),
+        reason: match line.reason.as_str() {
+            "" => "the job's command has exited".to_string(),
+            reason => reason.to_string(),
+        },
     }
 }

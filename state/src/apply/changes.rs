@@ -76,6 +76,9 @@ impl Cluster {
     fn check_change(&self, job: &Job, change: &JobChange, by: &Principal) -> Result<(), Refusal> {
         let is_operator = by.standing == Standing::RunsIt;
         match change {
+            JobChange::Requeue if *job.spec.run.kind == crate::JobKind::Interactive => {
+                Err(Refusal::JobInteractive(job.id))
+            }
             JobChange::Requeue if self.shown_state(job).waits() => Err(Refusal::JobWaits(job.id)),
             // A job that stops can be held, so that it does not start again after a requeue.
             JobChange::Hold if matches!(job.state, JobState::Starting | JobState::Running) => {
@@ -192,7 +195,12 @@ impl Cluster {
             }
             JobChange::Release => self.jobs.get_mut(id).expect("it was checked").on_hold = None,
             JobChange::Signal(_) if planted(Bug::SignalLost) => {}
-            JobChange::Signal(signal) => self.signal(id, *signal, outcome),
+            JobChange::Signal(signal) => {
+                if !signal.to_children {
+                    self.signal_steps(id, signal.number, outcome);
+                }
+                self.signal(id, *signal, outcome);
+            }
             JobChange::Set(_) if planted(Bug::ChangeForgotten) => {}
             JobChange::Set(settings) => self.set(id, settings, outcome),
         }
@@ -244,12 +252,12 @@ impl Cluster {
         }
     }
 
-    /// Sends a signal to the present attempt of a job, if it has one.
+    /// Sends a signal to the current attempt of a job, if it has one. Steps count as children of the command.
     pub(super) fn signal(&mut self, id: JobId, signal: Signal, outcome: &mut Outcome) {
-        let has_steps = self.signal_steps(id, signal.number, outcome);
+        let has_steps = signal.to_children && self.signal_steps(id, signal.number, outcome);
         let job = self.jobs.get_mut(id).expect("the caller looked it up");
         // The children of a batch script include the clients of its steps, which would forward the signal again.
-        if has_steps && signal.to_children && job.spec.runs_once() {
+        if has_steps && job.spec.runs_once() {
             return;
         }
         let Some(own) = job.allocation.and_then(|own| self.allocations.get(own)) else { return };

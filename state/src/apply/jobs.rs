@@ -148,7 +148,11 @@ impl Cluster {
         principal: &Principal,
         outcome: &mut Outcome,
     ) -> Answer {
-        match self.shown_state(self.live_job(id)?) {
+        let job = self.live_job(id)?;
+        match self.shown_state(job) {
+            _ if *job.spec.run.kind == crate::JobKind::Interactive => {
+                Err(Refusal::JobInteractive(id))
+            }
             JobState::Starting | JobState::Running => {
                 let why = Why::Requeued(self.asker(principal));
                 for id in self.tasks_of(id).map(|task| task.id).chain([id]).collect::<Vec<_>>() {

@@ -61,6 +61,9 @@ impl Cluster {
 /// The job as it was submitted, without the conditions for its start.
 fn rerun_spec(old: &Job, part: Rerun) -> Result<JobSpec, Refusal> {
     let invalid = |problem| FieldError::invalid("id", problem);
+    if *old.spec.run.kind == crate::JobKind::Interactive {
+        return Err(Refusal::JobInteractive(old.id));
+    }
     let mut spec = JobSpec::clone(&old.spec);
     if old.state.ended() {
         old.inputs.as_deref().ok_or(invalid(Problem::InputsDropped))?.put_back(&mut spec);

@@ -37,6 +37,7 @@ fn describe(refusal: &Refusal) -> (&'static str, Value) {
         Refusal::KeyExists(key) => ("key_exists", json!({ "key": key })),
         Refusal::KeyRevoked(key) => ("key_revoked", json!({ "key": key })),
         Refusal::HasCanary(filler) => ("has_canary", json!({ "filler": filler })),
+        Refusal::JobInteractive(id) => ("job_interactive", json!({ "job": id })),
         Refusal::StepNotRunning(step) => ("step_not_running", json!({ "step": step })),
         Refusal::StepTooLarge { tasks, gpus, cpus } => {
             ("step_too_large", json!({ "tasks": tasks, "gpus": gpus, "cpus": cpus }))

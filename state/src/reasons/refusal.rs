@@ -187,6 +187,8 @@ pub enum Refusal {
     KeyRevoked(String),
     /// The filler cannot be restarted while it has a canary.
     HasCanary(String),
+    /// An interactive job cannot be requeued.
+    JobInteractive(JobId),
     /// The step with this number is not running.
     StepNotRunning(u32),
     /// A step would not fit even if its job had no other steps.

@@ -3,7 +3,7 @@
 
 use std::{
     fs,
-    io::{BufRead as _, BufReader, Read as _, Write as _},
+    io::{self, BufRead as _, BufReader, Read as _, Write as _},
     net::{TcpListener, TcpStream},
     os::unix::fs::{PermissionsExt as _, symlink},
     process::{Child, ChildStdout, Command, Stdio},
@@ -11,8 +11,11 @@ use std::{
 };
 
 use nix::{
-    sys::signal::{Signal, kill},
-    unistd::Pid,
+    sys::{
+        signal::{Signal, kill},
+        stat::Mode,
+    },
+    unistd::{Pid, mkfifo},
 };
 use serde_json::Value;
 
@@ -114,6 +117,26 @@ fn a_command_runs_inside_the_job_and_ends_with_it() {
     interrupted.signal(Signal::SIGINT);
     assert_eq!(interrupted.code(), 42);
 
+    let mut waiting = Client::start(
+        &group,
+        &["exec", &job, "--", "sh", "-c", "setsid sleep 600 & echo $!; exit 7"],
+    );
+    let pid = waiting.line();
+    wait("the client to give up its background process", 20, || {
+        waiting.signal(Signal::SIGTERM);
+        waiting.child.try_wait().unwrap()
+    });
+    wait_gone(&pid);
+
+    let mut piped = Client::start(&group, &["exec", &job, "--pty", "--", "bash", "--norc"]);
+    piped.send("stty -a | grep -q ' iutf8' && sh -c 'exit 6'\n");
+    piped.child.stdin = None;
+    assert_eq!(piped.code(), 6);
+
+    let mut unreadable = group.command(&group.addrs[0], &["exec", &job, "--", "cat"]);
+    let output = unreadable.stdin(fs::File::open("/").unwrap()).output().unwrap();
+    assert!(!output.status.success() && text(&output.stderr).contains("standard input"));
+
     let mut hung_up = Client::start(&group, &script);
     let pid = hung_up.line();
     hung_up.signal(Signal::SIGHUP);
@@ -147,9 +170,11 @@ fn an_interactive_job_ends_when_its_user_leaves() {
     assert_eq!(waiting.code(), 130);
     group.wait_state("2", "cancelled");
 
+    assert_eq!(group.refusal_code(&["job", "requeue", "1"]), "job_interactive");
     first.send("3\n");
     assert_eq!(first.code(), 3);
     assert_eq!(group.wait_state("1", "failed")["exit_code"], 3);
+    assert_eq!(group.refusal_code(&["job", "requeue", "1"]), "job_interactive");
 
     let mut leaving = Client::start(&group, &["run", "--pty", "--", "sh", "-c", "tty; sleep 600"]);
     assert!(leaving.line().starts_with("/dev/pts/"));
@@ -242,6 +267,36 @@ fn files_and_connections_pass_unchanged() {
     }
     assert!(fs::read(here.join("back")).unwrap() == data);
 
+    // Existing targets keep their modes, special files are skipped, and a copy can be repeated.
+    let mode = |name: &str| there.join(name).metadata().unwrap().permissions().mode() & 0o777;
+    fs::set_permissions(there.join(odd), fs::Permissions::from_mode(0o600)).unwrap();
+    fs::set_permissions(there.join("tree"), fs::Permissions::from_mode(0o700)).unwrap();
+    fs::hard_link(there.join(odd), there.join("tree/one")).unwrap();
+    fs::hard_link(there.join(odd), there.join("tree/two")).unwrap();
+    for side in [&here, &there] {
+        mkfifo(&side.join("tree/pipe"), Mode::S_IRWXU).unwrap();
+    }
+    for (source, target) in
+        [(odd, "j:"), ("tree/.", "j:tree"), ("j:tree/.", "copy"), ("j:tree/.", "copy")]
+    {
+        assert_eq!(copy(source, target), Some(0), "{source} {target}");
+    }
+    assert_eq!((mode(odd), mode("tree")), (0o600, 0o700));
+    assert!(!here.join("copy/pipe").exists());
+
+    let mut endless =
+        Client::start(&group, &["cp", "j:/dev/zero", &here.join("back").display().to_string()]);
+    let is_partial = |file: io::Result<fs::DirEntry>| {
+        file.unwrap().file_name().to_string_lossy().starts_with(".rowen-cp.")
+    };
+    wait("the copy to start", 20, || fs::read_dir(&here).unwrap().any(is_partial).then_some(()));
+    endless.signal(Signal::SIGINT);
+    assert_eq!(endless.code(), 130);
+    assert!(
+        !fs::read_dir(&here).unwrap().any(is_partial)
+            && fs::read(here.join("back")).unwrap() == data
+    );
+
     // The server answers only after the client has closed its half of the connection.
     let server = TcpListener::bind("127.0.0.1:0").unwrap();
     let mut forwarder = Client::start(
@@ -252,14 +307,24 @@ fn files_and_connections_pass_unchanged() {
         let (mut socket, mut all) = (server.accept().unwrap().0, Vec::new());
         socket.read_to_end(&mut all).unwrap();
         socket.write_all(&all).unwrap();
+        drop(socket);
+        // On the second connection, the server closes its half first.
+        let mut socket = server.accept().unwrap().0;
+        socket.shutdown(std::net::Shutdown::Write).unwrap();
+        io::copy(&mut socket, &mut io::sink()).unwrap()
     });
-    let mut socket = TcpStream::connect(forwarder.line().split(' ').nth(1).unwrap()).unwrap();
+    let addr = forwarder.line().split(' ').nth(1).unwrap().to_owned();
+    let mut socket = TcpStream::connect(&addr).unwrap();
     socket.write_all(&data).unwrap();
     socket.shutdown(std::net::Shutdown::Write).unwrap();
     let mut echoed = Vec::new();
     socket.read_to_end(&mut echoed).unwrap();
-    echo.join().unwrap();
     assert!(echoed == data);
+    let mut socket = TcpStream::connect(&addr).unwrap();
+    assert_eq!(socket.read(&mut [0]).unwrap(), 0);
+    socket.write_all(&data).unwrap();
+    drop(socket);
+    assert_eq!(echo.join().unwrap(), data.len() as u64);
     group.ok(&["cancel", &job]);
     assert_eq!(forwarder.code(), 0);
 }
@@ -307,9 +372,13 @@ fn only_the_jobs_user_and_operators_enter_it() {
     let mut session =
         Client::of(ann.command(&["exec", &job, "--", "sh", "-c", "echo $$; sleep 600 # secret"]));
     let pid = session.line();
+    let mut step =
+        Client::of(ann.command(&["step", "--job", &job, "--", "sh", "-c", "echo $$; sleep 600"]));
+    let step_pid = step.line();
     group.ok(&["token", "remove", "ann"]);
-    assert_eq!(session.code(), 4);
+    assert_eq!((session.code(), step.code()), (4, 4));
     wait_gone(&pid);
+    wait_gone(&step_pid);
 
     wait("the entry and the denials to be audited", 20, || {
         let audit = group.ok(&["audit", "export"]);

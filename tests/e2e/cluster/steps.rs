@@ -91,6 +91,7 @@ fn steps_wait_for_each_other_and_take_signals() {
     let mut second = step(&[], "echo ran");
     wait_steps(&group, &job, &json!(["running", "cancelled", "waiting"]));
     assert_eq!(step(&["--overlap"], "true").code(), 0);
+    assert_eq!(step(&["--overlap", "--input", "2"], "true").code(), 125);
     assert_eq!(
         group.refusal_code(&["step", "--job", &job, "--gpus-per-task", "9", "--", "true"]),
         "step_too_large"
@@ -144,4 +145,30 @@ fn a_stop_reaches_each_step_task_once_and_a_lost_node_restarts_the_script() {
     group.end_agent(&holder, Signal::SIGKILL);
     pids(3);
     assert!(!second.into_iter().any(lives));
+}
+
+#[test]
+fn a_slurm_script_keeps_its_task_count_and_its_warning_signal() {
+    let _slot = shared();
+    let folder = tempfile::tempdir().unwrap();
+    let mut group = Group::start(folder.path(), 1);
+    group.start_agents(2);
+    let script = r#"#!/bin/bash
+#SBATCH --nodes=2 --ntasks-per-node=2 --gres=gpu:2 --time=10 --signal=B:USR1@120
+echo $SLURM_NTASKS tasks; umask 027
+rowen step -n 1 -- bash -c 'exec > >(sleep 0.3; cat); echo ${SLURM_NTASKS-none} $(umask)'
+trap 'is_warned=1' USR1
+rowen step -- sh -c 'trap "echo usr1 >>signals" USR1; trap "echo term >>signals; left=10" TERM; touch ready.$RANK
+    left=-1; while [ $left != 0 ]; do sleep 0.1; left=$((left - 1)); done' &
+until [ $is_warned ]; do sleep 0.1; done"#;
+    let path = group.folder.join("job.sbatch");
+    fs::write(&path, script).unwrap();
+    let dir = format!("working_dir={}", group.folder.display());
+    let job = group.submit(&["--batch", "--set", &dir, path.to_str().unwrap()]);
+    let is_ready = |rank| group.folder.join(format!("ready.{rank}")).exists();
+    wait("four tasks", 30, || (0..4).all(is_ready).then_some(()));
+    group.ok(&["job", "set", &job, "--time-limit", "2m"]);
+    group.wait_state(&job, "completed");
+    assert!(group.ok(&["logs", &job, "--stdout"]).starts_with("4 tasks\nnone 0027\n"));
+    assert_eq!(fs::read_to_string(group.folder.join("signals")).unwrap(), "term\n".repeat(4));
 }

@@ -9,6 +9,9 @@ fail() {
   printf '%s: %s\n' "$path" "$1" >&2
   exit 1
 }
+has_gnu_tar() {
+  tar --version 2>/dev/null | grep -q 'GNU tar'
+}
 path=${2:-.}
 case $path in
   \~ | \~/*) path=$HOME${path#\~} ;;
@@ -22,11 +25,13 @@ if [ "$1" = send ]; then
   if [ -d "$path" ]; then
     printf d
     cd "$path"
-    exec tar -cf - .
+    has_gnu_tar || exec tar -cf - .
+    # Code 1 only warns that a file, such as a log, changed while it was read.
+    tar --hard-dereference -cf - . || [ $? = 1 ]
+    exit
   fi
   # An executable file, a private file, or any other file.
-  # shellcheck disable=SC2012 # `stat` is not portable.
-  case $(ls -lLd "$path") in
+  case $(stat -Lc %A "$path") in
     ???[xs]*) printf x ;;
     ????---*) printf p ;;
     *) printf f ;;
@@ -35,10 +40,12 @@ if [ "$1" = send ]; then
 fi
 
 [ ! -d "$path" ] || path=${path%/}/$3
+mode=$(printf %o $((0$4 & ~0$(umask))))
 if [ "$1" = receive-directory ]; then
-  [ -d "$path" ] || mkdir "$path"
+  [ -d "$path" ] || mkdir -m "$(printf %o $((0$mode | 0700)))" "$path"
   cd "$path"
-  exec tar -xof -
+  has_gnu_tar || exec tar -xof -
+  exec tar --keep-directory-symlink --no-overwrite-dir -xof -
 fi
 case $path in */) fail "no such directory in the job" ;; esac
 [ ! -L "$path" ] || [ ! -f "$path" ] || path=$(readlink -f "$path")
@@ -50,5 +57,6 @@ temporary=$(mktemp "${path%/*}/.rowen-cp.XXXXXX")
 trap 'rm -f "$temporary"' EXIT
 trap 'exit 143' HUP TERM
 cat >"$temporary"
-chmod "$(printf %o $((0$4 & ~0$(umask))))" "$temporary"
+[ ! -e "$path" ] || mode=$(stat -c %a "$path")
+chmod "$mode" "$temporary"
 mv -f "$temporary" "$path"

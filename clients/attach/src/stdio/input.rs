@@ -2,6 +2,7 @@
 
 use std::{
     io::{self, IsTerminal as _},
+    os::fd::AsFd as _,
     thread,
     time::Duration,
 };
@@ -13,13 +14,21 @@ use nix::{
     unistd,
 };
 use rowen_session::CHUNK_BYTES;
-use std::os::fd::AsFd as _;
 use tokio::sync::mpsc;
 
 use crate::connection::Control;
 
-/// Forwards standard input until it ends. With `escape`, typing `~.` at the start of a line leaves the session.
-pub(super) fn read(input: &mpsc::Sender<Vec<u8>>, escape: Option<&mpsc::UnboundedSender<Control>>) {
+/// Forwards standard input until it ends. With `escapes`, typing `~.` at the start of a line leaves the session.
+pub(super) fn read(
+    input: &mpsc::Sender<Vec<u8>>,
+    control: &mpsc::UnboundedSender<Control>,
+    escapes: bool,
+) {
+    // The input stays open, because its end could make the command exit normally.
+    let leave = |signal| {
+        let _ = control.send(Control::Leave(signal));
+        std::mem::forget(input.clone());
+    };
     // Reading the terminal in the background then fails, instead of stopping the whole client.
     let _ = SigSet::from(Signal::SIGTTIN).thread_block();
     let (stdin, mut buffer, mut keys) = (io::stdin(), vec![0; CHUNK_BYTES], Keys::LineStart);
@@ -37,16 +46,20 @@ pub(super) fn read(input: &mpsc::Sender<Vec<u8>>, escape: Option<&mpsc::Unbounde
                 thread::sleep(Duration::from_millis(200));
                 continue;
             }
-            _ => return,
-        };
-        match escape {
-            None => unsent.extend(&buffer[..length]),
-            Some(control) if keys.filter(&buffer[..length], &mut unsent) => {
-                let _ = control.send(Control::Leave(Signal::SIGHUP));
-                // The end of the input would arrive as Ctrl-D, and could make a shell exit normally.
-                return std::mem::forget(input.clone());
+            // `nohup` opens standard input only for writing.
+            Ok(_) | Err(Errno::EBADF) => return,
+            Err(error) => {
+                rowen_terminal::note(&format!(
+                    "rowen: cannot read standard input: {}",
+                    error.desc()
+                ));
+                return leave(Signal::SIGTERM);
             }
-            Some(_) => {}
+        };
+        if !escapes {
+            unsent.extend(&buffer[..length]);
+        } else if keys.filter(&buffer[..length], &mut unsent) {
+            return leave(Signal::SIGHUP);
         }
         if !unsent.is_empty() && input.blocking_send(std::mem::take(&mut unsent)).is_err() {
             return;

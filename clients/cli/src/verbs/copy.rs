@@ -36,6 +36,7 @@ pub(super) async fn run(session: &mut Session, args: CopyArgs) -> Outcome {
     match copied {
         Ok(()) => Ok(ExitCode::from(DONE)),
         Err(copy::Error::Call(error)) => Err(error.into()),
+        Err(copy::Error::Interrupted(signal)) => Ok(ExitCode::from(128 + signal)),
         Err(error) => Err(error.into()),
     }
 }

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, process::ExitCode};
 
 use clap::Args;
 use rowen_api::v1::Launch;
-use rowen_attach::{Request, SSH_SERVER, Stdio};
+use rowen_attach::{Request, Stdio, ssh_server};
 
 use super::{session::Session, submit::blame};
 use crate::exit::{Outcome, UsageError};
@@ -67,7 +67,7 @@ impl ProgramArgs {
     }
 
     pub(super) fn stdio(&self, label: bool) -> Stdio {
-        Stdio { pty: self.pty, no_input: self.no_stdin, label }
+        Stdio { pty: self.pty, no_input: self.no_stdin, label, ..Stdio::default() }
     }
 }
 
@@ -80,11 +80,10 @@ pub(super) async fn exec(session: &mut Session, args: ExecArgs) -> Outcome {
 
 /// `ssh-proxy`.
 pub(super) async fn ssh_proxy(session: &mut Session, args: WorkerArgs) -> Outcome {
-    let command = ["sh", "-c", SSH_SERVER, "rowen ssh-proxy"].map(str::to_owned).into();
-    let launch = Launch { command, ..Launch::default() };
     let job = args.job.strip_suffix(".rowen").unwrap_or(&args.job);
-    attach(session, Request::exec(job, vec![args.rank], launch, "ssh-proxy"), Stdio::default())
-        .await
+    // ssh hangs up its proxy after every connection, which must not terminate daemons such as tmux.
+    let stdio = Stdio { ignores_hangup: true, ..Stdio::default() };
+    attach(session, Request::exec(job, vec![args.rank], ssh_server(), "ssh-proxy"), stdio).await
 }
 
 /// Runs a session on the standard streams, and exits with the exit code of its processes.

@@ -237,6 +237,7 @@ fn flags(args: &JobSource) -> Flags {
     Flags {
         workers: args.workers.or_else(|| set("workers")),
         gpus: args.gpus.or_else(|| set("resources.gpus")).or(share),
+        is_batch: args.batch || args.set.iter().any(|set| set.replace(' ', "") == "kind=batch"),
     }
 }
 

@@ -3,6 +3,7 @@
 use std::{env, path::Path};
 
 use clap::{Args, value_parser};
+use nix::sys::stat::{Mode, umask};
 use rowen_api::v1::StepRequest;
 use rowen_attach::Request;
 
@@ -88,6 +89,11 @@ pub(super) async fn step(session: &mut Session, args: StepArgs) -> Outcome {
             let dir = env::current_dir()?.join(&launch.working_dir);
             launch.working_dir = dir.components().as_path().display().to_string();
         }
+        launch.inherited.insert("PWD".into(), launch.working_dir.clone());
+        // Reading the mask requires setting it.
+        let mask = umask(Mode::S_IRWXG | Mode::S_IRWXO);
+        umask(mask);
+        launch.inherited.insert("SLURM_UMASK".into(), format!("{:04o}", mask.bits()));
     }
     let program = Path::new(&args.program.command[0]).file_name().unwrap_or_default();
     let step = StepRequest {

@@ -51,6 +51,14 @@ fn check_abort(input: impl AsRef<[u8]>, exit_code: i32, cause: &str) {
 }
 
 #[test]
+fn an_exit_before_finalize_aborts() {
+    let mut server = start(&[2], 0);
+    send(&mut server, 0, "cmd=finalize;");
+    assert_eq!(server.exited(0), None);
+    assert!(matches!(server.exited(1), Some(Action::Abort { code: 1, .. })));
+}
+
+#[test]
 fn answers_queries() {
     check("cmd=get_my_kvsname\n", "cmd=my_kvsname rc=0 kvsname=job_7.0\n");
     check("cmd=get_universe_size\n", "cmd=universe_size rc=0 size=8\n");

@@ -19,6 +19,8 @@ pub struct Flags {
     pub workers: Option<u32>,
     /// GPUs of each worker; 0: a part of one.
     pub gpus: Option<u32>,
+    /// Whether the script runs once, and starts its tasks as steps.
+    pub is_batch: bool,
 }
 
 /// What the options ask for.
@@ -159,7 +161,15 @@ impl Reader<'_> {
                 self.put("grow_after", option, "0s");
             }
         }
-        (workers, each.or_else(|| needed(total, Some(workers))).unwrap_or(1))
+        let tasks = each.or_else(|| needed(total, Some(workers))).unwrap_or(1);
+        if flags.is_batch {
+            let option = if each.is_some() { "ntasks-per-node" } else { "ntasks" };
+            self.put("processes_per_worker", option, tasks);
+            if let Some(total) = total.filter(|total| *total != workers.saturating_mul(tasks)) {
+                self.asked.notes.push(format!("a step starts {tasks} tasks on each node; use `rowen step --tasks {total}` to start {total} in all"));
+            }
+        }
+        (workers, tasks)
     }
 
     /// How many GPUs each worker has.
@@ -351,9 +361,9 @@ mod tests {
 
     #[test]
     fn flags_win_and_the_rest_is_worked_out_from_them() {
-        let flags = Flags { workers: Some(8), gpus: None };
+        let flags = Flags { workers: Some(8), ..Flags::default() };
         check_with(flags, "-N 4 --gpus=64", json!({ "resources": { "gpus": 8 } }));
-        let flags = Flags { workers: None, gpus: Some(2) };
+        let flags = Flags { gpus: Some(2), ..Flags::default() };
         let expect = json!({ "workers": 1, "resources": { "memory": 2048 } });
         check_with(flags, "--gres=gpu:8 --mem-per-gpu=1G", expect);
     }

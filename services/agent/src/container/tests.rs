@@ -11,6 +11,7 @@ fn env(pairs: &[(&str, &str)]) -> Env {
 /// A task with one GPU whose job sets PATH. First what the runtime's environment has beside the task's, then its words.
 fn wrapped(runtime: &str, gpus: &[&str]) -> String {
     let container = Container {
+        has_terminal: false,
         image: "image".into(),
         runtime: Some(Runtime::open(runtime).unwrap()),
         gpus: gpus.iter().map(|gpu| (*gpu).to_owned()).collect(),

@@ -56,6 +56,9 @@ pub(crate) fn of_step(
     counts.get(layout.node as usize).filter(|tasks| **tasks == step.tasks)?;
     let world = counts.iter().try_fold(0_u32, |sum, tasks| sum.checked_add(*tasks))?;
     let first: u32 = counts[..layout.node as usize].iter().sum();
+    // The job's task count must not reach a step that has a single task, and therefore sets none.
+    let mut kept = base.clone();
+    kept.retain(|name, _| !name.starts_with("SLURM_NTASKS"));
     let task = |local: u32| {
         let gpus = match step.gpus_per_task {
             0 => &step.gpus,
@@ -101,7 +104,7 @@ pub(crate) fn of_step(
                 format!("{}.{}", base.get("ROWEN_JOB_ID").map_or("0", String::as_str), step.number),
             );
         }
-        Some(base.clone().into_iter().chain(env).collect())
+        Some(kept.clone().into_iter().chain(env).collect())
     };
     (0..step.tasks).map(task).collect()
 }

@@ -26,7 +26,7 @@ use nix::{
     },
 };
 use prost::Message as _;
-use rowen_api::v1::{Exit, Frame, Launch, SessionSpec, frame::Body, session_spec::Kind};
+use rowen_api::v1::{Data, Exit, Frame, Launch, SessionSpec, frame::Body, session_spec::Kind};
 use rowen_session::CHUNK_BYTES;
 
 use self::{client::Client, group::Group, pipe::Pipe, task::Task};
@@ -44,6 +44,8 @@ use crate::{
 const ABANDON_MS: u64 = 60_000;
 /// The time between asking the processes to exit and killing them.
 const GRACE_MS: u64 = 5_000;
+/// How long leftover processes, such as `tee`, may continue to write a finished step's output.
+const LINGER_MS: u64 = 2_000;
 const TICK_MS: u16 = 250;
 /// A client that ignores its window is not read beyond this much input.
 const BACKLOG_BYTES: usize = 4 << 20;
@@ -72,6 +74,10 @@ struct Session {
     exit: Exit,
     /// Whether exit codes are ignored, because another task failed first.
     is_excused: bool,
+    /// Whether the user has sent a signal that asks the command to exit.
+    is_interrupted: bool,
+    /// When the last task exited, or a forwarded connection's output ended.
+    exited_ms: Option<u64>,
     kill_at_ms: Option<u64>,
     /// The last time at which the client was connected, or could not have been.
     attended_ms: u64,
@@ -115,6 +121,8 @@ impl Session {
             phase: Phase::AwaitingLaunch,
             exit: Exit::default(),
             is_excused: false,
+            is_interrupted: false,
+            exited_ms: None,
             kill_at_ms: None,
             attended_ms: clock::boottime_ms(),
             noticed_ms: 0,
@@ -237,7 +245,10 @@ impl Session {
             Ok(SIGHUP | SIGINT | SIGKILL | SIGTERM) if self.phase == Phase::AwaitingLaunch => {
                 self.terminate()
             }
-            Ok(signal) => self.group.signal(signal),
+            Ok(signal) => {
+                self.is_interrupted |= matches!(signal, SIGHUP | SIGINT | SIGKILL | SIGTERM);
+                self.group.signal(signal);
+            }
             Err(_) => {}
         }
     }
@@ -265,6 +276,7 @@ impl Session {
     /// Handles the end of the task, preemption notices and deadlines.
     fn tick(&mut self, now: u64) {
         let notice = self.forward_notice();
+        self.group.tasks.iter().for_each(Task::repeat_end_of_input);
         if self.client.is_connected() || !self.task.lease_file.with_file_name(ONLINE).exists() {
             self.attended_ms = now;
         }
@@ -322,6 +334,9 @@ impl Session {
     fn advance(&mut self, is_unread: bool) -> bool {
         let (exits, has_descendants) = self.group.reap();
         let is_drained = self.group.pump(&mut self.client);
+        for exit in exits.iter().filter(|exit| exit.code == 0 && self.kill_at_ms.is_none()) {
+            self.group.check_finalized(exit.task as usize, &mut self.client);
+        }
         for exit in exits.into_iter().filter(|exit| exit.code != 0 && !self.is_excused) {
             self.exit.code = self.exit.code.max(exit.code);
             self.client.send(Body::TaskExit(exit));
@@ -330,14 +345,28 @@ impl Session {
             return false;
         }
         // A step's resources pass to the next step, so it leaves nothing behind. As with ssh, a command can leave daemons.
-        let ends_all = is_work(&self.kind) || self.kill_at_ms.is_some();
+        let ends_all = is_work(&self.kind) || self.is_interrupted || self.kill_at_ms.is_some();
+        let is_open = self.group.tasks.iter().flat_map(|task| &task.outputs).any(Option::is_some);
         if ends_all && has_descendants {
-            if notice().is_none() || self.has_terminal() {
+            let now = clock::boottime_ms();
+            let lingers = is_open && now < *self.exited_ms.get_or_insert(now) + LINGER_MS;
+            if self.has_terminal() || !(lingers || notice().is_some()) {
                 self.terminate();
             }
             return false;
         }
-        let is_open = self.group.tasks.iter().flat_map(|task| &task.outputs).any(Option::is_some);
+        // A server that has closed its half of the connection can still be reading.
+        let is_reading = |task: &Task| task.input.as_ref().is_some_and(|input| !input.is_broken());
+        if matches!(self.kind, Kind::Port(_))
+            && !is_open
+            && !ends_all
+            && self.group.tasks.iter().any(is_reading)
+        {
+            if self.exited_ms.replace(clock::boottime_ms()).is_none() {
+                self.client.send(Body::Data(Data::default()));
+            }
+            return false;
+        }
         let is_stuck = is_unread && !self.client.has_room();
         if is_open && !is_stuck && !(is_drained && (ends_all || self.has_terminal())) {
             return !is_drained && self.client.has_room();

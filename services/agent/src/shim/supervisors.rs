@@ -79,6 +79,11 @@ impl Supervisors {
         !self.starting.is_empty()
     }
 
+    /// Whether any session other than the main one is running.
+    pub(super) fn is_any_running(&self) -> bool {
+        self.running.iter().any(|supervisor| process::lives(*supervisor))
+    }
+
     /// Whether a process belongs to a session other than the main one.
     pub(super) fn owns(&self, pid: i32) -> bool {
         let mut ancestors = std::iter::successors(Some(pid), |pid| process::parent(*pid));

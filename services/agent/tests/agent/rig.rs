@@ -56,6 +56,15 @@ impl AgentService for Service {
         Ok(Response::new(Box::pin(ReceiverStream::new(out))))
     }
 
+    type BridgeStream = Streaming<v1::BridgeMessage>;
+
+    async fn bridge(
+        &self,
+        _: Request<Streaming<v1::BridgeMessage>>,
+    ) -> Result<Response<Self::BridgeStream>, Status> {
+        Err(Status::unimplemented("the end-to-end tests cover sessions"))
+    }
+
     /// Answers only when the agent has no more to say: the test reads the log itself.
     async fn send_log(
         &self,
@@ -153,6 +162,7 @@ impl Leader {
     pub(crate) async fn turn(&mut self) {
         match self.hear().await {
             Said::Hello(_) => panic!("a second hello"),
+            Said::StepExit(_) => panic!("these tests start no steps"),
             Said::Heartbeat(beat) if self.lease => {
                 self.say(Kind::HeartbeatAck(v1::HeartbeatAck {
                     seq: beat.seq,

@@ -39,6 +39,7 @@ pub(crate) fn start(script: &str, lease_ms: u64, change: impl FnOnce(&mut Spec))
     let folder = TempDir::new().unwrap();
     let path = std::env::var("PATH").unwrap();
     let mut spec = Spec {
+        role: Default::default(),
         boot_id: String::new(),
         allocation: 1,
         rank: 0,

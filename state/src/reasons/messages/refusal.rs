@@ -53,6 +53,7 @@ fn sentence(refusal: &Refusal, job: impl Fn(JobId) -> String) -> String {
         Refusal::HasCanary(name) => format!(
             "filler {name} has a canary; run `rowen filler promote {name}` or `rowen filler rollback {name}` first"
         ),
+        Refusal::JobInteractive(_) => "an interactive job cannot be requeued; start a new one with `rowen run`".into(),
         Refusal::StepNotRunning(step) => format!("step {step} is not running; `rowen job show` lists the job's steps"),
         Refusal::StepTooLarge { tasks, gpus, cpus } => {
             let cpus = if *cpus > 0 { format!(", CPUs: {cpus}") } else { String::new() };

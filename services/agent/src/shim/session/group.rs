@@ -112,6 +112,12 @@ impl Group {
         }
     }
 
+    /// Aborts the step if a task has exited in the middle of an MPI program, because its peers would wait forever.
+    pub(super) fn check_finalized(&mut self, local: usize, client: &mut Client) {
+        let abort = self.pmi.as_mut().and_then(|server| server.exited(local));
+        self.act(abort.into_iter().collect(), client);
+    }
+
     fn act(&mut self, actions: Vec<pmi::Action>, client: &mut Client) {
         for action in actions {
             match action {

@@ -21,13 +21,14 @@ pub(super) struct Pipe {
     unwritten: VecDeque<u8>,
     /// The start of an incomplete frame.
     partial: Vec<u8>,
+    is_broken: bool,
 }
 
 impl Pipe {
     pub(super) fn new(fd: impl Into<OwnedFd>) -> io::Result<Pipe> {
         let file = File::from(fd.into());
         fcntl(&file, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
-        Ok(Pipe { file, unwritten: VecDeque::new(), partial: Vec::new() })
+        Ok(Pipe { file, unwritten: VecDeque::new(), partial: Vec::new(), is_broken: false })
     }
 
     /// Returns the available bytes, which may be none, or `None` at the end of the stream.
@@ -62,9 +63,14 @@ impl Pipe {
             match self.file.write(self.unwritten.as_slices().0) {
                 Ok(length) => drop(self.unwritten.drain(..length)),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return,
-                Err(_) => self.unwritten.clear(),
+                Err(_) => (self.unwritten, self.is_broken) = (VecDeque::new(), true),
             }
         }
+    }
+
+    /// Whether a write has failed.
+    pub(super) fn is_broken(&self) -> bool {
+        self.is_broken
     }
 
     pub(super) fn backlog(&self) -> usize {

@@ -17,8 +17,11 @@ use nix::{
     fcntl::{FcntlArg, FdFlag, fcntl},
     libc,
     pty::{Winsize, openpty},
-    sys::socket::{Shutdown, shutdown},
-    unistd::{Uid, fchown, setsid},
+    sys::{
+        socket::{Shutdown, shutdown},
+        termios::{InputFlags, SetArg, tcgetattr, tcsetattr},
+    },
+    unistd::{Uid, fchown, setsid, write},
 };
 use rowen_api::v1::Terminal;
 
@@ -33,8 +36,7 @@ use crate::{
 };
 
 const CONNECT_LIMIT: Duration = Duration::from_secs(5);
-/// Ctrl-D. The first ends a partial line, so a terminal needs two for the end of its input.
-const END_OF_TERMINAL_INPUT: &[u8] = b"\x04\x04";
+const CTRL_D: &[u8] = b"\x04";
 
 #[derive(Default)]
 pub(super) struct Task {
@@ -69,6 +71,7 @@ impl Task {
         let env = &mut spec.processes[local];
         env.extend(pmi.as_ref().map(|socket| ("PMI_FD".into(), socket.as_raw_fd().to_string())));
         env.extend(terminal.map(|terminal| ("TERM".into(), terminal.name.clone())));
+        let umask = env.get("SLURM_UMASK").and_then(|mask| u32::from_str_radix(mask, 8).ok());
         if let Some(container) = &mut spec.container {
             container.has_terminal = terminal.is_some();
         }
@@ -79,7 +82,7 @@ impl Task {
             None => task.open_pipes(&mut command, spec),
         }
         .map_err(failed)?;
-        lead_session(&mut command, terminal.is_some());
+        lead_session(&mut command, terminal.is_some(), umask);
         let child = command.spawn().map_err(|error| {
             program::cannot_start(spec, &program.words[0], &program.file, &error)
         })?;
@@ -113,10 +116,15 @@ impl Task {
 
     /// Ends the input, once all of it has been written.
     pub(super) fn end_input(&mut self) {
-        let Some(mut input) = self.input.take_if(|input| input.backlog() == 0) else { return };
-        match self.terminal {
-            Some(_) => input.write(END_OF_TERMINAL_INPUT),
-            None => drop(shutdown(input.as_fd().as_raw_fd(), Shutdown::Write)),
+        if let Some(input) = self.input.take_if(|input| input.backlog() == 0) {
+            let _ = shutdown(input.as_fd().as_raw_fd(), Shutdown::Write);
+        }
+    }
+
+    /// A terminal's input has no lasting end. One Ctrl-D can merely end a line, or be lost when a shell enters raw mode.
+    pub(super) fn repeat_end_of_input(&self) {
+        if let Some(terminal) = self.terminal.as_ref().filter(|_| self.input.is_none()) {
+            let _ = write(terminal, CTRL_D);
         }
     }
 
@@ -156,6 +164,9 @@ impl Task {
         inherit(pty.master.as_fd(), false)?;
         inherit(pty.slave.as_fd(), false)?;
         give(pty.slave.as_fd(), spec)?;
+        let mut modes = tcgetattr(&pty.slave)?;
+        modes.input_flags |= InputFlags::IUTF8;
+        tcsetattr(&pty.slave, SetArg::TCSANOW, &modes)?;
         command.stdin(pty.slave.try_clone()?).stdout(pty.slave.try_clone()?).stderr(pty.slave);
         self.input = Some(Pipe::new(pty.master.try_clone()?)?);
         self.outputs[0] = Some(Pipe::new(pty.master.try_clone()?)?);
@@ -179,11 +190,14 @@ fn window(size: &Terminal) -> Winsize {
 }
 
 /// An agent that was started with `nohup` or `&` ignores some signals, which must work in a session.
-fn lead_session(command: &mut Command, has_terminal: bool) {
+fn lead_session(command: &mut Command, has_terminal: bool, umask: Option<u32>) {
     #[expect(unsafe_code, reason = "only system calls, between fork and exec")]
     unsafe {
         command.pre_exec(move || {
             setsid()?;
+            if let Some(mask) = umask {
+                libc::umask(mask);
+            }
             for signal in [
                 libc::SIGHUP,
                 libc::SIGINT,

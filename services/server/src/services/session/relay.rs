@@ -16,6 +16,7 @@ use super::{
     entry::Entry,
     worker::{Responses, Worker},
 };
+use crate::auth::principal::Proof;
 
 /// How often the caller's credentials are checked.
 const CHECK_PERIOD: Duration = Duration::from_secs(1);
@@ -48,7 +49,8 @@ pub(super) async fn run(
     };
     server.bridges.unregister(entry.session);
     // A step's client may be a batch script, whose credentials are those of its node.
-    if !is_allowed() && entry.step.is_none() {
+    let is_node = matches!(&entry.principal.proof, Proof::Certificate(identity, _) if identity.starts_with("agent/"));
+    if !(is_allowed() || (is_node && entry.step.is_some())) {
         let gone = || Frame {
             body: Some(Body::Gone("the client's access was revoked".into())),
             ..Frame::default()
