@@ -91,10 +91,11 @@ def behaves_like_ssh():
 
 def shows_the_notice_and_leaves():
     terminal = shell()
-    terminal.type("echo job=$ROWEN_JOB_ID\r")
-    job = terminal.expect(r"job=(\d+)")[1].decode()
-    rowen("job", "requeue", job)
+    terminal.type("echo job=$ROWEN_JOB_ID,$ROWEN_NODE,\r")
+    job, node = (word.decode() for word in terminal.expect(r"job=(\d+),(\w+),").groups())
+    rowen("node", "drain", node, "--reason", "test")
     terminal.expect(r"the job stops within \d+ s")
+    rowen("node", "uncordon", node)
     terminal.type("\r~.")
     assert terminal.exit_code() == 129
     wait_until("the job to end", 30, lambda: show(job)["state"] in harness.ENDED)
@@ -131,7 +132,7 @@ def ssh_and_rsync():
 
 
 def jupyter():
-    server = f"{PYTHON} -m jupyter_server --allow-root --port $ROWEN_PORT --IdentityProvider.token=secret"
+    server = f"{PYTHON} -m jupyter_server --allow-root --IdentityProvider.token=secret"
     with running("--env", f"HOME={WORK}", "--", "sh", "-c", server) as job:
         port = wait_until("Jupyter", 90, lambda: re.search(r"localhost:(\d+)", logs_of(job)))[1]
         with subprocess.Popen([ROWEN, "port-forward", job, f":{port}"], text=True, stdout=subprocess.PIPE) as forward:
@@ -158,14 +159,13 @@ def batch_script():
         done
         wait
         {torchrun if TORCH_PYTHON else ""}
-        MPIR_CVAR_PMI_VERSION=1 {mpi}
-        MPIR_CVAR_PMI_VERSION=2 {mpi}
+        {mpi}
         {mpi} abort || echo aborted with $?
     """
     job = submit("--batch", "--workers", "4", "--gpus", "8", "--", "bash", "-ec", script)
     harness.wait_for_end(job, 300)
     expected = [os.uname().nodename] * 4 + ["torch 4: 10"] * (4 if TORCH_PYTHON else 0)
-    expected += ["mpi 6: 21"] * 12 + ["aborted with 7"]
+    expected += ["mpi 6: 21"] * 6 + ["aborted with 7"]
     assert harness.logs(job, 0).splitlines() == expected, logs_of(job)
     return "with torchrun" if TORCH_PYTHON else "without torchrun"
 

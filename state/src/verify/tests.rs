@@ -21,6 +21,13 @@ type Fault = fn(&mut Cluster);
 /// 1 on nodes 1 and 2. Allocation 2 is an instance that serves on node 2. Allocation 3 is one on node 3 that was told
 /// to end for the hold of job 2. Job 3 waits, and job 4 was cancelled.
 const FAULTS: &[(Check, Fault)] = &[
+    (Check::StepInside, |c| {
+        c.meta.version = 4;
+        let (attempt, spec) =
+            (job(c, 1).attempt, crate::StepSpec { tasks: vec![1], ..Default::default() });
+        run(c, Command::Step(crate::StepCommand::Start { job: JobId(1), attempt, spec }));
+        job(c, 1).attempt += 1;
+    }),
     (Check::BlockedWaits, |c| job(c, 1).blocked = true),
     (Check::TasksOfArray, |c| {
         job(c, 1).task_of = Some(crate::TaskOf { array: JobId(9), number: 9, index: 0 })

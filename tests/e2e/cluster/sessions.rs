@@ -188,9 +188,9 @@ fn a_terminal_loses_and_repeats_nothing_through_five_leader_kills() {
     let _slot = shared();
     let folder = tempfile::tempdir().unwrap();
     let mut group = Group::start_secure(folder.path(), 3);
-    group.start_agents(1);
-    group.wait_witnessed(1);
-    let job = running_job(&group, &[]);
+    group.start_agents(2);
+    group.wait_witnessed(2);
+    let job = running_job(&group, &["--exclude", "n2"]);
     // The counter runs by itself, and each typed line is echoed with a prefix.
     let script = "stty -echo; (n=0; while :; do n=$((n + 1)); echo $n; sleep 0.01; done) & while read w; do echo got $w; done";
     // This client knows only one replica, which is the leader in some rounds and a follower in the others.
@@ -361,7 +361,7 @@ fn only_the_jobs_user_and_operators_enter_it() {
         }
         let (code, said) = stranger.asks(route);
         assert!(
-            code != 0 && said.contains("does not exist") && !said.contains("train"),
+            code != 0 && said.contains("there is no job") && !said.contains("train"),
             "{route:?}: {said}"
         );
     }

@@ -167,7 +167,7 @@ until [ $is_warned ]; do sleep 0.1; done"#;
     let job = group.submit(&["--batch", "--set", &dir, path.to_str().unwrap()]);
     let is_ready = |rank| group.folder.join(format!("ready.{rank}")).exists();
     wait("four tasks", 30, || (0..4).all(is_ready).then_some(()));
-    group.ok(&["job", "set", &job, "--time-limit", "2m"]);
+    group.ok(&["job", "set", &job, "--time-limit", "121s"]);
     group.wait_state(&job, "completed");
     assert!(group.ok(&["logs", &job, "--stdout"]).starts_with("4 tasks\nnone 0027\n"));
     assert_eq!(fs::read_to_string(group.folder.join("signals")).unwrap(), "term\n".repeat(4));

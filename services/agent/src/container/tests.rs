@@ -91,29 +91,32 @@ fn each_runtime_gets_all_that_it_needs() {
         "podman",
         &["GPU-1", "GPU-2"],
         expect![[r#"
-        podman
-        run
-        --rm
-        --entrypoint=[]
-        --cgroups=disabled
-        --pid=host
-        --network=host
-        --ipc=host
-        --userns=keep-id
-        --ulimit=host
-        --security-opt=label=disable
-        --log-driver=none
-        --device=nvidia.com/gpu=GPU-1
-        --device=nvidia.com/gpu=GPU-2
-        --volume=/tasks/1:/tasks/1
-        --volume=/home/ann/x:/home/ann/x
-        --workdir=/home/ann/x
-        --env=KEY
-        --env=PATH=/opt/bin
-        image
-        python
-        a b.py
-    "#]],
+            podman
+            run
+            --rm
+            --entrypoint=[]
+            --cgroups=disabled
+            --init
+            --network=host
+            --ipc=host
+            --userns=keep-id
+            --ulimit=host
+            --security-opt=label=disable
+            --log-driver=none
+            --interactive
+            --tty=false
+            --detach-keys=
+            --device=nvidia.com/gpu=GPU-1
+            --device=nvidia.com/gpu=GPU-2
+            --volume=/tasks/1:/tasks/1
+            --volume=/home/ann/x:/home/ann/x
+            --workdir=/home/ann/x
+            --env=KEY
+            --env=PATH=/opt/bin
+            image
+            python
+            a b.py
+        "#]],
     );
 }
 

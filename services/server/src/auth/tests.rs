@@ -57,6 +57,8 @@ const SUBMIT_JOBS: &[&str] = &[
     "JobService/RequeueJob",
     "JobService/ChangeJob",
     "JobService/ChangeJobs",
+    "SessionService/Enter",
+    "SessionService/SignalStep",
     "AccessService/SetSecret",
     "AccessService/ListSecrets",
     "AccessService/RemoveSecret",

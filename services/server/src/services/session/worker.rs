@@ -74,7 +74,8 @@ fn target(entry: &Entry, rank: u32) -> Result<(NodeId, v1::BridgeTarget), String
         allocation.and_then(|own| own.tasks.get(rank as usize)).filter(|task| task.phase.live());
     let Some((allocation, task)) = allocation.zip(task) else {
         let job = lookup::known(entry.server.replica.archive(), &view, entry.job).ok().flatten();
-        let job = job.filter(|job| job.state != rowen_state::JobState::Running);
+        // The reason of a job that restarts already describes its next attempt.
+        let job = job.filter(|job| job.state.ended());
         let why = job.map(|job| {
             format!(": {}", Words::new(&view, entry.principal.reader()).reason(&job).sentence)
         });
