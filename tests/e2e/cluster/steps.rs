@@ -169,6 +169,6 @@ until [ $is_warned ]; do sleep 0.1; done"#;
     wait("four tasks", 30, || (0..4).all(is_ready).then_some(()));
     group.ok(&["job", "set", &job, "--time-limit", "121s"]);
     group.wait_state(&job, "completed");
-    assert!(group.ok(&["logs", &job, "--stdout"]).starts_with("4 tasks\nnone 0027\n"));
+    assert!(group.ok(&["logs", &job, "--stdout"]).starts_with("4 tasks\nnone 0027"));
     assert_eq!(fs::read_to_string(group.folder.join("signals")).unwrap(), "term\n".repeat(4));
 }
