@@ -157,7 +157,7 @@ impl Readers {
 struct Reader {
     job: JobId,
     attempt: u32,
-    /// The workers of this attempt, which may have fewer than the job asks for.
+    /// The workers of this attempt that have a log. An attempt may have fewer workers than the job requests.
     workers: u32,
     tries: u32,
     leader: Option<ReplicaAt>,
@@ -195,6 +195,8 @@ impl World {
             let own = own.and_then(|id| cluster.allocations().get(id));
             let own = own.filter(|own| own.owner == Owner::Gang { job, attempt });
             let Some(workers) = own.map(|own| own.tasks.len() as u32) else { return };
+            let runs_once = cluster.jobs().get(job).is_some_and(|job| job.spec.runs_once());
+            let workers = if runs_once { 1 } else { workers };
             let reader = Reader { job, attempt, workers, tries: 0, leader: None, open: None };
             self.readers.list.push(reader);
             self.context.later(10, Event::ReadLog { reader: self.readers.list.len() - 1 });
