@@ -71,7 +71,8 @@ async fn cost_us(args: &Args, exe: &Path, folder: &Path) -> Result<f64> {
         kill_ms: 2_000,
     };
     let group = Group::start_of(exe.to_owned(), folder, 1, timing, false).await?;
-    let fabric = fabric::of_size(args.agents, 8)?;
+    // With 8 GPUs and their links on each node, the largest fabric would not fit in a log entry.
+    let fabric = fabric::of_size(args.agents, 1)?;
     group.rpc(0).set_fabric(fabric.clone()).await?;
     let journal = Arc::new(Journal::new(1));
     let _agents = Agents::start(&fabric.nodes, &Setting::new(&group, &fabric.nodes, &journal, 1)?);
