@@ -47,3 +47,9 @@ pub fn reason(status: &tonic::Status) -> &str {
 pub fn leader(status: &tonic::Status) -> Option<&str> {
     status.metadata().get(LEADER_KEY)?.to_str().ok()
 }
+
+/// The names under which the `rowen` binary acts as one of Slurm's commands.
+pub const SLURM_COMMANDS: [&str; 10] = [
+    "sacct", "sacctmgr", "salloc", "sbatch", "scancel", "scontrol", "sinfo", "squeue", "srun",
+    "sshare",
+];

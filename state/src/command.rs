@@ -256,6 +256,7 @@ impl Command {
     /// The newest feature that the command needs, if any. Newer features must come first in the match.
     fn needs(&self) -> Option<Feature> {
         Some(match self {
+            Command::SubmitJob(spec) if spec.uses_slurm_features() => Feature::SlurmJobs,
             Command::Step(_) => Feature::Steps,
             Command::SubmitJob(spec) if spec.runs_once() => Feature::Steps,
             Command::Vouching(_) => Feature::Witnesses,

@@ -71,7 +71,7 @@ pub struct StepSpec {
     pub session: u128,
     /// A name for display.
     pub name: String,
-    /// The number of tasks on each worker, in decreasing order.
+    /// The number of tasks on each worker, by increasing rank.
     pub tasks: Vec<u32>,
     /// The ranks of the workers that the step can use, in increasing order. If empty, it can use any worker.
     pub among: Vec<u32>,

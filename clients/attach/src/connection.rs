@@ -29,6 +29,8 @@ const LEAVE_LIMIT: Duration = Duration::from_secs(2);
 pub(crate) enum Control {
     Signal(Signal),
     Resize(Terminal),
+    /// Terminates the processes for this reason, and waits for them.
+    Terminate(&'static str),
     /// Terminates the processes without waiting for them. The signal determines the client's exit code.
     Leave(Signal),
 }
@@ -204,6 +206,10 @@ impl Session {
             }
             Control::Signal(signal) => self.exchange.broadcast(&Body::Signal(signal as u32)),
             Control::Resize(size) => self.exchange.broadcast(&Body::Resize(size)),
+            Control::Terminate(why) => {
+                self.exchange.notify(why.into());
+                self.exchange.terminate();
+            }
             Control::Leave(signal) => {
                 self.exchange.terminate();
                 self.leaving.get_or_insert((Instant::now() + LEAVE_LIMIT, signal));

@@ -217,7 +217,7 @@ impl Read for Download {
                     String::from_utf8_lossy(&bytes).lines().for_each(note)
                 }
                 Some(Event::Notice(text)) => note(&format!("rowen: {text}")),
-                Some(Event::Started { .. }) => {}
+                Some(Event::Started { .. } | Event::Exited) => {}
                 None => return Ok(0),
             }
         }

@@ -20,10 +20,12 @@ use crate::request::{Ending, Request};
 const NAMED_FAILURES: u32 = 10;
 
 /// An event for the local end of a session.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Event {
     /// The processes are starting. No output precedes this event.
-    Started { tasks: u32 },
+    Started { tasks: u32, opened: Box<SessionOpened> },
+    /// For the first time, a task has failed or all tasks of a worker have exited. Sent only on request.
+    Exited,
     /// Output of a step task or, outside a step, of the worker with this rank.
     Output { task: u32, stderr: bool, bytes: Vec<u8> },
     /// A message from Rowen for the user.
@@ -221,24 +223,34 @@ impl Exchange {
             hosts: hostlist::compress(&addrs),
             master_addr: addrs[0].clone(),
             master_port: self.workers[0].port,
+            ranks: self.workers.iter().map(|worker| worker.about.rank).collect(),
         };
         for at in 0..self.workers.len() {
             let layout = Some(StepLayout { node: at as u32, ..layout.clone() });
-            self.send(at, Body::Launch(Launch { layout, ..self.request.launch.clone() }));
+            let launch = self.request.launch_of(self.workers[at].about.rank).clone();
+            self.send(at, Body::Launch(Launch { layout, ..launch }));
         }
         self.started();
     }
 
     fn started(&mut self) {
         self.is_launched = true;
-        self.events.push_back(Event::Started { tasks: self.tasks() });
+        let opened = Box::new(self.opened.clone().unwrap_or_default());
+        self.events.push_back(Event::Started { tasks: self.tasks(), opened });
     }
 
     fn tasks(&self) -> u32 {
         self.workers.iter().map(|worker| worker.about.tasks).sum()
     }
 
+    fn report_exit(&mut self) {
+        if std::mem::take(&mut self.request.reports_first_exit) {
+            self.events.push_back(Event::Exited);
+        }
+    }
+
     fn task_failed(&mut self, at: usize, exit: &Exit) {
+        self.report_exit();
         let Worker { about, first_task, .. } = &self.workers[at];
         self.failures += 1;
         if exit.abort {
@@ -254,6 +266,7 @@ impl Exchange {
     }
 
     fn finish(&mut self, at: usize, message: &str, has_failed: bool) {
+        self.report_exit();
         let worker = &mut self.workers[at];
         worker.is_finished = true;
         worker.link.acknowledge();

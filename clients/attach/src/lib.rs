@@ -6,12 +6,14 @@
 mod connection;
 pub mod copy;
 mod exchange;
+mod hold;
 mod port;
 mod request;
 mod ssh;
 mod stdio;
 
+pub use hold::{HOLDER, hold};
 pub use port::{check_access, forward};
-pub use request::{Ending, Request};
+pub use request::{Ending, Request, current_umask, inherit};
 pub use ssh::ssh_server;
-pub use stdio::{Stdio, attach};
+pub use stdio::{Files, Stdio, attach, attach_files};

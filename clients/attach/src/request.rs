@@ -1,5 +1,8 @@
 //! Describes a session to start, and how it ended.
 
+use std::{env, io};
+
+use nix::sys::stat::{Mode, umask};
 use rowen_api::v1::{Launch, StepRequest, open_session::Start};
 
 /// A session to start.
@@ -10,6 +13,9 @@ pub struct Request {
     pub(crate) start: Start,
     /// The program of a step or of an interactive job, which is sent when all workers are ready.
     pub(crate) launch: Launch,
+    /// The programs of the later groups of a step, each after the lowest rank that runs it.
+    later_launches: Vec<(u32, Launch)>,
+    pub(crate) reports_first_exit: bool,
     pub(crate) purpose: &'static str,
     /// Whether the other tasks continue after one has failed.
     pub(crate) keeps_going: bool,
@@ -30,6 +36,16 @@ impl Request {
         Request { launch, keeps_going, waits_for_leader, ..Request::new(job, Start::Step(step)) }
     }
 
+    /// Makes the workers of a step run another program, from `rank` on. Add groups by increasing rank.
+    pub fn add_group(&mut self, rank: u32, launch: Launch) {
+        self.later_launches.push((rank, launch));
+    }
+
+    pub(crate) fn launch_of(&self, rank: u32) -> &Launch {
+        let group = self.later_launches.iter().rfind(|(first, _)| *first <= rank);
+        group.map_or(&self.launch, |(_, launch)| launch)
+    }
+
     /// Starts the command of an interactive job.
     pub fn main(job: &str) -> Request {
         Request::new(job, Start::Main(true))
@@ -45,6 +61,8 @@ impl Request {
             ranks: vec![0],
             start,
             launch: Launch::default(),
+            later_launches: Vec::new(),
+            reports_first_exit: false,
             purpose: "",
             keeps_going: true,
             waits_for_leader: false,
@@ -66,6 +84,27 @@ impl Request {
     pub(crate) fn is_launched_by_client(&self) -> bool {
         matches!(self.start, Start::Step(_) | Start::Main(_))
     }
+}
+
+/// Gives a step this process's environment, umask and working directory. The step must be in this process's own job.
+pub fn inherit(launch: &mut Launch) -> io::Result<()> {
+    let variables = env::vars_os().map(|(name, value)| (name.into_string(), value.into_string()));
+    launch.inherited = variables.filter_map(|(name, value)| name.ok().zip(value.ok())).collect();
+    if !launch.working_dir.starts_with(['/', '~']) {
+        let dir = env::current_dir()?.join(&launch.working_dir);
+        launch.working_dir = dir.components().as_path().display().to_string();
+    }
+    launch.inherited.insert("PWD".into(), launch.working_dir.clone());
+    launch.inherited.insert("SLURM_UMASK".into(), current_umask());
+    Ok(())
+}
+
+/// This process's umask, as the value of `SLURM_UMASK`.
+pub fn current_umask() -> String {
+    // Reading the mask requires setting it.
+    let mask = umask(Mode::S_IRWXG | Mode::S_IRWXO);
+    umask(mask);
+    format!("{:04o}", mask.bits())
 }
 
 /// How a session ended.

@@ -4,16 +4,19 @@ mod input;
 mod output;
 
 use std::{
+    collections::BTreeMap,
     env,
+    fs::File,
     io::{self, IsTerminal as _},
     path::Path,
+    sync::Arc,
     thread,
     time::{Duration, Instant},
 };
 
 use crossterm::terminal;
 use nix::sys::signal::Signal;
-use rowen_api::v1::Terminal;
+use rowen_api::v1::{SessionOpened, Terminal};
 use rowen_client::{CallError, Client};
 use tokio::{
     signal::unix::{SignalKind, signal},
@@ -42,19 +45,38 @@ pub struct Stdio {
     pub label: bool,
     /// Ignores SIGHUP, so that only the end of the input ends the command.
     pub ignores_hangup: bool,
+    /// Terminates the processes this long after they have started.
+    pub time_limit: Option<Duration>,
+    /// Terminates the processes this long after a task has failed, or after all tasks of a worker have exited.
+    pub straggler_limit: Option<Duration>,
 }
+
+/// The files that receive the output of tasks instead of the standard streams, by task and by whether the output is
+/// standard error.
+pub type Files = BTreeMap<(u32, bool), Arc<File>>;
 
 /// Runs a session on the standard streams. From then on, this process no longer terminates on SIGINT or SIGTERM.
 pub async fn attach(
     client: &mut Client,
-    mut request: Request,
+    request: Request,
     stdio: Stdio,
 ) -> Result<Ending, CallError> {
+    attach_files(client, request, stdio, |_| Ok(Files::new())).await
+}
+
+/// Like [`attach`], but writes output to the files that `open` returns when the session starts.
+pub async fn attach_files(
+    client: &mut Client,
+    mut request: Request,
+    stdio: Stdio,
+    open: impl Fn(&SessionOpened) -> io::Result<Files> + Send + 'static,
+) -> Result<Ending, CallError> {
+    request.reports_first_exit = stdio.straggler_limit.is_some();
     request.launch_mut().terminal = stdio.pty.then(window);
     let (session, streams) = Session::new(request);
     let _signals = forward_signals(&streams.control, stdio);
     let (done, printed) = oneshot::channel();
-    thread::spawn(move || done.send(print(streams, stdio)));
+    thread::spawn(move || done.send(print(streams, stdio, open)));
     let ending = session.run(client).await;
     // A reader that is stuck must not keep a client that is leaving.
     let limit =
@@ -74,11 +96,29 @@ pub async fn attach(
 }
 
 /// Prints all events. Input is read only after the start, so that Ctrl-C still works while the session waits.
-fn print(Streams { input, control, mut events }: Streams, stdio: Stdio) -> io::Result<()> {
+fn print(
+    Streams { input, control, mut events }: Streams,
+    stdio: Stdio,
+    open: impl Fn(&SessionOpened) -> io::Result<Files>,
+) -> io::Result<()> {
+    let terminate_after = |limit: Option<Duration>, why: &'static str| {
+        let control = control.clone();
+        limit.map(|limit| {
+            thread::spawn(move || {
+                thread::sleep(limit);
+                let _ = control.send(Control::Terminate(why));
+            })
+        });
+    };
     let (mut printer, mut input) =
         (Printer::new(stdio.label), Some(input).filter(|_| !stdio.no_input));
     while let Some(event) = events.blocking_recv() {
-        if matches!(event, Event::Started { .. }) {
+        if event == Event::Exited {
+            terminate_after(stdio.straggler_limit, "terminating the tasks that are still running");
+        }
+        if let Event::Started { opened, .. } = &event {
+            printer.files = open(opened)?;
+            terminate_after(stdio.time_limit, "*** STEP CANCELLED DUE TO TIME LIMIT ***");
             printer.is_raw =
                 stdio.pty && io::stdin().is_terminal() && terminal::enable_raw_mode().is_ok();
             if printer.is_raw {

@@ -120,6 +120,9 @@ pub(crate) enum Verb {
         after_help = "Example:\n  rowen step --job 42 --tasks 8 --gpus-per-task 1 -- python evaluate.py"
     )]
     Step(StepArgs),
+    /// Install Slurm's commands, so that existing scripts and tools run unchanged.
+    #[command(subcommand)]
+    Slurm(crate::verbs::slurm::SlurmVerb),
     /// Forward local ports to a running job, for example to reach a notebook.
     #[command(after_help = "Example:\n  rowen port-forward 42 8888")]
     PortForward(PortForwardArgs),

@@ -15,7 +15,7 @@ const GROUPS: [(&str, &str); 7] = [
     ),
     ("Seller commands", "inventory market price buyer"),
     ("Access commands", "login logout whoami cert token user audit"),
-    ("Other commands", "dev demo sim bench schema completion version"),
+    ("Other commands", "dev demo slurm sim bench schema completion version"),
 ];
 
 /// The command line with grouped help. Rendering the groups takes time, so use this only to print help.

@@ -34,7 +34,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const BROKEN_PIPE: u8 = 141;
 
 fn main() -> ExitCode {
-    if let Some(code) = internal() {
+    if let Some(code) = rowen_slurm::main().or_else(internal) {
         return code;
     }
     let args = suggestions::parse();

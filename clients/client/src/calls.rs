@@ -158,6 +158,41 @@ impl Client {
         self.call(request, services::list_jobs).await
     }
 
+    /// Describes the nodes of queues, with retries. Returns `None` if the cluster runs a build without this RPC.
+    pub async fn describe_queues(
+        &mut self,
+        request: DescribeQueuesRequest,
+    ) -> Result<Option<DescribeQueuesResponse>, CallError> {
+        let send = |channel, request| async move {
+            services::jobs(channel).describe_queues(request).await
+        };
+        match self.call(request, send).await {
+            Err(CallError::Refused { status }) if status.code() == tonic::Code::Unimplemented => {
+                Ok(None)
+            }
+            result => result.map(Some),
+        }
+    }
+
+    /// Watches a job across leader changes, and returns its first state that satisfies `is_reached`.
+    pub async fn watch_until(
+        &mut self,
+        id: &str,
+        mut is_reached: impl FnMut(&Job) -> bool,
+    ) -> Result<Job, CallError> {
+        loop {
+            let mut changes = self.watch_job(WatchJobRequest { id: id.to_owned() }).await?;
+            loop {
+                match changes.message().await {
+                    Ok(Some(job)) if is_reached(&job) => return Ok(job),
+                    Ok(Some(_)) => {}
+                    Err(status) if !crate::may_pass(&status) => return Err(status.into()),
+                    _ => break,
+                }
+            }
+        }
+    }
+
     /// Starts or resumes a session on any replica, with retries. Returns both directions of the call.
     pub async fn enter(
         &mut self,

@@ -5,11 +5,24 @@ use rowen_state::{ArraySpec, Condition, Control, FieldError, Signal, Warning};
 
 use crate::given;
 
+/// The condition of a dependency on all of the user's earlier jobs with the same name.
+pub const SINGLETON: &str = "singleton";
+
 /// Omits dependencies, because the caller must look up their jobs.
 pub(super) fn control_from_proto(spec: &v1::JobSpec) -> Result<Control, FieldError> {
     let warning =
         |signal| Warning { signal: signal_from_proto(signal), before_ms: spec.signal_before_ms };
+    let has = |conditions: &[&str]| {
+        spec.after.iter().any(|one| conditions.contains(&one.condition.as_str()))
+    };
+    if spec.any_dependency && has(&[SINGLETON, "same", "aftercorr"]) {
+        let problem = "singleton and aftercorr cannot be alternatives";
+        return Err(FieldError::new("after", problem, "separate the dependencies with commas"));
+    }
     Ok(Control {
+        singleton: has(&[SINGLETON]).into(),
+        any_dependency: spec.any_dependency.into(),
+        no_requeue: spec.no_requeue.into(),
         array: given(spec.array.as_str()).map(array_from_proto).transpose()?,
         whole_array: None.into(),
         after: Vec::new(),

@@ -34,6 +34,7 @@ pub fn job_spec_from_proto(spec: v1::JobSpec) -> Result<JobSpec, FieldError> {
         run: Box::new(RunOptions {
             ranks: spec.ranks,
             kind: kind.into(),
+            slurm: spec.slurm.into(),
             container: given(spec.container),
             output: given(spec.output),
             error: given(spec.error),
@@ -106,7 +107,8 @@ fn kind(spec: &v1::JobSpec) -> Result<JobKind, FieldError> {
     }
 }
 
-fn hosts(field: &str, list: &str) -> Result<BTreeSet<String>, FieldError> {
+/// Expands a host list, which can be empty. Errors refer to `field`.
+pub fn hosts(field: &str, list: &str) -> Result<BTreeSet<String>, FieldError> {
     let names = given(list).map_or(Some(Vec::new()), expand_names);
     let wrong = || {
         let problem = format!("{list:?} is not a valid host list");

@@ -11,9 +11,9 @@ use std::collections::BTreeMap;
 use rowen_api::v1;
 use rowen_state::{FieldError, Resources};
 
-pub use control::{condition_from_proto, signal_from_proto};
+pub use control::{SINGLETON, condition_from_proto, signal_from_proto};
 pub use filler::filler_spec_from_proto;
-pub use job::{expand_names, job_spec_from_proto, needed_level, rules_from_proto};
+pub use job::{expand_names, hosts, job_spec_from_proto, needed_level, rules_from_proto};
 
 /// Converts an optional protocol field, in which 0 or an empty string means that it was omitted.
 pub fn given<T: Default + PartialEq>(value: T) -> Option<T> {

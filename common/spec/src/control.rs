@@ -2,7 +2,7 @@
 
 use nix::sys::signal::Signal;
 use rowen_api::v1;
-use rowen_convert::{condition_from_proto, expand_names};
+use rowen_convert::{SINGLETON, condition_from_proto, expand_names};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -56,25 +56,28 @@ impl Commas {
 
 /// Reads `ok:12,any:13:14_[1,3]`. A job without a condition has the condition `usual`.
 pub(super) fn dependencies(text: &str, usual: &str) -> Result<Vec<v1::Dependency>, String> {
-    if text.contains('?') {
-        return Err("alternative dependencies with ? are not supported; use commas to wait for all dependencies".to_owned());
-    }
+    let separator = if text.contains('?') { '?' } else { ',' };
     let mut all = Vec::new();
     let mut in_brackets = false;
     let parts = text.split(|c: char| {
         in_brackets = c == '[' || (in_brackets && c != ']');
-        c == ',' && !in_brackets
+        c == separator && !in_brackets
     });
     for part in parts.map(str::trim) {
+        if part == SINGLETON {
+            all.push(v1::Dependency { condition: SINGLETON.to_owned(), job: String::new() });
+            continue;
+        }
+        if part.contains(',') && !part.contains('[') {
+            return Err("dependencies cannot mix , and ?; use one of the separators".to_owned());
+        }
         let (word, jobs) = part.split_once(':').unwrap_or((usual, part));
         let condition = condition_from_proto(word)
             .map_err(|error| format!("{}; {}", error.wrong.problem(), error.wrong.fix()))?;
         let marks = if jobs.contains("_[") { "_:+[,-]" } else { "_:+" };
         let are_ids = jobs.chars().all(|c| c.is_ascii_digit() || marks.contains(c));
-        if part == "singleton" || are_ids && jobs.contains('+') {
-            return Err(format!(
-                "the dependency {part} is not supported; specify a job, for example any:12"
-            ));
+        if are_ids && jobs.contains('+') {
+            return Err(format!("the delay in {part} is not supported; remove it, or use --begin"));
         }
         // A name may have colons itself.
         for job in jobs.split(|c| c == ':' && are_ids).map(str::trim) {
@@ -108,7 +111,11 @@ pub(super) fn dependencies(text: &str, usual: &str) -> Result<Vec<v1::Dependency
 /// What Slurm's `--dependency` is in a job file. Without a type Slurm waits for any end.
 pub fn slurm_dependency(text: &str) -> Result<String, String> {
     let all = dependencies(text, "any")?.into_iter();
-    Ok(all.map(|one| format!("{}:{}", one.condition, one.job)).collect::<Vec<_>>().join(","))
+    let parts = all.map(|one| match one.job.is_empty() {
+        true => one.condition,
+        false => format!("{}:{}", one.condition, one.job),
+    });
+    Ok(parts.collect::<Vec<_>>().join(if text.contains('?') { "?" } else { "," }))
 }
 
 /// The number of `USR1`, `SIGUSR1` or `10`.
@@ -145,7 +152,7 @@ mod tests {
         let read = dependencies("7, afterok:1:2_3,not-ok:eval:v2", "any").unwrap();
         let read: Vec<_> = read.iter().map(|one| (&*one.condition, &*one.job)).collect();
         assert_eq!(read, [("any", "7"), ("ok", "1"), ("ok", "2_3"), ("not-ok", "eval:v2")]);
-        for wrong in ["", "ok:", "okay:1", "ok:1?ok:2", "after:1+5", "singleton"] {
+        for wrong in ["", "ok:", "okay:1", "ok:1?ok:2,ok:3", "after:1+5"] {
             assert!(dependencies(wrong, "ok").is_err(), "{wrong}");
         }
     }

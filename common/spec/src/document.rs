@@ -4,6 +4,7 @@
 
 use std::{io, path::Path};
 
+use rowen_api::v1::DescribeQueuesResponse;
 use rowen_state::FieldError;
 use rowen_text::{TextError, about_line};
 use schemars::JsonSchema;
@@ -12,7 +13,7 @@ use serde_json::{Map, Value};
 
 use super::format::{format_of, of_ending};
 use super::origin::Origin;
-use super::sbatch::{self, Flags, Script};
+use super::sbatch::{self, Flags, Options, Script};
 use super::schema::Schema;
 use super::{FileError, Format, Kind, Problem, explain, lines, lints, syntax, typed};
 
@@ -56,7 +57,7 @@ impl Source {
 
     /// Parses a batch script that a client sent, like [`Source::from_bytes`]. Its `--begin` defaults to UTC.
     pub fn script_from_bytes(name: &str, bytes: &[u8], flags: Flags) -> Result<Source, FileError> {
-        let source = Source::of_script(name, remote_text(name, bytes)?, flags)?;
+        let source = Source::of_script(name, remote_text(name, bytes)?, flags, None)?;
         Ok(Source { origin: Origin::Remote, ..source })
     }
 
@@ -66,7 +67,30 @@ impl Source {
             return Source::read(path, Some(format));
         }
         let text = sbatch::text_of(path).map_err(|problem| FileError::new(path, vec![problem]))?;
-        Source::of_script(path, text, flags)
+        Source::of_script(path, text, flags, None)
+    }
+
+    /// Parses a script as `sbatch` does. `arguments` has the command's own options for each component.
+    pub fn of_slurm(
+        name: &str,
+        text: String,
+        arguments: Vec<Options>,
+    ) -> Result<Source, FileError> {
+        Source::of_script(name, text, Flags::default(), Some(arguments))
+    }
+
+    /// Resolves a script's options against the response to [`Script::question`], which is absent if the cluster does
+    /// not support that request. Call this before setting any key.
+    pub fn fit(&mut self, cluster: Option<&DescribeQueuesResponse>) -> Result<(), FileError> {
+        let Some(script) = &mut self.script else { return Ok(()) };
+        let fail = |problems| FileError::new(&self.name, problems);
+        match cluster {
+            Some(_) => {
+                self.tree = Value::Object(script.resolve(&self.name, cluster).map_err(fail)?)
+            }
+            None => script.check_without_cluster().map_err(|problem| fail(vec![problem]))?,
+        }
+        Ok(())
     }
 
     /// A file with nothing in it yet, filled by `set`; `name` stands in its errors.
@@ -81,8 +105,15 @@ impl Source {
         Ok(Source { text: Some((text, format)), ..Source::of_tree(name, tree) })
     }
 
-    fn of_script(name: &str, text: String, flags: Flags) -> Result<Source, FileError> {
-        let (keys, script) = sbatch::parse(name, text, flags)?;
+    fn of_script(
+        name: &str,
+        text: String,
+        flags: Flags,
+        arguments: Option<Vec<Options>>,
+    ) -> Result<Source, FileError> {
+        let fail = |problems| FileError::new(name, problems);
+        let mut script = Script::parse(text, flags, arguments).map_err(fail)?;
+        let keys = script.resolve(name, None).map_err(fail)?;
         Ok(Source { script: Some(script), ..Source::of_tree(name, Value::Object(keys)) })
     }
 
@@ -210,11 +241,11 @@ impl Source {
         lints::lookalikes(&self.tree, "", &mut found);
         let mut notes = self.warnings(found);
         let mut more = lints::in_script(&script.text);
-        if self.origin == Origin::Remote && !script.export.names.is_empty() {
+        if self.origin == Origin::Remote && !script.export().names.is_empty() {
             let text = "variables without a value are not exported, because the server cannot read your environment; use NAME=VALUE";
             more.push(Problem::new("--export", text));
         }
-        let texts = script.notes.iter().cloned().chain(more.iter().map(Problem::to_string));
+        let texts = script.notes().into_iter().chain(more.iter().map(Problem::to_string));
         notes.extend(texts.map(|text| format!("{}: {text}", self.name)));
         notes
     }

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::env;
 use std::ffi::OsString;
 
+use crate::sbatch::values::Export;
+
 /// Variables that belong to this machine, to a session on it, or to a login.
 const OWN: [&str; 34] = [
     "_",
@@ -98,6 +100,26 @@ pub struct Brought {
 /// All that may go to another machine.
 pub fn brought() -> Brought {
     of(env::vars_os())
+}
+
+/// The variables that `export` selects, and a warning for each kind that cannot be exported.
+pub fn exported(export: &Export) -> (BTreeMap<String, String>, Vec<String>) {
+    let Brought { mut variables, left_out } =
+        if export.all { brought() } else { Brought::default() };
+    let mut warnings = Vec::new();
+    if !left_out.is_empty() {
+        let names = left_out.join(", ");
+        warnings.push(format!(
+            "these variables were not exported because they are not valid UTF-8: {names}"
+        ));
+    }
+    for name in &export.names {
+        match variable(name) {
+            Ok(value) => drop(variables.insert(name.clone(), value)),
+            Err(text) => warnings.push(format!("--export: {text}")),
+        }
+    }
+    (variables, warnings)
 }
 
 fn of(variables: impl Iterator<Item = (OsString, OsString)>) -> Brought {

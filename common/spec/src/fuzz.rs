@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use rowen_api::v1::{DescribeQueuesResponse, NodeClass, QueueNodes};
+
 use crate::{FileError, FillerFile, Flags, Format, JobFile, Source, review};
 
 const FORMATS: [Format; 3] = [Format::Yaml, Format::Toml, Format::Json];
@@ -26,10 +28,18 @@ pub fn filler(bytes: &[u8]) {
 pub fn script(bytes: &[u8]) {
     let source = Source::script_from_bytes("script", bytes, Flags::default());
     check(source.and_then(|source| job_notes(&source)));
+    let class =
+        NodeClass { nodes: 4, gpus: 8, gpu_model: "H100".into(), cpus: 32, ..NodeClass::default() };
+    let queues = vec![QueueNodes { queue: "default".into(), classes: vec![class] }];
+    let cluster = DescribeQueuesResponse { queues, ..Default::default() };
+    let source = Source::of_slurm("script", String::from_utf8_lossy(bytes).into(), Vec::new());
+    check(
+        source.and_then(|mut source| source.fit(Some(&cluster)).and_then(|()| job_notes(&source))),
+    );
 }
 
 fn job_notes(source: &Source) -> Result<Vec<String>, FileError> {
-    review(source, &JobFile::spec(source, Path::new("~"))?)
+    Ok(review(source, &JobFile::spec(source, Path::new("~"))?))
 }
 
 fn check(result: Result<Vec<String>, FileError>) {

@@ -117,7 +117,8 @@ pub struct JobFile {
     /// most 10 at once.
     #[serde(default)]
     array: Option<Commas>,
-    /// Dependencies on other jobs: `ok:JOB`, `any:JOB`, `not-ok:JOB`, `started:JOB` or `same:ARRAY`.
+    /// Dependencies on other jobs: `ok:JOB`, `any:JOB`, `not-ok:JOB`, `started:JOB`, `same:ARRAY` or `singleton`. If
+    /// you separate them with `?` instead of commas, one satisfied dependency is enough.
     #[serde(default)]
     after: Option<Commas>,
     /// Keep the job queued if its dependencies can no longer be met. By default, the job is canceled.
@@ -168,9 +169,11 @@ impl JobFile {
         let file: JobFile = source.decode_as(Kind::Job)?;
         let own = file.problems();
         let mut spec = file.message(source, cwd).map_err(|problem| source.error(vec![problem]))?;
-        let mut checked = spec.clone();
         if let Some(script) = source.script() {
-            spec.script.clone_from(&script.text);
+            script.complete(&mut spec, cwd, |key| source.is_overridden(key));
+        }
+        let mut checked = spec.clone();
+        if source.script().is_some() {
             // What runs is the script, and the command only its arguments: there may be none.
             checked.command.insert(0, "script".to_owned());
         }
@@ -207,6 +210,7 @@ impl JobFile {
     fn message(self, source: &Source, cwd: &Path) -> Result<JobSpec, Problem> {
         let text = |list: &Option<Commas>| list.as_ref().map(Commas::text).unwrap_or_default();
         let of = |key: &'static str| move |text: String| Problem::new(key, text);
+        let any_dependency = text(&self.after).contains('?');
         let after = self.after.map(|after| control::dependencies(&after.text(), "ok"));
         let warning =
             self.signal.as_deref().map(control::warning).transpose().map_err(of("signal"))?;
@@ -236,6 +240,7 @@ impl JobFile {
             error: self.error.unwrap_or_default(),
             array: text(&self.array),
             after: after.transpose().map_err(of("after"))?.unwrap_or_default(),
+            any_dependency,
             keep_waiting: self.keep_waiting,
             begin_ms: begin.transpose().map_err(of("begin"))?.map_or(0, |begin| begin.unix_ms),
             held: self.hold,
@@ -266,7 +271,13 @@ pub fn plan_spec(spec: JobSpec) -> JobSpec {
 fn begin_moment(text: &str, source: &Source) -> Result<Moment, String> {
     let is_of_script = source.script().is_some() && !source.is_overridden("begin");
     let zone = if is_of_script { source.origin().zone() } else { TimeZone::UTC };
-    Moment::parse_in(text, now_ms(), &zone, source.origin())
+    let own = Moment::parse_in(text, now_ms(), &zone, source.origin());
+    if own.is_ok() || !is_of_script {
+        return own;
+    }
+    let unix_ms =
+        crate::sbatch::moment(text, &jiff::Timestamp::now().to_zoned_datetime(zone), false)?;
+    Ok(Moment { unix_ms, zone: None })
 }
 
 /// The folder as it is sent: absolute, `cwd` where none was named, as Slurm has it. `~` is the home of the user as whom the task runs, which

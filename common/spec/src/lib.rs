@@ -23,7 +23,7 @@ mod moment;
 mod origin;
 mod resources;
 mod review;
-mod sbatch;
+pub mod sbatch;
 mod schema;
 mod schemas;
 mod script;
@@ -44,7 +44,7 @@ pub use arguments::{
 };
 pub use control::{signal_number, slurm_dependency};
 pub use document::{Source, plain_text, read_text};
-pub use environment::{Brought, brought, variable};
+pub use environment::{Brought, brought, exported, variable};
 pub use fabric::{bare_range_notes, read_fabric, read_inventory};
 pub use filler::FillerFile;
 pub use format::Format;
@@ -52,8 +52,8 @@ pub use job::{JobFile, plan_spec};
 pub use kind::Kind;
 pub use lints::begins_with_home;
 pub use moment::Moment;
-pub use review::{review, review_filler};
-pub use sbatch::{Export, Flags, Script, label};
+pub use review::{appends_to_shared_file, review, review_filler};
+pub use sbatch::{Flags, Script, label};
 pub use schemas::schema;
 
 /// The maximum number of problems reported for one file, which is parsed again to find the line of each.
@@ -113,6 +113,8 @@ impl fmt::Display for Problem {
         f.write_str(&text.replace(|c: char| c.is_control(), " "))
     }
 }
+
+impl std::error::Error for Problem {}
 
 /// All that is wrong with one file, a line each.
 #[derive(Debug, thiserror::Error)]

@@ -1,110 +1,204 @@
-//! Converts an `sbatch` script to the job that its `#SBATCH` lines request.
+//! Converts a batch script, and the options of `sbatch`, `srun` or `salloc`, to a job.
 //!
-//! Slurm's `sbatch` manual page and source code define the expected behavior. Where Rowen behaves differently, the
-//! conversion produces notes for the user.
+//! Slurm's manual pages and source code define the expected behavior. Where Rowen behaves differently, the conversion
+//! produces notes for the user. A job is converted once without knowledge of the cluster, and again with it.
 
+mod allocation;
+mod attributes;
 mod calls;
+mod features;
 mod job;
+mod moment;
+mod names;
 mod options;
+mod size;
 mod table;
-mod values;
+#[cfg(test)]
+mod tests;
+pub mod values;
 mod words;
 
-use std::collections::BTreeMap;
 use std::path::Path;
 
-use rowen_api::v1::JobSpec;
-use rowen_text::{TextError, is_fence, pattern::is_of_one_job};
+use rowen_api::v1::{DescribeQueuesRequest, DescribeQueuesResponse, JobSpec};
+use rowen_text::{TextError, is_fence};
 use serde_json::{Map, Value};
 
-pub use self::job::Flags;
-use self::options::{Options, problem};
-pub use self::values::Export;
-use super::{FileError, Problem, syntax::FENCE};
+use self::{allocation::Request, job::Asked, values::Export};
+pub use self::{
+    moment::moment,
+    names::{job_name, site_name},
+    options::{Component, Options, command_line},
+    table::Program,
+};
+use super::{Problem, syntax::FENCE};
 
 /// The largest script.
 const MAX_BYTES: u64 = 1 << 20;
 
-/// A script, beside the job that its lines ask for.
+/// The options of `rowen submit` that a script's directives depend on.
+#[derive(Clone, Debug, Default)]
+pub struct Flags {
+    /// The number of workers.
+    pub workers: Option<u32>,
+    /// The GPUs of each worker. 0 also stands for a fraction of a GPU.
+    pub gpus: Option<u32>,
+    /// The queue.
+    pub queue: Option<String>,
+    /// Whether the script runs only once. By default, it does if it calls `srun`.
+    pub is_batch: Option<bool>,
+}
+
+/// A batch script, and the job that it requests.
 #[derive(Debug)]
 pub struct Script {
-    /// As the tasks run it.
+    /// The text that the job runs.
     pub text: String,
-    /// What of the caller's environment it gets.
-    pub export: Export,
-    /// What its user should know, a line each.
-    pub notes: Vec<String>,
-    /// The line of `--open-mode=append`.
-    appends: Option<u64>,
-    /// Which option became a key of the job, and where it stands.
-    places: BTreeMap<&'static str, (&'static str, u64)>,
+    /// The options of each component.
+    components: Vec<Options>,
+    flags: Flags,
+    is_batch: bool,
+    /// Whether one of Slurm's commands submits the job.
+    is_from_slurm: bool,
+    asked: Asked,
+    /// When the job's reservation starts.
+    not_before_ms: u64,
 }
 
 impl Script {
-    /// Refuses `--open-mode=append` where the job would empty a file that another job has written.
-    pub fn check_open_mode(&self, spec: &JobSpec) -> Result<(), Problem> {
-        let Some(line) = self.appends else { return Ok(()) };
-        let is_shared = |file: &&String| {
-            !file.is_empty()
-                && !file.starts_with("/dev/")
-                && !is_of_one_job(file, !spec.array.is_empty())
+    /// Parses a script. `arguments` has the options of a Slurm command for each component, which take precedence.
+    pub(super) fn parse(
+        text: String,
+        flags: Flags,
+        arguments: Option<Vec<Options>>,
+    ) -> Result<Script, Vec<Problem>> {
+        let words = words::words(&text).map_err(|(line, text)| vec![at_line(line, text)])?;
+        check(&text, !words.is_empty()).map_err(|problem| vec![problem])?;
+        let mut components = options::directives(words)?;
+        let is_from_slurm = arguments.is_some();
+        for (at, stronger) in arguments.into_iter().flatten().enumerate() {
+            components.resize_with(components.len().max(at + 1), Options::default);
+            components[at] = std::mem::take(&mut components[at]).overlay(stronger);
+        }
+        let unusable = ["wrap", "test-only", "nodefile"];
+        let is_directive = |option: &&str| {
+            components[0].line(option) > 0 && !(is_from_slurm && *option == "test-only")
         };
-        let Some(file) = [&spec.output, &spec.error].into_iter().find(is_shared) else {
-            return Ok(());
-        };
-        let text = format!(
-            "cannot append to the output of other jobs, so {file} would be truncated; add %j to its name, or append with >> in the script"
-        );
-        Err(problem("open-mode", line, text))
+        if let Some(option) = unusable.into_iter().find(is_directive) {
+            return Err(vec![
+                components[0].problem(option, "not supported in a script; pass it to sbatch"),
+            ]);
+        }
+        let needs_steps = || components.len() > 1 || calls::calls_srun(&text);
+        let is_batch = is_from_slurm || flags.is_batch.unwrap_or_else(needs_steps);
+        let asked = Asked::default();
+        Ok(Script { text, components, flags, is_batch, is_from_slurm, asked, not_before_ms: 0 })
     }
 
-    /// Names the line and the option where a key of the job is wrong.
+    fn request(&self) -> Request<'_> {
+        Request {
+            components: &self.components,
+            flags: &self.flags,
+            is_batch: self.is_batch,
+            must_fit: self.is_from_slurm,
+        }
+    }
+
+    /// Returns the keys of the equivalent job file. `name` is the path of the script.
+    pub(super) fn resolve(
+        &mut self,
+        name: &str,
+        cluster: Option<&DescribeQueuesResponse>,
+    ) -> Result<Map<String, Value>, Vec<Problem>> {
+        self.asked = job::asked(&self.request(), cluster)?;
+        self.not_before_ms = cluster.map_or(0, |cluster| cluster.reserved_from_ms);
+        let mut keys = std::mem::take(&mut self.asked.keys);
+        keys.entry("name").or_insert_with(|| Value::from(label(name)));
+        keys.insert("kind".to_owned(), Value::from(if self.is_batch { "batch" } else { "gang" }));
+        keys.insert("command".to_owned(), Value::Array(Vec::new())); // the script's arguments
+        Ok(keys)
+    }
+
+    /// The options of the job, from all sources.
+    pub fn options(&self) -> &Options {
+        &self.components[0]
+    }
+
+    /// Which of the caller's variables the job receives.
+    pub fn export(&self) -> &Export {
+        &self.asked.export
+    }
+
+    /// The request whose response [`crate::Source::fit`] needs.
+    pub fn question(&self) -> DescribeQueuesRequest {
+        self.request().question()
+    }
+
+    /// The error for a job that cannot be submitted without a description of the cluster.
+    pub(super) fn check_without_cluster(&self) -> Result<(), Problem> {
+        let text =
+            "the cluster runs an older build, which does not support this option; upgrade it first";
+        self.request()
+            .needs_cluster()
+            .map_or(Ok(()), |option| Err(self.options().problem(option, text)))
+    }
+
+    /// The warnings for the user, one line each.
+    pub(super) fn notes(&self) -> Vec<String> {
+        let mut notes: Vec<String> = self.asked.notes.iter().map(Problem::to_string).collect();
+        notes.extend(
+            words::unread(&self.text).iter().map(|(line, why)| format!("line {line}: {why}")),
+        );
+        let options = self.options();
+        let of_sbatch = ["parsable", "wait"].into_iter().filter(|option| options.has(option));
+        let ignored: Vec<String> =
+            options.ignored().chain(of_sbatch).map(|name| format!("--{name}")).collect();
+        if !ignored.is_empty() && !self.is_from_slurm {
+            notes.push(format!("these options are ignored: {}", ignored.join(", ")));
+        }
+        notes
+    }
+
+    /// Adds the settings that job files do not have. `is_overridden` tells whether a flag has replaced a key.
+    pub(super) fn complete(
+        &self,
+        spec: &mut JobSpec,
+        cwd: &Path,
+        is_overridden: impl Fn(&str) -> bool,
+    ) {
+        spec.script.clone_from(&self.text);
+        spec.no_requeue = self.is_batch && self.options().has("no-requeue");
+        spec.begin_ms = spec.begin_ms.max(self.not_before_ms);
+        spec.slurm.clone_from(&self.asked.attributes);
+        spec.slurm.insert("SLURM_SUBMIT_DIR".into(), cwd.to_string_lossy().into_owned());
+        let derived = [
+            ("name", "SLURM_JOB_NAME"),
+            ("tenant", "SLURM_JOB_ACCOUNT"),
+            ("resources.cpus", "SLURM_CPUS_"),
+            ("resources.gpus", "SLURM_GPUS"),
+            ("resources.memory", "SLURM_MEM_"),
+        ];
+        for (_, prefix) in derived.into_iter().filter(|(key, _)| is_overridden(key)) {
+            spec.slurm.retain(|name, _| !name.starts_with(prefix));
+        }
+        if is_overridden("processes_per_worker") {
+            spec.slurm.remove("SLURM_NTASKS");
+            spec.slurm
+                .insert("SLURM_NTASKS_PER_NODE".into(), spec.processes_per_worker.to_string());
+        }
+    }
+
+    /// Names the line and the option behind a key that has a problem.
     pub(super) fn locate(&self, problem: &mut Problem) {
         let key = problem.field.split('[').next().unwrap_or_default();
-        if let Some((option, line)) = self.places.get(key) {
-            problem.field = format!("--{option}");
-            problem.line = Some(*line);
+        if let Some(option) = self.asked.places.get(key) {
+            *problem = self.options().problem(option, std::mem::take(&mut problem.text));
         }
     }
 }
 
-/// Parses a script. Also returns the keys of the equivalent job file.
-pub(super) fn parse(
-    name: &str,
-    text: String,
-    flags: Flags,
-) -> Result<(Map<String, Value>, Script), FileError> {
-    let fail = |problems| FileError::new(name, problems);
-    let words = words::words(&text).map_err(|(line, text)| fail(vec![problem("", line, text)]))?;
-    check(&text, !words.is_empty()).map_err(|problem| fail(vec![problem]))?;
-    let mut options = Options::new(words);
-    let asked = job::asked(&options, flags);
-    options.problems.extend(asked.problems);
-    if !options.problems.is_empty() {
-        options.problems.sort_by_key(|problem| problem.line);
-        return Err(fail(options.problems));
-    }
-    let mut notes = asked.notes;
-    notes.extend(words::unread(&text).iter().map(|(line, why)| format!("line {line}: {why}")));
-    if !options.noted.is_empty() {
-        let names: Vec<_> = options.noted.iter().map(|name| format!("--{name}")).collect();
-        notes.push(format!("these options are ignored: {}", names.join(", ")));
-    }
-    if is_shell(&text) {
-        let calls = calls::calls(&text).into_iter();
-        notes.extend(calls.map(|(line, name, fix)| format!("line {line}: {name}: {fix}")));
-    }
-    let mut keys = asked.keys;
-    keys.entry("name").or_insert_with(|| Value::from(label(name)));
-    keys.insert("command".to_owned(), Value::Array(Vec::new())); // its arguments, which flags set
-    Ok((
-        keys,
-        Script { text, export: asked.export, notes, appends: asked.appends, places: asked.places },
-    ))
-}
-
 /// Reads a script from a file, or from standard input for `-`.
-pub(super) fn text_of(path: &str) -> Result<String, Problem> {
+pub fn text_of(path: &str) -> Result<String, Problem> {
     let text = rowen_text::read(path, MAX_BYTES).map_err(|error| match error {
         TextError::Io(error) if error.kind() == std::io::ErrorKind::NotFound => {
             let hint = rowen_text::lookalike(path).map(|hint| format!("; {hint}"));
@@ -130,6 +224,10 @@ fn is_program(path: &str) -> bool {
     read.is_ok() && begin == *b"\x7fELF"
 }
 
+fn at_line(line: u64, text: impl Into<String>) -> Problem {
+    Problem { line: Some(line), ..Problem::new("", text) }
+}
+
 /// Whether it is a script at all.
 fn check(text: &str, has_options: bool) -> Result<(), Problem> {
     if text.trim().is_empty() {
@@ -137,25 +235,20 @@ fn check(text: &str, has_options: bool) -> Result<(), Problem> {
     }
     if let Some(at) = text.find('\0') {
         let line = text[..at].matches('\n').count() as u64 + 1;
-        return Err(problem("", line, "the script contains a NUL byte; save it as plain text"));
+        return Err(at_line(line, "the script contains a NUL byte; save it as plain text"));
     }
     if text.starts_with("#!") {
         return Ok(());
     }
     if let Some((line, _)) = (1..).zip(text.lines()).find(|(_, text)| is_fence(text)) {
-        return Err(problem("", line, FENCE));
+        return Err(at_line(line, FENCE));
     }
     if has_options {
         let text = "missing shebang line; start the script with #!/bin/bash";
-        return Err(problem("", 1, text));
+        return Err(at_line(1, text));
     }
     let text = "neither a script (starting with #!) nor a job file (.yaml, .toml or .json); add #!/bin/bash or --format";
     Err(Problem::new("", text))
-}
-
-fn is_shell(text: &str) -> bool {
-    let first = text.lines().next().unwrap_or_default();
-    first.split(['/', ' ']).any(|word| ["sh", "bash", "dash", "ksh", "zsh"].contains(&word))
 }
 
 /// A job without a name is called like its program, as far as names of jobs can be so.

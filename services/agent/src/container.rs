@@ -38,7 +38,7 @@ pub struct Runtime {
 }
 
 /// The image of a task, and what its runtime has to know.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Container {
     /// As the job names it.
     pub image: String,
@@ -51,6 +51,9 @@ pub struct Container {
     /// What the job sets of the variables that would be the image's.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub own: Env,
+    /// The mounts that the user requests, each as `SOURCE[:TARGET[:FLAGS]]`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub mounts: Vec<String>,
     /// Whether the process runs in a terminal, which only a session can provide.
     #[serde(skip)]
     pub has_terminal: bool,
@@ -92,32 +95,21 @@ impl Runtime {
     }
 }
 
-/// The image of a task, if it names one. Then its processes get what the runtime needs of the `node`'s environment.
-/// `gpus` are the UUIDs of the GPUs to expose in the container.
+/// The container of a task, if it names an image. `template` describes the node's runtime and GPUs.
 pub(crate) fn choose(
     processes: &mut [Env],
     task: &DesiredTask,
-    runtime: Option<&Runtime>,
-    gpus: Vec<String>,
+    template: &Container,
     node: &Env,
 ) -> Option<Container> {
     if task.container.is_empty() {
         return None;
     }
-    for env in processes {
-        for name in OF_IMAGE {
-            env.remove(name);
-            env.extend(node.get_key_value(name).map(|(name, value)| (name.clone(), value.clone())));
-        }
-    }
+    let mut container = template.clone().with_image(&task.container, processes, node);
     let own = task.env.iter().filter(|(name, _)| OF_IMAGE.contains(&name.as_str()));
-    Some(Container {
-        image: task.container.clone(),
-        runtime: runtime.cloned(),
-        has_terminal: false,
-        gpus,
-        own: own.map(|(name, value)| (name.clone(), value.clone())).collect(),
-    })
+    container.own = own.map(|(name, value)| (name.clone(), value.clone())).collect();
+    container.mount(task.slurm.get("container-mounts").map_or("", String::as_str));
+    Some(container)
 }
 
 /// Where a task runs. All of it has the same path in the image as on the node.
@@ -131,6 +123,22 @@ pub(crate) struct Place<'a> {
 }
 
 impl Container {
+    /// Selects an image, and gives the processes the values of `outer` for the variables that the runtime needs.
+    pub(crate) fn with_image(self, image: &str, processes: &mut [Env], outer: &Env) -> Container {
+        for env in processes {
+            for name in OF_IMAGE {
+                env.remove(name);
+                env.extend(outer.get(name).map(|value| (name.to_owned(), value.clone())));
+            }
+        }
+        Container { image: image.to_owned(), ..self }
+    }
+
+    /// Adds a comma-separated list of mounts.
+    pub(crate) fn mount(&mut self, list: &str) {
+        self.mounts.extend(list.split(',').filter(|mount| !mount.is_empty()).map(str::to_owned));
+    }
+
     /// Keeps a session's own values of the image's variables away from the runtime, which needs those in `task`.
     pub(crate) fn separate(&mut self, session: &mut Env, task: &Env) {
         for name in OF_IMAGE {
@@ -153,6 +161,18 @@ impl Container {
              --container-runtime, or omit the image"
                 .to_owned()
         })?;
+        if !self.mounts.is_empty() && !runtime.lines.iter().any(|line| line.contains("{source}")) {
+            return Err("container: this node's runtime file does not allow mounts; remove \
+                        --container-mounts, or ask an operator to add a {source} line"
+                .to_owned());
+        }
+        if runtime.name == "enroot" && self.image.starts_with("docker://") {
+            return Err(
+                "container: enroot cannot start an image from a registry; convert it with \
+                        `enroot import`, and use the path of the .sqsh file"
+                    .to_owned(),
+            );
+        }
         let (mut words, mut outer) = (Vec::new(), env.clone());
         for line in runtime.lines.iter().filter(|line| !line.starts_with('!')) {
             for place in self.repeated(line, env, place) {
@@ -207,6 +227,18 @@ impl Container {
                 .iter()
                 .map(|one| with(vec![("folder", one.display().to_string())]))
                 .collect();
+        }
+        if asks(&["source", "target", "mode"]) {
+            let mount = |mount: &String| {
+                let mut parts = mount.splitn(3, ':');
+                let source = parts.next().unwrap_or_default();
+                let target = parts.next().unwrap_or(source);
+                let is_read_only = parts.any(|flags| flags.split('+').any(|flag| flag == "ro"));
+                let mode = if is_read_only { "ro" } else { "rw" };
+                let values = [("source", source), ("target", target), ("mode", mode)];
+                with(values.map(|(name, value)| (name, value.to_owned())).into())
+            };
+            return self.mounts.iter().map(mount).collect();
         }
         if asks(&["gpu"]) {
             return self.gpus.iter().map(|gpu| with(vec![("gpu", gpu.clone())])).collect();

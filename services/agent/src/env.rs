@@ -3,6 +3,7 @@
 //! This module defines every variable that Rowen sets and documents which programs read it. It is a pure function: the
 //! agent's own environment is passed in as `base`.
 
+mod batch;
 mod step;
 
 use std::{collections::BTreeMap, path::Path};
@@ -11,7 +12,10 @@ pub use rowen_api::NOTICE_URL;
 use rowen_api::v1::{DesiredTask, Owner, OwnerKind, Rendezvous};
 use rowen_topology::hostlist;
 
-pub(crate) use self::step::{inherit, of_step};
+pub(crate) use self::{
+    batch::{hosts_by_rank, resolves},
+    step::{inherit, of_step},
+};
 use crate::spec::NOTICE_FILE;
 
 /// The variables that tasks inherit from the agent. They get no others.
@@ -29,6 +33,8 @@ pub struct Node<'a> {
     pub name: &'a str,
     /// Where other nodes reach it.
     pub addr: &'a str,
+    /// Whether other nodes can also reach it by its name.
+    pub name_resolves: bool,
     /// UUID of each GPU, by ordinal.
     pub gpu_uuids: &'a BTreeMap<u32, String>,
     /// The only GPUs that the task can open, in PCI bus order: those of its job on this node. `None`: it can open all.
@@ -71,8 +77,11 @@ pub fn build(task: &DesiredTask, node: &Node<'_>, dir: &Path, port: u16, local: 
         set(&mut env, "ROWEN_CACHE", dir.join(crate::launch::cache::FOLDER).display());
     }
     env.extend(task.hints.clone());
+    if !task.slurm.is_empty() {
+        batch::describe(&mut env, task, node);
+    }
     env.extend(task.env.clone());
-    if let Some(path) = env.get_mut("PATH").filter(|_| !task.kind.is_empty()) {
+    if let Some(path) = env.get_mut("PATH").filter(|_| crate::launch::script::has_commands(task)) {
         *path = format!("{}:{path}", dir.join(crate::launch::script::BIN).display());
     }
     fencing(&mut env, task, node, dir);
@@ -220,8 +229,10 @@ fn slurm(env: &mut Env, task: &DesiredTask, node: &Node<'_>, place: &Place<'_>) 
     set(env, "SLURM_RESTART_COUNT", owner.part.saturating_sub(1));
     set(env, "SLURM_GPUS_ON_NODE", task.gpus.len());
     set(env, "SLURM_SUBMIT_DIR", &task.working_dir);
-    // Open MPI would take these for its own allocation, and start its daemons by `srun`.
-    for name in ["OMPI_MCA_ras", "OMPI_MCA_plm", "PRTE_MCA_ras", "PRTE_MCA_plm"] {
+    // Open MPI starts its daemons on all nodes with `srun`, which is right only if a Slurm script runs once.
+    let runs_once = !task.kind.is_empty() && !task.slurm.is_empty();
+    let components = ["OMPI_MCA_ras", "OMPI_MCA_plm", "PRTE_MCA_ras", "PRTE_MCA_plm"];
+    for name in components.into_iter().filter(|_| !runs_once) {
         set(env, name, "^slurm");
     }
     if task.cpus > 0 {
@@ -308,6 +319,14 @@ fn fencing(env: &mut Env, task: &DesiredTask, node: &Node<'_>, dir: &Path) {
     }
     let uuid = |gpu: &u32| node.gpu_uuids.get(gpu).cloned().unwrap_or_else(|| gpu.to_string());
     set(env, "CUDA_VISIBLE_DEVICES", join(task.gpus.iter().map(uuid)));
+}
+
+/// Slurm's short form of a list of counts, such as `4(x2),3`.
+fn counts_text(counts: &[u32]) -> String {
+    join(counts.chunk_by(u32::eq).map(|run| match run.len() {
+        1 => run[0].to_string(),
+        times => format!("{}(x{times})", run[0]),
+    }))
 }
 
 fn set(env: &mut Env, name: &str, value: impl ToString) {

@@ -417,6 +417,7 @@ impl Shim {
     fn finish(&mut self, code: i32, message: String) {
         self.children.remove_cgroups();
         let reason = self.end.as_ref().map_or("", |end| end.line.reason.as_str());
+        output_file::explain_end(&self.spec, reason, &message);
         let message = match (message.is_empty(), reason.is_empty()) {
             (true, _) => reason.to_string(),
             (false, true) => message,

@@ -102,6 +102,12 @@ pub struct Spec {
     /// The image in which it runs. `None`: it runs on the node itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub container: Option<Container>,
+    /// The runtime and GPUs for steps that name their own image. Absent if the node has no runtime.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub container_template: Option<Container>,
+    /// The host of each worker of a Slurm job, as a host list.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub hosts: String,
     /// The folder in which it starts; empty: the task's own.
     pub working_dir: String,
     /// The user that it runs as. `None`: it runs as the shim does.
@@ -184,6 +190,8 @@ impl Spec {
             gpu_milli: 0,
             command: Vec::new(),
             container: None,
+            container_template: None,
+            hosts: String::new(),
             working_dir: String::new(),
             user: None,
             processes: Vec::new(),
@@ -356,6 +364,8 @@ mod tests {
             gpu_milli: 0,
             command: vec!["serve".into(), "--port".into()],
             container: None,
+            container_template: None,
+            hosts: String::new(),
             working_dir: "/srv".into(),
             user: None,
             processes: vec![[("ROWEN_RANK".into(), "1".into())].into()],

@@ -19,7 +19,7 @@ use std::{
     collections::BTreeMap,
     fs,
     path::PathBuf,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, OnceLock, PoisonError},
 };
 
 use anyhow::Context;
@@ -69,6 +69,8 @@ pub(crate) struct Tasks {
     events: mpsc::Sender<Event>,
     /// Variables that tasks inherit from the agent.
     inherited: BTreeMap<String, String>,
+    /// Whether the node's name resolves, once the lookup has finished.
+    name_resolves: Arc<OnceLock<bool>>,
     /// The cgroups in which each task gets its own.
     pub(crate) cgroups: shim::Parents,
     pub(crate) ports: Ports,
@@ -133,6 +135,7 @@ impl Tasks {
             turns: turns.context("turns: cannot open the directory")?,
             ports: ports.context("addr: cannot reserve ports")?,
             inherited: inherited(),
+            name_resolves: look_up_name(&config),
             cgroups: cgroups(&config, &dir),
             cache: Cache::open(&dir.path, &dir.tasks, &dir.boot_id, config.cache_bytes)
                 .context("dir: cannot read the cache directory")?,
@@ -285,7 +288,7 @@ impl Tasks {
             }
             None => task.command.clone(),
         };
-        if !task.kind.is_empty() {
+        if script::has_commands(task) {
             script::link_commands(&self.config.shim, &dir).context("cannot link the commands")?;
         }
         // NCCL connects the workers on one node through CUDA IPC, for which each must be able to open the others' GPUs.
@@ -295,6 +298,7 @@ impl Tasks {
         let node = env::Node {
             name: &self.config.node,
             addr: &self.config.addr,
+            name_resolves: self.name_resolves.get() == Some(&true),
             gpu_uuids: gpus.uuids(),
             open_gpus: hidden.is_some().then_some(&open[..]),
             notice_url: &notice_url,
@@ -318,6 +322,8 @@ impl Tasks {
             gpu_milli: task.gpu_milli,
             command,
             container: None,
+            container_template: None,
+            hosts: env::hosts_by_rank(task, &node),
             working_dir: task.working_dir.clone(),
             user: None,
             processes: locals.map(|local| env::build(seeing, &node, &dir, port, local)).collect(),
@@ -345,11 +351,12 @@ impl Tasks {
             log_keep: LOG_KEEP,
             role: wire::role(task),
         };
-        let runtime = self.config.container_runtime.as_ref();
+        let runtime = self.config.container_runtime.clone();
         let real = open.iter().filter(|_| self.config.simulate.is_none());
         let uuids = real.filter_map(|gpu| gpus.uuids().get(gpu).cloned()).collect();
-        spec.container =
-            container::choose(&mut spec.processes, task, runtime, uuids, &self.inherited);
+        let template = container::Container { runtime, gpus: uuids, ..Default::default() };
+        spec.container = container::choose(&mut spec.processes, task, &template, &self.inherited);
+        spec.container_template = Some(template).filter(|template| template.runtime.is_some());
         Ok((dir, spec, ports))
     }
 
@@ -521,6 +528,14 @@ fn cgroups(config: &Config, dir: &AgentDir) -> shim::Parents {
 /// Where a task asks for its notice. `None`: an older build launched it without such an address.
 fn notice_url(spec: &Spec) -> Option<&str> {
     spec.processes.first()?.get(env::NOTICE_URL).map(String::as_str)
+}
+
+/// A name server that does not respond must not delay the agent's start.
+fn look_up_name(config: &Config) -> Arc<OnceLock<bool>> {
+    let result = Arc::new(OnceLock::new());
+    let (name, addr, shared) = (config.node.clone(), config.addr.clone(), result.clone());
+    std::thread::spawn(move || shared.set(env::resolves(&name, &addr)));
+    result
 }
 
 fn inherited() -> BTreeMap<String, String> {

@@ -18,6 +18,7 @@ use schemars::{JsonSchema, SchemaGenerator};
 use serde::{Deserialize, Deserializer, de::DeserializeOwned};
 use serde_json::{Value, json};
 
+use crate::call::Call;
 use crate::error::{Error, Result};
 
 /// The query parameters of an operation.
@@ -213,14 +214,23 @@ impl<K> Upload<K> {
     /// receives the directory for relative paths, which is the home directory of the task's user.
     pub(crate) async fn read<T: Send + 'static>(
         self,
+        call: &Call,
         convert: fn(&Source, &Path) -> std::result::Result<T, FileError>,
     ) -> Result<T> {
         let Upload { bytes, format, .. } = self;
+        let parse = tokio::task::spawn_blocking(move || match format {
+            Some(format) => Source::from_bytes("body", &bytes, format),
+            None => Source::script_from_bytes("script", &bytes, Flags::default()),
+        });
+        let mut source = parse.await.map_err(Error::internal)??;
+        let cluster = match source.script() {
+            Some(script) => {
+                Some(call.jobs().describe_queues(script.question()).await?.into_inner())
+            }
+            None => None,
+        };
         let read = tokio::task::spawn_blocking(move || {
-            let source = match format {
-                Some(format) => Source::from_bytes("body", &bytes, format)?,
-                None => Source::script_from_bytes("script", &bytes, Flags::default())?,
-            };
+            source.fit(cluster.as_ref())?;
             convert(&source, Path::new("~"))
         });
         Ok(read.await.map_err(Error::internal)??)

@@ -109,6 +109,7 @@ const RULES: &[(&str, &str, Right)] = &[
     ("rowen.v1.GatewayService", "SyncGateway", ServeModels),
     ("rowen.v1.GatewayService", "WatchCatalog", ServeModels),
     ("rowen.v1.JobService", "CancelJob", SubmitJobs),
+    ("rowen.v1.JobService", "DescribeQueues", PlanJobs),
     ("rowen.v1.JobService", "GetJob", ReadJobs),
     ("rowen.v1.JobService", "ListEndedJobs", ReadJobs),
     ("rowen.v1.JobService", "ListJobs", ReadJobs),

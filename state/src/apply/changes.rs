@@ -196,7 +196,8 @@ impl Cluster {
             JobChange::Release => self.jobs.get_mut(id).expect("it was checked").on_hold = None,
             JobChange::Signal(_) if planted(Bug::SignalLost) => {}
             JobChange::Signal(signal) => {
-                if !signal.to_children {
+                let is_divided = self.jobs.get(id).is_some_and(|job| job.spec.has_slurm_signals());
+                if !signal.to_children && !is_divided {
                     self.signal_steps(id, signal.number, outcome);
                 }
                 self.signal(id, *signal, outcome);
@@ -257,7 +258,9 @@ impl Cluster {
         let has_steps = signal.to_children && self.signal_steps(id, signal.number, outcome);
         let job = self.jobs.get_mut(id).expect("the caller looked it up");
         // The children of a batch script include the clients of its steps, which would forward the signal again.
-        if has_steps && job.spec.runs_once() {
+        if (has_steps && job.spec.runs_once())
+            || (signal.to_children && job.spec.has_slurm_signals())
+        {
             return;
         }
         let Some(own) = job.allocation.and_then(|own| self.allocations.get(own)) else { return };
@@ -299,7 +302,10 @@ fn with(job: &Job, settings: &Settings) -> JobSpec {
     let mut spec = JobSpec::clone(&job.spec);
     let labels = &mut spec.shape.nodes.labels;
     labels.truncate(labels.len() - job.pool_rules as usize);
-    spec.name = settings.name.clone().unwrap_or(spec.name);
+    if let Some(name) = &settings.name {
+        spec.name.clone_from(name);
+        spec.run.slurm.remove("SLURM_JOB_NAME");
+    }
     spec.queue = settings.queue.clone().unwrap_or(spec.queue);
     spec.priority = settings.priority.unwrap_or(spec.priority);
     if let Some((array, tasks)) = spec.control.array.as_mut().zip(*settings.throttle) {

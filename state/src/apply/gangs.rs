@@ -276,6 +276,10 @@ impl Cluster {
                     nodes.extend(self.next_attempt(job_id, why, outcome));
                 }
             }
+            Some(reason) if *job.spec.control.no_requeue && reason != StopReason::Requeued => {
+                self.release_hold(job_id, &why, outcome);
+                self.end_job(job_id, JobState::Failed, why, outcome);
+            }
             Some(_) => nodes.extend(self.next_attempt(job_id, why, outcome)),
         }
         self.advance_holds(&nodes, outcome);

@@ -38,6 +38,11 @@ impl Cluster {
         } else {
             String::new()
         };
+        if std::mem::take(&mut *pooled.control.singleton) {
+            let namesakes = self.namesakes(&pooled);
+            pooled.control.after.extend(namesakes);
+            pooled.validate_in(self.meta.version)?;
+        }
         if planted(Bug::LevelForgotten) {
             pooled.required = None;
         }

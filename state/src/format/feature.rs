@@ -169,6 +169,8 @@ features! {
         ShrinkingLeases,
         /// A job that was cancelled for an unmet dependency does not satisfy `not-ok`.
         SkippedParents,
+        /// Jobs keep their Slurm attributes, and can be singletons, wait for any dependency or refuse to be requeued.
+        SlurmJobs,
         /// Steps, batch jobs and interactive jobs.
         Steps,
         /// Extending a time limit withdraws its warning.

@@ -132,7 +132,24 @@ impl Cluster {
     /// The dependency that keeps a job or a whole array from starting.
     pub fn awaited(&self, spec: &JobSpec) -> Option<Why> {
         let whole = spec.control.after.iter().filter(|one| self.paired(one).is_none());
-        unmet(whole.map(|one| (one.parent, self.is_met(one))))
+        let results = whole.map(|one| (one.parent, self.is_met(one)));
+        if !*spec.control.any_dependency {
+            return unmet(results);
+        }
+        // The most promising dependency decides.
+        unmet(results.max_by_key(|(_, met)| (*met == Some(true), met.is_none())).into_iter())
+    }
+
+    /// The dependencies of a singleton: the active jobs of the same user with the same name.
+    pub(crate) fn namesakes(&self, spec: &JobSpec) -> Vec<Dependency> {
+        let is_namesake = |job: &&Job| {
+            let other = &job.spec;
+            (&other.name, &other.user, &other.tenant) == (&spec.name, &spec.user, &spec.tenant)
+                && job.task_of.is_none()
+                && !job.state.ended()
+        };
+        let namesakes = self.jobs.values().filter(is_namesake);
+        namesakes.map(|job| Dependency::on(Condition::Any, job, &spec.tenant)).collect()
     }
 
     /// The dependency that keeps one task of an array from starting.

@@ -35,6 +35,12 @@ pub struct Control {
     pub never_preemptible: Since<4, bool>,
     /// If the job reruns some tasks of an array: all indexes of that array, which the tasks' variables describe.
     pub whole_array: Since<4, Option<Box<ArraySpec>>>,
+    /// The job also waits for the end of its user's earlier jobs with the same name. Submission adds them to `after`.
+    pub singleton: Since<4, bool>,
+    /// One satisfied dependency is enough.
+    pub any_dependency: Since<4, bool>,
+    /// The job fails if it is preempted or loses a node. A user can still requeue it.
+    pub no_requeue: Since<4, bool>,
 }
 
 /// A signal for the tasks of a job.

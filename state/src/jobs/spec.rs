@@ -26,6 +26,7 @@ pub(crate) const MAX_VALUE_MICROS: u64 = 1_000_000_000_000;
 const USUAL_BYTES: usize = 4 << 10;
 pub(crate) const MAX_MODEL_BYTES: usize = 128;
 pub(crate) const MAX_PATH_BYTES: usize = 4_096;
+const MAX_SLURM_BYTES: usize = 64 << 10;
 
 /// What a worker of a gang, or an instance of a filler, needs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -119,10 +120,23 @@ pub struct RunOptions {
     pub secrets: SecretRefs,
     /// Where the command runs.
     pub kind: crate::Since<4, crate::JobKind>,
+    /// The attributes of a job that was described with Slurm's options. Clients and agents interpret them.
+    pub slurm: crate::Since<4, BTreeMap<String, String>>,
 }
 
 impl RunOptions {
+    fn slurm_bytes(&self) -> usize {
+        self.slurm.iter().map(|(name, value)| name.len() + value.len()).sum()
+    }
+
     fn check(&self, found: &mut Problems) {
+        found.check(length("slurm", self.slurm_bytes(), MAX_SLURM_BYTES));
+        let is_invalid = |(name, value): (&String, &String)| {
+            name.is_empty() || name.contains(['=', '\0']) || value.contains('\0')
+        };
+        if self.slurm.iter().any(is_invalid) {
+            found.check(Err(FieldError::invalid("slurm", Problem::EmptyOrNul)));
+        }
         let paths =
             [("container", &self.container), ("output", &self.output), ("error", &self.error)];
         for (field, text) in paths {
@@ -291,8 +305,8 @@ impl JobSpec {
         let NodeFilter { labels, preferred, only, exclude, .. } = &self.shape.nodes;
         let rules = labels.iter().chain(preferred).map(LabelRule::len_bytes).sum::<usize>();
         let names = only.iter().chain(exclude).map(String::len).sum::<usize>();
-        1 + ((text_bytes(&self.command, &self.env) + rules + names + self.control.len_bytes())
-            / USUAL_BYTES) as u64
+        let texts = text_bytes(&self.command, &self.env) + self.run.slurm_bytes();
+        1 + ((texts + rules + names + self.control.len_bytes()) / USUAL_BYTES) as u64
     }
 
     /// Whether it has fields that version 2 cannot store.
@@ -307,6 +321,20 @@ impl JobSpec {
     /// Whether only the first worker runs the command.
     pub fn runs_once(&self) -> bool {
         *self.run.kind != crate::JobKind::Gang
+    }
+
+    /// Whether the job needs [`Feature::SlurmJobs`].
+    pub(crate) fn uses_slurm_features(&self) -> bool {
+        let control = &self.control;
+        !self.run.slurm.is_empty()
+            || *control.singleton
+            || *control.any_dependency
+            || *control.no_requeue
+    }
+
+    /// Whether a signal reaches either the batch script or the steps, and never both.
+    pub(crate) fn has_slurm_signals(&self) -> bool {
+        self.runs_once() && !self.run.slurm.is_empty()
     }
 
     /// Whether it runs on the nodes that its tenant has leased.

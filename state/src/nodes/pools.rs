@@ -26,7 +26,8 @@ pub(crate) fn validate(labels: &[LabelRule]) -> Result<(), FieldError> {
 }
 
 impl Cluster {
-    pub(crate) fn labels_of_queue(&self, name: &str) -> Vec<&LabelRule> {
+    /// The label rules of a queue and its ancestors.
+    pub fn labels_of_queue(&self, name: &str) -> Vec<&LabelRule> {
         self.queue_line(name).into_iter().flat_map(|queue| &queue.spec.labels).collect()
     }
 

@@ -14,11 +14,13 @@ use nix::{
 use rowen_session::CHUNK_BYTES;
 use rowen_terminal::ToPrintable as _;
 
+use super::Files;
 use crate::exchange::Event;
 
 pub(super) struct Printer {
     /// Whether the terminal is in raw mode, where a new line needs a carriage return.
     pub(super) is_raw: bool,
+    pub(super) files: Files,
     has_labels: bool,
     is_shared: bool,
     /// The incomplete lines, by task and by whether they are for standard error.
@@ -27,19 +29,27 @@ pub(super) struct Printer {
 
 impl Printer {
     pub(super) fn new(has_labels: bool) -> Printer {
-        Printer { is_raw: false, has_labels, is_shared: false, partial: BTreeMap::new() }
+        Printer {
+            is_raw: false,
+            files: Files::new(),
+            has_labels,
+            is_shared: false,
+            partial: BTreeMap::new(),
+        }
     }
 
     pub(super) fn print(&mut self, event: Event) -> io::Result<()> {
         match event {
-            Event::Started { tasks } => self.is_shared = tasks > 1,
-            Event::Output { stderr, bytes, .. }
+            Event::Started { tasks, .. } => self.is_shared = tasks > 1,
+            Event::Exited => {}
+            Event::Output { task, stderr, bytes }
                 if self.is_raw || !(self.is_shared || self.has_labels) =>
             {
-                write(stderr, &bytes)?;
+                self.write(task, stderr, &bytes)?;
             }
             Event::Output { task, stderr, bytes } => {
-                write(stderr, &self.complete_lines(task, stderr, &bytes))?
+                let lines = self.complete_lines(task, stderr, &bytes);
+                self.write(task, stderr, &lines)?;
             }
             Event::Notice(text) => {
                 let (before, after) = if self.is_raw { ("\r\n", "\r\n") } else { ("", "\n") };
@@ -55,9 +65,16 @@ impl Printer {
     /// Prints the lines that the tasks did not complete.
     pub(super) fn finish(mut self) -> io::Result<()> {
         for ((task, stderr), rest) in std::mem::take(&mut self.partial) {
-            write(stderr, &self.labeled(task, rest))?;
+            self.write(task, stderr, &self.labeled(task, rest))?;
         }
         Ok(())
+    }
+
+    fn write(&self, task: u32, stderr: bool, bytes: &[u8]) -> io::Result<()> {
+        match self.files.get(&(task, stderr)) {
+            Some(file) => write_all(file.as_fd(), bytes),
+            None => write(stderr, bytes),
+        }
     }
 
     /// A carriage return completes a line too, so that progress bars move.

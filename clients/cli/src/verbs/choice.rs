@@ -84,6 +84,7 @@ impl ChoiceArgs {
             user: self.user.clone().unwrap_or_default(),
             name: self.name.clone().unwrap_or_default(),
             states: self.state.iter().map(|state| (*state).into()).collect(),
+            ids: Vec::new(),
         }
     }
 

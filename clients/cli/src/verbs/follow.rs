@@ -119,11 +119,13 @@ pub(super) async fn to_start(session: &mut Session, id: u64) -> Result<Job, Call
     let (out, mut told) = (session.out, String::new());
     let is_settled =
         |job: &Job| job.state() == JobState::Running || has_ended(job.state()) || never_starts(job);
-    super::start::watch_until(&mut session.client, &id.to_string(), |job| {
-        tell(out, job, &mut told);
-        is_settled(job)
-    })
-    .await
+    session
+        .client
+        .watch_until(&id.to_string(), |job| {
+            tell(out, job, &mut told);
+            is_settled(job)
+        })
+        .await
 }
 
 /// Opens a stream with the job at each of its changes.

@@ -53,6 +53,7 @@ pub(crate) mod secret;
 pub(crate) mod serve;
 pub(crate) mod session;
 mod sim;
+pub(crate) mod slurm;
 mod source;
 mod start;
 mod status;
@@ -137,6 +138,7 @@ pub(crate) fn run(args: RowenArgs) -> Outcome {
         Verb::Serve(args) => serve::run(&args),
         Verb::Agent(args) => agent::run(args, global.cluster.tls.as_deref()),
         Verb::Gateway(args) => gateway::run(args, global.cluster.options()),
+        Verb::Slurm(verb) => slurm::run(verb),
         Verb::Schema(args) => schema::run(&args),
         Verb::Completion(args) => completion::print(&args, RowenArgs::command()),
         Verb::Version => version::print(Output::new(global.output)),

@@ -8,6 +8,7 @@ use std::os::{fd::AsFd, unix::fs::FileTypeExt as _};
 use clap::{Args, ValueEnum as _};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use rowen_api::v1::JobSpec;
+use rowen_client::Client;
 use rowen_spec::{Flags, JobFile, Source};
 use rowen_terminal::note;
 use serde_json::Value;
@@ -35,8 +36,13 @@ pub(crate) struct JobSource {
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
     /// Run the command once, on the first worker; use `rowen step` to start processes on the others.
+    ///
+    /// This is the default for a batch script that calls srun.
     #[arg(long)]
     batch: bool,
+    /// Run a batch script on every worker, even if it calls srun.
+    #[arg(long, conflicts_with = "batch")]
+    no_batch: bool,
     /// Queue to submit to [default: default]
     #[arg(long, value_name = "NAME")]
     queue: Option<String>,
@@ -176,7 +182,7 @@ fn gpus(text: &str) -> Result<u32, String> {
 }
 
 /// The job that the arguments describe: a file, flags, or a file changed by flags.
-pub(super) fn spec(args: &JobSource) -> anyhow::Result<JobSpec> {
+pub(super) async fn spec(client: &mut Client, args: &JobSource) -> anyhow::Result<JobSpec> {
     let mut source = match &args.file {
         Some(file) => Source::of_job(file, args.format, flags(args))?,
         None if args.command.is_empty() => {
@@ -190,6 +196,7 @@ pub(super) fn spec(args: &JobSource) -> anyhow::Result<JobSpec> {
             source
         }
     };
+    fit(client, &mut source).await?;
     let is_script = source.script().is_some();
     if let (false, [first, ..]) = (is_script, &args.args[..]) {
         let text = format!("{first}: a job file takes no arguments; put -- before a command");
@@ -210,9 +217,16 @@ pub(super) fn spec(args: &JobSource) -> anyhow::Result<JobSpec> {
         source.set("command", Value::from(words))?;
     }
     let mut spec = JobFile::spec(&source, &std::env::current_dir()?)?;
-    rowen_spec::review(&source, &spec)?.iter().for_each(note);
+    rowen_spec::review(&source, &spec).iter().for_each(note);
     spec.environment = environment(args, &source);
     Ok(spec)
+}
+
+/// Resolves a batch script's options against the cluster's nodes.
+pub(super) async fn fit(client: &mut Client, source: &mut Source) -> anyhow::Result<()> {
+    let Some(script) = source.script() else { return Ok(()) };
+    let cluster = client.describe_queues(script.question()).await?;
+    Ok(source.fit(cluster.as_ref())?)
 }
 
 /// The name and value that an `--env` option sets.
@@ -228,39 +242,27 @@ pub(super) fn variable(text: &str) -> Result<(&str, String), UsageError> {
 
 /// What the flags say that lines of a script depend on.
 fn flags(args: &JobSource) -> Flags {
-    let set = |key: &str| {
-        let values = args.set.iter().rev().filter_map(|set| set.split_once('='));
-        let mut values = values.filter(|(path, _)| path.trim() == key);
-        values.find_map(|(_, value)| value.trim().parse().ok())
+    let text = |key: &str| {
+        let mut values = args.set.iter().rev().filter_map(|set| set.split_once('='));
+        values.find(|(path, _)| path.trim() == key).map(|(_, value)| value.trim())
     };
+    let set = |key: &str| text(key)?.parse().ok();
+    let kind = text("kind").map(|kind| kind == "batch");
     let share = args.gpu_milli.or_else(|| set("resources.gpu_milli")).map(|_| 0);
     Flags {
         workers: args.workers.or_else(|| set("workers")),
         gpus: args.gpus.or_else(|| set("resources.gpus")).or(share),
-        is_batch: args.batch || args.set.iter().any(|set| set.replace(' ', "") == "kind=batch"),
+        queue: args.queue.clone().or_else(|| text("queue").map(str::to_owned)),
+        is_batch: if args.batch || args.no_batch { Some(args.batch) } else { kind },
     }
 }
 
 /// The variables that go along: all with --env-all, and what a script asks for, which is all unless it says otherwise.
 fn environment(args: &JobSource, source: &Source) -> BTreeMap<String, String> {
-    let export = source.script().map(|script| &script.export);
-    let mut variables = BTreeMap::new();
-    if args.env_all || export.is_some_and(|export| export.all) {
-        let brought = rowen_spec::brought();
-        if !brought.left_out.is_empty() {
-            let names = brought.left_out.join(", ");
-            note(&format!(
-                "these variables were not exported because they are not valid UTF-8: {names}"
-            ));
-        }
-        variables.extend(brought.variables);
-    }
-    for name in export.iter().flat_map(|export| &export.names) {
-        match rowen_spec::variable(name) {
-            Ok(value) => drop(variables.insert(name.clone(), value)),
-            Err(text) => note(&format!("--export: {text}")),
-        }
-    }
+    let mut export = source.script().map(|script| script.export().clone()).unwrap_or_default();
+    export.all |= args.env_all;
+    let (variables, warnings) = rowen_spec::exported(&export);
+    warnings.iter().for_each(note);
     variables
 }
 

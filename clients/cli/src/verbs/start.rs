@@ -1,7 +1,7 @@
 //! Determines whether a job has started or can never start, and waits for either.
 
-use rowen_api::v1::{Job, JobState, Reason, WatchJobRequest, reason_field::Value};
-use rowen_client::{CallError, Client, may_pass};
+use rowen_api::v1::{Job, JobState, Reason, reason_field::Value};
+use rowen_client::CallError;
 use rowen_terminal::note;
 use rowen_views::has_ended;
 
@@ -17,26 +17,7 @@ pub(super) async fn until_started(session: &mut Session, id: &str) -> Result<(),
         }
         is_settled
     };
-    watch_until(&mut session.client, id, is_settled).await.map(drop)
-}
-
-/// Watches a job across leader changes, and returns its first state that satisfies `is_reached`.
-pub(super) async fn watch_until(
-    client: &mut Client,
-    id: &str,
-    mut is_reached: impl FnMut(&Job) -> bool,
-) -> Result<Job, CallError> {
-    loop {
-        let mut changes = client.watch_job(WatchJobRequest { id: id.to_owned() }).await?;
-        loop {
-            match changes.message().await {
-                Ok(Some(job)) if is_reached(&job) => return Ok(job),
-                Ok(Some(_)) => {}
-                Err(status) if !may_pass(&status) => return Err(status.into()),
-                _ => break,
-            }
-        }
-    }
+    session.client.watch_until(id, is_settled).await.map(drop)
 }
 
 pub(super) fn started(job: &Job) -> bool {

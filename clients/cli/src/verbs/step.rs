@@ -3,7 +3,6 @@
 use std::{env, path::Path};
 
 use clap::{Args, value_parser};
-use nix::sys::stat::{Mode, umask};
 use rowen_api::v1::StepRequest;
 use rowen_attach::Request;
 
@@ -81,19 +80,7 @@ pub(super) async fn step(session: &mut Session, args: StepArgs) -> Outcome {
     launch.pmi = args.mpi;
     launch.input_task = args.input.or((args.mpi || args.program.pty).then_some(0));
     if Some(job) == own_job.as_ref() {
-        let variables =
-            env::vars_os().map(|(name, value)| (name.into_string(), value.into_string()));
-        launch.inherited =
-            variables.filter_map(|(name, value)| name.ok().zip(value.ok())).collect();
-        if !launch.working_dir.starts_with(['/', '~']) {
-            let dir = env::current_dir()?.join(&launch.working_dir);
-            launch.working_dir = dir.components().as_path().display().to_string();
-        }
-        launch.inherited.insert("PWD".into(), launch.working_dir.clone());
-        // Reading the mask requires setting it.
-        let mask = umask(Mode::S_IRWXG | Mode::S_IRWXO);
-        umask(mask);
-        launch.inherited.insert("SLURM_UMASK".into(), format!("{:04o}", mask.bits()));
+        rowen_attach::inherit(&mut launch)?;
     }
     let program = Path::new(&args.program.command[0]).file_name().unwrap_or_default();
     let step = StepRequest {
@@ -109,6 +96,7 @@ pub(super) async fn step(session: &mut Session, args: StepArgs) -> Outcome {
         gpus_per_node: args.gpus_per_node,
         cpus_per_task: args.cpus_per_task,
         overlap: args.overlap,
+        ..StepRequest::default()
     };
     let request = Request::step(job, step, launch, args.keep_going);
     attach(session, request, args.program.stdio(args.label)).await

@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use jiff::tz::TimeZone;
 use rowen_api::v1::{Job, JobSpec, JobState, PlanJobRequest, SubmitJobRequest, SubmitJobResponse};
+use rowen_client::CallError;
 use rowen_spec::{Flags, JobFile, Source};
 use rowen_state::Feature;
 use rowen_terminal::{line, note};
@@ -64,7 +65,10 @@ pub(super) async fn submit(session: &mut Session, args: SubmitArgs) -> Outcome {
     if let Some(format) = args.source.format() {
         (session.out, session.format) = (Output::new(format), format);
     }
-    let spec = spec(&args.source)?;
+    let spec = match spec(&mut session.client, &args.source).await {
+        Err(error) if waits && error.is::<CallError>() => return blame(error, session.format),
+        spec => spec?,
+    };
     if args.follow && !spec.array.is_empty() {
         let text = "each task of an array has its own log; use --wait, and `rowen logs -f 12_3`";
         return Err(UsageError(text.to_owned()).into());
@@ -116,7 +120,9 @@ pub(super) async fn send(
     session: &mut Session,
     mut spec: JobSpec,
 ) -> anyhow::Result<SubmitJobResponse> {
-    if !spec.kind.is_empty() {
+    if spec.any_dependency || rowen_spec::appends_to_shared_file(&spec) {
+        needs(&mut session.client, Feature::SlurmJobs, "this job").await?;
+    } else if !spec.kind.is_empty() {
         needs(&mut session.client, Feature::Steps, "this job").await?;
     } else if is_new(&spec) {
         needs_version_3(&mut session.client, "this job").await?;
@@ -208,7 +214,7 @@ fn sentence(id: u64, job: Option<&Job>) -> String {
 
 /// `job plan`.
 pub(super) async fn plan(session: &mut Session, args: PlanArgs) -> Outcome {
-    let spec = spec(&args.source)?;
+    let spec = spec(&mut session.client, &args.source).await?;
     if is_put_off(&spec) || !spec.array.is_empty() {
         note("this plan assumes a single job that is eligible to start now");
     }
@@ -226,7 +232,7 @@ pub(super) fn validate(out: Output, args: &ValidateArgs) -> Outcome {
     check_each(&args.files, |file| {
         let source = Source::of_job(file, args.format, Flags::default())?;
         let spec = JobFile::spec(&source, &cwd)?;
-        rowen_spec::review(&source, &spec)?.iter().for_each(note);
+        rowen_spec::review(&source, &spec).iter().for_each(note);
         let spec = JobSpecView::new(&spec);
         Ok(out.emit(&spec, |spec| format!("{file}: ok: {}", job::gang(spec))))
     })

@@ -1,157 +1,263 @@
-//! Parses the words of `#SBATCH` lines into options and values, as getopt does for `sbatch`. If an option is repeated,
-//! the last value wins.
+//! Parses the options of `sbatch`, `srun` and `salloc` as getopt does, from `#SBATCH` lines, command lines and
+//! environment variables. If an option is repeated, the last value wins.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, iter::Peekable};
 
 use rowen_text::lookalike;
 
-use super::table::{ALIASES, Known, OPTIONS, Takes, Use};
+use super::table::{ALIASES, Known, Program, Takes, Use, option_of_variable};
 use super::words::Word;
 use crate::explain::nearest;
 use crate::{MAX_PROBLEMS, Problem};
 
-/// An option as it was given.
+/// The most components of a heterogeneous job, as in Slurm.
+const MAX_COMPONENTS: usize = 128;
+
+/// Within each group, an option replaces the others that a source with lower precedence has set.
+const ALTERNATIVES: [&[&str]; 4] = [
+    &["mem", "mem-per-cpu", "mem-per-gpu"],
+    &["cpus-per-task", "cpus-per-gpu"],
+    &["requeue", "no-requeue"],
+    &["nodelist", "nodefile"],
+];
+
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Given {
-    /// Empty where it has none.
-    pub(super) value: String,
-    pub(super) line: u64,
+struct Given {
+    known: &'static Known,
+    /// Empty if the option has no value.
+    value: String,
+    /// 0 if the option is not from a script.
+    line: u64,
 }
 
-/// The options of a script.
-#[derive(Debug, Default)]
-pub(super) struct Options {
-    /// Those that become a part of the job, by name.
-    pub(super) read: BTreeMap<&'static str, Given>,
-    /// Those without which it runs as well.
-    pub(super) noted: Vec<&'static str>,
-    /// What is wrong.
-    pub(super) problems: Vec<Problem>,
+/// The options of a job or step, or of one component of a heterogeneous job or step.
+#[derive(Clone, Debug, Default)]
+pub struct Options(BTreeMap<&'static str, Given>);
+
+/// One component of a command line.
+#[derive(Clone, Debug, Default)]
+pub struct Component {
+    /// The options.
+    pub options: Options,
+    /// The words after the options.
+    pub command: Vec<String>,
 }
 
-/// A problem with an option on a line.
-pub(super) fn problem(option: &str, line: u64, text: impl Into<String>) -> Problem {
+fn problem(option: &str, line: u64, text: impl Into<String>) -> Problem {
     let field = if option.is_empty() { String::new() } else { format!("--{option}") };
-    Problem { line: Some(line), ..Problem::new(field, text) }
+    Problem { line: Some(line).filter(|line| *line > 0), ..Problem::new(field, text) }
+}
+
+/// Parses a command line, in which `:` separates the components.
+pub fn command_line(program: Program, arguments: Vec<String>) -> Result<Vec<Component>, Problem> {
+    let mut words = arguments.into_iter().map(|text| Word { text, line: 0 }).peekable();
+    let mut components = Vec::new();
+    loop {
+        let mut options = Options::default();
+        while let Some(word) = words.next_if(|word| word.text.starts_with('-') && word.text != "-")
+        {
+            if word.text == "--" {
+                break;
+            }
+            options.take(program, &word, &mut words)?;
+        }
+        // Only `srun` has a command in each component.
+        let divides = program == Program::Srun || words.peek().is_some_and(|word| word.text == ":");
+        let command = std::iter::from_fn(|| words.next_if(|word| !divides || word.text != ":"));
+        components.push(Component { options, command: command.map(|word| word.text).collect() });
+        if words.next().is_none() {
+            return Ok(components);
+        }
+    }
+}
+
+/// Parses the words of a script's directives, in which `hetjob` separates the components.
+pub(super) fn directives(words: Vec<Word>) -> Result<Vec<Options>, Vec<Problem>> {
+    let (mut components, mut options, mut problems) = (Vec::new(), Options::default(), Vec::new());
+    let mut words = words.into_iter().peekable();
+    while problems.len() <= MAX_PROBLEMS
+        && let Some(word) = words.next()
+    {
+        if !["hetjob", "packjob"].contains(&word.text.to_ascii_lowercase().as_str()) {
+            problems.extend(options.take(Program::Sbatch, &word, &mut words).err());
+        } else if components.len() + 1 < MAX_COMPONENTS {
+            components.push(std::mem::take(&mut options));
+        } else {
+            let text = format!("a job can have at most {MAX_COMPONENTS} components");
+            problems.push(problem("", word.line, text));
+        }
+    }
+    components.push(options);
+    if problems.is_empty() { Ok(components) } else { Err(problems) }
 }
 
 impl Options {
-    /// Reads all words.
-    pub(super) fn new(words: Vec<Word>) -> Options {
+    /// The options that variables set, such as `SBATCH_PARTITION` if `prefix` is `SBATCH_`.
+    pub fn from_variables(
+        program: Program,
+        prefix: &str,
+        variables: impl IntoIterator<Item = (String, String)>,
+    ) -> Options {
         let mut options = Options::default();
-        let mut words = words.into_iter().peekable();
-        while options.problems.len() <= MAX_PROBLEMS
-            && let Some(Word { text, line }) = words.next()
-        {
-            let mut next = || words.next_if(|word| !word.text.starts_with("--")).map(|w| w.text);
-            let taken = match text.strip_prefix("--") {
-                Some(long) => options.long(long, line, &mut next),
-                None => options.short(&text, line, &mut next),
-            };
-            if let Err(problem) = taken {
-                options.problems.push(problem);
+        for (name, value) in variables {
+            if let Some(option) = name.strip_prefix(prefix).and_then(option_of_variable) {
+                options.set(program, option, &value);
             }
         }
         options
     }
 
-    /// `--nodes=2`, or `--nodes 2`; a name may be cut short where no other begins so.
-    fn long(
-        &mut self,
-        text: &str,
-        line: u64,
-        next: &mut dyn FnMut() -> Option<String>,
-    ) -> Result<(), Problem> {
-        let (name, value) = match text.split_once('=') {
-            Some((name, value)) => (name, Some(value.to_owned())),
-            None => (text, None),
-        };
-        let known = find(name).ok_or_else(|| unknown(name, line))?;
-        let value = match (known.takes, value) {
-            (Takes::Nothing, Some(_)) => {
-                return Err(problem(known.name, line, "takes no value; remove the value"));
+    /// Sets an option, if the program has it. As in Slurm, a flag is on unless its value is 0 or `no`.
+    pub fn set(&mut self, program: Program, option: &str, value: &str) {
+        let Some(known) = program.options().find(|known| known.name == option) else { return };
+        let is_flag = known.takes == Takes::Nothing;
+        if !(is_flag && ["0", "no"].contains(&value)) {
+            let value = if is_flag { String::new() } else { value.to_owned() };
+            self.0.insert(known.name, Given { known, value, line: 0 });
+        }
+    }
+
+    /// Adds options that take precedence.
+    pub fn overlay(mut self, stronger: Options) -> Options {
+        for group in ALTERNATIVES.iter().filter(|group| group.iter().any(|one| stronger.has(one))) {
+            self.0.retain(|name, _| !group.contains(name));
+        }
+        self.0.extend(stronger.0);
+        self
+    }
+
+    /// A copy that has only the named options.
+    pub fn only(&self, names: &[&str]) -> Options {
+        Options(self.0.clone().into_iter().filter(|(name, _)| names.contains(name)).collect())
+    }
+
+    /// Whether an option was given.
+    pub fn has(&self, option: &str) -> bool {
+        self.0.contains_key(option)
+    }
+
+    /// The value of an option. An empty value counts as none.
+    pub fn text(&self, option: &str) -> Option<&str> {
+        self.0.get(option).map(|given| given.value.as_str()).filter(|value| !value.is_empty())
+    }
+
+    /// Parses the value of an option, if the option was given.
+    pub fn read<T>(
+        &self,
+        option: &str,
+        parse: impl FnOnce(&str) -> Result<T, String>,
+    ) -> Result<Option<T>, Problem> {
+        let parsed = self.0.get(option).map(|given| parse(&given.value));
+        parsed.transpose().map_err(|text| self.problem(option, text))
+    }
+
+    /// A problem that names an option and its line.
+    pub fn problem(&self, option: &str, text: impl Into<String>) -> Problem {
+        problem(option, self.line(option), text)
+    }
+
+    pub(super) fn line(&self, option: &str) -> u64 {
+        self.0.get(option).map_or(0, |given| given.line)
+    }
+
+    /// The errors for the options that are not supported.
+    pub fn refusals(&self) -> impl Iterator<Item = Problem> {
+        self.0.iter().filter_map(|(name, given)| match given.known.then {
+            Use::Refused(text) => Some(self.problem(name, text)),
+            _ => None,
+        })
+    }
+
+    /// The warnings for the options whose absence a job might notice.
+    pub fn warnings(&self) -> impl Iterator<Item = Problem> {
+        self.0.iter().filter_map(|(name, given)| match given.known.then {
+            Use::Warned(text) if !given.value.eq_ignore_ascii_case("none") => {
+                Some(self.problem(name, format!("ignored: {text}")))
             }
-            (Takes::Value, None) => match next().ok_or_else(|| no_value(known, line))? {
-                blank if blank == "=" => {
-                    let value = next().unwrap_or_default();
-                    let text = format!("has spaces around =; use --{}={value}", known.name);
-                    return Err(problem(known.name, line, text));
+            _ => None,
+        })
+    }
+
+    /// The names of the options that are silently ignored.
+    pub(super) fn ignored(&self) -> impl Iterator<Item = &'static str> {
+        self.0.values().filter(|given| given.known.then == Use::Ignored).map(|one| one.known.name)
+    }
+
+    /// Parses one option, whose value can be the next word.
+    fn take(
+        &mut self,
+        program: Program,
+        Word { text, line }: &Word,
+        rest: &mut Peekable<impl Iterator<Item = Word>>,
+    ) -> Result<(), Problem> {
+        let mut next = |known: &Known| {
+            let value = rest.next_if(|word| !word.text.starts_with("--")).map(|word| word.text);
+            let name = known.name;
+            match value.as_deref() {
+                None => Err(problem(name, *line, format!("requires a value; use --{name}=VALUE"))),
+                Some("=") => {
+                    let value = rest.next().map(|word| word.text).unwrap_or_default();
+                    Err(problem(name, *line, format!("has spaces around =; use --{name}={value}")))
                 }
-                value => Some(value),
-            },
-            (_, value) => value,
+                Some(value) => Ok(value.to_owned()),
+            }
         };
-        self.take(known, value, line)
-    }
-
-    /// `-N2`, `-N 2`, or several without a value: `-sO`.
-    fn short(
-        &mut self,
-        text: &str,
-        line: u64,
-        next: &mut dyn FnMut() -> Option<String>,
-    ) -> Result<(), Problem> {
+        let mut insert = |known: &'static Known, value: String| {
+            self.0.insert(known.name, Given { known, value, line: *line });
+        };
+        if let Some(long) = text.strip_prefix("--") {
+            let (name, value) = long.split_once('=').map_or((long, None), |(a, b)| (a, Some(b)));
+            let known = find(program, name).ok_or_else(|| unknown(program, name, *line))?;
+            let value = match (known.takes, value) {
+                (Takes::Nothing, Some(_)) => {
+                    return Err(problem(known.name, *line, "takes no value; remove the value"));
+                }
+                (Takes::Value, None) => next(known)?,
+                (_, value) => value.unwrap_or_default().to_owned(),
+            };
+            insert(known, value);
+            return Ok(());
+        }
         let letters = text.strip_prefix('-').filter(|letters| !letters.is_empty());
-        let mut letters = letters.ok_or_else(|| no_option(text, line))?.chars();
+        let mut letters = letters.ok_or_else(|| no_option(program, text, *line))?.chars();
         while let Some(letter) = letters.next() {
-            let known = OPTIONS.iter().find(|known| known.short == Some(letter));
-            let known = known.ok_or_else(|| no_option(text, line))?;
-            if known.takes == Takes::Value {
-                let rest = letters.as_str();
-                let value = if rest.is_empty() { next() } else { Some(rest.to_owned()) };
-                return self.take(known, Some(value.ok_or_else(|| no_value(known, line))?), line);
-            }
-            self.take(known, None, line)?;
-        }
-        Ok(())
-    }
-
-    fn take(&mut self, known: &Known, value: Option<String>, line: u64) -> Result<(), Problem> {
-        match known.then {
-            Use::Read => {
-                let value = value.unwrap_or_default();
-                self.read.insert(known.name, Given { value, line });
-            }
-            Use::Noted if self.noted.contains(&known.name) => {}
-            Use::Noted => self.noted.push(known.name),
-            Use::Refused(fix) => return Err(problem(known.name, line, fix)),
+            let known = program.options().find(|known| known.short == Some(letter));
+            let known = known.ok_or_else(|| no_option(program, text, *line))?;
+            let value = match known.takes {
+                Takes::Nothing => String::new(),
+                Takes::Value if letters.as_str().is_empty() => next(known)?,
+                _ => letters.by_ref().collect(),
+            };
+            insert(known, value);
         }
         Ok(())
     }
 }
 
-fn find(name: &str) -> Option<&'static Known> {
-    let name = ALIASES.iter().find(|(theirs, _)| *theirs == name).map_or(name, |(_, ours)| ours);
-    let mut alike = OPTIONS.iter().filter(|known| !name.is_empty() && known.name.starts_with(name));
-    let exact = OPTIONS.iter().find(|known| known.name == name);
-    exact.or_else(|| alike.next().filter(|_| alike.next().is_none()))
-}
-
-fn unknown(name: &str, line: u64) -> Problem {
-    let nearest = nearest(name, OPTIONS.iter().map(|known| known.name));
-    let text = nearest.map_or_else(
-        || "unknown sbatch option; remove it".to_owned(),
-        |nearest| format!("unknown sbatch option; did you mean --{nearest}?"),
-    );
-    problem(name, line, text)
-}
-
-fn no_value(known: &Known, line: u64) -> Problem {
-    problem(known.name, line, format!("requires a value; use --{}=VALUE", known.name))
-}
-
-/// A word that is no option. Slurm's own word for jobs of unequal parts is one.
-fn no_option(word: &str, line: u64) -> Problem {
-    let text = match word {
-        "hetjob" | "packjob" => {
-            "heterogeneous jobs are not supported; submit one job for each component".to_owned()
-        }
-        _ => {
-            let fix = lookalike(word).unwrap_or_else(|| "use --name=value".to_owned());
-            format!("{word:?} is not an sbatch option; {fix}")
-        }
+/// A name can be abbreviated if no other option starts with it.
+fn find(program: Program, name: &str) -> Option<&'static Known> {
+    let named = |name: &str| program.options().find(|known| known.name == name);
+    let spellings = || {
+        let aliases = ALIASES.iter().filter_map(|(alias, name)| Some((*alias, named(name)?)));
+        program.options().map(|known| (known.name, known)).chain(aliases)
     };
-    problem("", line, text)
+    if let Some((_, known)) = spellings().find(|(spelling, _)| *spelling == name) {
+        return Some(known);
+    }
+    let mut alike = spellings().filter(|(spelling, _)| spelling.starts_with(name));
+    let (_, first) = alike.next()?;
+    alike.all(|(_, known)| known == first).then_some(first)
+}
+
+fn unknown(program: Program, name: &str, line: u64) -> Problem {
+    let fix = nearest(name, program.options().map(|known| known.name))
+        .map_or_else(|| "remove it".to_owned(), |nearest| format!("did you mean --{nearest}?"));
+    problem(name, line, format!("unknown {} option; {fix}", program.name()))
+}
+
+fn no_option(program: Program, word: &str, line: u64) -> Problem {
+    let fix = lookalike(word).unwrap_or_else(|| "use --name=value".to_owned());
+    problem("", line, format!("{word:?} is not an {} option; {fix}", program.name()))
 }
 
 #[cfg(test)]
@@ -159,17 +265,15 @@ mod tests {
     use super::super::words::words;
     use super::*;
 
-    fn read(lines: &str) -> Options {
+    fn read(lines: &str) -> Result<Vec<Options>, Vec<Problem>> {
         let script: String = lines.split(';').map(|line| format!("#SBATCH {line}\n")).collect();
-        Options::new(words(&script).unwrap())
+        directives(words(&script).unwrap())
     }
 
     #[test]
     fn options_are_read_as_getopt_reads_them() {
         let check = |lines: &str, name: &str, value: &str| {
-            let options = read(lines);
-            assert_eq!(options.problems, [], "{lines}");
-            assert_eq!(options.read[name].value, value, "{lines}");
+            assert_eq!(read(lines).unwrap()[0].0[name].value, value, "{lines}");
         };
         check("--nodes=2", "nodes", "2");
         check("--nodes 2", "nodes", "2");
@@ -179,26 +283,20 @@ mod tests {
         check("--exclusive=user", "exclusive", "user");
         check("-sOp gpu", "partition", "gpu");
         check("--part=gpu", "partition", "gpu");
-        check("--tasks-per-node=8", "ntasks-per-node", "8");
+        check("--tasks=8", "ntasks-per-node", "8");
         check("--job-name=\"a b\" --mail-type=ALL", "job-name", "a b");
-        assert_eq!(
-            read("--mail-type=ALL;--comment x;--mail-type END").noted,
-            ["mail-type", "comment"]
-        );
+        check("-N 2;hetjob;-N 3", "nodes", "2");
     }
 
     #[test]
-    fn what_cannot_be_read_is_named_with_its_line() {
+    fn an_error_names_its_line() {
         let check = |lines: &str, expect: &str| {
-            let problems = read(lines).problems;
-            let said: Vec<_> = problems.iter().map(ToString::to_string).collect();
+            let said: Vec<_> = read(lines).unwrap_err().iter().map(ToString::to_string).collect();
             assert!(said.len() == 1 && said[0].contains(expect), "{lines}: {said:?}");
         };
-        check("-N 2;--licenses=a", "line 2: --licenses: licenses are not supported");
         check("--nodse=2", "did you mean --nodes?");
         check("--time", "line 1: --time: requires a value");
         check("--time;--mem=1G", "line 1: --time: requires a value");
-        check("--requeue;hetjob", "line 2: heterogeneous jobs");
         check("--time = 10", "line 1: --time: has spaces around =; use --time=10");
         check("--contiguous=yes", "takes no value");
         check("\u{2013}-nodes=2", "is not an sbatch option; it has a long dash; type -");
@@ -206,12 +304,22 @@ mod tests {
     }
 
     #[test]
-    fn the_table_names_each_option_once() {
-        for (at, known) in OPTIONS.iter().enumerate() {
-            let twice = OPTIONS[at + 1..].iter().any(|other| {
-                other.name == known.name || known.short.is_some() && other.short == known.short
-            });
-            assert!(!twice, "{known:?}");
-        }
+    fn only_srun_has_a_command_in_each_component() {
+        let commands = |program, line: &str| {
+            let components = command_line(program, line.split(' ').map(str::to_owned).collect());
+            components.unwrap().into_iter().map(|one| one.command.join(" ")).collect::<Vec<_>>()
+        };
+        assert_eq!(commands(Program::Srun, "-K1 -n 2 a -x : -lN1 b"), ["a -x", "b"]);
+        assert_eq!(commands(Program::Sbatch, "-n 2 : -N1 job.sh a : b"), ["", "job.sh a : b"]);
+    }
+
+    #[test]
+    fn a_stronger_source_replaces_the_alternatives_of_an_option() {
+        let variables =
+            [("SBATCH_MEM_PER_NODE", "1G"), ("SBATCH_REQUEUE", ""), ("SBATCH_WAIT", "0")];
+        let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned()));
+        let script = read("--mem-per-cpu=2G --no-requeue -p a").unwrap().remove(0);
+        let both = script.overlay(Options::from_variables(Program::Sbatch, "SBATCH_", variables));
+        assert_eq!(both.0.into_keys().collect::<Vec<_>>(), ["mem", "partition", "requeue"]);
     }
 }

@@ -1,233 +1,318 @@
-//! Lists every `sbatch` option, whether or not it is valid in a script, and how Rowen handles it.
+//! Lists every option of `sbatch`, `srun` and `salloc` in Slurm 24.05, and how Rowen handles it.
+
+/// A command that shares these options.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Program {
+    /// `sbatch`, and the directives of a batch script.
+    Sbatch = 1,
+    /// `srun`.
+    Srun = 2,
+    /// `salloc`.
+    Salloc = 4,
+}
+
+impl Program {
+    /// The name of the command.
+    pub fn name(self) -> &'static str {
+        match self {
+            Program::Sbatch => "sbatch",
+            Program::Srun => "srun",
+            Program::Salloc => "salloc",
+        }
+    }
+
+    pub(super) fn options(self) -> impl Iterator<Item = &'static Known> {
+        OPTIONS.iter().filter(move |known| known.programs & self as u8 != 0)
+    }
+
+    /// The options that have an effect, as they appear in a usage message.
+    pub fn usage(self) -> impl Iterator<Item = String> {
+        self.options().filter(|known| known.then == Read).map(|known| {
+            let short = known.short.map_or("    ".to_owned(), |letter| format!("-{letter}, "));
+            let value = match known.takes {
+                Nothing => "",
+                Value => "=VALUE",
+                Perhaps => "[=VALUE]",
+            };
+            format!("{short}--{}{value}", known.name)
+        })
+    }
+}
 
 /// Whether an option has a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Takes {
     Nothing,
     Value,
-    /// Only behind `=`.
+    /// Only in the same word.
     Perhaps,
 }
 
-/// What becomes of an option.
+/// How an option is handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Use {
-    /// It becomes a part of the job.
+    /// It has an effect.
     Read,
-    /// The job runs as well without it; the user is told.
-    Noted,
-    /// The job would be another one without it. What to do instead.
+    /// It has no effect, and the job cannot notice that.
+    Ignored,
+    /// It has no effect, which most jobs do not notice. The user receives this warning.
+    Warned(&'static str),
+    /// It is rejected with this message.
     Refused(&'static str),
 }
 
-/// An option of `sbatch`.
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 pub(super) struct Known {
     pub(super) name: &'static str,
     pub(super) short: Option<char>,
     pub(super) takes: Takes,
+    programs: u8,
     pub(super) then: Use,
 }
 
-const fn known(name: &'static str, short: char, takes: Takes, then: Use) -> Known {
-    Known { name, short: if short == ' ' { None } else { Some(short) }, takes, then }
+const fn known(name: &'static str, short: char, takes: Takes, programs: u8, then: Use) -> Known {
+    Known { name, short: if short == ' ' { None } else { Some(short) }, takes, programs, then }
 }
 
 use Takes::{Nothing, Perhaps, Value};
-use Use::{Noted, Read, Refused};
+use Use::{Ignored, Read, Refused, Warned};
 
-const BY_LABEL: &str = "not supported; select nodes with `nodes.labels` in a job file";
-const BY_FLAG: &str = "not supported in a script; pass it to `rowen submit` on the command line";
-const PER_NODE: &str = "not supported; use --gpus-per-node and --ntasks-per-node";
-const MOUNTS: &str =
-    "not supported; the operator configures container mounts (see `rowen agent --help`)";
+const SBATCH: u8 = Program::Sbatch as u8;
+const SRUN: u8 = Program::Srun as u8;
+const SALLOC: u8 = Program::Salloc as u8;
+const ALL: u8 = SBATCH | SRUN | SALLOC;
 
-/// The options, by name. Those with `container-` are of Pyxis, which many clusters have beside Slurm.
-pub(super) const OPTIONS: &[Known] = &[
-    known("account", 'A', Value, Read),
-    known("acctg-freq", ' ', Value, Noted),
-    known("array", 'a', Value, Read),
-    known("batch", ' ', Value, Refused(BY_LABEL)),
-    known(
-        "bb",
-        ' ',
-        Value,
-        Refused("burst buffers are not supported; copy the data in the script"),
-    ),
-    known(
-        "bbf",
-        ' ',
-        Value,
-        Refused("burst buffers are not supported; copy the data in the script"),
-    ),
-    known("begin", 'b', Value, Read),
-    known("chdir", 'D', Value, Read),
-    known("cluster-constraint", ' ', Value, Noted),
-    known("clusters", 'M', Value, Noted),
-    known("comment", ' ', Value, Noted),
-    known("constraint", 'C', Value, Refused(BY_LABEL)),
-    known("container", ' ', Value, Refused("not supported; use `rowen submit --container IMAGE`")),
-    known("container-env", ' ', Value, Noted),
-    known("container-image", ' ', Value, Read),
-    known("container-mount-home", ' ', Nothing, Refused(MOUNTS)),
-    known("container-mounts", ' ', Value, Refused(MOUNTS)),
-    known(
-        "container-name",
-        ' ',
-        Value,
-        Refused("not supported; specify the image with --container-image"),
-    ),
-    known("container-workdir", ' ', Value, Refused("not supported; use --chdir")),
-    known("context", ' ', Value, Noted),
-    known("contiguous", ' ', Nothing, Noted),
-    known("core-spec", 'S', Value, Noted),
-    known("cores-per-socket", ' ', Value, Noted),
-    known("cpu-freq", ' ', Value, Noted),
-    known("cpus-per-gpu", ' ', Value, Read),
-    known("cpus-per-task", 'c', Value, Read),
-    known("deadline", ' ', Value, Refused("deadlines are not supported; use --time")),
-    known("delay-boot", ' ', Value, Noted),
-    known("dependency", 'd', Value, Read),
-    known("distribution", 'm', Value, Noted),
-    known("error", 'e', Value, Read),
-    known("exclude", 'x', Value, Read),
-    known("exclusive", ' ', Perhaps, Read),
-    known("export", ' ', Value, Read),
-    known("export-file", ' ', Value, Refused("not supported; use `source FILE` in the script")),
-    known("extra", ' ', Value, Noted),
-    known("extra-node-info", 'B', Value, Noted),
-    known("get-user-env", ' ', Perhaps, Noted),
-    known("gid", ' ', Value, Refused("a job always runs as its own user; remove the option")),
-    known("gpu-bind", ' ', Value, Noted),
-    known("gpu-freq", ' ', Value, Noted),
-    known("gpus", 'G', Value, Read),
-    known("gpus-per-node", ' ', Value, Read),
-    known("gpus-per-socket", ' ', Value, Refused(PER_NODE)),
-    known("gpus-per-task", ' ', Value, Read),
-    known("gres", ' ', Value, Read),
-    known("gres-flags", ' ', Value, Noted),
-    known("hint", ' ', Value, Noted),
-    known("hold", 'H', Nothing, Read),
-    known("ignore-pbs", ' ', Nothing, Noted),
-    known("input", 'i', Value, Refused("not supported; add `< FILE` to the command in the script")),
-    known("job-name", 'J', Value, Read),
-    known("kill-on-invalid-dep", ' ', Value, Read),
-    known("licenses", 'L', Value, Refused("licenses are not supported; remove the option")),
-    known("mail-type", ' ', Value, Noted),
-    known("mail-user", ' ', Value, Noted),
-    known("mcs-label", ' ', Value, Noted),
-    known("mem", ' ', Value, Read),
-    known("mem-bind", ' ', Value, Noted),
-    known("mem-per-cpu", ' ', Value, Read),
-    known("mem-per-gpu", ' ', Value, Read),
-    known("mincpus", ' ', Value, Refused("not supported; use --cpus-per-task")),
-    known("network", ' ', Value, Noted),
-    known("nice", ' ', Perhaps, Noted),
-    known("no-kill", 'k', Perhaps, Noted),
-    known("no-requeue", ' ', Nothing, Noted),
-    known("nodefile", 'F', Value, Refused(BY_LABEL)),
-    known("nodelist", 'w', Value, Read),
-    known("nodes", 'N', Value, Read),
-    known("ntasks", 'n', Value, Read),
-    known("ntasks-per-core", ' ', Value, Noted),
-    known("ntasks-per-gpu", ' ', Value, Refused(PER_NODE)),
-    known("ntasks-per-node", ' ', Value, Read),
-    known("ntasks-per-socket", ' ', Value, Noted),
-    known("ntasks-per-tres", ' ', Value, Refused(PER_NODE)),
-    known("oom-kill-step", ' ', Perhaps, Noted),
-    known("open-mode", ' ', Value, Read),
-    known("output", 'o', Value, Read),
-    known("overcommit", 'O', Nothing, Noted),
-    known("oversubscribe", 's', Nothing, Noted),
-    known("parsable", ' ', Nothing, Refused(BY_FLAG)),
-    known("partition", 'p', Value, Read),
-    known("prefer", ' ', Value, Noted),
-    known(
-        "priority",
-        ' ',
-        Value,
-        Refused(
-            "not supported in a script; use `rowen submit --priority` with a value from 0 to 1000",
-        ),
-    ),
-    known("profile", ' ', Value, Noted),
-    known("propagate", ' ', Perhaps, Noted),
-    known("qos", 'q', Value, Noted),
-    known("quiet", 'Q', Nothing, Noted),
-    known("reboot", ' ', Nothing, Refused("rebooting nodes is not supported; remove the option")),
-    known("requeue", ' ', Perhaps, Read),
-    known(
-        "reservation",
-        ' ',
-        Value,
-        Refused("reservations belong to queues; select the reservation's queue with -p"),
-    ),
-    known("resv-ports", ' ', Perhaps, Noted),
-    known(
-        "segment",
-        ' ',
-        Value,
-        Refused(
-            "not supported; use `topology.groups` in a job file, or `rowen submit --required LEVEL`",
-        ),
-    ),
-    known("signal", ' ', Value, Read),
-    known("sockets-per-node", ' ', Value, Noted),
-    known(
-        "spread-job",
-        ' ',
-        Nothing,
-        Refused("not supported; use `topology.spread` in a job file"),
-    ),
-    known("stepmgr", ' ', Nothing, Noted),
-    known(
-        "switches",
-        ' ',
-        Value,
-        Refused(
-            "not supported; use `rowen submit --required block`, or another level of the network",
-        ),
-    ),
-    known("test-only", ' ', Nothing, Refused("not supported; run `rowen plan SCRIPT`")),
-    known("thread-spec", ' ', Value, Noted),
-    known("threads-per-core", ' ', Value, Noted),
-    known("time", 't', Value, Read),
-    known("time-min", ' ', Value, Noted),
-    known("tmp", ' ', Value, Refused("disk space requests are not supported; remove the option")),
-    known("tres-bind", ' ', Value, Noted),
-    known(
-        "tres-per-task",
-        ' ',
-        Value,
-        Refused("not supported; use --gpus-per-task and --cpus-per-task"),
-    ),
-    known("uid", ' ', Value, Refused("a job always runs as its own user; remove the option")),
-    known("use-min-nodes", ' ', Nothing, Noted),
-    known("verbose", 'v', Nothing, Noted),
-    known("wait", 'W', Nothing, Refused(BY_FLAG)),
-    known("wait-all-nodes", ' ', Value, Noted),
-    known("wckey", ' ', Value, Noted),
-    known("wrap", ' ', Value, Refused("not supported in a script; add the command to the script")),
+const BURST_BUFFER: &str = "burst buffers are not supported; copy the data in the script";
+const HOOK: &str = "not supported; run the program from a wrapper script";
+const OWN_USER: &str = "a job always runs as its own user; remove the option";
+const RUNTIME: &str = "the operator's container runtime file determines this setting";
+
+/// The options with `container-` in their names come from the Pyxis plugin, and `auto-resume` from HyperPod.
+#[rustfmt::skip]
+const OPTIONS: &[Known] = &[
+    known("accel-bind", ' ', Value, SRUN, Ignored),
+    known("account", 'A', Value, ALL, Read),
+    known("acctg-freq", ' ', Value, ALL, Ignored),
+    known("array", 'a', Value, SBATCH, Read),
+    known("auto-resume", ' ', Perhaps, SRUN, Ignored),
+    known("batch", ' ', Value, SBATCH, Refused("not supported; use --constraint, which applies to all nodes")),
+    known("bb", ' ', Value, ALL, Refused(BURST_BUFFER)),
+    known("bbf", ' ', Value, ALL, Refused(BURST_BUFFER)),
+    known("bcast", ' ', Perhaps, SRUN, Refused("not supported; put the program on a shared file system")),
+    known("bcast-exclude", ' ', Value, SRUN, Ignored),
+    known("begin", 'b', Value, ALL, Read),
+    known("bell", ' ', Nothing, SALLOC, Ignored),
+    known("chdir", 'D', Value, ALL, Read),
+    known("cluster-constraint", ' ', Value, ALL, Ignored),
+    known("clusters", 'M', Value, ALL, Ignored),
+    known("comment", ' ', Value, ALL, Read),
+    known("compress", ' ', Perhaps, SRUN, Ignored),
+    known("constraint", 'C', Value, ALL, Read),
+    known("container", ' ', Value, ALL, Refused("OCI bundles are not supported; use --container-image")),
+    known("container-entrypoint", ' ', Nothing, ALL, Refused("not supported; name the image's entry point in the command")),
+    known("container-entrypoint-log", ' ', Nothing, ALL, Ignored),
+    known("container-env", ' ', Value, ALL, Read),
+    known("container-id", ' ', Value, ALL, Refused("not supported; use --container-image")),
+    known("container-image", ' ', Value, ALL, Read),
+    known("container-mount-home", ' ', Nothing, ALL, Read),
+    known("container-mounts", ' ', Value, ALL, Read),
+    known("container-name", ' ', Value, ALL, Read),
+    known("container-readonly", ' ', Nothing, ALL, Ignored),
+    known("container-remap-root", ' ', Nothing, ALL, Warned(RUNTIME)),
+    known("container-save", ' ', Value, ALL, Refused("not supported; build the image with the runtime's own tools")),
+    known("container-workdir", ' ', Value, ALL, Read),
+    known("container-writable", ' ', Nothing, ALL, Warned(RUNTIME)),
+    known("context", ' ', Value, ALL, Ignored),
+    known("contiguous", ' ', Nothing, ALL, Ignored),
+    known("core-spec", 'S', Value, ALL, Ignored),
+    known("cores-per-socket", ' ', Value, ALL, Read),
+    known("cpu-bind", ' ', Value, SRUN, Ignored),
+    known("cpu-freq", ' ', Value, ALL, Ignored),
+    known("cpus-per-gpu", ' ', Value, ALL, Read),
+    known("cpus-per-task", 'c', Value, ALL, Read),
+    known("deadline", ' ', Value, ALL, Refused("deadlines are not supported; use --time")),
+    known("delay-boot", ' ', Value, ALL, Ignored),
+    known("dependency", 'd', Value, ALL, Read),
+    known("disable-status", 'X', Nothing, SRUN, Ignored),
+    known("distribution", 'm', Value, ALL, Read),
+    known("epilog", ' ', Value, SRUN, Refused(HOOK)),
+    known("error", 'e', Value, SBATCH | SRUN, Read),
+    known("exact", ' ', Nothing, SRUN, Read),
+    known("exclude", 'x', Value, ALL, Read),
+    known("exclusive", ' ', Perhaps, ALL, Read),
+    known("export", ' ', Value, SBATCH | SRUN, Read),
+    known("export-file", ' ', Value, SBATCH, Refused("not supported; use `source FILE` in the script")),
+    known("external-launcher", ' ', Perhaps, SRUN, Read),
+    known("extra", ' ', Value, ALL, Ignored),
+    known("extra-node-info", 'B', Value, ALL, Ignored),
+    known("get-user-env", ' ', Perhaps, SALLOC | SBATCH, Ignored),
+    known("gid", ' ', Value, SBATCH, Refused(OWN_USER)),
+    known("gpu-bind", ' ', Value, ALL, Read),
+    known("gpu-freq", ' ', Value, ALL, Ignored),
+    known("gpus", 'G', Value, ALL, Read),
+    known("gpus-per-node", ' ', Value, ALL, Read),
+    known("gpus-per-socket", ' ', Value, ALL, Read),
+    known("gpus-per-task", ' ', Value, ALL, Read),
+    known("gres", ' ', Value, ALL, Read),
+    known("gres-flags", ' ', Value, ALL, Ignored),
+    known("help", 'h', Nothing, ALL, Read),
+    known("het-group", ' ', Value, SRUN, Read),
+    known("hint", ' ', Value, ALL, Ignored),
+    known("hold", 'H', Nothing, ALL, Read),
+    known("ignore-pbs", ' ', Nothing, SBATCH, Ignored),
+    known("immediate", 'I', Perhaps, SALLOC | SRUN, Read),
+    known("input", 'i', Value, SBATCH | SRUN, Read),
+    known("job-name", 'J', Value, ALL, Read),
+    known("jobid", ' ', Value, SRUN, Read),
+    known("kill-command", 'K', Perhaps, SALLOC, Ignored),
+    known("kill-on-bad-exit", 'K', Perhaps, SRUN, Read),
+    known("kill-on-invalid-dep", ' ', Value, SBATCH, Read),
+    known("label", 'l', Nothing, SRUN, Read),
+    known("licenses", 'L', Value, ALL, Refused("licenses are not supported; remove the option")),
+    known("mail-type", ' ', Value, ALL, Warned("no mail is sent, unless the operator's job hook sends it")),
+    known("mail-user", ' ', Value, ALL, Ignored),
+    known("mcs-label", ' ', Value, ALL, Ignored),
+    known("mem", ' ', Value, ALL, Read),
+    known("mem-bind", ' ', Value, ALL, Ignored),
+    known("mem-per-cpu", ' ', Value, ALL, Read),
+    known("mem-per-gpu", ' ', Value, ALL, Read),
+    known("mincpus", ' ', Value, ALL, Read),
+    known("mpi", ' ', Value, SRUN, Read),
+    known("msg-timeout", ' ', Value, SRUN, Ignored),
+    known("multi-prog", ' ', Nothing, SRUN, Refused("not supported; select the program by SLURM_PROCID in a script")),
+    known("network", ' ', Value, ALL, Ignored),
+    known("nice", ' ', Perhaps, ALL, Read),
+    known("no-allocate", 'Z', Nothing, SRUN, Refused("running outside an allocation is not supported; remove the option")),
+    known("no-bell", ' ', Nothing, SALLOC, Ignored),
+    known("no-container-entrypoint", ' ', Nothing, ALL, Ignored),
+    known("no-container-mount-home", ' ', Nothing, ALL, Ignored),
+    known("no-container-remap-root", ' ', Nothing, ALL, Ignored),
+    known("no-kill", 'k', Perhaps, ALL, Warned("a job that loses a node is always restarted or stopped")),
+    known("no-requeue", ' ', Nothing, SBATCH, Read),
+    known("no-shell", ' ', Nothing, SALLOC, Read),
+    known("nodefile", 'F', Value, ALL, Read),
+    known("nodelist", 'w', Value, ALL, Read),
+    known("nodes", 'N', Value, ALL, Read),
+    known("ntasks", 'n', Value, ALL, Read),
+    known("ntasks-per-core", ' ', Value, ALL, Ignored),
+    known("ntasks-per-gpu", ' ', Value, ALL, Read),
+    known("ntasks-per-node", ' ', Value, ALL, Read),
+    known("ntasks-per-socket", ' ', Value, ALL, Ignored),
+    known("oom-kill-step", ' ', Perhaps, ALL, Ignored),
+    known("open-mode", ' ', Value, SBATCH | SRUN, Read),
+    known("output", 'o', Value, SBATCH | SRUN, Read),
+    known("overcommit", 'O', Nothing, ALL, Read),
+    known("overlap", ' ', Perhaps, SRUN, Read),
+    known("oversubscribe", 's', Nothing, ALL, Ignored),
+    known("parsable", ' ', Nothing, SBATCH, Read),
+    known("partition", 'p', Value, ALL, Read),
+    known("power", ' ', Value, ALL, Ignored),
+    known("prefer", ' ', Value, ALL, Ignored),
+    known("preserve-env", 'E', Nothing, SRUN, Ignored),
+    known("priority", ' ', Value, ALL, Refused("not supported; use --nice, or `rowen job set --priority`")),
+    known("profile", ' ', Value, ALL, Ignored),
+    known("prolog", ' ', Value, SRUN, Refused(HOOK)),
+    known("propagate", ' ', Perhaps, SBATCH | SRUN, Warned("the job keeps the node's resource limits")),
+    known("pty", ' ', Perhaps, SRUN, Read),
+    known("qos", 'q', Value, ALL, Read),
+    known("quiet", 'Q', Nothing, ALL, Read),
+    known("quit-on-interrupt", ' ', Nothing, SRUN, Ignored),
+    known("reboot", ' ', Nothing, ALL, Refused("rebooting nodes is not supported; remove the option")),
+    known("relative", 'r', Value, SRUN, Read),
+    known("requeue", ' ', Perhaps, SBATCH, Read),
+    known("reservation", ' ', Value, ALL, Read),
+    known("resv-ports", ' ', Perhaps, ALL, Warned("no ports are reserved")),
+    known("segment", ' ', Value, ALL, Read),
+    known("send-libs", ' ', Perhaps, SRUN, Ignored),
+    known("signal", ' ', Value, ALL, Read),
+    known("slurmd-debug", ' ', Value, SRUN, Ignored),
+    known("sockets-per-node", ' ', Value, ALL, Read),
+    known("spread-job", ' ', Nothing, ALL, Read),
+    known("stepmgr", ' ', Nothing, ALL, Ignored),
+    known("switches", ' ', Value, ALL, Ignored),
+    known("task-epilog", ' ', Value, SRUN, Refused(HOOK)),
+    known("task-prolog", ' ', Value, SRUN, Refused(HOOK)),
+    known("test-only", ' ', Nothing, SBATCH | SRUN, Read),
+    known("thread-spec", ' ', Value, ALL, Ignored),
+    known("threads", 'T', Value, SRUN, Ignored),
+    known("threads-per-core", ' ', Value, ALL, Read),
+    known("time", 't', Value, ALL, Read),
+    known("time-min", ' ', Value, ALL, Ignored),
+    known("tmp", ' ', Value, ALL, Warned("disk space is neither checked nor reserved")),
+    known("tres-bind", ' ', Value, ALL, Ignored),
+    known("tres-per-task", ' ', Value, ALL, Read),
+    known("uid", ' ', Value, SBATCH, Refused(OWN_USER)),
+    known("unbuffered", 'u', Nothing, SRUN, Ignored),
+    known("usage", ' ', Nothing, ALL, Read),
+    known("use-min-nodes", ' ', Nothing, ALL, Read),
+    known("verbose", 'v', Nothing, ALL, Ignored),
+    known("version", 'V', Nothing, ALL, Read),
+    known("wait", 'W', Nothing, SBATCH, Read),
+    known("wait", 'W', Value, SRUN, Read),
+    known("wait-all-nodes", ' ', Value, SALLOC | SBATCH, Ignored),
+    known("wckey", ' ', Value, ALL, Read),
+    known("whole", ' ', Nothing, SRUN, Read),
+    known("wrap", ' ', Value, SBATCH, Read),
+    known("x11", ' ', Perhaps, SALLOC | SRUN, Refused("X11 forwarding is not supported; use `ssh -X` with `rowen ssh-proxy`")),
 ];
 
 /// Other spellings, and the name that is in the table.
-pub(super) const ALIASES: [(&str, &str); 4] = [
+pub(super) const ALIASES: [(&str, &str); 7] = [
     ("cluster", "clusters"),
+    ("cpu_bind", "cpu-bind"),
+    ("ntasks-per-tres", "ntasks-per-gpu"),
+    ("pack-group", "het-group"),
     ("share", "oversubscribe"),
     ("tasks-per-node", "ntasks-per-node"),
     ("workdir", "chdir"),
 ];
 
+/// The options that a variable such as `SBATCH_GPUS_PER_NODE` can set, for which the name follows from the option.
+const VARIABLES: &str = "account batch constraint container container-id cpus-per-gpu distribution error exclusive export \
+    gpu-bind gpus gpus-per-node gpus-per-socket gpus-per-task gres input job-name mem-per-cpu mem-per-gpu no-kill \
+    no-requeue open-mode output overcommit partition qos requeue reservation signal spread-job threads-per-core \
+    tres-per-task use-min-nodes wait wckey";
+/// The ends of the other variables' names, and their options.
+const IRREGULAR_VARIABLES: [(&str, &str); 4] = [
+    ("ARRAY_INX", "array"),
+    ("BURST_BUFFER", "bb"),
+    ("MEM_PER_NODE", "mem"),
+    ("TIMELIMIT", "time"),
+];
+
+/// The option that an input variable sets. `name` has no prefix.
+pub(super) fn option_of_variable(name: &str) -> Option<&'static str> {
+    let irregular = IRREGULAR_VARIABLES.iter().find(|(variable, _)| *variable == name);
+    let spelled = name.to_ascii_lowercase().replace('_', "-");
+    irregular
+        .map(|(_, option)| *option)
+        .or_else(|| VARIABLES.split(' ').find(|one| *one == spelled))
+}
+
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
 
     #[test]
-    fn the_page_for_users_of_slurm_has_all_that_are_read() {
-        let page = include_str!("../../../../docs/guides/slurm.md");
-        for known in OPTIONS.iter().filter(|known| known.then == Read) {
-            let is_there = page.contains(&format!("`--{}", known.name));
-            assert!(is_there, "--{} is missing", known.name);
+    fn each_program_has_each_option_once() {
+        for program in [Program::Sbatch, Program::Srun, Program::Salloc] {
+            let (mut names, mut letters) = (BTreeSet::new(), BTreeSet::new());
+            for known in program.options() {
+                assert!(names.insert(known.name), "{known:?}");
+                assert!(known.short.is_none_or(|letter| letters.insert(letter)), "{known:?}");
+            }
         }
+    }
+
+    #[test]
+    fn the_reference_lists_every_option_that_is_not_ignored() {
+        let page = include_str!("../../../../docs/reference/slurm.md");
+        let is_listed = |known: &&Known| {
+            ["`", "="].iter().any(|end| page.contains(&format!("`--{}{end}", known.name)))
+        };
+        let missing = OPTIONS.iter().filter(|known| known.then != Ignored && !is_listed(known));
+        assert_eq!(missing.map(|known| known.name).collect::<Vec<_>>(), [""; 0]);
     }
 }

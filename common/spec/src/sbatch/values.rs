@@ -2,7 +2,6 @@
 //!
 //! Errors describe only the problem with the value. The caller adds the option and the line number.
 
-use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use crate::control;
@@ -10,10 +9,39 @@ use crate::values::{Mib, Millis};
 
 /// GPUs as `--gres` and `--gpus` name them.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Gpus {
+pub struct Gpus {
     /// `h100` of `gpu:h100:8`.
-    pub(super) model: Option<String>,
-    pub(super) count: u32,
+    pub model: Option<String>,
+    /// The number of GPUs.
+    pub count: u32,
+}
+
+/// The value of `--gres`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Gres {
+    /// The GPUs on each node.
+    pub gpus: Option<Gpus>,
+    /// The names of the other resources.
+    pub others: Vec<String>,
+}
+
+/// The value of `--tres-per-task`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Tres {
+    /// The CPUs of each task.
+    pub cpus: Option<u32>,
+    /// The GPUs of each task.
+    pub gpus: Option<Gpus>,
+}
+
+/// The value of `--signal`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Warning {
+    pub(super) number: u32,
+    /// How long before the time limit the signal is sent.
+    pub(super) seconds: u64,
+    /// Whether the script receives the signal, instead of the steps.
+    pub(super) to_script: bool,
 }
 
 /// What of the caller's environment a script gets, as `--export` says.
@@ -28,13 +56,13 @@ pub struct Export {
 }
 
 /// A whole number from 1 up.
-pub(super) fn count(text: &str) -> Result<u32, String> {
-    let number = text.parse().ok().filter(|count| *count > 0);
+pub fn count(text: &str) -> Result<u32, String> {
+    let number = text.trim().parse().ok().filter(|count| *count > 0);
     number.ok_or_else(|| wrong(text, "a positive whole number", "8"))
 }
 
 /// A number of nodes, or the least and the most: `2-4`.
-pub(super) fn nodes(text: &str) -> Result<(u32, u32), String> {
+pub fn nodes(text: &str) -> Result<(u32, u32), String> {
     let (least, most) = text.split_once('-').unwrap_or((text, text));
     match (count(least), count(most)) {
         (Ok(least), Ok(most)) if least <= most => Ok((least, most)),
@@ -43,7 +71,7 @@ pub(super) fn nodes(text: &str) -> Result<(u32, u32), String> {
 }
 
 /// A time in seconds. `None`: no limit.
-pub(super) fn seconds(text: &str) -> Result<Option<u64>, String> {
+pub fn seconds(text: &str) -> Result<Option<u64>, String> {
     if ["infinite", "unlimited", "-1"].contains(&text.to_ascii_lowercase().as_str()) {
         return Ok(None);
     }
@@ -78,7 +106,7 @@ fn with_unit(text: &str) -> Option<u64> {
 }
 
 /// Memory in MiB, which Slurm calls MB.
-pub(super) fn mib(text: &str) -> Result<u64, String> {
+pub fn mib(text: &str) -> Result<u64, String> {
     let lowercase = text.to_ascii_lowercase();
     let plain = lowercase.strip_suffix('b').filter(|rest| rest.ends_with(['k', 'm', 'g', 't']));
     let plain = plain.unwrap_or(&lowercase);
@@ -90,8 +118,11 @@ pub(super) fn mib(text: &str) -> Result<u64, String> {
 }
 
 /// `8` or `h100:8`.
-pub(super) fn gpus(text: &str) -> Result<Gpus, String> {
+pub fn gpus(text: &str) -> Result<Gpus, String> {
     let (model, number) = match text.rsplit_once(':') {
+        None if text.starts_with(|c: char| c.is_ascii_alphabetic()) && text.len() > 1 => {
+            (Some(text), "1")
+        }
         Some((model, number)) => (Some(model), number),
         None => (None, text),
     };
@@ -102,42 +133,96 @@ pub(super) fn gpus(text: &str) -> Result<Gpus, String> {
     }
 }
 
-/// `gpu:8`, `gpu:h100:8`, or `gpu` alone for one. Sockets, `gpu:8(S:0-1)`, do not matter here.
-pub(super) fn gres(text: &str) -> Result<Gpus, String> {
-    let plain = text.split('(').next().unwrap_or_default().trim_start_matches("gres/");
-    match plain.strip_prefix("gpu") {
-        Some("") => Ok(Gpus { model: None, count: 1 }),
-        Some(rest) if rest.len() > 1 && rest.starts_with([':', '=']) && !rest.contains(',') => {
-            let rest = &rest[1..];
-            match rest.contains(':') || rest.parse::<u32>().is_ok() {
-                true => gpus(rest),
-                false => Ok(Gpus { model: Some(rest.to_owned()), count: 1 }),
+/// Parses `--gres`, such as `gpu:8`, `gpu:h100:8` or `gpu,nvme:100`. The last GPU entry wins.
+pub fn gres(text: &str) -> Result<Gres, String> {
+    let mut gres = Gres::default();
+    let entries = text.split(',').filter(|entry| !["", "none"].contains(&&*entry.to_lowercase()));
+    for entry in entries {
+        // Socket bindings, as in `gpu:8(S:0-1)`, do not matter here.
+        let plain = entry.split('(').next().unwrap_or_default();
+        let plain = plain.trim_start_matches("gres/").trim_start_matches("gres:");
+        let found = match plain.split_once([':', '=']).unwrap_or((plain, "1")) {
+            ("gpu", rest)
+                if rest.contains([':', '=']) || rest.parse::<u32>().is_ok() || rest.is_empty() =>
+            {
+                gpus(&rest.replace('=', ":"))?
             }
+            ("gpu", model) => gpus(&format!("{model}:1"))?,
+            ("shard" | "mps", _) => {
+                return Err(format!(
+                    "{text:?} requests a fraction of a GPU; use `rowen submit --gpu-milli 500` for half a GPU"
+                ));
+            }
+            (name, _) => {
+                gres.others.push(name.to_owned());
+                continue;
+            }
+        };
+        if gres.gpus.replace(found.clone()).is_some_and(|earlier| earlier.model != found.model) {
+            return Err(format!(
+                "{text:?}: only GPUs of one model are supported; use a value such as gpu:8"
+            ));
         }
-        _ if plain.starts_with("shard") || plain.starts_with("mps") => Err(format!(
-            "{text:?} requests a fraction of a GPU; use `rowen submit --gpu-milli 500` for half a GPU"
-        )),
-        _ => Err(format!(
-            "{text:?}: only GPUs of one model are supported; use a value such as gpu:8"
-        )),
     }
+    Ok(gres)
 }
 
-/// The key of a job file that `--signal` becomes, and its value. Without `B:` Slurm signals the steps and not the script.
-pub(super) fn signal(text: &str) -> Result<(&'static str, String), String> {
+/// Parses `--tres-per-task`, such as `cpu=4,gres/gpu:h100=1`.
+pub fn tres(text: &str) -> Result<Tres, String> {
+    let mut tres = Tres::default();
+    for entry in text.split(',') {
+        match entry.strip_prefix("cpu").and_then(|rest| rest.strip_prefix(['=', ':'])) {
+            Some(cpus) => tres.cpus = Some(count(cpus)?),
+            None => {
+                let unsupported = || format!("{entry:?} is not supported; use cpu=N or gres/gpu=N");
+                tres.gpus = Some(gres(entry)?.gpus.ok_or_else(unsupported)?);
+            }
+        }
+    }
+    Ok(tres)
+}
+
+/// Parses `--signal=[B:]SIGNAL[@SECONDS]`.
+pub(super) fn signal(text: &str) -> Result<Warning, String> {
     let (flags, plain) = text.rsplit_once(':').unwrap_or(("", text));
     let (name, seconds) = plain.split_once('@').unwrap_or((plain, "60"));
     let seconds = seconds.parse::<u32>().ok().map(u64::from).or_else(|| with_unit(seconds));
-    let seconds = seconds.ok_or_else(|| wrong(text, "a signal", "B:USR1@120"))?;
-    let reach = if flags.contains('B') { "" } else { "children:" };
-    Ok(match control::signal_number(name)? == Signal::SIGTERM as u32 {
-        true => ("notice", format!("{seconds}s")),
-        false => ("signal", format!("{reach}{name}@{seconds}s")),
+    Ok(Warning {
+        number: control::signal_number(name)?,
+        seconds: seconds.ok_or_else(|| wrong(text, "a signal", "B:USR1@120"))?,
+        to_script: flags.contains(['B', 'b']),
     })
 }
 
+/// Parses `--open-mode`. Returns true for append.
+pub fn appends(text: &str) -> Result<bool, String> {
+    match text.chars().next() {
+        Some('a' | 'A') => Ok(true),
+        Some('t' | 'T') => Ok(false),
+        _ => Err(format!("unknown mode {text:?}; use append or truncate")),
+    }
+}
+
+/// Checks `--distribution`. Returns true unless it keeps consecutive tasks on one node.
+pub fn interleaves(text: &str) -> Result<bool, String> {
+    match text.to_ascii_lowercase().split([':', ',', '=']).next().unwrap_or_default() {
+        "arbitrary" | "hostfile" => Err("arbitrary is not supported; use block".to_owned()),
+        method => Ok(["cyclic", "plane"].contains(&method)),
+    }
+}
+
+/// Converts a Pyxis image, `[USER@][REGISTRY#]IMAGE[:TAG]`, to a name that podman and Apptainer accept.
+pub fn image(text: &str) -> String {
+    match text.trim_start_matches("docker://").split_once('#') {
+        Some((registry, name)) if !registry.contains('/') => {
+            format!("docker://{}/{name}", registry.rsplit('@').next().unwrap_or(registry))
+        }
+        _ => text.to_owned(),
+    }
+}
+
 /// `ALL`, `NONE`, or names with and without values. A value with a comma stands in quotes.
-pub(super) fn export(text: &str) -> Export {
+pub fn export(text: &str) -> Export {
     let (mut export, mut quote, mut parts) = (Export::default(), None, vec![String::new()]);
     for c in text.chars() {
         match quote {
@@ -201,28 +286,37 @@ mod tests {
 
     #[test]
     fn gpus_have_a_number_and_perhaps_a_model() {
-        let some = |model: &str, count| Ok(Gpus { model: Some(model.to_owned()), count });
-        let any = |count| Ok(Gpus { model: None, count });
-        assert_eq!(gres("gpu:8"), any(8));
-        assert_eq!(gres("gpu"), any(1));
-        assert_eq!(gres("gpu:h100:8"), some("h100", 8));
-        assert_eq!(gres("gpu:h100"), some("h100", 1));
-        assert_eq!(gres("gres/gpu:4(S:0-1)"), any(4));
-        assert_eq!(gpus("a100:4"), some("a100", 4));
-        for bad in ["gpu:a100:1,gpu:v100:1", "nvme:1", "shard:2", "gpu:", "gpus:8"] {
+        let check = |text: &str, model: Option<&str>, count| {
+            let expect = Gpus { model: model.map(str::to_owned), count };
+            assert_eq!(gres(text).unwrap().gpus, Some(expect), "{text}");
+        };
+        check("gpu:8", None, 8);
+        check("gpu", None, 1);
+        check("gpu:h100:8", Some("h100"), 8);
+        check("gpu:h100", Some("h100"), 1);
+        check("gres/gpu:h100=4(S:0-1)", Some("h100"), 4);
+        check("gpu:1,nvme:10,gpu:2", None, 2);
+        assert_eq!(gres("nvme:1,none").unwrap().others, ["nvme"]);
+        for bad in ["gpu:a100:1,gpu:v100:1", "shard:2", "gpu:"] {
             assert!(gres(bad).is_err(), "{bad}");
         }
         assert!(gpus("a100:1,v100:1").is_err() && gpus("").is_err());
     }
 
     #[test]
-    fn sigterm_becomes_the_notice_and_other_signals_a_warning() {
-        assert_eq!(signal("B:TERM@120"), Ok(("notice", "120s".into())));
-        assert_eq!(signal("SIGTERM"), Ok(("notice", "60s".into())));
-        assert_eq!(signal("15@30"), Ok(("notice", "30s".into())));
-        assert_eq!(signal("B:USR1@30"), Ok(("signal", "USR1@30s".into())));
-        assert_eq!(signal("USR2@90"), Ok(("signal", "children:USR2@90s".into())));
+    fn a_signal_goes_to_the_steps_by_default() {
+        assert_eq!(signal("B:TERM@120"), Ok(Warning { number: 15, seconds: 120, to_script: true }));
+        assert_eq!(signal("SIGUSR2"), Ok(Warning { number: 12, seconds: 60, to_script: false }));
         assert!(signal("B:TERM@soon").is_err());
+    }
+
+    #[test]
+    fn a_pyxis_registry_becomes_part_of_the_image_name() {
+        assert_eq!(
+            image("ann@nvcr.io#nvidia/pytorch:24.01"),
+            "docker://nvcr.io/nvidia/pytorch:24.01"
+        );
+        assert_eq!(image("/images/a#1.sqsh"), "/images/a#1.sqsh");
     }
 
     #[test]

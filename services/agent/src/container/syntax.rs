@@ -8,7 +8,8 @@ use anyhow::{Context, bail, ensure};
 /// The placeholders that have one value.
 const SINGLE: [&str; 6] = ["image", "command", "dir", "enter", "gpus", "terminal"];
 /// The placeholders that repeat their line, grouped by the list that they iterate over.
-const REPEATING: [&[&str]; 3] = [&["variable", "name", "value"], &["folder"], &["gpu"]];
+const REPEATING: [&[&str]; 4] =
+    [&["variable", "name", "value"], &["folder"], &["gpu"], &["source", "target", "mode"]];
 
 /// Validates the text of the file `name`, and returns its lines without comments and blank lines.
 pub(super) fn lines(name: &str, text: &str) -> anyhow::Result<Vec<String>> {

@@ -1,8 +1,9 @@
 //! Builds the environment of a step's tasks.
 
-use rowen_api::v1::{DesiredStep, Launch};
+use rowen_api::v1::{DesiredStep, Launch, StepLayout};
+use rowen_topology::hostlist;
 
-use super::{Env, FENCING, Place, jax, join, ranks, set, torchrun};
+use super::{Env, FENCING, Place, counts_text, jax, join, node_list, ranks, set, torchrun};
 
 /// The variables that describe a worker or its node, in addition to [`FENCING`].
 const OF_WORKER: [&str; 6] =
@@ -44,10 +45,12 @@ pub(crate) fn inherit(own: &Env, caller: Env) -> Env {
     env
 }
 
-/// The environment of each task on a worker that has `worker_gpus`. Returns `None` if the layout does not match the step.
+/// The environment of each task on a worker that has `worker_gpus`. `job_hosts` is the result of `hosts_by_rank`.
+///
+/// Returns `None` if the layout does not match the step.
 pub(crate) fn of_step(
     base: &Env,
-    worker_gpus: &[u32],
+    (worker_gpus, job_hosts): (&[u32], &str),
     step: &DesiredStep,
     launch: &Launch,
 ) -> Option<Vec<Env>> {
@@ -58,7 +61,8 @@ pub(crate) fn of_step(
     let first: u32 = counts[..layout.node as usize].iter().sum();
     // The job's task count must not reach a step that has a single task, and therefore sets none.
     let mut kept = base.clone();
-    kept.retain(|name, _| !name.starts_with("SLURM_NTASKS"));
+    kept.retain(|name, _| launch.slurm || !name.starts_with("SLURM_NTASKS"));
+    let hosts = step_hosts(job_hosts, layout).unwrap_or_else(|| layout.hosts.clone());
     let task = |local: u32| {
         let gpus = match step.gpus_per_task {
             0 => &step.gpus,
@@ -72,14 +76,20 @@ pub(crate) fn of_step(
             local,
             rank: first + local,
             world,
-            is_ranked: world > 1 || gpus.len() == 1,
+            is_ranked: !launch.slurm && (world > 1 || gpus.len() == 1),
             master: Some((&layout.master_addr, layout.master_port)),
             hosts: &[],
         };
         let mut env = Env::new();
-        ranks(&mut env, &place);
-        torchrun(&mut env, &place);
-        jax(&mut env, &place, step.gpus_per_task == 0);
+        if launch.slurm {
+            set(&mut env, "SLURM_NTASKS", world);
+            set(&mut env, "SLURM_GTIDS", join(first..first + step.tasks));
+            set(&mut env, "SLURM_LAUNCH_NODE_IPADDR", &layout.master_addr);
+        } else {
+            ranks(&mut env, &place);
+            torchrun(&mut env, &place);
+            jax(&mut env, &place, step.gpus_per_task == 0);
+        }
         if step.gpus_per_task > 0 {
             set(&mut env, "JAX_LOCAL_DEVICE_IDS", join(0..step.gpus_per_task));
         }
@@ -93,7 +103,7 @@ pub(crate) fn of_step(
         set(&mut env, "ROWEN_GPUS", join(gpus.iter()));
         set(&mut env, "ROWEN_STEP_ID", step.number);
         set(&mut env, "ROWEN_STEP_RANK", place.rank);
-        set(&mut env, "SLURM_STEP_NODELIST", &layout.hosts);
+        set(&mut env, "SLURM_STEP_NODELIST", &hosts);
         slurm(&mut env, &place, step, counts);
         if launch.pmi {
             set(&mut env, "PMI_RANK", place.rank);
@@ -107,6 +117,14 @@ pub(crate) fn of_step(
         Some(kept.clone().into_iter().chain(env).collect())
     };
     (0..step.tasks).map(task).collect()
+}
+
+/// The step's hosts, spelled as in the job's host list.
+fn step_hosts(job_hosts: &str, layout: &StepLayout) -> Option<String> {
+    let all = hostlist::expand(job_hosts).ok().filter(|_| !layout.ranks.is_empty())?;
+    let own: Option<Vec<String>> =
+        layout.ranks.iter().map(|rank| all.get(*rank as usize).cloned()).collect();
+    own.map(|own| node_list(&own))
 }
 
 fn slurm(env: &mut Env, place: &Place<'_>, step: &DesiredStep, counts: &[u32]) {
@@ -130,11 +148,7 @@ fn slurm(env: &mut Env, place: &Place<'_>, step: &DesiredStep, counts: &[u32]) {
     if step.cpus_per_task > 0 {
         set(env, "SLURM_CPUS_PER_TASK", step.cpus_per_task);
     }
-    let runs = counts.chunk_by(u32::eq).map(|run| match run.len() {
-        1 => run[0].to_string(),
-        times => format!("{}(x{times})", run[0]),
-    });
-    let per_node = join(runs);
+    let per_node = counts_text(counts);
     set(env, "SLURM_TASKS_PER_NODE", &per_node);
     set(env, "SLURM_STEP_TASKS_PER_NODE", per_node);
     set(env, "SLURM_STEP_GPUS", join(step.gpus.iter()));

@@ -76,7 +76,10 @@ impl Place<'_> {
             'n' => Value::Number(self.node_number()),
             't' => Value::Number(self.rank().into()),
             'r' => Value::Number(owner.map_or(0, |owner| owner.part.saturating_sub(1))),
-            'x' => Value::Text(owner.map_or("", |owner| &owner.name)),
+            'x' => {
+                let name = self.task.slurm.get("SLURM_JOB_NAME");
+                Value::Text(name.or(owner.map(|owner| &owner.name)).map_or("", String::as_str))
+            }
             'u' if self.task.user.is_empty() => Value::Text(&self.task.tenant),
             'u' => Value::Text(&self.task.user),
             'N' => Value::Text(short(self.node)),

@@ -7,18 +7,26 @@ use std::{
     path::Path,
 };
 
+use rowen_api::{SLURM_COMMANDS, v1::DesiredTask};
+
 /// The script's file, in the folder of its task.
 const FILE: &str = "script";
 
 /// The directory of a batch task that contains Rowen's commands. It is first in the task's `PATH`.
 pub(crate) const BIN: &str = "bin";
 
-/// Makes `program` available to a batch task as `rowen`.
+/// Whether a task has a [`BIN`] directory.
+pub(crate) fn has_commands(task: &DesiredTask) -> bool {
+    !task.kind.is_empty() || !task.slurm.is_empty()
+}
+
+/// Makes `program` available to a task as `rowen` and as each of Slurm's commands.
 pub(crate) fn link_commands(program: &Path, dir: &Path) -> io::Result<()> {
     let bin = dir.join(BIN);
     fs::create_dir(&bin)?;
     fs::set_permissions(&bin, Permissions::from_mode(0o755))?;
-    std::os::unix::fs::symlink(program, bin.join("rowen"))
+    let mut names = SLURM_COMMANDS.into_iter().chain(["rowen"]);
+    names.try_for_each(|name| std::os::unix::fs::symlink(program, bin.join(name)))
 }
 
 /// Writes the script into the folder of its task. Returns the command that runs it with these arguments. The program that its

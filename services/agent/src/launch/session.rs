@@ -24,11 +24,15 @@ pub(crate) fn spec_for(task: &Spec, kind: &Kind, launch: &Launch) -> Result<Spec
     let inherited = launch.inherited.iter().map(|(name, value)| (name.clone(), localize(value)));
     let base = env::inherit(own, inherited.collect());
     spec.processes = match kind {
-        Kind::Step(step) => {
-            env::of_step(&base, &task.gpus, step, launch).ok_or("the step's layout is not valid")?
-        }
+        Kind::Step(step) => env::of_step(&base, (&task.gpus, &task.hosts), step, launch)
+            .ok_or("the step's layout is not valid")?,
         _ => vec![if launch.inherited.is_empty() { own.clone() } else { base }],
     };
+    if !launch.container.is_empty() {
+        let template = task.container_template.clone().unwrap_or_default();
+        spec.container = Some(template.with_image(&launch.container, &mut spec.processes, own));
+    }
+    spec.container.iter_mut().for_each(|container| container.mount(&launch.mounts));
     for env in &mut spec.processes {
         env.extend(
             launch

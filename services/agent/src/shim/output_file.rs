@@ -6,7 +6,7 @@
 use std::{
     collections::BTreeMap,
     fs::{self, File},
-    io::{self, PipeReader},
+    io::{self, PipeReader, Write as _},
     os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
     process::Command,
@@ -14,7 +14,10 @@ use std::{
 
 use nix::libc::{O_NOCTTY, O_NONBLOCK};
 
-use crate::{spec::Spec, user};
+use crate::{
+    spec::{Role, Spec},
+    user,
+};
 
 /// The name of a stream of process `local`, as in the names of its logs.
 pub(super) fn stream(spec: &Spec, stream: &str, local: usize) -> String {
@@ -24,8 +27,48 @@ pub(super) fn stream(spec: &Spec, stream: &str, local: usize) -> String {
     }
 }
 
-/// Opens the file of a stream, if it has one. The first attempt of a job begins it anew, and later ones go on with it.
+/// Opens the file of a stream, if it has one. By default, only the first attempt of a job truncates the file.
 pub(super) fn open(spec: &Spec, name: &str, local: usize) -> Result<Option<File>, String> {
+    let truncates = match spec.processes[local].get("SLURM_OPEN_MODE").map(String::as_str) {
+        Some("a") => false,
+        Some("t") => true,
+        _ => spec.owner.part <= 1,
+    };
+    open_file(spec, name, local, truncates)
+}
+
+/// Appends the reason why a task ended to its error file, in the words that tools search for in Slurm's files.
+pub(super) fn explain_end(spec: &Spec, stop_reason: &str, failure: &str) {
+    let Some(env) = spec.processes.first().filter(|_| spec.role != Role::Holder) else { return };
+    let value = |name: &str| env.get(name).map_or("", String::as_str);
+    let cause = match stop_reason {
+        _ if stop_reason.contains("time limit") => " DUE TO TIME LIMIT",
+        _ if stop_reason.contains("needs the GPUs") => " DUE TO PREEMPTION",
+        _ if stop_reason.contains("requeued") => " DUE TO JOB REQUEUE",
+        _ if stop_reason.contains("lost") => " DUE TO NODE FAILURE",
+        _ => "",
+    };
+    let line = match (stop_reason, failure) {
+        ("", "") => return,
+        ("", failure) => format!("rowen: error: {failure}\n"),
+        (reason, _) => format!(
+            "rowen: error: *** JOB {} ON {} CANCELLED AT {}{cause} *** ({reason})\n",
+            value("ROWEN_JOB_ID"),
+            value("ROWEN_NODE"),
+            jiff::ZonedDateTime::now().strftime("%Y-%m-%dT%H:%M:%S"),
+        ),
+    };
+    if let Ok(Some(mut file)) = open_file(spec, &stream(spec, "stderr", 0), 0, false) {
+        let _ = file.write_all(line.as_bytes());
+    }
+}
+
+fn open_file(
+    spec: &Spec,
+    name: &str,
+    local: usize,
+    truncates: bool,
+) -> Result<Option<File>, String> {
     let Some(file) = spec.outputs.get(name) else { return Ok(None) };
     let field = if name.starts_with("stderr") && !joined(spec, local) { "error" } else { "output" };
     let env = &spec.processes[local];
@@ -38,7 +81,7 @@ pub(super) fn open(spec: &Spec, name: &str, local: usize) -> Result<Option<File>
         options.append(true).create(true);
         // A named pipe without a reader must not keep the task from its start.
         let file = options.custom_flags(O_NONBLOCK | O_NOCTTY).open(&path)?;
-        if spec.owner.part <= 1 && file.metadata()?.is_file() {
+        if truncates && file.metadata()?.is_file() {
             file.set_len(0)?;
         }
         Ok(file)

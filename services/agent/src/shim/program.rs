@@ -39,7 +39,7 @@ pub(super) struct Program {
 
 /// Writes what the container runtime needs in the task's folder. To be called before anything runs.
 pub(super) fn prepare(spec: &Spec) -> io::Result<()> {
-    if spec.container.is_none() {
+    if spec.container.is_none() && spec.container_template.is_none() {
         return Ok(());
     }
     fs::write(ENTER, ENTER_SCRIPT)?;

@@ -59,7 +59,7 @@ async fn deploy_filler(
     file: Upload<FillerFile>,
 ) -> Result<Warned<Json<FillerChangedView>>> {
     let (spec, warnings) = file
-        .read(|source, directory| {
+        .read(&call, |source, directory| {
             Ok((FillerFile::spec(source, directory)?, rowen_spec::review_filler(source)))
         })
         .await?;

@@ -198,6 +198,7 @@ impl JobFilter {
         let name = given("filter.name", self.name)?;
         Ok(v1::JobFilter {
             choice: Some(v1::JobChoice {
+                ids: Vec::new(),
                 mine: false,
                 user: given("filter.user", self.user)?,
                 name,

@@ -37,7 +37,7 @@ fn reviewed(
     directory: &Path,
 ) -> std::result::Result<(v1::JobSpec, Vec<String>), FileError> {
     let spec = JobFile::spec(source, directory)?;
-    let warnings = rowen_spec::review(source, &spec)?;
+    let warnings = rowen_spec::review(source, &spec);
     Ok((spec, warnings))
 }
 
@@ -46,7 +46,7 @@ async fn submit_job(
     (): (),
     file: Upload<JobFile>,
 ) -> Result<Warned<Created<SubmittedView>>> {
-    let (spec, warnings) = file.read(reviewed).await?;
+    let (spec, warnings) = file.read(&call, reviewed).await?;
     let request = v1::SubmitJobRequest { request: call.request.clone(), spec: Some(spec) };
     let accepted = call.jobs().submit_job(request).await?.into_inner();
     let id = accepted.id.to_string();
@@ -56,7 +56,7 @@ async fn submit_job(
 }
 
 async fn plan_job(call: Call, (): (), file: Upload<JobFile>) -> Result<Warned<Json<PlanView>>> {
-    let (spec, warnings) = file.read(reviewed).await?;
+    let (spec, warnings) = file.read(&call, reviewed).await?;
     let view = JobSpecView::new(&spec);
     let request = v1::PlanJobRequest { spec: Some(rowen_spec::plan_spec(spec)) };
     let plan = call.jobs().plan_job(request).await?.into_inner();
@@ -90,7 +90,7 @@ macro_rules! with_filters {
         impl $name {
             fn choice(&self) -> Result<v1::JobChoice> {
                 let states = states(self.state.split(',').filter(|state| !state.is_empty()))?;
-                Ok(v1::JobChoice { mine: self.me, user: self.user.clone(), name: self.name.clone(), states })
+                Ok(v1::JobChoice { mine: self.me, user: self.user.clone(), name: self.name.clone(), states, ids: Vec::new() })
             }
         }
     };

@@ -11,11 +11,8 @@ use crate::auth::{principal::Principal, rights::Kind};
 /// Gives a job the caller's own tenant. If the job names another tenant, that name becomes its accounting label. Only
 /// operators can submit jobs for other tenants.
 pub(crate) fn assign(principal: &Principal, spec: &mut JobSpec) {
-    let is_granted = principal.granted_tenant.as_ref() == Some(&spec.tenant);
-    if principal.kind() == Kind::Operator || is_granted {
-        return;
-    }
-    let named = std::mem::replace(&mut spec.tenant, own_tenant(principal).to_owned());
+    let tenant = tenant_for(principal, &spec.tenant).to_owned();
+    let named = std::mem::replace(&mut spec.tenant, tenant);
     *spec.account =
         Some(named).filter(|named| *named != spec.tenant && named != JobSpec::NO_TENANT);
 }
@@ -28,7 +25,17 @@ pub(crate) fn validate(view: &Cluster, spec: &mut JobSpec) -> Result<(), FieldEr
     }
     // No job borrows cores in such a cluster, so none needs to opt out.
     *spec.control.never_preemptible &= view.has(Feature::BorrowedCores);
+    // Scripts then receive the variables of the previous version.
+    if !view.has(Feature::SlurmJobs) {
+        spec.run.slurm.clear();
+    }
     Ok(())
+}
+
+/// The tenant that [`assign`] gives to a job that names `named`.
+pub(crate) fn tenant_for<'a>(principal: &'a Principal, named: &'a str) -> &'a str {
+    let is_granted = principal.granted_tenant.as_deref() == Some(named);
+    if principal.kind() == Kind::Operator || is_granted { named } else { own_tenant(principal) }
 }
 
 /// Rejects a queue that is reserved for a tenant other than the caller's. `named` is the tenant in the job.

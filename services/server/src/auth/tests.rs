@@ -50,6 +50,7 @@ const SEE_JOBS: &[&str] = &[
     "FillerService/GetEndpoints",
 ];
 const SUBMIT_JOBS: &[&str] = &[
+    "JobService/DescribeQueues",
     "JobService/PlanJob",
     "JobService/SubmitJob",
     "JobService/SubmitJobs",

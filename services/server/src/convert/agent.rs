@@ -59,7 +59,7 @@ impl<'a> Wishes<'a> {
             let sent = job.signals.iter().flat_map(|signals| &signals.sent);
             task.signals = sent.map(|(seq, signal)| (*seq, signal_to_proto(*signal))).collect();
             let gang = self.gangs.entry(allocation.id).or_insert_with(|| Gang {
-                rendezvous: rendezvous(self.cluster, allocation),
+                rendezvous: rendezvous(self.cluster, allocation, !job.spec.run.slurm.is_empty()),
                 hints: hints(self.cluster, allocation),
             });
             task.rendezvous = Some(gang.rendezvous.clone());
@@ -210,6 +210,7 @@ fn task(cluster: &Cluster, allocation: &Allocation, rank: usize, now_ms: u64) ->
         signals: BTreeMap::new(),
         kind: String::new(),
         steps: Vec::new(),
+        slurm: (*program.run.slurm).clone(),
         ranks: program.run.ranks,
         container: on_wire(program.run.container),
         output: on_wire(program.run.output),
@@ -279,13 +280,22 @@ fn key(text: Option<Text>) -> Vec<u8> {
     }
 }
 
-fn rendezvous(cluster: &Cluster, allocation: &Allocation) -> v1::Rendezvous {
+fn rendezvous(cluster: &Cluster, allocation: &Allocation, is_slurm: bool) -> v1::Rendezvous {
     let nodes: Vec<_> =
         allocation.tasks.iter().filter_map(|task| cluster.nodes().get(task.node)).collect();
     v1::Rendezvous {
         hosts: nodes.iter().map(|node| node.addr.clone()).collect(),
         port: on_wire(allocation.port).into(),
         nodes: nodes.iter().map(|node| node.name.clone()).collect(),
+        distinct_hosts: nodes.iter().filter(|_| is_slurm).map(|node| distinct_host(node)).collect(),
+    }
+}
+
+/// An address that identifies the node. The nodes of a local cluster share one address, so each gets a loopback alias.
+pub(super) fn distinct_host(node: &Node) -> String {
+    match node.addr.as_str() {
+        "127.0.0.1" => format!("127.1.{}.{}", node.id.0 / 256 % 256, node.id.0 % 256),
+        addr => addr.to_owned(),
     }
 }
 

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use rowen_api::v1;
-use rowen_convert::expand_names;
+use rowen_convert::hosts;
 use rowen_state::{Allocation, Cluster, FieldError, Job, JobId, JobStep, StepSpec};
 use rowen_topology::hostlist;
 
-use super::{given, node_name, on_wire, ordinals};
+use super::{agent::distinct_host, given, node_name, on_wire, ordinals};
 
 /// Decides how many workers a step uses, and how many tasks each of them runs.
 pub(crate) fn step_spec(
@@ -23,13 +23,15 @@ pub(crate) fn step_spec(
         allocation.tasks[*rank as usize].phase.live()
             && (only.is_empty() || only.contains(rank))
             && !excluded.contains(rank)
+            && (request.ranks.is_empty() || request.ranks.binary_search(rank).is_ok())
     };
     let among: Vec<u32> = (0..allocation.tasks.len() as u32).filter(is_usable).collect();
+    let is_restricted = !(only.is_empty() && excluded.is_empty() && request.ranks.is_empty());
     Ok(StepSpec {
         session,
         name: request.name.clone(),
         tasks: distribute(request, among.len() as u32, job.spec.processes_per_worker)?,
-        among: if only.is_empty() && excluded.is_empty() { Vec::new() } else { among },
+        among: if is_restricted { among } else { Vec::new() },
         gpus_per_task: request.gpus_per_task,
         gpus_per_node: request.gpus_per_node,
         cpus_per_task: request.cpus_per_task,
@@ -44,23 +46,12 @@ fn ranks_on(
     list: &str,
     must_match: bool,
 ) -> Result<BTreeSet<u32>, FieldError> {
-    let invalid = || {
-        FieldError::new(
-            "nodes",
-            format!("{list:?} is not a valid host list"),
-            "use a list such as node[1-4],node7",
-        )
-    };
-    let names: BTreeSet<String> = given(list)
-        .map_or(Some(Vec::new()), expand_names)
-        .ok_or_else(invalid)?
-        .into_iter()
-        .collect();
+    let names = hosts("nodes", list)?;
     let (mut ranks, mut unmatched) = (BTreeSet::new(), names.clone());
     for (rank, task) in (0..).zip(&allocation.tasks) {
-        let known_as =
-            view.nodes().get(task.node).into_iter().flat_map(|node| [&node.name, &node.addr]);
-        for name in known_as.filter(|name| names.contains(*name)) {
+        let Some(node) = view.nodes().get(task.node) else { continue };
+        let known_as = [&node.name, &node.addr, &distinct_host(node)];
+        for name in known_as.into_iter().filter(|name| names.contains(*name)) {
             ranks.insert(rank);
             unmatched.remove(name);
         }
@@ -81,6 +72,12 @@ fn distribute(
     usable: u32,
     usual_per_node: u32,
 ) -> Result<Vec<u32>, FieldError> {
+    if !request.tasks_by_rank.is_empty() {
+        let problem = "the step's groups do not match the job's running workers";
+        return (request.tasks_by_rank.len() == usable as usize)
+            .then(|| request.tasks_by_rank.clone())
+            .ok_or_else(|| FieldError::new("nodes", problem, "request fewer nodes"));
+    }
     let (tasks, per_node) = (given(request.tasks), given(request.tasks_per_node));
     let nodes = given(request.nodes).unwrap_or(match (tasks, per_node) {
         (Some(tasks), Some(per_node)) => tasks.div_ceil(per_node),

@@ -34,6 +34,7 @@ pub(crate) mod ends;
 mod history;
 mod logs;
 pub(super) mod lookup;
+mod queues;
 mod rerun;
 pub(super) mod tenant;
 
@@ -106,6 +107,15 @@ impl v1::job_service_server::JobService for JobApi {
         let found = found.await?;
         let seen = Seen { view: &view, principal: &principal };
         Ok(view.answer(seen.plan(convert::dry_run_to_proto(&view, &spec, found, seen.words()))))
+    }
+
+    async fn describe_queues(
+        &self,
+        request: Request<v1::DescribeQueuesRequest>,
+    ) -> Result<Response<v1::DescribeQueuesResponse>, Status> {
+        let principal = principal(&request)?;
+        let view = self.0.read_for(&request).await?;
+        Ok(view.answer(queues::describe(&view, &principal, request.get_ref())?))
     }
 
     async fn what_if(
@@ -431,7 +441,8 @@ impl JobApi {
         request: v1::SubmitJobRequest,
     ) -> Result<v1::SubmitJobResponse, Status> {
         let id = convert::request_id(request.request).map_err(invalid)?;
-        let after = request.spec.as_ref().map(|spec| spec.after.clone()).unwrap_or_default();
+        let mut after = request.spec.as_ref().map(|spec| spec.after.clone()).unwrap_or_default();
+        after.retain(|one| one.condition != rowen_convert::SINGLETON); // apply resolves it
         let mut spec = checked(&self.0, principal, request.spec)?;
         let mut replayed = None;
         if !after.is_empty() {

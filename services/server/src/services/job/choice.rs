@@ -16,7 +16,8 @@ pub(super) struct Choice {
 
 impl Choice {
     pub(super) fn new(asked: Option<v1::JobChoice>) -> Self {
-        let asked = asked.unwrap_or_default();
+        let mut asked = asked.unwrap_or_default();
+        asked.ids.sort_unstable();
         let literal_bytes = asked.name.find(['*', '?']).unwrap_or(asked.name.len());
         Choice { name: WildMatch::new(&asked.name), literal_bytes, asked }
     }
@@ -30,9 +31,22 @@ impl Choice {
                 && seen.view.task_counts(job).is_some_and(|counts| counts.queued > 0)
         };
         (self.asked.states.is_empty() || self.asked.states.contains(&state()) || has_queued_tasks())
+            && self.has_id(seen, job)
             && self.has_name(&job.spec.name)
             && (!self.asked.mine || seen.is_own(job))
             && self.has_user(seen, job)
+    }
+
+    /// No job with a lower ID is selected. A tenant's number for a job never exceeds the job's ID.
+    pub(super) fn lowest_id(&self) -> u64 {
+        self.asked.ids.first().copied().unwrap_or(0)
+    }
+
+    fn has_id(&self, seen: &Seen<'_>, job: &Job) -> bool {
+        let is_tenant = seen.principal.tenant().is_some();
+        let array = job.task_of.map(|task| if is_tenant { task.number } else { task.array.0 });
+        let is_listed = |id: u64| self.asked.ids.binary_search(&id).is_ok();
+        self.asked.ids.is_empty() || is_listed(seen.number(job)) || array.is_some_and(is_listed)
     }
 
     /// Comparing the start of the name is much cheaper than matching the pattern, and rejects most jobs.

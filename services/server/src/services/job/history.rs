@@ -69,6 +69,10 @@ impl History {
         let last = self.next;
         self.next = last.saturating_sub(TOGETHER);
         for id in (self.next + 1..=last).rev().map(JobId) {
+            if id.0 < self.choice.lowest_id() {
+                self.next = 0;
+                break;
+            }
             let Some(job) = lookup::known(archive, &view, id)? else {
                 if has_gap {
                     let why = "this replica is still fetching part of its archive; use another \

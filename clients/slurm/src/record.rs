@@ -1,0 +1,356 @@
+//! Presents jobs as Slurm's records. A heterogeneous job has one record for each component, and the waiting tasks of an
+//! array share a record.
+
+mod state;
+mod tres;
+
+use std::{collections::BTreeMap, ops::Range};
+
+use rowen_api::v1::{Job, JobSpec, JobState, Step, Task};
+use rowen_text::pattern::{self, expand};
+use rowen_topology::hostlist;
+
+pub(crate) use self::state::State;
+use crate::value::ranges;
+
+/// The owner of all jobs in a cluster without authentication.
+const LOCAL_USER: &str = "local";
+
+#[derive(Clone, Debug)]
+pub(crate) struct Record<'a> {
+    pub(crate) job: &'a Job,
+    pub(crate) spec: &'a JobSpec,
+    /// The component's position, and its workers.
+    pub(crate) component: Option<(usize, Range<usize>)>,
+    /// For the record of an array: the tasks that it stands for, and their state.
+    pub(crate) tasks: Option<(Vec<u32>, State)>,
+    /// The job that explains why the record waits.
+    waiting: &'a Job,
+    pub(crate) part: Part<'a>,
+}
+
+/// The part of a job that a record describes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Part<'a> {
+    Job,
+    Script,
+    Step(&'a Step),
+}
+
+/// The records of jobs and array tasks.
+pub(crate) fn records(jobs: &[Job]) -> Vec<Record<'_>> {
+    let waits = |job: &Job| matches!(job.state(), JobState::Queued | JobState::Holding);
+    let mut tasks: BTreeMap<u64, Vec<&Job>> = BTreeMap::new();
+    for job in jobs {
+        job.task_of.iter().for_each(|task| tasks.entry(task.array).or_default().push(job));
+    }
+    let arrays: BTreeMap<u64, &Job> =
+        jobs.iter().filter(|job| job.array.is_some()).map(|job| (job.id, job)).collect();
+    // A waiting task has its own record only if something has happened to it alone.
+    let is_merged = |job: &Job| {
+        let is_held = job.why.as_ref().is_some_and(|why| why.code.starts_with("held"));
+        job.task_of.is_some_and(|task| arrays.contains_key(&task.array))
+            && waits(job)
+            && job.attempt == 0
+            && !is_held
+    };
+    let mut all = Vec::new();
+    for mut record in jobs.iter().filter(|job| !is_merged(job)).filter_map(Record::new) {
+        if record.job.array.is_some() {
+            let own = tasks.get(&record.job.id).map_or(&[][..], Vec::as_slice);
+            let mut separate: Vec<u32> = own
+                .iter()
+                .filter(|job| !is_merged(job))
+                .filter_map(|job| Some(job.task_of?.index))
+                .collect();
+            separate.sort_unstable();
+            let indexes = record
+                .job
+                .queued_indexes
+                .iter()
+                .filter(|index| separate.binary_search(index).is_err());
+            let indexes: Vec<u32> = indexes.copied().collect();
+            if indexes.is_empty() {
+                continue;
+            }
+            record.tasks = Some((indexes, State::Pending));
+            record.waiting = own.iter().copied().find(|job| is_merged(job)).unwrap_or(record.job);
+        }
+        record.push_components(&mut all);
+    }
+    all
+}
+
+impl<'a> Record<'a> {
+    pub(crate) fn new(job: &'a Job) -> Option<Record<'a>> {
+        Some(Record {
+            job,
+            spec: job.spec.as_ref()?,
+            component: None,
+            tasks: None,
+            waiting: job,
+            part: Part::Job,
+        })
+    }
+
+    fn push_components(self, all: &mut Vec<Record<'a>>) {
+        let size = |group: usize| {
+            self.spec
+                .slurm
+                .get(&format!("SLURM_JOB_NUM_NODES_HET_GROUP_{group}"))?
+                .parse::<u16>()
+                .ok()
+        };
+        if !self.spec.slurm.contains_key("SLURM_HET_SIZE") || size(0).is_none() {
+            return all.push(self);
+        }
+        let mut start = 0;
+        for (group, nodes) in (0..).map_while(size).map(usize::from).enumerate() {
+            all.push(Record { component: Some((group, start..start + nodes)), ..self.clone() });
+            start += nodes;
+        }
+    }
+
+    /// The records of the job's script and steps, in its latest attempt.
+    pub(crate) fn steps(&self) -> Vec<Record<'a>> {
+        if self.tasks.is_some()
+            || self.start_ms() == 0
+            || self.component.as_ref().is_some_and(|(group, _)| *group > 0)
+        {
+            return Vec::new();
+        }
+        let steps = self
+            .job
+            .steps
+            .iter()
+            .filter(|step| step.attempt == self.job.attempt && step.started_ms > 0);
+        let script = (self.spec.kind != "interactive").then_some(Part::Script);
+        script
+            .into_iter()
+            .chain(steps.map(Part::Step))
+            .map(|part| Record { part, ..self.clone() })
+            .collect()
+    }
+
+    /// One of the job's Slurm attributes.
+    pub(crate) fn attribute(&self, name: &str) -> Option<&'a str> {
+        self.spec.slurm.get(name).map(String::as_str)
+    }
+
+    /// An attribute that each component has on its own.
+    pub(crate) fn own(&self, name: &str) -> Option<&'a str> {
+        match &self.component {
+            Some((group, _)) => self.attribute(&format!("{name}_HET_GROUP_{group}")),
+            None => self.attribute(name),
+        }
+    }
+
+    /// The ID as users write it, such as `12`, `12_3`, `12_[4-9%2]`, `12+1` or `12.batch`.
+    pub(crate) fn id(&self) -> String {
+        let id = self.job.id;
+        let job = match (self.index(), &self.component) {
+            (Some(list), _) if self.tasks.is_some() => format!("{id}_[{list}]"),
+            (Some(index), _) => format!("{}_{index}", self.array_id()),
+            (None, Some((group, _))) => format!("{id}+{group}"),
+            (None, None) => id.to_string(),
+        };
+        job + &self.step_suffix()
+    }
+
+    pub(crate) fn step_suffix(&self) -> String {
+        match self.part {
+            Part::Job => String::new(),
+            Part::Script => ".batch".to_owned(),
+            Part::Step(step) => format!(".{}", step.number),
+        }
+    }
+
+    /// The ID of the array, or of the job itself if it is not in an array.
+    pub(crate) fn array_id(&self) -> u64 {
+        self.job.task_of.map_or(self.job.id, |task| task.array)
+    }
+
+    /// The array index, or the list of indexes with the array's throttle.
+    pub(crate) fn index(&self) -> Option<String> {
+        let Some((indexes, _)) = &self.tasks else {
+            return Some(self.job.task_of?.index.to_string());
+        };
+        Some(
+            ranges(indexes) + &self.throttle().map(|tasks| format!("%{tasks}")).unwrap_or_default(),
+        )
+    }
+
+    pub(crate) fn throttle(&self) -> Option<u32> {
+        self.spec.array.split_once('%')?.1.parse().ok()
+    }
+
+    /// Gives each waiting array task its own record.
+    pub(crate) fn split(self) -> Vec<Record<'a>> {
+        let Some((indexes, state)) = self.tasks.clone() else { return vec![self] };
+        let single = Record { tasks: None, ..self };
+        indexes
+            .into_iter()
+            .map(|index| Record { tasks: Some((vec![index], state)), ..single.clone() })
+            .collect()
+    }
+
+    pub(crate) fn name(&self) -> &'a str {
+        match self.part {
+            Part::Job => self
+                .own("SLURM_JOB_NAME")
+                .or(self.attribute("SLURM_JOB_NAME"))
+                .unwrap_or(&self.spec.name),
+            Part::Script => "batch",
+            Part::Step(step) => &step.name,
+        }
+    }
+
+    pub(crate) fn user(&self) -> &'a str {
+        let claimed = self.attribute("SLURM_JOB_USER").filter(|_| self.job.person == LOCAL_USER);
+        claimed.unwrap_or(&self.job.person)
+    }
+
+    pub(crate) fn account(&self) -> &'a str {
+        self.attribute("SLURM_JOB_ACCOUNT").unwrap_or(&self.spec.tenant)
+    }
+
+    pub(crate) fn qos(&self) -> &'a str {
+        self.attribute("SLURM_JOB_QOS").unwrap_or("normal")
+    }
+
+    pub(crate) fn command(&self) -> Option<&'a str> {
+        let program = self.spec.command.first().filter(|_| self.spec.slurm.is_empty());
+        self.attribute("command").or(program.map(String::as_str))
+    }
+
+    /// The unsatisfied dependencies.
+    pub(crate) fn dependency(&self) -> Option<String> {
+        let names = [
+            ("ok", "afterok"),
+            ("not-ok", "afternotok"),
+            ("started", "after"),
+            ("same", "aftercorr"),
+        ];
+        let all = self.spec.after.iter().filter(|_| {
+            self.reason().starts_with("Dependency") || self.reason().starts_with("JobHeld")
+        });
+        let all = all.map(|one| {
+            let name = names
+                .iter()
+                .find(|(own, _)| *own == one.condition)
+                .map_or("afterany", |(_, name)| name);
+            let result =
+                if self.reason() == "DependencyNeverSatisfied" { "failed" } else { "unfulfilled" };
+            format!("{name}:{}({result})", one.job)
+        });
+        Some(all.collect::<Vec<_>>().join(if self.spec.any_dependency { "?" } else { "," }))
+            .filter(|text| !text.is_empty())
+    }
+
+    /// The workers that the record covers. Empty unless the job has started.
+    pub(crate) fn workers(&self) -> &'a [Task] {
+        let all = if self.tasks.is_some() || self.job_state() == State::Pending {
+            &[]
+        } else {
+            &self.job.tasks[..]
+        };
+        match (self.part, &self.component) {
+            (Part::Script, _) => all.get(..1).unwrap_or_default(),
+            (_, Some((_, ranks))) => all.get(ranks.clone()).unwrap_or_default(),
+            _ => all,
+        }
+    }
+
+    pub(crate) fn node_names(&self) -> Vec<String> {
+        let mut names: Vec<String> = self.workers().iter().map(|task| task.node.clone()).collect();
+        names.dedup();
+        names
+    }
+
+    pub(crate) fn node_list(&self) -> String {
+        match self.part {
+            Part::Step(step) => step.nodes.clone(),
+            _ => hostlist::compress(&self.node_names()),
+        }
+    }
+
+    pub(crate) fn eligible_ms(&self) -> u64 {
+        let is_blocked =
+            self.reason().starts_with("Dependency") || self.reason().starts_with("JobHeld");
+        if is_blocked { 0 } else { self.job.queued_ms.max(self.spec.begin_ms) }
+    }
+
+    /// 0 unless the job has started.
+    pub(crate) fn start_ms(&self) -> u64 {
+        match self.part {
+            Part::Step(step) => step.started_ms,
+            _ if self.workers().is_empty() => 0,
+            _ if self.job.running_ms > 0 => self.job.running_ms,
+            _ => self.job.bound_ms,
+        }
+    }
+
+    /// 0 unless the job has finished.
+    pub(crate) fn end_ms(&self) -> u64 {
+        match self.part {
+            Part::Step(step) => step.ended_ms,
+            _ => self.job.ended_ms,
+        }
+    }
+
+    /// The actual start, or else the expected start. 0 if both are unknown.
+    pub(crate) fn expected_start_ms(&self) -> u64 {
+        let planned = || self.number("start_by_ms").or(self.number("at_ms")).unwrap_or(0);
+        Some(self.start_ms()).filter(|ms| *ms > 0).unwrap_or_else(planned)
+    }
+
+    /// The actual end, or else the end of the time limit. 0 if both are unknown.
+    pub(crate) fn expected_end_ms(&self) -> u64 {
+        match (self.end_ms(), self.expected_start_ms(), self.spec.time_limit_ms) {
+            (0, start_ms @ 1.., limit_ms @ 1..) => start_ms + limit_ms,
+            (end_ms, ..) => end_ms,
+        }
+    }
+
+    pub(crate) fn elapsed_s(&self) -> u64 {
+        let end_ms = Some(self.end_ms()).filter(|ms| *ms > 0).unwrap_or_else(rowen_client::now_ms);
+        Some(self.start_ms())
+            .filter(|ms| *ms > 0)
+            .map_or(0, |start_ms| end_ms.saturating_sub(start_ms) / 1_000)
+    }
+
+    pub(crate) fn limit_s(&self) -> Option<u64> {
+        Some(self.spec.time_limit_ms.div_ceil(1_000)).filter(|seconds| *seconds > 0)
+    }
+
+    pub(crate) fn restarts(&self) -> u32 {
+        self.job.attempt.saturating_sub(u32::from(self.job_state() != State::Pending))
+    }
+
+    /// The absolute path of the job's output or error file, with the patterns replaced that are known.
+    pub(crate) fn file(&self, is_error: bool) -> String {
+        let spec = self.spec;
+        let written = if is_error && !spec.error.is_empty() { &spec.error } else { &spec.output };
+        let name = expand(written, |letter| {
+            Some(match letter {
+                'j' | 'J' => pattern::Value::Number(self.job.id),
+                'A' => pattern::Value::Number(self.array_id()),
+                'a' => pattern::Value::Number(self.job.task_of?.index.into()),
+                'u' => pattern::Value::Text(self.user()),
+                'x' => pattern::Value::Text(self.name()),
+                _ => return None,
+            })
+        });
+        if name.is_empty() || name.starts_with(['/', '~']) {
+            name
+        } else {
+            format!("{}/{name}", spec.working_dir)
+        }
+    }
+}
+
+/// The ID of the Unix user with this name on this machine.
+pub(crate) fn uid(user: &str) -> u32 {
+    const NOBODY: u32 = 65_534;
+    nix::unistd::User::from_name(user).ok().flatten().map_or(NOBODY, |user| user.uid.as_raw())
+}

@@ -1,0 +1,177 @@
+//! Maps Rowen's job states and reason codes to Slurm's.
+
+use anyhow::Context as _;
+use rowen_api::v1::{Job, JobState, reason_field};
+
+use super::{Part, Record};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum State {
+    Pending,
+    Running,
+    Completing,
+    Completed,
+    Cancelled,
+    Failed,
+    Timeout,
+    NodeFail,
+    Preempted,
+    OutOfMemory,
+}
+
+/// The long and the short name of each state, in the order of the variants.
+const NAMES: [(State, &str, &str); 10] = [
+    (State::Pending, "PENDING", "PD"),
+    (State::Running, "RUNNING", "R"),
+    (State::Completing, "COMPLETING", "CG"),
+    (State::Completed, "COMPLETED", "CD"),
+    (State::Cancelled, "CANCELLED", "CA"),
+    (State::Failed, "FAILED", "F"),
+    (State::Timeout, "TIMEOUT", "TO"),
+    (State::NodeFail, "NODE_FAIL", "NF"),
+    (State::Preempted, "PREEMPTED", "PR"),
+    (State::OutOfMemory, "OUT_OF_MEMORY", "OOM"),
+];
+/// Slurm's other states, which filters accept but no job has.
+const UNUSED: &str = "BF BOOT_FAIL CF CONFIGURING DL DEADLINE RD RESV_DEL_HOLD RF REQUEUE_FED RH REQUEUE_HOLD RQ REQUEUED \
+    RS RESIZING RV REVOKED SI SIGNALING SE SPECIAL_EXIT SO STAGE_OUT ST STOPPED S SUSPENDED";
+
+impl State {
+    pub(crate) fn long(self) -> &'static str {
+        NAMES[self as usize].1
+    }
+
+    pub(crate) fn short(self) -> &'static str {
+        NAMES[self as usize].2
+    }
+
+    pub(crate) fn is_active(self) -> bool {
+        matches!(self, State::Pending | State::Running | State::Completing)
+    }
+
+    /// Parses the names of states, or `all`.
+    pub(crate) fn parse(names: &[String]) -> anyhow::Result<Vec<State>> {
+        let mut states = Vec::new();
+        for name in names.iter().map(|name| name.to_ascii_uppercase()) {
+            if name == "ALL" {
+                states.extend(NAMES.map(|(state, ..)| state));
+            } else if !UNUSED.split(' ').any(|unused| unused == name) {
+                let found =
+                    NAMES.iter().find(|(_, long, short)| [*long, *short].contains(&name.as_str()));
+                states
+                    .push(found.with_context(|| format!("Invalid job state specified: {name}"))?.0);
+            }
+        }
+        Ok(states)
+    }
+}
+
+fn code(job: &Job) -> &str {
+    job.why.as_ref().map_or("", |why| &why.code)
+}
+
+impl Record<'_> {
+    pub(crate) fn state(&self) -> State {
+        let Part::Step(step) = self.part else { return self.job_state() };
+        match step.state.as_str() {
+            "waiting" => State::Pending,
+            "running" => State::Running,
+            "completed" => State::Completed,
+            "failed" => State::Failed,
+            _ => State::Cancelled,
+        }
+    }
+
+    /// A preempted job that will run again is pending, because clients treat `PREEMPTED` as a failure.
+    pub(super) fn job_state(&self) -> State {
+        if let Some((_, state)) = self.tasks {
+            return state;
+        }
+        match (self.job.state(), code(self.job)) {
+            (JobState::Unspecified | JobState::Queued | JobState::Holding, _) => State::Pending,
+            (JobState::Starting | JobState::Running, _) => State::Running,
+            (JobState::Stopping, _) => State::Completing,
+            (JobState::Completed, _) => State::Completed,
+            (JobState::Cancelled, _) => State::Cancelled,
+            (JobState::Failed, "time_limit") => State::Timeout,
+            (JobState::Failed, "evicted" | "window_begins" | "lease_ends" | "moves") => {
+                State::Preempted
+            }
+            (JobState::Failed, "worker_lost" | "node_lost" | "node_out" | "gpu_down") => {
+                State::NodeFail
+            }
+            (JobState::Failed, _) if self.job.reason.contains("out of memory") => {
+                State::OutOfMemory
+            }
+            (JobState::Failed, _) => State::Failed,
+        }
+    }
+
+    /// The state in accounting records, which is never `COMPLETING`.
+    pub(crate) fn accounted_state(&self) -> State {
+        match self.state() {
+            State::Completing if code(self.job) == "cancelled" => State::Cancelled,
+            State::Completing => State::Running,
+            state => state,
+        }
+    }
+
+    pub(crate) fn reason(&self) -> &'static str {
+        let is_throttled = || {
+            self.throttle().zip(self.job.array).is_some_and(|(most, counts)| counts.running >= most)
+        };
+        match (self.job_state(), code(self.waiting)) {
+            (State::Timeout, _) => "TimeLimit",
+            (State::Failed, _) => "NonZeroExitCode",
+            (State::OutOfMemory, _) => "OutOfMemory",
+            (State::NodeFail, _) => "NodeDown",
+            (State::Pending, "held_by_user") => "JobHeldUser",
+            (State::Pending, "held_by_operator") => "JobHeldAdmin",
+            (State::Pending, "begin_time" | "failed") => "BeginTime",
+            (_, "dependency_never_satisfied") => "DependencyNeverSatisfied",
+            (State::Pending, code) if code.starts_with("dependency") => "Dependency",
+            (State::Pending, _) if is_throttled() => "JobArrayTaskLimit",
+            (State::Pending, "over_limit" | "not_lent") => "QOSGrpGRES",
+            (State::Pending, "over_user_limit") => "QOSMaxGRESPerUser",
+            (State::Pending, "no_credit") => "AssocGrpBillingMinutes",
+            (State::Pending, "limit_reserved" | "cores_reserved" | "array_turn") => "Priority",
+            (
+                State::Pending,
+                "too_large" | "no_such_model" | "no_such_labels" | "too_many_gpus" | "no_such_host",
+            ) => "BadConstraints",
+            (State::Pending, "no_nodes" | "may_still_run") => "ReqNodeNotAvail",
+            (State::Pending, "" | "submitted" | "may_start") => "None",
+            (State::Pending, _) => "Resources",
+            _ => "None",
+        }
+    }
+
+    /// A number that the reason for waiting contains.
+    pub(super) fn number(&self, name: &str) -> Option<u64> {
+        match self.waiting.why.as_ref()?.fields.iter().find(|field| field.name == name)?.value {
+            Some(reason_field::Value::Number(number)) => number.try_into().ok(),
+            _ => None,
+        }
+    }
+
+    /// The exit code and the signal.
+    pub(crate) fn exit(&self) -> (i32, i32) {
+        let code = match self.part {
+            Part::Step(step) => return step.exit_code.map_or((0, 0), |code| (code, 0)),
+            _ if matches!(self.job_state(), State::Failed | State::OutOfMemory) => {
+                self.job.exit_code
+            }
+            _ => 0,
+        };
+        if code > 128 && self.job.reason.contains("killed by") {
+            (0, code - 128)
+        } else {
+            (code, 0)
+        }
+    }
+
+    pub(crate) fn exit_text(&self) -> String {
+        let (code, signal) = self.exit();
+        format!("{code}:{signal}")
+    }
+}

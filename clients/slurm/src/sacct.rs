@@ -1,0 +1,210 @@
+//! `sacct`: lists active and finished jobs with their steps.
+
+mod fields;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use clap::Parser;
+use rowen_api::v1::{Job, ListEndedJobsRequest};
+use rowen_spec::sbatch::moment;
+
+use self::fields::FIELDS;
+use crate::{
+    Command, Outcome,
+    columns::{Report, Style},
+    jobs::{self, Filter, Selector, array_indexes},
+    json, print,
+    record::{Record, State, records},
+    variable,
+};
+
+const USUAL: &str = "JobID,JobName,Partition,Account,AllocCPUS,State,ExitCode";
+const BRIEF: &str = "JobID,State,ExitCode";
+const LONG: &str = "JobID,JobIDRaw,JobName,Partition,MaxRSS,NTasks,AllocCPUS,Elapsed,State,ExitCode,ReqMem,ReqTRES,AllocTRES";
+
+/// List accounting records.
+#[derive(Debug, Parser)]
+struct Args {
+    /// Select these accounts.
+    #[arg(short = 'A', long, value_delimiter = ',')]
+    accounts: Vec<String>,
+    /// Select the jobs of all users.
+    #[arg(short, long)]
+    allusers: bool,
+    /// Select these jobs or steps.
+    #[arg(short, long)]
+    jobs: Vec<String>,
+    /// Select these job names.
+    #[arg(long, value_delimiter = ',')]
+    name: Vec<String>,
+    /// Select the jobs on these nodes.
+    #[arg(short = 'N', long)]
+    nodelist: Option<String>,
+    /// Select these partitions.
+    #[arg(short = 'r', long, value_delimiter = ',')]
+    partition: Vec<String>,
+    /// Select these QOS names.
+    #[arg(short, long, value_delimiter = ',')]
+    qos: Vec<String>,
+    /// Select these states.
+    #[arg(short, long, value_delimiter = ',')]
+    state: Vec<String>,
+    /// Select these users [default: you]
+    #[arg(short, long, alias = "uid", value_delimiter = ',')]
+    user: Vec<String>,
+    /// Select the jobs that were active after this time [default: midnight, or any time with --jobs]
+    #[arg(short = 'S', long)]
+    starttime: Option<String>,
+    /// Select the jobs that were active before this time [default: now]
+    #[arg(short = 'E', long)]
+    endtime: Option<String>,
+    /// Omit steps.
+    #[arg(short = 'X', long)]
+    allocations: bool,
+    /// List each array task on its own line.
+    #[arg(long)]
+    array: bool,
+    /// Columns, such as JobID,State%20.
+    #[arg(short = 'o', long, alias = "fields")]
+    format: Vec<String>,
+    /// Show only the ID, state and exit code.
+    #[arg(short, long)]
+    brief: bool,
+    /// Show more columns.
+    #[arg(short, long)]
+    long: bool,
+    /// List the names of all columns.
+    #[arg(short = 'e', long)]
+    helpformat: bool,
+    /// Print JSON.
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    style: Style,
+    #[arg(short = 'M', long, alias = "cluster", hide = true)]
+    clusters: Option<String>,
+    #[arg(short = 'L', long, short_aliases = ['D', 'v'], aliases = ["duplicates", "local", "noconvert", "verbose"], hide = true, action = clap::ArgAction::Count)]
+    allclusters: u8,
+}
+
+pub(crate) async fn run(command: &mut Command) -> Outcome {
+    let args: Args = command.parse()?;
+    if args.helpformat {
+        return print(&FIELDS.iter().map(|field| format!("{}\n", field.0)).collect::<String>());
+    }
+    let (report, filter) = (Report::new(&format(&args), FIELDS)?, filter(&args)?);
+    let now = jiff::ZonedDateTime::now();
+    let usual_start = if filter.ids.is_empty() { "today" } else { "1970-01-01" };
+    let start_ms = moment(args.starttime.as_deref().unwrap_or(usual_start), &now, true)
+        .map_err(anyhow::Error::msg)?;
+    let end_ms =
+        args.endtime.as_deref().filter(|text| *text != "now").map(|text| moment(text, &now, true));
+    let end_ms = end_ms.transpose().map_err(anyhow::Error::msg)?.unwrap_or(u64::MAX);
+    let jobs = fetch(command, &filter, start_ms, !args.allocations).await?;
+    let mut all = records(&jobs);
+    all.extend(cancelled_tasks(&jobs, start_ms));
+    all.retain(|record| record.job.submitted_ms <= end_ms);
+    let mut all = filter.apply(all, Record::accounted_state);
+    all.sort_by_key(|record| {
+        (record.array_id(), record.tasks.is_some(), record.job.task_of.map(|task| task.index))
+    });
+    if args.json {
+        return print(&json::accounting(&all));
+    }
+    let mut rows = Vec::new();
+    for record in
+        all.into_iter().flat_map(|record| if args.array { record.split() } else { vec![record] })
+    {
+        let steps = if args.allocations { Vec::new() } else { record.steps() };
+        let steps: Vec<_> = steps.into_iter().filter(|step| filter.has_step(step)).collect();
+        // An ID that names a step selects nothing else.
+        let is_whole = |id: &Selector| {
+            id.step.is_none() && [record.job.id, record.array_id()].contains(&id.job)
+        };
+        let shows_job = filter.ids.is_empty() || filter.ids.iter().any(is_whole);
+        rows.extend(shows_job.then_some(record).into_iter().chain(steps));
+    }
+    print(&report.text(&args.style, rows, |get, row| get(row)))
+}
+
+fn format(args: &Args) -> String {
+    let presets =
+        [(args.brief, BRIEF), (args.long, LONG)].into_iter().filter(|(is_set, _)| *is_set);
+    let parts: Vec<&str> =
+        presets.map(|(_, format)| format).chain(args.format.iter().map(String::as_str)).collect();
+    match &parts[..] {
+        [] => variable("SACCT_FORMAT").unwrap_or_else(|| USUAL.to_owned()),
+        [all] if all.eq_ignore_ascii_case("all") => {
+            FIELDS.iter().map(|field| field.0).collect::<Vec<_>>().join(",")
+        }
+        parts => parts.join(","),
+    }
+}
+
+fn filter(args: &Args) -> anyhow::Result<Filter> {
+    let ids = Selector::parse(&args.jobs)?;
+    let sees_all = args.allusers
+        || !ids.is_empty()
+        || !args.user.is_empty()
+        || nix::unistd::getuid().is_root();
+    let mut filter = Filter {
+        ids,
+        is_mine: !sees_all,
+        states: (!args.state.is_empty()).then(|| State::parse(&args.state)).transpose()?,
+        names: args.name.clone(),
+        partitions: args.partition.clone(),
+        accounts: args.accounts.clone(),
+        qos: args.qos.clone(),
+        ..Filter::default()
+    };
+    filter.set_users(args.user.clone());
+    filter.set_nodes(args.nodelist.as_deref())?;
+    Ok(filter)
+}
+
+/// Lists the active jobs first, so that a job that finishes in between is not missed.
+async fn fetch(
+    command: &mut Command,
+    filter: &Filter,
+    start_ms: u64,
+    has_steps: bool,
+) -> anyhow::Result<Vec<Job>> {
+    let client = &mut command.client;
+    let mut active = jobs::active(client, filter.choice(), false).await?;
+    if has_steps {
+        jobs::add_steps(client, &mut active).await?;
+    }
+    let request =
+        ListEndedJobsRequest { steps: has_steps, ..jobs::tasks_since(start_ms, filter.choice()) };
+    let tasks = jobs::finished(client, request.clone()).await?;
+    let mut arrays =
+        jobs::finished(client, ListEndedJobsRequest { tasks: false, steps: false, ..request })
+            .await?;
+    arrays.retain(|job| job.array.is_some());
+    let by_id: BTreeMap<u64, Job> =
+        active.into_iter().chain(tasks).chain(arrays).map(|job| (job.id, job)).collect();
+    Ok(by_id.into_values().collect())
+}
+
+/// The array tasks that were canceled before they were queued, which have no records of their own.
+fn cancelled_tasks(jobs: &[Job], start_ms: u64) -> Vec<Record<'_>> {
+    let known: BTreeSet<(u64, u32)> =
+        jobs.iter().filter_map(|job| job.task_of).map(|task| (task.array, task.index)).collect();
+    // If an array is older than the listing, its missing tasks may simply have finished earlier.
+    let arrays = jobs.iter().filter(|job| {
+        job.submitted_ms >= start_ms && job.array.is_some_and(|counts| counts.cancelled > 0)
+    });
+    arrays
+        .filter_map(|job| {
+            let mut record = Record::new(job)?;
+            let mut indexes = array_indexes(&record.spec.array)?;
+            indexes.retain(|index| {
+                !known.contains(&(job.id, *index))
+                    && job.queued_indexes.binary_search(index).is_err()
+            });
+            record.tasks = Some((Vec::from_iter(indexes), State::Cancelled))
+                .filter(|(indexes, _)| !indexes.is_empty());
+            record.tasks.is_some().then_some(record)
+        })
+        .collect()
+}

@@ -1,0 +1,93 @@
+//! `salloc`: obtains an allocation, runs a command on this machine, and releases the allocation when the command exits.
+
+use std::{collections::BTreeMap, os::unix::process::ExitStatusExt as _, process::ExitStatus};
+
+use anyhow::Context as _;
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
+use rowen_attach::{HOLDER, hold};
+use rowen_spec::sbatch::Program;
+use tokio::process::Child;
+
+use crate::{
+    Command, Outcome,
+    allocation::{self, Signals},
+    submission::{self, base_name, with_variables},
+    variable,
+};
+
+/// The variables that describe a node or a task, and not the allocation.
+const OF_NODE: [&str; 7] = [
+    "SLURM_CPUS_ON_NODE",
+    "SLURM_GPUS_ON_NODE",
+    "SLURM_GTIDS",
+    "SLURM_JOB_GPUS",
+    "SLURM_LOCALID",
+    "SLURM_NODEID",
+    "SLURM_PROCID",
+];
+
+pub(crate) async fn run(command: &mut Command) -> Outcome {
+    let Some(components) = submission::parse(command, Program::Salloc)? else { return Ok(0) };
+    let mut words = components.last().map(|last| last.command.clone()).unwrap_or_default();
+    let has_shell = !components[0].options.has("no-shell");
+    let usual_name = if has_shell { "interactive" } else { "no-shell" };
+    let name = words.first().map_or(usual_name, |program| base_name(program)).to_owned();
+    let options =
+        components.into_iter().map(|one| with_variables(Program::Salloc, "SALLOC_", one.options));
+    let holder = if has_shell { &HOLDER[..] } else { &["sleep", "infinity"] };
+    let holder = holder.iter().map(ToString::to_string).collect();
+    let mut job = allocation::describe(command, &name, options.collect(), holder).await?;
+    if !has_shell {
+        (job.spec.kind, job.spec.no_requeue) = ("batch".into(), true);
+    }
+    let is_quiet = job.options.has("quiet");
+    let say = |command: &Command, text: String| (!is_quiet).then(|| command.say(&text));
+    let id = allocation::obtain(command, job).await?;
+    say(command, format!("Granted job allocation {id}"));
+    if !has_shell {
+        return Ok(0);
+    }
+    if words.is_empty() {
+        words.push(variable("SHELL").unwrap_or_else(|| "/bin/sh".to_owned()));
+    }
+    let (mut signals, mut child) = (Signals::listen()?, None);
+    let work = async |variables| match child.insert(spawn(&words, variables)) {
+        Ok(child) => finish(child, &mut signals).await,
+        Err(_) => 1,
+    };
+    if let Err(error) = hold(&mut command.client, &id, work).await {
+        command.say(&format!("error: {error}"));
+        allocation::cancel(command, &id).await;
+    }
+    let mut child = child.with_context(|| format!("Job allocation {id} has been revoked"))??;
+    match child.id() {
+        Some(_) => command.say(&format!("Job allocation {id} has been revoked.")),
+        None => drop(say(command, format!("Relinquishing job allocation {id}"))),
+    }
+    Ok(finish(&mut child, &mut signals).await)
+}
+
+fn spawn(words: &[String], mut variables: BTreeMap<String, String>) -> anyhow::Result<Child> {
+    variables.retain(|name, _| name.starts_with("SLURM_") && !OF_NODE.contains(&name.as_str()));
+    let child = tokio::process::Command::new(&words[0]).args(&words[1..]).envs(variables).spawn();
+    child.with_context(|| format!("Unable to exec command \"{}\"", words[0]))
+}
+
+/// Waits for the command. It receives Ctrl-C from the terminal itself.
+async fn finish(child: &mut Child, signals: &mut Signals) -> u8 {
+    loop {
+        tokio::select! {
+            status = child.wait() => return status.map_or(1, exit_code),
+            () = signals.next(false) => {
+                let _ = child.id().map(|pid| kill(Pid::from_raw(pid as i32), Signal::SIGHUP));
+            }
+        }
+    }
+}
+
+fn exit_code(status: ExitStatus) -> u8 {
+    status.code().or(status.signal().map(|signal| 128 + signal)).unwrap_or(1) as u8
+}

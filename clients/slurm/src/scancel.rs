@@ -1,0 +1,198 @@
+//! `scancel`: cancels or signals jobs and steps.
+
+use anyhow::ensure;
+use clap::Parser;
+use rowen_api::v1::{
+    ChangeJobResult, ChangeJobsRequest, Signal, SignalStepRequest, change_jobs_request::Change,
+};
+use rowen_client::{CallError, Client};
+use tonic::Code;
+
+use crate::{
+    Command, Outcome,
+    jobs::{self, Filter, INVALID_ID, Selector},
+    record::{Record, State, records},
+};
+
+const SIGKILL: u32 = 9;
+/// The most jobs in one request.
+const BATCH: usize = 1_000;
+
+/// Cancel or signal jobs and steps.
+#[derive(Debug, Parser)]
+struct Args {
+    /// Jobs, array tasks or steps, such as 12, 12_3 or 12.0.
+    ids: Vec<String>,
+    /// Select these accounts.
+    #[arg(short = 'A', long)]
+    account: Vec<String>,
+    /// Select your own jobs.
+    #[arg(long)]
+    me: bool,
+    /// Select this job name.
+    #[arg(short, long, alias = "jobname")]
+    name: Vec<String>,
+    /// Select the jobs on these nodes.
+    #[arg(short = 'w', long)]
+    nodelist: Option<String>,
+    /// Select this partition.
+    #[arg(short, long)]
+    partition: Vec<String>,
+    /// Select this QOS.
+    #[arg(short, long)]
+    qos: Vec<String>,
+    /// Select this state: PENDING or RUNNING.
+    #[arg(short = 't', long, value_delimiter = ',')]
+    state: Vec<String>,
+    /// Select this user.
+    #[arg(short, long)]
+    user: Vec<String>,
+    /// Send this signal to the steps, instead of canceling the job.
+    #[arg(short, long, value_parser = rowen_spec::signal_number)]
+    signal: Option<u32>,
+    /// Signal only the batch script.
+    #[arg(short, long)]
+    batch: bool,
+    /// Signal the batch script and the steps.
+    #[arg(short, long)]
+    full: bool,
+    /// Report jobs that do not exist or have finished.
+    #[arg(short, long, action = clap::ArgAction::Count)]
+    verbose: u8,
+    #[arg(short = 'M', long, alias = "cluster", hide = true)]
+    clusters: Option<String>,
+    #[arg(short = 'Q', long, short_alias = 'H', aliases = ["ctld", "hurry"], hide = true, action = clap::ArgAction::Count)]
+    quiet: u8,
+}
+
+pub(crate) async fn run(command: &mut Command) -> Outcome {
+    let args: Args = command.parse()?;
+    let (steps, ids): (Vec<_>, Vec<_>) =
+        Selector::parse(&args.ids)?.into_iter().partition(|id| id.step.is_some());
+    ensure!(
+        ids.iter().all(|id| id.component.is_none()),
+        "the components of a heterogeneous job can only be canceled together"
+    );
+    let mut code = 0;
+    for step in &steps {
+        if let Err(error) = signal_step(&mut command.client, step, args.signal).await {
+            command.say(&format!("error: Kill job error on job step id {}: {error}", step.job));
+            code = 1;
+        }
+    }
+    if !steps.is_empty() && ids.is_empty() {
+        return Ok(code);
+    }
+    let targets = targets(&mut command.client, &args, ids).await?;
+    for change in changes(&args) {
+        for result in apply(&mut command.client, &targets, change).await? {
+            // As in Slurm, a job that is already gone is not an error.
+            let is_gone =
+                result.code == Code::NotFound as i32 || result.reason_code.contains("ended");
+            if !is_gone || args.verbose > 0 {
+                let why =
+                    if result.code == Code::NotFound as i32 { INVALID_ID } else { &result.message };
+                command.say(&format!("error: Kill job error on job id {}: {why}", result.id));
+            }
+            code |= u8::from(!is_gone);
+        }
+    }
+    Ok(code)
+}
+
+fn changes(args: &Args) -> Vec<Change> {
+    let Some(number) = args.signal.filter(|number| *number != SIGKILL || args.batch) else {
+        return vec![Change::Cancel(true)];
+    };
+    let reaches = [(true, !args.batch), (false, args.batch || args.full)];
+    let reaches = reaches.into_iter().filter(|(_, is_wanted)| *is_wanted);
+    reaches.map(|(to_children, _)| Change::Signal(Signal { number, to_children })).collect()
+}
+
+async fn signal_step(
+    client: &mut Client,
+    id: &Selector,
+    signal: Option<u32>,
+) -> anyhow::Result<()> {
+    let step = id.step.as_deref().and_then(|step| step.parse().ok());
+    let step = step.ok_or_else(|| {
+        anyhow::anyhow!("expected a step number; to signal the script, use --batch")
+    })?;
+    for job in id.targets() {
+        client
+            .signal_step(SignalStepRequest {
+                request: None,
+                job,
+                step,
+                signal: signal.unwrap_or(SIGKILL),
+            })
+            .await?;
+    }
+    Ok(())
+}
+
+async fn targets(
+    client: &mut Client,
+    args: &Args,
+    ids: Vec<Selector>,
+) -> anyhow::Result<Vec<String>> {
+    let lists = [&args.account, &args.name, &args.partition, &args.qos, &args.state, &args.user];
+    if lists.iter().all(|list| list.is_empty()) && !args.me && args.nodelist.is_none() {
+        ensure!(!ids.is_empty(), "No job identification provided");
+        return Ok(ids.iter().flat_map(Selector::targets).collect());
+    }
+    let rights = client.who_am_i(Default::default()).await?.rights;
+    let is_operator = rights.iter().any(|right| right == "operate");
+    let mut filter = Filter {
+        is_mine: args.me || (args.user.is_empty() && ids.is_empty() && !is_operator),
+        ids,
+        names: args.name.clone(),
+        partitions: args.partition.clone(),
+        accounts: args.account.clone(),
+        qos: args.qos.clone(),
+        states: (!args.state.is_empty()).then(|| State::parse(&args.state)).transpose()?,
+        ..Filter::default()
+    };
+    filter.set_users(args.user.clone());
+    filter.set_nodes(args.nodelist.as_deref())?;
+    let jobs = jobs::active(client, filter.choice(), true).await?;
+    let mut selected = filter.apply(records(&jobs), Record::state);
+    selected.retain(|record| {
+        args.signal.is_none_or(|number| number == SIGKILL) || record.state() != State::Pending
+    });
+    // Waiting jobs go first, so that they do not start on the GPUs that the others release.
+    selected.sort_by_key(|record| record.state() != State::Pending);
+    let takes_arrays = filter.states.is_none() && filter.nodes.is_empty() && filter.ids.is_empty();
+    let mut targets: Vec<String> = Vec::new();
+    for record in selected {
+        match &record.tasks {
+            Some((indexes, _)) if !takes_arrays => {
+                targets.extend(indexes.iter().map(|index| format!("{}_{index}", record.job.id)))
+            }
+            _ => targets.push(record.job.id.to_string()),
+        }
+    }
+    targets.dedup();
+    Ok(targets)
+}
+
+/// Applies a change to jobs, and returns the failures.
+pub(crate) async fn apply(
+    client: &mut Client,
+    ids: &[String],
+    change: Change,
+) -> Result<Vec<ChangeJobResult>, CallError> {
+    let mut failures = Vec::new();
+    for ids in ids.chunks(BATCH) {
+        let request = ChangeJobsRequest {
+            ids: ids.to_vec(),
+            change: Some(change.clone()),
+            ..Default::default()
+        };
+        let mut responses = client.change_jobs(request).await?;
+        while let Some(response) = responses.message().await? {
+            failures.extend(response.results.into_iter().filter(|result| result.code != 0));
+        }
+    }
+    Ok(failures)
+}

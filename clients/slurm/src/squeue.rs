@@ -1,0 +1,238 @@
+//! `squeue`: lists the jobs that are active or have just finished.
+
+mod fields;
+
+use std::{cmp::Ordering, time::Duration};
+
+use anyhow::Context as _;
+use clap::Parser;
+use rowen_terminal::note;
+
+use self::fields::{FIELDS, Get};
+use crate::{
+    Command, Outcome,
+    columns::{Field, Layout},
+    jobs::{self, Filter, INVALID_ID, Selector},
+    json, print,
+    record::{Record, State, records},
+    value::{Value, timestamp_line},
+    variable,
+};
+
+const USUAL: &str = "%.18i %.9P %.8j %.8u %.2t %.10M %.6D %R";
+const LONG: &str = "%.18i %.9P %.8j %.8u %.8T %.10M %.9l %.6D %R";
+const START: &str = "%.18i %.9P %.8j %.8u %.2t %.19S %.6D %20Y %R";
+const STEPS: &str = "%.15i %.8j %.9P %.8u %.9M %N";
+/// The fields that a brief listing cannot provide.
+const DETAILED: [&str; 4] = ["Command", "WorkDir", "StdOut", "StdErr"];
+
+/// List jobs.
+#[derive(Debug, Parser)]
+struct Args {
+    /// Select these accounts.
+    #[arg(short = 'A', long, alias = "accounts", value_delimiter = ',', env = "SQUEUE_ACCOUNT")]
+    account: Vec<String>,
+    /// Select these jobs.
+    #[arg(short, long, num_args = 0..=1)]
+    jobs: Vec<String>,
+    /// Select your own jobs.
+    #[arg(long)]
+    me: bool,
+    /// Select these job names.
+    #[arg(short, long, value_delimiter = ',', env = "SQUEUE_NAMES")]
+    name: Vec<String>,
+    /// Select the jobs on these nodes.
+    #[arg(short = 'w', long, alias = "nodes")]
+    nodelist: Option<String>,
+    /// Select these partitions.
+    #[arg(short, long, alias = "partitions", value_delimiter = ',', env = "SQUEUE_PARTITION")]
+    partition: Vec<String>,
+    /// Select these QOS names.
+    #[arg(short, long, value_delimiter = ',', env = "SQUEUE_QOS")]
+    qos: Vec<String>,
+    /// Select these states, or `all` [default: PD,R,CG]
+    #[arg(short = 't', long, value_delimiter = ',', env = "SQUEUE_STATES")]
+    states: Vec<String>,
+    /// Select these users.
+    #[arg(short, long, alias = "users", value_delimiter = ',', env = "SQUEUE_USERS")]
+    user: Vec<String>,
+    /// List each array task on its own line.
+    #[arg(short = 'r', long)]
+    array: bool,
+    /// List steps instead of jobs.
+    #[arg(short, long, num_args = 0..=1, default_missing_value = "")]
+    steps: Option<String>,
+    /// List pending jobs with their expected start times.
+    #[arg(long)]
+    start: bool,
+    /// Columns by letter, such as "%.18i %j".
+    #[arg(short = 'o', long, allow_hyphen_values = true)]
+    format: Option<String>,
+    /// Columns by name, such as JobID:10,Name.
+    #[arg(short = 'O', long = "Format")]
+    named_format: Option<String>,
+    /// Show more columns.
+    #[arg(short, long)]
+    long: bool,
+    /// Omit the header.
+    #[arg(short = 'h', long)]
+    noheader: bool,
+    /// Sort by these letters; a minus sign reverses the order [default: P,t,-p]
+    #[arg(short = 'S', long, allow_hyphen_values = true, env = "SQUEUE_SORT")]
+    sort: Option<String>,
+    /// Repeat at this interval, in seconds.
+    #[arg(short, long)]
+    iterate: Option<u64>,
+    /// Print JSON.
+    #[arg(long)]
+    json: bool,
+    #[arg(short = 'M', long, alias = "cluster", hide = true)]
+    clusters: Option<String>,
+    #[arg(short = 'a', long, short_aliases = ['v', 'P'], aliases = ["hide", "local", "noconvert", "only-job-state", "priority", "verbose"], hide = true, action = clap::ArgAction::Count)]
+    all: u8,
+}
+
+pub(crate) async fn run(command: &mut Command) -> Outcome {
+    let args: Args = command.parse()?;
+    let (filter, layout, order) = (filter(&args)?, layout(&args)?, order(&args)?);
+    let is_brief =
+        !args.json && layout.columns.iter().all(|column| !DETAILED.contains(&column.field.name));
+    let is_recent =
+        !filter.ids.is_empty() || filter.states.iter().flatten().any(|state| !state.is_active());
+    loop {
+        let mut jobs = match is_recent {
+            true => jobs::recent(&mut command.client, filter.choice(), is_brief).await?,
+            false => jobs::active(&mut command.client, filter.choice(), is_brief).await?,
+        };
+        if jobs.is_empty() && filter.ids.len() == 1 && !filter.is_mine {
+            note(&format!("slurm_load_jobs error: {INVALID_ID}"));
+            return Ok(1);
+        }
+        if args.steps.is_some() {
+            jobs::add_steps(&mut command.client, &mut jobs).await?;
+        }
+        let mut rows = filter.apply(records(&jobs), Record::state);
+        if args.steps.is_some() {
+            rows = rows
+                .iter()
+                .flat_map(Record::steps)
+                .filter(|step| step.state().is_active() && filter.has_step(step))
+                .collect();
+        } else if args.array {
+            rows = rows.into_iter().flat_map(Record::split).collect();
+        }
+        print(&if args.json {
+            json::queue(&rows)
+        } else {
+            table(&args, &layout, sorted(rows, &order))
+        })?;
+        let Some(seconds) = args.iterate else { return Ok(0) };
+        print("\n")?;
+        tokio::time::sleep(Duration::from_secs(seconds.max(1))).await;
+    }
+}
+
+fn filter(args: &Args) -> anyhow::Result<Filter> {
+    let ids = Selector::parse(&[&args.jobs[..], args.steps.as_slice()].concat())?;
+    let states = match &args.states[..] {
+        [] if args.json => None,
+        [] if args.start => Some(vec![State::Pending]),
+        [] => Some(vec![State::Pending, State::Running, State::Completing]),
+        names => Some(State::parse(names)?),
+    };
+    let mut filter = Filter {
+        ids,
+        states: states.or_else(|| State::parse(&["all".into()]).ok()),
+        is_mine: args.me,
+        names: args.name.clone(),
+        partitions: args.partition.clone(),
+        accounts: args.account.clone(),
+        qos: args.qos.clone(),
+        ..Filter::default()
+    };
+    filter.set_users(args.user.clone());
+    filter.set_nodes(args.nodelist.as_deref())?;
+    Ok(filter)
+}
+
+fn layout(args: &Args) -> anyhow::Result<Layout<Get>> {
+    let preset = [(args.steps.is_some(), STEPS), (args.start, START), (args.long, LONG)]
+        .into_iter()
+        .find(|(is_set, _)| *is_set);
+    let letters = args
+        .format
+        .clone()
+        .or(preset.filter(|_| args.named_format.is_none()).map(|(_, format)| format.to_owned()));
+    match (
+        letters,
+        args.named_format.clone(),
+        variable("SQUEUE_FORMAT"),
+        variable("SQUEUE_FORMAT2"),
+    ) {
+        (Some(format), ..) | (None, None, Some(format), _) => Layout::of_letters(&format, FIELDS),
+        (None, Some(format), ..) | (None, None, None, Some(format)) => {
+            Layout::of_names(&format, FIELDS)
+        }
+        _ => Layout::of_letters(USUAL, FIELDS),
+    }
+}
+
+/// Each sort key, and whether it is descending.
+fn order(args: &Args) -> anyhow::Result<Vec<(&'static Field<Get>, bool)>> {
+    let usual = if args.steps.is_some() {
+        "P"
+    } else if args.start {
+        "S"
+    } else {
+        "P,t,-p"
+    };
+    let key = |key: &str| {
+        let name = key.trim_start_matches(['+', '-']);
+        // IDs sort as numbers.
+        let name = if name == "i" { "F" } else { name };
+        let field = FIELDS
+            .iter()
+            .find(|field| name.chars().eq([field.letter]) || field.name.eq_ignore_ascii_case(name));
+        Ok((
+            field.with_context(|| format!("Invalid sort specification: {key}"))?,
+            key.starts_with('-'),
+        ))
+    };
+    args.sort.as_deref().unwrap_or(usual).split(',').map(key).collect()
+}
+
+fn sorted<'a>(rows: Vec<Record<'a>>, order: &[(&Field<Get>, bool)]) -> Vec<Record<'a>> {
+    let keys =
+        |row: &Record<'_>| order.iter().map(|(field, _)| (field.get)(row)).collect::<Vec<Value>>();
+    let mut rows: Vec<_> = rows.into_iter().map(|row| (keys(&row), row)).collect();
+    rows.sort_by(|(a, _), (b, _)| {
+        let results = a
+            .iter()
+            .zip(b)
+            .zip(order)
+            .map(|((a, b), (_, is_reversed))| if *is_reversed { b.cmp(a) } else { a.cmp(b) });
+        results.fold(Ordering::Equal, Ordering::then)
+    });
+    rows.into_iter().map(|(_, row)| row).collect()
+}
+
+fn table(args: &Args, layout: &Layout<Get>, rows: Vec<Record<'_>>) -> String {
+    let mut out = String::new();
+    if !args.noheader {
+        out.extend((args.long || args.iterate.is_some()).then(timestamp_line));
+        layout.header(&mut out);
+    }
+    for row in rows {
+        layout.row(&mut out, |field| match field.letter {
+            'i' | 'K' if args.array => (field.get)(&row)
+                .to_string()
+                .split('%')
+                .next()
+                .unwrap_or_default()
+                .replace(['[', ']'], "")
+                .into(),
+            _ => (field.get)(&row),
+        });
+    }
+    out
+}

@@ -1,0 +1,137 @@
+//! `srun`: starts tasks as a step of a job. Outside of a job, it submits one that runs this same command line.
+
+mod files;
+mod launch;
+mod layout;
+
+use std::{fs::File, time::Duration};
+
+use anyhow::{Context as _, ensure};
+use rowen_attach::{Ending, Request, Stdio};
+use rowen_spec::sbatch::{Component, Options, Program, values};
+
+use self::layout::Group;
+use crate::{
+    Command, Outcome, allocation,
+    submission::{self, base_name, with_variables},
+    variable,
+};
+
+/// The options that describe a job's allocation.
+const OF_ALLOCATION: &str = "account begin comment constraint cpus-per-gpu cpus-per-task dependency exclude exclusive gpu-bind gpus \
+    gpus-per-node gpus-per-socket gpus-per-task gres hold immediate job-name mem mem-per-cpu mem-per-gpu mincpus nice \
+    nodelist nodes ntasks ntasks-per-gpu ntasks-per-node overcommit partition qos quiet reservation segment signal \
+    sockets-per-node spread-job time tres-per-task use-min-nodes wckey";
+/// The options of the first component that also apply to the others.
+const OF_ALL_COMPONENTS: [&str; 7] =
+    ["chdir", "error", "export", "input", "mpi", "open-mode", "output"];
+/// The variables that provide defaults for a step. Later entries take precedence.
+const DEFAULTS: [(&str, &str); 13] = [
+    ("SLURM_EXACT", "exact"),
+    ("SLURM_EXPORT_ENV", "export"),
+    ("SRUN_EXPORT_ENV", "export"),
+    ("SLURM_GPU_BIND", "gpu-bind"),
+    ("SLURM_KILL_BAD_EXIT", "kill-on-bad-exit"),
+    ("SLURM_LABELIO", "label"),
+    ("SLURM_MPI_TYPE", "mpi"),
+    ("SLURM_OPEN_MODE", "open-mode"),
+    ("SLURM_OVERCOMMIT", "overcommit"),
+    ("SLURM_OVERLAP", "overlap"),
+    ("SLURM_WAIT", "wait"),
+    ("SRUN_ERROR", "error"),
+    ("SRUN_OUTPUT", "output"),
+];
+
+pub(crate) async fn run(command: &mut Command) -> Outcome {
+    let Some(mut components) = submission::parse(command, Program::Srun)? else { return Ok(0) };
+    let is_test = components[0].options.has("test-only");
+    // A component without a command runs the command of the next component.
+    let mut next = Vec::new();
+    for component in components.iter_mut().rev() {
+        component.options.refusals().next().map_or(Ok(()), Err)?;
+        if component.command.is_empty() {
+            component.command.clone_from(&next);
+        }
+        ensure!(is_test || !component.command.is_empty(), "No command given to execute.");
+        next.clone_from(&component.command);
+    }
+    let named = components[0].options.text("jobid").map(str::to_owned);
+    match named.or_else(|| variable("SLURM_JOB_ID")).or_else(|| variable("SLURM_JOBID")) {
+        Some(job) if !is_test => step(command, &job, components).await,
+        _ => allocate(command, components).await,
+    }
+}
+
+async fn allocate(command: &mut Command, components: Vec<Component>) -> Outcome {
+    let first = &components[0];
+    launch::uses_pmi(&first.options)?;
+    let names: Vec<&str> = OF_ALLOCATION.split(' ').collect();
+    let options = components
+        .iter()
+        .map(|one| with_variables(Program::Srun, "SLURM_", one.options.clone()).only(&names));
+    let name = first.command.first().map_or("srun", |program| base_name(program));
+    let words = std::iter::once("srun".to_owned()).chain(command.arguments.clone()).collect();
+    let mut job = allocation::describe(command, name, options.collect(), words).await?;
+    if first.options.has("test-only") {
+        return job.test(command).await;
+    }
+    let defaults =
+        DEFAULTS.iter().filter_map(|(name, _)| Some(((*name).to_owned(), variable(name)?)));
+    job.spec.environment.extend(defaults);
+    job.spec.slurm.insert("command".into(), first.command[0].clone());
+    let id = allocation::obtain(command, job).await?;
+    let stdio = Stdio { pty: first.options.has("pty"), ..Stdio::default() };
+    let ending = rowen_attach::attach(&mut command.client, Request::main(&id), stdio).await;
+    if matches!(ending, Ok(Ending::Left(_)) | Err(_)) {
+        allocation::cancel(command, &id).await;
+    }
+    Ok(ending?.code())
+}
+
+async fn step(command: &mut Command, job: &str, mut components: Vec<Component>) -> Outcome {
+    let mut defaults = Options::default();
+    for (name, option) in DEFAULTS {
+        variable(name).iter().for_each(|value| defaults.set(Program::Srun, option, value));
+    }
+    let defaults = defaults.overlay(components[0].options.only(&OF_ALL_COMPONENTS));
+    for Component { options, .. } in &mut components {
+        *options = defaults.clone().overlay(std::mem::take(options));
+    }
+    let groups = layout::groups(job, &components)?;
+    let options = &groups[0].options;
+    for warning in groups.iter().flat_map(Group::warnings).filter(|_| !options.has("quiet")) {
+        command.say(&format!("warning: {warning}"));
+    }
+    let keeps_going =
+        !options.has("kill-on-bad-exit") || options.text("kill-on-bad-exit") == Some("0");
+    let mut request =
+        Request::step(job, layout::request(&groups)?, launch::of(job, &groups[0])?, keeps_going);
+    for group in &groups[1..] {
+        request.add_group(group.ranks.start, launch::of(job, group)?);
+    }
+    let (stdio, patterns) = (stdio(options)?, files::Patterns::new(job, &groups)?);
+    let open = move |opened: &_| patterns.open(opened);
+    let ending = rowen_attach::attach_files(&mut command.client, request, stdio, open).await;
+    Ok(ending.with_context(|| format!("Unable to create step for job {job}"))?.code())
+}
+
+fn stdio(options: &Options) -> anyhow::Result<Stdio> {
+    let input = options.text("input").unwrap_or("all");
+    if !["all", "none"].contains(&input) && input.parse::<u32>().is_err() {
+        let file = File::open(input).with_context(|| format!("--input: cannot open {input}"))?;
+        nix::unistd::dup2_stdin(file)?;
+    }
+    let seconds = |text: &str| {
+        text.parse::<u32>().map_err(|_| format!("{text:?} is not a number of seconds"))
+    };
+    let wait = options.read("wait", seconds)?.filter(|seconds| *seconds > 0);
+    let limit = options.read("time", values::seconds)?.flatten();
+    Ok(Stdio {
+        pty: options.has("pty"),
+        no_input: input == "none",
+        label: options.has("label") && !options.has("pty"),
+        time_limit: limit.map(|seconds| Duration::from_secs(seconds.next_multiple_of(60))),
+        straggler_limit: wait.map(|seconds| Duration::from_secs(seconds.into())),
+        ..Stdio::default()
+    })
+}

@@ -1,0 +1,95 @@
+//! Builds the program of a step: its command, environment, directory and container.
+
+use std::env;
+
+use anyhow::bail;
+use rowen_api::v1::Launch;
+use rowen_spec::{
+    Problem,
+    sbatch::{Options, values},
+};
+
+use super::layout::Group;
+use crate::variable;
+
+/// The variables that a task receives even with `--export=NONE`, by the start of their names.
+const ALWAYS_EXPORTED: [&str; 9] =
+    ["SLURM", "ROWEN_", "CUDA_", "PATH", "PWD", "HOME", "USER", "LOGNAME", "SHELL"];
+/// An image has its own values of these variables, unless `--container-env` names them.
+const OF_IMAGE: [&str; 3] = ["PATH", "LD_LIBRARY_PATH", "LANG"];
+
+pub(super) fn of(job: &str, Group { options, command, .. }: &Group) -> anyhow::Result<Launch> {
+    let mut launch = Launch {
+        command: command.clone(),
+        slurm: true,
+        pmi: uses_pmi(options)?,
+        input_task: options
+            .text("input")
+            .and_then(|task| task.parse().ok())
+            .or(options.has("pty").then_some(0)),
+        working_dir: options
+            .text("container-workdir")
+            .or(options.text("chdir"))
+            .unwrap_or_default()
+            .to_owned(),
+        ..Launch::default()
+    };
+    let export = options.text("export").map(values::export);
+    let export = export.unwrap_or(values::Export { all: true, ..Default::default() });
+    if variable("ROWEN_JOB_ID").is_some_and(|own| own == job) {
+        rowen_attach::inherit(&mut launch)?;
+        launch.inherited.retain(|name, _| {
+            export.all
+                || export.names.contains(name)
+                || ALWAYS_EXPORTED.iter().any(|start| name.starts_with(start))
+        });
+    } else {
+        launch.env = rowen_spec::exported(&export).0;
+        launch.env.insert("SLURM_UMASK".into(), rowen_attach::current_umask());
+        launch.working_dir = env::current_dir()?
+            .join(&launch.working_dir)
+            .components()
+            .as_path()
+            .display()
+            .to_string();
+    }
+    add_container(options, &mut launch)?;
+    let values = export
+        .values
+        .into_iter()
+        .filter_map(|(name, value)| Some((name, value.as_str()?.to_owned())));
+    launch.env.extend(values);
+    launch.env.extend(
+        options.text("ntasks-per-node").map(|each| ("SLURM_NTASKS_PER_NODE".into(), each.into())),
+    );
+    Ok(launch)
+}
+
+pub(super) fn uses_pmi(options: &Options) -> Result<bool, Problem> {
+    match options.text("mpi").unwrap_or("none") {
+        "none" => Ok(false),
+        "pmi2" => Ok(true),
+        other => Err(options.problem(
+            "mpi",
+            format!("{other} is not supported; use pmi2 for MPICH and Intel MPI, mpirun for Open MPI, or none"),
+        )),
+    }
+}
+
+/// Applies the options of the Pyxis plugin.
+fn add_container(options: &Options, launch: &mut Launch) -> anyhow::Result<()> {
+    let Some(image) = options.text("container-image") else {
+        if options.has("container-name") {
+            bail!("--container-name: containers are not kept between steps; add --container-image");
+        }
+        return Ok(());
+    };
+    launch.container = values::image(image);
+    let home = variable("HOME").filter(|_| options.has("container-mount-home"));
+    let mounts = options.text("container-mounts").map(str::to_owned).into_iter().chain(home);
+    launch.mounts = mounts.collect::<Vec<_>>().join(",");
+    launch.env.retain(|name, _| !OF_IMAGE.contains(&name.as_str()));
+    let kept = options.text("container-env").unwrap_or_default().split(',');
+    launch.env.extend(kept.filter_map(|name| Some((name.to_owned(), variable(name)?))));
+    Ok(())
+}

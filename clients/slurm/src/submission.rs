@@ -1,0 +1,145 @@
+//! The part of `sbatch`, `srun` and `salloc` that parses their options and turns them into a job.
+
+use std::{env, fs};
+
+use anyhow::{Context as _, ensure};
+use rowen_api::v1::{JobSpec, PlanJobRequest, SubmitJobRequest};
+use rowen_spec::{
+    JobFile, Source,
+    sbatch::{Component, Options, Program, command_line, job_name},
+};
+use rowen_topology::hostlist;
+
+use crate::{Command, Outcome, print, print_version, unix_user, value::Value};
+
+/// The first cluster version that stores Slurm's attributes.
+const SLURM_VERSION: u32 = 4;
+
+/// Parses the command line. Returns `None` after printing the help or the version.
+pub(crate) fn parse(command: &Command, program: Program) -> anyhow::Result<Option<Vec<Component>>> {
+    let mut components = command_line(program, command.arguments.clone())?;
+    let first = &components[0].options;
+    if first.has("version") {
+        return print_version().map(|_| None);
+    }
+    if first.has("help") || first.has("usage") {
+        return print(&help(program)).map(|_| None);
+    }
+    for Component { options, .. } in &mut components {
+        let Some(file) = options.text("nodefile") else { continue };
+        let text =
+            fs::read_to_string(file).with_context(|| format!("--nodefile: cannot read {file}"))?;
+        let names = text
+            .lines()
+            .flat_map(|line| line.split('#').next().unwrap_or_default().split_whitespace());
+        options.set(program, "nodelist", &names.collect::<Vec<_>>().join(","));
+    }
+    Ok(Some(components))
+}
+
+fn help(program: Program) -> String {
+    let operands =
+        if program == Program::Sbatch { "[SCRIPT [ARGS...]]" } else { "[COMMAND [ARGS...]]" };
+    let options: String = program.usage().map(|line| format!("  {line}\n")).collect();
+    format!(
+        "Usage: {} [OPTIONS] [ : OPTIONS]... {operands}\n\nThis command submits to Rowen. These options have the same \
+         meaning as in Slurm:\n{options}\nSee docs/reference/slurm.md for the other options and for all differences.\n",
+        program.name()
+    )
+}
+
+/// Adds the options that input variables such as `SBATCH_PARTITION` set.
+pub(crate) fn with_variables(program: Program, prefix: &str, options: Options) -> Options {
+    let variables = env::vars_os()
+        .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
+    Options::from_variables(program, prefix, variables).overlay(options)
+}
+
+/// A job that is ready to be submitted.
+pub(crate) struct Submission {
+    pub(crate) spec: JobSpec,
+    /// The options from all sources.
+    pub(crate) options: Options,
+}
+
+impl Submission {
+    /// Resolves a script against the cluster, and prints its warnings. `name` is the default name of the job.
+    pub(crate) async fn new(
+        command: &mut Command,
+        (path, name): (&str, &str),
+        script: String,
+        arguments: Vec<Options>,
+    ) -> anyhow::Result<Submission> {
+        // The errors omit the file name, as Slurm's do.
+        let plain = |error: rowen_spec::FileError| {
+            anyhow::anyhow!(
+                error.problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
+            )
+        };
+        let mut source = Source::of_slurm(path, script, arguments).map_err(plain)?;
+        let question = source.script().map(|script| script.question()).unwrap_or_default();
+        let cluster = command.client.describe_queues(question).await?;
+        ensure!(
+            cluster.as_ref().is_some_and(|cluster| cluster.cluster_version >= SLURM_VERSION),
+            "the cluster runs an older build, which does not support Slurm's commands; upgrade it first"
+        );
+        source.fit(cluster.as_ref()).map_err(plain)?;
+        let mut spec = JobFile::spec(&source, &env::current_dir()?).map_err(plain)?;
+        let script = source.script().context("the source is a script")?;
+        let (environment, mut warnings) = rowen_spec::exported(script.export());
+        warnings.extend(rowen_spec::review(&source, &spec));
+        for warning in warnings {
+            let prefix = format!("{path}: ");
+            command.say(&format!("warning: {}", warning.strip_prefix(&prefix).unwrap_or(&warning)));
+        }
+        spec.environment = environment;
+        if !spec.slurm.contains_key("SLURM_JOB_NAME") {
+            spec.name = job_name(name);
+            spec.slurm.insert("SLURM_JOB_NAME".into(), name.into());
+        }
+        let host = nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned();
+        spec.slurm.extend([
+            ("SLURM_JOB_USER".into(), unix_user()),
+            ("SLURM_SUBMIT_HOST".into(), host),
+            ("SLURM_UMASK".into(), rowen_attach::current_umask()),
+        ]);
+        Ok(Submission { spec, options: script.options().clone() })
+    }
+
+    pub(crate) async fn submit(self, command: &mut Command) -> anyhow::Result<u64> {
+        let request = SubmitJobRequest { request: None, spec: Some(self.spec) };
+        let failure = if command.name == "sbatch" {
+            "Batch job submission failed"
+        } else {
+            "Unable to allocate resources"
+        };
+        Ok(command.client.submit_job(request).await.context(failure)?.id)
+    }
+
+    /// Prints when the job would start, for `--test-only`.
+    pub(crate) async fn test(self, command: &mut Command) -> Outcome {
+        let spec = rowen_spec::plan_spec(self.spec);
+        let cpus = spec
+            .resources
+            .as_ref()
+            .map_or(0, |each| u64::from(each.cpus) * u64::from(spec.workers));
+        let (queue, begin_ms) = (spec.queue.clone(), spec.begin_ms);
+        let plan = command.client.plan_job(PlanJobRequest { spec: Some(spec) }).await?;
+        let fits = plan.fits_now || plan.fits_by_eviction;
+        let start_ms = if fits {
+            Some(rowen_client::now_ms() + plan.start_in_ms)
+        } else {
+            plan.planned_start_ms
+        };
+        let start = Value::Time(start_ms.map_or(0, |ms| ms.max(begin_ms)), "an unknown time");
+        let nodes: Vec<String> = plan.tasks.into_iter().map(|task| task.node).collect();
+        let nodes = hostlist::compress(&nodes);
+        command.say(&format!("Job 0 to start at {start} using {cpus} processors on nodes {nodes} in partition {queue}"));
+        Ok(0)
+    }
+}
+
+/// The last component of a path, which is the default name of a job or step.
+pub(crate) fn base_name(path: &str) -> &str {
+    path.rsplit('/').next().unwrap_or(path)
+}

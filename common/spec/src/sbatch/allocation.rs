@@ -1,0 +1,299 @@
+//! Chooses a job's queue, nodes and size from its options and from a description of the cluster.
+
+use rowen_api::v1::{DescribeQueuesRequest, DescribeQueuesResponse, NodeClass, QueueNodes};
+use rowen_convert::expand_names;
+
+use super::{
+    Flags,
+    features::{self, Selection},
+    names::site_name,
+    options::Options,
+    size::{Memory, Size, Wanted},
+    values,
+};
+use crate::Problem;
+
+/// Slurm's messages, which scripts and users search for.
+const NO_CONFIGURATION: &str = "Requested node configuration is not available";
+const NO_FEATURE: &str = "Invalid feature specification";
+
+/// The resources of a job. A heterogeneous job is one gang, whose workers suffice for each of its components.
+#[derive(Debug)]
+pub(super) struct Allocation<'a> {
+    pub(super) queue: Option<String>,
+    pub(super) selection: Selection<'a>,
+    pub(super) components: Vec<(Wanted, Size)>,
+    /// The fewest nodes that the job can start with.
+    pub(super) min_nodes: u32,
+}
+
+/// The inputs of the choice.
+pub(super) struct Request<'a> {
+    /// The options of each component. The first also has those of the whole job.
+    pub(super) components: &'a [Options],
+    pub(super) flags: &'a Flags,
+    pub(super) is_batch: bool,
+    /// Whether a job that can never start is an error.
+    pub(super) must_fit: bool,
+}
+
+impl Request<'_> {
+    fn first(&self) -> &Options {
+        &self.components[0]
+    }
+
+    fn partitions(&self) -> Vec<String> {
+        match (&self.flags.queue, self.first().text("partition")) {
+            (Some(queue), _) => vec![queue.clone()],
+            (None, Some(list)) => {
+                list.split(',').map(site_name).filter(|name| !name.is_empty()).collect()
+            }
+            (None, None) => Vec::new(),
+        }
+    }
+
+    /// The constraint, together with the generic resources other than GPUs, which count as features.
+    fn constraint(&self) -> Result<String, Problem> {
+        self.first().read("constraint", features::check)?;
+        let others = self.first().read("gres", values::gres)?.unwrap_or_default().others;
+        let written = self.first().text("constraint").map(|text| format!("({text})"));
+        Ok(written.into_iter().chain(others).collect::<Vec<_>>().join("&"))
+    }
+
+    pub(super) fn question(&self) -> DescribeQueuesRequest {
+        let text = |option| self.first().text(option).unwrap_or_default();
+        let (partitions, constraint) = (self.partitions(), self.constraint().unwrap_or_default());
+        DescribeQueuesRequest {
+            queues: if partitions.is_empty() { vec!["default".to_owned()] } else { partitions },
+            reservation: site_name(text("reservation")),
+            features: features::features(&constraint).map(str::to_owned).collect(),
+            only_nodes: text("nodelist").to_owned(),
+            exclude_nodes: text("exclude").to_owned(),
+            tenant: site_name(text("account")),
+        }
+    }
+
+    /// The option that has no effect unless the cluster is described.
+    pub(super) fn needs_cluster(&self) -> Option<&'static str> {
+        let has_features = self.constraint().is_ok_and(|constraint| !constraint.is_empty());
+        let option =
+            ["reservation", "constraint"].into_iter().find(|one| self.first().text(one).is_some());
+        option.or(has_features.then_some("gres"))
+    }
+
+    /// Uses the first partition in which the job fits.
+    pub(super) fn choose<'c>(
+        &self,
+        cluster: Option<&'c DescribeQueuesResponse>,
+        notes: &mut Vec<Problem>,
+    ) -> Result<Allocation<'c>, Problem> {
+        let wanted = self.wanted(notes)?;
+        let (constraint, options) = (self.constraint()?, self.first());
+        let mut first_error = None;
+        for queue in cluster.iter().flat_map(|cluster| &cluster.queues) {
+            match self.fit(&wanted, &constraint, queue, notes) {
+                Ok(allocation) => return Ok(allocation),
+                Err(error) => first_error = first_error.or(Some(error)),
+            }
+        }
+        let is_needed = cluster.is_some() && self.needs_cluster().is_some();
+        match (first_error, options.text("reservation"), options.text("partition")) {
+            (Some(error), ..) if self.must_fit || is_needed => return Err(error),
+            (None, Some(name), _) if is_needed => {
+                let text = format!(
+                    "Requested reservation is invalid: you cannot use a reservation named {name}"
+                );
+                return Err(options.problem("reservation", text));
+            }
+            (None, _, name)
+                if is_needed || (self.must_fit && cluster.is_some() && name.is_some()) =>
+            {
+                let name = name.unwrap_or("default");
+                return Err(options
+                    .problem("partition", format!("Invalid partition name specified: {name}")));
+            }
+            _ => {}
+        }
+        let existing =
+            cluster.and_then(|cluster| cluster.queues.first()).map(|one| one.queue.clone());
+        let components: Vec<(Wanted, Size)> = wanted
+            .into_iter()
+            .map(|wanted| {
+                let (least, most) = wanted.node_range();
+                let size = wanted.on(if self.prefers_more(&wanted) { most } else { least }, None);
+                (wanted, size)
+            })
+            .collect();
+        Ok(Allocation {
+            queue: existing.or_else(|| self.partitions().into_iter().next()),
+            selection: Selection::default(),
+            min_nodes: min_nodes(&components),
+            components,
+        })
+    }
+
+    fn wanted(&self, notes: &mut Vec<Problem>) -> Result<Vec<Wanted>, Problem> {
+        let mut all: Vec<Wanted> = Vec::new();
+        for options in self.components {
+            let mut wanted = Wanted::read(options, self.is_batch, notes)?;
+            let differs = |option: &&str| {
+                options.has(option) && options.text(option) != self.first().text(option)
+            };
+            let shared = [
+                "partition",
+                "constraint",
+                "nodelist",
+                "exclude",
+                "reservation",
+                "container-image",
+            ];
+            let other_model =
+                all.iter().filter_map(|one| one.model.as_ref().zip(wanted.model.as_ref()));
+            let other_model =
+                other_model.filter(|(a, b)| a.1 != b.1).map(|(_, (option, _))| *option).next();
+            if let Some(option) = shared.into_iter().find(differs).or(other_model) {
+                let text = "must be the same in all components of a heterogeneous job";
+                return Err(options.problem(option, text));
+            }
+            self.apply_node_list(options, &mut wanted)?;
+            if let Some(workers) = self.flags.workers {
+                wanted.nodes = Some((workers, workers));
+                wanted.tasks = wanted.tasks.map(|tasks| tasks.max(workers));
+            }
+            if let Some(gpus) = self.flags.gpus {
+                wanted.set_gpus_per_node(gpus);
+                wanted.whole_nodes = false;
+            }
+            if let Some(((nodes, _), tasks)) =
+                wanted.nodes.zip(wanted.tasks).filter(|((nodes, _), tasks)| tasks < nodes)
+            {
+                let text = format!(
+                    "cannot run {tasks} tasks on {nodes} nodes, so the job has {tasks} nodes"
+                );
+                notes.push(options.problem("nodes", text));
+            }
+            // Without a claim, a gang can use all memory.
+            wanted.memory =
+                wanted.memory.filter(|memory| self.is_batch || *memory != Memory::Node(0));
+            all.push(wanted);
+        }
+        Ok(all)
+    }
+
+    /// In Slurm, a job runs on all listed nodes, unless it requests fewer.
+    fn apply_node_list(&self, options: &Options, wanted: &mut Wanted) -> Result<(), Problem> {
+        let names = options.text("nodelist").and_then(expand_names).filter(|_| self.is_batch);
+        let Some(names) = names.filter(|_| self.components.len() == 1) else { return Ok(()) };
+        let count = names.into_iter().collect::<std::collections::BTreeSet<_>>().len() as u32;
+        if wanted.nodes.get_or_insert((count, count)).0 > count {
+            let text = "must list all nodes of the job; add nodes, or use --exclude";
+            return Err(options.problem("nodelist", text));
+        }
+        Ok(())
+    }
+
+    fn prefers_more(&self, wanted: &Wanted) -> bool {
+        let is_range = wanted.nodes.is_some() && !self.first().has("use-min-nodes");
+        is_range || (wanted.tasks.is_some() && self.first().has("spread-job"))
+    }
+
+    fn fit<'c>(
+        &self,
+        wanted: &[Wanted],
+        constraint: &str,
+        queue: &'c QueueNodes,
+        notes: &mut Vec<Problem>,
+    ) -> Result<Allocation<'c>, Problem> {
+        let options = self.first();
+        let model = wanted.iter().find_map(|one| one.model.as_ref());
+        let mut selection =
+            features::select(&queue.classes, model.map(|(_, name)| name.as_str()), constraint);
+        if selection.classes.is_empty() {
+            return Err(self.no_nodes(queue, model, constraint));
+        }
+        let mut components = Vec::new();
+        for wanted in wanted {
+            let found = wanted.fit(&selection.classes, self.prefers_more(wanted));
+            let (size, class) =
+                found.ok_or_else(|| too_large(wanted, queue, &selection.classes))?;
+            // On a larger node, the job would not receive all GPUs.
+            let is_larger = |other: &&NodeClass| other.gpus > size.gpus && size.gpus > 0;
+            if wanted.whole_nodes && selection.classes.iter().any(is_larger) {
+                selection.models = [class.gpu_model.as_str()].into();
+            }
+            components.push((wanted.clone(), size));
+        }
+        if selection.is_narrowed {
+            let text =
+                "the job waits for the most common kind of node that satisfies the constraint";
+            notes.push(options.problem("constraint", text));
+        }
+        let min_nodes = min_nodes(&components);
+        Ok(Allocation { queue: Some(queue.queue.clone()), selection, components, min_nodes })
+    }
+
+    fn no_nodes(
+        &self,
+        queue: &QueueNodes,
+        model: Option<&(&'static str, String)>,
+        constraint: &str,
+    ) -> Problem {
+        let (options, name) = (self.first(), &queue.queue);
+        let matches = |model, constraint| {
+            !features::select(&queue.classes, model, constraint).classes.is_empty()
+        };
+        if !matches(None, "") {
+            let option = ["nodelist", "exclude"].into_iter().find(|one| options.has(one));
+            let text = format!("{NO_CONFIGURATION}: partition {name} has no usable nodes");
+            return options.problem(option.unwrap_or("partition"), text);
+        }
+        let models: std::collections::BTreeSet<&str> = queue
+            .classes
+            .iter()
+            .filter(|class| class.gpus > 0)
+            .map(|class| class.gpu_model.as_str())
+            .collect();
+        let models = format!("(GPU models: {})", Vec::from_iter(models).join(", "));
+        match model.filter(|(_, model)| !matches(Some(model), "")) {
+            Some((option, model)) => options
+                .problem(option, format!("{NO_CONFIGURATION}: partition {name} has no {model} GPUs {models}")),
+            None => options.problem(
+                if options.has("constraint") { "constraint" } else { "gres" },
+                format!("{NO_FEATURE}: no node of partition {name} has GPUs or labels that match {constraint} {models}"),
+            ),
+        }
+    }
+}
+
+/// A job can start with fewer nodes only if each node's share stays the same.
+fn min_nodes(components: &[(Wanted, Size)]) -> u32 {
+    let [(wanted, size)] = components else {
+        return components.iter().map(|(_, size)| size.nodes).sum();
+    };
+    let least = wanted.node_range().0;
+    let has_totals = wanted.tasks.or(wanted.total_gpus()).is_some();
+    if has_totals || size.gpus == 0 { size.nodes } else { least }
+}
+
+fn too_large(wanted: &Wanted, queue: &QueueNodes, classes: &[&NodeClass]) -> Problem {
+    let Size { nodes, gpus, cpus, memory_mib, .. } = wanted.on(wanted.node_range().0, None);
+    let most =
+        |value: fn(&NodeClass) -> u64| classes.iter().map(|class| value(class)).max().unwrap_or(0);
+    let limits = [
+        (most(|class| class.gpus.into()), "GPUs"),
+        (most(|class| class.cpus.into()), "CPUs"),
+        (most(|class| class.memory_mib), "MiB"),
+    ];
+    let limits = limits.iter().filter(|(most, unit)| *most > 0 || *unit == "GPUs");
+    let limits: Vec<String> = limits.map(|(most, unit)| format!("{most} {unit}")).collect();
+    Problem::new(
+        "",
+        format!(
+            "{NO_CONFIGURATION}: the job needs {nodes} x ({gpus} GPUs, {cpus} CPUs, {memory_mib} MiB), but \
+             partition {} has {} matching nodes with at most {}",
+            queue.queue,
+            classes.iter().map(|class| class.nodes).sum::<u32>(),
+            limits.join(", "),
+        ),
+    )
+}

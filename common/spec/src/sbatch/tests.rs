@@ -1,0 +1,121 @@
+//! Tests the conversion of directives to job file keys.
+
+use rowen_api::v1::{NodeClass, QueueNodes};
+use serde_json::json;
+
+use super::*;
+
+/// Four nodes with 8 GPUs, 32 CPUs and 256,000 MiB each, in the queue `long`. The queue `short` has one such node.
+fn cluster() -> DescribeQueuesResponse {
+    let queue = |queue: &str, nodes| {
+        let class = NodeClass {
+            nodes,
+            gpu_model: "H100-80GB".into(),
+            gpus: 8,
+            cpus: 32,
+            memory_mib: 256_000,
+            ..NodeClass::default()
+        };
+        QueueNodes { queue: queue.into(), classes: vec![class] }
+    };
+    DescribeQueuesResponse {
+        queues: vec![queue("short", 1), queue("long", 4)],
+        ..Default::default()
+    }
+}
+
+fn convert(lines: &str, flags: Flags, by_sbatch: bool) -> Result<(Value, Script), String> {
+    let directives: String = lines.split(';').map(|line| format!("#SBATCH {line}\n")).collect();
+    let first = |problems: Vec<Problem>| problems[0].to_string();
+    let mut script =
+        Script::parse(format!("#!/bin/sh\n{directives}"), flags, by_sbatch.then(Vec::new))
+            .map_err(first)?;
+    let keys = script.resolve("job.sh", Some(&cluster())).map_err(first)?;
+    Ok((Value::Object(keys), script))
+}
+
+fn sbatch(lines: &str) -> Result<(Value, Script), String> {
+    convert(lines, Flags::default(), true)
+}
+
+#[test]
+fn sizes_are_those_of_slurm() {
+    // The nodes, and the GPUs, CPUs and MiB of each.
+    let check = |lines: &str, expect: [u64; 4]| {
+        let (keys, _) = sbatch(lines).unwrap();
+        let values = [
+            &keys["workers"],
+            &keys["resources"]["gpus"],
+            &keys["resources"]["cpus"],
+            &keys["resources"]["memory"],
+        ];
+        assert_eq!(values.map(|value| value.as_u64().unwrap_or(0)), expect, "{lines}");
+    };
+    check("-N 4 --gres=gpu:8", [4, 8, 1, 0]);
+    check("--gpus=32 --gpus-per-node=8", [4, 8, 1, 0]);
+    check("-G 12", [2, 6, 1, 0]);
+    check("-n 40 --gres=gpu:1", [2, 1, 20, 0]);
+    check("-n 32 --ntasks-per-node=8 --gpus-per-task=1 -c 4 --mem-per-cpu=1G", [4, 8, 32, 32_768]);
+    check("-G 4 --ntasks-per-gpu=2", [1, 4, 8, 0]);
+    check("-G 2 --cpus-per-gpu=4 --mem-per-gpu=10G", [1, 2, 8, 20_480]);
+    check("-N 2 --exclusive --mem=0", [2, 8, 32, 256_000]);
+    check("-N 4 -n 1", [1, 0, 1, 0]);
+    check("-O -n 8 -c 2 -N 2", [2, 0, 2, 0]);
+    check("--tres-per-task=cpu=3,gres/gpu=2 -n 2", [1, 4, 6, 0]);
+    check("-N 1 -c 2;hetjob;-N 1 --gres=gpu:1", [2, 1, 2, 0]);
+}
+
+#[test]
+fn site_names_work_as_written() {
+    let (keys, script) =
+        sbatch("-N 2 -p Short,LONG -A abc@H100 -J 'second try' -C 'a100|h100' --gres=gpu:1")
+            .unwrap();
+    assert_eq!(
+        [&keys["queue"], &keys["tenant"], &keys["name"]],
+        ["long", "abc-h100", "second-try"]
+    );
+    assert_eq!(keys["nodes"]["gpu_models"], json!(["H100-80GB"]));
+    assert_eq!(script.asked.attributes["SLURM_JOB_NAME"], "second try");
+    assert_eq!(script.question().queues, ["short", "long"]);
+}
+
+#[test]
+fn an_error_names_the_option_and_its_line() {
+    let check = |lines: &str, expect: &str| {
+        let error = sbatch(lines).unwrap_err();
+        assert!(error.contains(expect), "{lines}: {error}");
+    };
+    check("-N 2;--licenses=a", "line 3: --licenses: licenses are not supported");
+    check("-N 5", "Requested node configuration is not available");
+    check("--gres=gpu:a100:1", "--gres: Requested node configuration is not available");
+    check("-C volta", "--constraint: Invalid feature specification");
+    check("--gres=nvme:1", "--gres: Invalid feature specification");
+    check("--mem=1G --mem-per-cpu=1G", "mutually exclusive");
+    check("-N 2 -n 9 --ntasks-per-node=4", "--ntasks: exceeds");
+    check("-p a;hetjob;-p b", "line 4: --partition: must be the same");
+    check("-t 1x", "--time: \"1x\" is not a time");
+    check("--open-mode=keep", "use append or truncate");
+}
+
+#[test]
+fn a_difference_from_slurm_produces_a_note() {
+    let notes = |lines, by_sbatch| {
+        convert(lines, Flags::default(), by_sbatch).unwrap().1.notes().join("\n")
+    };
+    assert_eq!(notes("--gres=gpu:1 --wckey=a --hint=nomultithread", true), "");
+    assert!(notes("-N 2 -G 3", true).contains("receives 4"));
+    assert!(notes("-c 1;hetjob;-c 2", true).contains("largest request"));
+    assert!(notes("-o $USER.out", true).contains("used as written"));
+    assert!(notes("-N 2 --ntasks-per-node=4", false).contains("processes_per_worker=4"));
+}
+
+#[test]
+fn a_script_without_srun_stays_a_gang() {
+    let flags = Flags { workers: Some(4), ..Flags::default() };
+    let (keys, _) = convert("-N 2 --gpus=32 --signal=B:TERM@300 --mem=0", flags, false).unwrap();
+    let expect = json!({
+        "name": "job.sh", "kind": "gang", "command": [], "queue": "long", "workers": 4,
+        "resources": { "gpus": 8 }, "notice": "300s",
+    });
+    assert_eq!(keys, expect);
+}

@@ -1,0 +1,110 @@
+//! Sets the variables that sbatch(1) defines for a job that was described with Slurm's options.
+
+use std::net::{IpAddr, ToSocketAddrs as _};
+
+use rowen_api::v1::DesiredTask;
+
+use super::{Env, Node, counts_text, join, node_list, set};
+
+/// The variables that count tasks. In a gang of several processes, they must count those processes.
+const TASK_COUNTS: [&str; 3] = ["SLURM_NPROCS", "SLURM_NTASKS", "SLURM_NTASKS_PER_NODE"];
+
+/// Whether a node's name resolves to an address that other nodes can reach. This can block.
+pub(crate) fn resolves(name: &str, addr: &str) -> bool {
+    let is_local = addr.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+    let lookup = || (name, 0).to_socket_addrs().into_iter().flatten();
+    !is_local && lookup().any(|found| !found.ip().is_loopback())
+}
+
+/// The host of each worker, as a host list that keeps repetitions. Empty unless the job has Slurm attributes.
+pub(crate) fn hosts_by_rank(task: &DesiredTask, node: &Node<'_>) -> String {
+    node_list(hosts(task, node))
+}
+
+/// Scripts connect to these hosts, so names are used only if they resolve.
+fn hosts<'a>(task: &'a DesiredTask, node: &Node<'_>) -> &'a [String] {
+    match task.rendezvous.as_ref().filter(|_| !task.slurm.is_empty()) {
+        Some(rendezvous) if node.name_resolves => &rendezvous.nodes,
+        Some(rendezvous) => &rendezvous.distinct_hosts,
+        None => &[],
+    }
+}
+
+pub(super) fn describe(env: &mut Env, task: &DesiredTask, node: &Node<'_>) {
+    let runs_once = !task.kind.is_empty();
+    let is_alone = runs_once || task.workers * task.processes_per_worker <= 1;
+    if runs_once {
+        // Slurm sets these only if the job requests them, and scripts test whether they are set.
+        let optional = ["SLURM_CPUS_PER_TASK", "SLURM_MEM_PER_NODE"];
+        TASK_COUNTS.iter().chain(&optional).for_each(|name| drop(env.remove(*name)));
+        let counters = ["SLURM_GPUS_ON_NODE", "SLURM_RESTART_COUNT"];
+        env.retain(|name, value| !(counters.contains(&name.as_str()) && value == "0"));
+    }
+    let is_exported =
+        |name: &str| name.starts_with("SLURM_") && (is_alone || !TASK_COUNTS.contains(&name));
+    env.extend(task.slurm.clone().into_iter().filter(|(name, _)| is_exported(name)));
+    set(env, "SLURM_CLUSTER_NAME", "rowen");
+    if !task.gpus.is_empty() {
+        set(env, "SLURM_JOB_GPUS", join(task.gpus.iter()));
+    }
+    let mut sizes = count(task, "", task.workers.max(1));
+    if !is_alone {
+        sizes.retain(|name, _| name.contains("CPUS"));
+    }
+    env.extend(sizes);
+    if runs_once {
+        set(env, "ENVIRONMENT", "BATCH");
+        set(env, "SLURM_GTIDS", 0);
+        allocation(env, task, hosts(task, node));
+    }
+}
+
+/// The task and CPU counts of a job, or of the component whose variables end in `suffix`.
+fn count(task: &DesiredTask, suffix: &str, workers: u32) -> Env {
+    let number = |name: &str| task.slurm.get(&format!("{name}{suffix}"))?.parse::<u32>().ok();
+    let per_node = number("SLURM_NTASKS_PER_NODE").map(|each| each.saturating_mul(workers));
+    let requested = number("SLURM_NTASKS").or(per_node);
+    let tasks = requested.unwrap_or(workers);
+    let shares = (0..workers).map(|node| tasks / workers + u32::from(node < tasks % workers));
+    let cpus = if task.cpus > 0 { task.cpus } else { tasks.div_ceil(workers) };
+    let mut env = Env::new();
+    let mut put = |name: &str, value: String| env.insert(format!("{name}{suffix}"), value);
+    put("SLURM_TASKS_PER_NODE", counts_text(&shares.collect::<Vec<_>>()));
+    put("SLURM_JOB_CPUS_PER_NODE", counts_text(&vec![cpus; workers as usize]));
+    put("SLURM_CPUS_ON_NODE", cpus.to_string());
+    for name in ["SLURM_NTASKS", "SLURM_NPROCS"].into_iter().filter(|_| requested.is_some()) {
+        put(name, tasks.to_string());
+    }
+    env
+}
+
+/// Lists the nodes. In a heterogeneous job, the variables without a suffix describe the first component.
+fn allocation(env: &mut Env, task: &DesiredTask, hosts: &[String]) {
+    let Some(own) = hosts.get(task.rank as usize) else { return };
+    set(env, "SLURMD_NODENAME", own);
+    let describe = |env: &mut Env, suffix: &str, hosts: &[String]| {
+        for name in ["SLURM_JOB_NODELIST", "SLURM_NODELIST"] {
+            set(env, &format!("{name}{suffix}"), node_list(hosts));
+        }
+        for name in ["SLURM_JOB_NUM_NODES", "SLURM_NNODES"] {
+            set(env, &format!("{name}{suffix}"), hosts.len());
+        }
+        env.extend(count(task, suffix, hosts.len() as u32));
+    };
+    describe(env, "", hosts);
+    let mut rest = hosts;
+    for group in 0.. {
+        let suffix = format!("_HET_GROUP_{group}");
+        let size = task.slurm.get(&format!("SLURM_JOB_NUM_NODES{suffix}"));
+        let size = size.and_then(|size| size.parse().ok()).filter(|size| *size > 0);
+        let Some((own, later)) = size.and_then(|size| rest.split_at_checked(size)) else { break };
+        rest = later;
+        describe(env, &suffix, own);
+        if group == 0 {
+            describe(env, "", own);
+        }
+        for name in ["SLURM_JOB_ID", "SLURM_JOB_PARTITION"] {
+            env.extend(env.get(name).map(|value| (format!("{name}{suffix}"), value.clone())));
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! Summarizes the nodes that each queue offers to a caller. The summary has no node names, so tenants can read it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rowen_api::v1;
+use rowen_convert::hosts;
+use rowen_state::{Cluster, JobSpec, NodeFilter};
+use tonic::Status;
+
+use crate::{
+    auth::{account, principal::Principal},
+    services::shared::invalid,
+};
+
+/// The most queues, and the most features, in one request.
+const MAX_NAMES: usize = 64;
+
+pub(super) fn describe(
+    view: &Cluster,
+    principal: &Principal,
+    request: &v1::DescribeQueuesRequest,
+) -> Result<v1::DescribeQueuesResponse, Status> {
+    if request.queues.len().max(request.features.len()) > MAX_NAMES {
+        return Err(Status::invalid_argument(format!(
+            "too many partitions or features; specify at most {MAX_NAMES} of each"
+        )));
+    }
+    let named = Some(request.tenant.as_str()).filter(|name| !name.is_empty());
+    let tenant = account::tenant_for(principal, named.unwrap_or(JobSpec::NO_TENANT));
+    let reservation = view.reservations().values().find(|one| one.spec.name == request.reservation);
+    let mut names = match reservation {
+        _ if request.reservation.is_empty() && request.queues.is_empty() => {
+            let names = view.queues().values().map(|queue| queue.spec.name.clone());
+            names.chain(view.queues().is_empty().then(|| "default".to_owned())).collect()
+        }
+        _ if request.reservation.is_empty() => request.queues.clone(),
+        found => Vec::from_iter(found.and_then(|one| one.spec.queue.clone())),
+    };
+    names.retain(|name| view.check_queue(name, tenant).is_ok());
+    let filter = NodeFilter {
+        only: hosts("nodes.only", &request.only_nodes).map_err(invalid)?,
+        exclude: hosts("nodes.exclude", &request.exclude_nodes).map_err(invalid)?,
+        ..NodeFilter::default()
+    };
+    let features = request.features.iter().map(|word| word.to_ascii_lowercase()).collect();
+    let upcoming = reservation.filter(|one| !one.is_open() && !names.is_empty());
+    let describe = |queue: String| v1::QueueNodes {
+        classes: classes(view, &queue, &filter, &features),
+        queue,
+    };
+    Ok(v1::DescribeQueuesResponse {
+        reserved_from_ms: upcoming.map_or(0, |one| one.start_ms),
+        queues: names.into_iter().map(describe).collect(),
+        cluster_version: view.meta().version,
+    })
+}
+
+fn classes(
+    view: &Cluster,
+    queue: &str,
+    filter: &NodeFilter,
+    features: &BTreeSet<String>,
+) -> Vec<v1::NodeClass> {
+    let pool = view.labels_of_queue(queue);
+    let is_requested = |word: &String| features.contains(&word.to_ascii_lowercase());
+    let mut counts = BTreeMap::new();
+    for node in &view.fabric().nodes {
+        if filter.admits_name(&node.name) && pool.iter().all(|rule| rule.admits(&node.labels)) {
+            let labels = node.labels.iter().filter(|(key, value)| {
+                !features.is_empty() && (is_requested(key) || is_requested(value))
+            });
+            let gpus = (&node.gpu_model, node.gpu_count, node.gpu_memory_mib);
+            let class = (gpus, node.cpus, node.memory_mib, labels.collect::<Vec<_>>());
+            *counts.entry(class).or_insert(0) += 1;
+        }
+    }
+    counts
+        .into_iter()
+        .map(|(((model, gpus, gpu_memory_mib), cpus, memory_mib, labels), nodes)| v1::NodeClass {
+            nodes,
+            gpu_model: model.clone(),
+            gpus: gpus.into(),
+            gpu_memory_mib,
+            cpus,
+            memory_mib,
+            labels: labels.into_iter().map(|(key, value)| (key.clone(), value.clone())).collect(),
+        })
+        .collect()
+}
