@@ -44,6 +44,7 @@ targets! {
     spec_filler "../common/spec/fuzz/fuzz_targets/filler.rs"
     spec_job "../common/spec/fuzz/fuzz_targets/job.rs"
     spec_script "../common/spec/fuzz/fuzz_targets/script.rs"
+    spec_slurm_site "../common/spec/fuzz/fuzz_targets/slurm_site.rs"
     state_answer "../state/fuzz/fuzz_targets/answer.rs"
     state_archive "../state/fuzz/fuzz_targets/archive.rs"
     state_entry "../state/fuzz/fuzz_targets/entry.rs"
@@ -72,7 +73,7 @@ fn every_target_takes_its_corpus() {
 fn no_target_is_left_out() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let mut found = 0;
-    let parents = [root.join("common"), root.join("services"), root];
+    let parents = [root.join("common"), root.join("dev"), root.join("services"), root];
     for member in parents.iter().flat_map(|dir| fs::read_dir(dir).unwrap()) {
         let fuzz = member.unwrap().path().join("fuzz");
         let Ok(package) = fs::read_to_string(fuzz.join("Cargo.toml")) else { continue };

@@ -23,5 +23,6 @@ mod rig;
 mod serving;
 mod shapes;
 mod slots;
+mod slurm_import;
 mod steering;
 mod traces;

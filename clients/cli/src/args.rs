@@ -20,6 +20,7 @@ use crate::verbs::{
     fabric::FabricVerb,
     filler::FillerVerb,
     gateway::GatewayArgs,
+    import_slurm::ImportVerb,
     inventory::InventoryArgs,
     invoice::{InvoiceArgs, UsageVerb},
     job::{JobIdArgs, JobVerb},
@@ -147,6 +148,9 @@ pub(crate) enum Verb {
     /// Manage the fabric: the topology of GPUs, nodes, racks and switches.
     #[command(subcommand, arg_required_else_help = true)]
     Fabric(FabricVerb),
+    /// Import the configuration of another scheduler.
+    #[command(subcommand, arg_required_else_help = true)]
+    Import(ImportVerb),
     /// Manage fillers: preemptible inference deployments that run on idle GPUs.
     ///
     /// A filler's instances are preempted when a job needs their GPUs.

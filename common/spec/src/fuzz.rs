@@ -4,7 +4,7 @@ use std::path::Path;
 
 use rowen_api::v1::{DescribeQueuesResponse, NodeClass, QueueNodes};
 
-use crate::{FileError, FillerFile, Flags, Format, JobFile, Source, review};
+use crate::{FileError, FillerFile, Flags, Format, JobFile, SiteFiles, Source, review};
 
 const FORMATS: [Format; 3] = [Format::Yaml, Format::Toml, Format::Json];
 
@@ -36,6 +36,19 @@ pub fn script(bytes: &[u8]) {
     check(
         source.and_then(|mut source| source.fit(Some(&cluster)).and_then(|()| job_notes(&source))),
     );
+}
+
+/// Converts a Slurm site. Form feeds separate `slurm.conf`, the accounting dump and `topology.conf`.
+pub fn slurm_site(bytes: &[u8]) {
+    let names = ["slurm.conf", "dump", "topology.conf"].map(Path::new);
+    let files: Vec<_> = names.into_iter().zip(bytes.split(|byte| *byte == b'\x0c')).collect();
+    let read = |path: &Path| match files.iter().find(|(name, _)| *name == path) {
+        Some((_, bytes)) => rowen_text::decode(bytes.to_vec()),
+        None => Err(std::io::Error::from(std::io::ErrorKind::NotFound).into()),
+    };
+    let dump = files.get(1).map(|(name, _)| *name);
+    let site = crate::convert_site(SiteFiles { conf: names[0], dump, partitions: &[] }, &read);
+    check(site.map(|site| site.notes));
 }
 
 fn job_notes(source: &Source) -> Result<Vec<String>, FileError> {

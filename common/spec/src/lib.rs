@@ -29,6 +29,7 @@ mod schemas;
 mod script;
 mod serve;
 mod shape;
+mod slurm_site;
 mod syntax;
 mod typed;
 mod values;
@@ -55,6 +56,10 @@ pub use moment::Moment;
 pub use review::{appends_to_shared_file, review, review_filler};
 pub use sbatch::{Flags, Script, label};
 pub use schemas::schema;
+pub use slurm_site::{
+    ReadFile, Site, SiteFiles, SiteQueue, Tenant, convert_site, merge_fabric, partition_label,
+    slurm_name,
+};
 
 /// The maximum number of problems reported for one file, which is parsed again to find the line of each.
 const MAX_PROBLEMS: usize = 20;

@@ -39,6 +39,7 @@ mod node;
 mod plan;
 mod queue;
 mod reason;
+mod slurm_import;
 mod status;
 mod step;
 #[cfg(test)]
@@ -64,6 +65,7 @@ pub use node::*;
 pub use plan::*;
 pub use queue::*;
 pub use reason::*;
+pub use slurm_import::*;
 pub use status::*;
 pub use step::*;
 pub use whatif::*;

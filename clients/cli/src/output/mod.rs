@@ -33,6 +33,7 @@ pub(crate) mod quote;
 #[cfg(test)]
 pub(crate) mod samples;
 mod shape;
+pub(crate) mod slurm_import;
 #[cfg(test)]
 mod snapshots;
 pub(crate) mod status;

@@ -27,6 +27,7 @@ mod follow;
 pub(crate) mod gateway;
 mod health;
 mod import;
+pub(crate) mod import_slurm;
 pub(crate) mod inventory;
 pub(crate) mod invoice;
 pub(crate) mod job;
@@ -102,6 +103,7 @@ pub(crate) fn run(args: RowenArgs) -> Outcome {
         Verb::Job(verb) => job::run(global, verb),
         Verb::Node(verb) => client(global, async |s| node::run(s, verb).await),
         Verb::Fabric(verb) => fabric::run(global, verb),
+        Verb::Import(verb) => import_slurm::run(global, verb),
         Verb::Filler(verb) => filler::run(global, verb),
         Verb::Calendar(args) => client(global, async |s| calendar::run(s, args).await),
         Verb::Inventory(args) => client(global, async |s| inventory::run(s, args).await),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use clap::{Args, Subcommand};
+use clap::{Args, FromArgMatches as _, Subcommand};
 use rowen_api::v1::{
     GuaranteedShape, ListQueuesRequest, Queue, QueueSpec, Quota, RemoveQueueRequest,
     SetQueueRequest,
@@ -113,6 +113,19 @@ pub(crate) struct QueueSetArgs {
     /// Minimum time that a job runs before another job may preempt it [default: 0s]
     #[arg(long, value_name = "TIME", value_parser = rowen_spec::duration)]
     min_run: Option<Duration>,
+}
+
+impl QueueSetArgs {
+    /// Parses the words after `rowen queue set`. An error is one line, without the usage text.
+    pub(super) fn parse(words: Vec<String>) -> anyhow::Result<QueueSetArgs> {
+        let command = clap::Command::new("queue set").no_binary_name(true);
+        let matches = QueueSetArgs::augment_args(command).try_get_matches_from(words);
+        matches.and_then(|matches| QueueSetArgs::from_arg_matches(&matches)).map_err(|error| {
+            let text = error.to_string();
+            let line = text.lines().next().unwrap_or_default();
+            anyhow::anyhow!("{}", line.trim_start_matches("error: "))
+        })
+    }
 }
 
 /// So many GPUs, or no bound.

@@ -4,7 +4,6 @@
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
-use clap::{Args, FromArgMatches as _};
 use rowen_lab::sim::{QueueChange, Readers};
 use rowen_server::convert::{queue_spec_from_proto, queue_spec_to_proto};
 use rowen_spec::Source;
@@ -33,9 +32,7 @@ fn read_policy(path: &Path) -> Result<Vec<QueueChange>> {
 }
 
 fn change(line: &str) -> Result<QueueChange> {
-    let command = clap::Command::new("queue set").no_binary_name(true);
-    let words = QueueSetArgs::augment_args(command).try_get_matches_from(line.split_whitespace());
-    let args = words.and_then(|words| QueueSetArgs::from_arg_matches(&words)).map_err(one_line)?;
+    let args = QueueSetArgs::parse(line.split_whitespace().map(str::to_owned).collect())?;
     // Checked here, where an error can name the line. It does not depend on what the queue was before.
     queue_spec_from_proto(changed(Default::default(), &args))?;
     Ok(QueueChange {
@@ -45,13 +42,6 @@ fn change(line: &str) -> Result<QueueChange> {
             queue_spec_from_proto(changed(before, &args)).expect("checked above")
         }),
     })
-}
-
-/// What is wrong, without the help that belongs to a command line.
-fn one_line(error: clap::Error) -> anyhow::Error {
-    let text = error.to_string();
-    let line = text.lines().next().unwrap_or_default();
-    anyhow::anyhow!("{}", line.trim_start_matches("error: "))
 }
 
 #[cfg(test)]

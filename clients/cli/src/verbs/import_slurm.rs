@@ -1,0 +1,145 @@
+//! `import slurm`: creates nodes and queues from a Slurm configuration. `rowen_spec` performs the conversion.
+//!
+//! The command only adds and updates. It never removes a node or a queue, so it is safe to repeat after a failure.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use anyhow::{Context as _, Result};
+use clap::{Args, Subcommand};
+use rowen_api::v1::{
+    GetFabricRequest, ListQueuesRequest, QueueSpec, SetFabricRequest, SetQueueRequest,
+};
+use rowen_client::Client;
+use rowen_server::convert::{fabric_from_proto, fabric_to_proto, queue_spec_from_proto};
+use rowen_spec::{Site, SiteFiles, SiteQueue, convert_site, merge_fabric};
+use rowen_topology::{FabricRecord, Inventory, import::MAX_BYTES};
+use rowen_views::{FoundView, ImportedQueueView, ImportedTenantView, SlurmImportView};
+
+use super::queue::{QueueSetArgs, changed};
+use super::session::client;
+use crate::exit::{DONE, Outcome};
+use crate::global::GlobalArgs;
+use crate::output::{Output, slurm_import};
+
+/// Subcommands of `rowen import`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum ImportVerb {
+    /// Create nodes and queues from slurm.conf and Slurm's accounting database.
+    ///
+    /// Partitions become queues, features become node labels, and accounts become tenants with their own queues. The
+    /// command lists every setting that has no counterpart. It never removes nodes or queues, and existing nodes only
+    /// gain labels.
+    #[command(after_help = "Example:\n  rowen import slurm slurm.conf accounts.cfg --dry-run")]
+    Slurm(SlurmArgs),
+}
+
+/// `import slurm`.
+#[derive(Debug, Args)]
+pub(crate) struct SlurmArgs {
+    /// Path of slurm.conf; a topology.conf or topology.yaml in its directory is also read.
+    #[arg(value_name = "SLURM_CONF")]
+    conf: PathBuf,
+    /// File written by `sacctmgr dump`, for accounts, shares and GPU limits.
+    #[arg(value_name = "SACCTMGR_DUMP")]
+    dump: Option<PathBuf>,
+    /// Import only these partitions and their nodes [default: all]
+    #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
+    partition: Vec<String>,
+    /// Print the result without contacting a cluster.
+    #[arg(long)]
+    dry_run: bool,
+    /// Also write the imported nodes to a fabric file.
+    #[arg(long, value_name = "FILE")]
+    to: Option<PathBuf>,
+}
+
+/// `import …`.
+pub(super) fn run(global: &GlobalArgs, ImportVerb::Slurm(args): ImportVerb) -> Outcome {
+    let files =
+        SiteFiles { conf: &args.conf, dump: args.dump.as_deref(), partitions: &args.partition };
+    let read = |path: &Path| {
+        rowen_text::read(&path.to_string_lossy(), MAX_BYTES as u64).map(rowen_text::without_fences)
+    };
+    let site = convert_site(files, &read)?;
+    // A dry run must find the same invalid settings as a real import.
+    queue_specs(&site.queues, BTreeMap::new())?;
+    let inventory = Inventory::from_record(&site.fabric);
+    let view = view(&site, &inventory, args.dry_run)?;
+    if let Some(path) = &args.to {
+        std::fs::write(path, serde_saphyr::to_string(&inventory)?)
+            .with_context(|| format!("cannot write {}", path.display()))?;
+    }
+    let out = Output::new(global.output);
+    let print = || {
+        out.emit(&view, |view| slurm_import::show(view, out.colour))?;
+        Ok(ExitCode::from(DONE))
+    };
+    if args.dry_run {
+        return print();
+    }
+    client(global, async |session| {
+        apply(&mut session.client, &site).await?;
+        print()
+    })
+}
+
+async fn apply(client: &mut Client, site: &Site) -> Result<()> {
+    let current = client.get_fabric(GetFabricRequest {}).await?.fabric;
+    let current = match current.filter(|fabric| !fabric.nodes.is_empty()) {
+        Some(fabric) => fabric_from_proto(fabric)?,
+        None => FabricRecord::default(),
+    };
+    let existing = client.list_queues(ListQueuesRequest {}).await?.queues.into_iter();
+    let existing = existing.filter_map(|queue| queue.spec).map(|spec| (spec.name.clone(), spec));
+    let specs = queue_specs(&site.queues, existing.collect())?;
+    let fabric = merge_fabric(current.clone(), &site.fabric);
+    if fabric != current {
+        let fabric = Some(fabric_to_proto(&fabric));
+        client.set_fabric(SetFabricRequest { request: None, fabric }).await?;
+    }
+    for spec in specs {
+        let context = format!("cannot set queue {}, so the import is incomplete", spec.name);
+        let request = SetQueueRequest { request: None, spec: Some(spec) };
+        client.set_queue(request).await.context(context)?;
+    }
+    Ok(())
+}
+
+/// The validated settings of each queue. Existing queues keep the settings that the import does not determine.
+fn queue_specs(
+    queues: &[SiteQueue],
+    mut existing: BTreeMap<String, QueueSpec>,
+) -> Result<Vec<QueueSpec>> {
+    let mut spec = |queue: &SiteQueue| -> Result<QueueSpec> {
+        let args = QueueSetArgs::parse([vec![queue.name.clone()], queue.options()].concat())?;
+        let spec = changed(existing.remove(&queue.name).unwrap_or_default(), &args);
+        queue_spec_from_proto(spec.clone())?.validate()?;
+        Ok(spec)
+    };
+    let specs = queues.iter().map(|queue| {
+        spec(queue).with_context(|| format!("cannot convert {} to a queue", queue.source))
+    });
+    specs.collect()
+}
+
+fn view(site: &Site, inventory: &Inventory, dry_run: bool) -> Result<SlurmImportView> {
+    let queues = site.queues.iter().map(|queue| ImportedQueueView {
+        name: queue.name.clone(),
+        source: queue.source.clone(),
+        options: queue.options(),
+    });
+    let tenants = site.tenants.iter().map(|tenant| ImportedTenantView {
+        name: tenant.name.clone(),
+        users: tenant.users.iter().cloned().collect(),
+    });
+    Ok(SlurmImportView {
+        dry_run,
+        found: FoundView::new(inventory).context("the imported fabric is invalid")?,
+        queues: queues.collect(),
+        tenants: tenants.collect(),
+        notes: site.notes.clone(),
+        unsupported: site.unsupported.clone(),
+    })
+}

@@ -1,0 +1,82 @@
+//! Converts a Slurm site's configuration (`slurm.conf`, its topology file and an `sacctmgr dump`) to a fabric, queues
+//! and tenants.
+//!
+//! Every setting is either converted or reported. Files are read through a function that the caller provides, and the
+//! cluster is never contacted.
+
+mod accounts;
+mod conf;
+mod dump;
+mod entry;
+mod findings;
+mod names;
+mod nodes;
+mod partitions;
+mod queue;
+#[cfg(test)]
+mod tests;
+mod topology;
+
+use std::path::Path;
+
+use rowen_topology::FabricRecord;
+
+pub use self::accounts::Tenant;
+pub use self::conf::ReadFile;
+pub use self::names::{partition_label, slurm_name};
+pub use self::queue::SiteQueue;
+pub use self::topology::merge_fabric;
+use self::{dump::Dump, entry::file_error, findings::Findings};
+use crate::FileError;
+
+/// The files and partitions to convert.
+#[derive(Clone, Copy, Debug)]
+pub struct SiteFiles<'a> {
+    /// The path of `slurm.conf`. Included files and the topology file are looked up in its directory.
+    pub conf: &'a Path,
+    /// The path of a file that `sacctmgr dump` wrote.
+    pub dump: Option<&'a Path>,
+    /// The partitions to convert. If the list is empty, all partitions and nodes are converted.
+    pub partitions: &'a [String],
+}
+
+/// A Slurm site in Rowen's terms.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Site {
+    /// The nodes and switches, which have passed validation.
+    pub fabric: FabricRecord,
+    /// The queues, with parents before their children.
+    pub queues: Vec<SiteQueue>,
+    /// One tenant per account.
+    pub tenants: Vec<Tenant>,
+    /// Assumptions and approximations.
+    pub notes: Vec<String>,
+    /// Settings that have no counterpart in Rowen.
+    pub unsupported: Vec<String>,
+}
+
+/// Reads and converts a site's files.
+pub fn convert_site(files: SiteFiles<'_>, read: ReadFile<'_>) -> Result<Site, FileError> {
+    let mut findings = Findings::default();
+    let conf = conf::read(files.conf, read, &mut findings)?;
+    let mut dump = match files.dump {
+        Some(path) => dump::read(path, read)?,
+        None => Dump::default(),
+    };
+    let mut nodes = nodes::convert(conf.nodes, &mut findings)?;
+    let partitions = partitions::select(conf.partitions, files.partitions, files.conf)?;
+    partitions::label(&partitions, &conf.node_sets, files.dump.is_some(), &mut nodes)?;
+    if !files.partitions.is_empty() {
+        nodes.retain(|node| node.labels.keys().any(|key| names::is_partition_label(key)));
+    }
+    if nodes.is_empty() {
+        let text = "no nodes to import; the file needs NodeName lines, and each selected partition needs Nodes";
+        return Err(file_error(files.conf, text));
+    }
+    let fabric = topology::connect(nodes, files.conf, read, &mut findings)?;
+    fabric.check_limits().map_err(|error| file_error(files.conf, error))?;
+    let mut queues = partitions::queues(partitions, &mut dump, &mut findings)?;
+    let tenants = accounts::convert(dump, &mut queues, &mut findings)?;
+    let (notes, unsupported) = findings.into_lines();
+    Ok(Site { fabric, queues, tenants, notes, unsupported })
+}

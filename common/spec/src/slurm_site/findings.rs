@@ -1,0 +1,101 @@
+//! Collects the assumptions of a conversion and the settings without a counterpart, grouped so that the report stays
+//! short for a large site.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::entry::Entry;
+
+/// The maximum number of objects that one line names.
+const NAMED: usize = 6;
+
+/// Advice for unsupported settings, by the start of the lowercase key. The first match applies.
+const ADVICE: [(&[&str], &str); 10] = [
+    (
+        &["maxtime", "defaulttime", "maxwall"],
+        "queues have no time limits, so set a time limit on each job",
+    ),
+    (
+        &["allowgroups", "allowaccounts", "denyaccounts", "allowqos", "denyqos", "rootonly"],
+        "the queue is open to ALL users until you restrict it with `rowen queue set --tenant`",
+    ),
+    (
+        &["preempt", "prioritytier"],
+        "configure preemption with `rowen queue set --guarantee` or `--preempts`",
+    ),
+    (&["priority"], "jobs are ordered by guarantee, fair share, job priority and age"),
+    (&["oversubscribe", "shared"], "to share a GPU, request a fraction of it"),
+    (&["defmem", "defcpu"], "queues have no default resources"),
+    (&["state", "downnodes"], "use `rowen node cordon` to keep jobs off a node"),
+    (
+        &["prolog", "epilog", "taskprolog", "taskepilog", "healthcheckprogram", "jobsubmitplugins"],
+        "Rowen does not run these programs",
+    ),
+    (&["grptres", "maxtresperuser"], "only GPU limits per queue and per user are converted"),
+    (&["adminlevel", "coordinator"], "grant roles with `rowen token create --role`"),
+];
+
+#[derive(Debug, Default)]
+pub(super) struct Findings {
+    /// The affected objects, by note.
+    notes: BTreeMap<String, BTreeSet<String>>,
+    /// The key as written and the affected objects, by kind of object and lowercase key.
+    unsupported: BTreeMap<(&'static str, String), (String, BTreeSet<String>)>,
+    /// Global settings without specific advice. Most configure Slurm's own daemons.
+    globals: BTreeSet<String>,
+}
+
+impl Findings {
+    /// Adds a note about an object, or about the whole site if `subject` is empty.
+    pub(super) fn note(&mut self, subject: &str, text: impl Into<String>) {
+        let subjects = self.notes.entry(text.into()).or_default();
+        subjects.extend((!subject.is_empty()).then(|| subject.to_owned()));
+    }
+
+    /// Reports a setting of an object as unsupported.
+    pub(super) fn unsupported(&mut self, kind: &'static str, name: &str, key: &str) {
+        let group = self.unsupported.entry((kind, key.to_ascii_lowercase()));
+        let (_, names) = group.or_insert_with(|| (key.to_owned(), BTreeSet::new()));
+        names.extend((!name.is_empty()).then(|| name.to_owned()));
+    }
+
+    /// Reports all settings of an entry that the conversion has not removed.
+    pub(super) fn remaining(&mut self, kind: &'static str, entry: &Entry) {
+        entry.keys().for_each(|key| self.unsupported(kind, &entry.name, key));
+    }
+
+    pub(super) fn global(&mut self, key: &str) {
+        match advice(key) {
+            Some(_) => self.unsupported("slurm.conf", "", key),
+            None => drop(self.globals.insert(key.to_owned())),
+        }
+    }
+
+    /// The notes and the unsupported settings.
+    pub(super) fn into_lines(self) -> (Vec<String>, Vec<String>) {
+        let notes = self.notes.iter().map(|(text, subjects)| format!("{text}{}", listed(subjects)));
+        let unsupported = self.unsupported.iter().map(|((kind, _), (key, names))| {
+            let advice = advice(key).map(|text| format!(": {text}")).unwrap_or_default();
+            format!("{kind} {key}{}{advice}", listed(names))
+        });
+        let globals = Vec::from_iter(self.globals).join(", ");
+        let globals = (!globals.is_empty()).then(|| format!("other global settings: {globals}"));
+        (notes.collect(), unsupported.chain(globals).collect())
+    }
+}
+
+fn advice(key: &str) -> Option<&'static str> {
+    let key = key.to_ascii_lowercase();
+    // `StateSaveLocation` is unrelated to the state of a node.
+    let is_match = |start: &&str| key.starts_with(start) && key != "statesavelocation";
+    let matches = |starts: &[&str]| starts.iter().any(is_match);
+    ADVICE.iter().find(|(starts, _)| matches(starts)).map(|(_, text)| *text)
+}
+
+fn listed(names: &BTreeSet<String>) -> String {
+    let first = names.iter().take(NAMED).map(String::as_str).collect::<Vec<_>>().join(", ");
+    match names.len() {
+        0 => String::new(),
+        1..=NAMED => format!(" ({first})"),
+        count => format!(" ({first} and {} more)", count - NAMED),
+    }
+}

@@ -1,0 +1,203 @@
+//! Converts partitions to queues. Each partition's nodes receive a label that its queue selects, so partitions can
+//! overlap.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
+
+use rowen_state::LEASED_QUEUE;
+use rowen_topology::NodeRecord;
+
+use super::{
+    dump::Dump,
+    entry::{Entry, file_error},
+    findings::Findings,
+    names::{self, OPEN_LABEL, partition_label, slurm_name},
+    queue::SiteQueue,
+};
+use crate::FileError;
+
+/// The queue of jobs that do not specify one.
+pub(super) const DEFAULT_QUEUE: &str = "default";
+/// The maximum number of queues in a cluster.
+pub(super) const MAX_QUEUES: usize = 1_024;
+const MAX_LABELS: usize = 64;
+
+/// Settings that restrict access, with the values that do not.
+const RESTRICTIONS: [(&str, &[&str]); 6] = [
+    ("AllowAccounts", &["all", ""]),
+    ("AllowGroups", &["all", ""]),
+    ("AllowQos", &["all", ""]),
+    ("DenyAccounts", &[""]),
+    ("DenyQos", &[""]),
+    ("RootOnly", &["no"]),
+];
+/// Other settings, with the values that describe how every queue behaves.
+const NEUTRAL: [(&str, &[&str]); 7] = [
+    ("Default", &["no", "false", "0"]),
+    ("Hidden", &["no"]),
+    ("MaxNodes", &["unlimited", "infinite"]),
+    ("MaxTime", &["unlimited", "infinite"]),
+    ("OverSubscribe", &["no"]),
+    ("PreemptMode", &["off"]),
+    ("State", &["up"]),
+];
+
+/// Checks the names of the partitions, and returns the requested ones without their neutral settings.
+pub(super) fn select(
+    mut all: Vec<Entry>,
+    requested: &[String],
+    conf: &Path,
+) -> Result<Vec<Entry>, FileError> {
+    let mut taken = BTreeSet::from([DEFAULT_QUEUE.to_owned(), LEASED_QUEUE.to_owned()]);
+    for entry in &mut all {
+        let name = names::checked(entry, "PartitionName", &entry.name)?;
+        if !taken.insert(name.clone()) {
+            let text = format!("the queue name {name} is already in use; rename the partition");
+            return Err(entry.error("PartitionName", text));
+        }
+        if taken.len() > MAX_QUEUES {
+            return Err(entry.error("PartitionName", format!("more than {MAX_QUEUES} queues")));
+        }
+        for (key, values) in RESTRICTIONS.iter().chain(&NEUTRAL) {
+            entry.take_if(key, values);
+        }
+    }
+    // If several partitions are marked as the default, Slurm uses the last one.
+    let mut has_default = false;
+    for entry in all.iter_mut().rev() {
+        if entry.take_if("Default", &["yes", "true", "1"]) && !has_default {
+            entry.set("Default", "yes");
+            has_default = true;
+        }
+    }
+    let known: Vec<String> = all.iter().map(|entry| slurm_name(&entry.name)).collect();
+    let wanted: Vec<String> = requested.iter().map(|name| slurm_name(name)).collect();
+    if let Some(name) = requested.iter().find(|name| !known.contains(&slurm_name(name))) {
+        let text = format!("unknown partition {name}; the partitions are {}", known.join(", "));
+        return Err(file_error(conf, text));
+    }
+    all.retain(|entry| wanted.is_empty() || wanted.contains(&slurm_name(&entry.name)));
+    Ok(all)
+}
+
+/// Labels the nodes of each partition. With `mark_open`, also marks the nodes that all accounts may use.
+pub(super) fn label(
+    partitions: &[Entry],
+    node_sets: &[Entry],
+    mark_open: bool,
+    nodes: &mut [NodeRecord],
+) -> Result<(), FileError> {
+    let by_name: BTreeMap<String, usize> =
+        nodes.iter().map(|node| node.name.clone()).zip(0..).collect();
+    let sets: BTreeMap<&str, &Entry> = node_sets.iter().map(|set| (&*set.name, set)).collect();
+    for partition in partitions {
+        let is_open = RESTRICTIONS.iter().all(|(key, _)| partition.get(key).is_none());
+        let mut keys = vec![partition_label(&partition.name)];
+        keys.extend((is_open && mark_open).then(|| OPEN_LABEL.to_owned()));
+        for index in members(partition, &sets, &by_name, nodes)? {
+            let node = &mut nodes[index];
+            node.labels.extend(keys.iter().map(|key| (key.clone(), "true".to_owned())));
+            if node.labels.len() > MAX_LABELS {
+                let text = format!(
+                    "node {} has more than {MAX_LABELS} features and partitions; import fewer with --partition",
+                    node.name
+                );
+                return Err(partition.error("Nodes", text));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The indexes of the nodes of a partition or a node set.
+fn members(
+    entry: &Entry,
+    sets: &BTreeMap<&str, &Entry>,
+    by_name: &BTreeMap<String, usize>,
+    nodes: &[NodeRecord],
+) -> Result<BTreeSet<usize>, FileError> {
+    let list = entry.get("Nodes").unwrap_or_default().trim();
+    if list.eq_ignore_ascii_case("all") {
+        return Ok((0..nodes.len()).collect());
+    }
+    let mut found = BTreeSet::new();
+    if let Some(feature) = entry.get("Features").map(str::to_lowercase) {
+        found.extend((0..nodes.len()).filter(|index| nodes[*index].labels.contains_key(&feature)));
+    }
+    let names = if list.is_empty() { Vec::new() } else { entry.hosts("Nodes", list)? };
+    for name in BTreeSet::from_iter(names) {
+        match (by_name.get(&name), sets.get(name.as_str())) {
+            (Some(index), _) => drop(found.insert(*index)),
+            (None, Some(set)) => found.extend(members(set, &BTreeMap::new(), by_name, nodes)?),
+            (None, None) => {
+                let text = format!("unknown node {name}; define it with NodeName, or remove it");
+                return Err(entry.error("Nodes", text));
+            }
+        }
+    }
+    Ok(found)
+}
+
+/// One queue per partition, and the default queue. Removes the limits that were converted from the dump.
+pub(super) fn queues(
+    partitions: Vec<Entry>,
+    dump: &mut Dump,
+    findings: &mut Findings,
+) -> Result<Vec<SiteQueue>, FileError> {
+    let (mut queues, mut used_qos) = (Vec::new(), BTreeSet::new());
+    for mut entry in partitions {
+        let mut queue = SiteQueue {
+            name: slurm_name(&entry.name),
+            source: format!("partition {}", entry.name),
+            label: Some(partition_label(&entry.name)),
+            ..SiteQueue::default()
+        };
+        if let Some(account) = entry.get("AllowAccounts").filter(|list| !list.contains(',')) {
+            queue.tenant = Some(names::checked(&entry, "AllowAccounts", account)?);
+            entry.take("AllowAccounts");
+        }
+        let qos = entry.take("QOS").map(|name| name.to_lowercase());
+        match qos.map(|name| dump.qos.get(&name)) {
+            Some(Some(qos)) => {
+                queue.limit_by("QOS", qos, findings)?;
+                queue.limit_users_by(qos, findings)?;
+                if !used_qos.insert(qos.name.clone()) {
+                    let note =
+                        "the limits of a QOS that partitions share apply to each queue separately";
+                    findings.note(&qos.name, note);
+                }
+            }
+            Some(None) => {
+                let note = "the limits of a partition's QOS were not imported, because no dump has its QOS line";
+                findings.note(&entry.name, note);
+            }
+            None => {}
+        }
+        if let Some(qos) = dump.cluster.as_ref().and_then(|cluster| dump.default_qos(cluster)) {
+            queue.limit_users_by(qos, findings)?;
+        }
+        // As a child, the default queue has the partition's nodes and counts toward its limits.
+        let default = entry.take_if("Default", &["yes"]).then(|| SiteQueue {
+            name: DEFAULT_QUEUE.to_owned(),
+            source: format!("default partition {}", entry.name),
+            parent: Some(queue.name.clone()),
+            user_limit_gpus: queue.user_limit_gpus,
+            ..SiteQueue::default()
+        });
+        queues.push(queue);
+        queues.extend(default);
+        entry.take("Nodes");
+        findings.remaining("partition", &entry);
+    }
+    if queues.iter().all(|queue| queue.name != DEFAULT_QUEUE) {
+        let note = "no default partition was imported, so the queue `default` is not restricted to a partition's nodes";
+        findings.note("", note);
+    }
+    for qos in dump.qos.values_mut().filter(|qos| used_qos.contains(&qos.name)) {
+        qos.take("GrpTRES");
+        qos.take("MaxTRESPerUser");
+    }
+    Ok(queues)
+}

@@ -1,0 +1,192 @@
+//! Tests the conversion with small configurations, generated configurations and mutations of the fuzz corpus.
+
+use std::io;
+
+use expect_test::{Expect, expect};
+use proptest::{prelude::*, test_runner::RngSeed};
+
+use super::*;
+
+const CLUSTER: &str = "Cluster - 'c'\n";
+
+fn convert(files: &[(&str, &str)], partitions: &[&str]) -> Result<Site, FileError> {
+    let find = |path: &Path| files.iter().find(|(name, _)| Path::new(name) == path);
+    let read = |path: &Path| {
+        let (_, text) = find(path).ok_or(io::Error::from(io::ErrorKind::NotFound))?;
+        Ok((*text).to_owned())
+    };
+    let dump = Some(Path::new("dump")).filter(|path| find(path).is_some());
+    let partitions: Vec<String> = partitions.iter().map(|name| (*name).to_owned()).collect();
+    convert_site(SiteFiles { conf: Path::new("slurm.conf"), dump, partitions: &partitions }, &read)
+}
+
+fn check(files: &[(&str, &str)], expect: &Expect) {
+    let site = convert(files, &[]).unwrap();
+    let nodes = site.fabric.nodes.iter().map(|node| {
+        let labels = Vec::from_iter(node.labels.keys().cloned()).join(",");
+        let gpus = format!("{}x{}", node.gpu_count, node.gpu_model);
+        let (name, addr) = (&node.name, node.addr.as_deref().unwrap_or("-"));
+        format!("{name} {addr} {} {} {gpus} {:?} {labels}", node.cpus, node.memory_mib, node.leafs)
+    });
+    let queues = site.queues.iter().map(|one| format!("{} {}", one.name, one.options().join(" ")));
+    let tenants = site.tenants.iter().map(|one| format!("tenant {} {:?}", one.name, one.users));
+    let lines: Vec<String> =
+        nodes.chain(queues).chain(tenants).chain(site.notes).chain(site.unsupported).collect();
+    expect.assert_eq(&lines.join("\n"));
+}
+
+#[test]
+fn the_example_is_converted() {
+    let files = [
+        ("slurm.conf", include_str!("../../../../examples/slurm/slurm.conf")),
+        ("nodes.conf", include_str!("../../../../examples/slurm/nodes.conf")),
+        ("topology.conf", include_str!("../../../../examples/slurm/topology.conf")),
+        ("dump", include_str!("../../../../examples/slurm/accounts.cfg")),
+    ];
+    check(
+        &files,
+        &expect![[r#"
+        a01 10.0.0.1 128 1024000 4xa100 ["leaf1"] ib,open-partition,partition.debug,partition.gpu
+        a02 10.0.0.2 128 1024000 4xa100 ["leaf1"] ib,open-partition,partition.gpu
+        a03 10.0.0.3 128 1024000 4xa100 ["leaf1"] ib,open-partition,partition.gpu
+        a04 10.0.0.4 128 1024000 4xa100 ["leaf1"] ib,open-partition,partition.gpu
+        h01 10.0.1.1 128 1024000 8xh100 ["leaf2"] ib,nvlink,open-partition,partition.gpu,partition.vision-h100
+        h02 10.0.1.2 128 1024000 8xh100 ["leaf2"] ib,nvlink,open-partition,partition.gpu,partition.vision-h100
+        cpu1 - 128 256000 0x ["leaf1"] open-partition,partition.debug
+        cpu2 - 128 256000 0x ["leaf1"] open-partition,partition.debug
+        gpu --nodes partition.gpu --limit 24 --user-limit 16
+        default --parent gpu --user-limit 16
+        debug --nodes partition.debug
+        vision-h100 --tenant vision --nodes partition.vision-h100
+        accounts --nodes open-partition
+        research --parent accounts --tenant research --weight 60 --limit 24
+        teaching --parent accounts --tenant teaching --weight 10
+        vision --parent research --tenant vision --weight 2 --limit 16 --model h100=0:8
+        tenant research {}
+        tenant teaching {"eve"}
+        tenant vision {"ann", "bob"}
+        an account's share and limits apply only to jobs in the account's queue, and a partition's limits only to jobs in the partition's queue
+        assumed 81920 MiB per GPU, which slurm.conf does not state (a100, h100)
+        QOS MaxTRESPerUser=cpu (gpu): only GPU limits per queue and per user are converted
+        account MaxJobs (teaching)
+        partition MaxTime (GPU, debug, vision@h100): queues have no time limits, so set a time limit on each job
+        slurm.conf Epilog: Rowen does not run these programs
+        slurm.conf PriorityType: jobs are ordered by guarantee, fair share, job priority and age
+        user AdminLevel (root): grant roles with `rowen token create --role`
+        other global settings: SlurmctldHost"#]],
+    );
+
+    let all = convert(&files, &[]).unwrap().fabric;
+    let parts =
+        ["debug", "vision-h100", "gpu"].map(|name| convert(&files, &[name]).unwrap().fabric);
+    assert_eq!((parts[0].nodes.len(), parts[0].leafs.len()), (3, 1));
+    let mut merged = parts.iter().fold(FabricRecord::default(), merge_fabric);
+    merged.nodes.sort_by_key(|node| all.nodes.iter().position(|other| other.name == node.name));
+    assert_eq!(merged, all, "importing one partition at a time gives the same fabric");
+}
+
+#[test]
+fn unusual_syntax_is_accepted() {
+    let conf = "clustername = Lab # comment\n\
+        include /etc/slurm/%c.conf\n\
+        nodename=default procs=4 feature=old\n\
+        NodeName=a Gres=gpu:2(S:0,1),shard:8 Features=\"A\\#1\" \\\n  RealMemory=900 MemSpecLimit=100\n\
+        NodeName=b NodeHostname=host-b Gres=gpu:t4:1,gpu:2080ti:no_consume:3 State=DRAIN\n\
+        PartitionName=empty Nodes= Default=YES\n\
+        PartitionName=All Nodes=ALL Default=yes AllowGroups=staff QOS=missing\n";
+    let dump = "Cluster - c:DefaultQOS=low\nQOS - low:MaxTRESPU=gres/gpu=2:MaxWall=1-00:00:00:Priority=1\n\
+        Account - All:Fairshare=parent:GrpTRES=cpu=4,gres/gpu=-1\n";
+    let included = "NodeName=c Boards=2 SocketsPerBoard=2 CoresPerSocket=3 RealMemory=10";
+    check(
+        &[("slurm.conf", conf), ("lab.conf", included), ("dump", dump)],
+        &expect![[r#"
+        c - 12 10 0x [] partition.all
+        a - 4 800 2xunknown [] a#1,partition.all
+        b host-b 4 16384 3x2080ti [] old,partition.all
+        empty --nodes partition.empty --user-limit 2
+        all --nodes partition.all --user-limit 2
+        default --parent all --user-limit 2
+        accounts --nodes open-partition --user-limit 2
+        account-all --parent accounts --tenant all --user-limit 2
+        tenant all {}
+        Fairshare=parent became the default weight of 1 (all)
+        a node has one GPU model, so only the most numerous Gres type was imported (b)
+        an account's queue has the prefix `account-`, because its name is in use (all)
+        an account's share and limits apply only to jobs in the account's queue, and a partition's limits only to jobs in the partition's queue
+        assumed 4096 MiB per CPU without RealMemory (b)
+        assumed 81920 MiB per GPU, which slurm.conf does not state (2080ti, unknown)
+        found no topology.conf next to slurm.conf, so the fabric has no switches
+        read a missing included file from the directory of slurm.conf instead (/etc/slurm/lab.conf)
+        the GPU model is `unknown`, because Gres has no type (a)
+        the MaxTRESPerUser of a default QOS applies to each queue separately (low)
+        the limits of a partition's QOS were not imported, because no dump has its QOS line (All)
+        QOS MaxWall (low): queues have no time limits, so set a time limit on each job
+        QOS Priority (low): jobs are ordered by guarantee, fair share, job priority and age
+        account GrpTRES=cpu (all): only GPU limits per queue and per user are converted
+        node Gres=shard (a)
+        node State (b): use `rowen node cordon` to keep jobs off a node
+        partition AllowGroups (All): the queue is open to ALL users until you restrict it with `rowen queue set --tenant`"#]],
+    );
+}
+
+#[test]
+fn an_error_names_the_file_the_line_and_the_cause() {
+    let cases = [
+        ("", CLUSTER, "slurm.conf: no nodes to import"),
+        ("Include slurm.conf", CLUSTER, "line 1: Include: too many included files"),
+        ("\nInclude gone.conf", CLUSTER, "line 2: Include: gone.conf: cannot read"),
+        ("NodeName=a CPUs", CLUSTER, "line 1: expected Key=value, but found \"CPUs\""),
+        ("NodeName=a CPUs=many", CLUSTER, "line 1: CPUs: \"many\" is not a valid whole number"),
+        ("NodeName=a[1-3] NodeAddr=x,y", CLUSTER, "NodeAddr: 2 addresses for 3 nodes"),
+        ("PartitionName=\"p Nodes=a\"", CLUSTER, "quote each value separately"),
+        ("NodeName=a\nNodeName=a", CLUSTER, "line 2: NodeName: node a is defined twice"),
+        ("NodeName=a\nPartitionName=p Nodes=b", CLUSTER, "line 2: Nodes: unknown node b"),
+        ("PartitionName=P\nPartitionName=p", CLUSTER, "the queue name p is already in use"),
+        ("NodeName=a", "Account|User", "dump: line 1: expected a Cluster, Parent"),
+        ("NodeName=a", "", "dump: the Cluster line is missing"),
+        ("NodeName=a", "Cluster - c\nParent - x\nUser - u", "line 3: Parent: unknown account x"),
+        ("NodeName=a", "Cluster - c\nAccount - a@b\nAccount - a-b", "a-b is already in use"),
+    ];
+    for (conf, dump, expected) in cases {
+        let error = convert(&[("slurm.conf", conf), ("dump", dump)], &[]).unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+    #[test]
+    fn each_queue_selects_exactly_the_nodes_of_its_partition(
+        partitions in prop::collection::vec((1..=12u32, 0..12u32), 1..6),
+        separator in prop::sample::select(vec![" ", "\t", " \\\n ", " \\ # comment\n"]),
+    ) {
+        let range = |(first, more): (u32, u32)| first..=(first + more).min(12);
+        let mut conf = "NodeName=n[1-12]\n".to_owned();
+        for (index, nodes) in partitions.iter().copied().map(range).enumerate() {
+            let (first, last) = nodes.into_inner();
+            conf += &format!("PartitionName=P{index}{separator}Nodes=n[{first}-{last}]\n");
+        }
+        let site = convert(&[("slurm.conf", &conf)], &[]).unwrap();
+        prop_assert_eq!(site.queues.len(), partitions.len());
+        for (queue, nodes) in site.queues.iter().zip(partitions) {
+            let label = queue.label.as_ref().unwrap();
+            let selected = (1..).zip(&site.fabric.nodes).filter(|(_, node)| node.labels.contains_key(label));
+            prop_assert!(selected.map(|(number, _)| number).eq(range(nodes)));
+        }
+    }
+
+    #[test]
+    fn damaged_files_are_converted_or_rejected(
+        edits in prop::collection::vec(
+            (any::<prop::sample::Index>(), prop::sample::select(b"=:,'\"\\#[]()-\n 09x".to_vec())),
+            1..6,
+        ),
+    ) {
+        let mut bytes = include_bytes!("../../fuzz/corpus/slurm_site/example").to_vec();
+        for (index, byte) in edits {
+            *index.get_mut(&mut bytes) = byte;
+        }
+        crate::fuzz::slurm_site(&bytes);
+    }
+}

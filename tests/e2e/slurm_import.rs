@@ -1,0 +1,58 @@
+//! Tests that `import slurm` creates queues that run jobs on the nodes of their partitions.
+
+use serde_json::Value;
+
+use crate::rig::{Dev, shared, text};
+
+#[test]
+fn imported_partitions_run_jobs_on_their_own_nodes() {
+    let _slot = shared();
+    let directory = tempfile::tempdir().unwrap();
+    let dev = Dev::start(&directory.path().join("data"), 2);
+    let names = |command: &str, key: &str| -> Vec<String> {
+        let name = |one: &Value| one["name"].as_str().unwrap().to_owned();
+        dev.json(&[command, "list"])[key].as_array().unwrap().iter().map(name).collect()
+    };
+    let [first, second] = &names("node", "nodes")[..] else { panic!("expected two nodes") };
+    let write = |name: &str, text: &str| {
+        let path = directory.path().join(name);
+        std::fs::write(&path, format!("\u{feff}{}", text.replace('\n', "\r\n"))).unwrap();
+        path.to_str().unwrap().to_owned()
+    };
+    write("nodes.conf", &format!("NodeName={first},{second},extra Gres=gpu:a100:4 CPUs=8\n"));
+    let conf = format!(
+        "Include nodes.conf\nPartitionName=GPU Nodes={second} Default=YES MaxTime=60\n\
+         PartitionName=debug Nodes={first},extra\n"
+    );
+    let conf = write("slurm.conf", &conf);
+    let dump = write("dump", include_str!("../../examples/slurm/accounts.cfg"));
+    let import = ["import", "slurm", &conf, &dump];
+
+    let preview = dev.json(&[&import[..], &["--dry-run"]].concat());
+    assert!(preview["unsupported"].to_string().contains("MaxTime (GPU)"), "{preview:#}");
+    assert!(names("queue", "queues").is_empty());
+
+    dev.done(&["import", "slurm", &conf, "--partition", "GPU"]);
+    assert_eq!(names("node", "nodes").len(), 2, "the other node is kept");
+    dev.done(&["queue", "set", "gpu", "--weight", "7"]);
+    dev.done(&import);
+    assert_eq!(names("node", "nodes").len(), 3);
+    let queues = dev.json(&["queue", "list"]);
+    let queue = |name: &str| {
+        queues["queues"].as_array().unwrap().iter().find(|queue| queue["name"] == name).unwrap()
+    };
+    assert_eq!(queue("gpu")["weight"], 7, "the operator's setting is kept");
+    assert_eq!(queue("vision")["parent"], "research");
+
+    let run = |options: &[&str]| {
+        let job = dev.submit(0, &[options, &["-g", "1", "--", "sleep", "600"]].concat());
+        dev.wait_state(&job, "running")["tasks"][0]["node"].clone()
+    };
+    assert_eq!(run(&[]), second.as_str());
+    assert_eq!(run(&["--queue", "debug"]), first.as_str());
+    run(&["--queue", "vision", "--set", "tenant=vision"]);
+    let other =
+        dev.rowen(&["submit", "--queue", "vision", "--set", "tenant=teaching", "--", "true"]);
+    assert!(!other.status.success(), "{}", text(&other.stdout));
+    dev.stop();
+}
