@@ -36,6 +36,7 @@ macro_rules! targets {
 targets! {
     gateway_events "../services/gateway/fuzz/fuzz_targets/events.rs"
     gateway_json "../services/gateway/fuzz/fuzz_targets/json.rs"
+    lab_sacct "../dev/lab/fuzz/fuzz_targets/sacct.rs"
     raft_codec "../raft/fuzz/fuzz_targets/codec.rs"
     raft_snapshot "../raft/fuzz/fuzz_targets/snapshot.rs"
     raft_wal_record "../raft/fuzz/fuzz_targets/wal_record.rs"

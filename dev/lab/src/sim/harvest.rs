@@ -9,7 +9,6 @@
 //!
 //! [`traffic`] estimates how many inference requests the fillers could serve.
 
-mod buyer;
 mod demand;
 mod first_fit;
 mod requests;

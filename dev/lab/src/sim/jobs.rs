@@ -10,8 +10,8 @@ use crate::sim::{Pace, Progress, TraceJob, World, spans::Spans};
 
 /// Nodes that hang on the same leaf.
 const BLOCK_NODES: u32 = 16;
-const MAX_NODES: u32 = 16_384;
-const MAX_NODE_GPUS: u32 = 64;
+pub(crate) const MAX_NODES: u32 = 16_384;
+pub(crate) const MAX_NODE_GPUS: u32 = 64;
 
 /// What the trace is played on.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -89,17 +89,19 @@ pub(crate) fn submit_all(world: &mut World, trace: &[TraceJob], options: &Option
 
 /// The gang of a trace's job: the fewest equal workers that fit on the nodes.
 pub(crate) fn gang(job: &TraceJob, fabric: &FabricRecord) -> Option<JobSpec> {
-    let gpus = || fabric.nodes.iter().map(|node| u32::from(node.gpu_count));
-    let largest = gpus().max()?.min(job.gpus);
-    let fit = |each: &u32| {
-        let room: u32 = gpus().map(|gpus| gpus / each).sum();
-        job.gpus.is_multiple_of(*each) && job.gpus / each <= room
-    };
-    let a_worker = (1..=largest).rev().find(fit)?;
+    let a_worker = worker_gpus(job.gpus, fabric.nodes.iter().map(|node| node.gpu_count.into()))?;
     let workers = job.gpus / a_worker;
     let resources = Resources { gpus: a_worker, ..Resources::default() };
     let spec = JobSpec { notice_ms: 120_000, ..plain(workers, resources) };
     spec.validate().is_ok().then_some(spec)
+}
+
+/// The largest worker that divides `gpus` evenly and fits often enough on nodes of these sizes.
+pub(crate) fn worker_gpus(gpus: u32, sizes: impl Iterator<Item = u32> + Clone) -> Option<u32> {
+    let fits = |each: &u32| {
+        gpus.is_multiple_of(*each) && gpus / each <= sizes.clone().map(|size| size / each).sum()
+    };
+    (1..=sizes.clone().max()?.min(gpus)).rev().find(fits)
 }
 
 /// A gang that asks for nothing beside its GPUs.

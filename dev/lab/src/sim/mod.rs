@@ -5,6 +5,7 @@
 //! of other schedulers for comparison, and parsers for traces of real clusters.
 
 mod back_test;
+mod buyer;
 mod curve;
 mod draws;
 pub mod engine;
@@ -17,6 +18,7 @@ mod page;
 mod peers;
 mod queueing;
 mod read;
+mod sacct;
 mod spans;
 mod trace;
 mod verbs;
@@ -34,8 +36,12 @@ pub use openb::{Machine, Openb, OpenbError, Single, read_openb};
 pub use queueing::{
     Peer, Policy, Published, PublishedError, Stage, UnknownPolicy, compare, read_published,
 };
+pub use sacct::SacctArgs;
 pub use spans::run_spans;
-pub use trace::{TraceError, TraceJob, Unit, read_jobs};
+pub use trace::{
+    Accounting, AccountingError, Run, Skipped, TraceError, TraceJob, Unit, read_accounting,
+    read_jobs,
+};
 pub use verbs::{Readers, Verb, run};
 pub use world::{Pace, START_MS, World};
 

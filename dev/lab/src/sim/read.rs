@@ -8,7 +8,7 @@ use lzma_rust2::XzReader;
 use rowen_terminal::note;
 use rowen_text::Table;
 
-use super::trace::assumed_unit;
+use super::trace::{accounted_jobs, assumed_unit};
 use crate::sim::{Published, TraceJob, Unit, read_jobs, read_published};
 
 /// A file's name without its endings.
@@ -27,6 +27,12 @@ pub(super) fn trace(path: &Path, unit: Option<Unit>) -> Result<Vec<TraceJob>> {
 
 /// The same for a file whose text has been read. Where the user names no unit, the one that was taken is said.
 pub(super) fn jobs_in(path: &Path, text: &str, unit: Option<Unit>) -> Result<Vec<TraceJob>> {
+    if let Some((jobs, skipped)) =
+        accounted_jobs(text).with_context(|| path.display().to_string())?
+    {
+        note(&format!("{}: skipped {skipped}", path.display()));
+        return Ok(jobs);
+    }
     let jobs = read_jobs(text, unit).with_context(|| path.display().to_string())?;
     if unit.is_none()
         && let Some(assumed) = assumed_unit(text, &jobs)
@@ -60,7 +66,7 @@ pub(super) fn text(path: &Path) -> Result<String> {
 }
 
 /// The text of a file, unpacked where its name ends in `.xz`.
-fn unpacked(path: &Path) -> Result<String> {
+pub(super) fn unpacked(path: &Path) -> Result<String> {
     let cannot = || path.display().to_string();
     if path.extension().is_none_or(|extension| extension != "xz") {
         return rowen_text::read(&path.to_string_lossy(), MOST_BYTES).with_context(cannot);

@@ -3,16 +3,19 @@
 //! Columns are identified by their names in the header line. With `submission_time`, as in the 2021 Microsoft ITP
 //! traces, times are in seconds. `submit_time` is ambiguous: Muri's simulator uses milliseconds, and Tiresias's uses
 //! seconds. If milliseconds would make the jobs implausibly short, the user must specify the unit. Gavel's traces have
-//! no header; see [`gavel`].
+//! no header; see [`gavel`]. For accounting exports, see [`sacct`].
 
 mod gavel;
 mod job;
+mod sacct;
 
 use std::str::FromStr;
 
 use rowen_text::{Row, Table, TableError};
 
 pub use self::job::{TraceError, TraceJob};
+pub(crate) use self::sacct::EXPORT_COMMAND;
+pub use self::sacct::{Accounting, AccountingError, Run, Skipped, read_accounting};
 
 const IN_SECONDS: [&str; 4] = ["job_id", "submission_time", "duration", "num_gpu"];
 const UNSURE: [&str; 4] = ["job_id", "submit_time", "duration", "num_gpu"];
@@ -57,6 +60,23 @@ pub fn read_jobs(text: &str, unit: Option<Unit>) -> Result<Vec<TraceJob>, TraceE
     }
     jobs.sort_by_key(|job: &TraceJob| job.submitted_ms); // stable: ties keep the file's order
     Ok(jobs)
+}
+
+/// The jobs of an accounting export and its skipped rows. `None`: the text is another kind of trace.
+pub(super) fn accounted_jobs(
+    text: &str,
+) -> Result<Option<(Vec<TraceJob>, Skipped)>, AccountingError> {
+    if header(text).is_ok_and(|table| table.has("num_gpu")) || !sacct::is_accounting(text) {
+        return Ok(None);
+    }
+    let Accounting { runs, skipped, .. } = read_accounting(text)?;
+    let job = |Run { id, ready_ms, duration_ms, gpus, .. }| TraceJob {
+        id,
+        submitted_ms: ready_ms,
+        duration_ms,
+        gpus,
+    };
+    Ok(Some((runs.into_iter().map(job).collect(), skipped)))
 }
 
 /// Which unit [`read_jobs`] takes when it is given none, and what follows for the `jobs` that it has read from `text`. No limit tells long

@@ -14,6 +14,7 @@ use rowen_topology::FabricRecord;
 
 use super::engine;
 use super::read::{jobs_in, published, stem, text, trace};
+use super::sacct::{self, SacctArgs};
 use crate::bench::{self, KueueArgs};
 use crate::sim::{
     Demand, FragPolicy, Kind as FillerKind, Options, Policy, Progress, QueueChange, Stage, Story,
@@ -41,6 +42,15 @@ pub enum Verb {
     /// orders and their effect on completion times.
     #[command(after_help = "Example:\n  rowen sim jobs trace.csv --nodes 16 --policies rowen,fifo")]
     Jobs(JobsArgs),
+    /// Replay a Slurm accounting export, and report wait times and the value of idle GPUs.
+    ///
+    /// Compares the recorded wait times with Rowen's, and estimates the revenue from fillers and spot leases. Prints a
+    /// summary and writes an HTML page.
+    #[command(after_help = format!(
+        "Example:\n  rowen sim sacct jobs.txt\n\nTo create the export:\n  {} > jobs.txt",
+        super::trace::EXPORT_COMMAND
+    ))]
+    Sacct(SacctArgs),
     /// Compare GPU fragmentation across placement policies.
     ///
     /// Fills a cluster with single-worker jobs and reports how many GPUs each policy leaves unused.
@@ -96,7 +106,7 @@ struct ShowArgs {
 /// Arguments of `sim jobs`.
 #[derive(Debug, Args)]
 pub struct JobsArgs {
-    /// Job trace: a CSV file or a Gavel trace.
+    /// Job trace: a CSV file, a Gavel trace, or an export that `sim sacct` accepts.
     ///
     /// A CSV file has the columns `job_id, submission_time, duration, num_gpu`, with times in seconds. If it has
     /// `submit_time` instead of `submission_time`, times are in milliseconds unless you pass --times.
@@ -259,6 +269,7 @@ pub async fn run(verb: Verb, readers: Readers) -> Result<ExitCode> {
         Verb::Guarantees(args) => (guarantees(&args)?, args.show),
         Verb::Harvest(args) => (harvest(&args)?, args.show),
         Verb::Replay(args) => (replay(&args, readers)?, args.show),
+        Verb::Sacct(args) => return accounting(&args, readers),
         Verb::Kueue(args) => return bench::kueue(*args).await,
         Verb::Engine(args) => return engine::run(args).await,
     };
@@ -303,6 +314,13 @@ fn jobs(args: &JobsArgs, readers: Readers) -> Result<Report> {
         ..options
     };
     Ok(with_bar(trace.len(), |progress| run_jobs(&trace, &options, progress)))
+}
+
+fn accounting(args: &SacctArgs, readers: Readers) -> Result<ExitCode> {
+    let input = sacct::Input::read(args, readers.fabric)?;
+    let (report, summary) = with_bar(sacct::PROGRESS_STEPS, |progress| input.run(args, progress))?;
+    line(&Printable::document(&if args.json { report.json() } else { summary }))?;
+    Ok(if report.ok { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 fn frag(args: &FragArgs) -> Result<Report> {

@@ -360,7 +360,10 @@ impl World {
         while let Some(event) = self.events.take_due(now_ms) {
             match event {
                 Event::Ask(command) => self.ask_now(*command),
-                Event::Submit(spec, duration_ms) => self.submit_now(*spec, duration_ms),
+                Event::Submit(spec, duration_ms) => {
+                    self.to_submit -= 1;
+                    self.submit_now(*spec, duration_ms);
+                }
                 Event::Up(key) => reports.extend(self.task_up(key)),
                 Event::Ready(key) => {
                     let task = self.tasks.get(&key).filter(|task| task.ends_ms.is_none());
@@ -381,16 +384,27 @@ impl World {
         true
     }
 
-    fn submit_now(&mut self, spec: JobSpec, duration_ms: u64) {
-        self.to_submit -= 1;
+    /// Submits a job immediately. Returns its ID unless the cluster rejects it.
+    pub(crate) fn submit_now(&mut self, spec: JobSpec, duration_ms: u64) -> Option<JobId> {
+        self.stuck_ticks = 0;
         match self.answer("operator", Command::SubmitJob(spec)) {
             Ok(Reply::Job(id)) => {
                 self.live += 1;
                 self.work.insert(id, Work { left_ms: duration_ms, resumes: false });
+                Some(id)
             }
             Ok(other) => unreachable!("unexpected reply to a job submission: {other:?}"),
-            Err(refusal) => self.refuse(&refusal),
+            Err(refusal) => {
+                self.refuse(&refusal);
+                None
+            }
         }
+    }
+
+    /// The time from the start to the next event. `None`: nothing can change without a new job.
+    pub(crate) fn next_event_ms(&self) -> Option<u64> {
+        let next_ms = self.events.next_ms().filter(|_| self.stuck_ticks < STUCK_TICKS);
+        next_ms.map(|next_ms| next_ms - self.start_ms)
     }
 
     /// Gives a command at once.

@@ -11,11 +11,10 @@ use rand_xoshiro::{
 use rowen_experiment::{Line, Plot, Report, ReportMaker, percentile, side_by_side};
 use rowen_state::{Command, Fact, FillerSpec, Job, JobSpec, QueueSpec, ReservationSpec, Resources};
 
-use super::buyer;
 use super::demand::NODE_GPUS;
 use super::served::{PACE, Served, share};
 use crate::sim::{
-    Progress, World,
+    Progress, World, buyer,
     jobs::{filler, plain, seconds, uniform_fabric, waits_ms},
 };
 
@@ -130,7 +129,10 @@ impl Story {
                 .filter(|_| rest == Rest::Leases)
             {
                 world.run_for(at_ms + LOOK_MS / 2);
-                buyer::buy_all(&mut world);
+                buyer::buy_all(
+                    &mut world,
+                    buyer::Terms { longest_ms: buyer::LONGEST_MS, shrinks: false },
+                );
             }
             world.run_for(day * DAY_MS);
             evenings.push(Evening::of(&world));

@@ -1,0 +1,128 @@
+//! `rowen sim sacct`: replays a site's accounting export on the production planner, and compares the result with the
+//! recorded schedule.
+//!
+//! The jobs are simulated three times: alone, with fillers on the idle GPUs, and with spot leases of the idle nodes.
+
+mod backlog;
+mod charts;
+mod cluster;
+mod numbers;
+mod page;
+mod period;
+mod replay;
+mod study;
+mod summary;
+#[cfg(test)]
+mod tests;
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, ensure};
+use clap::Args;
+use rowen_experiment::Report;
+use rowen_topology::FabricRecord;
+
+use self::{cluster::Cluster, period::Period, replay::Settings, study::Study};
+use super::{
+    Progress,
+    jobs::Options,
+    read::unpacked,
+    trace::{Accounting, EXPORT_COMMAND, read_accounting},
+};
+
+/// The page that is written if neither `--html` nor `--json` is given.
+const DEFAULT_PAGE: &str = "rowen-report.html";
+
+/// Arguments of `sim sacct`.
+#[derive(Debug, Args)]
+pub struct SacctArgs {
+    /// Output of `sacct` or `rowen job history --tasks -o csv`, or `-` for standard input.
+    file: PathBuf,
+    /// Number of identical nodes to simulate [default: inferred from the export]
+    #[arg(long, value_name = "N")]
+    nodes: Option<u32>,
+    /// Number of GPUs per node, with --nodes [default: the most that a job used on one node]
+    #[arg(long, value_name = "N", requires = "nodes")]
+    gpus: Option<u32>,
+    /// Fabric file to simulate, for example from `rowen import slurm --to`.
+    #[arg(long, value_name = "FILE", conflicts_with = "nodes")]
+    fabric: Option<String>,
+    /// Revenue per GPU-hour in which a filler serves requests.
+    #[arg(long, value_name = "DOLLARS", default_value = "1.39", value_parser = price)]
+    filler_price: u64,
+    /// Price per GPU-hour of a spot lease.
+    #[arg(long, value_name = "DOLLARS", default_value = "1.39", value_parser = price)]
+    lease_price: u64,
+    /// Time from the start of a filler instance until it serves requests.
+    #[arg(long, value_name = "SECONDS", default_value_t = 300, value_parser = clap::value_parser!(u64).range(0..=3_600))]
+    warm_up: u64,
+    /// Print one JSON object instead of a summary.
+    #[arg(long)]
+    pub(super) json: bool,
+    /// File to write the report page to [default: rowen-report.html, or none with --json]
+    #[arg(long, value_name = "FILE")]
+    html: Option<PathBuf>,
+}
+
+fn price(text: &str) -> Result<u64, String> {
+    match rowen_spec::dollars(text)? {
+        micros @ 10_000..=1_000_000_000 => Ok(micros),
+        _ => Err("use a price from 0.01 to 1000".to_owned()),
+    }
+}
+
+/// A parsed export with the cluster to replay it on.
+pub(super) struct Input {
+    accounting: Accounting,
+    period: Period,
+    cluster: Cluster,
+}
+
+impl Input {
+    pub(super) fn read(
+        args: &SacctArgs,
+        read_fabric: fn(&str) -> Result<FabricRecord>,
+    ) -> Result<Input> {
+        let text = unpacked(&args.file)?;
+        let name = || args.file.display().to_string();
+        let accounting = read_accounting(&text).with_context(name)?;
+        ensure!(
+            accounting.has_starts,
+            "{}: the recorded waits require the column Start; export with `{EXPORT_COMMAND}`",
+            name()
+        );
+        let period = Period::of(&accounting.runs).with_context(name)?;
+        let cluster = match (&args.fabric, args.nodes) {
+            (Some(path), _) => Cluster::given(read_fabric(path)?),
+            (None, Some(nodes)) => {
+                let gpus = args.gpus.unwrap_or_else(|| cluster::node_gpus(&accounting.runs));
+                Cluster::given(Options::new(nodes, gpus)?.fabric)
+            }
+            (None, None) => Cluster::infer(&accounting.runs).with_context(name)?,
+        };
+        Ok(Input { accounting, period, cluster })
+    }
+
+    /// Runs the simulations and writes the page. Returns the report and its summary for a terminal.
+    pub(super) fn run(&self, args: &SacctArgs, progress: Progress<'_>) -> Result<(Report, String)> {
+        let settings = Settings {
+            filler_price_micros: args.filler_price,
+            lease_price_micros: args.lease_price,
+            warm_up_ms: args.warm_up * 1_000,
+        };
+        let study = Study::run(&self.accounting, self.period, &self.cluster, settings, progress)?;
+        let mut text = summary::text(&study);
+        let default = (!args.json).then_some(Path::new(DEFAULT_PAGE));
+        if let Some(path) = args.html.as_deref().or(default) {
+            let name = args.file.file_name().unwrap_or_default().to_string_lossy();
+            std::fs::write(path, page::page(&study, &name)).with_context(|| {
+                format!("cannot write {}; choose another file with --html", path.display())
+            })?;
+            text += &format!("\n\nSee {} for charts and assumptions.", path.display());
+        }
+        Ok((summary::report(&study), text))
+    }
+}
+
+/// The number of steps that a replay reports to its progress bar.
+pub(super) const PROGRESS_STEPS: usize = 3 * period::SLICES;

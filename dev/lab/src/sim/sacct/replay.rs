@@ -1,0 +1,211 @@
+//! Submits the runs of an export to a simulated cluster, and records their waits and the use of the GPUs.
+
+use std::collections::BTreeMap;
+
+use rowen_state::{
+    Command, Fact, FillerSpec, JobSpec, JobState, QueueSpec, Resources, Shape, usual_settle_ms,
+};
+
+use super::{
+    backlog::{Arrival, Backlog},
+    cluster::{Cluster, Fit},
+    period::Period,
+};
+use crate::sim::{
+    Pace, Progress, START_MS, World, buyer,
+    jobs::{filler, plain},
+    trace::Run,
+};
+
+/// The grace period of jobs, which is Slurm's default `KillWait`, and of filler instances.
+pub(super) const NOTICE_MS: u64 = 30_000;
+/// The default grace period of a spot lease.
+pub(super) const LEASE_NOTICE_MS: u64 = 120_000;
+const HOUR_MS: u64 = 3_600_000;
+const MAX_LIMIT_MS: u64 = 366 * 24 * HOUR_MS;
+/// Runs that timed out exceed their limits slightly. A simulated limit is raised so that the run completes.
+const LIMIT_MARGIN_MS: u64 = 60_000;
+/// Runs that were waiting at the start of the period are submitted this long after those that were running.
+const WAITING_DELAY_MS: u64 = 1_000;
+/// Partitions beyond this number share a queue.
+const MAX_QUEUES: usize = 1_000;
+/// A tenant's waiting jobs are limited, so the runs are spread over tenants. Tenants do not affect the schedule.
+const TENANT_JOBS: usize = 10_000;
+
+/// The assumptions that the user can change.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Settings {
+    pub(super) filler_price_micros: u64,
+    pub(super) lease_price_micros: u64,
+    pub(super) warm_up_ms: u64,
+}
+
+/// The use of the GPUs that jobs leave idle.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Scenario {
+    JobsOnly,
+    Fillers,
+    Leases,
+}
+
+/// The runs of an export, prepared for simulation.
+pub(super) struct Replay<'a> {
+    runs: &'a [Run],
+    period: Period,
+    cluster: &'a Cluster,
+    /// The distinct fits, which are expensive to compute, and the index of each run's fit.
+    fits: Vec<Option<Fit>>,
+    fit_of_run: Vec<usize>,
+}
+
+/// The result of one scenario.
+#[derive(Debug, Default)]
+pub(super) struct Outcome {
+    /// The wait of each run. `None`: the run did not complete, or became eligible before the period.
+    pub(super) waits_ms: Vec<Option<u64>>,
+    /// The GPU time that jobs used and that fillers served, from the start of the period to the end of each slice.
+    pub(super) usage_gpu_ms: Vec<[u64; 2]>,
+    /// The filler instances that were preempted within the period.
+    pub(super) preemptions: u64,
+    pub(super) leased_gpu_ms: u64,
+    pub(super) billed_micros: i128,
+    pub(super) state_hash: u128,
+    pub(super) failures: Vec<String>,
+}
+
+impl<'a> Replay<'a> {
+    pub(super) fn new(runs: &'a [Run], period: Period, cluster: &'a Cluster) -> Replay<'a> {
+        let (mut known, mut fits) = (BTreeMap::new(), Vec::new());
+        let fit_of_run = runs.iter().map(|run| {
+            *known.entry((&run.partition, &run.model, run.gpus, run.nodes)).or_insert_with(|| {
+                fits.push(cluster.fit(run));
+                fits.len() - 1
+            })
+        });
+        let fit_of_run = fit_of_run.collect();
+        Replay { runs, period, cluster, fits, fit_of_run }
+    }
+
+    /// The runs that the cluster can hold, each with its index.
+    pub(super) fn fitting(&self) -> impl Iterator<Item = (usize, &'a Run, &Fit)> {
+        let runs = self.runs.iter().zip(&self.fit_of_run).enumerate();
+        runs.filter_map(|(index, (run, fit))| Some((index, run, self.fits[*fit].as_ref()?)))
+    }
+
+    pub(super) fn run(
+        &self,
+        scenario: Scenario,
+        settings: Settings,
+        progress: Progress<'_>,
+    ) -> Outcome {
+        let mut world = World::new(self.cluster.fabric.clone(), Pace::default());
+        let mut backlog = Backlog::new(self.arrivals(&mut world));
+        match scenario {
+            Scenario::JobsOnly => {}
+            Scenario::Fillers => {
+                let warm_up_ms = settings.warm_up_ms;
+                let settle_ms = usual_settle_ms(warm_up_ms);
+                let spec = FillerSpec { warm_up_ms, settle_ms, ..filler(NOTICE_MS) };
+                world.deploy(2 * WAITING_DELAY_MS, spec);
+            }
+            Scenario::Leases => {
+                buyer::open_market(&mut world, settings.lease_price_micros, LEASE_NOTICE_MS);
+            }
+        }
+        let mut outcome = Outcome::default();
+        let length_ms = self.period.length_ms();
+        let purchases_ms = (2 * WAITING_DELAY_MS..length_ms).step_by(HOUR_MS as usize);
+        let mut purchases_ms = purchases_ms.filter(|_| scenario == Scenario::Leases).peekable();
+        for end_ms in self.period.slice_ends_ms() {
+            while let Some(at_ms) = purchases_ms.next_if(|at_ms| *at_ms <= end_ms) {
+                advance(&mut world, &mut backlog, at_ms);
+                // No lease outlasts the period, so all billed time lies within it.
+                let longest_ms = buyer::LONGEST_MS.min(length_ms - at_ms);
+                buyer::buy_all(&mut world, buyer::Terms { longest_ms, shrinks: true });
+            }
+            advance(&mut world, &mut backlog, end_ms);
+            let [_, jobs_gpu_ms, ..] = world.cluster().gpu_time_ms();
+            outcome.usage_gpu_ms.push([jobs_gpu_ms, world.served_gpu_ms()]);
+            progress(1);
+        }
+        outcome.preemptions = world.cluster().meta().evictions;
+        backlog.submit_until(&mut world, u64::MAX);
+        world.run(&|_| {});
+        self.finish(&world, outcome)
+    }
+
+    /// The time from the start of the period until a run is submitted.
+    fn after_ms(&self, run: &Run) -> u64 {
+        match run.start_ms < self.period.start_ms {
+            true => 0,
+            false => run.ready_ms.checked_sub(self.period.start_ms).unwrap_or(WAITING_DELAY_MS),
+        }
+    }
+
+    /// Creates the queues, and returns the jobs in the order of their arrival.
+    fn arrivals<'r>(&'r self, world: &mut World) -> impl Iterator<Item = Arrival> + use<'r, 'a> {
+        let (mut queues, mut users) = (BTreeMap::new(), BTreeMap::new());
+        let mut runs: Vec<_> = self.fitting().collect();
+        runs.sort_by_key(|(_, run, _)| self.after_ms(run));
+        for (_, run, _) in &runs {
+            let name = format!("partition-{}", queues.len().min(MAX_QUEUES));
+            queues.entry(&run.partition).or_insert_with(|| {
+                world.ask_now(Command::SetQueue(QueueSpec::named(&name)));
+                name
+            });
+        }
+        let start_ms = self.period.start_ms;
+        runs.into_iter().map(move |(index, run, fit)| {
+            let next = users.len();
+            let user = *users.entry(&run.user).or_insert(next);
+            let done_ms = start_ms.saturating_sub(run.start_ms);
+            let duration_ms = run.duration_ms.saturating_sub(done_ms).max(1);
+            let limit_ms = |ms: u64| ms.saturating_sub(done_ms).max(duration_ms + LIMIT_MARGIN_MS);
+            let resources = Resources { gpus: fit.worker_gpus, ..Resources::default() };
+            let spec = JobSpec {
+                name: index.to_string(),
+                user: format!("user-{user}"),
+                tenant: format!("tenant-{}", index / TENANT_JOBS),
+                queue: queues[&run.partition].clone(),
+                time_limit_ms: run.limit_ms.map(limit_ms).filter(|ms| *ms <= MAX_LIMIT_MS),
+                notice_ms: NOTICE_MS,
+                shape: Shape { nodes: fit.filter.clone(), ..Shape::default() },
+                ..plain(run.gpus / fit.worker_gpus, resources)
+            };
+            let group = (user, self.fit_of_run[index]);
+            Arrival { after_ms: self.after_ms(run), group, spec, duration_ms }
+        })
+    }
+
+    fn finish(&self, world: &World, mut outcome: Outcome) -> Outcome {
+        outcome.failures = world.failures();
+        outcome.waits_ms = vec![None; self.runs.len()];
+        let completed = || world.ended().iter().filter(|job| job.state == JobState::Completed);
+        for job in completed() {
+            let index: usize = job.spec.name.parse().expect("jobs are named by their index");
+            if let Some(after_ms) = self.runs[index].ready_ms.checked_sub(self.period.start_ms) {
+                outcome.waits_ms[index] = job.bound_ms.map(|ms| ms - START_MS - after_ms);
+            }
+        }
+        let incomplete = world.ended().len() - completed().count();
+        if incomplete > 0 {
+            outcome.failures.push(format!("{incomplete} jobs did not complete"));
+        }
+        let cluster = world.cluster();
+        for record in cluster.billing(None, 0) {
+            if let Fact::Time { gpu_ms, .. } = record.fact {
+                outcome.leased_gpu_ms += gpu_ms;
+            }
+        }
+        outcome.billed_micros = cluster.buyers().values().map(|buyer| buyer.ledger.micros()).sum();
+        outcome.state_hash = cluster.state_hash();
+        outcome
+    }
+}
+
+/// Advances the simulation, and brings the cluster's clock and meters to the same instant.
+fn advance(world: &mut World, backlog: &mut Backlog<impl Iterator<Item = Arrival>>, to_ms: u64) {
+    backlog.submit_until(world, to_ms);
+    world.advance_to(to_ms);
+    world.ask_now(Command::Tick);
+}
