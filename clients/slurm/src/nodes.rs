@@ -217,7 +217,11 @@ impl Machine {
 
     /// The words that `--constraint` can use, besides the GPU model.
     pub(crate) fn features(&self) -> Value {
-        let labels = self.record.labels.iter().filter(|(_, value)| *value != "false");
+        let labels = self
+            .record
+            .labels
+            .iter()
+            .filter(|(key, value)| *value != "false" && !key.contains("partition"));
         let words: BTreeSet<&str> =
             labels.map(|(key, value)| if value == "true" { key } else { value }.as_str()).collect();
         Value::or(Some(&Vec::from_iter(words).join(",")), "(null)")

@@ -7,6 +7,7 @@ mod layout;
 use std::{fs::File, time::Duration};
 
 use anyhow::{Context as _, ensure};
+use rowen_api::v1::Launch;
 use rowen_attach::{Ending, Request, Stdio};
 use rowen_spec::sbatch::{Component, Options, Program, values};
 
@@ -75,9 +76,6 @@ async fn allocate(command: &mut Command, components: Vec<Component>) -> Outcome 
     if first.options.has("test-only") {
         return job.test(command).await;
     }
-    let defaults =
-        DEFAULTS.iter().filter_map(|(name, _)| Some(((*name).to_owned(), variable(name)?)));
-    job.spec.environment.extend(defaults);
     job.spec.slurm.insert("command".into(), first.command[0].clone());
     let id = allocation::obtain(command, job).await?;
     let stdio = Stdio { pty: first.options.has("pty"), ..Stdio::default() };
@@ -104,10 +102,15 @@ async fn step(command: &mut Command, job: &str, mut components: Vec<Component>) 
     }
     let keeps_going =
         !options.has("kill-on-bad-exit") || options.text("kill-on-bad-exit") == Some("0");
+    let launch = |group: &Group| {
+        // A heterogeneous step has all GPUs of its workers, and each group divides them in its own way.
+        let gpus_per_task = group.request()?.gpus_per_task.filter(|_| groups.len() > 1);
+        anyhow::Ok(Launch { gpus_per_task, ..launch::of(job, group)? })
+    };
     let mut request =
-        Request::step(job, layout::request(&groups)?, launch::of(job, &groups[0])?, keeps_going);
+        Request::step(job, layout::request(&groups)?, launch(&groups[0])?, keeps_going);
     for group in &groups[1..] {
-        request.add_group(group.ranks.start, launch::of(job, group)?);
+        request.add_group(group.ranks.start, launch(group)?);
     }
     let (stdio, patterns) = (stdio(options)?, files::Patterns::new(job, &groups)?);
     let open = move |opened: &_| patterns.open(opened);

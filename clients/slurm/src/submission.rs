@@ -1,12 +1,12 @@
 //! The part of `sbatch`, `srun` and `salloc` that parses their options and turns them into a job.
 
-use std::{env, fs};
+use std::{collections::BTreeMap, env, fs};
 
 use anyhow::{Context as _, ensure};
 use rowen_api::v1::{JobSpec, PlanJobRequest, SubmitJobRequest};
 use rowen_spec::{
     JobFile, Source,
-    sbatch::{Component, Options, Program, command_line, job_name},
+    sbatch::{Component, Options, Program, command_line, job_name, values::Export},
 };
 use rowen_topology::hostlist;
 
@@ -50,9 +50,37 @@ fn help(program: Program) -> String {
 
 /// Adds the options that input variables such as `SBATCH_PARTITION` set.
 pub(crate) fn with_variables(program: Program, prefix: &str, options: Options) -> Options {
-    let variables = env::vars_os()
-        .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
-    Options::from_variables(program, prefix, variables).overlay(options)
+    Options::from_variables(program, prefix, own_variables()).overlay(options)
+}
+
+/// The variables that `export` selects, and warnings. Slurm also exports some that `rowen submit` omits.
+pub(crate) fn exported(export: &Export) -> (BTreeMap<String, String>, Vec<String>) {
+    const SETTINGS: [&str; 10] = [
+        "HOME",
+        "SALLOC_",
+        "SBATCH_",
+        "SRUN_",
+        "SLURM_EXACT",
+        "SLURM_KILL_BAD_EXIT",
+        "SLURM_LABELIO",
+        "SLURM_MPI_TYPE",
+        "SLURM_OVERLAP",
+        "SLURM_WAIT",
+    ];
+    const RENDEZVOUS: [&str; 3] = ["MASTER_ADDR", "MASTER_PORT", "WORLD_SIZE"];
+    let (mut variables, warnings) = rowen_spec::exported(export);
+    // In a gang, Rowen has set the rendezvous, which is of no use to another job.
+    let is_in_gang = env::var_os("PET_NODE_RANK").is_some();
+    let is_added = |(name, _): &(String, String)| {
+        SETTINGS.iter().any(|start| name.starts_with(start))
+            || (!is_in_gang && RENDEZVOUS.contains(&name.as_str()))
+    };
+    variables.extend(own_variables().filter(|variable| export.all && is_added(variable)));
+    (variables, warnings)
+}
+
+fn own_variables() -> impl Iterator<Item = (String, String)> {
+    env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()))
 }
 
 /// A job that is ready to be submitted.
@@ -86,7 +114,7 @@ impl Submission {
         source.fit(cluster.as_ref()).map_err(plain)?;
         let mut spec = JobFile::spec(&source, &env::current_dir()?).map_err(plain)?;
         let script = source.script().context("the source is a script")?;
-        let (environment, mut warnings) = rowen_spec::exported(script.export());
+        let (environment, mut warnings) = exported(script.export());
         warnings.extend(rowen_spec::review(&source, &spec));
         for warning in warnings {
             let prefix = format!("{path}: ");

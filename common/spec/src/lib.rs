@@ -58,7 +58,6 @@ pub use sbatch::{Flags, Script, label};
 pub use schemas::schema;
 pub use slurm_site::{
     ReadFile, Site, SiteFiles, SiteQueue, Tenant, convert_site, merge_fabric, partition_label,
-    slurm_name,
 };
 
 /// The maximum number of problems reported for one file, which is parsed again to find the line of each.

@@ -125,7 +125,12 @@ impl Cluster {
         use StopReason::{Cancelled, Finished, TaskFailed, TimeLimit};
         let job = self.jobs.get(id).expect("the allocation was just marked as stopping");
         let (Some(warning), Some(own)) = (job.spec.control.warning, job.allocation) else { return };
-        if matches!(reason, Cancelled | Finished | TaskFailed | TimeLimit) || job.is_warned() {
+        // In Slurm, the handler of the warning signal is what requeues a job.
+        let is_expected = reason == StopReason::Requeued && job.spec.has_slurm_signals();
+        if matches!(reason, Cancelled | Finished | TaskFailed | TimeLimit)
+            || job.is_warned()
+            || is_expected
+        {
             return;
         }
         let own = self.allocations.get_mut(own).expect("the job's allocation exists");

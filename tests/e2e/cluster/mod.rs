@@ -24,6 +24,7 @@ mod rest_access;
 mod root_buyers;
 mod security;
 mod sessions;
+mod slurm;
 mod steps;
 mod swap;
 mod tenants;

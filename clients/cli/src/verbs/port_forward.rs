@@ -14,7 +14,7 @@ use rowen_terminal::{ClusterArgs, line, note};
 use rowen_views::has_ended;
 use tokio::{net::TcpListener, task::JoinSet, time::sleep};
 
-use super::{exec::WorkerArgs, session::Session, start::watch_until};
+use super::{exec::WorkerArgs, session::Session};
 use crate::exit::{DONE, Outcome};
 
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -62,7 +62,7 @@ pub(super) async fn run(
         listeners.spawn(accept(listener, cluster.clone(), job.clone(), rank, port));
     }
     // Open connections outlast an outage, so this command does too.
-    while watch_until(&mut session.client, &job, |job| has_ended(job.state())).await.is_err() {
+    while session.client.watch_until(&job, |job| has_ended(job.state())).await.is_err() {
         sleep(RETRY_PAUSE).await;
     }
     note(&format!("Job {job} has ended."));

@@ -14,6 +14,11 @@ impl Record<'_> {
         self.own(name)?.parse::<u32>().ok().map(u64::from)
     }
 
+    /// An amount that the job has requested, but that the cluster does not reserve.
+    fn unclaimed(&self, name: &str) -> Option<u64> {
+        self.attribute(name)?.parse::<u32>().ok().map(u64::from)
+    }
+
     /// The number of workers, each of which counts as a node.
     pub(crate) fn nodes(&self) -> u64 {
         match (self.part, &self.component, self.workers().len()) {
@@ -41,7 +46,7 @@ impl Record<'_> {
 
     /// A job that claims no CPUs counts as having one on each node.
     pub(crate) fn cpus_per_node(&self) -> u64 {
-        self.each(|each| each.cpus.max(1).into())
+        self.unclaimed("cpus-per-node").unwrap_or(self.each(|each| each.cpus.max(1).into()))
     }
 
     pub(crate) fn cpus(&self) -> u64 {
@@ -56,7 +61,7 @@ impl Record<'_> {
     }
 
     pub(crate) fn memory_per_node_mib(&self) -> u64 {
-        self.each(|each| each.memory_mib)
+        self.unclaimed("memory-per-node").unwrap_or(self.each(|each| each.memory_mib))
     }
 
     pub(crate) fn memory_per_cpu_mib(&self) -> Option<u64> {

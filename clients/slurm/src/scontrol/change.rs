@@ -115,10 +115,10 @@ pub(super) async fn update(command: &mut Command, words: &[String]) -> Outcome {
                 bail!("You must specify a reason when DOWNING or DRAINING a node")
             }
             // Slurm's drain lets running jobs finish, which Rowen calls a cordon.
-            "drain" => drop(client.cordon_node(CordonNodeRequest { request, name, reason }).await?),
-            "down" => drop(client.drain_node(DrainNodeRequest { request, name, reason }).await?),
+            "drain" => _ = client.cordon_node(CordonNodeRequest { request, name, reason }).await?,
+            "down" => _ = client.drain_node(DrainNodeRequest { request, name, reason }).await?,
             "resume" | "idle" | "undrain" => {
-                drop(client.undrain_node(UndrainNodeRequest { request, name }).await?)
+                _ = client.undrain_node(UndrainNodeRequest { request, name }).await?
             }
             _ => bail!("Invalid node state specified; use DRAIN, DOWN or RESUME"),
         }

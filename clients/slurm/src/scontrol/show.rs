@@ -186,22 +186,16 @@ fn job(job: &Record<'_>, has_details: bool) -> Lines {
 }
 
 pub(super) async fn nodes(command: &mut Command, list: Option<&str>) -> anyhow::Result<Vec<Lines>> {
-    let mut machines = Cluster::fetch(&mut command.client).await?.machines;
-    machines.retain(|machine| !machine.record.name.is_empty());
+    let machines = Cluster::fetch(&mut command.client).await?.machines;
+    ensure!(
+        machines.iter().all(|machine| !machine.record.name.is_empty()),
+        "listing nodes requires the read-cluster permission; run `sinfo` for a summary"
+    );
     let Some(list) = list else { return Ok(machines.iter().map(node).collect()) };
     let find = |name: &String| {
         let found = machines
             .iter()
             .find(|machine| [&machine.record.name, &machine.record.addr].contains(&name));
-        // In a job, a node can be known by an address that only its agent has reported.
-        let own = || {
-            crate::variable("SLURMD_NODENAME")
-                .filter(|own| own == name)
-                .and(crate::variable("ROWEN_NODE"))
-        };
-        let found = found.or_else(|| {
-            own().and_then(|own| machines.iter().find(|machine| machine.record.name == own))
-        });
         found.map(node).ok_or_else(|| anyhow::anyhow!("Node {name} not found"))
     };
     hostlist::expand(list)?.iter().map(find).collect()

@@ -44,7 +44,7 @@ pub(super) fn of(job: &str, Group { options, command, .. }: &Group) -> anyhow::R
                 || ALWAYS_EXPORTED.iter().any(|start| name.starts_with(start))
         });
     } else {
-        launch.env = rowen_spec::exported(&export).0;
+        launch.env = crate::submission::exported(&export).0;
         launch.env.insert("SLURM_UMASK".into(), rowen_attach::current_umask());
         launch.working_dir = env::current_dir()?
             .join(&launch.working_dir)

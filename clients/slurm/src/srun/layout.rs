@@ -88,13 +88,8 @@ pub(super) fn request(groups: &[Group]) -> anyhow::Result<StepRequest> {
     let [first, _, ..] = &requests[..] else {
         return Ok(requests.into_iter().next().unwrap_or_default());
     };
-    let agrees = requests.iter().all(|one| one.gpus_per_task == first.gpus_per_task);
-    let mut step = StepRequest {
-        name: first.name.clone(),
-        overlap: first.overlap,
-        gpus_per_task: first.gpus_per_task.filter(|_| agrees),
-        ..StepRequest::default()
-    };
+    let mut step =
+        StepRequest { name: first.name.clone(), overlap: first.overlap, ..StepRequest::default() };
     for (group, one) in groups.iter().zip(&requests) {
         let selects = ["nodelist", "exclude"].into_iter().find(|option| group.options.has(option));
         selects.map_or(Ok(()), |option| {
@@ -114,9 +109,9 @@ pub(super) fn request(groups: &[Group]) -> anyhow::Result<StepRequest> {
 }
 
 impl Group {
-    fn request(&self) -> Result<StepRequest, Problem> {
+    pub(super) fn request(&self) -> Result<StepRequest, Problem> {
         let options = &self.options;
-        let (nodes, tasks, tasks_per_node) = self.counts()?;
+        let [nodes, tasks, tasks_per_node] = self.counts()?;
         let skipped = options.read("relative", |text| {
             text.parse::<u32>().map_err(|_| "expected a number".to_owned())
         })?;
@@ -146,7 +141,7 @@ impl Group {
     }
 
     /// The nodes, the tasks, and the tasks on each node. An option overrides the counts that the job implies.
-    fn counts(&self) -> Result<(Option<u32>, Option<u32>, Option<u32>), Problem> {
+    fn counts(&self) -> Result<[Option<u32>; 3], Problem> {
         let (options, job) = (&self.options, self.job);
         let hosts = |text: &str| hostlist::expand(text).map_err(|error| error.to_string());
         let listed =
@@ -165,8 +160,8 @@ impl Group {
             .tasks_per_node
             .filter(|_| named.is_some() || is_partial || job.tasks.is_none()));
         Ok(match own_tasks.or(job.tasks.filter(|_| each.is_none())) {
-            Some(tasks) => (nodes.map(|nodes| nodes.min(tasks)), Some(tasks), None),
-            None => (nodes, None, Some(each.unwrap_or(1))),
+            Some(tasks) => [nodes.map(|nodes| nodes.min(tasks)), Some(tasks), None],
+            None => [nodes, None, Some(each.unwrap_or(1))],
         })
     }
 
@@ -218,7 +213,7 @@ impl Group {
                 "ignored: use --gpus-per-task to give each task its own GPUs",
             ));
         }
-        let spans_nodes = self.counts().is_ok_and(|(nodes, ..)| nodes != Some(1));
+        let spans_nodes = self.counts().is_ok_and(|[nodes, ..]| nodes != Some(1));
         if spans_nodes
             && options
                 .read("distribution", values::interleaves)

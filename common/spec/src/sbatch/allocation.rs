@@ -27,6 +27,18 @@ pub(super) struct Allocation<'a> {
     pub(super) min_nodes: u32,
 }
 
+impl Allocation<'_> {
+    /// Whether a job of several workers could get its CPUs only from idle GPUs, which only single workers can borrow.
+    pub(super) fn needs_idle_gpu_cores(&self, size: Size) -> bool {
+        let classes = &self.selection.classes;
+        let without_gpus = classes.iter().filter(|class| class.gpus == 0 && size.fits(class));
+        size.gpus == 0
+            && size.nodes > 1
+            && !classes.is_empty()
+            && without_gpus.map(|class| class.nodes).sum::<u32>() < size.nodes
+    }
+}
+
 /// The inputs of the choice.
 pub(super) struct Request<'a> {
     /// The options of each component. The first also has those of the whole job.
@@ -127,7 +139,7 @@ impl Request<'_> {
         Ok(Allocation {
             queue: existing.or_else(|| self.partitions().into_iter().next()),
             selection: Selection::default(),
-            min_nodes: min_nodes(&components),
+            min_nodes: self.min_nodes(&components),
             components,
         })
     }
@@ -192,8 +204,21 @@ impl Request<'_> {
         Ok(())
     }
 
+    fn min_nodes(&self, components: &[(Wanted, Size)]) -> u32 {
+        match components {
+            [(wanted, size)]
+                if size.gpus > 0
+                    && (wanted.is_elastic() || (!self.is_batch && wanted.nodes.is_some())) =>
+            {
+                wanted.node_range().0
+            }
+            all => all.iter().fold(0, |sum, (_, size)| size.nodes.saturating_add(sum)),
+        }
+    }
+
     fn prefers_more(&self, wanted: &Wanted) -> bool {
-        let is_range = wanted.nodes.is_some() && !self.first().has("use-min-nodes");
+        let is_elastic = wanted.is_elastic() || !self.is_batch;
+        let is_range = is_elastic && wanted.nodes.is_some() && !self.first().has("use-min-nodes");
         is_range || (wanted.tasks.is_some() && self.first().has("spread-job"))
     }
 
@@ -228,7 +253,7 @@ impl Request<'_> {
                 "the job waits for the most common kind of node that satisfies the constraint";
             notes.push(options.problem("constraint", text));
         }
-        let min_nodes = min_nodes(&components);
+        let min_nodes = self.min_nodes(&components);
         Ok(Allocation { queue: Some(queue.queue.clone()), selection, components, min_nodes })
     }
 
@@ -263,16 +288,6 @@ impl Request<'_> {
             ),
         }
     }
-}
-
-/// A job can start with fewer nodes only if each node's share stays the same.
-fn min_nodes(components: &[(Wanted, Size)]) -> u32 {
-    let [(wanted, size)] = components else {
-        return components.iter().map(|(_, size)| size.nodes).sum();
-    };
-    let least = wanted.node_range().0;
-    let has_totals = wanted.tasks.or(wanted.total_gpus()).is_some();
-    if has_totals || size.gpus == 0 { size.nodes } else { least }
 }
 
 fn too_large(wanted: &Wanted, queue: &QueueNodes, classes: &[&NodeClass]) -> Problem {

@@ -149,7 +149,14 @@ impl Reader<'_> {
         }
         // A gang that requests no CPUs is not limited to one for each task.
         let names_cpus = wanted.cpus_per_task.or(wanted.cpus_per_gpu).or(wanted.min_cpus).is_some();
-        if is_batch || names_cpus || wanted.whole_nodes {
+        let claims = !(is_batch && allocation.needs_idle_gpu_cores(size));
+        if !claims && (size.cpus > 1 || size.memory_mib > 0) {
+            self.note(
+                "",
+                "this job spans GPU nodes but has no GPUs, so its CPUs and memory are not reserved",
+            );
+        }
+        if claims && (is_batch || names_cpus || wanted.whole_nodes) {
             self.put("resources.cpus", "cpus-per-task", size.cpus);
         }
         if is_batch && !self.request.must_fit {
@@ -160,7 +167,7 @@ impl Reader<'_> {
                 size.tasks.div_ceil(size.nodes).min(MAX_PROCESSES),
             );
         }
-        if size.memory_mib > 0 {
+        if claims && size.memory_mib > 0 {
             self.put("resources.memory", "mem", size.memory_mib);
         }
         // Slurm's nodes are different machines, but the components of a heterogeneous job can share one.
@@ -175,6 +182,12 @@ impl Reader<'_> {
         self.select_nodes(allocation);
         self.compare(allocation, size);
         self.asked.attributes = attributes::of_job(components, &allocation.components, is_batch);
+        if !claims {
+            let sizes = [("cpus-per-node", size.cpus.into()), ("memory-per-node", size.memory_mib)];
+            self.asked
+                .attributes
+                .extend(sizes.map(|(name, value)| (name.to_owned(), value.to_string())));
+        }
     }
 
     fn select_nodes(&mut self, allocation: &Allocation<'_>) {

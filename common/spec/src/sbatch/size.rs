@@ -135,13 +135,17 @@ impl Wanted {
         if let (Some((least, most)), None, None) = (self.nodes, self.tasks, self.tasks_per_node) {
             self.tasks = per_node.filter(|_| least == most).map(|each| each.saturating_mul(least));
         }
-        let has_gpus = self.gpus.or(self.gpus_per_node).is_some();
-        match (self.tasks, self.gpus, self.gpus_per_task, self.tasks_per_gpu) {
-            (None, Some(gpus), Some(each), _) => self.tasks = Some(gpus.div_ceil(each)),
-            (None, Some(gpus), _, Some(each)) => self.tasks = Some(gpus.saturating_mul(each)),
-            (Some(tasks), _, None, Some(each)) if !has_gpus => {
-                self.gpus = Some(tasks.div_ceil(each))
+        let least_tasks = self.tasks.unwrap_or(self.nodes.map_or(1, |(least, _)| least));
+        match (self.gpus, self.gpus_per_node, self.gpus_per_task, self.tasks_per_gpu) {
+            (Some(gpus), _, Some(each), _) => self.tasks = self.tasks.or(Some(gpus.div_ceil(each))),
+            (Some(gpus), _, _, Some(each)) => self.tasks = Some(gpus.saturating_mul(each)),
+            (None, Some(_), None, Some(_)) => {
+                self.nodes = self.nodes.map(|(least, most)| {
+                    (least.min(least_tasks), most.min(self.tasks.unwrap_or(most)))
+                });
+                self.tasks = None;
             }
+            (None, None, None, Some(each)) => self.gpus = Some(least_tasks.div_ceil(each)),
             _ => {}
         }
         Ok(())
@@ -149,13 +153,27 @@ impl Wanted {
 
     fn contradiction(&self) -> Option<(&'static str, &'static str)> {
         let (least, most) = self.nodes.unwrap_or((1, u32::MAX));
-        let least = least.min(self.tasks.unwrap_or(u32::MAX));
+        let [least, most] = [least, most].map(|nodes| nodes.min(self.tasks.unwrap_or(u32::MAX)));
         let has_gpus = self.gpus.or(self.gpus_per_node).or(self.gpus_per_task).is_some();
         let by_node = self.gpus.zip(self.gpus_per_node);
         let by_task =
             self.tasks.zip(self.gpus_per_task).map(|(tasks, each)| tasks.saturating_mul(each));
         let slots = self.tasks_per_node.map(|each| each.saturating_mul(most));
+        let by_tasks = self
+            .gpus_per_task
+            .zip(self.tasks_per_node)
+            .map(|(each, tasks)| each.saturating_mul(tasks));
         let rules = [
+            (
+                self.tasks_per_gpu.and(self.tasks_per_node).is_some(),
+                ("ntasks-per-gpu", "cannot be combined with --ntasks-per-node"),
+            ),
+            (
+                self.gpus_per_node
+                    .zip(by_tasks)
+                    .is_some_and(|(per_node, by_tasks)| per_node != by_tasks),
+                ("gpus-per-task", "times --ntasks-per-node is not the number of GPUs per node"),
+            ),
             (
                 self.cpus_per_task.and(self.cpus_per_gpu).is_some(),
                 ("cpus-per-gpu", "cannot be combined with --cpus-per-task"),
@@ -199,6 +217,12 @@ impl Wanted {
     pub(super) fn total_gpus(&self) -> Option<u32> {
         let by_task = self.tasks.zip(self.gpus_per_task);
         self.gpus.or(by_task.map(|(tasks, each)| tasks.saturating_mul(each)))
+    }
+
+    /// Whether each node's share is the same for any number of nodes, so that the job can start with those that are free.
+    pub(super) fn is_elastic(&self) -> bool {
+        let has_gpus = self.gpus_per_node.or(self.gpus_per_task).is_some() || self.whole_nodes;
+        has_gpus && self.tasks.or(self.gpus).is_none()
     }
 
     /// The node counts that the options allow. No node is left without a task.

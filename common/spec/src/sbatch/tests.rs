@@ -60,7 +60,8 @@ fn sizes_are_those_of_slurm() {
     check("-G 2 --cpus-per-gpu=4 --mem-per-gpu=10G", [1, 2, 8, 20_480]);
     check("-N 2 --exclusive --mem=0", [2, 8, 32, 256_000]);
     check("-N 4 -n 1", [1, 0, 1, 0]);
-    check("-O -n 8 -c 2 -N 2", [2, 0, 2, 0]);
+    check("-O -n 8 -c 2 -N 2 -G 2", [2, 1, 2, 0]);
+    check("-N 2 -c 2 --mem=1G", [2, 0, 0, 0]);
     check("--tres-per-task=cpu=3,gres/gpu=2 -n 2", [1, 4, 6, 0]);
     check("-N 1 -c 2;hetjob;-N 1 --gres=gpu:1", [2, 1, 2, 0]);
 }

@@ -3,34 +3,24 @@
 use rowen_state::QueueSpec;
 
 use super::entry::Entry;
-use crate::FileError;
+use crate::{FileError, sbatch::site_name};
 
 const PARTITION_PREFIX: &str = "partition.";
 /// The label of the nodes that belong to a partition without access restrictions.
 pub(super) const OPEN_LABEL: &str = "open-partition";
 
-/// The queue or tenant name for a Slurm partition or account. For example, `abc@H100` becomes `abc-h100`.
-pub fn slurm_name(name: &str) -> String {
-    let convert = |c: char| match c.is_ascii_alphanumeric() || "._-".contains(c) {
-        true => c.to_ascii_lowercase(),
-        false => '-',
-    };
-    let name: String = name.chars().map(convert).collect();
-    name.trim_matches(|c: char| !c.is_ascii_alphanumeric()).to_owned()
-}
-
 /// The key of the label that marks the nodes of a partition. A node has one such label per partition.
 pub fn partition_label(partition: &str) -> String {
-    format!("{PARTITION_PREFIX}{}", slurm_name(partition))
+    format!("{PARTITION_PREFIX}{}", site_name(partition))
 }
 
 pub(super) fn is_partition_label(key: &str) -> bool {
     key.starts_with(PARTITION_PREFIX)
 }
 
-/// Like [`slurm_name`], but fails if the result is not a valid name.
+/// Like [`site_name`], but fails if the result is not a valid name.
 pub(super) fn checked(entry: &Entry, key: &str, name: &str) -> Result<String, FileError> {
-    let converted = slurm_name(name);
+    let converted = site_name(name);
     match QueueSpec::named(&converted).validate() {
         Ok(()) => Ok(converted),
         Err(_) => {

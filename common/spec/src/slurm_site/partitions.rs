@@ -13,10 +13,11 @@ use super::{
     dump::Dump,
     entry::{Entry, file_error},
     findings::Findings,
-    names::{self, OPEN_LABEL, partition_label, slurm_name},
+    names::{self, OPEN_LABEL, partition_label},
     queue::SiteQueue,
 };
 use crate::FileError;
+use crate::sbatch::site_name;
 
 /// The queue of jobs that do not specify one.
 pub(super) const DEFAULT_QUEUE: &str = "default";
@@ -72,13 +73,13 @@ pub(super) fn select(
             has_default = true;
         }
     }
-    let known: Vec<String> = all.iter().map(|entry| slurm_name(&entry.name)).collect();
-    let wanted: Vec<String> = requested.iter().map(|name| slurm_name(name)).collect();
-    if let Some(name) = requested.iter().find(|name| !known.contains(&slurm_name(name))) {
+    let known: Vec<String> = all.iter().map(|entry| site_name(&entry.name)).collect();
+    let wanted: Vec<String> = requested.iter().map(|name| site_name(name)).collect();
+    if let Some(name) = requested.iter().find(|name| !known.contains(&site_name(name))) {
         let text = format!("unknown partition {name}; the partitions are {}", known.join(", "));
         return Err(file_error(conf, text));
     }
-    all.retain(|entry| wanted.is_empty() || wanted.contains(&slurm_name(&entry.name)));
+    all.retain(|entry| wanted.is_empty() || wanted.contains(&site_name(&entry.name)));
     Ok(all)
 }
 
@@ -149,7 +150,7 @@ pub(super) fn queues(
     let (mut queues, mut used_qos) = (Vec::new(), BTreeSet::new());
     for mut entry in partitions {
         let mut queue = SiteQueue {
-            name: slurm_name(&entry.name),
+            name: site_name(&entry.name),
             source: format!("partition {}", entry.name),
             label: Some(partition_label(&entry.name)),
             ..SiteQueue::default()

@@ -66,7 +66,9 @@ fn count(task: &DesiredTask, suffix: &str, workers: u32) -> Env {
     let requested = number("SLURM_NTASKS").or(per_node);
     let tasks = requested.unwrap_or(workers);
     let shares = (0..workers).map(|node| tasks / workers + u32::from(node < tasks % workers));
-    let cpus = if task.cpus > 0 { task.cpus } else { tasks.div_ceil(workers) };
+    let unclaimed = task.slurm.get("cpus-per-node").and_then(|cpus| cpus.parse().ok());
+    let cpus =
+        Some(task.cpus).filter(|cpus| *cpus > 0).or(unclaimed).unwrap_or(tasks.div_ceil(workers));
     let mut env = Env::new();
     let mut put = |name: &str, value: String| env.insert(format!("{name}{suffix}"), value);
     put("SLURM_TASKS_PER_NODE", counts_text(&shares.collect::<Vec<_>>()));

@@ -64,8 +64,9 @@ pub(crate) fn of_step(
     kept.retain(|name, _| launch.slurm || !name.starts_with("SLURM_NTASKS"));
     let hosts = step_hosts(job_hosts, layout).unwrap_or_else(|| layout.hosts.clone());
     let task = |local: u32| {
-        let gpus = match step.gpus_per_task {
-            0 => &step.gpus,
+        let gpus = match launch.gpus_per_task.unwrap_or(step.gpus_per_task) {
+            0 if launch.gpus_per_task.is_some() => &[],
+            0 => &step.gpus[..],
             each => step.gpus.chunks(each as usize).nth(local as usize)?,
         };
         let place = Place {

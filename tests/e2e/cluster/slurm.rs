@@ -1,0 +1,157 @@
+//! Tests Slurm's commands. `tests/slurm/` compares them with Slurm's own, and runs real clients.
+
+use std::{env, fs, path::Path, process::Command};
+
+use super::group::Group;
+use crate::rig::{shared, text};
+
+/// Shell functions for the scripts. `until_is VALUE COMMAND...` waits until the command prints the value.
+const PRELUDE: &str = r#"
+    until_is() { for _ in $(seq 300); do [ "$("${@:2}" 2>&1)" = "$1" ] && return; sleep 0.1; done; echo "never $1: $("${@:2}")"; exit 1; }
+    state() { sacct -nXP -o State -j "$1"; }
+    script() { printf '%s\n' '#!/bin/bash' "${@:2}" >"$1"; }
+"#;
+
+/// Starts two nodes with 8 GPUs, and installs the commands.
+fn start(folder: &Path) -> Group {
+    let mut group = Group::start_secure(folder, 1);
+    group.start_agents(2);
+    group.ok(&["slurm", "install", &folder.join("bin").display().to_string()]);
+    fs::create_dir(folder.join("work")).unwrap();
+    group
+}
+
+/// Runs a shell script as the operator, and compares its output line by line without indentation.
+fn check(group: &Group, script: &str, expect: &str) {
+    let rowen = group.command(&group.addrs.join(","), &[]);
+    let dirs = [group.folder.join("bin"), Path::new(rowen.get_program()).parent().unwrap().into()];
+    let path =
+        env::join_paths(dirs.into_iter().chain(env::split_paths(&env::var_os("PATH").unwrap())));
+    let output = Command::new("bash")
+        .args(["-c", &format!("{PRELUDE}{script}")])
+        .envs(rowen.get_envs().filter_map(|(name, value)| Some((name, value?))))
+        .env("PATH", path.unwrap())
+        .current_dir(group.folder.join("work"))
+        .stdin(std::process::Stdio::null())
+        .output()
+        .unwrap();
+    let lines = |text: &str| text.trim().lines().map(str::trim).collect::<Vec<_>>().join("\n");
+    assert_eq!(lines(&text(&output.stdout)), lines(expect), "{}", text(&output.stderr));
+}
+
+#[test]
+fn a_script_runs_once_and_srun_starts_its_tasks() {
+    let _slot = shared();
+    let folder = tempfile::tempdir().unwrap();
+    let group = start(folder.path());
+    let script = r#"
+        script job.sh '#SBATCH -N 2 --ntasks-per-node=2 --gpus-per-task=1 -J "second try" -A Lab@H100 -t 9' \
+          'echo "$SLURM_JOB_NAME $SLURM_JOB_ACCOUNT $SLURM_NTASKS $SLURM_TASKS_PER_NODE $1"' \
+          'srun -l sh -c "echo \$ROWEN_NODE \$ROWEN_GPUS \$SLURM_NTASKS \${RANK-unset}" | sort' \
+          'srun -n 1 -w "$(scontrol show hostnames | tail -1)" printenv ROWEN_NODE' \
+          'srun -n 2 -o task-%t.out printenv SLURM_PROCID' \
+          'srun -n 2 sh -c "[ \$SLURM_PROCID = 0 ] && exit 4; sleep 1; echo survives" 2>/dev/null; echo $?' \
+          'squeue -h -o "%i|%j|%T|%l|%D|%N"' 'exit 3'
+        SBATCH_TIMELIMIT=20 SBATCH_COMMENT=x sbatch --wait job.sh word; echo $?
+        cat slurm-1.out task-1.out
+        sacct -nP -j 1 -o JobID,JobName,State,ExitCode | head -3
+        squeue -j 99 2>&1
+        srun -N 2 -l printenv ROWEN_NODE | sort
+        salloc -Q -N 2 -G 2 sh -c 'srun printenv SLURM_NNODES; exit 5'; echo $?
+        until_is FAILED state 3
+        srun -l -G 1 echo first : -n 2 --gpus-per-task=1 printenv SLURM_NTASKS 2>/dev/null | sort
+        sacct -nXP -j 4 -o JobID
+        sbatch -N 3 --wrap true 2>&1 | cut -d: -f1-3
+        rowen submit --wait job.sh >/dev/null 2>&1; grep -c unset slurm-5.out"#;
+    let expect = "
+        Submitted batch job 1
+        3
+        second try Lab@H100 4 2(x2) word
+        0: n1 0 4 unset
+        1: n1 1 4 unset
+        2: n2 0 4 unset
+        3: n2 1 4 unset
+        n2
+        survives
+        4
+        1|second try|RUNNING|20:00|2|n[1-2]
+        1
+        1|second try|FAILED|3:0
+        1.batch|batch|FAILED|3:0
+        1.0|sh|COMPLETED|0:0
+        slurm_load_jobs error: Invalid job id specified
+        0: n1
+        1: n2
+        2
+        2
+        5
+        0: first
+        1: 3
+        2: 3
+        4+0
+        4+1
+        sbatch: error: Requested node configuration is not available
+        4";
+    check(&group, script, expect);
+}
+
+#[test]
+fn arrays_and_dependencies_follow_slurm() {
+    let _slot = shared();
+    let folder = tempfile::tempdir().unwrap();
+    let group = start(folder.path());
+    let script = r#"
+        gate='until [ -e open ]; do sleep 0.1; done'
+        sbatch -Q -J same --wrap "$gate"
+        sbatch -Q -J same -d singleton --wrap true
+        sbatch -Q -J other -d singleton --wrap false
+        sbatch -Q -d afterok:3 --wrap true
+        sbatch -Q -d 'afterok:3?afterok:1' --wrap true
+        until_is '2 Dependency,4 DependencyNeverSatisfied,5 Dependency' sh -c 'squeue -h -t PD -o "%i %r" | paste -sd,'
+        touch open
+        until_is COMPLETED state 2; until_is COMPLETED state 5
+        echo earlier >all.out
+        sbatch -Q -H -a 1-5%2 -o all.out --open-mode=append --wrap 'echo $SLURM_ARRAY_TASK_ID'
+        scancel 6_2 4 99; echo $?
+        squeue -h -o '%i %r'
+        scontrol release 6
+        until_is '' squeue -h
+        sort all.out | paste -sd,
+        sacct -nXP -j 6_[1-2] -o JobID,State
+        id=$(sbatch --parsable -H -a 1-3 --wrap true); scancel --me -t PENDING
+        sacct -nXP -j $id -o State | sort -u"#;
+    let expect = "
+        0
+        6_[1,3-5%2] JobHeldUser
+        1,3,4,5,earlier
+        6_1|COMPLETED
+        6_2|CANCELLED
+        CANCELLED";
+    check(&group, script, expect);
+}
+
+#[test]
+fn signals_requeues_and_endings_follow_slurm() {
+    let _slot = shared();
+    let folder = tempfile::tempdir().unwrap();
+    let group = start(folder.path());
+    let script = r#"
+        script task.sh 'trap "echo task >>got" USR1' 'touch up.${SLURM_RESTART_COUNT-0}' 'while :; do sleep 0.1 & wait; done 2>/dev/null'
+        script job.sh '#SBATCH -G 8 --no-requeue --signal=USR1@60 -t 9' 'trap "echo script >>got" USR1' 'srun bash task.sh &' 'while :; do wait; done'
+        sbatch -Q job.sh; until_is up.0 ls up.0
+        scancel -s USR1 1; until_is task cat got
+        scancel -b -s USR1 1; until_is task,script paste -sd, got
+        scontrol requeue 1; until_is up.1 ls up.1
+        paste -sd, got
+        node=$(squeue -h -o %N)
+        scontrol update NodeName=$node State=drain Reason=fans
+        sinfo -h -n $node -o '%t %E' | cut -c1-4
+        scontrol update NodeName=$node State=down Reason=fans
+        until_is NODE_FAIL state 1
+        grep -c 'DUE TO JOB REQUEUE' slurm-1.out
+        sbatch -Q -G 1 --wrap 'sleep 600'; until_is R squeue -h -o %t
+        rowen job set 2 --time-limit 1s >/dev/null
+        until_is TIMEOUT state 2
+        grep -c 'JOB 2 ON .* DUE TO TIME LIMIT' slurm-2.out"#;
+    check(&group, script, "task,script\ndrng\n1\n1");
+}

@@ -1,0 +1,218 @@
+"""Starts a Slurm controller without nodes, and a Rowen cluster, and runs the same commands against either."""
+
+import json
+import os
+import re
+import socket
+import subprocess
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+
+ROWEN = str(Path(os.environ.get("ROWEN", "target/release/rowen")).resolve())
+PREFIXES = ("ROWEN_", "SLURM_", "SBATCH_", "SQUEUE_", "SINFO_")
+ENV = {name: value for name, value in os.environ.items() if not name.startswith(PREFIXES)}
+
+# Cloud nodes receive real allocations, and then wait forever for a slurmd. No script is ever run.
+SLURM_CONF = """
+ClusterName=rowen
+SlurmctldHost=localhost(127.0.0.1)
+SlurmctldPort={port}
+SlurmdPort={unused_port}
+SlurmUser={user}
+AuthType=auth/none
+CredType=cred/none
+StateSaveLocation={dir}
+SlurmctldPidFile={dir}/pid
+SlurmctldLogFile={dir}/log
+SelectType=select/cons_tres
+SelectTypeParameters=CR_Core_Memory
+SchedulerParameters=batch_sched_delay=0,default_queue_depth=100000
+DefMemPerCPU=1
+GresTypes=gpu
+ProctrackType=proctrack/pgid
+MpiDefault=none
+MailProg=/bin/true
+EnforcePartLimits=ALL
+MaxJobCount=4000000
+MaxArraySize=1000001
+SlurmdTimeout=0
+ResumeProgram=/bin/true
+SuspendProgram=/bin/true
+ResumeRate=0
+SuspendTime=60000
+ResumeTimeout=60000
+PrivateData=cloud
+"""
+
+
+@dataclass(frozen=True)
+class Nodes:
+    """Identical nodes named PREFIX1 to PREFIXn. In Slurm, they form a partition named PREFIX."""
+
+    prefix: str
+    count: int
+    model: str = "h100"
+    gpus: int = 8
+    cpus: int = 32
+    memory_mib: int = 256_000
+    features: tuple[str, ...] = ()
+
+    @property
+    def names(self) -> str:
+        return f"{self.prefix}[1-{self.count}]"
+
+
+@dataclass(frozen=True)
+class Cluster:
+    commands: Path
+    directory: Path
+    env: dict[str, str] = field(repr=False)
+
+    def run(self, command: str, *words: str) -> "subprocess.CompletedProcess[str]":
+        return subprocess.run(
+            [self.commands / command, *words],
+            env=self.env,
+            cwd=self.directory,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            errors="replace",
+            timeout=120,
+            check=False,
+        )
+
+    def output(self, command: str, *words: str) -> str:
+        done = self.run(command, *words)
+        if done.returncode != 0:
+            raise SystemExit(f"{command} {' '.join(words)}: {done.stderr}")
+        return done.stdout
+
+
+@dataclass(frozen=True)
+class Allocation:
+    nodes: int
+    tasks: int
+    cpus: int
+    gpus: int
+    memory_mib: int
+
+
+def free_port() -> int:
+    with socket.socket() as probe:
+        probe.bind(("127.0.0.1", 0))
+        return int(probe.getsockname()[1])
+
+
+@contextmanager
+def serve(words: list[str], cluster: Cluster) -> Iterator[Cluster]:
+    with subprocess.Popen(words, env=cluster.env, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as server:
+        try:
+            while cluster.run("scontrol", "ping").returncode != 0:
+                if server.poll() is not None:
+                    raise SystemExit(f"{words[0]} exited with code {server.returncode}")
+                time.sleep(0.1)
+            yield cluster
+        finally:
+            server.kill() if "slurmctld" in words[0] else server.terminate()
+
+
+@contextmanager
+def slurm(groups: list[Nodes]) -> Iterator[Cluster]:
+    with tempfile.TemporaryDirectory() as directory:
+        user = subprocess.check_output(["id", "-un"], text=True).strip()
+        conf = SLURM_CONF.format(port=free_port(), unused_port=free_port(), user=user, dir=directory)
+        gres = ""
+        for nodes in groups:
+            features = f" Features={','.join(nodes.features)}" if nodes.features else ""
+            conf += f"NodeName={nodes.names} NodeAddr={','.join(['127.0.0.1'] * nodes.count)} State=CLOUD{features}"
+            conf += f" Sockets=1 CoresPerSocket={nodes.cpus} ThreadsPerCore=1 RealMemory={nodes.memory_mib}"
+            conf += f" Gres=gpu:{nodes.model}:{nodes.gpus}\nPartitionName={nodes.prefix} Nodes={nodes.names}\n"
+            gres += f"NodeName={nodes.names} Name=gpu Type={nodes.model} File=/dev/gpu[0-{nodes.gpus - 1}]\n"
+        Path(directory, "slurm.conf").write_text(conf)
+        Path(directory, "gres.conf").write_text(gres)
+        cluster = Cluster(Path("/usr/bin"), Path(directory), ENV | {"SLURM_CONF": f"{directory}/slurm.conf"})
+        with serve(["/usr/sbin/slurmctld", "-D", "-c"], cluster):
+            yield cluster
+
+
+@contextmanager
+def rowen(groups: list[Nodes], queues: list[str], has_agents: bool = False) -> Iterator[Cluster]:
+    """Without agents, no job starts."""
+    with tempfile.TemporaryDirectory() as directory:
+        addr, commands, fabric = f"127.0.0.1:{free_port()}", Path(directory, "bin"), Path(directory, "fabric.json")
+        subprocess.run([ROWEN, "slurm", "install", commands], check=True, capture_output=True)
+        (commands / "rowen").symlink_to(ROWEN)
+        records = [
+            {
+                "names": nodes.names,
+                "rack": "rack",
+                "leafs": "leaf",
+                "gpu": {"model": nodes.model, "count": nodes.gpus, "memory_mib": 81_920},
+                "cpus": nodes.cpus,
+                "memory_mib": nodes.memory_mib,
+                "labels": {feature.lower(): "true" for feature in nodes.features},
+            }
+            for nodes in groups
+        ]
+        fabric.write_text(json.dumps({"site": "site", "leafs": [{"names": "leaf"}], "nodes": records}))
+        words = ["dev", "--fabric", str(fabric), "--node-lease-ms", "60000"] if has_agents else ["serve"]
+        cluster = Cluster(commands, Path(directory), ENV | {"ROWEN_ADDR": addr})
+        with serve([ROWEN, *words, "--data", f"{directory}/data", "--listen", addr], cluster):
+            if not has_agents:
+                cluster.output("rowen", "fabric", "set", str(fabric))
+            while has_agents and cluster.output("sinfo", "-h", "-t", "idle", "-o", "%D").strip() != str(groups[0].count):
+                time.sleep(0.1)
+            for queue in queues:
+                cluster.output("rowen", "queue", "set", queue)
+            yield cluster
+
+
+def records(cluster: Cluster) -> dict[str, str]:
+    """The output of `scontrol show job` by job ID. An array is represented by a started task, if it has one."""
+    found: dict[str, str] = {}
+    # Slurm's backfill scheduler replaces a missing time limit with one year.
+    listing = cluster.output("scontrol", "-d", "show", "job").replace("=365-00:00:00", "=UNLIMITED")
+    for record in listing.split("\n\n"):
+        if job := value(record, "ArrayJobId") or value(record, "JobId"):
+            if job not in found or "JobState=PENDING" in found[job]:
+                found[job] = record
+    return found
+
+
+def started_records(controller: Cluster) -> dict[str, str]:
+    """Waits until the controller starts no more jobs."""
+    pending = -1
+    while pending != (pending := controller.output("squeue", "-h", "-t", "PD").count("\n")) and pending > 0:
+        time.sleep(3)
+    return {job: record for job, record in records(controller).items() if "  Nodes=" in record}
+
+
+def value(record: str, key: str) -> str:
+    found = re.search(rf"(?:^|\s){re.escape(key)}=(\S*)", record)
+    return found[1] if found else ""
+
+
+def slurm_allocation(record: str) -> Allocation:
+    """Adds up the lines such as `Nodes=n[1-2] CPU_IDs=0-7 Mem=8192 GRES=gpu:h100:4(IDX:0-3)`."""
+    gpus = memory_mib = 0
+    for line in re.findall(r"^ +Nodes=.*", record, re.MULTILINE):
+        ranges = re.search(r"\[(.*)\]", value(line, "Nodes"))
+        bounds = [part.split("-") for part in ranges[1].split(",")] if ranges else [["0"]]
+        nodes = sum(int(part[-1]) - int(part[0]) + 1 for part in bounds)
+        gpus += nodes * sum(map(int, re.findall(r":(\d+)\(IDX", line)))
+        memory_mib += nodes * int(value(line, "Mem"))
+    nodes, tasks, cpus = (int(value(record, key)) for key in ("NumNodes", "NumTasks", "NumCPUs"))
+    # DefMemPerCPU=1 stands for a job that requests no memory.
+    return Allocation(nodes, tasks, cpus, gpus, 0 if memory_mib == cpus else memory_mib)
+
+
+def rowen_allocation(record: str) -> Allocation:
+    tres = dict(entry.split("=") for entry in value(record, "ReqTRES").split(","))
+    memory = tres.get("mem", "0M")
+    memory_mib = round(float(memory[:-1]) * 1024 ** "MGTP".index(memory[-1]))
+    tasks = int(value(record, "NumTasks"))
+    return Allocation(int(tres["node"]), tasks, int(tres["cpu"]), int(tres.get("gres/gpu", 0)), memory_mib)
