@@ -159,9 +159,13 @@ def rowen(groups: list[Nodes], queues: list[str], has_agents: bool = False) -> I
             for nodes in groups
         ]
         fabric.write_text(json.dumps({"site": "site", "leafs": [{"names": "leaf"}], "nodes": records}))
-        words = ["dev", "--fabric", str(fabric), "--node-lease-ms", "60000"] if has_agents else ["serve"]
+        config = Path(directory, "serve.toml")
+        config.write_text(f'data = "{directory}/data"\nlisten = "{addr}"\n')
+        dev = ["dev", "--fabric", str(fabric), "--node-lease-ms", "60000", "--data", f"{directory}/data", "--listen", addr]
+        if not has_agents:
+            subprocess.run([ROWEN, "cluster", "init", "--config", config], env=ENV, check=True, capture_output=True)
         cluster = Cluster(commands, Path(directory), ENV | {"ROWEN_ADDR": addr})
-        with serve([ROWEN, *words, "--data", f"{directory}/data", "--listen", addr], cluster):
+        with serve([ROWEN, *(dev if has_agents else ["serve", "--config", str(config)])], cluster):
             if not has_agents:
                 cluster.output("rowen", "fabric", "set", str(fabric))
             while has_agents and cluster.output("sinfo", "-h", "-t", "idle", "-o", "%D").strip() != str(groups[0].count):

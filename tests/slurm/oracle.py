@@ -70,12 +70,18 @@ def difference(options, theirs: Allocation | None, ours: Allocation | None):
     if theirs == ours:
         return "same"
     if ours is None:
-        return None
+        needs_nodes = {"--gpus", "--gpus-per-node", "--ntasks"} <= options.keys() and theirs.nodes > int(options["--ntasks"])
+        return "Task count" if needs_nodes else None
     least, _, most = options.get("--nodes", "").partition("-")
     tasks, per_node = (int(options.get(name, 0)) for name in ("--ntasks", "--ntasks-per-node"))
     gpus = [options[name] for name in ("--gres", "--gpus", "--gpus-per-node", "--gpus-per-task") if name in options]
     if 0 < tasks < per_node * ours.nodes and ours.tasks == tasks and (not theirs or theirs.gpus <= ours.gpus):
         return "Task count"
+    per_task = int(options.get("--gpus-per-task", 0))
+    if 0 < tasks * per_task < ours.gpus or (per_task and len(gpus) > 1 and theirs is None):
+        return "Unused GPUs" if ours.tasks == tasks or not tasks else None
+    if per_task and theirs and theirs.gpus < ours.gpus == int(options.get("--gpus", "0").split(":")[-1]):
+        return "GPUs per task"
     if theirs is None and len({"h100" in text for text in gpus}) > 1:
         return "Mixed GPU types"
     if theirs is None:

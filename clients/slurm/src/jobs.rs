@@ -213,6 +213,10 @@ pub(crate) async fn finished(
     Ok(jobs)
 }
 
+pub(crate) fn recent_since_ms() -> u64 {
+    rowen_client::now_ms().saturating_sub(MIN_JOB_AGE_S * 1_000)
+}
+
 /// The active jobs, and those that have finished within [`MIN_JOB_AGE_S`].
 pub(crate) async fn recent(
     client: &mut Client,
@@ -220,16 +224,25 @@ pub(crate) async fn recent(
     is_brief: bool,
 ) -> Result<Vec<Job>, CallError> {
     let request = ListJobsRequest {
-        choice: Some(choice),
+        choice: Some(choice.clone()),
         brief: is_brief,
         all: true,
         tasks: true,
         queued_indexes: true,
         ..Default::default()
     };
-    let since_ms = rowen_client::now_ms().saturating_sub(MIN_JOB_AGE_S * 1_000);
+    let since_ms = recent_since_ms();
     let mut jobs = client.list_jobs(request).await?.jobs;
     jobs.retain(|job| job.ended_ms == 0 || job.ended_ms >= since_ms);
+    // Array tasks move to the archive as soon as they finish.
+    let listed: BTreeSet<u64> = jobs.iter().map(|job| job.id).collect();
+    let arrays = jobs.iter().filter(|job| job.array.is_some()).map(|job| job.id);
+    let missing = choice.ids.iter().copied().filter(|id| !listed.contains(id));
+    let ids: Vec<u64> = arrays.chain(missing).collect();
+    if !ids.is_empty() {
+        let tasks = finished(client, tasks_since(since_ms, JobChoice { ids, ..choice })).await?;
+        jobs.extend(tasks.into_iter().rev().filter(|task| !listed.contains(&task.id)));
+    }
     Ok(jobs)
 }
 

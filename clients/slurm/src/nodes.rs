@@ -179,7 +179,7 @@ impl Machine {
     }
 
     pub(crate) fn is_usable(&self) -> bool {
-        self.is_responding() && !self.is_drained() && !self.is_leased
+        self.liveness == "up" && !self.is_drained() && !self.is_leased
     }
 
     /// The state without its flags, as a short and a long name.

@@ -4,14 +4,17 @@
 mod state;
 mod tres;
 
-use std::{collections::BTreeMap, ops::Range};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
 
 use rowen_api::v1::{Job, JobSpec, JobState, Step, Task};
 use rowen_text::pattern::{self, expand};
 use rowen_topology::hostlist;
 
 pub(crate) use self::state::State;
-use crate::value::ranges;
+use crate::{jobs::array_indexes, value::ranges};
 
 /// The owner of all jobs in a cluster without authentication.
 const LOCAL_USER: &str = "local";
@@ -79,6 +82,34 @@ pub(crate) fn records(jobs: &[Job]) -> Vec<Record<'_>> {
         record.push_components(&mut all);
     }
     all
+}
+
+/// The records of a listing that includes the jobs that have finished since `start_ms`.
+pub(crate) fn records_since(jobs: &[Job], start_ms: u64) -> Vec<Record<'_>> {
+    [records(jobs), cancelled_tasks(jobs, start_ms)].concat()
+}
+
+/// The array tasks that were canceled before they were queued, which have no records of their own.
+fn cancelled_tasks(jobs: &[Job], start_ms: u64) -> Vec<Record<'_>> {
+    let known: BTreeSet<(u64, u32)> =
+        jobs.iter().filter_map(|job| job.task_of).map(|task| (task.array, task.index)).collect();
+    // If an array is older than the listing, its missing tasks may simply have finished earlier.
+    let arrays = jobs.iter().filter(|job| {
+        job.submitted_ms >= start_ms && job.array.is_some_and(|counts| counts.cancelled > 0)
+    });
+    arrays
+        .filter_map(|job| {
+            let mut record = Record::new(job)?;
+            let mut indexes = array_indexes(&record.spec.array)?;
+            indexes.retain(|index| {
+                !known.contains(&(job.id, *index))
+                    && job.queued_indexes.binary_search(index).is_err()
+            });
+            record.tasks = Some((Vec::from_iter(indexes), State::Cancelled))
+                .filter(|(indexes, _)| !indexes.is_empty());
+            record.tasks.is_some().then_some(record)
+        })
+        .collect()
 }
 
 impl<'a> Record<'a> {
@@ -298,10 +329,11 @@ impl<'a> Record<'a> {
         }
     }
 
-    /// The actual start, or else the expected start. 0 if both are unknown.
+    /// The actual start, or else the expected start. A job that ended while waiting started when it ended, as in Slurm.
+    /// 0 if the time is unknown.
     pub(crate) fn expected_start_ms(&self) -> u64 {
         let planned = || self.number("start_by_ms").or(self.number("at_ms")).unwrap_or(0);
-        Some(self.start_ms()).filter(|ms| *ms > 0).unwrap_or_else(planned)
+        [self.start_ms(), self.end_ms()].into_iter().find(|ms| *ms > 0).unwrap_or_else(planned)
     }
 
     /// The actual end, or else the end of the time limit. 0 if both are unknown.

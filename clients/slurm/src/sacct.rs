@@ -2,7 +2,7 @@
 
 mod fields;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use clap::Parser;
 use rowen_api::v1::{Job, ListEndedJobsRequest};
@@ -12,9 +12,9 @@ use self::fields::FIELDS;
 use crate::{
     Command, Outcome,
     columns::{Report, Style},
-    jobs::{self, Filter, Selector, array_indexes},
+    jobs::{self, Filter, Selector},
     json, print,
-    record::{Record, State, records},
+    record::{Record, State, records_since},
     variable,
 };
 
@@ -101,8 +101,7 @@ pub(crate) async fn run(command: &mut Command) -> Outcome {
         args.endtime.as_deref().filter(|text| *text != "now").map(|text| moment(text, &now, true));
     let end_ms = end_ms.transpose().map_err(anyhow::Error::msg)?.unwrap_or(u64::MAX);
     let jobs = fetch(command, &filter, start_ms, !args.allocations).await?;
-    let mut all = records(&jobs);
-    all.extend(cancelled_tasks(&jobs, start_ms));
+    let mut all = records_since(&jobs, start_ms);
     all.retain(|record| record.job.submitted_ms <= end_ms);
     let mut all = filter.apply(all, Record::accounted_state);
     all.sort_by_key(|record| {
@@ -184,27 +183,4 @@ async fn fetch(
     let by_id: BTreeMap<u64, Job> =
         active.into_iter().chain(tasks).chain(arrays).map(|job| (job.id, job)).collect();
     Ok(by_id.into_values().collect())
-}
-
-/// The array tasks that were canceled before they were queued, which have no records of their own.
-fn cancelled_tasks(jobs: &[Job], start_ms: u64) -> Vec<Record<'_>> {
-    let known: BTreeSet<(u64, u32)> =
-        jobs.iter().filter_map(|job| job.task_of).map(|task| (task.array, task.index)).collect();
-    // If an array is older than the listing, its missing tasks may simply have finished earlier.
-    let arrays = jobs.iter().filter(|job| {
-        job.submitted_ms >= start_ms && job.array.is_some_and(|counts| counts.cancelled > 0)
-    });
-    arrays
-        .filter_map(|job| {
-            let mut record = Record::new(job)?;
-            let mut indexes = array_indexes(&record.spec.array)?;
-            indexes.retain(|index| {
-                !known.contains(&(job.id, *index))
-                    && job.queued_indexes.binary_search(index).is_err()
-            });
-            record.tasks = Some((Vec::from_iter(indexes), State::Cancelled))
-                .filter(|(indexes, _)| !indexes.is_empty());
-            record.tasks.is_some().then_some(record)
-        })
-        .collect()
 }

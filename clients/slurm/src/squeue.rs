@@ -14,7 +14,7 @@ use crate::{
     columns::{Field, Layout},
     jobs::{self, Filter, INVALID_ID, Selector},
     json, print,
-    record::{Record, State, records},
+    record::{Record, State, records_since},
     value::{Value, timestamp_line},
     variable,
 };
@@ -111,7 +111,8 @@ pub(crate) async fn run(command: &mut Command) -> Outcome {
         if args.steps.is_some() {
             jobs::add_steps(&mut command.client, &mut jobs).await?;
         }
-        let mut rows = filter.apply(records(&jobs), Record::state);
+        let since_ms = if is_recent { jobs::recent_since_ms() } else { u64::MAX };
+        let mut rows = filter.apply(records_since(&jobs, since_ms), Record::state);
         if args.steps.is_some() {
             rows = rows
                 .iter()

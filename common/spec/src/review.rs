@@ -1,7 +1,7 @@
 //! Checks a valid job or filler for settings that would lose data or surprise its user.
 
 use rowen_api::v1::JobSpec;
-use rowen_text::pattern::{is_of_one_job, unfilled_letters};
+use rowen_text::pattern::{has_array_index, is_of_one_job, unfilled_letters};
 
 use crate::{FillerFile, JobFile, Kind, Source, schema::Schema};
 
@@ -15,7 +15,11 @@ pub fn review(source: &Source, spec: &JobSpec) -> Vec<String> {
                 "{file}: {field}: %{letter} is not a known pattern and stays in the file name; use %j for the job ID"
             )
         }));
-        if !spec.array.is_empty() && is_shared(spec, pattern) && !appends(spec) {
+        if !spec.array.is_empty()
+            && is_shared(spec, pattern)
+            && !has_array_index(pattern)
+            && !appends(spec)
+        {
             notes.push(format!(
                 "{file}: {field}: each array task truncates {pattern}; add %a to its name, or use --open-mode=append"
             ));

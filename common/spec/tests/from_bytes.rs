@@ -9,7 +9,8 @@ type Reviewed = Result<(JobSpec, Vec<String>), FileError>;
 
 fn reviewed(source: &Source) -> Reviewed {
     let spec = JobFile::spec(source, Path::new("~"))?;
-    review(source, &spec).map(|notes| (spec, notes))
+    let notes = review(source, &spec);
+    Ok((spec, notes))
 }
 
 fn job(text: &str, format: Format) -> Reviewed {

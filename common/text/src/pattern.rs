@@ -54,6 +54,11 @@ pub fn is_of_one_job(pattern: &str, is_array: bool) -> bool {
     has('j') || has('J') || (has('A') && (has('a') || !is_array))
 }
 
+/// Whether the pattern gives each task of one array its own file name.
+pub fn has_array_index(pattern: &str) -> bool {
+    letters_of(pattern).contains(&'a')
+}
+
 fn letters_of(pattern: &str) -> Vec<char> {
     let mut letters = Vec::new();
     expand(pattern, |letter| {
@@ -74,5 +79,6 @@ mod tests {
         assert!(is_of_one_job("%8j.out", true) && is_of_one_job("%A_%a", true));
         assert!(is_of_one_job("%A", false) && !is_of_one_job("%A", true));
         assert!(!is_of_one_job("%x-%%j.out", false));
+        assert!(has_array_index("d/%3a/x") && !has_array_index("%%a-%A"));
     }
 }

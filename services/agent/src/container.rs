@@ -54,6 +54,12 @@ pub struct Container {
     /// The mounts that the user requests, each as `SOURCE[:TARGET[:FLAGS]]`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub mounts: Vec<String>,
+    /// The directory in which the program starts inside the container. If empty, the task's directory is used.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub dir: String,
+    /// The agent's values of the variables that the runtime needs.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub outer: Env,
     /// Whether the process runs in a terminal, which only a session can provide.
     #[serde(skip)]
     pub has_terminal: bool,
@@ -100,15 +106,15 @@ pub(crate) fn choose(
     processes: &mut [Env],
     task: &DesiredTask,
     template: &Container,
-    node: &Env,
 ) -> Option<Container> {
     if task.container.is_empty() {
         return None;
     }
-    let mut container = template.clone().with_image(&task.container, processes, node);
+    let mut container = template.clone().with_image(&task.container, processes);
     let own = task.env.iter().filter(|(name, _)| OF_IMAGE.contains(&name.as_str()));
     container.own = own.map(|(name, value)| (name.clone(), value.clone())).collect();
     container.mount(task.slurm.get("container-mounts").map_or("", String::as_str));
+    container.dir = task.slurm.get("container-workdir").cloned().unwrap_or_default();
     Some(container)
 }
 
@@ -123,20 +129,29 @@ pub(crate) struct Place<'a> {
 }
 
 impl Container {
-    /// Selects an image, and gives the processes the values of `outer` for the variables that the runtime needs.
-    pub(crate) fn with_image(self, image: &str, processes: &mut [Env], outer: &Env) -> Container {
+    /// Describes the node's runtime and GPUs. `agent` is the agent's environment.
+    pub(crate) fn template(runtime: Option<Runtime>, gpus: Vec<String>, agent: &Env) -> Container {
+        let mut outer = agent.clone();
+        outer.retain(|name, _| OF_IMAGE.contains(&name.as_str()));
+        Container { runtime, gpus, outer, ..Container::default() }
+    }
+
+    /// Selects an image, and gives the processes the agent's values of the variables that the runtime needs.
+    pub(crate) fn with_image(self, image: &str, processes: &mut [Env]) -> Container {
         for env in processes {
-            for name in OF_IMAGE {
-                env.remove(name);
-                env.extend(outer.get(name).map(|value| (name.to_owned(), value.clone())));
-            }
+            env.retain(|name, _| !OF_IMAGE.contains(&name.as_str()));
+            env.extend(self.outer.clone());
         }
         Container { image: image.to_owned(), ..self }
     }
 
     /// Adds a comma-separated list of mounts.
     pub(crate) fn mount(&mut self, list: &str) {
-        self.mounts.extend(list.split(',').filter(|mount| !mount.is_empty()).map(str::to_owned));
+        for mount in list.split(',').filter(|mount| !mount.is_empty()) {
+            // podman rejects two mounts with the same target.
+            self.mounts.retain(|earlier| target(earlier) != target(mount));
+            self.mounts.push(mount.to_owned());
+        }
     }
 
     /// Keeps a session's own values of the image's variables away from the runtime, which needs those in `task`.
@@ -165,6 +180,9 @@ impl Container {
             return Err("container: this node's runtime file does not allow mounts; remove \
                         --container-mounts, or ask an operator to add a {source} line"
                 .to_owned());
+        }
+        if let Some(mount) = self.mounts.iter().find(|mount| !mount.starts_with(['/', '.'])) {
+            return Err(format!("container: cannot mount {mount}; the source must be a path"));
         }
         if runtime.name == "enroot" && self.image.starts_with("docker://") {
             return Err(
@@ -198,7 +216,7 @@ impl Container {
         let gpus = if self.gpus.is_empty() { "void".to_owned() } else { self.gpus.join(",") };
         let once = BTreeMap::from([
             ("image", self.image.clone()),
-            ("dir", place.dir.display().to_string()),
+            ("dir", place.dir.join(&self.dir).components().as_path().display().to_string()),
             ("enter", place.enter.display().to_string()),
             ("gpus", gpus),
             ("terminal", self.has_terminal.to_string()),
@@ -225,6 +243,7 @@ impl Container {
             return place
                 .folders
                 .iter()
+                .filter(|folder| self.mounts.iter().all(|mount| target(mount) != *folder))
                 .map(|one| with(vec![("folder", one.display().to_string())]))
                 .collect();
         }
@@ -245,6 +264,10 @@ impl Container {
         }
         vec![once]
     }
+}
+
+fn target(mount: &str) -> &Path {
+    Path::new(mount.split(':').nth(1).unwrap_or(mount))
 }
 
 /// With a `?` behind the name, the value of the job counts.

@@ -354,8 +354,8 @@ impl Tasks {
         let runtime = self.config.container_runtime.clone();
         let real = open.iter().filter(|_| self.config.simulate.is_none());
         let uuids = real.filter_map(|gpu| gpus.uuids().get(gpu).cloned()).collect();
-        let template = container::Container { runtime, gpus: uuids, ..Default::default() };
-        spec.container = container::choose(&mut spec.processes, task, &template, &self.inherited);
+        let template = container::Container::template(runtime, uuids, &self.inherited);
+        spec.container = container::choose(&mut spec.processes, task, &template);
         spec.container_template = Some(template).filter(|template| template.runtime.is_some());
         Ok((dir, spec, ports))
     }

@@ -89,7 +89,8 @@ impl Image {
                 }
                 let (runtime, gpus) = (Some(runtime.clone()), Vec::new());
                 let own = [("PATH".into(), "/bin".into())].into();
-                spec.container = Some(Container { image, runtime, gpus, own, has_terminal: false });
+                spec.container =
+                    Some(Container { image, runtime, gpus, own, ..Container::default() });
                 if Uid::effective().is_root() {
                     let nobody = user::find(&user::Name::of("nobody", "", "").unwrap()).unwrap();
                     let dir = spec.lease_file.parent().unwrap();
@@ -211,14 +212,7 @@ fn nothing_is_left_of_a_program_that_ignores_its_end() {
 #[test]
 fn what_keeps_an_image_from_running_is_named() {
     let no_runtime = |spec: &mut Spec| {
-        let (image, gpus) = ("ubuntu:24.04".to_owned(), Vec::new());
-        spec.container = Some(Container {
-            image,
-            runtime: None,
-            gpus,
-            own: Default::default(),
-            has_terminal: false,
-        });
+        spec.container = Some(Container { image: "ubuntu:24.04".into(), ..Container::default() });
     };
     let check = |change: &dyn Fn(&mut Spec), expect: &str| {
         let (Status { exit_code, message, .. }, _) = start("true", LONG_MS, change).end();

@@ -155,3 +155,28 @@ fn signals_requeues_and_endings_follow_slurm() {
         grep -c 'JOB 2 ON .* DUE TO TIME LIMIT' slurm-2.out"#;
     check(&group, script, "task,script\ndrng\n1\n1");
 }
+
+#[test]
+fn finished_array_tasks_stay_visible_and_mpirun_finds_its_slots() {
+    let _slot = shared();
+    let folder = tempfile::tempdir().unwrap();
+    let group = start(folder.path());
+    let script = r#"
+        sbatch --parsable -W -a 0-1 -o 'x_%a.out' --wrap 'exit $SLURM_ARRAY_TASK_ID' 2>&1 >/dev/null
+        squeue -h -t all -o '%i %T' -S i
+        scontrol show job 1_1 | grep -o 'JobState=[A-Z]*'
+        held=$(sbatch --parsable -H --wrap true); scancel "$held"
+        scontrol show job "$held" | grep -c StartTime=Unknown
+        scancel -s USR1 999 2>/dev/null; echo $?
+        sbatch -W -Q -N 2 -t 5 --gpus-per-node=2 --cpus-per-gpu=2 -o slots.out >/dev/null --wrap \
+          'echo $SLURM_TASKS_PER_NODE $OMPI_MCA_plm_slurm_args $((SLURM_JOB_END_TIME - SLURM_JOB_START_TIME))'
+        cat slots.out"#;
+    let expect = "
+        1_0 COMPLETED
+        1_1 FAILED
+        JobState=FAILED
+        0
+        1
+        4(x2) --external-launcher 300";
+    check(&group, script, expect);
+}

@@ -24,7 +24,7 @@ impl Scene {
         scene.say(0, Body::Ready(7));
         scene.say(1, Body::Ready(8));
         scene.heard();
-        assert_eq!(scene.exchange.next_event(), Some(Event::Started { tasks: 4 }));
+        assert!(matches!(scene.exchange.next_event(), Some(Event::Started { tasks: 4, .. })));
         scene
     }
 
@@ -85,8 +85,14 @@ fn a_step_is_launched_when_all_workers_are_ready_with_the_first_workers_port() {
     scene.say(0, Body::Ready(7));
     let launch = |node| {
         let (hosts, master_addr) = ("h[3,5]".into(), "h3".into());
-        let layout =
-            StepLayout { tasks_per_node: vec![2, 2], node, hosts, master_addr, master_port: 7 };
+        let layout = StepLayout {
+            tasks_per_node: vec![2, 2],
+            node,
+            hosts,
+            master_addr,
+            master_port: 7,
+            ranks: Vec::new(),
+        };
         Body::Launch(Launch { layout: Some(layout), ..Launch::default() })
     };
     assert_eq!(scene.heard(), [(0, launch(0)), (1, launch(1))]);

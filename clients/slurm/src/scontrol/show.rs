@@ -12,7 +12,7 @@ use crate::{
     json,
     nodes::{Cluster, DEFAULT_PARTITION, Machine, tres},
     print,
-    record::{Record, records, uid},
+    record::{Record, records_since, uid},
     sinfo::node_list,
     value::{Value, ranges},
 };
@@ -60,7 +60,7 @@ pub(super) async fn jobs(command: &mut Command, id: Option<&str>, args: &Args) -
         ..Filter::default()
     };
     let jobs = jobs::recent(&mut command.client, filter.choice(), false).await?;
-    let records = filter.apply(records(&jobs), Record::state);
+    let records = filter.apply(records_since(&jobs, jobs::recent_since_ms()), Record::state);
     match (&records[..], id) {
         ([], Some(_)) => {
             note(&format!("slurm_load_jobs error: {INVALID_ID}"));
@@ -221,6 +221,7 @@ fn node(node: &Machine) -> Lines {
         pairs!("AvailableFeatures" = node.features()),
         pairs!("ActiveFeatures" = node.features()),
         pairs!("Gres" = node.gres(gpus)),
+        pairs!("GresUsed" = node.gres(node.used.gpus)),
         pairs!("NodeAddr" = node.addr(), "NodeHostName" = &record.name),
         pairs!(
             "RealMemory" = number(record.memory_mib),

@@ -27,11 +27,8 @@ pub(super) fn of(job: &str, Group { options, command, .. }: &Group) -> anyhow::R
             .text("input")
             .and_then(|task| task.parse().ok())
             .or(options.has("pty").then_some(0)),
-        working_dir: options
-            .text("container-workdir")
-            .or(options.text("chdir"))
-            .unwrap_or_default()
-            .to_owned(),
+        working_dir: options.text("chdir").unwrap_or_default().to_owned(),
+        container_dir: options.text("container-workdir").unwrap_or_default().to_owned(),
         ..Launch::default()
     };
     let export = options.text("export").map(values::export);

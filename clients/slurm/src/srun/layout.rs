@@ -32,6 +32,7 @@ struct JobSize {
     tasks: Option<u32>,
     tasks_per_node: Option<u32>,
     cpus_per_task: Option<u32>,
+    gpus: Option<u32>,
     gpus_per_task: Option<u32>,
 }
 
@@ -39,8 +40,12 @@ impl JobSize {
     fn read(suffix: &str) -> JobSize {
         let number = |name: &str| values::count(&variable(&format!("{name}{suffix}"))?).ok();
         let per_gpu = number("SLURM_NTASKS_PER_GPU").filter(|tasks| *tasks == 1);
+        let nodes = number("SLURM_JOB_NUM_NODES");
         JobSize {
-            nodes: number("SLURM_JOB_NUM_NODES"),
+            nodes,
+            gpus: nodes
+                .zip(number("SLURM_GPUS_ON_NODE"))
+                .map(|(nodes, each)| nodes.saturating_mul(each)),
             tasks: number("SLURM_NTASKS"),
             tasks_per_node: number("SLURM_NTASKS_PER_NODE"),
             cpus_per_task: number("SRUN_CPUS_PER_TASK").or(number("SLURM_CPUS_PER_TASK")),
@@ -149,10 +154,12 @@ impl Group {
         let most = |(least, most): (u32, u32)| most.min(job.nodes.unwrap_or(least)).max(least);
         let named = options.read("nodes", values::nodes)?.map(most).or(listed);
         let per_node = options.read("ntasks-per-node", values::count)?;
-        let by_gpus =
-            (options.read("gpus", values::gpus)?.zip(options.read("gpus-per-task", values::gpus)?))
-                .and_then(|(all, each)| all.count.checked_div(each.count));
-        let own_tasks = options.read("ntasks", values::count)?.or(by_gpus);
+        let gpus = options.read("gpus", values::gpus)?.map(|all| all.count);
+        let by_gpus = (gpus.zip(options.read("gpus-per-task", values::gpus)?))
+            .and_then(|(all, each)| all.checked_div(each.count));
+        let per_gpu = options.read("ntasks-per-gpu", values::count)?;
+        let on_gpus = gpus.or(job.gpus).zip(per_gpu).map(|(all, each)| all.saturating_mul(each));
+        let own_tasks = options.read("ntasks", values::count)?.or(by_gpus).or(on_gpus);
         let is_partial = options.has("exclude") || options.has("relative");
         let packed = own_tasks.zip(per_node).map(|(tasks, each)| tasks.div_ceil(each));
         let nodes = named.or(packed).or(job.nodes.filter(|_| !is_partial));
@@ -180,6 +187,7 @@ impl Group {
             "single:1" => Some(1),
             other => (other.strip_prefix("per_task:").and_then(|count| count.parse().ok()))
                 .or(per_task)
+                .or(options.read("ntasks-per-gpu", values::count)?.filter(|tasks| *tasks == 1))
                 .or(self.job.gpus_per_task.filter(|_| per_node.is_none())),
         };
         (request.gpus_per_task, request.gpus_per_node) = match per_task {
@@ -212,6 +220,10 @@ impl Group {
                 "gpu-bind",
                 "ignored: use --gpus-per-task to give each task its own GPUs",
             ));
+        }
+        if options.text("ntasks-per-gpu").is_some_and(|tasks| tasks != "1") {
+            let text = "sets only the number of tasks; each task sees all GPUs of its node";
+            warnings.push(options.problem("ntasks-per-gpu", text));
         }
         let spans_nodes = self.counts().is_ok_and(|[nodes, ..]| nodes != Some(1));
         if spans_nodes
@@ -250,6 +262,7 @@ mod tests {
         check(Some(4), "-w a", (1, 0, 4));
         check(Some(4), "-x a", (0, 0, 4));
         check(None, "-N 1", (1, 8, 0));
+        check(None, "--gpus 2 --ntasks-per-gpu 2", (2, 4, 0));
         check(None, "--ntasks-per-node=1", (2, 0, 1));
         check(None, "-n 4 --ntasks-per-node=4", (1, 4, 0));
     }

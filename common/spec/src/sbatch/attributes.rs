@@ -10,11 +10,12 @@ use super::{
 };
 
 /// The options whose values are stored as written, and their attributes.
-const OF_JOB: [(&str, &str); 9] = [
+const OF_JOB: [(&str, &str); 10] = [
     ("account", "SLURM_JOB_ACCOUNT"),
     ("comment", "comment"),
     ("constraint", "SLURM_JOB_CONSTRAINTS"),
     ("container-mounts", "container-mounts"),
+    ("container-workdir", "container-workdir"),
     ("dependency", "SLURM_JOB_DEPENDENCY"),
     ("nice", "nice"),
     ("qos", "SLURM_JOB_QOS"),

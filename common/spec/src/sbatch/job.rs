@@ -347,13 +347,6 @@ impl Reader<'_> {
         if self.options.text("container-image").is_none() {
             return Ok(());
         }
-        if let Some(dir) = self.options.text("container-workdir") {
-            self.put("working_dir", "container-workdir", dir);
-            self.note(
-                "container-workdir",
-                "also applies to relative --output and --error paths on the node",
-            );
-        }
         for option in ["container-env", "container-mount-home"]
             .into_iter()
             .filter(|one| self.options.has(one))

@@ -139,11 +139,26 @@ impl Wanted {
         match (self.gpus, self.gpus_per_node, self.gpus_per_task, self.tasks_per_gpu) {
             (Some(gpus), _, Some(each), _) => self.tasks = self.tasks.or(Some(gpus.div_ceil(each))),
             (Some(gpus), _, _, Some(each)) => self.tasks = Some(gpus.saturating_mul(each)),
-            (None, Some(_), None, Some(_)) => {
+            (None, Some(gpus), None, Some(each)) => {
+                if self.tasks.is_some_and(|tasks| tasks % gpus.saturating_mul(each) != 0) {
+                    let text = "times the number of GPUs is not the number of tasks";
+                    return Err(options.problem("ntasks-per-gpu", text));
+                }
+                let implied = self.tasks.map(|tasks| tasks / gpus.saturating_mul(each));
+                self.nodes = self.nodes.or(implied.map(|nodes| (nodes, nodes)));
+                let least_tasks = self.tasks.unwrap_or(least_tasks);
                 self.nodes = self.nodes.map(|(least, most)| {
                     (least.min(least_tasks), most.min(self.tasks.unwrap_or(most)))
                 });
                 self.tasks = None;
+            }
+            (None, None, None, Some(_))
+                if self.tasks.is_none() && self.nodes.is_none_or(|(least, most)| least < most) =>
+            {
+                return Err(options.problem(
+                    "ntasks-per-gpu",
+                    "requires --ntasks, a number of nodes or a GPU option",
+                ));
             }
             (None, None, None, Some(each)) => self.gpus = Some(least_tasks.div_ceil(each)),
             _ => {}

@@ -217,6 +217,9 @@ pub fn image(text: &str) -> String {
         Some((registry, name)) if !registry.contains('/') => {
             format!("docker://{}/{name}", registry.rsplit('@').next().unwrap_or(registry))
         }
+        _ if text.contains(':') && !text.contains("://") && !text.starts_with(['.', '/']) => {
+            format!("docker://{text}")
+        }
         _ => text.to_owned(),
     }
 }

@@ -11,11 +11,11 @@ fn env(pairs: &[(&str, &str)]) -> Env {
 /// A task with one GPU whose job sets PATH. First what the runtime's environment has beside the task's, then its words.
 fn wrapped(runtime: &str, gpus: &[&str]) -> String {
     let container = Container {
-        has_terminal: false,
         image: "image".into(),
         runtime: Some(Runtime::open(runtime).unwrap()),
         gpus: gpus.iter().map(|gpu| (*gpu).to_owned()).collect(),
         own: env(&[("PATH", "/opt/bin")]),
+        ..Container::default()
     };
     let task = env(&[("KEY", "a {image}"), ("PATH", "/bin"), ("HOME", "/home/ann"), ("f%%", "()")]);
     let folders = vec!["/tasks/1".into(), "/home/ann/x".into()];
@@ -178,4 +178,20 @@ fn syntax_that_would_become_literal_arguments_is_rejected() {
     ] {
         assert!(open(line).is_ok(), "{line}");
     }
+}
+
+#[test]
+fn a_directory_is_mounted_once_and_the_working_directory_is_not_mounted() {
+    let runtime = Some(Runtime::open("podman").unwrap());
+    let mut container = Container { runtime, dir: "/opt".into(), ..Container::default() };
+    container.mount("/data:/data:ro,/home/ann:/home/ann,/data");
+    let folders = vec!["/tasks/1".into(), "/home/ann".into()];
+    let place = Place { dir: Path::new("/home/ann"), folders, enter: PathBuf::new() };
+    let (mut words, _) = container.wrap(&[], &Env::new(), &place).unwrap();
+    words.retain(|word| word.starts_with("--volume") || word.starts_with("--workdir"));
+    let mounts = ["/tasks/1:/tasks/1", "/home/ann:/home/ann:rw", "/data:/data:rw"];
+    assert_eq!(words[..3], mounts.map(|mount| format!("--volume={mount}")));
+    assert_eq!(words[3..], ["--workdir=/opt"]);
+    container.mount("tmpfs:/scratch");
+    assert!(container.wrap(&[], &Env::new(), &place).unwrap_err().contains("must be a path"));
 }

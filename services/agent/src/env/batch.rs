@@ -9,6 +9,16 @@ use super::{Env, Node, counts_text, join, node_list, set};
 /// The variables that count tasks. In a gang of several processes, they must count those processes.
 const TASK_COUNTS: [&str; 3] = ["SLURM_NPROCS", "SLURM_NTASKS", "SLURM_NTASKS_PER_NODE"];
 
+/// Make `mpirun` start its daemons with `srun`, in a step that does not divide the job's GPUs.
+const MPI_DEFAULTS: [(&str, &str); 6] = [
+    ("HYDRA_BOOTSTRAP", "slurm"),
+    ("HYDRA_LAUNCHER_EXTRA_ARGS", "--external-launcher"),
+    ("I_MPI_HYDRA_BOOTSTRAP", "slurm"),
+    ("I_MPI_HYDRA_BOOTSTRAP_EXEC_EXTRA_ARGS", "--external-launcher"),
+    ("OMPI_MCA_plm_slurm_args", "--external-launcher"),
+    ("PRTE_MCA_plm_slurm_args", "--external-launcher"),
+];
+
 /// Whether a node's name resolves to an address that other nodes can reach. This can block.
 pub(crate) fn resolves(name: &str, addr: &str) -> bool {
     let is_local = addr.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
@@ -55,6 +65,9 @@ pub(super) fn describe(env: &mut Env, task: &DesiredTask, node: &Node<'_>) {
     if runs_once {
         set(env, "ENVIRONMENT", "BATCH");
         set(env, "SLURM_GTIDS", 0);
+        for (name, value) in MPI_DEFAULTS {
+            env.entry(name.to_owned()).or_insert_with(|| value.to_owned());
+        }
         allocation(env, task, hosts(task, node));
     }
 }
@@ -65,10 +78,15 @@ fn count(task: &DesiredTask, suffix: &str, workers: u32) -> Env {
     let per_node = number("SLURM_NTASKS_PER_NODE").map(|each| each.saturating_mul(workers));
     let requested = number("SLURM_NTASKS").or(per_node);
     let tasks = requested.unwrap_or(workers);
-    let shares = (0..workers).map(|node| tasks / workers + u32::from(node < tasks % workers));
     let unclaimed = task.slurm.get("cpus-per-node").and_then(|cpus| cpus.parse().ok());
     let cpus =
         Some(task.cpus).filter(|cpus| *cpus > 0).or(unclaimed).unwrap_or(tasks.div_ceil(workers));
+    // Without a task count, `mpirun` reads the number of slots from these shares.
+    let slots = match requested.is_none() && !task.kind.is_empty() {
+        true => (cpus / number("SLURM_CPUS_PER_TASK").unwrap_or(1).max(1)).max(1) * workers,
+        false => tasks,
+    };
+    let shares = (0..workers).map(|node| slots / workers + u32::from(node < slots % workers));
     let mut env = Env::new();
     let mut put = |name: &str, value: String| env.insert(format!("{name}{suffix}"), value);
     put("SLURM_TASKS_PER_NODE", counts_text(&shares.collect::<Vec<_>>()));

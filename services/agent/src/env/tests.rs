@@ -14,6 +14,7 @@ fn check(task: &DesiredTask, simulated: bool, port: u16, local: u32, expect: Exp
     let brought =
         pairs(&[("CONDA_PREFIX", "/home/x/conda"), ("RANK", "77"), ("NCCL_DEBUG", "TRACE")]);
     let node = Node {
+        name_resolves: false,
         name: "node12",
         addr: "10.0.0.12",
         gpu_uuids: &uuids,
@@ -45,7 +46,7 @@ fn gang() -> DesiredTask {
         gpus: vec![0, 1, 2, 3],
         workers: 4,
         processes_per_worker: 2,
-        rendezvous: Some(Rendezvous { hosts: hosts.to_vec(), port: 20500, nodes: Vec::new() }),
+        rendezvous: Some(Rendezvous { hosts: hosts.to_vec(), port: 20500, ..Default::default() }),
         cpus: 32,
         memory_mib: 65536,
         working_dir: "/home/x".to_string(),
@@ -187,6 +188,7 @@ fn a_lone_process_with_several_gpus() {
     let uuids = BTreeMap::new();
     let none = BTreeMap::new();
     let node = Node {
+        name_resolves: false,
         name: "n",
         addr: "n",
         gpu_uuids: &uuids,
@@ -215,6 +217,7 @@ fn a_framework_gets_all_gpus_of_a_lone_process() {
     let uuids = BTreeMap::new();
     let none = BTreeMap::new();
     let node = Node {
+        name_resolves: false,
         name: "n",
         addr: "h",
         gpu_uuids: &uuids,
@@ -238,6 +241,7 @@ fn own_gpus_are_indexes_among_those_of_the_job() {
     let task = DesiredTask { gpus: vec![4, 7], processes_per_worker: 1, env, ..gang() };
     let (uuids, none) = (BTreeMap::new(), BTreeMap::new());
     let node = Node {
+        name_resolves: false,
         name: "n",
         addr: "h",
         gpu_uuids: &uuids,
@@ -267,6 +271,7 @@ fn a_share_of_a_gpu() {
     let uuids = BTreeMap::from([(3, "GPU-3".to_string())]);
     let none = BTreeMap::new();
     let node = Node {
+        name_resolves: false,
         name: "n",
         addr: "n",
         gpu_uuids: &uuids,

@@ -28,11 +28,18 @@ pub(crate) fn spec_for(task: &Spec, kind: &Kind, launch: &Launch) -> Result<Spec
             .ok_or("the step's layout is not valid")?,
         _ => vec![if launch.inherited.is_empty() { own.clone() } else { base }],
     };
+    let mut outer = own.clone();
     if !launch.container.is_empty() {
         let template = task.container_template.clone().unwrap_or_default();
-        spec.container = Some(template.with_image(&launch.container, &mut spec.processes, own));
+        outer.clone_from(&template.outer);
+        spec.container = Some(template.with_image(&launch.container, &mut spec.processes));
     }
-    spec.container.iter_mut().for_each(|container| container.mount(&launch.mounts));
+    if let Some(container) = &mut spec.container {
+        container.mount(&launch.mounts);
+        if !launch.container_dir.is_empty() {
+            container.dir.clone_from(&launch.container_dir);
+        }
+    }
     for env in &mut spec.processes {
         env.extend(
             launch
@@ -41,7 +48,7 @@ pub(crate) fn spec_for(task: &Spec, kind: &Kind, launch: &Launch) -> Result<Spec
                 .into_iter()
                 .filter(|(name, _)| !env::FENCING.contains(&name.as_str())),
         );
-        spec.container.iter_mut().for_each(|container| container.separate(env, own));
+        spec.container.iter_mut().for_each(|container| container.separate(env, &outer));
     }
     spec.command = launch.command.iter().map(localize).collect();
     spec.outputs.clear();

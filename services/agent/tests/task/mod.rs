@@ -39,6 +39,8 @@ pub(crate) fn start(script: &str, lease_ms: u64, change: impl FnOnce(&mut Spec))
     let folder = TempDir::new().unwrap();
     let path = std::env::var("PATH").unwrap();
     let mut spec = Spec {
+        container_template: None,
+        hosts: String::new(),
         role: Default::default(),
         boot_id: String::new(),
         allocation: 1,

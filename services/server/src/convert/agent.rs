@@ -54,6 +54,15 @@ impl<'a> Wishes<'a> {
         if let Owner::Gang { job, .. } = allocation.owner {
             let job = self.cluster.jobs().get(job).expect("an owner outlives its allocation");
             task.env.extend(array_variables(self.cluster, job).into_iter().flatten());
+            if let Some(start_ms) = job.bound_ms.filter(|_| !task.slurm.is_empty()) {
+                let end_ms = job.spec.time_limit_ms.map(|limit_ms| start_ms + limit_ms);
+                let times =
+                    [("SLURM_JOB_START_TIME", Some(start_ms)), ("SLURM_JOB_END_TIME", end_ms)];
+                let known = |(name, ms): (&str, Option<u64>)| {
+                    Some((name.to_owned(), (ms? / 1_000).to_string()))
+                };
+                task.slurm.extend(times.into_iter().filter_map(known));
+            }
             task.kind = super::step::kind_to_proto(&job.spec);
             task.steps = super::step::desired_steps(self.cluster, job.id, task.rank);
             let sent = job.signals.iter().flat_map(|signals| &signals.sent);

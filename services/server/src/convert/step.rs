@@ -87,7 +87,7 @@ fn distribute(
         return Err(FieldError::new(
             "nodes",
             format!("the step needs {nodes}, but can use only {usable} of the job's nodes"),
-            "request fewer nodes",
+            "request fewer nodes, and check that the job is not stopping",
         ));
     }
     let tasks = tasks.unwrap_or(nodes.saturating_mul(per_node.unwrap_or(usual_per_node)));
