@@ -69,6 +69,11 @@ def difference(options, theirs: Allocation | None, ours: Allocation | None):
     """The row of the documented table that explains two allocations, or None. A rejected job has no allocation."""
     if theirs == ours:
         return "same"
+    if "--ntasks-per-gpu" in options:
+        if "--ntasks" in options and (ours is None or (theirs is None and ours.tasks == int(options["--ntasks"]))):
+            return "Tasks per GPU"
+        if ours and theirs and replace(theirs, cpus=theirs.tasks * int(options.get("--cpus-per-task", 1))) == ours:
+            return "Tasks per GPU"
     if ours is None:
         needs_nodes = {"--gpus", "--gpus-per-node", "--ntasks"} <= options.keys() and theirs.nodes > int(options["--ntasks"])
         return "Task count" if needs_nodes else None

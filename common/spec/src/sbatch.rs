@@ -24,6 +24,7 @@ use rowen_api::v1::{DescribeQueuesRequest, DescribeQueuesResponse, JobSpec};
 use rowen_text::{TextError, is_fence};
 use serde_json::{Map, Value};
 
+pub use self::allocation::Flags;
 use self::{allocation::Request, job::Asked, values::Export};
 pub use self::{
     moment::moment,
@@ -35,19 +36,6 @@ use super::{Problem, syntax::FENCE};
 
 /// The largest script.
 const MAX_BYTES: u64 = 1 << 20;
-
-/// The options of `rowen submit` that a script's directives depend on.
-#[derive(Clone, Debug, Default)]
-pub struct Flags {
-    /// The number of workers.
-    pub workers: Option<u32>,
-    /// The GPUs of each worker. 0 also stands for a fraction of a GPU.
-    pub gpus: Option<u32>,
-    /// The queue.
-    pub queue: Option<String>,
-    /// Whether the script runs only once. By default, it does if it calls `srun`.
-    pub is_batch: Option<bool>,
-}
 
 /// A batch script, and the job that it requests.
 #[derive(Debug)]

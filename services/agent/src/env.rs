@@ -5,13 +5,15 @@
 
 mod batch;
 mod step;
+mod values;
 
-use std::{collections::BTreeMap, path::Path};
+use std::path::Path;
 
 pub use rowen_api::NOTICE_URL;
 use rowen_api::v1::{DesiredTask, Owner, OwnerKind, Rendezvous};
-use rowen_topology::hostlist;
 
+pub use self::values::Node;
+use self::values::{Env, join, node_list, set};
 pub(crate) use self::{
     batch::{hosts_by_rank, resolves},
     step::{inherit, of_step},
@@ -25,31 +27,6 @@ pub const INHERITED: [&str; 9] =
 /// The variables that no job can set, because they keep a task on its GPUs and in its folder.
 pub(crate) const FENCING: [&str; 5] =
     ["ROWEN_EPOCH", "ROWEN_TASK_DIR", "ROWEN_NOTICE_FILE", NOTICE_URL, "CUDA_VISIBLE_DEVICES"];
-
-/// What the node adds to a task.
-#[derive(Debug)]
-pub struct Node<'a> {
-    /// Its name in the fabric.
-    pub name: &'a str,
-    /// Where other nodes reach it.
-    pub addr: &'a str,
-    /// Whether other nodes can also reach it by its name.
-    pub name_resolves: bool,
-    /// UUID of each GPU, by ordinal.
-    pub gpu_uuids: &'a BTreeMap<u32, String>,
-    /// The only GPUs that the task can open, in PCI bus order: those of its job on this node. `None`: it can open all.
-    pub open_gpus: Option<&'a [u32]>,
-    /// Where the task asks for its notice.
-    pub notice_url: &'a str,
-    /// Its GPUs are simulated.
-    pub simulated: bool,
-    /// The agent's values of [`INHERITED`].
-    pub base: &'a BTreeMap<String, String>,
-    /// What the job brought along from where it was submitted.
-    pub brought: &'a BTreeMap<String, String>,
-}
-
-type Env = BTreeMap<String, String>;
 
 /// The environment of process number `local` of `task`. What was brought along gives way to the variables that Rowen
 /// sets, because it may be of another job. Variables that the job sets itself replace all others, but for those that keep
@@ -244,19 +221,6 @@ fn slurm(env: &mut Env, task: &DesiredTask, node: &Node<'_>, place: &Place<'_>) 
     }
 }
 
-/// Slurm's short form of a host list. Order and repetitions are kept, because programs count the entries and take the
-/// first for that of rank 0. Numbers of different lengths never share a bracket: `node9,node[10-11]`.
-fn node_list(hosts: &[String]) -> String {
-    let groups = hosts.chunk_by(|a, b| numbered(a).is_some() && numbered(a) == numbered(b));
-    groups.map(hostlist::compress).collect::<Vec<_>>().join(",")
-}
-
-/// What hosts have in common that share a bracket: the text before the number at their end, and their length.
-fn numbered(host: &str) -> Option<(&str, usize)> {
-    let text = host.trim_end_matches(|c: char| c.is_ascii_digit());
-    (text.len() < host.len()).then_some((text, host.len()))
-}
-
 /// Rowen's own variables.
 fn rowen(env: &mut Env, task: &DesiredTask, node: &Node<'_>, port: u16) {
     set(env, "ROWEN_NODE", node.name);
@@ -319,22 +283,6 @@ fn fencing(env: &mut Env, task: &DesiredTask, node: &Node<'_>, dir: &Path) {
     }
     let uuid = |gpu: &u32| node.gpu_uuids.get(gpu).cloned().unwrap_or_else(|| gpu.to_string());
     set(env, "CUDA_VISIBLE_DEVICES", join(task.gpus.iter().map(uuid)));
-}
-
-/// Slurm's short form of a list of counts, such as `4(x2),3`.
-fn counts_text(counts: &[u32]) -> String {
-    join(counts.chunk_by(u32::eq).map(|run| match run.len() {
-        1 => run[0].to_string(),
-        times => format!("{}(x{times})", run[0]),
-    }))
-}
-
-fn set(env: &mut Env, name: &str, value: impl ToString) {
-    env.insert(name.to_string(), value.to_string());
-}
-
-fn join(items: impl Iterator<Item = impl ToString>) -> String {
-    items.map(|item| item.to_string()).collect::<Vec<_>>().join(",")
 }
 
 #[cfg(test)]

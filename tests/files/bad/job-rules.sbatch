@@ -1,4 +1,3 @@
 #!/bin/bash
-#SBATCH --nodes=20000
-#SBATCH --job-name="my job"
-#SBATCH --gres=gpu:128 --partition=GPU
+#SBATCH --nodes=$NODES
+#SBATCH --gpus=h100:8,a100:8

@@ -91,7 +91,7 @@ fn a_step_is_launched_when_all_workers_are_ready_with_the_first_workers_port() {
             hosts,
             master_addr,
             master_port: 7,
-            ranks: Vec::new(),
+            ranks: vec![3, 5],
         };
         Body::Launch(Launch { layout: Some(layout), ..Launch::default() })
     };

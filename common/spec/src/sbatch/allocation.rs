@@ -4,7 +4,6 @@ use rowen_api::v1::{DescribeQueuesRequest, DescribeQueuesResponse, NodeClass, Qu
 use rowen_convert::expand_names;
 
 use super::{
-    Flags,
     features::{self, Selection},
     names::site_name,
     options::Options,
@@ -12,6 +11,19 @@ use super::{
     values,
 };
 use crate::Problem;
+
+/// The options of `rowen submit` that a script's directives depend on.
+#[derive(Clone, Debug, Default)]
+pub struct Flags {
+    /// The number of workers.
+    pub workers: Option<u32>,
+    /// The GPUs of each worker. 0 also stands for a fraction of a GPU.
+    pub gpus: Option<u32>,
+    /// The queue.
+    pub queue: Option<String>,
+    /// Whether the script runs only once. By default, it does if it calls `srun`.
+    pub is_batch: Option<bool>,
+}
 
 /// Slurm's messages, which scripts and users search for.
 const NO_CONFIGURATION: &str = "Requested node configuration is not available";

@@ -4,7 +4,7 @@ use std::net::{IpAddr, ToSocketAddrs as _};
 
 use rowen_api::v1::DesiredTask;
 
-use super::{Env, Node, counts_text, join, node_list, set};
+use super::values::{Env, Node, counts_text, join, node_list, set};
 
 /// The variables that count tasks. In a gang of several processes, they must count those processes.
 const TASK_COUNTS: [&str; 3] = ["SLURM_NPROCS", "SLURM_NTASKS", "SLURM_NTASKS_PER_NODE"];

@@ -3,7 +3,10 @@
 use rowen_api::v1::{DesiredStep, Launch, StepLayout};
 use rowen_topology::hostlist;
 
-use super::{Env, FENCING, Place, counts_text, jax, join, node_list, ranks, set, torchrun};
+use super::{
+    FENCING, Place, jax, ranks, torchrun,
+    values::{Env, counts_text, join, node_list, set},
+};
 
 /// The variables that describe a worker or its node, in addition to [`FENCING`].
 const OF_WORKER: [&str; 6] =

@@ -296,15 +296,11 @@ fn rendezvous(cluster: &Cluster, allocation: &Allocation, is_slurm: bool) -> v1:
         hosts: nodes.iter().map(|node| node.addr.clone()).collect(),
         port: on_wire(allocation.port).into(),
         nodes: nodes.iter().map(|node| node.name.clone()).collect(),
-        distinct_hosts: nodes.iter().filter(|_| is_slurm).map(|node| distinct_host(node)).collect(),
-    }
-}
-
-/// An address that identifies the node. The nodes of a local cluster share one address, so each gets a loopback alias.
-pub(super) fn distinct_host(node: &Node) -> String {
-    match node.addr.as_str() {
-        "127.0.0.1" => format!("127.1.{}.{}", node.id.0 / 256 % 256, node.id.0 % 256),
-        addr => addr.to_owned(),
+        distinct_hosts: nodes
+            .iter()
+            .filter(|_| is_slurm)
+            .map(|node| super::node::distinct_host(node))
+            .collect(),
     }
 }
 

@@ -96,3 +96,11 @@ pub(crate) fn occupancy(cluster: &Cluster) -> v1::Occupancy {
         nodes: nodes.map(|node| node_to_proto(cluster, node)).collect(),
     }
 }
+
+/// An address that identifies the node. The nodes of a local cluster share one address, so each gets a loopback alias.
+pub(super) fn distinct_host(node: &Node) -> String {
+    match node.addr.as_str() {
+        "127.0.0.1" => format!("127.1.{}.{}", node.id.0 / 256 % 256, node.id.0 % 256),
+        addr => addr.to_owned(),
+    }
+}

@@ -7,7 +7,7 @@ use rowen_convert::hosts;
 use rowen_state::{Allocation, Cluster, FieldError, Job, JobId, JobStep, StepSpec};
 use rowen_topology::hostlist;
 
-use super::{agent::distinct_host, given, node_name, on_wire, ordinals};
+use super::{given, node::distinct_host, node_name, on_wire, ordinals};
 
 /// Decides how many workers a step uses, and how many tasks each of them runs.
 pub(crate) fn step_spec(
