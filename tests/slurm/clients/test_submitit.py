@@ -77,8 +77,15 @@ class Counter(submitit.helpers.Checkpointable):
             time.sleep(0.05)
 
 
-def resumes(interrupt):
-    job = executor(gpus_per_node=1).submit(Counter())
+def evict(job):
+    """Preempts the job by draining its node, which it has to itself."""
+    node = slurm.field(job, "NodeList")
+    rowen("node", "drain", node)
+    rowen("node", "undrain", node)
+
+
+def resumes(interrupt, **parameters):
+    job = executor(gpus_per_node=1, **parameters).submit(Counter())
     wait_until("the job to count", slurm.LIMIT_S, lambda: "counting" in (job.stdout() or ""))
     interrupt(job.job_id)
     [(count, restarts)] = results(job)
@@ -92,6 +99,6 @@ def resumes(interrupt):
 sys.exit(harness.run_cases("slurm-submitit", [
     ("four tasks on two nodes return their ranks", two_nodes),
     ("an array with %2 runs two tasks at a time", array),
-    ("a preempted job resumes from its checkpoint", lambda: resumes(lambda job: rowen("job", "requeue", job))),
+    ("a preempted job resumes from its checkpoint", lambda: resumes(evict, slurm_exclusive=True)),
     ("a signaled job requeues itself", lambda: resumes(lambda job: slurm.run("scancel", job, "--signal", "USR2"))),
 ]))
