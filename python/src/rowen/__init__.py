@@ -1,0 +1,12 @@
+"""Client and preemption helpers for the Rowen GPU scheduler.
+
+The callbacks in `rowen.lightning` and `rowen.huggingface` import their frameworks, so they are not imported here.
+"""
+
+from . import preemption, types
+from ._client import Client
+from ._errors import RowenError, RowenWarning, WaitTimeout
+from .preemption import checkpointed
+
+__version__ = "0.3.0"
+__all__ = ["Client", "RowenError", "RowenWarning", "WaitTimeout", "checkpointed", "preemption", "types"]

@@ -1,0 +1,111 @@
+"""The client's entry point, and its operations on jobs."""
+
+from __future__ import annotations
+
+import math
+import os
+import time
+from collections.abc import Iterator, Sequence
+from typing import Literal, cast
+
+from . import _settings, _streams
+from ._errors import RowenError, WaitTimeout
+from ._fillers import Fillers
+from ._http import path
+from ._leases import Leases
+from ._specs import Spec, body_of
+from ._transport import Body, Transport
+from .types import Identity, Job, LogLine, Plan, Submitted
+
+
+class Client:
+    """A client for the REST API. Threads can share a client, and it needs no cleanup.
+
+    Methods identify a job by its ID, by its name, or as an array task such as `"12_3"`.
+
+    Args:
+        addr: The replicas as `HOST:PORT`, in a list or comma-separated. The default is `$ROWEN_ADDR`.
+        token: An access token. The default is `$ROWEN_TOKEN`.
+        tls: The directory of `ca.crt` and, without a token, `tls.crt` and `tls.key`. The default is `$ROWEN_TLS`.
+        public_tls: Verify each replica's host name against the system's CAs instead of using `ca.crt`.
+        timeout: Seconds to wait for a replica's response before trying the next replica.
+        retry_for: Seconds to keep retrying after a temporary failure. Every replica is tried at least once.
+    """
+
+    def __init__(
+        self,
+        addr: str | Sequence[str] | None = None,
+        *,
+        token: str | None = None,
+        tls: str | os.PathLike[str] | None = None,
+        public_tls: bool = False,
+        timeout: float = 20.0,
+        retry_for: float = 60.0,
+    ) -> None:
+        if not (0 < timeout < math.inf and retry_for >= 0):
+            raise RowenError("invalid_configuration", "timeout must be positive and finite, and retry_for at least 0")
+        self._transport = Transport(_settings.resolve(addr, token, tls, public_tls), timeout, retry_for)
+        self.fillers = Fillers(self._transport)
+        self.leases = Leases(self._transport)
+
+    def whoami(self) -> Identity:
+        """Returns your identity and permissions."""
+        return cast(Identity, self._transport.get(path("whoami")))
+
+    def submit(self, spec: Spec, *, idempotency_key: str | None = None) -> Submitted:
+        """Submits a job from a mapping, a job file or a batch script. A job that cannot start yet is also accepted."""
+        return cast(Submitted, self._transport.write("POST", path("jobs"), body_of(spec), idempotency_key))
+
+    def plan(self, spec: Spec) -> Plan:
+        """Previews a job's placement and preemptions without submitting the job."""
+        return cast(Plan, self._transport.write("POST", path("plan"), body_of(spec), None))
+
+    def job(self, job: int | str) -> Job:
+        """Returns an active or finished job."""
+        return cast(Job, self._transport.get(path("jobs", job)))
+
+    def jobs(
+        self, *, me: bool = False, name: str | None = None, queue: str | None = None, state: str | None = None
+    ) -> list[Job]:
+        """Returns the active jobs that match all filters. `name` can contain `*`."""
+        return self._transport.pages(path("jobs"), "jobs", {"me": me, "name": name, "queue": queue, "state": state})
+
+    def wait(self, job: int | str, *, timeout: float | None = None) -> Job:
+        """Returns the job when it has completed, failed or been canceled. Raises `WaitTimeout` after `timeout` s."""
+        deadline = math.inf if timeout is None else time.monotonic() + timeout
+        try:
+            current = self._transport.get(path("jobs", job), deadline=deadline)
+            return _streams.watch_until(self._transport, current, lambda _: False, deadline)
+        except RowenError as error:
+            if time.monotonic() < deadline:
+                raise
+            raise WaitTimeout("wait_timeout", f"timed out after {timeout} s while waiting for job {job}") from error
+
+    def logs(
+        self,
+        job: int | str,
+        *,
+        follow: bool = False,
+        attempt: int | None = None,
+        rank: int | None = None,
+        stream: Literal["stdout", "stderr"] | None = None,
+        tail: int | None = None,
+    ) -> Iterator[LogLine]:
+        """Yields the log lines of one attempt, by default the latest.
+
+        With `follow`, waits for the job to start and, unless `attempt` is set, continues with later attempts until the
+        job finishes. `tail` limits each log to its last lines, and cannot be combined with `follow`.
+        """
+        if follow and tail is not None:
+            raise RowenError("invalid_argument", "tail: cannot be combined with follow, because a tail cannot resume")
+        current = self.job(job)
+        query = {"rank": rank, "stream": stream, "tail": tail}
+        if follow and not attempt:
+            return _streams.follow_job(self._transport, current, query)
+        logs = path("jobs", _streams.reference(current), "logs")
+        attempt = attempt or max(current["attempt"], 1)
+        return _streams.read_log(self._transport, logs, {**query, "attempt": attempt, "follow": follow})
+
+    def cancel(self, job: int | str, *, idempotency_key: str | None = None) -> None:
+        """Cancels a job. Its tasks still have their grace period, so use `wait` to wait until they have exited."""
+        self._transport.write("POST", path("jobs", job, "cancel"), Body.of({}), idempotency_key)

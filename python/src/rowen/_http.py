@@ -1,0 +1,150 @@
+"""One HTTP request to one replica. Never retries.
+
+This module uses `http.client` instead of `urllib`, which follows redirects and reads proxy variables. A token therefore
+reaches only the configured addresses.
+"""
+
+from __future__ import annotations
+
+import http.client
+import json
+import math
+import socket
+import ssl
+import time
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, closing, contextmanager
+from dataclasses import dataclass, field
+from typing import Any
+from urllib.parse import quote, urlencode
+
+from ._errors import RowenError
+from ._settings import REPLICA_NAME, Address, Settings
+
+CONNECT_TIMEOUT_S = 5.0
+
+
+@dataclass(frozen=True)
+class Request:
+    method: str
+    path: str
+    query: Mapping[str, object] = field(default_factory=dict)
+    body: bytes | None = field(default=None, repr=False)
+    headers: Mapping[str, str] = field(default_factory=dict)
+
+    def target(self) -> str:
+        query = {
+            name: str(value).lower() if isinstance(value, bool) else value
+            for name, value in self.query.items()
+            if value is not None
+        }
+        return f"{self.path}?{urlencode(query)}" if query else self.path
+
+
+def path(*segments: str | int) -> str:
+    """Builds an API path in which no segment can name another resource."""
+    if any(segment in ("", ".", "..") for segment in segments):
+        raise RowenError("invalid_argument", "a name must not be empty, `.` or `..`")
+    return "/v1/" + "/".join(quote(str(segment), safe="") for segment in segments)
+
+
+class Response:
+    """A response whose body has not been read."""
+
+    def __init__(self, raw: http.client.HTTPResponse, sock: socket.socket, deadline: float) -> None:
+        self._raw, self._sock, self._deadline = raw, sock, deadline
+        self.warnings: list[str] = raw.headers.get_all("Rowen-Warning", [])
+
+    def json(self) -> Any:
+        return _decode(self._raw.read())
+
+    def values(self, idle_s: float) -> Iterator[Any]:
+        """Yields the values of a stream. Raises `stream_idle` after `idle_s` seconds without data."""
+        pending = b""
+        while chunk := self._read(idle_s):
+            *lines, pending = (pending + chunk).split(b"\n")
+            for value in map(_decode, filter(None, lines)):
+                if error := _error_in(value, None):
+                    raise error
+                yield value
+        if pending:
+            raise http.client.IncompleteRead(pending)
+
+    def _read(self, idle_s: float) -> bytes:
+        self._sock.settimeout(_limit(idle_s, self._deadline))
+        try:
+            return self._raw.read1(1 << 16)
+        except socket.timeout as error:
+            raise RowenError("stream_idle", "the stream sent no data") from error
+
+
+@contextmanager
+def send(
+    settings: Settings, address: Address, request: Request, timeout_s: float, deadline: float = math.inf
+) -> Iterator[Response]:
+    """Provides a successful response. Converts every failure, also while the body is read, to a `RowenError`."""
+    headers = {**request.headers, **({"Authorization": f"Bearer {settings.token}"} if settings.token else {})}
+    try:
+        with ExitStack() as stack:
+            connection = stack.enter_context(closing(http.client.HTTPConnection(*address)))
+            sock = connection.sock = _connect(settings, address, _limit(min(CONNECT_TIMEOUT_S, timeout_s), deadline))
+            sock.settimeout(_limit(timeout_s, deadline))
+            connection.request(request.method, request.target(), request.body, headers)
+            raw = stack.enter_context(connection.getresponse())
+            if not 200 <= raw.status < 300:
+                raise _rejection(address, raw)
+            yield Response(raw, sock, deadline)
+    except (OSError, http.client.HTTPException) as error:
+        raise _failure(address, error) from error
+
+
+def _connect(settings: Settings, address: Address, timeout_s: float) -> socket.socket:
+    context = settings.tls_context()
+    sock = socket.create_connection(address, timeout_s)
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    # Without keepalive probes, a quiet stream looks the same as a replica whose machine has lost power.
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    for option, value in (("TCP_KEEPIDLE", 10), ("TCP_KEEPINTVL", 5), ("TCP_KEEPCNT", 3)):
+        if hasattr(socket, option):
+            sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), value)
+    if context is None:
+        return sock
+    return context.wrap_socket(sock, server_hostname=address.host if settings.public_tls else REPLICA_NAME)
+
+
+def _limit(seconds: float, deadline: float) -> float:
+    # A timeout of zero would make the socket nonblocking.
+    return max(0.001, min(seconds, deadline - time.monotonic()))
+
+
+def _decode(data: bytes) -> Any:
+    try:
+        return json.loads(data)
+    except ValueError as error:
+        raise RowenError("unexpected_response", "the response is not JSON; check ROWEN_ADDR") from error
+
+
+def _error_in(value: Any, status: int | None) -> RowenError | None:
+    try:
+        return RowenError(value["error"]["code"], value["error"]["message"], status)
+    except (KeyError, TypeError):
+        return None
+
+
+def _rejection(address: Address, raw: http.client.HTTPResponse) -> RowenError:
+    try:
+        error = _error_in(json.loads(raw.read()), raw.status)
+    except ValueError:
+        error = None
+    message = f"{address} responded with HTTP {raw.status} instead of an API response; check ROWEN_ADDR"
+    return error or RowenError("unexpected_response", message, raw.status)
+
+
+def _failure(address: Address, error: Exception) -> RowenError:
+    disconnected = (ssl.SSLEOFError, ssl.SSLZeroReturnError, ssl.SSLSyscallError)
+    if isinstance(error, ssl.SSLError) and not isinstance(error, disconnected) and "EOF" not in str(error):
+        return RowenError("tls_failed", f"cannot use TLS with {address}: {error}; check ROWEN_TLS")
+    # 0x15 starts a TLS alert, with which a TLS server answers plain text.
+    if isinstance(error, http.client.BadStatusLine) and str(error).startswith("\x15"):
+        return RowenError("tls_failed", f"{address} requires TLS; set ROWEN_TLS to the directory of ca.crt")
+    return RowenError("unreachable", f"cannot reach {address}: {error}")

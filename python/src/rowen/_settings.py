@@ -1,0 +1,106 @@
+"""Resolves and validates addresses and credentials from arguments and the environment. Opens no connections."""
+
+from __future__ import annotations
+
+import ipaddress
+import os
+import re
+import ssl
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import NamedTuple
+
+from ._errors import RowenError
+
+DEFAULT_ADDRESS = "127.0.0.1:7077"
+#: The name in every replica's certificate from the cluster's CA.
+REPLICA_NAME = "replica.rowen"
+
+
+class Address(NamedTuple):
+    host: str
+    port: int
+
+    def __str__(self) -> str:
+        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+
+
+@dataclass(frozen=True)
+class Settings:
+    addresses: tuple[Address, ...]
+    token: str = field(repr=False)
+    tls: Path | None
+    public_tls: bool
+
+    def tls_context(self) -> ssl.SSLContext | None:
+        """Reads the files on every call, so that a long-lived client uses renewed certificates."""
+        if self.public_tls:
+            context = ssl.create_default_context()
+        elif self.tls:
+            context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        else:
+            return None
+        try:
+            if self.tls and not self.public_tls:
+                context.load_verify_locations(self.tls / "ca.crt")
+            if self.tls and not self.token:
+                context.load_cert_chain(self.tls / "tls.crt", self.tls / "tls.key")
+        except OSError as error:
+            raise _invalid(
+                f"cannot load the TLS files in {self.tls}: {error}; "
+                "the directory must contain ca.crt, and also tls.crt and tls.key unless you use a token"
+            ) from error
+        return context
+
+
+def resolve(
+    addr: str | Sequence[str] | None, token: str | None, tls: str | os.PathLike[str] | None, public_tls: bool
+) -> Settings:
+    """Uses the environment for each argument that is None."""
+    token = (os.environ.get("ROWEN_TOKEN", "") if token is None else token).strip()
+    tls = os.environ.get("ROWEN_TLS") if tls is None else tls
+    settings = Settings(_addresses(addr), token, Path(tls).expanduser().absolute() if tls else None, public_tls)
+    # http.client would quote an invalid header, and with it the token, in its exception.
+    if not re.fullmatch(r"[!-~]*", token):
+        raise _invalid("the token contains whitespace or non-ASCII characters; check ROWEN_TOKEN")
+    if settings.tls_context() is None and token and not all(_is_loopback(host) for host, _ in settings.addresses):
+        raise _invalid("cannot send a token to another machine without TLS; set ROWEN_TLS to the directory of ca.crt")
+    return settings
+
+
+def _addresses(addr: str | Sequence[str] | None) -> tuple[Address, ...]:
+    if addr is None:
+        addr = os.environ.get("ROWEN_ADDR") or _default_address()
+    parts = addr.split(",") if isinstance(addr, str) else addr
+    addresses = tuple(_parse(part.strip()) for part in parts if part.strip())
+    if not addresses:
+        raise _invalid("the list of addresses is empty; set ROWEN_ADDR to HOST:PORT")
+    return addresses
+
+
+def _default_address() -> str:
+    if os.environ.get("ROWEN_NOTICE_URL"):
+        raise _invalid(
+            "cannot reach the REST API from this task: the node's agent forwards only the `rowen` command; "
+            "set ROWEN_ADDR, ROWEN_TLS and ROWEN_TOKEN in the job's `env`, or run `rowen` as a subprocess"
+        )
+    return DEFAULT_ADDRESS
+
+
+def _parse(text: str) -> Address:
+    match = re.fullmatch(r"(?:\[([0-9A-Fa-f:.]+)\]|((?:[\w-]{1,63}\.)*[\w-]{1,63}\.?)):(\d{1,5})", text, re.ASCII)
+    if not match or not 0 < int(match[3]) < 65536:
+        raise _invalid(f"invalid address {text!r}; use HOST:PORT, for example {DEFAULT_ADDRESS}")
+    return Address(match[1] or match[2], int(match[3]))
+
+
+def _is_loopback(host: str) -> bool:
+    try:
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"
+
+
+def _invalid(message: str) -> RowenError:
+    return RowenError("invalid_configuration", message)

@@ -1,0 +1,28 @@
+"""Converts the spec of a job or filler to a request body. The cluster validates the spec."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Union
+
+from ._transport import Body
+
+#: The keys of a job or filler file, or the path of such a file.
+Spec = Union[Mapping[str, object], str, "os.PathLike[str]"]
+
+CONTENT_TYPES = {
+    ".json": "application/json",
+    ".toml": "application/toml",
+    ".yaml": "application/yaml",
+    ".yml": "application/yaml",
+}
+
+
+def body_of(spec: Spec) -> Body:
+    """Treats a file with any other extension as a batch script."""
+    if isinstance(spec, Mapping):
+        return Body.of(spec)
+    file = Path(spec)
+    return Body(file.read_bytes(), CONTENT_TYPES.get(file.suffix.lower(), "text/x-shellscript"))

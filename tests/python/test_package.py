@@ -1,0 +1,35 @@
+"""The installed wheel, and its agreement with the rest of the repository."""
+
+import importlib.metadata
+import json
+import re
+import sys
+from pathlib import Path
+
+import pytest
+import rowen
+
+ROOT = Path(__file__).resolve().parents[2]
+SCHEMAS = json.loads((ROOT / "api/openapi.json").read_text())["components"]["schemas"]
+RENAMED = {"ArrayTask": "TaskOfView", "Identity": "WhoAmIResponse", "Quotes": "GetQuoteResponse"}
+TYPES = [name for name, value in vars(rowen.types).items() if hasattr(value, "__required_keys__") and name[0] != "_"]
+
+
+def test_the_wheel_is_installed_outside_the_checkout():
+    package = Path(rowen.__file__).resolve().parent
+    assert Path(sys.prefix).resolve() in package.parents and ROOT not in package.parents
+    assert (package / "py.typed").exists()
+    assert importlib.metadata.requires("rowen") is None
+
+
+def test_the_version_is_that_of_the_workspace():
+    version = re.search(r'\[workspace.package\]\nversion = "(.+)"', (ROOT / "Cargo.toml").read_text())[1]
+    assert rowen.__version__ == importlib.metadata.version("rowen") == version
+
+
+@pytest.mark.parametrize("name", TYPES)
+def test_a_type_has_the_fields_of_its_schema(name):
+    schema = SCHEMAS[RENAMED.get(name) or (f"{name}View" if f"{name}View" in SCHEMAS else name)]
+    declared = getattr(rowen.types, name)
+    assert set(declared.__annotations__) == set(schema["properties"])
+    assert declared.__required_keys__ == set(schema["required"])
