@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::{env, error::Error, fs, path::PathBuf};
 
-const FILES: [&str; 12] = [
+const FILES: [&str; 13] = [
     "rowen/v1/access.proto",
     "rowen/v1/agent.proto",
     "rowen/v1/calendar.proto",
     "rowen/v1/cluster.proto",
     "rowen/v1/common.proto",
+    "rowen/v1/console.proto",
     "rowen/v1/filler.proto",
     "rowen/v1/gateway.proto",
     "rowen/v1/job.proto",

@@ -53,3 +53,18 @@ pub const SLURM_COMMANDS: [&str; 10] = [
     "sacct", "sacctmgr", "salloc", "sbatch", "scancel", "scontrol", "sinfo", "squeue", "srun",
     "sshare",
 ];
+
+/// The start of the tokens that the console creates for itself, and revokes when the user signs out.
+pub const CONSOLE_TOKEN_PREFIX: &str = "rowen_console_";
+/// The number of entries in `ModelDemand::latencies`.
+pub const LATENCY_BUCKETS: usize = 20;
+
+/// The entry of `ModelDemand::latencies` that counts a time.
+pub fn latency_bucket(ms: u64) -> usize {
+    (ms.clamp(1, latency_bound_ms(LATENCY_BUCKETS - 1)).next_power_of_two().ilog2()) as usize
+}
+
+/// The longest time that an entry of `ModelDemand::latencies` counts.
+pub fn latency_bound_ms(bucket: usize) -> u64 {
+    1 << bucket
+}

@@ -221,6 +221,9 @@ pub(crate) enum Verb {
     /// Sign out.
     #[command(after_help = "Example:\n  rowen logout")]
     Logout,
+    /// Print a link that opens the web console with your permissions.
+    #[command(after_help = "Example:\n  rowen console")]
+    Console,
     /// Show your identity and permissions in the cluster.
     #[command(name = "whoami", after_help = "Example:\n  rowen whoami")]
     WhoAmI,

@@ -131,6 +131,9 @@ calls! {
         revoke_key(RevokeKeyRequest, request) -> ApiKey;
         confirm_keys(ConfirmKeysRequest, request) -> ConfirmKeysResponse;
     }
+    console {
+        create_link(CreateLinkRequest) -> Link;
+    }
     access {
         who_am_i(WhoAmIRequest) -> WhoAmIResponse;
         add_token(AddTokenRequest, request) -> AddTokenResponse;

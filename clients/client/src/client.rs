@@ -89,6 +89,15 @@ impl Client {
         self.tls.is_some() || self.addrs.iter().all(|addr| is_local(addr))
     }
 
+    /// The base URL of the replica that answered last, or else of the first replica.
+    pub fn url(&self) -> String {
+        // The leader may advertise an address that only the cluster can reach.
+        let open =
+            self.open.as_ref().map(|open| &open.addr).filter(|addr| self.addrs.contains(addr));
+        let addr = open.or(self.addrs.first()).map_or("", String::as_str);
+        format!("{}://{addr}", if self.tls.is_some() { "https" } else { "http" })
+    }
+
     /// Keeps a login, with which this account then asks the cluster unless it has a certificate or ROWEN_TOKEN is set.
     pub fn keep_login(&self, token: String, expires_unix_ms: u64) -> anyhow::Result<()> {
         let login = Login { token, expires_unix_ms, by_tls: self.tls.is_some() };

@@ -3,6 +3,7 @@
 use rowen_api::v1::access_service_client::AccessServiceClient;
 use rowen_api::v1::calendar_service_client::CalendarServiceClient;
 use rowen_api::v1::cluster_service_client::ClusterServiceClient;
+use rowen_api::v1::console_service_client::ConsoleServiceClient;
 use rowen_api::v1::fabric_service_client::FabricServiceClient;
 use rowen_api::v1::filler_service_client::FillerServiceClient;
 use rowen_api::v1::gateway_service_client::GatewayServiceClient;
@@ -78,6 +79,11 @@ pub fn calendar(channel: Channel) -> CalendarServiceClient<Channel> {
 /// The replicas and what the cluster says of itself.
 pub fn cluster(channel: Channel) -> ClusterServiceClient<Channel> {
     ClusterServiceClient::new(channel).max_decoding_message_size(MAX_ANSWER_BYTES)
+}
+
+/// Summaries and sign-in links for the console.
+pub(crate) fn console(channel: Channel) -> ConsoleServiceClient<Channel> {
+    ConsoleServiceClient::new(channel)
 }
 
 /// The list of jobs, which comes in pages, as one answer.

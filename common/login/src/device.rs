@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use tokio::time::{Instant, sleep};
 
@@ -17,7 +17,7 @@ const S256: &str = "S256";
 const SLOWER: Duration = Duration::from_secs(5);
 
 /// What has to be typed into a browser.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct DeviceCode {
     device_code: String,
     user_code: String,
@@ -30,7 +30,6 @@ pub struct DeviceCode {
     #[serde(rename = "interval", default = "five")]
     interval_s: u64,
     /// The PKCE code verifier. `None` if the provider does not support PKCE.
-    #[serde(skip)]
     verifier: Option<String>,
 }
 
@@ -66,7 +65,21 @@ pub struct ProviderTokens {
     pub access_token: String,
 }
 
+/// The result of asking the provider once.
+#[derive(Debug)]
+pub enum Poll {
+    /// The person has not confirmed the code yet.
+    Pending,
+    /// The person has signed in.
+    Done(ProviderTokens),
+}
+
 impl DeviceCode {
+    /// The time that the provider requires between two polls, in seconds.
+    pub fn interval_s(&self) -> u64 {
+        self.interval_s
+    }
+
     /// The URL where the code is typed in.
     pub fn url(&self) -> &str {
         &self.verification_uri
@@ -114,34 +127,55 @@ impl Provider {
     pub async fn finish(&self, code: &DeviceCode) -> Result<ProviderTokens, LoginError> {
         let document = self.document().await?;
         let expires_at = Instant::now() + Duration::from_secs(code.expires_in_s);
-        let mut pause = Duration::from_secs(code.interval_s);
+        let mut interval_s = code.interval_s;
         while Instant::now() < expires_at {
-            sleep(pause).await;
+            sleep(Duration::from_secs(interval_s)).await;
             match self.ask_for_token(&document, code).await {
-                Ok(Answer::Good(Tokens { id_token: Some(id_token), access_token })) => {
-                    let access_token = access_token.unwrap_or_default();
-                    return Ok(ProviderTokens { id_token, access_token });
+                Ok(answer) => {
+                    if let Poll::Done(tokens) = self.interpret(answer, &mut interval_s)? {
+                        return Ok(tokens);
+                    }
                 }
-                Ok(Answer::Good(Tokens { id_token: None, .. })) => {
-                    let why = "the provider sent no ID token to identify the user";
-                    return Err(LoginError::Refused(why.into()));
-                }
-                Ok(Answer::Error { error, error_description }) => match error.as_str() {
-                    "authorization_pending" => {}
-                    "slow_down" => pause += SLOWER,
-                    "expired_token" => break,
-                    _ => return Err(self.failed(format_args!("{error}: {error_description}"))),
-                },
                 // The standard wants longer pauses for a provider that does not answer.
                 Err(error) => {
-                    pause *= 2;
-                    if Instant::now() + pause > expires_at {
+                    interval_s *= 2;
+                    if Instant::now() + Duration::from_secs(interval_s) > expires_at {
                         return Err(self.failed(error));
                     }
                 }
             }
         }
-        Err(LoginError::Refused("the code has expired; run `rowen login` again".into()))
+        Err(expired())
+    }
+
+    /// Asks once whether the person has confirmed the code.
+    pub async fn poll(&self, code: &mut DeviceCode) -> Result<Poll, LoginError> {
+        let document = self.document().await?;
+        let answer = self.ask_for_token(&document, code).await;
+        self.interpret(answer.map_err(|error| self.failed(error))?, &mut code.interval_s)
+    }
+
+    fn interpret(&self, answer: Answer<Tokens>, interval_s: &mut u64) -> Result<Poll, LoginError> {
+        match answer {
+            Answer::Good(Tokens { id_token: Some(id_token), access_token }) => {
+                Ok(Poll::Done(ProviderTokens {
+                    id_token,
+                    access_token: access_token.unwrap_or_default(),
+                }))
+            }
+            Answer::Good(Tokens { id_token: None, .. }) => Err(LoginError::Refused(
+                "the provider sent no ID token to identify the user".into(),
+            )),
+            Answer::Error { error, error_description } => match error.as_str() {
+                "authorization_pending" => Ok(Poll::Pending),
+                "slow_down" => {
+                    *interval_s = interval_s.saturating_add(SLOWER.as_secs());
+                    Ok(Poll::Pending)
+                }
+                "expired_token" => Err(expired()),
+                _ => Err(self.failed(format_args!("{error}: {error_description}"))),
+            },
+        }
     }
 
     async fn ask_for_token(
@@ -155,6 +189,10 @@ impl Provider {
         form.extend(code.verifier.as_deref().map(|verifier| ("code_verifier", verifier)));
         self.http.post(&document.token_endpoint, &form).await
     }
+}
+
+fn expired() -> LoginError {
+    LoginError::Refused("the code has expired; sign in again".into())
 }
 
 fn verifier() -> Result<String, getrandom::Error> {

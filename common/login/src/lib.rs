@@ -9,5 +9,5 @@ mod provider;
 #[cfg(test)]
 mod tests;
 
-pub use device::{DeviceCode, ProviderTokens};
+pub use device::{DeviceCode, Poll, ProviderTokens};
 pub use provider::{LoginError, Person, Provider, Settings};

@@ -35,3 +35,10 @@ pub struct AuditVerifiedView {
     /// The sequence number of the last line.
     pub number: u64,
 }
+
+/// A link to the web console.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct ConsoleLinkView {
+    /// The address to open. If the cluster requires a sign-in, it works once, for five minutes.
+    pub url: String,
+}

@@ -45,6 +45,7 @@ mod step;
 #[cfg(test)]
 mod tests;
 mod whatif;
+pub mod words;
 
 pub use access::*;
 pub use bulk::*;

@@ -121,7 +121,10 @@ impl Bill {
             counter.inc_by(count);
         }
         let earned = picos.try_into().unwrap_or(u64::MAX);
-        self.with_demand(|demand| demand.earned_picos = demand.earned_picos.saturating_add(earned));
+        self.with_demand(|demand| {
+            demand.earned_picos = demand.earned_picos.saturating_add(earned);
+            demand.tokens = tokens.into_iter().fold(demand.tokens, u64::saturating_add);
+        });
     }
 
     fn limit(&mut self, tokens: u64) {

@@ -44,6 +44,8 @@ pub(crate) struct Traffic {
     pub(crate) times: AnswerTimes,
     /// The demand of each tenant that has its own filler, and under the empty name that of all other tenants.
     pub(crate) demand: HashMap<Arc<str>, Demand>,
+    /// The response times since the last exchange with the leader. See `ModelDemand::latencies`.
+    pub(crate) latencies: [u32; rowen_api::LATENCY_BUCKETS],
 }
 
 /// The demand since the last exchange with the leader.
@@ -53,6 +55,7 @@ pub(crate) struct Demand {
     pub(crate) peak: u32,
     pub(crate) rejected: u32,
     pub(crate) earned_picos: u64,
+    pub(crate) tokens: u64,
 }
 
 impl Model {

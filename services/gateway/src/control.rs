@@ -108,15 +108,21 @@ async fn probe(shared: Arc<Shared>, instance: Arc<Instance>) {
 }
 
 /// Exchanges use for shares five times a second, and never returns.
-pub(crate) async fn sync_limits(shared: Arc<Shared>, gateway: String) {
+pub(crate) async fn sync_limits(shared: Arc<Shared>, gateway: String, url: String) {
     let (mut client, mut trouble) =
         (Client::new(shared.config.cluster.clone()), Trouble::default());
     loop {
         let buckets = lock(&shared.limits).uses(shared.uptime_ms());
         let (demand, loads) = (take_demand(&shared), loads(&shared));
         let (gateway, process) = (gateway.clone(), shared.process);
-        let request =
-            SyncGatewayRequest { gateway, process, buckets: buckets.clone(), demand, loads };
+        let request = SyncGatewayRequest {
+            gateway,
+            process,
+            buckets: buckets.clone(),
+            demand,
+            loads,
+            url: url.clone(),
+        };
         let others: HashMap<u64, u32> = match client.sync_gateway(request).await {
             Ok(response) => {
                 lock(&shared.limits).synced(&buckets, &response, shared.uptime_ms());
@@ -142,13 +148,21 @@ pub(crate) async fn sync_limits(shared: Arc<Shared>, gateway: String) {
 fn take_demand(shared: &Shared) -> Vec<ModelDemand> {
     let mut rows = Vec::new();
     for (name, model) in &shared.catalog().models {
-        lock(&model.traffic).demand.retain(|tenant, demand| {
+        let traffic = &mut *lock(&model.traffic);
+        if traffic.latencies.iter().any(|count| *count > 0) {
+            traffic.demand.entry("".into()).or_default();
+        }
+        traffic.demand.retain(|tenant, demand| {
+            let latencies =
+                tenant.is_empty().then(|| std::mem::take(&mut traffic.latencies).to_vec());
             rows.push(ModelDemand {
                 model: name.clone(),
                 tenant: tenant.to_string(),
                 active: std::mem::replace(&mut demand.peak, demand.active),
                 rejected: std::mem::take(&mut demand.rejected),
                 earned_picos: std::mem::take(&mut demand.earned_picos),
+                tokens: std::mem::take(&mut demand.tokens),
+                latencies: latencies.unwrap_or_default(),
             });
             demand.active > 0
         });

@@ -75,7 +75,7 @@ impl Gateway {
             ));
         }
         tasks.spawn(watch_catalog(shared.clone(), id.clone()));
-        tasks.spawn(sync_limits(shared.clone(), id));
+        tasks.spawn(sync_limits(shared.clone(), id, url.clone()));
         tasks.spawn(reports.clone().keep_writing());
         tasks.spawn(reports.clone().keep_sending());
         if let Some(credentials) = connector.credentials() {

@@ -97,7 +97,12 @@ pub(crate) async fn handle(
     if let Some(route) = route {
         shared.metrics.count_request(&model, route.path(), status.as_u16());
         if status.is_success() {
-            shared.metrics.response_seconds.observe(started.elapsed().as_secs_f64());
+            let elapsed = started.elapsed();
+            shared.metrics.response_seconds.observe(elapsed.as_secs_f64());
+            if let Some(model) = shared.catalog().models.get(&model) {
+                let bucket = rowen_api::latency_bucket(elapsed.as_millis() as u64);
+                crate::sync::lock(&model.traffic).latencies[bucket] += 1;
+            }
         }
         let request = id.to_str().ok();
         tracing::debug!(request, model, path = route.path(), status = status.as_u16(), "responded");

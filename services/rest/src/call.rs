@@ -9,6 +9,7 @@ use axum::{
 use rowen_api::v1::{
     RequestId, access_service_client::AccessServiceClient,
     calendar_service_client::CalendarServiceClient, cluster_service_client::ClusterServiceClient,
+    console_service_client::ConsoleServiceClient, fabric_service_client::FabricServiceClient,
     filler_service_client::FillerServiceClient, job_service_client::JobServiceClient,
     market_service_client::MarketServiceClient, model_service_client::ModelServiceClient,
     node_service_client::NodeServiceClient, queue_service_client::QueueServiceClient,
@@ -28,25 +29,28 @@ const MAX_KEY_BYTES: usize = 255;
 /// A list of all nodes exceeds tonic's default of 4 MiB.
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
 
+/// Makes gRPC calls on behalf of the caller of one HTTP request.
 #[derive(Clone)]
-pub(crate) struct Call {
+pub struct Call {
     /// The path parameter, or an empty string if the path has none.
     pub(crate) name: String,
     /// The ID for the one change that a write makes. It is `None` for reads.
-    pub(crate) request: Option<RequestId>,
+    pub request: Option<RequestId>,
     channel: Channel,
 }
 
 macro_rules! clients {
     ($($name:ident: $client:ident),*) => {$(
-        pub(crate) fn $name(&self) -> $client<Channel> {
+        #[doc = concat!("A `", stringify!($client), "`.")]
+        pub fn $name(&self) -> $client<Channel> {
             $client::new(self.channel.clone()).max_decoding_message_size(MAX_RESPONSE_BYTES)
         }
     )*};
 }
 
 impl Call {
-    pub(crate) async fn new(connect: &Connect, parts: &mut Parts, body: &[u8]) -> Result<Call> {
+    /// `body` is the request's body, to which an idempotency key is bound.
+    pub async fn new(connect: &Connect, parts: &mut Parts, body: &[u8]) -> Result<Call> {
         let path = Path::<Vec<String>>::from_request_parts(parts, &()).await;
         let name = path.map_err(|error| Error::invalid("path", error))?.0.pop().unwrap_or_default();
         let request = (!parts.method.is_safe()).then(|| request_id(parts, body)).transpose()?;
@@ -57,6 +61,8 @@ impl Call {
         access: AccessServiceClient,
         calendar: CalendarServiceClient,
         cluster: ClusterServiceClient,
+        console: ConsoleServiceClient,
+        fabric: FabricServiceClient,
         fillers: FillerServiceClient,
         jobs: JobServiceClient,
         market: MarketServiceClient,

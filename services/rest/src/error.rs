@@ -13,19 +13,21 @@ use tonic::{Code, Status};
 
 pub(crate) type Result<T> = std::result::Result<T, Error>;
 
+/// A failed request.
 #[derive(Debug)]
-pub(crate) struct Error {
+pub struct Error {
     status: StatusCode,
     pub(crate) view: ErrorView,
 }
 
 impl Error {
-    pub(crate) fn new(status: StatusCode, code: &str, message: impl Into<String>) -> Error {
+    /// `code` is stable, and `message` is for people.
+    pub fn new(status: StatusCode, code: &str, message: impl Into<String>) -> Error {
         Error { status, view: ErrorView::new(code, message) }
     }
 
     /// The error for an invalid parameter or field.
-    pub(crate) fn invalid(field: &str, problem: impl Display) -> Error {
+    pub fn invalid(field: &str, problem: impl Display) -> Error {
         Error::new(StatusCode::BAD_REQUEST, "invalid_argument", format!("{field}: {problem}"))
     }
 
@@ -33,7 +35,18 @@ impl Error {
         self.status == StatusCode::SERVICE_UNAVAILABLE
     }
 
-    pub(crate) fn internal(error: impl Display) -> Error {
+    /// The HTTP status.
+    pub fn status(&self) -> StatusCode {
+        self.status
+    }
+
+    /// The explanation for people.
+    pub fn message(&self) -> &str {
+        &self.view.error.message
+    }
+
+    /// An error that the caller cannot fix.
+    pub fn internal(error: impl Display) -> Error {
         Error::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", error.to_string())
     }
 }

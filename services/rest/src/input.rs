@@ -210,6 +210,15 @@ impl<K: FileKind> Input for Upload<K> {
 }
 
 impl<K> Upload<K> {
+    pub(crate) fn detect(text: String) -> Self {
+        let format = if text.trim_start().starts_with('{') { Format::Json } else { Format::Yaml };
+        Upload {
+            format: (!text.starts_with("#!")).then_some(format),
+            bytes: text.into(),
+            kind: PhantomData,
+        }
+    }
+
     /// Parses the file on a blocking thread, because a large one takes too long for an async task. `convert` also
     /// receives the directory for relative paths, which is the home directory of the task's user.
     pub(crate) async fn read<T: Send + 'static>(

@@ -20,8 +20,9 @@ use axum::{
     routing::{any, get},
 };
 
-pub use call::{Channel, Connect};
-use error::Error;
+pub use call::{Call, Channel, Connect};
+pub use error::Error;
+pub use routes::read_job;
 
 /// The routes of the API. `connect` opens a gRPC channel for the caller of each request.
 pub fn router(connect: Connect) -> Router {

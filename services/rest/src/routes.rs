@@ -10,6 +10,7 @@ mod models;
 mod queues;
 mod streams;
 
+pub use self::jobs::read_job;
 use crate::api::Api;
 
 pub(crate) fn all() -> Api {

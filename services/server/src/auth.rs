@@ -92,6 +92,11 @@ const RULES: &[(&str, &str, Right)] = &[
     ("rowen.v1.ClusterService", "SetTiming", Operate),
     ("rowen.v1.ClusterService", "TransferLeadership", Operate),
     ("rowen.v1.ClusterService", "WatchOccupancy", ReadCluster),
+    ("rowen.v1.ConsoleService", "CreateLink", Ask),
+    ("rowen.v1.ConsoleService", "GetFleet", ReadCluster),
+    ("rowen.v1.ConsoleService", "GetOverview", ReadUsage),
+    ("rowen.v1.ConsoleService", "GetTraffic", ReadMarket),
+    ("rowen.v1.ConsoleService", "RedeemLink", Ask),
     ("rowen.v1.FabricService", "GetFabric", ReadCluster),
     ("rowen.v1.FabricService", "ListHealth", ReadCluster),
     ("rowen.v1.FabricService", "SetFabric", Operate),
@@ -195,6 +200,11 @@ fn is_rest(path: &str) -> bool {
     path.starts_with("/v1/") && !endpoints::is_path(path)
 }
 
+/// Whether a path belongs to the console. Its handlers act only by calling RPCs, so it is open to every caller.
+fn is_console(path: &str) -> bool {
+    ["/", "/console"].contains(&path) || path.starts_with("/console/")
+}
+
 /// Admits any authenticated caller to the REST API. Its handlers can act only by calling RPCs, and each of these calls
 /// is authorized like any other.
 fn admit_to_rest(
@@ -247,8 +257,19 @@ fn authorize(
     let found = authenticate(view, caller, request.headers());
     let nobody =
         || Principal { from: caller.map(|caller| caller.addr.ip()), ..Principal::own("nobody") };
+    let is_secure = caller.is_some_and(|caller| caller.is_secure);
+    if is_console(path) {
+        let principal = found.unwrap_or_else(|_| nobody());
+        return match browser::check_console(request, is_secure) {
+            Ok(()) => Ok(principal),
+            Err(status) => Err(Denied {
+                who: principal.to_string(),
+                what: format!("/console/: {}", status.message()),
+                status,
+            }),
+        };
+    }
     if is_rest(path) {
-        let is_secure = caller.is_some_and(|caller| caller.is_secure);
         return admit_to_rest(found, &nobody(), is_secure, request);
     }
     let Some(right) = needs else {

@@ -6,3 +6,4 @@ pub(crate) mod catalog;
 pub(crate) mod gateways;
 pub(crate) mod key_secrets;
 pub(crate) mod models;
+mod traffic;

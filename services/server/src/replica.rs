@@ -73,6 +73,8 @@ impl RunningReplica {
             bridges: Default::default(),
             step_exits: Mutex::default(),
             gateways: Mutex::default(),
+            overviews: Default::default(),
+            links: Mutex::default(),
             key_secrets: Mutex::default(),
             token_reports: AtomicU64::new(0),
             audit: AuditOutbox::default(),

@@ -39,7 +39,7 @@ const LAST_WORDS: Duration = Duration::from_millis(500);
 const STREAMS: u32 = 1_024;
 
 /// Serves the replica of `config` until `shutdown` resolves. `sign_in` checks people at the provider of the configured
-/// `login`, if there is one. `rest` builds the routes of the REST API.
+/// `login`, if there is one. `rest` builds the routes of the REST API and the console.
 ///
 /// An error means that the replica could not start, or that it stopped itself: because its
 /// disk or Raft failed, or because its state differs from the other replicas'.
@@ -88,6 +88,7 @@ pub async fn serve(
     beside.spawn(provisioning::run(server.clone()));
     beside.spawn(events::run(server.clone()));
     beside.spawn(shared_settings::run(server.clone()));
+    beside.spawn(crate::console::overview::sample(server.clone()));
     beside.spawn(hourly_backups::run(server.clone()));
     beside.spawn(http::watch_health(server.clone(), reporter));
     if let Some(own) = connector.credentials() {

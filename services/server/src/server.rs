@@ -19,6 +19,7 @@ use crate::{
     auth::{limits::Limits, login::SignIn, principal::Principal},
     config::{Config, Timing},
     consensus::{peers::Peers, state_machine::Feed},
+    console::{cache::Overviews, links::Links},
     core::Answer,
     hosting::{gateways::Gateways, key_secrets::KeySecrets},
     idempotency,
@@ -36,6 +37,8 @@ pub(crate) struct Server {
     pub(crate) step_exits: Mutex<StepExits>,
     /// `None` unless this replica is the leader.
     pub(crate) gateways: Mutex<Option<Gateways>>,
+    pub(crate) overviews: Overviews,
+    pub(crate) links: Mutex<Links>,
     pub(crate) key_secrets: Mutex<KeySecrets>,
     /// The number of usage reports that this replica has committed for gateways.
     pub(crate) token_reports: AtomicU64,

@@ -5,6 +5,7 @@ mod access;
 mod agent;
 mod calendar;
 mod cluster;
+mod console;
 mod fabric;
 mod filler;
 mod gateway;
@@ -42,12 +43,12 @@ pub(crate) fn add(routes: Routes, server: &Arc<Server>, agents: AgentApi) -> Rou
     use v1::{
         access_service_server::AccessServiceServer, agent_service_server::AgentServiceServer,
         calendar_service_server::CalendarServiceServer,
-        cluster_service_server::ClusterServiceServer, fabric_service_server::FabricServiceServer,
-        filler_service_server::FillerServiceServer, gateway_service_server::GatewayServiceServer,
-        job_service_server::JobServiceServer, market_service_server::MarketServiceServer,
-        model_service_server::ModelServiceServer, node_service_server::NodeServiceServer,
-        queue_service_server::QueueServiceServer, replica_service_server::ReplicaServiceServer,
-        session_service_server::SessionServiceServer,
+        cluster_service_server::ClusterServiceServer, console_service_server::ConsoleServiceServer,
+        fabric_service_server::FabricServiceServer, filler_service_server::FillerServiceServer,
+        gateway_service_server::GatewayServiceServer, job_service_server::JobServiceServer,
+        market_service_server::MarketServiceServer, model_service_server::ModelServiceServer,
+        node_service_server::NodeServiceServer, queue_service_server::QueueServiceServer,
+        replica_service_server::ReplicaServiceServer, session_service_server::SessionServiceServer,
     };
     let fabric = FabricServiceServer::new(fabric::FabricApi(server.clone()))
         .max_decoding_message_size(FABRIC_BYTES)
@@ -61,6 +62,7 @@ pub(crate) fn add(routes: Routes, server: &Arc<Server>, agents: AgentApi) -> Rou
         .add_service(AgentServiceServer::new(agents))
         .add_service(CalendarServiceServer::new(calendar::CalendarApi(server.clone())))
         .add_service(ClusterServiceServer::new(cluster::ClusterApi(server.clone())))
+        .add_service(ConsoleServiceServer::new(console::ConsoleApi(server.clone())))
         .add_service(fabric)
         .add_service(FillerServiceServer::new(filler::FillerApi(server.clone())))
         .add_service(gateways)

@@ -85,6 +85,11 @@ impl<K: Ord + Copy + Debug + Serialize, V: Clone + codec::Row> Table<K, V> {
         self.rows.range(key..).map(|(_, row)| &*row.value)
     }
 
+    /// The rows with lower keys, in the order of their keys.
+    pub fn values_before(&self, key: K) -> impl DoubleEndedIterator<Item = &V> {
+        self.rows.range(..key).map(|(_, row)| &*row.value)
+    }
+
     /// The keys of the rows that were added, changed or removed since `earlier`. The parts that both tables share are
     /// skipped, so comparing a table with a recent clone is cheap.
     pub fn changed_since(&self, earlier: &Self) -> Vec<K> {

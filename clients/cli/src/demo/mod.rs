@@ -32,9 +32,10 @@ pub(crate) struct Args {
     /// Also kill the control plane with SIGKILL while the second gang runs, then restart it.
     #[arg(long)]
     crash: bool,
-    /// Keep the directory that contains the logs, the Raft log and the journal.
+    /// Leave the cluster running until Ctrl-C, and keep its directory.
     ///
-    /// The directory is always kept if a check fails.
+    /// With --json, or if standard output is not a terminal, the cluster stops and only the directory is kept. The
+    /// directory is always kept if a check fails.
     #[arg(long)]
     keep: bool,
     /// Random seed that selects which node is killed, and when the control plane is killed.
@@ -54,15 +55,24 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         }
     };
     screen.close();
-    let keep = args.keep || !report.as_ref().is_ok_and(|report| report.ok);
+    let keep = args.keep || !report.as_ref().is_ok_and(|(report, _)| report.ok);
     if keep {
         let kept = folder.keep();
         screen.aside(&format!("kept: {}", kept.display()));
     }
-    Ok(report?.finish(args.json, false))
+    let (report, cluster) = report?;
+    let code = report.finish(args.json, false);
+    if args.keep && !args.json && std::io::IsTerminal::is_terminal(&std::io::stdout()) {
+        let addr = cluster.addr();
+        screen.aside(&format!(
+            "The cluster is still running. Open http://{addr}/console/, or set ROWEN_ADDR={addr}. Press Ctrl-C to stop it."
+        ));
+        interrupted().await;
+    }
+    Ok(code)
 }
 
-async fn play(args: &Args, folder: &Path, screen: &mut Screen) -> Result<Report> {
+async fn play(args: &Args, folder: &Path, screen: &mut Screen) -> Result<(Report, Cluster)> {
     let exe = std::env::current_exe()?
         .to_str()
         .context("the path of the rowen executable is not valid UTF-8")?
@@ -88,7 +98,7 @@ async fn play(args: &Args, folder: &Path, screen: &mut Screen) -> Result<Report>
     let command = if args.crash { "demo --crash" } else { "demo" };
     let mut report = Report::new(command, args.seed, demo.figures, demo.checks);
     report.state_hash = state_hash;
-    Ok(report)
+    Ok((report, demo.cluster))
 }
 
 /// The last checks and the figures of the whole demo, also after a step that failed. Gives the hash of the state.

@@ -150,6 +150,7 @@ processes are real.
   control plane   {addr}
   data            {data}{fate}
   logs            {data}/logs
+  console         http://{addr}/console/
   REST API        http://{addr}/v1
   gateway         {gateway}/v1
 

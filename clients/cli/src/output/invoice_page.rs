@@ -4,6 +4,8 @@ use rowen_api::v1::{Invoice, InvoiceRow, TokenCharge};
 use rowen_experiment::escape;
 use rowen_views::some;
 
+use rowen_views::words::grouped;
+
 use super::words;
 
 const STYLE: &str = "\
@@ -136,13 +138,6 @@ fn period(from_ms: u64, to_ms: u64) -> String {
 /// Rounds half a cent away from zero.
 fn cents(micros: i64) -> i64 {
     micros.saturating_add(5_000 * micros.signum()) / 10_000
-}
-
-/// A number with thousands separators.
-fn grouped(number: u64) -> String {
-    let digits = number.to_string();
-    let groups: Vec<_> = digits.as_bytes().rchunks(3).rev().map(String::from_utf8_lossy).collect();
-    groups.join(",")
 }
 
 fn dollars(cents: i64) -> String {

@@ -7,15 +7,9 @@ use rowen_views::some;
 use serde::Serialize;
 
 use super::table::{columns, number, page, state, word};
-use super::words;
-use crate::moment;
+pub(crate) use rowen_views::words::money;
 
-/// An amount: `$1.39`, `-$0.0004`.
-pub(crate) fn money(micros: impl Into<i128>) -> String {
-    let micros: i128 = micros.into();
-    let sign = if micros < 0 { "-" } else { "" };
-    format!("{sign}${}", words::dollars(micros.unsigned_abs() as u64))
-}
+use crate::moment;
 
 /// A kind of lease, with the notice of a spot lease.
 pub(super) fn kind(kind: &str, notice_ms: u64) -> String {

@@ -42,8 +42,8 @@ mod style;
 mod table;
 pub(crate) mod token;
 pub(crate) mod whatif;
-pub(crate) mod words;
 
+pub(crate) use rowen_views::words;
 use std::io::{self, IsTerminal as _};
 
 use clap::ValueEnum;

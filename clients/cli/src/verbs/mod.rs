@@ -16,6 +16,7 @@ mod checkpoint;
 pub(crate) mod choice;
 pub(crate) mod cluster;
 pub(crate) mod completion;
+mod console;
 pub(crate) mod copy;
 pub(crate) mod debug;
 mod endpoints;
@@ -126,6 +127,7 @@ pub(crate) fn run(args: RowenArgs) -> Outcome {
         Verb::Secret(verb) => client(global, async |s| secret::run(s, verb).await),
         Verb::Login => client(global, async |s| login::login(s).await),
         Verb::Logout => client(global, async |s| login::logout(s).await),
+        Verb::Console => client(global, async |s| console::link(s).await),
         Verb::WhoAmI => client(global, async |s| token::whoami(s).await),
         Verb::Audit(verb) => audit::run(global, verb),
         Verb::Debug(DebugVerb::Bundle { file }) => {

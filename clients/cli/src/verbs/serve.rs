@@ -42,7 +42,10 @@ pub(super) fn run(args: &RunArgs) -> Outcome {
     let sign_in = config.login.as_ref().map(super::login::sign_in).transpose()?;
     on_all_cores(async {
         let _logging = logging::start("rowen");
-        rowen_server::serve(config, sign_in, rowen_rest::router, interrupted()?).await?;
+        let routes = |connect: rowen_rest::Connect| {
+            rowen_rest::router(connect.clone()).merge(rowen_console::router(connect))
+        };
+        rowen_server::serve(config, sign_in, routes, interrupted()?).await?;
         Ok(ExitCode::from(DONE))
     })
 }

@@ -46,7 +46,8 @@ pub(super) async fn hold(command: &mut Command, words: &[String], is_held: bool)
 
 pub(super) async fn requeue(command: &mut Command, words: &[String], holds: bool) -> Outcome {
     // A job that requeues itself can receive SIGTERM before this command returns, and must still see it succeed.
-    let _ignored = crate::variable("SLURM_JOB_ID").map(|_| signal(SignalKind::terminate())).transpose()?;
+    let _ignored =
+        crate::variable("SLURM_JOB_ID").map(|_| signal(SignalKind::terminate())).transpose()?;
     for id in targets(words)? {
         let request = RequeueJobRequest { id: id.clone(), finished: !holds, ..Default::default() };
         match command.client.requeue_job(request).await {

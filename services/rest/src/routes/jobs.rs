@@ -41,6 +41,11 @@ fn reviewed(
     Ok((spec, warnings))
 }
 
+/// Reads a job from YAML, JSON or a batch script, and returns it with its warnings.
+pub async fn read_job(call: &Call, text: String) -> Result<(v1::JobSpec, Vec<String>)> {
+    Upload::<JobFile>::detect(text).read(call, reviewed).await
+}
+
 async fn submit_job(
     call: Call,
     (): (),

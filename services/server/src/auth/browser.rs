@@ -1,4 +1,4 @@
-//! Prevents web pages from using the REST API with the permissions of the browser's user.
+//! Prevents web pages from using the REST API or the console with the permissions of the browser's user.
 //!
 //! A browser supplies two kinds of credentials without the user's consent: a loopback address, which has all
 //! permissions on a cluster without TLS, and an installed client certificate. It never supplies a bearer token, so
@@ -17,10 +17,13 @@ use tonic::{
 const FORM_TYPES: [&str; 4] =
     ["", "text/plain", "application/x-www-form-urlencoded", "multipart/form-data"];
 
-/// Checks a request that has no token.
-pub(super) fn check<B>(request: &Request<B>, is_secure: bool) -> Result<(), Status> {
-    let header = |name| request.headers().get(name).map(|value| value.to_str().unwrap_or_default());
-    let host = request.uri().authority().map(Authority::as_str).or(header(header::HOST));
+fn value<B>(request: &Request<B>, name: impl header::AsHeaderName) -> Option<&str> {
+    request.headers().get(name).map(|value| value.to_str().unwrap_or_default())
+}
+
+/// The origin that the request is addressed to.
+fn own_origin<B>(request: &Request<B>, is_secure: bool) -> Result<String, Status> {
+    let host = request.uri().authority().map(Authority::as_str).or(value(request, header::HOST));
     let host = host.unwrap_or_default();
     // With DNS rebinding, a page reaches this machine under its own domain name. TLS prevents that by itself.
     if !is_secure && !is_fixed(host) {
@@ -29,7 +32,29 @@ pub(super) fn check<B>(request: &Request<B>, is_secure: bool) -> Result<(), Stat
             "a replica without TLS accepts only localhost or an IP address in the Host header; use one, or send a token",
         ));
     }
-    let own_origin = format!("{}://{host}", if is_secure { "https" } else { "http" });
+    Ok(format!("{}://{host}", if is_secure { "https" } else { "http" }))
+}
+
+/// Accepts a form only from the console's own pages. A proxy can change the host, but not `Sec-Fetch-Site`.
+pub(super) fn check_console<B>(request: &Request<B>, is_secure: bool) -> Result<(), Status> {
+    let own_origin = own_origin(request, is_secure)?;
+    let is_own = match value(request, "sec-fetch-site") {
+        Some(site) => site == "same-origin",
+        None => value(request, header::ORIGIN)
+            .is_some_and(|origin| origin.eq_ignore_ascii_case(&own_origin)),
+    };
+    match is_own || request.method().is_safe() {
+        true => Ok(()),
+        false => {
+            Err(denied("origin_not_allowed", "the console accepts forms only from its own pages"))
+        }
+    }
+}
+
+/// Checks a REST request that has no token.
+pub(super) fn check<B>(request: &Request<B>, is_secure: bool) -> Result<(), Status> {
+    let header = |name| value(request, name);
+    let own_origin = own_origin(request, is_secure)?;
     if header(header::ORIGIN).is_some_and(|origin| !origin.eq_ignore_ascii_case(&own_origin)) {
         return Err(denied("origin_not_allowed", "cross-origin requests require a token"));
     }
@@ -88,6 +113,29 @@ mod tests {
         assert_eq!(from("http://localhost:7077"), "ok");
         for origin in ["http://localhost:8888", "https://page.example", "null"] {
             assert_eq!(from(origin), "origin_not_allowed", "{origin}");
+        }
+    }
+
+    #[test]
+    fn the_console_accepts_only_its_own_forms() {
+        let accepts = |method: &str, name: &str, value: &str| {
+            let request = Request::builder()
+                .method(method)
+                .header("host", "localhost:7077")
+                .header(name, value);
+            check_console(&request.body(()).unwrap(), false).is_ok()
+        };
+        assert!(
+            accepts("POST", "sec-fetch-site", "same-origin")
+                && accepts("GET", "sec-fetch-site", "cross-site")
+        );
+        assert!(accepts("POST", "origin", "http://localhost:7077"));
+        for (name, value) in [
+            ("sec-fetch-site", "same-site"),
+            ("origin", "http://localhost:8888"),
+            ("cookie", "a=b"),
+        ] {
+            assert!(!accepts("POST", name, value), "{name}");
         }
     }
 

@@ -70,10 +70,12 @@ const SEE_USAGE: &[&str] = &[
     "CalendarService/ListReservations",
     "CalendarService/GetInventory",
     "ClusterService/GetStatus",
+    "ConsoleService/GetOverview",
 ];
 /// All other RPCs that show the cluster and change nothing.
 const SEE_ALL: &[&str] = &[
     "JobService/WhatIf",
+    "ConsoleService/GetFleet",
     "NodeService/ListNodes",
     "NodeService/GetNode",
     "FabricService/GetFabric",
@@ -85,6 +87,7 @@ const SEE_ALL: &[&str] = &[
     "ServerReflection/*",
 ];
 const SEE_MARKET: &[&str] = &[
+    "ConsoleService/GetTraffic",
     "MarketService/GetInvoice",
     "MarketService/GetLease",
     "MarketService/ListBuyers",
@@ -113,6 +116,8 @@ const ANYBODY: &[&str] = &[
     "AccessService/GetLogin",
     "AccessService/Login",
     "AccessService/Logout",
+    "ConsoleService/CreateLink",
+    "ConsoleService/RedeemLink",
 ];
 /// Called by machines only. No person may call them.
 const MACHINES: &[&str] =

@@ -2,16 +2,14 @@
 
 use rowen_api::v1;
 use rowen_raft::Replica;
-use rowen_state::{Class, Cluster, JobState, Timing, gpu_ms};
+use rowen_state::{Class, Cluster, Timing, gpu_ms};
 
 /// The part of the status that is in the state. The caller adds that of the replica itself. Walks the whole state.
 pub(crate) fn cluster_to_proto(view: &Cluster) -> v1::ClusterStatus {
     let in_force = view.meta().timing;
     let time_ms = view.gpu_time_ms();
     let of = |class: Class| time_ms[class as usize];
-    let jobs = |wanted: fn(JobState) -> bool| {
-        view.jobs().values().filter(|job| wanted(job.state)).count() as u32
-    };
+    let (jobs_queued, jobs_running) = job_counts(view);
     v1::ClusterStatus {
         applied: view.applied(),
         now_ms: view.now_ms(),
@@ -22,8 +20,8 @@ pub(crate) fn cluster_to_proto(view: &Cluster) -> v1::ClusterStatus {
         idle_gpu_ms: of(Class::Idle),
         down_gpu_ms: of(Class::Down),
         evictions: view.meta().evictions,
-        jobs_queued: jobs(JobState::waits),
-        jobs_running: jobs(JobState::has_gpus),
+        jobs_queued,
+        jobs_running,
         gpus: view.nodes().values().map(|node| node.gpus.len() as u32).sum(),
         usage: view
             .usage()
@@ -79,4 +77,11 @@ pub(crate) fn timing_to_proto(timing: Timing) -> v1::Timing {
 pub(crate) fn timing_from_proto(timing: v1::Timing) -> Timing {
     let v1::Timing { node_lease_ms, heartbeat_ms, kill_ms, drift_ppm } = timing;
     Timing { node_lease_ms, heartbeat_ms, kill_ms, drift_ppm }
+}
+
+/// The numbers of waiting and of running jobs.
+pub(crate) fn job_counts(view: &Cluster) -> (u32, u32) {
+    view.jobs().values().fold((0, 0), |(waiting, running), job| {
+        (waiting + u32::from(job.state.waits()), running + u32::from(job.state.has_gpus()))
+    })
 }

@@ -7,7 +7,10 @@ use rowen_api::v1;
 use rowen_state::{Autoscaler, Cluster, Demand, KeyId, Scaling};
 use tonic::Status;
 
-use super::buckets::{Buckets, Member};
+use super::{
+    buckets::{Buckets, Member},
+    traffic::Traffic,
+};
 use crate::convert::given;
 
 /// A gateway is live for this long after its last exchange.
@@ -24,6 +27,7 @@ pub(crate) struct Gateways {
     buckets: Buckets,
     swept_ms: u64,
     autoscaler: Autoscaler,
+    traffic: Traffic,
 }
 
 /// A gateway process that has made exchanges without interruption.
@@ -33,6 +37,7 @@ struct Session {
     process: u64,
     seen_ms: u64,
     loads: Vec<v1::InstanceLoad>,
+    url: String,
 }
 
 impl Gateways {
@@ -43,7 +48,7 @@ impl Gateways {
         request: v1::SyncGatewayRequest,
         now_ms: u64,
     ) -> Result<v1::SyncGatewayResponse, Status> {
-        let v1::SyncGatewayRequest { gateway, process, buckets, demand, loads } = request;
+        let v1::SyncGatewayRequest { gateway, process, buckets, demand, loads, url } = request;
         self.expire(now_ms);
         let known = self.live.get(&gateway);
         if known.is_some_and(|known| known.process != process) {
@@ -60,12 +65,15 @@ impl Gateways {
         let is_new = known.is_none();
         self.last_session += u64::from(is_new);
         let number = known.map_or(self.last_session, |known| known.number);
+        let priced =
+            demand.iter().filter(|one| view.market().token_prices.contains_key(&one.model));
+        priced.for_each(|one| self.traffic.record(one, now_ms));
         self.autoscaler.report(
             &gateway,
             demand.into_iter().map(demand_from_proto).collect(),
             now_ms,
         );
-        self.live.insert(gateway, Session { number, process, seen_ms: now_ms, loads });
+        self.live.insert(gateway, Session { number, process, seen_ms: now_ms, loads, url });
         let live = self.live.values().map(|one| one.number).collect();
         let member = Member { session: number, is_new, live: &live };
         Ok(v1::SyncGatewayResponse {
@@ -79,6 +87,15 @@ impl Gateways {
     pub(crate) fn scalings(&mut self, view: &Cluster, now_ms: u64) -> Vec<Scaling> {
         self.expire(now_ms);
         self.autoscaler.decide(view, now_ms)
+    }
+
+    pub(crate) fn traffic(&mut self, now_ms: u64) -> v1::Traffic {
+        self.expire(now_ms);
+        let is_specific = |url: &&String| {
+            !(url.is_empty() || url.contains("//0.0.0.0:") || url.contains("//[::]:"))
+        };
+        let urls = self.live.values().map(|session| &session.url).filter(is_specific);
+        v1::Traffic { models: self.traffic.summary(now_ms), gateway_urls: urls.cloned().collect() }
     }
 
     /// The number of live gateways.
@@ -116,7 +133,7 @@ fn limit_of(view: &Cluster, id: &v1::BucketId) -> Option<u64> {
 }
 
 fn demand_from_proto(demand: v1::ModelDemand) -> Demand {
-    let v1::ModelDemand { model, tenant, active, rejected, earned_picos } = demand;
+    let v1::ModelDemand { model, tenant, active, rejected, earned_picos, .. } = demand;
     Demand { model, tenant: given(tenant), active, rejected, earned_picos }
 }
 

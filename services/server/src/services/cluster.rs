@@ -11,10 +11,8 @@ use tonic::{Request, Response, Status};
 use super::shared::{Answers, answers, in_turn, invalid};
 use crate::{
     auth::principal::principal,
-    consensus::{members, shared_settings, timing, versions},
-    convert,
-    maintenance::{self, Upkeep},
-    market::warnings,
+    consensus::{members, timing, versions},
+    convert, maintenance,
     server::{Done, Server},
     storage::backup::{self, BackupError},
 };
@@ -225,13 +223,7 @@ fn status(server: &Server, view: &Cluster) -> v1::ClusterStatus {
         wal_syncs: metrics.sync_count,
         checkpoint: server.feed.state_hashes.agreed(),
         timing: Some(convert::timing_to_proto(timing::in_force(server, view))),
-        upkeep: [
-            Upkeep::of(server, view).tasks(),
-            maintenance::agent_warnings(server, view),
-            warnings::warnings(view),
-            shared_settings::warnings(view),
-        ]
-        .concat(),
+        upkeep: crate::problems::upkeep(server, view),
         ..convert::cluster_to_proto(view)
     }
 }

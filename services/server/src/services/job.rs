@@ -34,6 +34,7 @@ pub(crate) mod ends;
 mod history;
 mod logs;
 pub(super) mod lookup;
+mod order;
 mod queues;
 mod rerun;
 pub(super) mod tenant;
@@ -339,7 +340,7 @@ async fn list(
         }
         told
     };
-    let remaining = view.jobs().values_from(JobId(after.0.saturating_add(1)));
+    let remaining = order::jobs(view, asked.order(), after);
     let limit = if asked.limit == 0 { usize::MAX } else { asked.limit as usize };
     for mut job in remaining.filter(wanted).take(limit).map(tell) {
         if let Some(spec) = job.spec.as_mut().filter(|_| asked.brief) {

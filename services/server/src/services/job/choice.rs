@@ -12,6 +12,8 @@ pub(super) struct Choice {
     name: WildMatch,
     /// The length of the pattern before its first wildcard.
     literal_bytes: usize,
+    /// Whether the pattern is `*TEXT*`.
+    is_substring: bool,
 }
 
 impl Choice {
@@ -19,7 +21,9 @@ impl Choice {
         let mut asked = asked.unwrap_or_default();
         asked.ids.sort_unstable();
         let literal_bytes = asked.name.find(['*', '?']).unwrap_or(asked.name.len());
-        Choice { name: WildMatch::new(&asked.name), literal_bytes, asked }
+        let inner = asked.name.strip_prefix('*').and_then(|rest| rest.strip_suffix('*'));
+        let is_substring = inner.is_some_and(|text| !text.contains(['*', '?']));
+        Choice { name: WildMatch::new(&asked.name), literal_bytes, is_substring, asked }
     }
 
     /// Whether the filter selects a job.
@@ -52,6 +56,9 @@ impl Choice {
     /// Comparing the start of the name is much cheaper than matching the pattern, and rejects most jobs.
     fn has_name(&self, name: &str) -> bool {
         let pattern = &self.asked.name;
+        if self.is_substring {
+            return name.contains(&pattern[1..pattern.len() - 1]);
+        }
         pattern.is_empty()
             || (name.starts_with(&pattern[..self.literal_bytes]) && self.name.matches(name))
     }

@@ -1,10 +1,11 @@
 //! Formats values as readable text: durations, amounts, commands, owners and node lists.
 
 use jiff::Timestamp;
-use rowen_views::OwnerView;
+
+use crate::OwnerView;
 
 /// `job 7 train` or `filler chat/3`.
-pub(crate) fn owner(owner: &OwnerView) -> String {
+pub fn owner(owner: &OwnerView) -> String {
     match owner.kind {
         "filler" => format!("filler {}/{}", owner.name, owner.part),
         _ => format!("job {} {}", owner.id, owner.name),
@@ -12,7 +13,7 @@ pub(crate) fn owner(owner: &OwnerView) -> String {
 }
 
 /// A span with two units at most: `250ms`, `12s`, `5m12s`, `3h05m`, `2d07h`.
-pub(crate) fn span(ms: u64) -> String {
+pub fn span(ms: u64) -> String {
     let s = ms / 1_000;
     match s {
         0 => format!("{ms}ms"),
@@ -25,7 +26,7 @@ pub(crate) fn span(ms: u64) -> String {
 }
 
 /// GPU time with its unit: `950 GPU-s`, `12.4 GPU-h`.
-pub(crate) fn gpu_time(gpu_ms: u64) -> String {
+pub fn gpu_time(gpu_ms: u64) -> String {
     match gpu_ms {
         0..10_000 => format!("{}.{} GPU-s", gpu_ms / 1_000, gpu_ms % 1_000 / 100),
         10_000..3_600_000 => format!("{} GPU-s", gpu_ms / 1_000),
@@ -34,7 +35,7 @@ pub(crate) fn gpu_time(gpu_ms: u64) -> String {
 }
 
 /// How many GPUs, of thousandths: `8`, `0.25`.
-pub(crate) fn gpus(milli: u64) -> String {
+pub fn gpus(milli: u64) -> String {
     match milli % 1_000 {
         0 => (milli / 1_000).to_string(),
         rest => format!("{}.{rest:03}", milli / 1_000).trim_end_matches('0').to_owned(),
@@ -42,20 +43,34 @@ pub(crate) fn gpus(milli: u64) -> String {
 }
 
 /// `8 GPUs`, `0.25 GPU`.
-pub(crate) fn gpu_count(milli: u64) -> String {
+pub fn gpu_count(milli: u64) -> String {
     let thing = if milli <= 1_000 && milli > 0 { "GPU" } else { "GPUs" };
     format!("{} {thing}", gpus(milli))
 }
 
 /// Dollars, to the cent and finer only where it is finer: `1.25`, `0.0004`.
-pub(crate) fn dollars(micros: u64) -> String {
+pub fn dollars(micros: u64) -> String {
     let text = format!("{}.{:06}", micros / 1_000_000, micros % 1_000_000);
     let whole = text.len() - 4;
     format!("{}{}", &text[..whole], text[whole..].trim_end_matches('0'))
 }
 
+/// An amount: `$1.39`, `-$0.0004`.
+pub fn money(micros: impl Into<i128>) -> String {
+    let micros: i128 = micros.into();
+    let sign = if micros < 0 { "-" } else { "" };
+    format!("{sign}${}", dollars(micros.unsigned_abs() as u64))
+}
+
+/// A number with thousands separators.
+pub fn grouped(number: u64) -> String {
+    let digits = number.to_string();
+    let groups: Vec<_> = digits.as_bytes().rchunks(3).rev().map(String::from_utf8_lossy).collect();
+    groups.join(",")
+}
+
 /// Memory in the largest unit that divides it: `64GiB`.
-pub(crate) fn memory(mib: u64) -> String {
+pub fn memory(mib: u64) -> String {
     match mib {
         0 => "0".to_owned(),
         _ if mib.is_multiple_of(1 << 20) => format!("{}TiB", mib >> 20),
@@ -65,12 +80,12 @@ pub(crate) fn memory(mib: u64) -> String {
 }
 
 /// `1 GPU`, `3 GPUs`.
-pub(crate) fn count(n: u64, thing: &str) -> String {
+pub fn count(n: u64, thing: &str) -> String {
     if n == 1 { format!("1 {thing}") } else { format!("{n} {thing}s") }
 }
 
 /// Ordinals with runs as ranges: `0-3,6`.
-pub(crate) fn ordinals(numbers: &[u32]) -> String {
+pub fn ordinals(numbers: &[u32]) -> String {
     let mut runs: Vec<(u32, u32)> = Vec::new();
     for &number in numbers {
         match runs.last_mut() {
@@ -85,14 +100,14 @@ pub(crate) fn ordinals(numbers: &[u32]) -> String {
 }
 
 /// Names as a host list, each once, in their order.
-pub(crate) fn host_list(names: impl IntoIterator<Item = impl AsRef<str>>) -> String {
+pub fn host_list(names: impl IntoIterator<Item = impl AsRef<str>>) -> String {
     let mut unique: Vec<String> = names.into_iter().map(|name| name.as_ref().to_owned()).collect();
     unique.dedup();
     rowen_topology::hostlist::compress(&unique)
 }
 
 /// ` Spare: n5 (1 of 2).`, or an empty string if no spare nodes were requested.
-pub(crate) fn spares(asked: u32, nodes: &[String]) -> String {
+pub fn spares(asked: u32, nodes: &[String]) -> String {
     match nodes.len() {
         _ if asked == 0 => String::new(),
         0 => format!(" No spare nodes are available ({asked} requested)."),
@@ -106,7 +121,7 @@ pub(crate) fn spares(asked: u32, nodes: &[String]) -> String {
 
 /// A command with shell quoting, shortened to fit on a line. It is only for display: `shlex` would also quote common
 /// arguments such as `--lr=0.1`, and it rejects NUL, which printing escapes.
-pub(crate) fn command(words: &[String]) -> String {
+pub fn command(words: &[String]) -> String {
     let plain = |word: &str| {
         !word.is_empty()
             && word.chars().all(|c| c.is_ascii_alphanumeric() || "-_./:=@%+,".contains(c))
@@ -119,7 +134,7 @@ pub(crate) fn command(words: &[String]) -> String {
 }
 
 /// One line of at most `most` characters.
-pub(crate) fn shortened(text: &str, most: usize) -> String {
+pub fn shortened(text: &str, most: usize) -> String {
     let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
     match text.char_indices().nth(most) {
         None => text,
@@ -128,17 +143,17 @@ pub(crate) fn shortened(text: &str, most: usize) -> String {
 }
 
 /// A time as RFC 3339 in UTC, to the second.
-pub(crate) fn utc(unix_ms: u64) -> String {
+pub fn utc(unix_ms: u64) -> String {
     time(unix_ms).strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 
 /// A time for tables, in UTC: `Sun 2026-12-20 22:00`.
-pub(crate) fn minute(unix_ms: u64) -> String {
+pub fn minute(unix_ms: u64) -> String {
     time(unix_ms).strftime("%a %Y-%m-%d %H:%M").to_string()
 }
 
 /// A time for the calendar. One that lies beyond its end becomes the end.
-pub(crate) fn time(unix_ms: u64) -> Timestamp {
+pub fn time(unix_ms: u64) -> Timestamp {
     i64::try_from(unix_ms)
         .ok()
         .and_then(|ms| Timestamp::from_millisecond(ms).ok())

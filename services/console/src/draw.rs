@@ -1,0 +1,4 @@
+//! Pictures in SVG. They have no inline styles, which the content security policy forbids.
+
+pub(crate) mod charts;
+pub(crate) mod fabric;

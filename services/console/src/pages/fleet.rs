@@ -1,0 +1,143 @@
+//! The fabric, from the whole fleet down to the GPUs of each node.
+
+use std::collections::BTreeMap;
+
+use maud::{Markup, html};
+use rowen_api::v1::{self, FleetDomain, FleetNode, Node};
+use rowen_views::words;
+
+use crate::{
+    draw::{charts, fabric},
+    visit::{Page, Result, Visit, url},
+    widgets::{number, owner_link},
+};
+
+const COLORINGS: [(&str, &str); 3] = [("", "Use"), ("owner", "Owner"), ("health", "Health")];
+const HEALTH: [(&str, &str); 3] =
+    [("fillers", "Healthy"), ("held", "Out of service"), ("down", "Faulty or unreachable")];
+/// Only the largest owners have their own color, because more colors cannot be told apart.
+const OWNER_CLASSES: [&str; 6] = ["training", "held", "fillers", "leased", "sky", "yellow"];
+
+pub(super) async fn show(visit: &Visit) -> Result<Page> {
+    let request = v1::GetFleetRequest {
+        level: visit.field("level").to_owned(),
+        node: visit.field("node").to_owned(),
+        offset: visit.parsed("offset", str::parse)?.unwrap_or(0),
+        nodes: Vec::new(),
+    };
+    let fleet = visit.call.console().get_fleet(request).await?.into_inner();
+    let (color, here) = (visit.field("color"), fleet.path.last().cloned().unwrap_or_default());
+    let link = |to: &FleetDomain| {
+        let node = if to.level.is_empty() { "" } else { &to.first_node };
+        url(&["fleet"], &[("level", &to.level), ("node", node), ("color", color)])
+    };
+    let body = html! {
+        div.heading {
+            h1 { "Fleet" }
+            @if !fleet.blocks.is_empty() {
+                nav.tabs aria-label="Color by" { @for (value, label) in COLORINGS {
+                    a href=(visit.url_with("color", value)) aria-current=[(value == color).then_some("true")] { (label) }
+                } }
+            }
+        }
+        section #fleet .card data-live {
+            nav.path aria-label="Location" { @for domain in &fleet.path { a href=(link(domain)) { (title(domain)) } } }
+            @if here.nodes == 0 {
+                p.empty { "The cluster has no nodes. Describe them with " code { "rowen fabric set FILE" } "." }
+            } @else {
+                p.muted { (size(&here)) }
+                (charts::use_bar(here.gpus))
+                @if fleet.parts.is_empty() { (picture(&fleet, color)) } @else {
+                    (charts::legend(&charts::USES))
+                    div.tiles { @for part in &fleet.parts {
+                        a.tile href=(link(part)) {
+                            strong { (title(part)) }
+                            span.muted { (size(part)) }
+                            (charts::use_bar(part.gpus))
+                        }
+                    } }
+                }
+            }
+            @if fleet.next_offset > 0 {
+                p { a.button href=(visit.url_with("offset", &fleet.next_offset.to_string())) { "Next page" } }
+            }
+        }
+    };
+    Ok(Page::live("Fleet", body))
+}
+
+fn title(domain: &FleetDomain) -> String {
+    match domain.level.split_at_checked(1) {
+        Some((first, rest)) => {
+            format!("{}{rest} {}", first.to_uppercase(), words::shortened(&domain.name, 40))
+        }
+        None => "All sites".to_owned(),
+    }
+}
+
+fn size(domain: &FleetDomain) -> String {
+    let counts = charts::counts(domain.gpus);
+    let down = if counts[5] > 0 { format!(", {} down", number(counts[5])) } else { String::new() };
+    format!("{} nodes, {} GPUs{down}", number(domain.nodes), number(counts.iter().sum::<u64>()))
+}
+
+pub(super) fn by_use(member: &FleetNode, _: &Node, gpu: usize) -> String {
+    member.uses[gpu].clone()
+}
+
+fn by_health(member: &FleetNode, node: &Node, gpu: usize) -> String {
+    let is_faulty = node.state != "up" || member.faulty_gpus.contains(&(gpu as u32));
+    HEALTH[if is_faulty { 2 } else { usize::from(node.duty != "in service") }].0.to_owned()
+}
+
+fn owner(slot: &v1::GpuSlot) -> Option<&v1::Owner> {
+    slot.owner.as_ref().or(slot.shares.first().and_then(|share| share.owner.as_ref()))
+}
+
+fn picture(fleet: &v1::Fleet, color: &str) -> Markup {
+    let (legend, picture) = match color {
+        "health" => (charts::legend(&HEALTH), fabric::blocks(&fleet.blocks, &by_health)),
+        "owner" => by_owner(fleet),
+        _ => (charts::legend(&charts::USES), fabric::blocks(&fleet.blocks, &by_use)),
+    };
+    html! {
+        (legend)
+        (picture)
+        p.muted { "Each block shows its spine and leaf switches above its racks. A bar joins the nodes of an NVLink domain, \
+                   a dashed line is a faulty link, and a cross is a GPU that is down." }
+    }
+}
+
+fn by_owner(fleet: &v1::Fleet) -> (Markup, Markup) {
+    let nodes = fleet
+        .blocks
+        .iter()
+        .flat_map(|block| &block.nodes)
+        .filter_map(|member| member.node.as_ref());
+    let mut sizes = BTreeMap::new();
+    for one in nodes.flat_map(|node| &node.gpus).filter_map(owner) {
+        sizes.entry((one.kind, one.id)).or_insert((0, one)).0 += 1;
+    }
+    let mut largest: Vec<(u32, &v1::Owner)> = sizes.into_values().collect();
+    largest.sort_by_key(|(gpus, _)| std::cmp::Reverse(*gpus));
+    let colored = || largest.iter().map(|(_, owner)| *owner).zip(OWNER_CLASSES);
+    let paint = |member: &FleetNode, node: &Node, gpu: usize| {
+        match owner(&node.gpus[gpu]) {
+            Some(own) => colored()
+                .find(|(one, _)| (one.kind, one.id) == (own.kind, own.id))
+                .map_or("other", |found| found.1),
+            None if member.uses[gpu] == "down" => "down",
+            None if member.uses[gpu] == "leased" => "other",
+            None => "idle",
+        }
+        .to_owned()
+    };
+    let legend = html! {
+        ul.legend {
+            @for (owner, class) in colored() { li { (charts::swatch(class)) (owner_link(owner)) } }
+            li { (charts::swatch("other")) "Other owners" }
+            li { (charts::swatch("idle")) "No owner" }
+        }
+    };
+    (legend, fabric::blocks(&fleet.blocks, &paint))
+}

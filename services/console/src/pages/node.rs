@@ -1,0 +1,163 @@
+//! One node, and the changes to its duty.
+
+use maud::{Markup, html};
+use rowen_api::v1::{self, part::Kind};
+use rowen_views::words;
+use tonic::Status;
+
+use super::fleet::by_use;
+use crate::{
+    draw::{charts, fabric},
+    visit::{Page, Reply, Result, Visit, url},
+    widgets::{action, badge, card, facts, input, job_link, owner_link, sentence, table, time},
+};
+
+pub(super) async fn show(visit: &Visit, name: &str) -> Result<Page> {
+    let node = visit
+        .call
+        .nodes()
+        .get_node(v1::GetNodeRequest { name: name.to_owned() })
+        .await?
+        .into_inner();
+    let request = v1::GetFleetRequest { nodes: vec![name.to_owned()], ..Default::default() };
+    let fleet = visit.call.console().get_fleet(request).await?.into_inner();
+    let health = visit.call.fabric().list_health(v1::ListHealthRequest {}).await?.into_inner();
+    let is_here =
+        |member: &&v1::FleetNode| member.node.as_ref().is_some_and(|one| one.name == name);
+    let member = fleet
+        .blocks
+        .iter()
+        .flat_map(|block| &block.nodes)
+        .find(is_here)
+        .cloned()
+        .unwrap_or_default();
+    let links = fleet.blocks.iter().flat_map(|block| &block.leafs).map(|leaf| html! {
+        td { (leaf.name) }
+        td { @if let Some(rail) = leaf.rail { (rail) } }
+        td { (badge(if member.faulty_rails.contains(&leaf.name) { "faulty" } else { "healthy" })) }
+    });
+    let faults = health.parts.iter().filter_map(|fault| {
+        let part = part_on(fault.part.as_ref()?.kind.as_ref()?, name)?;
+        Some(html! { td { (part) } td.number { (fault.left_milli / 10) "%" } td { (time(fault.since_ms)) } td.wrap { (fault.reason) } })
+    });
+    let paint = |one: &v1::FleetNode, node: &v1::Node, gpu| {
+        if node.name == name { by_use(one, node, gpu) } else { "faint".into() }
+    };
+    let body = html! {
+        div #state .heading data-live {
+            h1 { "Node " (name) " " (badge(if node.state == "silent" { "unreachable" } else { &node.state })) " " (badge(&node.duty)) }
+            @if visit.may("operate") { div.actions {
+                @if node.duty == "in service" { (action("Cordon", &["nodes", name, "cordon"], None)) }
+                @else { (action("Return to service", &["nodes", name, "undrain"], None)) }
+                @if !node.duty.starts_with("drain") { a.button href=(url(&["nodes", name, "drain"], &[])) { "Drain…" } }
+            } }
+        }
+        (card("about", "Machine", about(&node, &member)))
+        (card("gpus", "GPUs", gpus(&node, &member)))
+        div.columns {
+            (card("links", "Links", table("Links", &["Leaf switch", "Rail", "Health"], links, "The fabric lists no links.")))
+            (card("faults", "Faults", table("Faults", &["Part", ">Capacity", "Since", "Reason"], faults, "The node has no faults.")))
+        }
+        (card("place", "Place in the fabric", html! { (charts::legend(&charts::USES)) (fabric::blocks(&fleet.blocks, &paint)) }))
+    };
+    Ok(Page::live(format!("Node {name}"), body))
+}
+
+fn part_on(part: &Kind, node: &str) -> Option<String> {
+    match part {
+        Kind::Gpu(part) if part.node == node => Some(format!("GPU {}", part.gpu)),
+        Kind::Nvlink(part) if part.node == node => Some(format!("NVLink of GPU {}", part.gpu)),
+        Kind::Rail(part) if part.node == node => Some(format!("Link to {}", part.leaf)),
+        _ => None,
+    }
+}
+
+fn about(node: &v1::Node, member: &v1::FleetNode) -> Markup {
+    html! {
+        @if !node.reason.is_empty() { p.notice { (sentence(&node.reason)) } }
+        (facts(&[
+            ("GPUs", html! { (node.gpus.len()) " × " (node.gpu_model) @if node.simulated { " (simulated)" } }),
+            ("CPUs", html! { @if node.cpus > 0 { (node.cpus) } }),
+            ("Memory", html! { @if node.memory_mib > 0 { (words::memory(node.memory_mib)) } }),
+            ("Rack", html! { (node.rack) }),
+            ("NVLink domain", html! { (member.nvlink_domain) }),
+            ("Agent", html! { (node.agent_version) }),
+            ("Lease", html! { @if node.lease > 0 { a href=(url(&["leases", &node.lease.to_string()], &[])) { (node.lease) } } }),
+            ("Spare for", html! { @if node.spare_of > 0 { (job_link(&node.spare_of.to_string(), "")) } }),
+            ("Jobs without GPUs", html! { @for owner in node.cpu_tasks.iter().take(200) { (owner_link(owner)) " " } }),
+        ]))
+    }
+}
+
+fn gpus(node: &v1::Node, member: &v1::FleetNode) -> Markup {
+    let row = |(slot, used): (&v1::GpuSlot, &String)| {
+        let hardware = node.hardware.iter().find(|gpu| gpu.ordinal == slot.ordinal);
+        html! {
+            td.number { (slot.ordinal) }
+            td { (charts::swatch(used)) @for (_, label) in charts::USES.iter().filter(|(class, _)| class == used) { (label) } }
+            td.wrap {
+                @if let Some(owner) = &slot.owner { (owner_link(owner)) }
+                @for share in &slot.shares { @if let Some(owner) = &share.owner {
+                    (owner_link(owner)) " (" (words::gpus(share.milli.into())) ") "
+                } }
+                @if let Some(owner) = &slot.held_for { " held for " (owner_link(owner)) }
+            }
+            td { (badge(if member.faulty_gpus.contains(&slot.ordinal) { "faulty" } else { "healthy" })) }
+            td.muted { @if let Some(gpu) = hardware { (gpu.uuid) } }
+        }
+    };
+    let rows = node.gpus.iter().zip(&member.uses).map(row);
+    table(
+        "GPUs",
+        &[">Index", "Use", "Job or filler", "Health", "UUID"],
+        rows,
+        "The node has no GPUs.",
+    )
+}
+
+pub(super) async fn preview_drain(visit: &Visit, name: &str) -> Result<Page> {
+    let changes = vec![v1::Change { kind: Some(v1::change::Kind::Drain(name.to_owned())) }];
+    let effect = visit.call.jobs().what_if(v1::WhatIfRequest { changes }).await?.into_inner();
+    let jobs = effect.jobs.iter().take(200).map(|job| html! {
+        td { (job_link(&job.id.to_string(), &job.name)) } td { (job.becomes) } td.wrap { (job.reason) }
+    });
+    let fillers = effect.fillers.iter().map(|filler| html! {
+        td { "filler " (filler.name) }
+        td { (filler.evicted) " preempted" }
+        td.wrap { "instances go from " (filler.instances_before) " to " (filler.instances_after) }
+    });
+    let leases = effect.leases.iter().map(|lease| html! {
+        td { "lease " (lease.lease) } td { (lease.becomes) } td.wrap { "loses " (words::count(lease.lost_gpus.into(), "GPU")) }
+    });
+    let body = html! {
+        h1 { "Drain " (name) }
+        p { "Draining stops the node's tasks with their grace period, and requeues their jobs." }
+        section.card {
+            h2 { "Expected effect" }
+            (table("Effect", &["Workload", "Result", "Details"], jobs.chain(fillers).chain(leases), "No workload is affected."))
+            p.muted {
+                "Idle GPUs go from " (effect.idle_before_gpus) " to " (effect.idle_after_gpus) "."
+                @if effect.open { " The simulation reached its limit, so more workloads may be affected." }
+            }
+            form.fields method="post" action=(url(&["nodes", name, "drain"], &[])) {
+                (input("Reason", "reason", "", "Replace a cable"))
+                button.danger { "Drain the node" }
+                a.button href=(url(&["nodes", name], &[])) { "Back" }
+            }
+        }
+    };
+    Ok(Page::new(format!("Drain {name}"), body))
+}
+
+pub(super) async fn change(visit: &Visit, node: &str, duty: &str) -> Result<Reply> {
+    let (request, name, reason) =
+        (visit.call.request.clone(), node.to_owned(), visit.field("reason").to_owned());
+    let mut nodes = visit.call.nodes();
+    match duty {
+        "cordon" => drop(nodes.cordon_node(v1::CordonNodeRequest { request, name, reason }).await?),
+        "drain" => drop(nodes.drain_node(v1::DrainNodeRequest { request, name, reason }).await?),
+        "undrain" => drop(nodes.undrain_node(v1::UndrainNodeRequest { request, name }).await?),
+        _ => return Err(Status::not_found("a node has no such action").into()),
+    }
+    Ok(Reply::redirect(&url(&["nodes", node], &[])))
+}

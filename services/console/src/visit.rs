@@ -1,0 +1,212 @@
+//! One request to the console: who makes it, its path and fields, and the reply.
+
+use axum::{
+    http::{HeaderValue, StatusCode, header, request::Parts},
+    response::{IntoResponse as _, Redirect, Response},
+};
+use maud::Markup;
+use rowen_api::v1;
+use rowen_rest::{Call, Connect, Error};
+
+pub(crate) type Result<T> = std::result::Result<T, Error>;
+
+/// The cookie that holds the caller's token.
+pub(crate) const COOKIE: &str = "rowen_console";
+
+#[derive(Clone)]
+pub(crate) struct Visit {
+    pub(crate) call: Call,
+    pub(crate) who: v1::WhoAmIResponse,
+    pub(crate) parts: Parts,
+    /// The path and query of the page, such as `/console/jobs?state=queued`.
+    pub(crate) target: String,
+    /// The fields of the form, or else the parameters of the query.
+    fields: Vec<(String, String)>,
+}
+
+pub(crate) struct Page {
+    pub(crate) title: String,
+    pub(crate) body: Markup,
+    pub(crate) status: StatusCode,
+    /// Whether the elements with a `data-live` attribute follow the cluster.
+    pub(crate) is_live: bool,
+}
+
+pub(crate) enum Reply {
+    Page(Page),
+    Other(Response),
+}
+
+impl Page {
+    pub(crate) fn new(title: impl Into<String>, body: Markup) -> Page {
+        Page { title: title.into(), body, status: StatusCode::OK, is_live: false }
+    }
+
+    pub(crate) fn live(title: impl Into<String>, body: Markup) -> Page {
+        Page { is_live: true, ..Page::new(title, body) }
+    }
+}
+
+impl From<Page> for Reply {
+    fn from(page: Page) -> Reply {
+        Reply::Page(page)
+    }
+}
+
+impl Reply {
+    pub(crate) fn redirect(target: &str) -> Reply {
+        Reply::Other(Redirect::to(own_target(target)).into_response())
+    }
+}
+
+/// Replaces a target outside the console with its first page.
+pub(crate) fn own_target(target: &str) -> &str {
+    let is_own =
+        target.starts_with("/console/") && target.bytes().all(|byte| byte.is_ascii_graphic());
+    if is_own { target } else { "/console/" }
+}
+
+/// A URL below `/console/`. Empty parameters are omitted.
+pub(crate) fn url(segments: &[&str], parameters: &[(&str, &str)]) -> String {
+    let encode = |text: &&str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
+    let path = segments.iter().map(encode).collect::<Vec<_>>().join("/");
+    let given = parameters.iter().filter(|(_, value)| !value.is_empty());
+    match form_urlencoded::Serializer::new(String::new()).extend_pairs(given).finish() {
+        query if query.is_empty() => format!("/console/{path}"),
+        query => format!("/console/{path}?{query}"),
+    }
+}
+
+pub(crate) fn random_hex<const BYTES: usize>() -> Result<String> {
+    let mut bytes = [0; BYTES];
+    getrandom::fill(&mut bytes).map_err(Error::internal)?;
+    Ok(hex::encode(bytes))
+}
+
+fn decode(text: &[u8]) -> Vec<(String, String)> {
+    form_urlencoded::parse(text).into_owned().collect()
+}
+
+impl Visit {
+    pub(crate) async fn open(connect: &Connect, mut parts: Parts) -> Result<Visit> {
+        let cookies =
+            parts.headers.get_all(header::COOKIE).iter().filter_map(|value| value.to_str().ok());
+        let mut cookies =
+            cookies.flat_map(|all| all.split(';')).filter_map(|one| one.trim().split_once('='));
+        let token = cookies.find(|(name, _)| *name == COOKIE).map(|(_, token)| token.to_owned());
+        let target = parts.uri.path_and_query().map(ToString::to_string).unwrap_or_default();
+        if let Some(token) = token {
+            let visit = Visit::with_token(connect, parts.clone(), &token, &target).await?;
+            // Browsers share cookies between ports, so the token may be from another cluster on the same host.
+            if visit.is_signed_in() {
+                return Ok(visit);
+            }
+        }
+        let call = Call::new(connect, &mut parts, &[]).await?;
+        Visit::identify(call, parts, &target).await
+    }
+
+    pub(crate) async fn with_token(
+        connect: &Connect,
+        mut parts: Parts,
+        token: &str,
+        target: &str,
+    ) -> Result<Visit> {
+        let value = HeaderValue::try_from(format!("Bearer {token}"));
+        parts
+            .headers
+            .insert(header::AUTHORIZATION, value.map_err(|error| Error::invalid("token", error))?);
+        let call = Call::new(connect, &mut parts, &[]).await?;
+        Visit::identify(call, parts, target).await
+    }
+
+    /// The same caller on another page, with the permissions that the caller has now.
+    pub(crate) async fn revisit(&self, target: &str) -> Result<Visit> {
+        Visit::identify(self.call.clone(), self.parts.clone(), target).await
+    }
+
+    async fn identify(call: Call, parts: Parts, target: &str) -> Result<Visit> {
+        let who = call.access().who_am_i(v1::WhoAmIRequest {}).await?.into_inner();
+        let fields = decode(target.split_once('?').map_or("", |(_, query)| query).as_bytes());
+        Ok(Visit { call, who, parts, target: target.to_owned(), fields })
+    }
+
+    /// A form with a `once` field takes effect once, however often the browser sends it.
+    pub(crate) async fn read_form(&mut self, connect: &Connect, body: &[u8]) -> Result<()> {
+        self.fields = decode(body);
+        if !self.field("once").is_empty() {
+            let key = hex::encode(&<sha2::Sha256 as sha2::Digest>::digest(body)[..16]);
+            self.parts.headers.insert("idempotency-key", key.try_into().map_err(Error::internal)?);
+            self.call = Call::new(connect, &mut self.parts, body).await?;
+        }
+        Ok(())
+    }
+
+    /// The parts of the path after `/console/`. Names in paths contain no characters that need encoding.
+    pub(crate) fn segments(&self) -> Vec<&str> {
+        let path = self.target.split('?').next().unwrap_or_default();
+        path.split('/').skip(2).filter(|segment| !segment.is_empty()).collect()
+    }
+
+    pub(crate) fn token(&self) -> Option<&str> {
+        self.parts.headers.get(header::AUTHORIZATION)?.to_str().ok()?.strip_prefix("Bearer ")
+    }
+
+    pub(crate) fn is_signed_in(&self) -> bool {
+        !self.who.rights.is_empty()
+    }
+
+    pub(crate) fn may(&self, right: &str) -> bool {
+        self.who.rights.iter().any(|own| own == right)
+    }
+
+    pub(crate) fn all<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
+        self.fields.iter().filter(move |(own, _)| own == name).map(|(_, value)| value.as_str())
+    }
+
+    /// The value of a field without surrounding space, or an empty string.
+    pub(crate) fn field<'a>(&'a self, name: &'a str) -> &'a str {
+        self.all(name).next().unwrap_or_default().trim()
+    }
+
+    /// Parses a field. An empty field is absent.
+    pub(crate) fn parsed<T, E: std::fmt::Display>(
+        &self,
+        name: &str,
+        parse: impl FnOnce(&str) -> std::result::Result<T, E>,
+    ) -> Result<Option<T>> {
+        let text = Some(self.field(name)).filter(|text| !text.is_empty());
+        text.map(parse).transpose().map_err(|problem| Error::invalid(name, problem))
+    }
+
+    /// This page's URL with one parameter replaced.
+    pub(crate) fn url_with(&self, name: &str, value: &str) -> String {
+        let others = self.fields.iter().filter(|(own, _)| own != name);
+        let fields: Vec<_> =
+            others.map(|(name, value)| (&**name, &**value)).chain([(name, value)]).collect();
+        url(&self.segments(), &fields)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_redirect_stays_in_the_console() {
+        assert_eq!(own_target("/console/jobs?q=a"), "/console/jobs?q=a");
+        for other in
+            ["//example.com/console/", "https://example.com", "/console/\r\nA: b", "/console/é", ""]
+        {
+            assert_eq!(own_target(other), "/console/");
+        }
+    }
+
+    #[test]
+    fn urls_encode_their_parts() {
+        assert_eq!(
+            url(&["jobs", "a/b"], &[("q", "x&y=<z>"), ("user", "")]),
+            "/console/jobs/a%2Fb?q=x%26y%3D%3Cz%3E"
+        );
+    }
+}

@@ -1,0 +1,171 @@
+//! The pieces of markup that several pages share.
+
+use maud::{Markup, Render, html};
+use rowen_api::v1;
+use rowen_views::words;
+
+use crate::visit::url;
+
+/// Messages of the server start in lowercase, and have no final period.
+pub(crate) fn sentence(text: &str) -> String {
+    let is_field =
+        text.split(' ').next().is_some_and(|word| !word.chars().all(char::is_alphabetic));
+    let mut chars = text.chars();
+    let first = chars.next().map(|first| if is_field { first } else { first.to_ascii_uppercase() });
+    first.into_iter().chain(chars).chain((!text.ends_with('.')).then_some('.')).collect()
+}
+
+pub(crate) fn number(value: impl Into<u64>) -> String {
+    words::grouped(value.into())
+}
+
+/// An amount rounded to cents, unless it is less than one dollar.
+pub(crate) fn money(micros: impl Into<i128>) -> String {
+    let micros: i128 = micros.into();
+    if micros.abs() < 1_000_000 {
+        return words::money(micros);
+    }
+    let (sign, cents) =
+        (if micros < 0 { "-" } else { "" }, (micros.unsigned_abs() + 5_000) / 10_000);
+    format!("{sign}${}.{:02}", number((cents / 100) as u64), cents % 100)
+}
+
+/// A duration that changes at most once a minute, so that it does not cause an update every second.
+pub(crate) fn coarse(ms: u64) -> String {
+    if ms < 60_000 { "under 1m".to_owned() } else { rowen_spec::duration_text(ms - ms % 60_000) }
+}
+
+pub(crate) fn now_ms() -> u64 {
+    std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
+}
+
+/// A time in UTC, which the script converts to the browser's time zone.
+pub(crate) fn time(unix_ms: u64) -> Markup {
+    html! { time datetime=(words::utc(unix_ms)) { (words::minute(unix_ms)) " UTC" } }
+}
+
+pub(crate) fn badge(state: &str) -> Markup {
+    let tone = match state {
+        "running" | "up" | "ready" | "active" | "in service" | "healthy" | "proven" | "open" => {
+            "good"
+        }
+        "failed" | "down" | "lost" | "unreachable" | "unavailable" | "faulty" | "suspended" => {
+            "bad"
+        }
+        "completed" | "ended" | "exited" | "cancelled" | "revoked" | "expired" | "idle"
+        | "returned" => "plain",
+        _ => "wait",
+    };
+    html! { span class={ "badge " (tone) } { (state) } }
+}
+
+pub(crate) fn hidden(name: &str, value: &str) -> Markup {
+    html! { input type="hidden" name=(name) value=(value); }
+}
+
+pub(crate) fn input(label: &str, name: &str, value: &str, example: &str) -> Markup {
+    html! { label { (label) input name=(name) value=(value) placeholder=(example) autocapitalize="off"; } }
+}
+
+/// `options` are pairs of a value and its label.
+pub(crate) fn select(label: &str, name: &str, chosen: &str, options: &[(&str, &str)]) -> Markup {
+    html! {
+        label {
+            (label)
+            select name=(name) {
+                @for (value, text) in options { option value=(value) selected[*value == chosen] { (text) } }
+            }
+        }
+    }
+}
+
+/// A form with one button. With a `question`, the browser asks before it sends the form.
+pub(crate) fn action(label: &str, segments: &[&str], question: Option<&str>) -> Markup {
+    html! {
+        form method="post" action=(url(segments, &[])) {
+            button.danger[question.is_some()] data-confirm=[question] { (label) }
+        }
+    }
+}
+
+pub(crate) fn card(id: &str, title: &str, content: Markup) -> Markup {
+    html! { section.card id=(id) data-live { h2 { (title) } (content) } }
+}
+
+/// A table, or the `empty` text if it has no rows. A heading that starts with `>` is aligned to the right.
+pub(crate) fn table(
+    label: &str,
+    headings: &[&str],
+    rows: impl IntoIterator<Item = Markup>,
+    empty: impl Render,
+) -> Markup {
+    let rows: Vec<Markup> = rows.into_iter().collect();
+    html! {
+        @if rows.is_empty() { p.empty { (empty) } } @else {
+            div.scroll tabindex="0" role="group" aria-label=(label) {
+                table {
+                    thead { tr { @for heading in headings {
+                        th.number[heading.starts_with('>')] scope="col" { (heading.trim_start_matches('>')) }
+                    } } }
+                    tbody { @for row in rows { tr { (row) } } }
+                }
+            }
+        }
+    }
+}
+
+/// Says that a list was cut to its first `shown` items.
+pub(crate) fn more(shown: usize, total: usize, command: &str) -> Markup {
+    html! {
+        @if total > shown {
+            p.muted { "Showing " (shown) " of " (number(total as u64)) ". Run " code { (command) } " to see all." }
+        }
+    }
+}
+
+/// Labeled values. Empty values are omitted.
+pub(crate) fn facts(all: &[(&str, Markup)]) -> Markup {
+    html! {
+        dl.facts { @for (name, value) in all.iter().filter(|(_, value)| !value.0.is_empty()) {
+            div { dt { (name) } dd { (value) } }
+        } }
+    }
+}
+
+pub(crate) fn copyable(text: &str) -> Markup {
+    html! { div.copy { pre tabindex="0" { code { (text) } } button type="button" data-copy { "Copy" } } }
+}
+
+pub(crate) fn node_link(name: &str) -> Markup {
+    html! { a href=(url(&["nodes", name], &[])) { (name) } }
+}
+
+pub(crate) fn job_link(id: &str, name: &str) -> Markup {
+    html! { a href=(url(&["jobs", id], &[])) { (id) " " (name) } }
+}
+
+pub(crate) fn owner_link(owner: &v1::Owner) -> Markup {
+    match owner.kind() {
+        v1::OwnerKind::Job => job_link(&owner.id.to_string(), &owner.name),
+        _ => html! { a href="/console/models" { "filler " (owner.name) } },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn amounts_keep_small_prices_exact() {
+        assert_eq!(
+            [money(400), money(1_234_567_890), money(-2_995_000)],
+            ["$0.0004", "$1,234.57", "-$3.00"]
+        );
+    }
+
+    #[test]
+    fn a_field_name_keeps_its_case() {
+        assert_eq!(sentence("gpus: too many"), "gpus: too many.");
+        assert_eq!(sentence("there is no job 7"), "There is no job 7.");
+    }
+}

@@ -1,0 +1,12 @@
+//! What a replica remembers between requests for the overview.
+
+use std::{collections::VecDeque, sync::Mutex};
+
+use rowen_api::v1;
+use tokio::time::Instant;
+
+#[derive(Default)]
+pub(crate) struct Overviews {
+    pub(super) history: Mutex<VecDeque<v1::UseSample>>,
+    pub(super) last: Mutex<Option<(Instant, v1::Overview)>>,
+}

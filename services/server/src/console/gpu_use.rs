@@ -1,0 +1,76 @@
+//! Classifies GPUs by what they are used for.
+
+use rowen_api::v1;
+use rowen_state::{AllocationId, Class, Cluster, GpuMask, Node};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Use {
+    Training,
+    Held,
+    Fillers,
+    Leased,
+    Idle,
+    Down,
+}
+
+impl Use {
+    pub(crate) fn as_str(self) -> &'static str {
+        ["training", "held", "fillers", "leased", "idle", "down"][self as usize]
+    }
+}
+
+/// Looks up few allocations, because a summary visits every GPU of the cluster.
+pub(crate) struct Classifier<'v> {
+    view: &'v Cluster,
+    /// The last allocation that was looked up, and whether any of its GPUs are idle.
+    last: Option<(AllocationId, bool)>,
+}
+
+impl<'v> Classifier<'v> {
+    pub(crate) fn new(view: &'v Cluster) -> Self {
+        Classifier { view, last: None }
+    }
+
+    pub(crate) fn uses<'a>(
+        &'a mut self,
+        node: &'a Node,
+    ) -> impl Iterator<Item = Use> + use<'a, 'v> {
+        (0..).zip(&node.gpus).map(move |(ordinal, slot)| {
+            let has = |class: Class| slot.meter.split_milli[class as usize] > 0;
+            match () {
+                () if has(Class::Down) && slot.is_unowned() => Use::Down,
+                () if node.sold.is_some() => Use::Leased,
+                () if slot
+                    .owner
+                    .is_some_and(|id| has(Class::Gang) && self.is_idle(id, node, ordinal)) =>
+                {
+                    Use::Held
+                }
+                () if has(Class::Gang) => Use::Training,
+                () if has(Class::Filler) => Use::Fillers,
+                () if slot.held.is_some() => Use::Held,
+                () if node.in_service() => Use::Idle,
+                () => Use::Down,
+            }
+        })
+    }
+
+    fn is_idle(&mut self, id: AllocationId, node: &Node, ordinal: u32) -> bool {
+        if self.last == Some((id, false)) {
+            return false;
+        }
+        let tasks = self.view.allocations().get(id).map_or(&[][..], |allocation| &allocation.tasks);
+        let idle = || tasks.iter().filter(|task| task.idle_gpus() != GpuMask::NONE);
+        self.last = Some((id, idle().next().is_some()));
+        idle().any(|task| task.node == node.id && task.idle_gpus().contains(ordinal))
+    }
+
+    pub(crate) fn count(&mut self, nodes: impl Iterator<Item = &'v Node>) -> v1::GpuUse {
+        let mut counts = [0; 6];
+        for node in nodes {
+            self.uses(node).for_each(|one| counts[one as usize] += 1);
+        }
+        let [training, held, fillers, leased, idle, down] = counts;
+        v1::GpuUse { training, held, fillers, leased, idle, down }
+    }
+}

@@ -1,0 +1,79 @@
+//! Summarizes the whole cluster, and records how its GPUs were used in the last day.
+
+use std::{sync::Arc, time::Duration};
+
+use rowen_api::v1;
+use rowen_raft::task;
+use rowen_state::Cluster;
+use tokio::time::Instant;
+
+use super::gpu_use::Classifier;
+use crate::{
+    convert::{self, money},
+    leader::clock::unix_s,
+    lock, problems,
+    server::Server,
+};
+
+const SAMPLE_PERIOD: Duration = Duration::from_secs(10);
+const MAX_SAMPLES: usize = 24 * 360;
+/// The most samples in a response.
+const SHOWN_SAMPLES: usize = 144;
+/// All callers share one summary for this long.
+const KEPT: Duration = Duration::from_secs(1);
+
+/// Samples the use of the GPUs, and never returns.
+pub(crate) async fn sample(server: Arc<Server>) {
+    loop {
+        tokio::time::sleep(SAMPLE_PERIOD).await;
+        let view = server.view();
+        let gpus =
+            task::blocking(move || Classifier::new(&view).count(view.nodes().values())).await;
+        let mut history = lock(&server.overviews.history);
+        if history.len() == MAX_SAMPLES {
+            history.pop_front();
+        }
+        history.push_back(v1::UseSample { unix_ms: unix_s() * 1_000, gpus: gpus.ok() });
+    }
+}
+
+/// This walks all nodes and allocations, so it must run on a blocking thread.
+pub(crate) fn get(server: &Server, view: &Cluster) -> v1::Overview {
+    let mut last = lock(&server.overviews.last);
+    last.take_if(|(made, _)| made.elapsed() >= KEPT);
+    last.get_or_insert_with(|| (Instant::now(), summarize(server, view))).1.clone()
+}
+
+fn summarize(server: &Server, view: &Cluster) -> v1::Overview {
+    let (jobs_queued, jobs_running) = convert::job_counts(view);
+    let history = {
+        let all = lock(&server.overviews.history);
+        all.iter().step_by(all.len().div_ceil(SHOWN_SAMPLES).max(1)).copied().collect()
+    };
+    v1::Overview {
+        now_ms: unix_s() * 1_000,
+        gpus: Some(Classifier::new(view).count(view.nodes().values())),
+        history,
+        nodes: view.nodes().len() as u32,
+        jobs_queued,
+        jobs_running,
+        problems: [problems::of_nodes(view), problems::upkeep(server, view)].concat(),
+        revenue: Some(revenue(view)),
+    }
+}
+
+fn revenue(view: &Cluster) -> v1::Revenue {
+    let (mut billed, mut closed_picos, mut open_picos) = (0, 0, 0);
+    for buyer in view.buyers().values() {
+        billed += buyer.ledger.micros();
+        closed_picos += *buyer.ledger.token_picos;
+        open_picos += *buyer.open_token_picos;
+    }
+    let micros = |picos: u128| (picos / 1_000_000) as i128;
+    let active = view.leases().values().filter(|lease| lease.phase.serves());
+    v1::Revenue {
+        lease_hour_micros: active.map(|lease| lease.micros_an_hour(view.now_ms())).sum(),
+        gpu_time_micros: money(billed - micros(closed_picos)),
+        token_micros: money(micros(closed_picos + open_picos)),
+    }
+}
