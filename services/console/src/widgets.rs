@@ -132,6 +132,23 @@ pub(crate) fn facts(all: &[(&str, Markup)]) -> Markup {
     }
 }
 
+/// A word in a shell's single quotes.
+pub(crate) fn quoted(text: &str) -> String {
+    format!("'{}'", text.replace('\'', r"'\''"))
+}
+
+/// A command with its line breaks. [`words::command`] cuts a command to fit one line of a terminal.
+pub(crate) fn command(all: &[String]) -> Markup {
+    const SHOWN_CHARS: usize = 4_000;
+    let shown = |word: &String| {
+        let is_plain = words::command(std::slice::from_ref(word)) == *word;
+        if is_plain { word.clone() } else { quoted(word) }
+    };
+    let text = all.iter().map(shown).collect::<Vec<_>>().join(" ");
+    let end = text.char_indices().nth(SHOWN_CHARS).map_or(text.len(), |(end, _)| end);
+    html! { code.command { (&text[..end]) @if end < text.len() { "…" } } }
+}
+
 pub(crate) fn copyable(text: &str) -> Markup {
     html! { div.copy { pre tabindex="0" { code { (text) } } button type="button" data-copy { "Copy" } } }
 }

@@ -130,7 +130,11 @@ fn rack(members: &[Member<'_>], width: usize, name_width: usize, paint: Paint<'_
         domains.scan(0, |row, domain| Some((std::mem::replace(row, *row + domain.len()), domain)));
     html! {
         rect.rack width=(width) height=(28 + members.len() * ROW) rx="6" {}
-        text.label x="12" y="16" { "Rack " (ending(&members[0].1.rack, width / CHAR - 7)) }
+        text.label x="12" y="16" {
+            @let name = &members[0].1.rack;
+            @if !name.to_lowercase().starts_with("rack") { "Rack " }
+            (ending(name, width / CHAR - 7))
+        }
         @for (row, domain) in domains.filter(|(_, domain)| !domain[0].0.nvlink_domain.is_empty()) {
             rect.nvlink x="4" y=(25 + row * ROW) width="4" height=(domain.len() * ROW - 4) rx="2" {
                 title { "NVLink domain " (domain[0].0.nvlink_domain) }

@@ -12,7 +12,7 @@ use super::jobs::{gpus, label};
 use crate::{
     draw::{charts, fabric},
     visit::{Page, Reply, Result, Visit, url},
-    widgets::{badge, card, facts, hidden, more, node_link, sentence, table, time},
+    widgets::{badge, card, command, facts, hidden, more, node_link, sentence, table, time},
 };
 
 const SHOWN_WORKERS: usize = 32;
@@ -110,7 +110,7 @@ fn about(message: &v1::Job, job: &JobView) -> Markup {
             ("Peak memory", html! { @if let Some(usage) = usage { (words::memory(usage.peak_memory_mib)) } }),
             ("Container", html! { (job.spec.container.as_deref().unwrap_or_default()) }),
         ]))
-        @if !job.spec.command.is_empty() { p { code.command { (words::command(&job.spec.command)) } } }
+        @if !job.spec.command.is_empty() { p { (command(&job.spec.command)) } }
     }
 }
 

@@ -7,7 +7,7 @@ use rowen_views::words;
 use crate::{
     draw::charts,
     visit::{Page, Reply, Result, Visit},
-    widgets::{action, badge, card, copyable, input, money, more, number, table, time},
+    widgets::{action, badge, card, copyable, input, money, more, number, quoted, table, time},
 };
 
 const SHOWN: usize = 50;
@@ -109,7 +109,6 @@ fn fillers(all: &[v1::Filler]) -> Markup {
 
 /// A command that calls the first model. Without a `secret`, it reads the key from the environment.
 fn curl(models: &[v1::HostedModel], traffic: &v1::Traffic, secret: Option<&str>) -> String {
-    let quoted = |text: &str| format!("'{}'", text.replace('\'', r"'\''"));
     let model =
         models.iter().find(|model| model.price.is_some()).map_or("MODEL", |model| &model.name);
     let body =

@@ -124,7 +124,7 @@ pub(super) async fn preview_drain(visit: &Visit, name: &str) -> Result<Page> {
     let fillers = effect.fillers.iter().map(|filler| html! {
         td { "filler " (filler.name) }
         td { (filler.evicted) " preempted" }
-        td.wrap { "instances go from " (filler.instances_before) " to " (filler.instances_after) }
+        td.wrap { "instances: " (filler.instances_before) " before, " (filler.instances_after) " after" }
     });
     let leases = effect.leases.iter().map(|lease| html! {
         td { "lease " (lease.lease) } td { (lease.becomes) } td.wrap { "loses " (words::count(lease.lost_gpus.into(), "GPU")) }
