@@ -15,6 +15,8 @@ const GRANT: &str = "urn:ietf:params:oauth:grant-type:device_code";
 const S256: &str = "S256";
 /// What the standard adds to the pause when the provider finds the client too quick.
 const SLOWER: Duration = Duration::from_secs(5);
+/// Each failed poll doubles the interval, until it has reached this length.
+const MAX_INTERVAL_S: u64 = 40;
 
 /// What has to be typed into a browser.
 #[derive(Debug, Serialize, Deserialize)]
@@ -151,8 +153,14 @@ impl Provider {
     /// Asks once whether the person has confirmed the code.
     pub async fn poll(&self, code: &mut DeviceCode) -> Result<Poll, LoginError> {
         let document = self.document().await?;
-        let answer = self.ask_for_token(&document, code).await;
-        self.interpret(answer.map_err(|error| self.failed(error))?, &mut code.interval_s)
+        match self.ask_for_token(&document, code).await {
+            Ok(answer) => self.interpret(answer, &mut code.interval_s),
+            Err(_) if code.interval_s < MAX_INTERVAL_S => {
+                code.interval_s = code.interval_s.max(1) * 2;
+                Ok(Poll::Pending)
+            }
+            Err(error) => Err(self.failed(error)),
+        }
     }
 
     fn interpret(&self, answer: Answer<Tokens>, interval_s: &mut u64) -> Result<Poll, LoginError> {

@@ -67,6 +67,9 @@ impl Log {
     /// What comes next. With `last` also a line without an end, if nothing follows it. `None`: there is nothing now.
     pub(crate) fn next(&mut self, last: bool) -> Option<Part> {
         loop {
+            if let Some(lines) = self.take_lines() {
+                return Some(Part::Text(lines));
+            }
             if let Some(gap) = self.gap.take() {
                 // The end of a line may be gone, too.
                 if !self.rest.is_empty() || self.is_open {
@@ -87,15 +90,19 @@ impl Log {
                 let is_whole = self.rest.is_empty() && !self.is_open;
                 return (last && !is_whole).then(|| Part::Text(self.end_line()));
             }
-            let lines = self.rest.iter().rposition(|byte| *byte == b'\n').map(|at| at + 1);
-            let cut = lines
-                .or_else(|| (self.rest.len() >= CHUNK_BYTES).then(|| whole_characters(&self.rest)));
-            if let Some(cut) = cut {
-                let rest = self.rest.split_off(cut);
-                self.is_open = false;
-                return Some(Part::Text(std::mem::replace(&mut self.rest, rest)));
-            }
         }
+    }
+
+    /// Takes the complete lines that were read. A long line is split at fixed distances from its start, so that every
+    /// reader gets the same lines and a client can resume by counting them.
+    fn take_lines(&mut self) -> Option<Vec<u8>> {
+        let window = &self.rest[..self.rest.len().min(CHUNK_BYTES + 1)];
+        let lines = window.iter().rposition(|byte| *byte == b'\n').map(|at| at + 1);
+        let is_long = window.len() > CHUNK_BYTES;
+        let cut = lines.or_else(|| is_long.then(|| whole_characters(&window[..CHUNK_BYTES])))?;
+        let rest = self.rest.split_off(cut);
+        self.is_open = false;
+        Some(std::mem::replace(&mut self.rest, rest))
     }
 
     /// What has come of a line that has not ended, such as a progress bar that goes back with CR.

@@ -32,10 +32,10 @@ impl Traffic {
     }
 
     pub(crate) fn summary(&self, now_ms: u64) -> Vec<v1::ModelTraffic> {
-        let first = (now_ms / 60_000 + 1).saturating_sub(MINUTES);
+        let now = now_ms / 60_000;
         let mut all: BTreeMap<&String, (v1::ModelTraffic, [u64; LATENCY_BUCKETS])> =
             BTreeMap::new();
-        for (minute, models) in self.0.range(first..first + MINUTES) {
+        for (minute, models) in self.0.range((now + 1).saturating_sub(MINUTES)..=now) {
             for (name, sums) in models {
                 let (model, latencies) = all.entry(name).or_insert_with(|| {
                     let requests = vec![0; MINUTES as usize];
@@ -44,7 +44,7 @@ impl Traffic {
                         [0; LATENCY_BUCKETS],
                     )
                 });
-                model.requests[(minute - first) as usize] = sums.latencies.iter().sum();
+                model.requests[(minute + MINUTES - 1 - now) as usize] = sums.latencies.iter().sum();
                 model.rejected += sums.rejected;
                 model.tokens = model.tokens.saturating_add(sums.tokens);
                 latencies.iter_mut().zip(&sums.latencies).for_each(|(sum, count)| *sum += count);

@@ -11,6 +11,7 @@ use tonic::{Request, Response, Status};
 use crate::{
     auth::principal::{Principal, Proof, Right, principal},
     console::{fleet, links::Grant, overview},
+    leader::clock::boot_ms,
     lock, random_id,
     server::Server,
 };
@@ -53,9 +54,8 @@ impl v1::console_service_server::ConsoleService for ConsoleApi {
         request: Request<v1::GetTrafficRequest>,
     ) -> Result<Response<v1::Traffic>, Status> {
         let principal = principal(&request)?;
-        let now_ms = self.0.clock.now_ms().ok_or_else(|| self.0.not_leading())?;
-        let mut traffic =
-            lock(&self.0.gateways).as_mut().map(|all| all.traffic(now_ms)).unwrap_or_default();
+        let traffic = lock(&self.0.gateways).as_mut().map(|all| all.traffic(boot_ms()));
+        let mut traffic = traffic.ok_or_else(|| self.0.not_leading())?;
         traffic.models.retain(|_| principal.tenant().is_none());
         Ok(Response::new(traffic))
     }
