@@ -59,10 +59,22 @@ function update(html) {
 /** @type {ReturnType<typeof setTimeout> | undefined} */
 let postponed;
 
+let logAttempt = 0;
+let isLogStale = false;
+
+/** If the same attempt's log is sent again, its lines stay until the new ones arrive. @param {number} attempt */
+function startLog(attempt) {
+  if (attempt !== logAttempt) document.getElementById("log")?.replaceChildren();
+  logAttempt = attempt;
+  isLogStale = true;
+}
+
 /** @param {string[]} lines */
 function appendLog(lines) {
   const log = document.getElementById("log");
   if (!log) return;
+  if (isLogStale) log.replaceChildren();
+  isLogStale = false;
   const isAtEnd = log.scrollTop + log.clientHeight >= log.scrollHeight - 20;
   // A progress bar rewrites its line after a carriage return, and a terminal's color codes would appear as text.
   log.append(...lines.map((line) => line.replace(/^.*\r(?!$)/s, "").replace(/\x1b\[[0-9;?]*[A-Za-z]/g, "") + "\n"));
@@ -86,7 +98,7 @@ function follow(url) {
     },
     unavailable: () => report("Waiting for the cluster…"),
     reload: () => location.reload(),
-    "log-start": () => document.getElementById("log")?.replaceChildren(),
+    "log-start": startLog,
     log: appendLog,
   };
   const connect = () => {

@@ -29,6 +29,8 @@ const MAX_CACHED: usize = 256;
 const LOG_TAIL_LINES: u32 = 500;
 const LOG_LINE_CHARS: usize = 4_000;
 const LOG_PAUSE: Duration = Duration::from_millis(200);
+/// A line in this stream says why the log cannot be read, for example because the agent has not found the new leader.
+const REMARK_STREAM: &str = "rowen";
 
 #[derive(Clone, PartialEq)]
 enum Update {
@@ -164,12 +166,17 @@ async fn follow(visit: &Visit, id: &str, sender: &mpsc::Sender<Event>) -> Result
         let _ = sender.send(event("log-start", sent)).await;
         while let Some(chunk) = chunks.next().await {
             let mut lines: Vec<String> = Vec::new();
+            let mut is_broken = false;
             for line in chunk {
-                lines.push(
-                    String::from_utf8_lossy(&line?.text).chars().take(LOG_LINE_CHARS).collect(),
-                );
+                let line = line?;
+                is_broken |= line.stream == REMARK_STREAM;
+                let text = String::from_utf8_lossy(&line.text);
+                lines.push(text.chars().take(LOG_LINE_CHARS).collect());
             }
             let _ = sender.send(event("log", lines)).await;
+            if is_broken {
+                return Err(tonic::Status::unavailable("the log cannot be read now").into());
+            }
             sleep(LOG_PAUSE).await;
         }
     }
