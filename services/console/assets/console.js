@@ -3,10 +3,21 @@
 "use strict";
 
 const MAX_LOG_LINES = 5000;
+const MAX_LINE_LENGTH = 65536;
 const RECONNECT_MS = 1000;
 
+/** Reads the chosen theme, after storing a new one. A browser can block storage. @param {string} [theme] */
+function storedTheme(theme) {
+  try {
+    if (theme) localStorage.setItem("theme", theme);
+    return localStorage.getItem("theme") ?? "";
+  } catch {
+    return theme ?? "";
+  }
+}
+
 // This runs before the first paint, so that the other theme does not flash.
-document.documentElement.dataset.theme = localStorage.getItem("theme") ?? "";
+document.documentElement.dataset.theme = storedTheme();
 
 /** The markup of each live element as the server last sent it. @type {Map<string, string>} */
 const rendered = new Map();
@@ -54,32 +65,47 @@ function update(html) {
     }
     rendered.set(fresh.id, fresh.outerHTML);
     replace(old, fresh);
+    syncSelection();
   }
 }
 /** @type {ReturnType<typeof setTimeout> | undefined} */
 let postponed;
 
-let logAttempt = 0;
-let isLogStale = false;
+/** @typedef {{stream: string, text: string, goes_on: boolean}} LogLine */
 
-/** If the same attempt's log is sent again, its lines stay until the new ones arrive. @param {number} attempt */
-function startLog(attempt) {
-  if (attempt !== logAttempt) document.getElementById("log")?.replaceChildren();
-  logAttempt = attempt;
-  isLogStale = true;
+/** The unfinished line of each stream. @type {Map<string, {node: Text, text: string}>} */
+const openLines = new Map();
+const ESCAPES = /\x1b(\[[0-?]*[ -/]*[@-~]|\][^\x07\x1b]*(\x07|\x1b\\)|[ -/]*[0-~])/g;
+
+/** Logs do not record the order of different streams, so standard error has its own pane.
+ * @param {LogLine[]} lines @param {boolean} isStart */
+function showLog(lines, isStart) {
+  document.getElementById("log-note")?.replaceChildren();
+  if (isStart) openLines.clear();
+  for (const pane of document.querySelectorAll(".log")) {
+    const position = pane.scrollTop;
+    const isAtEnd = position + pane.clientHeight >= pane.scrollHeight - 20;
+    if (isStart) pane.replaceChildren();
+    for (const line of lines.filter((one) => one.stream.startsWith("stderr") === (pane.id === "errors"))) {
+      const open = openLines.get(line.stream) ?? { node: pane.appendChild(new Text()), text: "" };
+      // A progress bar rewrites its line after a carriage return.
+      open.text = (open.text + line.text).replace(/^.*\r(?=[^\r])/s, "").slice(-MAX_LINE_LENGTH);
+      open.node.data = open.text.replace(ESCAPES, "").replaceAll("\r", "") + "\n";
+      if (line.goes_on) openLines.set(line.stream, open);
+      else openLines.delete(line.stream);
+    }
+    while (pane.childNodes.length > MAX_LOG_LINES) pane.firstChild?.remove();
+    pane.scrollTop = isAtEnd ? pane.scrollHeight : position;
+  }
 }
 
-/** @param {string[]} lines */
-function appendLog(lines) {
-  const log = document.getElementById("log");
-  if (!log) return;
-  if (isLogStale) log.replaceChildren();
-  isLogStale = false;
-  const isAtEnd = log.scrollTop + log.clientHeight >= log.scrollHeight - 20;
-  // A progress bar rewrites its line after a carriage return, and a terminal's color codes would appear as text.
-  log.append(...lines.map((line) => line.replace(/^.*\r(?!$)/s, "").replace(/\x1b\[[0-9;?]*[A-Za-z]/g, "") + "\n"));
-  while (log.childNodes.length > MAX_LOG_LINES) log.firstChild?.remove();
-  if (isAtEnd) log.scrollTop = log.scrollHeight;
+/** Makes the controls for selected jobs reflect the selection. */
+function syncSelection() {
+  const all = document.querySelector("[data-select-all]");
+  if (!(all instanceof HTMLInputElement) || !all.form) return;
+  const selected = all.form.querySelectorAll("[name=job]:checked").length;
+  all.checked = selected > 0 && selected === all.form.querySelectorAll("[name=job]:enabled").length;
+  for (const button of all.form.querySelectorAll("button")) button.disabled = selected === 0;
 }
 
 /** Holds one event stream while the tab is visible. Browsers allow only six HTTP/1 connections to a host. @param {string} url */
@@ -98,8 +124,9 @@ function follow(url) {
     },
     unavailable: () => report("Waiting for the cluster…"),
     reload: () => location.reload(),
-    "log-start": startLog,
-    log: appendLog,
+    "log-start": (lines) => showLog(lines, true),
+    log: (lines) => showLog(lines, false),
+    "log-note": (text) => document.getElementById("log-note")?.replaceChildren(`Retrying: ${text}`),
   };
   const connect = () => {
     source?.close();
@@ -122,18 +149,22 @@ function follow(url) {
 function toggleTheme() {
   const { dataset } = document.documentElement;
   const isDark = dataset.theme ? dataset.theme === "dark" : matchMedia("(prefers-color-scheme: dark)").matches;
-  dataset.theme = isDark ? "light" : "dark";
-  localStorage.setItem("theme", dataset.theme);
+  dataset.theme = storedTheme(isDark ? "light" : "dark");
 }
 
 document.addEventListener("click", async (event) => {
   const control = event.target;
   if (!(control instanceof HTMLElement)) return;
-  if (control.dataset.confirm && !confirm(control.dataset.confirm)) event.preventDefault();
+  if (control.dataset.confirm) {
+    const selected = control.closest("form")?.querySelectorAll(":checked[data-warning]") ?? [];
+    const warnings = [...selected].map((box) => box.getAttribute("data-warning"));
+    if (!confirm([control.dataset.confirm, ...warnings].join("\n"))) event.preventDefault();
+  }
   if (control.id === "theme") toggleTheme();
   if (control instanceof HTMLInputElement && "selectAll" in control.dataset) {
     for (const box of control.form?.querySelectorAll("input") ?? []) box.checked = !box.disabled && control.checked;
   }
+  syncSelection();
   if ("copy" in control.dataset) {
     await navigator.clipboard.writeText(control.previousElementSibling?.textContent ?? "");
     control.textContent = "Copied";
@@ -143,9 +174,16 @@ document.addEventListener("click", async (event) => {
 document.addEventListener("DOMContentLoaded", () => {
   for (const element of document.querySelectorAll("[data-live]")) rendered.set(element.id, element.outerHTML);
   localizeTimes(document);
+  syncSelection();
   document.getElementById("theme")?.removeAttribute("hidden");
   if (document.body.dataset.events) follow(document.body.dataset.events);
   for (const form of document.forms) {
-    if (form.dataset.repeatSeconds) setTimeout(() => form.submit(), 1000 * Number(form.dataset.repeatSeconds));
+    if (!form.dataset.repeatSeconds) continue;
+    // A second request would abort the first, which may already have used up the code.
+    const timer = setTimeout(() => form.requestSubmit(), 1000 * Number(form.dataset.repeatSeconds));
+    form.addEventListener("submit", () => {
+      clearTimeout(timer);
+      form.inert = true;
+    });
   }
 });

@@ -89,8 +89,11 @@ pub(crate) fn error(visit: Option<&Visit>, error: &Error) -> Response {
     };
     let body = html! {
         h1 { (title) }
-        p.notice.bad role="alert" { (sentence(error.message())) }
-        p { a href="/console/" { "Go to the first page" } }
+        p.notice.bad role="alert" { (sentence(error.message().split(", or add --read").next().unwrap_or_default())) }
+        div.actions {
+            @if let Some(back) = visit.and_then(Visit::referrer) { a.button href=(back) { "Back" } }
+            a.button href="/console/" { "Go to the first page" }
+        }
     };
     page(visit, &Page { status: error.status(), ..Page::new(title, body) })
 }

@@ -1,5 +1,7 @@
 //! The event stream of a tab, which carries new versions of its page and the lines of a job's log.
 
+mod logs;
+
 use std::{collections::BTreeMap, convert::Infallible, sync::Arc, time::Duration};
 
 use axum::response::{
@@ -7,12 +9,12 @@ use axum::response::{
     sse::{Event, KeepAlive},
 };
 use futures::{StreamExt as _, stream};
-use rowen_api::v1;
 use tokio::{
     sync::{Mutex, mpsc},
     time::{Instant, sleep, timeout},
 };
 
+use self::logs::event;
 use crate::{
     Console, pages,
     visit::{Reply, Result, Visit, own_target},
@@ -26,11 +28,6 @@ const PAUSE_FACTOR: u32 = 39;
 const MAX_PAUSE: Duration = Duration::from_secs(2);
 const RENDER_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_CACHED: usize = 256;
-const LOG_TAIL_LINES: u32 = 500;
-const LOG_LINE_CHARS: usize = 4_000;
-const LOG_PAUSE: Duration = Duration::from_millis(200);
-/// A line in this stream says why the log cannot be read, for example because the agent has not found the new leader.
-const REMARK_STREAM: &str = "rowen";
 
 #[derive(Clone, PartialEq)]
 enum Update {
@@ -82,10 +79,6 @@ async fn render(visit: &Visit, target: &str) -> Result<Update> {
     })
 }
 
-fn event(name: &str, data: impl Into<serde_json::Value>) -> Event {
-    Event::default().event(name).data(data.into().to_string())
-}
-
 pub(crate) fn events(console: Arc<Console>, visit: &Visit) -> impl IntoResponse + use<> {
     let (sender, receiver) = mpsc::channel(1);
     let (visit, target) = (visit.clone(), own_target(visit.field("page")).to_owned());
@@ -96,7 +89,7 @@ pub(crate) fn events(console: Arc<Console>, visit: &Visit) -> impl IntoResponse 
         tokio::select! {
             () = sender.closed() => {}
             () = Box::pin(send_pages(&console.renderer, &visit, &target, &sender)) => {}
-            () = Box::pin(send_logs(&visit, &target, &sender)) => {}
+            () = Box::pin(logs::send(&visit, &target, &sender)) => {}
         }
     });
     let events =
@@ -127,58 +120,4 @@ async fn send_pages(
             return;
         }
     }
-}
-
-/// Follows the log of each attempt, if the page is a job's. Never returns.
-async fn send_logs(visit: &Visit, target: &str, sender: &mpsc::Sender<Event>) {
-    if let Ok(visit) = visit.revisit(target).await
-        && let ["jobs", id] = visit.segments()[..]
-        && visit.may("read-jobs")
-    {
-        // A leader change interrupts the streams. The log is then sent again from its tail.
-        while follow(&visit, id, sender).await.is_err() {
-            sleep(PERIOD).await;
-        }
-    }
-    std::future::pending().await
-}
-
-/// Returns when the job has ended and its log is complete.
-async fn follow(visit: &Visit, id: &str, sender: &mpsc::Sender<Event>) -> Result<()> {
-    let mut states =
-        visit.call.jobs().watch_job(v1::WatchJobRequest { id: id.to_owned() }).await?.into_inner();
-    let mut sent = 0;
-    while let Some(job) = states.message().await? {
-        if job.attempt <= sent {
-            continue;
-        }
-        sent = job.attempt;
-        let request = v1::ReadLogsRequest {
-            id: id.to_owned(),
-            rank: Some(visit.field("rank").parse().unwrap_or(0)),
-            attempt: sent,
-            follow: true,
-            tail_lines: LOG_TAIL_LINES,
-            ..Default::default()
-        };
-        let lines = visit.call.jobs().read_logs(request).await?.into_inner();
-        let mut chunks = lines.ready_chunks(LOG_TAIL_LINES as usize);
-        let _ = sender.send(event("log-start", sent)).await;
-        while let Some(chunk) = chunks.next().await {
-            let mut lines: Vec<String> = Vec::new();
-            let mut is_broken = false;
-            for line in chunk {
-                let line = line?;
-                is_broken |= line.stream == REMARK_STREAM;
-                let text = String::from_utf8_lossy(&line.text);
-                lines.push(text.chars().take(LOG_LINE_CHARS).collect());
-            }
-            let _ = sender.send(event("log", lines)).await;
-            if is_broken {
-                return Err(tonic::Status::unavailable("the log cannot be read now").into());
-            }
-            sleep(LOG_PAUSE).await;
-        }
-    }
-    Ok(())
 }

@@ -80,6 +80,9 @@ pub(crate) async fn show(visit: &Visit) -> Result<Reply> {
         ["fleet"] => fleet::show(visit).boxed(),
         ["nodes", name] => node::show(visit, name).boxed(),
         ["nodes", name, "drain"] => node::preview_drain(visit, name).boxed(),
+        ["jobs"] if jobs::is_task_id(visit.field("q")) => {
+            return Ok(Reply::redirect(&url(&["jobs", visit.field("q")], &[])));
+        }
         ["jobs"] => jobs::show(visit).boxed(),
         ["jobs", id] => job::show(visit, id).boxed(),
         ["jobs", id, "log"] => return job::whole_log(visit, id).await,
@@ -88,7 +91,7 @@ pub(crate) async fn show(visit: &Visit) -> Result<Reply> {
         ["timeline"] => timeline::show(visit).boxed(),
         ["models"] => models::show(visit).boxed(),
         ["market"] => market::show(visit).boxed(),
-        ["quote"] => market::quote(visit).boxed(),
+        ["quote"] if visit.may("buy") => market::quote(visit).boxed(),
         ["invoice"] => lease::invoice(visit).boxed(),
         ["leases", id] => lease::show(visit, id).boxed(),
         _ => return Err(not_found()),
@@ -102,6 +105,7 @@ pub(crate) async fn act(visit: &Visit) -> Result<Reply> {
         ["submit"] => submit::send(visit).boxed(),
         ["nodes", name, duty] => node::change(visit, name, duty).boxed(),
         ["keys"] => models::create_key(visit).boxed(),
+        ["keys", id, "confirm"] => models::confirm_key(visit, id).boxed(),
         ["keys", id, "revoke"] => models::revoke_key(visit, id).boxed(),
         ["leases"] => market::buy(visit).boxed(),
         ["leases", id, "end"] => lease::end(visit, id).boxed(),

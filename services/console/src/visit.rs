@@ -152,6 +152,12 @@ impl Visit {
         self.parts.headers.get(header::AUTHORIZATION)?.to_str().ok()?.strip_prefix("Bearer ")
     }
 
+    /// The page of the console from which the request came.
+    pub(crate) fn referrer(&self) -> Option<&str> {
+        let url = self.parts.headers.get(header::REFERER)?.to_str().ok()?;
+        Some(own_target(&url[url.find("/console/")?..]))
+    }
+
     pub(crate) fn is_signed_in(&self) -> bool {
         !self.who.rights.is_empty()
     }

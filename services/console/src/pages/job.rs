@@ -3,16 +3,18 @@
 use std::collections::BTreeSet;
 
 use axum::{body::Body, http::header, response::IntoResponse as _};
-use futures::TryStreamExt as _;
+use futures::{StreamExt as _, TryStreamExt as _};
 use maud::{Markup, html};
 use rowen_api::v1;
 use rowen_views::{JobView, words};
 
-use super::jobs::{gpus, label};
+use super::jobs::{gpus, label, list};
 use crate::{
     draw::{charts, fabric},
     visit::{Page, Reply, Result, Visit, url},
-    widgets::{badge, card, command, facts, hidden, more, node_link, sentence, table, time},
+    widgets::{
+        badge, card, command, facts, hidden, job_link, more, node_link, sentence, table, time,
+    },
 };
 
 const SHOWN_WORKERS: usize = 32;
@@ -30,7 +32,7 @@ pub(super) async fn show(visit: &Visit, id: &str) -> Result<Page> {
     }
     let job = JobView::new(&message);
     let (id, rank) = (label(&job), visit.parsed("rank", str::parse::<u32>)?.unwrap_or(0));
-    let place = place(visit, &job).await?;
+    let (place, tasks) = (place(visit, &job).await?, array_tasks(visit, &job).await?);
     let events = job.events.iter().rev().take(SHOWN_EVENTS);
     let events = events.map(|event| html! { td { (time(event.unix_ms)) } td.wrap { (words::shortened(&event.what, 400)) } });
     let steps = job.steps.iter().rev().take(SHOWN_STEPS).map(|step| {
@@ -47,13 +49,12 @@ pub(super) async fn show(visit: &Visit, id: &str) -> Result<Page> {
     let body = html! {
         div #state .heading data-live { h1 { "Job " (id) " " (job.spec.name) " " (badge(job.state)) } (actions(visit, &job)) }
         (card("about", "Summary", about(&message, &job)))
-        @if job.array.is_none() {
+        @if job.array.is_some() { (card("tasks", "Running and failed tasks", tasks)) } @else {
             section.card {
-                div.heading {
-                    h2 { "Log" @if job.spec.workers > 1 { " of worker " (rank) } }
-                    a href=(url(&["jobs", &id, "log"], &[])) { "Whole log of all workers" }
-                }
-                pre #log tabindex="0" role="log" aria-live="off" aria-label="Log" data-empty="No output yet." {}
+                (log_heading(visit, &job, rank))
+                p #log-note .muted role="status" {}
+                pre #log .log tabindex="0" role="log" aria-live="off" aria-label="Standard output" data-empty="No output yet." {}
+                pre #errors .log tabindex="0" role="log" aria-live="off" aria-label="Standard error" {}
             }
             (card("place", "Placement", place))
         }
@@ -61,6 +62,68 @@ pub(super) async fn show(visit: &Visit, id: &str) -> Result<Page> {
         (card("events", "Events", table("Events", &["Time", "Event"], events, "The job has no events.")))
     };
     Ok(Page::live(format!("Job {id} {}", job.spec.name), body))
+}
+
+fn log_heading(visit: &Visit, job: &JobView, rank: u32) -> Markup {
+    let chosen = visit.field("attempt");
+    html! {
+        div #log-heading .heading data-live {
+            h2 { "Log" @if job.spec.workers > 1 { " of worker " (rank) } }
+            @if job.attempt > 1 {
+                nav.tabs aria-label="Attempt" {
+                    @for attempt in (job.attempt.saturating_sub(4).max(1)..job.attempt).map(|number| number.to_string()) {
+                        a href=(visit.url_with("attempt", &attempt)) aria-current=[(attempt == chosen).then_some("true")] { "Attempt " (attempt) }
+                    }
+                    a href=(visit.url_with("attempt", "")) aria-current=[chosen.is_empty().then_some("true")] { "Latest" }
+                }
+            }
+            @if job.attempt > 0 {
+                a href=(url(&["jobs", &label(job), "log"], &[("attempt", chosen)])) { "Whole log of all workers" }
+            }
+        }
+    }
+}
+
+async fn array_tasks(visit: &Visit, job: &JobView) -> Result<Markup> {
+    let Some(counts) = &job.array else { return Ok(Markup::default()) };
+    let choice = |states: &[v1::JobState]| {
+        Some(v1::JobChoice {
+            ids: vec![job.id],
+            states: states.iter().copied().map(i32::from).collect(),
+            ..Default::default()
+        })
+    };
+    let mut tasks: Vec<v1::Job> = Vec::new();
+    if counts.failed > 0 {
+        let request = v1::ListEndedJobsRequest {
+            choice: choice(&[v1::JobState::Failed]),
+            tasks: true,
+            ..Default::default()
+        };
+        let failed = visit.call.jobs().list_ended_jobs(request).await?.into_inner();
+        tasks = failed.take(SHOWN_WORKERS.min(counts.failed as usize)).try_collect().await?;
+    }
+    if counts.running > 0 {
+        let choice = choice(&[v1::JobState::Starting, v1::JobState::Running]);
+        let request = v1::ListJobsRequest {
+            choice,
+            tasks: true,
+            limit: SHOWN_WORKERS as u32,
+            ..Default::default()
+        };
+        tasks.extend(list(visit, request).await?);
+    }
+    let rows = tasks.iter().map(JobView::new).filter(|task| task.array.is_none()).map(|task| {
+        html! {
+            td { (job_link(&label(&task), "")) }
+            td { (badge(task.state)) }
+            td.wrap { (words::shortened(task.reason.as_deref().unwrap_or_default(), 240)) }
+        }
+    });
+    Ok(html! {
+        (table("Tasks", &["Task", "State", "Reason"], rows, "No task is running, and none has failed."))
+        p.muted { "To open any task, search the jobs for its ID, such as " (job.id) "_1." }
+    })
 }
 
 fn actions(visit: &Visit, job: &JobView) -> Markup {
@@ -76,7 +139,7 @@ fn actions(visit: &Visit, job: &JobView) -> Markup {
                 (hidden("job", &label(job)))
                 (hidden("back", &visit.target))
                 button name="action" value=(other) data-confirm=[(other == "requeue").then_some("Stop the job and queue it again?")] { (text) }
-                button.danger name="action" value="cancel" data-confirm="Cancel this job?" { "Cancel" }
+                button.danger name="action" value="cancel" data-confirm=(if job.array.is_some() { "Cancel all tasks of this array?" } else { "Cancel this job?" }) { "Cancel" }
             }
         }
     }
@@ -95,7 +158,7 @@ fn about(message: &v1::Job, job: &JobView) -> Markup {
             ("Queue", html! { (job.spec.queue) ", priority " (job.spec.priority) }),
             ("GPUs", html! { (gpus(message)) " on " (words::count(job.spec.workers.into(), "worker")) }),
             ("Tasks", html! { @if let Some(tasks) = &job.array {
-                a href=(url(&["jobs"], &[("q", &job.id.to_string())])) { (tasks.running) " running" }
+                (tasks.running) " running"
                 ", " (tasks.queued) " waiting, " (tasks.completed) " completed, " (tasks.failed) " failed"
             } }),
             ("Time limit", html! { @if let Some(ms) = job.spec.time_limit_ms { (rowen_spec::duration_text(ms)) } }),
@@ -151,7 +214,8 @@ async fn place(visit: &Visit, job: &JobView) -> Result<Markup> {
 }
 
 pub(super) async fn whole_log(visit: &Visit, id: &str) -> Result<Reply> {
-    let request = v1::ReadLogsRequest { id: id.to_owned(), ..Default::default() };
+    let attempt = visit.parsed("attempt", str::parse)?.unwrap_or(0);
+    let request = v1::ReadLogsRequest { id: id.to_owned(), attempt, ..Default::default() };
     let lines = visit.call.jobs().read_logs(request).await?.into_inner();
     let text =
         lines.map_ok(|line| [format!("[{}] ", line.rank).as_bytes(), &line.text, b"\n"].concat());

@@ -37,6 +37,11 @@ pub(super) fn label(job: &JobView) -> String {
     job.task_of.as_ref().map_or(job.id.to_string(), |task| format!("{}_{}", task.array, task.index))
 }
 
+pub(super) fn is_task_id(text: &str) -> bool {
+    text.split_once('_')
+        .is_some_and(|(array, index)| array.parse::<u64>().is_ok() && index.parse::<u32>().is_ok())
+}
+
 pub(super) fn gpus(job: &v1::Job) -> String {
     let spec = job.spec.as_ref();
     let each = spec
@@ -87,9 +92,9 @@ pub(super) async fn show(visit: &Visit) -> Result<Page> {
     let rows = jobs.iter().take(PAGE).map(|job| row(job, may_change));
     let body = html! {
         div.heading { h1 { "Jobs" } @if may_change { a.button.primary href="/console/submit" { "Submit a job" } } }
-        form.fields role="search" action="/console/jobs" {
+        form.fields role="search" autocomplete="off" action="/console/jobs" {
             (input("Name or ID", "q", visit.field("q"), "train"))
-            (select("State", "state", visit.field("state"), &STATES))
+            (select("State", "state", &visit.field("state").replace("canceled", "cancelled"), &STATES))
             (input("User", "user", visit.field("user"), ""))
             (input("Queue", "queue", visit.field("queue"), ""))
             @if visit.who.tenant.is_empty() { (input("Tenant", "tenant", visit.field("tenant"), "")) }
@@ -118,6 +123,10 @@ pub(super) async fn show(visit: &Visit) -> Result<Page> {
 fn row(message: &v1::Job, may_change: bool) -> Markup {
     let job = JobView::new(message);
     let (id, waits) = (label(&job), ["queued", "holding"].contains(&job.state));
+    let running = job.array.as_ref().map(|tasks| tasks.running).filter(|running| *running > 0);
+    let warning = running.map(|tasks| {
+        format!("This also stops {} of array {id}.", words::count(tasks.into(), "running task"))
+    });
     let (verb, since_ms) = match (job.ended_unix_ms, job.running_unix_ms) {
         (Some(end_ms), _) => ("ago", end_ms),
         (None, Some(start_ms)) if !waits => ("running", start_ms),
@@ -126,7 +135,7 @@ fn row(message: &v1::Job, may_change: bool) -> Markup {
     html! {
         td {
             @if may_change {
-                input type="checkbox" name="job" value=(id) aria-label={ "Select job " (id) } disabled[job.ended_unix_ms.is_some()];
+                input type="checkbox" name="job" value=(id) aria-label={ "Select job " (id) } data-warning=[warning] disabled[job.ended_unix_ms.is_some()];
             }
             (job_link(&id, &job.spec.name))
             @if let Some(tasks) = &job.array {

@@ -40,7 +40,10 @@ pub(super) async fn show(visit: &Visit, id: &str) -> Result<Page> {
         ("Start", time(lease.start_unix_ms)),
         ("End", time(lease.end_unix_ms)),
         ("Price", html! { (money(lease.amount_micros)) }),
-        ("Billed so far", html! { (money(lease.billed_micros)) }),
+        (
+            "Invoice",
+            html! { a href=(url(&["invoice"], &[("buyer", &lease.tenant)])) { "This month" } },
+        ),
         ("Queue for jobs", html! { (lease.queue) }),
         ("SSH host key", html! { (lease.ssh_host_key_fingerprint) }),
         ("Last failure", html! { (lease.last_failure) }),
@@ -85,7 +88,7 @@ pub(super) async fn invoice(visit: &Visit) -> Result<Page> {
         td.wrap { @if row.lease > 0 { "lease " (row.lease) " " } (words::shortened(&row.name, 128)) }
         @match &row.tokens {
             Some(tokens) => { td { (tokens.model) } td.number { (number(tokens.count)) " " (tokens.token_type) " tokens" } }
-            None => { td { (row.gpu_model) " " (row.kind) } td.number { @if row.gpu_ms > 0 { (words::gpu_time(row.gpu_ms)) } } }
+            None => { td { (row.gpu_model) " " (row.kind) } td.number { @if row.gpu_ms > 0 { (format!("{:.3}", row.gpu_ms as f64 / 3_600_000.0)) " GPU-hours at " (money(row.gpu_hour_micros)) } } }
         }
         td.number { (money(row.amount_micros)) }
     });
@@ -101,8 +104,9 @@ pub(super) async fn invoice(visit: &Visit) -> Result<Page> {
         section.card {
             (facts(&[
                 ("Total", html! { span.figure { (money(invoice.total_micros)) } }),
-                ("Balance", html! { (money(invoice.balance_micros)) }),
-                ("Due", time(invoice.due_unix_ms)),
+                ("Paid this month", html! { (money(invoice.payments.iter().map(|one| i128::from(one.amount_micros)).sum::<i128>())) }),
+                ("Balance, with earlier months", html! { (money(invoice.balance_micros)) }),
+                ("Due", html! { (words::time(invoice.due_unix_ms).strftime("%Y-%m-%d")) }),
                 ("Seller", html! { (invoice.seller) }),
             ]))
             (table("Charges", &["Charge", "For", "Product", ">Quantity", ">Amount"], rows, "There are no charges in this month."))

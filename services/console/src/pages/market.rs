@@ -13,6 +13,8 @@ use crate::{
 };
 
 const SHOWN: usize = 50;
+/// A purchase of at least this amount needs a confirmation, as on the command line.
+const CONFIRMED_MICROS: u64 = 1_000_000_000;
 const KINDS: [(&str, &str); 4] =
     [("", "Automatic"), ("on-demand", "On-demand"), ("spot", "Spot"), ("reserved", "Reserved")];
 
@@ -115,7 +117,8 @@ fn buyer_table(buyers: &[v1::Buyer]) -> Markup {
             td { a href=(url(&["invoice"], &[("buyer", &buyer.tenant)])) { "This month" } }
         }
     });
-    let headings = ["Buyer", ">Billed to date", ">Balance", ">Credit limit", "Invoice"];
+    let headings =
+        ["Buyer", ">Billed so far", ">Owed, with future lease time", ">Credit limit", "Invoice"];
     html! {
         (table("Buyers", &headings, rows, "There is no buyer account yet. An operator creates it, with a credit limit."))
         (more(SHOWN, buyers.len(), "rowen buyer list"))
@@ -130,7 +133,7 @@ fn quote_form(visit: &Visit) -> Markup {
             (field("Duration", "duration", "1h"))
             (select("Kind", "kind", visit.field("kind"), &KINDS))
             (field("GPU model", "model", "The cheapest"))
-            (field("Start", "start", "Now, or such as +2h"))
+            (field("Start, in UTC", "start", "Now, or such as +2h"))
             (field("Notice for spot", "notice", "The longest"))
             button.primary { "Get a quote" }
         }
@@ -168,7 +171,7 @@ pub(super) async fn quote(visit: &Visit) -> Result<Page> {
             Err(error) => p.notice.bad role="alert" { (sentence(error.message())) },
             Ok(answer) => {
                 @if !answer.why_not.is_empty() { p.notice.bad role="alert" { (sentence(&answer.why_not)) } }
-                @if answer.shares_network { p.notice { "These nodes share their network with other workloads." } }
+                @if answer.shares_network && answer.quote.is_some() { p.notice { "These nodes share their network with other workloads." } }
                 @for quote in answer.quote.iter().chain(&answer.others).take(4) { (purchase(visit, quote, &once)) }
             }
         }
@@ -178,25 +181,25 @@ pub(super) async fn quote(visit: &Visit) -> Result<Page> {
 
 fn purchase(visit: &Visit, quote: &v1::Quote, once: &str) -> Markup {
     let is_asked = quote.differs.is_empty();
+    let question = (quote.amount_micros >= CONFIRMED_MICROS)
+        .then(|| format!("Buy this lease for {}?", money(quote.amount_micros)));
     html! {
         form.card.stack method="post" action="/console/leases" {
             h2 { @if !is_asked { "Alternative: " } (quote.gpus) " × " (quote.gpu_model) " for " (money(quote.amount_micros)) }
             (facts(&[
                 ("Kind", html! { (kind(&quote.kind, quote.notice_ms)) }),
                 ("Nodes", html! { (quote.nodes.len()) }),
-                ("Start", time(quote.start_unix_ms)),
+                ("Start", html! { (time(quote.start_unix_ms)) br; span.muted { (words::minute(quote.start_unix_ms)) " UTC" } }),
                 ("Duration", html! { (rowen_spec::duration_text(quote.duration_ms)) }),
                 ("Per GPU-hour, at most", html! { (money(quote.highest_gpu_hour_micros)) }),
                 ("Valid until", time(quote.holds_until_unix_ms)),
             ]))
             (hidden("once", once))
             (hidden("quote", quote.body.as_ref().map_or("", |body| &body.quote)))
-            div.fields {
-                (input("Lease name", "name", "", "Optional"))
-                @if visit.who.tenant.is_empty() { (input("Buyer", "tenant", "", "")) }
-            }
-            label { "SSH public keys, one on each line" textarea name="keys" rows="2" spellcheck="false" {} }
-            div.actions { button.primary[is_asked] { "Buy for " (money(quote.amount_micros)) } }
+            (hidden("price", &money(quote.amount_micros)))
+            (lease_fields(visit))
+            @if quote.kind == "reserved" { p { "You owe the whole amount, even if you end a reserved lease early." } }
+            div.actions { button.primary[is_asked] data-confirm=[question] { "Buy for " (money(quote.amount_micros)) } }
         }
     }
 }
@@ -211,7 +214,10 @@ pub(super) async fn buy(visit: &Visit) -> Result<Reply> {
         ssh_keys: keys.map(str::to_owned).collect(),
         ..Default::default()
     };
-    let bought = visit.call.market().buy_lease(request).await?.into_inner();
+    let bought = match visit.call.market().buy_lease(request).await {
+        Ok(bought) => bought.into_inner(),
+        Err(status) => return Ok(try_again(visit, &status.into()).into()),
+    };
     let target = url(&["leases", &bought.lease.to_string()], &[]);
     if bought.warnings.is_empty() {
         return Ok(Reply::redirect(&target));
@@ -222,4 +228,28 @@ pub(super) async fn buy(visit: &Visit) -> Result<Reply> {
         p { a.button.primary href=(target) { "Show the lease" } }
     };
     Ok(Page::new("Bought", body).into())
+}
+
+fn lease_fields(visit: &Visit) -> Markup {
+    html! {
+        div.fields {
+            (input("Lease name", "name", visit.field("name"), "Optional"))
+            @if visit.who.tenant.is_empty() { (input("Buyer", "tenant", visit.field("tenant"), "")) }
+        }
+        label { "SSH public keys, one on each line" textarea name="keys" rows="2" spellcheck="false" { (visit.field("keys")) } }
+    }
+}
+
+/// The form of a purchase that failed. If nothing is changed, sending it again cannot buy a second lease.
+fn try_again(visit: &Visit, error: &Error) -> Page {
+    let body = html! {
+        h1 { "The purchase failed" }
+        p.notice.bad role="alert" { (sentence(error.message())) }
+        form.card.stack method="post" action="/console/leases" {
+            @for name in ["once", "quote", "price"] { (hidden(name, visit.field(name))) }
+            (lease_fields(visit))
+            div.actions { button.primary { "Buy for " (visit.field("price")) } a.button href="/console/market" { "Back to the market" } }
+        }
+    };
+    Page { status: error.status(), ..Page::new("The purchase failed", body) }
 }

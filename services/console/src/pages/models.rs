@@ -135,7 +135,9 @@ async fn key_section(visit: &Visit, curl: String) -> Result<Markup> {
             td.number { (number(used.input_tokens + used.cached_tokens + used.output_tokens)) }
             td.number { (money(key.spent_month_micros)) }
             td { (key.last_used_unix_ms.map(time).unwrap_or_default()) }
-            td { @if visit.may("buy") { (action("Revoke", &["keys", &key.id.to_string(), "revoke"], Some("Revoke this key?"))) } }
+            td { @if key.state == "suspended" && visit.may("operate") { (action("Confirm", &["keys", &key.id.to_string(), "confirm"], None)) }
+                @if key.state == "suspended" && !visit.may("operate") { "An operator must confirm it after a restore. " }
+                @if visit.may("buy") { (action("Revoke", &["keys", &key.id.to_string(), "revoke"], Some("Revoke this key?"))) } }
         }
     };
     let headings =
@@ -155,6 +157,7 @@ async fn key_section(visit: &Visit, curl: String) -> Result<Markup> {
                 }
             }
             (copyable(&curl))
+            @if curl.contains("$OPENAI_BASE_URL") { p.muted { "Set OPENAI_BASE_URL to the gateway's address, followed by /v1. The operator can tell you the address." } }
         }
     })
 }
@@ -189,6 +192,21 @@ pub(super) async fn revoke_key(visit: &Visit, id: &str) -> Result<Reply> {
         .call
         .models()
         .revoke_key(v1::RevokeKeyRequest { request: visit.call.request.clone(), key })
+        .await?;
+    Ok(Reply::redirect("/console/models"))
+}
+
+pub(super) async fn confirm_key(visit: &Visit, id: &str) -> Result<Reply> {
+    let id = id.parse().map_err(|error| rowen_rest::Error::invalid("key", error))?;
+    let keys = vec![v1::KeySelector { id, ..Default::default() }];
+    visit
+        .call
+        .models()
+        .confirm_keys(v1::ConfirmKeysRequest {
+            request: visit.call.request.clone(),
+            keys,
+            all: false,
+        })
         .await?;
     Ok(Reply::redirect("/console/models"))
 }

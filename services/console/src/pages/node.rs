@@ -47,7 +47,7 @@ pub(super) async fn show(visit: &Visit, name: &str) -> Result<Page> {
         div #state .heading data-live {
             h1 { "Node " (name) " " (badge(if node.state == "silent" { "unreachable" } else { &node.state })) " " (badge(&node.duty)) }
             @if visit.may("operate") { div.actions {
-                @if node.duty == "in service" { (action("Cordon", &["nodes", name, "cordon"], None)) }
+                @if node.duty == "in service" { (action("Cordon", &["nodes", name, "cordon"], (node.lease > 0).then_some("This node is leased, and its buyer is credited while it is out of service. Cordon it?"))) }
                 @else { (action("Return to service", &["nodes", name, "undrain"], None)) }
                 @if !node.duty.starts_with("drain") { a.button href=(url(&["nodes", name, "drain"], &[])) { "Drain…" } }
             } }

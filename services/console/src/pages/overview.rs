@@ -45,7 +45,7 @@ pub(super) async fn show(visit: &Visit) -> Result<Page> {
             @if let Some(revenue) = overview.revenue {
                 (card("revenue", "Revenue", facts(&[
                     ("Active leases, per hour", html! { span.figure { (money(revenue.lease_hour_micros)) } }),
-                    ("GPU time, billed to date", html! { span.figure { (money(revenue.gpu_time_micros)) } }),
+                    ("GPU time, up to the last billing", html! { span.figure { (money(revenue.gpu_time_micros)) } }),
                     ("Tokens, billed to date", html! { span.figure { (money(revenue.token_micros)) } }),
                 ])))
             }

@@ -2,6 +2,7 @@
 
 use maud::{Markup, html};
 use rowen_api::v1;
+use rowen_rest::Error;
 use rowen_views::words;
 use serde_json::json;
 
@@ -18,7 +19,7 @@ pub(super) fn form(visit: &Visit, result: Option<Markup>) -> Page {
         form.card.stack method="post" action="/console/submit" {
             (hidden("once", &random_hex::<16>().unwrap_or_default()))
             div.fields {
-                (field("Name", "name", "train"))
+                (field("Name", "name", "job"))
                 (field("Workers", "workers", "1"))
                 (field("GPUs per worker", "gpus", "1"))
                 (field("Time limit", "time_limit", "None, or such as 2h"))
@@ -45,12 +46,19 @@ fn file(visit: &Visit) -> Result<String> {
     // Browsers send line breaks as CRLF.
     let text = |name| visit.all(name).next().unwrap_or_default().replace("\r\n", "\n");
     if !visit.field("file").is_empty() {
+        let fields = ["name", "workers", "gpus", "time_limit", "queue", "container", "command"];
+        if let Some(name) = fields.into_iter().find(|name| !visit.field(name).is_empty()) {
+            return Err(Error::invalid(
+                name,
+                "cannot be combined with a job file; clear either the fields or the file",
+            ));
+        }
         return Ok(text("file").trim_start_matches('\n').to_owned());
     }
     let count =
         |name| visit.parsed(name, |text| text.parse::<u32>().map_err(|_| "must be a whole number"));
     let mut job = json!({
-        "name": visit.field("name"),
+        "name": Some(visit.field("name")).filter(|name| !name.is_empty()).unwrap_or("job"),
         "command": text("command"),
         "workers": count("workers")?.unwrap_or(1),
         "resources": { "gpus": count("gpus")?.unwrap_or(1) },
@@ -67,7 +75,11 @@ fn file(visit: &Visit) -> Result<String> {
 pub(super) async fn send(visit: &Visit) -> Result<Reply> {
     match attempt(visit).await {
         Err(error) => {
-            let problems = html! { div.notice.bad role="alert" { @for line in error.message().lines() { p { (sentence(line)) } } } };
+            // The fields become a file of one line.
+            let prefix = if visit.field("file").is_empty() { "line 1: " } else { "" };
+            let lines =
+                error.message().lines().map(|line| line.strip_prefix(prefix).unwrap_or(line));
+            let problems = html! { div.notice.bad role="alert" { @for line in lines { p { (sentence(line)) } } } };
             Ok(Page { status: error.status(), ..form(visit, Some(problems)) }.into())
         }
         reply => reply,

@@ -4,7 +4,7 @@ use maud::{Markup, html};
 use rowen_api::v1::{self, JobOrder, reason_field::Value};
 use rowen_views::words;
 
-use super::jobs::{gpus, list};
+use super::jobs::{gpus, label, list};
 use crate::{
     draw::charts::percent,
     visit::{Page, Result, Visit, url},
@@ -133,7 +133,7 @@ async fn jobs(visit: &Visit, order: JobOrder) -> Result<Vec<Row>> {
         let (name, limit_ms) =
             job.spec.as_ref().map_or(("", 0), |spec| (&spec.name, spec.time_limit_ms));
         Row {
-            name: format!("{} {name}", job.id),
+            name: format!("{} {name}", label(&rowen_views::JobView::new(job))),
             link: Some(url(&["jobs", &job.id.to_string()], &[])),
             gpus: gpus(job),
             windows: Vec::from_iter(
@@ -194,7 +194,11 @@ async fn leases(visit: &Visit, axis: &Axis) -> Result<Vec<Row>> {
         gpus: one.gpus.to_string(),
         windows: repeated((one.start_unix_ms, one.end_unix_ms), one.every_ms, one.last_end_unix_ms),
     };
-    Ok(all.into_iter().filter(|one| one.start_unix_ms < axis.to_ms).map(row).collect())
+    Ok(all
+        .into_iter()
+        .filter(|one| one.start_unix_ms < axis.to_ms && one.state != "given-up")
+        .map(row)
+        .collect())
 }
 
 async fn offers(visit: &Visit) -> Result<Vec<Row>> {
