@@ -76,6 +76,8 @@ def test_a_job_that_is_preempted_twice_loses_no_step(client, env, tmp_path, prog
         assert [event["weights"] for event in events if "weights" in event] == (expected if attempt == 3 else [])
     assert len(expected) == workers * devices
     assert os.listdir(tmp_path / "preempted/checkpoints") == [kept]
+    if program == "train_huggingface.py":
+        assert (tmp_path / "preempted/checkpoints" / kept / "rowen_complete").exists()
 
 
 def test_an_interrupted_save_is_not_resumed_from(env, tmp_path):
@@ -87,7 +89,9 @@ def test_an_interrupted_save_is_not_resumed_from(env, tmp_path):
         (tmp_path / name).touch()
     program = (
         "from rowen import huggingface, lightning\n"
-        "print(huggingface.latest_checkpoint('.'), lightning.PreemptionCheckpoint('.').latest().name)"
+        "print(huggingface.latest_checkpoint('.'), lightning.PreemptionCheckpoint('.').latest().name)\n"
+        "open('checkpoint-9/rowen_complete', 'w').close()\n"
+        "print(huggingface.latest_checkpoint('.'))"
     )
     output = subprocess.check_output([os.environ["TORCH_PYTHON"], "-c", program], cwd=tmp_path, env=env, text=True)
-    assert output.split() == ["checkpoint-10", "step-10.ckpt"]
+    assert output.split() == ["checkpoint-10", "step-10.ckpt", "checkpoint-9"]

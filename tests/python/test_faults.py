@@ -46,9 +46,10 @@ def reply(value, status=200, header="Server: test"):
 
 
 def stream(*values, complete=True):
-    body = "".join(json.dumps(value) + "\n" for value in values)
-    end = "0\r\n\r\n" if complete else ""
-    return f"HTTP/1.1 200 X\r\nTransfer-Encoding: chunked\r\n\r\n{len(body):x}\r\n{body}\r\n{end}".encode()
+    """Like an HTTP/1.0 proxy, marks the end of the body only by closing the connection."""
+    events = [("error" if "error" in value else "message", value) for value in values] + [("end", {})] * complete
+    body = "".join(f"event: {kind}\ndata: {json.dumps(value)}\n\n:\n\n" for kind, value in events)
+    return f"HTTP/1.0 200 X\r\nContent-Type: text/event-stream\r\n\r\n{body}".encode()
 
 
 def line(text):
@@ -134,6 +135,43 @@ def test_a_log_resumes_across_truncation(serve, address):
     assert texts(lines) == ["1", "2", "3", "4", "gap", "7"]
     assert lines[4]["gone"]["lines"] == 2
     assert {request.path for request in requests[1:]} == {"/v1/jobs/1/logs?attempt=3&follow=false"}
+
+
+@pytest.mark.parametrize("rest", [b"", b'event: message\ndata: {"ra', b"event: end\n"])
+def test_a_stream_without_an_end_event_is_resumed(serve, address, rest):
+    requests = serve(JOB, stream(line("1"), complete=False) + rest, stream(line("1"), line("2")))
+    assert texts(rowen.Client(address).logs(1, attempt=1, follow=True)) == ["1", "2"]
+    assert requests[1].headers["Accept"] == "text/event-stream"
+
+
+@pytest.mark.parametrize("follow, expected", [(True, ["1", "same stream"]), (False, ["1", "retry"])])
+def test_keep_alives_extend_only_a_followed_log(serve, address, follow, expected):
+    def stay_quiet(request):
+        request.wfile.write(stream(line("1"), complete=False))
+        for _ in range(15):
+            time.sleep(0.1)
+            request.wfile.write(b":\n\n")
+        return stream(line("same stream")).partition(b"\r\n\r\n")[2]
+
+    serve(JOB, stay_quiet, stream(line("1"), line("retry")))
+    assert texts(rowen.Client(address, timeout=1).logs(1, attempt=1, follow=follow)) == expected
+
+
+def test_a_stream_without_keep_alives_is_reopened(serve, address, monkeypatch):
+    def stay_silent(request):
+        request.wfile.write(stream(line("1"), complete=False))
+        return request.rfile.read()
+
+    monkeypatch.setattr("rowen._http.MAX_SILENCE_S", 0.3)
+    serve(JOB, stay_silent, stream(line("1"), line("2")))
+    assert texts(rowen.Client(address).logs(1, attempt=1, follow=True)) == ["1", "2"]
+
+
+def test_another_content_type_is_not_a_stream(serve, address):
+    serve(JOB, reply({}))
+    with pytest.raises(rowen.RowenError) as error:
+        list(rowen.Client(address).logs(1))
+    assert error.value.code == "unexpected_response"
 
 
 def test_a_log_with_an_uncounted_gap_does_not_guess(serve, address):

@@ -53,9 +53,15 @@ def test_a_timeout_leaves_the_job_and_cancel_ends_it(client):
     assert error.value.status == 409
     client.cancel("held")
     assert client.wait(job)["state"] == "cancelled"
-    with pytest.raises(rowen.RowenError) as error:
-        list(client.logs(job, follow=True))
-    assert error.value.code == "failed_precondition"
+    assert list(client.logs(job, follow=True)) == []
+
+
+def test_a_timeout_of_zero_checks_the_state_once(client):
+    job = client.submit({"name": "polled", "hold": True, "command": "true"})["id"]
+    with pytest.raises(rowen.WaitTimeout):
+        client.wait(job, timeout=0)
+    client.cancel(job)
+    assert client.wait(job, timeout=0)["state"] == "cancelled"
 
 
 def test_waiting_outlasts_the_request_timeout(dev):
@@ -96,6 +102,7 @@ def test_a_key_submits_once(client):
     [
         (lambda client: client.job(999_999), "not_found"),
         (lambda client: client.wait("a/b?c", timeout=60), "not_found"),
+        (lambda client: client.wait(999_999, timeout=0), "not_found"),
         (lambda client: client.cancel(""), "invalid_argument"),
         (lambda client: client.submit({"name": "x", "comand": "true"}), "invalid_file"),
         (lambda client: client.submit({}, idempotency_key="a\nb"), "invalid_argument"),

@@ -14,8 +14,11 @@ from ._fillers import Fillers
 from ._http import path
 from ._leases import Leases
 from ._specs import Spec, body_of
-from ._transport import Body, Transport
+from ._transport import Body, Transport, is_temporary
 from .types import Identity, Job, LogLine, Plan, Submitted
+
+# The time that `wait` allows for its first request, even if its timeout is shorter.
+FIRST_CHECK_S = 5.0
 
 
 class Client:
@@ -71,15 +74,22 @@ class Client:
         return self._transport.pages(path("jobs"), "jobs", {"me": me, "name": name, "queue": queue, "state": state})
 
     def wait(self, job: int | str, *, timeout: float | None = None) -> Job:
-        """Returns the job when it has completed, failed or been canceled. Raises `WaitTimeout` after `timeout` s."""
-        deadline = math.inf if timeout is None else time.monotonic() + timeout
+        """Returns the job when it has completed, failed or been canceled. Raises `WaitTimeout` after `timeout` s.
+
+        The state is checked at least once, so `timeout=0` returns a job that has already finished.
+        """
+        start = time.monotonic()
+        deadline = math.inf if timeout is None else start + timeout
+        timed_out = WaitTimeout("wait_timeout", f"timed out after {timeout} s while waiting for job {job}")
         try:
-            current = self._transport.get(path("jobs", job), deadline=deadline)
-            return _streams.watch_until(self._transport, current, lambda _: False, deadline)
+            current = self._transport.get(path("jobs", job), deadline=max(deadline, start + FIRST_CHECK_S))
+            if current["state"] in _streams.FINAL_STATES or time.monotonic() < deadline:
+                return _streams.watch_until(self._transport, current, lambda _: False, deadline)
         except RowenError as error:
-            if time.monotonic() < deadline:
+            if time.monotonic() < deadline or not (is_temporary(error) or error.code == "stream_idle"):
                 raise
-            raise WaitTimeout("wait_timeout", f"timed out after {timeout} s while waiting for job {job}") from error
+            raise timed_out from error
+        raise timed_out
 
     def logs(
         self,

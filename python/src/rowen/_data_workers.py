@@ -2,40 +2,50 @@
 
 Rowen sends SIGTERM to every process of a task. A worker that dies raises an exception in the training process, at any
 point of a step or a checkpoint. PyTorch replaces the SIGTERM handler that a worker inherits, but keeps the signal mask.
-Each forked process therefore blocks SIGTERM, and receives it in a thread instead.
+Each worker therefore blocks SIGTERM, and receives it in a thread instead. Other child processes must not block the
+signal, because the mask survives `exec`.
 """
 
 from __future__ import annotations
 
 import functools
+import multiprocessing
+import multiprocessing.util
 import os
 import signal
 import threading
-
-import torch.utils.data
 
 from . import preemption
 
 
 @functools.cache
 def protect() -> None:
-    """Protects the processes that are forked from now on. Does nothing outside a task."""
+    """Protects the workers that are forked from now on. Does nothing outside a task."""
     if os.environ.get("ROWEN_NOTICE_FILE"):
-        os.register_at_fork(after_in_child=_block_sigterm)
+        # The first argument only keeps the registration alive.
+        multiprocessing.util.register_after_fork(protect, lambda _: _protect_if_worker())
 
 
-def _block_sigterm() -> None:
+def _protect_if_worker() -> None:
+    # `get_worker_info` is not set yet. The loaders of PyTorch and TorchData both use this name.
+    target = getattr(multiprocessing.current_process(), "_target", None)
+    if getattr(target, "__name__", None) != "_worker_loop":
+        return
     signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
     threading.Thread(target=_receive_sigterm, name="rowen-sigterm", daemon=True).start()
+    os.register_at_fork(after_in_child=_unblock_sigterm)
+
+
+def _unblock_sigterm() -> None:
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGTERM})
 
 
 def _receive_sigterm() -> None:
     while True:
-        is_from_parent = signal.sigwaitinfo({signal.SIGTERM}).si_pid == os.getppid()
-        if is_from_parent and torch.utils.data.get_worker_info() is not None:
+        if signal.sigwaitinfo({signal.SIGTERM}).si_pid == os.getppid():
             # This is how a data loader stops its workers, and how PyTorch's own handler responds.
             os._exit(0)
-        if is_from_parent or preemption.notice() is None:
-            signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGTERM})
+        if preemption.notice() is None:
+            _unblock_sigterm()
             signal.raise_signal(signal.SIGTERM)
             signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})

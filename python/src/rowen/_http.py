@@ -22,6 +22,10 @@ from ._errors import RowenError
 from ._settings import REPLICA_NAME, Address, Settings
 
 CONNECT_TIMEOUT_S = 5.0
+# Unlike JSON lines, server-sent events mark the end. Behind an HTTP/1.0 proxy, nothing else reveals a broken stream.
+EVENT_STREAM = "text/event-stream"
+# A replica sends a keep-alive comment every 15 seconds.
+MAX_SILENCE_S = 45.0
 
 
 @dataclass(frozen=True)
@@ -59,22 +63,43 @@ class Response:
         return _decode(self._raw.read())
 
     def values(self, idle_s: float) -> Iterator[Any]:
-        """Yields the values of a stream. Raises `stream_idle` after `idle_s` seconds without data."""
-        pending = b""
-        while chunk := self._read(idle_s):
-            *lines, pending = (pending + chunk).split(b"\n")
-            for value in map(_decode, filter(None, lines)):
+        """Yields the values of server-sent events. Raises `stream_idle` after `idle_s` seconds of only keep-alives."""
+        if self._raw.headers.get_content_type() != EVENT_STREAM:
+            raise RowenError("unexpected_response", "the response is not an event stream; check ROWEN_ADDR")
+        # The API sends each value as a single `data` field.
+        fields: dict[bytes, bytes] = {}
+        for line in self._lines(idle_s):
+            if line:
+                name, _, content = line.partition(b":")
+                fields[name] = content.strip()
+                continue
+            event, fields = fields, {}
+            if event.get(b"event") == b"end":
+                return
+            if b"data" in event:
+                value = _decode(event[b"data"])
                 if error := _error_in(value, None):
                     raise error
                 yield value
-        if pending:
-            raise http.client.IncompleteRead(pending)
+        raise ConnectionError("the stream closed before its end")
 
-    def _read(self, idle_s: float) -> bytes:
-        self._sock.settimeout(_limit(idle_s, self._deadline))
+    def _lines(self, idle_s: float) -> Iterator[bytes]:
+        pending, idle_at = b"", time.monotonic() + idle_s
+        while chunk := self._read(min(idle_at, self._deadline)):
+            is_keep_alive = not chunk.strip(b":\r\n")
+            *lines, pending = (pending + chunk).split(b"\n")
+            yield from (line.rstrip(b"\r") for line in lines)
+            if not is_keep_alive:
+                idle_at = time.monotonic() + idle_s
+
+    def _read(self, idle_at: float) -> bytes:
+        timeout_s = _limit(MAX_SILENCE_S, idle_at)
+        self._sock.settimeout(timeout_s)
         try:
             return self._raw.read1(1 << 16)
         except socket.timeout as error:
+            if timeout_s == MAX_SILENCE_S:
+                raise
             raise RowenError("stream_idle", "the stream sent no data") from error
 
 

@@ -12,8 +12,6 @@ from ._transport import Retries, Transport
 from .types import Job, LogLine
 
 FINAL_STATES = ("completed", "failed", "cancelled")
-# Reopening a log transfers it again from the start, so a quiet log stays open much longer than a quiet job.
-LOG_IDLE_S = 300.0
 
 
 def reference(job: Job) -> str:
@@ -45,7 +43,7 @@ def follow_job(transport: Transport, job: Job, query: Mapping[str, object]) -> I
         # An array has no attempts. The server's error for its logs explains that.
         if "array" not in job:
             job = watch_until(transport, job, _has_started(attempt))
-            if 0 < job["attempt"] < attempt:
+            if job["attempt"] < attempt:
                 return
         yield from read_log(transport, logs, {**query, "attempt": attempt, "follow": True})
         attempt += 1
@@ -60,7 +58,8 @@ def read_log(transport: Transport, logs: str, query: Mapping[str, object]) -> It
     request, retries, position = Request("GET", logs, query), Retries(transport), LogPosition()
     while True:
         try:
-            lines = retries.stream(request, LOG_IDLE_S if query.get("follow") else transport.timeout_s)
+            # Reopening a log transfers it again from the start, so a followed log stays open while it is quiet.
+            lines = retries.stream(request, math.inf if query.get("follow") else transport.timeout_s)
             # The end of a log moves, so a tail has no position to resume from. It is buffered and retried as a whole.
             for line in list(lines) if query.get("tail") else lines:
                 if position.advance(line):
@@ -68,7 +67,7 @@ def read_log(transport: Transport, logs: str, query: Mapping[str, object]) -> It
                     yield line
             return
         except RowenError as error:
-            if error.code == "stream_idle" and not query.get("follow"):
+            if error.code == "stream_idle":
                 error = RowenError("unreachable", "the replica stopped sending the log")
             retries.failed(error)
             position.rewind()

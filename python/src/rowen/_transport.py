@@ -11,15 +11,20 @@ import uuid
 import warnings
 from collections.abc import Iterator, Mapping
 from contextlib import AbstractContextManager
+from dataclasses import replace
 from typing import Any, NamedTuple
 
 from ._errors import RowenError, RowenWarning
-from ._http import Request, Response, send
+from ._http import EVENT_STREAM, Request, Response, send
 from ._settings import Settings
 
 # `log_unreadable` is temporary after a leader change, until the node's agent has reconnected.
 TEMPORARY_CODES = {"unreachable", "unavailable", "deadline_exceeded", "log_unreadable"}
 TEMPORARY_STATUSES = {408, 502, 503, 504}
+
+
+def is_temporary(error: RowenError) -> bool:
+    return error.code in TEMPORARY_CODES or error.status in TEMPORARY_STATUSES
 
 
 class Body(NamedTuple):
@@ -90,7 +95,7 @@ class Retries:
         """Makes a single try, because only the caller can resume a stream. Pass its error to `failed`."""
         opened = math.inf
         try:
-            with self._send(request) as response:
+            with self._send(replace(request, headers={**request.headers, "Accept": EVENT_STREAM})) as response:
                 opened = time.monotonic()
                 yield from response.values(idle_s)
         except RowenError as error:
@@ -113,14 +118,13 @@ class Retries:
             return
         self._failures += 1
         self._give_up_at = min(self._give_up_at, now + self._transport.retry_for_s)
-        is_temporary = error.code in TEMPORARY_CODES or error.status in TEMPORARY_STATUSES
         # Another replica can have a valid certificate, but waiting does not fix an invalid certificate.
-        if not is_temporary and error.code != "tls_failed":
+        if not is_temporary(error) and error.code != "tls_failed":
             raise error
         self._replica = self._transport.preferred = (self._replica + 1) % replicas
         if self._failures < replicas:
             return
-        if not is_temporary or now >= self._give_up_at:
+        if not is_temporary(error) or now >= self._give_up_at:
             raise error
         if self._failures % replicas == 0:
             # A replica's 503 has `Retry-After: 1`.

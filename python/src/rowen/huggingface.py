@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +16,9 @@ from transformers import TrainerCallback, TrainerControl, TrainerState, Training
 from . import _data_workers, preemption
 
 __all__ = ["PreemptionCallback", "latest_checkpoint"]
+
+# An empty file in a checkpoint, written after all ranks have saved.
+_MARKER = "rowen_complete"
 
 
 class PreemptionCallback(TrainerCallback):
@@ -48,11 +51,15 @@ class PreemptionCallback(TrainerCallback):
             control.should_evaluate = False
 
     def on_save(self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **kwargs: Any) -> None:
-        # This is also a barrier: every rank writes its own files, and a launcher kills all ranks when one exits.
-        must_stop = _on_any_rank(self._must_stop, args)
+        # Every rank writes its own files.
+        _barrier(args)
         if state.is_world_process_zero:
+            # A hyperparameter search saves to another directory.
+            with suppress(FileNotFoundError):
+                Path(args.output_dir or "", f"checkpoint-{state.global_step}", _MARKER).touch()
             preemption.checkpointed()
-        if must_stop:
+        # This is also a barrier: a launcher kills all ranks when one exits.
+        if _on_any_rank(self._must_stop, args):
             # With `should_training_stop`, `train` would return as if training were complete.
             raise SystemExit(preemption.EXIT_CODE)
 
@@ -67,21 +74,27 @@ def latest_checkpoint(output_dir: str | os.PathLike[str]) -> str | None:
 
     In contrast, `resume_from_checkpoint=True` fails on the first attempt, and after a save that was interrupted.
     """
-    steps = {
-        int(match[1]): str(entry)
+    candidates = [
+        ((entry / _MARKER).exists(), int(match[1]), str(entry))
         for entry in Path(output_dir).glob("checkpoint-*")
-        if (match := re.fullmatch(r"checkpoint-(\d+)", entry.name)) and _is_complete(entry)
-    }
-    return steps[max(steps)] if steps else None
+        if (match := re.fullmatch(r"checkpoint-(\d+)", entry.name)) and _has_state(entry)
+    ]
+    # Requiring the marker could restart training from the beginning: the trainer deletes old checkpoints before
+    # `on_save`, and a run can have started without the callback.
+    return max(candidates)[2] if candidates else None
 
 
-def _is_complete(checkpoint: Path) -> bool:
-    # The trainer writes this file last.
+def _has_state(checkpoint: Path) -> bool:
+    # Rank 0 writes this file last, without waiting for the other ranks.
     try:
         json.loads((checkpoint / "trainer_state.json").read_bytes())
     except (FileNotFoundError, NotADirectoryError, ValueError):
         return False
     return True
+
+
+def _barrier(args: TrainingArguments) -> None:
+    _on_any_rank(False, args)
 
 
 def _on_any_rank(value: bool, args: TrainingArguments) -> bool:

@@ -9,7 +9,8 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-from lightning.pytorch import Callback, LightningModule, Trainer
+from lightning.pytorch import LightningModule, Trainer
+from lightning.pytorch.callbacks import Checkpoint
 from lightning.pytorch.plugins.io import AsyncCheckpointIO
 
 from . import _data_workers, preemption
@@ -17,10 +18,11 @@ from . import _data_workers, preemption
 __all__ = ["PreemptionCheckpoint"]
 
 
-class PreemptionCheckpoint(Callback):
+class PreemptionCheckpoint(Checkpoint):
     """Saves a checkpoint after the first optimizer step that follows a notice, and exits with code 143.
 
-    To resume, pass `latest()` as the `ckpt_path` of `Trainer.fit`.
+    To resume, pass `latest()` as the `ckpt_path` of `Trainer.fit`. Lightning runs a `Checkpoint` after the other
+    callbacks, so the saved state includes their updates for the step.
 
     Args:
         dirpath: A directory for this run only, which all nodes share. Only the latest checkpoint is kept.

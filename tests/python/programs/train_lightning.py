@@ -22,12 +22,17 @@ class Model(lightning.LightningModule):
         inputs = torch.randn(8, 4, generator=torch.Generator().manual_seed(seed))
         return (self.layer(inputs) - inputs.sum(1, keepdim=True)).square().mean()
 
-    def on_before_optimizer_step(self, optimizer):
-        script.report(step=self.global_step + 1)
-
     def configure_optimizers(self):
         optimizer = torch.optim.Adam(self.parameters(), lr=0.1)
         return [optimizer], [torch.optim.lr_scheduler.ExponentialLR(optimizer, 0.5)]
+
+
+class Reporter(lightning.Callback):
+    """Misses the preempted step unless Lightning moves the checkpoint callback to the end of the list."""
+
+    def on_train_batch_end(self, trainer, module, outputs, batch, batch_idx):
+        if batch_idx % 2:
+            script.report(step=trainer.global_step)
 
 
 directory, nodes, devices = sys.argv[1], int(sys.argv[2]), int(sys.argv[3])
@@ -40,9 +45,8 @@ trainer = lightning.Trainer(
     strategy="ddp" if nodes * devices > 1 else "auto",
     max_epochs=3,
     accumulate_grad_batches=2,
-    callbacks=[checkpoint],
+    callbacks=[checkpoint, Reporter()],
     logger=False,
-    enable_checkpointing=False,
     enable_progress_bar=False,
     enable_model_summary=False,
 )
