@@ -10,95 +10,33 @@ fails if a page takes 20 ms of server CPU time or more.
 
 import argparse
 import ctypes
-import http.client
-import json
 import os
-import socket
 import statistics
-import subprocess
-import tempfile
+import sys
 import time
-from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
-from dataclasses import dataclass
+from collections.abc import Callable
+from contextlib import closing
 from functools import partial
 from pathlib import Path
-from typing import Any
 
-ROWEN = os.environ.get("ROWEN", "target/release/rowen")
-ENV = {name: value for name, value in os.environ.items() if not name.startswith("ROWEN_")}
+sys.dont_write_bytecode = True
+sys.path.insert(0, str(Path(__file__).resolve().parents[3]))
+
+from dev.benches.harness import Cluster, request, start_cluster, submit_held  # noqa: E402
+
 PAGE_JOBS = 100
 PAGE_LIMIT_MS = 20.0
 BULK_JOBS = 10_000
-# Concurrent submissions share disk syncs.
-SUBMITTERS = 16
 BATCHES = 7
 BATCH_REQUESTS = 50
 
 
-@dataclass(frozen=True)
-class Cluster:
-    addr: str
-    server_pid: int
-
-    def connect(self) -> http.client.HTTPConnection:
-        return http.client.HTTPConnection(self.addr, timeout=60)
-
-    def rowen(self, *words: str) -> str:
-        return subprocess.check_output([ROWEN, *words], env=ENV | {"ROWEN_ADDR": self.addr}, text=True, timeout=600)
-
-    def cpu_ms(self) -> float:
-        """Returns the CPU time of all server threads, including exited ones, with nanosecond resolution."""
-        clock = ctypes.c_int()
-        if error := ctypes.CDLL(None).clock_getcpuclockid(self.server_pid, ctypes.byref(clock)):
-            raise SystemExit(f"cannot read the server's CPU clock: {os.strerror(error)}")
-        return time.clock_gettime_ns(clock.value) / 1e6
-
-
-@contextmanager
-def start_cluster(port: int) -> Iterator[Cluster]:
-    """Runs `rowen dev` with one node. Port 0 selects a free port."""
-    with socket.create_server(("127.0.0.1", port)) as free:
-        listen = f"127.0.0.1:{free.getsockname()[1]}"
-    with tempfile.TemporaryDirectory() as directory:
-        ready = Path(directory, "ready")
-        words = ["dev", "--nodes", "1", "--listen", listen, "--data", f"{directory}/dev", "--ready-file", str(ready)]
-        with subprocess.Popen([ROWEN, *words], env=ENV, stdout=subprocess.DEVNULL) as dev:
-            try:
-                while not ready.exists():
-                    if dev.poll() is not None:
-                        raise SystemExit("rowen dev exited before the cluster was ready")
-                    time.sleep(0.1)
-                started = json.loads(ready.read_text())
-                yield Cluster(started["addr"], started["server_pid"])
-            finally:
-                dev.terminate()
-
-
-def request(connection: http.client.HTTPConnection, path: str, body: object = None) -> Any:
-    """Sends a GET request, or a POST request if there is a body, and returns the JSON response."""
-    if body is None:
-        connection.request("GET", path)
-    else:
-        connection.request("POST", path, json.dumps(body).encode(), {"Content-Type": "application/json"})
-    response = connection.getresponse()
-    content = response.read()
-    if not 200 <= response.status < 300:
-        raise SystemExit(f"{path}: HTTP {response.status}: {content.decode(errors='replace')[:500]}")
-    return json.loads(content)
-
-
-def submit(cluster: Cluster, prefix: str, jobs: int) -> None:
-    """Submits held jobs named PREFIX-N. An array would be cheaper, but it is listed as a single job."""
-
-    def submit_share(first: int) -> None:
-        with closing(cluster.connect()) as connection:
-            for number in range(first, jobs, SUBMITTERS):
-                request(connection, "/v1/jobs", {"name": f"{prefix}-{number}", "command": ["true"], "hold": True})
-
-    with ThreadPoolExecutor(SUBMITTERS) as pool:
-        list(pool.map(submit_share, range(SUBMITTERS)))
+def cpu_ms(cluster: Cluster) -> float:
+    """Returns the CPU time of all server threads, including exited ones, with nanosecond resolution."""
+    clock = ctypes.c_int()
+    if error := ctypes.CDLL(None).clock_getcpuclockid(cluster.server_pid, ctypes.byref(clock)):
+        raise SystemExit(f"cannot read the server's CPU clock: {os.strerror(error)}")
+    return time.clock_gettime_ns(clock.value) / 1e6
 
 
 def last_cursor(cluster: Cluster, jobs: int) -> str:
@@ -122,9 +60,9 @@ def idle_ms_per_s(cluster: Cluster) -> float:
     """Returns the server's CPU rate without requests. The median ignores a snapshot that is still being written."""
     rates = []
     for _ in range(BATCHES):
-        began, before_ms = time.monotonic(), cluster.cpu_ms()
+        began, before_ms = time.monotonic(), cpu_ms(cluster)
         time.sleep(1)
-        rates.append((cluster.cpu_ms() - before_ms) / (time.monotonic() - began))
+        rates.append((cpu_ms(cluster) - before_ms) / (time.monotonic() - began))
     return statistics.median(rates)
 
 
@@ -132,10 +70,10 @@ def server_ms(cluster: Cluster, idle: float, action: Callable[[], object], repea
     """Returns the server CPU time of one action, minus the idle rate, as the median of several batches."""
     batches = []
     for _ in range(BATCHES):
-        began, before_ms = time.monotonic(), cluster.cpu_ms()
+        began, before_ms = time.monotonic(), cpu_ms(cluster)
         for _ in range(repeats):
             action()
-        used_ms = cluster.cpu_ms() - before_ms - idle * (time.monotonic() - began)
+        used_ms = cpu_ms(cluster) - before_ms - idle * (time.monotonic() - began)
         batches.append(max(used_ms, 0) / repeats)
     return statistics.median(batches)
 
@@ -168,10 +106,10 @@ def main() -> None:
         parser.error(f"--jobs must be between {2 * PAGE_JOBS} and 100000")
     bulk = min(BULK_JOBS, args.jobs - PAGE_JOBS)
 
-    with start_cluster(args.port) as cluster:
+    with start_cluster("--nodes", "1", port=args.port) as cluster:
         began = time.monotonic()
         for prefix, jobs in (("bulk", bulk), ("other", args.jobs - bulk - PAGE_JOBS), ("late", PAGE_JOBS)):
-            submit(cluster, prefix, jobs)
+            submit_held(cluster, prefix, jobs)
         print(f"submitted {args.jobs} held jobs in {time.monotonic() - began:.1f} s", flush=True)
         queries = {
             "first page": "",

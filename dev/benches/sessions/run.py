@@ -7,21 +7,20 @@ Each figure has its bound from the same run: a command that only asks the cluste
 heartbeats of the idle cluster. The run fails if a figure exceeds its limit.
 """
 
-import json
 import os
 import statistics
 import struct
-import subprocess
-import tempfile
+import sys
 import threading
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from dataclasses import dataclass
+from collections.abc import Callable
 from pathlib import Path
 
-ROWEN = str(Path(os.environ.get("ROWEN", "target/release/rowen")).resolve())
-ENV = {name: value for name, value in os.environ.items() if not name.startswith("ROWEN_")}
+sys.dont_write_bytecode = True
+sys.path.insert(0, str(Path(__file__).resolve().parents[3]))
+
+from dev.benches.harness import Cluster, start_cluster  # noqa: E402
+
 NODES = 8
 RUNS = 51
 STEPS = 1_000
@@ -30,50 +29,8 @@ HEARTBEAT_MS = 300
 EXEC_LIMIT_MS = 50
 
 
-@dataclass(frozen=True)
-class Cluster:
-    addr: str
-    server_pid: int
-    directory: Path
-
-    def start(self, *words: str) -> "subprocess.Popen[str]":
-        env = ENV | {"ROWEN_ADDR": self.addr}
-        return subprocess.Popen([ROWEN, *words], env=env, text=True, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE)
-
-    def rowen(self, *words: str) -> str:
-        with self.start(*words) as process:
-            output = process.communicate(timeout=600)[0]
-        if process.returncode not in (0, 3):
-            raise SystemExit(f"rowen {' '.join(words)} exited with code {process.returncode}")
-        return output.strip()
-
-    def wait_for(self, job: str, state: str) -> None:
-        deadline = time.monotonic() + 600
-        while (now := json.loads(self.rowen("job", "show", job, "-o", "json"))["state"]) != state:
-            if now in ("failed", "cancelled") or time.monotonic() > deadline:
-                raise SystemExit(f"job {job} is {now} instead of {state}")
-            time.sleep(0.05)
-
-    def memory_mib(self) -> float:
-        return int(Path(f"/proc/{self.server_pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGESIZE") / 2**20
-
-
-@contextmanager
-def start_cluster() -> Iterator[Cluster]:
-    with tempfile.TemporaryDirectory() as directory:
-        ready = Path(directory, "ready")
-        words = ["dev", "--nodes", str(2 * NODES), "--listen", "127.0.0.1:0", "--data", f"{directory}/dev"]
-        words += ["--heartbeat-ms", str(HEARTBEAT_MS), "--node-lease-ms", "10000", "--ready-file", str(ready)]
-        with subprocess.Popen([ROWEN, *words], env=ENV, stdout=subprocess.DEVNULL) as dev:
-            try:
-                while not ready.exists():
-                    if dev.poll() is not None:
-                        raise SystemExit("rowen dev exited before the cluster was ready")
-                    time.sleep(0.1)
-                started = json.loads(ready.read_text())
-                yield Cluster(started["addr"], started["server_pid"], Path(directory))
-            finally:
-                dev.terminate()
+def memory_mib(cluster: Cluster) -> float:
+    return int(Path(f"/proc/{cluster.server_pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGESIZE") / 2**20
 
 
 def first_byte_ms(cluster: Cluster, *words: str) -> float:
@@ -147,10 +104,10 @@ def measure_starts(cluster: Cluster, job: str) -> list[str]:
 
 def measure_loop(cluster: Cluster) -> None:
     loop = f"for n in $(seq {STEPS}); do rowen step -- true; done"
-    began, before_mib = time.monotonic(), cluster.memory_mib()
+    began, before_mib = time.monotonic(), memory_mib(cluster)
     cluster.wait_for(cluster.rowen("submit", "--parsable", "--batch", "--", "sh", "-ec", loop), "completed")
     each_ms = (time.monotonic() - began) * 1000 / STEPS
-    print(f"{STEPS} steps: {each_ms:.1f} ms each; replica memory {before_mib:.0f} to {cluster.memory_mib():.0f} MiB")
+    print(f"{STEPS} steps: {each_ms:.1f} ms each; replica memory {before_mib:.0f} to {memory_mib(cluster):.0f} MiB")
 
 
 def measure_copy(cluster: Cluster, job: str) -> list[str]:
@@ -169,7 +126,8 @@ def measure_copy(cluster: Cluster, job: str) -> list[str]:
 
 
 def main() -> None:
-    with start_cluster() as cluster:
+    timing = ["--heartbeat-ms", str(HEARTBEAT_MS), "--node-lease-ms", "10000"]
+    with start_cluster("--nodes", str(2 * NODES), *timing) as cluster:
         job = cluster.rowen("submit", "--parsable", "--batch", "-n", str(NODES), "-g", "8", "--", "sleep", "1d")
         cluster.wait_for(job, "running")
         failed = measure_starts(cluster, job) + measure_copy(cluster, job)

@@ -1,0 +1,259 @@
+#!/usr/bin/env python3
+"""Measures the console's pages on a large cluster, and the effect of open tabs on commits. ROWEN names the binary.
+
+    ROWEN=target/release/rowen dev/benches/console/run.py [--gpus 131072] [--jobs 100000] [--tabs 200]
+
+The script prints JSON. It fails if the median time of a page exceeds 100 ms, if a page exceeds 200 KB, or if open tabs
+add more than 10% to the 99th percentile of commit latency. Rounds with and without tabs alternate.
+
+The cluster has one replica, without TLS. Every node is up, and running jobs occupy about 90% of the GPUs. One percent
+of the jobs wait for GPUs, and the remaining jobs are held. There are 20 queues, a lease, a reservation and faulty GPUs.
+
+Only one node has a real agent, which runs a job with a log. The other nodes register and report their tasks as running,
+but start no processes and send no heartbeats. No filler or model runs. A tab is an event stream that is read without a
+browser. Each tab has its own URL, so that tabs cannot share a rendered page.
+"""
+
+import argparse
+import json
+import math
+import multiprocessing
+import selectors
+import socket
+import statistics
+import sys
+import tempfile
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager
+from functools import partial
+from itertools import count, cycle
+from multiprocessing.connection import Connection
+from pathlib import Path
+from urllib.parse import quote
+
+sys.dont_write_bytecode = True
+sys.path.insert(0, str(Path(__file__).resolve().parents[3]))
+
+from dev.benches.console.agents import GPUS, synchronize  # noqa: E402
+from dev.benches.harness import Cluster, fetch, request, start_cluster, submit_all, submit_held  # noqa: E402
+
+PAGE_LIMIT_MS = 100
+PAGE_LIMIT_BYTES = 200_000
+COMMIT_LIMIT_RATIO = 1.1
+PAGE_REQUESTS = 21
+BLOCK_NODES = 32
+POD_BLOCKS = 16
+GANG_NODES = 4
+QUEUES = 20
+COMMIT_PAUSE_S = 0.002
+# A tab's first update follows its connection by one second.
+WARM_UP_S = 2
+HOUR_MS = 3_600_000
+
+
+def fabric(nodes: int) -> str:
+    """Blocks of 4 racks and 8 leaf switches, in pods of 4 spine switches. Node n0 comes first."""
+    blocks = range(math.ceil(nodes / BLOCK_NODES))
+    leafs = [{"names": f"leaf{block}-[0-7]", "spines": f"spine{block // POD_BLOCKS}-[0-3]"} for block in blocks]
+    gpu = {"model": "H100", "count": GPUS, "memory_mib": 81_559}
+    racks = [
+        {"names": f"n[{first}-{min(first + 8, nodes) - 1}]", "rack": f"rack{first // 8}", "gpu": gpu}
+        | {"leafs": leafs[first // BLOCK_NODES]["names"], "cpus": 192, "memory_mib": 2_097_152}
+        for first in range(0, nodes, 8)
+    ]
+    spines = ",".join(sorted({leaf["spines"] for leaf in leafs}))
+    return json.dumps({"site": "lab", "spines": spines, "leafs": leafs, "nodes": racks})
+
+
+def gang(name: str, workers: int, number: int = 0) -> dict[str, object]:
+    placement = {"workers": workers, "resources": {"gpus": GPUS}, "queue": f"team{number % QUEUES}"}
+    return {"name": f"{name}-{number}", "command": ["sleep", "1d"], "time_limit": f"{2 + number % 40}h"} | placement
+
+
+def synchronize_all(cluster: Cluster, nodes: int) -> None:
+    with ThreadPoolExecutor(16) as pool:
+        list(pool.map(partial(synchronize, cluster.addr), (f"n{node}" for node in range(1, nodes))))
+
+
+def start_jobs(cluster: Cluster, nodes: int, jobs: int) -> dict[str, int]:
+    """Submits `jobs` jobs, and returns the IDs of some of them."""
+    script = "seq 1000; exec sleep 1d"
+    ids = {"log": int(cluster.rowen("submit", "--parsable", "--nodes", "n0", "-g", "8", "--", "sh", "-c", script))}
+    cluster.wait_for(str(ids["log"]), "running")
+    gangs, waiting = (nodes * 9 // 10 - nodes // 8) // GANG_NODES, jobs // 100
+    with closing(cluster.connect()) as connection:
+
+        def submit(job: object) -> int:
+            return int(request(connection, "/v1/jobs", job)["id"])
+
+        ids["largest"] = submit(gang("largest", nodes // 8))
+        submit_all(cluster, [gang("train", GANG_NODES, number) for number in range(gangs)])
+        deadline = time.monotonic() + 600
+        while request(connection, "/v1/jobs?limit=1&state=queued")["jobs"]:
+            if time.monotonic() > deadline:
+                raise SystemExit("some jobs were not placed within 10 minutes")
+            time.sleep(0.2)
+        synchronize_all(cluster, nodes)
+        cluster.wait_for(str(ids["largest"]), "running")
+        add_sales(cluster, nodes)
+        ids["waiting"] = submit(gang("next", nodes // 4))
+        submit_all(cluster, [gang("later", nodes // 4, number) for number in range(waiting)])
+        ids["held"] = submit({"name": "probe", "command": ["true"], "hold": True})
+    submit_held(cluster, "held", jobs - gangs - waiting - len(ids))
+    return ids
+
+
+def add_sales(cluster: Cluster, nodes: int) -> None:
+    cluster.rowen("price", "set", "H100", "--kind", "on-demand", "--per-gpu-hour", "3")
+    cluster.rowen("market", "set", "--forecast", "false")
+    cluster.rowen("buyer", "set", "acme", "--credit", "10000")
+    with closing(cluster.connect()) as connection:
+        offer = request(connection, "/v1/quotes", {"gpus": GPUS, "duration": "4h"})["quote"]
+        request(connection, "/v1/leases", offer["body"] | {"tenant": "acme"})
+    cluster.rowen("calendar", "reserve", "repair", "--nodes", f"n{nodes - 1}", "--start", "+3d", "--for", "4h")
+
+
+def populate(cluster: Cluster, nodes: int, jobs: int) -> dict[str, int]:
+    (cluster.directory / "fabric.json").write_text(fabric(nodes))
+    cluster.rowen("fabric", "set", str(cluster.directory / "fabric.json"))
+    synchronize_all(cluster, nodes)
+    cluster.rowen("fabric", "health", "set", "down", *(f"gpu:n{node}/3" for node in range(7, nodes, 256)))
+    for number in range(QUEUES):
+        cluster.rowen("queue", "set", f"team{number}", "--weight", str(1 + number % 4))
+    return start_jobs(cluster, nodes, jobs)
+
+
+def live_pages(ids: dict[str, int]) -> list[str]:
+    zoomed = [f"fleet?level={level}&node=n1" for level in ("site", "pod", "block")]
+    searches = ["jobs?q=no-such-name", "jobs?user=nobody", "jobs?state=running", "jobs?state=queued"]
+    jobs = [f"jobs/{ids[name]}" for name in ("log", "largest", "waiting")]
+    others = ["nodes/n1", "queues", "timeline", "models", "market", "leases/1"]
+    return ["", "fleet", *zoomed, f"{zoomed[-1]}&color=owner", "jobs", *searches, *jobs, *others]
+
+
+def measure_page(cluster: Cluster, path: str) -> dict[str, float]:
+    times_ms, size = [], 0
+    with closing(cluster.connect()) as connection:
+        for _ in range(PAGE_REQUESTS):
+            began = time.monotonic()
+            size = max(size, len(fetch(connection, f"/console/{path}")))
+            times_ms.append((time.monotonic() - began) * 1000)
+    return {"median_ms": round(statistics.median(times_ms), 1), "bytes": size}
+
+
+def read_tabs(addr: str, pages: list[str], parent: Connection) -> None:
+    """Reads one event stream for each page until the parent sends a message, and replies with the number of updates."""
+    host, port = addr.split(":")
+    with ExitStack() as stack, selectors.DefaultSelector() as selector:
+        for tab, page in enumerate(pages):
+            target = quote(f"/console/{page}{'&' if '?' in page else '?'}tab={tab}", safe="")
+            stream = stack.enter_context(socket.create_connection((host, int(port)), timeout=60))
+            stream.sendall(f"GET /console/events?page={target} HTTP/1.1\r\nHost: {addr}\r\n\r\n".encode())
+            if (status := stream.recv(12, socket.MSG_WAITALL)) != b"HTTP/1.1 200":
+                raise SystemExit(f"cannot open a tab on {page}: {status!r}")
+            selector.register(stream, selectors.EVENT_READ, stream)
+        selector.register(parent, selectors.EVENT_READ)
+        parent.send("ready")
+        updates = 0
+        while True:
+            for key, _ in selector.select():
+                if key.data is None:
+                    return parent.send(updates)
+                data = key.data.recv(1 << 20)
+                if not data or b"event: reload" in data:
+                    raise SystemExit("the server closed a tab's event stream")
+                updates += data.count(b"event: page")
+
+
+@contextmanager
+def open_tabs(cluster: Cluster, pages: list[str], updates: list[int]) -> Iterator[None]:
+    """The tabs have their own process, so that they do not hold the interpreter lock during a timed commit."""
+    own, other = multiprocessing.Pipe()
+    reader = multiprocessing.Process(target=read_tabs, args=(cluster.addr, pages, other), daemon=True)
+    reader.start()
+    other.close()
+    own.recv()
+    yield
+    own.send("stop")
+    updates.append(own.recv())
+    reader.join()
+
+
+def commit_times_ms(cluster: Cluster, job: int, seconds: float) -> list[float]:
+    """Changes a held job's priority, one request at a time."""
+    time.sleep(WARM_UP_S)
+    times_ms, deadline = [], time.monotonic() + seconds
+    with closing(cluster.connect()) as connection:
+        for number in count():
+            if (began := time.monotonic()) > deadline:
+                break
+            fetch(connection, f"/v1/jobs/{job}", {"priority": 1 + number % 40}, "PATCH")
+            times_ms.append((time.monotonic() - began) * 1000)
+            time.sleep(COMMIT_PAUSE_S)
+    return times_ms
+
+
+def p99(times_ms: list[float]) -> float:
+    return round(statistics.quantiles(times_ms, n=100, method="inclusive")[98], 3)
+
+
+def summarize(rounds: list[list[float]]) -> dict[str, object]:
+    pooled = sum(rounds, [])
+    overall = {"commits": len(pooled), "p50_ms": round(statistics.median(pooled), 3), "p99_ms": p99(pooled)}
+    return overall | {"p99_ms_by_round": [p99(one) for one in rounds]}
+
+
+def parse_args() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--gpus", type=int, default=131_072, help="number of GPUs [default: 131072]")
+    parser.add_argument("--jobs", type=int, default=100_000, help="number of jobs [default: 100000, the maximum]")
+    parser.add_argument("--tabs", type=int, default=200, help="number of open tabs [default: 200]")
+    parser.add_argument("--rounds", type=int, default=6, help="rounds with tabs, and also without [default: 6]")
+    parser.add_argument("--seconds", type=float, default=15, help="duration of a round [default: 15]")
+    parser.add_argument("--port", type=int, default=0, help="port of the control plane [default: a free port]")
+    args = parser.parse_args()
+    if args.gpus <= 0 or args.gpus % (BLOCK_NODES * GPUS):
+        parser.error(f"--gpus must be a positive multiple of {BLOCK_NODES * GPUS}")
+    if not args.gpus // 16 <= args.jobs <= 100_000:
+        parser.error(f"--jobs must be between {args.gpus // 16} and 100000")
+    if min(args.tabs, args.rounds, args.seconds) < 1:
+        parser.error("--tabs, --rounds and --seconds must be at least 1")
+    return args
+
+
+def main() -> None:
+    args = parse_args()
+    with ExitStack() as stack:
+        first_node = Path(stack.enter_context(tempfile.TemporaryDirectory()), "fabric.json")
+        first_node.write_text(fabric(1))
+        timing = ["--node-lease-ms", str(HOUR_MS), "--heartbeat-ms", "1000"]
+        cluster = stack.enter_context(start_cluster("--fabric", str(first_node), *timing, port=args.port))
+        ids = populate(cluster, args.gpus // GPUS, args.jobs)
+        live = live_pages(ids)
+        paths = [*live, "submit", "nodes/n1/drain", "quote?gpus=8", "invoice?buyer=acme"]
+        pages = {f"/console/{path}": measure_page(cluster, path) for path in paths}
+        tabs = [page for page, _ in zip(cycle(live), range(args.tabs))]
+        closed, opened = [], []
+        updates: list[int] = []
+        for _ in range(args.rounds):
+            closed.append(commit_times_ms(cluster, ids["held"], args.seconds))
+            with open_tabs(cluster, tabs, updates):
+                opened.append(commit_times_ms(cluster, ids["held"], args.seconds))
+        status = json.loads(cluster.rowen("status", "-o", "json"))
+
+    ratio = round(p99(sum(opened, [])) / p99(sum(closed, [])), 3)
+    missed = [f"time of {path}" for path, page in pages.items() if page["median_ms"] > PAGE_LIMIT_MS]
+    missed += [f"size of {path}" for path, page in pages.items() if page["bytes"] > PAGE_LIMIT_BYTES]
+    missed += ["commit p99"] * (ratio > COMMIT_LIMIT_RATIO) + ["a round without tab updates"] * (0 in updates)
+    commits = {"without_tabs": summarize(closed), "with_tabs": summarize(opened), "p99_ratio": ratio}
+    results = {name: status[name] for name in ("gpus", "jobs_running", "jobs_queued")}
+    results |= {"pages": pages, "commits": commits}
+    print(json.dumps(results | {"tabs": args.tabs, "tab_updates_by_round": updates, "missed": missed}, indent=2))
+    if missed:
+        raise SystemExit(f"missed targets: {', '.join(missed)}")
+
+
+if __name__ == "__main__":
+    main()
