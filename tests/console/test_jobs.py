@@ -1,0 +1,125 @@
+"""Submitting, watching and canceling jobs, and draining a node."""
+
+import re
+
+from clusters import until
+from playwright.sync_api import expect
+from showcase import submit
+
+
+def state(cluster, job):
+    return cluster.json("job", "show", job)["state"]
+
+
+def test_a_job_is_previewed_submitted_followed_and_canceled(tab, dev, tmp_path):
+    gate = tmp_path / "gate"
+    tab.open("submit")
+    tab.fill("Name", "train")
+    tab.fill("Command", f"echo first; until [ -e {gate} ]; do sleep 0.1; done; echo second; exec sleep 1d")
+    tab.press("Dry run")
+    tab.shows("#plan", "would start now")
+    assert dev.client().jobs() == []
+    assert tab.audit() == []
+
+    tab.press("Submit")
+    log = tab.page.locator("#log")
+    expect(log).to_have_text("first")
+    gate.touch()
+    expect(log).to_have_text("first second")
+    tab.shows("h1", "running")
+
+    (job,) = dev.client().jobs()
+    tab.confirms = False
+    tab.press("Cancel")
+    assert state(dev, job["id"]) == "running"
+    tab.confirms = True
+    tab.press("Cancel")
+    tab.shows("h1", "cancelled")
+    assert state(dev, job["id"]) == "cancelled"
+
+
+def test_an_invalid_form_keeps_its_input(tab, dev):
+    tab.expect_status(400)
+    tab.open("submit")
+    tab.fill("Workers", "many")
+    tab.fill("Command", "true")
+    tab.press("Submit")
+    tab.shows("[role=alert]", "workers")
+    expect(tab.page.locator("[name=command]")).to_have_value("true")
+    assert dev.client().jobs() == []
+    assert tab.audit() == []
+
+
+def test_a_waiting_job_shows_its_reason_until_it_starts(tab, dev):
+    first = submit(dev, "first", "-n 2 -g 8")
+    second = submit(dev, "second", "-g 8", state="queued")
+    reason = until(lambda: dev.json("job", "show", second)["reason"])
+    tab.open("jobs?state=queued")
+    tab.shows("#jobs", reason)
+    tab.page.get_by_role("link", name=f"{second} second").click()
+    tab.shows("#reason", reason[1:])
+    dev.run("cancel", first)
+    tab.shows("h1", "running")
+    expect(tab.page.locator("#reason")).to_have_count(0)
+
+
+def test_a_selection_survives_updates_and_is_canceled_in_bulk(tab, dev):
+    jobs = [submit(dev, f"bulk-{number}", "--hold", state="queued") for number in range(3)]
+    tab.open("jobs?q=bulk")
+    expect(tab.page.get_by_role("button", name="Cancel")).to_be_disabled()
+    for job in jobs[:2]:
+        tab.page.get_by_label(f"Select job {job}", exact=True).check()
+    jobs.append(submit(dev, "bulk-late", "--hold", state="queued"))
+    other = submit(dev, "other", "--hold", state="queued")
+    tab.shows("#jobs", "bulk-late")
+    with tab.page.expect_navigation():
+        tab.press("Cancel")
+    assert [state(dev, job) for job in jobs] == ["cancelled", "cancelled", "queued", "queued"]
+
+    tab.page.get_by_label("Select all").check()
+    with tab.page.expect_navigation():
+        tab.press("Cancel")
+    assert [job["id"] for job in dev.client().jobs()] == [other]
+
+
+def test_a_failed_array_task_is_listed_and_shows_its_traceback(tab, dev):
+    script = """echo started; [ "$ROWEN_ARRAY_INDEX" = 1 ] || python3 -c '1 / 0'"""
+    array = dev.run("submit", "--parsable", "--array", "1-2", "--", "sh", "-c", script)
+    tab.open(f"jobs/{array}")
+    tab.shows("#about", "1 completed, 1 failed")
+    expect(tab.page.locator("#tasks a")).to_have_text([f"{array}_2"])
+    tab.page.locator("#tasks a").click()
+    tab.shows("#errors", re.compile("Traceback.*ZeroDivisionError", re.DOTALL))
+    expect(tab.page.locator("#log")).to_have_text("started")
+    assert tab.audit() == []
+
+
+def test_each_attempt_has_its_own_log(tab, dev, tmp_path):
+    runs = tmp_path / "runs"
+    job = submit(dev, "again", "-g 1", f"echo >>{runs}; echo run $(wc -l <{runs}); exec sleep 1d")
+    tab.open(f"jobs/{job}")
+    log = tab.page.locator("#log")
+    expect(log).to_have_text("run 1")
+    tab.press("Requeue")
+    expect(log).to_have_text("run 2")
+    for name, text in (("Attempt 1", "run 1"), ("Latest", "run 2")):
+        tab.page.get_by_role("link", name=name).click()
+        expect(log).to_have_text(text)
+    assert tab.audit() == []
+
+
+def test_a_node_is_drained_after_a_preview(tab, dev):
+    job = submit(dev, "moves", "-g 8")
+    (node,) = dev.json("job", "show", job)["nodes"]
+    tab.open(f"nodes/{node}")
+    tab.page.get_by_role("link", name="Drain…").click()
+    tab.shows("table", f"{job} moves")
+    assert dev.json("node", "show", node)["duty"] == "in service"
+
+    tab.fill("Reason", "Replace a fan")
+    tab.press("Drain the node")
+    tab.shows("h1", re.compile(f"Node {node} .*drained"))
+    tab.shows("#about", "Replace a fan")
+    until(lambda: set(dev.json("job", "show", job)["nodes"]) - {node})
+    tab.press("Return to service")
+    tab.shows("h1", "in service")
