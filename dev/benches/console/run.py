@@ -54,12 +54,12 @@ HOUR_MS = 3_600_000
 
 
 def fabric(nodes: int) -> str:
-    """Blocks of 4 racks and 8 leaf switches, in pods of 4 spine switches. Node n0 comes first."""
+    """Blocks of 4 racks and 8 leaf switches, in pods of 4 spine switches. Short names keep it in one log entry."""
     blocks = range(math.ceil(nodes / BLOCK_NODES))
-    leafs = [{"names": f"leaf{block}-[0-7]", "spines": f"spine{block // POD_BLOCKS}-[0-3]"} for block in blocks]
+    leafs = [{"names": f"l{block}-[0-7]", "spines": f"s{block // POD_BLOCKS}-[0-3]"} for block in blocks]
     gpu = {"model": "H100", "count": GPUS, "memory_mib": 81_559}
     racks = [
-        {"names": f"n[{first}-{min(first + 8, nodes) - 1}]", "rack": f"rack{first // 8}", "gpu": gpu}
+        {"names": f"n[{first}-{min(first + 8, nodes) - 1}]", "rack": f"r{first // 8}", "gpu": gpu}
         | {"leafs": leafs[first // BLOCK_NODES]["names"], "cpus": 192, "memory_mib": 2_097_152}
         for first in range(0, nodes, 8)
     ]
