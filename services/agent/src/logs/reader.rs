@@ -279,6 +279,21 @@ mod tests {
     }
 
     #[test]
+    fn a_long_line_is_split_at_the_same_places_wherever_it_starts() {
+        let lengths = |before: &str| {
+            let dir = TempDir::new().unwrap();
+            fs::write(dir.path().join("stdout.log"), format!("{before}{}\n", "x".repeat(100_000)))
+                .unwrap();
+            let mut log = open(&dir, 0);
+            let parts = std::iter::from_fn(|| log.next(true));
+            parts
+                .map(|part| if let Part::Text(text) = part { text.len() } else { 0 })
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(lengths("a\n")[1..], lengths(""));
+    }
+
+    #[test]
     fn reads_across_segments_from_any_line_of_the_end() {
         let dir = dir(INDEX);
         let check = |tail_lines, expect: &str| {

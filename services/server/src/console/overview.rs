@@ -22,10 +22,12 @@ const SHOWN_SAMPLES: usize = 144;
 /// All callers share one summary for this long.
 const KEPT: Duration = Duration::from_secs(1);
 
-/// Samples the use of the GPUs, and never returns.
+/// Samples the use of the GPUs and the health of the other replicas, and never returns.
 pub(crate) async fn sample(server: Arc<Server>) {
     loop {
         tokio::time::sleep(SAMPLE_PERIOD).await;
+        let of_peers = problems::of_peers(&server).await;
+        *lock(&server.overviews.of_peers) = of_peers;
         let view = server.view();
         let gpus =
             task::blocking(move || Classifier::new(&view).count(view.nodes().values())).await;
@@ -46,6 +48,7 @@ pub(crate) fn get(server: &Server, view: &Cluster) -> v1::Overview {
 
 fn summarize(server: &Server, view: &Cluster) -> v1::Overview {
     let (jobs_queued, jobs_running) = convert::job_counts(view);
+    let of_peers = lock(&server.overviews.of_peers).clone();
     let history = {
         let all = lock(&server.overviews.history);
         all.iter().step_by(all.len().div_ceil(SHOWN_SAMPLES).max(1)).copied().collect()
@@ -57,7 +60,13 @@ fn summarize(server: &Server, view: &Cluster) -> v1::Overview {
         nodes: view.nodes().len() as u32,
         jobs_queued,
         jobs_running,
-        problems: [problems::of_nodes(view), problems::upkeep(server, view)].concat(),
+        problems: [
+            of_peers,
+            problems::of_nodes(view),
+            problems::of_buyers(view),
+            problems::upkeep(server, view),
+        ]
+        .concat(),
         revenue: Some(revenue(view)),
     }
 }
