@@ -45,6 +45,7 @@ pub fn router(connect: Connect) -> Router {
     let mut router = Router::new()
         .route("/", home.clone())
         .route("/console", home)
+        .route("/favicon.ico", get(async || Redirect::to("/console/static/icon.svg")))
         .route("/console/", get(handle))
         .route("/console/{*path}", get(handle).post(handle));
     for (name, kind, text) in layout::ASSETS {

@@ -202,7 +202,7 @@ fn is_rest(path: &str) -> bool {
 
 /// Whether a path belongs to the console. Its handlers act only by calling RPCs, so it is open to every caller.
 fn is_console(path: &str) -> bool {
-    ["/", "/console"].contains(&path) || path.starts_with("/console/")
+    ["/", "/console", "/favicon.ico"].contains(&path) || path.starts_with("/console/")
 }
 
 /// Admits any authenticated caller to the REST API. Its handlers can act only by calling RPCs, and each of these calls
