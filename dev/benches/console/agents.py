@@ -14,7 +14,9 @@ from typing import Any
 
 GPUS = 8
 # HTTP/2 frame types.
-DATA, HEADERS, RESET, SETTINGS, PING, GOAWAY = 0, 1, 3, 4, 6, 7
+DATA, HEADERS, RESET, SETTINGS, PING, GOAWAY, WINDOW_UPDATE = 0, 1, 3, 4, 6, 7, 8
+# An HTTP/2 setting, and its value.
+INITIAL_WINDOW_SIZE, WINDOW_BYTES = 4, 1 << 30
 # Fields of AgentMessage and ServerMessage.
 HELLO, REPORT = 1, 3
 DESIRED, REPORT_ACK, REFUSED = 3, 4, 7
@@ -52,14 +54,15 @@ def decode(message: bytes) -> Fields:
 
 
 class Stream:
-    """One gRPC call on its own connection. It is too short to need flow control."""
+    """One gRPC call on its own connection. Its flow control windows are larger than all that it receives."""
 
     def __init__(self, connection: socket.socket, addr: str) -> None:
         self.connection, self.reader, self.received = connection, connection.makefile("rb"), b""
         headers = {":method": "POST", ":scheme": "http", ":authority": addr, ":path": "/rowen.v1.AgentService/Attach"}
         headers["content-type"] = "application/grpc"
         connection.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
-        self.frame(SETTINGS, 0, 0, b"")
+        self.frame(SETTINGS, 0, 0, struct.pack(">HI", INITIAL_WINDOW_SIZE, WINDOW_BYTES))
+        self.frame(WINDOW_UPDATE, 0, 0, struct.pack(">I", WINDOW_BYTES))
         literals = (f"\0{len(name):c}{name}{len(value):c}{value}" for name, value in headers.items())
         self.frame(HEADERS, 4, 1, "".join(literals).encode())
 

@@ -31,6 +31,7 @@ from functools import partial
 from itertools import count, cycle
 from multiprocessing.connection import Connection
 from pathlib import Path
+from typing import Any
 from urllib.parse import quote
 
 sys.dont_write_bytecode = True
@@ -73,7 +74,7 @@ def gang(name: str, workers: int, number: int = 0) -> dict[str, object]:
 
 
 def synchronize_all(cluster: Cluster, nodes: int) -> None:
-    with ThreadPoolExecutor(16) as pool:
+    with ThreadPoolExecutor(64) as pool:
         list(pool.map(partial(synchronize, cluster.addr), (f"n{node}" for node in range(1, nodes))))
 
 
@@ -83,24 +84,28 @@ def start_jobs(cluster: Cluster, nodes: int, jobs: int) -> dict[str, int]:
     ids = {"log": int(cluster.rowen("submit", "--parsable", "--nodes", "n0", "-g", "8", "--", "sh", "-c", script))}
     cluster.wait_for(str(ids["log"]), "running")
     gangs, waiting = (nodes * 9 // 10 - nodes // 8) // GANG_NODES, jobs // 100
-    with closing(cluster.connect()) as connection:
 
-        def submit(job: object) -> int:
-            return int(request(connection, "/v1/jobs", job)["id"])
+    def call(path: str, body: object = None) -> Any:
+        # The server would close a shared connection during the long steps.
+        with closing(cluster.connect()) as connection:
+            return request(connection, path, body)
 
-        ids["largest"] = submit(gang("largest", nodes // 8))
-        submit_all(cluster, [gang("train", GANG_NODES, number) for number in range(gangs)])
-        deadline = time.monotonic() + 600
-        while request(connection, "/v1/jobs?limit=1&state=queued")["jobs"]:
-            if time.monotonic() > deadline:
-                raise SystemExit("some jobs were not placed within 10 minutes")
-            time.sleep(0.2)
-        synchronize_all(cluster, nodes)
-        cluster.wait_for(str(ids["largest"]), "running")
-        add_sales(cluster, nodes)
-        ids["waiting"] = submit(gang("next", nodes // 4))
-        submit_all(cluster, [gang("later", nodes // 4, number) for number in range(waiting)])
-        ids["held"] = submit({"name": "probe", "command": ["true"], "hold": True})
+    def submit(job: object) -> int:
+        return int(call("/v1/jobs", job)["id"])
+
+    ids["largest"] = submit(gang("largest", nodes // 8))
+    submit_all(cluster, [gang("train", GANG_NODES, number) for number in range(gangs)])
+    deadline = time.monotonic() + 600
+    while call("/v1/jobs?limit=1&state=queued")["jobs"]:
+        if time.monotonic() > deadline:
+            raise SystemExit("some jobs were not placed within 10 minutes")
+        time.sleep(0.2)
+    synchronize_all(cluster, nodes)
+    cluster.wait_for(str(ids["largest"]), "running")
+    add_sales(cluster, nodes)
+    ids["waiting"] = submit(gang("next", nodes // 4))
+    submit_all(cluster, [gang("later", nodes // 4, number) for number in range(waiting)])
+    ids["held"] = submit({"name": "probe", "command": ["true"], "hold": True})
     submit_held(cluster, "held", jobs - gangs - waiting - len(ids))
     return ids
 

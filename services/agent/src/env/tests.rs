@@ -1,7 +1,5 @@
 //! Tests the complete environment of several example processes.
 
-use std::collections::BTreeMap;
-
 use std::{collections::BTreeMap, path::Path};
 
 use expect_test::{Expect, expect};

@@ -118,7 +118,7 @@ fn gpus(node: &v1::Node, member: &v1::FleetNode) -> Markup {
 pub(super) async fn preview_drain(visit: &Visit, name: &str) -> Result<Page> {
     let changes = vec![v1::Change { kind: Some(v1::change::Kind::Drain(name.to_owned())) }];
     let effect = visit.call.jobs().what_if(v1::WhatIfRequest { changes }).await?.into_inner();
-    let jobs = effect.jobs.iter().take(200).map(|job| html! {
+    let jobs = effect.jobs.iter().filter(|job| job.becomes != "waits").take(200).map(|job| html! {
         td { (job_link(&job.id.to_string(), &job.name)) } td { (job.becomes) } td.wrap { (job.reason) }
     });
     let fillers = effect.fillers.iter().map(|filler| html! {

@@ -1,9 +1,9 @@
 //! Converts queues and their guaranteed shapes.
 
+use std::collections::BTreeMap;
+
 use rowen_api::v1;
-use rowen_state::{
-    Cell, Cluster, FieldError, GuaranteedShape, JobOrder, JobState, Queue, QueueSpec, Quota,
-};
+use rowen_state::{Cell, Cluster, FieldError, GuaranteedShape, JobOrder, Queue, QueueSpec, Quota};
 use rowen_topology::hostlist;
 
 use super::{
@@ -82,13 +82,29 @@ fn quota_to_proto((model, quota): (&str, Quota)) -> v1::Quota {
     }
 }
 
-/// A queue with its use.
-pub(crate) fn queue_to_proto(view: &Cluster, queue: &Queue) -> v1::Queue {
+/// All queues, with their use.
+pub(crate) fn queues_to_proto(view: &Cluster) -> Vec<v1::Queue> {
+    let queues = view.queues().values();
+    let mut counts: BTreeMap<&str, (u32, u32)> =
+        queues.map(|queue| (queue.spec.name.as_str(), (0, 0))).collect();
+    for job in view.jobs().values().filter(|job| !job.state.ended()) {
+        if let Some((waiting, running)) = counts.get_mut(job.spec.queue.as_str()) {
+            *waiting += u32::from(job.state.waits());
+            *running += u32::from(job.state.has_gpus());
+        }
+    }
+    view.queues()
+        .values()
+        .map(|queue| queue_to_proto(view, queue, counts[queue.spec.name.as_str()]))
+        .collect()
+}
+
+fn queue_to_proto(
+    view: &Cluster,
+    queue: &Queue,
+    (jobs_queued, jobs_running): (u32, u32),
+) -> v1::Queue {
     let spec = &queue.spec;
-    let jobs = |wanted: fn(JobState) -> bool| {
-        let jobs = view.jobs().values().filter(|job| job.spec.queue == spec.name);
-        jobs.filter(|job| wanted(job.state)).count() as u32
-    };
     v1::Queue {
         cells: view
             .cells_of(queue)
@@ -98,8 +114,8 @@ pub(crate) fn queue_to_proto(view: &Cluster, queue: &Queue) -> v1::Queue {
         used_by_model: queue.used.clone(),
         over: queue.over,
         spent_gpu_ms: queue.spent_at(view.now_ms()),
-        jobs_queued: jobs(JobState::waits),
-        jobs_running: jobs(JobState::has_gpus),
+        jobs_queued,
+        jobs_running,
         users: queue
             .users()
             .map(|(name, share)| v1::QueueUser {

@@ -34,9 +34,8 @@ impl v1::queue_service_server::QueueService for QueueApi {
         request: Request<v1::ListQueuesRequest>,
     ) -> Result<Response<v1::ListQueuesResponse>, Status> {
         let view = self.0.read_for(&request).await?;
-        let queues = view.queues().values().map(|queue| convert::queue_to_proto(&view, queue));
         Ok(view.answer(v1::ListQueuesResponse {
-            queues: queues.collect(),
+            queues: convert::queues_to_proto(&view),
             half_life_ms: HALF_LIFE_MS,
             index: view.applied(),
         }))
