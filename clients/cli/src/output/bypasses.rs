@@ -6,7 +6,8 @@ use std::{fs, path::Path};
 const CALLS: [&str; 5] = ["io::stdout", "io::stderr", "stdout()", "stderr()", "already_escaped("];
 
 /// The files that may use them, and why that is safe.
-const REVIEWED: [(&str, &str); 10] = [
+const REVIEWED: [(&str, &str); 11] = [
+    ("clients/cli/src/demo/mod.rs", "it only tests for a terminal"),
     ("clients/cli/src/demo/screen.rs", "it shows only the demo's own cluster"),
     ("clients/cli/src/logging.rs", "its formatters escape each event"),
     ("clients/cli/src/output/bypasses.rs", "this test"),

@@ -316,7 +316,9 @@ fn instruments_have_their_paths() {
     assert!(may("nobody", "/healthz") && may("nobody", "/readyz") && !may("nobody", "/metrics"));
     assert!(may("token buyer of lab", "/offers") && !may("nobody", "/offers"));
     assert!(may("token viewer", "/metrics") && !may("tenant/lab", "/metrics"));
-    assert!(!may("operator/ann", "/readyz/") && !may("operator/ann", "/"));
+    assert!(!may("operator/ann", "/readyz/") && !may("operator/ann", "/consoles"));
+    // The root redirects to the console, whose sign-in page needs no credentials.
+    assert!(may("nobody", "/") && may("nobody", "/console/"));
 }
 
 /// Prometheus takes an answer with the status 200 for a page of metrics, whatever its headers say.
