@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use rowen_planted::{Bug, planted};
 use rowen_state::{
     FillerSpec, Group, Job, JobId, JobSpec, LabelRule, LabelTest, NodeFilter, Packing, Resources,
-    Retry, Spread,
+    Retry, Risk, Spread,
 };
 use rowen_topology::{FlatIndex, Level, ModelId, NodePos};
 
@@ -36,6 +36,8 @@ pub(crate) struct Claim {
     pub(crate) exclusive: Option<Level>,
     /// How fast the links of its node must be. `None`: any node will do.
     pub(crate) way: Option<Way>,
+    /// The highest risk that its node may have. `None`: any node will do.
+    pub(crate) max_risk: Option<Risk>,
 }
 
 /// How fast a node must reach the other nodes of its domain.
@@ -70,6 +72,7 @@ impl Claim {
         filter: 0,
         exclusive: None,
         way: None,
+        max_risk: None,
     };
 
     pub(crate) fn new(resources: &Resources, index: &FlatIndex) -> Self {
@@ -86,6 +89,7 @@ impl Claim {
             filter: 0,
             exclusive: None,
             way: None,
+            max_risk: None,
         }
     }
 
@@ -106,12 +110,20 @@ impl Claim {
 
     /// Whether every node with enough room will do.
     pub(crate) fn admits_all(&self) -> bool {
-        self.model == Model::Any && self.filter == 0 && self.way.is_none()
+        self.model == Model::Any
+            && self.filter == 0
+            && self.way.is_none()
+            && self.max_risk.is_none()
     }
 
     /// The same claim on nodes with such links only.
     pub(crate) fn by(&self, way: Way) -> Claim {
         Claim { way: Some(way), ..*self }
+    }
+
+    /// The same claim on nodes with at most this risk.
+    pub(crate) fn up_to(&self, risk: Risk) -> Claim {
+        Claim { max_risk: Some(risk), ..*self }
     }
 
     /// The same claim with its node for itself.
@@ -129,9 +141,9 @@ impl Claim {
         Claim { exclusive: self.exclusive.map(|_| Level::Node), ..*self }
     }
 
-    /// The same claim on nodes with any links.
+    /// The same claim on nodes with any links and any risk.
     pub(crate) fn any_way(&self) -> Claim {
-        Claim { way: None, ..*self }
+        Claim { way: None, max_risk: None, ..*self }
     }
 
     fn admits(&self, model: ModelId) -> bool {

@@ -572,6 +572,7 @@ impl<'a> Cycle<'a> {
             && !self.ledger.queues.counts_models(candidate.spec)
             && candidate.spec.shape.spares == 0
             && candidate.retry.is_none()
+            && candidate.ask.claim.max_risk.is_none()
         {
             self.starts.note(&candidate.ask, &placement, self.ledger.given.len());
         }

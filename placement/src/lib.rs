@@ -42,6 +42,7 @@
 //!   placement, and waits no longer for them than it would for the evictions that they avoid ([`passes::coming`]).
 //! - A failed gang backs off, and is then retried on other nodes first. Nodes on which several users' jobs have failed
 //!   are used only if no other node fits.
+//! - A large gang never uses a node on probation, and uses nodes with recent faults only if no other node fits.
 //! - A gang that must wait longer for allocations that are already stopping *earmarks* their GPUs. Later gangs and
 //!   fillers cannot use earmarked GPUs, so a short wait does not turn into a long one.
 //! - A gang that lost a node precedes all waiting gangs, because its remaining GPUs are kept for it until this plan.

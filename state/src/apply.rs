@@ -8,6 +8,7 @@ mod arrays;
 mod bindings;
 mod blocked;
 mod calendar;
+mod care;
 mod changes;
 mod fabric;
 mod fillers;
@@ -164,6 +165,7 @@ impl Cluster {
             Command::ChangeJob { job, index, change } => {
                 self.change_job((*job, *index), change, &entry.principal, outcome)
             }
+            Command::Care(command) => self.care_command(command, outcome),
             Command::Trade(trade) => self.trade(trade, &entry.principal, outcome),
             Command::Hosting(command) => self.host(command, &entry.principal, outcome),
             Command::Vouching(command) => self.vouching(command, outcome),

@@ -13,6 +13,7 @@ use crate::{
     ReplicaId, Reservation, ReservationId, Secret, SecretId, Share, SharedText, StopReason, Table,
     TaskPhase, TextId, WHOLE_MILLI,
     accounting::{ledger::UsageKey, tenant::Tenant},
+    care::CareState,
     codec::READS_VERSION,
     hosting::Hosted,
     index::{
@@ -70,6 +71,7 @@ pub struct Cluster {
     pub(crate) leases: Table<LeaseId, Lease>,
     pub(crate) billing: Table<u64, BillingRecord>,
     pub(crate) hosted: Hosted,
+    pub(crate) care: CareState,
     pub(crate) steps: Table<crate::StepId, crate::JobStep>,
     pub(crate) derived: Derived,
 }
@@ -132,6 +134,7 @@ impl Cluster {
             leases: Table::new(13),
             billing: Table::new(14),
             hosted: Hosted::new(),
+            care: CareState::from_rows(Default::default(), FIRST_VERSION),
             steps: Table::new(18),
             derived: Derived::empty(&fabric, FIRST_VERSION),
             fabric: Arc::new(fabric),
@@ -491,6 +494,7 @@ impl Cluster {
         let (id, class, now_ms) = (allocation.id, allocation.owner.class(), self.meta.now_ms);
         let milli = allocation.resources.taken_milli() as u16;
         for task in &allocation.tasks {
+            self.cancel_idle_checks(task.node);
             let node = self.nodes.get_mut(task.node).expect("a place was checked");
             if task.gpus.is_empty() {
                 node.cpu_tasks.push(id);

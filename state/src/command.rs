@@ -221,6 +221,8 @@ pub enum Command {
     Vouching(Vouching),
     /// Manages the steps of a job.
     Step(crate::StepCommand),
+    /// Manages health checks, repairs and probation.
+    Care(crate::Care),
 }
 
 /// A request that only the audit has to know about.
@@ -264,6 +266,7 @@ impl Command {
                 Feature::Witnesses
             }
             Command::Report(tasks) if has_late_end(tasks) => Feature::Witnesses,
+            Command::Care(_) => Feature::NodeCare,
             Command::Hosting(_) => Feature::HostedModels,
             Command::DeployFiller(spec) if spec.serving.is_hosted() => Feature::HostedModels,
             Command::ChangeFiller { edit: FillerEdit::Canary(spec), .. }

@@ -59,6 +59,9 @@ impl Cluster {
         if self.has(Feature::HostedModels) {
             codec::canonical(&self.hosted.digests(), &mut bytes);
         }
+        if self.has(Feature::NodeCare) {
+            codec::canonical(&self.care.digests(), &mut bytes);
+        }
         if self.has(Feature::Steps) {
             codec::canonical(&self.steps.digest(), &mut bytes);
         }
@@ -109,6 +112,7 @@ impl Cluster {
         self.leases.settle(version);
         self.billing.settle(version);
         self.hosted.settle(version);
+        self.care.settle(version);
         self.steps.settle(version);
     }
 }

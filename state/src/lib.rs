@@ -11,6 +11,7 @@ mod accounting;
 mod after_restore;
 mod apply;
 mod audit;
+mod care;
 mod cluster;
 pub mod codec;
 mod command;
@@ -45,6 +46,11 @@ pub use accounting::tenant::{Tenant, speaks_for};
 pub use apply::CACHED_FILES;
 pub use apply::Rerun;
 pub use audit::{AuditError, AuditHead, AuditLine, check_audit};
+pub use care::{
+    Care, CheckFormat, CheckReport, CheckRun, CheckStatus, Finding, HealthCheck, NodeCare,
+    NodeEvent, NodeEventKind, NodeLimit, OnFailure, Policy, Repair, RepairPolicy, RepairStage,
+    Risk, Trigger,
+};
 pub use cluster::{Cluster, gpu_ms};
 pub use command::{
     Command, Effect, Entry, InstanceReport, NodeReport, Outcome, Record, Replan, Reply, RequestId,

@@ -11,6 +11,7 @@ use crate::{
     nodes::health::Parts,
 };
 
+mod care;
 mod check;
 mod control;
 mod hosting;
@@ -61,6 +62,7 @@ impl Cluster {
         self.verify_calendar(&mut findings);
         self.verify_market(&mut findings);
         self.verify_hosting(&mut findings);
+        self.verify_care(&mut findings);
         self.verify_steps(&mut findings);
         self.verify_counters(&mut findings);
         self.verify_texts(&mut findings);
@@ -557,6 +559,7 @@ impl Cluster {
             && self.leases.fresh_digest(version) == self.leases.digest()
             && self.billing.fresh_digest(version) == self.billing.digest()
             && self.hosted.fresh_digests(version) == self.hosted.digests()
+            && self.care.nodes.fresh_digest(version) == self.care.nodes.digest()
             && self.steps.fresh_digest(version) == self.steps.digest()
             && fresh.derived.market_hash == self.derived.market_hash
             && fresh.derived.fabric_hash == self.derived.fabric_hash

@@ -52,6 +52,7 @@ pub(crate) fn keeps_gpus(cluster: &Cluster, but: Option<JobId>) -> bool {
         || crate::workload::market::is_on(cluster)
         || !cluster.impaired().is_empty()
         || !cluster.suspects().is_empty()
+        || cluster.risks().len() > 0
         || cluster.spares().next().is_some()
         || cluster.lacking().next().is_some()
         || cluster.queue().any(|job| Some(job.id) != but && has_gpus_kept(job))

@@ -9,7 +9,7 @@ use super::{counts::Counts, overlay::Overlay};
 use crate::ask::Claim;
 
 /// In the order in which a reason names them.
-const CAUSES: [Taken; 11] = [
+const CAUSES: [Taken; 12] = [
     Taken::ByGangs,
     Taken::ByGuaranteed,
     Taken::Kept,
@@ -21,6 +21,7 @@ const CAUSES: [Taken; 11] = [
     Taken::BesideGroups,
     Taken::BehindFaults,
     Taken::Leased,
+    Taken::OnProbation,
 ];
 
 /// GPUs that a claim cannot use, not even once everything has left that is leaving already. One number for each cause.
@@ -82,6 +83,8 @@ impl Census {
         census.add(Taken::ByGangs, (healthy - open - kept).saturating_sub(home));
         if !draft.reaches(claim, pos) {
             census.add(Taken::BehindFaults, open);
+        } else if draft.risk(claim, pos) > claim.max_risk {
+            census.add(Taken::OnProbation, open);
         } else if claim.exclusive.is_some() && open < healthy {
             census.add(Taken::BesideOthers, open);
         } else {

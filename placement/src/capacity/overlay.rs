@@ -12,7 +12,7 @@ use std::{
 };
 
 use rowen_state::{
-    AllocationId, Beside, Cluster, Evictable, GpuMask, Job, JobSpec, Owner, Room, Rooms,
+    AllocationId, Beside, Cluster, Evictable, GpuMask, Job, JobSpec, Owner, Risk, Room, Rooms,
 };
 use rowen_topology::{DomainId, FlatIndex, Level, NodePos};
 
@@ -41,6 +41,8 @@ pub(crate) struct Overlay<'a> {
     sharing: BTreeSet<NodePos>,
     /// Nodes that get gangs last, because jobs of several users failed there.
     suspects: Vec<NodePos>,
+    /// The risk of each node, by position.
+    risks: OnceCell<Vec<Risk>>,
     /// An allocation was evicted by its id, and so perhaps a gang.
     evicted: bool,
     /// Nodes as they were before each move.
@@ -105,6 +107,7 @@ impl<'a> Overlay<'a> {
             catalogue: Catalogue::default(),
             sharing: BTreeSet::new(),
             suspects: view.suspects().into_iter().filter_map(|node| view.pos_of(node)).collect(),
+            risks: OnceCell::new(),
             evicted: false,
             journal: Vec::new(),
             moves: Vec::new(),
@@ -132,6 +135,7 @@ impl<'a> Overlay<'a> {
         if bound && !self.view.impaired().is_empty() {
             ask.claim.way = Some(Way::required(ask.required));
         }
+        ask.claim.max_risk = self.view.avoids_risks(spec).then_some(Risk::TOLERABLE);
         ask
     }
 
@@ -152,7 +156,22 @@ impl<'a> Overlay<'a> {
 
     /// Whether a node will do for a claim, whatever is free there.
     pub(crate) fn admits(&self, claim: &Claim, pos: NodePos) -> bool {
-        self.catalogue.admits(claim, pos, self.index()) && self.reaches(claim, pos)
+        self.catalogue.admits(claim, pos, self.index())
+            && self.reaches(claim, pos)
+            && self.risk(claim, pos) <= claim.max_risk
+    }
+
+    /// The risk of a node, if that matters to a claim.
+    pub(crate) fn risk(&self, claim: &Claim, pos: NodePos) -> Option<Risk> {
+        claim.max_risk?;
+        let risks = self.risks.get_or_init(|| {
+            let mut risks = vec![Risk::NONE; self.index().node_count() as usize];
+            let known =
+                self.view.risks().filter_map(|(node, risk)| Some((self.view.pos_of(node)?, risk)));
+            known.for_each(|(pos, risk)| risks[pos.0 as usize] = risk);
+            risks
+        });
+        Some(risks[pos.0 as usize])
     }
 
     /// Whether the links of a node are as fast as a claim wants them.

@@ -1,7 +1,10 @@
 //! The elsewhere pass restarts a failed gang on different nodes, if they have room. It also steers all gangs away from
-//! suspect nodes, and from nodes on which a lease begins before the gang's time limit expires.
+//! suspect nodes, and from nodes on which a lease begins before the gang's time limit expires. A large gang also
+//! avoids the nodes that are most likely to fail.
 
-use rowen_state::GpuMask;
+use std::collections::BTreeSet;
+
+use rowen_state::{GpuMask, Risk};
 use rowen_topology::NodePos;
 
 use crate::{
@@ -26,7 +29,7 @@ pub(crate) fn elsewhere(
     let failed_on = failed_on.filter_map(|node| draft.view.pos_of(*node));
     let avoided: Vec<NodePos> = failed_on.chain(draft.suspects().iter().copied()).collect();
     if avoided.is_empty() && leased.is_empty() {
-        return None;
+        return safest(draft, ask);
     }
     let before = draft.checkpoint();
     avoided.into_iter().for_each(|pos| draft.close(pos));
@@ -34,10 +37,24 @@ pub(crate) fn elsewhere(
         let all = GpuMask::first(draft.index().gpu_count(*pos).into());
         draft.book(*pos, all, 0, 0);
     }
-    let found =
-        allocate::allocate(draft, ask).or_else(|| coming::evicting(draft, ask, Waits::ForAll));
+    let found = safest(draft, ask).or_else(|| at_once(draft, ask));
     draft.rollback(before);
-    let found = found?;
+    let Some(found) = found else { return safest(draft, ask) };
     put_on(draft, &ask.claim, &found.on, &found.victims);
     Some(found)
+}
+
+/// Places a large gang without the riskiest nodes, and accepts a higher risk only if the gang does not fit otherwise.
+fn safest(draft: &mut Draft<'_>, ask: &Ask) -> Option<Placement> {
+    let most = ask.claim.max_risk?;
+    let risks = draft.view.risks().map(|(_, risk)| risk).filter(|risk| *risk <= most);
+    let mut levels: BTreeSet<Risk> = risks.chain([Risk::NONE]).collect();
+    levels.pop_last(); // The other passes try this level.
+    levels
+        .into_iter()
+        .find_map(|level| at_once(draft, &ask.inside(ask.required, ask.claim.up_to(level))))
+}
+
+fn at_once(draft: &mut Draft<'_>, ask: &Ask) -> Option<Placement> {
+    allocate::allocate(draft, ask).or_else(|| coming::evicting(draft, ask, Waits::ForAll))
 }

@@ -128,10 +128,14 @@ fn empty_node(
             && !draft.view.is_foreign(queue, draft.rooms().node(*pos))
     };
     let index = draft.index();
-    let pos = draft
-        .nodes_of(domain)
-        .filter(fits)
-        .min_by_key(|pos| (Reverse(nearness(index, near, *pos)), index.gpu_count(*pos), *pos))?;
+    let pos = draft.nodes_of(domain).filter(fits).min_by_key(|pos| {
+        (
+            draft.risk(&alone, *pos),
+            Reverse(nearness(index, near, *pos)),
+            index.gpu_count(*pos),
+            *pos,
+        )
+    })?;
     let gpus = u64::from(index.gpu_count(pos));
     let may = !borrows(draft, queues, queue, gpus) && queues.refuse(candidate.spec, gpus).is_none();
     may.then_some(pos)

@@ -187,8 +187,8 @@ impl Gang<'_> {
         Some(Placement { places, on, victims, notice_ms: 0, why })
     }
 
-    /// The node to which all workers of a lost one go. It prefers a spare node, then the nearest one, then one that no filler has to
-    /// leave, then the fullest.
+    /// The node to which all workers of a lost one go. It prefers the lowest risk, then a spare node, then the nearest
+    /// one, then one that no filler has to leave, then the fullest.
     fn other_node(&self, draft: &mut Draft<'_>, ask: &Ask, ranks: &[usize]) -> Option<NodePos> {
         let workers = ranks.len() as u32;
         let claims = [ask.claim, ask.claim.alone()];
@@ -212,6 +212,7 @@ impl Gang<'_> {
         nodes.map(NodePos).filter(fits).min_by_key(|pos| {
             let node = draft.rooms().node(*pos);
             (
+                draft.risk(&ask.claim, *pos),
                 !self.job.spares.contains(&node),
                 self.avoid.contains(&node),
                 Reverse(near.map(|near| nearness(index, near, *pos))),

@@ -248,7 +248,12 @@ impl Cluster {
     }
 
     /// Takes nodes out of service for a window. Nodes that an operator took out of service stay as they are.
-    fn set_aside(&mut self, nodes: &[NodeId], window: ReservationId, outcome: &mut Outcome) {
+    pub(super) fn set_aside(
+        &mut self,
+        nodes: &[NodeId],
+        window: ReservationId,
+        outcome: &mut Outcome,
+    ) {
         let aside = self.aside(window);
         for id in nodes {
             if self.nodes.get(*id).is_some_and(|node| node.duty == Duty::InService) {

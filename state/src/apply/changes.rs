@@ -191,7 +191,7 @@ impl Cluster {
                 let job = self.jobs.get_mut(id).expect("it was checked");
                 let is_others = by.standing == Standing::RunsIt && by.user != job.spec.user;
                 let held = if is_others { HeldBy::Operator } else { HeldBy::User };
-                job.on_hold = job.on_hold.max(Some(held));
+                job.on_hold = job.on_hold.filter(|by| *by != HeldBy::Prolog).max(Some(held));
             }
             JobChange::Release => self.jobs.get_mut(id).expect("it was checked").on_hold = None,
             JobChange::Signal(_) if planted(Bug::SignalLost) => {}

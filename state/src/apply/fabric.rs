@@ -65,6 +65,7 @@ impl Cluster {
     fn retire(&mut self, id: NodeId) {
         self.drop_spare(id);
         self.drop_tenure(id);
+        self.care.remove(id);
         let node = self.nodes.remove(id).expect("the caller looked it up");
         for slot in node.gpus {
             let totals = slot.meter.totals_us(self.meta.now_ms);

@@ -184,6 +184,7 @@ impl Cluster {
         let now_ms = self.meta.now_ms;
         let job = self.jobs.get_mut(id).expect("checked by the caller");
         job.running_ms = Some(now_ms);
+        job.retry.iter_mut().for_each(|retry| *retry.prolog_failures = 0);
         let limited = job.allocation.filter(|_| job.spec.time_limit_ms.is_some());
         self.set_job_state(id, JobState::Running);
         if let Some(allocation) = limited {
@@ -235,6 +236,9 @@ impl Cluster {
         }
         let allocation = self.forget_allocation(id).expect("checked by the caller");
         let mut nodes: Vec<NodeId> = self.reach(&allocation).into_iter().collect();
+        if allocation.stop.is_some_and(|stop| stop.reason.may_be_node_fault()) {
+            self.check_after_failure(&allocation, outcome);
+        }
         let job = self.jobs.get_mut(job_id).expect("an allocation's owner exists");
         job.allocation = None;
         // Workers fail when they lose a peer, often before it is known that the peer's node is gone. So if an attempt

@@ -120,12 +120,28 @@ impl Cluster {
             outcome.replan = Replan::All;
         }
         for part in parts {
+            self.record_part(part);
             let Part::Gpu { node, gpu } = part else { continue };
             let id = self.node_named(node).expect("its part was checked").id;
             let healthy = self.health.counts_milli(part) >= WHOLE_MILLI;
             let row = self.health.rows().get(part);
             let reason = row.map_or_else(String::new, |health| health.reason.clone());
             self.set_gpu(id, u32::from(*gpu), healthy, &reason, outcome);
+        }
+    }
+
+    /// Adds a part that has failed to the history of its node. The text is stored, and is part of the state hash.
+    fn record_part(&mut self, part: &Part) {
+        let (node, name) = match part {
+            Part::Gpu { node, gpu } => (node, format!("GPU {gpu}")),
+            Part::Link(FaultyLink::NvLink { node, gpu }) => (node, format!("NVLink of GPU {gpu}")),
+            Part::Link(FaultyLink::Rail { node, leaf }) => (node, format!("link to {leaf}")),
+            Part::Link(FaultyLink::Uplink { .. }) => return,
+        };
+        let fault = self.health_of(part).filter(|_| self.health.counts_milli(part) < WHOLE_MILLI);
+        if let Some((node, fault)) = self.node_named(node).zip(fault) {
+            let detail = format!("{name}: {}", fault.reason);
+            self.node_failed(node.id, crate::NodeEventKind::PartFailed, &detail);
         }
     }
 

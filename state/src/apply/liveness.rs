@@ -6,9 +6,9 @@ use rowen_planted::{Bug, hash_order, planted};
 
 use super::Answer;
 use crate::{
-    Absent, AllocationId, Cluster, Effect, Feature, Liveness, Loss, Node, NodeId, NodeReport, Out,
-    Outcome, Owner, Refusal, Reply, SshEnd, StopReason, TaskPhase, Why, Witnessing,
-    format::stored_text,
+    Absent, AllocationId, Cluster, Effect, Feature, Liveness, Loss, Node, NodeEventKind, NodeId,
+    NodeReport, Out, Outcome, Owner, Refusal, Reply, SshEnd, StopReason, TaskPhase, Why,
+    Witnessing, format::stored_text,
 };
 
 impl Cluster {
@@ -25,7 +25,7 @@ impl Cluster {
         node.folder.clone_from(&report.folder);
         (node.said_ms, node.came) = (report.said_ms, index);
         node.simulated = report.simulated;
-        node.liveness = Liveness::Up;
+        let was_down = std::mem::replace(&mut node.liveness, Liveness::Up) == Liveness::Lost;
         let witnessing = Arc::make_mut(&mut node.witnessing);
         if rebooted {
             // Agents discard the witnesses of an earlier boot. After a restore, the reboot may itself be long past.
@@ -41,6 +41,11 @@ impl Cluster {
             }
         }
         node.meter_unowned(now_ms);
+        if was_down {
+            self.node_recovered(report.node);
+        } else if rebooted && !node.is_vacant() {
+            self.node_failed(report.node, NodeEventKind::Rebooted, "");
+        }
         if rebooted {
             self.clear_of_blame(report.node);
         }
@@ -182,9 +187,12 @@ impl Cluster {
     pub(super) fn node_lost(&mut self, id: NodeId, outcome: &mut Outcome) -> Answer {
         self.node_silent(id, outcome)?;
         let node = self.nodes.get_mut(id).expect("node_silent found it");
-        node.liveness = Liveness::Lost;
+        let was_up = std::mem::replace(&mut node.liveness, Liveness::Lost) == Liveness::Silent;
         if !node.is_firm() {
             self.lose_all(id, outcome);
+        }
+        if was_up {
+            self.node_failed(id, NodeEventKind::Down, "");
         }
         Ok(Reply::Done)
     }

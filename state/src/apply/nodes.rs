@@ -43,6 +43,7 @@ impl Cluster {
     }
 
     fn set_duty(&mut self, id: NodeId, duty: Duty, reason: &str) -> Result<(), Refusal> {
+        self.duty_changes(id, duty, reason);
         let node = self.nodes.get_mut(id).ok_or(Absent::Node(id))?;
         (node.duty, node.set_aside) = (duty, None);
         node.reason = clip(reason.to_owned());

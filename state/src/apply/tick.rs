@@ -3,6 +3,7 @@
 //! - Warns and stops jobs at their time limits, and unblocks jobs whose start time has arrived.
 //! - Releases pending placements whose victims have not stopped in time.
 //! - Returns recovered GPUs and links to service, and moves cells off nodes that are out of service.
+//! - Advances the repairs and probations of nodes, and starts idle checks.
 //! - Opens and closes calendar windows, and updates leased nodes.
 //! - Stops filler instances whose probes have failed for too long.
 //! - Drops the expired inputs of finished jobs, old revoked API keys and idle gateways.
@@ -21,6 +22,7 @@ impl Cluster {
         let now_ms = self.meta.now_ms;
         self.mend_parts(outcome);
         self.drop_old_inputs();
+        self.tick_care(outcome);
         self.reseat();
         self.advance_calendar(outcome);
         self.tick_leases(outcome);

@@ -63,6 +63,7 @@ impl Cluster {
         self.leases.rise();
         self.billing.rise();
         self.hosted.rise();
+        self.care.rise(to);
         self.steps.rise();
         self.health.rise(to);
         self.rehash_derived();

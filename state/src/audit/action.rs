@@ -4,8 +4,8 @@
 //! an existing command needs a [`crate::Feature`].
 
 use crate::{
-    Adjustment, Command, FillerEdit, Hosting, JobChange, NewLimit, Settings, Step, StepCommand,
-    Trade, Vouching,
+    Adjustment, Care, Command, FillerEdit, Hosting, JobChange, NewLimit, Settings, Step,
+    StepCommand, Trade, Vouching,
 };
 
 impl Command {
@@ -72,6 +72,7 @@ impl Command {
             Command::ReleaseUser { tenant: Some(tenant), user } => {
                 format!("release user {user} of tenant {tenant}")
             }
+            Command::Care(command) => care(command),
             Command::Trade(trade) => self::trade(trade),
             Command::Hosting(command) => hosting(command),
             Command::EndsTold(number) => format!("ends of jobs are told up to {number}"),
@@ -92,6 +93,22 @@ impl Command {
             Command::Step(StepCommand::End(id, _)) => format!("end step {}.{}", id.job, id.number),
             Command::Witness(all) => format!("witness {} requests", all.len()),
         }
+    }
+}
+
+fn care(command: &Care) -> String {
+    match command {
+        Care::SetPolicy(policy) => {
+            let names: Vec<&str> = policy.checks.iter().map(|check| &*check.name).collect();
+            format!("set the health policy with the checks [{}]", names.join(", "))
+        }
+        Care::ResetBreaker => "reset the circuit breaker".into(),
+        Care::Report(report) => format!("report checks of node {}", report.node),
+        Care::Repair { node, reason, .. } => format!("repair node {node}: {reason}"),
+        Care::Test(node) => format!("test node {node}"),
+        Care::Trust(node) => format!("trust node {node}"),
+        Care::BeginRepair(node) => format!("begin the repair of node {node}"),
+        Care::EndRepair { node, .. } => format!("end the repair of node {node}"),
     }
 }
 

@@ -154,6 +154,8 @@ features! {
         /// A job can reclaim the guarantees of its queue's ancestors and of GPU models, also from gangs that borrow only
         /// some of their GPUs, and together with spot leases.
         NestedGuarantees,
+        /// Health checks, repairs, probation and the fault history of nodes.
+        NodeCare,
         /// The state records the settings that must be equal on all replicas.
         ReplicaSettings,
         /// A finished job keeps its inputs for a day, and can run again.

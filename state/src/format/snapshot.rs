@@ -10,6 +10,7 @@ use crate::{
     Access, Allocation, BillingRecord, Buyer, Cluster, Filler, Health, Job, Lease, Load, Market,
     Node, Part, Queue, Replica, Reservation, Secret, SharedText, Since, Table,
     accounting::{ledger::UsageKey, tenant::Tenant},
+    care::{CareRows, CareState},
     codec::{self, CodecError, Row},
     hosting::{Hosted, HostedRows},
     meta::Meta,
@@ -43,6 +44,7 @@ pub(crate) struct Snapshot {
     pub(crate) leases: Vec<Lease>,
     pub(crate) billing: Vec<BillingRecord>,
     pub(crate) hosted: Since<4, HostedRows>,
+    pub(crate) care: Since<4, CareRows>,
     pub(crate) steps: Since<4, Vec<crate::JobStep>>,
 }
 
@@ -101,6 +103,7 @@ impl Cluster {
             leases: self.leases.values().cloned().collect(),
             billing: self.billing.values().cloned().collect(),
             hosted: Since(self.hosted.rows()),
+            care: Since(self.care.rows()),
             steps: Since(self.steps.values().cloned().collect()),
         };
         Ok(codec::encode(self.meta.version, snapshot)?)
@@ -131,6 +134,7 @@ impl Cluster {
         fill(&mut cluster.billing, snapshot.billing, version, |record| record.number);
         fill(&mut cluster.steps, snapshot.steps.0, version, |step| step.id);
         cluster.hosted = Hosted::from_rows(snapshot.hosted.0, version);
+        cluster.care = CareState::from_rows(snapshot.care.0, version);
         cluster.market = Arc::new(snapshot.market);
         cluster.secrets = snapshot.secrets.into_iter().map(|one| (one.id.clone(), one)).collect();
         cluster.usage = snapshot.usage.into_iter().collect();

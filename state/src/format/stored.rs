@@ -97,6 +97,7 @@ macro_rules! plain_rows {
 }
 
 plain_rows! { u64, u128, &str, crate::Secret, crate::Market, crate::Buyer, crate::Lease, crate::BillingRecord }
+plain_rows! { crate::NodeCare, crate::Policy }
 plain_rows! { crate::ApiKey, crate::hosting::Gateway, crate::hosting::OpenSum, JobStep }
 
 impl Shaped for Result<Reply, Refusal> {

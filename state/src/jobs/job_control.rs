@@ -83,6 +83,8 @@ pub enum HeldBy {
     User,
     /// An operator. Only an operator can release it.
     Operator,
+    /// The cluster, because the prolog of the job failed repeatedly. Its user can release it.
+    Prolog,
 }
 
 /// A change of a job, of an array or of one of its tasks.

@@ -30,6 +30,8 @@ pub struct Retry {
     pub from_ms: u64,
     /// The nodes on which its attempts failed, the last one at the end. Other nodes are tried first.
     pub failed_on: Vec<NodeId>,
+    /// The attempts in a row whose prolog failed.
+    pub prolog_failures: crate::Since<4, u32>,
 }
 
 impl Retry {

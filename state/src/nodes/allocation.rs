@@ -159,6 +159,8 @@ pub enum StopReason {
     LeaseEnds,
     /// The command of a batch job has succeeded, so its other workers are no longer needed.
     Finished,
+    /// A health check needs the GPUs of the node.
+    HealthCheck,
 }
 
 impl StopReason {
@@ -171,6 +173,11 @@ impl StopReason {
     pub(crate) fn may_keep_places(self) -> bool {
         use StopReason::{GpuDown, NodeDrained, NodeLost, Resized, TaskFailed};
         matches!(self, NodeLost | NodeDrained | GpuDown | Resized | TaskFailed)
+    }
+
+    /// Whether any node of a gang may have caused it to stop.
+    pub(crate) fn may_be_node_fault(self) -> bool {
+        matches!(self, StopReason::TaskFailed | StopReason::GpuDown)
     }
 
     /// Whether a part of a gang was lost through no fault of its own.

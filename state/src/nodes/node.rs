@@ -192,6 +192,11 @@ impl Node {
         self.liveness == Liveness::Up && self.duty == Duty::InService
     }
 
+    /// Whether it has neither tasks nor a buyer.
+    pub fn is_vacant(&self) -> bool {
+        self.sold.is_none() && self.owners().is_empty()
+    }
+
     /// Whether it is in service with all its GPUs. `without_agent`: it need not be heard.
     pub fn works(&self, without_agent: bool) -> bool {
         let serves = self.in_service() || (without_agent && self.duty == Duty::InService);

@@ -383,7 +383,11 @@ impl Cluster {
     /// Whether a node is in service with all its GPUs.
     pub(crate) fn is_whole(&self, node: NodeId) -> bool {
         let node = self.nodes.get(node);
-        node.is_some_and(|node| node.schedulable() && node.gpus.iter().all(|slot| slot.healthy))
+        node.is_some_and(|node| {
+            node.schedulable()
+                && !self.is_on_probation(node.id)
+                && node.gpus.iter().all(|slot| slot.healthy)
+        })
     }
 
     /// Whether gangs of a queue, or of the queues below it, are in a cell or have GPUs held there.

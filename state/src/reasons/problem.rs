@@ -143,4 +143,6 @@ pub enum Problem {
     SingleFilesOnly,
     InvalidPattern { pattern: String },
     TokenForPath,
+    DuplicateCheck,
+    NoTrigger,
 }

@@ -484,6 +484,8 @@ pub enum Taken {
     BehindFaults,
     /// Their node is leased.
     Leased,
+    /// Their node is on probation, and the gang is large.
+    OnProbation,
 }
 
 /// How a worker was lost.

@@ -105,6 +105,7 @@ checks! {
     PlacesDerived "the index of node names and positions matches the state",
     HomesDerived "the index of node ownership over time matches the state",
     ImpairedDerived "the index of nodes with faulty links matches the state",
+    RepairOutOfService "a node in repair is out of service, and is empty while its repair command runs",
     BlockedWaits "a blocked job does not run",
     TasksOfArray "an array has one row for each live task, and ends with its last task",
     ParentKept "a job is kept until its dependents have started",

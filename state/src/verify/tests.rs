@@ -28,6 +28,11 @@ const FAULTS: &[(Check, Fault)] = &[
         run(c, Command::Step(crate::StepCommand::Start { job: JobId(1), attempt, spec }));
         job(c, 1).attempt += 1;
     }),
+    (Check::RepairOutOfService, |c| {
+        c.meta.version = 4;
+        run(c, Command::Care(crate::Care::Test(NodeId(1))));
+        node(c, 1).duty = Duty::InService;
+    }),
     (Check::BlockedWaits, |c| job(c, 1).blocked = true),
     (Check::TasksOfArray, |c| {
         job(c, 1).task_of = Some(crate::TaskOf { array: JobId(9), number: 9, index: 0 })

@@ -126,6 +126,7 @@ impl Record<'_> {
             (State::OutOfMemory, _) => "OutOfMemory",
             (State::NodeFail, _) => "NodeDown",
             (State::Pending, "held_by_user") => "JobHeldUser",
+            (State::Pending, "held_after_prolog") => "JobLaunchFailure",
             (State::Pending, "held_by_operator") => "JobHeldAdmin",
             (State::Pending, "begin_time" | "failed") => "BeginTime",
             (_, "dependency_never_satisfied") => "DependencyNeverSatisfied",

@@ -99,6 +99,7 @@ impl<'a> Wish<'a> {
         let node = draft.rooms().node(pos);
         draft.view.kept_empty(node, self.stay.least_ms).is_none()
             && !draft.view.is_sold_within(node, self.stay.least_ms)
+            && !draft.view.runs_idle_checks(node)
             && !self.backoff.pauses(node, draft.view.now_ms())
             && (!self.stay.avoids_buyers || !has_buyers_job(draft.view, pos))
     }

@@ -62,7 +62,7 @@ frozen! {
         RevokeCertificates { identity: String, until_s: u64 },
         Witness(Vec<Witnessed>),
     } later { ChangeJob, EndsTold, ChangeFiller, SetSecret, RemoveSecret, Trade, BindUser, ReleaseUser,
-        SetReplicaSettings, RerunJob, Hosting, Vouching, Step }
+        SetReplicaSettings, RerunJob, Hosting, Vouching, Step, Care }
     struct NodeReport {
         node: NodeId, boot_id: String, addr: String, ports: Vec<u16>, healthy: GpuMask,
         simulated: bool, version: String, folder: String, said_ms: u64, tasks: Vec<TaskReport>,
@@ -102,7 +102,7 @@ frozen! {
         loads: Vec<Load>, access: Access, tenants: Vec<(String, Tenant)>,
     } later {
         texts: Vec::new(), secrets: Vec::new(), market: now::Market::default(), buyers: Vec::new(),
-        leases: Vec::new(), billing: Vec::new(), hosted: Default::default(), steps: Default::default()
+        leases: Vec::new(), billing: Vec::new(), hosted: Default::default(), care: Default::default(), steps: Default::default()
     }
     struct Meta {
         incarnation: u64, applied: u64, now_ms: u64, version: u32, evictions: u64,
@@ -379,7 +379,7 @@ frozen! {
     enum StopReason {
         Evicted { by: JobId }, Cancelled, Requeued, TaskFailed, NodeLost, NodeDrained, TimeLimit,
         Withdrawn, Redeployed, Resized, GpuDown, Reserved,
-    } later { Outbid, Hung, NeverReady, GivesWay, Leased, LeaseEnds, Finished }
+    } later { Outbid, Hung, NeverReady, GivesWay, Leased, LeaseEnds, Finished, HealthCheck }
 }
 
 // Queues and the calendar.

@@ -429,6 +429,8 @@ pub(crate) fn describe(problem: &Problem, words: Option<&Words<'_>>) -> (String,
             format!("{source:?} is not a valid Hugging Face repository"),
             "use hf://OWNER/NAME or hf://OWNER/NAME@REVISION, and select files with `include`",
         ),
+        Problem::DuplicateCheck => pair("another check has this name", "give each check its own"),
+        Problem::NoTrigger => pair("the check would never run", "list a trigger such as periodic"),
         Problem::RepositoriesOnly => pair("applies only to an hf:// repository", "remove it"),
         Problem::SingleFilesOnly => pair(
             "does not apply to a repository",

@@ -89,6 +89,10 @@ impl Words<'_> {
                 queue = self.queue(*queue),
             ),
             Why::OnHold(HeldBy::User) => say!("held_by_user", "on hold until `rowen job release`"),
+            Why::OnHold(HeldBy::Prolog) => say!(
+                "held_after_prolog",
+                "on hold until `rowen job release`, because its prolog failed repeatedly"
+            ),
             Why::OnHold(HeldBy::Operator) => {
                 say!("held_by_operator", "on hold until an operator releases it")
             }
@@ -529,6 +533,7 @@ fn taken_words(what: Taken) -> (&'static str, &'static str) {
         Taken::ByGuaranteed => ("used by jobs within their guarantee", "guaranteed_gpus"),
         Taken::Kept => ("reserved for an earlier job", "kept_gpus"),
         Taken::Reserved => ("reserved on the calendar", "reserved_gpus"),
+        Taken::OnProbation => ("on probation", "probation_gpus"),
         Taken::Leased => ("leased", "leased_gpus"),
         Taken::Down => ("down or out of service", "down_gpus"),
         Taken::InPieces => ("fragmented", "in_pieces_gpus"),

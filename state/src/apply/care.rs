@@ -1,0 +1,142 @@
+//! Handles the commands of node care, and records the faults that other commands reveal.
+
+mod checks;
+mod idle;
+mod repair;
+
+use super::Answer;
+use crate::{
+    Absent, Care, Cluster, Duty, Feature, NodeCare, NodeEventKind, NodeId, Outcome, Policy, Reply,
+    rules,
+};
+
+impl Cluster {
+    pub(super) fn care_command(&mut self, command: &Care, outcome: &mut Outcome) -> Answer {
+        let id = match command {
+            Care::SetPolicy(policy) => return self.set_policy(policy, outcome),
+            Care::ResetBreaker => return self.reset_breaker(),
+            Care::Report(report) => report.node,
+            Care::Repair { node, .. } | Care::EndRepair { node, .. } => *node,
+            Care::Test(node) | Care::Trust(node) | Care::BeginRepair(node) => *node,
+        };
+        self.nodes.get(id).ok_or(Absent::Node(id))?;
+        match command {
+            Care::Report(report) => self.check_report(report, outcome),
+            Care::Repair { reason, is_planned, .. } => {
+                self.request_repair(id, reason, *is_planned, outcome)
+            }
+            Care::Test(_) => self.request_test(id, outcome),
+            Care::Trust(_) => self.trust(id),
+            Care::BeginRepair(_) => self.begin_repair(id),
+            Care::EndRepair { index, error, .. } => self.end_repair(id, *index, error.as_deref()),
+            Care::SetPolicy(_) | Care::ResetBreaker => {}
+        }
+        self.advance_care(id, outcome);
+        Ok(Reply::Done)
+    }
+
+    fn set_policy(&mut self, policy: &Policy, outcome: &mut Outcome) -> Answer {
+        rules::first(policy.problems())?;
+        self.care.set_policy(policy.clone(), self.meta.version);
+        let latest_ms = self.meta.now_ms + policy.probation_ms;
+        for id in self.cared_for(|_| true) {
+            let node = self.nodes.get(id).expect("a record is removed with its node");
+            let names: Vec<String> = self.checks_of(node).map(|check| check.name.clone()).collect();
+            let row = self.care.row(id);
+            row.findings.retain(|name, _| names.contains(name));
+            row.idle_ms.retain(|name, _| names.contains(name));
+            row.run.take_if(|run| !run.checks.iter().all(|name| names.contains(name)));
+            for until_ms in row.probation_until_ms.iter_mut().chain(&mut row.suspect_until_ms) {
+                *until_ms = latest_ms.min(*until_ms);
+            }
+        }
+        self.tick_care(outcome);
+        Ok(Reply::Done)
+    }
+
+    /// Also forgets the failures that the breaker held back. They may be stale, and would trip it again at once.
+    fn reset_breaker(&mut self) -> Answer {
+        if self.care.tripped_ms.take().is_some() {
+            for id in self.cared_for(|row| row.repair.is_none()) {
+                self.care.row(id).findings.clear();
+            }
+        }
+        Ok(Reply::Done)
+    }
+
+    fn trust(&mut self, id: NodeId) {
+        self.clear_of_blame(id);
+        let row = self.care.row(id);
+        (row.probation_until_ms, row.suspect_until_ms, row.attempts) = (None, None, 0);
+        row.faults_ms.clear();
+        match &mut row.repair {
+            Some(repair) => repair.is_fault = false,
+            None => row.findings.clear(),
+        }
+        row.note(self.meta.now_ms, NodeEventKind::Trusted, "");
+    }
+
+    pub(super) fn tick_care(&mut self, outcome: &mut Outcome) {
+        let now_ms = self.meta.now_ms;
+        for id in self.cared_for(|row| row.has_expired(now_ms)) {
+            self.care.row(id).expire(now_ms);
+        }
+        let is_active = |row: &NodeCare| {
+            row.repair.is_some()
+                || row.run.is_some()
+                || row.down_ms.is_some()
+                || !row.findings.is_empty()
+        };
+        for id in self.cared_for(is_active) {
+            self.advance_care(id, outcome);
+        }
+        self.start_idle_checks(outcome);
+    }
+
+    fn cared_for(&self, wanted: impl Fn(&NodeCare) -> bool) -> Vec<NodeId> {
+        self.care.nodes.iter().filter(|(_, row)| wanted(row)).map(|(id, _)| id).collect()
+    }
+
+    /// Records a fault that no check found. It does not count during maintenance or a lease, when reboots are normal.
+    pub(super) fn node_failed(&mut self, id: NodeId, kind: NodeEventKind, detail: &str) {
+        let Some(node) = self.nodes.get(id).filter(|_| self.has(Feature::NodeCare)) else { return };
+        let is_expected = node.duty != Duty::InService
+            || (node.sold.is_some() && kind != NodeEventKind::PartFailed);
+        let (now_ms, row) = (self.meta.now_ms, self.care.row(id));
+        if is_expected {
+            return row.note(now_ms, kind, detail);
+        }
+        row.note_fault(now_ms, kind, detail);
+        if kind == NodeEventKind::Down {
+            row.down_ms = Some(now_ms);
+        }
+        self.distrust(id);
+    }
+
+    /// A node that was down has connected again.
+    pub(super) fn node_recovered(&mut self, id: NodeId) {
+        if !self.has(Feature::NodeCare) {
+            return;
+        }
+        let row = self.care.row(id);
+        row.note(self.meta.now_ms, NodeEventKind::Up, "");
+        if row.down_ms.take().is_some() {
+            row.has_incident = false;
+            self.distrust(id);
+        }
+    }
+
+    /// Makes a node suspect, or starts its probation again. Probation itself would be too strict here: after a power
+    /// cut, no large gang could run.
+    fn distrust(&mut self, id: NodeId) {
+        let until_ms = self.probation_end_ms();
+        let row = self.care.row(id);
+        row.suspect_until_ms = until_ms;
+        row.probation_until_ms = row.probation_until_ms.and(until_ms);
+    }
+
+    fn probation_end_ms(&self) -> Option<u64> {
+        let probation_ms = self.health_policy().probation_ms;
+        (probation_ms > 0).then_some(self.meta.now_ms + probation_ms)
+    }
+}
