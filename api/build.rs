@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::{env, error::Error, fs, path::PathBuf};
 
-const FILES: [&str; 13] = [
+const FILES: &[&str] = &[
     "rowen/v1/access.proto",
     "rowen/v1/agent.proto",
     "rowen/v1/calendar.proto",
@@ -12,6 +12,7 @@ const FILES: [&str; 13] = [
     "rowen/v1/console.proto",
     "rowen/v1/filler.proto",
     "rowen/v1/gateway.proto",
+    "rowen/v1/health.proto",
     "rowen/v1/job.proto",
     "rowen/v1/market.proto",
     "rowen/v1/model.proto",
@@ -21,12 +22,13 @@ const FILES: [&str; 13] = [
 
 /// The messages that users see as JSON. They and the messages that they contain derive `JsonSchema`, so their comments
 /// become API documentation.
-const PUBLIC: [&str; 26] = [
+const PUBLIC: &[&str] = &[
     "CachedFile",
     "CreatedKey",
     "Endpoints",
     "FillerStory",
     "GetQuoteResponse",
+    "HealthStatus",
     "Invoice",
     "LabelRule",
     "Lease",
@@ -63,7 +65,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let messages = descriptors.file.iter().flat_map(|file| &file.message_type);
     let messages: BTreeMap<_, _> =
         messages.map(|message| (format!(".rowen.v1.{}", message.name()), message)).collect();
-    let mut pending = PUBLIC.map(|name| format!(".rowen.v1.{name}")).to_vec();
+    let mut pending: Vec<_> = PUBLIC.iter().map(|name| format!(".rowen.v1.{name}")).collect();
     let mut seen = BTreeSet::new();
     while let Some(path) = pending.pop() {
         // Scalars, enums and map entries are not top-level messages.

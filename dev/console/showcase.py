@@ -86,7 +86,8 @@ def busy(directory: Path) -> Iterator[Cluster]:
 
 def pages(cluster: Cluster) -> dict[str, str]:
     """Returns a name and a path below /console/ for every page that the cluster's operator can open."""
-    paths = {name: name for name in ("fleet", "jobs", "submit", "queues", "timeline", "models", "market", "sign-in")}
+    names = ("fleet", "health", "jobs", "submit", "queues", "timeline", "models", "market", "sign-in")
+    paths = {name: name for name in names}
     paths |= {"overview": "", "quote": "quote?gpus=8", "jobs-no-match": "jobs?q=missing", "not-found": "jobs/999"}
     if not cluster.client().jobs():
         return paths

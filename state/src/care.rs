@@ -191,17 +191,20 @@ impl Cluster {
         self.care.nodes.get(node).is_some_and(|row| row.probation_until_ms.is_some())
     }
 
-    /// The checks that apply to a node. A leased node has none, because its buyer controls what they would measure.
+    /// The checks that apply to a node.
     pub fn checks_of<'a>(&'a self, node: &'a Node) -> impl Iterator<Item = &'a HealthCheck> {
+        self.care.policy.checks.iter().filter(|check| self.check_applies(check, node))
+    }
+
+    /// Whether a check applies to a node. None applies to a leased node, whose buyer controls what it would measure.
+    pub fn check_applies(&self, check: &HealthCheck, node: &Node) -> bool {
         let has_label = |(key, value): (&String, &String)| {
             let record = self.pos_of(node.id).map(|pos| self.index().node_record(pos));
             record.and_then(|at| self.fabric.nodes[at].labels.get(key)) == Some(value)
         };
-        self.care.policy.checks.iter().filter(move |check| {
-            node.sold.is_none()
-                && check.gpu_model.as_ref().is_none_or(|model| *model == node.gpu_model)
-                && check.labels.iter().all(has_label)
-        })
+        node.sold.is_none()
+            && check.gpu_model.as_ref().is_none_or(|model| *model == node.gpu_model)
+            && check.labels.iter().all(has_label)
     }
 
     /// How many nodes are out of service without an operator's request, and how many the circuit breaker allows.

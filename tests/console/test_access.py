@@ -164,7 +164,7 @@ def test_a_buyer_buys_a_lease_and_sees_only_their_own_data(new_tab, replicated):
     assert rival.audit() == []
     rival.expect_status(403)
     rival.expect_status(404)
-    for path in ("fleet", "queues", "nodes/node1", "nodes/node1/drain"):
+    for path in ("fleet", "health", "queues", "nodes/node1", "nodes/node1/drain"):
         assert rival.open(path) == 403, path
     for path in (f"leases/{lease['id']}", "invoice?buyer=acme", f"jobs/{private}", f"jobs/{private}/log"):
         assert rival.open(path) in (403, 404), path

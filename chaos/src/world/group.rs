@@ -313,6 +313,7 @@ pub(crate) fn server_config(id: u64, addr: &str, timing: &Timing) -> Config {
         },
         hand_over: None,
         hand_back: None,
+        repair: None,
         on_lease_event: None,
         public_offers: false,
         on_job_end: None,

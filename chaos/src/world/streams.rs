@@ -339,7 +339,10 @@ fn to_agent(message: v1::ServerMessage, addr: &str) -> Option<ToAgent> {
         }
         server_message::Kind::StopLog(stop) => ToAgent::StopLog { read: stop.read },
         // Agents of these worlds run no programs, so they need no texts and relay no sessions.
-        server_message::Kind::Text(_) | server_message::Kind::Bridge(_) => return None,
+        server_message::Kind::Text(_)
+        | server_message::Kind::Bridge(_)
+        | server_message::Kind::Checks(_)
+        | server_message::Kind::CheckAck(_) => return None,
     })
 }
 

@@ -11,6 +11,7 @@ use crate::verbs::{
     buyer::BuyerVerb,
     calendar::CalendarArgs,
     cert::CertVerb,
+    checks::ChecksVerb,
     choice::JobIdsArgs,
     cluster::ClusterVerb,
     completion::CompletionArgs,
@@ -145,6 +146,9 @@ pub(crate) enum Verb {
     /// Manage nodes.
     #[command(subcommand, arg_required_else_help = true)]
     Node(NodeVerb),
+    /// Manage the health checks of nodes.
+    #[command(subcommand)]
+    Health(ChecksVerb),
     /// Manage the fabric: the topology of GPUs, nodes, racks and switches.
     #[command(subcommand, arg_required_else_help = true)]
     Fabric(FabricVerb),

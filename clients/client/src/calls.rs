@@ -61,6 +61,14 @@ calls! {
         drain_node(DrainNodeRequest, request) -> DrainNodeResponse;
         undrain_node(UndrainNodeRequest, request) -> UndrainNodeResponse;
         forget_node(ForgetNodeRequest, request) -> ForgetNodeResponse;
+        get_health_policy(GetHealthPolicyRequest) -> HealthPolicy;
+        set_health_policy(SetHealthPolicyRequest, request) -> HealthChanged;
+        get_health_status(GetHealthStatusRequest) -> HealthStatus;
+        get_node_health(GetNodeHealthRequest) -> NodeHealth;
+        reset_breaker(ResetBreakerRequest, request) -> HealthChanged;
+        repair_node(RepairNodeRequest, request) -> HealthChanged;
+        test_node(TestNodeRequest, request) -> HealthChanged;
+        trust_node(TrustNodeRequest, request) -> HealthChanged;
     }
     fabric {
         get_fabric(GetFabricRequest) -> GetFabricResponse;

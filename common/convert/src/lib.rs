@@ -4,6 +4,7 @@
 
 mod control;
 mod filler;
+mod health;
 mod job;
 
 use std::collections::BTreeMap;
@@ -13,6 +14,7 @@ use rowen_state::{FieldError, Resources};
 
 pub use control::{SINGLETON, condition_from_proto, signal_from_proto};
 pub use filler::filler_spec_from_proto;
+pub use health::{named, policy_from_proto};
 pub use job::{expand_names, hosts, job_spec_from_proto, needed_level, rules_from_proto};
 
 /// Converts an optional protocol field, in which 0 or an empty string means that it was omitted.

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use rowen_api::v1::{DescribeQueuesResponse, NodeClass, QueueNodes};
 
-use crate::{FileError, FillerFile, Flags, Format, JobFile, SiteFiles, Source, review};
+use crate::{FileError, FillerFile, Flags, Format, HealthFile, JobFile, SiteFiles, Source, review};
 
 const FORMATS: [Format; 3] = [Format::Yaml, Format::Toml, Format::Json];
 
@@ -20,6 +20,20 @@ pub fn filler(bytes: &[u8]) {
     for format in FORMATS {
         check(Source::from_bytes("filler", bytes, format).and_then(|source| {
             FillerFile::spec(&source, Path::new("~")).map(|_| crate::review_filler(&source))
+        }));
+    }
+}
+
+/// Parses the bytes as a health policy in each format. A valid policy must survive being written and read again.
+pub fn health(bytes: &[u8]) {
+    let read =
+        |bytes: &[u8], format| HealthFile::policy(&Source::from_bytes("health", bytes, format)?);
+    for format in FORMATS {
+        check(read(bytes, format).map(|policy| {
+            let written = serde_json::to_vec(&HealthFile::new(policy.clone()))
+                .expect("it has only text keys");
+            assert_eq!(read(&written, Format::Json).ok(), Some(policy));
+            Vec::new()
         }));
     }
 }

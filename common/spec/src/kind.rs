@@ -1,4 +1,4 @@
-//! The kinds of files that users write: job, filler and fabric files.
+//! The kinds of files that users write.
 
 use std::fmt;
 
@@ -11,6 +11,8 @@ pub enum Kind {
     Filler,
     /// A fabric file, for `fabric set`.
     Fabric,
+    /// A health policy, for `health set`.
+    Health,
 }
 
 impl fmt::Display for Kind {
@@ -19,6 +21,7 @@ impl fmt::Display for Kind {
             Kind::Job => "job",
             Kind::Filler => "filler",
             Kind::Fabric => "fabric",
+            Kind::Health => "health",
         })
     }
 }

@@ -1,4 +1,4 @@
-//! Reads batch scripts, and job, filler and fabric files in YAML, TOML or JSON.
+//! Reads batch scripts, and job, filler, fabric and health policy files in YAML, TOML or JSON.
 //!
 //! Each file is parsed, validated against every rule that can be checked without a cluster, and converted to the
 //! message that is sent to the server. The command line and the REST API share this crate, which never prints.
@@ -14,6 +14,7 @@ mod filler;
 mod format;
 #[doc(hidden)]
 pub mod fuzz;
+mod health;
 mod hub_links;
 mod job;
 mod kind;
@@ -49,6 +50,7 @@ pub use environment::{Brought, brought, exported, variable};
 pub use fabric::{bare_range_notes, read_fabric, read_inventory};
 pub use filler::FillerFile;
 pub use format::Format;
+pub use health::HealthFile;
 pub use job::{JobFile, plan_spec};
 pub use kind::Kind;
 pub use lints::begins_with_home;

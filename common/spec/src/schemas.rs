@@ -3,7 +3,7 @@
 use rowen_topology::Inventory;
 use serde_json::Value;
 
-use super::{FillerFile, JobFile, Kind, schema::Schema};
+use super::{FillerFile, HealthFile, JobFile, Kind, schema::Schema};
 
 /// The JSON Schema (2020-12) of a kind of file.
 pub fn schema(kind: Kind) -> Value {
@@ -11,6 +11,7 @@ pub fn schema(kind: Kind) -> Value {
         Kind::Job => Schema::of::<JobFile>(kind),
         Kind::Filler => Schema::of::<FillerFile>(kind),
         Kind::Fabric => Schema::of::<Inventory>(kind),
+        Kind::Health => Schema::of::<HealthFile>(kind),
     };
     schema.root
 }
@@ -33,6 +34,11 @@ mod tests {
     #[test]
     fn filler_schema() {
         check(Kind::Filler, expect_file!["../schemas/filler.json"]);
+    }
+
+    #[test]
+    fn health_schema() {
+        check(Kind::Health, expect_file!["../schemas/health.json"]);
     }
 
     #[test]

@@ -44,7 +44,7 @@ pub(crate) struct Mib(pub(crate) u64);
 pub(crate) struct MicroDollars(pub(crate) u64);
 
 /// What to run: a list of words, or one line for `sh -c`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
 pub(crate) struct Command(pub(crate) Vec<String>);
 
 /// What a job has for itself alone: `true` for its nodes, or a level, `nvlink`.

@@ -72,6 +72,11 @@ pub struct NodeView {
     /// Whether the node's tasks keep running during a control plane outage. Omitted in lists, and if they do not.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub outlasts_outage: bool,
+    /// One of `suspect`, `awaiting repair`, `in repair`, `testing`, `needs operator` or `probation`. Omitted if the node
+    /// is healthy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "String")]
+    pub health: Option<String>,
 }
 
 impl NodeView {
@@ -98,6 +103,7 @@ impl NodeView {
             gpus: node.gpus.iter().map(|slot| GpuView::new(slot, hardware(slot))).collect(),
             witnesses: node.witnesses.clone(),
             outlasts_outage: node.outlasts_outage,
+            health: some_text(&node.health),
             cpu_tasks: node.cpu_tasks.iter().map(OwnerView::new).collect(),
         }
     }

@@ -134,7 +134,7 @@ def live_pages(ids: dict[str, int]) -> list[str]:
     zoomed = [f"fleet?level={level}&node=n1" for level in ("site", "pod", "block")]
     searches = ["jobs?q=no-such-name", "jobs?user=nobody", "jobs?state=running", "jobs?state=queued"]
     jobs = [f"jobs/{ids[name]}" for name in ("log", "largest", "waiting")]
-    others = ["nodes/n1", "queues", "timeline", "models", "market", "leases/1"]
+    others = ["nodes/n1", "health", "queues", "timeline", "models", "market", "leases/1"]
     return ["", "fleet", *zoomed, f"{zoomed[-1]}&color=owner", "jobs", *searches, *jobs, *others]
 
 

@@ -44,6 +44,8 @@ pub(crate) enum Event {
     GpuLoad(BTreeMap<u32, Load>),
     /// The processes of these tasks have had so much CPU time (ms), and have so much memory (MiB).
     Processes(Vec<(TaskKey, (u64, u64))>),
+    /// Health checks have finished. The sender fires when the leader has their results.
+    Checked(v1::CheckReport, oneshot::Sender<()>),
     /// Another node asks this agent to vouch for it.
     Asked(oneshot::Sender<bool>),
     /// The witness at this position in the set has vouched.

@@ -18,6 +18,7 @@ mod witnesses;
 
 // The node's persistent state and GPUs.
 mod agent_dir;
+mod checks;
 pub mod discover;
 mod fencing;
 mod gpus;
@@ -45,6 +46,7 @@ use std::path::PathBuf;
 
 use rowen_tls::Connector;
 
+pub use checks::output::fuzz_check_output;
 pub use process::power_off;
 pub use shell::run;
 

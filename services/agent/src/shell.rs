@@ -197,6 +197,12 @@ impl Shell {
                 }
                 done => done?,
             },
+            Event::Checked(report, ack) => {
+                let report = v1::CheckReport { seq: self.tasks.checks.expect_ack(ack), ..report };
+                if self.leader.welcome().is_some() {
+                    self.leader.send(agent_message::Kind::CheckReport(report));
+                }
+            }
             Event::Task(key, phase) => self.on_task(key, phase),
             Event::StepExited(key, code) => self.sessions.steps.exited(&key, code),
             Event::Enter(key, answer) => {
@@ -275,6 +281,8 @@ impl Shell {
                     self.sessions.bridge(server, &self.config.connector, ticket);
                 }
             }
+            Some(Kind::Checks(checks)) => self.tasks.checks.want(checks, &self.core),
+            Some(Kind::CheckAck(seq)) => self.tasks.checks.acknowledged(seq),
             Some(Kind::StopLog(stop)) => self.reads.stop(stop.read),
             Some(Kind::Briefing(briefing)) => {
                 let before = self.core.outage.set().map(|set| set.id);
@@ -370,12 +378,15 @@ impl Shell {
                  terminating this node's tasks, which the cluster may restart elsewhere"
             );
         }
+        self.tasks.checks.turn(&self.core);
         let actions = self.fence.decide(&mut self.core, now);
         self.act(actions);
         self.sessions.set_online(self.leader.welcome().is_some());
         self.sessions.start_steps(&self.core, &self.tasks, now);
         self.report(now);
-        self.gpus.handover.look(self.core.suspected(), now);
+        if !self.tasks.checks.may_use_gpus() {
+            self.gpus.handover.look(self.core.suspected(), now);
+        }
         if self.gpus.handover.has_news(now) {
             self.leader.health_changed();
         }
@@ -450,6 +461,7 @@ impl Shell {
             folder: self.dir.id.clone(),
             said_ms: clock::boottime_ms(),
             takes_texts: true,
+            runs_checks: true,
             has_sessions: true,
             witness_key: self.witnesses.key.clone(),
             witness_port: self.witnesses.port.into(),

@@ -37,6 +37,7 @@ pub(crate) use self::{
 use crate::{
     Config,
     agent_dir::AgentDir,
+    checks::Checks,
     clock, container,
     core::{Core, Phase, StopAt, Task, TaskKey},
     env,
@@ -81,6 +82,7 @@ pub(crate) struct Tasks {
     /// Their scripts, and what they brought along.
     texts: Texts,
     pub(crate) cache: Cache,
+    pub(crate) checks: Checks,
     privacy: Privacy,
     turns: Option<turns::Turns>,
     handles: BTreeMap<TaskKey, Handle>,
@@ -140,6 +142,8 @@ impl Tasks {
             cache: Cache::open(&dir.path, &dir.tasks, &dir.boot_id, config.cache_bytes)
                 .context("dir: cannot read the cache directory")?,
             privacy: Privacy::default(),
+            checks: Checks::open(&config, &dir.path, events.clone())
+                .context("dir: cannot prepare the directory for health checks")?,
             config,
             dir,
             events,
@@ -234,7 +238,7 @@ impl Tasks {
         let url = notice_url(&spec).unwrap_or_default().to_owned();
         self.meters.begin(key, &dir, &spec.gpus, clock::boottime_ms());
         let (port, found) = (spec.port, spec.found.clone());
-        let (shim, needs) = (self.config.shim.clone(), self.needs(key));
+        let (shim, needs) = (self.config.shim.clone(), self.needs(key, core));
         let (failures, events) = (self.failures.clone(), self.events.clone());
         let stops = shims::launch(shim, dir.clone(), spec, needs, failures, events);
         self.notices.serve(&url, key, &dir, &stops);
@@ -361,7 +365,7 @@ impl Tasks {
     }
 
     /// What a task that was just prepared needs beside its specification.
-    fn needs(&self, key: TaskKey) -> shims::Needs {
+    fn needs(&mut self, key: TaskKey, core: &Core) -> shims::Needs {
         let task = &self.wanted[&key];
         shims::Needs {
             user: user::Name::of(&self.config.task_user, &task.tenant, &task.user),
@@ -372,6 +376,7 @@ impl Tasks {
             files: task.cache.clone(),
             cache: self.cache.clone(),
             turns: self.turns.clone(),
+            checks: self.checks.gate(&key, task, core),
         }
     }
 

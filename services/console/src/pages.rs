@@ -1,6 +1,7 @@
 //! Maps paths to pages and actions.
 
 mod fleet;
+mod health;
 mod job;
 mod jobs;
 mod lease;
@@ -27,9 +28,10 @@ pub(crate) struct Section {
     rights: &'static [&'static str],
 }
 
-pub(crate) const SECTIONS: [Section; 7] = [
+pub(crate) const SECTIONS: [Section; 8] = [
     Section { name: "Overview", paths: &[""], rights: &["read-usage"] },
     Section { name: "Fleet", paths: &["fleet", "nodes"], rights: &["read-cluster"] },
+    Section { name: "Health", paths: &["health"], rights: &["read-cluster"] },
     Section { name: "Jobs", paths: &["jobs", "submit"], rights: &["read-jobs"] },
     Section { name: "Queues", paths: &["queues"], rights: &["read-usage"] },
     Section { name: "Timeline", paths: &["timeline"], rights: &["read-usage", "read-jobs"] },
@@ -78,6 +80,7 @@ pub(crate) async fn show(visit: &Visit) -> Result<Reply> {
     let page = match segments[..] {
         [] => overview::show(visit).boxed(),
         ["fleet"] => fleet::show(visit).boxed(),
+        ["health"] => health::show(visit).boxed(),
         ["nodes", name] => node::show(visit, name).boxed(),
         ["nodes", name, "drain"] => node::preview_drain(visit, name).boxed(),
         ["jobs"] if jobs::is_task_id(visit.field("q")) => {
@@ -104,6 +107,7 @@ pub(crate) async fn act(visit: &Visit) -> Result<Reply> {
         ["jobs"] => jobs::change(visit).boxed(),
         ["submit"] => submit::send(visit).boxed(),
         ["nodes", name, duty] => node::change(visit, name, duty).boxed(),
+        ["health", "reset"] => health::reset(visit).boxed(),
         ["keys"] => models::create_key(visit).boxed(),
         ["keys", id, "confirm"] => models::confirm_key(visit, id).boxed(),
         ["keys", id, "revoke"] => models::revoke_key(visit, id).boxed(),

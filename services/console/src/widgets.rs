@@ -49,9 +49,8 @@ pub(crate) fn badge(state: &str) -> Markup {
         "running" | "up" | "ready" | "active" | "in service" | "healthy" | "proven" | "open" => {
             "good"
         }
-        "failed" | "down" | "lost" | "unreachable" | "unavailable" | "faulty" | "suspended" => {
-            "bad"
-        }
+        "critical" | "fault" | "needs operator" | "failed" | "down" | "lost" | "unreachable"
+        | "unavailable" | "faulty" | "suspended" => "bad",
         "completed" | "ended" | "exited" | "cancelled" | "revoked" | "expired" | "idle"
         | "returned" => "plain",
         _ => "wait",

@@ -5,6 +5,7 @@ mod access;
 mod agent;
 mod briefing;
 mod calendar;
+pub(crate) mod care;
 mod cluster;
 mod control;
 mod fabric;

@@ -9,6 +9,7 @@ use nix::{
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
+    process::Command,
     time::{sleep, timeout},
 };
 
@@ -50,9 +51,25 @@ pub(crate) async fn run(
     limit: Duration,
     printed: Option<&mut Vec<u8>>,
 ) -> anyhow::Result<()> {
-    let mut shell = tokio::process::Command::new("sh");
+    run_shell(shell(program), input, limit, printed).await
+}
+
+/// The process for a command, to which the caller can add variables.
+pub(crate) fn shell(program: &str) -> Command {
+    let mut shell = Command::new("sh");
+    shell.args(["-c", program]);
+    shell
+}
+
+/// Like [`run`], for the result of [`shell`].
+pub(crate) async fn run_shell(
+    mut shell: Command,
+    input: &str,
+    limit: Duration,
+    printed: Option<&mut Vec<u8>>,
+) -> anyhow::Result<()> {
     let stdout = if printed.is_some() { Stdio::piped() } else { Stdio::null() };
-    shell.args(["-c", program]).stdin(Stdio::piped()).stdout(stdout);
+    shell.stdin(Stdio::piped()).stdout(stdout);
     let mut child = shell.process_group(0).kill_on_drop(true).spawn()?;
     let mut group =
         Group(Some(Pid::from_raw(child.id().context("it has no process id")?.try_into()?)));

@@ -402,6 +402,7 @@ pub(crate) fn push(
     let now_ms = server.clock.now_ms().unwrap_or(view.now_ms());
     let mut wishes = convert::Wishes::new(view, fence, now_ms);
     for node in nodes {
+        server.sessions.send_checks(view, node);
         server.sessions.desire(&server.config, view, node, wishes.of(node));
     }
 }

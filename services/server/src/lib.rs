@@ -20,6 +20,7 @@ mod leader;
 mod maintenance;
 mod market;
 mod problems;
+mod repairs;
 mod replica;
 mod serve;
 mod server;

@@ -86,6 +86,7 @@ pub async fn serve(
     beside.spawn(delivery::run(server.clone()));
     beside.spawn(services::job::ends::run(server.clone()));
     beside.spawn(provisioning::run(server.clone()));
+    beside.spawn(crate::repairs::run(server.clone()));
     beside.spawn(events::run(server.clone()));
     beside.spawn(shared_settings::run(server.clone()));
     beside.spawn(crate::console::overview::sample(server.clone()));

@@ -313,13 +313,37 @@ impl<'a> Words<'a> {
         match node.set_aside {
             Some(window) => self.reservation(window).to_string(),
             None if node.schedulable() => match self.view.suspected_by(node.id) {
-                0 => String::new(),
+                0 => self.distrust(node).unwrap_or_default(),
                 users => format!(
                     "jobs of {users} users failed here but ran elsewhere; used only if no other node fits"
                 ),
             },
             None => node.reason.clone(),
         }
+    }
+
+    /// Why large gangs avoid a node that is in service.
+    fn distrust(&self, node: &Node) -> Option<String> {
+        let row = self.view.node_care().get(node.id)?;
+        let probation = row
+            .probation_until_ms
+            .map(|until_ms| format!("on probation until {}", why::time(until_ms)));
+        let findings = row
+            .findings
+            .iter()
+            .map(|(name, one)| format!("check {name} ({}): {}", one.status.as_str(), one.message));
+        let faults = match row.is_repeat_offender(self.view.health_policy()) {
+            true => Some(format!("faults in 28 days: {}", row.faults_ms.len())),
+            false => row.suspect_until_ms.map(|_| "had a fault recently".to_owned()),
+        };
+        Some(
+            probation
+                .into_iter()
+                .chain(findings.take(3))
+                .chain(faults)
+                .collect::<Vec<_>>()
+                .join("; "),
+        )
     }
 
     fn job(&self, id: JobId) -> Name {

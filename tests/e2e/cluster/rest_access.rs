@@ -25,6 +25,7 @@ const POLICY: &[(&str, &str)] = &[
         "viewer submitter auditor billing",
         "get_status list_queues get_queue list_reservations get_inventory",
     ),
+    ("viewer submitter auditor", "get_node_history get_checks"),
     ("viewer submitter auditor", "list_nodes get_node list_fillers get_filler get_filler_events"),
     ("auditor billing buyer", "list_offers list_prices list_leases get_lease get_invoice"),
     ("buyer", "get_quote buy_lease preview_lease extend_lease change_lease_keys end_lease"),
@@ -33,7 +34,8 @@ const POLICY: &[(&str, &str)] = &[
     ("", "price_model withdraw_model ration_model confirm_key restart_filler"),
     (
         "",
-        "cordon_node drain_node undrain_node set_queue remove_queue reserve_nodes cancel_reservation deploy_filler \
+        "repair_node test_node trust_node \
+         cordon_node drain_node undrain_node set_queue remove_queue reserve_nodes cancel_reservation deploy_filler \
          scale_filler promote_filler roll_back_filler drain_filler remove_filler",
     ),
 ];

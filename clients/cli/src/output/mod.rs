@@ -6,6 +6,7 @@
 mod bypasses;
 pub(crate) mod calendar;
 pub(crate) mod cells;
+pub(crate) mod checks;
 pub(crate) mod cluster;
 mod csv;
 pub(crate) mod endpoints;
@@ -148,7 +149,7 @@ impl Output {
 
 /// `view` as YAML. Escapes keep their meaning only between double quotes, so a document that needs escaping is written in
 /// the JSON subset of YAML.
-fn yaml(view: &impl Serialize) -> anyhow::Result<Printable> {
+pub(crate) fn yaml(view: &impl Serialize) -> anyhow::Result<Printable> {
     let yaml = serde_saphyr::to_string(view)?;
     let escaped = Printable::document(&yaml);
     if *escaped == *yaml {

@@ -126,6 +126,7 @@ pub(crate) fn show(node: &NodeView, colour: bool) -> Printable {
     let simulated = if node.simulated { ", simulated" } else { "" };
     let pairs = [
         ("Duty", node.duty.clone()),
+        ("Health", node.health.clone().unwrap_or_default()),
         ("Spare of", node.spare_of.map(|job| format!("job {job}")).unwrap_or_default()),
         ("Reason", node.reason.clone().unwrap_or_default()),
         (

@@ -33,7 +33,8 @@ impl Tint {
             }
             "holding" | "starting" | "stopping" | "pending" | "warming" | "draining" | "held"
             | "bound" | "removing" | "cordoned" | "silent" | "unpriced" => Tint::Busy,
-            "failed" | "down" | "lost" | "unready" | "suspended" | "unavailable" => Tint::Bad,
+            "critical" | "needs operator" | "failed" | "down" | "lost" | "unready"
+            | "suspended" | "unavailable" => Tint::Bad,
             "cancelled" | "drained" | "unknown" | "exited" | "revoked" | "expired" => Tint::Faint,
             _ => Tint::Plain,
         }

@@ -13,6 +13,7 @@ pub(crate) mod calendar;
 pub(crate) mod cert;
 mod change;
 mod checkpoint;
+pub(crate) mod checks;
 pub(crate) mod choice;
 pub(crate) mod cluster;
 pub(crate) mod completion;
@@ -102,6 +103,7 @@ pub(crate) fn run(args: RowenArgs) -> Outcome {
         Verb::Copy(args) => client(global, async |s| copy::run(s, args).await),
         Verb::SshProxy(args) => client(global, async |s| exec::ssh_proxy(s, args).await),
         Verb::Job(verb) => job::run(global, verb),
+        Verb::Health(verb) => client(global, async |s| checks::run(s, verb).await),
         Verb::Node(verb) => client(global, async |s| node::run(s, verb).await),
         Verb::Fabric(verb) => fabric::run(global, verb),
         Verb::Import(verb) => import_slurm::run(global, verb),

@@ -1,11 +1,12 @@
-//! The `node` subcommands: `list`, `show`, `cordon`, `drain`, `undrain` and `forget`.
+//! The `node` subcommands, which show nodes, take them out of service and return them.
 
 use std::collections::BTreeSet;
 
 use clap::{Args, Subcommand};
 use rowen_api::v1::{
     CordonNodeRequest, DrainNodeRequest, Fabric, ForgetNodeRequest, GetFabricRequest,
-    GetNodeRequest, ListNodesRequest, UndrainNodeRequest,
+    GetNodeHealthRequest, GetNodeRequest, ListNodesRequest, RepairNodeRequest, TestNodeRequest,
+    TrustNodeRequest, UndrainNodeRequest,
 };
 use rowen_client::Client;
 use rowen_topology::{FlatIndex, Level, NodePos, NodeRecord, hostlist};
@@ -13,7 +14,7 @@ use rowen_views::{NodeChangedView, NodeListView, NodeView};
 
 use super::session::{Session, WatchArgs};
 use crate::exit::{Outcome, UsageError};
-use crate::output::node;
+use crate::output::{checks, node};
 
 /// Subcommands of `rowen node`.
 #[derive(Debug, Subcommand)]
@@ -40,6 +41,21 @@ pub(crate) enum NodeVerb {
         after_help = "Example:\n  rowen node undrain node7 node8"
     )]
     Undrain(NodeNamesArgs),
+    /// Show a node's failing checks, and its faults, drains and repairs of the last 28 days.
+    #[command(after_help = "Example:\n  rowen node history node7")]
+    History(NodeNameArgs),
+    /// Send nodes to repair when their jobs have finished.
+    ///
+    /// The nodes are cordoned, repaired by the `repair` command in serve.toml, tested, and returned on probation. Without
+    /// that command, repair them yourself and run `rowen node test`.
+    #[command(after_help = "Example:\n  rowen node repair node7 --reason fans")]
+    Repair(RepairArgs),
+    /// Cordon nodes, run their checks when their jobs have finished, and return them to service if they pass.
+    #[command(after_help = "Example:\n  rowen node test node7")]
+    Test(NodeNamesArgs),
+    /// End the probation of nodes, and stop their past faults from counting.
+    #[command(after_help = "Example:\n  rowen node trust node7")]
+    Trust(NodeNamesArgs),
     /// Release the GPUs of nodes immediately, after you have verified that the nodes are powered off.
     ///
     /// If one of the nodes is still sending heartbeats, none is forgotten.
@@ -47,6 +63,16 @@ pub(crate) enum NodeVerb {
         after_help = "Example:\n  rowen node forget node7 --i-checked\n  rowen node forget --rack r12 --i-checked\n  rowen node forget --domain power=feed-a --i-checked"
     )]
     Forget(ForgetArgs),
+}
+
+/// `node repair`.
+#[derive(Debug, Args)]
+pub(crate) struct RepairArgs {
+    #[command(flatten)]
+    change: NodeReasonArgs,
+    /// Record no fault and skip probation, for example for a rolling reboot.
+    #[arg(long)]
+    planned: bool,
 }
 
 /// `node forget`.
@@ -105,6 +131,10 @@ pub(super) async fn run(session: &mut Session, verb: NodeVerb) -> Outcome {
         NodeVerb::Cordon(args) => cordon(session, args).await,
         NodeVerb::Drain(args) => drain(session, args).await,
         NodeVerb::Undrain(args) => undrain(session, args).await,
+        NodeVerb::History(args) => history(session, args.name).await,
+        NodeVerb::Repair(args) => repair(session, args).await,
+        NodeVerb::Test(args) => test(session, args).await,
+        NodeVerb::Trust(args) => trust(session, args).await,
         NodeVerb::Forget(args) => forget(session, args).await,
     }
 }
@@ -153,6 +183,46 @@ async fn undrain(session: &mut Session, args: NodeNamesArgs) -> Outcome {
         session.done(&NodeChangedView::new(name, index), &text)
     };
     session.each(&names(&args)?, undrain).await
+}
+
+async fn history(session: &mut Session, name: String) -> Outcome {
+    let health = session.client.get_node_health(GetNodeHealthRequest { name }).await?;
+    session.print(&health, |health| checks::history(health, session.out.colour))
+}
+
+async fn repair(session: &mut Session, args: RepairArgs) -> Outcome {
+    let repair = async |session: &mut Session, name: &String| {
+        let request = RepairNodeRequest {
+            request: None,
+            name: name.clone(),
+            reason: args.change.reason.clone(),
+            planned: args.planned,
+        };
+        let index = session.client.repair_node(request).await?.index;
+        let text = format!("{name} is out of service, and awaits repair.");
+        session.done(&NodeChangedView::new(name, index), &text)
+    };
+    session.each(&names(&args.change.nodes)?, repair).await
+}
+
+async fn test(session: &mut Session, args: NodeNamesArgs) -> Outcome {
+    let test = async |session: &mut Session, name: &String| {
+        let request = TestNodeRequest { request: None, name: name.clone() };
+        let index = session.client.test_node(request).await?.index;
+        let text = format!("{name} is tested when it is empty; see `rowen node history {name}`.");
+        session.done(&NodeChangedView::new(name, index), &text)
+    };
+    session.each(&names(&args)?, test).await
+}
+
+async fn trust(session: &mut Session, args: NodeNamesArgs) -> Outcome {
+    let trust = async |session: &mut Session, name: &String| {
+        let request = TrustNodeRequest { request: None, name: name.clone() };
+        let index = session.client.trust_node(request).await?.index;
+        let text = format!("Cleared the probation and the fault count of {name}.");
+        session.done(&NodeChangedView::new(name, index), &text)
+    };
+    session.each(&names(&args)?, trust).await
 }
 
 async fn forget(session: &mut Session, args: ForgetArgs) -> Outcome {

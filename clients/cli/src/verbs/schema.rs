@@ -24,6 +24,8 @@ enum KindArg {
     Filler,
     /// A fabric file, for `fabric set`.
     Fabric,
+    /// A health policy, for `health set`.
+    Health,
 }
 
 /// `schema`.
@@ -32,6 +34,7 @@ pub(super) fn run(args: &SchemaArgs) -> Outcome {
         KindArg::Job => Kind::Job,
         KindArg::Filler => Kind::Filler,
         KindArg::Fabric => Kind::Fabric,
+        KindArg::Health => Kind::Health,
     })
 }
 

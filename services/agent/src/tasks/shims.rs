@@ -28,6 +28,7 @@ use super::{
     turns::{Turn, Turns},
 };
 use crate::{
+    checks::Gate,
     clock,
     core::{LAUNCH_FAILED, Phase, TaskKey},
     events::Event,
@@ -41,6 +42,7 @@ use crate::{
 /// Exit code of a task whose shim died, or whose machine was restarted.
 pub(super) const KILLED: i32 = 137;
 pub(super) const SHIM_DIED: &str = "the task's shim died";
+const NOT_STARTED: &str = "stopped before it started";
 
 /// Processes have this long to die of SIGKILL before it is sent anew.
 const ORPHAN_LIMIT: Duration = Duration::from_secs(10);
@@ -75,6 +77,8 @@ pub(super) struct Needs {
     pub(super) cache: Cache,
     /// `None`: the agent has its machine for itself.
     pub(super) turns: Option<Turns>,
+    /// The health checks that must finish first.
+    pub(super) checks: Option<Gate>,
 }
 
 /// Starts a task in `dir` and follows it to its end.
@@ -90,6 +94,7 @@ pub(super) fn launch(
     tokio::spawn(async move {
         let key = wire::key_of(&spec);
         let ready = async {
+            pass_checks(needs.checks.clone(), &mut orders).await?;
             fetch(&needs, &dir, &mut orders).await?;
             turn(needs.turns.clone(), &mut orders).await
         };
@@ -126,6 +131,25 @@ pub(super) fn launch(
     stops
 }
 
+/// Waits for the node's health checks and the job's prolog. A task that is stopped meanwhile is not lost, because that
+/// would excuse the failure of another worker.
+async fn pass_checks(
+    gate: Option<Gate>,
+    orders: &mut mpsc::UnboundedReceiver<Order>,
+) -> Result<(), Phase> {
+    let Some(gate) = gate else { return Ok(()) };
+    tokio::select! {
+        biased;
+        () = stopped(orders) => Err(Phase::Exited { code: LAUNCH_FAILED, message: NOT_STARTED.to_owned() }),
+        passed = gate => passed.map_err(|check| Phase::Lost { message: format!("prolog {check} failed") }),
+    }
+}
+
+/// Resolves when a task that has not started is stopped. Signals are dropped, because they are sent again when it runs.
+async fn stopped(orders: &mut mpsc::UnboundedReceiver<Order>) {
+    while let Some(Order::Signal { .. }) = orders.recv().await {}
+}
+
 /// Puts the files of an instance into its folder. The error says how the instance has ended before it began. A file that
 /// cannot be had is a failure of the instance, so that it is tried on another node.
 async fn fetch(
@@ -142,16 +166,15 @@ async fn fetch(
 }
 
 /// Waits for the task's turn, but no longer than a shim may take to start. A task that is told to end meanwhile never
-/// starts. Signals are dropped here, because they are sent again when the task runs.
+/// starts.
 async fn turn(
     turns: Option<Turns>,
     orders: &mut mpsc::UnboundedReceiver<Order>,
 ) -> Result<Option<Turn>, Phase> {
     let Some(turns) = turns else { return Ok(None) };
-    let stop = async { while let Some(Order::Signal { .. }) = orders.recv().await {} };
     tokio::select! {
         biased;
-        () = stop => Err(Phase::Lost { message: "stopped before it started".to_owned() }),
+        () = stopped(orders) => Err(Phase::Lost { message: NOT_STARTED.to_owned() }),
         turn = timeout(START_LIMIT, turns.next()) => Ok(turn.ok()),
     }
 }

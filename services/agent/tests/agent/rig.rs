@@ -162,6 +162,7 @@ impl Leader {
     pub(crate) async fn turn(&mut self) {
         match self.hear().await {
             Said::Hello(_) => panic!("a second hello"),
+            Said::CheckReport(_) => panic!("these tests define no checks"),
             Said::StepExit(_) => panic!("these tests start no steps"),
             Said::Heartbeat(beat) if self.lease => {
                 self.say(Kind::HeartbeatAck(v1::HeartbeatAck {

@@ -22,6 +22,7 @@ pub(super) async fn show(visit: &Visit, name: &str) -> Result<Page> {
     let request = v1::GetFleetRequest { nodes: vec![name.to_owned()], ..Default::default() };
     let fleet = visit.call.console().get_fleet(request).await?.into_inner();
     let health = visit.call.fabric().list_health(v1::ListHealthRequest {}).await?.into_inner();
+    let history = super::health::of_node(visit, name).await?;
     let is_here =
         |member: &&v1::FleetNode| member.node.as_ref().is_some_and(|one| one.name == name);
     let member = fleet
@@ -49,6 +50,8 @@ pub(super) async fn show(visit: &Visit, name: &str) -> Result<Page> {
             @if visit.may("operate") { div.actions {
                 @if node.duty == "in service" { (action("Cordon", &["nodes", name, "cordon"], (node.lease > 0).then_some("This node is leased, and its buyer is credited while it is out of service. Cordon it?"))) }
                 @else { (action("Return to service", &["nodes", name, "undrain"], None)) }
+                @if ["awaiting repair", "needs operator"].contains(&&*node.health) { (action("Test and return", &["nodes", name, "test"], None)) }
+                @if node.health == "probation" { (action("End probation", &["nodes", name, "trust"], Some("Let large jobs use this node again?"))) }
                 @if !node.duty.starts_with("drain") { a.button href=(url(&["nodes", name, "drain"], &[])) { "Drain…" } }
             } }
         }
@@ -58,6 +61,7 @@ pub(super) async fn show(visit: &Visit, name: &str) -> Result<Page> {
             (card("links", "Links", table("Links", &["Leaf switch", "Rail", "Health"], links, "The fabric lists no links.")))
             (card("faults", "Faults", table("Faults", &["Part", ">Capacity", "Since", "Reason"], faults, "The node has no faults.")))
         }
+        (history)
         (card("place", "Place in the fabric", html! { (charts::legend(&charts::USES)) (fabric::blocks(&fleet.blocks, &paint)) }))
     };
     Ok(Page::live(format!("Node {name}"), body))
@@ -156,6 +160,8 @@ pub(super) async fn change(visit: &Visit, node: &str, duty: &str) -> Result<Repl
     match duty {
         "cordon" => drop(nodes.cordon_node(v1::CordonNodeRequest { request, name, reason }).await?),
         "drain" => drop(nodes.drain_node(v1::DrainNodeRequest { request, name, reason }).await?),
+        "test" => drop(nodes.test_node(v1::TestNodeRequest { request, name }).await?),
+        "trust" => drop(nodes.trust_node(v1::TrustNodeRequest { request, name }).await?),
         "undrain" => drop(nodes.undrain_node(v1::UndrainNodeRequest { request, name }).await?),
         _ => return Err(Status::not_found("a node has no such action").into()),
     }

@@ -27,6 +27,15 @@ pub(super) fn add(api: &mut Api) {
     api.add("POST /v1/nodes/{name}/cordon", "Stop scheduling new work on a node", cordon_node);
     api.add("POST /v1/nodes/{name}/drain", "Cordon a node and stop its tasks", drain_node);
     api.add("POST /v1/nodes/{name}/undrain", "Return a node to service", undrain_node);
+    api.add("GET /v1/nodes/{name}/history", "Show a node's checks and faults", get_node_history);
+    api.add("POST /v1/nodes/{name}/repair", "Send a faulty node to repair", repair_node);
+    api.add(
+        "POST /v1/nodes/{name}/test",
+        "Return a node to service if it passes its checks",
+        test_node,
+    );
+    api.add("POST /v1/nodes/{name}/trust", "End a node's probation", trust_node);
+    api.add("GET /v1/checks", "Show the health checks and the unhealthy nodes", get_checks);
 }
 
 async fn get_status(call: Call, (): (), (): ()) -> Result<Json<StatusView>> {
@@ -100,5 +109,35 @@ async fn drain_node(call: Call, (): (), Json(body): Json<NodeReasonRequest>) -> 
 async fn undrain_node(call: Call, (): (), (): ()) -> Changed {
     let (request, name) = (call.request.clone(), call.name.clone());
     let done = call.nodes().undrain_node(v1::UndrainNodeRequest { request, name }).await?;
+    Ok(Json(NodeChangedView::new(call.name, done.get_ref().index)))
+}
+
+async fn get_node_history(call: Call, (): (), (): ()) -> Result<Json<v1::NodeHealth>> {
+    let request = v1::GetNodeHealthRequest { name: call.name.clone() };
+    Ok(Json(call.nodes().get_node_health(request).await?.into_inner()))
+}
+
+async fn get_checks(call: Call, (): (), (): ()) -> Result<Json<v1::HealthStatus>> {
+    Ok(Json(call.nodes().get_health_status(v1::GetHealthStatusRequest {}).await?.into_inner()))
+}
+
+async fn repair_node(call: Call, (): (), Json(body): Json<NodeReasonRequest>) -> Changed {
+    let (request, name) = (call.request.clone(), call.name.clone());
+    let done = call
+        .nodes()
+        .repair_node(v1::RepairNodeRequest { request, name, reason: body.reason, planned: false })
+        .await?;
+    Ok(Json(NodeChangedView::new(call.name, done.get_ref().index)))
+}
+
+async fn test_node(call: Call, (): (), (): ()) -> Changed {
+    let (request, name) = (call.request.clone(), call.name.clone());
+    let done = call.nodes().test_node(v1::TestNodeRequest { request, name }).await?;
+    Ok(Json(NodeChangedView::new(call.name, done.get_ref().index)))
+}
+
+async fn trust_node(call: Call, (): (), (): ()) -> Changed {
+    let (request, name) = (call.request.clone(), call.name.clone());
+    let done = call.nodes().trust_node(v1::TrustNodeRequest { request, name }).await?;
     Ok(Json(NodeChangedView::new(call.name, done.get_ref().index)))
 }

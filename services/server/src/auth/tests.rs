@@ -78,6 +78,8 @@ const SEE_ALL: &[&str] = &[
     "ConsoleService/GetFleet",
     "NodeService/ListNodes",
     "NodeService/GetNode",
+    "NodeService/GetNodeHealth",
+    "NodeService/GetHealthStatus",
     "FabricService/GetFabric",
     "FabricService/ListHealth",
     "FillerService/ListFillers",

@@ -29,6 +29,7 @@ pub(crate) fn digests(config: &Config) -> BTreeMap<String, u64> {
         ("login", text(&config.login.as_ref().map(|login| format!("{login:?}")))),
         ("on_job_end", text(&config.on_job_end)),
         ("on_lease_event", text(&config.on_lease_event)),
+        ("repair", text(&config.repair)),
         ("secret_key", key.map(|bytes| bytes.trim_ascii().to_vec())),
     ];
     let digest = |(name, value): (&str, Option<Vec<u8>>)| {

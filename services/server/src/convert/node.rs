@@ -38,6 +38,7 @@ pub(crate) fn node_to_proto(cluster: &Cluster, node: &Node) -> v1::Node {
         unlimited: String::new(),
         witnesses: Vec::new(),
         outlasts_outage: false,
+        health: super::care::health_word(cluster, node.id).unwrap_or_default().into(),
         boot_id: node.boot_id.clone(),
         agent_version: node.version.clone(),
         simulated: node.simulated,

@@ -3,6 +3,7 @@
 //! Removing a stream from the table also closes it, so that the agent reconnects. If the stream stayed open, the node
 //! would keep its lease but never receive new tasks.
 
+mod checks;
 mod desired;
 mod private_files;
 mod usage;
@@ -70,6 +71,7 @@ struct Session {
     /// What its running tasks have used.
     measured: Vec<TaskReport>,
     private_files: PrivateFiles,
+    checks: Option<checks::SentChecks>,
     lacks_witnesses: bool,
     /// The index of the witness set, and the deadlines, in the last briefing.
     briefed: Option<(u64, Vec<Deadline>)>,
@@ -89,6 +91,7 @@ pub(crate) struct Machine {
     pub(crate) unlimited: String,
     /// Whether it takes scripts and environments apart from the tasks that need them.
     pub(crate) takes_texts: bool,
+    pub(crate) runs_checks: bool,
     pub(crate) has_sessions: bool,
     pub(crate) buyer_access: BuyerAccess,
     pub(crate) certificate: Option<Arc<Certificate>>,
@@ -172,6 +175,7 @@ impl Sessions {
         let session = Session {
             measured: Vec::new(),
             private_files: PrivateFiles::default(),
+            checks: None,
             briefed: None,
             lacks_witnesses: false,
             came,

@@ -259,6 +259,7 @@ impl Session {
             hardware: hello.gpus.clone(),
             unlimited: hello.unlimited.clone(),
             takes_texts: hello.takes_texts,
+            runs_checks: hello.runs_checks,
             has_sessions: hello.has_sessions,
             buyer_access: hello.buyer_access(),
             certificate,
@@ -329,6 +330,7 @@ impl Session {
                 }
                 agent_message::Kind::GpuHealth(said) => self.gpu_health(&said, permit),
                 agent_message::Kind::WorkSaved(said) => self.checkpoint(said, permit),
+                agent_message::Kind::CheckReport(report) => self.check_report(&report, permit),
                 agent_message::Kind::StepExit(exit) => {
                     let end = crate::lock(&self.server.step_exits).report(
                         &self.server.view(),
@@ -372,6 +374,7 @@ impl Session {
                 cluster_ms,
             };
             send(&outgoing, server_message::Kind::HeartbeatAck(ack)).await;
+            server.sessions.send_checks(&view, node);
             let behind =
                 view.nodes().get(node).is_some_and(|row| row.generation > heartbeat.generation);
             // An earlier message was lost, or a lease has taken an idle node, whose tasks did not change.
@@ -447,6 +450,26 @@ impl Session {
                 server.sessions.end_saving(job);
             });
         }
+    }
+
+    /// Logs the results of checks that have changed. The agent launches the next task as soon as it has the
+    /// acknowledgement, so any order to stop that task goes first.
+    fn check_report(&self, report: &v1::CheckReport, permit: OwnedSemaphorePermit) {
+        let (server, outgoing, view) =
+            (self.server.clone(), self.outgoing.clone(), self.server.view());
+        let (node, fence, seq, principal) =
+            (self.node, self.fence, report.seq, Principal::agent(&self.name));
+        let news =
+            convert::care::check_report(&view, node, report).filter(|report| view.is_news(report));
+        task::spawn(async move {
+            let _permit = permit;
+            if let Some(report) = news {
+                let command = Command::Care(rowen_state::Care::Report(report));
+                let Ok(_) = server.propose(&principal, None, command).await else { return };
+                leader::push(&server, &server.view(), [node], fence);
+            }
+            send(&outgoing, server_message::Kind::CheckAck(seq)).await;
+        });
     }
 
     /// Proposes a command in the agent's name. The agent does not wait for it.

@@ -1,15 +1,15 @@
-//! `NodeService`: lists nodes, takes them out of service and returns them to service.
+//! `NodeService`: lists nodes, changes their duty, and manages their health checks and repairs.
 
 use std::sync::Arc;
 
 use rowen_api::v1;
-use rowen_state::{Cluster, Command, NodeId};
+use rowen_state::{Care, Cluster, Command, NodeId};
 use tonic::{Request, Response, Status};
 
 use super::shared::invalid;
 use crate::{
     auth::principal::{Principal, principal},
-    convert,
+    convert::{self, care},
     server::Server,
 };
 
@@ -91,6 +91,91 @@ impl v1::node_service_server::NodeService for NodeApi {
         }
         let index = self.change(&principal, request, &name, Command::ForgetNode).await?;
         Ok(Response::new(v1::ForgetNodeResponse { index }))
+    }
+
+    async fn get_health_policy(
+        &self,
+        request: Request<v1::GetHealthPolicyRequest>,
+    ) -> Result<Response<v1::HealthPolicy>, Status> {
+        let view = self.0.read_for(&request).await?;
+        Ok(view.answer(care::policy_to_proto(view.health_policy())))
+    }
+
+    async fn set_health_policy(
+        &self,
+        request: Request<v1::SetHealthPolicyRequest>,
+    ) -> Result<Response<v1::HealthChanged>, Status> {
+        let principal = principal(&request)?;
+        let v1::SetHealthPolicyRequest { request, policy } = request.into_inner();
+        let policy =
+            rowen_convert::policy_from_proto(policy.unwrap_or_default()).map_err(invalid)?;
+        let id = convert::request_id(request).map_err(invalid)?;
+        let index =
+            self.0.propose(&principal, id, Command::Care(Care::SetPolicy(policy))).await?.index;
+        Ok(Response::new(v1::HealthChanged { index }))
+    }
+
+    async fn get_health_status(
+        &self,
+        request: Request<v1::GetHealthStatusRequest>,
+    ) -> Result<Response<v1::HealthStatus>, Status> {
+        let view = self.0.read_for(&request).await?;
+        Ok(view.answer(care::health_status(&view)))
+    }
+
+    async fn get_node_health(
+        &self,
+        request: Request<v1::GetNodeHealthRequest>,
+    ) -> Result<Response<v1::NodeHealth>, Status> {
+        let view = self.0.read_for(&request).await?;
+        let name = request.into_inner().name;
+        let node = view.node_named(&name).ok_or_else(|| no_node(&name))?;
+        Ok(view.answer(care::node_history(&view, node)))
+    }
+
+    async fn reset_breaker(
+        &self,
+        request: Request<v1::ResetBreakerRequest>,
+    ) -> Result<Response<v1::HealthChanged>, Status> {
+        let principal = principal(&request)?;
+        let v1::ResetBreakerRequest { request } = request.into_inner();
+        let id = convert::request_id(request).map_err(invalid)?;
+        let index = self.0.propose(&principal, id, Command::Care(Care::ResetBreaker)).await?.index;
+        Ok(Response::new(v1::HealthChanged { index }))
+    }
+
+    async fn repair_node(
+        &self,
+        request: Request<v1::RepairNodeRequest>,
+    ) -> Result<Response<v1::HealthChanged>, Status> {
+        let principal = principal(&request)?;
+        let v1::RepairNodeRequest { request, name, reason, planned } = request.into_inner();
+        let command =
+            |node| Command::Care(Care::Repair { node, reason: short(reason), is_planned: planned });
+        let index = self.change(&principal, request, &name, command).await?;
+        Ok(Response::new(v1::HealthChanged { index }))
+    }
+
+    async fn test_node(
+        &self,
+        request: Request<v1::TestNodeRequest>,
+    ) -> Result<Response<v1::HealthChanged>, Status> {
+        let principal = principal(&request)?;
+        let v1::TestNodeRequest { request, name } = request.into_inner();
+        let command = |node| Command::Care(Care::Test(node));
+        let index = self.change(&principal, request, &name, command).await?;
+        Ok(Response::new(v1::HealthChanged { index }))
+    }
+
+    async fn trust_node(
+        &self,
+        request: Request<v1::TrustNodeRequest>,
+    ) -> Result<Response<v1::HealthChanged>, Status> {
+        let principal = principal(&request)?;
+        let v1::TrustNodeRequest { request, name } = request.into_inner();
+        let command = |node| Command::Care(Care::Trust(node));
+        let index = self.change(&principal, request, &name, command).await?;
+        Ok(Response::new(v1::HealthChanged { index }))
     }
 }
 

@@ -201,6 +201,8 @@ impl Shell {
             | Kind::StopLog(_)
             | Kind::Refused(_)
             | Kind::Text(_)
+            | Kind::Checks(_)
+            | Kind::CheckAck(_)
             | Kind::Bridge(_) => {}
         }
         true

@@ -1,0 +1,46 @@
+//! Reads the summary of nccl-tests, as text or as the JSON that `-J` writes.
+
+use super::verdict::{Status, Verdict, documents};
+
+/// Returns `None` if the output has no summary. `least` is in GB/s.
+pub(super) fn read(text: &str, least: f64) -> Option<Verdict> {
+    let mut all = Vec::new();
+    for line in text.lines() {
+        // A launcher can put the rank before each line.
+        let value = |label| line.split_once(label)?.1.split_once(':')?.1.split_whitespace().next();
+        all.extend(value("# Out of bounds values").and_then(wrong_values));
+        let is_rejected = line.contains("FAILED");
+        all.extend(
+            value("# Avg bus bandwidth").map(|gbs| bandwidth(gbs.parse().ok(), is_rejected, least)),
+        );
+    }
+    for document in documents(text) {
+        let count = document["out_of_bounds"].get("count");
+        all.extend(count.and_then(|count| wrong_values(&count.to_string())));
+        // Some versions misspell these keys.
+        for word in ["bandwidth", "bandwidith"] {
+            let Some(average) = document.get(format!("average_bus_{word}")) else { continue };
+            let is_rejected = average["okay"] == false || average["okay"] == "false";
+            all.push(bandwidth(average[word].as_f64(), is_rejected, least));
+        }
+    }
+    Verdict::worst(all)
+}
+
+fn wrong_values(count: &str) -> Option<Verdict> {
+    (count != "0").then(|| Verdict::new(Status::Critical, format!("out of bounds values: {count}")))
+}
+
+fn bandwidth(gbs: Option<f64>, is_rejected: bool, least: f64) -> Verdict {
+    let Some(gbs) = gbs.filter(|gbs| gbs.is_finite()) else {
+        return Verdict::new(Status::Unknown, "the bus bandwidth is not a number");
+    };
+    let measured = format!("the bus bandwidth is {gbs} GB/s");
+    match is_rejected {
+        _ if gbs < least => {
+            Verdict::new(Status::Critical, format!("{measured}, below {least} GB/s"))
+        }
+        true => Verdict::new(Status::Critical, format!("{measured}, below NCCL_TESTS_MIN_BW")),
+        false => Verdict::new(Status::Ok, measured),
+    }
+}

@@ -1,0 +1,144 @@
+//! Runs the processes of one check with a time limit, and collects their output.
+
+use std::{io, os::unix::process::ExitStatusExt as _, process::Stdio, time::Duration};
+
+use nix::{
+    sys::signal::{Signal, killpg},
+    unistd::Pid,
+};
+use tokio::{
+    io::{AsyncRead, AsyncReadExt as _},
+    process::Command,
+    time::{sleep, timeout},
+};
+
+/// This much of the start and at least this much of the end of each stream are kept.
+const KEPT_BYTES: usize = 512 << 10;
+/// The time between SIGTERM and SIGKILL. `dcgmi` needs it to stop the diagnostic, which runs in another service.
+const GRACE: Duration = Duration::from_secs(5);
+/// A daemon that the check has started can keep the pipes open.
+const DRAIN_LIMIT: Duration = Duration::from_millis(500);
+/// Leads the check's process group, and kills the group if the agent dies.
+const WATCHDOG: &str = "trap '' TERM; read -r _; kill -KILL 0";
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum End {
+    /// The exit code, as a shell reports it.
+    Exited(i32),
+    TimedOut,
+    Canceled,
+}
+
+pub(super) struct Ran {
+    pub(super) end: End,
+    pub(super) stdout: String,
+    pub(super) stderr: String,
+}
+
+pub(super) async fn run(
+    mut command: Command,
+    limit: Duration,
+    canceled: impl Future<Output = ()>,
+) -> Ran {
+    supervise(&mut command, limit, canceled).await.unwrap_or_else(|error| Ran {
+        end: End::Exited(127),
+        stdout: String::new(),
+        stderr: format!("cannot run {}: {error}", command.as_std().get_program().display()),
+    })
+}
+
+async fn supervise(
+    command: &mut Command,
+    limit: Duration,
+    canceled: impl Future<Output = ()>,
+) -> io::Result<Ran> {
+    let mut watchdog = Command::new("/bin/sh");
+    watchdog
+        .args(["-c", WATCHDOG])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null());
+    let mut watchdog = watchdog.process_group(0).spawn()?;
+    let group = watchdog.id().expect("it has not been waited for") as i32;
+    command.process_group(group).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = command.kill_on_drop(true).spawn()?;
+    // Programs such as `timeout` and NHC start a process group of their own.
+    let groups = [group, child.id().expect("it has not been waited for") as i32];
+    let signal = |signal| groups.map(|group| killpg(Pid::from_raw(group), signal).is_ok());
+    let (out, err, mut stdout, mut stderr) =
+        (child.stdout.take(), child.stderr.take(), Vec::new(), Vec::new());
+    let mut read = Box::pin(futures::future::maybe_done(async {
+        tokio::join!(collect(out, &mut stdout), collect(err, &mut stderr))
+    }));
+    let wait = async {
+        let end = tokio::select! {
+            status = child.wait() => {
+                return status.map(|status| End::Exited(status.code().unwrap_or(128 + status.signal().unwrap_or(0))));
+            }
+            () = sleep(limit) => End::TimedOut,
+            () = canceled => End::Canceled,
+        };
+        Ok(end)
+    };
+    let end = tokio::select! {
+        end = wait => end?,
+        never = async { read.as_mut().await; std::future::pending().await } => never,
+    };
+    if !matches!(end, End::Exited(_)) {
+        let others =
+            crate::process::descendants(groups[1]).into_iter().map(crate::process::identify);
+        let others: Vec<_> = others.collect();
+        signal(Signal::SIGTERM);
+        // A shell exits at once, but its children keep the pipes open until they have cleaned up.
+        let _ = timeout(GRACE, async { tokio::join!(child.wait(), read.as_mut()) }).await;
+        others
+            .into_iter()
+            .filter(|one| crate::process::lives(*one))
+            .for_each(|one| crate::process::kill_now(one.pid));
+    }
+    signal(Signal::SIGKILL);
+    let _ = timeout(DRAIN_LIMIT, async { tokio::join!(watchdog.wait(), read) }).await;
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    Ok(Ran { end, stdout: text(&stdout), stderr: text(&stderr) })
+}
+
+async fn collect(pipe: Option<impl AsyncRead + Unpin>, kept: &mut Vec<u8>) {
+    let Some(mut pipe) = pipe else { return };
+    while let Ok(1..) = pipe.read_buf(kept).await {
+        if kept.len() > 3 * KEPT_BYTES {
+            kept.drain(KEPT_BYTES..kept.len() - KEPT_BYTES);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn sh(script: &str, limit_s: u64) -> Ran {
+        let mut command = Command::new("sh");
+        command.args(["-c", script]);
+        run(command, Duration::from_secs(limit_s), std::future::pending()).await
+    }
+
+    #[tokio::test]
+    async fn long_output_keeps_its_start_and_its_end() {
+        let ran =
+            sh("echo first; head -c 20000000 /dev/zero; echo last; echo oops >&2; exit 2", 60)
+                .await;
+        assert_eq!((ran.end, &*ran.stderr), (End::Exited(2), "oops\n"));
+        assert!(ran.stdout.starts_with("first") && ran.stdout.ends_with("last\n"));
+        assert!(ran.stdout.len() <= 3 * KEPT_BYTES);
+    }
+
+    #[tokio::test]
+    async fn a_background_process_does_not_delay_the_result() {
+        assert_eq!(sh("sleep 600 & kill -SEGV $$", 60).await.end, End::Exited(139));
+    }
+
+    #[tokio::test]
+    async fn a_check_that_times_out_can_clean_up() {
+        let ran = sh("trap 'echo cleaned; exit' TERM; sleep 600 & wait", 2).await;
+        assert_eq!((ran.end, &*ran.stdout), (End::TimedOut, "cleaned\n"));
+    }
+}
