@@ -236,3 +236,38 @@ impl Limit {
         Some(v1::NodeLimit { value, is_percent })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(text: &str) -> Result<v1::HealthPolicy, FileError> {
+        HealthFile::policy(&Source::from_bytes("health", text.as_bytes(), crate::Format::Yaml)?)
+    }
+
+    #[test]
+    fn the_example_is_valid() {
+        let policy = read(include_str!("../../../examples/health.yaml")).unwrap();
+        assert_eq!(
+            (policy.checks[4].min_bandwidth_mbs, policy.repair_down_after_ms),
+            (400_000, Some(900_000))
+        );
+    }
+
+    #[test]
+    fn errors_name_the_field() {
+        let cases = [
+            ("when: hourly}]", "checks[0].when"),
+            ("when: []}]", "checks[0].when"),
+            ("when: start, interval: 5m}]", "checks[0].interval"),
+            ("when: idle, min_bandwidth: 9}]", "checks[0].min_bandwidth"),
+            ("when: idle}, {name: a, command: b, when: idle}]", "checks[1].name"),
+            ("when: idle}]\nmax_drained: 101%", "max_drained"),
+            ("when: idle}]\nmax_drained: half", "max_drained"),
+        ];
+        for (rest, field) in cases {
+            let error = read(&format!("checks: [{{name: a, command: b, {rest}")).unwrap_err();
+            assert_eq!(error.problems[0].field, field, "{error}");
+        }
+    }
+}

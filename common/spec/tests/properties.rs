@@ -78,6 +78,11 @@ proptest! {
     }
 
     #[test]
+    fn health_policies_round_trip(bytes in mutated("health")) {
+        fuzz::health(&bytes);
+    }
+
+    #[test]
     fn scripts_never_panic(bytes in mutated("script")) {
         fuzz::script(&bytes);
     }

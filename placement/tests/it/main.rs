@@ -6,6 +6,7 @@ mod announced_prices;
 mod arrays;
 mod autoscaling;
 mod backfill;
+mod care;
 mod cells;
 mod changes;
 mod coming;

@@ -13,6 +13,8 @@ use tokio::{
 use crate::{auth::principal::Principal, convert::care, hooks, server::Server};
 
 const PERIOD: Duration = Duration::from_millis(250);
+/// Runs the command in `$0`, and kills its process group when the pipe on descriptor 2 closes.
+const WATCHDOG: &str = r#"(read -r _ <&2; kill -KILL 0) >/dev/null & exec sh -c "$0" 2>&1"#;
 
 /// A node, and the log index at which its repair began.
 type Attempt = (NodeId, u64);
@@ -69,7 +71,10 @@ async fn repair(server: Arc<Server>, program: String, (id, index): Attempt) {
         "attempt": attempt,
         "failing": care::node_health(&view, node).failing,
     });
-    let mut shell = hooks::shell(&program);
+    // The watchdog kills the command if this replica dies, because the next leader runs it again.
+    let Ok((watched, _alive)) = std::io::pipe() else { return };
+    let mut shell = hooks::shell(WATCHDOG);
+    shell.arg(program).stderr(std::os::fd::OwnedFd::from(watched));
     shell.env("ROWEN_NODE", &node.name).env("ROWEN_REPAIR_ATTEMPT", attempt.to_string());
     let (name, limit) =
         (node.name.clone(), Duration::from_millis(view.health_policy().repair.timeout_ms));

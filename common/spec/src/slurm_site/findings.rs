@@ -27,9 +27,10 @@ const ADVICE: [(&[&str], &str); 10] = [
     (&["defmem", "defcpu"], "queues have no default resources"),
     (&["state", "downnodes"], "use `rowen node cordon` to keep jobs off a node"),
     (
-        &["prolog", "epilog", "taskprolog", "taskepilog", "healthcheckprogram", "jobsubmitplugins"],
+        &["prologslurmctld", "epilogslurmctld", "taskprolog", "taskepilog", "jobsubmitplugins"],
         "Rowen does not run these programs",
     ),
+    (&["prolog", "epilog", "healthcheck"], "define these as checks with `rowen health set`"),
     (&["grptres", "maxtresperuser"], "only GPU limits per queue and per user are converted"),
     (&["adminlevel", "coordinator"], "grant roles with `rowen token create --role`"),
 ];
