@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::{env, error::Error, fs, path::PathBuf};
 
-const FILES: &[&str] = &[
+const FILES: &[&str; 14] = &[
     "rowen/v1/access.proto",
     "rowen/v1/agent.proto",
     "rowen/v1/calendar.proto",
@@ -13,6 +13,7 @@ const FILES: &[&str] = &[
     "rowen/v1/filler.proto",
     "rowen/v1/gateway.proto",
     "rowen/v1/health.proto",
+    "rowen/v1/goodput.proto",
     "rowen/v1/job.proto",
     "rowen/v1/market.proto",
     "rowen/v1/model.proto",

@@ -73,6 +73,7 @@ pub struct Cluster {
     pub(crate) hosted: Hosted,
     pub(crate) care: CareState,
     pub(crate) steps: Table<crate::StepId, crate::JobStep>,
+    pub(crate) goodput: Table<(u64, u128), crate::GoodputRow>,
     pub(crate) derived: Derived,
 }
 
@@ -136,6 +137,7 @@ impl Cluster {
             hosted: Hosted::new(),
             care: CareState::from_rows(Default::default(), FIRST_VERSION),
             steps: Table::new(18),
+            goodput: Table::new(25),
             derived: Derived::empty(&fabric, FIRST_VERSION),
             fabric: Arc::new(fabric),
         }

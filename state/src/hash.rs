@@ -62,6 +62,9 @@ impl Cluster {
         if self.has(Feature::NodeCare) {
             codec::canonical(&self.care.digests(), &mut bytes);
         }
+        if self.has(Feature::Goodput) {
+            codec::canonical(&self.goodput.digest(), &mut bytes);
+        }
         if self.has(Feature::Steps) {
             codec::canonical(&self.steps.digest(), &mut bytes);
         }
@@ -111,6 +114,7 @@ impl Cluster {
         self.buyers.settle(version);
         self.leases.settle(version);
         self.billing.settle(version);
+        self.goodput.settle(version);
         self.hosted.settle(version);
         self.care.settle(version);
         self.steps.settle(version);

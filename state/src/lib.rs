@@ -19,6 +19,7 @@ mod fillers;
 mod format;
 #[doc(hidden)]
 pub mod fuzz;
+mod goodput;
 mod hash;
 mod hosting;
 mod id;
@@ -64,6 +65,8 @@ pub use fillers::serving::{CachedFile, Patience, Serving};
 pub use format::feature::Feature;
 pub use format::since::Since;
 pub use format::snapshot::SnapshotError;
+pub use goodput::ledger::GoodputRow;
+pub use goodput::sums::{Culprit, Goodput, Interruption, JobGoodput, Setback};
 pub use hash::record_digest;
 pub use hosting::{
     ApiKey, Autoscaler, Budget, BudgetPeriod, Demand, Hosting, KeyChange, KeyState, REPORT_LINES,

@@ -2,7 +2,7 @@
 //!
 //! This module defines the operator's settings and the market commands. `apply/market.rs` executes the commands.
 
-mod billing;
+pub(crate) mod billing;
 mod gpu_hours;
 mod invoice;
 mod lease;

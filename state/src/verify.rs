@@ -558,6 +558,7 @@ impl Cluster {
             && self.buyers.fresh_digest(version) == self.buyers.digest()
             && self.leases.fresh_digest(version) == self.leases.digest()
             && self.billing.fresh_digest(version) == self.billing.digest()
+            && self.goodput.fresh_digest(version) == self.goodput.digest()
             && self.hosted.fresh_digests(version) == self.hosted.digests()
             && self.care.nodes.fresh_digest(version) == self.care.nodes.digest()
             && self.steps.fresh_digest(version) == self.steps.digest()

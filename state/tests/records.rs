@@ -500,6 +500,7 @@ fn archive() {
     let job = Job {
         inputs: None.into(),
         steps: 0.into(),
+        goodput: None.into(),
         id: JobId(3),
         spec: job_spec().into(),
         state: JobState::Failed,

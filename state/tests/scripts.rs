@@ -16,6 +16,8 @@
 //! step JOB SESSION [nodes=N tasks=PER_NODE gpus=PER_TASK overlap=1]     (submit … batch=1 makes a batch job)
 //! end-step JOB STEP [exit=N]  signal-step JOB STEP SIGNAL
 //! thousand-steps JOB                     (starts and ends 1,000 steps)
+//! checkpoint ALLOCATION       goodput JOB     months     (submit … interval=S min=WORKERS array=0-1)
+//! hold-job|release-job JOB    preempting-queue NAME
 //! rise VERSION
 //! restore                                (restores the cluster from a backup taken now)
 //! settle                                 (all earlier node leases have expired)
@@ -38,16 +40,20 @@
 //!
 //! The suffix `h2` means that the GPU is part of job 2's pending placement.
 
+#[path = "scripts/goodput.rs"]
+mod goodput;
+
 use std::{collections::BTreeMap, fs, path::Path};
 
 use expect_test::expect_file;
 use rowen_state::{
-    AllocationId, AuditLine, BudgetPeriod, BuyerSpec, Cluster, Command, Decision, Effect, Entry,
-    Fact, FillerId, FillerSpec, GpuMask, Hosting, JobEvent, JobId, JobKind, JobSpec, KeyChange,
-    KeyId, NodeId, NodeReport, Outcome, Part, PartReport, Place, Plan, RateLimits, Reader,
-    Rejected, Reply, Resources, RunOptions, Seer, StepCommand, StepId, StepSpec, TaskPhase,
-    TaskReport, Timing, TokenCounts, TokenPrice, TokenRates, TokenReport, TokenUse, Trade,
-    Vouching, Why, Witness, WitnessChange, Words, codec, tier_name,
+    AllocationId, AuditLine, BudgetPeriod, BuyerSpec, Cluster, Command, Control, Decision, Effect,
+    Entry, Fact, FillerId, FillerSpec, GpuMask, Hosting, JobChange, JobEvent, JobId, JobKind,
+    JobSpec, KeyChange, KeyId, NodeId, NodeReport, Outcome, Part, PartReport, Place, Plan,
+    QueueSpec, RateLimits, Reader, Rejected, Reply, Resources, RunOptions, Seer, Shape,
+    StepCommand, StepId, StepSpec, TaskPhase, TaskReport, Timing, TokenCounts, TokenPrice,
+    TokenRates, TokenReport, TokenUse, Trade, Vouching, Why, Witness, WitnessChange, Words, codec,
+    tier_name,
 };
 use rowen_topology::{FaultyLink, drawing};
 
@@ -80,6 +86,10 @@ impl World {
         for line in commands.lines().filter(|line| !line.starts_with('#')) {
             if let Some(rest) = line.strip_prefix("invoice ") {
                 invoice(&self.cluster, rest).into_iter().for_each(&mut put);
+                continue;
+            }
+            if let Some(lines) = goodput::query(&self.cluster, line) {
+                lines.into_iter().for_each(&mut put);
                 continue;
             }
             if let Some(job) = line.strip_prefix("thousand-steps ") {
@@ -164,6 +174,18 @@ impl World {
             "filler" => Command::DeployFiller(filler_spec(words[0], &options)),
             "cancel" => Command::CancelJob(job()),
             "requeue" => Command::RequeueJob(job()),
+            "checkpoint" => {
+                let TaskReport { node, allocation, epoch, .. } =
+                    self.tasks(words[0], TaskPhase::Running)[0];
+                Command::Checkpoint { node, allocation, epoch }
+            }
+            "hold-job" => Command::ChangeJob { job: job(), index: None, change: JobChange::Hold },
+            "release-job" => {
+                Command::ChangeJob { job: job(), index: None, change: JobChange::Release }
+            }
+            "preempting-queue" => {
+                Command::SetQueue(QueueSpec { preempts: true, ..QueueSpec::named(words[0]) })
+            }
             "drain-filler" => Command::DrainFiller(self.filler(words[0])),
             "remove-filler" => Command::RemoveFiller(self.filler(words[0])),
             "start" | "hold" | "instance" => self.plan(verb, &words),
@@ -493,9 +515,15 @@ fn job_spec(name: &str, options: &Options<'_>) -> JobSpec {
         time_limit_ms: Some(options.number("limit", 0) * 1000).filter(|ms| *ms > 0),
         notice_ms: options.number("notice", 10) * 1000,
         restarts: options.number("restarts", 0) as u32,
-        checkpoint_interval_ms: None,
-        shape: Default::default(),
-        control: Box::default(),
+        checkpoint_interval_ms: options.text("interval").map(|seconds| number(seconds) * 1000),
+        shape: Shape {
+            min_workers: options.text("min").map(|workers| number(workers) as u32),
+            ..Default::default()
+        },
+        control: Box::new(Control {
+            array: options.text("array").map(|text| text.parse().expect("indexes")),
+            ..Control::default()
+        }),
         account: None.into(),
     }
 }

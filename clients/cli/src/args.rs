@@ -45,6 +45,7 @@ use crate::verbs::{
     submit::{PlanArgs, SubmitArgs},
     tenant::TenantVerb,
     token::TokenVerb,
+    usage_report::ReportArgs,
     user::UserVerb,
     whatif::WhatIfArgs,
 };
@@ -168,6 +169,12 @@ pub(crate) enum Verb {
     /// A GPU can be sold if no training job uses or reserves it.
     #[command(after_help = "Example:\n  rowen inventory --for 6h,1d")]
     Inventory(InventoryArgs),
+    /// Report GPU usage, waiting time and goodput by user, queue and month.
+    ///
+    /// Goodput is the productive share of a job's GPU time. The rest is spent starting, lost since the last checkpoint,
+    /// or spent waiting to restart. Use -o wide to see the causes. Tenants see only their own jobs.
+    #[command(after_help = "Example:\n  rowen report --by queue --month 2026-12")]
+    Report(ReportArgs),
     /// Show the nodes that can be leased, now and later.
     #[command(after_help = "Example:\n  rowen offers")]
     Offers(WatchArgs),

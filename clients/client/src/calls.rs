@@ -89,6 +89,7 @@ calls! {
     queues {
         set_queue(SetQueueRequest, request) -> SetQueueResponse;
         list_queues(ListQueuesRequest) -> ListQueuesResponse;
+        get_report(GetReportRequest) -> UsageReport;
         remove_queue(RemoveQueueRequest, request) -> RemoveQueueResponse;
     }
     fillers {

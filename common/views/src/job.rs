@@ -7,7 +7,7 @@ use rowen_api::v1::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::{JobSpecView, ReasonView, StepView, some, some_text};
+use crate::{JobGoodputView, JobSpecView, ReasonView, StepView, some, some_text};
 
 /// A list of jobs.
 #[derive(Debug, Serialize, JsonSchema)]
@@ -96,6 +96,10 @@ pub struct JobView {
     /// The active steps and the latest finished steps. Omitted in lists.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub steps: Vec<StepView>,
+    /// How the job's GPU time was spent. Omitted in lists, and until the job has had GPUs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "JobGoodputView")]
+    pub goodput: Option<JobGoodputView>,
 }
 
 impl JobView {
@@ -143,6 +147,7 @@ impl JobView {
             task_of: job.task_of.map(|task| TaskOfView { array: task.array, index: task.index }),
             events: job.events.iter().map(JobEventView::new).collect(),
             steps: job.steps.iter().map(StepView::new).collect(),
+            goodput: job.goodput.as_ref().map(JobGoodputView::new),
         }
     }
 }

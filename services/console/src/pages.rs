@@ -2,6 +2,7 @@
 
 mod fleet;
 mod health;
+mod goodput;
 mod job;
 mod jobs;
 mod lease;

@@ -8,6 +8,7 @@ mod jobs;
 mod market;
 mod models;
 mod queues;
+mod report;
 mod streams;
 
 pub use self::jobs::read_job;
@@ -20,6 +21,7 @@ pub(crate) fn all() -> Api {
     streams::add(&mut api);
     cluster::add(&mut api);
     queues::add(&mut api);
+    report::add(&mut api);
     fillers::add(&mut api);
     calendar::add(&mut api);
     market::add(&mut api);

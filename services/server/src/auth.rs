@@ -169,6 +169,7 @@ const RULES: &[(&str, &str, Right)] = &[
     ("rowen.v1.NodeService", "TestNode", Operate),
     ("rowen.v1.NodeService", "TrustNode", Operate),
     ("rowen.v1.NodeService", "UndrainNode", Operate),
+    ("rowen.v1.QueueService", "GetReport", Right::ReadJobsOrUsage),
     ("rowen.v1.QueueService", "ListQueues", ReadUsage),
     ("rowen.v1.QueueService", "RemoveQueue", Operate),
     ("rowen.v1.QueueService", "SetQueue", Operate),
@@ -289,7 +290,7 @@ fn authorize(
         return Err(Denied { who, what: "call something that does not exist".into(), status });
     };
     match found {
-        Ok(principal) if right == Ask || principal.rights.contains(&right) => Ok(principal),
+        Ok(principal) if right.is_met_by(principal.rights) => Ok(principal),
         Ok(principal) => {
             let status = Status::permission_denied(format!(
                 "{} may not call {path}: it requires the {} permission; ask an operator to grant it",

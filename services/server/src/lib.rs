@@ -12,6 +12,7 @@ mod consensus;
 mod console;
 pub mod convert;
 mod core;
+mod goodput;
 mod hooks;
 mod hosting;
 mod http;

@@ -74,6 +74,7 @@ impl RunningReplica {
             step_exits: Mutex::default(),
             gateways: Mutex::default(),
             overviews: Default::default(),
+            goodput: Default::default(),
             links: Mutex::default(),
             key_secrets: Mutex::default(),
             token_reports: AtomicU64::new(0),

@@ -38,6 +38,7 @@ pub(crate) struct Server {
     /// `None` unless this replica is the leader.
     pub(crate) gateways: Mutex<Option<Gateways>>,
     pub(crate) overviews: Overviews,
+    pub(crate) goodput: crate::goodput::recent::RecentGoodput,
     pub(crate) links: Mutex<Links>,
     pub(crate) key_secrets: Mutex<KeySecrets>,
     /// The number of usage reports that this replica has committed for gateways.

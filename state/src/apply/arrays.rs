@@ -146,6 +146,9 @@ impl Cluster {
         self.array_mut(of.array).end(of.index, state);
         let head = self.jobs.get_mut(of.array).expect("an array outlives its tasks");
         head.gpu_us += task.gpu_us;
+        if let Some(goodput) = task.goodput.as_deref() {
+            head.goodput.get_or_insert_default().add_task(goodput);
+        }
         head.exit_code = head.exit_code.max(task.exit_code);
         head.running_ms = head.running_ms.into_iter().chain(task.running_ms).min();
         head.used = head.used.and(task.used);

@@ -42,6 +42,7 @@ impl Cluster {
             None => {
                 let job = self.jobs.get_mut(id).expect("looked up above");
                 (job.blocked, job.queued_ms) = (false, self.meta.now_ms);
+                self.meter_wait(id, true);
                 self.say(id, Note::MayStart, outcome);
             }
             Some(why @ Why::NeverSatisfied(_))
@@ -54,6 +55,7 @@ impl Cluster {
             }
             Some(why) if job.blocked && job.reason.why() == Some(&why) => return,
             Some(why) => {
+                self.meter_wait(id, !matches!(why, Why::OnHold(_) | Why::Begins { .. }));
                 self.let_go(id, &why, outcome);
                 self.jobs.get_mut(id).expect("looked up above").blocked = true;
                 self.say(id, Note::Waits(Wait { why, start: Start::Unknown }), outcome);

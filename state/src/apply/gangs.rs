@@ -65,6 +65,7 @@ impl Cluster {
         if !held && !self.queues.is_empty() {
             self.queue_uses(&spec, &self.gpus_of(places), Charge::Taken);
         }
+        self.meter_start(id, &bound);
         self.bind(bound, outcome);
         self.set_job_state(id, JobState::Starting);
         self.say(id, Note::Bound { attempt, why: why.clone() }, outcome);
@@ -235,6 +236,7 @@ impl Cluster {
             self.release_task_at(id, rank, ended_ms, outcome);
         }
         let allocation = self.forget_allocation(id).expect("checked by the caller");
+        self.meter_stop(job_id, &allocation);
         let mut nodes: Vec<NodeId> = self.reach(&allocation).into_iter().collect();
         if allocation.stop.is_some_and(|stop| stop.reason.may_be_node_fault()) {
             self.check_after_failure(&allocation, outcome);

@@ -204,6 +204,7 @@ impl Cluster {
 
     /// Ends a job for good, and adds it to the archive.
     pub(super) fn end_job(&mut self, id: JobId, state: JobState, why: Why, outcome: &mut Outcome) {
+        self.meter_wait(id, false);
         self.say(id, Note::Ended(why), outcome);
         let spec = self.jobs.get(id).expect("it was just changed").spec.clone();
         self.count_end(&spec);

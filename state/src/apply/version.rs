@@ -62,6 +62,7 @@ impl Cluster {
         self.buyers.rise();
         self.leases.rise();
         self.billing.rise();
+        self.goodput.rise();
         self.hosted.rise();
         self.care.rise(to);
         self.steps.rise();
@@ -91,6 +92,9 @@ impl Cluster {
         }
         if introduces(Feature::DistinctUsers) {
             self.separate_users();
+        }
+        if introduces(Feature::Goodput) {
+            self.adopt_goodput();
         }
         if introduces(Feature::LoginBindings) {
             self.reserve_earlier_logins();

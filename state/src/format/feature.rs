@@ -133,6 +133,8 @@ features! {
         EscapedAudit,
         /// Time that a buyer loses to an outage or to a failed SSH server is credited.
         FaultCredits,
+        /// The GPU time of jobs is classified as productive, starting, lost or waiting, and summed by month.
+        Goodput,
         /// Cores and memory count toward a queue's and a user's fair share.
         HostFairShare,
         /// API keys, token prices and billing, served and autoscaled fillers, and private or authenticated cached files.

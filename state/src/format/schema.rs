@@ -57,6 +57,9 @@ fn schema(version: u32) -> Registry {
             if Feature::HostedModels.is_in(version) {
                 trace!(tracer, crate: Engine);
             }
+            if Feature::Goodput.is_in(version) {
+                trace!(tracer, crate: Culprit);
+            }
             if Feature::Steps.is_in(version) {
                 trace!(tracer, crate: JobKind);
             }

@@ -46,6 +46,7 @@ pub(crate) struct Snapshot {
     pub(crate) hosted: Since<4, HostedRows>,
     pub(crate) care: Since<4, CareRows>,
     pub(crate) steps: Since<4, Vec<crate::JobStep>>,
+    pub(crate) goodput: Since<4, Vec<crate::GoodputRow>>,
 }
 
 /// Why bytes cannot be used as a snapshot.
@@ -105,6 +106,7 @@ impl Cluster {
             hosted: Since(self.hosted.rows()),
             care: Since(self.care.rows()),
             steps: Since(self.steps.values().cloned().collect()),
+            goodput: Since(self.goodput.values().cloned().collect()),
         };
         Ok(codec::encode(self.meta.version, snapshot)?)
     }
@@ -133,6 +135,7 @@ impl Cluster {
         fill(&mut cluster.leases, snapshot.leases, version, |lease| lease.id);
         fill(&mut cluster.billing, snapshot.billing, version, |record| record.number);
         fill(&mut cluster.steps, snapshot.steps.0, version, |step| step.id);
+        fill(&mut cluster.goodput, snapshot.goodput.0, version, crate::GoodputRow::key);
         cluster.hosted = Hosted::from_rows(snapshot.hosted.0, version);
         cluster.care = CareState::from_rows(snapshot.care.0, version);
         cluster.market = Arc::new(snapshot.market);

@@ -98,7 +98,7 @@ macro_rules! plain_rows {
 
 plain_rows! { u64, u128, &str, crate::Secret, crate::Market, crate::Buyer, crate::Lease, crate::BillingRecord }
 plain_rows! { crate::NodeCare, crate::Policy }
-plain_rows! { crate::ApiKey, crate::hosting::Gateway, crate::hosting::OpenSum, JobStep }
+plain_rows! { crate::ApiKey, crate::hosting::Gateway, crate::hosting::OpenSum, JobStep, crate::GoodputRow }
 
 impl Shaped for Result<Reply, Refusal> {
     type V1 = Result<v1::Reply, v1::Refusal>;

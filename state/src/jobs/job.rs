@@ -152,6 +152,8 @@ pub struct Job {
     pub inputs: crate::Since<4, Option<Box<crate::Inputs>>>,
     /// The number of steps that all attempts have requested.
     pub steps: crate::Since<4, u32>,
+    /// How its GPU time was spent, from its first attempt on. Read it with [`crate::Cluster::goodput_of`].
+    pub goodput: crate::Since<4, Option<Box<crate::JobGoodput>>>,
 }
 
 /// The nodes on which the workers of an earlier attempt ran, by rank. Their logs are still there.
@@ -216,6 +218,7 @@ impl Job {
             used: Usage::default(),
             inputs: None.into(),
             steps: 0.into(),
+            goodput: None.into(),
             spec,
             state: JobState::Queued,
             reason: Note::Submitted,

@@ -5,6 +5,7 @@
 mod checks;
 mod coverage;
 mod generator;
+mod goodput;
 mod hosting;
 mod old_log;
 mod plans;
@@ -228,6 +229,7 @@ fn same_hash(what: &str, found: u128, expected: u128) -> Result<(), String> {
 }
 
 fn verified(cluster: &Cluster) -> Result<(), String> {
+    goodput::adds_up(cluster)?;
     cluster.verify().first().map_or(Ok(()), |violation| Err(violation.to_string()))
 }
 

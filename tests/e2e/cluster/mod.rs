@@ -10,6 +10,7 @@ mod export;
 mod failover;
 mod forget;
 mod freeze;
+mod goodput;
 mod group;
 mod hosting;
 mod leases;

@@ -12,7 +12,7 @@ use crate::rig::{shared, wait};
 
 /// The roles that may use each operation, written independently of the server's table. Operators may use all of them.
 const POLICY: &[(&str, &str)] = &[
-    ("viewer submitter auditor billing buyer", "get_identity"),
+    ("viewer submitter auditor billing buyer", "get_identity get_report"),
     (
         "viewer submitter auditor buyer",
         "list_jobs list_finished_jobs get_job explain_job watch_job stream_job_logs stream_job_events stream_filler_logs",

@@ -7,7 +7,7 @@ use rowen_views::{JobEventView, JobSpecView, JobView, ResourcesView, TaskView};
 use super::job_control::{USAGE_HEADER, control_pairs, usage_cells};
 use super::table::{Tint, columns, number, page, paragraphs, state, with_state, word};
 use super::words::{self, count, span};
-use super::{shape, steps};
+use super::{goodput, shape, steps};
 
 /// A page lists this many tasks; more are summed up.
 const MAX_TASK_LINES: usize = 64;
@@ -165,7 +165,14 @@ pub(crate) fn show(job: &JobView, now_ms: u64, colour: bool) -> Printable {
     pairs.splice(2..2, spec.control.iter().flat_map(control_pairs));
     let pairs = with_state(state_line(job, now_ms, colour), pairs);
     let steps = steps::table([(label(job), job)].into_iter(), now_ms, colour);
-    paragraphs([page(&title, &pairs, colour), tasks(&job.tasks, colour), steps, story(job)])
+    let goodput = goodput::of_job(job.goodput.as_ref(), colour);
+    paragraphs([
+        page(&title, &pairs, colour),
+        goodput,
+        tasks(&job.tasks, colour),
+        steps,
+        story(job),
+    ])
 }
 
 /// Appends the steps of finished jobs to their list.

@@ -14,6 +14,7 @@ pub(crate) mod export;
 pub(crate) mod fabric;
 pub(crate) mod filler;
 pub(crate) mod focus;
+pub(crate) mod goodput;
 pub(crate) mod health;
 #[cfg(test)]
 mod hosting_tests;

@@ -64,6 +64,7 @@ pub(crate) mod step;
 pub(crate) mod submit;
 pub(crate) mod tenant;
 pub(crate) mod token;
+pub(crate) mod usage_report;
 pub(crate) mod user;
 mod version;
 pub(crate) mod whatif;
@@ -110,6 +111,7 @@ pub(crate) fn run(args: RowenArgs) -> Outcome {
         Verb::Filler(verb) => filler::run(global, verb),
         Verb::Calendar(args) => client(global, async |s| calendar::run(s, args).await),
         Verb::Inventory(args) => client(global, async |s| inventory::run(s, args).await),
+        Verb::Report(args) => client(global, async |s| usage_report::run(s, args).await),
         Verb::Offers(args) => client(global, async |s| quote::offers(s, args).await),
         Verb::Quote(args) => client(global, async |s| quote::quote(s, args).await),
         Verb::Lease(verb) => client(global, async |s| lease::run(s, verb).await),

@@ -117,7 +117,8 @@ pub async fn run(args: Args) -> Result<ExitCode> {
             report(&args.common, async |at| jobs::heartbeats::measure(&args, at).await).await
         }
         What::Disk(args) => {
-            Box::pin(report(&args.common, async |at| disk::measure(&args, at).await)).await
+            Box::pin(report(&args.common, async |at| Box::pin(disk::measure(&args, at)).await))
+                .await
         }
         What::Soak(args) => report(&args.common, async |at| soak::measure(&args, at).await).await,
     }

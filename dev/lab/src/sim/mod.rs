@@ -10,6 +10,7 @@ mod curve;
 mod draws;
 pub mod engine;
 mod frag;
+mod goodput;
 mod guarantees;
 mod harvest;
 mod jobs;
@@ -26,6 +27,7 @@ mod world;
 
 pub use back_test::{BackTestError, Change, QueueChange, run_back_test};
 pub use frag::{FragPolicy, run_frag};
+pub use goodput::faults::{Faults, FaultsError, NodeChange, read_faults};
 pub use guarantees::{VirtualCluster, run_guarantees};
 pub use harvest::{
     Demand, DemandError, Kind, Requests, RequestsError, Story, is_demand, read_demand,

@@ -13,7 +13,8 @@ use rowen_terminal::{Printable, line, note};
 use rowen_topology::FabricRecord;
 
 use super::engine;
-use super::read::{jobs_in, published, stem, text, trace};
+use super::goodput::{Setup, faults::read_faults};
+use super::read::{jobs_in, published, stem, text, trace, unpacked};
 use super::sacct::{self, SacctArgs};
 use crate::bench::{self, KueueArgs};
 use crate::sim::{
@@ -65,6 +66,13 @@ pub enum Verb {
     /// Measure how much idle GPU time fillers use for serving, compared with the optimum.
     #[command(after_help = "Example:\n  rowen sim harvest demand.csv --warm-up 300")]
     Harvest(HarvestArgs),
+    /// Replay node faults under a large training run, and report its interruptions and goodput.
+    ///
+    /// Compares every combination of the given probation periods, fault thresholds and numbers of spare nodes.
+    #[command(
+        after_help = "Example:\n  rowen sim goodput faults.json --probation 0,6h,1d --spares 0"
+    )]
+    Goodput(GoodputArgs),
     /// Replay a real cluster's log with different queue settings.
     #[command(
         after_help = "Example:\n  rowen sim replay --data /var/lib/rowen --policy queues.txt"
@@ -101,6 +109,17 @@ struct ShowArgs {
     /// Write the report to a standalone HTML page with plots.
     #[arg(long, value_name = "FILE")]
     html: Option<PathBuf>,
+}
+
+/// Arguments of `sim goodput`.
+#[derive(Debug, Args)]
+pub struct GoodputArgs {
+    /// Fault trace in InfiniteHBD's JSON format, or a directory that contains fault_trace.json.
+    trace: PathBuf,
+    #[command(flatten)]
+    setup: Setup,
+    #[command(flatten)]
+    show: ShowArgs,
 }
 
 /// Arguments of `sim jobs`.
@@ -268,6 +287,7 @@ pub async fn run(verb: Verb, readers: Readers) -> Result<ExitCode> {
         Verb::Spans(args) => (spans(&args, readers)?, args.show),
         Verb::Guarantees(args) => (guarantees(&args)?, args.show),
         Verb::Harvest(args) => (harvest(&args)?, args.show),
+        Verb::Goodput(args) => (goodput(&args)?, args.show),
         Verb::Replay(args) => (replay(&args, readers)?, args.show),
         Verb::Sacct(args) => return accounting(&args, readers),
         Verb::Kueue(args) => return bench::kueue(*args).await,
@@ -348,6 +368,12 @@ fn guarantees(args: &GuaranteesArgs) -> Result<Report> {
     let clusters = (1..).zip(&args.traces).map(cluster).collect::<Result<Vec<_>>>()?;
     let run = |progress: Progress<'_>| run_guarantees(&clusters, args.load.load, progress);
     Ok(with_bar(4 * (clusters.len() + 1), run)) // each alone and all together, by four promises
+}
+
+fn goodput(GoodputArgs { trace, setup, .. }: &GoodputArgs) -> Result<Report> {
+    let path = if trace.is_dir() { &trace.join("fault_trace.json") } else { trace };
+    let faults = read_faults(&unpacked(path)?).with_context(|| path.display().to_string())?;
+    with_bar(setup.plays(), |progress| setup.run(&faults, progress))
 }
 
 /// The fleet of `sim harvest --story`.

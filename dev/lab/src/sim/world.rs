@@ -424,8 +424,13 @@ impl World {
         if let Command::NodeLost { node, .. } = command {
             self.lose(node);
         }
-        let must_be =
-            matches!(command, Command::SetQueue(_) | Command::Reserve(_) | Command::Trade(_));
+        let must_be = matches!(
+            command,
+            Command::SetQueue(_)
+                | Command::Reserve(_)
+                | Command::Trade(_)
+                | Command::Care(rowen_state::Care::SetPolicy(_))
+        );
         if let Err(refusal) = self.answer("operator", command)
             && must_be
         {

@@ -58,6 +58,7 @@ pub(super) async fn show(visit: &Visit, id: &str) -> Result<Page> {
             }
             (card("place", "Placement", place))
         }
+        (super::goodput::of_job(visit, &job))
         div #steps data-live { @if !job.steps.is_empty() { section.card { h2 { "Steps" } (table("Steps", &headings, steps, "")) } } }
         (card("events", "Events", table("Events", &["Time", "Event"], events, "The job has no events.")))
     };

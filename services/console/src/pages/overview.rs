@@ -23,6 +23,7 @@ const DETAILS: [(&str, &str); 6] = [
 
 pub(super) async fn show(visit: &Visit) -> Result<Page> {
     let overview = visit.call.console().get_overview(v1::GetOverviewRequest {}).await?.into_inner();
+    let goodput = super::goodput::of_cluster(visit).await;
     let mut samples = overview.history.clone();
     samples.push(v1::UseSample { unix_ms: overview.now_ms, gpus: overview.gpus });
     let history = html! {
@@ -51,6 +52,7 @@ pub(super) async fn show(visit: &Visit) -> Result<Page> {
             }
         }
         (card("history", "GPUs over time", history))
+        (goodput)
     };
     Ok(Page::live("Overview", body))
 }

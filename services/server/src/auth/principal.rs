@@ -27,6 +27,8 @@ pub(crate) enum Right {
     SubmitJobs,
     /// To see how much is used, and by which tenants.
     ReadUsage,
+    /// Either of two rights. No role has it: tenants read their jobs, and the billing role reads usage.
+    ReadJobsOrUsage,
     /// To see everything else, except for the audit.
     ReadCluster,
     /// To change everything else.
@@ -42,6 +44,17 @@ pub(crate) enum Right {
 }
 
 impl Right {
+    /// Whether a caller with these rights may make a request that needs this one.
+    pub(crate) fn is_met_by(self, rights: &[Right]) -> bool {
+        match self {
+            Right::Ask => true,
+            Right::ReadJobsOrUsage => {
+                rights.contains(&Right::ReadJobs) || rights.contains(&Right::ReadUsage)
+            }
+            right => rights.contains(&right),
+        }
+    }
+
     /// The word used on screens.
     pub(crate) fn as_str(self) -> &'static str {
         match self {
@@ -53,6 +66,7 @@ impl Right {
             Right::PlanJobs => "plan-jobs",
             Right::SubmitJobs => "submit-jobs",
             Right::ReadUsage => "read-usage",
+            Right::ReadJobsOrUsage => "read-jobs or read-usage",
             Right::ReadCluster => "read-cluster",
             Right::Operate => "operate",
             Right::ReadAudit => "read-audit",

@@ -40,6 +40,7 @@ const POLICY: &[(&str, &[&str])] = &[
 ];
 
 const SEE_JOBS: &[&str] = &[
+    "QueueService/GetReport",
     "JobService/GetJob",
     "JobService/ListJobs",
     "JobService/ListEndedJobs",
@@ -66,6 +67,7 @@ const SUBMIT_JOBS: &[&str] = &[
 ];
 /// Shows how much of the cluster is used and reserved, and by whom, but no jobs.
 const SEE_USAGE: &[&str] = &[
+    "QueueService/GetReport",
     "QueueService/ListQueues",
     "CalendarService/ListReservations",
     "CalendarService/GetInventory",

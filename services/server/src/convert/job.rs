@@ -111,6 +111,7 @@ pub(crate) fn job_to_proto(cluster: &Cluster, job: &Job, words: Words<'_>) -> v1
         gpu_ms: gpu_ms(rows().map(|row| gpu_us(cluster, row)).sum()),
         events: Vec::new(),
         steps: Vec::new(),
+        goodput: None,
         index: cluster.applied(),
         spare_nodes: job.spares.iter().map(|id| node_name(cluster, *id)).collect(),
         user: job.user.clone(),

@@ -181,6 +181,8 @@ impl v1::job_service_server::JobService for JobApi {
             spec.script = view.text(id).map(ToString::to_string).unwrap_or_default();
         }
         add_usage(&self.0, seen.view, &job, &mut answer);
+        answer.goodput =
+            crate::goodput::job::describe(&view, &job, &self.0.goodput, principal.tenant());
         answer.steps = lookup::steps(self.0.replica.archive(), &view, &job, SHOWN_STEPS)?;
         let story = lookup::story(self.0.replica.archive(), job.id)?;
         answer.events = story.iter().map(|event| seen.event(&job, event)).collect();

@@ -1,13 +1,13 @@
-//! `QueueService`: sets, lists and removes queues.
+//! `QueueService`: sets, lists and removes queues, and reports their usage.
 
 use std::sync::Arc;
 
 use rowen_api::v1;
-use rowen_state::{Command, HALF_LIFE_MS};
+use rowen_state::{Cluster, Command, Feature, HALF_LIFE_MS};
 use tonic::{Request, Response, Status};
 
-use super::shared::{invalid, sent};
-use crate::{auth::principal::principal, convert, server::Server};
+use super::shared::{in_turn, invalid, sent};
+use crate::{auth::principal::principal, convert, goodput::report::report, server::Server};
 
 pub(super) struct QueueApi(pub(super) Arc<Server>);
 
@@ -39,6 +39,29 @@ impl v1::queue_service_server::QueueService for QueueApi {
             half_life_ms: HALF_LIFE_MS,
             index: view.applied(),
         }))
+    }
+
+    async fn get_report(
+        &self,
+        request: Request<v1::GetReportRequest>,
+    ) -> Result<Response<v1::UsageReport>, Status> {
+        let principal = principal(&request)?;
+        let view = self.0.read_for(&request).await?;
+        if !view.has(Feature::Goodput) {
+            return Err(Status::failed_precondition(
+                "goodput is not measured yet; upgrade all replicas first",
+            ));
+        }
+        let request = request.into_inner();
+        let rows = if request.cached {
+            self.0.goodput.rows(&view)
+        } else {
+            let state = Cluster::clone(&view);
+            let rows = in_turn(&self.0.histories, move || state.goodput_rows()).await;
+            rows.map_err(|error| Status::internal(format!("the report failed: {error}")))?.into()
+        };
+        let report = report(&rows, &request, principal.tenant(), view.now_ms()).map_err(invalid)?;
+        Ok(view.answer(report))
     }
 
     async fn remove_queue(

@@ -102,7 +102,8 @@ frozen! {
         loads: Vec<Load>, access: Access, tenants: Vec<(String, Tenant)>,
     } later {
         texts: Vec::new(), secrets: Vec::new(), market: now::Market::default(), buyers: Vec::new(),
-        leases: Vec::new(), billing: Vec::new(), hosted: Default::default(), care: Default::default(), steps: Default::default()
+        leases: Vec::new(), billing: Vec::new(), hosted: Default::default(), care: Default::default(), steps: Default::default(),
+        goodput: Default::default()
     }
     struct Meta {
         incarnation: u64, applied: u64, now_ms: u64, version: u32, evictions: u64,
@@ -339,7 +340,8 @@ frozen! {
         user: String,
     } later {
         retry: None, array: None, task_of: None, blocked: false, on_hold: None, pool_rules: 0,
-        signals: None, used: now::Usage::default(), inputs: Default::default(), steps: Default::default()
+        signals: None, used: now::Usage::default(), inputs: Default::default(), steps: Default::default(),
+        goodput: Default::default()
     }
     enum JobState { Queued, Holding, Starting, Running, Stopping, Completed, Failed, Cancelled }
     struct Hold {

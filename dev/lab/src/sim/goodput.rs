@@ -1,0 +1,225 @@
+//! `rowen sim goodput`: replays node faults under one large training run, for each combination of settings.
+//!
+//! The production planner places the run, and the production state measures its goodput. A node fails when the trace
+//! says so, whatever runs on it.
+
+pub(super) mod faults;
+
+use std::{num::NonZeroUsize, thread};
+
+use anyhow::{Result, ensure};
+use clap::{Args, value_parser};
+use rowen_experiment::{Report, ReportMaker, side_by_side};
+use rowen_state::{Care, Command, Culprit, Goodput, HOUR_MS, JobSpec, NodeId, Policy, Resources};
+
+use self::faults::Faults;
+use crate::sim::{
+    Pace, Progress, World,
+    draws::Draws,
+    jobs::{plain, uniform_fabric},
+    world::hello,
+};
+
+const NODE_GPUS: u32 = 8;
+/// The workers of each competing job, and the run times from which each draws one.
+const OTHER_WORKERS: u32 = 4;
+const OTHER_HOURS: [u64; 5] = [23, 37, 48, 59, 73];
+
+/// The simulated cluster, the training run, and the settings to compare.
+#[derive(Debug, Args)]
+pub(super) struct Setup {
+    /// Number of nodes with 8 GPUs each, including the nodes that never fail.
+    #[arg(long, default_value_t = 400, value_parser = value_parser!(u32).range(1..=4_096))]
+    nodes: u32,
+    /// Number of nodes that the training run needs.
+    #[arg(long, default_value_t = 256, value_parser = value_parser!(u32).range(1..=4_096))]
+    workers: u32,
+    /// Time between the run's checkpoints.
+    #[arg(long, value_name = "DURATION", default_value = "30m", value_parser = duration_ms)]
+    checkpoint_interval: u64,
+    /// Time that each attempt needs to start and load its checkpoint.
+    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = duration_ms)]
+    startup: u64,
+    /// Probation periods to compare; 0 disables probation.
+    #[arg(long, value_name = "DURATION,…", value_delimiter = ',', default_value = "0,1d", value_parser = duration_ms)]
+    probation: Vec<u64>,
+    /// Numbers of recent faults that make a node a repeat offender; 0 ignores the fault history.
+    #[arg(long, value_name = "N,…", value_delimiter = ',', default_value = "0,2")]
+    repeat_faults: Vec<u32>,
+    /// Numbers of spare nodes to compare.
+    #[arg(long, value_name = "N,…", value_delimiter = ',', default_value = "0,2")]
+    spares: Vec<u32>,
+    /// Fill the other nodes with 32-GPU jobs that run for one to three days and cannot be preempted.
+    #[arg(long)]
+    busy: bool,
+    /// Number of random assignments of the trace's nodes to positions in the fabric.
+    #[arg(long, default_value_t = 5, value_parser = value_parser!(u64).range(1..=1_000))]
+    seeds: u64,
+}
+
+#[derive(Clone, Copy)]
+struct Case {
+    probation_ms: u64,
+    repeat_faults: u32,
+    spares: u32,
+}
+
+impl Setup {
+    /// The number of replays.
+    pub(super) fn plays(&self) -> usize {
+        self.cases().len() * self.seeds as usize
+    }
+
+    pub(super) fn run(&self, faults: &Faults, progress: Progress<'_>) -> Result<Report> {
+        let Setup { nodes, workers, seeds, busy, .. } = *self;
+        ensure!(
+            faults.nodes <= nodes as usize,
+            "the trace has {} nodes; raise --nodes",
+            faults.nodes
+        );
+        ensure!(workers <= nodes, "the run needs {workers} of {nodes} nodes; lower --workers");
+        let (cases, mut played) = (self.cases(), Vec::new());
+        let cores = thread::available_parallelism().map_or(1, NonZeroUsize::get);
+        let play = |at: u64| {
+            let sums = self.play(faults, cases[(at / seeds) as usize], at % seeds);
+            progress(1);
+            sums
+        };
+        side_by_side(0..self.plays() as u64, cores, play, |sums| played.push(sums));
+        let played = played.into_iter().collect::<Result<Vec<_>>>()?;
+        let outages = faults.changes.iter().filter(|change| change.fails).count();
+        let title = format!("nodes={nodes} workers={workers} busy={busy} seeds={seeds}");
+        let mut report = Report::begin("sim goodput", &title, 0, Vec::new())
+            .played(faults.length_ms() * played.len() as u64)
+            .figure("outages", outages as f64, "times");
+        for (Case { probation_ms, repeat_faults, spares }, runs) in
+            cases.iter().zip(played.chunks(seeds as usize))
+        {
+            let probation = rowen_spec::duration_text(*probation_ms);
+            let case =
+                format!("probation={probation} repeat_faults={repeat_faults} spares={spares}");
+            report = figures(report.case(&case), runs);
+        }
+        Ok(report.finish())
+    }
+
+    fn cases(&self) -> Vec<Case> {
+        let mut cases = Vec::new();
+        for &spares in &self.spares {
+            for &repeat_faults in &self.repeat_faults {
+                cases.extend(self.probation.iter().map(|&probation_ms| Case {
+                    probation_ms,
+                    repeat_faults,
+                    spares,
+                }));
+            }
+        }
+        cases
+    }
+
+    fn play(&self, faults: &Faults, case: Case, seed: u64) -> Result<Goodput> {
+        let Case { probation_ms, repeat_faults, spares } = case;
+        let pace = Pace { launch_ms: self.startup, tick_ms: HOUR_MS, ..Pace::default() };
+        let mut world = World::new(uniform_fabric(self.nodes, NODE_GPUS), pace);
+        world.ask_now(Command::Care(Care::SetPolicy(Policy {
+            probation_ms,
+            repeat_faults,
+            ..Policy::default()
+        })));
+        let mut spec = JobSpec {
+            priority: 1,
+            checkpoint_interval_ms: Some(self.checkpoint_interval).filter(|ms| *ms > 0),
+            ..gang(self.workers)
+        };
+        spec.shape.spares = spares;
+        let run = world.submit_now(spec, 2 * faults.length_ms());
+        checked(&world)?;
+
+        let mut draws = Draws::new(seed);
+        let mut nodes: Vec<NodeId> = world.cluster().nodes().iter().map(|(id, _)| id).collect();
+        draws.shuffle(&mut nodes);
+        for change in &faults.changes {
+            let node = nodes[change.node];
+            let command = if change.fails {
+                Command::NodeLost { node, came: 0 }
+            } else {
+                Command::NodeUp(hello(node))
+            };
+            world.ask(change.at_ms, command);
+        }
+        while let Some(next_ms) =
+            world.next_event_ms().filter(|ms| self.busy && *ms < faults.length_ms())
+        {
+            world.advance_to(next_ms);
+            if world.cluster().queue().all(|job| Some(job.id) == run) {
+                let hours = draws.one_of(&OTHER_HOURS).expect("the list is not empty");
+                world.submit_now(gang(OTHER_WORKERS), hours * HOUR_MS);
+            }
+        }
+        world.run_for(faults.length_ms());
+        checked(&world)?;
+        let cluster = world.cluster();
+        Ok(run.and_then(|id| cluster.goodput_of(cluster.jobs().get(id)?)).unwrap_or_default().sums)
+    }
+}
+
+fn gang(workers: u32) -> JobSpec {
+    JobSpec {
+        notice_ms: 120_000,
+        ..plain(workers, Resources { gpus: NODE_GPUS, ..Resources::default() })
+    }
+}
+
+fn checked(world: &World) -> Result<()> {
+    let failures = world.failures();
+    ensure!(failures.is_empty(), "{}", failures.join("; "));
+    Ok(())
+}
+
+fn duration_ms(text: &str) -> Result<u64, String> {
+    let ms =
+        if text.trim() == "0" { 0 } else { rowen_spec::duration(text.trim())?.as_millis() as u64 };
+    if ms > 365 * 24 * HOUR_MS { Err("must be at most 365d".into()) } else { Ok(ms) }
+}
+
+fn figures(report: ReportMaker, runs: &[Goodput]) -> ReportMaker {
+    let mut sums = Goodput::default();
+    runs.iter().for_each(|run| sums.add(run));
+    let cost = sums.setback(Culprit::Node);
+    let percent =
+        |gpu_us: u128| 100.0 * gpu_us as f64 / (sums.used_us() + cost.waiting_us).max(1) as f64;
+    let counts = || runs.iter().map(|run| run.setback(Culprit::Node).count);
+    report
+        .figure("interruptions_mean", cost.count as f64 / runs.len() as f64, "times")
+        .figure("interruptions_min", counts().min().unwrap_or(0) as f64, "times")
+        .figure("interruptions_max", counts().max().unwrap_or(0) as f64, "times")
+        .figure("goodput", percent(sums.productive_us), "%")
+        .figure("starting", percent(sums.starting_us), "%")
+        .figure("lost", percent(cost.lost_us), "%")
+        .figure("waiting", percent(cost.waiting_us), "%")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{faults::NodeChange, *};
+
+    #[test]
+    fn a_run_on_every_node_waits_for_the_repair() {
+        let change = |hours, fails| NodeChange { at_ms: hours * HOUR_MS, node: 0, fails };
+        let faults = Faults { nodes: 1, changes: vec![change(80, true), change(100, false)] };
+        let setup = Setup {
+            nodes: 2,
+            workers: 2,
+            checkpoint_interval: 10 * HOUR_MS,
+            startup: HOUR_MS,
+            probation: vec![0],
+            repeat_faults: vec![0],
+            spares: vec![0],
+            busy: false,
+            seeds: 2,
+        };
+        let report = setup.run(&faults, &|_| ()).unwrap();
+        let names = ["interruptions_mean", "starting", "goodput", "lost", "waiting"];
+        assert_eq!(names.map(|name| report.value(name).unwrap().round() as u32), [1, 1, 70, 9, 20]);
+    }
+}

@@ -1,0 +1,48 @@
+//! Reports usage, waiting time and goodput.
+
+use rowen_api::v1;
+use rowen_views::ReportView;
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use crate::{
+    api::Api,
+    call::Call,
+    error::Result,
+    input::{Json, Query},
+};
+
+pub(super) fn add(api: &mut Api) {
+    api.tag = "Queues";
+    api.add("GET /v1/report", "Report usage, waiting time and goodput", get_report);
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct ReportOptions {
+    /// Comma-separated columns to group by: `month`, `tenant`, `user` or `queue`. The default is `month,user,queue`.
+    by: Option<String>,
+    /// The first month, as `YYYY-MM` in UTC or `now`. The default is the oldest month.
+    from: Option<String>,
+    /// The last month. The default is the current month.
+    to: Option<String>,
+    /// Include only this tenant's jobs.
+    tenant: Option<String>,
+    /// Include only this user's jobs.
+    user: Option<String>,
+    /// Include only this queue's jobs.
+    queue: Option<String>,
+}
+
+async fn get_report(
+    call: Call,
+    Query(options): Query<ReportOptions>,
+    (): (),
+) -> Result<Json<ReportView>> {
+    let ReportOptions { by, from, to, tenant, user, queue } = options;
+    let by = by.as_deref().unwrap_or("month,user,queue").split(',').map(str::to_owned).collect();
+    let [from, to, tenant, user, queue] =
+        [from, to, tenant, user, queue].map(Option::unwrap_or_default);
+    let request = v1::GetReportRequest { by, from, to, tenant, user, queue, cached: false };
+    Ok(Json(ReportView::new(call.queues().get_report(request).await?.into_inner())))
+}

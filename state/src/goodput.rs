@@ -1,0 +1,10 @@
+//! Goodput: how much of the GPU time of jobs was productive, and what caused the rest.
+//!
+//! The time of a job alternates between attempts and waits. `period.rs` classifies one such period, `meter.rs` books it
+//! when it ends, and `ledger.rs` keeps the monthly sums. Ticks and checkpoints cost nothing, because readers classify
+//! the current period themselves. Scheduling and billing never read any of this.
+
+pub(crate) mod ledger;
+mod meter;
+mod period;
+pub(crate) mod sums;

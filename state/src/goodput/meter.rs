@@ -1,0 +1,165 @@
+//! Books each attempt and each wait of a job when it ends. Jobs without GPUs are never measured.
+
+use std::collections::BTreeSet;
+
+use super::{
+    period::{self, Period},
+    sums::{Goodput, JobGoodput},
+};
+use crate::{Allocation, Cluster, Feature, Job, JobId, market::billing::month_start_ms};
+
+/// The number of interruptions that a job lists. Its sums include all of them.
+const INTERRUPTIONS: usize = 10;
+
+impl Cluster {
+    /// The goodput of a job until now. An array includes its tasks. `None`: nothing was measured.
+    pub fn goodput_of(&self, job: &Job) -> Option<JobGoodput> {
+        let mut meter = job.goodput.as_deref().cloned();
+        if let (Some(meter), Some(period)) = (&mut meter, self.current_period(job)) {
+            meter.add(&period.sums());
+        }
+        let tasks = job.array.iter().flat_map(|_| self.tasks_of(job.id));
+        for task in tasks.filter_map(|task| self.goodput_of(task)) {
+            meter.get_or_insert_default().add_task(&task);
+        }
+        meter
+    }
+
+    /// Ends a job's wait and begins its attempt.
+    pub(crate) fn meter_start(&mut self, id: JobId, attempt: &Allocation) {
+        if !self.has(Feature::Goodput) || attempt.resources.place_gpus() == 0 {
+            return;
+        }
+        self.meter_wait(id, false);
+        let now_ms = self.meta.now_ms;
+        let job = self.jobs.get_mut(id).expect("the job is starting");
+        job.goodput.get_or_insert_default().begin(attempt, now_ms, job.gpu_us);
+        if let Some(job) = self.jobs.get(id).filter(|job| job.attempt == 1) {
+            let queued_ms = now_ms.saturating_sub(self.eligible_ms(job));
+            let sums = Goodput {
+                started_jobs: 1,
+                queued_ms,
+                longest_queued_ms: queued_ms,
+                ..Goodput::default()
+            };
+            self.book_goodput(id, [(month_start_ms(now_ms), sums)]);
+        }
+    }
+
+    /// Ends an attempt that has released its GPUs. The job must still have its stop reason.
+    pub(crate) fn meter_stop(&mut self, id: JobId, attempt: &Allocation) {
+        let job = self.jobs.get(id).expect("an allocation's owner exists");
+        let Some(meter) = job.goodput.as_deref().filter(|_| attempt.resources.place_gpus() > 0)
+        else {
+            return;
+        };
+        let mut period = Period::attempt(job, meter, job.gpu_us);
+        let mut count = None;
+        if let Some(mut interruption) = period::interruption(job, attempt) {
+            period.interrupt(job, &interruption);
+            let mut sums = Goodput::default();
+            sums.setbacks[interruption.culprit as usize].count = 1;
+            count = Some((month_start_ms(interruption.at_ms), sums));
+            interruption.cost = period.sums().setback(interruption.culprit);
+            interruption.cost.count = 1;
+            let meter = self.meter_mut(id);
+            meter
+                .interruptions
+                .drain(..meter.interruptions.len().saturating_sub(INTERRUPTIONS - 1));
+            meter.interruptions.push(interruption);
+            (meter.from_ms, meter.is_waiting) = (period.end_ms(), true);
+        }
+        self.book_goodput(id, period.by_month().chain(count));
+    }
+
+    /// Books the time that an interrupted job has waited, and sets whether the time from now on counts as waiting.
+    pub(crate) fn meter_wait(&mut self, id: JobId, continues: bool) {
+        let now_ms = self.meta.now_ms;
+        let Some(job) = self.jobs.get(id).filter(|job| job.goodput.is_some()) else { return };
+        if let Some(period) = Period::current(job, None, now_ms).filter(|_| job.state.waits()) {
+            self.book_goodput(id, period.by_month());
+        }
+        let meter = self.meter_mut(id);
+        (meter.from_ms, meter.is_waiting) = (now_ms, continues);
+    }
+
+    /// Starts to measure the active jobs when the cluster is upgraded.
+    pub(crate) fn adopt_goodput(&mut self) {
+        let now_ms = self.meta.now_ms;
+        let active = self
+            .jobs
+            .values()
+            .filter(|job| !job.state.ended() && job.spec.resources.place_gpus() > 0);
+        let started = active.filter(|job| job.attempt > 0 || job.gpu_us > 0);
+        for id in started.map(|job| job.id).collect::<Vec<_>>() {
+            let job = self.jobs.get_mut(id).expect("it was just listed");
+            let attempt = job.allocation.and_then(|id| self.allocations.get(id));
+            let used_us = period::used_us(job, attempt, now_ms);
+            let meter = job.goodput.get_or_insert_default();
+            meter.unmeasured_us = used_us;
+            if let Some(attempt) = attempt {
+                meter.begin(attempt, now_ms, used_us);
+            }
+        }
+    }
+
+    pub(super) fn current_period(&self, job: &Job) -> Option<Period> {
+        Period::current(
+            job,
+            job.allocation.and_then(|id| self.allocations.get(id)),
+            self.meta.now_ms,
+        )
+    }
+
+    /// Since when a job has waited only for GPUs. An array task has waited before it had a row, unless its array's
+    /// throttle or dependencies held it back.
+    fn eligible_ms(&self, job: &Job) -> u64 {
+        let is_free = |head: &&Job| {
+            head.spec.control.after.is_empty()
+                && head.array.as_ref().is_some_and(|array| array.spec.at_once.is_none())
+        };
+        job.task_of
+            .and_then(|task| self.jobs.get(task.array))
+            .filter(is_free)
+            .unwrap_or(job)
+            .queued_ms
+    }
+
+    fn book_goodput(&mut self, id: JobId, months: impl IntoIterator<Item = (u64, Goodput)>) {
+        for (month_ms, sums) in months {
+            self.meter_mut(id).add(&sums);
+            self.add_to_month(id, month_ms, &sums);
+        }
+    }
+
+    fn meter_mut(&mut self, id: JobId) -> &mut JobGoodput {
+        self.jobs
+            .get_mut(id)
+            .and_then(|job| job.goodput.as_deref_mut())
+            .expect("the job is measured")
+    }
+}
+
+impl JobGoodput {
+    /// Adds a task to its array.
+    pub(crate) fn add_task(&mut self, task: &JobGoodput) {
+        self.sums.add(&task.sums);
+        self.unmeasured_us += task.unmeasured_us;
+        self.nodes = self.nodes.max(task.nodes);
+    }
+
+    fn begin(&mut self, attempt: &Allocation, now_ms: u64, used_us: u128) {
+        let gpus: u64 = attempt.tasks.iter().map(|task| u64::from(task.gpus.count())).sum();
+        self.milli = gpus * u64::from(attempt.resources.taken_milli());
+        self.nodes =
+            attempt.tasks.iter().map(|task| task.node).collect::<BTreeSet<_>>().len() as u32;
+        (self.from_ms, self.base_us) = (now_ms, used_us);
+    }
+
+    fn add(&mut self, sums: &Goodput) {
+        self.sums.add(sums);
+        if let Some(last) = self.interruptions.last_mut() {
+            last.cost.waiting_us += sums.setback(last.culprit).waiting_us;
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! Classifies the time of one attempt or one wait. Nothing here changes the state.
+
+use super::sums::{Culprit, Goodput, Interruption, JobGoodput, Setback};
+use crate::{
+    Allocation, Job, JobKind, StopReason, TaskPhase, Why,
+    market::billing::{month_end_ms, month_start_ms},
+};
+
+/// An attempt or a wait.
+#[derive(Clone, Copy)]
+pub(super) struct Period {
+    /// The boundaries of four consecutive spans: starting, productive, lost and waiting.
+    marks_ms: [u64; 5],
+    milli: u64,
+    nodes: u32,
+    culprit: Culprit,
+    is_estimate: bool,
+}
+
+impl Period {
+    /// The job's current period until now. An attempt counts as productive until it has ended.
+    pub(super) fn current(job: &Job, attempt: Option<&Allocation>, now_ms: u64) -> Option<Period> {
+        let meter = job.goodput.as_deref()?;
+        if let Some(attempt) = attempt {
+            return Some(Period::attempt(job, meter, used_us(job, Some(attempt), now_ms)));
+        }
+        let culprit = meter.interruptions.last().filter(|_| meter.is_waiting)?.culprit;
+        let mut marks_ms = [meter.from_ms; 5];
+        marks_ms[4] = now_ms.max(meter.from_ms);
+        Some(Period { marks_ms, milli: meter.milli, nodes: 0, culprit, is_estimate: false })
+    }
+
+    /// An attempt that lost no work.
+    ///
+    /// A lost node releases its GPUs before the other nodes do. The attempt therefore ends at the mean of the release
+    /// times, so that its spans add up to the job's usage.
+    pub(super) fn attempt(job: &Job, meter: &JobGoodput, used_us: u128) -> Period {
+        let JobGoodput { from_ms, milli, nodes, base_us, .. } = *meter;
+        let end_ms = from_ms + (used_us.saturating_sub(base_us) / u128::from(milli.max(1))) as u64;
+        let running_ms = job.running_ms.unwrap_or(end_ms).clamp(from_ms, end_ms);
+        let marks_ms = [from_ms, running_ms, end_ms, end_ms, end_ms];
+        Period { marks_ms, milli, nodes, culprit: Culprit::Job, is_estimate: false }
+    }
+
+    /// Marks the work since the last checkpoint as lost.
+    pub(super) fn interrupt(&mut self, job: &Job, interruption: &Interruption) {
+        let running_ms = job.running_ms.unwrap_or(0);
+        let interval_ms = job.spec.checkpoint_interval_ms.filter(|ms| *ms > 0);
+        let saved_ms = job.checkpoint_ms.unwrap_or_else(|| {
+            let ran_ms = interruption.at_ms.saturating_sub(running_ms);
+            running_ms + interval_ms.map_or(0, |interval_ms| ran_ms - ran_ms % interval_ms)
+        });
+        self.marks_ms[2] = saved_ms.clamp(self.marks_ms[1], self.marks_ms[3]);
+        (self.culprit, self.is_estimate) = (interruption.culprit, job.checkpoint_ms.is_none());
+    }
+
+    pub(super) fn end_ms(&self) -> u64 {
+        self.marks_ms[4]
+    }
+
+    pub(super) fn sums(&self) -> Goodput {
+        self.between(0, u64::MAX)
+    }
+
+    /// The start of each UTC month that the period touches, with the sums for that month.
+    pub(super) fn by_month(self) -> impl Iterator<Item = (u64, Goodput)> {
+        let mut next_ms = month_start_ms(self.marks_ms[0]);
+        std::iter::from_fn(move || {
+            let month_ms = Some(next_ms).filter(|ms| *ms < self.end_ms())?;
+            next_ms = month_end_ms(month_ms);
+            Some((month_ms, self.between(month_ms, next_ms)))
+        })
+    }
+
+    fn between(&self, from_ms: u64, to_ms: u64) -> Goodput {
+        let marks_ms = self.marks_ms.map(|ms| ms.clamp(from_ms, to_ms));
+        let [starting_us, productive_us, lost_us, waiting_us] = std::array::from_fn(|span| {
+            u128::from(marks_ms[span + 1] - marks_ms[span]) * u128::from(self.milli)
+        });
+        let mut sums = Goodput {
+            starting_us,
+            productive_us,
+            estimated_us: if self.is_estimate { lost_us } else { 0 },
+            node_ms: (marks_ms[3] - marks_ms[0]).saturating_mul(self.nodes.into()),
+            ..Goodput::default()
+        };
+        sums.setbacks[self.culprit as usize] = Setback { count: 0, lost_us, waiting_us };
+        sums
+    }
+}
+
+/// The GPU time of all attempts of a job until now.
+pub(super) fn used_us(job: &Job, attempt: Option<&Allocation>, now_ms: u64) -> u128 {
+    let Some(attempt) = attempt else { return job.gpu_us };
+    let held = attempt.tasks.iter().filter(|task| !task.released);
+    job.gpu_us + held.map(|task| attempt.task_us(task, now_ms)).sum::<u128>()
+}
+
+/// What interrupted an attempt that has just ended, without the cost. `None`: it ended as its user intended.
+pub(super) fn interruption(job: &Job, attempt: &Allocation) -> Option<Interruption> {
+    use StopReason as Stop;
+    let lost = attempt.tasks.iter().find(|task| task.phase == TaskPhase::Lost);
+    let is_chained = job.spec.control.requeue_at_limit;
+    let saves = job.checkpoint_ms.is_some() || job.spec.checkpoint_interval_ms.is_some();
+    let grows = job.hold.as_ref().is_some_and(|hold| hold.places.len() > attempt.tasks.len());
+    let reason = job.stopping.filter(|reason| *reason != Stop::Finished);
+    let culprit = match reason.or((is_chained && job.is_warned()).then_some(Stop::TimeLimit))? {
+        Stop::Cancelled => return None,
+        // Notebooks and servers normally run until their time limit.
+        Stop::TimeLimit if !saves && !is_chained => return None,
+        // Workers often fail before the loss of their peer's node is known.
+        Stop::TaskFailed if lost.is_some() => Culprit::Node,
+        // The exit code of a shell is that of its last command.
+        Stop::TaskFailed if *job.spec.run.kind == JobKind::Interactive => return None,
+        reason if reason.is_loss() => Culprit::Node,
+        Stop::Resized if !grows => Culprit::Preemption,
+        Stop::Evicted { .. } | Stop::Reserved | Stop::Leased | Stop::LeaseEnds => {
+            Culprit::Preemption
+        }
+        _ => Culprit::Job,
+    };
+    let node = match job.reason.why() {
+        _ if culprit != Culprit::Node => None,
+        Some(
+            Why::NodeLost(node)
+            | Why::WorkerLost { node, .. }
+            | Why::GpuDown { node, .. }
+            | Why::NodeOut { node, .. },
+        ) => Some(*node),
+        _ => lost.map(|task| task.node),
+    };
+    let ended_ms = attempt.tasks.iter().map(|task| task.since_ms).max()?;
+    let at_ms = attempt.stop.map_or(ended_ms, |stop| stop.since_ms.min(ended_ms));
+    Some(Interruption { attempt: job.attempt, at_ms, culprit, node, cost: Setback::default() })
+}

@@ -1,0 +1,113 @@
+//! The stored goodput counters. Fields that end in `_us` are GPU-microseconds.
+
+use serde::{Deserialize, Serialize};
+
+use crate::NodeId;
+
+/// The GPU time of one or more jobs, by outcome.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Goodput {
+    /// Work that was kept, or that is still in progress.
+    pub productive_us: u128,
+    /// From the allocation of the GPUs until all tasks were running.
+    pub starting_us: u128,
+    /// The cost of interruptions, indexed by [`Culprit`].
+    pub setbacks: [Setback; 3],
+    /// The part of the lost time that is an estimate, because the job had reported no checkpoint.
+    pub estimated_us: u128,
+    /// The length of each attempt times its number of nodes: the exposure to node failures.
+    pub node_ms: u64,
+    /// The number of jobs that started their first attempt.
+    pub started_jobs: u64,
+    /// How long those jobs waited in total after they became eligible.
+    pub queued_ms: u64,
+    /// The longest of those waits.
+    pub longest_queued_ms: u64,
+}
+
+/// What interrupted an attempt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Culprit {
+    /// A node was lost or drained, or one of its GPUs failed.
+    Node,
+    /// Another job, a reservation or a lease needed the GPUs.
+    Preemption,
+    /// The job failed, grew, reached its time limit or was requeued.
+    Job,
+}
+
+/// The cost of some interruptions.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Setback {
+    /// The number of interruptions.
+    pub count: u64,
+    /// From the last checkpoint until the attempt released its GPUs.
+    pub lost_us: u128,
+    /// From then until the next attempt, at the size of the interrupted attempt.
+    pub waiting_us: u128,
+}
+
+/// An attempt that ended before its job was done.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Interruption {
+    /// The number of the attempt.
+    pub attempt: u32,
+    /// When it was told to stop.
+    pub at_ms: u64,
+    /// What interrupted it.
+    pub culprit: Culprit,
+    /// The node, if a node is the culprit.
+    pub node: Option<NodeId>,
+    /// What the interruption cost.
+    pub cost: Setback,
+}
+
+/// The goodput of one job.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobGoodput {
+    /// The periods that have ended. An array has the sums of its finished tasks.
+    pub sums: Goodput,
+    /// The GPU time that the job used before the cluster measured goodput.
+    pub unmeasured_us: u128,
+    /// The latest interruptions, oldest first.
+    pub interruptions: Vec<Interruption>,
+    /// When the current period began.
+    pub(super) from_ms: u64,
+    /// The GPU time that the job had used by then.
+    pub(super) base_us: u128,
+    /// The size of the latest attempt, in thousandths of a GPU.
+    pub(super) milli: u64,
+    /// The number of nodes of the latest attempt.
+    pub nodes: u32,
+    /// Whether the current period is a wait that counts against the last interruption.
+    pub(super) is_waiting: bool,
+}
+
+impl Goodput {
+    /// Adds other sums to these.
+    pub fn add(&mut self, other: &Goodput) {
+        self.productive_us += other.productive_us;
+        self.starting_us += other.starting_us;
+        for (own, other) in self.setbacks.iter_mut().zip(other.setbacks) {
+            own.count += other.count;
+            own.lost_us += other.lost_us;
+            own.waiting_us += other.waiting_us;
+        }
+        self.estimated_us += other.estimated_us;
+        self.node_ms = self.node_ms.saturating_add(other.node_ms);
+        self.started_jobs += other.started_jobs;
+        self.queued_ms = self.queued_ms.saturating_add(other.queued_ms);
+        self.longest_queued_ms = self.longest_queued_ms.max(other.longest_queued_ms);
+    }
+
+    /// The cost of one culprit's interruptions.
+    pub fn setback(&self, culprit: Culprit) -> Setback {
+        self.setbacks[culprit as usize]
+    }
+
+    /// The GPU time that was allocated, which excludes waits.
+    pub fn used_us(&self) -> u128 {
+        let lost_us: u128 = self.setbacks.iter().map(|one| one.lost_us).sum();
+        self.productive_us + self.starting_us + lost_us
+    }
+}
