@@ -34,6 +34,7 @@ macro_rules! targets {
 }
 
 targets! {
+    agent_links "../services/agent/fuzz/fuzz_targets/links.rs"
     gateway_events "../services/gateway/fuzz/fuzz_targets/events.rs"
     gateway_json "../services/gateway/fuzz/fuzz_targets/json.rs"
     lab_sacct "../dev/lab/fuzz/fuzz_targets/sacct.rs"

@@ -16,6 +16,7 @@ mod fractions;
 mod harvest;
 mod health;
 mod jobs;
+mod links;
 mod logs;
 mod queues;
 mod resume;

@@ -126,6 +126,12 @@ pub(crate) struct Place<'a> {
     pub(crate) folders: Vec<PathBuf>,
     /// A script that goes to the folder that is its first argument, and runs the others.
     pub(crate) enter: PathBuf,
+    /// The task's home directory, if it exists.
+    pub(crate) home: Option<PathBuf>,
+    /// The node's directories of network device files.
+    pub(crate) devices: Vec<PathBuf>,
+    /// The task's user ID and group ID, unless it runs as root.
+    pub(crate) rootless: Option<(u32, u32)>,
 }
 
 impl Container {
@@ -176,7 +182,8 @@ impl Container {
              --container-runtime, or omit the image"
                 .to_owned()
         })?;
-        if !self.mounts.is_empty() && !runtime.lines.iter().any(|line| line.contains("{source}")) {
+        let mut placeholders = runtime.lines.iter().flat_map(|line| syntax::placeholders(line));
+        if !self.mounts.is_empty() && !placeholders.any(|name| name == "source") {
             return Err("container: this node's runtime file does not allow mounts; remove \
                         --container-mounts, or ask an operator to add a {source} line"
                 .to_owned());
@@ -224,7 +231,7 @@ impl Container {
         let with = |more: Vec<(&'static str, String)>| {
             once.clone().into_iter().chain(more).collect::<BTreeMap<_, _>>()
         };
-        let asks = |names: &[&str]| names.iter().any(|name| line.contains(&format!("{{{name}}}")));
+        let asks = |names: &[&str]| syntax::placeholders(line).any(|name| names.contains(&name));
         if asks(&["variable", "name", "value"]) {
             let variable = |(name, value, is_own): (&String, &String, bool)| {
                 // The runtime has the others in its own environment, where no other user of the node can read them.
@@ -262,6 +269,19 @@ impl Container {
         if asks(&["gpu"]) {
             return self.gpus.iter().map(|gpu| with(vec![("gpu", gpu.clone())])).collect();
         }
+        for (name, paths) in [("home", place.home.as_slice()), ("device", &place.devices)] {
+            if asks(&[name]) {
+                return paths
+                    .iter()
+                    .map(|path| with(vec![(name, path.display().to_string())]))
+                    .collect();
+            }
+        }
+        if asks(&["uid", "gid"]) {
+            let ids =
+                |(uid, gid): (u32, u32)| vec![("uid", uid.to_string()), ("gid", gid.to_string())];
+            return place.rootless.map(ids).map(with).into_iter().collect();
+        }
         vec![once]
     }
 }
@@ -290,10 +310,11 @@ fn fill(word: &str, places: &BTreeMap<&str, String>) -> String {
     let mut rest = word;
     while let Some((before, after)) = rest.split_once('{') {
         out.push_str(before);
-        let known = after.split_once('}').and_then(|(name, tail)| Some((places.get(name)?, tail)));
+        let known =
+            after.split_once('}').and_then(|(name, tail)| Some((value(name, places)?, tail)));
         match known {
             Some((value, tail)) => {
-                out.push_str(value);
+                out.push_str(&value);
                 rest = tail;
             }
             None => {
@@ -303,6 +324,23 @@ fn fill(word: &str, places: &BTreeMap<&str, String>) -> String {
         }
     }
     out + rest
+}
+
+/// The value of `name` or `name:format`.
+fn value(placeholder: &str, places: &BTreeMap<&str, String>) -> Option<String> {
+    let Some((name, format)) = placeholder.split_once(':') else {
+        return places.get(placeholder).cloned();
+    };
+    let value = places.get(name)?;
+    let octal = |one: char| match one {
+        ' ' | '\t' | '\n' | ':' | '\\' => format!("\\{:03o}", u32::from(one)),
+        _ => one.to_string(),
+    };
+    match format {
+        "csv" => Some(value.replace('"', "\"\"")),
+        "fstab" => Some(value.chars().map(octal).collect()),
+        _ => None,
+    }
 }
 
 #[cfg(test)]

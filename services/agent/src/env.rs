@@ -40,6 +40,7 @@ pub fn build(task: &DesiredTask, node: &Node<'_>, dir: &Path, port: u16, local: 
         ranks(&mut env, &place);
         torchrun(&mut env, &place);
         jax(&mut env, &place, !node.simulated);
+        threads(&mut env, task, &place);
     } else {
         // A batch command runs alone. With these variables, a framework would wait for peers. As in Slurm, it
         // receives a task count only if the job requests one.
@@ -154,6 +155,19 @@ fn jax(env: &mut Env, place: &Place<'_>, divides_gpus: bool) {
     if each > 1 && place.gpus.is_multiple_of(place.per_worker) && divides_gpus {
         let first = place.local * each;
         set(env, "JAX_LOCAL_DEVICE_IDS", join(first..first + each));
+    }
+}
+
+/// `cpus` is a quota, so OpenMP and BLAS would start a thread for every core of the node and be throttled.
+///
+/// A process with several cores may be a launcher unless it has exactly one GPU. torchrun gives each child one thread
+/// only if the variable is unset, so a default would multiply their threads. An image may have its own value, and Slurm
+/// sets none.
+fn threads(env: &mut Env, task: &DesiredTask, place: &Place<'_>) {
+    let each = (task.cpus / place.per_worker).max(1);
+    let is_known = task.cpus > 0 && (each == 1 || place.gpus == place.per_worker);
+    if is_known && task.container.is_empty() && task.slurm.is_empty() {
+        env.entry("OMP_NUM_THREADS".to_owned()).or_insert_with(|| each.to_string());
     }
 }
 

@@ -38,6 +38,8 @@ pub(crate) enum Event {
     WorkSaved(TaskKey),
     /// The driver says which GPUs are in trouble.
     GpuHealth(v1::GpuHealth),
+    /// The health of the InfiniBand ports has changed.
+    PortHealth(Vec<v1::PortStatus>),
     /// The driver says what is left on `gpus`, on which no task ran when it was asked, or why it cannot tell.
     GpuUsage { gpus: Vec<Ordinal>, found: Result<Vec<Usage>, String> },
     /// The driver says how busy the GPUs are, by ordinal.

@@ -22,6 +22,7 @@ mod checks;
 pub mod discover;
 mod fencing;
 mod gpus;
+pub mod links;
 
 // Preparing, starting and tracking tasks.
 pub mod container;
@@ -79,10 +80,14 @@ pub struct Config {
     pub gpu_services: Vec<String>,
     /// A catalog of XID errors in the format of [`discover::Catalogue`]. Defaults to the built-in catalog.
     pub xids: Option<PathBuf>,
+    /// The InfiniBand ports to monitor, if any.
+    pub links: Option<links::Links>,
     /// The container runtime. Without one, tasks that name an image fail.
     pub container_runtime: Option<container::Runtime>,
     /// Put tasks into cgroups if the agent has permission to create them.
     pub cgroup: bool,
+    /// The systemd scope for those cgroups. By default, they are created below the agent's cgroup.
+    pub systemd_scope: Option<String>,
     /// The directory to which the logs of finished tasks are copied.
     pub copy_logs: Option<PathBuf>,
     /// The size limit of the cache for filler files. Defaults to half of the disk.

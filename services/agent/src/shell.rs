@@ -70,6 +70,9 @@ async fn serve(
     let simulated = simulate.is_some().then(|| shell.dir.path.clone());
     let gpus = shell.gpus.by_driver().to_vec();
     let watch = discover::watch(shim, simulated, xids, gpus, events.clone());
+    if let Some(links) = shell.config.links.clone() {
+        links.watch(&shell.dir.path, shell.dir.boot_id.clone(), events.clone())?;
+    }
     let link = stream::run(servers, connector, events);
     tokio::pin!(link, watch);
     let next = loop {
@@ -107,6 +110,7 @@ struct Shell {
     is_extended: bool,
     buyer_access: v1::BuyerAccess,
     gpus: Gpus,
+    ports: Vec<v1::PortStatus>,
     tasks: Tasks,
     leader: Leader,
     witnesses: Witnesses,
@@ -164,6 +168,7 @@ impl Shell {
             is_extended: false,
             buyer_access: crate::launch::root_buyers::access(&config).await,
             gpus,
+            ports: Vec::new(),
             sessions: Sessions::new(dir.path.clone(), events.clone()),
             tasks: Tasks::new(config.clone(), dir.clone(), count, found, events)?,
             leader: Leader::default(),
@@ -221,6 +226,10 @@ impl Shell {
                 if self.gpus.hear(health) {
                     self.leader.health_changed();
                 }
+            }
+            Event::PortHealth(ports) => {
+                self.ports = ports;
+                self.leader.health_changed();
             }
             Event::GpuUsage { gpus, found } => {
                 let clean = self.gpus.handover.looked(gpus, &found, clock::boottime_ms());
@@ -410,6 +419,10 @@ impl Shell {
             let said = |gpu: v1::Gpu| v1::GpuTrouble { ordinal: gpu.ordinal, trouble: gpu.health };
             let gpus = self.gpus.now().into_iter().map(said).collect();
             self.leader.send(agent_message::Kind::GpuHealth(v1::GpuHealth { gpus }));
+            if self.leader.welcome().is_some_and(|welcome| welcome.accepts_port_health) {
+                let ports = self.ports.clone();
+                self.leader.send(agent_message::Kind::PortHealth(v1::PortHealth { ports }));
+            }
         }
         self.tasks.tidy(now);
     }

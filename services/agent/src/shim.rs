@@ -19,6 +19,7 @@ mod log_file;
 mod output_file;
 mod program;
 mod pump;
+mod scope;
 mod session;
 mod supervisors;
 
@@ -42,6 +43,7 @@ use nix::{
 pub(crate) use cgroup::Parents;
 pub(crate) use devices::{hide, obstacle};
 pub(crate) use log_file::{segments, sizes};
+pub(crate) use scope::{SHIM_CGROUP, Scope};
 pub use session::run as run_session;
 
 use self::{
@@ -83,6 +85,7 @@ fn run_task(task_dir: &Path) -> io::Result<ExitCode> {
     // In a session of its own, so that a terminal that is closed takes no task with it. This fails only if the shell
     // of a person has made this process the leader of a group.
     let _ = unistd::setsid();
+    scope::join()?;
     std::env::set_current_dir(task_dir)?;
     let spec: Spec = json_file::read(Path::new(spec::SPEC_FILE))?;
     // The lease is read before anything is launched. If the disk hangs here, no task outlives its lease by that.

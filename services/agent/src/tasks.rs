@@ -370,6 +370,7 @@ impl Tasks {
         shims::Needs {
             user: user::Name::of(&self.config.task_user, &task.tenant, &task.user),
             refuses_root: root_buyers::is_forbidden(&self.config) && root_buyers::is_buyers(task),
+            scope: self.cgroups.scope.clone(),
             is_buyers: root_buyers::is_buyers(task),
             working_dir_is_default: task.working_dir_is_default,
             secrets: task.secrets.clone(),
@@ -518,7 +519,7 @@ impl Tasks {
 
 fn cgroups(config: &Config, dir: &AgentDir) -> shim::Parents {
     let cgroups = match config.cgroup {
-        true => shim::Parents::find(&dir.path),
+        true => shim::Parents::find(&dir.path, config.systemd_scope.as_deref()),
         false => shim::Parents { unlimited: Some("--no-cgroup"), ..shim::Parents::default() },
     };
     if let Some(why) = cgroups.unlimited {

@@ -161,8 +161,9 @@ pub fn prepare(
 }
 
 impl TaskUser {
+    /// Includes the primary group, as a login does. crun changes its primary group before it enters the task's directory.
     fn groups(&self) -> Vec<Gid> {
-        let groups = self.groups.iter().copied();
+        let groups = self.groups.iter().copied().chain(self.groups.is_empty().then_some(self.gid));
         groups.map(Gid::from_raw).collect()
     }
 

@@ -233,7 +233,7 @@ fn what_keeps_an_image_from_running_is_named() {
             spec.processes[0].insert("PATH".into(), "/nowhere".into());
         }
     };
-    check(&with("podman", "ubuntu"), "container: podman is not installed on this node");
+    check(&with("enroot", "ubuntu"), "container: enroot is not installed on this node");
     check(
         &with("apptainer", "/no/such.sif"),
         "container: /no/such.sif does not exist on this node",

@@ -158,6 +158,8 @@ features! {
         NestedGuarantees,
         /// Health checks, repairs, probation and the fault history of nodes.
         NodeCare,
+        /// A fault that an operator reported remains the operator's to clear, even if an agent also reports it.
+        OperatorFaults,
         /// The state records the settings that must be equal on all replicas.
         ReplicaSettings,
         /// A finished job keeps its inputs for a day, and can run again.

@@ -8,7 +8,7 @@ use imbl::OrdMap;
 use rowen_topology::{FaultyLink, LinkFault};
 use serde::{Deserialize, Serialize};
 
-use crate::{FieldError, Problem, codec};
+use crate::{Feature, FieldError, Problem, codec};
 
 /// All of a GPU or a link, in thousandths.
 pub const WHOLE_MILLI: u16 = 1_000;
@@ -125,6 +125,18 @@ impl Health {
         (self.said_milli > self.left_milli).then(|| self.said_ms.saturating_add(quiet_ms))
     }
 
+    /// The operator's reason, if an operator considers the part faulty after `report`.
+    fn operators_reason(&self, report: &PartReport, reason: &str) -> Option<String> {
+        let was_operators = self.seer == Seer::Operator && self.said_milli < WHOLE_MILLI;
+        match report.seer {
+            Seer::Agent => was_operators.then(|| self.reason.clone()),
+            Seer::Operator if report.left_milli == WHOLE_MILLI => None,
+            Seer::Operator => {
+                Some(if reason.is_empty() { &self.reason } else { reason }.to_owned())
+            }
+        }
+    }
+
     /// Takes over a report. If the part is worse, that counts at once. If it is better, that is only noted.
     fn hear(&mut self, report: &PartReport, reason: String, now_ms: u64) {
         let left_milli = report.left_milli;
@@ -181,7 +193,11 @@ impl Parts {
         let health = match known {
             None => Health::new(report, reason, now_ms),
             Some(mut health) => {
+                let kept = health.operators_reason(report, &reason);
                 health.hear(report, reason, now_ms);
+                if let Some(reason) = kept.filter(|_| Feature::OperatorFaults.is_in(self.version)) {
+                    (health.seer, health.reason) = (Seer::Operator, reason);
+                }
                 health
             }
         };

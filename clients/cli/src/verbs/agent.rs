@@ -6,6 +6,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, bail};
 use clap::Args;
+use rowen_agent::links::{Links, Ports};
 use rowen_agent::{Config, Simulate, container::Runtime, discover::Catalogue};
 use rowen_tls::Connector;
 
@@ -64,6 +65,16 @@ pub(crate) struct AgentArgs {
     /// resolution, and a description.
     #[arg(long, value_name = "FILE")]
     xids: Option<PathBuf>,
+    /// InfiniBand or RoCE ports to monitor: `auto`, `none`, or a list such as mlx5_0,mlx5_1:2
+    ///
+    /// List the ports in the order of the node's leaf switches. `auto` selects the physical InfiniBand ports.
+    #[arg(long, value_name = "PORTS", default_value = "auto")]
+    ib_ports: Ports,
+    /// Root of the sysfs tree that contains the ports [default: /sys, or none with simulated GPUs]
+    ///
+    /// `{node}` expands to the node's name.
+    #[arg(long, value_name = "DIR", env = "ROWEN_AGENT_SYSFS")]
+    sysfs: Option<String>,
     /// Command that renews the certificate in `--tls` before it expires.
     ///
     /// The command runs in `sh` and must write `tls.crt` and `tls.key` to the directory in `ROWEN_TLS`.
@@ -77,6 +88,11 @@ pub(crate) struct AgentArgs {
     /// Do not run tasks in cgroups.
     #[arg(long)]
     no_cgroup: bool,
+    /// Run tasks in this systemd scope, which the agent creates [default: below the agent's cgroup]
+    ///
+    /// Without a scope, systemd 258 or later cannot restart the agent while tasks run. The agent must run as root.
+    #[arg(long, value_name = "NAME", env = "ROWEN_AGENT_SYSTEMD_SCOPE")]
+    systemd_scope: Option<String>,
     /// Take turns starting tasks with the other agents on this machine that use the same directory.
     #[arg(long, env = "ROWEN_AGENT_TURNS", hide = true)]
     turns: Option<PathBuf>,
@@ -116,6 +132,11 @@ fn config(args: AgentArgs, tls: Option<&Path>) -> anyhow::Result<Config> {
         args.container_runtime.map(|name| Runtime::open_with(&name, plain_text)).transpose();
     let container_runtime = runtime.context("--container-runtime")?;
     let shim = std::env::current_exe().context("cannot find the rowen executable")?;
+    let sysfs = match args.sysfs.map(|dir| PathBuf::from(dir.replace("{node}", &args.node))) {
+        Some(dir) if !dir.is_dir() => bail!("--sysfs: {} is not a directory", dir.display()),
+        None if simulate.is_none() => Some("/sys".into()),
+        dir => dir,
+    };
     let cgroup = !args.no_cgroup;
     Ok(Config {
         node: args.node,
@@ -131,9 +152,11 @@ fn config(args: AgentArgs, tls: Option<&Path>) -> anyhow::Result<Config> {
         allow_root_buyers: args.allow_root_buyers,
         gpu_services: args.gpu_services,
         xids,
+        links: sysfs.map(|sysfs| Links { sysfs, ports: args.ib_ports }),
         container_runtime,
         shim,
         cgroup,
+        systemd_scope: args.systemd_scope.filter(|name| !name.is_empty()),
         copy_logs: args.copy_logs,
         cache_bytes: args.cache_size,
     })

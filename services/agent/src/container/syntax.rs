@@ -8,8 +8,15 @@ use anyhow::{Context, bail, ensure};
 /// The placeholders that have one value.
 const SINGLE: [&str; 6] = ["image", "command", "dir", "enter", "gpus", "terminal"];
 /// The placeholders that repeat their line, grouped by the list that they iterate over.
-const REPEATING: [&[&str]; 4] =
-    [&["variable", "name", "value"], &["folder"], &["gpu"], &["source", "target", "mode"]];
+const REPEATING: [&[&str]; 7] = [
+    &["variable", "name", "value"],
+    &["folder"],
+    &["gpu"],
+    &["source", "target", "mode"],
+    &["device"],
+    &["home"],
+    &["uid", "gid"],
+];
 
 /// Validates the text of the file `name`, and returns its lines without comments and blank lines.
 pub(super) fn lines(name: &str, text: &str) -> anyhow::Result<Vec<String>> {
@@ -68,7 +75,7 @@ fn check_shell_syntax(word: &str) -> anyhow::Result<()> {
             "backslash escapes are not supported; remove the backslash (lines are joined without it)"
         );
     }
-    if word.contains(['"', '\'']) && !is_json {
+    if word.contains(['"', '\'']) && !is_json && !word.contains(":csv}") {
         bail!("quoting is not supported; remove the quotes (an argument cannot contain spaces)");
     }
     if word.contains(['$', '`']) || value == "~" || value.starts_with("~/") {
@@ -82,6 +89,14 @@ fn check_shell_syntax(word: &str) -> anyhow::Result<()> {
 
 fn check_placeholders(word: &str) -> anyhow::Result<()> {
     let known = [&SINGLE[..], &REPEATING.concat()].concat();
+    for name in &known {
+        let mut formats =
+            word.split('{').skip(1).filter_map(|rest| rest.strip_prefix(name)?.strip_prefix(':'));
+        ensure!(
+            formats.all(|format| format.starts_with("csv}") || format.starts_with("fstab}")),
+            "unknown format; use {{{name}}}, {{{name}:csv}} or {{{name}:fstab}}"
+        );
+    }
     for name in placeholders(word) {
         ensure!(
             known.contains(&name),
@@ -94,7 +109,9 @@ fn check_placeholders(word: &str) -> anyhow::Result<()> {
 }
 
 /// The names in braces, except in a runtime's own templates such as `{{.ID}}`.
-fn placeholders(text: &str) -> impl Iterator<Item = &str> {
+pub(super) fn placeholders(text: &str) -> impl Iterator<Item = &str> {
     let names = text.split('{').skip(1).filter_map(|rest| Some(rest.split_once('}')?.0));
+    let names =
+        names.map(|name| name.strip_suffix(":csv").or(name.strip_suffix(":fstab")).unwrap_or(name));
     names.filter(|name| !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphabetic()))
 }

@@ -19,7 +19,14 @@ fn wrapped(runtime: &str, gpus: &[&str]) -> String {
     };
     let task = env(&[("KEY", "a {image}"), ("PATH", "/bin"), ("HOME", "/home/ann"), ("f%%", "()")]);
     let folders = vec!["/tasks/1".into(), "/home/ann/x".into()];
-    let place = Place { dir: Path::new("/home/ann/x"), folders, enter: "/tasks/1/enter".into() };
+    let place = Place {
+        dir: Path::new("/home/ann/x"),
+        folders,
+        enter: "/tasks/1/enter".into(),
+        home: Some("/home/ann".into()),
+        devices: vec!["/dev/infiniband".into()],
+        rootless: Some((1000, 100)),
+    };
     let command = ["python", "a b.py"].map(str::to_owned);
     let (words, outer) = container.wrap(&command, &task, &place).unwrap();
     let more = outer.iter().filter(|(name, _)| !task.contains_key(*name));
@@ -39,8 +46,8 @@ fn each_runtime_gets_all_that_it_needs() {
         enroot
         start
         --rc=/tasks/1/enter
-        --mount=/tasks/1:/tasks/1
-        --mount=/home/ann/x:/home/ann/x
+        --mount=/tasks/1:/tasks/1:none:x-create=auto,rbind
+        --mount=/home/ann/x:/home/ann/x:none:x-create=auto,rbind
         --env=KEY
         --env=PATH=/opt/bin
         image
@@ -58,8 +65,8 @@ fn each_runtime_gets_all_that_it_needs() {
         enroot
         start
         --rc=/tasks/1/enter
-        --mount=/tasks/1:/tasks/1
-        --mount=/home/ann/x:/home/ann/x
+        --mount=/tasks/1:/tasks/1:none:x-create=auto,rbind
+        --mount=/home/ann/x:/home/ann/x:none:x-create=auto,rbind
         --env=KEY
         --env=PATH=/opt/bin
         image
@@ -79,8 +86,9 @@ fn each_runtime_gets_all_that_it_needs() {
         --cleanenv
         --no-eval
         --nv
-        --bind=/tasks/1
-        --bind=/home/ann/x
+        --home=/home/ann
+        --mount=type=bind,"src=/tasks/1","dst=/tasks/1"
+        --mount=type=bind,"src=/home/ann/x","dst=/home/ann/x"
         --pwd=/home/ann/x
         image
         python
@@ -91,15 +99,27 @@ fn each_runtime_gets_all_that_it_needs() {
         "podman",
         &["GPU-1", "GPU-2"],
         expect![[r#"
+            _CONTAINERS_ROOTLESS_GID=100
+            _CONTAINERS_ROOTLESS_UID=1000
+            _CONTAINERS_USERNS_CONFIGURED=done
+            unshare
+            --map-root-user
+            --map-auto
+            --mount
+            --propagation=slave
             podman
             run
             --rm
+            --runtime=crun
             --entrypoint=[]
             --cgroups=disabled
             --init
             --network=host
             --ipc=host
-            --userns=keep-id
+            --user=1000:100
+            --uidmap=+1000:0:1
+            --gidmap=+100:0:1
+            --group-add=keep-groups
             --ulimit=host
             --security-opt=label=disable
             --log-driver=none
@@ -108,8 +128,9 @@ fn each_runtime_gets_all_that_it_needs() {
             --detach-keys=
             --device=nvidia.com/gpu=GPU-1
             --device=nvidia.com/gpu=GPU-2
-            --volume=/tasks/1:/tasks/1
-            --volume=/home/ann/x:/home/ann/x
+            --device=/dev/infiniband
+            --mount=type=bind,"src=/tasks/1","dst=/tasks/1"
+            --mount=type=bind,"src=/home/ann/x","dst=/home/ann/x"
             --workdir=/home/ann/x
             --env=KEY
             --env=PATH=/opt/bin
@@ -160,6 +181,7 @@ fn syntax_that_would_become_literal_arguments_is_rejected() {
         ("--nv 2>/dev/null", "operators"),
         ("--nv && true", "operators"),
         ("--bind={folders}", "unknown placeholder"),
+        ("--bind={folder:cvs}", "unknown format"),
         ("--run={command}", "separate word"),
         ("--bind={folder} --device={gpu}", "repeated"),
         ("--bind={folder} {command}", "repeated"),
@@ -186,12 +208,28 @@ fn a_directory_is_mounted_once_and_the_working_directory_is_not_mounted() {
     let mut container = Container { runtime, dir: "/opt".into(), ..Container::default() };
     container.mount("/data:/data:ro,/home/ann:/home/ann,/data");
     let folders = vec!["/tasks/1".into(), "/home/ann".into()];
-    let place = Place { dir: Path::new("/home/ann"), folders, enter: PathBuf::new() };
+    let place = Place {
+        dir: Path::new("/home/ann"),
+        folders,
+        enter: PathBuf::new(),
+        home: None,
+        devices: Vec::new(),
+        rootless: None,
+    };
     let (mut words, _) = container.wrap(&[], &Env::new(), &place).unwrap();
-    words.retain(|word| word.starts_with("--volume") || word.starts_with("--workdir"));
-    let mounts = ["/tasks/1:/tasks/1", "/home/ann:/home/ann:rw", "/data:/data:rw"];
-    assert_eq!(words[..3], mounts.map(|mount| format!("--volume={mount}")));
+    assert_eq!(words[0], "podman", "root needs no user namespace");
+    words.retain(|word| word.contains('/'));
+    assert_eq!(words[0], r#"--mount=type=bind,"src=/tasks/1","dst=/tasks/1""#);
+    let mounts = ["/home/ann:/home/ann:rw", "/data:/data:rw"];
+    assert_eq!(words[1..3], mounts.map(|mount| format!("--volume={mount}")));
     assert_eq!(words[3..], ["--workdir=/opt"]);
     container.mount("tmpfs:/scratch");
     assert!(container.wrap(&[], &Env::new(), &place).unwrap_err().contains("must be a path"));
+}
+
+#[test]
+fn values_are_escaped_in_the_requested_format() {
+    let places = BTreeMap::from([("dir", r#"/a,"b" c\"#.to_owned())]);
+    assert_eq!(fill("{dir:csv}", &places), r#"/a,""b"" c\"#);
+    assert_eq!(fill("{dir:fstab}", &places), r#"/a,"b"\040c\134"#);
 }

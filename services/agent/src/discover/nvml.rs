@@ -146,8 +146,9 @@ pub(super) fn watch(
 ) -> Result<(), NvmlError> {
     let nvml = Nvml::init()?;
     let mut events = listen(&nvml)?;
+    let mut wait_ms = look_ms;
     loop {
-        let event = match events.wait(look_ms) {
+        let event = match events.wait(wait_ms) {
             Ok(event) => event.device.uuid().ok().zip(event.event_data.map(xid)),
             Err(NvmlError::Timeout) => None,
             // One GPU has fallen off the bus. The others are listened to anew.
@@ -158,12 +159,15 @@ pub(super) fn watch(
             }
             Err(error) => return Err(error),
         };
+        wait_ms = if event.is_some() { RECHECK_MS } else { look_ms };
         if !tell(event, devices(&nvml)?.iter().filter_map(health).collect()) {
             return Ok(());
         }
     }
 }
 
+/// The driver may request a recovery action shortly after an XID, so it is polled again after this time.
+const RECHECK_MS: u32 = 2_000;
 const XIDS: EventTypes = EventTypes::CRITICAL_XID_ERROR;
 /// If NVML goes on saying that a GPU is lost, it is asked again after this.
 const PAUSE: Duration = Duration::from_secs(1);

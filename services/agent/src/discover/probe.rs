@@ -72,10 +72,20 @@ impl Xids {
                 self.last.remove(&gpu.uuid);
             }
         }
-        if let Some((uuid, xid)) = event
-            && self.catalogue.verdict(xid) != Verdict::Sound
-        {
-            self.last.insert(uuid, xid);
+        if let Some((uuid, xid)) = event {
+            let is_fault = match self.catalogue.verdict(xid) {
+                Verdict::Sound => false,
+                // Corrected and fatal NVLink errors have the same numbers, so the driver decides. If it requests an
+                // action only later, the next poll reports that request.
+                Verdict::UntilEmpty => {
+                    !self.last.contains_key(&uuid)
+                        && !gpus.iter().any(|gpu| gpu.uuid == uuid && gpu.is_sound)
+                }
+                Verdict::UntilReset => true,
+            };
+            if is_fault {
+                self.last.insert(uuid, xid);
+            }
         }
         let seen = |Health { uuid, trouble, load, .. }| match self.last.get(&uuid) {
             Some(xid) if trouble.is_empty() => {
@@ -151,6 +161,9 @@ mod tests {
         check(&[(95, true, true), (0, false, false), (0, true, false)], &[reset, reset, ""]);
         let ecc = "XID 48, double-bit ECC error";
         check(&[(48, false, false), (0, false, true), (0, false, false)], &[ecc, ecc, ""]);
+        check(&[(145, true, true), (74, true, true), (0, true, true)], &["", "", ""]);
+        check(&[(145, false, true)], &["XID 145, NVLink error"]);
+        check(&[(95, false, true), (74, false, true), (0, false, false)], &[reset; 3]);
     }
 
     #[test]

@@ -23,7 +23,7 @@ struct Entry {
 pub(super) enum Verdict {
     /// It goes on working.
     Sound,
-    /// It may be used again when no program is left on it.
+    /// It may be used again when no program is left on it, or immediately if the driver requests no recovery action.
     UntilEmpty,
     /// It has to be reset.
     UntilReset,

@@ -305,3 +305,31 @@ fn node_lists_are_as_they_always_were() {
     check("a1 b1 b2 a2", "a1,b[1-2],a2");
     check("gpu1-ib gpu2-ib", "gpu1-ib,gpu2-ib");
 }
+
+#[test]
+fn threads_follow_the_cores_unless_a_launcher_or_the_user_decides() {
+    let check = |task: DesiredTask, brought: &[(&str, &str)], expect: Option<&str>| {
+        let node = Node {
+            name_resolves: false,
+            name: "n1",
+            addr: "n1",
+            gpu_uuids: &BTreeMap::new(),
+            open_gpus: None,
+            notice_url: "",
+            simulated: true,
+            base: &BTreeMap::new(),
+            brought: &pairs(brought),
+        };
+        let env = build(&task, &node, Path::new("/t"), 0, 0);
+        assert_eq!(env.get("OMP_NUM_THREADS").map(String::as_str), expect);
+    };
+    let per_gpu = || DesiredTask { processes_per_worker: 4, ..gang() };
+    let own = [("OMP_NUM_THREADS", "3")];
+    check(per_gpu(), &[], Some("8"));
+    check(DesiredTask { cpus: 1, ..gang() }, &[], Some("1"));
+    check(per_gpu(), &own, Some("3"));
+    check(DesiredTask { env: pairs(&own), ..per_gpu() }, &[], Some("3"));
+    check(gang(), &[], None);
+    check(DesiredTask { cpus: 0, ..per_gpu() }, &[], None);
+    check(DesiredTask { container: "image".into(), ..per_gpu() }, &[], None);
+}

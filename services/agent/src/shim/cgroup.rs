@@ -13,6 +13,7 @@ use std::{
 use nix::unistd::{AccessFlags, access};
 use procfs::{FromBufRead, MountEntry, ProcessCGroup, ProcessCGroups};
 
+use super::scope::Scope;
 use crate::{process, spec::Spec};
 
 /// Microseconds of one accounting period of a limit on cores.
@@ -116,6 +117,8 @@ pub(crate) struct Parents {
     pub(crate) folders: Vec<PathBuf>,
     /// Why cores and memory of tasks are not limited. `None`: they are.
     pub(crate) unlimited: Option<&'static str>,
+    /// The systemd scope that contains the directories, if any.
+    pub(crate) scope: Option<Scope>,
 }
 
 impl Parents {
@@ -123,11 +126,20 @@ impl Parents {
     ///
     /// They are named after the folder and not after the node. Two clusters on one machine may have a node of the same
     /// name, and would kill each other's tasks.
-    pub(crate) fn find(dir: &Path) -> Self {
+    pub(crate) fn find(dir: &Path, scope: Option<&str>) -> Self {
         let Ok(folder) = fs::metadata(dir) else { return Parents::default() };
         let name = format!("rowen-tasks-{:x}-{:x}", folder.dev(), folder.ino());
         let (mut folders, mut limited, mut unlimited) = (Vec::new(), Vec::new(), None);
-        for Tree { home, controllers, .. } in Tree::all() {
+        let mut trees = Tree::all();
+        // Controllers of cgroup v1 do not prevent a restart, so they need no scope.
+        let scope = match (scope, &mut trees[..]) {
+            (Some(name), [tree]) if tree.controllers.is_empty() => match start_scope(tree, name) {
+                Ok(scope) => Some(scope),
+                Err(why) => return Parents { unlimited: Some(why), ..Parents::default() },
+            },
+            _ => None,
+        };
+        for Tree { home, controllers, .. } in trees {
             let controls =
                 if controllers.is_empty() { below(&home) } else { Ok((home, controllers)) };
             match controls {
@@ -142,8 +154,20 @@ impl Parents {
         }
         let is_limited = ["cpu", "memory"].iter().all(|name| limited.iter().any(|own| own == name));
         let why = unlimited.unwrap_or("the required cgroup controllers are not available");
-        Parents { folders, unlimited: (!is_limited).then_some(why) }
+        Parents { folders, unlimited: (!is_limited).then_some(why), scope }
     }
+}
+
+/// Starts the scope `name`, and makes it the parent of the tasks' cgroups in `tree`.
+fn start_scope(tree: &mut Tree, name: &str) -> Result<Scope, &'static str> {
+    let scope = Scope::beside(&tree.home, name)
+        .ok_or("--systemd-scope requires an agent that systemd has started")?;
+    if let Err(error) = scope.ensure() {
+        tracing::warn!(%error, "cannot start the scope for tasks with systemd-run");
+        return Err("the systemd scope for tasks did not start; see the agent's log");
+    }
+    tree.home.clone_from(&scope.cgroup);
+    Ok(scope)
 }
 
 /// The cgroup of version 2 below which the agent may make others, with the controllers that limit there. `Err` says why
@@ -151,15 +175,13 @@ impl Parents {
 ///
 /// The kernel enforces limits only below a cgroup that has no processes itself. So if the agent is alone in its cgroup,
 /// it moves into a new one below it. A systemd service must not do so: systemd could not start it a second time beside
-/// tasks that still run. It has to begin in a cgroup of its own.
+/// tasks that still run. It needs a [`Scope`], or `DelegateSubgroup` with systemd 254 to 257.
 fn below(own: &Path) -> Result<(PathBuf, Vec<String>), &'static str> {
     let name = own.file_name().unwrap_or_default();
     let home = match own.parent() {
         Some(parent) if name == AGENT => parent,
         _ if name.to_string_lossy().ends_with(".service") => {
-            return Err(
-                "the agent's systemd unit lacks DelegateSubgroup=rowen-agent, or systemd is older than 254",
-            );
+            return Err("the agent runs as a systemd service without --systemd-scope");
         }
         _ => own,
     };

@@ -28,7 +28,12 @@ pub(super) fn inside(pids: &[i32], main: Option<i32>) -> Vec<i32> {
         let group = process::group(*pid);
         servers.contains(pid) || group != main && group.is_some_and(|group| groups.contains(&group))
     };
-    found.iter().copied().filter(|pid| !serves(pid)).collect()
+    found.iter().copied().filter(|pid| !serves(pid) && !is_init(*pid)).collect()
+}
+
+/// Whether it is the process that `podman run --init` adds, which forwards signals to the program.
+fn is_init(pid: i32) -> bool {
+    fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name == "podman-init\n")
 }
 
 fn root(path: &Path) -> Option<(u64, u64)> {

@@ -10,7 +10,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use nix::errno::Errno;
+use nix::{
+    errno::Errno,
+    unistd::{getegid, geteuid},
+};
 
 use crate::{
     container::{Container, Place},
@@ -27,6 +30,9 @@ shift
 command -v "$1" >/dev/null || fail "command: $1 is not in the image"
 exec "$@"
 "#;
+
+/// NCCL needs these devices for InfiniBand and for NVLink between nodes. A GPU's CDI entry includes neither.
+const NETWORK_DEVICES: [&str; 2] = ["/dev/infiniband", "/dev/nvidia-caps-imex-channels"];
 
 /// What to start.
 pub(super) struct Program {
@@ -107,7 +113,20 @@ fn contained(
     if on_node && !dir.starts_with(&here) && dir != Path::new("/") {
         folders.push(dir.clone());
     }
-    let place = Place { dir: &dir, folders, enter: here.join(ENTER) };
+    let has_files = |dir: &PathBuf| fs::read_dir(dir).is_ok_and(|mut files| files.next().is_some());
+    let own = (geteuid().as_raw(), getegid().as_raw());
+    let (uid, gid) = spec.user.as_ref().map_or(own, |user| (user.uid, user.gid));
+    let place = Place {
+        dir: &dir,
+        folders,
+        enter: here.join(ENTER),
+        home: env
+            .get("HOME")
+            .map(PathBuf::from)
+            .filter(|home| home.parent().is_some() && home.is_dir()),
+        devices: NETWORK_DEVICES.into_iter().map(PathBuf::from).filter(has_files).collect(),
+        rootless: (uid != 0).then_some((uid, gid)),
+    };
     let (words, env) = container.wrap(&spec.command, env, &place)?;
     let outer = if on_node { dir.clone() } else { here };
     let image = &container.image;

@@ -35,6 +35,7 @@ use crate::{
     json_file,
     launch::{cache::Cache, root_buyers},
     process,
+    shim::{SHIM_CGROUP, Scope},
     spec::{self, Order, Spec, Status},
     user, wire,
 };
@@ -75,6 +76,8 @@ pub(super) struct Needs {
     /// Its files, and where the node keeps them.
     pub(super) files: Vec<rowen_api::v1::KeyedFile>,
     pub(super) cache: Cache,
+    /// The systemd scope in which its shim runs.
+    pub(super) scope: Option<Scope>,
     /// `None`: the agent has its machine for itself.
     pub(super) turns: Option<Turns>,
     /// The health checks that must finish first.
@@ -183,7 +186,7 @@ async fn start(
     shim: PathBuf,
     dir: PathBuf,
     mut spec: Spec,
-    Needs { user, refuses_root, is_buyers, working_dir_is_default, secrets, cache, .. }: Needs,
+    Needs { user, refuses_root, is_buyers, working_dir_is_default, secrets, cache, scope, .. }: Needs,
     turn: Option<Turn>,
     events: &mpsc::Sender<Event>,
 ) -> anyhow::Result<UnixStream> {
@@ -209,8 +212,13 @@ async fn start(
         }
         if let Some(user) = found {
             spec.user = Some(user::prepare(&user, &dir, &mut spec.processes)?);
+            // The runtime of a step's own image runs as this user too, and cannot use the agent's home directory.
+            if let Some(template) = &mut spec.container_template {
+                template.outer.insert("HOME".to_owned(), spec.processes[0]["HOME"].clone());
+            }
         }
-        let stream = start_shim(&shim, &dir, &spec, &secrets).context("cannot start the shim")?;
+        let stream =
+            start_shim(&shim, &dir, &spec, &secrets, scope).context("cannot start the shim")?;
         if let Some(turn) = turn {
             turn.end_when_started(&stream);
         }
@@ -232,12 +240,16 @@ fn start_shim(
     dir: &Path,
     spec: &Spec,
     secrets: &BTreeMap<String, String>,
+    scope: Option<Scope>,
 ) -> io::Result<UnixStream> {
+    // An operator may have stopped the scope since the last launch.
+    let cgroup = scope.as_ref().map(Scope::ensure).transpose()?;
     json_file::write(&dir.join(spec::SPEC_FILE), spec)?;
     let listener = at_socket(dir, UnixListener::bind)?;
     let stream = at_socket(dir, UnixStream::connect)?;
     let mut command = tokio::process::Command::new(shim);
     command.arg("shim").arg(dir).env_clear().env("ROWEN_TASK_DIR", dir);
+    command.envs(cgroup.map(|cgroup| (SHIM_CGROUP, cgroup)));
     command.envs(
         secrets.iter().map(|(name, value)| (format!("{}{name}", spec::SECRET_PREFIX), value)),
     );

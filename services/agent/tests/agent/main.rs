@@ -345,6 +345,7 @@ async fn goes_where_the_leader_is_and_refuses_older_ones() {
             heartbeat_ms: 50,
             kill_ms: 1,
             hears_gpu_health: false,
+            accepts_port_health: false,
             hears_checkpoints: false,
             tells_revoked: false,
             takes_logs: false,

@@ -124,6 +124,7 @@ impl Server {
             heartbeat_ms: 50,
             kill_ms: 100,
             hears_gpu_health: true,
+            accepts_port_health: false,
             hears_checkpoints: true,
             tells_revoked: true,
             takes_logs: self.takes_logs,
@@ -180,6 +181,7 @@ impl Leader {
             }
             Said::Log(chunk) => self.logs.push_back(chunk),
             Said::WorkSaved(said) => self.checkpoints.push(said.allocation),
+            Said::PortHealth(_) => panic!("this leader does not accept port health"),
             Said::GpuHealth(health) => {
                 self.health = health.gpus.into_iter().map(|gpu| gpu.trouble).collect();
             }
@@ -277,6 +279,8 @@ pub(crate) fn config(dir: &Path, server: &str) -> Config {
         allow_root_buyers: false,
         gpu_services: Vec::new(),
         xids: None,
+        links: None,
+        systemd_scope: None,
         // It only says in which image the task would run.
         container_runtime: Some(Runtime {
             name: "env".to_string(),

@@ -238,6 +238,7 @@ impl Session {
             heartbeat_ms: timing.heartbeat_ms,
             kill_ms: timing.kill_ms,
             hears_gpu_health: true,
+            accepts_port_health: true,
             hears_checkpoints: true,
             tells_revoked: true,
             takes_logs: true,
@@ -311,6 +312,7 @@ impl Session {
         let Timing { heartbeat_ms, node_lease_ms, .. } = self.timing;
         let all = Duration::from_millis((3 * heartbeat_ms).min(node_lease_ms / 3));
         let mut patience = all;
+        let mut ports_match = true;
         while let Some(Ok(AgentMessage { kind: Some(kind) })) = incoming.next().await {
             // If an agent sends more than this replica handles at once, its stream fills up, and it has to wait.
             let Ok(permit) = self.busy.clone().acquire_owned().await else { return };
@@ -329,6 +331,9 @@ impl Session {
                     self.server.sessions.log_chunk(self.node, chunk, &mut patience).await;
                 }
                 agent_message::Kind::GpuHealth(said) => self.gpu_health(&said, permit),
+                agent_message::Kind::PortHealth(said) => {
+                    self.port_health(&said, &mut ports_match, permit)
+                }
                 agent_message::Kind::WorkSaved(said) => self.checkpoint(said, permit),
                 agent_message::Kind::CheckReport(report) => self.check_report(&report, permit),
                 agent_message::Kind::StepExit(exit) => {
@@ -430,6 +435,22 @@ impl Session {
         }
         tracing::warn!(node = self.name, ?command, "GPU health changed on this node");
         task::spawn(self.write_down(command, permit));
+    }
+
+    /// Writes changes of the node's rails to the log. `matched` is whether the previous ports matched the fabric.
+    fn port_health(&self, said: &v1::PortHealth, matched: &mut bool, permit: OwnedSemaphorePermit) {
+        let reports = convert::rail_reports(&self.server.view(), self.node, &said.ports);
+        if std::mem::replace(matched, reports.is_some()) && reports.is_none() {
+            tracing::warn!(
+                node = self.name,
+                "links are not monitored, because the node's InfiniBand ports do not match its leaf \
+                 switches; list one port per leaf switch with `rowen agent --ib-ports`"
+            );
+        }
+        if let Some(reports) = reports.filter(|reports| !reports.is_empty()) {
+            tracing::warn!(node = self.name, ?reports, "link health changed on this node");
+            task::spawn(self.write_down(Command::SetHealth(reports), permit));
+        }
     }
 
     /// Puts into the log that a gang has saved its work. All its workers may say so, and one entry every few seconds is

@@ -1,0 +1,79 @@
+//! Monitors the node's InfiniBand ports through sysfs.
+//!
+//! The agent reports ports and never names a link. The leader matches the ports to the node's rails in the fabric.
+
+mod counters;
+mod monitor;
+mod port;
+mod sysfs;
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+    thread,
+    time::Duration,
+};
+
+use tokio::sync::mpsc;
+
+use self::monitor::{Monitor, Rates};
+pub use self::{port::Ports, sysfs::rate_mbps};
+use crate::{clock, events::Event, json_file};
+
+/// The `link_downed` counter reveals an outage that is shorter than this.
+const INTERVAL: Duration = Duration::from_secs(2);
+/// The file in the agent's directory that lists the ports that have been active since the machine was booted.
+const FILE: &str = "ib-ports";
+
+/// The configuration of link monitoring.
+#[derive(Debug, Clone)]
+pub struct Links {
+    /// The mount point of sysfs.
+    pub sysfs: PathBuf,
+    /// The ports to monitor.
+    pub ports: Ports,
+}
+
+impl Links {
+    /// Sends the health of the ports whenever it changes, until the agent stops.
+    ///
+    /// A read blocks if an adapter's firmware hangs. In tokio's blocking pool, that would prevent the agent from exiting.
+    pub(crate) fn watch(
+        self,
+        dir: &Path,
+        boot_id: String,
+        events: mpsc::Sender<Event>,
+    ) -> io::Result<()> {
+        let file = dir.join(FILE);
+        let watch = move || {
+            // Adapters can be replaced or renamed between boots.
+            let saved = json_file::read::<(String, Rates)>(&file).ok();
+            let rates = saved.filter(|(boot, _)| *boot == boot_id).unwrap_or_default().1;
+            let mut monitor = Monitor::new(&self.sysfs, self.ports, rates);
+            let mut sent = Vec::new();
+            while !events.is_closed() {
+                let ports = monitor.poll(clock::boottime_ms());
+                if ports != sent {
+                    for port in ports.iter().filter(|port| !sent.contains(*port)) {
+                        tracing::info!(
+                            port = port.name,
+                            unused = port.unused,
+                            fault = port.fault,
+                            "InfiniBand port status"
+                        );
+                    }
+                    if let Err(error) = json_file::write(&file, &(&boot_id, monitor.rates())) {
+                        tracing::warn!(%error, "cannot save the list of InfiniBand ports");
+                    }
+                    sent.clone_from(&ports);
+                    let _ = events.blocking_send(Event::PortHealth(ports));
+                }
+                thread::sleep(INTERVAL);
+            }
+        };
+        thread::Builder::new().name("links".to_owned()).spawn(watch).map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,132 @@
+#!/usr/bin/env bash
+# Tests one runtime on a node with two fake GPUs. Its users, devices and images exist only in the namespaces of run.sh.
+# shellcheck disable=SC2016 # The tasks expand their own variables.
+set -eu
+(($$ == 1)) || { echo "use tests/containers/run.sh" >&2; exit 2; }
+# shellcheck source=tests/checks.sh
+. "$(dirname "$0")/../checks.sh"
+runtime=$1 work=/run/test
+
+ip link set lo up
+mount -t tmpfs -o mode=755 none /run
+mkdir -p $work/{bin,etc,overlay,ann,dev/{pts,shm,mqueue,infiniband,nvidia-caps-imex-channels}}
+cp "$2" $work/bin/rowen
+cp "$3" $work/bin/libnvidia-ml.so.1
+export PATH=$work/bin:$PATH HOME=$work
+cd $work
+for dir in /var/lib /var/cache /var/tmp; do mount -t tmpfs none $dir; done
+mount -t overlay -o lowerdir=/etc,upperdir=etc,workdir=overlay none /etc
+cp -a /dev/{null,zero,full,random,urandom,tty,ptmx,fd,stdin,stdout,stderr} dev/
+for name in nvidia{0,1} infiniband/uverbs0 nvidia-caps-imex-channels/channel0; do cp -a /dev/zero dev/$name; done
+mount --bind dev /dev
+mount -t devpts -o ptmxmode=666 none /dev/pts
+mount -t tmpfs none /dev/shm
+mount -t mqueue none /dev/mqueue
+mount --make-rshared /
+
+printf 'ann:x:4001:4001::%s:/bin/sh\nrowen-default:x:4002:4002::/nonexistent:/bin/sh\n' $work/ann >>/etc/passwd
+printf 'ann:x:4001:\nrowen-default:x:4002:\nlab:x:4100:ann\n' >>/etc/group
+printf 'ann:200000:65536\nrowen-default:300000:65536\n' | tee /etc/subuid >/etc/subgid
+chown ann: ann
+for uid in 4001 4002; do install -d -m 700 -o $uid -g $uid /run/user/$uid; done
+
+mkdir -p image/{bin,etc,proc,sys,dev,tmp,var/tmp,root}
+cp "$(command -v busybox)" image/bin/
+chroot image /bin/busybox --install -s /bin
+touch image/etc/{passwd,group,hosts,resolv.conf,localtime}
+echo image >image/etc/inside
+project=$work/'a,b "c"'
+case $runtime in
+  podman)
+    podman --version
+    project+=:d
+    # crun supports cgroup v1 or v2, but not both at once.
+    ! mountpoint --quiet /sys/fs/cgroup/unified || umount /sys/fs/cgroup/unified
+    mkdir -p /etc/cdi /etc/containers
+    # The package keeps its network lock in a directory that only root can write to.
+    mount -t tmpfs -o mode=755 none "$(dirname "$(command -v podman)")/../etc/cni/net.d"
+    install -m 666 /dev/null "$(dirname "$(command -v podman)")/../etc/cni/net.d/netavark.lock"
+    echo '{"default": [{"type": "insecureAcceptAnything"}]}' >/etc/containers/policy.json
+    # conda-forge builds crun without the system calls that `deviceNodes` needs in a user namespace.
+    device='{"name": "GPU-#", "containerEdits": {"mounts": [
+      {"hostPath": "/dev/nvidia#", "containerPath": "/dev/nvidia#", "options": ["bind"]}]}}'
+    printf '{"cdiVersion": "0.5.0", "kind": "nvidia.com/gpu", "devices": [%s, %s]}' "${device//\#/0}" "${device//\#/1}" \
+      >/etc/cdi/nvidia.json
+    tar -C image -c . | podman import --quiet - localhost/test >/dev/null
+    podman save --quiet localhost/test >image.tar
+    image=docker-archive:$work/image.tar
+    # This leaves a pause process, like any use of podman in a login session.
+    setpriv --reuid ann --regid ann --init-groups env HOME=$work/ann podman load --quiet <image.tar >/dev/null
+    ;;
+  apptainer)
+    apptainer --version
+    project+=:d image=$work/image
+    ;;
+  enroot)
+    echo "enroot $(enroot version)"
+    image=image
+    chmod -R a+w image
+    # Its NVIDIA hook needs a real driver.
+    ln -s /bin/true bin/nvidia-container-cli
+    printf '#!/bin/sh\nENROOT_DATA_PATH=%s ENROOT_RUNTIME_PATH=/run/user/$(id -u) exec %s "$@"\n' $work "$(command -v enroot)" >wrapper
+    install wrapper bin/enroot
+    ;;
+esac
+mkdir -m 777 "$project" data
+echo node >"$project/file"
+echo group | install -m 640 -g lab /dev/stdin "$project/shared"
+gpu='{"uuid": "GPU-#", "pci": "00000000:0#:00.0", "minor": #, "memory_mib": [81559, 4]}'
+echo "{\"gpus\": [${gpu//\#/0}, ${gpu//\#/1}]}" >answers
+
+start_replica tls
+ROWEN_TOKEN=$(rowen token create ann --role submitter --user ann 2>/dev/null)
+export ROWEN_TOKEN
+cd "$project"
+
+# start_agent USER: replaces the agent.
+start_agent() {
+  [[ -z ${agent:-} ]] || { kill "$agent"; wait "$agent"; }
+  NVML_ANSWERS=$work/answers LD_LIBRARY_PATH=$work/bin rowen agent --server "$ROWEN_ADDR" --node n1 --tls $work/n1 \
+    --dir $work/agent --addr 127.0.0.1 --ib-ports none --container-runtime "$runtime" --task-user "$1" >>$work/agent.log 2>&1 &
+  agent=$!
+  await '"up"' rowen node show n1 -o json
+}
+submit() { rowen submit --gpus 1 --container "$image" --set notice=30s "$@"; }
+# run SCRIPT [FLAG]...: prints the job's standard output on one line.
+run() { submit --follow "${@:2}" -- sh -c "$1" 2>>$work/stderr | paste -s -d ' '; }
+trap '(($? == 0)) || tail -n 30 $work/{stderr,agent.log,agent/tasks/j1-*/stderr.log}' EXIT
+gpus='for gpu in 0 1; do head -c 1 /dev/nvidia$gpu >/dev/null 2>&1 && { [ $gpu = $ROWEN_GPUS ] && echo own || echo other; }; done; true'
+
+start_agent '{user}'
+submit -- sh -c 'trap "echo usr1" USR1; trap "echo term; left=1" TERM; echo up
+  until [ "$left" ]; do [ -e $ROWEN_NOTICE_FILE ] || sleep 0.1; done; sleep 1; echo saved' >/dev/null
+await '^up' rowen logs 1
+check "a second task of the user opens only its own GPU" own "$(run "$gpus")"
+check "a session enters the image" "image own" "$(rowen exec 1 -- sh -c "cat /etc/inside; $gpus" 2>>$work/stderr | xargs)"
+check "the task stays in its cgroup" 1 "$(grep -c -m 1 j1-a1-r0 "/proc/$(pgrep -o -f '^sh -c trap')/cgroup")"
+rowen job signal 1 USR1 >/dev/null
+await '^usr1' rowen logs 1
+rowen cancel 1 >/dev/null
+await '"state": "cancelled"' rowen job show 1 -o json
+check "signals arrive once, with time to save" "up usr1 term saved" "$(rowen logs 1 2>/dev/null | xargs)"
+check "image, directory, user and groups" "image node group 4001 $project" "$(run 'cat /etc/inside file shared; id -u; pwd')"
+check "variables are not evaluated" '$HOME, "a"  b' "$(run 'echo "$WORDS"' --env 'WORDS=$HOME, "a"  b')"
+check "network devices" open "$(run ': </dev/infiniband/uverbs0 </dev/nvidia-caps-imex-channels/channel0 && echo open')"
+check "the exit code is reported" 7 "$(submit --wait -o json -- sh -c 'exit 7' 2>/dev/null | sed -n 's/.*"exit_code": \([0-9]*\).*/\1/p' | head -n 1)"
+check "a missing program is named" 1 "$(submit --wait -o json -- absent 2>&1 | grep -c -m 1 "container: $runtime")"
+ln -s rowen $work/bin/srun
+check "requested mounts" "rw ro" "$(srun --gpus 1 --container-image "$image" --container-mounts $work/data:/a,$work/data:/b:ro \
+  sh -c 'touch /a/new && echo rw; test -e /b/new && ! touch /b/new && echo ro' 2>>$work/stderr | xargs)"
+
+[[ $runtime != enroot ]] || chown -R rowen-default $work/image
+cd $work/data
+start_agent 'rowen-{tenant}'
+check "a system user" "4002 own" "$(run "id -u; $gpus")"
+if [[ $runtime != enroot ]]; then
+  check "a system user's home holds 100 MiB" yes "$(run 'dd if=/dev/zero of="$HOME/model" bs=1M count=100 && echo yes')"
+fi
+if [[ $runtime == podman ]]; then
+  start_agent ''
+  check "root" "0 own" "$(run "id -u; $gpus")"
+fi
+summarize

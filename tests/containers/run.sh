@@ -1,0 +1,25 @@
+#!/usr/bin/env bash
+# Runs jobs through the command lines in deploy/containers. Usage: tests/containers/run.sh [--install | RUNTIME...]
+#
+# By default, tests podman and Apptainer from conda-forge. To test enroot, install it and name it. Needs root.
+# ROWEN names the binary, and NVML the fake driver from `cargo build -p rowen-agent --examples`.
+set -euo pipefail
+here=$(dirname "$(realpath "$0")")
+runtimes=${ROWEN_CI_CACHE:-/tmp/rowen-ci-cache}/containers
+
+if [[ ! -x $runtimes/bin/podman ]]; then
+  micromamba create --yes --quiet --prefix "$runtimes" --channel conda-forge podman=5.8 apptainer=1.4 crun=1.23
+fi
+packages=(busybox-static catatonit iproute2 uidmap)
+dpkg --status "${packages[@]}" &>/dev/null ||
+  DEBIAN_FRONTEND=noninteractive apt-get install --quiet --yes --no-install-recommends "${packages[@]}"
+[[ ${1:-} != --install ]] || exit 0
+
+(($#)) || set -- podman apptainer
+export PATH=$runtimes/bin:$PATH
+status=0
+for runtime in "$@"; do
+  timeout --signal KILL 400 unshare --mount --net --ipc --pid --kill-child --mount-proc bash "$here/node.sh" "$runtime" \
+    "${ROWEN:-target/release/rowen}" "${NVML:-target/debug/examples/libnvml.so}" </dev/null || status=1
+done
+exit $status
