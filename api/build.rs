@@ -15,6 +15,7 @@ const FILES: &[&str; 14] = &[
     "rowen/v1/health.proto",
     "rowen/v1/goodput.proto",
     "rowen/v1/job.proto",
+    "rowen/v1/join.proto",
     "rowen/v1/market.proto",
     "rowen/v1/model.proto",
     "rowen/v1/queue.proto",

@@ -51,6 +51,7 @@ targets! {
     state_archive "../state/fuzz/fuzz_targets/archive.rs"
     state_entry "../state/fuzz/fuzz_targets/entry.rs"
     state_snapshot "../state/fuzz/fuzz_targets/snapshot.rs"
+    tls_join_token "../common/tls/fuzz/fuzz_targets/join_token.rs"
     topology_ibnetdiscover "../topology/fuzz/fuzz_targets/ibnetdiscover.rs"
     topology_nccl "../topology/fuzz/fuzz_targets/nccl.rs"
     topology_nvidia_smi "../topology/fuzz/fuzz_targets/nvidia_smi.rs"

@@ -19,6 +19,7 @@ mod health;
 mod hosting;
 mod instances;
 mod jobs;
+mod join;
 mod late_ends;
 mod liveness;
 mod market;
@@ -101,6 +102,7 @@ impl Cluster {
         } else if let Command::Tick
         | Command::SetQueue(_)
         | Command::Reserve(_)
+        | Command::ExtendFabric(_)
         | Command::SetFabric(_) = entry.command
         {
             self.tend_all_soon();
@@ -159,6 +161,8 @@ impl Cluster {
         match command {
             Command::Tick => self.tick(outcome),
             Command::SetFabric(record) => self.set_fabric(record, outcome),
+            Command::ExtendFabric(record) => self.extend_fabric(record, outcome),
+            Command::Joining(command) => self.joining(command, outcome),
             Command::SubmitJob(spec) => self.submit_job(spec, &entry.principal, outcome),
             Command::CancelJob(id) => self.cancel_job(*id, &entry.principal, outcome),
             Command::RequeueJob(id) => self.requeue_job(*id, &entry.principal, outcome),

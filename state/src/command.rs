@@ -223,6 +223,10 @@ pub enum Command {
     Step(crate::StepCommand),
     /// Manages health checks, repairs and probation.
     Care(crate::Care),
+    /// Manages join tokens, or admits a machine that has presented one.
+    Joining(crate::Joining),
+    /// Like [`Command::SetFabric`], but fails if the new fabric omits a node.
+    ExtendFabric(FabricRecord),
 }
 
 /// A request that only the audit has to know about.
@@ -267,6 +271,7 @@ impl Command {
             }
             Command::Report(tasks) if has_late_end(tasks) => Feature::Witnesses,
             Command::Care(_) => Feature::NodeCare,
+            Command::Joining(_) | Command::ExtendFabric(_) => Feature::JoinTokens,
             Command::Hosting(_) => Feature::HostedModels,
             Command::DeployFiller(spec) if spec.serving.is_hosted() => Feature::HostedModels,
             Command::ChangeFiller { edit: FillerEdit::Canary(spec), .. }

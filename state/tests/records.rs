@@ -350,6 +350,8 @@ fn commands() -> Vec<(&'static str, Command)> {
             outcome: "denied".into(),
             times: 3,
         }]),
+        Command::Joining(rowen_state::Joining::Replica([7; 32], "c2:7077".into())),
+        Command::ExtendFabric(Default::default()),
         Command::BindUser(rowen_state::Binding {
             tenant: Some("lab".into()),
             user: "ann.example.com".into(),
@@ -410,6 +412,8 @@ fn commands() -> Vec<(&'static str, Command)> {
         Command::SetSecret { .. } => "set-secret",
         Command::RemoveSecret(_) => "remove-secret",
         Command::Trade(_) => "trade",
+        Command::Joining(_) => "joining",
+        Command::ExtendFabric(_) => "extend-fabric",
         Command::BindUser(_) => "bind-user",
         Command::SetReplicaSettings { .. } => "set-replica-settings",
         Command::RerunJob { .. } => "rerun-job",

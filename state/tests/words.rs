@@ -149,7 +149,7 @@ fn refusals() -> Vec<Refusal> {
     };
     let counted = every! { Counted:
         Jobs; Fillers; Queues; Reservations; Faults; Tokens; Revoked; Replicas; Secrets; Prices;
-        Buyers; Leases; Bindings; Keys; Steps;
+        Buyers; Leases; Bindings; Enrollments; Keys; Steps;
     };
     let no_sale = every! { NoSale:
         Kind(LeaseKind::Spot); Expired; Taken; SoldOut; NoPrice; OtherPrice; AboveMax; AllNotice; TooSoon { least_s: 120 };
@@ -203,6 +203,9 @@ fn refusals() -> Vec<Refusal> {
         NoEarlierFile("chat".into());
         QueueHasFiller { queue: "lab".into(), filler: "chat".into() };
         NoSale(no_sale[0]);
+        WrongJoinToken;
+        NodeNameUsed("n1".into());
+        NodeOmitted("n1".into());
         UserBound("ann".into());
         KeyExists("ci".into());
         KeyRevoked("ci".into());

@@ -28,19 +28,22 @@ FENCE = re.compile(r"^ *```(\w*)\n(.*?)^ *```$", re.M | re.S)
 # A command with a here-document, or a line with its continuation lines.
 COMMAND = re.compile(r"^[^\n]*<<'(\w+)'\n.*?^\1$|^ *[^#\s](?:\\\n|[^\n])*", re.M | re.S)
 SKIPPED = re.compile(r"(sudo )?(cargo|apt-get) ")
-DAEMON = re.compile(r"rowen (dev|serve|agent)\b")
+DAEMON = re.compile(r"(?:\w+=\S+ )*rowen (dev|serve|agent)\b")
+# The ports that the pages use for replicas.
+PORTS = ("7077", "7078", "7079")
 
 
 class Failure(Exception):
     """A page does not work as written."""
 
 
-def free_port():
+def free_ports():
     # Below the ephemeral range, so that an outgoing connection cannot take the port before the replica binds it.
     for port in range(21300, 21400):
         with socket.socket() as probe, contextlib.suppress(OSError):
             probe.bind(("127.0.0.1", port))
-            return port
+            probe.close()
+            yield port
     raise Failure("no free port")
 
 
@@ -57,7 +60,9 @@ class Terminal:
     """Runs the commands of one page in `home`. `cleanup` stops their processes in reverse order."""
 
     def __init__(self, home, cleanup):
-        self.home, self.cleanup, self.port = home, cleanup, free_port()
+        self.home, self.cleanup = home, cleanup
+        self.ports = dict(zip(PORTS, free_ports(), strict=False))
+        self.port = self.ports[PORTS[0]]
         shutil.copytree(ROOT / "examples", home / "examples")
         (home / "bin").mkdir()
         (home / "bin/rowen").symlink_to(Path(os.environ["ROWEN"]).resolve(strict=True))
@@ -76,7 +81,7 @@ class Terminal:
             )
 
     def run(self, command):
-        command = re.sub(r":7077\b", f":{self.port}", command)
+        command = re.sub(r":(\d+)\b", lambda port: f":{self.ports.get(port[1], port[1])}", command)
         if daemon := DAEMON.match(command):
             return self.start(daemon[1], re.sub(r"\s+#.*", "", command).rstrip("& "))
         documented = re.search(r"#.*exit code (\d+)", command)
@@ -93,7 +98,7 @@ class Terminal:
     def start(self, kind, command):
         if kind == "dev":
             command += f" --listen 127.0.0.1:{self.port} --ready-file ~/ready"
-        process = self.spawn(f"exec {command}")
+        process = self.spawn(f"exec env {command}")
         self.cleanup.callback(stop, process)
         deadline = time.monotonic() + TIMEOUT_S
         while not self.is_ready(kind, command):
@@ -106,12 +111,15 @@ class Terminal:
     def is_ready(self, kind, command):
         if kind == "dev":
             return (self.home / "ready").exists()
+        query = ["cluster", "status"] if kind == "serve" else ["node", "list"]
         listed = subprocess.run(
-            ["rowen", "node", "list", "-o", "json"], cwd=self.env["PWD"], env=self.env, capture_output=True,
-            timeout=TIMEOUT_S,
+            ["rowen", *query, "-o", "json"], cwd=self.env["PWD"], env=self.env, capture_output=True, timeout=TIMEOUT_S,
         )
-        if kind == "serve" or listed.returncode != 0:
-            return listed.returncode == 0
+        if listed.returncode != 0:
+            return False
+        if kind == "serve":
+            addr = re.search(r"--listen (\S+)", command)[1]
+            return any(one["addr"] == addr and one["role"] != "learner" for one in json.loads(listed.stdout)["replicas"])
         name = re.search(r"--node (\S+)", command)[1]
         return any(node["name"] == name and node["state"] == "up" for node in json.loads(listed.stdout)["nodes"])
 

@@ -18,7 +18,7 @@ use crate::topograph::{Topograph, imply_switches};
 use crate::{Fabric, FabricRecord, LeafRecord, NodeRecord};
 
 /// The site of nodes for which nothing names one.
-pub(crate) const DEFAULT_SITE: &str = "default";
+pub const DEFAULT_SITE: &str = "default";
 
 /// A fabric as written in a file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -29,7 +29,7 @@ pub use check::InventoryError;
 pub use draw::{RackRow, draw, outline, rack_rows};
 pub use graph::{Fabric, FabricGraph, Health, Link, LinkKind, Vertex, VertexId, VertexKind};
 pub use index::{Counts, FlatIndex};
-pub use inventory::{GpuKind, Inventory, LeafGroup, NodeGroup};
+pub use inventory::{DEFAULT_SITE, GpuKind, Inventory, LeafGroup, NodeGroup};
 pub use irregular::Irregularity;
 pub use level::{DomainId, Level, ModelId, NodePos, UnknownLevel};
 pub use links::LinkGroup;

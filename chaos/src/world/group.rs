@@ -298,6 +298,7 @@ pub(crate) fn server_config(id: u64, addr: &str, timing: &Timing) -> Config {
         tls: None,
         public_tls: None,
         renew_certificate: None,
+        join_tokens: false,
         backups: None,
         bootstrap: false,
         agents_per_s: timing.agents_per_s,

@@ -343,6 +343,7 @@ fn to_agent(message: v1::ServerMessage, addr: &str) -> Option<ToAgent> {
         | server_message::Kind::Bridge(_)
         | server_message::Kind::Checks(_)
         | server_message::Kind::CheckAck(_) => return None,
+        server_message::Kind::Replicas(_) => return None,
     })
 }
 

@@ -25,6 +25,7 @@ use crate::verbs::{
     inventory::InventoryArgs,
     invoice::{InvoiceArgs, UsageVerb},
     job::{JobIdArgs, JobVerb},
+    join_token::JoinTokenVerb,
     key::KeyVerb,
     lease::LeaseVerb,
     logs::LogsArgs,
@@ -220,6 +221,9 @@ pub(crate) enum Verb {
     /// Manage access tokens, which scripts use instead of certificates.
     #[command(subcommand, arg_required_else_help = true)]
     Token(TokenVerb),
+    /// Manage join tokens, with which nodes and replicas join the cluster.
+    #[command(subcommand, arg_required_else_help = true)]
+    JoinToken(JoinTokenVerb),
     /// Manage the user names that are bound to identities at the login provider.
     #[command(subcommand)]
     User(UserVerb),

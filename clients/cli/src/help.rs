@@ -14,7 +14,7 @@ const GROUPS: [(&str, &str); 7] = [
         "status node health fabric import filler calendar whatif cluster serve agent gateway debug replay",
     ),
     ("Seller commands", "inventory market price buyer"),
-    ("Access commands", "login logout console whoami cert token user audit"),
+    ("Access commands", "login logout console whoami cert token join-token user audit"),
     ("Other commands", "dev demo slurm sim bench schema completion version"),
 ];
 

@@ -86,6 +86,14 @@ calls! {
         set_clock(SetClockRequest) -> SetClockResponse;
         backup(BackupRequest) -> Streaming<BackupChunk>;
     }
+    join {
+        add_join_token(AddJoinTokenRequest, request) -> AddJoinTokenResponse;
+        list_join_tokens(ListJoinTokensRequest) -> ListJoinTokensResponse;
+        revoke_join_token(RevokeJoinTokenRequest, request) -> RevokeJoinTokenResponse;
+        join_node(JoinNodeRequest) -> JoinNodeResponse;
+        join_replica(JoinReplicaRequest) -> JoinReplicaResponse;
+        renew_certificate(RenewCertificateRequest) -> RenewCertificateResponse;
+    }
     queues {
         set_queue(SetQueueRequest, request) -> SetQueueResponse;
         list_queues(ListQueuesRequest) -> ListQueuesResponse;

@@ -8,6 +8,7 @@ use rowen_api::v1::fabric_service_client::FabricServiceClient;
 use rowen_api::v1::filler_service_client::FillerServiceClient;
 use rowen_api::v1::gateway_service_client::GatewayServiceClient;
 use rowen_api::v1::job_service_client::JobServiceClient;
+use rowen_api::v1::join_service_client::JoinServiceClient;
 use rowen_api::v1::market_service_client::MarketServiceClient;
 use rowen_api::v1::model_service_client::ModelServiceClient;
 use rowen_api::v1::node_service_client::NodeServiceClient;
@@ -24,6 +25,11 @@ const MAX_ANSWER_BYTES: usize = 64 << 20;
 /// Tokens, logins, certificates and the audit.
 pub fn access(channel: Channel) -> AccessServiceClient<Channel> {
     AccessServiceClient::new(channel).max_decoding_message_size(MAX_ANSWER_BYTES)
+}
+
+/// Join tokens, and the certificates of machines that join.
+pub(crate) fn join(channel: Channel) -> JoinServiceClient<Channel> {
+    JoinServiceClient::new(channel)
 }
 
 /// Jobs.

@@ -5,6 +5,8 @@
 use super::Problem;
 use super::schema::Schema;
 
+pub(crate) const MISSING: &str = "this required key is missing";
+
 /// Keys of other systems, and what a job or filler file calls the same.
 const ELSEWHERE: [(&str, &str); 28] = [
     ("args", "command"),
@@ -46,7 +48,7 @@ pub(super) fn problem(path: &str, message: &str, schema: Option<&Schema>) -> Pro
     }
     if let Some(rest) = message.strip_prefix("missing field ") {
         let field = quoted(rest).next().unwrap_or_default();
-        return Problem::new(join(path, field), "this required key is missing");
+        return Problem::new(join(path, field), MISSING);
     }
     if let Some(rest) = message.strip_prefix("unknown variant ") {
         return unknown_word(path, rest);

@@ -10,9 +10,11 @@ use std::{
 
 use anyhow::{Context, bail};
 use rcgen::{
-    BasicConstraints, CertificateParams, CertifiedIssuer, DistinguishedName, DnType,
-    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, SanType,
+    BasicConstraints, CertificateParams, CertificateSigningRequestParams, CertifiedIssuer,
+    DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
+    PublicKey, PublicKeyData, SanType,
 };
+use sha2::{Digest, Sha256};
 
 use crate::{
     Identity, Role,
@@ -20,15 +22,14 @@ use crate::{
     identity::CERTIFICATE_FILE,
 };
 
-const CA_KEY_FILE: &str = "ca.key";
+pub(crate) const CA_KEY_FILE: &str = "ca.key";
 const DAY: Duration = Duration::from_secs(86_400);
 /// How long the authority's own certificate is valid.
 const CA_DAYS: u32 = 3_650;
 /// How long a certificate is valid unless told otherwise.
 pub const DEFAULT_DAYS: u32 = 365;
 
-/// Signs certificates. Its key is the one secret that must never leave the operator's hands: with
-/// it, certificates can be made for every identity.
+/// Signs certificates. Anyone who has its key can issue certificates for every identity.
 pub struct Authority {
     certificate: String,
     issuer: Issuer<'static, KeyPair>,
@@ -77,6 +78,34 @@ impl Authority {
         self.issue_at(SystemTime::now(), identity, days, dir)
     }
 
+    /// Returns a certificate in PEM format that is valid from the Unix time `issued_s` until `days` from now.
+    pub fn sign(
+        &self,
+        request: &SigningRequest,
+        identity: &Identity,
+        issued_s: u64,
+        days: u32,
+    ) -> anyhow::Result<String> {
+        let mut params = params_of(identity)?;
+        last(&mut params, SystemTime::now(), days);
+        params.not_before = (SystemTime::UNIX_EPOCH + Duration::from_secs(issued_s)).into();
+        // The default serial number depends only on the key, which a renewal keeps.
+        let until = params.not_after.unix_timestamp_nanos().to_le_bytes();
+        let serial = Sha256::new().chain_update(request.key_hash()).chain_update(until).finalize();
+        params.serial_number = Some(serial[..16].to_vec().into());
+        Ok(params.signed_by(&request.0, &self.issuer)?.pem())
+    }
+
+    /// The contents of `ca.crt`.
+    pub fn certificate_pem(&self) -> &str {
+        &self.certificate
+    }
+
+    /// The private key, for a replica that joins the cluster.
+    pub fn key_pem(&self) -> String {
+        self.issuer.key().serialize_pem()
+    }
+
     /// Like [`Authority::issue`], by a clock that shows `now`.
     pub(crate) fn issue_at(
         &self,
@@ -85,16 +114,7 @@ impl Authority {
         days: u32,
         dir: &Path,
     ) -> anyhow::Result<()> {
-        let mut params = named(&identity.to_string())?;
-        params.subject_alt_names = vec![SanType::URI(identity.uri().try_into()?)];
-        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        // Only replicas may serve: agents and operators believe every holder of such a certificate.
-        if identity.role == Role::Replica {
-            params.subject_alt_names.push(SanType::DnsName(SERVER_NAME.try_into()?));
-            params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
-        }
-        params.use_authority_key_identifier_extension = true;
+        let mut params = params_of(identity)?;
         last(&mut params, now, days);
         let key = KeyPair::generate()?;
         let certificate = params.signed_by(&key, &self.issuer)?;
@@ -103,6 +123,35 @@ impl Authority {
         write(&dir.join(CERTIFICATE_FILE), &certificate.pem())?;
         write(&dir.join(CA_FILE), &self.certificate)
     }
+}
+
+/// A public key whose owner has proved that it holds the private key.
+pub struct SigningRequest(PublicKey);
+
+impl SigningRequest {
+    /// Verifies a PKCS #10 request. The names and extensions that it asks for are discarded.
+    pub fn from_pem(pem: &str) -> anyhow::Result<SigningRequest> {
+        Ok(SigningRequest(CertificateSigningRequestParams::from_pem(pem)?.public_key))
+    }
+
+    /// The SHA-256 hash of the public key.
+    pub fn key_hash(&self) -> [u8; 32] {
+        Sha256::digest(self.0.der_bytes()).into()
+    }
+}
+
+fn params_of(identity: &Identity) -> anyhow::Result<CertificateParams> {
+    let mut params = named(&identity.to_string())?;
+    params.subject_alt_names = vec![SanType::URI(identity.uri().try_into()?)];
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+    // Only replicas may serve: agents and operators believe every holder of such a certificate.
+    if identity.role == Role::Replica {
+        params.subject_alt_names.push(SanType::DnsName(SERVER_NAME.try_into()?));
+        params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
+    }
+    params.use_authority_key_identifier_extension = true;
+    Ok(params)
 }
 
 fn named(name: &str) -> anyhow::Result<CertificateParams> {
@@ -116,22 +165,22 @@ fn last(params: &mut CertificateParams, now: SystemTime, days: u32) {
     (params.not_before, params.not_after) = (now.into(), (now + DAY * days).into());
 }
 
-fn write(path: &Path, text: &str) -> anyhow::Result<()> {
-    replace(path, text, 0o644)
+pub(crate) fn write(path: &Path, text: &str) -> anyhow::Result<()> {
+    replace(path, text.as_bytes(), 0o644)
 }
 
 /// Replaces a file that only its owner may read.
-pub fn write_secret(path: &Path, text: &str) -> anyhow::Result<()> {
-    replace(path, text, 0o600)
+pub fn write_secret(path: &Path, contents: &(impl AsRef<[u8]> + ?Sized)) -> anyhow::Result<()> {
+    replace(path, contents.as_ref(), 0o600)
 }
 
 /// Replaces a file atomically and durably. The new file has `mode`, less the umask, from the moment it is created.
-fn replace(path: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
+fn replace(path: &Path, bytes: &[u8], mode: u32) -> anyhow::Result<()> {
     let dir = path.parent().filter(|dir| *dir != Path::new("")).unwrap_or(Path::new("."));
     let write = || -> std::io::Result<()> {
         let permissions = Permissions::from_mode(mode);
         let mut file = tempfile::Builder::new().permissions(permissions).tempfile_in(dir)?;
-        file.write_all(text.as_bytes())?;
+        file.write_all(bytes)?;
         file.as_file().sync_all()?;
         file.persist(path)?;
         File::open(dir)?.sync_all()

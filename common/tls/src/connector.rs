@@ -95,7 +95,13 @@ impl Connector {
     /// client learns it only after the connection was made, and HTTP/2 tells its caller only that
     /// the connection is lost.
     pub fn take_refusal(&self) -> Option<String> {
-        self.refusal.lock().unwrap_or_else(PoisonError::into_inner).take()
+        let refusal = self.refusal.lock().unwrap_or_else(PoisonError::into_inner).take()?;
+        let now_s = crate::validity::unix_s();
+        let own = self.own.as_ref().and_then(|own| own.certificate());
+        Some(match own.filter(|own| own.expires_s < now_s) {
+            Some(own) => format!("CertificateExpired: {}; renew or replace it", own.end(now_s)),
+            None => refusal,
+        })
     }
 
     async fn secure(self, uri: Uri) -> io::Result<TokioIo<Secured>> {

@@ -81,7 +81,8 @@ impl Credentials {
         self.current().certificate
     }
 
-    pub(crate) fn dir(&self) -> &Path {
+    /// The directory that contains the files.
+    pub fn dir(&self) -> &Path {
         &self.dir
     }
 

@@ -79,6 +79,11 @@ impl Identity {
         Ok(Identity { role, name: name.to_owned() })
     }
 
+    /// The identity of the replica that advertises `addr`, for example `replica/c1-7077`.
+    pub fn of_replica(addr: &str) -> anyhow::Result<Identity> {
+        Identity::new(Role::Replica, addr.replace([':', '[', ']'], "-").trim_matches('-'))
+    }
+
     /// As it stands in a certificate: `spiffe://rowen/ROLE/NAME`.
     pub fn uri(&self) -> String {
         format!("{TRUST_DOMAIN}{self}")

@@ -10,13 +10,19 @@ mod clocks;
 mod connector;
 mod credentials;
 mod identity;
+mod join_token;
+mod key_dir;
+mod unverified;
 mod validity;
 
-pub use authority::{Authority, DEFAULT_DAYS, write_secret};
+pub use authority::{Authority, DEFAULT_DAYS, SigningRequest, write_secret};
 pub use clocks::CLOCKS_APART;
 pub use connector::{Connector, Revoked, Secured};
 pub use credentials::Credentials;
 pub use identity::{Certificate, Identity, Role};
+pub use join_token::JoinToken;
+pub use key_dir::KeyDir;
+pub use unverified::connect_unverified;
 pub use validity::keep_valid;
 
 #[cfg(test)]

@@ -8,6 +8,10 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
+use nix::{
+    sys::signal::{Signal, killpg},
+    unistd::Pid,
+};
 use tokio::{
     process::Command,
     time::{sleep, timeout},
@@ -21,6 +25,8 @@ const EARLY_S: u64 = 30 * 86_400;
 const LOOK: [Duration; 2] = [Duration::from_secs(10), Duration::from_secs(3_600)];
 /// How long the command may take.
 const COMMAND_LIMIT: Duration = Duration::from_secs(300);
+/// A command that is still running after this time is reported in the log.
+const SLOW: Duration = Duration::from_secs(5);
 /// New files are seen within this time.
 const SEEN: Duration = Duration::from_secs(2);
 
@@ -85,9 +91,22 @@ async fn renewed(credentials: &Credentials, command: &str) -> Result<(), String>
 async fn run(command: &str, dir: &Path) -> Result<(), String> {
     let mut shell = Command::new("sh");
     shell.args(["-c", command]).env("ROWEN_TLS", dir).stdin(Stdio::null()).kill_on_drop(true);
-    let limit_s = COMMAND_LIMIT.as_secs();
-    let ended = timeout(COMMAND_LIMIT, shell.output()).await;
-    let ended = ended.map_err(|_| format!("timed out after {limit_s} s"))?;
+    shell.stdout(Stdio::null()).stderr(Stdio::piped()).process_group(0);
+    let child = shell.spawn().map_err(|error| error.to_string())?;
+    let (group, limit_s) = (child.id(), COMMAND_LIMIT.as_secs());
+    let mut output = std::pin::pin!(child.wait_with_output());
+    let mut ended = timeout(SLOW, &mut output).await;
+    if ended.is_err() {
+        tracing::warn!(
+            "the certificate renewal command `{command}` is still running; its time limit is {limit_s} s"
+        );
+        ended = timeout(COMMAND_LIMIT - SLOW, &mut output).await;
+    }
+    let Ok(ended) = ended else {
+        // Killing only the shell would leave one more hanging program behind with each attempt.
+        let _ = group.map(|id| killpg(Pid::from_raw(id as i32), Signal::SIGKILL));
+        return Err(format!("timed out after {limit_s} s"));
+    };
     let ended = ended.map_err(|error| error.to_string())?;
     if ended.status.success() {
         return Ok(());
@@ -97,6 +116,6 @@ async fn run(command: &str, dir: &Path) -> Result<(), String> {
     Err(format!("{}, {last}", ended.status))
 }
 
-fn unix_s() -> u64 {
+pub(crate) fn unix_s() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |elapsed| elapsed.as_secs())
 }

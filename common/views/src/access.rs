@@ -25,6 +25,19 @@ pub struct TokenCreatedView {
     pub index: u64,
 }
 
+/// A newly created join token.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct JoinTokenCreatedView {
+    /// The name by which the token is listed and revoked.
+    pub name: String,
+    /// The value for `ROWEN_JOIN_TOKEN`. It cannot be retrieved later.
+    pub token: String,
+    /// When the token expires.
+    pub expires_unix_ms: u64,
+    /// The Raft log index at which the change was committed.
+    pub index: u64,
+}
+
 /// The result of verifying an audit log file.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct AuditVerifiedView {

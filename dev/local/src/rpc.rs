@@ -140,8 +140,11 @@ impl Rpc {
     /// Replaces the fabric.
     pub async fn set_fabric(&self, fabric: v1::Fabric) -> Result<()> {
         let mut client = FabricServiceClient::new(self.channel.clone());
-        let request =
-            v1::SetFabricRequest { request: Some(self.request_id()), fabric: Some(fabric) };
+        let request = v1::SetFabricRequest {
+            request: Some(self.request_id()),
+            fabric: Some(fabric),
+            keep_nodes: false,
+        };
         client.set_fabric(request).await?;
         Ok(())
     }

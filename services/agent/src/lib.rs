@@ -23,6 +23,7 @@ pub mod discover;
 mod fencing;
 mod gpus;
 pub mod links;
+pub mod hardware;
 
 // Preparing, starting and tracking tasks.
 pub mod container;

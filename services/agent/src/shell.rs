@@ -302,7 +302,7 @@ impl Shell {
                 }
             }
             Some(Kind::Text(text)) => self.tasks.keep(text),
-            Some(Kind::Refused(_)) | None => {}
+            Some(Kind::Refused(_) | Kind::Replicas(_)) | None => {}
         }
         Ok(())
     }

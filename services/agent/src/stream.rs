@@ -1,10 +1,11 @@
 //! The agent's connection to the control plane: leader discovery, the gRPC stream and reconnection.
 //!
-//! Messages are forwarded without inspection, with two exceptions: `Refused` specifies where and when to reconnect, and
-//! `Welcome` specifies how long to wait for a message from the server.
+//! Messages are forwarded without inspection, except that `Refused` and `Replicas` specify where and when to reconnect,
+//! and `Welcome` specifies how long to wait for a message from the server.
 
 pub(crate) mod leader;
 pub(crate) mod outage;
+mod servers;
 
 use std::{sync::Arc, time::Duration};
 
@@ -24,7 +25,7 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
-use crate::stream::outage::Outage;
+use crate::stream::{outage::Outage, servers::Servers};
 
 const BACKOFF_MIN_MS: u64 = 50;
 const BACKOFF_MAX_MS: u64 = 2000;
@@ -99,18 +100,19 @@ pub async fn run<E: From<Link>>(
     let mut outage = Outage::new(Instant::now());
     let mut was_sent_on = false;
     let mut next = 0;
-    if servers.is_empty() {
-        bail!("server: none given; pass --server HOST:PORT");
-    }
+    let mut servers = Servers::open(servers, &connector)?;
     loop {
-        let server = leader.take().unwrap_or_else(|| servers[next % servers.len()].clone());
+        let server = leader.take().unwrap_or_else(|| servers.pick(next));
         let channel = match kept.take() {
             Some((to, channel)) if to == server => Ok(channel),
             _ => connect(&server, &connector).await,
         };
         let began = Instant::now();
         let end = match &channel {
-            Ok(channel) => attach(&server, channel.clone(), &connector, &links, &mut outage).await,
+            Ok(channel) => {
+                attach(&server, channel.clone(), &connector, &links, &mut outage, &mut servers)
+                    .await
+            }
             Err(error) => Err(anyhow::anyhow!("{error:#}")),
         };
         if links.send(Link::Down.into()).await.is_err() {
@@ -187,6 +189,7 @@ async fn attach<E: From<Link>>(
     connector: &Connector,
     links: &mpsc::Sender<E>,
     outage: &mut Outage,
+    servers: &mut Servers,
 ) -> anyhow::Result<End> {
     let (outbox, out) = Outbox::new(server.to_owned());
     let end = outbox.end.clone();
@@ -231,6 +234,7 @@ async fn attach<E: From<Link>>(
             }
             // The server can still reject the node after its welcome, but not after it has acknowledged a heartbeat.
             Some(Kind::HeartbeatAck(_)) => outage.welcomed(server, Instant::now()),
+            Some(Kind::Replicas(replicas)) => servers.announce(&replicas.addrs),
             _ => {}
         }
         if links.send(Link::Message(Box::new(message)).into()).await.is_err() {

@@ -26,6 +26,9 @@ pub struct Config {
     /// A command that renews the certificate in `tls` before it expires. It runs in `sh`, finds the folder in `ROWEN_TLS`,
     /// and writes `tls.crt` and `tls.key` there.
     pub renew_certificate: Option<String>,
+    /// Whether the replica uses `ca.key` in `tls` to admit machines with join tokens, and to renew certificates.
+    #[serde(default)]
+    pub join_tokens: bool,
     /// A folder to which this replica writes a backup every hour. The newest 24 are kept.
     pub backups: Option<PathBuf>,
     /// A command that the leader runs in `sh` when a job has ended, with the job as JSON on standard input. It should be
@@ -116,6 +119,25 @@ impl Config {
         }
         if self.public_tls.is_some() && self.tls.is_none() {
             return Err("public_tls: requires `tls`; set `tls` to a directory for the cluster's certificates".into());
+        }
+        if self.join_tokens && self.tls.is_none() {
+            return Err(
+                "join_tokens: requires `tls`; set it to a directory for the certificates".into()
+            );
+        }
+        if self.join_tokens && self.advertise.is_none() && self.listen.ip().is_unspecified() {
+            return Err(format!(
+                "advertise: is required because other machines cannot connect to {}; set it to HOST:PORT",
+                self.listen
+            ));
+        }
+        if self.join_tokens
+            && !self
+                .address()
+                .rsplit_once(':')
+                .is_some_and(|(_, port)| port.parse().is_ok_and(|port: u16| port > 0))
+        {
+            return Err(format!("advertise: {} has no port; use HOST:PORT", self.address()));
         }
         timing.initial().validate().map_err(|error| error.to_string())?;
         if self.agents_per_s.is_some_and(|rate| !(1..=1_000_000).contains(&rate)) {

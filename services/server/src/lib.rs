@@ -40,7 +40,7 @@ pub use core::{Answer, Core, Planner, Step, desired_tasks};
 pub use replica::{RunningReplica, SimulatedFeed, SimulatedStateMachine};
 pub use serve::serve;
 pub use storage::backup;
-pub use storage::data_dir::{init, join, restore};
+pub use storage::data_dir::{init, is_initialized, join, restore};
 pub use storage::replay::{Recorded, Replay, Story, recorded, replay};
 pub use what_if::what_if;
 

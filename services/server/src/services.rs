@@ -10,6 +10,7 @@ mod fabric;
 mod filler;
 mod gateway;
 pub(crate) mod job;
+mod join;
 mod logs;
 mod market;
 mod model;
@@ -57,6 +58,8 @@ pub(crate) fn add(routes: Routes, server: &Arc<Server>, agents: AgentApi) -> Rou
         .max_decoding_message_size(LOGIN_BYTES);
     let gateways = GatewayServiceServer::new(gateway::GatewayApi(server.clone()))
         .max_decoding_message_size(GATEWAY_BYTES);
+    let join = v1::join_service_server::JoinServiceServer::new(join::JoinApi(server.clone()))
+        .max_decoding_message_size(OPEN_BYTES);
     routes
         .add_service(access)
         .add_service(AgentServiceServer::new(agents))
@@ -67,6 +70,7 @@ pub(crate) fn add(routes: Routes, server: &Arc<Server>, agents: AgentApi) -> Rou
         .add_service(FillerServiceServer::new(filler::FillerApi(server.clone())))
         .add_service(gateways)
         .add_service(JobServiceServer::new(job::JobApi(server.clone())))
+        .add_service(join)
         .add_service(MarketServiceServer::new(market::MarketApi(server.clone())))
         .add_service(ModelServiceServer::new(ModelApi(server.clone())))
         .add_service(NodeServiceServer::new(node::NodeApi(server.clone())))

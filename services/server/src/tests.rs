@@ -62,6 +62,7 @@ async fn group<M: StateMachine>(
             tls: None,
             public_tls: None,
             renew_certificate: None,
+            join_tokens: false,
             backups: None,
             bootstrap: false,
             agents_per_s: None,

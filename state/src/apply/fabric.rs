@@ -62,6 +62,15 @@ impl Cluster {
         Ok(Reply::Done)
     }
 
+    /// A client cannot make this check by itself, because a node may join after the client has read the fabric.
+    pub(super) fn extend_fabric(&mut self, record: &FabricRecord, outcome: &mut Outcome) -> Answer {
+        let names: BTreeSet<&String> = record.nodes.iter().map(|node| &node.name).collect();
+        if let Some(node) = self.nodes.values().find(|node| !names.contains(&node.name)) {
+            return Err(Refusal::NodeOmitted(node.name.clone()));
+        }
+        self.set_fabric(record, outcome)
+    }
+
     fn retire(&mut self, id: NodeId) {
         self.drop_spare(id);
         self.drop_tenure(id);

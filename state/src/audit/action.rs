@@ -13,7 +13,8 @@ impl Command {
     pub fn summary(&self) -> String {
         match self {
             Command::Tick => "move the clock".into(),
-            Command::SetFabric(_) => "set the fabric".into(),
+            Command::SetFabric(_) | Command::ExtendFabric(_) => "set the fabric".into(),
+            Command::Joining(command) => command.summary(),
             Command::SubmitJob(spec) => format!("submit job {}", spec.name),
             Command::CancelJob(id) => format!("cancel job {id}"),
             Command::RequeueJob(id) => format!("requeue job {id}"),

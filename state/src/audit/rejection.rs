@@ -101,6 +101,9 @@ fn describe(refusal: &Refusal) -> (&'static str, Value) {
         Refusal::NoTiming => ("no_timing", Value::Null),
         Refusal::OtherTiming { since } => ("other_timing", json!({ "since": since })),
         Refusal::ClockJumps { by_s } => ("clock_jumps", json!({ "by_s": by_s })),
+        Refusal::WrongJoinToken => ("wrong_join_token", Value::Null),
+        Refusal::NodeNameUsed(node) => ("node_name_used", json!({ "node": node })),
+        Refusal::NodeOmitted(node) => ("node_omitted", json!({ "node": node })),
         Refusal::UserBound(user) => ("user_bound", json!({ "user": user })),
         Refusal::Field(error) => ("field", field(error)),
         Refusal::Fabric(error) => ("fabric", field(error)),
@@ -167,6 +170,7 @@ fn absent(what: &Absent) -> (&'static str, Value) {
 fn too_many(what: Counted) -> &'static str {
     match what {
         Counted::Bindings => "many_users",
+        Counted::Enrollments => "many_joined_nodes",
         Counted::Jobs => "many_jobs",
         Counted::Fillers => "many_fillers",
         Counted::Queues => "many_queues",

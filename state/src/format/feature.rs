@@ -139,6 +139,8 @@ features! {
         HostFairShare,
         /// API keys, token prices and billing, served and autoscaled fillers, and private or authenticated cached files.
         HostedModels,
+        /// Nodes and replicas join with tokens, and a new fabric can be required to keep all nodes.
+        JoinTokens,
         /// Nodes that cannot launch tasks are avoided, and then taken out of service.
         LaunchFailures,
         /// A lease's SSH keys can be changed, and its nodes know each other.

@@ -14,7 +14,7 @@ pub(crate) const TOKENS: usize = 4_096;
 /// How many identities may have revoked certificates.
 pub(crate) const REVOKED: usize = 65_536;
 /// The longest time for which a token can be valid.
-const MAX_TOKEN_MS: u64 = 366 * 86_400_000;
+pub(crate) const MAX_TOKEN_MS: u64 = 366 * 86_400_000;
 
 /// SHA-256 of a token's secret.
 pub type SecretHash = [u8; 32];
@@ -110,6 +110,7 @@ pub struct Access {
     /// By identity (`ROLE/NAME`): its certificates that were issued up to this time are void. In seconds of unix time.
     pub(crate) revoked: BTreeMap<String, u64>,
     pub(crate) bindings: Since<4, Bindings>,
+    pub(crate) joins: Since<4, super::join::Joins>,
 }
 
 impl Access {

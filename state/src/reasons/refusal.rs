@@ -200,6 +200,12 @@ pub enum Refusal {
         /// The cores of each worker, or 0 if the job requested none.
         cpus: u32,
     },
+    /// The join token is invalid, or does not admit this machine.
+    WrongJoinToken,
+    /// A joining machine asked for a node name that belongs to another key or was revoked.
+    NodeNameUsed(String),
+    /// The new fabric omits this node.
+    NodeOmitted(String),
 }
 
 /// Why a lease cannot be bought, extended or ended.
@@ -366,6 +372,8 @@ pub enum Counted {
     Keys,
     /// The steps of one job that wait or run.
     Steps,
+    /// Node names that are bound to keys.
+    Enrollments,
 }
 
 /// Kinds of refusal.

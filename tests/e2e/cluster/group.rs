@@ -380,7 +380,7 @@ impl Drop for Group {
 
 /// Prints the last lines of every process, which may show why a test failed.
 #[expect(clippy::print_stderr, reason = "shown by the test runner where the test has failed")]
-fn show_logs(folder: &Path) {
+pub(super) fn show_logs(folder: &Path) {
     for entry in fs::read_dir(folder).unwrap().flatten() {
         let path = entry.path();
         if path.extension().is_some_and(|extension| extension == "log") {

@@ -13,6 +13,7 @@ mod freeze;
 mod goodput;
 mod group;
 mod hosting;
+mod join;
 mod leases;
 mod market;
 mod members;

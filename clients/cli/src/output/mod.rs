@@ -12,6 +12,7 @@ mod csv;
 pub(crate) mod endpoints;
 pub(crate) mod export;
 pub(crate) mod fabric;
+pub(crate) mod fabric_diff;
 pub(crate) mod filler;
 pub(crate) mod focus;
 pub(crate) mod goodput;

@@ -1,6 +1,6 @@
 //! Formats tokens, users and secrets.
 
-use rowen_api::v1::{Secret, Token, User};
+use rowen_api::v1::{JoinToken, Secret, Token, User};
 use rowen_terminal::Printable;
 use rowen_views::SecretRemovedView;
 
@@ -21,6 +21,20 @@ pub(crate) fn list(tokens: &[Token], colour: bool) -> Printable {
     };
     columns(
         &["NAME", "ROLE", "TENANT", "USER", "EXPIRES"],
+        tokens.iter().map(row).collect(),
+        colour,
+    )
+}
+
+/// One line for each join token.
+pub(crate) fn join_tokens(tokens: &[JoinToken], colour: bool) -> Printable {
+    let row = |token: &JoinToken| {
+        let replaces = if token.replaces.is_empty() { "-" } else { &token.replaces };
+        let (joins, expires) = (token.joins.to_string(), moment::both(token.expires_unix_ms));
+        [token.name.as_str(), &token.role, replaces, &joins, &expires].map(word).into()
+    };
+    columns(
+        &["NAME", "ROLE", "REPLACES", "JOINS", "EXPIRES"],
         tokens.iter().map(row).collect(),
         colour,
     )

@@ -10,6 +10,7 @@ use rowen_agent::links::{Links, Ports};
 use rowen_agent::{Config, Simulate, container::Runtime, discover::Catalogue};
 use rowen_tls::Connector;
 
+use super::join;
 use super::runtime::{interrupted, on_all_cores};
 use crate::exit::{DONE, Outcome};
 use crate::logging;
@@ -18,11 +19,15 @@ use crate::logging;
 #[derive(Debug, Args)]
 pub(crate) struct AgentArgs {
     /// Comma-separated addresses of the control plane replicas, as HOST:PORT.
-    #[arg(long, value_name = "ADDR", value_delimiter = ',', required = true)]
+    ///
+    /// Required unless the node joins with a token.
+    #[arg(long, value_name = "ADDR", value_delimiter = ',')]
     server: Vec<String>,
-    /// Name of this node in the fabric.
+    #[command(flatten)]
+    token: join::TokenSource,
+    /// Name of this node in the fabric [default: the host name]
     #[arg(long, value_name = "NAME")]
-    node: String,
+    node: Option<String>,
     /// Directory for this node's tasks and logs.
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
@@ -109,15 +114,17 @@ pub(crate) struct AgentArgs {
 
 /// Runs the agent.
 pub(super) fn run(args: AgentArgs, tls: Option<&Path>) -> Outcome {
-    let config = config(args, tls)?;
+    let token = args.token.clone();
+    let mut config = config(args)?;
     on_all_cores(async {
         let _logging = logging::start("rowen-agent");
+        Box::pin(join::prepare_agent(&mut config, tls, &token)).await?;
         rowen_agent::run(config, interrupted()?).await?;
         Ok(ExitCode::from(DONE))
     })
 }
 
-fn config(args: AgentArgs, tls: Option<&Path>) -> anyhow::Result<Config> {
+fn config(args: AgentArgs) -> anyhow::Result<Config> {
     let simulate = args.simulate_gpus.map(|gpus| Simulate {
         gpus,
         model: args.simulate_model,
@@ -139,10 +146,11 @@ fn config(args: AgentArgs, tls: Option<&Path>) -> anyhow::Result<Config> {
     };
     let cgroup = !args.no_cgroup;
     Ok(Config {
-        node: args.node,
+        node: args.node.map_or_else(host_name, Ok)?,
         turns: args.turns,
-        servers: args.server,
-        connector: Connector::open(tls)?,
+        // The systemd unit passes an empty list if ROWEN_SERVERS is not set.
+        servers: args.server.into_iter().filter(|addr| !addr.is_empty()).collect(),
+        connector: Connector::default(),
         renew_certificate: args.renew_certificate,
         dir: args.dir,
         addr,

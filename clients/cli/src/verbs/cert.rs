@@ -9,6 +9,7 @@ use rowen_api::v1::RevokeCertificatesRequest;
 use rowen_client::now_ms;
 use rowen_terminal::note;
 use rowen_tls::{Authority, CLOCKS_APART, Certificate, DEFAULT_DAYS, Identity};
+use rowen_topology::hostlist;
 use rowen_views::{CertificateView, IdentityChangedView};
 
 use super::session::client;
@@ -34,6 +35,15 @@ pub(crate) enum CertVerb {
         after_help = "Example:\n  rowen cert issue --ca ca --role agent --name node7 --out node7"
     )]
     Issue(IssueArgs),
+    /// Renew the certificate of a node or replica in a cluster with join tokens.
+    ///
+    /// Agents and replicas run this command automatically, 30 days before their certificates expire.
+    #[command(after_help = "Example:\n  rowen cert renew /var/lib/rowen-agent/tls")]
+    Renew {
+        /// Directory that contains `tls.crt` and `tls.key`.
+        #[arg(value_name = "FOLDER")]
+        dir: PathBuf,
+    },
     /// Show a certificate's identity and expiration time.
     #[command(after_help = "Example:\n  rowen cert show /etc/rowen/tls")]
     Show {
@@ -60,6 +70,8 @@ pub(crate) struct IssueArgs {
     #[arg(long, value_name = "ROLE")]
     role: rowen_tls::Role,
     /// Name of the replica, agent, gateway, operator or tenant; for an agent, use its node's name.
+    ///
+    /// With a host list such as `node[1-128]`, each certificate is written to its own subdirectory of `--out`.
     #[arg(long, value_name = "NAME")]
     name: String,
     /// Directory of the certificate authority.
@@ -90,6 +102,14 @@ pub(super) fn run(global: &GlobalArgs, verb: CertVerb) -> Outcome {
             })?;
         }
         CertVerb::Issue(args) => issue(out, &args)?,
+        CertVerb::Renew { dir } => {
+            return client(global, async |session| {
+                super::renew::renew(&global.cluster, &dir).await?;
+                let view = view(&dir)?;
+                let until = moment::both(view.expires_unix_ms);
+                session.done(&view, &format!("Renewed {}, until {until}.", view.identity))
+            });
+        }
         CertVerb::Show { dir } => {
             let view = view(&dir)?;
             let until = moment::both(view.expires_unix_ms);
@@ -101,14 +121,33 @@ pub(super) fn run(global: &GlobalArgs, verb: CertVerb) -> Outcome {
 }
 
 fn issue(out: Output, args: &IssueArgs) -> anyhow::Result<()> {
-    let identity = Identity::new(args.role, &args.name);
-    let identity = identity.map_err(|error| UsageError(format!("--{error}")))?;
+    let identity = |name: &String| {
+        Identity::new(args.role, name).map_err(|error| UsageError(format!("--{error}")))
+    };
+    if args.name.contains(['[', ',']) {
+        let names =
+            hostlist::expand(&args.name).map_err(|error| UsageError(format!("--name: {error}")))?;
+        return issue_each(out, args, &names.iter().map(identity).collect::<Result<Vec<_>, _>>()?);
+    }
+    let identity = identity(&args.name)?;
     Authority::open(&args.ca)?.issue(&identity, args.days, &args.out)?;
     let view = view(&args.out)?;
     out.emit(&view, |view| {
         let until = moment::both(view.expires_unix_ms);
         format!("Issued {} in {}, until {until}.", view.identity, args.out.display())
     })
+}
+
+fn issue_each(out: Output, args: &IssueArgs, identities: &[Identity]) -> anyhow::Result<()> {
+    let authority = Authority::open(&args.ca)?;
+    let mut views = Vec::new();
+    for identity in identities {
+        let dir = args.out.join(&identity.name);
+        authority.issue(identity, args.days, &dir)?;
+        views.push(view(&dir)?);
+    }
+    let count = words::count(views.len() as u64, "certificate");
+    out.emit(&views, |_| format!("Issued {count} in subdirectories of {}.", args.out.display()))
 }
 
 fn view(dir: &Path) -> anyhow::Result<CertificateView> {

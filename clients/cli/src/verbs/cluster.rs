@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
+use nix::unistd::{Uid, User};
 use rowen_api::v1::{
     BackupRequest, GetStatusRequest, RemoveReplicaRequest, SetClockRequest, SetTimingRequest,
     TimingChange, TransferLeadershipRequest,
@@ -189,6 +190,12 @@ fn set_up(
             format!("Replica {} is set up in {data}; run it with `rowen serve`.", view.replica)
         };
         out.emit(&view, sentence)?;
+        if Uid::effective().is_root() && User::from_name("rowen").is_ok_and(|user| user.is_some()) {
+            note(
+                "the new files belong to root, but the systemd unit runs as the user rowen; run `chown -R rowen:` on \
+                 the paths in `data`, `tls` and `secret_key`",
+            );
+        }
         Ok(ExitCode::from(DONE))
     })
 }

@@ -97,7 +97,7 @@ async fn apply(client: &mut Client, site: &Site) -> Result<()> {
     let fabric = merge_fabric(current.clone(), &site.fabric);
     if fabric != current {
         let fabric = Some(fabric_to_proto(&fabric));
-        client.set_fabric(SetFabricRequest { request: None, fabric }).await?;
+        client.set_fabric(SetFabricRequest { request: None, fabric, keep_nodes: true }).await?;
     }
     for spec in specs {
         let context = format!("cannot set queue {}, so the import is incomplete", spec.name);

@@ -33,6 +33,8 @@ pub(crate) mod import_slurm;
 pub(crate) mod inventory;
 pub(crate) mod invoice;
 pub(crate) mod job;
+mod join;
+pub(crate) mod join_token;
 pub(crate) mod key;
 pub(crate) mod lease;
 mod limits;
@@ -47,6 +49,7 @@ pub(crate) mod port_forward;
 pub(crate) mod price;
 pub(crate) mod queue;
 pub(crate) mod quote;
+mod renew;
 pub(crate) mod replay;
 pub(crate) mod report;
 pub(crate) mod run;
@@ -127,6 +130,7 @@ pub(crate) fn run(args: RowenArgs) -> Outcome {
         Verb::Cluster(verb) => cluster::run(global, verb),
         Verb::Cert(verb) => cert::run(global, verb),
         Verb::Token(verb) => client(global, async |s| token::run(s, verb).await),
+        Verb::JoinToken(verb) => client(global, async |s| join_token::run(s, verb).await),
         Verb::User(verb) => client(global, async |s| user::run(s, verb).await),
         Verb::Secret(verb) => client(global, async |s| secret::run(s, verb).await),
         Verb::Login => client(global, async |s| login::login(s).await),

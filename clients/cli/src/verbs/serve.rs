@@ -3,11 +3,15 @@
 use clap::Args;
 use rowen_spec::{FileError, Format, Problem, Source, begins_with_home};
 use rowen_terminal::note;
+use serde_json::json;
+use tokio::signal::unix::{SignalKind, signal};
 
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use super::runtime::{interrupted, on_all_cores};
+use super::{join, renew};
 use crate::exit::{DONE, Outcome};
 use crate::logging;
 
@@ -19,6 +23,11 @@ const PATHS: [&str; 5] = ["data", "tls", "public_tls", "backups", "secret_key"];
 pub(crate) struct RunArgs {
     #[command(flatten)]
     serve: ServeArgs,
+    /// Create a new cluster if the data directory contains no replica.
+    #[arg(long)]
+    bootstrap: bool,
+    #[command(flatten)]
+    token: join::TokenSource,
     /// Discard a log tail that was damaged by a power failure.
     ///
     /// The tail is treated as a write that was never acknowledged. You need this option only if a majority of the
@@ -28,20 +37,37 @@ pub(crate) struct RunArgs {
 }
 
 /// Options that select a replica's configuration.
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub(crate) struct ServeArgs {
     /// Replica configuration file, in TOML.
-    #[arg(long, value_name = "FILE")]
-    config: PathBuf,
+    #[arg(long, value_name = "FILE", required_unless_present = "dir", conflicts_with_all = ["dir", "listen", "advertise"])]
+    config: Option<PathBuf>,
+    /// Run without a configuration file, with TLS and join tokens, and keep all files in this directory.
+    ///
+    /// The directory contains `data`, `tls`, `backups` and `secret.key`.
+    #[arg(long, value_name = "DIR", requires = "listen")]
+    dir: Option<PathBuf>,
+    /// With --dir: the address to listen on.
+    #[arg(long, value_name = "IP:PORT")]
+    listen: Option<SocketAddr>,
+    /// With --dir: the address at which other machines reach this replica [default: the value of --listen]
+    #[arg(long, value_name = "HOST:PORT")]
+    advertise: Option<String>,
 }
 
 /// Runs the replica that a configuration file describes.
 pub(super) fn run(args: &RunArgs) -> Outcome {
     let mut config = config(&args.serve)?;
     config.accept_torn_tail = args.accept_torn_tail;
+    config.bootstrap |= args.bootstrap;
+    if config.join_tokens {
+        config.renew_certificate.get_or_insert(renew::command(&[])?);
+    }
     let sign_in = config.login.as_ref().map(super::login::sign_in).transpose()?;
     on_all_cores(async {
         let _logging = logging::start("rowen");
+        survive_hangups()?;
+        Box::pin(join::prepare_replica(&config, &args.token)).await?;
         let routes = |connect: rowen_rest::Connect| {
             rowen_rest::router(connect.clone()).merge(rowen_console::router(connect))
         };
@@ -50,10 +76,39 @@ pub(super) fn run(args: &RunArgs) -> Outcome {
     })
 }
 
-/// The replica that the file describes.
+/// Operators and log rotation send SIGHUP to reload a daemon, often on all machines at once, so it must not stop a replica.
+fn survive_hangups() -> std::io::Result<()> {
+    let mut hangups = signal(SignalKind::hangup())?;
+    tokio::spawn(async move {
+        while hangups.recv().await.is_some() {
+            tracing::warn!(
+                "ignoring SIGHUP: certificates and keys are reloaded automatically, and other settings require a restart"
+            );
+        }
+    });
+    Ok(())
+}
+
+/// The configuration that `--dir` stands for.
+fn from_flags(args: &ServeArgs) -> Result<Source, FileError> {
+    let (mut source, dir) = (Source::empty("--dir"), args.dir.clone().unwrap_or_default());
+    for (key, name) in
+        [("data", "data"), ("tls", "tls"), ("backups", "backups"), ("secret_key", "secret.key")]
+    {
+        source.set(key, json!(dir.join(name).to_string_lossy()))?;
+    }
+    source.set("listen", json!(args.listen))?;
+    source.set("advertise", json!(args.advertise))?;
+    source.set("join_tokens", json!(true))?;
+    Ok(source)
+}
+
+/// The replica that the file or the flags describe.
 pub(super) fn config(args: &ServeArgs) -> Result<rowen_server::Config, FileError> {
-    let path = args.config.to_string_lossy();
-    let mut source = Source::read(&path, Some(Format::Toml))?;
+    let mut source = match &args.config {
+        Some(path) => Source::read(&path.to_string_lossy(), Some(Format::Toml))?,
+        None => from_flags(args)?,
+    };
     source.expand_home()?;
     let config: rowen_server::Config = source.decode()?;
     if let Some(text) = unusable(&config.data) {
@@ -83,7 +138,8 @@ mod tests {
     fn check(data: &str, listen: &str, expect: &str) {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), format!("data = {data:?}\nlisten = {listen:?}\n")).unwrap();
-        let read = config(&ServeArgs { config: file.path().to_owned() });
+        let read =
+            config(&ServeArgs { config: Some(file.path().to_owned()), ..ServeArgs::default() });
         let said = read.map_or_else(|error| error.problems[0].to_string(), |_| "ok".to_owned());
         assert!(said.starts_with(expect), "{said}");
     }

@@ -19,7 +19,7 @@ use crate::{
 /// whether a replica is healthy, and as whom the replica knows it.
 const POLICY: &[(&str, &[&str])] = &[
     ("replica/r1", &["ReplicaService/*", "RaftTransport/*", "ClusterService/AdmitReplica"]),
-    ("agent/n1", &["AgentService/*"]),
+    ("agent/n1", &["AgentService/*", "JoinService/RenewCertificate"]),
     ("gateway/g1", &["GatewayService/*"]),
     ("tenant/lab", &["see jobs", "submit jobs"]),
     ("operator/ann", &["operate"]),
@@ -122,10 +122,18 @@ const ANYBODY: &[&str] = &[
     "AccessService/Logout",
     "ConsoleService/CreateLink",
     "ConsoleService/RedeemLink",
+    "JoinService/GetAuthority",
+    "JoinService/JoinNode",
+    "JoinService/JoinReplica",
 ];
 /// Called by machines only. No person may call them.
-const MACHINES: &[&str] =
-    &["ReplicaService/*", "RaftTransport/*", "AgentService/*", "GatewayService/*"];
+const MACHINES: &[&str] = &[
+    "ReplicaService/*",
+    "RaftTransport/*",
+    "AgentService/*",
+    "GatewayService/*",
+    "JoinService/RenewCertificate",
+];
 
 fn is_in(list: &[&str], service: &str, method: &str) -> bool {
     list.iter().any(|entry| {

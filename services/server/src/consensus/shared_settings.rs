@@ -26,6 +26,7 @@ pub(crate) fn digests(config: &Config) -> BTreeMap<String, u64> {
         ("archive_retain", (!is_default).then(|| config.archive_retain.to_le_bytes().to_vec())),
         ("hand_back", text(&config.hand_back)),
         ("hand_over", text(&config.hand_over)),
+        ("join_tokens", config.join_tokens.then(Vec::new)),
         ("login", text(&config.login.as_ref().map(|login| format!("{login:?}")))),
         ("on_job_end", text(&config.on_job_end)),
         ("on_lease_event", text(&config.on_lease_event)),

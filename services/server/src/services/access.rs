@@ -305,7 +305,7 @@ fn users_of(view: &Cluster, principal: &Principal, secret: &SecretId) -> Vec<Str
 
 /// The time from which the life of a new token counts. After an outage the state's clock may be far behind, but tokens
 /// have to be valid by this machine's clock too.
-fn now_ms(view: &Cluster) -> u64 {
+pub(super) fn now_ms(view: &Cluster) -> u64 {
     view.now_ms().max(unix_s() * 1_000)
 }
 
@@ -323,7 +323,7 @@ fn revoke_until_s(issued_before_ms: u64, asked_ms: u64, now_s: u64) -> Result<u6
     }
 }
 
-fn secret(sha256: Vec<u8>) -> Result<SecretHash, Status> {
+pub(super) fn secret(sha256: Vec<u8>) -> Result<SecretHash, Status> {
     let wrong =
         |_| Status::invalid_argument("secret_sha256: must be 32 bytes; send a SHA-256 digest");
     sha256.try_into().map_err(wrong)

@@ -313,6 +313,7 @@ impl Session {
         let all = Duration::from_millis((3 * heartbeat_ms).min(node_lease_ms / 3));
         let mut patience = all;
         let mut ports_match = true;
+        let mut replicas = Vec::new();
         while let Some(Ok(AgentMessage { kind: Some(kind) })) = incoming.next().await {
             // If an agent sends more than this replica handles at once, its stream fills up, and it has to wait.
             let Ok(permit) = self.busy.clone().acquire_owned().await else { return };
@@ -325,6 +326,11 @@ impl Session {
                     self.measured(&heartbeat.measured);
                     self.server.sessions.observe(self.node, &heartbeat);
                     self.heartbeat(heartbeat, permit);
+                    if let Some(new) =
+                        super::join::new_replicas(&self.server, &self.name, &mut replicas)
+                    {
+                        send(&self.outgoing, new).await;
+                    }
                 }
                 agent_message::Kind::Report(report) => self.report(report, permit).await,
                 agent_message::Kind::Log(chunk) => {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rowen_api::v1;
-use rowen_state::Command;
+use rowen_state::{Command, Feature};
 use rowen_topology::Fabric;
 use tonic::{Request, Response, Status};
 
@@ -37,7 +37,11 @@ impl v1::fabric_service_server::FabricService for FabricApi {
         let graph = Fabric::from_record(&record)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
         let irregularities = graph.irregularities().iter().map(ToString::to_string).collect();
-        let done = self.0.propose(&principal, id, Command::SetFabric(record)).await?;
+        let command = match request.keep_nodes && self.0.view().has(Feature::JoinTokens) {
+            true => Command::ExtendFabric(record),
+            false => Command::SetFabric(record),
+        };
+        let done = self.0.propose(&principal, id, command).await?;
         Ok(Response::new(v1::SetFabricResponse { index: done.index, irregularities }))
     }
 

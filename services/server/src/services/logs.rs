@@ -103,10 +103,13 @@ async fn follow(
         })
     };
     let Some(mut log) = server.sessions.read_log(source.node, source.request.clone()) else {
-        let text = format!(
-            "rowen: the agent of {} is not connected; its log cannot be read now",
-            source.node_name
-        );
+        let text = match source.node_name.as_str() {
+            "" => "rowen: this log cannot be read, because its node was removed from the fabric"
+                .into(),
+            node => {
+                format!("rowen: the agent of {node} is not connected; its log cannot be read now")
+            }
+        };
         let _ = lines.send(line("rowen", text.as_bytes())).await;
         return;
     };

@@ -92,6 +92,11 @@ impl Identity {
     }
 }
 
+/// Whether the data directory belongs to a replica.
+pub fn is_initialized(config: &Config) -> anyhow::Result<bool> {
+    Ok(Identity::load(&config.data)?.is_some())
+}
+
 /// Makes an empty data folder the first replica of a new cluster.
 pub async fn init(config: &Config) -> anyhow::Result<u64> {
     config.validate().map_err(anyhow::Error::msg)?;
@@ -228,7 +233,7 @@ pub(crate) fn identify(config: &Config) -> anyhow::Result<Identity> {
     }
     if !config.bootstrap {
         bail!(
-            "data: {} is not initialized; run `rowen cluster init` or `rowen cluster join`",
+            "data: {} is not initialized; run `rowen cluster init` or `rowen cluster join`, or set ROWEN_JOIN_TOKEN",
             config.data.display()
         );
     }
@@ -241,6 +246,16 @@ pub(crate) fn identify(config: &Config) -> anyhow::Result<Identity> {
 /// Makes the certificate authority of a new cluster, and certificates for its first replica and its first operator.
 /// Files that exist already are kept.
 fn found_authority(config: &Config) -> anyhow::Result<()> {
+    // Without join tokens, the operator distributes this key, and a generated one would differ from the others.
+    if let Some(file) =
+        config.secret_key.as_deref().filter(|file| config.join_tokens && !file.exists())
+    {
+        let mut key = [0; 32];
+        getrandom::fill(&mut key).map_err(anyhow::Error::msg)?;
+        let dir = file.parent().unwrap_or(file);
+        fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
+        rowen_tls::write_secret(file, &hex::encode(key))?;
+    }
     let Some(dir) = config.tls.as_deref().filter(|dir| !dir.join("tls.crt").exists()) else {
         return Ok(());
     };
@@ -248,8 +263,7 @@ fn found_authority(config: &Config) -> anyhow::Result<()> {
         true => Authority::open(dir)?,
         false => Authority::create(dir)?,
     };
-    let name = config.address().replace([':', '[', ']'], "-");
-    let replica = rowen_tls::Identity::new(rowen_tls::Role::Replica, name.trim_matches('-'))?;
+    let replica = rowen_tls::Identity::of_replica(&config.address())?;
     authority.issue(&replica, rowen_tls::DEFAULT_DAYS, dir)?;
     let operator = rowen_tls::Identity::new(rowen_tls::Role::Operator, "first")?;
     authority.issue(&operator, rowen_tls::DEFAULT_DAYS, &dir.join("operator"))
@@ -257,7 +271,10 @@ fn found_authority(config: &Config) -> anyhow::Result<()> {
 
 fn refuse_used(config: &Config) -> anyhow::Result<()> {
     let used = match fs::read_dir(&config.data) {
-        Ok(mut entries) => entries.next().is_some(),
+        // A new ext4 file system already contains `lost+found`.
+        Ok(mut entries) => {
+            entries.any(|entry| !entry.is_ok_and(|entry| entry.file_name() == "lost+found"))
+        }
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => false,
         Err(error) => return Err(error).with_context(|| config.data.display().to_string()),
     };

@@ -62,7 +62,7 @@ frozen! {
         RevokeCertificates { identity: String, until_s: u64 },
         Witness(Vec<Witnessed>),
     } later { ChangeJob, EndsTold, ChangeFiller, SetSecret, RemoveSecret, Trade, BindUser, ReleaseUser,
-        SetReplicaSettings, RerunJob, Hosting, Vouching, Step, Care }
+        SetReplicaSettings, RerunJob, Hosting, Vouching, Step, Care, Joining, ExtendFabric }
     struct NodeReport {
         node: NodeId, boot_id: String, addr: String, ports: Vec<u16>, healthy: GpuMask,
         simulated: bool, version: String, folder: String, said_ms: u64, tasks: Vec<TaskReport>,
@@ -117,7 +117,7 @@ frozen! {
     struct AuditHead { number: u64, hash: [u8; 32] }
     struct Replica { id: ReplicaId, addr: String, admitted_ms: u64 } later { settings: Default::default() }
     struct Access { tokens: BTreeMap<[u8; 32], Token>, revoked: BTreeMap<String, u64> }
-        later { bindings: Default::default() }
+        later { bindings: Default::default(), joins: Default::default() }
     struct Token { name: String, role: Role, tenant: String, expires_ms: u64 } later { user: None }
     enum Role { Viewer, Submitter, Operator, Auditor, Billing } later { Buyer }
     struct Tenant { last_number: u64, live_jobs: u64 } later { text_bytes: 0 }

@@ -41,6 +41,16 @@ fn sentence(refusal: &Refusal, job: impl Fn(JobId) -> String) -> String {
         Refusal::TokenExists(name) => {
             format!("token {name} already exists; remove it first")
         }
+        Refusal::WrongJoinToken => {
+            "the join token is for another role or node; see `rowen join-token list`".into()
+        }
+        Refusal::NodeNameUsed(node) => format!(
+            "the node name {node} belongs to another machine or was revoked; choose another --node, or delete `tls` \
+             in the agent's --dir and use a token from `rowen join-token create --replace {node}`"
+        ),
+        Refusal::NodeOmitted(node) => format!(
+            "the new fabric omits node {node}; add the node, or use `rowen fabric set --remove-nodes`"
+        ),
         Refusal::UserBound(user) => format!(
             "cannot sign in as {user}: the name belongs to another person; run `rowen login` again"
         ),
@@ -321,6 +331,7 @@ fn too_many(what: Counted, limit: u64) -> String {
         Counted::Bindings => {
             format!("the limit of {limit} users is reached; remove some with `rowen user release`")
         }
+        Counted::Enrollments => format!("the limit of {limit} joined node names is reached"),
         Counted::Prices => format!("the limit of {limit} prices is reached"),
         Counted::Buyers => format!("the limit of {limit} buyers is reached"),
         Counted::Leases => {

@@ -200,6 +200,7 @@ impl Shell {
             Kind::ReadLog(_)
             | Kind::StopLog(_)
             | Kind::Refused(_)
+            | Kind::Replicas(_)
             | Kind::Text(_)
             | Kind::Checks(_)
             | Kind::CheckAck(_)

@@ -1,0 +1,124 @@
+//! Manages join tokens, and decides which machine may join under which name. The server issues the certificates.
+
+use std::sync::Arc;
+
+use rowen_topology::NodeRecord;
+
+use super::Answer;
+use crate::{
+    Absent, Admits, Cluster, Counted, Enrollment, JoinToken, Joining, Liveness, Outcome, Refusal,
+    Reply, SecretHash,
+    cluster::clip,
+    identity::{
+        access::{MAX_TOKEN_MS, REVOKED, TOKENS},
+        join::Joins,
+    },
+    rules,
+};
+
+/// The maximum number of node names that are bound to keys.
+const ENROLLMENTS: usize = 65_536;
+
+impl Cluster {
+    pub(super) fn joining(&mut self, command: &Joining, outcome: &mut Outcome) -> Answer {
+        match command {
+            Joining::AddToken(secret, token) => self.add_join_token(secret, token),
+            Joining::RevokeToken(name) => self.revoke_join_token(name),
+            Joining::Node(secret, node, key) => self.join_node(secret, node, *key, outcome),
+            Joining::Replica(secret, addr) => self.join_replica(secret, addr),
+        }
+    }
+
+    fn add_join_token(&mut self, secret: &SecretHash, token: &JoinToken) -> Answer {
+        let now_ms = self.meta.now_ms;
+        rules::name("name", &token.name)?;
+        rules::time("expires", token.expires_ms.saturating_sub(now_ms), 1, MAX_TOKEN_MS)?;
+        if self.join_tokens().any(|other| other.name == token.name) {
+            return Err(Refusal::TokenExists(token.name.clone()));
+        }
+        if self.join_tokens().count() >= TOKENS {
+            return Err(Refusal::too_many(Counted::Tokens, TOKENS));
+        }
+        if self.join_token(secret).is_some() {
+            return Err(Refusal::SecretExists);
+        }
+        Ok(self.change_joins(|joins| {
+            joins.tokens.retain(|_, other| now_ms < other.expires_ms);
+            joins.tokens.insert(*secret, token.clone());
+        }))
+    }
+
+    fn revoke_join_token(&mut self, name: &str) -> Answer {
+        if !self.join_tokens().any(|token| token.name == name) {
+            return Err(Absent::Token(clip(name.to_owned())).into());
+        }
+        Ok(self.change_joins(|joins| joins.tokens.retain(|_, token| token.name != name)))
+    }
+
+    fn join_node(
+        &mut self,
+        secret: &SecretHash,
+        node: &NodeRecord,
+        new: Enrollment,
+        outcome: &mut Outcome,
+    ) -> Answer {
+        let (name, identity) = (&node.name, format!("agent/{}", node.name));
+        let token = self.join_token(secret).ok_or(Refusal::WrongJoinToken)?;
+        let replaces = match &token.admits {
+            Admits::Nodes => false,
+            Admits::Replacement(only) if only == name => token.joins == 0,
+            _ => return Err(Refusal::WrongJoinToken),
+        };
+        let same = self.enrollment(name).filter(|old| old.key == new.key);
+        let is_used = self.enrollment(name).is_some()
+            || self.revoked_until_s(&identity).is_some()
+            || self.node_named(name).is_some_and(|node| node.liveness != Liveness::Unknown);
+        if (is_used && same.is_none() && !replaces)
+            || self.is_revoked(&identity, same.unwrap_or(new).issued_s)
+        {
+            return Err(Refusal::NodeNameUsed(name.clone()));
+        }
+        if self.enrollment(name).is_none() && self.access.joins.nodes.len() >= ENROLLMENTS {
+            return Err(Refusal::too_many(Counted::Enrollments, ENROLLMENTS));
+        }
+        if replaces && self.access.revoked.len() >= REVOKED {
+            return Err(Refusal::too_many(Counted::Revoked, REVOKED));
+        }
+        if self.node_named(name).is_none() {
+            let mut fabric = (*self.fabric).clone();
+            fabric.nodes.push(node.clone());
+            self.set_fabric(&fabric, outcome)?;
+            self.tend_all_soon();
+        }
+        if same.is_some() {
+            return Ok(Reply::Done);
+        }
+        if replaces {
+            Arc::make_mut(&mut self.access)
+                .revoked
+                .insert(identity, new.issued_s.saturating_sub(1));
+        }
+        Ok(self.change_joins(|joins| {
+            joins.nodes.insert(name.clone(), new);
+            joins.tokens.entry(*secret).and_modify(|token| token.joins += 1);
+        }))
+    }
+
+    fn join_replica(&mut self, secret: &SecretHash, addr: &str) -> Answer {
+        if self.join_token(secret).is_none_or(|token| token.admits != Admits::Replicas) {
+            return Err(Refusal::WrongJoinToken);
+        }
+        if let Some(known) = self.replicas.values().find(|replica| replica.addr == addr) {
+            return Err(Refusal::AddressExists { replica: known.id, addr: addr.to_owned() });
+        }
+        Ok(self.change_joins(|joins| {
+            joins.tokens.entry(*secret).and_modify(|token| token.joins += 1);
+        }))
+    }
+
+    fn change_joins(&mut self, change: impl FnOnce(&mut Joins)) -> Reply {
+        change(&mut Arc::make_mut(&mut self.access).joins);
+        self.derived.access_hash = self.access.hash(self.meta.version);
+        Reply::Done
+    }
+}

@@ -1,0 +1,180 @@
+//! Tests a cluster whose replicas and nodes join with tokens, and the commands that edit its fabric.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use rowen_tls::{Authority, Certificate, KeyDir, SigningRequest};
+use serde_json::Value;
+
+use super::group::show_logs;
+use crate::rig::{ROWEN, free_addr, shared, text, wait};
+
+#[test]
+fn machines_join_and_renew_through_a_leader_change() {
+    let _slot = shared();
+    let mut site = Site::bootstrap();
+    // These nodes join at once, and before the other replicas exist.
+    let nodes = site.run(0, "join-token create nodes");
+    for name in ["n1", "n2", "n3"] {
+        site.start(name, &nodes, &agent(name, name));
+    }
+    site.wait_for(3, "node list", "nodes", |node| node["state"] == "up");
+    let replicas = site.run(0, "join-token create --role replica");
+    site.start("c2", &replicas, &site.serve(2));
+    site.start("c3", &replicas, &site.serve(3));
+    site.wait_for(3, "cluster status", "replicas", |one| one["role"] != "learner");
+    let read = |file: &str| fs::read(site.path(file)).unwrap();
+    assert_eq!(read("c1/secret.key"), read("c3/secret.key"));
+    wait("the new addresses", 30, || {
+        (KeyDir(&site.path("n1/tls")).replicas().len() == 3).then_some(())
+    });
+
+    site.run(0, "join-token revoke nodes");
+    for name in ["c1", "c2", "n1"] {
+        site.stop(name);
+    }
+    kill(Pid::from_raw(site.running["c3"].id() as i32), Signal::SIGHUP).unwrap();
+    let old = ["n1/tls", "c2/tls"].map(|dir| (dir, site.age(dir)));
+    site.start("c2", &replicas, &site.serve(2));
+    site.wait_for(1, "cluster status", "replicas", |one| one["role"] == "leader");
+    site.start("n1", &nodes, &agent("n1", "n1"));
+    for (dir, old) in old {
+        let renewed = || {
+            Certificate::of_folder(&site.path(dir)).ok().filter(|new| new.expires_s > old.expires_s)
+        };
+        assert_eq!(wait("the renewal", 30, renewed).issued_s, old.issued_s);
+    }
+    site.start("n4", &site.run(0, "join-token create"), &agent("n4", "n4"));
+    site.wait_for(4, "node list", "nodes", |node| node["state"] == "up");
+    site.run(0, "submit --wait --workers 4 --gpus 2 -- true");
+    site.run(0, "cert revoke agent/n1");
+    assert!(site.run(4, "cert renew n1/tls").contains("revoked"));
+}
+
+#[test]
+fn wrong_tokens_and_outdated_fabric_files_are_rejected() {
+    let _slot = shared();
+    let mut site = Site::bootstrap();
+    let token = site.run(0, "join-token create nodes");
+    site.start("n1", &token, &agent("n1", "n1"));
+    site.wait_for(1, "node list", "nodes", |node| node["state"] == "up");
+    fs::write(site.path("old.yaml"), site.run(0, "fabric get")).unwrap();
+    site.run(0, "fabric diff --exit-code old.yaml");
+
+    let other_ca = token.replace(token.split('_').nth(2).unwrap(), &"0".repeat(64));
+    site.rejects(&other_ca, &agent("n2", "n2"), "does not match");
+    site.rejects(&token, &agent("n1", "twin"), "belongs to another machine");
+    site.rejects(&token, &site.serve(2), "another role");
+    assert!(!site.path("c2/tls/ca.key").exists());
+    site.run(0, "fabric diff --exit-code old.yaml");
+
+    fs::write(site.path("token"), format!("\u{feff}{token}\r\n")).unwrap();
+    site.start("n2", "", &(agent("n2", "n2") + " --join-token-file token"));
+    site.wait_for(2, "node list", "nodes", |node| node["state"] == "up");
+    assert_eq!(site.run(0, "fabric diff old.yaml"), "remove node n2");
+    assert!(site.run(5, "fabric set old.yaml").contains("n2"));
+    assert!(site.run(0, "fabric set old.yaml --remove-nodes").contains("Removed n2"));
+    site.run(0, "join-token revoke nodes");
+    site.rejects(&token, &agent("n3", "n3"), "revoked");
+    let audit = site.run(0, "audit export");
+    assert!(audit.lines().any(|line| line.contains("join/nodes") && line.contains("join node n2")));
+}
+
+fn agent(node: &str, dir: &str) -> String {
+    format!("agent --node {node} --dir {dir} --addr 127.0.0.1 --simulate-gpus 2 --no-cgroup")
+}
+
+/// Processes that share a working directory. Dropping the site ends them.
+struct Site {
+    dir: tempfile::TempDir,
+    addrs: [String; 3],
+    running: BTreeMap<&'static str, Child>,
+}
+
+impl Site {
+    fn bootstrap() -> Site {
+        let (dir, addrs) = (tempfile::tempdir().unwrap(), [(); 3].map(|()| free_addr()));
+        let mut site = Site { dir, addrs, running: BTreeMap::new() };
+        fs::create_dir_all(site.path("c2/data/lost+found")).unwrap();
+        site.start("c1", "", &(site.serve(1) + " --bootstrap"));
+        site.wait_for(1, "cluster status", "replicas", |one| one["role"] == "leader");
+        site
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    fn serve(&self, number: usize) -> String {
+        format!("serve --dir c{number} --listen {}", self.addrs[number - 1])
+    }
+
+    fn command(&self, line: &str) -> Command {
+        let mut command = Command::new(ROWEN);
+        command.args(line.split(' ')).current_dir(&self.dir).stdin(Stdio::null());
+        command.env("ROWEN_ADDR", self.addrs.join(",")).env("ROWEN_TLS", "c1/tls/operator");
+        command
+    }
+
+    /// Checks the exit code, and returns the output or the error.
+    fn run(&self, code: i32, line: &str) -> String {
+        let output = self.command(line).output().unwrap();
+        assert_eq!(output.status.code(), Some(code), "{line}: {}", text(&output.stderr));
+        text(if code == 0 { &output.stdout } else { &output.stderr })
+    }
+
+    fn start(&mut self, name: &'static str, token: &str, line: &str) {
+        let log = fs::File::create(self.path(&format!("{name}.log"))).unwrap();
+        let child = self.command(line).env("ROWEN_JOIN_TOKEN", token).stderr(log).spawn();
+        self.running.insert(name, child.unwrap());
+    }
+
+    fn stop(&mut self, name: &str) {
+        let mut child = self.running.remove(name).unwrap();
+        child.kill().unwrap();
+        child.wait().unwrap();
+    }
+
+    fn rejects(&mut self, token: &str, line: &str, expect: &str) {
+        self.start("rejected", token, line);
+        let status =
+            wait("the rejection", 30, || self.running.get_mut("rejected")?.try_wait().unwrap());
+        let log = fs::read_to_string(self.path("rejected.log")).unwrap();
+        assert!(!status.success() && log.contains(expect), "{log}");
+    }
+
+    /// Waits until `count` items of the list under `key` in a command's output match.
+    fn wait_for(&self, count: usize, line: &str, key: &str, matches: fn(&&Value) -> bool) {
+        wait(line, 60, || {
+            let output = self.command(&format!("{line} -o json")).output().unwrap();
+            let view: Value = serde_json::from_slice(&output.stdout).ok()?;
+            (view[key].as_array()?.iter().filter(matches).count() == count).then_some(())
+        });
+    }
+
+    /// Replaces a certificate with one that is a year old and expires tomorrow.
+    fn age(&self, dir: &str) -> Certificate {
+        let dir = self.path(dir);
+        let own = Certificate::of_folder(&dir).unwrap();
+        let key = SigningRequest::from_pem(&KeyDir(&dir).signing_request().unwrap()).unwrap();
+        let authority = Authority::open(&self.path("c1/tls")).unwrap();
+        let aged = authority.sign(&key, &own.identity, own.issued_s - 364 * 86_400, 1).unwrap();
+        KeyDir(&dir).save_certificate(&aged).unwrap();
+        Certificate::of_folder(&dir).unwrap()
+    }
+}
+
+impl Drop for Site {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            show_logs(self.dir.path());
+        }
+        while let Some(&name) = self.running.keys().next() {
+            self.stop(name);
+        }
+    }
+}

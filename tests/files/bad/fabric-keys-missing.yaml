@@ -1,0 +1,3 @@
+nodes:
+  - names: node1
+    gpu: { model: H100, count: 8 }
