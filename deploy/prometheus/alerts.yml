@@ -69,6 +69,44 @@ groups:
         annotations:
           summary: No replica has written a backup for {{ $value | humanizeDuration }}.
           fix: Check the replicas' logs for the cause. `backups` in `serve.toml` sets the backup directory.
+      - alert: RowenDiskNearlyFull
+        expr: rowen_disk_free_bytes < clamp_max(rowen_disk_size_bytes / 10, 10 * 2^30)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has only {{ $value | humanize1024 }}B of disk space left. A replica stops when its disk is full."
+          fix: Free some space on the file system of the data directory, or enlarge it.
+      - alert: RowenHookFails
+        expr: sum by (hook) (increase(rowen_hook_failures_total[15m])) > 2
+        labels: {severity: warning}
+        annotations:
+          summary: "The {{ $labels.hook }} hook is failing. An event is dropped after three failures."
+          fix: "Run `rowen status` for the error. The leader's log names the affected events."
+      - alert: RowenHookBacklog
+        expr: min by (hook) (rowen_hook_backlog_events) >= 100
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} events are waiting for the {{ $labels.hook }} hook."
+          fix: The hook handles one event at a time. Make it faster, for example by passing the events to a queue.
+      - alert: RowenLaunchesFail
+        expr: max(increase(rowen_failed_launches_total[15m])) > 5
+        labels: {severity: warning}
+        annotations:
+          summary: Agents are repeatedly failing to launch tasks.
+          fix: "Find the nodes with `rowen status`. `rowen job show ID` shows the error."
+      - alert: RowenManyJobsFail # adjust the threshold to your workload
+        expr: max(increase(rowen_failed_jobs_total[15m])) > 50
+        labels: {severity: info}
+        annotations:
+          summary: More than 50 jobs have failed in 15 minutes.
+          fix: "Run `rowen job history`, and look for a common node, user or reason."
+      - alert: RowenJobHung
+        expr: max(increase(rowen_job_hangs_total[1h])) > 0
+        labels: {severity: info}
+        annotations:
+          summary: A job has missed its progress deadline.
+          fix: "Run `rowen status` to check for faulty nodes and links. The job's logs contain its diagnostic output."
       - alert: RowenNodeSuspect
         expr: max(rowen_nodes_suspect) > 0
         for: 5m

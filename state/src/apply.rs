@@ -15,6 +15,7 @@ mod fillers;
 mod gangs;
 mod grow;
 mod guarantees;
+mod hangs;
 mod health;
 mod hosting;
 mod instances;
@@ -174,6 +175,7 @@ impl Cluster {
             Command::Hosting(command) => self.host(command, &entry.principal, outcome),
             Command::Vouching(command) => self.vouching(command, outcome),
             Command::Step(command) => self.step_command(command, outcome),
+            Command::Hang(allocation, stage) => self.hang(*allocation, *stage, outcome),
             Command::EndsTold(number) => self.ends_told(*number),
             Command::DeployFiller(spec) => self.deploy_filler(spec, &entry.principal, outcome),
             Command::ChangeFiller { filler, edit } => {

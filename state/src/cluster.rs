@@ -110,6 +110,7 @@ impl Cluster {
                 ends: None,
                 last_lease: 0,
                 last_billing: 0,
+                failures: Default::default(),
                 launch_failures: Default::default(),
                 events_delivered: Default::default(),
                 last_key: Default::default(),

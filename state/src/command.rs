@@ -227,6 +227,8 @@ pub enum Command {
     Joining(crate::Joining),
     /// Like [`Command::SetFabric`], but fails if the new fabric omits a node.
     ExtendFabric(FabricRecord),
+    /// A gang has missed its progress deadline.
+    Hang(AllocationId, crate::HangStage),
 }
 
 /// A request that only the audit has to know about.
@@ -265,6 +267,10 @@ impl Command {
             Command::SubmitJob(spec) if spec.uses_slurm_features() => Feature::SlurmJobs,
             Command::Step(_) => Feature::Steps,
             Command::SubmitJob(spec) if spec.runs_once() => Feature::Steps,
+            Command::Hang(..) => Feature::ProgressDeadlines,
+            Command::SubmitJob(spec) if spec.control.progress.is_some() => {
+                Feature::ProgressDeadlines
+            }
             Command::Vouching(_) => Feature::Witnesses,
             Command::NodeUp(report) if report.witness.is_some() || has_late_end(&report.tasks) => {
                 Feature::Witnesses

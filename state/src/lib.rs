@@ -95,6 +95,7 @@ pub use jobs::job::{AttemptNodes, Hold, Job, JobEvent, JobState};
 pub use jobs::job_control::{
     Control, HeldBy, JobChange, MAX_PARENTS, NewLimit, Settings, Signal, Signals, Warning,
 };
+pub use jobs::progress::{Hang, HangStage, ProgressDeadline};
 pub use jobs::retry::{Blame, Retry};
 pub use jobs::shape::{Group, LabelRule, LabelTest, NodeFilter, Packing, Shape, Spread};
 pub use jobs::spec::{FillerSpec, JobSpec, Probe, Resources, RunOptions, usual_settle_ms};
@@ -106,7 +107,7 @@ pub use market::{
     Tenure, TenureStage, TokenCharge, TokenCounts, TokenPrice, TokenRates, TokenSum, TokenType,
     Trade, Wish, micros, tier_name,
 };
-pub use meta::{Ends, Meta};
+pub use meta::{Ends, FailureCounts, Meta};
 pub use nodes::allocation::{
     Allocation, Failing, Owner, Service, Stop, StopReason, Task, TaskPhase,
 };

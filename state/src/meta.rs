@@ -50,6 +50,8 @@ pub struct Meta {
     pub last_billing: u64,
     /// Tasks that nodes could not launch since their last successful launch, oldest first.
     pub launch_failures: Since<4, Vec<LaunchFailure>>,
+    /// The totals for the metrics.
+    pub failures: Since<4, FailureCounts>,
     /// The operator's hook has received the billing records up to this number.
     pub events_delivered: Since<4, u64>,
     pub(crate) last_key: Since<4, u64>,
@@ -63,4 +65,15 @@ pub struct Ends {
     pub last: u64,
     /// The program has been run for all ends up to this one.
     pub told: u64,
+}
+
+/// How many failures of each kind the cluster has had.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailureCounts {
+    /// Jobs and array tasks that ended as failed.
+    pub jobs: u64,
+    /// Tasks of jobs that an agent could not launch.
+    pub launches: u64,
+    /// Attempts that missed their progress deadline.
+    pub hangs: u64,
 }

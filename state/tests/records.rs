@@ -367,6 +367,7 @@ fn commands() -> Vec<(&'static str, Command)> {
         Command::Care(rowen_state::Care::SetPolicy(Default::default())),
         Command::RerunJob { job: JobId(3), part: rowen_state::Rerun::Task(2) },
         rowen_state::Hosting::RevokeKey(rowen_state::KeyId(4)).into(),
+        Command::Hang(rowen_state::AllocationId(5), rowen_state::HangStage::Detected),
         Command::Vouching(rowen_state::Vouching::Unreachable { node, came: 12 }),
         Command::Step(rowen_state::StepCommand::End(
             rowen_state::StepId { job: JobId(3), number: 1 },
@@ -418,6 +419,7 @@ fn commands() -> Vec<(&'static str, Command)> {
         Command::SetReplicaSettings { .. } => "set-replica-settings",
         Command::RerunJob { .. } => "rerun-job",
         Command::Care(_) => "care",
+        Command::Hang(..) => "hang",
         Command::Hosting(_) => "hosting",
         Command::Vouching(_) => "vouching",
         Command::Step(_) => "step",

@@ -18,6 +18,7 @@
 //! thousand-steps JOB                     (starts and ends 1,000 steps)
 //! checkpoint ALLOCATION       goodput JOB     months     (submit … interval=S min=WORKERS array=0-1)
 //! hold-job|release-job JOB    preempting-queue NAME
+//! hung|diagnosed ALLOCATION              (submit … hangs=RESTARTS [diagnostic=WORD] sets a progress deadline)
 //! rise VERSION
 //! restore                                (restores the cluster from a backup taken now)
 //! settle                                 (all earlier node leases have expired)
@@ -172,6 +173,12 @@ impl World {
             "undrain" => Command::UndrainNode(node(self)),
             "submit" => Command::SubmitJob(job_spec(words[0], &options)),
             "filler" => Command::DeployFiller(filler_spec(words[0], &options)),
+            "hung" => {
+                Command::Hang(AllocationId(number(words[0])), rowen_state::HangStage::Detected)
+            }
+            "diagnosed" => {
+                Command::Hang(AllocationId(number(words[0])), rowen_state::HangStage::Diagnosed)
+            }
             "cancel" => Command::CancelJob(job()),
             "requeue" => Command::RequeueJob(job()),
             "checkpoint" => {
@@ -497,6 +504,14 @@ fn mask(text: &str) -> GpuMask {
 
 fn job_spec(name: &str, options: &Options<'_>) -> JobSpec {
     let kind = if options.text("batch").is_some() { JobKind::Batch } else { JobKind::Gang };
+    let progress = options.text("hangs").map(|restarts| {
+        Box::new(rowen_state::ProgressDeadline {
+            timeout_ms: 60_000,
+            restarts: number(restarts) as u32,
+            diagnostic: Vec::from_iter(options.text("diagnostic").map(Into::into)),
+            diagnostic_timeout_ms: 10_000,
+        })
+    });
     JobSpec {
         user: String::new(),
         run: Box::new(RunOptions { kind: kind.into(), ..RunOptions::default() }),
@@ -522,8 +537,8 @@ fn job_spec(name: &str, options: &Options<'_>) -> JobSpec {
         },
         control: Box::new(Control {
             array: options.text("array").map(|text| text.parse().expect("indexes")),
-            ..Control::default()
-        }),
+            ..Control::new(rowen_state::Control { progress: progress.into(), ..Default::default()
+        }) }),
         account: None.into(),
     }
 }

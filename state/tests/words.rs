@@ -99,6 +99,7 @@ fn causes() -> Vec<Why> {
         LimitReserved(JobId(1));
         AwaitsMinimumRun(JobId(1));
         CoresReserved(JobId(1));
+        NoProgress { timeout_s: 600, hangs: 1, restarts: 3 };
     }
 }
 
@@ -123,6 +124,7 @@ fn notes() -> Vec<Note> {
         Ended(why());
         MayStart;
         Changed { by: Asker("operator/ann".into()), change: Box::new(JobChange::Hold) };
+        Diagnosing { timeout_s: 600, attempt: 2 };
         IdleGpus(N1);
         LeavesForLease { at_ms: 1_800_000_000_000 };
     }

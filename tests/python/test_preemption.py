@@ -38,6 +38,18 @@ def test_a_preempted_task_survives_sigterm_and_releases_its_gpus(client):
     assert texts(lines) == ["SIGTERM True", "resumed"]
 
 
+def test_heartbeats_postpone_the_progress_deadline(client):
+    program = (
+        "import time, rowen\nend = time.monotonic() + 12\n"
+        "while time.monotonic() < end: assert rowen.heartbeat(); time.sleep(0.01)"
+    )
+    spec = {"name": "watched", "progress": {"timeout": "5s", "restarts": 0}}
+    busy = client.submit({**spec, "command": [sys.executable, "-c", program]})["id"]
+    hung = client.submit({**spec, "command": "sleep 600"})["id"]
+    assert client.wait(hung, timeout=60)["why"]["code"] == "no_progress"
+    assert client.wait(busy, timeout=60)["state"] == "completed"
+
+
 def test_a_client_in_a_task_needs_an_address(dev, client):
     program = (
         "import rowen\ntry: rowen.Client()\nexcept rowen.RowenError as error: print(error.code)\n"
@@ -49,6 +61,7 @@ def test_a_client_in_a_task_needs_an_address(dev, client):
 
 def test_outside_a_task():
     assert (rowen.preemption.notice(), rowen.checkpointed(), rowen.preemption.release()) == (None, False, False)
+    assert rowen.heartbeat() is False
     with pytest.raises(rowen.RowenError) as error:
         rowen.preemption.wait()
     assert error.value.code == "not_in_task"

@@ -447,7 +447,8 @@ impl Phone {
 impl PeerCalls for Phone {
     async fn about(&self, peer: &Member, index: u64) -> Result<v1::Checkpoint, Status> {
         use v1::replica_service_server::ReplicaService;
-        let request = RunningReplica::authorized(v1::GetCheckpointRequest { index });
+        let request =
+            RunningReplica::authorized(v1::GetCheckpointRequest { index, list_problems: false });
         let call = |shell: Arc<RunningReplica>| async move {
             shell.peers().get_checkpoint(request).await.map(tonic::Response::into_inner)
         };

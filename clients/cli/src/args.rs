@@ -269,6 +269,12 @@ pub(crate) enum Verb {
     /// Report that the current job has just written a checkpoint (run inside a task).
     #[command(after_help = "Example:\n  rowen checkpoint")]
     Checkpoint,
+    /// Report that the current job is making progress (run inside a task).
+    ///
+    /// This resets the job's progress deadline. If the node's agent is unavailable, the command prints a warning and
+    /// succeeds.
+    #[command(after_help = "Example:\n  rowen heartbeat")]
+    Heartbeat,
     /// Run a control plane replica.
     #[command(after_help = "Example:\n  rowen serve --config serve.toml")]
     Serve(RunArgs),

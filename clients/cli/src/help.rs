@@ -6,7 +6,7 @@ use crate::args::RowenArgs;
 
 /// Each heading with its commands, in display order.
 const GROUPS: [(&str, &str); 7] = [
-    ("Job commands", "submit plan queue why logs cancel job report secret checkpoint"),
+    ("Job commands", "submit plan queue why logs cancel job report secret checkpoint heartbeat"),
     ("Commands inside jobs", "run exec step port-forward cp ssh-proxy"),
     ("Buyer commands", "offers quote lease model key invoice usage tenant"),
     (

@@ -78,6 +78,13 @@ impl Client {
         }
     }
 
+    /// A client with the same credentials that reads a replica's local state, which needs no leader.
+    pub fn stale(&self) -> Client {
+        let options =
+            Options { addrs: self.addrs.clone(), tls: self.tls.clone(), ..Options::default() };
+        Client { headers: self.headers.clone().stale(), ..Client::new(options) }
+    }
+
     /// Calls `callback` with the log index of each response that reports one.
     pub fn on_index(&mut self, callback: impl Fn(u64) + Send + Sync + 'static) {
         self.on_index = Some(Box::new(callback));

@@ -21,6 +21,10 @@ impl Headers {
         Headers { read: read.and_then(|read| read.parse().ok()), token: token.and_then(bearer) }
     }
 
+    pub(crate) fn stale(self) -> Headers {
+        Headers { read: Some(MetadataValue::from_static("stale")), ..self }
+    }
+
     /// Shows this token from now on; false: there is none.
     pub(crate) fn show(&mut self, token: Option<String>) -> bool {
         self.token = token.and_then(bearer);

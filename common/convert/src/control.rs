@@ -1,7 +1,7 @@
 //! Converts job control options: arrays, dependencies and signals.
 
 use rowen_api::v1;
-use rowen_state::{ArraySpec, Condition, Control, FieldError, Signal, Warning};
+use rowen_state::{ArraySpec, Condition, Control, FieldError, ProgressDeadline, Signal, Warning};
 
 use crate::given;
 
@@ -23,6 +23,7 @@ pub(super) fn control_from_proto(spec: &v1::JobSpec) -> Result<Control, FieldErr
         singleton: has(&[SINGLETON]).into(),
         any_dependency: spec.any_dependency.into(),
         no_requeue: spec.no_requeue.into(),
+        progress: spec.progress.as_ref().map(progress_from_proto).into(),
         array: given(spec.array.as_str()).map(array_from_proto).transpose()?,
         whole_array: None.into(),
         after: Vec::new(),
@@ -32,6 +33,15 @@ pub(super) fn control_from_proto(spec: &v1::JobSpec) -> Result<Control, FieldErr
         requeue_at_limit: spec.requeue_at_limit,
         warning: spec.signal.map(warning),
         never_preemptible: (spec.never_preemptible && !spec.preemptible).into(),
+    })
+}
+
+fn progress_from_proto(deadline: &v1::ProgressDeadline) -> Box<ProgressDeadline> {
+    Box::new(ProgressDeadline {
+        timeout_ms: deadline.timeout_ms,
+        restarts: deadline.restarts,
+        diagnostic: deadline.diagnostic.clone(),
+        diagnostic_timeout_ms: given(deadline.diagnostic_timeout_ms).unwrap_or(60_000),
     })
 }
 

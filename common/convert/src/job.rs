@@ -86,6 +86,7 @@ fn kind(spec: &v1::JobSpec) -> Result<JobKind, FieldError> {
     let restarting = [
         ("array", !spec.array.is_empty()),
         ("restarts", spec.restarts > 0),
+        ("progress", spec.progress.is_some()),
         ("on_time_limit", spec.requeue_at_limit),
         ("grow_after", spec.grow_after_ms > 0),
         ("move_after", spec.move_after_ms > 0),

@@ -11,6 +11,7 @@ use serde::Deserialize;
 
 use super::control::{self, Commas, OnTimeLimit};
 use super::moment::Moment;
+use super::progress::ProgressFile;
 use super::resources::ResourcesFile;
 use super::shape::{NodesFile, TopologyFile, fill_in};
 use super::values::{Command, LABEL_PATTERN, Millis, NAME_PATTERN};
@@ -106,6 +107,9 @@ pub struct JobFile {
     /// Interval at which the job writes checkpoints, which determines how much work a preemption loses.
     #[serde(default)]
     checkpoint_interval: Option<Millis>,
+    /// Restart the job if it stops making progress. By default, a job is never treated as hung.
+    #[serde(default)]
+    progress: Option<ProgressFile>,
     /// Action to take at the time limit. With `requeue`, the job continues in a new attempt.
     #[serde(default)]
     on_time_limit: OnTimeLimit,
@@ -189,6 +193,10 @@ impl JobFile {
             ("min_workers", self.min_workers.map(u64::from)),
             ("time_limit", ms(self.time_limit)),
             ("move_after", ms(self.move_after)),
+            (
+                "progress.diagnostic_timeout",
+                self.progress.as_ref().and_then(|own| ms(own.diagnostic_timeout)),
+            ),
             ("checkpoint_interval", ms(self.checkpoint_interval)),
             ("topology.locality_wait", ms(self.topology.locality_wait)),
         ]);
@@ -232,6 +240,7 @@ impl JobFile {
             time_limit_ms: self.time_limit.map_or(0, |limit| limit.0),
             notice_ms: Some(self.notice.0),
             restarts: self.restarts,
+            progress: self.progress.map(ProgressFile::message),
             checkpoint_interval_ms: self.checkpoint_interval.map_or(0, |interval| interval.0),
             move_after_ms: self.move_after.map_or(0, |after| after.0),
             ranks: self.ranks,

@@ -22,6 +22,7 @@ mod lines;
 mod lints;
 mod moment;
 mod origin;
+mod progress;
 mod resources;
 mod review;
 pub mod sbatch;

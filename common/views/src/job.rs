@@ -169,6 +169,22 @@ pub struct TaskView {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "UsageView")]
     pub usage: Option<UsageView>,
+    /// The task's GPUs that are currently throttled. Omitted if there are none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub throttled_gpus: Vec<ThrottledGpuView>,
+    /// The time without progress that counts toward the job's progress deadline. Omitted if it is not being measured.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "u64")]
+    pub no_progress_ms: Option<u64>,
+}
+
+/// A GPU whose clocks are reduced to protect the hardware.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct ThrottledGpuView {
+    /// The GPU's index on its node.
+    pub gpu: u32,
+    /// One or more of `thermal`, `power_brake` and `hardware_slowdown`.
+    pub reasons: Vec<String>,
 }
 
 impl TaskView {
@@ -181,6 +197,12 @@ impl TaskView {
             phase: task.phase.clone(),
             exit_code: (task.phase == "exited").then_some(task.exit_code),
             usage: task.usage.as_ref().map(UsageView::new),
+            throttled_gpus: task
+                .throttled_gpus
+                .iter()
+                .map(|one| ThrottledGpuView { gpu: one.gpu, reasons: one.reasons.clone() })
+                .collect(),
+            no_progress_ms: task.no_progress_ms,
         }
     }
 }

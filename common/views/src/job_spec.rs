@@ -69,6 +69,10 @@ pub struct JobSpecView {
     /// `batch` or `interactive` if only the first worker runs the command. Omitted for a gang.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub kind: String,
+    /// The progress deadline. Omitted if there is none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "ProgressView")]
+    pub progress: Option<ProgressView>,
     /// Additional placement constraints. Omitted if there are none.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "ShapeView")]
@@ -105,10 +109,29 @@ impl JobSpecView {
             error: some_text(&spec.error),
             ranks: spec.ranks,
             kind: spec.kind.clone(),
+            progress: spec.progress.as_ref().map(|deadline| ProgressView {
+                timeout_ms: deadline.timeout_ms,
+                restarts: deadline.restarts,
+                diagnostic: deadline.diagnostic.clone(),
+                diagnostic_timeout_ms: some(deadline.diagnostic_timeout_ms),
+            }),
             shape: ShapeView::new(spec),
             control: ControlView::new(spec),
         }
     }
+}
+
+/// A progress deadline, which restarts a hung job.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct ProgressView {
+    /// The longest time without output, a checkpoint or a heartbeat call from any worker.
+    pub timeout_ms: u64,
+    /// How many times the job restarts after a hang.
+    pub restarts: u32,
+    /// The command that runs on each worker before a hung job is stopped. Empty if there is none.
+    pub diagnostic: Vec<String>,
+    /// The time limit of that command. Null means one minute.
+    pub diagnostic_timeout_ms: Option<u64>,
 }
 
 /// The resources of one worker or one filler instance.

@@ -41,6 +41,8 @@ pub struct StatusView {
     pub violations: Vec<String>,
     /// The maintenance actions that an operator must take.
     pub upkeep: Vec<String>,
+    /// Everything that needs attention, including `upkeep`. Every replica returns the same list.
+    pub problems: Vec<String>,
     /// The number of times that the replica has synced its write-ahead log.
     pub wal_syncs: u64,
 }
@@ -84,6 +86,9 @@ impl StatusView {
                 .collect(),
             violations: status.violations.clone(),
             upkeep: status.upkeep.clone(),
+            // An older replica sends only `upkeep`.
+            problems: if status.problems.is_empty() { &status.upkeep } else { &status.problems }
+                .clone(),
             wal_syncs: status.wal_syncs,
         }
     }

@@ -6,7 +6,7 @@ The callbacks in `rowen.lightning` and `rowen.huggingface` import their framewor
 from . import preemption, types
 from ._client import Client
 from ._errors import RowenError, RowenWarning, WaitTimeout
-from .preemption import checkpointed
+from .preemption import checkpointed, heartbeat
 
 __version__ = "0.3.0"
-__all__ = ["Client", "RowenError", "RowenWarning", "WaitTimeout", "checkpointed", "preemption", "types"]
+__all__ = ["Client", "RowenError", "RowenWarning", "WaitTimeout", "checkpointed", "heartbeat", "preemption", "types"]

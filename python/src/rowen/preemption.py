@@ -1,4 +1,4 @@
-"""Preemption notices and checkpoint reports, for code that runs inside a task.
+"""Preemption notices, checkpoint reports and heartbeats, for code that runs inside a task.
 
 These functions use only the node's agent, so they need no credentials and work during a control plane outage.
 """
@@ -21,12 +21,13 @@ from urllib.parse import urlsplit
 
 from ._errors import RowenError
 
-__all__ = ["EXIT_CODE", "Notice", "checkpointed", "defer_sigterm", "notice", "release", "wait"]
+__all__ = ["EXIT_CODE", "Notice", "checkpointed", "defer_sigterm", "heartbeat", "notice", "release", "wait"]
 
 #: The exit code of a program that stops because of a notice. A shell reports the same code for SIGTERM.
 EXIT_CODE = 128 + signal.SIGTERM.value
 _POLL_S = 0.05
 _AGENT_TIMEOUT_S = 5.0
+_HEARTBEAT_PERIOD_S = 1.0
 _log = logging.getLogger("rowen")
 
 
@@ -99,6 +100,28 @@ def checkpointed() -> bool:
     return _post("/checkpoint", "report the checkpoint")
 
 
+@dataclass
+class _LastHeartbeat:
+    at: float = -math.inf
+    accepted: bool = True
+
+
+_last_heartbeat = _LastHeartbeat()
+
+
+def heartbeat() -> bool:
+    """Reports progress, which resets the job's progress deadline, and returns whether the agent accepted the report.
+
+    You can call this after every training step, because it sends at most one request per second. Only the first of
+    several consecutive failures is logged. Outside a task, this returns False.
+    """
+    last = _last_heartbeat
+    if time.monotonic() >= last.at + _HEARTBEAT_PERIOD_S:
+        last.accepted = _post("/heartbeat", "send a heartbeat", logging.WARNING if last.accepted else logging.DEBUG)
+        last.at = time.monotonic()
+    return last.accepted
+
+
 def release() -> bool:
     """Ends the grace period after a notice: Rowen immediately kills all processes of this task, including the caller.
 
@@ -107,7 +130,7 @@ def release() -> bool:
     return _post("", "release the GPUs")
 
 
-def _post(suffix: str, action: str) -> bool:
+def _post(suffix: str, action: str, level: int = logging.WARNING) -> bool:
     url = urlsplit(os.environ.get("ROWEN_NOTICE_URL", ""))
     if not url.netloc:
         return False
@@ -121,5 +144,5 @@ def _post(suffix: str, action: str) -> bool:
             problem = f"HTTP {response.status} {response.read().decode(errors='replace').strip()}"
     except (OSError, http.client.HTTPException) as error:
         problem = str(error)
-    _log.warning("cannot %s: %s", action, problem)
+    _log.log(level, "cannot %s: %s", action, problem)
     return False

@@ -35,6 +35,8 @@ class ArrayTask(TypedDict):
 
 
 class _OptionalTaskFields(TypedDict, total=False):
+    no_progress_ms: int
+    throttled_gpus: list[dict[str, Any]]
     usage: dict[str, Any]
 
 

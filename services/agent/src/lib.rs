@@ -36,6 +36,7 @@ pub mod user;
 
 // The process that supervises each task, and the files that it shares with the agent.
 mod process;
+mod progress_file;
 mod session_dir;
 pub mod shim;
 pub mod spec;

@@ -17,6 +17,8 @@ use crate::spec::STATUS_FILE;
 
 /// The session that runs the command of an interactive job.
 pub(crate) const MAIN: &str = "main";
+/// The session that runs the diagnostic command of a hung job. It has no client.
+pub(crate) const DIAGNOSTIC: &str = "diagnostic";
 /// The encoded `SessionSpec`.
 pub(crate) const SPEC: &str = "spec";
 /// A file in the agent's directory that exists while the agent is connected to a leader.

@@ -410,6 +410,8 @@ impl Shell {
                 seq,
                 generation,
                 measured,
+                progress: self.tasks.monitor(&self.core, now),
+                throttled_gpus: self.tasks.meters.throttled(now),
                 lacks_witnesses: self.witnesses.lacks_majority(),
                 testimony: wire::testimony(&self.core, now),
                 has_private_files: self.tasks.cache.has_private_files(),

@@ -10,6 +10,7 @@ mod failures;
 mod found;
 mod lease_files;
 mod privacy;
+mod progress;
 mod retention;
 mod shims;
 pub(crate) mod task_dir;
@@ -51,6 +52,7 @@ use crate::{
         ports::Ports,
         root_buyers, script,
     },
+    progress_file::ProgressFile,
     shim,
     spec::{self, Order, OwnerKind, Spec, StopLine},
     task_api::notice::Notices,
@@ -84,6 +86,7 @@ pub(crate) struct Tasks {
     pub(crate) cache: Cache,
     pub(crate) checks: Checks,
     privacy: Privacy,
+    monitors: BTreeMap<TaskKey, progress::Monitor>,
     turns: Option<turns::Turns>,
     handles: BTreeMap<TaskKey, Handle>,
     failures: Failures,
@@ -144,6 +147,7 @@ impl Tasks {
             privacy: Privacy::default(),
             checks: Checks::open(&config, &dir.path, events.clone())
                 .context("dir: cannot prepare the directory for health checks")?,
+            monitors: BTreeMap::new(),
             config,
             dir,
             events,
@@ -292,6 +296,9 @@ impl Tasks {
             }
             None => task.command.clone(),
         };
+        if let Some(deadline) = &task.progress {
+            ProgressFile::create(&dir, deadline).context("cannot write the progress deadline")?;
+        }
         if script::has_commands(task) {
             script::link_commands(&self.config.shim, &dir).context("cannot link the commands")?;
         }
@@ -473,6 +480,25 @@ impl Tasks {
             }
         }
         report
+    }
+
+    /// Monitors the running tasks that have a progress deadline, and returns their part of the next heartbeat.
+    pub(crate) fn monitor(&mut self, core: &Core, now: u64) -> Vec<v1::TaskProgress> {
+        self.monitors.retain(|key, _| core.may_enter(key, now));
+        let tasks = self
+            .wanted
+            .iter()
+            .filter(|(key, task)| task.progress.is_some() && core.may_enter(key, now));
+        let reports = tasks.filter_map(|(key, task)| {
+            let Handle { dir, stops, .. } = self.handles.get(key)?;
+            let monitor =
+                self.monitors.entry(*key).or_insert_with(|| progress::Monitor::start(dir.clone()));
+            if task.diagnose {
+                monitor.diagnose(stops.as_ref()?);
+            }
+            monitor.report(task, now).filter(|_| self.notices.is_reachable_by(key))
+        });
+        reports.collect()
     }
 
     /// The leader knows how these tasks ended. The next agent must know that it does.

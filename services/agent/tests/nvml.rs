@@ -127,16 +127,32 @@ fn xids_take_a_gpu_out_of_service_until_it_is_in_order() {
     child.wait().unwrap();
 }
 
-#[test]
-fn the_load_of_a_gpu_comes_with_its_health() {
+/// The first line that `probe-gpus watch` prints.
+fn first_sample(gpus: &[Value]) -> Value {
     let folder = TempDir::new().unwrap();
-    let gpus = [gpu(1, json!({ "load_percent": 87 })), gpu(2, json!({}))];
     let mut command = probe(&folder, &json!({ "gpus": gpus, "xids": [(0, 31)] }), &["watch"]);
     let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
     let line = BufReader::new(child.stdout.take().unwrap()).lines().next().unwrap().unwrap();
     child.kill().unwrap();
     child.wait().unwrap();
-    let seen: Value = serde_json::from_str(&line).unwrap();
+    serde_json::from_str(&line).unwrap()
+}
+
+#[test]
+fn throttling_is_reported_but_is_not_a_fault() {
+    let check = |bits: u64, expect: Value| {
+        let seen = first_sample(&[gpu(1, json!({ "load_percent": 99, "clock_events": bits }))]);
+        assert_eq!((&seen[0]["load"]["throttled"], &seen[0]["trouble"]), (&expect, &json!("")));
+    };
+    check(0x117, Value::Null); // idle, configured clocks, power cap, sync boost and display
+    check(0x20, json!(["thermal"]));
+    check(0x48, json!(["thermal", "hardware_slowdown"]));
+    check(0x80 | 1 << 40, json!(["power_brake"])); // with a reason of a future driver
+}
+
+#[test]
+fn the_load_of_a_gpu_comes_with_its_health() {
+    let seen = first_sample(&[gpu(1, json!({ "load_percent": 87 })), gpu(2, json!({}))]);
     assert_eq!(seen[0]["load"], json!({ "percent": 87, "memory_mib": 4 }));
     assert_eq!(seen[1]["load"], Value::Null);
 }

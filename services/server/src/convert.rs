@@ -129,7 +129,7 @@ pub(crate) fn epoch_to_proto(epoch: Epoch) -> v1::Epoch {
     v1::Epoch { incarnation: epoch.incarnation, index: epoch.index }
 }
 
-fn epoch_from_proto(epoch: Option<v1::Epoch>) -> Epoch {
+pub(crate) fn epoch_from_proto(epoch: Option<v1::Epoch>) -> Epoch {
     let epoch = epoch.unwrap_or_default();
     Epoch { incarnation: epoch.incarnation, index: epoch.index }
 }

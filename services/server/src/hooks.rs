@@ -1,6 +1,8 @@
 //! Runs an operator's command in `sh`, with a string on standard input and a time limit.
 
-use std::{process::Stdio, time::Duration};
+pub(crate) mod health;
+
+use std::{process::Stdio, sync::Mutex, time::Duration};
 
 use anyhow::{Context, ensure};
 use nix::{
@@ -12,6 +14,9 @@ use tokio::{
     process::Command,
     time::{sleep, timeout},
 };
+
+use self::health::HookHealth;
+use crate::{leader::clock::boot_ms, lock};
 
 /// The most that is kept of what a command prints.
 const PRINTED_BYTES: usize = 4 << 20;
@@ -25,12 +30,22 @@ pub(crate) const OLDEST_EVENT_MS: u64 = 7 * 86_400_000;
 
 /// Runs a hook for one event, with retries. Calls `failed` with the number and the error of each failed attempt, so
 /// that the caller can log it with its own fields.
-pub(crate) async fn notify(program: &str, input: &str, failed: impl Fn(u32, anyhow::Error)) {
+pub(crate) async fn notify(
+    program: &str,
+    input: &str,
+    health: &Mutex<HookHealth>,
+    failed: impl Fn(u32, anyhow::Error),
+) {
+    lock(health).started(boot_ms());
     for attempt in 1..=HOOK_TRIES {
-        let Err(error) = run(program, input, HOOK_LIMIT, None).await else { return };
+        let Err(error) = run(program, input, HOOK_LIMIT, None).await else {
+            return lock(health).succeeded();
+        };
+        lock(health).failed(format!("{error:#}"));
         failed(attempt, error);
         sleep(Duration::from_secs(1)).await;
     }
+    lock(health).dropped(boot_ms());
 }
 
 /// Kills the processes of a command that has not ended when it is given up.

@@ -23,7 +23,7 @@ use tonic_health::{ServingStatus, server::HealthReporter};
 
 use crate::{
     consensus::membership_check, hosting::gateways::Gateways, lock, maintenance::Upkeep,
-    server::Server,
+    problems::local, server::Server,
 };
 
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -64,6 +64,8 @@ async fn scraped(State(server): State<Arc<Server>>) -> Response {
             gateways: lock(&server.gateways).as_ref().map_or(0, Gateways::count),
             token_reports: server.token_reports.load(Relaxed),
             upkeep: Upkeep::of(&server, &view),
+            disk: local::Disk::of(&server),
+            hooks: local::hooks(&server, &view),
         };
         metrics::text(&view, &server.replica.metrics(), &own)
     });

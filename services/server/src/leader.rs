@@ -9,6 +9,7 @@ pub(crate) mod agents;
 pub(crate) mod bridges;
 pub(crate) mod clock;
 pub(crate) mod liveness;
+pub(crate) mod progress;
 pub(crate) mod push_filter;
 pub(crate) mod reports;
 pub(crate) mod step_exits;

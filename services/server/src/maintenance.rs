@@ -28,6 +28,7 @@ const NAMED: usize = 3;
 /// The figures, as this replica sees them.
 #[derive(Debug, Default)]
 pub(crate) struct Upkeep {
+    replica: u64,
     now_s: u64,
     /// How far the cluster's clock is behind that of this machine.
     pub(crate) clock_behind_s: u64,
@@ -77,6 +78,7 @@ impl Upkeep {
         };
         let (missing, clearing) = (unknown(false), unknown(true));
         Upkeep {
+            replica: server.replica.id().0,
             now_s,
             clock_behind_s,
             certificates,
@@ -120,16 +122,41 @@ impl Upkeep {
         let is_late = self.clock_behind_s > CLOCK_BEHIND_S;
         is_late.then(|| {
             format!(
-                "the cluster clock is {} s behind, so reservations start late; if this replica's \
+                "the cluster clock is {} s behind, so reservations start late; if replica {}'s \
                  system clock is right, run `rowen cluster set-clock`",
-                self.clock_behind_s
+                self.clock_behind_s, self.replica
             )
         })
     }
 
     /// What there is to do, in sentences.
     pub(crate) fn tasks(&self) -> Vec<String> {
-        let mut tasks = Vec::from_iter(self.clock());
+        [Vec::from_iter(self.clock()), self.of_cluster(), self.of_replica()].concat()
+    }
+
+    /// The tasks that only this replica can detect.
+    pub(crate) fn of_replica(&self) -> Vec<String> {
+        let ending = self.certificates.iter().filter(|one| one.is_ending(self.now_s));
+        let ending: Vec<String> = ending.map(|one| one.end(self.now_s)).collect();
+        let mut tasks: Vec<String> = ending.iter().take(NAMED).cloned().collect();
+        if ending.len() > NAMED {
+            tasks.push(format!("{} more certificates expire soon", ending.len() - NAMED));
+        }
+        let backup_h =
+            self.backup_s.map_or(0, |written_s| self.now_s.saturating_sub(written_s) / 3_600);
+        if backup_h >= BACKUP_OLD_H {
+            tasks.push(format!(
+                "replica {} has not written a backup for {backup_h} hours; check its log for \
+                 the cause",
+                self.replica
+            ));
+        }
+        tasks
+    }
+
+    /// The tasks that follow from the replicated state.
+    pub(crate) fn of_cluster(&self) -> Vec<String> {
+        let mut tasks = Vec::new();
         if !self.awaited.is_empty() {
             let nodes = hostlist::compress(&self.awaited);
             tasks.push(format!(
@@ -148,20 +175,6 @@ impl Upkeep {
             tasks.push(format!(
                 "the jobs in the restored backup are waiting for {nodes}, which may be running earlier attempts; start \
                  the agents, or power off the machines and run `rowen node forget '{nodes}' --i-checked`"
-            ));
-        }
-        let ending = self.certificates.iter().filter(|one| one.is_ending(self.now_s));
-        let ending: Vec<String> = ending.map(|one| one.end(self.now_s)).collect();
-        tasks.extend(ending.iter().take(NAMED).cloned());
-        if ending.len() > NAMED {
-            tasks.push(format!("{} more certificates expire soon", ending.len() - NAMED));
-        }
-        let backup_h =
-            self.backup_s.map_or(0, |written_s| self.now_s.saturating_sub(written_s) / 3_600);
-        if backup_h >= BACKUP_OLD_H {
-            tasks.push(format!(
-                "this replica has not written a backup for {backup_h} hours; check its log for \
-                 the cause"
             ));
         }
         tasks.extend(self.suspects.iter().take(NAMED).map(|(node, evidence)| {

@@ -1,11 +1,15 @@
-//! Lists what needs an operator's attention.
+//! Lists what needs an operator's attention, for `rowen status` and the console.
 
-use rowen_state::{Cluster, Duty, Liveness, Node};
+pub(crate) mod local;
+pub(crate) mod replicas;
+
+use rowen_state::{Cluster, Duty, FillerState, Liveness, Node};
 use rowen_topology::hostlist;
 use rowen_views::words;
 
 use crate::{
     consensus::shared_settings,
+    convert,
     maintenance::{self, Upkeep},
     market::warnings,
     server::Server,
@@ -13,6 +17,25 @@ use crate::{
 
 /// The most characters in a list of nodes or parts.
 const LIST_CHARS: usize = 200;
+
+/// The problems of the whole cluster. They are the same on all replicas that can reach each other.
+pub(crate) struct Problems {
+    /// Failures first, and then `upkeep`.
+    pub(crate) all: Vec<String>,
+    pub(crate) upkeep: Vec<String>,
+}
+
+/// Queries every replica, which can take a second.
+pub(crate) async fn list(server: &Server, view: &Cluster) -> Problems {
+    let (failures, of_replicas) = replicas::list(server).await;
+    let of_cluster = Upkeep::of(server, view).of_cluster();
+    let upkeep =
+        [of_cluster, of_replicas, warnings::warnings(view), shared_settings::warnings(view)]
+            .concat();
+    let all =
+        [failures, of_nodes(view), of_fillers(view), of_buyers(view), upkeep.clone()].concat();
+    Problems { all, upkeep }
+}
 
 /// The nodes, GPUs and links that are not in service.
 pub(crate) fn of_nodes(view: &Cluster) -> Vec<String> {
@@ -51,22 +74,26 @@ pub(crate) fn upkeep(server: &Server, view: &Cluster) -> Vec<String> {
     [own.concat(), warnings::warnings(view), shared_settings::warnings(view)].concat()
 }
 
-/// The replicas that do not respond, and what only the leader knows. This can take a second.
-pub(crate) async fn of_peers(server: &Server) -> Vec<String> {
-    let members = server.replica.members();
-    let answers = server.peers.versions_read(server.replica.id(), &members).await;
-    let silent = members.iter().zip(answers).filter(|(_, (_, version))| version.is_none());
-    let silent = silent.map(|(status, (id, _))| {
-        format!(
-            "replica {} at {} does not answer; start it, or remove it with `rowen cluster remove`",
-            id.0, status.member.addr
-        )
+/// The fillers that serve nothing because their instances fail.
+fn of_fillers(view: &Cluster) -> Vec<String> {
+    let failing = view.fillers().values().filter(|filler| {
+        let mut states =
+            view.instances_of(filler).map(|one| convert::instance_state(view, filler, one));
+        filler.state == FillerState::Active
+            && filler.max_instances() > 0
+            && filler.failures > 0
+            && !states.any(|state| state == "ready")
     });
-    [silent.collect(), maintenance::agent_warnings_of_leader(server).await].concat()
+    let names: Vec<&str> = failing.map(|filler| filler.spec.name.as_str()).collect();
+    Vec::from_iter((!names.is_empty()).then(|| {
+        let count = words::count(names.len() as u64, "filler");
+        let list = words::shortened(&names.join(", "), LIST_CHARS);
+        format!("{count} without a ready instance after a failure: {list}; see `rowen filler show`")
+    }))
 }
 
 /// The leases and API keys that do not work for their buyers.
-pub(crate) fn of_buyers(view: &Cluster) -> Vec<String> {
+fn of_buyers(view: &Cluster) -> Vec<String> {
     let short = view.leases().values().filter(|lease| lease.missing_gpus() > 0);
     let mut all: Vec<String> = short
         .map(|lease| {

@@ -61,6 +61,8 @@ impl RunningReplica {
             stopped: watch::channel(None).0,
             disagreements: AtomicU64::new(0),
             failed_commands: AtomicU64::new(0),
+            job_end_hook: Mutex::default(),
+            lease_event_hook: Mutex::default(),
             unready: watch::channel(Some("this replica is starting".into())).0,
             changing_timing: tokio::sync::Mutex::default(),
             histories: Arc::new(Semaphore::new(HISTORIES)),

@@ -21,6 +21,7 @@ use crate::{
     consensus::{peers::Peers, state_machine::Feed},
     console::{cache::Overviews, links::Links},
     core::Answer,
+    hooks::health::HookHealth,
     hosting::{gateways::Gateways, key_secrets::KeySecrets},
     idempotency,
     leader::{agents::Sessions, bridges::Bridges, clock::Clock, step_exits::StepExits},
@@ -60,6 +61,8 @@ pub(crate) struct Server {
     pub(crate) disagreements: AtomicU64,
     /// How many hand-overs and hand-backs of leased nodes have failed on this replica.
     pub(crate) failed_commands: AtomicU64,
+    pub(crate) job_end_hook: Mutex<HookHealth>,
+    pub(crate) lease_event_hook: Mutex<HookHealth>,
     /// When the newest hourly backup was written, in Unix time, or since when there is none. 0: none is to be written.
     pub(crate) backup_s: AtomicU64,
     /// Why this replica does not belong to the cluster that its callers mean: see `consensus/membership_check.rs`. Then it takes no requests.

@@ -123,12 +123,12 @@ impl Cluster {
     /// A job that has to make room gets its warning signal at once, and SIGTERM later. Both lie within its notice, so
     /// the job that waits for the GPUs waits no longer.
     fn warn_of_stop(&mut self, id: JobId, reason: StopReason, outcome: &mut Outcome) {
-        use StopReason::{Cancelled, Finished, TaskFailed, TimeLimit};
+        use StopReason::{Cancelled, Finished, NoProgress, TaskFailed, TimeLimit};
         let job = self.jobs.get(id).expect("the allocation was just marked as stopping");
         let (Some(warning), Some(own)) = (job.spec.control.warning, job.allocation) else { return };
         // In Slurm, the handler of the warning signal is what requeues a job.
         let is_expected = reason == StopReason::Requeued && job.spec.has_slurm_signals();
-        if matches!(reason, Cancelled | Finished | TaskFailed | TimeLimit)
+        if matches!(reason, Cancelled | Finished | NoProgress | TaskFailed | TimeLimit)
             || job.is_warned()
             || is_expected
         {
@@ -170,6 +170,7 @@ impl Cluster {
             self.stop_gang(job_id, StopReason::Finished, &Why::Completed, outcome);
         }
         if let Some(rank) = failed {
+            self.stop_if_hung(job_id, outcome); // a diagnostic command may abort the hung processes
             self.task_failed(job_id, id, rank, outcome);
         }
         if let Some(rank) = lost {
@@ -286,6 +287,9 @@ impl Cluster {
                     self.pause(job_id, &why, outcome);
                     nodes.extend(self.next_attempt(job_id, why, outcome));
                 }
+            }
+            Some(StopReason::NoProgress) if job.has_hung_too_often() => {
+                self.end_job(job_id, JobState::Failed, why, outcome);
             }
             Some(reason) if *job.spec.control.no_requeue && reason != StopReason::Requeued => {
                 self.release_hold(job_id, &why, outcome);

@@ -216,6 +216,9 @@ impl Cluster {
             let key = Cluster::number_key(&job.spec.tenant, job.number);
             outcome.records.push(self.record(key, id));
         }
+        if state == JobState::Failed && job.array.is_none() && self.has(Feature::FailureCounts) {
+            self.meta.failures.jobs += 1;
+        }
         self.count_task(&job, outcome);
         if let Some(ends) = self.meta.ends.as_mut() {
             ends.last += 1;

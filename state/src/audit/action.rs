@@ -47,6 +47,7 @@ impl Command {
             Command::Reserve(spec) => format!("reserve {}", spec.name),
             Command::CancelReservation(name) => format!("cancel reservation {name}"),
             Command::Checkpoint { allocation, .. } => format!("checkpoint of {allocation}"),
+            Command::Hang(allocation, _) => format!("hang of {allocation}"),
             Command::AddToken { token, .. } => {
                 let tenant = token.tenant.as_deref().unwrap_or_default();
                 format!("add token {} for {} {tenant}", token.name, token.role.as_str())

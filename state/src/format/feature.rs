@@ -131,6 +131,8 @@ features! {
         ErrorCodes,
         /// Audit lines contain no raw control characters.
         EscapedAudit,
+        /// Failed jobs and failed launches are counted.
+        FailureCounts,
         /// Time that a buyer loses to an outage or to a failed SSH server is credited.
         FaultCredits,
         /// The GPU time of jobs is classified as productive, starting, lost or waiting, and summed by month.
@@ -162,6 +164,8 @@ features! {
         NodeCare,
         /// A fault that an operator reported remains the operator's to clear, even if an agent also reports it.
         OperatorFaults,
+        /// A job can be diagnosed and restarted if it stops making progress.
+        ProgressDeadlines,
         /// The state records the settings that must be equal on all replicas.
         ReplicaSettings,
         /// A finished job keeps its inputs for a day, and can run again.

@@ -150,6 +150,8 @@ pub struct Job {
     pub used: Usage,
     /// The inputs of a finished job, while it can be requeued.
     pub inputs: crate::Since<4, Option<Box<crate::Inputs>>>,
+    /// The last time that the job missed its progress deadline.
+    pub hang: crate::Since<4, Option<crate::Hang>>,
     /// The number of steps that all attempts have requested.
     pub steps: crate::Since<4, u32>,
     /// How its GPU time was spent, from its first attempt on. Read it with [`crate::Cluster::goodput_of`].
@@ -169,6 +171,17 @@ impl Job {
     /// Whether its present attempt was sent the signal that comes before its time limit.
     pub(crate) fn is_warned(&self) -> bool {
         self.signals.as_ref().is_some_and(|signals| signals.warned_of_ms.is_some())
+    }
+
+    /// The hang of its running attempt, which is being diagnosed.
+    pub fn current_hang(&self) -> Option<crate::Hang> {
+        self.hang.filter(|hang| hang.attempt == self.attempt && self.state == JobState::Running)
+    }
+
+    /// Whether it has hung more often than it may restart.
+    pub(crate) fn has_hung_too_often(&self) -> bool {
+        let both = self.hang.zip(self.spec.control.progress.as_deref());
+        both.is_some_and(|(hang, deadline)| hang.number > deadline.restarts)
     }
 
     /// GPUs of a node that are held for it.
@@ -216,6 +229,7 @@ impl Job {
             pool_rules: 0,
             signals: None,
             used: Usage::default(),
+            hang: None.into(),
             inputs: None.into(),
             steps: 0.into(),
             goodput: None.into(),

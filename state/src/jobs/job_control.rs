@@ -41,6 +41,8 @@ pub struct Control {
     pub any_dependency: Since<4, bool>,
     /// The job fails if it is preempted or loses a node. A user can still requeue it.
     pub no_requeue: Since<4, bool>,
+    /// The job restarts if it stops making progress.
+    pub progress: Since<4, Option<Box<crate::ProgressDeadline>>>,
 }
 
 /// A signal for the tasks of a job.
@@ -131,6 +133,7 @@ pub enum NewLimit {
 impl Control {
     pub(crate) fn check(&self, spec: &JobSpec, found: &mut Problems) {
         found.check(self.array.as_ref().map_or(Ok(()), ArraySpec::check));
+        self.progress.iter().for_each(|deadline| deadline.check(found));
         if self.after.len() > MAX_PARENTS {
             found.check(Err(FieldError::invalid(
                 "after",
@@ -160,6 +163,8 @@ impl Control {
             Some(ParentEnd::Tasks(array)) => 32 + bits(&array.spec),
             _ => 32,
         };
-        self.array.as_ref().map_or(0, bits) + self.after.iter().map(parent).sum::<usize>()
+        self.array.as_ref().map_or(0, bits)
+            + self.after.iter().map(parent).sum::<usize>()
+            + self.progress.as_ref().map_or(0, |deadline| deadline.len_bytes())
     }
 }

@@ -161,6 +161,8 @@ pub enum StopReason {
     Finished,
     /// A health check needs the GPUs of the node.
     HealthCheck,
+    /// The job has missed its progress deadline.
+    NoProgress,
 }
 
 impl StopReason {

@@ -59,6 +59,7 @@ impl Cluster {
         let owner = self.allocations.get(report.allocation).map(|allocation| allocation.owner);
         let Some(Owner::Gang { job, .. }) = owner else { return };
         if let Some(cause) = cause {
+            self.meta.failures.launches += u64::from(self.has(Feature::FailureCounts));
             return self.launch_failed(job, report.node, cause, outcome);
         }
         if report.phase != TaskPhase::Lost {

@@ -233,6 +233,14 @@ impl<'a> Words<'a> {
                     None => say!("changed", "{change}", change),
                 };
             }
+            Note::Diagnosing { timeout_s, attempt } => {
+                return say!(
+                    "diagnosing",
+                    "no progress for {timeout_s} s; running the diagnostic command (see `rowen logs --attempt {attempt}`)",
+                    timeout_s = *timeout_s,
+                    attempt = *attempt,
+                );
+            }
             Note::IdleGpus(node) => {
                 let node = self.node(*node);
                 return say!("idle_gpus", "GPUs on {node} have been idle for an hour", node);

@@ -73,6 +73,13 @@ pub enum Note {
         /// When its grace period begins, unix time.
         at_ms: u64,
     },
+    /// The job is hung, and its diagnostic command is running.
+    Diagnosing {
+        /// The progress deadline.
+        timeout_s: u64,
+        /// The attempt whose logs receive the output.
+        attempt: u32,
+    },
 }
 
 /// Why a job waits, and until when.
@@ -426,6 +433,15 @@ pub enum Why {
     AwaitsMinimumRun(JobId),
     /// The free cores or memory are reserved for this earlier job.
     CoresReserved(JobId),
+    /// No worker has made progress within the job's deadline.
+    NoProgress {
+        /// The deadline.
+        timeout_s: u64,
+        /// How many of the job's attempts have hung.
+        hangs: u32,
+        /// How many times the job may restart after a hang.
+        restarts: u32,
+    },
 }
 
 /// Why a job without GPUs finds no cores or memory.
@@ -562,6 +578,7 @@ impl Note {
             Note::MayStart => "may_start",
             Note::Changed { .. } => "changed",
             Note::IdleGpus(_) => "idle_gpus",
+            Note::Diagnosing { .. } => "diagnosing",
             Note::LeavesForLease { .. } => "leaves_for_lease",
         }
     }
@@ -586,6 +603,7 @@ impl Note {
             | Note::MayStart
             | Note::Changed { .. }
             | Note::IdleGpus(_)
+            | Note::Diagnosing { .. }
             | Note::LeavesForLease { .. }
             | Note::CancelledLate(_) => None,
         }

@@ -162,6 +162,7 @@ pub(crate) fn show(job: &JobView, now_ms: u64, colour: bool) -> Printable {
         ),
         ("Warning", unused(job).unwrap_or_default()),
     ];
+    pairs.extend(super::progress::pairs(job));
     pairs.splice(2..2, spec.control.iter().flat_map(control_pairs));
     let pairs = with_state(state_line(job, now_ms, colour), pairs);
     let steps = steps::table([(label(job), job)].into_iter(), now_ms, colour);

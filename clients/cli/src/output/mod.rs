@@ -31,6 +31,7 @@ pub(crate) mod market;
 pub(crate) mod model;
 pub(crate) mod node;
 pub(crate) mod plan;
+mod progress;
 pub(crate) mod queue;
 pub(crate) mod quote;
 #[cfg(test)]

@@ -139,8 +139,7 @@ pub(crate) fn running_job() -> Job {
         node: node.into(),
         gpus: vec![0, 1, 2, 3],
         phase: "running".into(),
-        exit_code: 0,
-        usage: None,
+        ..Task::default()
     };
     let event = |index, at_ms, what: &str| JobEvent { index, at_ms, what: what.into(), why: None };
     let start = NOW_MS - 75_000;

@@ -83,8 +83,8 @@ pub(crate) fn show(view: &StatusView, colour: bool) -> Printable {
         ("", bar(&view.gpu_time, colour)),
         ("Evictions", view.evictions.to_string().into()),
     ];
-    let names = std::iter::once("To do").chain(std::iter::repeat(""));
-    pairs.extend(names.zip(view.upkeep.iter().map(|task| Tint::Bad.paint(task, colour))));
+    let names = std::iter::once("Problems").chain(std::iter::repeat(""));
+    pairs.extend(names.zip(view.problems.iter().map(|line| Tint::Bad.paint(line, colour))));
     let title = format!("Rowen {}", view.version);
     paragraphs([page(&title, &pairs, colour), usage(&view.usage, colour)])
 }

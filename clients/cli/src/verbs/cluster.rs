@@ -226,7 +226,8 @@ fn read_backup(file: &Path) -> anyhow::Result<Vec<u8>> {
 async fn status(session: &mut Session, args: WatchArgs) -> Outcome {
     let colour = session.out.colour;
     let fetch = async |client: &mut Client| {
-        let request = GetStatusRequest { ask_replicas: true, skip_invariants: true };
+        let request =
+            GetStatusRequest { ask_replicas: true, skip_invariants: true, list_problems: false };
         Ok(ClusterView::new(&client.get_status(request).await?))
     };
     session.list(args.watch, fetch, |view| output::show(view, colour)).await

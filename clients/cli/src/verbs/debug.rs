@@ -44,7 +44,7 @@ pub(super) async fn bundle(session: &mut Session, file: &Path) -> Outcome {
     let mut found = Map::new();
     let mut keep = |name: &str, said: Value| found.insert(name.to_owned(), said);
     keep("client", json!({ "version": env!("CARGO_PKG_VERSION") }));
-    let request = GetStatusRequest { ask_replicas: true, skip_invariants: false };
+    let request = GetStatusRequest { ask_replicas: true, ..Default::default() };
     keep("status", said(client.get_status(request).await));
     keep("nodes", said(client.list_nodes(ListNodesRequest {}).await));
     keep("fabric", said(client.get_fabric(GetFabricRequest {}).await));

@@ -145,6 +145,7 @@ pub(crate) fn run(args: RowenArgs) -> Outcome {
         Verb::Demo(args) => on_all_cores(demo::run(*args)),
         Verb::Bench(args) => on_all_cores(rowen_lab::bench::run(*args)),
         Verb::Checkpoint => checkpoint::run(),
+        Verb::Heartbeat => checkpoint::heartbeat(),
         Verb::Replay(args) => replay::run(Output::new(global.output), &args),
         Verb::Sim(verb) => on_all_cores(rowen_lab::sim::run(verb, sim::READERS)),
         Verb::Serve(args) => serve::run(&args),

@@ -67,6 +67,12 @@ pub(crate) struct JobSource {
     /// Send SIGNAL this long before the time limit, for example USR1@120s.
     #[arg(long, value_name = "SIGNAL@TIME")]
     signal: Option<String>,
+    /// Restart the job after this long without output, a checkpoint or a heartbeat from any worker [default: never]
+    #[arg(long, value_name = "TIME")]
+    progress_timeout: Option<String>,
+    /// Shell command to run on each worker before a hung job is stopped; requires a progress timeout.
+    #[arg(long, value_name = "COMMAND")]
+    progress_diagnostic: Option<String>,
     /// Submit a job array with these indexes, for example 1-200, 1,3,5 or 1-7:2.
     ///
     /// Rowen runs one array task per index. Append %10 to run at most 10 array tasks at once.
@@ -279,6 +285,8 @@ fn overrides(args: &JobSource) -> Vec<(&'static str, Value)> {
     put("topology.required", args.required.clone().map(Value::from));
     put("time_limit", args.time_limit.clone().map(Value::from));
     put("signal", args.signal.clone().map(Value::from));
+    put("progress.timeout", args.progress_timeout.clone().map(Value::from));
+    put("progress.diagnostic", args.progress_diagnostic.clone().map(Value::from));
     put("array", args.array.clone().map(Value::from));
     put("after", (!args.after.is_empty()).then(|| Value::from(args.after.clone())));
     put("after", args.dependency.clone().map(Value::from));

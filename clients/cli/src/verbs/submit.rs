@@ -122,6 +122,8 @@ pub(super) async fn send(
 ) -> anyhow::Result<SubmitJobResponse> {
     if spec.any_dependency || rowen_spec::appends_to_shared_file(&spec) {
         needs(&mut session.client, Feature::SlurmJobs, "this job").await?;
+    } else if spec.progress.is_some() {
+        needs(&mut session.client, Feature::ProgressDeadlines, "a progress deadline").await?;
     } else if !spec.kind.is_empty() {
         needs(&mut session.client, Feature::Steps, "this job").await?;
     } else if is_new(&spec) {

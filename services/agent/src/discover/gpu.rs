@@ -87,8 +87,11 @@ pub(super) struct Seen {
 }
 
 /// How busy a GPU is.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Load {
+    /// Why the clocks are reduced.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) throttled: Vec<String>,
     /// The part of the driver's last sample period, a second at most, in which a kernel ran.
     pub(crate) percent: u32,
     /// The memory in use. 0: the driver does not tell it.

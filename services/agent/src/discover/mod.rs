@@ -10,6 +10,7 @@ mod nvml;
 mod ordinals;
 mod probe;
 mod simulated;
+mod throttle;
 mod watch;
 mod xid;
 

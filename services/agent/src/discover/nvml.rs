@@ -202,6 +202,7 @@ fn health(device: &Device<'_>) -> Option<Health> {
         is_sound: action == Some(0),
         load: device.utilization_rates().ok().map(|rates| Load {
             percent: rates.gpu,
+            throttled: super::throttle::reasons(device),
             memory_mib: device.memory_info().map_or(0, |memory| memory.used >> 20),
         }),
         in_use: used_for(device).is_ok_and(|usage| !usage.programs.is_empty()),

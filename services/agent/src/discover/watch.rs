@@ -93,7 +93,8 @@ async fn listen(
         };
         let Ok(seen) = serde_json::from_str::<Vec<Seen>>(&line) else { continue };
         events.send(Event::GpuHealth(health(gpus, &seen))).await.ok()?;
-        let loads = seen.iter().filter_map(|seen| Some((known(&seen.uuid)?.ordinal, seen.load?)));
+        let loads =
+            seen.iter().filter_map(|seen| Some((known(&seen.uuid)?.ordinal, seen.load.clone()?)));
         events.send(Event::GpuLoad(loads.collect())).await.ok()?;
         // NVML may list a GPU that CUDA still cannot use, so the child's word alone is not enough.
         let may_be_more =

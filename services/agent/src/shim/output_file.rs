@@ -58,9 +58,14 @@ pub(super) fn explain_end(spec: &Spec, stop_reason: &str, failure: &str) {
             jiff::ZonedDateTime::now().strftime("%Y-%m-%dT%H:%M:%S"),
         ),
     };
-    if let Ok(Some(mut file)) = open_file(spec, &stream(spec, "stderr", 0), 0, false) {
+    if let Some(mut file) = error_file(spec) {
         let _ = file.write_all(line.as_bytes());
     }
+}
+
+/// Opens the task's error file for appending, if it has one.
+pub(super) fn error_file(spec: &Spec) -> Option<File> {
+    open_file(spec, &stream(spec, "stderr", 0), 0, false).ok()?
 }
 
 fn open_file(

@@ -20,6 +20,7 @@ use nix::{
 };
 
 use super::log_file::LogFile;
+use crate::progress_file::ProgressFile;
 
 /// At most this much is read from one pipe before the next one has its turn.
 const PUMP_BYTES: usize = 64 * 1024;
@@ -79,6 +80,7 @@ impl Pump {
 
 fn work(mut pipes: Vec<Pipe>, end: &UnixStream) {
     let mut buffer = vec![0; PUMP_BYTES];
+    let progress = ProgressFile::open(".".as_ref());
     while !pipes.is_empty() {
         let fds = pipes.iter().map(|pipe| pipe.reader.as_fd()).chain([end.as_fd()]);
         let fds: Vec<BorrowedFd<'_>> = fds.collect();
@@ -86,7 +88,11 @@ fn work(mut pipes: Vec<Pipe>, end: &UnixStream) {
             fds.into_iter().map(|fd| PollFd::new(fd, PollFlags::POLLIN)).collect();
         let _ = poll(&mut polled, PollTimeout::NONE);
         let ended = polled.last().is_some_and(|end| end.any().unwrap_or(false));
-        pipes.retain_mut(|pipe| pipe.step(&mut buffer).is_some());
+        let mut moved = 0;
+        pipes.retain_mut(|pipe| pipe.step(&mut buffer).inspect(|bytes| moved += bytes).is_some());
+        if moved > 0 {
+            progress.touch();
+        }
         if ended {
             return drain(pipes, &mut buffer);
         }

@@ -4,6 +4,7 @@
 //! Its standard input is the session's listening socket, and its standard output is a pipe that ends with the task.
 
 mod client;
+mod diagnostic;
 mod group;
 mod pipe;
 mod task;
@@ -54,7 +55,23 @@ const NOT_FOUND: i32 = 127;
 
 /// Runs a session of the task in the current directory, and returns the exit code of its processes.
 pub fn run(id: &str) -> ExitCode {
+    if id == session_dir::DIAGNOSTIC {
+        let code = join_task().and_then(|task| diagnostic::run(&task)).unwrap_or(LAUNCH_FAILED);
+        task_dir::record_end(&session_dir::path(Path::new("."), id), code, "", false);
+        return ExitCode::from(code as u8);
+    }
     ExitCode::from(Session::open(id).map_or(LAUNCH_FAILED, Session::supervise) as u8)
+}
+
+/// Makes this process a supervisor in the task's cgroups.
+fn join_task() -> io::Result<Spec> {
+    SigSet::all().thread_block()?;
+    prctl::set_child_subreaper(true)?;
+    let task: Spec = json_file::read(Path::new(SPEC_FILE))?;
+    for cgroup in task.cgroups().filter(|cgroup| cgroup.exists()) {
+        let _ = fs::write(cgroup.join("cgroup.procs"), "0");
+    }
+    Ok(task)
 }
 
 struct Session {
@@ -98,12 +115,7 @@ enum Phase {
 
 impl Session {
     fn open(id: &str) -> io::Result<Session> {
-        SigSet::all().thread_block()?;
-        prctl::set_child_subreaper(true)?;
-        let task: Spec = json_file::read(Path::new(SPEC_FILE))?;
-        for cgroup in task.cgroups().filter(|cgroup| cgroup.exists()) {
-            let _ = fs::write(cgroup.join("cgroup.procs"), "0");
-        }
+        let task = join_task()?;
         let dir = session_dir::path(Path::new("."), id);
         let spec = match id {
             MAIN => SessionSpec::default(),

@@ -40,6 +40,8 @@ pub(crate) struct Asker {
     /// Places for requests that wait.
     pub(crate) waits: Arc<Semaphore>,
     pub(crate) sessions: Arc<Semaphore>,
+    /// Held while a heartbeat call is being recorded.
+    pub(crate) progress: Arc<Semaphore>,
     /// When the leader was last told that the task has saved its work.
     saved: Option<Instant>,
 }
@@ -59,11 +61,16 @@ impl Askers {
             stops: stops.downgrade(),
             waits: Arc::new(Semaphore::new(WAITS)),
             sessions: Arc::new(Semaphore::new(SESSIONS)),
+            progress: Arc::new(Semaphore::new(1)),
             saved: None,
         };
         let mut askers = self.lock();
         askers.retain(|_, asker| asker.stops.upgrade().is_some());
         askers.insert(secret.to_owned(), asker);
+    }
+
+    pub(crate) fn contains(&self, key: &TaskKey) -> bool {
+        self.lock().values().any(|asker| asker.key == *key)
     }
 
     /// The task with that secret, and the way to its shim.

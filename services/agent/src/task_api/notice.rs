@@ -6,6 +6,7 @@
 //!   must stop.
 //! - `POST` reports that the task is ready to stop, which releases its GPUs before the grace period ends.
 //! - `POST …/checkpoint` reports that the task has saved a checkpoint. A task can send it at any time.
+//! - `POST …/heartbeat` reports progress, for the job's progress deadline.
 //!
 //! The `rowen` CLI connects to the same port over HTTP/2, and [`relay`] forwards its requests. This module never
 //! decides to stop a task.
@@ -42,6 +43,7 @@ use crate::{
     core::TaskKey,
     events::Event,
     json_file,
+    progress_file::ProgressFile,
     spec::{self, Notice, Order, StopLine},
     task_api::{
         auth::{Askers, Refused},
@@ -91,6 +93,7 @@ impl Notices {
         let (askers, upstream) = (Askers::default(), Upstream::default());
         let checkpoints = Router::new().route("/notice/{secret}/checkpoint", post(checkpoint));
         let routes = Router::new().route("/notice/{secret}", get(notice).post(done));
+        let routes = routes.route("/notice/{secret}/heartbeat", post(heartbeat));
         let routes = routes.with_state(askers.clone());
         let relayed = Router::new().fallback(relay).with_state((askers.clone(), upstream.clone()));
         let routes = routes.merge(checkpoints.with_state((askers.clone(), events)));
@@ -107,7 +110,15 @@ impl Notices {
     /// From now on the task may ask at that address.
     pub(crate) fn serve(&self, url: &str, key: TaskKey, dir: &Path, stops: &Stops) {
         let Some((_, secret)) = url.rsplit_once('/') else { return };
-        self.askers.add(secret, key, dir, stops);
+        // If an earlier agent's port was taken, the requests of its tasks do not arrive here.
+        if port_of(url) == Some(self.port) {
+            self.askers.add(secret, key, dir, stops);
+        }
+    }
+
+    /// Whether the task's URL leads to this server.
+    pub(crate) fn is_reachable_by(&self, key: &TaskKey) -> bool {
+        self.askers.contains(key)
     }
 }
 
@@ -215,6 +226,21 @@ async fn checkpoint(
         // If the client hangs up, this function is dropped. The spawned task still sends the event.
         let _ = tokio::spawn(async move { events.send(Event::WorkSaved(key)).await }).await;
     }
+    heartbeat(State(askers), UrlPath(secret)).await
+}
+
+async fn heartbeat(
+    State(askers): State<Askers>,
+    UrlPath(secret): UrlPath<String>,
+) -> Result<StatusCode, Refused> {
+    let (asker, _) = askers.find(&secret)?;
+    // One write at a time is enough, and a hanging disk must not use up the agent's threads.
+    if let Ok(permit) = asker.progress.try_acquire_owned() {
+        tokio::task::spawn_blocking(move || {
+            ProgressFile::open(&asker.dir).touch();
+            drop(permit);
+        });
+    }
     Ok(StatusCode::ACCEPTED)
 }
 
@@ -293,5 +319,11 @@ mod tests {
         assert_eq!(Some(next.port), port_of(&url));
         let other = Notices::start(Some(&url), events).unwrap();
         assert_ne!(other.port, next.port, "another is better than none");
+        let key = TaskKey { allocation: 3, rank: 0, epoch: Epoch::default() };
+        let (stops, _orders) = mpsc::unbounded_channel();
+        for (server, is_reachable) in [(next, true), (other, false)] {
+            server.serve(&url, key, Path::new("task"), &stops);
+            assert_eq!(server.is_reachable_by(&key), is_reachable);
+        }
     }
 }

@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use rowen_api::v1::TaskUsage;
+use rowen_api::v1::{TaskUsage, ThrottledGpu};
 use tokio::sync::mpsc;
 
 use crate::{
@@ -23,6 +23,8 @@ use crate::{
 const LOOK_MS: u64 = 10_000;
 /// A GPU whose load was 0 at every look for so long is idle.
 const IDLE_MS: u64 = 3_600_000;
+/// Throttling is no longer reported if the driver has not confirmed it for this long.
+const THROTTLED_MS: u64 = 90_000;
 
 /// What the tasks have used.
 #[derive(Default)]
@@ -31,6 +33,8 @@ pub(crate) struct Meters {
     looked_ms: u64,
     /// Something was measured since the last heartbeat.
     has_news: bool,
+    throttled: Vec<ThrottledGpu>,
+    throttled_until_ms: u64,
 }
 
 struct Meter {
@@ -118,6 +122,11 @@ impl Meters {
 
     /// Takes in a look at the GPUs. One whose load the driver does not tell is never called idle.
     pub(crate) fn saw_gpus(&mut self, loads: &BTreeMap<u32, Load>, now: u64) {
+        let all = loads
+            .iter()
+            .map(|(gpu, load)| ThrottledGpu { gpu: *gpu, reasons: load.throttled.clone() });
+        self.throttled = all.filter(|gpu| !gpu.reasons.is_empty()).collect();
+        self.throttled_until_ms = now + THROTTLED_MS;
         for Meter { usage, busy_ms, .. } in
             self.tasks.values_mut().filter(|meter| meter.dir.is_some())
         {
@@ -133,6 +142,11 @@ impl Meters {
             let idle = busy_ms.iter().filter(|(_, at_ms)| now >= *at_ms + IDLE_MS);
             usage.idle_gpus = idle.map(|(gpu, _)| *gpu).collect();
         }
+    }
+
+    /// The GPUs that were throttled in the latest sample.
+    pub(crate) fn throttled(&self, now: u64) -> Vec<ThrottledGpu> {
+        if now < self.throttled_until_ms { self.throttled.clone() } else { Vec::new() }
     }
 
     /// What a task has used. `None`: nothing was measured yet.
@@ -165,8 +179,9 @@ mod tests {
         meters.begin(key, Path::new("task"), &[0, 1, 2], 0);
         // The driver says nothing of GPU 2, and GPU 3 is another task's.
         let mut look = |now, second| {
-            let loads = [(0, 90), (1, second), (3, 100)]
-                .map(|(gpu, percent)| (gpu, Load { percent, memory_mib: percent.into() }));
+            let loads = [(0, 90), (1, second), (3, 100)].map(|(gpu, percent)| {
+                (gpu, Load { percent, memory_mib: percent.into(), ..Load::default() })
+            });
             meters.saw_gpus(&loads.into(), now);
             meters.of(&key).unwrap()
         };

@@ -56,6 +56,8 @@ struct Gpu {
     programs: Vec<u32>,
     /// `None`: not supported.
     load_percent: Option<c_uint>,
+    /// The bits of `nvmlClocksEventReasons`. `None`: not supported.
+    clock_events: Option<c_ulonglong>,
 }
 
 /// How many XIDs were told.
@@ -189,6 +191,14 @@ unsafe extern "C" fn nvmlDeviceGetUtilizationRates(
 ) -> c_uint {
     let percent = gpu(device).and_then(|gpu| gpu.load_percent.ok_or(NOT_SUPPORTED));
     unsafe { put(to, percent.map(|gpu| nvml::nvmlUtilization_t { gpu, memory: 0 })) }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn nvmlDeviceGetCurrentClocksThrottleReasons(
+    device: nvml::nvmlDevice_t,
+    to: *mut c_ulonglong,
+) -> c_uint {
+    unsafe { put(to, gpu(device).and_then(|gpu| gpu.clock_events.ok_or(NOT_SUPPORTED))) }
 }
 
 #[unsafe(no_mangle)]

@@ -39,7 +39,8 @@ pub(super) fn add(api: &mut Api) {
 }
 
 async fn get_status(call: Call, (): (), (): ()) -> Result<Json<StatusView>> {
-    let status = call.cluster().get_status(v1::GetStatusRequest::default()).await?;
+    let request = v1::GetStatusRequest { list_problems: true, ..Default::default() };
+    let status = call.cluster().get_status(request).await?;
     Ok(Json(StatusView::new(status.get_ref())))
 }
 

@@ -76,13 +76,25 @@ impl Peers {
 
     /// See [`PeerCalls::about`].
     pub(crate) async fn about(&self, peer: &Member, index: u64) -> Result<v1::Checkpoint, Status> {
+        self.checkpoint(peer, v1::GetCheckpointRequest { index, list_problems: false }).await
+    }
+
+    /// Like [`Peers::about`], with the problems that only the peer can detect.
+    pub(crate) async fn problems(&self, peer: &Member) -> Result<v1::Checkpoint, Status> {
+        self.checkpoint(peer, v1::GetCheckpointRequest { index: 0, list_problems: true }).await
+    }
+
+    async fn checkpoint(
+        &self,
+        peer: &Member,
+        request: v1::GetCheckpointRequest,
+    ) -> Result<v1::Checkpoint, Status> {
         match self {
             Peers::Grpc(cluster, connector) => {
-                let request = v1::GetCheckpointRequest { index };
                 let mut client = client(*cluster, connector, peer).await?;
                 Ok(client.get_checkpoint(request).await?.into_inner())
             }
-            Peers::Simulated(calls) => calls.about(peer, index).await,
+            Peers::Simulated(calls) => calls.about(peer, request.index).await,
         }
     }
 

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 #[derive(Default)]
 pub(crate) struct Overviews {
     pub(super) history: Mutex<VecDeque<v1::UseSample>>,
-    /// The problems that other replicas reported at the last sample.
-    pub(super) of_peers: Mutex<Vec<String>>,
+    /// Locked while the other replicas are queried, so that all callers share one query.
+    pub(super) problems: tokio::sync::Mutex<Option<(Instant, Vec<String>)>>,
     pub(super) last: Mutex<Option<(Instant, v1::Overview)>>,
 }

@@ -22,12 +22,10 @@ const SHOWN_SAMPLES: usize = 144;
 /// All callers share one summary for this long.
 const KEPT: Duration = Duration::from_secs(1);
 
-/// Samples the use of the GPUs and the health of the other replicas, and never returns.
+/// Samples the use of the GPUs, and never returns.
 pub(crate) async fn sample(server: Arc<Server>) {
     loop {
         tokio::time::sleep(SAMPLE_PERIOD).await;
-        let of_peers = problems::of_peers(&server).await;
-        *lock(&server.overviews.of_peers) = of_peers;
         let view = server.view();
         let gpus =
             task::blocking(move || Classifier::new(&view).count(view.nodes().values())).await;
@@ -46,9 +44,18 @@ pub(crate) fn get(server: &Server, view: &Cluster) -> v1::Overview {
     last.get_or_insert_with(|| (Instant::now(), summarize(server, view))).1.clone()
 }
 
+/// The list that `rowen status` prints.
+pub(crate) async fn problems(server: &Server, view: &Cluster) -> Vec<String> {
+    let mut last = server.overviews.problems.lock().await;
+    if let Some((_, all)) = last.as_ref().filter(|(made, _)| made.elapsed() < KEPT) {
+        return all.clone();
+    }
+    let all = problems::list(server, view).await.all;
+    last.insert((Instant::now(), all)).1.clone()
+}
+
 fn summarize(server: &Server, view: &Cluster) -> v1::Overview {
     let (jobs_queued, jobs_running) = convert::job_counts(view);
-    let of_peers = lock(&server.overviews.of_peers).clone();
     let history = {
         let all = lock(&server.overviews.history);
         all.iter().step_by(all.len().div_ceil(SHOWN_SAMPLES).max(1)).copied().collect()
@@ -60,13 +67,7 @@ fn summarize(server: &Server, view: &Cluster) -> v1::Overview {
         nodes: view.nodes().len() as u32,
         jobs_queued,
         jobs_running,
-        problems: [
-            of_peers,
-            problems::of_nodes(view),
-            problems::of_buyers(view),
-            problems::upkeep(server, view),
-        ]
-        .concat(),
+        problems: Vec::new(), // the caller adds them
         revenue: Some(revenue(view)),
     }
 }

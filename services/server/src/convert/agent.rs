@@ -63,6 +63,9 @@ impl<'a> Wishes<'a> {
                 };
                 task.slurm.extend(times.into_iter().filter_map(known));
             }
+            task.progress =
+                job.spec.control.progress.as_deref().map(super::control::progress_to_proto);
+            task.diagnose = job.current_hang().is_some();
             task.kind = super::step::kind_to_proto(&job.spec);
             task.steps = super::step::desired_steps(self.cluster, job.id, task.rank);
             let sent = job.signals.iter().flat_map(|signals| &signals.sent);
@@ -217,6 +220,8 @@ fn task(cluster: &Cluster, allocation: &Allocation, rank: usize, now_ms: u64) ->
         user: String::new(), // filled in by `Wishes::task`, for gangs
         hints: BTreeMap::new(),
         signals: BTreeMap::new(),
+        progress: None,
+        diagnose: false,
         kind: String::new(),
         steps: Vec::new(),
         slurm: (*program.run.slurm).clone(),

@@ -2,7 +2,9 @@
 
 use rowen_api::v1::{self, change_job_request::Change, job_settings::TimeLimit};
 use rowen_convert::signal_from_proto;
-use rowen_state::{Dependency, JobChange, NewLimit, Settings, Signal, Usage, Words};
+use rowen_state::{
+    Dependency, JobChange, NewLimit, ProgressDeadline, Settings, Signal, Usage, Words,
+};
 
 use super::{given, ordinals};
 
@@ -38,6 +40,12 @@ pub(crate) fn change_from_proto(change: Change) -> JobChange {
 
 pub(super) fn signal_to_proto(Signal { number, to_children }: Signal) -> v1::Signal {
     v1::Signal { number, to_children }
+}
+
+pub(super) fn progress_to_proto(deadline: &ProgressDeadline) -> v1::ProgressDeadline {
+    let ProgressDeadline { timeout_ms, restarts, diagnostic, diagnostic_timeout_ms } =
+        deadline.clone();
+    v1::ProgressDeadline { timeout_ms, restarts, diagnostic, diagnostic_timeout_ms }
 }
 
 pub(super) fn usage_from_proto(usage: &v1::TaskUsage) -> Usage {

@@ -54,6 +54,7 @@ fn job_spec_to_proto(spec: &JobSpec, words: Words<'_>) -> v1::JobSpec {
         slurm: (*spec.run.slurm).clone(),
         any_dependency: *control.any_dependency,
         no_requeue: *control.no_requeue,
+        progress: control.progress.as_deref().map(super::control::progress_to_proto),
         secrets: spec.run.secrets.names.clone(),
         container: on_wire(spec.run.container.clone()),
         output: on_wire(spec.run.output.clone()),
@@ -156,6 +157,8 @@ fn task_to_proto(cluster: &Cluster, rank: u32, task: &Task) -> v1::Task {
         TaskPhase::Lost => ("lost", 0),
     };
     v1::Task {
+        throttled_gpus: Vec::new(),
+        no_progress_ms: None,
         rank,
         node: node_name(cluster, task.node),
         gpus: ordinals(task.gpus),

@@ -25,8 +25,7 @@ pub(crate) fn dry_run_to_proto(
                 node: node_name(place.node),
                 gpus: ordinals(place.gpus),
                 phase: "planned".into(),
-                exit_code: 0,
-                usage: None,
+                ..Default::default()
             })
             .collect(),
         victims: planned

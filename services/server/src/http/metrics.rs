@@ -15,7 +15,7 @@ use rowen_state::{
     Billed, Class, Cluster, Duty, Filler, FillerState, Lease, LeaseKind, Liveness, Node,
 };
 
-use crate::{convert, maintenance::Upkeep};
+use crate::{convert, hooks::health::HookStatus, maintenance::Upkeep, problems::local::Disk};
 
 type Labels = Vec<(&'static str, String)>;
 
@@ -33,6 +33,8 @@ pub(crate) struct Own {
     /// See [`crate::server::Server::token_reports`].
     pub(crate) token_reports: u64,
     pub(crate) upkeep: Upkeep,
+    pub(crate) disk: Option<Disk>,
+    pub(crate) hooks: Vec<HookStatus>,
 }
 
 /// In the format of OpenMetrics 1.0.
@@ -43,6 +45,7 @@ pub(crate) fn text(view: &Cluster, replica: &ReplicaMetrics, own: &Own) -> Strin
     metrics.fillers(view);
     metrics.market(view);
     metrics.hosting(view, own);
+    metrics.failures(view, own);
     metrics.replica(view, replica, own);
     let mut out = String::new();
     text::encode(&mut out, &metrics.0).expect("writing to a string cannot fail");
@@ -289,6 +292,34 @@ impl Metrics {
         self.gauge("api_keys", "Number of API keys by state", rows);
     }
 
+    fn failures(&mut self, view: &Cluster, own: &Own) {
+        let (counts, row) = (*view.meta().failures, |value: u64| (Labels::new(), value as f64));
+        self.counter(
+            "failed_jobs",
+            "Number of jobs and array tasks that failed",
+            [row(counts.jobs)],
+        );
+        let help = "Number of jobs' tasks that an agent could not launch";
+        self.counter("failed_launches", help, [row(counts.launches)]);
+        let help = "Number of attempts that missed their job's progress deadline";
+        self.counter("job_hangs", help, [row(counts.hangs)]);
+        let each = |value: fn(&HookStatus) -> u64| {
+            own.hooks
+                .iter()
+                .map(move |hook| (vec![("hook", hook.name.to_owned())], value(hook) as f64))
+        };
+        let help = "Number of failed runs of an event hook on this replica";
+        self.counter("hook_failures", help, each(|hook| hook.health.failures));
+        let help = "Number of events that this replica dropped because their hook kept failing";
+        self.counter("hook_dropped_events", help, each(|hook| hook.health.dropped_events));
+        let help = "Number of events waiting for their hook";
+        self.gauge("hook_backlog_events", help, each(|hook| hook.backlog));
+        let help = "Available space on the file system of this replica's data directory";
+        self.gauge("disk_free_bytes", help, own.disk.map(|disk| row(disk.free_bytes)));
+        let help = "Size of the file system of this replica's data directory";
+        self.gauge("disk_size_bytes", help, own.disk.map(|disk| row(disk.size_bytes)));
+    }
+
     fn replica(&mut self, view: &Cluster, replica: &ReplicaMetrics, own: &Own) {
         let mut one = |name: &str, help: &str, value: u64| {
             self.gauge(name, help, [(Labels::new(), value as f64)]);
@@ -443,6 +474,12 @@ mod tests {
                 failed_commands: 0,
                 gateways: 2,
                 token_reports: 5,
+                disk: Some(Disk { free_bytes: 1, size_bytes: 8 }),
+                hooks: vec![HookStatus {
+                    name: "on_job_end",
+                    backlog: 4,
+                    health: Default::default(),
+                }],
                 upkeep,
             },
         )
@@ -464,6 +501,8 @@ mod tests {
             "rowen_pending_gpus{queue=\"lab\"} 6.0",
             "rowen_longest_pending_seconds{queue=\"lab\"} 0.0",
             "rowen_raft_term 7.0",
+            "rowen_disk_free_bytes 1.0",
+            "rowen_hook_backlog_events{hook=\"on_job_end\"} 4.0",
             "rowen_live_gateways 2.0",
             "rowen_token_reports_total 5.0",
         ] {

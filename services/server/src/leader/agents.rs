@@ -19,7 +19,7 @@ use std::{
 
 use futures::{Stream, StreamExt as _};
 use rowen_api::v1::{
-    BuyerAccess, Deadline, Gpu, Heartbeat, LogChunk, ReadLog, ServerMessage, StopLog,
+    BuyerAccess, Deadline, Gpu, Heartbeat, LogChunk, ReadLog, ServerMessage, StopLog, ThrottledGpu,
     server_message::Kind,
 };
 use rowen_state::{Cluster, JobId, Node, NodeId, TaskReport};
@@ -31,7 +31,11 @@ use tokio::{
 use tonic::Status;
 
 use self::private_files::PrivateFiles;
-use crate::{convert, leader::admission::Admission, lock};
+use crate::{
+    convert,
+    leader::{admission::Admission, progress::Progress},
+    lock,
+};
 
 /// Messages that may wait for one agent. If there are more, its stream is ended. The agent connects again, and gets its
 /// whole desired state.
@@ -58,6 +62,7 @@ struct Attached {
     nodes: BTreeMap<NodeId, Session>,
     /// Gangs for which an entry is being written that says that their work is saved.
     saving: BTreeSet<JobId>,
+    progress: Progress,
 }
 
 #[derive(Debug)]
@@ -70,6 +75,7 @@ struct Session {
     texts: BTreeSet<Vec<u8>>,
     /// What its running tasks have used.
     measured: Vec<TaskReport>,
+    throttled_gpus: Vec<ThrottledGpu>,
     private_files: PrivateFiles,
     checks: Option<checks::SentChecks>,
     lacks_witnesses: bool,
@@ -118,11 +124,12 @@ impl Sessions {
             .collect()
     }
 
-    /// Records what a heartbeat says about private files and witnesses.
+    /// Records what a heartbeat says about private files, witnesses and throttled GPUs.
     pub(crate) fn observe(&self, node: NodeId, heartbeat: &Heartbeat) {
         if let Some(session) = self.attached().nodes.get_mut(&node) {
             session.private_files.observe(heartbeat);
             session.lacks_witnesses = heartbeat.lacks_witnesses;
+            session.throttled_gpus.clone_from(&heartbeat.throttled_gpus);
         }
     }
 
@@ -174,6 +181,7 @@ impl Sessions {
         let (texts, reads) = (BTreeSet::new(), BTreeMap::new());
         let session = Session {
             measured: Vec::new(),
+            throttled_gpus: Vec::new(),
             private_files: PrivateFiles::default(),
             checks: None,
             briefed: None,

@@ -33,7 +33,7 @@ pub(crate) async fn run(server: Arc<Server>) {
         if let Some(record) = &next {
             let tenant = view.buyers().get(record.buyer).map_or("", |buyer| &buyer.spec.tenant);
             let (event, input) = (format!("record {}", record.number), record.event(tenant) + "\n");
-            hooks::notify(program, &input, |attempt, error| {
+            hooks::notify(program, &input, &server.lease_event_hook, |attempt, error| {
                 let of = hooks::HOOK_TRIES;
                 tracing::warn!(event, attempt, of, "on_lease_event failed: {error:#}");
             })

@@ -27,6 +27,7 @@ use crate::{
         agents::{Machine, QUEUE},
         bridges::Bridge,
         clock::boot_ms,
+        progress::Reporter,
         reports::{self, Report},
         testimony::Testimony,
     },
@@ -324,6 +325,7 @@ impl Session {
                     // add up.
                     patience = (patience + Duration::from_millis(heartbeat_ms)).min(all);
                     self.measured(&heartbeat.measured);
+                    self.progress(&heartbeat.progress);
                     self.server.sessions.observe(self.node, &heartbeat);
                     self.heartbeat(heartbeat, permit);
                     if let Some(new) =
@@ -427,6 +429,20 @@ impl Session {
             && let Ok(permit) = self.busy.clone().try_acquire_owned()
         {
             task::spawn(self.write_down(Command::Report(changed), permit));
+        }
+    }
+
+    /// Keeps the progress of running tasks. Only a hang goes into the log.
+    fn progress(&self, tasks: &[v1::TaskProgress]) {
+        let from =
+            Reporter { node: self.node, came: self.came, heartbeat_ms: self.timing.heartbeat_ms };
+        for task in tasks {
+            if let Some(command) =
+                self.server.sessions.keep_progress(&self.server.view(), from, task)
+                && let Ok(permit) = self.busy.clone().try_acquire_owned()
+            {
+                task::spawn(self.write_down(command, permit));
+            }
         }
     }
 

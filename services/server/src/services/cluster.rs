@@ -43,7 +43,10 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
                 in_turn(&self.0.verifying, move || walked.verify()).await.map_err(failed)?;
             status.violations = found.iter().map(ToString::to_string).collect();
         }
-        if !asked.skip_invariants || !view.market().prices.is_empty() {
+        if asked.list_problems {
+            let problems = crate::problems::list(&self.0, &view).await;
+            (status.problems, status.upkeep) = (problems.all, problems.upkeep);
+        } else if !asked.skip_invariants || !view.market().prices.is_empty() {
             status.upkeep.extend(maintenance::agent_warnings_of_leader(&self.0).await);
         }
         if asked.ask_replicas {

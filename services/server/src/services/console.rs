@@ -35,6 +35,7 @@ impl v1::console_service_server::ConsoleService for ConsoleApi {
         let (server, walked) = (self.0.clone(), view.clone());
         let mut overview =
             task::blocking(move || overview::get(&server, &walked)).await.map_err(internal)?;
+        overview.problems = overview::problems(&self.0, &view).await;
         overview.revenue.take_if(|_| !principal.rights.contains(&Right::ReadMarket));
         Ok(view.answer(overview))
     }

@@ -368,6 +368,9 @@ fn add_usage(server: &Server, view: &Cluster, job: &Job, told: &mut v1::Job) {
         let own = job.allocation.and_then(|own| view.allocations().get(own));
         own.map(|own| server.sessions.usage_of(own)).unwrap_or_default()
     };
+    if let Some(own) = job.allocation.and_then(|own| view.allocations().get(own)) {
+        server.sessions.add_condition(own, &mut told.tasks);
+    }
     let mut used = measured(job);
     for (task, one) in told.tasks.iter_mut().zip(&used) {
         task.usage = convert::usage_to_proto(*one);

@@ -9,7 +9,7 @@ use super::shared::{invalid, sent};
 use crate::{
     audit::delivery,
     consensus::{shared_settings, state_hashes},
-    convert, maintenance,
+    convert, problems,
     server::Server,
 };
 
@@ -21,19 +21,15 @@ impl v1::replica_service_server::ReplicaService for ReplicaApi {
         &self,
         request: Request<v1::GetCheckpointRequest>,
     ) -> Result<Response<v1::Checkpoint>, Status> {
-        let (index, state_hash) =
-            self.0.feed.state_hashes.at(request.into_inner().index).unwrap_or_default();
-        // Others may lag behind, and not know of a new member yet.
-        let leads = self.0.replica.leadership().borrow().ready;
-        let members = self.0.replica.members().into_iter().filter(|_| leads);
+        let v1::GetCheckpointRequest { index, list_problems } = request.into_inner();
+        let (index, state_hash) = self.0.feed.state_hashes.at(index).unwrap_or_default();
         Ok(Response::new(v1::Checkpoint {
-            members: members.map(|status| status.member.id.0).collect(),
-            agent_warnings: maintenance::agent_warnings(&self.0, &self.0.view()),
             settings: shared_settings::digests(&self.0.config),
             index,
             state_hash,
             reads_version: self.0.peers.reads_version(),
             timing: Some(convert::timing_to_proto(self.0.timing().initial())),
+            ..problems::replicas::describe(&self.0, list_problems)
         }))
     }
 

@@ -62,7 +62,7 @@ frozen! {
         RevokeCertificates { identity: String, until_s: u64 },
         Witness(Vec<Witnessed>),
     } later { ChangeJob, EndsTold, ChangeFiller, SetSecret, RemoveSecret, Trade, BindUser, ReleaseUser,
-        SetReplicaSettings, RerunJob, Hosting, Vouching, Step, Care, Joining, ExtendFabric }
+        SetReplicaSettings, RerunJob, Hosting, Vouching, Step, Care, Joining, ExtendFabric, Hang }
     struct NodeReport {
         node: NodeId, boot_id: String, addr: String, ports: Vec<u16>, healthy: GpuMask,
         simulated: bool, version: String, folder: String, said_ms: u64, tasks: Vec<TaskReport>,
@@ -111,6 +111,7 @@ frozen! {
         last_allocation: u64, last_node: u32, last_replica: u64, timing: Option<InForce>,
         last_queue: u64, last_reservation: u64, unsure_jobs: u64, audit: AuditHead,
     } later { blames: Vec::new(), ends: None, last_lease: 0, last_billing: 0, launch_failures: Default::default(),
+        failures: Default::default(),
         events_delivered: Default::default(), last_key: Default::default(), witnesses_are_off: Default::default() }
     struct Timing { node_lease_ms: u64, heartbeat_ms: u64, kill_ms: u64, drift_ppm: u64 }
     struct InForce { timing: Timing, since: u64, earlier: Option<Timing> }
@@ -339,6 +340,7 @@ frozen! {
         queued_ms: u64, spares: Vec<NodeId>, checkpoint_ms: u64, number: u64, own_id: u64,
         user: String,
     } later {
+        hang: Default::default(),
         retry: None, array: None, task_of: None, blocked: false, on_hold: None, pool_rules: 0,
         signals: None, used: now::Usage::default(), inputs: Default::default(), steps: Default::default(),
         goodput: Default::default()
@@ -381,7 +383,7 @@ frozen! {
     enum StopReason {
         Evicted { by: JobId }, Cancelled, Requeued, TaskFailed, NodeLost, NodeDrained, TimeLimit,
         Withdrawn, Redeployed, Resized, GpuDown, Reserved,
-    } later { Outbid, Hung, NeverReady, GivesWay, Leased, LeaseEnds, Finished, HealthCheck }
+    } later { Outbid, Hung, NeverReady, GivesWay, Leased, LeaseEnds, Finished, HealthCheck, NoProgress }
 }
 
 // Queues and the calendar.

@@ -61,6 +61,7 @@ impl Words<'_> {
             StopReason::Cancelled => "cancelled",
             StopReason::Requeued => "requeued by request",
             StopReason::TaskFailed => "a worker failed",
+            StopReason::NoProgress => "the job has stopped making progress",
             StopReason::NodeLost => "one of the job's nodes was lost",
             StopReason::NodeDrained => "the node is being drained",
             StopReason::TimeLimit => "the time limit was reached",

@@ -355,6 +355,13 @@ impl Words<'_> {
             Why::TimeLimit { limit_s } => {
                 say!("time_limit", "ran over its time limit of {limit_s} s", limit_s = *limit_s)
             }
+            Why::NoProgress { timeout_s, hangs, restarts } => say!(
+                "no_progress",
+                "hung: no output, checkpoint or heartbeat for {timeout_s} s (hang {hangs}, restart limit {restarts})",
+                timeout_s = *timeout_s,
+                hangs = *hangs,
+                restarts = *restarts,
+            ),
             Why::EvictedFor(job) => {
                 say!("evicted", "evicted for {job}", job = self.job(*job))
             }

@@ -111,7 +111,7 @@ impl Reader<'_> {
             }
             Kind::Reservations => self.reservations().await?,
             Kind::Usage => {
-                let request = v1::GetStatusRequest { ask_replicas: false, skip_invariants: true };
+                let request = v1::GetStatusRequest { skip_invariants: true, ..Default::default() };
                 let usage = StatusView::new(&self.client.get_status(request).await?).usage;
                 self.sink.records(usage.iter().filter(|line| line.tenant == tenant))?;
             }

@@ -275,6 +275,7 @@ impl Shell {
                 lacks_witnesses: false,
                 testimony: wire::testimony(&self.core, now).filter(|said| said.leader_ms > 0),
                 measured: Vec::new(),
+                ..Default::default()
             }));
         }
     }

@@ -16,6 +16,7 @@ use rowen_session::pmi;
 use super::{client::Client, pipe::Pipe, task::Task};
 use crate::{
     process,
+    progress_file::ProgressFile,
     shim::{children::below, inside::inside},
     spec::Spec,
 };
@@ -28,6 +29,8 @@ pub(super) struct Group {
     pub(super) aborted: Option<i32>,
     pmi: Option<pmi::Server>,
     is_contained: bool,
+    /// Open only if the session does the job's work, so that `rowen exec` cannot hide a hang.
+    progress: ProgressFile,
 }
 
 impl Group {
@@ -39,6 +42,7 @@ impl Group {
         log_dir: Option<&Path>,
     ) -> Result<(), String> {
         self.is_contained = spec.container.is_some();
+        self.progress = log_dir.map(|_| ProgressFile::open(Path::new("."))).unwrap_or_default();
         let layout = launch.layout.clone().unwrap_or_default();
         let first: u32 = layout.tasks_per_node.iter().take(layout.node as usize).sum();
         if let Some(name) = spec.processes[0].get("PMI_JOBID").filter(|_| launch.pmi).cloned() {
@@ -88,6 +92,7 @@ impl Group {
                     Some(bytes) if bytes.is_empty() => {}
                     Some(bytes) => {
                         is_drained = false;
+                        self.progress.touch();
                         task.logs.iter_mut().for_each(|logs| logs[stream].append(&bytes));
                         client.send(Body::Data(Data {
                             bytes,

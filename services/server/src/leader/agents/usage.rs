@@ -1,11 +1,44 @@
-//! The resource usage of running tasks. Usage arrives with heartbeats and, like them, is kept only in the leader's
-//! memory.
+//! The resource usage, progress and throttling of running tasks. These arrive with heartbeats and, like them, are kept
+//! only in the leader's memory.
 
-use rowen_state::{Allocation, NodeId, TaskReport, Usage};
+use rowen_api::v1;
+use rowen_state::{Allocation, Cluster, Command, NodeId, TaskReport, Usage};
 
 use super::Sessions;
+use crate::leader::{clock::boot_ms, progress::Reporter};
 
 impl Sessions {
+    /// Records a task's progress. Returns the command to propose if its gang is hung.
+    pub(crate) fn keep_progress(
+        &self,
+        view: &Cluster,
+        from: Reporter,
+        report: &v1::TaskProgress,
+    ) -> Option<Command> {
+        self.attached().progress.report(view, from, report, boot_ms())
+    }
+
+    /// Adds the progress and the throttled GPUs of an allocation's live tasks to a response.
+    pub(crate) fn add_condition(&self, allocation: &Allocation, tasks: &mut [v1::Task]) {
+        let (attached, now_ms) = (self.attached(), boot_ms());
+        for (task, own) in
+            tasks.iter_mut().zip(&allocation.tasks).filter(|(_, own)| own.phase.live())
+        {
+            task.no_progress_ms = attached.progress.quiet_ms(allocation.id, task.rank, now_ms);
+            let throttled =
+                attached.nodes.get(&own.node).into_iter().flat_map(|node| &node.throttled_gpus);
+            task.throttled_gpus =
+                throttled.filter(|one| task.gpus.contains(&one.gpu)).cloned().collect();
+        }
+    }
+
+    /// The nodes that have a throttled GPU.
+    pub(crate) fn throttled_nodes(&self) -> Vec<NodeId> {
+        let attached = self.attached();
+        let nodes = attached.nodes.iter().filter(|(_, node)| !node.throttled_gpus.is_empty());
+        nodes.map(|(id, _)| *id).collect()
+    }
+
     /// Keeps the newest measurements of a node's tasks.
     pub(crate) fn keep_measured(&self, node: NodeId, measured: Vec<TaskReport>) {
         if let Some(session) = self.attached().nodes.get_mut(&node) {

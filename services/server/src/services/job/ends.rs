@@ -22,10 +22,11 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// Runs as long as the replica does.
 pub(crate) async fn run(server: Arc<Server>) {
     let Some(program) = &server.config.on_job_end else { return };
+    let health = &server.job_end_hook;
     tell_all(&server, |job| async move {
         // After a restore from a backup, the id of a job may be given again.
         let input = rowen_views::end_json(&format!("{}-{}", job.id, job.ended_ms), &job);
-        hooks::notify(program, &input, |attempt, error| {
+        hooks::notify(program, &input, health, |attempt, error| {
             let of = hooks::HOOK_TRIES;
             tracing::warn!(job = job.id, attempt, of, "on_job_end failed: {error:#}");
         })

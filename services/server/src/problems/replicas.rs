@@ -1,0 +1,64 @@
+//! Collects the problems of all replicas, so that the result does not depend on which replica was asked. It needs no leader.
+
+use rowen_api::v1;
+use rowen_raft::MemberStatus;
+
+use super::local;
+use crate::{maintenance, server::Server};
+
+/// Returns the failures and the maintenance tasks. This can take a second if a replica is down.
+pub(super) async fn list(server: &Server) -> (Vec<String>, Vec<String>) {
+    let members = server.replica.members();
+    let answers = futures::future::join_all(members.iter().map(|member| ask(server, member))).await;
+    let mut failures = Vec::from_iter(outage(&members, &answers));
+    let (has_leader, mut upkeep) = (failures.is_empty(), Vec::new());
+    for (MemberStatus { member, .. }, answer) in members.iter().zip(answers) {
+        let name = format!("replica {} at {}", member.id.0, member.addr);
+        let Some(answer) = answer else {
+            let or_remove =
+                if has_leader { ", or remove it with `rowen cluster remove`" } else { "" };
+            failures.push(format!("{name} does not answer; start it{or_remove}"));
+            continue;
+        };
+        let own = answer.problems.unwrap_or_default();
+        if has_leader && !own.unready.is_empty() {
+            failures.push(format!("{name} is not ready: {}", own.unready));
+        }
+        failures.extend(own.failures);
+        upkeep.extend(own.upkeep.into_iter().chain(answer.agent_warnings));
+    }
+    (failures, upkeep)
+}
+
+async fn ask(server: &Server, status: &MemberStatus) -> Option<v1::Checkpoint> {
+    match status.member.id == server.replica.id() {
+        true => Some(describe(server, true)),
+        false => server.peers.problems(&status.member).await.ok(),
+    }
+}
+
+/// The part of this replica's answer to its peers that describes its condition.
+pub(crate) fn describe(server: &Server, list_problems: bool) -> v1::Checkpoint {
+    // A follower may lag behind, and not have a new member yet.
+    let leads = server.replica.leadership().borrow().ready;
+    let members = server.replica.members().into_iter().filter(|_| leads);
+    v1::Checkpoint {
+        members: members.map(|status| status.member.id.0).collect(),
+        agent_warnings: maintenance::agent_warnings(server, &server.view()),
+        problems: list_problems.then(|| local::list(server)),
+        ..Default::default()
+    }
+}
+
+fn outage(members: &[MemberStatus], answers: &[Option<v1::Checkpoint>]) -> Option<String> {
+    let voters = || members.iter().zip(answers).filter(|(member, _)| member.voter);
+    let (all, up) = (voters().count(), voters().filter(|(_, answer)| answer.is_some()).count());
+    let cause = if 2 * up <= all {
+        format!("no quorum: only {up} of {all} voting replicas can be reached")
+    } else if answers.iter().flatten().all(|answer| answer.members.is_empty()) {
+        "no leader can be reached".to_owned()
+    } else {
+        return None;
+    };
+    Some(format!("{cause}; no job can start without a leader, and this status may be outdated"))
+}

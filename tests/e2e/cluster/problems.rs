@@ -1,0 +1,45 @@
+//! Tests that `rowen status` lists the same problems on every replica, and still lists them without a leader.
+
+use std::{fs, process::Output};
+
+use nix::sys::signal::Signal;
+use serde_json::Value;
+
+use super::group::Group;
+use crate::rig::{shared, wait};
+
+fn problems(status: &Output) -> String {
+    serde_json::from_slice::<Value>(&status.stdout).unwrap()["problems"].to_string()
+}
+
+#[test]
+fn every_replica_lists_all_problems() {
+    let _slot = shared();
+    let folder = tempfile::tempdir().unwrap();
+    let mut group = Group::start(folder.path(), 3);
+    (1..=3).for_each(|number| group.end(number, Signal::SIGKILL));
+    for number in [1, 2] {
+        let config = fs::read_to_string(group.config(number)).unwrap();
+        fs::write(group.config(number), format!("on_job_end = 'exit 7'\n{config}")).unwrap();
+        group.serve(number);
+    }
+    group.wait_voters(&[1, 2, 3]);
+    group.start_agents(1);
+    group.ok(&["submit", "--wait", "--", "true"]);
+    group.ok(&["node", "cordon", "n1"]);
+    let status = ["status", "-o", "json"];
+    let expect = ["replica 3 at", "drained: n1", "`on_job_end` hook is failing (exit status: 7)"];
+    wait("both replicas to list the problems", 30, || {
+        let [first, second] = [1, 2].map(|number| problems(&group.at(number, &status)));
+        (first == second && expect.iter().all(|part| first.contains(part))).then_some(())
+    });
+
+    group.end(group.leader(), Signal::SIGKILL);
+    let alone = group.rowen(&status);
+    assert_eq!(alone.status.code(), Some(1));
+    let listed = problems(&alone);
+    assert!(
+        listed.contains("no quorum: only 1 of 3") && listed.contains("drained: n1"),
+        "{listed}"
+    );
+}
