@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::{env, error::Error, fs, path::PathBuf};
 
-const FILES: &[&str; 14] = &[
+const FILES: &[&str] = &[
     "rowen/v1/access.proto",
     "rowen/v1/agent.proto",
     "rowen/v1/calendar.proto",

@@ -107,6 +107,12 @@ groups:
         annotations:
           summary: A job has missed its progress deadline.
           fix: "Run `rowen status` to check for faulty nodes and links. The job's logs contain its diagnostic output."
+      - alert: RowenHealthBreakerTripped
+        expr: max(rowen_health_breaker_tripped) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: Too many nodes have failed their health checks, so failed nodes are no longer drained.
+          fix: "Find the cause with `rowen health status`, fix it, and run `rowen health reset`."
       - alert: RowenNodeSuspect
         expr: max(rowen_nodes_suspect) > 0
         for: 5m

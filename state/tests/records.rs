@@ -504,6 +504,7 @@ fn archive() {
         usage: None,
     };
     let job = Job {
+        hang: Default::default(),
         inputs: None.into(),
         steps: 0.into(),
         goodput: None.into(),

@@ -537,8 +537,9 @@ fn job_spec(name: &str, options: &Options<'_>) -> JobSpec {
         },
         control: Box::new(Control {
             array: options.text("array").map(|text| text.parse().expect("indexes")),
-            ..Control::new(rowen_state::Control { progress: progress.into(), ..Default::default()
-        }) }),
+            progress: progress.into(),
+            ..Control::default()
+        }),
         account: None.into(),
     }
 }

@@ -196,6 +196,7 @@ impl Invariant {
             | Check::OneHold
             | Check::HoldsAgree
             | Check::HoldSchedulable
+            | Check::RepairOutOfService
             | Check::OwnerKnows
             | Check::InstancesListed => Invariant::OneAllocation,
             Check::StepInside => Invariant::StepsInside,

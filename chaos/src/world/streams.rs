@@ -236,6 +236,7 @@ fn from_agent(message: ToLeader, machine: MachineAt, gpus: u32, node: String) ->
                 unlimited: String::new(),
                 takes_texts: true,
                 has_sessions: true,
+                runs_checks: false,
                 witness_key: vec![machine as u8; if is_older { 0 } else { 32 }],
                 witness_port: 1,
                 cluster_ms: cluster_ms.unwrap_or(0),

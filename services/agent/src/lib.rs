@@ -22,8 +22,8 @@ mod checks;
 pub mod discover;
 mod fencing;
 mod gpus;
-pub mod links;
 pub mod hardware;
+pub mod links;
 
 // Preparing, starting and tracking tasks.
 pub mod container;

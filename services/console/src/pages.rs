@@ -1,8 +1,8 @@
 //! Maps paths to pages and actions.
 
 mod fleet;
-mod health;
 mod goodput;
+mod health;
 mod job;
 mod jobs;
 mod lease;

@@ -1,5 +1,6 @@
 //! Lists what needs an operator's attention, for `rowen status` and the console.
 
+mod checks;
 pub(crate) mod local;
 pub(crate) mod replicas;
 
@@ -65,7 +66,7 @@ pub(crate) fn of_nodes(view: &Cluster) -> Vec<String> {
         nodes(|node| node.duty != Duty::InService, "cordoned or drained"),
         faults,
     ];
-    all.into_iter().flatten().collect()
+    all.into_iter().flatten().chain(checks::list(view, LIST_CHARS)).collect()
 }
 
 /// The maintenance tasks that this replica knows of.

@@ -72,6 +72,7 @@ async fn group<M: StateMachine>(
             accept_torn_tail: false,
             hand_over: None,
             hand_back: None,
+            repair: None,
             on_lease_event: None,
             public_offers: false,
             on_job_end: None,

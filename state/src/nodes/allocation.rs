@@ -179,7 +179,7 @@ impl StopReason {
 
     /// Whether any node of a gang may have caused it to stop.
     pub(crate) fn may_be_node_fault(self) -> bool {
-        matches!(self, StopReason::TaskFailed | StopReason::GpuDown)
+        matches!(self, StopReason::TaskFailed | StopReason::GpuDown | StopReason::NoProgress)
     }
 
     /// Whether a part of a gang was lost through no fault of its own.

@@ -9,7 +9,7 @@ use super::entry::Entry;
 const NAMED: usize = 6;
 
 /// Advice for unsupported settings, by the start of the lowercase key. The first match applies.
-const ADVICE: [(&[&str], &str); 10] = [
+const ADVICE: [(&[&str], &str); 11] = [
     (
         &["maxtime", "defaulttime", "maxwall"],
         "queues have no time limits, so set a time limit on each job",

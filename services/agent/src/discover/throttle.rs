@@ -12,6 +12,7 @@ pub(super) fn reasons(device: &Device<'_>) -> Vec<String> {
     ];
     known
         .into_iter()
-        .filter_map(|(bits, name)| active.intersects(bits).then(|| name.to_owned()))
+        .filter(|(bits, _)| active.intersects(*bits))
+        .map(|(_, name)| name.to_owned())
         .collect()
 }

@@ -413,7 +413,7 @@ mod tests {
         let owner = OwnerSpec { kind: OwnerKind::Job, id: 17, name: String::new(), part: 1 };
         let task = task_dir::create(dir.path(), &owner, 0).unwrap();
         let spec = Spec::sample(owner);
-        let stream = start_shim(&program, &task, &spec, &BTreeMap::new()).unwrap();
+        let stream = start_shim(&program, &task, &spec, &BTreeMap::new(), None).unwrap();
         let (events, mut queue) = events::queue();
         let (_stops, orders) = mpsc::unbounded_channel();
         let limit = Duration::from_millis(300);

@@ -45,6 +45,7 @@ pub(crate) fn text(view: &Cluster, replica: &ReplicaMetrics, own: &Own) -> Strin
     metrics.fillers(view);
     metrics.market(view);
     metrics.hosting(view, own);
+    metrics.health(view);
     metrics.failures(view, own);
     metrics.replica(view, replica, own);
     let mut out = String::new();
@@ -290,6 +291,35 @@ impl Metrics {
         let rows =
             keys.into_iter().map(|(state, count)| (vec![("state", state.to_owned())], count));
         self.gauge("api_keys", "Number of API keys by state", rows);
+    }
+
+    fn health(&mut self, view: &Cluster) {
+        let status = convert::care::health_status(view);
+        let is_tripped = f64::from(status.breaker_tripped_unix_ms.is_some());
+        self.gauge(
+            "health_breaker_tripped",
+            "1 if the circuit breaker has tripped",
+            [(Labels::new(), is_tripped)],
+        );
+        let stages = rowen_state::RepairStage::NAMED.iter().map(|(name, _)| *name);
+        let rows = stages.chain(["probation", "suspect"]).map(|health| {
+            let nodes = status.nodes.iter().filter(|node| node.health == health).count();
+            (vec![("health", health.to_owned())], nodes as f64)
+        });
+        self.gauge(
+            "unhealthy_nodes",
+            "Number of nodes that are in repair, on probation or suspect",
+            rows,
+        );
+        let rows = status
+            .checks
+            .into_iter()
+            .map(|check| (vec![("check", check.name)], f64::from(check.critical_nodes)));
+        self.gauge(
+            "check_critical_nodes",
+            "Number of nodes on which a health check is critical",
+            rows,
+        );
     }
 
     fn failures(&mut self, view: &Cluster, own: &Own) {

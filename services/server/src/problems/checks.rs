@@ -1,0 +1,43 @@
+//! Lists the problems that health checks have found.
+
+use std::collections::BTreeMap;
+
+use rowen_state::{Cluster, RepairStage};
+use rowen_topology::hostlist;
+use rowen_views::words;
+
+use crate::repairs;
+
+/// Each list of nodes has at most `list_chars` characters.
+pub(super) fn list(view: &Cluster, list_chars: usize) -> Vec<String> {
+    let mut groups: BTreeMap<(String, &str), Vec<String>> = BTreeMap::new();
+    for (id, row) in view.node_care().iter() {
+        let repair = row.repair.as_ref().and_then(|repair| match repair.stage {
+            RepairStage::Drained if repairs::is_configured(view) => None,
+            RepairStage::Drained | RepairStage::Manual => {
+                Some(("waiting for a manual repair".to_owned(), "afterward, run `rowen node test`"))
+            }
+            RepairStage::Repairing | RepairStage::Testing => None,
+        });
+        let findings = row.findings.iter().map(|(name, finding)| {
+            (
+                format!("failing check {name} ({})", finding.status.as_str()),
+                "see `rowen health status`",
+            )
+        });
+        for problem in findings.chain(repair) {
+            groups
+                .entry(problem)
+                .or_default()
+                .extend(view.nodes().get(id).map(|node| node.name.clone()));
+        }
+    }
+    let breaker = view.breaker_tripped_ms().map(|_| {
+        "the circuit breaker has tripped, so failed checks drain no nodes; fix the cause, and run `rowen health reset`".to_owned()
+    });
+    let groups = groups.into_iter().map(|((problem, fix), names)| {
+        let list = words::shortened(&hostlist::compress(&names), list_chars);
+        format!("{} {problem}: {list}; {fix}", words::count(names.len() as u64, "node"))
+    });
+    breaker.into_iter().chain(groups).collect()
+}
