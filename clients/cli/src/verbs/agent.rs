@@ -139,14 +139,15 @@ fn config(args: AgentArgs) -> anyhow::Result<Config> {
         args.container_runtime.map(|name| Runtime::open_with(&name, plain_text)).transpose();
     let container_runtime = runtime.context("--container-runtime")?;
     let shim = std::env::current_exe().context("cannot find the rowen executable")?;
-    let sysfs = match args.sysfs.map(|dir| PathBuf::from(dir.replace("{node}", &args.node))) {
+    let node = args.node.map_or_else(host_name, Ok)?;
+    let sysfs = match args.sysfs.map(|dir| PathBuf::from(dir.replace("{node}", &node))) {
         Some(dir) if !dir.is_dir() => bail!("--sysfs: {} is not a directory", dir.display()),
         None if simulate.is_none() => Some("/sys".into()),
         dir => dir,
     };
     let cgroup = !args.no_cgroup;
     Ok(Config {
-        node: args.node.map_or_else(host_name, Ok)?,
+        node,
         turns: args.turns,
         // The systemd unit passes an empty list if ROWEN_SERVERS is not set.
         servers: args.server.into_iter().filter(|addr| !addr.is_empty()).collect(),

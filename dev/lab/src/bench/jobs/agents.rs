@@ -312,6 +312,7 @@ impl Shell {
     fn hello(&self) -> v1::Hello {
         let tasks = self.core.tasks().iter().filter(|(_, task)| task.phase != Phase::Starting);
         v1::Hello {
+            runs_checks: false,
             protocol: rowen_api::AGENT_PROTOCOL,
             node: self.node.clone(),
             boot_id: clock::boot_id().unwrap_or_default(),
