@@ -98,6 +98,8 @@ impl Checks {
         }
         if self.requested.as_ref().map(|(known, _)| known) != run.as_ref() {
             self.requested = run.map(|run| {
+                // A result from before the repair must not arrive after the test.
+                self.periodic.retain(|_| run.trigger != "after-repair");
                 let (sender, cancel) = Cancel::new();
                 let mut batch = Batch { run: Some(run.id), cancel, ..self.batch(&run.trigger) };
                 batch.checks = self.select(|check| run.checks.contains(&check.name));

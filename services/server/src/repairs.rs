@@ -13,6 +13,8 @@ use tokio::{
 use crate::{auth::principal::Principal, convert::care, hooks, server::Server};
 
 const PERIOD: Duration = Duration::from_millis(250);
+/// Without a pause, a management controller that is briefly unavailable would use up all attempts.
+const RETRY_PAUSE: Duration = Duration::from_secs(10);
 /// Runs the command in `$0`, and kills its process group when the pipe on descriptor 2 closes.
 const WATCHDOG: &str = r#"(read -r _ <&2; kill -KILL 0) >/dev/null & exec sh -c "$0" 2>&1"#;
 
@@ -90,6 +92,9 @@ async fn repair(server: Arc<Server>, program: String, (id, index): Attempt) {
             tracing::warn!(node = name, "the repair command failed: {error:#}");
             format!("{error:#}{}", last.unwrap_or_default())
         });
+    if error.is_some() {
+        sleep(RETRY_PAUSE).await;
+    }
     while !propose(&server, Care::EndRepair { node: id, index, error: error.clone() }).await {
         sleep(PERIOD).await;
     }

@@ -24,6 +24,7 @@ use super::{
 use crate::{Config, env::INHERITED, events::Event, launch::script};
 
 const RESEND: Duration = Duration::from_secs(2);
+const PERIODIC_TRIES: usize = 10;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// The checks that one trigger starts.
@@ -136,7 +137,9 @@ impl Runner {
     }
 
     async fn report(&self, report: v1::CheckReport) {
-        loop {
+        // During an outage, a periodic result would become stale. The next run replaces it.
+        let tries = if report.trigger == "periodic" { PERIODIC_TRIES } else { usize::MAX };
+        for _ in 0..tries {
             let (ack, acknowledged) = oneshot::channel();
             let is_sent = self.events.send(Event::Checked(report.clone(), ack)).await.is_ok();
             if !is_sent || timeout(RESEND, acknowledged).await.is_ok() {
