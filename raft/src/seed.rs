@@ -38,7 +38,8 @@ pub fn seed(
     let disk = Arc::new(RealDisk::default());
     let fail = |error: io::Error| WalError::io("make", dir)(error);
     disk.create_dir(dir).map_err(fail)?;
-    if fs::read_dir(dir).map_err(fail)?.next().is_some() {
+    let mut entries = fs::read_dir(dir).map_err(fail)?;
+    if entries.any(|entry| !entry.is_ok_and(|entry| entry.file_name() == "lost+found")) {
         let fix = format!("{} is not empty; choose another directory", dir.display());
         return Err(OpenError::Config { field: "dir", fix });
     }

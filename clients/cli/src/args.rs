@@ -444,7 +444,7 @@ mod tests {
             "rowen logs 7 --stdout --stderr",
             "rowen status -o xml",
             "rowen agent --server a:1 --node n1 --dir /d --simulate-gpus 65",
-            "rowen agent --node n1 --dir /d",
+            "rowen serve --dir c1",
         ];
         for line in lines {
             let error = parse(line).expect_err(line);

@@ -245,7 +245,10 @@ impl Client {
                         if let Some(why) = connector.take_refusal() {
                             return Err(CallError::CertificateRefused { addr: addr.clone(), why });
                         }
-                        why = error;
+                        // A busy replica is worth another try, even if the later ones are down.
+                        if why != TIMED_OUT {
+                            why = error;
+                        }
                     }
                 }
             }
