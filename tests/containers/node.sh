@@ -54,7 +54,7 @@ case $runtime in
       >/etc/cdi/nvidia.json
     tar -C image -c . | podman import --quiet - localhost/test >/dev/null
     podman save --quiet localhost/test >image.tar
-    image=docker-archive:$work/image.tar
+    image=docker-archive:$work/image.tar reference=localhost/test
     # This leaves a pause process, like any use of podman in a login session.
     setpriv --reuid ann --regid ann --init-groups env HOME=$work/ann podman load --quiet <image.tar >/dev/null
     ;;
@@ -103,7 +103,7 @@ submit -- sh -c 'trap "echo usr1" USR1; trap "echo term; left=1" TERM; echo up
 await '^up' rowen logs 1
 check "a second task of the user opens only its own GPU" own "$(run "$gpus")"
 check "a session enters the image" "image own" "$(rowen exec 1 -- sh -c "cat /etc/inside; $gpus" 2>>$work/stderr | xargs)"
-check "the task stays in its cgroup" 1 "$(grep -c -m 1 j1-a1-r0 "/proc/$(pgrep -o -f '^sh -c trap')/cgroup")"
+check "the task stays in its cgroup" 1 "$(grep -c -m 1 j1-a1-r0 "/proc/$(pgrep -o -f '^(/bin/)?sh -c trap')/cgroup")"
 rowen job signal 1 USR1 >/dev/null
 await '^usr1' rowen logs 1
 rowen cancel 1 >/dev/null
@@ -115,7 +115,7 @@ check "network devices" open "$(run ': </dev/infiniband/uverbs0 </dev/nvidia-cap
 check "the exit code is reported" 7 "$(submit --wait -o json -- sh -c 'exit 7' 2>/dev/null | sed -n 's/.*"exit_code": \([0-9]*\).*/\1/p' | head -n 1)"
 check "a missing program is named" 1 "$(submit --wait -o json -- absent 2>&1 | grep -c -m 1 "container: $runtime")"
 ln -s rowen $work/bin/srun
-check "requested mounts" "rw ro" "$(srun --gpus 1 --container-image "$image" --container-mounts $work/data:/a,$work/data:/b:ro \
+check "requested mounts" "rw ro" "$(srun --gpus 1 --container-image "${reference:-$image}" --container-mounts $work/data:/a,$work/data:/b:ro \
   sh -c 'touch /a/new && echo rw; test -e /b/new && ! touch /b/new && echo ro' 2>>$work/stderr | xargs)"
 
 [[ $runtime != enroot ]] || chown -R rowen-default $work/image
