@@ -6,7 +6,7 @@ use nix::sys::signal::Signal;
 use serde_json::json;
 
 use super::{curl::Curl, group::Group};
-use crate::rig::{has_event, shared};
+use crate::rig::{has_event, shared, wait};
 
 const ROWEN: &str = env!("CARGO_BIN_EXE_rowen");
 
@@ -16,6 +16,10 @@ fn only_hung_jobs_are_diagnosed_and_restarted() {
     let folder = tempfile::tempdir().unwrap();
     let mut group = Group::start_as(ROWEN.into(), 15_000, folder.path(), 3);
     group.start_agents(2);
+    let (policy, checked) = (group.folder.join("health.json"), group.folder.join("checked"));
+    let check = json!({"name": "mark", "command": ["touch", checked], "when": ["after-failure"]});
+    fs::write(&policy, json!({"checks": [check]}).to_string()).unwrap();
+    group.ok(&["health", "set", policy.to_str().unwrap()]);
     let submit = |flags: &[&str], script: &str| {
         let common = ["-n", "2", "--progress-timeout", "5s", "--set", "progress.restarts=1"];
         group.submit(&[&common, flags, &["--", "sh", "-ec", script, ROWEN]].concat())
@@ -43,6 +47,7 @@ fn only_hung_jobs_are_diagnosed_and_restarted() {
     }
     group.end(group.leader(), Signal::SIGKILL);
 
+    wait("the check of the hung job's nodes", 30, || checked.exists().then_some(()));
     let failed = group.wait_state(&hung, "failed");
     assert_eq!((&failed["attempt"], &failed["why"]["code"]), (&json!(2), &json!("no_progress")));
     assert!(has_event(&failed, &json!({"code": "diagnosing"})), "{failed:#}");
