@@ -162,6 +162,7 @@ impl Tasks {
             tidy_at_ms: 0,
         };
         found.into_iter().for_each(|found| tasks.adopt(found));
+        tasks.notices.open();
         Ok(tasks)
     }
 

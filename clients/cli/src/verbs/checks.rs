@@ -39,7 +39,7 @@ pub(super) async fn run(session: &mut Session, verb: ChecksVerb) -> Outcome {
         ChecksVerb::Status(args) => {
             let colour = session.out.colour;
             let fetch = async |client: &mut Client| {
-                Ok(client.get_health_status(GetHealthStatusRequest {}).await?)
+                client.get_health_status(GetHealthStatusRequest {}).await
             };
             session.list(args.watch, fetch, |status| checks::status(status, colour)).await
         }

@@ -33,7 +33,7 @@ use hyper_util::{
 };
 use serde::Deserialize;
 use tokio::{
-    sync::{Semaphore, mpsc},
+    sync::{Notify, Semaphore, mpsc},
     task::AbortHandle,
     time::{Instant, sleep, timeout},
 };
@@ -59,6 +59,7 @@ pub(crate) struct Notices {
     /// The leader, for requests that are not for the agent.
     pub(crate) upstream: Upstream,
     server: AbortHandle,
+    opened: Arc<Notify>,
 }
 
 /// Connections at a time. The agent needs file descriptors for other things, too.
@@ -97,8 +98,18 @@ impl Notices {
         let routes = routes.with_state(askers.clone());
         let relayed = Router::new().fallback(relay).with_state((askers.clone(), upstream.clone()));
         let routes = routes.merge(checkpoints.with_state((askers.clone(), events)));
-        let server = tokio::spawn(serve(listener, routes, relayed));
-        Ok(Notices { port, askers, upstream, server: server.abort_handle() })
+        let opened = Arc::new(Notify::new());
+        let gate = opened.clone();
+        let server = tokio::spawn(async move {
+            gate.notified().await;
+            serve(listener, routes, relayed).await;
+        });
+        Ok(Notices { port, askers, upstream, server: server.abort_handle(), opened })
+    }
+
+    /// Starts to answer requests. Call this after adopting the running tasks, whose requests would otherwise be denied.
+    pub(crate) fn open(&self) {
+        self.opened.notify_one();
     }
 
     /// An address for a task that is about to start.
@@ -272,6 +283,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (events, mut queue) = events::queue();
         let notices = Notices::start(None, events).unwrap();
+        notices.open();
         let (url, (stops, mut orders)) = (notices.new_url().unwrap(), mpsc::unbounded_channel());
         assert_eq!(ask("GET", &url).await.0, 404, "not launched yet");
         let epoch = Epoch { incarnation: 1, index: 7 };
