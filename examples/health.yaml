@@ -1,7 +1,8 @@
-# A health policy for nodes with eight H100 GPUs. Apply it with `rowen health set examples/health.yaml`.
+# A health policy for nodes with eight H100 SXM GPUs. Apply it with `rowen health set examples/health.yaml`.
 checks:
   - name: nhc
-    command: /usr/sbin/nhc
+    command: /usr/sbin/nhc MARK_OFFLINE=0
+    format: exit-code
     when: [start, periodic]
     interval: 5m
     retries: 1

@@ -4,7 +4,7 @@
 mod policy;
 mod record;
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use imbl::OrdMap;
 pub use policy::{CheckFormat, HealthCheck, NodeLimit, OnFailure, Policy, RepairPolicy, Trigger};
@@ -13,7 +13,12 @@ pub use record::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{AllocationId, Cluster, JobSpec, Node, NodeId, Table, codec};
+use crate::{
+    AllocationId, Cluster, Health, JobSpec, Node, NodeId, Part, Seer, Table, WHOLE_MILLI, codec,
+};
+
+/// Avoiding a node takes time for each job. If more nodes than this fail, they have a common cause.
+const MAX_AVOIDED: usize = 256;
 
 /// A command that concerns the health of nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -178,6 +183,34 @@ impl Cluster {
     /// The nodes that large gangs avoid.
     pub fn risks(&self) -> impl ExactSizeIterator<Item = (NodeId, Risk)> {
         self.care.risks.iter().map(|(node, risk)| (*node, *risk))
+    }
+
+    /// Whether a node would be out of service if the circuit breaker allowed it.
+    pub fn fails_checks(&self, node: NodeId) -> bool {
+        let Some(row) = self.care.nodes.get(node) else { return false };
+        let is_fatal = |check: &HealthCheck| {
+            row.findings.get(&check.name).is_some_and(|one| check.is_fatal(one.status))
+        };
+        self.care.policy.checks.iter().any(is_fatal)
+    }
+
+    /// The nodes that every job uses last.
+    pub fn last_resorts(&self) -> BTreeSet<NodeId> {
+        let mut nodes = self.suspects();
+        if self.care.tripped_ms.is_some() {
+            let failing = self.care.risks.keys().filter(|node| self.fails_checks(**node));
+            nodes.extend(failing.filter(|node| self.repair_of(**node).is_none()).take(MAX_AVOIDED));
+        }
+        nodes
+    }
+
+    /// A GPU or link that a node's agent reports as faulty now.
+    pub(crate) fn current_fault(&self, node: &Node) -> Option<(&Part, &Health)> {
+        self.health().find(|(part, health)| {
+            health.seer == Seer::Agent
+                && health.said_milli < WHOLE_MILLI
+                && part.node() == Some(&node.name)
+        })
     }
 
     /// Whether a job is a large gang, and there are nodes that it should avoid.

@@ -122,3 +122,12 @@ fn joins_and_fabric_files_do_not_overwrite_each_other() {
     check(cluster, Command::NodeUp(report), Ok(()));
     check(cluster, join(NODES, "n2", 2, 10), used("n2"));
 }
+
+#[test]
+fn joined_nodes_are_listed_in_order() {
+    let cluster = &mut cluster();
+    for name in ["n10", "n1", "n2"] {
+        check(cluster, join(NODES, name, 1, 10), Ok(()));
+    }
+    assert!(cluster.fabric().nodes.iter().map(|node| &node.name).eq(["n1", "n2", "n10"]));
+}

@@ -116,7 +116,14 @@ impl Filter {
     }
 
     pub(crate) fn set_nodes(&mut self, list: Option<&str>) -> anyhow::Result<()> {
-        self.nodes = list.map(hostlist::expand).transpose()?.into_iter().flatten().collect();
+        // Epilogs ask for the jobs on `localhost` or `$HOSTNAME` before they clean up after a user.
+        let host = nix::unistd::gethostname()?.to_string_lossy().into_owned();
+        let short = host.split('.').next().unwrap_or_default();
+        let mut names = list.map(hostlist::expand).transpose()?.unwrap_or_default();
+        if names.iter().any(|name| ["localhost", &host, short].contains(&name.as_str())) {
+            names.push(std::env::var("ROWEN_NODE").unwrap_or_else(|_| short.to_owned()));
+        }
+        self.nodes = names.into_iter().collect();
         Ok(())
     }
 

@@ -27,7 +27,7 @@ pub struct HealthFile {
     probation: Option<Millis>,
     /// A job that requests at least this many GPUs is a large gang. Default: 64.
     large_gang_gpus: Option<u32>,
-    /// Large gangs avoid nodes with at least this many faults in 28 days. 0 turns this off. Default: 2.
+    /// Large gangs avoid nodes with at least this many faults in 28 days. 0 turns this off. Default: 1.
     repeat_faults: Option<u32>,
 }
 

@@ -39,7 +39,7 @@ pub(crate) struct Overlay<'a> {
     catalogue: Catalogue,
     /// Nodes that had no GPU with sharers until a move put one there. Some may have moved back.
     sharing: BTreeSet<NodePos>,
-    /// Nodes that get gangs last, because jobs of several users failed there.
+    /// Nodes that get gangs last, because jobs of several users or health checks failed there.
     suspects: Vec<NodePos>,
     /// The risk of each node, by position.
     risks: OnceCell<Vec<Risk>>,
@@ -106,7 +106,11 @@ impl<'a> Overlay<'a> {
             leaving: OnceCell::new(),
             catalogue: Catalogue::default(),
             sharing: BTreeSet::new(),
-            suspects: view.suspects().into_iter().filter_map(|node| view.pos_of(node)).collect(),
+            suspects: view
+                .last_resorts()
+                .into_iter()
+                .filter_map(|node| view.pos_of(node))
+                .collect(),
             risks: OnceCell::new(),
             evicted: false,
             journal: Vec::new(),

@@ -242,7 +242,7 @@ fn find(
     room: impl Fn(NodePos, &Node) -> Option<CpuRoom>,
 ) -> Option<Vec<Grant>> {
     let most = job.spec.shape.spread.first().map_or(u32::MAX, |spread| spread.workers);
-    let (wanted, suspects) = (job.ask.claim.any_way(), draft.view.suspects());
+    let (wanted, suspects) = (job.ask.claim.any_way(), draft.view.last_resorts());
     let offer = |pos| {
         let node = draft.view.node_at(pos);
         let room = room(pos, node).filter(|room| room.ports > 0 || !job.spec.needs_port())?;

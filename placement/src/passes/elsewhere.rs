@@ -48,11 +48,36 @@ pub(crate) fn elsewhere(
 fn safest(draft: &mut Draft<'_>, ask: &Ask) -> Option<Placement> {
     let most = ask.claim.max_risk?;
     let risks = draft.view.risks().map(|(_, risk)| risk).filter(|risk| *risk <= most);
-    let mut levels: BTreeSet<Risk> = risks.chain([Risk::NONE]).collect();
-    levels.pop_last(); // The other passes try this level.
-    levels
-        .into_iter()
-        .find_map(|level| at_once(draft, &ask.inside(ask.required, ask.claim.up_to(level))))
+    let levels: BTreeSet<Risk> = risks.collect();
+    levels.first()?;
+    let up_to = |level| ask.inside(ask.required, ask.claim.up_to(level));
+    at_once(draft, &up_to(Risk::NONE))
+        .or_else(|| levels.into_iter().find_map(|level| with_fewest(draft, &up_to(level), level)))
+}
+
+/// Places a gang that needs some nodes of a risk level, and bisects the list of these nodes to use few of them.
+fn with_fewest(draft: &mut Draft<'_>, ask: &Ask, level: Risk) -> Option<Placement> {
+    let view = draft.view;
+    let mut without = |closed: &[NodePos]| {
+        let before = draft.checkpoint();
+        closed.iter().for_each(|pos| draft.close(*pos));
+        let found = at_once(draft, ask);
+        draft.rollback(before);
+        found
+    };
+    let mut best = without(&[])?;
+    let risky = view.risks().filter(|(_, risk)| *risk == level);
+    let risky: Vec<NodePos> = risky.filter_map(|(node, _)| view.pos_of(node)).collect();
+    let (mut too_few, mut enough) = (0usize, risky.len());
+    while too_few + 1 < enough {
+        let open = too_few.midpoint(enough);
+        match without(&risky[open..]) {
+            Some(found) => (best, enough) = (found, open),
+            None => too_few = open,
+        }
+    }
+    put_on(draft, &ask.claim, &best.on, &best.victims);
+    Some(best)
 }
 
 fn at_once(draft: &mut Draft<'_>, ask: &Ask) -> Option<Placement> {

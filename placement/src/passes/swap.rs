@@ -207,6 +207,7 @@ impl Gang<'_> {
         let crowd = self.crowd(draft);
         let fits = |pos: &NodePos| {
             draft.counted(claim_at(*pos), Pool::Evicted).at(*pos) >= workers
+                && !draft.view.fails_checks(draft.rooms().node(*pos))
                 && self.keeps_spread(index, &crowd, *pos, workers)
         };
         nodes.map(NodePos).filter(fits).min_by_key(|pos| {

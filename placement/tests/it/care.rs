@@ -277,6 +277,76 @@ fn idle_checks_keep_a_fillers_minimum_and_yield_to_jobs() {
     assert_eq!((world.nodes_of_job(job), world.cluster.check_run(N2)), (vec![N2], None));
 }
 
+#[test]
+fn a_gang_that_needs_a_suspect_node_still_takes_the_healthy_ones() {
+    let mut world = periodic();
+    (1..=3).for_each(|node| world.checked(NodeId(node), CheckStatus::Warning));
+    let job = world.launch(gang(2, 2, None));
+    assert_eq!(world.nodes_of_job(job), [N1, NodeId(4)]);
+}
+
+#[test]
+fn a_failing_prolog_that_the_breaker_leaves_in_service_holds_no_job() {
+    let mut world = world(&[Trigger::Prolog], OnFailure::Cordon);
+    world.policy(|policy| policy.max_drained = NodeLimit::Count(0));
+    let job = world.submit(gang(1, 2, None));
+    world.settle();
+    world.script_failed(job, Trigger::Prolog);
+    world.agents();
+    world.launch(gang(1, 2, None));
+    world.launch(gang(1, 2, None));
+    assert_eq!(world.picture(), "n1  ..\nn2  11\nn3  22\nn4  33\n");
+    let last = world.submit(gang(1, 2, None));
+    for _ in 0..3 {
+        world.elapse(60_000);
+        world.settle();
+        world.script_failed(last, Trigger::Prolog);
+        world.agents();
+        world.settle();
+        assert_eq!((world.job(last).state, world.job(last).on_hold), (JobState::Queued, None));
+    }
+}
+
+#[test]
+fn a_reset_keeps_a_failure_that_would_not_be_found_again() {
+    let mut world = world(&[Trigger::Start], OnFailure::Drain);
+    (1..=3).for_each(|node| world.checked(NodeId(node), Critical));
+    world.care(Care::Trust(N1));
+    world.checked(N1, CheckStatus::Ok);
+    world.care(Care::ResetBreaker);
+    world.elapse(1_000);
+    assert_eq!(world.picture(), "n1  ..\nn2  xx\nn3  xx\nn4  ..\n");
+    assert!(!world.cluster.is_on_probation(N1));
+}
+
+#[test]
+fn planned_repairs_take_turns_and_skip_drained_nodes() {
+    let mut world = periodic();
+    world.policy(|policy| policy.repair.max_nodes = NodeLimit::Count(1));
+    world.apply(Command::DrainNode { node: N2, reason: "do not power on".into() });
+    for node in (1..=4).map(NodeId) {
+        world.care(Care::Repair { node, reason: String::new(), is_planned: true });
+    }
+    for node in [1, 3, 4].map(NodeId) {
+        assert!(world.cluster.repairs().map(|(id, _)| id).eq([node]));
+        world.repair(node, None);
+        world.checked(node, CheckStatus::Ok);
+        world.elapse(1_000);
+    }
+    assert_eq!(world.picture(), "n1  ..\nn2  xx\nn3  ..\nn4  ..\n");
+    assert_eq!(world.cluster.risks().len(), 0);
+}
+
+#[test]
+fn a_node_that_returns_without_a_gpu_has_one_fault_and_fails_its_test() {
+    let mut world = periodic();
+    world.go_down(N1);
+    world.node_up(N1, GpuMask::first(1));
+    world.care(Care::Test(N1));
+    assert_eq!(world.repair_stage(N1), Some(RepairStage::Drained));
+    assert_eq!(world.cluster.node_care().get(N1).unwrap().faults_ms.len(), 1);
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 128, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 

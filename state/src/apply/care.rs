@@ -7,7 +7,7 @@ mod repair;
 use super::Answer;
 use crate::{
     Absent, Care, Cluster, Duty, Feature, NodeCare, NodeEventKind, NodeId, Outcome, Policy, Reply,
-    rules,
+    Trigger, rules,
 };
 
 impl Cluster {
@@ -22,9 +22,11 @@ impl Cluster {
         self.nodes.get(id).ok_or(Absent::Node(id))?;
         match command {
             Care::Report(report) => self.check_report(report, outcome),
-            Care::Repair { reason, is_planned, .. } => {
-                self.request_repair(id, reason, *is_planned, outcome)
+            Care::Repair { reason, is_planned: true, .. } => {
+                self.care.row(id).planned = Some(crate::cluster::clip(reason.clone()));
+                self.start_planned_repairs(outcome);
             }
+            Care::Repair { reason, .. } => self.request_repair(id, reason, false, outcome),
             Care::Test(_) => self.request_test(id, outcome),
             Care::Trust(_) => self.trust(id),
             Care::BeginRepair(_) => self.begin_repair(id),
@@ -54,11 +56,18 @@ impl Cluster {
         Ok(Reply::Done)
     }
 
-    /// Also forgets the failures that the breaker held back. They may be stale, and would trip it again at once.
+    /// Forgets the failures that the breaker held back, if their checks will soon run again. They may be stale.
     fn reset_breaker(&mut self) -> Answer {
+        let policy = self.health_policy().clone();
+        let recurs = |name: &String| {
+            policy.checks.iter().any(|check| {
+                check.name == *name
+                    && (check.needs_job() || check.triggers.contains(&Trigger::Periodic))
+            })
+        };
         if self.care.tripped_ms.take().is_some() {
             for id in self.cared_for(|row| row.repair.is_none()) {
-                self.care.row(id).findings.clear();
+                self.care.row(id).findings.retain(|name, _| !recurs(name));
             }
         }
         Ok(Reply::Done)
@@ -69,9 +78,9 @@ impl Cluster {
         let row = self.care.row(id);
         (row.probation_until_ms, row.suspect_until_ms, row.attempts) = (None, None, 0);
         row.faults_ms.clear();
-        match &mut row.repair {
-            Some(repair) => repair.is_fault = false,
-            None => row.findings.clear(),
+        row.findings.clear();
+        if let Some(repair) = &mut row.repair {
+            repair.is_fault = false;
         }
         row.note(self.meta.now_ms, NodeEventKind::Trusted, "");
     }
@@ -90,6 +99,7 @@ impl Cluster {
         for id in self.cared_for(is_active) {
             self.advance_care(id, outcome);
         }
+        self.start_planned_repairs(outcome);
         self.start_idle_checks(outcome);
     }
 
@@ -106,6 +116,8 @@ impl Cluster {
         if is_expected {
             return row.note(now_ms, kind, detail);
         }
+        // A part that is missing when the node comes back belongs to the same incident.
+        row.has_incident |= kind == NodeEventKind::PartFailed;
         row.note_fault(now_ms, kind, detail);
         if kind == NodeEventKind::Down {
             row.down_ms = Some(now_ms);

@@ -8,6 +8,9 @@ use crate::{
     queues::queue::Charge,
 };
 
+/// The exit code of a hung job, whose processes may exit with 0 on SIGTERM.
+const TERMINATED: i32 = 143;
+
 impl Cluster {
     /// Starts an attempt of a gang on places that were checked.
     pub(super) fn bind_gang(
@@ -166,11 +169,13 @@ impl Cluster {
         {
             self.gang_is_up(job_id, outcome);
         }
+        if is_finished || failed.is_some() || !live {
+            self.stop_if_hung(job_id, outcome); // a diagnostic command may end the hung processes
+        }
         if is_finished {
             self.stop_gang(job_id, StopReason::Finished, &Why::Completed, outcome);
         }
         if let Some(rank) = failed {
-            self.stop_if_hung(job_id, outcome); // a diagnostic command may abort the hung processes
             self.task_failed(job_id, id, rank, outcome);
         }
         if let Some(rank) = lost {
@@ -289,6 +294,7 @@ impl Cluster {
                 }
             }
             Some(StopReason::NoProgress) if job.has_hung_too_often() => {
+                job.exit_code = TERMINATED;
                 self.end_job(job_id, JobState::Failed, why, outcome);
             }
             Some(reason) if *job.spec.control.no_requeue && reason != StopReason::Requeued => {

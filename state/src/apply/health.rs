@@ -99,13 +99,7 @@ impl Cluster {
     /// After a change of the fabric: forgets the faults of parts that are not in it any more, and those of the nodes
     /// that were added. A node with one of these names may have had faults before, but it was another machine.
     pub(super) fn forget_parts(&mut self, new: &BTreeSet<String>) {
-        let of_new = |part: &Part| match part {
-            Part::Gpu { node, .. }
-            | Part::Link(FaultyLink::NvLink { node, .. } | FaultyLink::Rail { node, .. }) => {
-                new.contains(node)
-            }
-            Part::Link(FaultyLink::Uplink { .. }) => false,
-        };
+        let of_new = |part: &Part| part.node().is_some_and(|node| new.contains(node));
         let parts = self.health.rows().keys();
         let gone = parts.filter(|part| of_new(part) || self.check_part(part).is_err());
         for part in gone.cloned().collect::<Vec<_>>() {

@@ -86,7 +86,12 @@ impl Cluster {
         }
         if self.node_named(name).is_none() {
             let mut fabric = (*self.fabric).clone();
-            fabric.nodes.push(node.clone());
+            // Nodes join in any order, but host lists should read n[1-10].
+            let before = fabric
+                .nodes
+                .iter()
+                .rposition(|one| (one.name.len(), &one.name) < (name.len(), name));
+            fabric.nodes.insert(before.map_or(0, |at| at + 1), node.clone());
             self.set_fabric(&fabric, outcome)?;
             self.tend_all_soon();
         }

@@ -54,7 +54,9 @@ impl Cluster {
         };
         let usable =
             node.mask(|slot| slot.healthy && slot.held.is_none() && slot.owner == Some(own));
-        task.phase != TaskPhase::Lost && task.gpus.without(usable).is_empty()
+        task.phase != TaskPhase::Lost
+            && !self.fails_checks(node.id)
+            && task.gpus.without(usable).is_empty()
     }
 
     /// Whether the attempt was evicted for another gang that has GPUs held on the node of this task, or around it.

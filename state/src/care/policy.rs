@@ -64,7 +64,7 @@ impl Default for Policy {
             },
             probation_ms: DAY_MS,
             large_gang_gpus: 64,
-            repeat_faults: 2,
+            repeat_faults: 1,
         }
     }
 }

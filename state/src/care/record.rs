@@ -21,6 +21,8 @@ pub struct NodeCare {
     pub findings: BTreeMap<String, Finding>,
     /// Set while the node is out of service for a repair or a test.
     pub repair: Option<Repair>,
+    /// The reason for a planned repair that is waiting for its turn.
+    pub planned: Option<String>,
     /// The repairs and recoveries since the node last completed a probation.
     pub attempts: u32,
     /// The checks that its agent must run now.

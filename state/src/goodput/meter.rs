@@ -58,7 +58,9 @@ impl Cluster {
         if let Some(mut interruption) = period::interruption(job, attempt) {
             period.interrupt(job, &interruption);
             let mut sums = Goodput::default();
-            sums.setbacks[interruption.culprit as usize].count = 1;
+            // Failed prologs and launches must not inflate the failure rate of nodes.
+            let counts = job.running_ms.is_some() || interruption.culprit != crate::Culprit::Node;
+            sums.setbacks[interruption.culprit as usize].count = counts.into();
             count = Some((month_start_ms(interruption.at_ms), sums));
             interruption.cost = period.sums().setback(interruption.culprit);
             interruption.cost.count = 1;

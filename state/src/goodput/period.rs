@@ -50,6 +50,14 @@ impl Period {
             let ran_ms = interruption.at_ms.saturating_sub(running_ms);
             running_ms + interval_ms.map_or(0, |interval_ms| ran_ms - ran_ms % interval_ms)
         });
+        // A hung attempt has done nothing since its deadline began, even if it saves a checkpoint afterward.
+        let hang = job
+            .hang
+            .filter(|hang| hang.attempt == job.attempt)
+            .zip(job.spec.control.progress.as_deref());
+        let saved_ms = hang.map_or(saved_ms, |(hang, deadline)| {
+            saved_ms.min(hang.at_ms.saturating_sub(deadline.timeout_ms))
+        });
         self.marks_ms[2] = saved_ms.clamp(self.marks_ms[1], self.marks_ms[3]);
         (self.culprit, self.is_estimate) = (interruption.culprit, job.checkpoint_ms.is_none());
     }

@@ -35,6 +35,19 @@ pub enum Part {
     Link(FaultyLink),
 }
 
+impl Part {
+    /// The name of the node that has the part. An uplink has none.
+    pub(crate) fn node(&self) -> Option<&String> {
+        match self {
+            Part::Gpu { node, .. }
+            | Part::Link(FaultyLink::NvLink { node, .. } | FaultyLink::Rail { node, .. }) => {
+                Some(node)
+            }
+            Part::Link(FaultyLink::Uplink { .. }) => None,
+        }
+    }
+}
+
 impl std::fmt::Display for Part {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         crate::reasons::messages::assert_outside_apply();

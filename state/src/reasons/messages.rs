@@ -344,11 +344,14 @@ impl<'a> Words<'a> {
             true => Some(format!("faults in 28 days: {}", row.faults_ms.len())),
             false => row.suspect_until_ms.map(|_| "had a fault recently".to_owned()),
         };
+        let part =
+            self.view.current_fault(node).map(|(part, fault)| format!("{part}: {}", fault.words()));
+        let planned = row.planned.as_ref().map(|_| "a planned repair is pending".to_owned());
         Some(
             probation
                 .into_iter()
                 .chain(findings.take(3))
-                .chain(faults)
+                .chain([part, faults, planned].into_iter().flatten())
                 .collect::<Vec<_>>()
                 .join("; "),
         )

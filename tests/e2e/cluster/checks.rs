@@ -114,11 +114,13 @@ fn scripts_run_around_a_job_even_if_the_agent_restarts() {
 
     // The agent announces itself by running this check, which no other agent has seen.
     group.end_agent("n1", Signal::SIGKILL);
-    let hello = json!({"name": "hello", "command": "touch DIR/go", "when": "periodic"});
+    let list = "squeue -h -o %A --node=localhost > DIR/listed; touch DIR/go";
+    let hello = json!({"name": "hello", "command": list, "when": "periodic"});
     set_policy(&group, &json!({"checks": [checks[0], checks[1], hello]}));
     group.start_agent("n1");
     let shown = wait_health(&group, "n1", "awaiting repair");
     assert_eq!(shown["reason"], "check memory failed: bad memory");
+    wait_file(&group, "listed", "1\n");
     let order = fs::read_to_string(group.folder.join("order")).unwrap();
     assert!(order.starts_with(&format!("{started}epilog 1 0,1\nafter-failure 0,1\n")), "{order}");
     assert_eq!(order.matches("job").count(), 2, "the job must not restart on this node");

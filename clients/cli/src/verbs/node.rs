@@ -53,7 +53,7 @@ pub(crate) enum NodeVerb {
     /// Cordon nodes, run their checks when their jobs have finished, and return them to service if they pass.
     #[command(after_help = "Example:\n  rowen node test node7")]
     Test(NodeNamesArgs),
-    /// End the probation of nodes, and stop their past faults from counting.
+    /// End the probation of nodes, and disregard their past faults and failed checks.
     #[command(after_help = "Example:\n  rowen node trust node7")]
     Trust(NodeNamesArgs),
     /// Release the GPUs of nodes immediately, after you have verified that the nodes are powered off.
@@ -70,7 +70,7 @@ pub(crate) enum NodeVerb {
 pub(crate) struct RepairArgs {
     #[command(flatten)]
     change: NodeReasonArgs,
-    /// Record no fault and skip probation, for example for a rolling reboot.
+    /// Take a few nodes at a time, without a fault or probation, for example for a rolling reboot.
     #[arg(long)]
     planned: bool,
 }
@@ -199,7 +199,7 @@ async fn repair(session: &mut Session, args: RepairArgs) -> Outcome {
             planned: args.planned,
         };
         let index = session.client.repair_node(request).await?.index;
-        let text = format!("{name} is out of service, and awaits repair.");
+        let text = format!("Requested a repair of {name}; see `rowen node history {name}`.");
         session.done(&NodeChangedView::new(name, index), &text)
     };
     session.each(&names(&args.change.nodes)?, repair).await

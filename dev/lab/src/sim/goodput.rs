@@ -44,7 +44,7 @@ pub(super) struct Setup {
     #[arg(long, value_name = "DURATION,…", value_delimiter = ',', default_value = "0,1d", value_parser = duration_ms)]
     probation: Vec<u64>,
     /// Numbers of recent faults that make a node a repeat offender; 0 ignores the fault history.
-    #[arg(long, value_name = "N,…", value_delimiter = ',', default_value = "0,2")]
+    #[arg(long, value_name = "N,…", value_delimiter = ',', default_value = "0,1")]
     repeat_faults: Vec<u32>,
     /// Numbers of spare nodes to compare.
     #[arg(long, value_name = "N,…", value_delimiter = ',', default_value = "0,2")]

@@ -128,10 +128,12 @@ impl<'a> Wish<'a> {
 }
 
 impl Stay {
-    /// Whether some reservation wants its nodes too soon, or nodes are promised to leases.
+    /// Whether some reservation wants its nodes too soon, or nodes are promised to leases or run idle checks.
     pub(super) fn is_kept_from_some(self, view: &Cluster) -> bool {
         let mut all = view.reservations().values();
-        all.any(|one| one.keeps_empty(view.now_ms(), self.least_ms)) || view.has_promises()
+        all.any(|one| one.keeps_empty(view.now_ms(), self.least_ms))
+            || view.has_promises()
+            || view.node_care().iter().any(|(node, _)| view.runs_idle_checks(node))
     }
 }
 

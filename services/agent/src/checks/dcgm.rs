@@ -4,8 +4,9 @@ use serde_json::Value;
 
 use super::verdict::{Status, Verdict, documents};
 
-/// The severities "monitor" and "configuration", which do not indicate faulty hardware.
-const HARMLESS: [u64; 2] = [1, 5];
+/// The IDs of errors about settings, such as persistence mode, ECC or the power limit. DCGM's severities do not identify
+/// them: a failed `cuInit` is only "monitor", and a narrow PCIe link is "configuration".
+const HARMLESS: [u64; 8] = [25, 28, 29, 48, 55, 60, 72, 117];
 
 /// Returns `None` if the output has no test result.
 pub(super) fn read(text: &str) -> Option<Verdict> {
@@ -39,10 +40,8 @@ fn read_document(document: &Value, all: &mut Vec<Verdict>) {
         let results: Vec<_> =
             items(&test["results"]).iter().filter_map(|one| read_result(test, one)).collect();
         // The summary repeats the results, and also has the errors that belong to no GPU.
-        let summary = &test["test_summary"];
-        if summary.get("warnings").is_some() || results.iter().all(|one| one.status == Status::Ok) {
-            all.extend(read_result(test, summary));
-        }
+        let worst = results.iter().map(|one| one.status).max();
+        all.extend(read_result(test, &test["test_summary"]).filter(|one| Some(one.status) > worst));
         all.extend(results);
     }
 }
@@ -50,7 +49,7 @@ fn read_document(document: &Value, all: &mut Vec<Verdict>) {
 fn read_result(test: &Value, result: &Value) -> Option<Verdict> {
     let warnings = items(&result["warnings"]);
     let is_harmless =
-        |one: &Value| one["error_severity"].as_u64().is_some_and(|level| HARMLESS.contains(&level));
+        |one: &Value| one["error_id"].as_u64().is_some_and(|id| HARMLESS.contains(&id));
     let status = match status(result["status"].as_str()?)? {
         Status::Ok => return Some(Verdict::new(Status::Ok, "")),
         Status::Critical if !warnings.is_empty() && warnings.iter().all(is_harmless) => {
@@ -64,7 +63,10 @@ fn read_result(test: &Value, result: &Value) -> Option<Verdict> {
             &format!(" on {} {}", result["entity_group"].as_str().unwrap_or("GPU"), text(id));
     }
     if let Some(warning) = warnings.iter().min_by_key(|one| is_harmless(one)) {
-        message += &format!(": {}", text(warning.get("warning").unwrap_or(warning)));
+        message += &format!(
+            ": {}",
+            text(warning.get("warning").or(warning.get("warnings")).unwrap_or(warning))
+        );
     }
     Some(Verdict::new(status, message))
 }
@@ -79,7 +81,9 @@ fn read_table(text: &str, all: &mut Vec<Verdict>) {
     let mut test = "";
     for (name, result) in text.lines().filter_map(|line| line.strip_prefix('|')?.split_once('|')) {
         let result = result.trim_end().trim_end_matches('|').trim();
-        if !name.trim().is_empty() {
+        let is_remark =
+            ["Warning", "Info", "Error"].iter().any(|word| name.trim().starts_with(word));
+        if !name.trim().is_empty() && !is_remark {
             test = name.trim();
         }
         let word = result.split(" - ").next().and_then(|first| first.rsplit(": ").next());

@@ -56,6 +56,7 @@ impl Job {
             ("SLURM_JOB_GPUS", env["ROWEN_GPUS"].clone()),
             ("SLURM_JOB_NAME", owner.name.clone()),
             ("SLURM_JOB_NODELIST", hostlist::compress(&nodes)),
+            ("SLURM_NODELIST", hostlist::compress(&nodes)),
             ("SLURM_JOB_NUM_NODES", nodes.len().to_string()),
             ("SLURM_JOB_PARTITION", task.queue.clone()),
             ("SLURM_JOB_RESTART_COUNT", owner.part.saturating_sub(1).to_string()),

@@ -9,10 +9,12 @@ use super::{
 
 /// NHC exits with 1, which Nagios reads as a warning, after it has printed this.
 const NHC_FAILED: &str = "Health check failed:";
-/// The exit codes with which `dcgmi diag` reports that it has found an error.
-const DCGM_FOUND: [i32; 2] = [205, 226];
+/// The exit codes with which `dcgmi diag` reports that a GPU must be isolated, must be reset or is lost.
+const DCGM_FATAL: [i32; 3] = [205, 237, 238];
 
 pub(super) fn read(check: &HealthCheck, code: i32, stdout: &str, stderr: &str) -> Verdict {
+    // `dcgmi` prints its errors on standard output, and only advice on standard error.
+    let stderr = if check.format() == "dcgm" && !stdout.is_empty() { "" } else { stderr };
     let mut lines = stdout.lines().chain(stderr.lines()).filter(|line| !line.trim().is_empty());
     let last = lines.clone().next_back().map(|line| format!(": {line}")).unwrap_or_default();
     let exited = |status| Verdict::new(status, format!("exit code {code}{last}"));
@@ -25,9 +27,14 @@ pub(super) fn read(check: &HealthCheck, code: i32, stdout: &str, stderr: &str) -
     let no_results =
         || Verdict::new(Status::Unknown, format!("the output has no test results{last}"));
     match (check.format(), code) {
+        ("dcgm", _) if DCGM_FATAL.contains(&code) => {
+            dcgm::read(stdout).filter(is_consistent).map_or_else(
+                || exited(Status::Critical),
+                |found| Verdict { status: Status::Critical, ..found },
+            )
+        }
         ("dcgm", _) => dcgm::read(stdout).filter(is_consistent).unwrap_or_else(|| match code {
             0 => no_results(),
-            _ if DCGM_FOUND.contains(&code) => exited(Status::Critical),
             _ => exited(Status::Unknown),
         }),
         ("nccl", _) => {
@@ -111,15 +118,16 @@ mod tests {
 
     #[test]
     fn dcgm_results() {
-        let failed = |severity| {
-            let warnings = json!([{"warning": "replays", "error_severity": severity}]);
+        let failed = |id| {
+            let warnings = json!([{"warning": "replays", "error_id": id, "error_severity": 5}]);
             diag(
                 "DCGM Diagnostic",
                 json!([{"entity_id": 3, "status": "Fail", "warnings": warnings}]),
             )
         };
-        check("dcgm", 205, &failed(2), "critical pcie on GPU 3: replays");
-        check("dcgm", 226, &failed(5), "warning pcie on GPU 3: replays");
+        check("dcgm", 226, &failed(46), "critical pcie on GPU 3: replays");
+        check("dcgm", 226, &failed(29), "warning pcie on GPU 3: replays");
+        check("dcgm", 238, r#"{"runtime_error": "GPU is lost"}"#, "critical GPU is lost");
         let old = json!([{"gpu_ids": "0,1", "status": "FAIL", "warnings": "slow"}]);
         check("dcgm", 0, &diag("DCGM GPU Diagnostic", old), "critical pcie on GPU 0,1: slow");
         check("dcgm", 0, &diag("DCGM Diagnostic", json!([{"status": "Skip"}])), "ok");

@@ -3,7 +3,7 @@
 use std::{io, os::unix::process::ExitStatusExt as _, process::Stdio, time::Duration};
 
 use nix::{
-    sys::signal::{Signal, killpg},
+    sys::signal::{Signal, kill, killpg},
     unistd::Pid,
 };
 use tokio::{
@@ -89,6 +89,11 @@ async fn supervise(
             crate::process::descendants(groups[1]).into_iter().map(crate::process::identify);
         let others: Vec<_> = others.collect();
         signal(Signal::SIGTERM);
+        let is_outside =
+            |pid: &i32| crate::process::group(*pid).is_some_and(|own| !groups.contains(&own));
+        for pid in others.iter().map(|one| one.pid).filter(is_outside) {
+            let _ = kill(Pid::from_raw(pid), Signal::SIGTERM);
+        }
         // A shell exits at once, but its children keep the pipes open until they have cleaned up.
         let _ = timeout(GRACE, async { tokio::join!(child.wait(), read.as_mut()) }).await;
         others
@@ -138,7 +143,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_check_that_times_out_can_clean_up() {
-        let ran = sh("trap 'echo cleaned; exit' TERM; sleep 600 & wait", 2).await;
+        let ran =
+            sh(r#"setsid sh -c "trap 'echo cleaned; exit' TERM; while :; do sleep 1; done"; :"#, 2)
+                .await;
         assert_eq!((ran.end, &*ran.stdout), (End::TimedOut, "cleaned\n"));
     }
 }

@@ -79,7 +79,8 @@ impl Xids {
                 // action only later, the next poll reports that request.
                 Verdict::UntilEmpty => {
                     !self.last.contains_key(&uuid)
-                        && !gpus.iter().any(|gpu| gpu.uuid == uuid && gpu.is_sound)
+                        && !(self.catalogue.is_nvlink(xid)
+                            && gpus.iter().any(|gpu| gpu.uuid == uuid && gpu.is_sound))
                 }
                 Verdict::UntilReset => true,
             };
@@ -161,6 +162,7 @@ mod tests {
         check(&[(95, true, true), (0, false, false), (0, true, false)], &[reset, reset, ""]);
         let ecc = "XID 48, double-bit ECC error";
         check(&[(48, false, false), (0, false, true), (0, false, false)], &[ecc, ecc, ""]);
+        check(&[(48, true, true)], &[ecc]);
         check(&[(145, true, true), (74, true, true), (0, true, true)], &["", "", ""]);
         check(&[(145, false, true)], &["XID 145, NVLink error"]);
         check(&[(95, false, true), (74, false, true), (0, false, false)], &[reset; 3]);

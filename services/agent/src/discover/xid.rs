@@ -23,7 +23,7 @@ struct Entry {
 pub(super) enum Verdict {
     /// It goes on working.
     Sound,
-    /// It may be used again when no program is left on it, or immediately if the driver requests no recovery action.
+    /// It may be used again when no program is left on it.
     UntilEmpty,
     /// It has to be reset.
     UntilReset,
@@ -62,6 +62,10 @@ impl Catalogue {
 
     fn resolution(&self, xid: u64) -> &str {
         self.0.get(&xid).map_or("CONTACT_SUPPORT", |entry| &*entry.resolution)
+    }
+
+    pub(super) fn is_nvlink(&self, xid: u64) -> bool {
+        self.resolution(xid).starts_with("WORKFLOW_NVLINK")
     }
 
     pub(super) fn verdict(&self, xid: u64) -> Verdict {

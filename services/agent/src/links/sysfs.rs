@@ -86,6 +86,8 @@ pub fn rate_mbps(text: &str) -> Option<u32> {
 /// virtual function that is passed to a virtual machine has no `physfn` there, and is monitored.
 fn is_excluded(adapter: &Path) -> bool {
     ["device/physfn", "device/sfnum"].iter().any(|file| adapter.join(file).exists())
+// A multi-plane adapter appears a second time, as a device for subnet management.
+|| adapter.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"smi"))
         || read(&adapter.join("device/vpd")).is_some_and(|data| data.contains("SW_MNG"))
 }
 

@@ -59,7 +59,8 @@ impl Node {
 fn only_physical_infiniband_ports_are_selected() {
     Node::new("auto", &[]).check(&[]);
     Node::new("none", &["mlx5_0"]).check(&[]);
-    let mut node = Node::new("auto", &["mlx5_10", "mlx5_2", "mlx5_3", "eth", "vf", "bridge"]);
+    let mut node =
+        Node::new("auto", &["mlx5_10", "mlx5_2", "mlx5_3", "eth", "vf", "bridge", "smi0"]);
     node.set("eth", "link_layer", "Ethernet");
     symlink("../mlx5_2", node.path("vf/device/physfn")).unwrap();
     fs::write(node.path("bridge/device/vpd"), b"\x82\x00MLX:SMDL=SW_MNG:MODL=C7010Z").unwrap();

@@ -22,6 +22,8 @@ pub(super) fn add(api: &mut Api) {
 struct ReportOptions {
     /// Comma-separated columns to group by: `month`, `tenant`, `user` or `queue`. The default is `month,user,queue`.
     by: Option<String>,
+    /// Include only this month, unless `from` or `to` is set.
+    month: Option<String>,
     /// The first month, as `YYYY-MM` in UTC or `now`. The default is the oldest month.
     from: Option<String>,
     /// The last month. The default is the current month.
@@ -39,10 +41,10 @@ async fn get_report(
     Query(options): Query<ReportOptions>,
     (): (),
 ) -> Result<Json<ReportView>> {
-    let ReportOptions { by, from, to, tenant, user, queue } = options;
+    let ReportOptions { by, month, from, to, tenant, user, queue } = options;
     let by = by.as_deref().unwrap_or("month,user,queue").split(',').map(str::to_owned).collect();
     let [from, to, tenant, user, queue] =
-        [from, to, tenant, user, queue].map(Option::unwrap_or_default);
+        [from.or(month.clone()), to.or(month), tenant, user, queue].map(Option::unwrap_or_default);
     let request = v1::GetReportRequest { by, from, to, tenant, user, queue, cached: false };
     Ok(Json(ReportView::new(call.queues().get_report(request).await?.into_inner())))
 }

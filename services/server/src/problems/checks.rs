@@ -25,7 +25,10 @@ pub(super) fn list(view: &Cluster, list_chars: usize) -> Vec<String> {
                 "see `rowen health status`",
             )
         });
-        for problem in findings.chain(repair) {
+        let probation = row.probation_until_ms.map(|_| {
+            ("on probation".to_owned(), "if a large job needs them, run `rowen node trust`")
+        });
+        for problem in findings.chain(repair).chain(probation) {
             groups
                 .entry(problem)
                 .or_default()

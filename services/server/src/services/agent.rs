@@ -485,7 +485,10 @@ impl Session {
         let gang = view.allocations().get(AllocationId(said.allocation)).filter(is_here);
         let Some(Owner::Gang { job, .. }) = gang.map(|one| one.owner) else { return };
         let said_ms = view.jobs().get(job).and_then(|job| job.checkpoint_ms);
-        let due = said_ms.is_none_or(|said_ms| view.now_ms() >= said_ms + CHECKPOINT_MS);
+        // No later report would replace the one from the grace period.
+        let stop_ms = gang.and_then(|one| one.stop).map_or(0, |stop| stop.since_ms);
+        let due = said_ms
+            .is_none_or(|said_ms| said_ms < stop_ms || view.now_ms() >= said_ms + CHECKPOINT_MS);
         if due && view.meta().version >= command.since() && self.server.sessions.begin_saving(job) {
             let (server, written) = (self.server.clone(), self.write_down(command, permit));
             task::spawn(async move {

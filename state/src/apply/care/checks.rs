@@ -3,7 +3,7 @@
 use crate::{
     Allocation, AllocationId, CheckReport, CheckRun, CheckStatus, Cluster, Effect, Finding,
     GpuMask, HealthCheck, HeldBy, Loss, Node, NodeEventKind, NodeId, OnFailure, Outcome, Owner,
-    StopReason, TaskPhase, Trigger, Why, cluster::clip,
+    StopReason, TaskPhase, Trigger, Why, cluster::clip, jobs::retry::pause_ms,
 };
 
 /// The time that an agent has for a run beyond the time limits of its checks.
@@ -12,6 +12,7 @@ const SLACK_MS: u64 = 120_000;
 const SINGLE_FAILURE_MS: u64 = 300_000;
 /// A job is held after its prolog has failed in this many attempts, because the job itself may be the cause.
 const PROLOG_FAILURES: u32 = 2;
+const PROLOG_PAUSE_MS: u64 = 2_000;
 
 impl Cluster {
     /// A request for those checks of a node that are `wanted`. Returns `None` if there are none.
@@ -78,13 +79,11 @@ impl Cluster {
             if check.on_failure != OnFailure::Warn && *status >= CheckStatus::Unknown {
                 failed.push(name.as_str());
             }
-            if let Some(attempt) = report.allocation
-                && report.trigger == Trigger::Prolog
-                && check.is_fatal(*status)
-            {
+            let stops_job = report.trigger == Trigger::Prolog && check.is_fatal(*status);
+            self.record_result(id, name, *status, message);
+            if let Some(attempt) = report.allocation.filter(|_| stops_job) {
                 self.prolog_failed(id, attempt, name, outcome);
             }
-            self.record_result(id, name, *status, message);
         }
         if let Some(run) = report.run.and_then(|_| self.end_run(id))
             && run.trigger == Trigger::AfterRepair
@@ -150,7 +149,10 @@ impl Cluster {
         let (turn, retry) = (job.turn(), job.retry.get_or_insert_default());
         retry.avoid(node);
         *retry.prolog_failures += 1;
-        if *retry.prolog_failures >= PROLOG_FAILURES {
+        if self.care.tripped_ms.is_some() {
+            // The node stays in service, and would otherwise put one waiting job after another on hold.
+            retry.from_ms = self.meta.now_ms + pause_ms(PROLOG_PAUSE_MS, *retry.prolog_failures);
+        } else if *retry.prolog_failures >= PROLOG_FAILURES {
             let held = self.jobs.get_mut(turn).expect("an array outlives its tasks");
             held.on_hold.get_or_insert(HeldBy::Prolog);
         }

@@ -36,6 +36,7 @@ impl Cluster {
             row.findings.get(name).is_some_and(|one| one.status >= crate::CheckStatus::Unknown)
         };
         node.liveness == Liveness::Up
+            && self.current_fault(node).is_none()
             && !self
                 .checks_of(node)
                 .any(|check| check.on_failure != OnFailure::Warn && fails(&check.name))
@@ -160,6 +161,23 @@ impl Cluster {
         self.await_repair(id).is_fault = true;
     }
 
+    /// Takes out the next nodes of a rolling repair. Leased nodes, and nodes that are out for another reason, must wait.
+    pub(super) fn start_planned_repairs(&mut self, outcome: &mut Outcome) {
+        let mut due = self.cared_for(|row| row.planned.is_some());
+        due.retain(|id| self.nodes.get(*id).is_some_and(|node| node.schedulable()));
+        due.sort_by_cached_key(|id| {
+            self.nodes
+                .get(*id)
+                .is_some_and(|node| node.owners().into_iter().any(|one| self.is_gang(one)))
+        });
+        let most = self.health_policy().repair.max_nodes.of(self.nodes.len()) as usize;
+        due.truncate(most.saturating_sub(self.repairs().count()));
+        for id in due {
+            let reason = self.care.row(id).planned.take().unwrap_or_default();
+            self.request_repair(id, &reason, true, outcome);
+        }
+    }
+
     pub(super) fn request_repair(
         &mut self,
         id: NodeId,
@@ -231,6 +249,13 @@ impl Cluster {
             }
             return;
         }
+        if let Some((_, fault)) = self.current_fault(node) {
+            // Links take a while to come up after a reboot.
+            if repair.deadline_ms.is_none_or(|deadline_ms| self.meta.now_ms >= deadline_ms) {
+                self.fail_attempt(id, NodeEventKind::TestFailed, &fault.reason.clone());
+            }
+            return;
+        }
         let usual = [Trigger::AfterRepair, Trigger::Start, Trigger::Periodic];
         let run = self.plan_run(node, Trigger::AfterRepair, |check| {
             usual.iter().any(|trigger| check.triggers.contains(trigger))
@@ -253,6 +278,9 @@ impl Cluster {
 
     /// Records a change of duty. A cordon or a drain hands a repair to the operator, and an undrain completes it.
     pub(in crate::apply) fn duty_changes(&mut self, id: NodeId, duty: Duty, reason: &str) {
+        if self.care.nodes.contains(id) {
+            self.care.row(id).planned = None;
+        }
         let is_same = |node: &crate::Node| node.duty == duty && node.reason == reason;
         if !self.has(Feature::NodeCare)
             || (self.nodes.get(id).is_none_or(is_same) && self.repair_of(id).is_none())

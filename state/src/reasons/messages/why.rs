@@ -465,7 +465,7 @@ impl Words<'_> {
                     settle_s => format!(" and unused by jobs for {settle_s} s"),
                 };
                 let aside = match some_reserved {
-                    true => ", except nodes kept empty for a reservation",
+                    true => ", except nodes kept empty for a reservation, a lease or a check",
                     false => "",
                 };
                 say!(
