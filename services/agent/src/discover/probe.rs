@@ -78,9 +78,9 @@ impl Xids {
                 // Corrected and fatal NVLink errors have the same numbers, so the driver decides. If it requests an
                 // action only later, the next poll reports that request.
                 Verdict::UntilEmpty => {
-                    !self.last.contains_key(&uuid)
-                        && !(self.catalogue.is_nvlink(xid)
-                            && gpus.iter().any(|gpu| gpu.uuid == uuid && gpu.is_sound))
+                    let is_corrected = self.catalogue.is_nvlink(xid)
+                        && gpus.iter().any(|gpu| gpu.uuid == uuid && gpu.is_sound);
+                    !is_corrected && !self.last.contains_key(&uuid)
                 }
                 Verdict::UntilReset => true,
             };

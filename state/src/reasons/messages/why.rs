@@ -42,7 +42,11 @@ impl Words<'_> {
                 let mut told = say!(
                     "failed",
                     "failed {often}; retrying at {at}, on other nodes if possible",
-                    often = if *times == 1 { "once".to_owned() } else { format!("{times} times") },
+                    often = match times {
+                        0 => "to start".to_owned(),
+                        1 => "once".to_owned(),
+                        _ => format!("{times} times"),
+                    },
                     at = time(*until_ms),
                 );
                 told.fields = vec![
