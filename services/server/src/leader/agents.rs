@@ -22,7 +22,7 @@ use rowen_api::v1::{
     BuyerAccess, Deadline, Gpu, Heartbeat, LogChunk, ReadLog, ServerMessage, StopLog, ThrottledGpu,
     server_message::Kind,
 };
-use rowen_state::{Cluster, JobId, Node, NodeId, TaskReport};
+use rowen_state::{Cluster, JobId, Node, NodeId, Policy, TaskReport};
 use rowen_tls::Certificate;
 use tokio::{
     sync::{mpsc, oneshot},
@@ -77,7 +77,7 @@ struct Session {
     measured: Vec<TaskReport>,
     throttled_gpus: Vec<ThrottledGpu>,
     private_files: PrivateFiles,
-    checks: Option<checks::SentChecks>,
+    checks: Option<SentChecks>,
     lacks_witnesses: bool,
     /// The index of the witness set, and the deadlines, in the last briefing.
     briefed: Option<(u64, Vec<Deadline>)>,
@@ -85,6 +85,16 @@ struct Session {
     reads: BTreeMap<u64, mpsc::Sender<LogChunk>>,
     /// When the session ends this is dropped, and the task that serves the stream ends.
     _cut: oneshot::Sender<()>,
+}
+
+/// Identifies the checks that an agent was last sent, without a copy of them.
+#[derive(Debug)]
+struct SentChecks {
+    applied: u64,
+    policy: Arc<Policy>,
+    /// Whether each check of the policy applies to the node.
+    applies: Vec<bool>,
+    run: Option<u64>,
 }
 
 /// What an agent said of its machine when it connected.

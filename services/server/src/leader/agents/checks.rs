@@ -3,20 +3,10 @@
 use std::sync::Arc;
 
 use rowen_api::v1::{ServerMessage, server_message::Kind};
-use rowen_state::{Cluster, NodeId, Policy};
+use rowen_state::{Cluster, NodeId};
 
-use super::Sessions;
+use super::{SentChecks, Sessions};
 use crate::convert::care;
-
-/// Identifies the checks that an agent was last sent, without a copy of them.
-#[derive(Debug)]
-pub(super) struct SentChecks {
-    applied: u64,
-    policy: Arc<Policy>,
-    /// Whether each check of the policy applies to the node.
-    applies: Vec<bool>,
-    run: Option<u64>,
-}
 
 impl Sessions {
     /// Sends a node its checks, if they have changed.
