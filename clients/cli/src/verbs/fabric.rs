@@ -32,7 +32,7 @@ pub(crate) enum FabricVerb {
     #[command(after_help = "Example:\n  rowen fabric check fabric.yaml")]
     Check(ValidateArgs),
     /// Print the cluster's fabric as a file that `fabric set` accepts.
-    #[command(after_help = "Example:\n  rowen fabric get > fabric.yaml")]
+    #[command(after_help = "Example:\n  rowen fabric get")]
     Get,
     /// Show the changes that `fabric set` would make.
     #[command(after_help = "Example:\n  rowen fabric diff fabric.yaml")]

@@ -46,34 +46,34 @@ fn the_example_is_converted() {
     check(
         &files,
         &expect![[r#"
-        a01 10.0.0.1 128 1024000 4xa100 ["leaf1"] ib,open-partition,partition.debug,partition.gpu
-        a02 10.0.0.2 128 1024000 4xa100 ["leaf1"] ib,open-partition,partition.gpu
-        a03 10.0.0.3 128 1024000 4xa100 ["leaf1"] ib,open-partition,partition.gpu
-        a04 10.0.0.4 128 1024000 4xa100 ["leaf1"] ib,open-partition,partition.gpu
-        h01 10.0.1.1 128 1024000 8xh100 ["leaf2"] ib,nvlink,open-partition,partition.gpu,partition.vision-h100
-        h02 10.0.1.2 128 1024000 8xh100 ["leaf2"] ib,nvlink,open-partition,partition.gpu,partition.vision-h100
-        cpu1 - 128 256000 0x ["leaf1"] open-partition,partition.debug
-        cpu2 - 128 256000 0x ["leaf1"] open-partition,partition.debug
-        gpu --nodes partition.gpu --limit 24 --user-limit 16
-        default --parent gpu --user-limit 16
-        debug --nodes partition.debug
-        vision-h100 --tenant vision --nodes partition.vision-h100
-        accounts --nodes open-partition
-        research --parent accounts --tenant research --weight 60 --limit 24
-        teaching --parent accounts --tenant teaching --weight 10
-        vision --parent research --tenant vision --weight 2 --limit 16 --model h100=0:8
-        tenant research {}
-        tenant teaching {"eve"}
-        tenant vision {"ann", "bob"}
-        an account's share and limits apply only to jobs in the account's queue, and a partition's limits only to jobs in the partition's queue
-        assumed 81920 MiB per GPU, which slurm.conf does not state (a100, h100)
-        QOS MaxTRESPerUser=cpu (gpu): only GPU limits per queue and per user are converted
-        account MaxJobs (teaching)
-        partition MaxTime (GPU, debug, vision@h100): queues have no time limits, so set a time limit on each job
-        slurm.conf Epilog: Rowen does not run these programs
-        slurm.conf PriorityType: jobs are ordered by guarantee, fair share, job priority and age
-        user AdminLevel (root): grant roles with `rowen token create --role`
-        other global settings: SlurmctldHost"#]],
+            a01 10.0.0.1 128 1024000 4xa100 ["leaf1"] ib,open-partition,partition.debug,partition.gpu
+            a02 10.0.0.2 128 1024000 4xa100 ["leaf1"] ib,open-partition,partition.gpu
+            a03 10.0.0.3 128 1024000 4xa100 ["leaf1"] ib,open-partition,partition.gpu
+            a04 10.0.0.4 128 1024000 4xa100 ["leaf1"] ib,open-partition,partition.gpu
+            h01 10.0.1.1 128 1024000 8xh100 ["leaf2"] ib,nvlink,open-partition,partition.gpu,partition.vision-h100
+            h02 10.0.1.2 128 1024000 8xh100 ["leaf2"] ib,nvlink,open-partition,partition.gpu,partition.vision-h100
+            cpu1 - 128 256000 0x ["leaf1"] open-partition,partition.debug
+            cpu2 - 128 256000 0x ["leaf1"] open-partition,partition.debug
+            gpu --nodes partition.gpu --limit 24 --user-limit 16
+            default --parent gpu --user-limit 16
+            debug --nodes partition.debug
+            vision-h100 --tenant vision --nodes partition.vision-h100
+            accounts --nodes open-partition
+            research --parent accounts --tenant research --weight 60 --limit 24
+            teaching --parent accounts --tenant teaching --weight 10
+            vision --parent research --tenant vision --weight 2 --limit 16 --model h100=0:8
+            tenant research {}
+            tenant teaching {"eve"}
+            tenant vision {"ann", "bob"}
+            an account's share and limits apply only to jobs in the account's queue, and a partition's limits only to jobs in the partition's queue
+            assumed 81920 MiB per GPU, which slurm.conf does not state (a100, h100)
+            QOS MaxTRESPerUser=cpu (gpu): only GPU limits per queue and per user are converted
+            account MaxJobs (teaching)
+            partition MaxTime (GPU, debug, vision@h100): queues have no time limits, so set a time limit on each job
+            slurm.conf Epilog: define these as checks with `rowen health set`
+            slurm.conf PriorityType: jobs are ordered by guarantee, fair share, job priority and age
+            user AdminLevel (root): grant roles with `rowen token create --role`
+            other global settings: SlurmctldHost"#]],
     );
 
     let all = convert(&files, &[]).unwrap().fabric;
