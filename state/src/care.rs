@@ -11,6 +11,7 @@ pub use policy::{CheckFormat, HealthCheck, NodeLimit, OnFailure, Policy, RepairP
 pub use record::{
     CheckRun, CheckStatus, Finding, NodeCare, NodeEvent, NodeEventKind, Repair, RepairStage, Risk,
 };
+use rowen_topology::FaultyLink;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -206,10 +207,27 @@ impl Cluster {
 
     /// A GPU or link that a node's agent reports as faulty now.
     pub(crate) fn current_fault(&self, node: &Node) -> Option<(&Part, &Health)> {
-        self.health().find(|(part, health)| {
-            health.seer == Seer::Agent
-                && health.said_milli < WHOLE_MILLI
-                && part.node() == Some(&node.name)
+        let name = || node.name.clone();
+        let first_of_each_kind = [
+            Part::Gpu { node: name(), gpu: 0 },
+            Part::Link(FaultyLink::NvLink { node: name(), gpu: 0 }),
+            Part::Link(FaultyLink::Rail { node: name(), leaf: String::new() }),
+        ];
+        let mut parts = first_of_each_kind.into_iter().flat_map(|first| {
+            self.health
+                .rows()
+                .range(first..)
+                .take_while(|(part, _)| part.node() == Some(&node.name))
+        });
+        parts.find(|(_, health)| health.seer == Seer::Agent && health.said_milli < WHOLE_MILLI)
+    }
+
+    /// Whether a node's health rules out a lease that takes it at `take_ms`.
+    pub(crate) fn is_unfit_to_lease(&self, node: &Node, take_ms: u64) -> bool {
+        self.care.nodes.get(node.id).is_some_and(|row| {
+            row.probation_until_ms > Some(take_ms)
+                || self.failure_of(node.id).is_some()
+                || self.current_fault(node).is_some()
         })
     }
 

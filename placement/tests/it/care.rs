@@ -3,11 +3,15 @@
 use proptest::{prelude::*, test_runner::RngSeed};
 use rowen_state::{
     Care, CheckFormat, CheckReport, CheckStatus, CheckStatus::Critical, Cluster, Command, Duty,
-    FillerSpec, GpuMask, HealthCheck, JobChange, JobId, JobSpec, JobState, NodeId, NodeLimit,
-    OnFailure, Policy, RepairStage, Trigger,
+    FillerSpec, GpuMask, HealthCheck, JobChange, JobId, JobSpec, JobState, LeaseKind, NodeId,
+    NodeLimit, OnFailure, Part, PartReport, Policy, RepairStage, Seer, Trigger,
 };
+use rowen_topology::FaultyLink;
 
-use crate::world::{World, filler, gang};
+use crate::{
+    leases::ask,
+    world::{World, filler, gang},
+};
 
 const DAY_MS: u64 = 86_400_000;
 const N1: NodeId = NodeId(1);
@@ -345,6 +349,36 @@ fn a_node_that_returns_without_a_gpu_has_one_fault_and_fails_its_test() {
     world.care(Care::Test(N1));
     assert_eq!(world.repair_stage(N1), Some(RepairStage::Drained));
     assert_eq!(world.cluster.node_care().get(N1).unwrap().faults_ms.len(), 1);
+}
+
+#[test]
+fn undraining_a_node_that_still_fails_adds_no_fault() {
+    let mut world = periodic();
+    world.checked(N1, Critical);
+    world.apply(Command::UndrainNode(N1));
+    world.checked(N1, Critical);
+    assert_eq!(world.repair_stage(N1), Some(RepairStage::Drained));
+    assert_eq!(world.cluster.node_care().get(N1).unwrap().faults_ms.len(), 1);
+}
+
+#[test]
+fn a_node_on_probation_or_with_a_current_fault_is_not_leased() {
+    let mut world = periodic().with_market();
+    let for_sale = |world: &World| {
+        (1..=4).rfind(|nodes| world.order("acme", &ask(LeaseKind::OnDemand, *nodes, 60)).is_ok())
+    };
+    world.fail_and_return(N1);
+    assert_eq!(for_sale(&world), Some(3));
+    world.policy(|policy| policy.max_drained = NodeLimit::Count(0));
+    world.checked(N2, Critical);
+    assert_eq!(for_sale(&world), Some(2));
+    for (left_milli, nodes) in [(0, 1), (1_000, 2)] {
+        let part = Part::Link(FaultyLink::Rail { node: "n3".into(), leaf: "b0-leaf".into() });
+        let report =
+            PartReport { part, left_milli, mended: true, seer: Seer::Agent, reason: "port".into() };
+        world.apply(Command::SetHealth(vec![report]));
+        assert_eq!(for_sale(&world), Some(nodes));
+    }
 }
 
 proptest! {

@@ -222,8 +222,7 @@ impl Cluster {
         let (shut_by_owners, shut_by_holders) = self.shut_by(node);
         works
             && !is_kept
-            && self.care.nodes.get(node.id).and_then(|row| row.probation_until_ms)
-                <= Some(wish.take_ms)
+            && !self.is_unfit_to_lease(node, wish.take_ms)
             && self.sale_rules().sells(node)
             && !node.gpus.is_empty()
             && node.holders().iter().all(is_leased)

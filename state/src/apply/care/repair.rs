@@ -43,7 +43,7 @@ impl Cluster {
     }
 
     /// The most severe reason to take a node out of service. The text is stored, and is part of the state hash.
-    fn failure_of(&self, id: NodeId) -> Option<(OnFailure, String)> {
+    pub(crate) fn failure_of(&self, id: NodeId) -> Option<(OnFailure, String)> {
         let (node, row) = (self.nodes.get(id)?, self.care.nodes.get(id)?);
         let failed = self.checks_of(node).filter_map(|check| {
             let finding = row.findings.get(&check.name).filter(|one| check.is_fatal(one.status))?;
@@ -303,7 +303,9 @@ impl Cluster {
         let row = self.care.row(id);
         row.note(now_ms, NodeEventKind::Returned, "");
         let Some(repair) = row.repair.take() else { return };
-        (row.run, row.has_incident) = (None, false);
+        row.run = None;
+        // If an operator returns an untested node and it still fails, that is the same incident.
+        row.has_incident &= repair.stage != RepairStage::Testing;
         row.findings.retain(|_, finding| finding.status != crate::CheckStatus::Critical);
         if repair.is_fault && until_ms.is_some() {
             row.probation_until_ms = until_ms;
