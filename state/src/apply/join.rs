@@ -20,6 +20,13 @@ use crate::{
 const ENROLLMENTS: usize = 65_536;
 
 impl Cluster {
+    /// Whether a machine has had this node name, so that another one can take it only as a replacement.
+    pub fn is_node_name_used(&self, name: &str) -> bool {
+        self.enrollment(name).is_some()
+            || self.revoked_until_s(&format!("agent/{name}")).is_some()
+            || self.node_named(name).is_some_and(|node| node.liveness != Liveness::Unknown)
+    }
+
     pub(super) fn joining(&mut self, command: &Joining, outcome: &mut Outcome) -> Answer {
         match command {
             Joining::AddToken(secret, token) => self.add_join_token(secret, token),
@@ -70,10 +77,7 @@ impl Cluster {
             _ => return Err(Refusal::WrongJoinToken),
         };
         let same = self.enrollment(name).filter(|old| old.key == new.key);
-        let is_used = self.enrollment(name).is_some()
-            || self.revoked_until_s(&identity).is_some()
-            || self.node_named(name).is_some_and(|node| node.liveness != Liveness::Unknown);
-        if (is_used && same.is_none() && !replaces)
+        if (self.is_node_name_used(name) && same.is_none() && !replaces)
             || self.is_revoked(&identity, same.unwrap_or(new).issued_s)
         {
             return Err(Refusal::NodeNameUsed(name.clone()));

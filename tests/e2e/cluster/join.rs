@@ -65,6 +65,7 @@ fn wrong_tokens_and_outdated_fabric_files_are_rejected() {
     fs::write(site.path("old.yaml"), site.run(0, "fabric get")).unwrap();
     site.run(0, "fabric diff --exit-code old.yaml");
 
+    assert!(site.run(1, "join-token create typo --replace n9").contains("no node n9"));
     let other_ca = token.replace(token.split('_').nth(2).unwrap(), &"0".repeat(64));
     site.rejects(&other_ca, &agent("n2", "n2"), "does not match");
     site.rejects(&token, &agent("n1", "twin"), "belongs to another machine");

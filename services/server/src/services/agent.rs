@@ -201,7 +201,8 @@ impl Session {
         let Some(node) = view.node_named(&hello.node).map(|node| node.id) else {
             // The agent may try again: an operator may be about to add the node.
             return Err(until_mended(format!(
-                "the fabric has no node {}; add it with `rowen fabric set`, or correct --node",
+                "the fabric has no node {}; add it with `rowen fabric set`, or correct --node; to join again \
+                 with a token, delete `tls` in the agent's --dir",
                 hello.node
             )));
         };

@@ -41,7 +41,16 @@ impl v1::join_service_server::JoinService for JoinApi {
             }
             _ => return Err(Status::invalid_argument("role: must be node or replica")),
         };
-        let expires_ms = now_ms(&*self.0.read().await?).saturating_add(request.good_for_ms);
+        let view = self.0.read().await?;
+        if let Admits::Replacement(node) = &admits
+            && view.node_named(node).is_none()
+            && !view.is_node_name_used(node)
+        {
+            return Err(Status::not_found(format!(
+                "there is no node {node} to replace; see `rowen node list`"
+            )));
+        }
+        let expires_ms = now_ms(&view).saturating_add(request.good_for_ms);
         let authority = self.authority()?.certificate_pem().to_owned();
         let token = JoinToken { name: request.name, admits, expires_ms, joins: 0 };
         let command = Joining::AddToken(secret(request.secret_sha256)?, token);
