@@ -35,6 +35,8 @@ pub(crate) struct Meters {
     has_news: bool,
     throttled: Vec<ThrottledGpu>,
     throttled_until_ms: u64,
+    /// The GPUs with any throttle reason in the latest sample.
+    slowed: Vec<u32>,
 }
 
 struct Meter {
@@ -126,6 +128,11 @@ impl Meters {
             .iter()
             .map(|(gpu, load)| ThrottledGpu { gpu: *gpu, reasons: load.throttled.clone() });
         self.throttled = all.filter(|gpu| !gpu.reasons.is_empty()).collect();
+        let earlier =
+            std::mem::replace(&mut self.slowed, self.throttled.iter().map(|one| one.gpu).collect());
+        // NVML also reports this reason briefly when a GPU changes its clock.
+        self.throttled
+            .retain(|one| one.reasons != ["hardware_slowdown"] || earlier.contains(&one.gpu));
         self.throttled_until_ms = now + THROTTLED_MS;
         for Meter { usage, busy_ms, .. } in
             self.tasks.values_mut().filter(|meter| meter.dir.is_some())
@@ -171,6 +178,18 @@ fn status(dir: &Path) -> Option<Status> {
 mod tests {
     use super::*;
     use crate::core::Epoch;
+
+    #[test]
+    fn an_unexplained_slowdown_must_last_for_two_samples() {
+        let (mut meters, slow) = (Meters::default(), Some("hardware_slowdown"));
+        let reported = [slow, None, slow, slow, None, Some("thermal")].map(|reason| {
+            let load =
+                Load { throttled: Vec::from_iter(reason.map(Into::into)), ..Load::default() };
+            meters.saw_gpus(&[(0, load)].into(), 0);
+            meters.throttled(0).len()
+        });
+        assert_eq!(reported, [0, 0, 0, 1, 0, 1]);
+    }
 
     #[test]
     fn a_gpu_is_idle_after_an_hour_without_load() {
