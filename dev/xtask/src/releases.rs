@@ -18,6 +18,13 @@ use crate::repo;
 /// The test of a release that runs older binaries, whose messages cannot change.
 const UPGRADE_TEST: &str = "tests/e2e/cluster/upgrade.rs";
 
+/// Agents have many links to the `rowen` binary, and searching each for secrets would take minutes.
+const SKIP_LINKS: (&str, &str, &str) = (
+    "cluster/security.rs",
+    "true => files_below(&path),",
+    "_ if path.is_symlink() => vec![], true => files_below(&path),",
+);
+
 /// A release that this build must stay compatible with.
 #[derive(Debug)]
 pub(crate) struct Release {
@@ -40,6 +47,7 @@ pub(crate) const RELEASES: [Release; 2] = [
         commit: "c771be8209f4b69d8cb27260c8e0e9049b0651be",
         cluster_version: 2,
         test_edits: &[
+            SKIP_LINKS,
             // New clusters start at a newer cluster version.
             ("rig.rs", r#"_version"] == version"#, r#"_version"].as_u64() >= Some(version)"#),
             ("cluster/backup.rs", r#"_version"], 2"#, r#"_version"].as_u64() >= Some(2), true"#),
@@ -61,6 +69,7 @@ pub(crate) const RELEASES: [Release; 2] = [
         commit: "1490021ed3cb1235a92baf7882c8deeb128a9f18",
         cluster_version: 3,
         test_edits: &[
+            SKIP_LINKS,
             // New clusters start at a newer cluster version.
             ("cluster/backup.rs", r#"_version"], 3"#, r#"_version"].as_u64() >= Some(3), true"#),
             // A gang no longer waits for a future lease, so another job has to be in its way.

@@ -173,9 +173,11 @@ fn key_of(path: &Path) -> String {
     fs::read_to_string(path).unwrap().lines().nth(1).unwrap().to_owned()
 }
 
+/// Skips symbolic links, because each agent has many that point to the large `rowen` binary.
 fn files_below(folder: &Path) -> Vec<std::path::PathBuf> {
     let entries = fs::read_dir(folder).unwrap().flatten().map(|entry| entry.path());
     entries
+        .filter(|path| !path.is_symlink())
         .flat_map(|path| match path.is_dir() {
             true => files_below(&path),
             false => vec![path],
