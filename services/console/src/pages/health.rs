@@ -19,7 +19,7 @@ pub(super) async fn show(visit: &Visit) -> Result<Page> {
             @if visit.may("operate") { (action("Reset", &["health", "reset"], Some("Let checks drain nodes again?"))) }
         }
         (facts(&[
-            ("Nodes that checks took out", html! { (number(status.drained_nodes)) }),
+            ("Drained nodes", html! { (number(status.drained_nodes)) }),
             ("Limit", html! { (number(status.max_drained_nodes)) }),
         ]))
     };

@@ -59,7 +59,7 @@ pub(super) async fn show(visit: &Visit, name: &str) -> Result<Page> {
         (card("gpus", "GPUs", gpus(&node, &member)))
         div.columns {
             (card("links", "Links", table("Links", &["Leaf switch", "Rail", "Health"], links, "The fabric lists no links.")))
-            (card("faults", "Faults", table("Faults", &["Part", ">Capacity", "Since", "Reason"], faults, "The node has no faults.")))
+            (card("faults", "Faults", table("Faults", &["Part", ">Capacity", "Since", "Reason"], faults, "No GPU or link is faulty.")))
         }
         (history)
         (card("place", "Place in the fabric", html! { (charts::legend(&charts::USES)) (fabric::blocks(&fleet.blocks, &paint)) }))
