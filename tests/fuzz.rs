@@ -34,9 +34,11 @@ macro_rules! targets {
 }
 
 targets! {
+    agent_check_output "../services/agent/fuzz/fuzz_targets/check_output.rs"
     agent_links "../services/agent/fuzz/fuzz_targets/links.rs"
     gateway_events "../services/gateway/fuzz/fuzz_targets/events.rs"
     gateway_json "../services/gateway/fuzz/fuzz_targets/json.rs"
+    lab_faults "../dev/lab/fuzz/fuzz_targets/faults.rs"
     lab_sacct "../dev/lab/fuzz/fuzz_targets/sacct.rs"
     raft_codec "../raft/fuzz/fuzz_targets/codec.rs"
     raft_snapshot "../raft/fuzz/fuzz_targets/snapshot.rs"
@@ -44,6 +46,7 @@ targets! {
     raft_wal_segment "../raft/fuzz/fuzz_targets/wal_segment.rs"
     session_pmi "../common/session/fuzz/fuzz_targets/pmi.rs"
     spec_filler "../common/spec/fuzz/fuzz_targets/filler.rs"
+    spec_health "../common/spec/fuzz/fuzz_targets/health.rs"
     spec_job "../common/spec/fuzz/fuzz_targets/job.rs"
     spec_script "../common/spec/fuzz/fuzz_targets/script.rs"
     spec_slurm_site "../common/spec/fuzz/fuzz_targets/slurm_site.rs"

@@ -65,7 +65,8 @@ fn a_node_is_repaired_through_a_leader_change_and_a_common_failure_trips_the_bre
         (group.json(&["job", "show", &job])["why"]["probation_gpus"] == 8).then_some(())
     });
     set_policy(&group, &json!({"checks": checks, "probation": "1s"}));
-    let shown = wait_health(&group, "n2", "healthy");
+    // The fault stays on record, but the job needs every node.
+    let shown = wait_health(&group, "n2", "suspect");
     let events: Vec<_> = shown["events"]
         .as_array()
         .unwrap()

@@ -50,6 +50,7 @@ fn only_hung_jobs_are_diagnosed_and_restarted() {
     wait("the check of the hung job's nodes", 30, || checked.exists().then_some(()));
     let failed = group.wait_state(&hung, "failed");
     assert_eq!((&failed["attempt"], &failed["why"]["code"]), (&json!(2), &json!("no_progress")));
+    assert_eq!(failed["exit_code"], 143);
     assert!(has_event(&failed, &json!({"code": "diagnosing"})), "{failed:#}");
     let logs = group.ok(&["logs", &hung, "--attempt", "1", "-o", "json"]);
     for line in
@@ -63,8 +64,9 @@ fn only_hung_jobs_are_diagnosed_and_restarted() {
         assert_eq!((&job["state"], &job["attempt"]), (&json!("running"), &json!(1)), "{job:#}");
         assert!(job["tasks"][0]["no_progress_ms"].is_u64(), "{job:#}");
     }
-    let metrics =
-        Curl::new(format!("http://{}", group.addrs[group.leader() - 1])).get("/metrics").body;
+    let rest = Curl::new(format!("http://{}", group.addrs[group.leader() - 1]));
+    assert!(rest.get("/v1/report?month=now").json()["total"]["gpu_ms"].as_u64() > Some(0));
+    let metrics = rest.get("/metrics").body;
     assert!(
         metrics.contains("rowen_job_hangs_total 2.0")
             && metrics.contains("rowen_failed_jobs_total 1.0")

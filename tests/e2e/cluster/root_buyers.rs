@@ -116,6 +116,10 @@ fn every_replica_reports_the_warning() {
     open_market(&mut group);
     for number in [1, 2] {
         let status = text(&group.at(number, &["status", "-o", "json"]).stdout);
-        assert_eq!(status.matches("--task-user").count(), 1, "replica {number}: {status}");
+        let status: serde_json::Value = status.parse().unwrap();
+        for list in ["upkeep", "problems"] {
+            let warnings = status[list].to_string().matches("--task-user").count();
+            assert_eq!(warnings, 1, "replica {number}: {status}");
+        }
     }
 }

@@ -162,7 +162,9 @@ mod tests {
     fn running() -> Cluster {
         let mut view = Cluster::newest();
         apply(&mut view, 0, Command::SetFabric(drawing::parse("block a: n1 x2").unwrap()));
-        let gpus = (0..2).map(|ordinal| v1::Gpu { ordinal, ..Default::default() }).collect();
+        let gpus = (0..2)
+            .map(|ordinal| v1::Gpu { ordinal, healthy: true, ..Default::default() })
+            .collect();
         let (boot_id, addr) = ("boot".into(), "n1".into());
         let hello = v1::Hello { gpus, boot_id, addr, ports: vec![29_500], ..Default::default() };
         apply(&mut view, 0, Command::NodeUp(convert::node_report(NodeId(1), &hello).unwrap()));
