@@ -54,6 +54,7 @@ class _OptionalJobFields(TypedDict, total=False):
     account: str
     array: dict[str, Any]
     events: list[dict[str, Any]]
+    goodput: dict[str, Any]
     spare_nodes: list[str]
     steps: list[dict[str, Any]]
     task_of: ArrayTask
