@@ -258,7 +258,7 @@ pub(crate) enum Verb {
     Demo(Box<demo::Args>),
     /// Run benchmarks.
     ///
-    /// Build with `cargo build --profile dist` first. That profile is more optimized than the release profile.
+    /// Build with `cargo build --release` first.
     Bench(Box<rowen_lab::bench::Args>),
     /// Simulate job traces in virtual time, using the production scheduler.
     #[command(subcommand, arg_required_else_help = true)]
