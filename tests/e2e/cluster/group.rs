@@ -190,9 +190,13 @@ impl Group {
         let args = ["agent", "--server", servers, "--node", name, "--dir", dir];
         let args =
             [&args[..], &["--addr", addr, "--simulate-gpus", "8"], &self.agent_flags].concat();
-        let tls = self.secure.then(|| self.issue("agent", name, &format!("agent-{name}")));
-        let tls: Vec<&str> = tls.iter().flat_map(|tls| ["--tls", tls]).collect();
-        let child = self.spawn(&[&args[..], &tls].concat(), name);
+        // A restarted agent keeps its certificate. Issuing another would use up part of its node lease.
+        let tls = self.folder.join(format!("agent-{name}"));
+        if self.secure && !tls.exists() {
+            self.issue("agent", name, &format!("agent-{name}"));
+        }
+        let tls: &[&str] = if self.secure { &["--tls", tls.to_str().unwrap()] } else { &[] };
+        let child = self.spawn(&[&args[..], tls].concat(), name);
         self.agents.insert(name.to_owned(), child);
     }
 
