@@ -27,7 +27,7 @@ TIMEOUT_S = 60
 FENCE = re.compile(r"^ *```(\w*)\n(.*?)^ *```$", re.M | re.S)
 # A command with a here-document, or a line with its continuation lines.
 COMMAND = re.compile(r"^[^\n]*<<'(\w+)'\n.*?^\1$|^ *[^#\s](?:\\\n|[^\n])*", re.M | re.S)
-SKIPPED = re.compile(r"(sudo )?(cargo|apt-get) ")
+SKIPPED = re.compile(r"(sudo |\w+=\S+ )?(cargo|apt-get) ")
 DAEMON = re.compile(r"(?:\w+=\S+ )*rowen (dev|serve|agent)\b")
 # The ports that the pages use for replicas.
 PORTS = ("7077", "7078", "7079")
