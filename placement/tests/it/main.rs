@@ -35,6 +35,7 @@ mod serving;
 mod shapes;
 mod shifts;
 mod singles;
+mod spec;
 mod steady;
 mod swaps;
 mod told;

@@ -1,0 +1,64 @@
+//! Checks the scheduler against docs/concepts/scheduling.md on random workloads in virtual time.
+//!
+//! The checker is written from that page. It reads the state's stored rows and shares no code with the planner. To run
+//! workloads other than the default sample, set `ROWEN_WORKLOADS` to a range of seeds, such as `0..2000`.
+
+mod model;
+mod pools;
+mod rules;
+mod sales;
+mod settings;
+mod workload;
+mod world;
+
+use std::collections::BTreeMap;
+
+use self::{settings::QUEUE_FLAGS, world::World};
+
+/// The workloads that `cargo test` runs.
+const SAMPLE: std::ops::Range<u64> = 0..200;
+
+#[test]
+fn random_workloads_follow_the_rules() {
+    let seeds = std::env::var("ROWEN_WORKLOADS").map_or(SAMPLE, |range| {
+        let (first, end) =
+            range.split_once("..").expect("ROWEN_WORKLOADS is a range such as 0..2000");
+        first.parse().unwrap()..end.parse().unwrap()
+    });
+    let (mut counts, mut violations) =
+        (BTreeMap::<&str, u64>::new(), BTreeMap::<&str, Vec<String>>::new());
+    for seed in seeds.clone() {
+        let mut checker = World::run(seed);
+        sales::run(seed, &mut checker);
+        pools::run(seed, &mut checker);
+        let report = checker.report;
+        report
+            .counts
+            .into_iter()
+            .for_each(|(name, count)| *counts.entry(name).or_default() += count);
+        for (rule, text) in report.violations {
+            violations.entry(rule).or_default().push(format!("seed {seed}: {text}"));
+        }
+    }
+    counts.iter().for_each(|(name, count)| println!("{count:>9}  {name}"));
+    let summary = violations.iter().map(|(rule, all)| {
+        format!(
+            "{rule}: violated in {} workloads, for example:\n{}",
+            all.len(),
+            all[..all.len().min(3)].join("\n")
+        )
+    });
+    assert!(violations.is_empty(), "\n{}", summary.collect::<Vec<_>>().join("\n\n"));
+    if seeds.end - seeds.start >= SAMPLE.end {
+        let flags =
+            QUEUE_FLAGS.iter().chain(&pools::FLAGS).map(|(flag, _)| *flag).chain(sales::flags());
+        let unused: Vec<_> = rules::ALL
+            .into_iter()
+            .chain(sales::RULES)
+            .chain(pools::RULES)
+            .chain(flags)
+            .filter(|name| !counts.contains_key(name))
+            .collect();
+        assert!(unused.is_empty(), "never checked, or never decisive: {unused:?}");
+    }
+}

@@ -1,0 +1,13 @@
+//! Integration tests of the fabric model and its importers.
+
+#![expect(clippy::unwrap_used, reason = "test helpers fail the test by panicking")]
+
+mod capacity;
+mod drawings;
+mod ibsim;
+mod import;
+mod inventory;
+mod naive;
+mod scale;
+mod support;
+mod tools;
