@@ -8,5 +8,5 @@ from ._client import Client
 from ._errors import RowenError, RowenWarning, WaitTimeout
 from .preemption import checkpointed, heartbeat
 
-__version__ = "0.3.0"
+__version__ = "0.4.0"
 __all__ = ["Client", "RowenError", "RowenWarning", "WaitTimeout", "checkpointed", "heartbeat", "preemption", "types"]

@@ -6,27 +6,27 @@
 //! Never compare a version with a number.
 
 /// The newest cluster version that this build reads and writes.
-pub const READS_VERSION: u32 = Feature::ALL[Feature::ALL.len() - 1].since();
+pub const READS_VERSION: u32 = VERSIONS[VERSIONS.len() - 1];
 
 /// The newest cluster version that a release writes. This version and all earlier ones are frozen.
-pub const RELEASED_VERSION: u32 = 3;
+pub const RELEASED_VERSION: u32 = 4;
 
 macro_rules! features {
-    ($($version:literal => { $($(#[$doc:meta])+ $name:ident,)+ })+) => {
+    ($($version:literal => { $($(#[$doc:meta])+ $name:ident,)* })+) => {
+        /// The versions in the table. The open version is listed even while it has no features.
+        const VERSIONS: &[u32] = &[$($version),+];
+
         /// A behavior or a stored format that a cluster has from a certain version on.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Feature {
-            $($($(#[$doc])+ $name,)+)+
+            $($($(#[$doc])+ $name,)*)+
         }
 
         impl Feature {
-            /// All features, oldest first.
-            pub const ALL: &[Feature] = &[$($(Feature::$name,)+)+];
-
             /// The cluster version that introduced the feature.
             pub const fn since(self) -> u32 {
                 match self {
-                    $($(Feature::$name)|+ => $version,)+
+                    $($(Feature::$name => $version,)*)+
                 }
             }
         }
@@ -190,6 +190,7 @@ features! {
         /// Nodes vouch for each other during a control plane outage, and report when their tasks ended during one.
         Witnesses,
     }
+    5 => {}
 }
 
 impl Feature {
@@ -205,9 +206,7 @@ mod tests {
 
     #[test]
     fn versions_are_consecutive_and_at_most_one_is_open() {
-        let mut versions: Vec<u32> = Feature::ALL.iter().map(|feature| feature.since()).collect();
-        versions.dedup();
-        assert_eq!(versions, (2..=READS_VERSION).collect::<Vec<_>>());
+        assert_eq!(VERSIONS, (2..=READS_VERSION).collect::<Vec<_>>());
         assert!((RELEASED_VERSION..=RELEASED_VERSION + 1).contains(&READS_VERSION));
     }
 }
