@@ -183,11 +183,6 @@ impl FlatIndex {
         kind.names.get(kind.of[pos.0 as usize] as usize).map(String::as_str)
     }
 
-    /// The kinds of failure domains that occur.
-    pub fn failure_kinds(&self) -> impl Iterator<Item = &str> {
-        self.shape.failure.keys().map(String::as_str)
-    }
-
     /// The values of a label, each with the positions of the nodes that have it, rising.
     pub fn labelled(&self, key: &str) -> impl Iterator<Item = (&str, &[u32])> {
         let values = self.shape.labels.get(key).into_iter().flatten();

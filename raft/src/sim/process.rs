@@ -240,11 +240,6 @@ impl MachineClock {
         self.state().settle().wall_ms = wall_ms;
     }
 
-    /// From now on the clocks run `drift_ppm` millionths too fast.
-    pub fn set_drift_ppm(&self, drift_ppm: i64) {
-        self.state().settle().drift_ppm = drift_ppm;
-    }
-
     /// The machine boots: its boot clock starts again.
     pub fn reboot(&self) {
         self.state().settle().boot_ms = 0;

@@ -3,10 +3,7 @@
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::{
-    BillingRecord, BuyerId, Cluster, Fact, HOUR_MS, KeyId, TokenCounts, TokenSum,
-    market::month_end_ms,
-};
+use crate::{BuyerId, Cluster, Fact, HOUR_MS, KeyId, TokenCounts, TokenSum, market::month_end_ms};
 
 /// The most lines in one report.
 pub const REPORT_LINES: usize = 10_000;
@@ -101,21 +98,6 @@ impl OpenSum {
 }
 
 impl Cluster {
-    /// The open sums of one buyer or of all buyers, as provisional records with the number 0.
-    pub fn open_billing(&self, buyer: Option<BuyerId>) -> Vec<BillingRecord> {
-        let sums = self.hosted.sums.values();
-        let sums = sums.filter(|open| buyer.is_none_or(|buyer| buyer == open.id.buyer));
-        let record = |open: &OpenSum| BillingRecord {
-            number: 0,
-            incarnation: self.meta.incarnation,
-            at_ms: open.to_ms(self.meta.now_ms),
-            buyer: open.id.buyer,
-            lease: None,
-            fact: Fact::Tokens(Box::new(open.sum.clone())),
-        };
-        sums.map(record).collect()
-    }
-
     /// Writes the records of the sums whose closing time has come.
     pub(crate) fn close_due_sums(&mut self) {
         if self.hosted.sums.is_empty() {
