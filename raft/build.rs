@@ -4,8 +4,6 @@ use std::{env, error::Error, fs, path::PathBuf};
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=proto");
-    // Only the chaos build sets it (types.rs).
-    println!("cargo:rustc-check-cfg=cfg(tokio_unstable)");
     let descriptors = protox::compile(["raft.proto"], ["proto"])?;
     let out = PathBuf::from(env::var("OUT_DIR")?);
     fs::write(out.join("descriptors.bin"), prost::Message::encode_to_vec(&descriptors))?;

@@ -141,10 +141,10 @@ fn parse_drop(text: &str) -> Result<Dropped, String> {
 }
 
 fn main() -> anyhow::Result<ExitCode> {
-    // Without `tokio_unstable` openraft starts tasks outside the simulated processes and draws its own random
+    // Without `rowen_chaos` openraft starts tasks outside the simulated processes and draws its own random
     // numbers, so no seed would repeat.
     ensure!(
-        cfg!(tokio_unstable),
+        cfg!(rowen_chaos),
         "this build does not support simulation; run `cargo xtask chaos`"
     );
     // RUST_LOG=info shows what the replicas log while a seed is replayed.
@@ -323,7 +323,7 @@ fn range(text: &str) -> Result<Range<u64>, String> {
 mod tests {
     use super::*;
 
-    #[cfg(tokio_unstable)]
+    #[cfg(rowen_chaos)]
     #[test]
     fn seeds_hold_and_repeat() {
         for seed in 0..6 {
@@ -333,7 +333,7 @@ mod tests {
         }
     }
 
-    #[cfg(tokio_unstable)]
+    #[cfg(rowen_chaos)]
     #[test]
     fn seeds_differ() {
         assert_ne!(run(1).digest, run(2).digest);

@@ -219,18 +219,18 @@ fn search(start: u64, within: u64, expected: &[Invariant]) -> Search {
 }
 
 /// Plants a bug in the whole process.
-#[cfg(rowen_planted)]
+#[cfg(rowen_chaos)]
 pub(crate) fn choose(bug: Bug) {
     rowen_planted::choose(Some(bug));
 }
 
 /// This build has no bugs to choose from, which [`refuse`] has already reported.
-#[cfg(not(rowen_planted))]
+#[cfg(not(rowen_chaos))]
 pub(crate) fn choose(_bug: Bug) {}
 
 /// An error if this build has no planted bugs.
 pub(crate) fn refuse() -> Result<(), String> {
-    if cfg!(rowen_planted) {
+    if cfg!(rowen_chaos) {
         return Ok(());
     }
     Err("this build has no planted bugs; run `cargo xtask chaos planted`".into())

@@ -161,7 +161,7 @@ impl Outcome {
 pub(crate) fn run(options: &Options) -> Outcome {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     builder.enable_time().start_paused(true);
-    #[cfg(tokio_unstable)]
+    #[cfg(rowen_chaos)]
     builder.rng_seed(tokio::runtime::RngSeed::from_bytes(&options.seed.to_le_bytes()));
     let runtime = builder.build().expect("a runtime without IO always builds");
     runtime.block_on(live(options))

@@ -4,14 +4,14 @@
 
 mod network;
 mod process;
-#[cfg(tokio_unstable)]
+#[cfg(rowen_chaos)]
 mod runtime;
 
 use std::sync::Arc;
 
 pub use network::{MemoryNetwork, Wire};
 pub use process::{MachineClock, Process, blocking, spawn};
-#[cfg(tokio_unstable)]
+#[cfg(rowen_chaos)]
 pub(crate) use runtime::Processes;
 
 use crate::{

@@ -26,10 +26,10 @@ impl fmt::Display for EntryBytes {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Reply(pub(crate) Vec<u8>);
 
-#[cfg(not(tokio_unstable))]
+#[cfg(not(rowen_chaos))]
 pub(crate) type Runtime = openraft_rt_tokio::TokioRuntime;
-/// Only the chaos build sets `tokio_unstable`; there every random choice comes from the seed.
-#[cfg(tokio_unstable)]
+/// Only the chaos build sets `rowen_chaos`; there every random choice comes from the seed.
+#[cfg(rowen_chaos)]
 pub(crate) type Runtime = openraft_rt::deterministic_rng::DeterministicRng<crate::sim::Processes>;
 
 openraft::declare_raft_types!(

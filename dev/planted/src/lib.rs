@@ -1,7 +1,7 @@
 //! Deliberately planted bugs. Each is a mistake that Rowen's invariants guard against, and `cargo xtask chaos planted`
 //! verifies that the checks detect it.
 //!
-//! This crate names the bugs and selects the active one. The bugs exist only in builds with `--cfg rowen_planted`. In
+//! This crate names the bugs and selects the active one. The bugs exist only in builds with `--cfg rowen_chaos`. In
 //! all other builds, [`planted`] is the constant `false` and their code is not compiled into the binary.
 
 macro_rules! bugs {
@@ -297,25 +297,25 @@ bugs! {
     StepEndsEarly "step_ends_early",
 }
 
-#[cfg(rowen_planted)]
+#[cfg(rowen_chaos)]
 static CHOSEN: std::sync::atomic::AtomicU8 = std::sync::atomic::AtomicU8::new(u8::MAX);
 
 /// Whether this is the bug that was chosen.
-#[cfg(rowen_planted)]
+#[cfg(rowen_chaos)]
 #[inline]
 pub fn planted(bug: Bug) -> bool {
     CHOSEN.load(std::sync::atomic::Ordering::Relaxed) == bug as u8
 }
 
 /// No bug is planted in this build.
-#[cfg(not(rowen_planted))]
+#[cfg(not(rowen_chaos))]
 #[inline(always)]
 pub const fn planted(_bug: Bug) -> bool {
     false
 }
 
 /// Chooses a bug for the whole process. `None`: no bug.
-#[cfg(rowen_planted)]
+#[cfg(rowen_chaos)]
 pub fn choose(bug: Option<Bug>) {
     CHOSEN.store(bug.map_or(u8::MAX, |bug| bug as u8), std::sync::atomic::Ordering::Relaxed);
 }

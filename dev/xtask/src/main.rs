@@ -15,9 +15,9 @@ mod upgrade;
 use std::process::ExitCode;
 
 const USAGE: &str = "usage: cargo xtask check
-       cargo xtask chaos sim --seeds A..B | --seed N [--drop f3,o9-20] [--minimise] [--plant NAME] …
-       cargo xtask chaos build
-       cargo xtask chaos planted [--only NAME,...] [--within N] [--starts N] [--json]
+       cargo xtask chaos [--dev] sim --seeds A..B | --seed N [--drop f3,o9-20] [--minimise] [--plant NAME] …
+       cargo xtask chaos [--dev] build
+       cargo xtask chaos [--dev] planted [--only NAME,...] [--within N] [--starts N] [--json]
        cargo xtask released [--write RELEASE | --e2e [TEST]...]
        cargo xtask releases
        cargo xtask upgrade [--from RELEASE] [--json]";

@@ -111,13 +111,13 @@ impl Process {
         handle
     }
 
-    #[cfg(tokio_unstable)]
+    #[cfg(rowen_chaos)]
     fn gated<F: Future + Send + 'static>(&self, seed: u64, future: F) -> Gated<F::Output> {
         let future = Box::pin(super::runtime::Seeded::scope(seed, future));
         Gated { process: self.clone(), future }
     }
 
-    #[cfg(not(tokio_unstable))]
+    #[cfg(not(rowen_chaos))]
     fn gated<F: Future + Send + 'static>(&self, _seed: u64, future: F) -> Gated<F::Output> {
         Gated { process: self.clone(), future: Box::pin(future) }
     }
