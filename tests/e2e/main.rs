@@ -1,15 +1,16 @@
 //! End-to-end tests with the real binary, real processes and a real disk.
 //!
 //! Each test runs `rowen` as a user would, and checks its output, its exit code and /proc. The tests run in parallel
-//! with separate ports and directories; `slots.rs` limits the concurrency.
+//! with separate ports and directories; `slots.rs` limits the concurrency. Tests that saturate the CPU are in
+//! `tests/long`.
 
 #![expect(clippy::unwrap_used, reason = "tests, and what only they use")]
 
 mod agent_restart;
-mod bench_jobs;
 mod calendar;
 mod cluster;
 mod demo;
+mod demo_report;
 mod dev_env;
 mod dev_gateway;
 mod fractions;
@@ -17,7 +18,6 @@ mod harvest;
 mod health;
 mod jobs;
 mod links;
-mod logs;
 mod queues;
 mod resume;
 mod rig;

@@ -7,7 +7,6 @@ mod cut;
 mod emergencies;
 mod escapes;
 mod export;
-mod failover;
 mod forget;
 mod freeze;
 mod goodput;

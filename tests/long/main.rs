@@ -1,0 +1,18 @@
+//! End-to-end tests that need the whole machine, and are too slow for `cargo test --workspace`.
+//!
+//! Run them with `cargo test --workspace --test long`, as `.ci/long` does. They use the fixtures of `tests/e2e`.
+
+#![expect(clippy::unwrap_used, reason = "tests, and what only they use")]
+
+#[path = "../e2e/demo_report.rs"]
+mod demo_report;
+#[expect(dead_code, unused_imports, reason = "only `tests/e2e` uses all of the fixtures")]
+#[path = "../e2e/rig.rs"]
+mod rig;
+#[path = "../e2e/slots.rs"]
+mod slots;
+
+mod bench_jobs;
+mod demo;
+mod failover;
+mod logs;
