@@ -51,7 +51,9 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The cluster clock is {{ $value | humanizeDuration }} behind. Reservations start late.
-          fix: "Correct it with `rowen cluster set-clock`. The difference counts against the time limits of running jobs."
+          fix: >-
+            Check the system clocks of the replicas, because one that is ahead also causes this alert. If they are right,
+            run `rowen cluster set-clock`. The difference counts against the time limits of running jobs.
       - alert: RowenCertificateExpires
         # Renewal is due 30 days before expiry, or in the last third of a shorter certificate's lifetime.
         # It starts within an hour of that time.
