@@ -364,7 +364,8 @@ mod tests {
             .spawn()
             .unwrap();
         let pages = |pid: &i32| stat(*pid).map_or(0, |stat| stat.resident_pages);
-        let large = |pids: &[i32]| pids.iter().any(|pid| pages(pid) > 290_000_000 / 4096);
+        let large =
+            |pids: &[i32]| pids.iter().any(|pid| pages(pid) > 290_000_000 / procfs::page_size());
         let mut pids = marked(dir.path(), false);
         while !large(&pids) {
             std::thread::sleep(Duration::from_millis(5));

@@ -46,7 +46,8 @@ fn describe(device: sys::CUdevice) -> Result<Gpu, result::DriverError> {
     #[expect(unsafe_code, reason = "the driver's own interface")]
     let bytes = unsafe { result::device::total_mem(device)? };
     Ok(Gpu {
-        uuid: format_uuid(uuid.bytes.map(|byte| byte.cast_unsigned())),
+        // C's `char` is signed on x86-64, and unsigned on Arm.
+        uuid: format_uuid(uuid.bytes.map(|byte| byte.to_ne_bytes()[0])),
         model: result::device::get_name(device)?,
         memory_mib: bytes as u64 >> 20,
         pci_bus_id: pci(device)?,
