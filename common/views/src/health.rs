@@ -117,3 +117,12 @@ pub struct HealthChangedView {
     /// The number of parts that were reported.
     pub parts: usize,
 }
+
+/// The result that a health check would have with some saved output.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct CheckTriedView {
+    /// One of `ok`, `warning`, `unknown` or `critical`.
+    pub status: String,
+    /// The message that the node's history would show. It can be empty.
+    pub message: String,
+}

@@ -44,12 +44,13 @@ pub mod spec;
 // Utilities.
 pub mod clock;
 pub mod json_file;
+mod signals;
 
 use std::path::PathBuf;
 
 use rowen_tls::Connector;
 
-pub use checks::output::fuzz_check_output;
+pub use checks::output::{fuzz_check_output, try_check_output};
 pub use process::power_off;
 pub use shell::run;
 

@@ -1,95 +1,163 @@
-//! Reads the JSON and the table that `dcgmi diag` prints, in DCGM 2 to 4.
+//! Decides the result of `dcgmi diag`, in DCGM 2 to 4. `json` and `table` parse its two output formats.
 
-use serde_json::Value;
+mod json;
+mod table;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
 
 use super::verdict::{Status, Verdict, documents};
 
 /// The IDs of errors about settings, such as persistence mode, ECC or the power limit. DCGM's severities do not identify
 /// them: a failed `cuInit` is only "monitor", and a narrow PCIe link is "configuration".
 const HARMLESS: [u64; 8] = [25, 28, 29, 48, 55, 60, 72, 117];
+/// The category of the tests that check the installation and put no load on a GPU.
+const SOFTWARE_CATEGORY: &str = "Deployment";
 
-/// Returns `None` if the output has no test result.
-pub(super) fn read(text: &str) -> Option<Verdict> {
-    let mut all = Vec::new();
-    documents(text).for_each(|document| read_document(&document, &mut all));
-    if all.is_empty() {
-        read_table(text, &mut all);
+/// Returns `None` if the output has no test result. `has_failed` is whether `dcgmi` exited with an error.
+pub(super) fn read(text: &str, has_failed: bool) -> Option<Verdict> {
+    let (mut tests, mut all) = (Vec::new(), Vec::new());
+    documents(text).for_each(|document| json::read(&document, &mut tests, &mut all));
+    if tests.is_empty() && all.is_empty() {
+        tests = table::read(text);
     }
+    for test in &tests {
+        let rows = test.rows.iter().filter(|row| !test.is_repetition(row));
+        all.extend(rows.filter_map(|row| row.verdict(has_failed)));
+    }
+    all.extend(untested(&tests));
     Verdict::worst(all)
 }
 
-fn items(value: &Value) -> &[Value] {
-    match value {
-        Value::Null => &[],
-        Value::Array(items) => items,
-        one => std::slice::from_ref(one),
+/// One test of a diagnostic.
+struct Test {
+    is_software: bool,
+    rows: Vec<Row>,
+}
+
+/// The result of a test for some GPUs, or its summary.
+struct Row {
+    /// The start of a message about this row.
+    label: String,
+    state: State,
+    scope: Scope,
+    errors: Vec<Error>,
+}
+
+/// In order of severity.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum State {
+    Skip,
+    Pass,
+    /// The table has an `Error` row for a test that it does not show as failed.
+    Error,
+    Warn,
+    Fail,
+}
+
+#[derive(PartialEq)]
+enum Scope {
+    /// The whole test.
+    Summary,
+    Gpus(Vec<u32>),
+    /// A CPU or a switch.
+    Other,
+}
+
+#[derive(PartialEq)]
+struct Error {
+    text: String,
+    /// Tables, and JSON before DCGM 3.3, have no IDs.
+    id: Option<u64>,
+}
+
+impl Test {
+    fn new(category: &str, name: &str) -> Test {
+        Test { is_software: category == SOFTWARE_CATEGORY || name == "software", rows: Vec::new() }
+    }
+
+    /// Whether a row only repeats a failure that another row describes. DCGM 4 shows "Fail" in the summary, and can
+    /// show it for every GPU, if one GPU or the node has an error.
+    fn is_repetition(&self, row: &Row) -> bool {
+        let describes = |other: &Row| {
+            let is_more_specific = row.scope == Scope::Summary && other.scope != Scope::Summary;
+            other.state >= row.state && (is_more_specific || !other.errors.is_empty())
+        };
+        row.state >= State::Warn && row.errors.is_empty() && self.rows.iter().any(describes)
+    }
+
+    /// The rows for GPUs, or the summary if the test has no other rows.
+    fn gpu_rows(&self) -> impl Iterator<Item = &Row> {
+        let has_details = self.rows.iter().any(|row| row.scope != Scope::Summary);
+        self.rows.iter().filter(move |row| matches!(row.scope, Scope::Gpus(_)) || !has_details)
     }
 }
 
-fn text(value: &Value) -> String {
-    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
-}
+impl Row {
+    fn verdict(&self, has_failed: bool) -> Option<Verdict> {
+        let error = self.errors.iter().min_by_key(|error| error.is_harmless());
+        let status = match (self.state, error) {
+            // `dcgmi` also exits with an error if a test that passed or was skipped has one.
+            (State::Skip, _) if error.is_none() || !has_failed => return None,
+            (State::Pass, _) if error.is_none() || !has_failed => {
+                return Some(Verdict::new(Status::Ok, ""));
+            }
+            (_, Some(error)) if error.is_harmless() => Status::Warning,
+            (State::Skip | State::Pass | State::Error, _) => Status::Unknown,
+            (State::Warn, _) => Status::Warning,
+            (State::Fail, _) => Status::Critical,
+        };
+        let cause = error.map(|error| format!(": {}", error.text)).unwrap_or_default();
+        Some(Verdict::new(status, format!("{}{cause}", self.label)))
+    }
 
-fn read_document(document: &Value, all: &mut Vec<Verdict>) {
-    let parts = ["iterations", "DCGM Diagnostic", "DCGM GPU Diagnostic", "test_categories"];
-    parts.iter().flat_map(|key| items(&document[key])).for_each(|part| read_document(part, all));
-    all.extend(
-        document.get("runtime_error").map(|error| Verdict::new(Status::Unknown, text(error))),
-    );
-    for test in items(&document["tests"]) {
-        let results: Vec<_> =
-            items(&test["results"]).iter().filter_map(|one| read_result(test, one)).collect();
-        // The summary repeats the results, and also has the errors that belong to no GPU.
-        let worst = results.iter().map(|one| one.status).max();
-        all.extend(read_result(test, &test["test_summary"]).filter(|one| Some(one.status) > worst));
-        all.extend(results);
+    fn gpus(&self) -> &[u32] {
+        if let Scope::Gpus(gpus) = &self.scope { gpus } else { &[] }
     }
 }
 
-fn read_result(test: &Value, result: &Value) -> Option<Verdict> {
-    let warnings = items(&result["warnings"]);
-    let is_harmless =
-        |one: &Value| one["error_id"].as_u64().is_some_and(|id| HARMLESS.contains(&id));
-    let status = match status(result["status"].as_str()?)? {
-        Status::Ok => return Some(Verdict::new(Status::Ok, "")),
-        Status::Critical if !warnings.is_empty() && warnings.iter().all(is_harmless) => {
-            Status::Warning
-        }
-        status => status,
+impl State {
+    fn parse(word: &str) -> Option<State> {
+        let all = [
+            ("skip", State::Skip),
+            ("pass", State::Pass),
+            ("warn", State::Warn),
+            ("fail", State::Fail),
+        ];
+        all.into_iter().find(|(name, _)| word.eq_ignore_ascii_case(name)).map(|(_, state)| state)
+    }
+}
+
+impl Scope {
+    /// Parses a list such as `0, 1`.
+    fn gpus(list: &str) -> Scope {
+        Scope::Gpus(list.split(',').filter_map(|id| id.trim().parse().ok()).collect())
+    }
+}
+
+impl Error {
+    fn is_harmless(&self) -> bool {
+        self.id.is_some_and(|id| HARMLESS.contains(&id))
+    }
+}
+
+/// Reports the GPUs for which every hardware test was skipped. Level 1 has no hardware tests, so it skips none.
+fn untested(tests: &[Test]) -> Option<Verdict> {
+    let rows = tests.iter().filter(|test| !test.is_software).flat_map(Test::gpu_rows);
+    let (skipped, ran): (Vec<&Row>, Vec<&Row>) = rows.partition(|row| row.state == State::Skip);
+    if ran.iter().any(|row| row.scope == Scope::Summary) {
+        return None;
+    }
+    let [skipped_gpus, tested_gpus] = [&skipped, &ran]
+        .map(|rows| rows.iter().flat_map(|row| row.gpus()).collect::<BTreeSet<_>>());
+    let gpus: Vec<_> = skipped_gpus.difference(&tested_gpus).map(ToString::to_string).collect();
+    let place = match gpus.is_empty() {
+        true if skipped.is_empty() || !ran.is_empty() => return None,
+        true => String::new(),
+        false => format!(" on GPU {}", gpus.join(",")),
     };
-    let mut message = text(&test["name"]);
-    if let Some(id) = ["entity_id", "gpu_id", "gpu_ids"].iter().find_map(|key| result.get(key)) {
-        message +=
-            &format!(" on {} {}", result["entity_group"].as_str().unwrap_or("GPU"), text(id));
-    }
-    if let Some(warning) = warnings.iter().min_by_key(|one| is_harmless(one)) {
-        message += &format!(
-            ": {}",
-            text(warning.get("warning").or(warning.get("warnings")).unwrap_or(warning))
-        );
-    }
-    Some(Verdict::new(status, message))
-}
-
-fn status(word: &str) -> Option<Status> {
-    let all = [("pass", Status::Ok), ("warn", Status::Warning), ("fail", Status::Critical)];
-    all.into_iter().find(|(name, _)| word.eq_ignore_ascii_case(name)).map(|(_, status)| status)
-}
-
-/// Reads rows such as `| pcie | Fail - GPU: 3 |`. A row without a name continues the one above.
-fn read_table(text: &str, all: &mut Vec<Verdict>) {
-    let mut test = "";
-    for (name, result) in text.lines().filter_map(|line| line.strip_prefix('|')?.split_once('|')) {
-        let result = result.trim_end().trim_end_matches('|').trim();
-        let is_remark =
-            ["Warning", "Info", "Error"].iter().any(|word| name.trim().starts_with(word));
-        if !name.trim().is_empty() && !is_remark {
-            test = name.trim();
-        }
-        let word = result.split(" - ").next().and_then(|first| first.rsplit(": ").next());
-        all.extend(word.and_then(status).map(|status| match status {
-            Status::Ok => Verdict::new(status, ""),
-            _ => Verdict::new(status, format!("{test:.100}: {result}")),
-        }));
-    }
+    let cause = skipped.iter().find_map(|row| row.errors.first());
+    let cause = cause.map(|error| format!(": {}", error.text)).unwrap_or_default();
+    Some(Verdict::new(Status::Unknown, format!("every hardware test was skipped{place}{cause}")))
 }

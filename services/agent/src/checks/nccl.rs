@@ -2,6 +2,13 @@
 
 use super::verdict::{Status, Verdict, documents};
 
+/// nccl-tests prints this before it uses a GPU.
+const HEADER: &str = "# nThread";
+/// The errors of nccl-tests. Open MPI also uses the word "failure", so the word alone does not identify them.
+const FAILURES: [&str; 4] = ["NCCL failure", "CUDA failure", "Cuda failure", "Test failure"];
+/// The exit codes of a process that a signal has killed.
+const SIGNAL_CODES: std::ops::RangeInclusive<i32> = 129..=192;
+
 /// Returns `None` if the output has no summary. `least` is in GB/s.
 pub(super) fn read(text: &str, least: f64) -> Option<Verdict> {
     let mut all = Vec::new();
@@ -27,6 +34,27 @@ pub(super) fn read(text: &str, least: f64) -> Option<Verdict> {
     Verdict::worst(all)
 }
 
+/// Explains output that has no summary. Returns `None` if the exit code is the only evidence.
+pub(super) fn without_summary<'t>(
+    code: i32,
+    mut lines: impl Iterator<Item = &'t str> + Clone,
+) -> Option<Verdict> {
+    let is_failure = |line: &&str| FAILURES.iter().any(|failure| line.contains(failure));
+    if let Some(line) = lines.clone().find(is_failure) {
+        return Some(Verdict::new(Status::Critical, line));
+    }
+    let has_started = lines.clone().any(|line| line.contains(HEADER));
+    if code == 0 || has_started || SIGNAL_CODES.contains(&code) {
+        return None;
+    }
+    // A launcher such as `mpirun` states the problem first, and then gives advice.
+    let problem = lines.next().map(|line| format!(": {line}")).unwrap_or_default();
+    Some(Verdict::new(
+        Status::Unknown,
+        format!("the test did not start, exit code {code}{problem}"),
+    ))
+}
+
 fn wrong_values(count: &str) -> Option<Verdict> {
     (count != "0").then(|| Verdict::new(Status::Critical, format!("out of bounds values: {count}")))
 }
@@ -41,6 +69,9 @@ fn bandwidth(gbs: Option<f64>, is_rejected: bool, least: f64) -> Verdict {
             Verdict::new(Status::Critical, format!("{measured}, below {least} GB/s"))
         }
         true => Verdict::new(Status::Critical, format!("{measured}, below NCCL_TESTS_MIN_BW")),
+        false if gbs <= 0.0 => {
+            Verdict::new(Status::Unknown, format!("{measured}; run the test on at least two GPUs"))
+        }
         false => Verdict::new(Status::Ok, measured),
     }
 }

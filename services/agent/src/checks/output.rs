@@ -1,6 +1,6 @@
 //! Converts the exit code and the output of a check to its result.
 
-use rowen_api::v1::HealthCheck;
+use rowen_api::v1::{CheckResult, HealthCheck};
 
 use super::{
     dcgm, nccl,
@@ -15,7 +15,9 @@ const DCGM_FATAL: [i32; 3] = [205, 237, 238];
 pub(super) fn read(check: &HealthCheck, code: i32, stdout: &str, stderr: &str) -> Verdict {
     // `dcgmi` prints its errors on standard output, and only advice on standard error.
     let stderr = if check.format() == "dcgm" && !stdout.is_empty() { "" } else { stderr };
-    let mut lines = stdout.lines().chain(stderr.lines()).filter(|line| !line.trim().is_empty());
+    // Rows of dashes and closing braces explain nothing.
+    let has_words = |line: &&str| line.contains(char::is_alphanumeric);
+    let mut lines = stdout.lines().chain(stderr.lines()).filter(has_words);
     let last = lines.clone().next_back().map(|line| format!(": {line}")).unwrap_or_default();
     let exited = |status| Verdict::new(status, format!("exit code {code}{last}"));
     if let Some((_, message)) =
@@ -28,22 +30,23 @@ pub(super) fn read(check: &HealthCheck, code: i32, stdout: &str, stderr: &str) -
         || Verdict::new(Status::Unknown, format!("the output has no test results{last}"));
     match (check.format(), code) {
         ("dcgm", _) if DCGM_FATAL.contains(&code) => {
-            dcgm::read(stdout).filter(is_consistent).map_or_else(
+            dcgm::read(stdout, code != 0).filter(is_consistent).map_or_else(
                 || exited(Status::Critical),
                 |found| Verdict { status: Status::Critical, ..found },
             )
         }
-        ("dcgm", _) => dcgm::read(stdout).filter(is_consistent).unwrap_or_else(|| match code {
-            0 => no_results(),
-            _ => exited(Status::Unknown),
-        }),
+        ("dcgm", _) => {
+            dcgm::read(stdout, code != 0).filter(is_consistent).unwrap_or_else(|| match code {
+                0 => no_results(),
+                _ => exited(Status::Unknown),
+            })
+        }
         ("nccl", _) => {
             let summary =
                 nccl::read(stdout, check.min_bandwidth_mbs as f64 / 1e3).filter(is_consistent);
-            summary.unwrap_or_else(|| match (code, lines.find(|line| line.contains(" failure "))) {
-                (_, Some(line)) => Verdict::new(Status::Critical, line),
-                (0, _) => no_results(),
-                (126 | 127, _) => exited(Status::Unknown),
+            summary.or_else(|| nccl::without_summary(code, lines)).unwrap_or_else(|| match code {
+                0 => no_results(),
+                126 | 127 => exited(Status::Unknown),
                 _ => exited(Status::Critical),
             })
         }
@@ -60,6 +63,12 @@ pub(super) fn read(check: &HealthCheck, code: i32, stdout: &str, stderr: &str) -
         ("nagios", _) => exited(Status::Unknown),
         _ => exited(Status::Critical),
     }
+}
+
+/// The result that an agent would report if `check` printed `output` and exited with `code`.
+pub fn try_check_output(check: &HealthCheck, code: i32, output: &str) -> CheckResult {
+    let Verdict { status, message } = read(check, code, output, "");
+    CheckResult { name: check.name.clone(), status: status.as_str().into(), message }
 }
 
 /// Reads a text in every format, and checks what must hold for any output.
@@ -130,7 +139,8 @@ mod tests {
         check("dcgm", 238, r#"{"runtime_error": "GPU is lost"}"#, "critical GPU is lost");
         let old = json!([{"gpu_ids": "0,1", "status": "FAIL", "warnings": "slow"}]);
         check("dcgm", 0, &diag("DCGM GPU Diagnostic", old), "critical pcie on GPU 0,1: slow");
-        check("dcgm", 0, &diag("DCGM Diagnostic", json!([{"status": "Skip"}])), "ok");
+        let skipped = diag("DCGM Diagnostic", json!([{"status": "Skip"}]));
+        check("dcgm", 0, &skipped, "unknown every hardware test was skipped");
         check("dcgm", 226, r#"{"DCGM Diagnostic": {"runtime_error": "busy"}}"#, "unknown busy");
         check(
             "dcgm",
@@ -163,6 +173,18 @@ mod tests {
             "n1: Test NCCL failure a.cu:1\n.. more",
             "critical n1: Test NCCL failure a.cu:1",
         );
+    }
+
+    #[test]
+    fn an_nccl_test_that_did_not_run_is_unknown() {
+        let mpirun = "------\nThere are not enough slots\nThis failure is yours\n------\n";
+        let expect = "unknown the test did not start, exit code 1: There are not enough slots";
+        check("nccl", 1, mpirun, expect);
+        let crash = "# nThread 1 nGpus 8\nrank 3 exited\n------\n";
+        check("nccl", 1, crash, "critical exit code 1: rank 3 exited");
+        check("nccl", 139, "", "critical exit code 139");
+        let no_limit = HealthCheck { format: Some("nccl".into()), ..HealthCheck::default() };
+        assert_eq!(try_check_output(&no_limit, 0, "# Avg bus bandwidth : 0").status, "unknown");
     }
 
     proptest! {
