@@ -154,6 +154,7 @@ fn found_in_words(found: &str) -> String {
 fn expected_in_words(expected: &str) -> String {
     match expected {
         "u8" | "u16" | "u32" | "u64" | "usize" => "a whole number".to_owned(),
+        "f32" | "f64" => "a number".to_owned(),
         "a string" => "a quoted string".to_owned(),
         "a boolean" => "true or false".to_owned(),
         "a map" => "a table of keys".to_owned(),

@@ -57,7 +57,8 @@ struct CheckFile {
     format: Option<String>,
     /// The lowest acceptable average bus bandwidth of nccl-tests, in GB/s.
     #[serde(skip_serializing_if = "Option::is_none")]
-    min_bandwidth: Option<f64>,
+    #[schemars(with = "Option<f64>")]
+    min_bandwidth: Option<Bandwidth>,
     /// Run only on nodes with this GPU model.
     #[serde(skip_serializing_if = "Option::is_none")]
     gpu_model: Option<String>,
@@ -97,6 +98,12 @@ enum Triggers {
 enum Limit {
     Count(u32),
     Text(String),
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+#[serde(untagged, expecting = "expected a number in GB/s without the unit, such as 400")]
+enum Bandwidth {
+    Gbs(f64),
 }
 
 impl HealthFile {
@@ -175,7 +182,7 @@ impl CheckFile {
             on_failure: check.on_failure,
             format: check.format,
             min_bandwidth: rowen_convert::given(check.min_bandwidth_mbs)
-                .map(|mbs| mbs as f64 / 1e3),
+                .map(|mbs| Bandwidth::Gbs(mbs as f64 / 1e3)),
             gpu_model: check.gpu_model,
             labels: check.labels,
         }
@@ -183,7 +190,8 @@ impl CheckFile {
 
     fn problems(&self, at: usize) -> impl Iterator<Item = Problem> {
         let is_unused = self.interval.is_some() && !self.when.repeat();
-        let is_invalid = self.min_bandwidth.is_some_and(|gbs| !(0.001..=1e6).contains(&gbs));
+        let is_invalid =
+            self.min_bandwidth.is_some_and(|Bandwidth::Gbs(gbs)| !(0.001..=1e6).contains(&gbs));
         let all = [
             is_unused.then_some(("interval", "has no effect; add periodic or idle to `when`")),
             is_invalid
@@ -204,7 +212,9 @@ impl CheckFile {
             retries: self.retries,
             on_failure: self.on_failure,
             format: self.format,
-            min_bandwidth_mbs: self.min_bandwidth.map_or(0, |gbs| (gbs * 1e3).round() as u64),
+            min_bandwidth_mbs: self
+                .min_bandwidth
+                .map_or(0, |Bandwidth::Gbs(gbs)| (gbs * 1e3).round() as u64),
             gpu_model: self.gpu_model,
             labels: self.labels,
         }
@@ -269,5 +279,13 @@ mod tests {
             let error = read(&format!("checks: [{{name: a, command: b, {rest}")).unwrap_err();
             assert_eq!(error.problems[0].field, field, "{error}");
         }
+    }
+
+    #[test]
+    fn a_bandwidth_with_a_unit_is_explained() {
+        let text =
+            "checks: [{name: a, command: b, when: idle, format: nccl, min_bandwidth: 400GB/s}]";
+        let error = read(text).unwrap_err().to_string();
+        assert!(error.contains("min_bandwidth: expected a number in GB/s without"), "{error}");
     }
 }

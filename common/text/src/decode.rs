@@ -2,7 +2,7 @@
 
 use std::{
     fs::File,
-    io::{self, Read as _},
+    io::{self, Read},
 };
 
 /// Why there is no text.
@@ -10,7 +10,7 @@ use std::{
 pub enum TextError {
     /// The file cannot be read.
     #[error("cannot read the file: {0}")]
-    Io(#[from] io::Error),
+    Io(io::Error),
     /// It has more bytes than the reader takes.
     #[error("larger than {} MiB; split it", .most_bytes >> 20)]
     TooLarge {
@@ -42,17 +42,30 @@ const OTHERS: [(&[u8], &str, &str); 5] = [
     (b"%PDF", "a PDF", "use the original text file"),
 ];
 
+/// This many bytes are checked before the rest of a file is read.
+const START_BYTES: usize = 64 << 10;
+
 /// The text of a file; `-` is standard input. A file that is too large is refused before it is read.
 pub fn read(path: &str, most_bytes: u64) -> Result<String, TextError> {
-    let mut bytes = Vec::new();
     if path == "-" {
-        io::stdin().take(most_bytes + 1).read_to_end(&mut bytes)?;
-    } else {
-        let file = File::open(path)?;
-        if file.metadata()?.len() > most_bytes {
-            return Err(TextError::TooLarge { most_bytes });
-        }
-        file.take(most_bytes + 1).read_to_end(&mut bytes)?;
+        return read_from(&mut io::stdin(), most_bytes);
+    }
+    let mut file = File::open(path).map_err(TextError::Io)?;
+    if file.metadata().map_err(TextError::Io)?.len() > most_bytes {
+        return Err(TextError::TooLarge { most_bytes });
+    }
+    read_from(&mut file, most_bytes)
+}
+
+/// The text of a stream. If its start is not text, the rest is not read.
+pub fn read_from(input: &mut dyn Read, most_bytes: u64) -> Result<String, TextError> {
+    let (mut input, mut bytes) = (input.take(most_bytes + 1), Vec::new());
+    (&mut input).take(START_BYTES as u64).read_to_end(&mut bytes).map_err(TextError::Io)?;
+    if bytes.len() == START_BYTES {
+        // The start can end inside a character, which has up to four bytes.
+        let start = |cut: usize| decode(bytes[..START_BYTES - cut].to_vec());
+        (1..4).fold(start(0), |text, cut| text.or_else(|_| start(cut)))?;
+        input.read_to_end(&mut bytes).map_err(TextError::Io)?;
     }
     match bytes.len() as u64 > most_bytes {
         true => Err(TextError::TooLarge { most_bytes }),
@@ -146,5 +159,25 @@ mod tests {
         let error = read(path.to_str().unwrap(), 1 << 20).unwrap_err();
         std::fs::remove_file(&path).unwrap();
         assert_eq!(error.to_string(), "larger than 1 MiB; split it");
+    }
+
+    #[test]
+    fn a_stream_that_is_not_text_is_rejected_by_its_start() {
+        for byte in [0, 0x80] {
+            let mut input = io::repeat(byte).take(1 << 24);
+            assert!(read_from(&mut input, 1 << 30).is_err());
+            assert_eq!(input.limit(), (1 << 24) - START_BYTES as u64);
+        }
+    }
+
+    #[test]
+    fn a_character_can_cross_the_end_of_the_start() {
+        for shift in 1..=4 {
+            let text = "a".repeat(shift) + &"\u{1f680}".repeat(START_BYTES / 2);
+            let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+            for mut bytes in [text.as_bytes(), &utf16] {
+                assert!(read_from(&mut bytes, 1 << 20).unwrap() == text, "{shift}");
+            }
+        }
     }
 }

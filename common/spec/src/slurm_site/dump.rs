@@ -45,7 +45,10 @@ pub(super) fn read(path: &Path, read: ReadFile<'_>) -> Result<Dump, FileError> {
         let (title, rest) = line.split_once('-').unwrap_or_default();
         let title = title.trim().to_ascii_lowercase();
         if !["cluster", "parent", "account", "user", "qos"].contains(&title.as_str()) {
-            let text = format!("expected a Cluster, Parent, Account, User or QOS line; {FIX}");
+            let found: String = line.chars().take(60).collect();
+            let text = format!(
+                "expected a Cluster, Parent, Account, User or QOS line, but found {found:?}; {FIX}"
+            );
             return Err(entry.error("", text));
         }
         fill(&mut entry, rest.trim_start())?;

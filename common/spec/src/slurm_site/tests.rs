@@ -143,6 +143,11 @@ fn an_error_names_the_file_the_line_and_the_cause() {
         ("NodeName=a\nPartitionName=p Nodes=b", CLUSTER, "line 2: Nodes: unknown node b"),
         ("PartitionName=P\nPartitionName=p", CLUSTER, "the queue name p is already in use"),
         ("NodeName=a", "Account|User", "dump: line 1: expected a Cluster, Parent"),
+        (
+            "NodeName=a",
+            "\x1b[1mCluster - a",
+            r#"dump: line 1: expected a Cluster, Parent, Account, User or QOS line, but found "\u{1b}[1mCluster - a";"#,
+        ),
         ("NodeName=a", "", "dump: the Cluster line is missing"),
         ("NodeName=a", "Cluster - c\nParent - x\nUser - u", "line 3: Parent: unknown account x"),
         ("NodeName=a", "Cluster - c\nAccount - a@b\nAccount - a-b", "a-b is already in use"),

@@ -1,12 +1,11 @@
 //! Reads the input files of `rowen sim`: traces and their published results.
 
-use std::io::Read as _;
 use std::path::Path;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail};
 use lzma_rust2::XzReader;
 use rowen_terminal::note;
-use rowen_text::Table;
+use rowen_text::{Table, TextError};
 
 use super::trace::{accounted_jobs, assumed_unit};
 use crate::sim::{Published, TraceJob, Unit, read_jobs, read_published};
@@ -72,15 +71,12 @@ pub(super) fn unpacked(path: &Path) -> Result<String> {
         return rowen_text::read(&path.to_string_lossy(), MOST_BYTES).with_context(cannot);
     }
     let packed = std::fs::File::open(path).with_context(cannot)?;
-    let mut bytes = Vec::new();
-    let read = XzReader::new(packed, true).take(MOST_BYTES + 1).read_to_end(&mut bytes);
-    let read = read.with_context(cannot)?;
-    ensure!(
-        read as u64 <= MOST_BYTES,
-        "{}: the file is larger than 4 GiB when decompressed; split it",
-        path.display()
-    );
-    rowen_text::decode(bytes).with_context(cannot)
+    match rowen_text::read_from(&mut XzReader::new(packed, true), MOST_BYTES) {
+        Err(TextError::TooLarge { .. }) => {
+            bail!("{}: the file is larger than 4 GiB when decompressed; split it", path.display())
+        }
+        text => text.with_context(cannot),
+    }
 }
 
 /// Published results for a trace, which they name as its file is called.

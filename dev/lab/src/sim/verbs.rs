@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use anyhow::{Context as _, Result};
 use clap::{Args, Subcommand};
+use futures::future::LocalBoxFuture;
 use indicatif::{ProgressBar, ProgressStyle};
 use rowen_experiment::{Figure, Report};
 use rowen_state::usual_settle_ms;
@@ -216,8 +217,8 @@ pub struct GuaranteesArgs {
 pub struct HarvestArgs {
     /// Demand traces in CSV format, one per cluster.
     ///
-    /// Each file has either one line per minute with `total_gpu_num, running_gpu_num`, as in the Helios traces, or jobs
-    /// in a format that `sim jobs` accepts.
+    /// Each file has either the columns `time, total_gpu_num, running_gpu_num`, as in the Helios traces, or jobs in a
+    /// format that `sim jobs` accepts.
     #[arg(required_unless_present = "story")]
     demands: Vec<PathBuf>,
     /// Simulate a built-in scenario instead of traces.
@@ -279,7 +280,11 @@ struct LoadArgs {
 }
 
 /// Does what was typed. The exit code is 1 where a check of the simulated cluster does not hold.
-pub async fn run(verb: Verb, readers: Readers) -> Result<ExitCode> {
+pub fn run(verb: Verb, readers: Readers) -> LocalBoxFuture<'static, Result<ExitCode>> {
+    Box::pin(simulate(verb, readers))
+}
+
+async fn simulate(verb: Verb, readers: Readers) -> Result<ExitCode> {
     let begun = Instant::now();
     let (report, show) = match verb {
         Verb::Jobs(args) => (jobs(&args, readers)?, args.show),
@@ -388,7 +393,11 @@ fn harvest(args: &HarvestArgs) -> Result<Report> {
         let (name, text) = (&stem(path), text(path)?);
         let said = || path.display().to_string();
         if is_demand(&text) {
-            return Ok(vec![read_demand(name, &text).with_context(said)?]);
+            let (demand, warning) = read_demand(name, &text).with_context(said)?;
+            if let Some(warning) = warning {
+                rowen_terminal::note(&format!("warning: {}: {warning}", path.display()));
+            }
+            return Ok(vec![demand]);
         }
         let jobs = jobs_in(path, &text, args.read.times)?;
         Ok(args.size.iter().map(|percent| Demand::of_jobs(name, &jobs, *percent)).collect())

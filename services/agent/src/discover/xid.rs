@@ -44,7 +44,7 @@ impl Catalogue {
             if line.is_empty() || line.starts_with('#') {
                 continue;
             }
-            let mut words = line.splitn(3, char::is_whitespace);
+            let mut words = line.split_whitespace();
             let xid = words.next().and_then(|word| word.parse::<u64>().ok());
             let resolution = words.next().filter(|word| is_resolution(word));
             let (Some(xid), Some(resolution)) = (xid, resolution) else {
@@ -54,7 +54,7 @@ impl Catalogue {
                      fallen off the bus"
                 ));
             };
-            let what = words.next().unwrap_or("").trim().to_owned();
+            let what = words.collect::<Vec<_>>().join(" ");
             entries.insert(xid, Entry { resolution: resolution.to_owned(), what });
         }
         Ok(Catalogue(entries))
@@ -125,5 +125,12 @@ mod tests {
         assert_eq!((newer.verdict(79), newer.trouble(79)), (Verdict::Sound, "XID 79".to_owned()));
         let error = Catalogue::parse("79 IGNORE\nXid 80: restart\n").unwrap_err();
         assert!(error.starts_with("line 2: Xid 80: restart: expected an XID number"), "{error}");
+    }
+
+    #[test]
+    fn any_white_space_separates_the_columns() {
+        let aligned = Catalogue::parse("13   RESET_GPU \t an exception\n").unwrap();
+        assert_eq!(aligned.trouble(13), "XID 13, an exception; reset the GPU");
+        assert!(Catalogue::parse("13  no resolution\n").is_err());
     }
 }

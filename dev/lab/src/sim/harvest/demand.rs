@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use rowen_experiment::percentile;
 use rowen_text::{Table, TableError};
 
+use super::requests::unix_ms;
 use crate::sim::TraceJob;
 
 /// GPUs of a node at most.
@@ -34,29 +35,77 @@ pub enum DemandError {
 }
 
 const COLUMNS: [&str; 2] = ["total_gpu_num", "running_gpu_num"];
+/// The names that the column of times can have.
+const TIMES: [&str; 4] = ["time", "timestamp", "datetime", "date"];
+/// A longer record probably has a mistyped year, and would take too much memory.
+const MAX_MINUTES: u64 = 10 * 366 * 24 * 60;
 
 /// Whether a text is such a record, and not a trace of jobs.
 pub fn is_demand(text: &str) -> bool {
     Table::find(text, &COLUMNS).is_ok()
 }
 
-/// Reads the record of a cluster called `name`: a header, and then a line for each minute.
-pub fn read_demand(name: &str, text: &str) -> Result<Demand, DemandError> {
-    let table = Table::find(text, &COLUMNS)?;
+/// Reads the record of a cluster called `name`. If its times cannot be used, each row is one minute, and the second
+/// value is a warning about that.
+pub fn read_demand(name: &str, text: &str) -> Result<(Demand, Option<String>), DemandError> {
+    let table = Table::find(text, &[&COLUMNS[..], &TIMES].concat())?;
     table.need(&COLUMNS)?;
-    let wanted = "a GPU count within the cluster's size";
-    let minutes = table.read(|row| {
-        let gpus = row.whole(COLUMNS[0], wanted, |gpus| gpus <= 131_072)?;
-        let busy = row.whole(COLUMNS[1], wanted, |busy| busy <= gpus)?;
-        Ok::<_, TableError>((gpus as u32, busy as u32))
+    let (time, wanted) =
+        (TIMES.into_iter().find(|name| table.has(name)), "a GPU count within the cluster's size");
+    let samples = table.read(|row| {
+        let gpus = row.whole(COLUMNS[0], wanted, |gpus| gpus <= 131_072)? as u32;
+        let busy = row.whole(COLUMNS[1], wanted, |busy| busy <= gpus.into())? as u32;
+        let at_ms = time.and_then(|column| unix_ms(row.text(column)));
+        Ok::<_, TableError>(Sample { line: row.line(), at_ms, gpus, busy })
     })?;
-    let gpus = minutes.iter().map(|(gpus, _)| *gpus).max().unwrap_or(0);
-    let busy = minutes.into_iter().map(|(_, busy)| busy).collect();
+    let gpus = samples.iter().map(|sample| sample.gpus).max().unwrap_or(0);
     if gpus == 0 {
-        Err(DemandError::Empty)
-    } else {
-        Ok(Demand { name: name.to_owned(), gpus, busy })
+        return Err(DemandError::Empty);
     }
+    let timed =
+        time.ok_or("there is no column named time".to_owned()).and_then(|_| by_minute(&samples));
+    let warning =
+        timed.as_ref().err().map(|why| format!("{why}, so each row is read as one minute"));
+    let busy = timed.unwrap_or_else(|_| samples.iter().map(|sample| sample.busy).collect());
+    Ok((Demand { name: name.to_owned(), gpus, busy }, warning))
+}
+
+/// One row of a record.
+struct Sample {
+    line: u64,
+    at_ms: Option<u64>,
+    gpus: u32,
+    busy: u32,
+}
+
+/// The GPUs in use in each minute. A row applies until the next row, and the last row for as long as the previous one.
+fn by_minute(samples: &[Sample]) -> Result<Vec<u32>, String> {
+    let mut times: Vec<u64> = Vec::new();
+    for Sample { line, at_ms, .. } in samples {
+        let at_ms = at_ms.ok_or_else(|| {
+            format!("line {line}: the time is not in the form 2024-10-15 12:00:00")
+        })?;
+        if times.last().is_some_and(|last_ms| at_ms <= *last_ms) {
+            return Err(format!("line {line}: the time is not later than in the previous row"));
+        }
+        times.push(at_ms);
+        if (at_ms - times[0]) / MINUTE_MS > MAX_MINUTES {
+            return Err(format!(
+                "line {line}: the time is more than ten years after the first row"
+            ));
+        }
+    }
+    times.push(match times[..] {
+        [.., previous_ms, last_ms] => 2 * last_ms - previous_ms,
+        _ => times[0] + MINUTE_MS,
+    });
+    let mut busy = Vec::new();
+    for (sample, until_ms) in samples.iter().zip(&times[1..]) {
+        // Rounding keeps a row in its minute if a sample was taken slightly early or late.
+        let minutes = (until_ms - times[0] + MINUTE_MS / 2) / MINUTE_MS;
+        busy.resize(minutes.max(1) as usize, sample.busy);
+    }
+    Ok(busy)
 }
 
 impl Demand {
@@ -166,7 +215,7 @@ mod tests {
     #[test]
     fn jobs_are_as_many_as_gpus_were_in_use() {
         let rows = "a,4,1\nb,4,3\nc,4,3\nd,4,0\ne,4,4\n";
-        let demand = read_demand("vc", &format!("{HEADER}{rows}")).unwrap();
+        let demand = read_demand("vc", &format!("{HEADER}{rows}")).unwrap().0;
         assert_eq!((demand.gpus, demand.end_ms(), demand.idle_gpu_ms()), (4, 300_000, 9 * 60_000));
         let jobs = demand.jobs();
         for (minute, busy) in (0..).zip(&demand.busy) {
@@ -181,7 +230,7 @@ mod tests {
     #[test]
     fn at_best_only_the_last_gpu_freed_is_disturbed() {
         let rows: String = (0..60).map(|minute| format!("m,2,{}\n", minute % 2)).collect();
-        let demand = read_demand("vc", &format!("{HEADER}{rows}")).unwrap();
+        let demand = read_demand("vc", &format!("{HEADER}{rows}")).unwrap().0;
         assert_eq!(demand.best_gpu_ms(0), demand.idle_gpu_ms());
         assert_eq!(demand.best_gpu_ms(60_000), 59 * 60_000);
     }
@@ -193,5 +242,27 @@ mod tests {
         assert_eq!(bad(&format!("{HEADER}a,8,9\n")), wanted);
         assert!(bad("time,running_gpu_num\n").contains("column total_gpu_num;"));
         assert_eq!(bad(HEADER), TableError::Empty.to_string());
+    }
+
+    #[test]
+    fn a_row_applies_until_the_time_of_the_next_row() {
+        let read = |times: &[&str]| {
+            let rows = (1..).zip(times).map(|(busy, time)| format!("2026-05-01 {time},8,{busy}\n"));
+            let (demand, warning) =
+                read_demand("vc", &(HEADER.to_owned() + &rows.collect::<String>())).unwrap();
+            (demand.busy, warning.unwrap_or_default())
+        };
+        assert_eq!(read(&["00:00", "01:00"]), ([[1; 60], [2; 60]].concat(), String::new()));
+        assert_eq!(read(&["00:00", "00:03", "00:04"]).0, [1, 1, 1, 2, 3]);
+        assert_eq!(read(&["00:00:01", "00:01:02", "00:02:00"]).0, [1, 2, 3]);
+        assert_eq!(read(&["00:00:00", "00:00:30", "00:01:00", "00:01:30"]).0.len(), 2);
+        for second in ["01:00", "noon"] {
+            let (busy, warning) = read(&["02:00", second]);
+            assert_eq!(busy, [1, 2]);
+            assert!(
+                warning.starts_with("line 3: ") && warning.ends_with("one minute"),
+                "{warning}"
+            );
+        }
     }
 }

@@ -125,7 +125,7 @@ fn of_row(row: &Row<'_, '_>) -> Result<(u64, u64), TableError> {
 }
 
 /// A time without `Z` or an offset is UTC.
-fn unix_ms(text: &str) -> Option<u64> {
+pub(super) fn unix_ms(text: &str) -> Option<u64> {
     let in_utc = || TimeZone::UTC.to_timestamp(text.parse::<DateTime>().ok()?).ok();
     let at = text.parse::<Timestamp>().ok().or_else(in_utc)?;
     at.as_millisecond().try_into().ok()
