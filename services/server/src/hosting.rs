@@ -6,4 +6,5 @@ pub(crate) mod catalog;
 pub(crate) mod gateways;
 pub(crate) mod key_secrets;
 pub(crate) mod models;
+pub(crate) mod price_warnings;
 mod traffic;

@@ -21,10 +21,15 @@ pub(crate) fn created(key: &ApiKey) -> Printable {
             key.tenant,
             until.unwrap_or_default()
         ),
+        format!("Limits: {}. Budget: {}.", limits(key), budget(key).as_deref().unwrap_or("none")),
         "Set OPENAI_API_KEY to the secret and OPENAI_BASE_URL to the gateway's URL followed by /v1,"
             .to_owned(),
         "or set ANTHROPIC_API_KEY to the secret and ANTHROPIC_BASE_URL to the gateway's URL.".to_owned(),
     ])
+}
+
+fn limits(key: &ApiKey) -> String {
+    Some(rates(key.limits)).filter(|text| !text.is_empty()).unwrap_or_else(|| "none".to_owned())
 }
 
 fn budget(key: &ApiKey) -> Option<String> {
@@ -82,7 +87,6 @@ pub(crate) fn show(key: &ApiKey, colour: bool) -> Printable {
         }
         _ => String::new(),
     };
-    let limits = Some(rates(key.limits)).filter(|text| !text.is_empty());
     let (today, month) = (money(key.spent_today_micros), money(key.spent_month_micros));
     let pairs = [
         ("Reason", reason),
@@ -91,7 +95,7 @@ pub(crate) fn show(key: &ApiKey, colour: bool) -> Printable {
         ("Secret", format!("…{}", key.hint)),
         ("Models", names(&key.models)),
         ("Sites", names(&key.sites)),
-        ("Limits", limits.unwrap_or_else(|| "none".to_owned())),
+        ("Limits", limits(key)),
         ("Budget", budget(key).unwrap_or_else(|| "none".to_owned())),
         ("Spent", format!("{today} today, {month} this month (UTC)")),
         (

@@ -10,7 +10,7 @@ use rowen_tls::JoinToken;
 use rowen_views::{JoinTokenCreatedView, TokenChangedView};
 use sha2::{Digest, Sha256};
 
-use super::session::Session;
+use super::{limits, session::Session};
 use crate::exit::Outcome;
 use crate::moment;
 use crate::output::token::join_tokens;
@@ -49,7 +49,7 @@ pub(crate) struct CreateArgs {
     #[arg(long, value_name = "NODE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     replace: Option<String>,
     /// Validity period, at most one year [default: 24h for nodes, 1h for replicas]
-    #[arg(long = "for", value_name = "TIME", value_parser = rowen_spec::duration)]
+    #[arg(long = "for", value_name = "TIME", value_parser = limits::validity)]
     good_for: Option<Duration>,
 }
 

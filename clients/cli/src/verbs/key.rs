@@ -1,11 +1,14 @@
 //! The `key` subcommands: manage the API keys that call hosted models.
 
+use std::time::Duration;
+
 use clap::{Args, Subcommand};
 use rowen_api::v1::{
     ConfirmKeysRequest, CreateKeyRequest, GetKeyRequest, KeySelector, KeySettings, Limit,
     ListKeysRequest, RevokeKeyRequest, SetKeyRequest,
     key_settings::{Names, OptionalBudget},
 };
+use rowen_client::now_ms;
 use rowen_terminal::note;
 use rowen_views::KeysConfirmedView;
 
@@ -178,6 +181,12 @@ impl KeyArgs {
 
 impl KeySettingsArgs {
     fn message(self) -> Result<KeySettings, UsageError> {
+        let left_ms = self.expires.and_then(|limit| limit.value?.checked_sub(now_ms()));
+        if let Some(warning) =
+            left_ms.and_then(|ms| limits::short_validity("--expires", Duration::from_millis(ms)))
+        {
+            note(&warning);
+        }
         Ok(KeySettings {
             models: names("--model", self.model)?,
             sites: names("--site", self.site)?,

@@ -1,11 +1,17 @@
-//! Parses the limits, budgets and token prices of `key` and `model`. A value is used exactly or rejected, never rounded.
+//! Parses the limits, budgets, validity periods and token prices of keys, tokens and models. A value is used exactly or
+//! rejected, never rounded.
+
+use std::time::Duration;
 
 use clap::Args;
 use rowen_api::v1::{Budget, Limit, key_settings::OptionalBudget};
 use rowen_client::now_ms;
+use rowen_views::words::dollars;
 
 /// The value that removes a limit.
 pub(super) const NONE: &str = "none";
+/// The longest validity period that a cluster accepts for an access token or a join token.
+const MAX_TOKEN_VALIDITY: Duration = Duration::from_secs(366 * 86_400);
 
 /// The per-minute limits of a key or a ration.
 #[derive(Debug, Args)]
@@ -13,19 +19,35 @@ pub(super) struct RateArgs {
     /// Maximum number of requests per minute, or `none` for no limit.
     #[arg(long, value_name = "N|none", value_parser = per_minute)]
     pub(super) rpm: Option<Limit>,
-    /// Maximum number of input and output tokens per minute, or `none` for no limit.
+    /// Maximum number of input and output tokens per minute, such as 100k or 1M, or `none` for no limit.
     #[arg(long, value_name = "N|none", value_parser = per_minute)]
     pub(super) tpm: Option<Limit>,
 }
 
 fn per_minute(text: &str) -> Result<Limit, String> {
-    match text.trim().parse() {
+    match count(text.trim()) {
         _ if text == NONE => Ok(Limit { value: None }),
-        Ok(0) => Err("a limit of 0 would reject every request; use `none` for no limit".to_owned()),
-        Ok(limit) => Ok(Limit { value: Some(limit) }),
-        Err(_) => {
-            Err("use a whole number without separators, such as 100000, or `none`".to_owned())
+        Some(0) => {
+            Err("a limit of 0 would reject every request; use `none` for no limit".to_owned())
         }
+        Some(limit) => Ok(Limit { value: Some(limit) }),
+        None => {
+            Err("use a whole number without separators, such as 100000, 100k or 1.5M, or `none`"
+                .to_owned())
+        }
+    }
+}
+
+/// Parses a whole number, which can be written in thousands (`k`) or millions (`M`).
+fn count(text: &str) -> Option<u64> {
+    let millionths =
+        |number: &str| rowen_spec::millionths(number).ok().filter(|_| !number.contains('$'));
+    match (text.strip_suffix(['k', 'K']), text.strip_suffix('M')) {
+        (Some(thousands), _) => {
+            millionths(thousands).filter(|all| all % 1_000 == 0).map(|all| all / 1_000)
+        }
+        (_, Some(millions)) => millionths(millions),
+        _ => text.parse().ok(),
     }
 }
 
@@ -56,19 +78,53 @@ pub(super) fn expiry(text: &str) -> Result<Limit, String> {
     let unix_ms = match rowen_spec::duration(text) {
         _ if matches!(text, NONE | "never") => return Ok(Limit { value: None }),
         Ok(period) => now_ms().saturating_add(period.as_millis() as u64),
-        Err(error)
-            if text.starts_with(|c: char| c.is_ascii_digit()) && !text.contains(['-', ':']) =>
-        {
-            return Err(error);
+        Err(_) if text.starts_with(|c: char| c.is_ascii_digit()) && !text.contains(['-', ':']) => {
+            return Err(format!("{}, or a date such as 2027-01-01", invalid_period(text)));
         }
         Err(_) => rowen_spec::moment(text)?.unix_ms,
     };
     Ok(Limit { value: Some(unix_ms) })
 }
 
+/// Parses the validity period of an access token or a join token.
+pub(super) fn validity(text: &str) -> Result<Duration, String> {
+    match rowen_spec::duration(text).map_err(|_| invalid_period(text))? {
+        period if period.is_zero() || period > MAX_TOKEN_VALIDITY => {
+            Err("the period must be greater than 0 and at most one year; use a period such as 30d or 1y".to_owned())
+        }
+        period => Ok(period),
+    }
+}
+
+fn invalid_period(text: &str) -> String {
+    let unit = text.trim().trim_start_matches(|c: char| c.is_ascii_digit() || c == '.').trim();
+    let problem = match unit {
+        "" => "has no unit",
+        _ if unit == "M" || unit.to_lowercase().starts_with("mo") => {
+            "is in months, which are not supported"
+        }
+        _ => "is not a period",
+    };
+    format!("{text:?} {problem}; use a period such as 12h, 30d or 1y")
+}
+
+/// A warning for a validity of less than an hour, because `12m` is often meant as 12 months.
+pub(super) fn short_validity(option: &str, period: Duration) -> Option<String> {
+    // A key's period has already begun when this is called, so `1h` is slightly less than an hour.
+    (period <= Duration::from_secs(3_590)).then(|| {
+        format!("warning: {option} is less than an hour from now; m means minutes, so write 30d for a month")
+    })
+}
+
 /// Parses dollars per million tokens.
 pub(super) fn token_price(text: &str) -> Result<u64, String> {
-    rowen_spec::dollars(text).map_err(|error| format!("{error} (the price is per million tokens)"))
+    rowen_spec::dollars(text).map_err(|error| match text.trim().trim_start_matches('$').parse::<f64>() {
+        Ok(per_token) if (1e-12..1e-3).contains(&per_token) => format!(
+            "{text} looks like a price per token, but the price is per million tokens; did you mean {}?",
+            dollars((per_token * 1e12).round() as u64)
+        ),
+        _ => format!("{error} (the price is per million tokens)"),
+    })
 }
 
 /// Parses a percentage such as `50` or `12.5%` into basis points.
@@ -121,8 +177,11 @@ mod tests {
     #[test]
     fn limits_are_positive_or_none() {
         assert_eq!(per_minute("100000"), Ok(Limit { value: Some(100_000) }));
+        let short =
+            ["100k", "2.5K", "1M", "1.5M"].map(|text| per_minute(text).unwrap().value.unwrap());
+        assert_eq!(short, [100_000, 2_500, 1_000_000, 1_500_000]);
         assert_eq!(per_minute("none"), Ok(Limit { value: None }));
-        for text in ["0", "-1", "1.5", "100,000", "100k", ""] {
+        for text in ["0", "-1", "1.5", "100,000", "0k", "1.0005k", "1m", "$1k", "k", ""] {
             assert!(per_minute(text).is_err(), "{text}");
         }
     }
@@ -143,7 +202,24 @@ mod tests {
         assert!((before_ms..=now_ms()).contains(&in_a_day));
         assert_eq!(expiry("2100-03-01").unwrap().value, Some(4_107_542_400_000));
         assert_eq!(expiry("none").unwrap().value, None);
-        assert!(expiry("30").unwrap_err().contains("no unit"));
+        for text in ["30", "2027", "20270101", "1mo", "6M"] {
+            assert!(expiry(text).unwrap_err().ends_with("30d or 1y, or a date such as 2027-01-01"));
+        }
         assert!(expiry("2100-13-01").is_err() && expiry("soon").is_err());
+    }
+
+    #[test]
+    fn a_validity_is_at_most_a_year_and_minutes_cause_a_warning() {
+        assert!(validity("2y").unwrap_err().contains("at most one year"));
+        assert!(validity("6M").unwrap_err().contains("months"));
+        let warns = |text| short_validity("--for", validity(text).unwrap()).is_some();
+        assert_eq!(["12m", "1h", "1y"].map(warns), [true, false, false]);
+    }
+
+    #[test]
+    fn a_price_per_token_is_converted_in_the_error() {
+        for text in ["0.0000004", "4e-7", "$0.0000004"] {
+            assert!(token_price(text).unwrap_err().ends_with("did you mean 0.40?"), "{text}");
+        }
     }
 }

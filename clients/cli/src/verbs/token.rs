@@ -9,7 +9,7 @@ use rowen_terminal::{Printable, note};
 use rowen_views::{TokenChangedView, TokenCreatedView};
 use sha2::{Digest, Sha256};
 
-use super::session::Session;
+use super::{limits, session::Session};
 use crate::exit::Outcome;
 use crate::moment;
 use crate::output::token as output;
@@ -55,7 +55,7 @@ pub(crate) struct TokenArgs {
     #[arg(long, value_name = "USER")]
     user: Option<String>,
     /// Validity period, at most one year.
-    #[arg(long = "for", value_name = "TIME", default_value = "30d", value_parser = rowen_spec::duration)]
+    #[arg(long = "for", value_name = "TIME", default_value = "30d", value_parser = limits::validity)]
     good_for: Duration,
 }
 
@@ -74,6 +74,9 @@ pub(super) async fn run(session: &mut Session, verb: TokenVerb) -> Outcome {
 
 /// The secret is made here and never sent.
 async fn create(session: &mut Session, args: TokenArgs) -> Outcome {
+    if let Some(warning) = limits::short_validity("--for", args.good_for) {
+        note(&warning);
+    }
     let token = format!("rowen_{}{}", random_id(), random_id());
     let request = AddTokenRequest {
         request: None,

@@ -1,7 +1,8 @@
 //! `report`: prints usage, waiting time and goodput.
 
 use clap::Args;
-use rowen_api::v1::GetReportRequest;
+use rowen_api::v1::{GetReportRequest, ListQueuesRequest};
+use rowen_terminal::note;
 use rowen_views::ReportView;
 
 use super::session::Session;
@@ -37,7 +38,23 @@ pub(super) async fn run(session: &mut Session, args: ReportArgs) -> Outcome {
     let ReportArgs { by, month, from, to, tenant, user, queue } = args;
     let [from, to, tenant, user, queue] =
         [from.or(month.clone()), to.or(month), tenant, user, queue].map(Option::unwrap_or_default);
-    let request = GetReportRequest { by, from, to, tenant, user, queue, cached: false };
+    let request =
+        GetReportRequest { by, from, to, tenant, user, queue: queue.clone(), cached: false };
     let report = ReportView::new(session.client.get_report(request).await?);
+    // A queue that was removed can still have usage, so the name is only checked if nothing matches.
+    if report.rows.is_empty() && is_unknown_queue(session, &queue).await {
+        note(&format!("warning: there is no queue {queue}; run `rowen queue list` to list queues"));
+    }
     session.print(&report, |report| goodput::report(report, session.out.style()))
+}
+
+/// False if the caller is not allowed to list queues.
+async fn is_unknown_queue(session: &mut Session, name: &str) -> bool {
+    if name.is_empty() {
+        return false;
+    }
+    let Ok(listed) = session.client.list_queues(ListQueuesRequest {}).await else { return false };
+    let mut specs = listed.queues.iter().filter_map(|queue| queue.spec.as_ref());
+    // The default queue is not listed until another queue has been created.
+    !(specs.any(|spec| spec.name == name) || listed.queues.is_empty() && name == "default")
 }

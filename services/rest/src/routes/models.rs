@@ -13,7 +13,7 @@ use crate::{
     call::Call,
     error::Result,
     input::{Json, Query, present, unix_ms, without_defaults},
-    output::Created,
+    output::{Created, Warned},
     page::{Linked, Page, Paged, page},
 };
 
@@ -36,6 +36,7 @@ pub(super) fn add(api: &mut Api) {
 }
 
 type Changed = Result<Json<ModelChangedView>>;
+type Priced = Result<Warned<Json<ModelChangedView>>>;
 
 async fn list_models(call: Call, (): (), (): ()) -> Result<Json<v1::ListModelsResponse>> {
     Ok(Json(call.models().list_models(v1::ListModelsRequest {}).await?.into_inner()))
@@ -57,7 +58,7 @@ struct TokenPriceRequest {
     from: Option<String>,
 }
 
-async fn price_model(call: Call, (): (), Json(body): Json<TokenPriceRequest>) -> Changed {
+async fn price_model(call: Call, (): (), Json(body): Json<TokenPriceRequest>) -> Priced {
     let price = v1::TokenPrice {
         input_micros: body.input_micros,
         cached_micros: body.cached_micros.unwrap_or(body.input_micros),
@@ -69,15 +70,15 @@ async fn price_model(call: Call, (): (), Json(body): Json<TokenPriceRequest>) ->
     set_price(call, price).await
 }
 
-async fn withdraw_model(call: Call, (): (), (): ()) -> Changed {
+async fn withdraw_model(call: Call, (): (), (): ()) -> Priced {
     set_price(call, v1::TokenPrice { is_withdrawn: true, ..Default::default() }).await
 }
 
-async fn set_price(call: Call, price: v1::TokenPrice) -> Changed {
+async fn set_price(call: Call, price: v1::TokenPrice) -> Priced {
     let price = Some(v1::TokenPrice { model: call.name.clone(), ..price });
     let request = v1::SetTokenPriceRequest { request: call.request.clone(), price };
-    let index = call.models().set_token_price(request).await?.get_ref().index;
-    Ok(Json(ModelChangedView::new(call.name, index)))
+    let done = call.models().set_token_price(request).await?.into_inner();
+    Ok(Warned(Json(ModelChangedView::new(call.name, done.index)), done.warnings))
 }
 
 /// The limits for each tenant. They replace the previous limits, so an empty object ends the rationing.

@@ -13,7 +13,7 @@ use super::{
 use crate::{
     auth::principal::{Principal, principal},
     convert,
-    hosting::models,
+    hosting::{models, price_warnings},
     leader::clock::boot_ms,
     lock,
     market::keys,
@@ -131,9 +131,13 @@ impl v1::model_service_server::ModelService for ModelApi {
     ) -> Answer<v1::Traded> {
         let (principal, request) = (principal(&request)?, request.into_inner());
         let price = convert::token_price_from_proto(sent("price", request.price)?);
-        let withdrawal = price.is_withdrawn.then(|| price.clone());
-        let mut traded = self.trade(&principal, request.request, Hosting::SetPrice(price)).await?;
-        traded.get_mut().warnings.extend(withdrawal.and_then(|it| sold_again(&self.0.view(), &it)));
+        let command = Hosting::SetPrice(price.clone());
+        let mut traded = self.trade(&principal, request.request, command).await?;
+        let (view, warnings) = (self.0.view(), &mut traded.get_mut().warnings);
+        match price.is_withdrawn {
+            true => warnings.extend(sold_again(&view, &price)),
+            false => warnings.extend(price_warnings::warnings(&view, &price)),
+        }
         Ok(traded)
     }
 

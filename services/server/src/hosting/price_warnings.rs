@@ -1,0 +1,94 @@
+//! Warns about token prices that are valid, but probably not intended. It never rejects a price.
+
+use rowen_state::{Cluster, Filler, TokenPrice, TokenRates};
+use rowen_views::words::{dollars, money};
+
+/// A lower price per million tokens is more likely a price per token, of a model that costs less than $1,000 per million.
+const LEAST_PLAUSIBLE_MICROS: u64 = 1_000;
+
+/// The warnings for a new price.
+pub(crate) fn warnings(view: &Cluster, price: &TokenPrice) -> Vec<String> {
+    let market = view.market();
+    let served: Vec<&str> = view
+        .fillers()
+        .values()
+        .filter_map(Filler::serve)
+        .map(|serve| serve.model.as_str())
+        .collect();
+    let priced = market.token_prices.keys().map(String::as_str);
+    let priced: Vec<&str> =
+        priced.filter(|model| market.token_price(model, view.now_ms()).is_some()).collect();
+    let mut all = about_rates(&price.rates);
+    all.extend(about_name(&price.model, &served, &priced));
+    all
+}
+
+fn about_rates(rates: &TokenRates) -> Vec<String> {
+    let TokenRates { input_micros, cached_micros, output_micros } = *rates;
+    let mut all = Vec::new();
+    for (kind, micros) in [("input", input_micros), ("output", output_micros)] {
+        if (1..LEAST_PLAUSIBLE_MICROS).contains(&micros) {
+            all.push(format!(
+                "the {kind} price {} looks like a price per token, but prices are per million tokens; \
+                 if you meant {} dollars, set the price again",
+                money(micros),
+                dollars(micros * 1_000_000)
+            ));
+        }
+    }
+    if cached_micros > input_micros {
+        all.push(format!(
+            "cached tokens cost more ({}) than other input tokens ({}); the cached price is normally lower",
+            money(cached_micros),
+            money(input_micros)
+        ));
+    }
+    all
+}
+
+/// Pricing a model before its filler exists is normal, so this needs another model with a similar name.
+fn about_name(model: &str, served: &[&str], priced: &[&str]) -> Option<String> {
+    if served.contains(&model) {
+        return None;
+    }
+    let wanted = normalized(model);
+    let similar = served
+        .iter()
+        .chain(priced)
+        .find(|other| **other != model && normalized(other) == wanted)?;
+    Some(format!(
+        "no filler serves {model}, which is a different model from {similar}; did you mean {similar}?"
+    ))
+}
+
+/// A name without its organization, punctuation and case.
+fn normalized(model: &str) -> String {
+    let name = model.rsplit('/').next().unwrap_or(model);
+    name.chars().filter(|c| c.is_alphanumeric()).flat_map(char::to_lowercase).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn implausible_rates_are_pointed_out() {
+        let check = |input_micros, cached_micros, output_micros| {
+            about_rates(&TokenRates { input_micros, cached_micros, output_micros }).join("\n")
+        };
+        assert_eq!(check(0, 0, 0) + &check(5_000, 500, 400_000), "");
+        let per_token = check(3, 3, 15);
+        assert!(
+            per_token.contains("meant 3.00 dollars") && per_token.contains("meant 15.00 dollars")
+        );
+        assert!(check(100_000, 5_000_000, 400_000).starts_with("cached tokens cost more ($5.00)"));
+    }
+
+    #[test]
+    fn a_similar_model_is_named_unless_a_filler_serves_this_one() {
+        assert!(about_name("M", &[], &["M", "m"]).unwrap().ends_with("did you mean m?"));
+        assert!(about_name("qwen3_8b", &["Qwen/Qwen3-8B"], &[]).is_some());
+        assert_eq!(about_name("M", &["M"], &["m"]), None);
+        assert_eq!(about_name("qwen3-4b", &["qwen3-8b"], &["qwen3-4b"]), None);
+    }
+}
