@@ -12,7 +12,7 @@ use rowen_topology::{Level, hostlist};
 use crate::{check_values, control::control_from_proto, given, or_default, resources_from_proto};
 
 /// The default grace period, which is long enough to write a checkpoint.
-const DEFAULT_NOTICE_MS: u64 = 120_000;
+pub const DEFAULT_NOTICE_MS: u64 = 120_000;
 
 /// Fills in the defaults. The caller still has to check the limits, with [`JobSpec::validate`].
 pub fn job_spec_from_proto(spec: v1::JobSpec) -> Result<JobSpec, FieldError> {

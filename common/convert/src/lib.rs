@@ -15,7 +15,9 @@ use rowen_state::{FieldError, Resources};
 pub use control::{SINGLETON, condition_from_proto, signal_from_proto};
 pub use filler::filler_spec_from_proto;
 pub use health::{named, policy_from_proto};
-pub use job::{expand_names, hosts, job_spec_from_proto, needed_level, rules_from_proto};
+pub use job::{
+    DEFAULT_NOTICE_MS, expand_names, hosts, job_spec_from_proto, needed_level, rules_from_proto,
+};
 
 /// Converts an optional protocol field, in which 0 or an empty string means that it was omitted.
 pub fn given<T: Default + PartialEq>(value: T) -> Option<T> {

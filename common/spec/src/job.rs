@@ -5,7 +5,7 @@ use std::path::Path;
 
 use jiff::tz::TimeZone;
 use rowen_api::v1::JobSpec;
-use rowen_convert::job_spec_from_proto;
+use rowen_convert::{DEFAULT_NOTICE_MS, job_spec_from_proto};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -160,7 +160,7 @@ fn default_priority() -> u32 {
 }
 
 fn default_notice() -> Millis {
-    Millis(120_000)
+    Millis(DEFAULT_NOTICE_MS)
 }
 
 fn one() -> u32 {

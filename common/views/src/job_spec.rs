@@ -85,31 +85,90 @@ pub struct JobSpecView {
 impl JobSpecView {
     /// Converts the protocol message.
     pub fn new(spec: &JobSpec) -> JobSpecView {
+        // The pattern has no `..`, so a field that is added to the protocol does not compile until it is listed here.
+        let JobSpec {
+            name,
+            tenant,
+            queue,
+            priority,
+            workers,
+            processes_per_worker,
+            resources,
+            required_level,
+            preferred_level,
+            command,
+            script,
+            env,
+            secrets,
+            working_dir,
+            time_limit_ms,
+            notice_ms,
+            restarts,
+            checkpoint_interval_ms,
+            container,
+            output,
+            error,
+            ranks,
+            kind,
+            progress,
+            // `ShapeView` shows these fields.
+            groups: _,
+            balanced: _,
+            spread: _,
+            locality_wait_ms: _,
+            gpu_models: _,
+            node_labels: _,
+            preferred_labels: _,
+            exclusive: _,
+            min_workers: _,
+            grow_after_ms: _,
+            spare_nodes: _,
+            move_after_ms: _,
+            // `ControlView` shows these fields.
+            array: _,
+            after: _,
+            any_dependency: _,
+            keep_waiting: _,
+            begin_ms: _,
+            held: _,
+            requeue_at_limit: _,
+            no_requeue: _,
+            signal: _,
+            signal_before_ms: _,
+            only_nodes: _,
+            exclude_nodes: _,
+            preemptible: _,
+            never_preemptible: _,
+            // The submitter's exported variables can contain credentials, so they are never shown.
+            environment: _,
+            // Only Slurm's commands show these attributes.
+            slurm: _,
+        } = spec;
         JobSpecView {
-            name: spec.name.clone(),
-            tenant: spec.tenant.clone(),
-            queue: spec.queue.clone(),
-            priority: spec.priority,
-            workers: spec.workers,
-            processes_per_worker: spec.processes_per_worker.max(1),
-            resources: ResourcesView::new(spec.resources.as_ref()),
-            required_level: some_text(&spec.required_level),
-            preferred_level: some_text(&spec.preferred_level),
-            command: spec.command.clone(),
-            script: some_text(&spec.script),
-            env: spec.env.clone(),
-            secrets: spec.secrets.clone(),
-            working_dir: some_text(&spec.working_dir),
-            time_limit_ms: some(spec.time_limit_ms),
-            notice_ms: spec.notice_ms,
-            restarts: spec.restarts,
-            checkpoint_interval_ms: some(spec.checkpoint_interval_ms),
-            container: some_text(&spec.container),
-            output: some_text(&spec.output),
-            error: some_text(&spec.error),
-            ranks: spec.ranks,
-            kind: spec.kind.clone(),
-            progress: spec.progress.as_ref().map(|deadline| ProgressView {
+            name: name.clone(),
+            tenant: tenant.clone(),
+            queue: queue.clone(),
+            priority: *priority,
+            workers: *workers,
+            processes_per_worker: (*processes_per_worker).max(1),
+            resources: ResourcesView::new(resources.as_ref()),
+            required_level: some_text(required_level),
+            preferred_level: some_text(preferred_level),
+            command: command.clone(),
+            script: some_text(script),
+            env: env.clone(),
+            secrets: secrets.clone(),
+            working_dir: some_text(working_dir),
+            time_limit_ms: some(*time_limit_ms),
+            notice_ms: *notice_ms,
+            restarts: *restarts,
+            checkpoint_interval_ms: some(*checkpoint_interval_ms),
+            container: some_text(container),
+            output: some_text(output),
+            error: some_text(error),
+            ranks: *ranks,
+            kind: kind.clone(),
+            progress: progress.as_ref().map(|deadline| ProgressView {
                 timeout_ms: deadline.timeout_ms,
                 restarts: deadline.restarts,
                 diagnostic: deadline.diagnostic.clone(),
@@ -172,17 +231,21 @@ impl ResourcesView {
     }
 }
 
-/// When a job may start and what happens at its time limit. The keys match those of a job file.
+/// When a job may start and what happens at its time limit.
 #[derive(Debug, Default, PartialEq, Serialize, JsonSchema)]
 pub struct ControlView {
     /// The indexes of a job array, for example `1-200%10`.
     pub array: Option<String>,
-    /// The job's dependencies, each as `CONDITION:JOB`. All of them must be met.
+    /// The job's dependencies, each as `CONDITION:JOB`. All of them must be met, unless `any_dependency` is true.
     pub after: Vec<String>,
+    /// Whether the job can start as soon as one of its dependencies is met.
+    pub any_dependency: bool,
     /// Whether the job stays queued, instead of being canceled, when a dependency can never be met.
     pub keep_waiting: bool,
     /// The earliest start time.
     pub begin_unix_ms: Option<u64>,
+    /// Whether the job was submitted on hold.
+    pub hold: bool,
     /// `requeue` if the job is requeued at its time limit. Null if it fails.
     pub on_time_limit: Option<&'static str>,
     /// The signal that is sent before the time limit, for example `SIGUSR1@2m`. The prefix `children:` sends it to the
@@ -194,6 +257,10 @@ pub struct ControlView {
     pub exclude_nodes: Option<String>,
     /// Whether a job without GPUs may borrow the CPU cores of idle GPUs, and be preempted when they are needed.
     pub preemptible: bool,
+    /// Whether a job without GPUs waits instead of borrowing those cores. A job file sets this with `preemptible: false`.
+    pub never_preemptible: bool,
+    /// Whether the job fails, instead of restarting, if it is preempted or loses a node. `sbatch --no-requeue` sets this.
+    pub no_requeue: bool,
 }
 
 impl ControlView {
@@ -207,13 +274,17 @@ impl ControlView {
         let view = ControlView {
             array: some_text(&spec.array),
             after: spec.after.iter().map(|one| format!("{}:{}", one.condition, one.job)).collect(),
+            any_dependency: spec.any_dependency,
             keep_waiting: spec.keep_waiting,
             begin_unix_ms: some(spec.begin_ms),
+            hold: spec.held,
             on_time_limit: spec.requeue_at_limit.then_some("requeue"),
             signal,
             only_nodes: some_text(&spec.only_nodes),
             exclude_nodes: some_text(&spec.exclude_nodes),
             preemptible: spec.preemptible,
+            never_preemptible: spec.never_preemptible,
+            no_requeue: spec.no_requeue,
         };
         (view != ControlView::default()).then_some(view)
     }

@@ -5,16 +5,21 @@ use rowen_views::{ControlView, UsageView};
 use super::words::{self, span};
 
 /// The lifecycle settings on a job's detail page.
-pub(super) fn control_pairs(control: &ControlView) -> [(&'static str, String); 8] {
+pub(super) fn control_pairs(control: &ControlView) -> [(&'static str, String); 9] {
+    let is_stated = control.preemptible || control.never_preemptible;
     [
         ("Array", control.array.clone()),
-        ("After", Some(control.after.join(", "))),
+        ("After", Some(control.after.join(if control.any_dependency { " or " } else { ", " }))),
         ("Begin", control.begin_unix_ms.map(words::utc)),
         ("At the limit", control.on_time_limit.map(str::to_owned)),
         ("Signal", control.signal.clone()),
         ("Only on", control.only_nodes.clone()),
         ("Not on", control.exclude_nodes.clone()),
-        ("Preemptible", control.preemptible.then(|| "yes".to_owned())),
+        (
+            "Preemptible",
+            is_stated.then(|| if control.preemptible { "yes" } else { "no" }.to_owned()),
+        ),
+        ("Requeue", control.no_requeue.then(|| "no".to_owned())),
     ]
     .map(|(name, value)| (name, value.unwrap_or_default()))
 }

@@ -25,6 +25,8 @@ pub(crate) mod invoice_page;
 pub(crate) mod job;
 pub(crate) mod job_columns;
 mod job_control;
+#[cfg(test)]
+mod job_spec_tests;
 pub(crate) mod key;
 pub(crate) mod lease;
 pub(crate) mod market;
