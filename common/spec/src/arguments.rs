@@ -116,7 +116,9 @@ pub fn label_rule(rule: &str) -> LabelRule {
     }
 }
 
-/// Expands array tasks such as `12_[1-3]` to one ID each. Any other string is returned unchanged.
+/// Expands job names such as `sweep_[1-3]` as a host list. Any other string is returned unchanged.
+///
+/// For the tasks of an array, use [`crate::TaskRange`].
 pub fn expand_tasks(id: String) -> Vec<String> {
     let tasks = if id.contains("_[") { rowen_convert::expand_names(&id) } else { None };
     tasks.unwrap_or_else(|| vec![id])

@@ -2,11 +2,11 @@
 
 use nix::sys::signal::Signal;
 use rowen_api::v1;
-use rowen_convert::{SINGLETON, condition_from_proto, expand_names};
+use rowen_convert::{SINGLETON, condition_from_proto};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use super::values::Millis;
+use super::{TaskRange, values::Millis};
 
 /// A signal comes so long before the time limit unless a time is given, as in Slurm.
 const BEFORE_MS: u64 = 60_000;
@@ -58,12 +58,7 @@ impl Commas {
 pub(super) fn dependencies(text: &str, usual: &str) -> Result<Vec<v1::Dependency>, String> {
     let separator = if text.contains('?') { '?' } else { ',' };
     let mut all = Vec::new();
-    let mut in_brackets = false;
-    let parts = text.split(|c: char| {
-        in_brackets = c == '[' || (in_brackets && c != ']');
-        c == separator && !in_brackets
-    });
-    for part in parts.map(str::trim) {
+    for part in split_outside_brackets(text, separator).map(str::trim) {
         if part == SINGLETON {
             all.push(v1::Dependency { condition: SINGLETON.to_owned(), job: String::new() });
             continue;
@@ -71,7 +66,8 @@ pub(super) fn dependencies(text: &str, usual: &str) -> Result<Vec<v1::Dependency
         if part.contains(',') && !part.contains('[') {
             return Err("dependencies cannot mix , and ?; use one of the separators".to_owned());
         }
-        let (word, jobs) = part.split_once(':').unwrap_or((usual, part));
+        let (word, jobs) =
+            part.split_once(':').filter(|(word, _)| !word.contains('[')).unwrap_or((usual, part));
         let condition = condition_from_proto(word)
             .map_err(|error| format!("{}; {}", error.wrong.problem(), error.wrong.fix()))?;
         let marks = if jobs.contains("_[") { "_:+[,-]" } else { "_:+" };
@@ -80,14 +76,15 @@ pub(super) fn dependencies(text: &str, usual: &str) -> Result<Vec<v1::Dependency
             return Err(format!("the delay in {part} is not supported; remove it, or use --begin"));
         }
         // A name may have colons itself.
-        for job in jobs.split(|c| c == ':' && are_ids).map(str::trim) {
+        let jobs = if are_ids { split_outside_brackets(jobs, ':').collect() } else { vec![jobs] };
+        for job in jobs.into_iter().map(str::trim) {
             if job.is_empty() {
                 return Err(format!(
                     "{part:?} does not specify a job; use a dependency such as ok:12"
                 ));
             }
             let names = if are_ids && job.contains("_[") {
-                expand_names(job).ok_or_else(|| {
+                TaskRange::parse(job).map(|range| range.tasks("")).ok_or_else(|| {
                     format!(
                         "{job:?} is not a valid list of array tasks; use a list such as 12_[1,3-5]"
                     )
@@ -106,6 +103,14 @@ pub(super) fn dependencies(text: &str, usual: &str) -> Result<Vec<v1::Dependency
         }
     }
     Ok(all)
+}
+
+fn split_outside_brackets(text: &str, separator: char) -> impl Iterator<Item = &str> {
+    let mut in_brackets = false;
+    text.split(move |c: char| {
+        in_brackets = c == '[' || (in_brackets && c != ']');
+        c == separator && !in_brackets
+    })
 }
 
 /// What Slurm's `--dependency` is in a job file. Without a type Slurm waits for any end.
@@ -161,6 +166,8 @@ mod tests {
     fn tasks_in_brackets_are_one_dependency_each() {
         let read = slurm_dependency("ok:4_[1,3-4]:5,6").unwrap();
         assert_eq!(read, "ok:4_1,ok:4_3,ok:4_4,ok:5,any:6");
+        let read = slurm_dependency("4_[1-3:2],ok:5_[0-2:2]:6").unwrap();
+        assert_eq!(read, "any:4_1,any:4_3,ok:5_0,ok:5_2,ok:6");
         assert!(dependencies("ok:4_[1,3", "ok").is_err());
     }
 

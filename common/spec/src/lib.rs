@@ -33,6 +33,7 @@ mod serve;
 mod shape;
 mod slurm_site;
 mod syntax;
+mod task_range;
 mod typed;
 mod values;
 mod variables;
@@ -62,6 +63,7 @@ pub use schemas::schema;
 pub use slurm_site::{
     ReadFile, Site, SiteFiles, SiteQueue, Tenant, convert_site, merge_fabric, partition_label,
 };
+pub use task_range::TaskRange;
 
 /// The maximum number of problems reported for one file, which is parsed again to find the line of each.
 const MAX_PROBLEMS: usize = 20;

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::curl::Curl;
 use super::group::Group;
-use crate::rig::{shared, wait};
+use crate::rig::{shared, text, wait};
 
 fn at(group: &Group, number: usize) -> Curl {
     Curl::new(format!("http://{}", group.addrs[number - 1]))
@@ -98,14 +98,22 @@ fn lists_have_pages_and_bulk_changes_report_each_job() {
     assert_eq!(pages(&curl, "/v1/history?limit=2", "", "id"), json!([[4, 3], [1]]));
     assert_eq!(pages(&curl, "/v1/jobs", "/jobs", "id"), json!([[2, 5]]));
 
-    for selection in
-        [json!({"filter": []}), json!({"filter": {}, "jobs": []}), json!({"filter": {"user": ""}})]
-    {
+    for selection in [
+        json!({"filter": []}),
+        json!({"filter": {}, "jobs": []}),
+        json!({"filter": {"user": ""}}),
+        json!({"filter": {"state": ""}}),
+        json!({"jobs": []}),
+        json!({"jobs": [2, ""]}),
+    ] {
         let mut body = selection;
         body["action"] = "cancel".into();
         assert_eq!(change(body).error(), "400 invalid_argument");
     }
     group.refused(2, &["cancel", "--me", "--name", ""]);
+    for path in ["/v1/jobs?user=", "/v1/jobs/%20", "/v1/keys/app?tenant="] {
+        assert_eq!(curl.get(path).error(), "400 invalid_argument", "{path}");
+    }
 
     // A job that is named twice is extended once, also when the request is repeated.
     let keyed = curl.header("Idempotency-Key: extend");
@@ -130,6 +138,20 @@ fn lists_have_pages_and_bulk_changes_report_each_job() {
     set(json!({"limit_gpus": null}));
     let queue = curl.get("/v1/queues/lab").json();
     assert_eq!((&queue["guarantee_gpus"], &queue["limit_gpus"]), (&json!(8), &Value::Null));
+
+    let warning = |queue| text(&group.rowen(&["report", "--queue", queue]).stderr);
+    assert!(warning("lav").contains("there is no queue lav") && warning("lab").is_empty());
+
+    // A range selects only the tasks that exist, here and on the command line.
+    let sparse = json!({"name": "sparse", "array": "0-90:10", "hold": true, "command": "true"});
+    assert_eq!(curl.post("/v1/jobs", &sparse).json()["id"], 8);
+    let results =
+        change(json!({"jobs": ["8_[0-50:5]"], "action": "cancel"})).json()["results"].take();
+    assert_eq!(column(&results, "job"), json!(["8_0", "8_10", "8_20", "8_30", "8_40", "8_50"]));
+    assert_eq!(group.ok(&["cancel", "8_[75-99]"]), "Cancelling job 8_80.\nCancelling job 8_90.");
+
+    let priced = curl.post("/v1/models/m/price", &json!({"input_micros": 3, "output_micros": 0}));
+    assert!(priced.header("rowen-warning").unwrap().contains("price per token"));
 
     for query in ["stat=queued", "state=asleep", "limit=0", "limit=1001", "cursor=x", "me=1"] {
         assert_eq!(

@@ -12,7 +12,7 @@ use rowen_views::JobChangedView;
 use tonic::{Code, Status};
 
 use super::action::{Action, NO_MATCH};
-use super::choice::{JobIdsArgs, Selection};
+use super::choice::{JobIdsArgs, Selection, expand_ranges};
 use super::one_by_one;
 use super::session::Session;
 use crate::exit::Outcome;
@@ -26,7 +26,10 @@ const MAX_ATTEMPTS: u32 = 50;
 
 /// Applies `action` to the selected jobs and prints one result per job.
 pub(super) async fn apply(session: &mut Session, jobs: JobIdsArgs, action: Action) -> Outcome {
-    let selection = jobs.selection()?;
+    let selection = match jobs.selection()? {
+        Selection::Named(ids) => Selection::Named(expand_ranges(&mut session.client, ids).await?),
+        filter @ Selection::Filter(_) => filter,
+    };
     let (ids, filter) = match &selection {
         Selection::Named(ids) if !suits_bulk(ids, &action.change) => {
             return one_by_one::apply(session, selection, &action).await;

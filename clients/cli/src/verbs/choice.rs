@@ -3,6 +3,7 @@
 use clap::Args;
 use rowen_api::v1::{GetJobRequest, JobChoice, JobFilter, JobState, ListJobsRequest};
 use rowen_client::{CallError, Client};
+use rowen_spec::TaskRange;
 use rowen_state::Feature;
 use rowen_views::has_ended;
 use tonic::Status;
@@ -110,6 +111,31 @@ pub(super) async fn id_of(client: &mut Client, name: &str) -> Result<String, Cal
     Ok(if job.task_of.is_some() { name.to_owned() } else { job.id.to_string() })
 }
 
+/// Replaces each range such as `12_[1-5]` with the tasks that the array has in that range.
+pub(super) async fn expand_ranges(
+    client: &mut Client,
+    ids: Vec<String>,
+) -> Result<Vec<String>, CallError> {
+    let mut all = Vec::new();
+    for id in ids {
+        let Some(range) = TaskRange::parse(&id) else {
+            all.extend(rowen_spec::expand_tasks(id));
+            continue;
+        };
+        let existing = match client
+            .get_job(GetJobRequest { id: range.array.to_string(), at_leader: false })
+            .await
+        {
+            Ok(job) => job.spec.unwrap_or_default().array,
+            // The change itself reports a job that does not exist.
+            Err(CallError::Refused { .. }) => String::new(),
+            Err(error) => return Err(error),
+        };
+        all.extend(range.tasks(&existing));
+    }
+    Ok(all)
+}
+
 /// The cluster version. It is 0 if a replica of the first release answers.
 pub(super) async fn cluster_version(client: &mut Client) -> Result<u32, CallError> {
     // No queue can have this name, so the list is empty.
@@ -159,15 +185,8 @@ impl JobIdsArgs {
     pub(super) fn selection(self) -> Result<Selection, UsageError> {
         let JobIdsArgs { ids, choice } = self;
         let usage = |text: &str| Err(UsageError(text.to_owned()));
-        // An unset shell variable must not widen the selection.
-        let values = [&choice.user, &choice.name, &choice.tenant, &choice.queue];
-        if ids.is_empty() && values.into_iter().flatten().any(String::is_empty) {
-            return usage("a job filter has an empty value; specify a value, or omit the option");
-        }
         match (ids.is_empty(), choice.is_empty()) {
-            (false, true) => {
-                Ok(Selection::Named(ids.into_iter().flat_map(rowen_spec::expand_tasks).collect()))
-            }
+            (false, true) => Ok(Selection::Named(ids)),
             (true, false) => Ok(Selection::Filter(JobFilter {
                 choice: Some(JobChoice { mine: choice.user.is_none(), ..choice.choice() }),
                 tenant: choice.tenant(),

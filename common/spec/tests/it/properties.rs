@@ -64,6 +64,7 @@ proptest! {
         let _ = (duration(&text), size_bytes(&text), Moment::parse(&text, now_ms));
         let _ = (rowen_spec::price(&text), rowen_spec::time_limit(&text), rowen_spec::shape(&text));
         let _ = (rowen_spec::job_state(&text), rowen_spec::signal_number(&text));
+        let _ = rowen_spec::TaskRange::parse(&text).map(|range| range.tasks(&text));
         let _ = (rowen_spec::slurm_dependency(&text), rowen_spec::expand_tasks(text));
     }
 

@@ -1,19 +1,20 @@
 //! Cancels, requeues, holds, releases, signals and changes jobs, one at a time or in bulk.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
 use rowen_api::v1::{self, change_job_request::Change, change_jobs_request::Change as BulkChange};
+use rowen_spec::TaskRange;
 use rowen_views::{ErrorDetail, ErrorView, JobChangedView, JobResultView, JobResultsView};
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, de};
 use serde_json::{Map, Value};
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::jobs::states;
 use crate::{
     api::Api,
     call::Call,
-    error::{Error, Result},
+    error::{Error, Result, reject_empty},
     input::{Json, parsed},
 };
 
@@ -181,12 +182,9 @@ fn object<'de, D: Deserializer<'de>>(field: D) -> std::result::Result<Option<Job
 
 impl JobFilter {
     fn message(self) -> Result<v1::JobFilter> {
-        // An unset shell variable must not turn into a filter that selects every job.
         let given = |field: &str, value: Option<String>| match value {
-            Some(value) if value.is_empty() => {
-                Err(Error::invalid(field, "is empty; specify a value, or omit it"))
-            }
-            value => Ok(value.unwrap_or_default()),
+            Some(value) => reject_empty(field, &value).map(|()| value),
+            None => Ok(String::new()),
         };
         let states = states(self.state.iter().flat_map(|states| states.split(',')))?;
         if states
@@ -237,14 +235,10 @@ async fn change_jobs(
         JobAction::Set(settings) => BulkChange::Set(settings.message()?),
         JobAction::Signal(signal) => BulkChange::Signal(signal.message()?),
     };
-    let ids = body.jobs.into_iter().flatten().flat_map(|job| match job {
-        JobReference::Id(id) => vec![id.to_string()],
-        JobReference::Text(text) if is_array_task(&text) => rowen_spec::expand_tasks(text),
-        JobReference::Text(name) => vec![name],
-    });
+    let ids = expand(&call, body.jobs.unwrap_or_default()).await?;
     let request = v1::ChangeJobsRequest {
         request: call.request.clone(),
-        ids: ids.take(MAX_JOBS + 1).collect(), // the server rejects the excess
+        ids,
         filter: body.filter.map(JobFilter::message).transpose()?,
         change: Some(change),
     };
@@ -270,13 +264,42 @@ async fn change_jobs(
     }
 }
 
-/// Only ranges of an array's tasks are expanded, so that the expanded names stay short.
-fn is_array_task(text: &str) -> bool {
-    text.split_once("_[").is_some_and(|(array, tasks)| {
-        array.len() <= 20
-            && array.parse::<u64>().is_ok()
-            && tasks.find(']') == tasks.len().checked_sub(1)
-    })
+/// Replaces each range such as `12_[1-5]` with the tasks that the array has in that range.
+async fn expand(call: &Call, jobs: Vec<JobReference>) -> Result<Vec<String>> {
+    let (mut ids, mut count, mut arrays) = (Vec::new(), 0, BTreeMap::new());
+    for job in jobs {
+        let id = match job {
+            JobReference::Id(id) => id.to_string(),
+            JobReference::Text(text) => text,
+        };
+        let range = TaskRange::parse(&id);
+        count += range.as_ref().map_or(1, TaskRange::count);
+        if count > MAX_JOBS {
+            let problem = format!("the limit is {MAX_JOBS} jobs; use a filter or several requests");
+            return Err(Error::invalid("jobs", problem));
+        }
+        let Some(range) = range else {
+            ids.push(id);
+            continue;
+        };
+        let existing = match arrays.entry(range.array) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(entry) => entry.insert(array_indexes(call, range.array).await?),
+        };
+        ids.extend(range.tasks(existing));
+    }
+    Ok(ids)
+}
+
+/// Empty if the caller has no such array. The change itself then reports the missing jobs.
+async fn array_indexes(call: &Call, array: u64) -> Result<String> {
+    match call.jobs().get_job(v1::GetJobRequest { id: array.to_string(), at_leader: false }).await {
+        Ok(job) => Ok(job.into_inner().spec.unwrap_or_default().array),
+        Err(status) if matches!(status.code(), Code::NotFound | Code::PermissionDenied) => {
+            Ok(String::new())
+        }
+        Err(status) => Err(status.into()),
+    }
 }
 
 fn result(result: v1::ChangeJobResult) -> JobResultView {
