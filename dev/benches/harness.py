@@ -1,10 +1,11 @@
-"""Runs `rowen dev` for a benchmark, and sends requests to it. ROWEN names the binary."""
+"""Runs `rowen dev` for a benchmark, sends requests to it, and prints the report. ROWEN names the binary."""
 
 import http.client
 import json
 import os
 import socket
 import subprocess
+import sys
 import tempfile
 import time
 from collections.abc import Iterator, Sequence
@@ -18,6 +19,8 @@ ROWEN = str(Path(os.environ.get("ROWEN", "target/release/rowen")).resolve())
 ENV = {name: value for name, value in os.environ.items() if not name.startswith("ROWEN_")}
 # Concurrent submissions share disk syncs.
 SUBMITTERS = 16
+
+Figure = dict[str, object]
 
 
 @dataclass(frozen=True)
@@ -101,3 +104,16 @@ def submit_all(cluster: Cluster, jobs: Sequence[object]) -> None:
 def submit_held(cluster: Cluster, prefix: str, jobs: int) -> None:
     """Submits held jobs named PREFIX-N. An array would be cheaper, but it is listed as a single job."""
     submit_all(cluster, [{"name": f"{prefix}-{number}", "command": ["true"], "hold": True} for number in range(jobs)])
+
+
+def figure(name: str, case: str, value: float, unit: str, peer: tuple[str, float] | None = None) -> Figure:
+    """Prints a result to standard error, and returns it in the form of `rowen bench --json`."""
+    beside = f"; {peer[0]}: {peer[1]:.2f}" if peer else ""
+    print(f"{name} ({case}): {value:.2f} {unit}{beside}", file=sys.stderr, flush=True)
+    result: Figure = {"name": name, "case": case, "value": value, "unit": unit}
+    return result | {"peer": peer[0], "peer_value": peer[1]} if peer else result
+
+
+def print_report(figures: Sequence[Figure]) -> None:
+    """Prints the report that `compare.py` reads. A script that finds a wrong result exits with an error instead."""
+    print(json.dumps({"figures": figures, "ok": True}))

@@ -1,19 +1,24 @@
 #!/usr/bin/env python3
-"""Measures `sbatch` and `squeue` beside Slurm's own, and fails if Rowen is slower.
+"""Measures `sbatch` and `squeue` beside Slurm's own.
 
     ROWEN=target/release/rowen tests/slurm/speed.py
 
 All jobs are held. Slurm's controller runs without authentication and accounting, which only makes it faster.
 """
 
-import json
 import statistics
 import subprocess
 import sys
 import time
+from pathlib import Path
+
+sys.dont_write_bytecode = True
+sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 import clusters
 from clusters import Cluster, Nodes
+
+from dev.benches.harness import figure, print_report
 
 NODES = Nodes("gpu", 64)
 CALLS = 1_000
@@ -40,13 +45,15 @@ def list_s(cluster: Cluster) -> float:
 
 def main() -> None:
     with clusters.slurm([NODES]) as slurm, clusters.rowen([NODES], ["gpu"]) as rowen:
-        figures = {}
-        for name, measure, runs in (("1,000 sbatch calls", submit_s, ROUNDS), ("squeue, 10,000 jobs", list_s, LISTINGS)):
+        figures = []
+        for name, case, measure, runs in (
+            ("sbatch", f"{CALLS} calls", submit_s, ROUNDS),
+            ("squeue", f"{CALLS * ROUNDS} jobs", list_s, LISTINGS),
+        ):
             pairs = [(measure(slurm), measure(rowen)) for _ in range(runs)]
             theirs, ours = (statistics.median(side) for side in zip(*pairs, strict=True))
-            figures[name] = {"slurm_s": round(theirs, 3), "rowen_s": round(ours, 3), "ratio": round(ours / theirs, 2)}
-    print(json.dumps(figures, indent=2))
-    sys.exit(any(figure["ratio"] > 1 for figure in figures.values()))
+            figures.append(figure(name, case, ours, "s", ("Slurm", theirs)))
+    print_report(figures)
 
 
 if __name__ == "__main__":

@@ -3,8 +3,8 @@
 
     ROWEN=target/release/rowen dev/benches/console/run.py [--gpus 131072] [--jobs 100000] [--tabs 200]
 
-The script prints JSON. It fails if the median time of a page exceeds 100 ms, if a page exceeds 200 KB, or if open tabs
-add more than 10% to the 99th percentile of commit latency. Rounds with and without tabs alternate.
+The script reports the median time and the size of each page, and the commit latency with and without open tabs. Rounds
+with and without tabs alternate.
 
 The cluster has one replica, without TLS. Every node is up, and running jobs occupy about 90% of the GPUs. One percent
 of the jobs wait for GPUs, and the remaining jobs are held. There are 20 queues, a lease, a reservation and faulty GPUs.
@@ -38,12 +38,21 @@ sys.dont_write_bytecode = True
 sys.path.insert(0, str(Path(__file__).resolve().parents[3]))
 
 from dev.benches.console.agents import GPUS, synchronize  # noqa: E402
-from dev.benches.harness import Cluster, fetch, request, start_cluster, submit_all, submit_held  # noqa: E402
+from dev.benches.harness import (  # noqa: E402
+    Cluster,
+    Figure,
+    fetch,
+    figure,
+    print_report,
+    request,
+    start_cluster,
+    submit_all,
+    submit_held,
+)
 
-PAGE_LIMIT_MS = 100
-PAGE_LIMIT_BYTES = 200_000
-COMMIT_LIMIT_RATIO = 1.1
 PAGE_REQUESTS = 21
+# A slow page gets fewer requests.
+PAGE_TIME_MS = 10_000
 BLOCK_NODES = 32
 POD_BLOCKS = 16
 GANG_NODES = 4
@@ -138,14 +147,16 @@ def live_pages(ids: dict[str, int]) -> list[str]:
     return ["", "fleet", *zoomed, f"{zoomed[-1]}&color=owner", "jobs", *searches, *jobs, *others]
 
 
-def measure_page(cluster: Cluster, path: str) -> dict[str, float]:
-    times_ms, size = [], 0
+def measure_page(cluster: Cluster, path: str) -> list[Figure]:
+    times_ms: list[float] = []
+    size = 0
     with closing(cluster.connect()) as connection:
-        for _ in range(PAGE_REQUESTS):
+        while len(times_ms) < PAGE_REQUESTS and sum(times_ms) < PAGE_TIME_MS:
             began = time.monotonic()
             size = max(size, len(fetch(connection, f"/console/{path}")))
             times_ms.append((time.monotonic() - began) * 1000)
-    return {"median_ms": round(statistics.median(times_ms), 1), "bytes": size}
+    case = path or "overview"
+    return [figure("page_time", case, statistics.median(times_ms), "ms"), figure("page_size", case, size / 1000, "KB")]
 
 
 def read_tabs(addr: str, pages: list[str], parent: Connection) -> None:
@@ -201,13 +212,7 @@ def commit_times_ms(cluster: Cluster, job: int, seconds: float) -> list[float]:
 
 
 def p99(times_ms: list[float]) -> float:
-    return round(statistics.quantiles(times_ms, n=100, method="inclusive")[98], 3)
-
-
-def summarize(rounds: list[list[float]]) -> dict[str, object]:
-    pooled = sum(rounds, [])
-    overall = {"commits": len(pooled), "p50_ms": round(statistics.median(pooled), 3), "p99_ms": p99(pooled)}
-    return overall | {"p99_ms_by_round": [p99(one) for one in rounds]}
+    return statistics.quantiles(times_ms, n=100, method="inclusive")[98]
 
 
 def parse_args() -> argparse.Namespace:
@@ -238,26 +243,27 @@ def main() -> None:
         ids = populate(cluster, args.gpus // GPUS, args.jobs)
         live = live_pages(ids)
         paths = [*live, "submit", "nodes/n1/drain", "quote?gpus=8", "invoice?buyer=acme"]
-        pages = {f"/console/{path}": measure_page(cluster, path) for path in paths}
+        figures = [result for path in paths for result in measure_page(cluster, path)]
         tabs = [page for page, _ in zip(cycle(live), range(args.tabs))]
-        closed, opened = [], []
+        closed: list[float] = []
+        opened: list[float] = []
         updates: list[int] = []
         for _ in range(args.rounds):
-            closed.append(commit_times_ms(cluster, ids["held"], args.seconds))
+            closed += commit_times_ms(cluster, ids["held"], args.seconds)
             with open_tabs(cluster, tabs, updates):
-                opened.append(commit_times_ms(cluster, ids["held"], args.seconds))
+                opened += commit_times_ms(cluster, ids["held"], args.seconds)
         status = json.loads(cluster.rowen("status", "-o", "json"))
 
-    ratio = round(p99(sum(opened, [])) / p99(sum(closed, [])), 3)
-    missed = [f"time of {path}" for path, page in pages.items() if page["median_ms"] > PAGE_LIMIT_MS]
-    missed += [f"size of {path}" for path, page in pages.items() if page["bytes"] > PAGE_LIMIT_BYTES]
-    missed += ["commit p99"] * (ratio > COMMIT_LIMIT_RATIO) + ["a round without tab updates"] * (0 in updates)
-    commits = {"without_tabs": summarize(closed), "with_tabs": summarize(opened), "p99_ratio": ratio}
-    results = {name: status[name] for name in ("gpus", "jobs_running", "jobs_queued")}
-    results |= {"pages": pages, "commits": commits}
-    print(json.dumps(results | {"tabs": args.tabs, "tab_updates_by_round": updates, "missed": missed}, indent=2))
-    if missed:
-        raise SystemExit(f"missed targets: {', '.join(missed)}")
+    if 0 in updates:
+        raise SystemExit(f"the tabs received no update in a round; updates by round: {updates}")
+    case = f"{args.tabs} tabs"
+    figures += [
+        figure("commit_p50", case, statistics.median(opened), "ms", ("no tabs", statistics.median(closed))),
+        figure("commit_p99", case, p99(opened), "ms", ("no tabs", p99(closed))),
+        figure("tab_updates", case, statistics.median(updates), "per round"),
+        *(figure(name, f"{args.gpus} GPUs", status[name], "jobs") for name in ("jobs_running", "jobs_queued")),
+    ]
+    print_report(figures)
 
 
 if __name__ == "__main__":

@@ -1,10 +1,9 @@
 #!/usr/bin/env python3
-"""What ten times as large a file or log costs `rowen`, in instructions, and how it refuses one that is too large.
+"""Counts the instructions that `rowen` needs when an input grows tenfold, and measures the rejection of a huge file.
 
     ROWEN=target/release/rowen dev/benches/growth/run.py
 
-Fails when ten times the size takes more than 15 times the instructions, or a refusal more than a second or 200 MB,
-or when a log that is read over a slow link breaks off.
+The run fails if a huge file is accepted, or if a log that is read over a slow link breaks off.
 """
 
 import contextlib
@@ -18,9 +17,11 @@ import tempfile
 import threading
 import time
 
-ROWEN = os.environ.get("ROWEN", str(pathlib.Path(__file__).parents[3] / "target/release/rowen"))
-MOST_GROWTH = 15.0
-MOST_SECONDS, MOST_MB = 1.0, 200
+sys.dont_write_bytecode = True
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[3]))
+
+from dev.benches.harness import ROWEN, Figure, figure, print_report, start_cluster  # noqa: E402
+
 SLOW_BYTES_A_SECOND = 125_000
 
 
@@ -54,10 +55,8 @@ def instructions(work: pathlib.Path, *words: str) -> int:
     return int(counted[0])
 
 
-def growth(kind: str, small: int, large: int) -> bool:
-    times = large / small
-    print(f"{kind}: ten times the size takes {times:.1f} times the instructions")
-    return times <= MOST_GROWTH
+def growth(kind: str, small: int, large: int) -> Figure:
+    return figure("instructions", kind, large, "instructions", ("a tenth of the size", small))
 
 
 def forward(source: socket.socket, target: socket.socket) -> None:
@@ -69,7 +68,7 @@ def forward(source: socket.socket, target: socket.socket) -> None:
     target.close()
 
 
-def slow_link(port: int, name: str, lines: int) -> bool:
+def slow_link(port: int, name: str, lines: int) -> None:
     """Reads a log over a link of 1 Mbit/s. Each new connection would read it again from its first line."""
     listener = socket.create_server(("127.0.0.1", 0))
     connections = []
@@ -85,71 +84,58 @@ def slow_link(port: int, name: str, lines: int) -> bool:
     env = os.environ | {"ROWEN_ADDR": f"127.0.0.1:{listener.getsockname()[1]}"}
     done = subprocess.run([ROWEN, "job", "logs", name], env=env, capture_output=True, check=False, timeout=600)
     got = done.stdout.count(b"\n")
-    print(f"a log at 1 Mbit/s: {got} of {lines} lines, connections: {len(connections)}")
-    return got == lines and len(connections) == 1
+    if got != lines or len(connections) != 1:
+        sys.exit(f"a log at 1 Mbit/s: received {got} of {lines} lines over {len(connections)} connections")
 
 
-def logs(work: pathlib.Path) -> bool:
+def logs(work: pathlib.Path) -> Figure:
     """Reads logs of 20,000 and 200,000 lines from a cluster of its own."""
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        port = free.getsockname()[1]
-    addr = f"127.0.0.1:{port}"
-    os.environ["ROWEN_ADDR"] = addr
-    command = [ROWEN, "dev", "--data", str(work / "data"), "--nodes", "1", "--listen", addr]
-    with (work / "dev.log").open("w") as log:
-        cluster = subprocess.Popen(command, stdout=log, stderr=log)
-    try:
+    with start_cluster("--nodes", "1") as cluster:
+        os.environ["ROWEN_ADDR"] = cluster.addr
         counts = []
         for lines in (20_000, 200_000):
             name = f"lines-{lines}"
-            submit = [ROWEN, "submit", "--wait", "--name", name, "--", "seq", str(lines)]
-            # The cluster may still be starting.
-            while subprocess.run(submit, capture_output=True, check=False).returncode != 0:
-                if cluster.poll() is not None:
-                    sys.exit((work / "dev.log").read_text())
-                time.sleep(0.2)
+            cluster.rowen("submit", "--wait", "--name", name, "--", "seq", str(lines))
             counts.append(instructions(work, "job", "logs", name))
-        is_whole = slow_link(port, name, lines)
-    finally:
-        cluster.terminate()
-        cluster.wait()
-    return growth("a log", *counts) and is_whole
+        slow_link(int(cluster.addr.rpartition(":")[2]), name, lines)
+    return growth("log", *counts)
 
 
-def refusal(path: pathlib.Path, *words: str) -> bool:
-    """A file that is far too large, and takes no room on the disk."""
+def rejection(path: pathlib.Path, *words: str) -> list[Figure]:
+    """Passes a sparse file of 5 GiB to a command."""
     with path.open("wb") as file:
         file.truncate(5 << 30)
     began = time.monotonic()
     done = subprocess.run([ROWEN, *words, str(path)], capture_output=True, text=True, check=False)
-    took = time.monotonic() - began
-    most_mb = resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss // 1024
-    print(f"{words[-1]} of 5 GiB: refused in {took:.2f} s with {most_mb} MB: {done.stderr.strip()[:160]}")
-    return done.returncode != 0 and took <= MOST_SECONDS and most_mb <= MOST_MB
+    took_s, case = time.monotonic() - began, " ".join(words)
+    # A negative code means that a signal killed the process.
+    if done.returncode <= 0:
+        sys.exit(f"rowen {case} did not reject a file of 5 GiB: exit code {done.returncode}")
+    most_mb = resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss / 1024
+    return [figure("rejection_time", case, took_s, "s"), figure("rejection_memory", case, most_mb, "MB")]
 
 
-def main() -> int:
-    with tempfile.TemporaryDirectory() as folder:
-        work = pathlib.Path(folder)
-        good = [
-            refusal(work / "large.csv", "sim", "jobs"),
-            refusal(work / "large.yaml", "fabric", "check"),
-            refusal(work / "large.sh", "job", "validate"),
+def main() -> None:
+    with tempfile.TemporaryDirectory() as directory:
+        work = pathlib.Path(directory)
+        figures = [
+            *rejection(work / "large.csv", "sim", "jobs"),
+            *rejection(work / "large.yaml", "fabric", "check"),
+            *rejection(work / "large.sh", "job", "validate"),
         ]
         for kind, make, words, size in (
-            ("a table", table, ("sim", "jobs"), 2_000),
-            ("a fabric", fabric, ("fabric", "check"), 400),
+            ("table", table, ("sim", "jobs"), 2_000),
+            ("fabric", fabric, ("fabric", "check"), 400),
         ):
             counts = []
             for times in (1, 10):
                 path = work / f"{times}.{'csv' if make is table else 'yaml'}"
                 make(path, size * times)
                 counts.append(instructions(work, *words, str(path)))
-            good.append(growth(kind, *counts))
-        good.append(logs(work))
-    return 0 if all(good) else 1
+            figures.append(growth(kind, *counts))
+        figures.append(logs(work))
+    print_report(figures)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()

@@ -4,8 +4,7 @@
     ROWEN=target/release/rowen dev/benches/pages/run.py [--jobs 100000]
 
 The script measures the first page, a page near the end, and a filter that matches only the last 100 jobs. For
-comparison, it measures `rowen job list`, which returns every job. It then times a bulk cancel of 10,000 jobs. The run
-fails if a page takes 20 ms of server CPU time or more.
+comparison, it measures `rowen job list`, which returns every job. It then times a bulk cancel of 10,000 jobs.
 """
 
 import argparse
@@ -22,10 +21,9 @@ from pathlib import Path
 sys.dont_write_bytecode = True
 sys.path.insert(0, str(Path(__file__).resolve().parents[3]))
 
-from dev.benches.harness import Cluster, request, start_cluster, submit_held  # noqa: E402
+from dev.benches.harness import Cluster, figure, print_report, request, start_cluster, submit_held  # noqa: E402
 
 PAGE_JOBS = 100
-PAGE_LIMIT_MS = 20.0
 BULK_JOBS = 10_000
 BATCHES = 7
 BATCH_REQUESTS = 50
@@ -107,24 +105,19 @@ def main() -> None:
     bulk = min(BULK_JOBS, args.jobs - PAGE_JOBS)
 
     with start_cluster("--nodes", "1", port=args.port) as cluster:
-        began = time.monotonic()
         for prefix, jobs in (("bulk", bulk), ("other", args.jobs - bulk - PAGE_JOBS), ("late", PAGE_JOBS)):
             submit_held(cluster, prefix, jobs)
-        print(f"submitted {args.jobs} held jobs in {time.monotonic() - began:.1f} s", flush=True)
         queries = {
             "first page": "",
             "page near the end": f"&cursor={last_cursor(cluster, args.jobs)}",
-            f"filter that matches the last {PAGE_JOBS} jobs": "&name=late-*",
+            "name filter": "&name=late-*",
         }
         idle = idle_ms_per_s(cluster)
         pages = {name: page_ms(cluster, idle, query) for name, query in queries.items()}
-        full_ms = server_ms(cluster, idle, partial(cluster.rowen, "job", "list"), 1)
-        print(f"server CPU time per request, excluding {idle:.1f} ms per second when idle:")
-        for name, used_ms in (*pages.items(), (f"rowen job list, all {args.jobs} jobs", full_ms)):
-            print(f"{used_ms:10.2f} ms  {name}", flush=True)
-        print(f"cancelled {bulk} jobs in {cancel_s(cluster):.2f} s")
-    if slow := [name for name, used_ms in pages.items() if used_ms >= PAGE_LIMIT_MS]:
-        raise SystemExit(f"{PAGE_LIMIT_MS:.0f} ms of server CPU time or more: {', '.join(slow)}")
+        full = ("full list", server_ms(cluster, idle, partial(cluster.rowen, "job", "list"), 1))
+        figures = [figure("page_cpu", name, used_ms, "ms", full) for name, used_ms in pages.items()]
+        figures.append(figure("bulk_cancel", f"{bulk} jobs", cancel_s(cluster), "s"))
+    print_report(figures)
 
 
 if __name__ == "__main__":

@@ -4,7 +4,7 @@
     ROWEN=target/release/rowen dev/benches/sessions/run.py
 
 Each figure has its bound from the same run: a command that only asks the cluster, a gang of the step's size, and the
-heartbeats of the idle cluster. The run fails if a figure exceeds its limit.
+heartbeats of the idle cluster.
 """
 
 import os
@@ -19,14 +19,13 @@ from pathlib import Path
 sys.dont_write_bytecode = True
 sys.path.insert(0, str(Path(__file__).resolve().parents[3]))
 
-from dev.benches.harness import Cluster, start_cluster  # noqa: E402
+from dev.benches.harness import Cluster, Figure, figure, print_report, start_cluster  # noqa: E402
 
 NODES = 8
 RUNS = 51
 STEPS = 1_000
 COPY_BYTES = 2 * 10**9
 HEARTBEAT_MS = 300
-EXEC_LIMIT_MS = 50
 
 
 def memory_mib(cluster: Cluster) -> float:
@@ -80,7 +79,7 @@ def longest_heartbeat_gap_ms(cluster: Cluster, action: Callable[[], object]) -> 
     return max(gaps)
 
 
-def measure_starts(cluster: Cluster, job: str) -> list[str]:
+def measure_starts(cluster: Cluster, job: str) -> list[Figure]:
     def gang(command: list[str]) -> None:
         cluster.wait_for(cluster.rowen("submit", "--parsable", "-n", str(NODES), "-g", "8", *command), "completed")
 
@@ -97,32 +96,36 @@ def measure_starts(cluster: Cluster, job: str) -> list[str]:
         for _ in range(RUNS)
     ]
     exec_ms, why_ms, step_ms, gang_ms = (statistics.median(column) for column in zip(*samples))
-    print(f"exec to first byte: {exec_ms:.1f} ms; rowen why: {why_ms:.1f} ms")
-    print(f"start on {NODES} nodes: step {step_ms:.1f} ms, gang {gang_ms:.1f} ms, ratio {step_ms / gang_ms:.2f}")
-    return ["exec"] * (exec_ms >= EXEC_LIMIT_MS) + ["step"] * (step_ms > 2 * gang_ms)
+    return [
+        figure("exec_first_byte", "echo", exec_ms, "ms", ("rowen why", why_ms)),
+        figure("step_start", f"{NODES} nodes", step_ms, "ms", ("gang", gang_ms)),
+    ]
 
 
-def measure_loop(cluster: Cluster) -> None:
+def measure_loop(cluster: Cluster) -> list[Figure]:
     loop = f"for n in $(seq {STEPS}); do rowen step -- true; done"
     began, before_mib = time.monotonic(), memory_mib(cluster)
     cluster.wait_for(cluster.rowen("submit", "--parsable", "--batch", "--", "sh", "-ec", loop), "completed")
     each_ms = (time.monotonic() - began) * 1000 / STEPS
-    print(f"{STEPS} steps: {each_ms:.1f} ms each; replica memory {before_mib:.0f} to {memory_mib(cluster):.0f} MiB")
+    return [
+        figure("step_time", f"{STEPS} steps", each_ms, "ms"),
+        figure("replica_memory", f"{STEPS} steps", memory_mib(cluster), "MiB", ("before", before_mib)),
+    ]
 
 
-def measure_copy(cluster: Cluster, job: str) -> list[str]:
+def measure_copy(cluster: Cluster, job: str) -> list[Figure]:
     source = cluster.directory / "source"
     with source.open("wb") as file:
         file.truncate(COPY_BYTES)
     idle_ms = longest_heartbeat_gap_ms(cluster, lambda: time.sleep(5))
-    late = []
+    figures = []
     for name, words in (("upload", (str(source), f"{job}:/dev/null")), ("download", (f"{job}:{source}", "/dev/null"))):
         began = time.monotonic()
         gap_ms = longest_heartbeat_gap_ms(cluster, lambda: cluster.rowen("cp", *words))  # noqa: B023
         rate = COPY_BYTES / 1e6 / (time.monotonic() - began)
-        print(f"{name} of 2 GB: {rate:.0f} MB/s; longest heartbeat gap {gap_ms:.0f} ms, idle {idle_ms:.0f} ms")
-        late += [f"heartbeats during the {name}"] * (gap_ms >= idle_ms + HEARTBEAT_MS)
-    return late
+        figures.append(figure("copy_rate", name, rate, "MB/s"))
+        figures.append(figure("heartbeat_gap", name, gap_ms, "ms", ("idle", idle_ms)))
+    return figures
 
 
 def main() -> None:
@@ -130,10 +133,8 @@ def main() -> None:
     with start_cluster("--nodes", str(2 * NODES), *timing) as cluster:
         job = cluster.rowen("submit", "--parsable", "--batch", "-n", str(NODES), "-g", "8", "--", "sleep", "1d")
         cluster.wait_for(job, "running")
-        failed = measure_starts(cluster, job) + measure_copy(cluster, job)
-        measure_loop(cluster)
-    if failed:
-        raise SystemExit(f"over the limit: {', '.join(failed)}")
+        figures = measure_starts(cluster, job) + measure_copy(cluster, job) + measure_loop(cluster)
+    print_report(figures)
 
 
 if __name__ == "__main__":

@@ -1,0 +1,133 @@
+#!/usr/bin/env python3
+"""Compares the reports of benchmarks with the recorded results and the targets in `results.csv`.
+
+A report is the JSON that `rowen bench --json` prints, in a file named BENCHMARK.json. The comparison fails on a
+regression, a failed check or a missing figure. A missed target is only reported.
+
+Each row of `results.csv` describes one figure:
+
+  benchmark, figure   The name of the report, and of the figure in it.
+  case                A regular expression for the figure's case. If several figures match, the worst one counts.
+  measure             `value`, `ratio to PEER` or `excess over PEER`. PEER is the start of the name of the figure's peer.
+  better              `lower` or `higher`.
+  recorded            The result that later runs are compared with.
+  tolerance           The factor by which a result can be worse than the recorded one. With `target`, the result must
+                      meet the target instead.
+  target              The result that Rowen aims for, if there is one.
+"""
+
+import argparse
+import csv
+import json
+import math
+import re
+import sys
+from pathlib import Path
+from typing import Any
+
+Row = dict[str, str]
+
+
+class Failure(Exception):
+    """A report has no usable result."""
+
+
+def read_figures(path: Path) -> list[dict[str, Any]]:
+    try:
+        report = json.loads(path.read_text().splitlines()[-1])
+    except (OSError, IndexError, ValueError) as error:
+        raise Failure(f"{path} contains no report") from error
+    if not report["ok"]:
+        failed = [f"{check['name']} ({check['detail']})" for check in report.get("checks", []) if not check["ok"]]
+        raise Failure(f"the benchmark's checks failed: {'; '.join(failed + report.get('failures', []))}")
+    return list(report["figures"])
+
+
+def measure(row: Row, figures: list[dict[str, Any]]) -> float:
+    """Returns the worst result of the figures that a row selects."""
+    form = re.fullmatch(r"value|(ratio to|excess over) (.+)", row["measure"])
+    if not form or row["better"] not in ("lower", "higher"):
+        raise Failure(f"{title(row)}: invalid measure or direction")
+    operation, peer = form.groups(default="")
+    results = []
+    for figure in figures:
+        is_selected = figure["name"] == row["figure"] and re.fullmatch(row["case"], figure["case"])
+        if is_selected and figure.get("peer", "").startswith(peer):
+            # JSON has no infinity or NaN, so a failed measurement is null.
+            value, other = figure["value"], figure.get("peer_value")
+            if value is None or (operation and not other):
+                raise Failure(f"{title(row)}: the result is not a number")
+            results.append(value / other if operation == "ratio to" else value - other if operation else value)
+    if not results:
+        raise Failure(f"{title(row)}: the report has no such figure")
+    return float(max(results) if row["better"] == "lower" else min(results))
+
+
+def title(row: Row) -> str:
+    case = "" if row["case"] == ".*" else f" [{row['case']}]"
+    return row["figure"] + case + ("" if row["measure"] == "value" else f", {row['measure']}")
+
+
+def is_worse(row: Row, result: float, bound: float) -> bool:
+    return result > bound if row["better"] == "lower" else result < bound
+
+
+def limit(row: Row) -> float:
+    """Returns the worst result that is not a regression."""
+    if row["tolerance"] == "target":
+        return float(row["target"])
+    recorded, factor = float(row["recorded"]), float(row["tolerance"])
+    return recorded * factor if row["better"] == "lower" else recorded / factor
+
+
+def short(number: float) -> str:
+    """Formats a number with four significant digits, and without an exponent."""
+    decimals = max(3 - math.floor(math.log10(abs(number) or 1)), 0)
+    return f"{number:.{decimals}f}".rstrip("0").rstrip(".") if decimals else f"{number:.0f}"
+
+
+def compare(row: Row, result: float) -> bool:
+    """Prints one result, and returns whether it is within its limit."""
+    is_regression = is_worse(row, result, limit(row))
+    is_missed = bool(row["target"]) and is_worse(row, result, float(row["target"]))
+    verdict = "FAILED" if is_regression else "missed" if is_missed else "ok"
+    bounds = f"recorded {row['recorded'] or '-'}, limit {short(limit(row))}, target {row['target'] or '-'}"
+    print(f"{verdict:<6} {row['benchmark']}: {title(row)}: {short(result)} ({bounds})")
+    return not is_regression
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("reports", nargs="+", type=Path, metavar="BENCHMARK.json")
+    parser.add_argument("--record", action="store_true", help="replace the recorded results with those of the reports")
+    parser.add_argument("--results", type=Path, default=Path(__file__).with_name("results.csv"), metavar="FILE")
+    args = parser.parse_args()
+    with args.results.open(newline="") as file:
+        rows = list(csv.DictReader(file))
+
+    passed = True
+    for path in args.reports:
+        try:
+            if not (own := [row for row in rows if row["benchmark"] == path.stem]):
+                raise Failure(f"{args.results.name} has no row for this benchmark")
+            figures = read_figures(path)
+            for row, result in [(row, measure(row, figures)) for row in own]:
+                if args.record:
+                    row["recorded"] = short(result)
+                passed &= compare(row, result)
+        except Failure as failure:
+            print(f"FAILED {path.stem}: {failure}")
+            passed = False
+
+    if args.record and passed:
+        with args.results.open("w", newline="") as file:
+            writer = csv.DictWriter(file, list(rows[0]), lineterminator="\n")
+            writer.writeheader()
+            writer.writerows(rows)
+    elif args.record:
+        print("error: nothing was recorded, because a comparison failed")
+    return 0 if passed else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())
