@@ -1,6 +1,6 @@
 # shellcheck shell=bash
-# The stage runner of `.ci/run` and `.ci/long`. A script sets `limit_s`, the time limit of the whole run, sources this
-# file, lists its stages, and calls `finish`. The script's arguments select stages by name.
+# The stage runner of the CI scripts. A script sets `limit_s`, the time limit of the whole run, sources this file, lists
+# its stages, and calls `finish`. The script's arguments select stages by name.
 #
 # A run fails if any stage fails, exceeds its time limit, cannot start, or skips something without permission.
 #
@@ -109,6 +109,19 @@ beside() {
 # meet: waits for all background stages.
 meet() {
   wait
+}
+
+# cargo_test ARGUMENT...: runs `cargo test --workspace`, and ends with the total of all test programs, because Cargo
+# prints only a count for each. Fails if no test ran, for example because a filter names a test that was renamed.
+cargo_test() {
+  cargo test --workspace --no-fail-fast "$@" 2>&1 | awk '
+    { print; fflush() }
+    /^test result: / { passed += $4; failed += $6; ignored += $8 }
+    END {
+      if (!passed && !failed) { print "error: no test ran"; exit 1 }
+      printf "test result: %s. %d passed; %d failed; %d ignored; in all test programs\n",
+        failed ? "FAILED" : "ok", passed, failed, ignored
+    }'
 }
 
 run_stage() {

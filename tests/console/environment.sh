@@ -12,9 +12,9 @@ install_playwright() {
   "$1/bin/pip" install --quiet --disable-pip-version-check -r "$root/tests/console/requirements.txt"
 }
 
-[[ -x $ROWEN ]] || die "cannot run $ROWEN; build it, or set ROWEN to another binary"
+[[ $* == --install || -x $ROWEN ]] || die "cannot run $ROWEN; build it, or set ROWEN to another binary"
 [[ -x $CHROMIUM ]] || die "cannot run $CHROMIUM; install Chromium, or set CHROMIUM to its path"
-ROWEN=$(realpath "$ROWEN")
+ROWEN=$(realpath -m "$ROWEN")
 playwright=console-$(sha256sum <"$root/tests/console/requirements.txt" | cut -c1-8)
 once "$playwright" install_playwright
 

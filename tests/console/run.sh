@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Tests the web console in Chromium, against real clusters and a real OpenID Connect provider.
 #
-#   ROWEN=target/release/rowen tests/console/run.sh [PYTEST_OPTION...]
+#   ROWEN=target/release/rowen tests/console/run.sh [--install | PYTEST_OPTION...]
 #
-# Needs Chromium, Node.js 20 or later, and npm.
+# Needs Chromium, Node.js 20 or later, and npm. --install installs the dependencies and runs nothing.
 #
 # ROWEN              The binary.
 # CHROMIUM           The browser [default: /usr/bin/chromium].
@@ -25,6 +25,7 @@ install_packages() {
 
 packages=console-axe-$axe_version-$(sha256sum <"$root/tests/login/package-lock.json" | cut -c1-8)
 once "$packages" install_packages
+[[ $* != --install ]] || exit 0
 NODE_PACKAGES=$(folder_of "$packages")
 export NODE_PACKAGES
 with_playwright -m pytest --quiet -p no:cacheprovider --basetemp "$work/tmp" "$here" "$@"

@@ -2,12 +2,13 @@
 # Builds the Python wheel, installs it into a clean virtual environment outside the checkout, checks the types of its
 # source, and tests the installed package against real clusters.
 #
-#   ROWEN=target/release/rowen tests/python/run.sh [--all | --install-all] [PYTEST_OPTION...]
+#   ROWEN=target/release/rowen tests/python/run.sh [--all | --install | --install-all] [PYTEST_OPTION...]
 #
 # ROWEN              The binary.
 # ROWEN_CI_CACHE     The directory that keeps installed tools between runs.
 # ROWEN_TEST_PORTS   The ports that the test clusters can listen on [default: 21400-21439].
 # --all              Also tests the Lightning and Hugging Face callbacks. Requires micromamba.
+# --install          Installs the dependencies and runs nothing.
 # --install-all      Installs the dependencies of --all and runs nothing.
 set -euo pipefail
 
@@ -20,15 +21,15 @@ unset PYTHONPATH TORCH_PYTHON
 main() {
   trap finish EXIT
   local mode='' name
-  case ${1:-} in --all | --install-all) mode=$1 && shift ;; esac
-  [[ $mode == --install-all || -x $ROWEN ]] || die "cannot run $ROWEN; build it, or set ROWEN to another binary"
+  case ${1:-} in --all | --install | --install-all) mode=$1 && shift ;; esac
+  [[ $mode == --install* || -x $ROWEN ]] || die "cannot run $ROWEN; build it, or set ROWEN to another binary"
   ROWEN=$(realpath -m "$ROWEN")
 
   name=python-$(sha256sum <"$here/requirements.txt" | cut -c1-8)
   once "$name" install_tools
   tools=$(python_of "$name")
-  [[ -z $mode ]] || conda launchers
-  [[ $mode != --install-all ]] || return 0
+  [[ $mode != *-all ]] || conda launchers
+  [[ $mode != --install* ]] || return 0
 
   cd "$work"
   install_wheel
