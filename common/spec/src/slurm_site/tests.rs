@@ -12,7 +12,8 @@ const CLUSTER: &str = "Cluster - 'c'\n";
 fn convert(files: &[(&str, &str)], partitions: &[&str]) -> Result<Site, FileError> {
     let find = |path: &Path| files.iter().find(|(name, _)| Path::new(name) == path);
     let read = |path: &Path| {
-        let (_, text) = find(path).ok_or(io::Error::from(io::ErrorKind::NotFound))?;
+        let (_, text) =
+            find(path).ok_or(rowen_text::TextError::Io(io::ErrorKind::NotFound.into()))?;
         Ok((*text).to_owned())
     };
     let dump = Some(Path::new("dump")).filter(|path| find(path).is_some());
