@@ -111,6 +111,8 @@ await '"state": "cancelled"' rowen job show 1 -o json
 check "signals arrive once, with time to save" "up usr1 term saved" "$(rowen logs 1 2>/dev/null | xargs)"
 check "image, directory, user and groups" "image node group 4001 $project" "$(run 'cat /etc/inside file shared; id -u; pwd')"
 check "variables are not evaluated" '$HOME, "a"  b' "$(run 'echo "$WORDS"' --env 'WORDS=$HOME, "a"  b')"
+tmpdir='touch "$TMPDIR/file" && test "$TMPDIR" = "$ROWEN_TMPDIR" && echo writable'
+check "TMPDIR" writable "$(run "$tmpdir")"
 check "network devices" open "$(run ': </dev/infiniband/uverbs0 </dev/nvidia-caps-imex-channels/channel0 && echo open')"
 check "the exit code is reported" 7 "$(submit --wait -o json -- sh -c 'exit 7' 2>/dev/null | sed -n 's/.*"exit_code": \([0-9]*\).*/\1/p' | head -n 1)"
 check "a missing program is named" 1 "$(submit --wait -o json -- absent 2>&1 | grep -c -m 1 "container: $runtime")"
@@ -121,6 +123,7 @@ check "requested mounts" "rw ro" "$(srun --gpus 1 --container-image "${reference
 [[ $runtime != enroot ]] || chown -R rowen-default $work/image
 cd $work/data
 start_agent 'rowen-{tenant}'
+check "a system user's TMPDIR" writable "$(run "$tmpdir")"
 check "a system user" "4002 own" "$(run "id -u; $gpus")"
 if [[ $runtime != enroot ]]; then
   check "a system user's home holds 100 MiB" yes "$(run 'dd if=/dev/zero of="$HOME/model" bs=1M count=100 && echo yes')"

@@ -21,6 +21,7 @@ use crate::{fabric, guard, sweep};
 /// How a cluster is to be.
 pub struct Options {
     /// The folder of all its data. It is made where it is missing; where it is not, the cluster goes on from it.
+    /// If it has a subdirectory `tmp`, tasks keep their temporary files there instead of in the machine's directory.
     pub data: PathBuf,
     /// Its nodes, each of which gets an agent with as many simulated GPUs. `None`: the nodes that the folder has, or
     /// those of the example in a new one.

@@ -84,6 +84,10 @@ impl Process {
         let mut command = Command::new(exe);
         // The folder is named in a variable, because `exe` may be an older build that would refuse the flag.
         command.arg("agent").args(args.as_flattened()).env("ROWEN_AGENT_TURNS", data.join("turns"));
+        let tmp = data.join("tmp");
+        if tmp.is_dir() {
+            command.env("TMPDIR", tmp);
+        }
         let log = data.join(format!("logs/{name}.log"));
         Process::start(&format!("agent of {name}"), &mut command, &log)
     }

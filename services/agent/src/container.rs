@@ -160,6 +160,20 @@ impl Container {
         }
     }
 
+    /// Gives the program a `TMPDIR` unless the job sets one. Returns whether the node's directory `dir` must be mounted.
+    pub(crate) fn use_tmp_dir(&mut self, dir: &Path) -> bool {
+        let lines = self.runtime.iter().flat_map(|runtime| &runtime.lines);
+        let can_mount =
+            lines.flat_map(|line| syntax::placeholders(line)).any(|name| name == "folder");
+        let is_covered = self.mounts.iter().any(|mount| dir.starts_with(target(mount)));
+        let value = self.own.entry("TMPDIR".to_owned()).or_default();
+        if value.is_empty() {
+            let dir = if can_mount && !is_covered { dir } else { Path::new("/tmp") };
+            *value = dir.display().to_string();
+        }
+        Path::new(value) == dir
+    }
+
     /// Keeps a session's own values of the image's variables away from the runtime, which needs those in `task`.
     pub(crate) fn separate(&mut self, session: &mut Env, task: &Env) {
         for name in OF_IMAGE {

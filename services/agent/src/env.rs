@@ -24,9 +24,18 @@ use crate::spec::NOTICE_FILE;
 pub const INHERITED: [&str; 9] =
     ["PATH", "HOME", "USER", "LOGNAME", "SHELL", "LANG", "TZ", "TMPDIR", "LD_LIBRARY_PATH"];
 
+/// The variable with the value that `TMPDIR` receives when a process starts without one. See `launch::tmp_dir`.
+pub(crate) const DEFAULT_TMPDIR: &str = "ROWEN_TMPDIR";
+
 /// The variables that no job can set, because they keep a task on its GPUs and in its folder.
-pub(crate) const FENCING: [&str; 5] =
-    ["ROWEN_EPOCH", "ROWEN_TASK_DIR", "ROWEN_NOTICE_FILE", NOTICE_URL, "CUDA_VISIBLE_DEVICES"];
+pub(crate) const FENCING: [&str; 6] = [
+    "ROWEN_EPOCH",
+    "ROWEN_TASK_DIR",
+    DEFAULT_TMPDIR,
+    "ROWEN_NOTICE_FILE",
+    NOTICE_URL,
+    "CUDA_VISIBLE_DEVICES",
+];
 
 /// The environment of process number `local` of `task`. What was brought along gives way to the variables that Rowen
 /// sets, because it may be of another job. Variables that the job sets itself replace all others, but for those that keep
@@ -34,6 +43,8 @@ pub(crate) const FENCING: [&str; 5] =
 pub fn build(task: &DesiredTask, node: &Node<'_>, dir: &Path, port: u16, local: u32) -> Env {
     let place = Place::new(task, node, local);
     let mut env = node.base.clone();
+    // The agent's directory is only the parent of the task's default.
+    env.remove("TMPDIR");
     env.extend(node.brought.clone());
     slurm(&mut env, task, node, &place);
     if task.kind.is_empty() {

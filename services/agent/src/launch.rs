@@ -8,3 +8,4 @@ pub(crate) mod ports;
 pub(crate) mod root_buyers;
 pub(crate) mod script;
 pub(crate) mod session;
+pub(crate) mod tmp_dir;

@@ -21,6 +21,7 @@ END
 [ "$(id -u)" != 0 ] || mkdir -p /run/sshd
 variables="CUDA_VISIBLE_DEVICES=$CUDA_VISIBLE_DEVICES ROWEN_GPUS=$ROWEN_GPUS ROWEN_LEASE=$ROWEN_LEASE"
 variables="$variables \"ROWEN_NODE=$ROWEN_NODE\" \"ROWEN_NOTICE_FILE=$ROWEN_NOTICE_FILE\""
+variables="$variables \"TMPDIR=${TMPDIR:-/tmp}\""
 variables="$variables \"ROWEN_HOSTFILE=$files/hostfile\" \"ROWEN_SSH_CONFIG=$PWD/ssh_config\""
 # A system account often has no writable home directory.
 sftp=internal-sftp

@@ -50,7 +50,7 @@ use crate::{
         cache::{self, Cache},
         outputs,
         ports::Ports,
-        root_buyers, script,
+        root_buyers, script, tmp_dir,
     },
     progress_file::ProgressFile,
     shim,
@@ -139,7 +139,7 @@ impl Tasks {
         let mut tasks = Tasks {
             turns: turns.context("turns: cannot open the directory")?,
             ports: ports.context("addr: cannot reserve ports")?,
-            inherited: inherited(),
+            inherited: user::inherited_env(),
             name_resolves: look_up_name(&config),
             cgroups: cgroups(&config, &dir),
             cache: Cache::open(&dir.path, &dir.tasks, &dir.boot_id, config.cache_bytes)
@@ -448,7 +448,8 @@ impl Tasks {
             Some(_) => user::folder(&handle.dir),
             None => handle.dir.clone(),
         };
-        let env = processes.into_iter().next().unwrap_or_default();
+        let mut env = processes.into_iter().next().unwrap_or_default();
+        tmp_dir::apply_default(&mut env);
         let working_dir = spec::expand_home(&working_dir, &env).unwrap_or_default();
         let host = self.config.addr.clone();
         let target =
@@ -569,11 +570,6 @@ fn look_up_name(config: &Config) -> Arc<OnceLock<bool>> {
     let (name, addr, shared) = (config.node.clone(), config.addr.clone(), result.clone());
     std::thread::spawn(move || shared.set(env::resolves(&name, &addr)));
     result
-}
-
-fn inherited() -> BTreeMap<String, String> {
-    let own = env::INHERITED.iter().filter_map(|name| Some((*name, std::env::var(name).ok()?)));
-    own.map(|(name, value)| (name.to_string(), value)).collect()
 }
 
 /// Where the search for free ports begins. Each agent begins elsewhere: the one before may have given a port to a

@@ -21,6 +21,8 @@ use nix::{
 };
 use serde::{Deserialize, Serialize};
 
+use crate::env::INHERITED;
+
 /// The user's own folder, within the task's folder. Beside it the shim has files that the user must not change.
 pub(crate) const FOLDER: &str = "work";
 
@@ -79,6 +81,29 @@ impl Name {
 pub(crate) fn login(name: Option<Name>) -> String {
     let own = || User::from_uid(Uid::effective()).ok().flatten().map(|user| user.name);
     name.map(|name| name.name).or_else(own).unwrap_or_default()
+}
+
+/// The agent's variables that its tasks and health checks inherit.
+pub(crate) fn inherited_env() -> BTreeMap<String, String> {
+    let own = INHERITED.map(|name| Some((name.to_owned(), std::env::var(name).ok()?)));
+    with_account(own.into_iter().flatten().collect(), Uid::effective())
+}
+
+/// Adds the account's `HOME`, `USER` and `LOGNAME` if they have no value, as in a systemd unit without `User=`. A script
+/// would otherwise turn `/scratch/$USER/*` into the files of all users.
+fn with_account(mut env: BTreeMap<String, String>, uid: Uid) -> BTreeMap<String, String> {
+    env.retain(|name, value| {
+        !value.is_empty() || !["HOME", "USER", "LOGNAME", "TMPDIR"].contains(&name.as_str())
+    });
+    let account = User::from_uid(uid).ok().flatten();
+    let name = account.as_ref().map_or_else(|| uid.to_string(), |account| account.name.clone());
+    for variable in ["USER", "LOGNAME"] {
+        env.entry(variable.to_owned()).or_insert_with(|| name.clone());
+    }
+    if let Some(account) = account {
+        env.entry("HOME".to_owned()).or_insert_with(|| account.dir.display().to_string());
+    }
+    env
 }
 
 /// A user that this node knows.
@@ -220,6 +245,21 @@ mod tests {
         check("{user}", "ann", "ann from 1000");
         check("{tenant}-{user}", "{tenant}", "lab-{tenant} from 1000");
         check("{user}", "", "rowen-filler from 1");
+    }
+
+    #[test]
+    fn the_account_supplies_the_variables_that_have_no_value() {
+        let env = |pairs: &[(&str, &str)]| -> BTreeMap<String, String> {
+            pairs.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect()
+        };
+        assert_eq!(
+            with_account(env(&[("HOME", ""), ("USER", "ann")]), Uid::from_raw(0)),
+            env(&[("HOME", "/root"), ("LOGNAME", "root"), ("USER", "ann")])
+        );
+        assert_eq!(
+            with_account(env(&[]), Uid::from_raw(987_654)),
+            env(&[("LOGNAME", "987654"), ("USER", "987654")])
+        );
     }
 
     #[test]

@@ -112,6 +112,11 @@ fn arrays_and_dependencies_follow_slurm() {
         until_is COMPLETED state 2; until_is COMPLETED state 5
         echo earlier >all.out
         sbatch -Q -H -a 1-5%2 -o all.out --open-mode=append --wrap 'echo $SLURM_ARRAY_TASK_ID'
+        rejects() { "$@" 2>&1 | grep -qi empty || echo "accepted: $*"; }
+        rejects scancel --me ''; rejects scancel -t PD ,; rejects scancel 6 ''; rejects scancel --me -n ''
+        rejects scontrol release 6,; rejects scontrol show job=; rejects srun --jobid= true
+        rejects squeue -j ''; rejects squeue --steps=; rejects squeue -u ''; rejects sacct -j ' '
+        squeue -h -s; squeue -h -j 6, -o %t
         scancel 6_2 4 99; echo $?
         squeue -h -o '%i %r'
         scontrol release 6
@@ -121,6 +126,7 @@ fn arrays_and_dependencies_follow_slurm() {
         id=$(sbatch --parsable -H -a 1-3 --wrap true); scancel --me -t PENDING
         sacct -nXP -j $id -o State | sort -u"#;
     let expect = "
+        PD
         0
         6_[1,3-5%2] JobHeldUser
         1,3,4,5,earlier
@@ -170,13 +176,19 @@ fn finished_array_tasks_stay_visible_and_mpirun_finds_its_slots() {
         scancel -s USR1 999 2>/dev/null; echo $?
         sbatch -W -Q -N 2 -t 5 --gpus-per-node=2 --cpus-per-gpu=2 -o slots.out >/dev/null --wrap \
           'echo $SLURM_TASKS_PER_NODE $OMPI_MCA_plm_slurm_args $((SLURM_JOB_END_TIME - SLURM_JOB_START_TIME))'
-        cat slots.out"#;
+        cat slots.out
+        script tmp.sh 'same() { "$@" sh -c "[ -w \$TMPDIR ] && echo \$TMPDIR" | grep -cx "$TMPDIR"; }' \
+          '[ -n "$TMPDIR" ] && [ "$TMPDIR" = "$ROWEN_TMPDIR" ] && [ -n "$HOME" ] && [ -n "$USER" ] && echo set' \
+          'same srun; same srun --export=NONE' 'export TMPDIR=$PWD/own; same srun'
+        sbatch -W -Q -N 2 --gpus-per-node=1 -o tmp.out tmp.sh >/dev/null
+        paste -sd, tmp.out"#;
     let expect = "
         1_0 COMPLETED
         1_1 FAILED
         JobState=FAILED
         0
         1
-        4(x2) --external-launcher 300";
+        4(x2) --external-launcher 300
+        set,2,2,2";
     check(&group, script, expect);
 }

@@ -78,6 +78,8 @@ async fn play(args: &Args, folder: &Path, screen: &mut Screen) -> Result<(Report
         .context("the path of the rowen executable is not valid UTF-8")?
         .to_string();
     screen.step("a cluster of real processes; its GPUs are simulated");
+    // With this directory, the tasks leave no files on the machine.
+    std::fs::create_dir(folder.join("tmp"))?;
     let options = Options {
         data: folder.to_path_buf(),
         fabric: Some(fabric::example()?),

@@ -21,7 +21,7 @@ use super::{
     process::{self, End},
     verdict::{Status, Verdict},
 };
-use crate::{Config, env::INHERITED, events::Event, launch::script};
+use crate::{Config, events::Event, launch::script, user};
 
 const RESEND: Duration = Duration::from_secs(2);
 const PERIODIC_TRIES: usize = 10;
@@ -80,7 +80,11 @@ impl Runner {
         script::link_commands(&config.shim, &tools)?;
         fs::write(tools.join("scontrol"), include_str!("scontrol.sh"))?;
         fs::set_permissions(tools.join("scontrol"), fs::Permissions::from_mode(0o755))?;
-        let own = INHERITED.into_iter().filter_map(|name| Some((name, std::env::var(name).ok()?)));
+        let mut env = user::inherited_env();
+        // An epilog that clears `$TMPDIR/*` must not clear `/*`.
+        let tmp = dir.join("tmp");
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(&tmp)?;
+        env.entry("TMPDIR".to_owned()).or_insert_with(|| tmp.display().to_string());
         let path = std::env::var("PATH").unwrap_or_else(|_| "/usr/sbin:/usr/bin:/sbin:/bin".into());
         let set = [
             ("PATH", format!("{0}:{0}/{1}:{path}", tools.display(), script::BIN)),
@@ -89,7 +93,7 @@ impl Runner {
             ("SLURMD_NODENAME", config.node.clone()),
             ("SLURM_CLUSTER_NAME", "rowen".into()),
         ];
-        let env = own.chain(set).map(|(name, value)| (name.to_owned(), value)).collect();
+        env.extend(set.map(|(name, value)| (name.to_owned(), value)));
         Ok(Runner {
             dir,
             task_user: config.task_user.clone(),

@@ -233,3 +233,24 @@ fn values_are_escaped_in_the_requested_format() {
     assert_eq!(fill("{dir:csv}", &places), r#"/a,""b"" c\"#);
     assert_eq!(fill("{dir:fstab}", &places), r#"/a,"b"\040c\134"#);
 }
+
+#[test]
+fn every_runtime_gives_the_program_a_tmpdir() {
+    let check = |runtime: &Runtime, own: &[(&str, &str)], mounts, expect: &str| {
+        let mut container =
+            Container { runtime: Some(runtime.clone()), own: env(own), ..Container::default() };
+        container.mount(mounts);
+        let is_mounted = container.use_tmp_dir(Path::new("/tmp/rowen-1"));
+        assert_eq!(container.own["TMPDIR"], expect, "{}", runtime.name);
+        assert_eq!(is_mounted, expect == "/tmp/rowen-1");
+    };
+    for (name, _) in KNOWN {
+        let runtime = Runtime::open(name).unwrap();
+        check(&runtime, &[], "/data", "/tmp/rowen-1");
+        check(&runtime, &[("TMPDIR", "")], "", "/tmp/rowen-1");
+        check(&runtime, &[("TMPDIR", "/scratch")], "", "/scratch");
+        check(&runtime, &[], "/scratch:/tmp", "/tmp");
+    }
+    let without_mounts = Runtime::open_with("custom", |_| Ok("run {image} {command}".to_owned()));
+    check(&without_mounts.unwrap(), &[], "", "/tmp");
+}

@@ -4,7 +4,7 @@ use rowen_api::v1::{DesiredStep, Launch, StepLayout};
 use rowen_topology::hostlist;
 
 use super::{
-    FENCING, Place, jax, ranks, torchrun,
+    DEFAULT_TMPDIR, FENCING, Place, jax, ranks, torchrun,
     values::{Env, counts_text, join, node_list, set},
 };
 
@@ -37,6 +37,10 @@ const OF_TASK: [&str; 8] = [
 /// Adapts the environment of a caller in the same job to the worker whose environment is `own`. `caller` may be empty.
 pub(crate) fn inherit(own: &Env, caller: Env) -> Env {
     let mut env = if caller.is_empty() { own.clone() } else { caller };
+    // The caller's default directory may not exist on this worker.
+    if env.get("TMPDIR") == env.get(DEFAULT_TMPDIR) {
+        env.remove("TMPDIR");
+    }
     for name in FENCING.into_iter().chain(OF_WORKER) {
         env.remove(name);
         env.extend(own.get(name).map(|value| (name.to_owned(), value.clone())));

@@ -17,6 +17,8 @@ use nix::{
 
 use crate::{
     container::{Container, Place},
+    env::DEFAULT_TMPDIR,
+    launch::tmp_dir,
     spec::{SECRET_PREFIX, Spec, expand_home},
     user,
 };
@@ -80,7 +82,13 @@ pub(super) fn find(spec: &Spec, local: usize) -> Result<Program, String> {
         None => {
             let name = spec.command.first().ok_or("command: empty; specify a program")?;
             let file = resolve(name, env.get("PATH").map_or("", String::as_str), &dir)?;
-            Ok(Program { file, words: spec.command.clone(), env: env.clone(), dir })
+            let mut env = env.clone();
+            tmp_dir::apply_default(&mut env);
+            // As in Slurm, a missing directory is created. An earlier step may have removed it.
+            if let Some(tmp) = env.get("TMPDIR") {
+                let _ = tmp_dir::create(&dir.join(tmp));
+            }
+            Ok(Program { file, words: spec.command.clone(), env, dir })
         }
     };
     match &spec.user {
@@ -112,6 +120,15 @@ fn contained(
     let mut folders = vec![here.clone()];
     if on_node && !dir.starts_with(&here) && dir != Path::new("/") {
         folders.push(dir.clone());
+    }
+    let mut container = container.clone();
+    if let Some(tmp) = env.get(DEFAULT_TMPDIR).map(PathBuf::from)
+        && container.use_tmp_dir(&tmp)
+    {
+        let _ = tmp_dir::create(&tmp);
+        if !folders.iter().any(|folder| tmp.starts_with(folder)) {
+            folders.push(tmp);
+        }
     }
     let has_files = |dir: &PathBuf| fs::read_dir(dir).is_ok_and(|mut files| files.next().is_some());
     let own = (geteuid().as_raw(), getegid().as_raw());

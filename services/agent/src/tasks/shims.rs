@@ -33,7 +33,7 @@ use crate::{
     core::{LAUNCH_FAILED, Phase, TaskKey},
     events::Event,
     json_file,
-    launch::{cache::Cache, root_buyers},
+    launch::{cache::Cache, root_buyers, tmp_dir},
     process,
     shim::{SHIM_CGROUP, Scope},
     spec::{self, Order, Spec, Status},
@@ -217,6 +217,7 @@ async fn start(
                 template.outer.insert("HOME".to_owned(), spec.processes[0]["HOME"].clone());
             }
         }
+        tmp_dir::prepare(&mut spec, &dir).context("cannot create the directory for TMPDIR")?;
         let stream =
             start_shim(&shim, &dir, &spec, &secrets, scope).context("cannot start the shim")?;
         if let Some(turn) = turn {

@@ -1,0 +1,146 @@
+//! Provides the default `TMPDIR` of tasks. It never replaces a value that a job sets, and never deletes files.
+//!
+//! Scripts written for Slurm assume that the variable is set, so that `rm -rf $TMPDIR/*` would otherwise mean `/*`.
+//! Slurm's default is `/tmp`, where that command deletes the files of every program that runs as the same Unix user,
+//! often root. Each owner of tasks therefore has a subdirectory of `/tmp`. A directory inside the task's directory would
+//! be too deep: Ray and Python's `multiprocessing` create sockets in `TMPDIR`, and a socket's path is limited to 107
+//! bytes.
+
+use std::{
+    collections::BTreeMap,
+    fs, io,
+    os::unix::fs::{DirBuilderExt as _, MetadataExt as _},
+    path::{Path, PathBuf},
+};
+
+use nix::unistd::geteuid;
+use sha2::{Digest as _, Sha256};
+
+use crate::{
+    env::DEFAULT_TMPDIR,
+    spec::{OwnerKind, Spec},
+    user,
+};
+
+type Env = BTreeMap<String, String>;
+
+/// Creates the default directory of the task in `task_dir`, and records it in the environment of the task's processes.
+pub(crate) fn prepare(spec: &mut Spec, task_dir: &Path) -> io::Result<()> {
+    let parent = Some(std::env::temp_dir()).filter(|dir| dir.is_absolute());
+    let dir = choose(spec, &parent.unwrap_or_else(|| "/tmp".into()), task_dir)?;
+    for env in &mut spec.processes {
+        env.insert(DEFAULT_TMPDIR.to_owned(), dir.display().to_string());
+        // The variable is missing only if the agent has none and its user has no account.
+        env.entry("HOME".to_owned()).or_insert_with(|| dir.display().to_string());
+    }
+    Ok(())
+}
+
+/// Sets `TMPDIR` to the task's default, unless it has a value.
+pub(crate) fn apply_default(env: &mut Env) {
+    if env.get("TMPDIR").is_none_or(String::is_empty)
+        && let Some(dir) = env.get(DEFAULT_TMPDIR).cloned()
+    {
+        env.insert("TMPDIR".to_owned(), dir);
+    }
+}
+
+/// Creates a directory that only the calling user can access.
+pub(crate) fn create(dir: &Path) -> io::Result<()> {
+    fs::DirBuilder::new().mode(0o700).create(dir)
+}
+
+fn choose(spec: &Spec, parent: &Path, task_dir: &Path) -> io::Result<PathBuf> {
+    let uid = spec.user.as_ref().map_or(geteuid().as_raw(), |user| user.uid);
+    let shared = parent.join(name(spec, uid));
+    let claim = |own: &Path| {
+        let _ = create(&shared);
+        // Any user of the node can create a file or a link with this name first.
+        if shared.symlink_metadata().is_ok_and(|dir| dir.is_dir() && dir.uid() == uid) {
+            return Ok(shared.clone());
+        }
+        let fallback = own.join("tmp");
+        create(&fallback).map(|()| fallback)
+    };
+    match &spec.user {
+        Some(user) => user.sees(|| claim(&user::folder(task_dir)))?,
+        None => claim(task_dir),
+    }
+}
+
+/// The name is the same on every node, because a batch script expands `$TMPDIR` for the steps on its other nodes.
+fn name(spec: &Spec, uid: u32) -> String {
+    let owner = match spec.owner.kind {
+        OwnerKind::Job => format!("user {}", spec.person),
+        OwnerKind::Filler => format!("filler {}", spec.owner.name),
+        OwnerKind::Lease => "lease".to_owned(),
+    };
+    let hash = Sha256::digest(format!("{uid}\0{}\0{owner}", spec.tenant));
+    format!("rowen-{}", hex::encode(&hash[..5]))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{
+        collections::BTreeSet,
+        os::unix::fs::{PermissionsExt as _, chown, symlink},
+    };
+
+    use tempfile::tempdir;
+
+    use super::*;
+    use crate::spec::OwnerSpec;
+
+    fn spec(kind: OwnerKind, id: u64, tenant: &str, name: &str) -> Spec {
+        let owner = OwnerSpec { kind, id, name: name.to_owned(), part: 1 };
+        Spec { tenant: tenant.to_owned(), person: name.to_owned(), ..Spec::sample(owner) }
+    }
+
+    #[test]
+    fn each_user_and_each_filler_has_a_private_directory() {
+        let (parent, task) = (tempdir().unwrap(), tempdir().unwrap());
+        let dir = |spec| choose(&spec, parent.path(), task.path()).unwrap();
+        let ann = dir(spec(OwnerKind::Job, 1, "lab", "ann"));
+        assert_eq!(ann.parent().unwrap(), parent.path());
+        assert_eq!(ann.metadata().unwrap().mode() & 0o777, 0o700);
+        assert_eq!(ann, dir(spec(OwnerKind::Job, 2, "lab", "ann")));
+        let all = BTreeSet::from([
+            ann,
+            dir(spec(OwnerKind::Job, 1, "lab", "ben")),
+            dir(spec(OwnerKind::Job, 1, "acme", "ann")),
+            dir(spec(OwnerKind::Filler, 1, "lab", "ann")),
+        ]);
+        assert_eq!(all.len(), 4);
+    }
+
+    #[test]
+    fn a_link_in_place_of_the_directory_is_not_followed() {
+        let (parent, task) = (tempdir().unwrap(), tempdir().unwrap());
+        let spec = spec(OwnerKind::Job, 1, "lab", "ann");
+        symlink(parent.path(), parent.path().join(name(&spec, geteuid().as_raw()))).unwrap();
+        let dir = choose(&spec, parent.path(), task.path()).unwrap();
+        assert_eq!(dir, task.path().join("tmp"));
+        assert!(dir.is_dir());
+    }
+
+    #[test]
+    fn another_unix_user_owns_its_directory_and_avoids_a_foreign_one() {
+        if !geteuid().is_root() {
+            let marker = b"!!! SKIPPED root: only root can run a task as another user\n";
+            return io::Write::write_all(&mut io::stderr(), marker).unwrap();
+        }
+        let (parent, task) = (tempdir().unwrap(), tempdir().unwrap());
+        fs::set_permissions(parent.path(), fs::Permissions::from_mode(0o1777)).unwrap();
+        let nobody = user::find(&user::Name::of("nobody", "", "").unwrap()).unwrap();
+        let user = Some(user::prepare(&nobody, task.path(), &mut []).unwrap());
+        let spec = Spec { user, ..spec(OwnerKind::Job, 1, "lab", "ann") };
+        let check = |expected_parent: &Path| {
+            let dir = choose(&spec, parent.path(), task.path()).unwrap();
+            assert_eq!(dir.parent().unwrap(), expected_parent);
+            assert_eq!(dir.metadata().unwrap().uid(), nobody.uid().as_raw());
+            dir
+        };
+        chown(check(parent.path()), Some(0), None).unwrap();
+        check(&user::folder(task.path()));
+    }
+}
