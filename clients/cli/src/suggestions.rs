@@ -11,7 +11,7 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory as _, Parser as _};
 use rowen_text::lookalike;
 
-use crate::{args::RowenArgs, help};
+use crate::{args::RowenArgs, empty, help};
 
 /// Flags of `sbatch` and `srun`, and how `rowen submit` says the same.
 const SLURM: [(&[&str], &str); 22] = [
@@ -75,7 +75,7 @@ const COMMANDS: [(&str, &str); 15] = [
 
 /// Reads the command line, or ends the process with what is wrong with it.
 pub(crate) fn parse() -> RowenArgs {
-    RowenArgs::try_parse().unwrap_or_else(|error| {
+    empty::parse(env::args_os()).unwrap_or_else(|error| {
         if let ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand =
             error.kind()
         {

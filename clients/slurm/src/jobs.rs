@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use rowen_api::v1::{GetJobRequest, Job, JobChoice, ListEndedJobsRequest, ListJobsRequest};
 use rowen_client::{CallError, Client};
 use rowen_spec::sbatch::site_name;
@@ -27,18 +27,30 @@ pub(crate) struct Selector {
 }
 
 impl Selector {
-    /// Parses lists of IDs that are separated by commas.
+    /// Parses lists of IDs that are separated by commas or spaces. An empty ID is an error, because a filter without IDs
+    /// matches every job.
     pub(crate) fn parse(lists: &[String]) -> anyhow::Result<Vec<Selector>> {
-        let mut in_brackets = false;
-        let all = lists.join(",");
-        let parts = all.split(|c| {
-            in_brackets = c == '[' || (in_brackets && c != ']');
-            !in_brackets && (c == ',' || c == ' ')
-        });
-        let parts = parts.filter(|part| !part.is_empty());
-        parts
-            .map(|part| Selector::one(part).with_context(|| format!("Invalid job id: {part}")))
-            .collect()
+        let mut ids = Vec::new();
+        for list in lists {
+            let mut in_brackets = false;
+            let parts = list.split(|c| {
+                in_brackets = c == '[' || (in_brackets && c != ']');
+                !in_brackets && c == ','
+            });
+            for part in parts {
+                ensure!(!part.trim().is_empty(), "Invalid job id: {list:?} has an empty ID");
+                for id in part.split_whitespace() {
+                    ids.push(Selector::one(id).with_context(|| format!("Invalid job id: {id}"))?);
+                }
+            }
+        }
+        Ok(ids)
+    }
+
+    /// Like [`Selector::parse`], for commands that only list jobs. It accepts the final comma that `tr '\n' ,` leaves.
+    pub(crate) fn parse_for_listing(lists: &[String]) -> anyhow::Result<Vec<Selector>> {
+        let trim = |list: &String| list.strip_suffix(',').unwrap_or(list).to_owned();
+        Selector::parse(&lists.iter().map(trim).collect::<Vec<_>>())
     }
 
     fn one(text: &str) -> Option<Selector> {
@@ -54,7 +66,8 @@ impl Selector {
             Some(list) => Some(array_indexes(list.trim_matches(['[', ']']))?),
         };
         let component = component.map(|group| group.parse()).transpose().ok()?;
-        Some(Selector { job: job.parse().ok()?, indexes, component, step })
+        let job = job.parse().ok().filter(|_| step.as_deref() != Some(""))?;
+        Some(Selector { job, indexes, component, step })
     }
 
     /// The names by which the cluster knows the selected jobs.
@@ -279,5 +292,17 @@ mod tests {
         for invalid in ["x", "7_", "7_[0-4000000000]", "7+a"] {
             assert!(Selector::parse(&[invalid.into()]).is_err(), "{invalid}");
         }
+    }
+
+    #[test]
+    fn an_empty_id_is_rejected() {
+        for list in ["", " ", ",", ",7", "7,,8", "7, ,8", "_3", ".0", "7.", "7_[]", "7_[1,]"] {
+            let lists = ["5".to_owned(), list.to_owned()];
+            assert!(Selector::parse(&lists).is_err(), "{list:?}");
+            assert!(Selector::parse_for_listing(&lists).is_err(), "{list:?}");
+        }
+        assert!(Selector::parse(&["7,".into()]).is_err());
+        assert_eq!(Selector::parse_for_listing(&["7, 8 9,".into()]).unwrap().len(), 3);
+        assert_eq!(Selector::parse(&[]).unwrap(), []);
     }
 }

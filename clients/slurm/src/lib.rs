@@ -111,14 +111,19 @@ impl Command {
     /// Parses the arguments as getopt does. `-h` is not the help option, because it means `--noheader`.
     fn parse<T: Parser>(&self) -> Result<T, clap::Error> {
         let help = clap::Arg::new("help").long("help").alias("usage").help("Print help");
-        let parser = T::command()
+        let mut parser = T::command()
             .name(self.name)
             .infer_long_args(true)
             .args_override_self(true)
             .disable_help_flag(true)
             .arg(help.action(clap::ArgAction::Help));
         let words = std::iter::once(self.name).chain(self.arguments.iter().map(String::as_str));
-        T::from_arg_matches(&parser.try_get_matches_from(words)?)
+        let matches = parser.try_get_matches_from_mut(words)?;
+        rowen_terminal::reject_empty(&parser, &matches, |_, arg| {
+            let presentation = ["clusters", "delimiter", "format", "named_format", "sort"];
+            presentation.contains(&arg.get_id().as_str())
+        })?;
+        T::from_arg_matches(&matches)
     }
 
     /// Prints a message on standard error.

@@ -141,7 +141,7 @@ fn format(args: &Args) -> String {
 }
 
 fn filter(args: &Args) -> anyhow::Result<Filter> {
-    let ids = Selector::parse(&args.jobs)?;
+    let ids = Selector::parse_for_listing(&args.jobs)?;
     let sees_all = args.allusers
         || !ids.is_empty()
         || !args.user.is_empty()

@@ -60,8 +60,8 @@ struct Args {
     #[arg(short = 'r', long)]
     array: bool,
     /// List steps instead of jobs.
-    #[arg(short, long, num_args = 0..=1, default_missing_value = "")]
-    steps: Option<String>,
+    #[arg(short, long, num_args = 0..=1)]
+    steps: Option<Vec<String>>,
     /// List pending jobs with their expected start times.
     #[arg(long)]
     start: bool,
@@ -134,7 +134,8 @@ pub(crate) async fn run(command: &mut Command) -> Outcome {
 }
 
 fn filter(args: &Args) -> anyhow::Result<Filter> {
-    let ids = Selector::parse(&[&args.jobs[..], args.steps.as_slice()].concat())?;
+    let steps = args.steps.as_deref().unwrap_or_default();
+    let ids = Selector::parse_for_listing(&[&args.jobs[..], steps].concat())?;
     let states = match &args.states[..] {
         [] if args.json => None,
         [] if args.start => Some(vec![State::Pending]),

@@ -56,7 +56,10 @@ pub(crate) async fn run(command: &mut Command) -> Outcome {
         ensure!(is_test || !component.command.is_empty(), "No command given to execute.");
         next.clone_from(&component.command);
     }
-    let named = components[0].options.text("jobid").map(str::to_owned);
+    let named = components[0].options.read("jobid", |id| match id.trim() {
+        "" => Err("the job ID is empty; specify a job, or omit the option".to_owned()),
+        id => Ok(id.to_owned()),
+    })?;
     match named.or_else(|| variable("SLURM_JOB_ID")).or_else(|| variable("SLURM_JOBID")) {
         Some(job) if !is_test => step(command, &job, components).await,
         _ => allocate(command, components).await,

@@ -3,9 +3,11 @@
 //! [`ClusterArgs`] selects the cluster and creates a client for it. The print functions escape control characters.
 
 mod args;
+mod empty;
 mod print;
 mod printable;
 
 pub use args::ClusterArgs;
+pub use empty::reject_empty;
 pub use print::{Exact, export, line, note, redraw};
 pub use printable::{Printable, ToPrintable, escape};

@@ -47,8 +47,9 @@ class Request:
 
 def path(*segments: str | int) -> str:
     """Builds an API path in which no segment can name another resource."""
-    if any(segment in ("", ".", "..") for segment in segments):
-        raise RowenError("invalid_argument", "a name must not be empty, `.` or `..`")
+    # Callers without a type checker can also pass None or an empty list.
+    if any(str(segment).strip() in ("", ".", "..") or (not segment and segment != 0) for segment in segments):
+        raise RowenError("invalid_argument", "an ID or a name must not be empty, `.` or `..`")
     return "/v1/" + "/".join(quote(str(segment), safe="") for segment in segments)
 
 

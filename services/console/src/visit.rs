@@ -144,8 +144,7 @@ impl Visit {
 
     /// The parts of the path after `/console/`. Names in paths contain no characters that need encoding.
     pub(crate) fn segments(&self) -> Vec<&str> {
-        let path = self.target.split('?').next().unwrap_or_default();
-        path.split('/').skip(2).filter(|segment| !segment.is_empty()).collect()
+        segments(&self.target)
     }
 
     pub(crate) fn token(&self) -> Option<&str> {
@@ -194,9 +193,22 @@ impl Visit {
     }
 }
 
+/// An empty segment inside the path is kept, so that the next segment cannot take the place of an empty ID.
+fn segments(target: &str) -> Vec<&str> {
+    let path = target.split('?').next().unwrap_or_default();
+    path.trim_end_matches('/').split('/').skip(2).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_empty_id_stays_in_the_path() {
+        assert_eq!(segments("/console/nodes//drain"), ["nodes", "", "drain"]);
+        assert_eq!(segments("/console/jobs/?q=a/b"), ["jobs"]);
+        assert!(segments("/console/").is_empty());
+    }
 
     #[test]
     fn a_redirect_stays_in_the_console() {

@@ -94,3 +94,15 @@ impl IntoResponse for Error {
         response
     }
 }
+
+/// Rejects an empty ID or filter, which usually comes from an unset variable. The RPCs would read an empty filter as an
+/// omitted one, and select everything.
+pub(crate) fn reject_empty(field: &str, value: &str) -> Result<()> {
+    match value.trim().is_empty() {
+        true => Err(Error::invalid(
+            field,
+            "has an empty value; specify a value, and check for unset variables",
+        )),
+        false => Ok(()),
+    }
+}

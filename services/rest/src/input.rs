@@ -19,7 +19,7 @@ use serde::{Deserialize, Deserializer, de::DeserializeOwned};
 use serde_json::{Value, json};
 
 use crate::call::Call;
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, reject_empty};
 
 /// The query parameters of an operation.
 pub(crate) trait Params: Sized + Send + 'static {
@@ -56,6 +56,7 @@ impl Params for () {
 
 impl<T: DeserializeOwned + JsonSchema + Send + 'static> Params for Query<T> {
     fn parse(query: &str) -> Result<Self> {
+        reject_empty_values(query)?;
         // Python formats booleans as `True` and `False`.
         let booleans = boolean_fields::<T>();
         let pairs = form_urlencoded::parse(query.as_bytes()).map(|(name, value)| {
@@ -81,6 +82,11 @@ impl<T: DeserializeOwned + JsonSchema + Send + 'static> Params for Query<T> {
         };
         object["properties"].as_object().into_iter().flatten().map(parameter).collect()
     }
+}
+
+fn reject_empty_values(query: &str) -> Result<()> {
+    form_urlencoded::parse(query.as_bytes())
+        .try_for_each(|(name, value)| reject_empty(&name, &value))
 }
 
 /// The names of the boolean fields of `T`. The schema that lists them is generated once for each type.

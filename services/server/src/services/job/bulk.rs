@@ -57,6 +57,7 @@ pub(super) async fn start(
         let message = format!("ids: the limit is {MAX_IDS} jobs; use a filter or several requests");
         return Err(Status::invalid_argument(message));
     }
+    ids.iter().try_for_each(|id| super::lookup::check_id(id))?;
     let (change, is_filtered) = (sent("change", change)?, filter.is_some());
     let request = convert::request_id(request).map_err(invalid)?;
     let (is_idempotent, change) = (is_idempotent(&change), change_from_proto(change));

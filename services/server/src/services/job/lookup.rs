@@ -18,6 +18,7 @@ const STORY_LINES: usize = 100;
 /// The job that a caller asks for. `text` is its number, `ARRAY_INDEX`, or a name that only one live job has. Tenants have numbers of
 /// their own for their jobs.
 pub(crate) fn find(archive: &Archive, seen: &Seen<'_>, text: &str) -> Result<Job, Status> {
+    check_id(text)?;
     let view = seen.view;
     if let Ok(number) = text.parse() {
         let id = match seen.principal.tenant() {
@@ -53,6 +54,14 @@ pub(crate) fn find(archive: &Archive, seen: &Seen<'_>, text: &str) -> Result<Job
             Err(Status::not_found(why))
         }
         _ => only(text, &named),
+    }
+}
+
+/// Rejects an empty ID, which usually comes from an unset variable.
+pub(super) fn check_id(text: &str) -> Result<(), Status> {
+    match text.trim().is_empty() {
+        true => Err(Status::invalid_argument("id: is empty; specify a job ID or a job name")),
+        false => Ok(()),
     }
 }
 
