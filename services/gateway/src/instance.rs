@@ -48,6 +48,8 @@ pub(crate) struct Instance {
     pub(crate) avoided_until_ms: AtomicU64,
     /// The engine's names for its models. Set when the instance has passed the probe.
     pub(crate) model_names: OnceLock<Vec<String>>,
+    /// The longest sequence of prompt and output tokens, if the engine reports it in the probe.
+    pub(crate) context_tokens: OnceLock<u64>,
     host: String,
     port: u16,
     authority: HeaderValue,
@@ -74,6 +76,7 @@ impl Instance {
             is_unprotected: AtomicBool::new(false),
             avoided_until_ms: AtomicU64::new(0),
             model_names: OnceLock::new(),
+            context_tokens: OnceLock::new(),
             host: host.to_owned(),
             port: port.try_into().ok()?,
             authority: authority.try_into().ok()?,
@@ -139,7 +142,7 @@ impl Instance {
         })
     }
 
-    /// Checks that the engine requires its key, and reads its model names. Returns whether the key is required.
+    /// Checks that the engine requires its key, and reads its model list. Returns whether the key is required.
     pub(crate) async fn probe(&self) -> io::Result<bool> {
         let probe = async {
             let empty = vec![Bytes::from_static(b"{}")];
@@ -161,6 +164,9 @@ impl Instance {
             let text = String::from_utf8_lossy(&bytes);
             let list = Object::parse(&text).unwrap_or_default();
             let models = list.decode::<Vec<Object>>("data").unwrap_or_default();
+            if let Some(tokens) = models.iter().find_map(|it| it.decode("max_model_len")) {
+                self.context_tokens.get_or_init(|| tokens);
+            }
             self.model_names
                 .get_or_init(|| models.iter().filter_map(|it| it.decode("id")).collect());
             Ok(true)

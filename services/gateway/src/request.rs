@@ -71,9 +71,11 @@ const NOT_PLAIN: &[&str] = &[
     "truncate_prompt_tokens",
 ];
 
-/// The names of the output limit, in order of precedence.
+/// The names of the output limit, in order of precedence. Each engine ignores some of them.
 pub(crate) const OUTPUT_LIMITS: [&str; 4] =
     ["n_predict", "max_completion_tokens", "max_tokens", "max_output_tokens"];
+/// The output limit of a completion that has none, in vLLM and SGLang.
+const DEFAULT_COMPLETION_TOKENS: i64 = 16;
 
 /// A valid request.
 #[derive(Debug)]
@@ -84,7 +86,6 @@ pub(crate) struct Request {
     pub(crate) is_flex: bool,
     /// Whether the client named a service tier, and so expects one in the response.
     pub(crate) names_tier: bool,
-    pub(crate) max_tokens: Option<u64>,
     pub(crate) has_one_choice: bool,
     pub(crate) wants_usage: bool,
     pub(crate) wants_running_usage: bool,
@@ -92,6 +93,8 @@ pub(crate) struct Request {
     pub(crate) prefix: Vec<u64>,
     /// The tokens that rate limits charge until the real number is known.
     pub(crate) estimated_tokens: u64,
+    /// The values of [`OUTPUT_LIMITS`]. llama.cpp reads a negative value as no limit.
+    limits: [Option<i64>; 4],
     is_plain_text: bool,
     has_stop: bool,
     /// The client's other members, with their original values.
@@ -133,7 +136,8 @@ impl Request {
         let is_flex = is_flex(&fields)?;
         let options = fields.object("stream_options").unwrap_or_default();
         let wants_usage = options.is_set("include_usage");
-        let max_tokens = OUTPUT_LIMITS.iter().find_map(|key| fields.decode::<u64>(key));
+        let limits = OUTPUT_LIMITS.map(|key| fields.decode::<i64>(key));
+        let max_tokens = limits.iter().find_map(|limit| u64::try_from((*limit)?).ok());
         let has_one_choice =
             ["n", "n_cmpl", "best_of"].iter().all(|key| fields.get(key).is_none_or(|n| n == "1"))
                 && fields.get("prompt").is_none_or(is_one_prompt);
@@ -144,7 +148,7 @@ impl Request {
             is_stream,
             is_flex,
             names_tier: fields.get("service_tier").is_some(),
-            max_tokens,
+            limits,
             has_one_choice,
             wants_usage,
             wants_running_usage: wants_usage && options.is_set("continuous_usage_stats"),
@@ -178,6 +182,17 @@ impl Request {
                 Engine::Vllm => !self.has_stop,
                 Engine::Sglang => !self.has_stop && self.route == Route::Completions,
             }
+    }
+
+    /// The output limit that `engine` applies to a chat or a completion, if there is one.
+    pub(crate) fn max_tokens_on(&self, engine: Engine) -> Option<u64> {
+        let [n_predict, max_completion_tokens, max_tokens, _] = self.limits;
+        let limit = match (engine, self.route) {
+            (Engine::LlamaCpp, _) => n_predict.or(max_completion_tokens).or(max_tokens),
+            (_, Route::Completions) => max_tokens.or(Some(DEFAULT_COMPLETION_TOKENS)),
+            _ => max_completion_tokens.or(max_tokens),
+        };
+        limit?.try_into().ok()
     }
 
     /// The body for an engine, in pieces. Large values are not copied.
@@ -277,7 +292,10 @@ fn is_one_prompt(prompt: &str) -> bool {
 
 fn is_plain_text(fields: &Object<'_>, route: Route) -> bool {
     let is_text = |format: Object<'_>| format.get("type") == Some("\"text\"");
+    // Engines also accept a limit such as 50.0 or "50", which a continuation would lose.
+    let is_integer = |key: &&str| fields.get(key).is_none() || fields.decode::<i64>(key).is_some();
     route.has_choices()
+        && OUTPUT_LIMITS.iter().all(is_integer)
         && !NOT_PLAIN.iter().any(|key| fields.is_set(key))
         && fields.get("logprobs").is_none_or(|wanted| wanted == "false")
         && fields.object("response_format").is_none_or(is_text)

@@ -37,10 +37,19 @@ pub(crate) async fn resume(
         Engine::Vllm | Engine::Sglang => trace.ids(transcript.usage.output),
     };
     let Some(ids) = ids else { return Ok(None) };
-    let (kind, left) = ((route, instance.engine), transcript.tokens_left());
+    let mut left = transcript.tokens_left();
+    // A chat without a limit can fill the context, but a completion with no limit or a null limit ends after 16 tokens.
+    // A very large limit is no solution, because vLLM rejects it. llama.cpp has the same default on both routes.
+    if left.is_none() && instance.engine != Engine::LlamaCpp {
+        let context = instance.context_tokens.get();
+        left = context.and_then(|context| context.checked_sub(ids.len() as u64));
+        if left.is_none_or(|tokens| tokens == 0) {
+            return Ok(None);
+        }
+    }
     let build = move || {
         let request = serde_json::from_slice(&body)?;
-        io::Result::Ok(continuation(request, kind, &ids, left))
+        io::Result::Ok(continuation(request, &ids, left))
     };
     let body = process(bytes, build).await?;
     call.post(instance, Route::Completions.path(), &[body.into()]).await.map(Some)

@@ -8,13 +8,10 @@ use serde_json::{Value, json};
 use crate::{
     json::{Object, Text},
     request::OUTPUT_LIMITS,
-    route::{Engine, Route},
 };
 
 /// An answer with more tokens is not continued. It bounds the memory of a stream.
 const MAX_TOKENS: usize = 1 << 20;
-/// The output limit of a completion that has none, in vLLM and SGLang.
-pub(crate) const DEFAULT_COMPLETION_TOKENS: u64 = 16;
 
 /// The tokens that the client has received.
 #[derive(Clone, Debug, Default)]
@@ -122,18 +119,15 @@ pub(crate) fn has_only_text(request: &Object<'_>) -> bool {
 /// Turns the original request into a completion of `ids`. The sampling fields stay as they are.
 pub(crate) fn continuation(
     mut request: Object<'_>,
-    (route, engine): (Route, Engine),
     ids: &[u32],
     tokens_left: Option<u64>,
 ) -> String {
     request.remove(&OUTPUT_LIMITS);
-    request.remove(&["messages", "tools", "tool_choice", "response_format"]);
+    // The answer has one choice, and vLLM accepts `"n": null` only in a chat.
+    request.remove(&["messages", "tools", "tool_choice", "response_format", "n"]);
     request.set("prompt", json!(ids).to_string());
-    match tokens_left {
-        Some(tokens) => request.set("max_tokens", tokens.to_string()),
-        // A chat has no default limit, but a completion does.
-        None if route == Route::Chat && engine == Engine::Vllm => request.set("max_tokens", "null"),
-        None => {}
+    if let Some(tokens) = tokens_left {
+        request.set("max_tokens", tokens.to_string());
     }
     request.text()
 }

@@ -10,7 +10,7 @@ use crate::{
     request::Request,
     route::{Engine, Route},
     sse,
-    trace::{DEFAULT_COMPLETION_TOKENS, Trace},
+    trace::Trace,
     usage::Usage,
 };
 
@@ -99,10 +99,7 @@ impl Transcript {
 
     /// The number of output tokens that the request still allows, if it has a limit.
     pub(crate) fn tokens_left(&self) -> Option<u64> {
-        let has_default =
-            self.request.route == Route::Completions && self.engine != Engine::LlamaCpp;
-        let limit = self.request.max_tokens.or(has_default.then_some(DEFAULT_COMPLETION_TOKENS));
-        limit.map(|limit| limit.saturating_sub(self.usage.output))
+        self.request.max_tokens_on(self.engine).map(|limit| limit.saturating_sub(self.usage.output))
     }
 
     /// Ends a stream whose engine failed after the last token. Returns false if any of the answer may be missing.

@@ -106,7 +106,8 @@ async fn an_answer_continues_from_its_token_ids_to_the_same_end() {
     for delivered in 1..events.len() - 1 {
         assert_eq!(events[delivered]["usage"]["completion_tokens"], delivered);
         prompt.push(events[delivered]["choices"][0]["token_ids"][0].clone());
-        let rest = json!({"prompt": prompt, "max_tokens": null, "stream": true});
+        let rest_of_context = 131_072 - prompt.len();
+        let rest = json!({"prompt": prompt, "max_tokens": rest_of_context, "stream": true});
         let rest = post(&mut client, "/v1/completions", rest).await;
         assert_eq!(
             text(&rest, "/choices/0/text"),
@@ -114,6 +115,13 @@ async fn an_answer_continues_from_its_token_ids_to_the_same_end() {
         );
         assert_eq!(text(&rest, "/choices/0/finish_reason"), "stop");
     }
+    let start = json!({
+        "prompt": events[0]["prompt_token_ids"], "max_tokens": null, "stream": true,
+        "stream_options": {"include_usage": true},
+    });
+    let start = post(&mut client, "/v1/completions", start).await;
+    assert_eq!(start.last().unwrap()["usage"]["completion_tokens"], 16);
+    assert_eq!(text(&start, "/choices/0/finish_reason"), "length");
 }
 
 #[tokio::test]

@@ -47,6 +47,8 @@ impl Answer {
                  shorten the prompt or reduce max_tokens"
             ));
         }
+        // A limit that fills the context is how a gateway asks a completion to run to its natural end.
+        let limit = limit.filter(|_| total < CONTEXT_TOKENS);
         engine.running.fetch_add(1, Relaxed);
         engine.prompt_tokens.fetch_add(prompt.len() as u64, Relaxed);
         let interval_ms =

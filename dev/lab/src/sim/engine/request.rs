@@ -1,6 +1,6 @@
 //! Parses the simulated engine's requests and converts their prompts to tokens. Unknown fields are ignored.
 
-use serde::{Deserialize, Deserializer};
+use serde::Deserialize;
 use serde_json::Value;
 
 use super::tokens::{chat, tokenize};
@@ -27,9 +27,7 @@ pub(super) struct Request {
     input: Value,
     #[serde(alias = "instructions")]
     system: Value,
-    /// `Some(None)` is an explicit `null`, which removes the default limit of completions.
-    #[serde(deserialize_with = "present")]
-    max_tokens: Option<Option<usize>>,
+    max_tokens: Option<usize>,
     #[serde(alias = "max_output_tokens")]
     max_completion_tokens: Option<usize>,
     pub(super) stream: Option<bool>,
@@ -69,15 +67,14 @@ pub(super) enum Fault {
     Cut,
 }
 
-fn present<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Option<usize>>, D::Error> {
-    Option::deserialize(from).map(Some)
-}
-
 impl Request {
     /// Returns the limit on output tokens, if there is one.
     pub(super) fn limit(&self, api: Api) -> Option<usize> {
-        let default = (api == Api::Completions).then_some(16);
-        self.max_completion_tokens.or(self.max_tokens.unwrap_or(default))
+        match api {
+            // As in vLLM, null also means the default, and the chat's name for the limit is ignored.
+            Api::Completions => self.max_tokens.or(Some(16)),
+            _ => self.max_completion_tokens.or(self.max_tokens),
+        }
     }
 
     pub(super) fn prompt(&self, api: Api) -> Result<Vec<u32>, String> {
