@@ -1,5 +1,7 @@
 //! Compiles the protobuf files with protox: no system protoc is needed.
 
+mod codegen;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::{env, error::Error, fs, path::PathBuf};
 
@@ -60,8 +62,10 @@ fn main() -> Result<(), Box<dyn Error>> {
     let out = PathBuf::from(env::var("OUT_DIR")?);
     // Reflection and the test that enumerates every RPC read this file.
     fs::write(out.join("descriptors.bin"), prost::Message::encode_to_vec(&descriptors))?;
-    let mut builder = tonic_prost_build::configure()
-        .btree_map(".")
+    let mut builder = prost_build::Config::new();
+    builder
+        .service_generator(Box::new(codegen::Generator::default()))
+        .btree_map(["."])
         .type_attribute(".", "#[derive(serde::Serialize)] #[serde(rename_all = \"snake_case\")]");
 
     let messages = descriptors.file.iter().flat_map(|file| &file.message_type);
@@ -75,7 +79,7 @@ fn main() -> Result<(), Box<dyn Error>> {
             && seen.insert(path.clone())
         {
             pending.extend(message.field.iter().map(|field| field.type_name().to_owned()));
-            builder = builder.type_attribute(path, "#[derive(schemars::JsonSchema)]");
+            builder.type_attribute(path, "#[derive(schemars::JsonSchema)]");
         }
     }
     builder.compile_fds(descriptors)?;

@@ -1,12 +1,15 @@
 //! The wire protocol: messages and services generated from `proto/rowen/v1`, and the accompanying metadata keys.
 //!
-//! This crate defines only the types that processes exchange. It contains no logic, defaults or validation. `server`
+//! This crate defines only the types that processes exchange. It contains no validation. `server`
 //! and `agent` convert these types to domain types.
+
+mod rpc;
+
+pub use rpc::{Reply, Transport};
 
 /// Version 1 of the wire.
 #[expect(
     missing_docs,
-    clippy::allow_attributes,
     clippy::large_enum_variant,
     reason = "generated; the .proto files carry the documentation"
 )]
@@ -56,6 +59,10 @@ pub const SLURM_COMMANDS: [&str; 10] = [
 
 /// The start of the tokens that the console creates for itself, and revokes when the user signs out.
 pub const CONSOLE_TOKEN_PREFIX: &str = "rowen_console_";
+/// The server gives each request to the console a `watch::Receiver` of this type as an extension. Its value changes
+/// shortly before the server closes the connection because a certificate or token was revoked.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Revocation;
 /// The number of entries in `ModelDemand::latencies`.
 pub const LATENCY_BUCKETS: usize = 20;
 
@@ -67,4 +74,10 @@ pub fn latency_bucket(ms: u64) -> usize {
 /// The longest time that an entry of `ModelDemand::latencies` counts.
 pub fn latency_bound_ms(bucket: usize) -> u64 {
     1 << bucket
+}
+
+/// The default of `FillerSpec::settle_ms`. Most pauses between gangs are short: in `rowen sim harvest`, over a month of
+/// twelve clusters of SenseTime's Earth, this default avoids a third of the preemptions and loses 0.25% of the idle time.
+pub const fn usual_settle_ms(warm_up_ms: u64) -> u64 {
+    warm_up_ms / 5
 }

@@ -184,7 +184,7 @@ mod tests {
             let archive = Arc::new(Archive::open(&dir.path().join("archive"), SMALL).unwrap());
             let snapshots = Snapshots::open(disk, &dir.path().join("snapshots"), 0).unwrap();
             let snapshots = Arc::new(snapshots);
-            let applier = Applier::new(Nothing, archive.clone(), snapshots.clone(), true);
+            let applier = Applier::new(Box::new(Nothing), archive.clone(), snapshots.clone(), true);
             Ok((dir, LogStore { wal, archive, snapshots }, applier))
         }
     }
@@ -202,7 +202,8 @@ mod tests {
         let archive = Archive::open_simulated(Arc::new(archive_disk.clone()), dir, SMALL).unwrap();
         let archive = Arc::new(archive);
         let snapshots = Arc::new(Snapshots::open(disk, &dir.join("snapshots"), 0).unwrap());
-        let mut applier = Applier::new(Nothing, archive.clone(), snapshots.clone(), false);
+        let mut applier =
+            Applier::new(Box::new(Nothing), archive.clone(), snapshots.clone(), false);
         let mut log = LogStore { wal: wal.clone(), archive: archive.clone(), snapshots };
         let last = log_id(1, 3);
         let entry = |index| Entry { log_id: log_id(1, index), payload: EntryPayload::Blank };

@@ -92,14 +92,14 @@ struct Batch {
 
 impl Applier {
     pub(crate) fn new(
-        machine: impl StateMachine,
+        machine: Box<dyn StateMachine>,
         archive: Arc<Archive>,
         snapshots: Arc<Snapshots>,
         may_block: bool,
     ) -> Applier {
         archive.sum_by(machine.record_digest());
         Applier {
-            machine: Mutex::new(Box::new(machine)),
+            machine: Mutex::new(machine),
             last: None,
             membership: StoredMembership::default(),
             archive,

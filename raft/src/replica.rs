@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use futures::future::BoxFuture;
 use openraft::{
     BasicNode, Raft, RaftState, ReadPolicy,
     async_runtime::watch::WatchReceiver,
@@ -172,6 +173,25 @@ impl Replica {
         disk: Arc<dyn Disk>,
         network: impl Into<Network>,
     ) -> Result<Replica, OpenError> {
+        Replica::open_boxed(config, Box::new(machine), disk, network.into()).await
+    }
+
+    /// Not generic and not `async`, so that only this crate compiles openraft's core.
+    fn open_boxed(
+        config: ReplicaConfig,
+        machine: Box<dyn StateMachine>,
+        disk: Arc<dyn Disk>,
+        network: Network,
+    ) -> BoxFuture<'static, Result<Replica, OpenError>> {
+        Box::pin(Replica::recover(config, machine, disk, network))
+    }
+
+    async fn recover(
+        config: ReplicaConfig,
+        machine: Box<dyn StateMachine>,
+        disk: Arc<dyn Disk>,
+        network: Network,
+    ) -> Result<Replica, OpenError> {
         config.check()?;
         let mut raft_config = config.raft()?;
         let io = |error: std::io::Error| crate::WalError::io("open", &config.dir)(error);
@@ -207,7 +227,7 @@ impl Replica {
         let log =
             LogStore { wal: wal.clone(), archive: archive.clone(), snapshots: snapshots.clone() };
         let applier = Applier::new(machine, archive.clone(), snapshots.clone(), may_block);
-        let peers = Peers::new(config.id.0, config.cluster, network.into());
+        let peers = Peers::new(config.id.0, config.cluster, network);
         let core = Raft::new(config.id.0, raft_config, peers.clone(), log, applier);
         let raft = match Box::pin(core).await {
             Ok(raft) => raft,

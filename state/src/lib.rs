@@ -98,7 +98,7 @@ pub use jobs::job_control::{
 pub use jobs::progress::{Hang, HangStage, ProgressDeadline};
 pub use jobs::retry::{Blame, Retry};
 pub use jobs::shape::{Group, LabelRule, LabelTest, NodeFilter, Packing, Shape, Spread};
-pub use jobs::spec::{FillerSpec, JobSpec, Probe, Resources, RunOptions, usual_settle_ms};
+pub use jobs::spec::{FillerSpec, JobSpec, Probe, Resources, RunOptions};
 pub use jobs::usage::Usage;
 pub use market::{
     Adjustment, Billed, BillingRecord, Buyer, BuyerSpec, Discount, Fact, Invoice, InvoiceRow,

@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 use tokio_stream::{StreamExt as _, wrappers::ReceiverStream};
 use tonic::Streaming;
 
-use crate::{CallError, Client, services};
+use crate::{Call, CallError, Client, services};
 
 /// How long a gateway's exchange is retried. The gateway starts another one with newer figures.
 const SYNC_PATIENCE: Duration = Duration::from_secs(1);
@@ -22,7 +22,7 @@ macro_rules! calls {
         impl Client {$($(
             #[doc = concat!("Calls the `", stringify!($rpc), "` RPC, with retries.")]
             $(#[doc = concat!("Generates a request ID if `", stringify!($id), "` is absent.")])?
-            pub async fn $rpc(&mut self, request: $request) -> Result<$response, CallError> {
+            pub fn $rpc(&mut self, request: $request) -> Call<'_, $response> {
                 $(
                     let mut request = request;
                     request.$id = request.$id.or_else(|| self.request_id());
@@ -30,7 +30,7 @@ macro_rules! calls {
                 let send = |channel, request| async move {
                     services::$service(channel).$rpc(request).await
                 };
-                self.call(request, send).await
+                self.call(request, send)
             }
         )*)*}
     };
@@ -171,11 +171,11 @@ calls! {
 
 impl Client {
     /// Lists jobs and joins all pages into one response. A retry starts again at the first page.
-    pub async fn list_jobs(
+    pub fn list_jobs(
         &mut self,
         request: ListJobsRequest,
-    ) -> Result<ListJobsResponse, CallError> {
-        self.call(request, services::list_jobs).await
+    ) -> Call<'_, ListJobsResponse> {
+        self.call(request, services::list_jobs)
     }
 
     /// Describes the nodes of queues, with retries. Returns `None` if the cluster runs a build without this RPC.
@@ -214,10 +214,10 @@ impl Client {
     }
 
     /// Starts or resumes a session on any replica, with retries. Returns both directions of the call.
-    pub async fn enter(
+    pub fn enter(
         &mut self,
         open: OpenSession,
-    ) -> Result<(mpsc::Sender<EnterRequest>, Streaming<EnterResponse>), CallError> {
+    ) -> Call<'_, (mpsc::Sender<EnterRequest>, Streaming<EnterResponse>)> {
         let send = |channel, open| async move {
             let (sender, later) = mpsc::channel(4);
             let first = EnterRequest { kind: Some(enter_request::Kind::Open(open)) };
@@ -227,53 +227,53 @@ impl Client {
                 .await?
                 .map(|responses| (sender, responses)))
         };
-        self.call(open, send).await
+        self.call(open, send)
     }
 
     /// Submits several jobs, with retries. Generates a request ID for each job that has none.
-    pub async fn submit_jobs(
+    pub fn submit_jobs(
         &mut self,
         mut request: SubmitJobsRequest,
-    ) -> Result<SubmitJobsResponse, CallError> {
+    ) -> Call<'_, SubmitJobsResponse> {
         for job in request.jobs.iter_mut().filter(|job| job.request.is_none()) {
             job.request = self.request_id();
         }
         let send =
             |channel, request| async move { services::jobs(channel).submit_jobs(request).await };
-        self.call(request, send).await
+        self.call(request, send)
     }
 
     /// Opens the catalog stream on any replica, with retries for 3 seconds. If the stream breaks or stalls, call
     /// [`Client::next_replica`] before you open it again.
-    pub async fn watch_catalog(
+    pub fn watch_catalog(
         &mut self,
         request: WatchCatalogRequest,
-    ) -> Result<Streaming<CatalogUpdate>, CallError> {
+    ) -> Call<'_, Streaming<CatalogUpdate>> {
         let send = |channel, request| async move {
             services::gateways(channel).watch_catalog(request).await
         };
-        self.call_within(GATEWAY_PATIENCE, request, send).await
+        self.call_within(GATEWAY_PATIENCE, request, send)
     }
 
     /// Exchanges rate limit use, demand and load with the leader, with retries for 1 second.
-    pub async fn sync_gateway(
+    pub fn sync_gateway(
         &mut self,
         request: SyncGatewayRequest,
-    ) -> Result<SyncGatewayResponse, CallError> {
+    ) -> Call<'_, SyncGatewayResponse> {
         let send = |channel, request| async move {
             services::gateways(channel).sync_gateway(request).await
         };
-        self.call_within(SYNC_PATIENCE, request, send).await
+        self.call_within(SYNC_PATIENCE, request, send)
     }
 
     /// Sends a usage report to the leader, with retries for 3 seconds. The report's number prevents duplicates.
-    pub async fn report_tokens(
+    pub fn report_tokens(
         &mut self,
         request: ReportTokensRequest,
-    ) -> Result<ReportTokensResponse, CallError> {
+    ) -> Call<'_, ReportTokensResponse> {
         let send = |channel, request| async move {
             services::gateways(channel).report_tokens(request).await
         };
-        self.call_within(GATEWAY_PATIENCE, request, send).await
+        self.call_within(GATEWAY_PATIENCE, request, send)
     }
 }

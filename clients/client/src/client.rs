@@ -2,12 +2,14 @@
 //!
 //! A mutating request keeps the same request ID across retries, so it takes effect only once.
 
+use std::any::Any;
 use std::error::Error as _;
 use std::future::Future;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use rowen_api::v1::RequestId;
+use futures::future::BoxFuture;
+use rowen_api::{Reply, v1::RequestId};
 use rowen_tls::Connector;
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::service::interceptor::InterceptedService;
@@ -40,6 +42,14 @@ pub struct Options {
 
 /// A callback that receives the log index of a response.
 type OnIndex = Box<dyn Fn(u64) + Send + Sync>;
+
+/// The pending result of a call, including its retries.
+pub type Call<'a, T> = BoxFuture<'a, Result<T, CallError>>;
+
+/// The response of any RPC.
+type Answer = Box<dyn Any + Send>;
+/// Sends a request once.
+type Attempt = Box<dyn FnMut(Channel) -> Reply<'static, Answer> + Send>;
 
 /// A client of one cluster.
 pub struct Client {
@@ -129,27 +139,43 @@ impl Client {
     }
 
     /// The answer to `request`, which `send` sends again while the cluster changes its leader.
-    pub async fn call<R: Clone, T, F>(
+    pub(crate) fn call<R: Clone + Send + 'static, T: Send + 'static, F>(
         &mut self,
         request: R,
-        send: impl Fn(Channel, R) -> F,
-    ) -> Result<T, CallError>
+        send: fn(Channel, R) -> F,
+    ) -> Call<'_, T>
     where
-        F: Future<Output = Result<Response<T>, Status>>,
+        F: Future<Output = Result<Response<T>, Status>> + Send + 'static,
     {
-        self.call_within(PATIENCE, request, send).await
+        self.call_within(PATIENCE, request, send)
     }
 
     /// Like [`Client::call`], but stops retrying after `patience`.
-    pub(crate) async fn call_within<R: Clone, T, F>(
+    pub(crate) fn call_within<R: Clone + Send + 'static, T: Send + 'static, F>(
         &mut self,
         patience: Duration,
         request: R,
-        send: impl Fn(Channel, R) -> F,
-    ) -> Result<T, CallError>
+        send: fn(Channel, R) -> F,
+    ) -> Call<'_, T>
     where
-        F: Future<Output = Result<Response<T>, Status>>,
+        F: Future<Output = Result<Response<T>, Status>> + Send + 'static,
     {
+        let answer = self.retry_boxed(
+            patience,
+            Box::new(move |channel| {
+                let sent = send(channel, request.clone());
+                Box::pin(async { Ok(sent.await?.map(|answer| Box::new(answer) as Answer)) })
+            }),
+        );
+        Box::pin(async { Ok(*answer.await?.downcast().expect("`send` returns this type")) })
+    }
+
+    /// Not generic and not `async`, so that the retry loop is compiled once for all RPCs.
+    fn retry_boxed(&mut self, patience: Duration, send: Attempt) -> Call<'_, Answer> {
+        Box::pin(self.retry(patience, send))
+    }
+
+    async fn retry(&mut self, patience: Duration, mut send: Attempt) -> Result<Answer, CallError> {
         let deadline = Instant::now() + patience;
         let (mut pause, mut longest) = (PAUSES.0, FIRST_TRY.min(patience));
         let mut before = None;
@@ -165,7 +191,7 @@ impl Client {
                 Ok(Open { addr, channel }) => {
                     let (addr, channel) = (addr.clone(), channel.clone());
                     let until = deadline.min(Instant::now() + longest);
-                    let answer = timeout_at(until, send(channel, request.clone())).await;
+                    let answer = timeout_at(until, send(channel)).await;
                     match answer {
                         Ok(Ok(response)) => {
                             self.answered = true;
@@ -289,6 +315,9 @@ pub fn random_id() -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicU32, Ordering};
+
     use tonic::transport::Endpoint;
 
     use super::*;
@@ -341,10 +370,8 @@ mod tests {
         let (frozen, other) = (listen(), listen());
         let addr = |listener: &std::net::TcpListener| listener.local_addr().unwrap().to_string();
         let mut client = client(&[&addr(&frozen), &addr(&other)]);
-        let asked = std::cell::Cell::new(0);
-        let answer = client.call((), |_, ()| {
-            asked.set(asked.get() + 1);
-            let times = asked.get();
+        let answer = client.call(Arc::new(AtomicU32::new(0)), |_, asked| {
+            let times = asked.fetch_add(1, Ordering::Relaxed) + 1;
             async move {
                 if times == 1 {
                     std::future::pending::<()>().await;

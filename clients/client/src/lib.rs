@@ -11,7 +11,7 @@ mod headers;
 mod logins;
 mod services;
 
-pub use client::{Client, Options, random_id};
+pub use client::{Call, Client, Options, random_id};
 pub use clock::{boottime_ns, now_ms};
 pub use error::{CallError, may_pass};
 pub use headers::{Channel, Headers};

@@ -23,72 +23,72 @@ use crate::headers::Channel;
 const MAX_ANSWER_BYTES: usize = 64 << 20;
 
 /// Tokens, logins, certificates and the audit.
-pub fn access(channel: Channel) -> AccessServiceClient<Channel> {
+pub fn access(channel: Channel) -> AccessServiceClient {
     AccessServiceClient::new(channel).max_decoding_message_size(MAX_ANSWER_BYTES)
 }
 
 /// Join tokens, and the certificates of machines that join.
-pub(crate) fn join(channel: Channel) -> JoinServiceClient<Channel> {
+pub(crate) fn join(channel: Channel) -> JoinServiceClient {
     JoinServiceClient::new(channel)
 }
 
 /// Jobs.
-pub fn jobs(channel: Channel) -> JobServiceClient<Channel> {
+pub fn jobs(channel: Channel) -> JobServiceClient {
     JobServiceClient::new(channel).max_decoding_message_size(MAX_ANSWER_BYTES)
 }
 
 /// Sessions and steps inside jobs.
-pub(crate) fn sessions(channel: Channel) -> SessionServiceClient<Channel> {
+pub(crate) fn sessions(channel: Channel) -> SessionServiceClient {
     SessionServiceClient::new(channel)
 }
 
 /// Nodes.
-pub fn nodes(channel: Channel) -> NodeServiceClient<Channel> {
+pub fn nodes(channel: Channel) -> NodeServiceClient {
     NodeServiceClient::new(channel).max_decoding_message_size(MAX_ANSWER_BYTES)
 }
 
 /// The fabric and its health.
-pub fn fabric(channel: Channel) -> FabricServiceClient<Channel> {
+pub fn fabric(channel: Channel) -> FabricServiceClient {
     FabricServiceClient::new(channel).max_decoding_message_size(MAX_ANSWER_BYTES)
 }
 
 /// Fillers.
-pub fn fillers(channel: Channel) -> FillerServiceClient<Channel> {
+pub fn fillers(channel: Channel) -> FillerServiceClient {
     FillerServiceClient::new(channel).max_decoding_message_size(MAX_ANSWER_BYTES)
 }
 
 /// Queues.
-pub fn queues(channel: Channel) -> QueueServiceClient<Channel> {
+pub fn queues(channel: Channel) -> QueueServiceClient {
     QueueServiceClient::new(channel).max_decoding_message_size(MAX_ANSWER_BYTES)
 }
 
 /// Prices, leases and bills.
-pub fn market(channel: Channel) -> MarketServiceClient<Channel> {
+pub fn market(channel: Channel) -> MarketServiceClient {
     MarketServiceClient::new(channel).max_decoding_message_size(MAX_ANSWER_BYTES)
 }
 
 /// Hosted models and API keys.
-pub fn models(channel: Channel) -> ModelServiceClient<Channel> {
+pub fn models(channel: Channel) -> ModelServiceClient {
     ModelServiceClient::new(channel).max_decoding_message_size(MAX_ANSWER_BYTES)
 }
 
 /// The catalog, rate limits and usage reports of gateways.
-pub fn gateways(channel: Channel) -> GatewayServiceClient<Channel> {
+pub fn gateways(channel: Channel) -> GatewayServiceClient {
     GatewayServiceClient::new(channel).max_decoding_message_size(MAX_ANSWER_BYTES)
 }
 
 /// Reservations and the inventory.
-pub fn calendar(channel: Channel) -> CalendarServiceClient<Channel> {
+pub fn calendar(channel: Channel) -> CalendarServiceClient {
     CalendarServiceClient::new(channel).max_decoding_message_size(MAX_ANSWER_BYTES)
 }
 
 /// The replicas and what the cluster says of itself.
-pub fn cluster(channel: Channel) -> ClusterServiceClient<Channel> {
+pub fn cluster(channel: Channel) -> ClusterServiceClient {
     ClusterServiceClient::new(channel).max_decoding_message_size(MAX_ANSWER_BYTES)
 }
 
 /// Summaries and sign-in links for the console.
-pub(crate) fn console(channel: Channel) -> ConsoleServiceClient<Channel> {
+pub(crate) fn console(channel: Channel) -> ConsoleServiceClient {
     ConsoleServiceClient::new(channel)
 }
 

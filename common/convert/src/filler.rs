@@ -1,9 +1,9 @@
 //! Converts a filler spec, including its readiness probe, its cached files and the settings of its served model.
 
-use rowen_api::v1;
+use rowen_api::{usual_settle_ms, v1};
 use rowen_state::{
     Autoscale, CachedFile, Engine, FieldError, FillerSpec, Patience, Probe, SecretRefs, Serve,
-    Serving, Since, usual_settle_ms,
+    Serving, Since,
 };
 
 use crate::{check_values, given, or_default, resources_from_proto, rules_from_proto};

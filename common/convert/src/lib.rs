@@ -1,8 +1,9 @@
-//! Converts job and filler specs from protocol types (`rowen_api`) to state types (`rowen_state`).
+//! Converts job specs, filler specs and fabrics from protocol types (`rowen_api`) to state types (`rowen_state`).
 //!
 //! The server and the file parsers share these conversions, so a file is validated as the server will read it.
 
 mod control;
+mod fabric;
 mod filler;
 mod health;
 mod job;
@@ -13,6 +14,7 @@ use rowen_api::v1;
 use rowen_state::{FieldError, Resources};
 
 pub use control::{SINGLETON, condition_from_proto, signal_from_proto};
+pub use fabric::{fabric_from_proto, fabric_to_proto, narrow};
 pub use filler::filler_spec_from_proto;
 pub use health::{named, policy_from_proto};
 pub use job::{

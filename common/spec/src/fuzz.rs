@@ -58,7 +58,7 @@ pub fn slurm_site(bytes: &[u8]) {
     let files: Vec<_> = names.into_iter().zip(bytes.split(|byte| *byte == b'\x0c')).collect();
     let read = |path: &Path| match files.iter().find(|(name, _)| *name == path) {
         Some((_, bytes)) => rowen_text::decode(bytes.to_vec()),
-        None => Err(std::io::Error::from(std::io::ErrorKind::NotFound).into()),
+        None => Err(rowen_text::TextError::Io(std::io::ErrorKind::NotFound.into())),
     };
     let dump = files.get(1).map(|(name, _)| *name);
     let site = crate::convert_site(SiteFiles { conf: names[0], dump, partitions: &[] }, &read);

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use rowen_api::usual_settle_ms;
 use rowen_api::v1::{
     CachedFile, Filler, FillerSpec, Instance, LabelRule, ListFillersResponse, Serve,
 };
-use rowen_state::usual_settle_ms;
 use schemars::JsonSchema;
 use serde::Serialize;
 

@@ -4,7 +4,7 @@
 
 use anyhow::{Context, Result};
 use rowen_api::v1;
-use rowen_server::convert::fabric_to_proto;
+use rowen_convert::fabric_to_proto;
 use rowen_topology::{GpuKind, Inventory, LeafGroup, NodeGroup};
 
 /// `examples/fabric.yaml`: 4 racks × 4 nodes × 8 GPUs, two blocks of 8 nodes.

@@ -55,12 +55,12 @@ impl Rpc {
     }
 
     /// Prices, leases and bills.
-    pub fn market(&self) -> MarketServiceClient<Channel> {
+    pub fn market(&self) -> MarketServiceClient {
         MarketServiceClient::new(self.channel.clone())
     }
 
     /// Hosted models and API keys.
-    pub fn models(&self) -> ModelServiceClient<Channel> {
+    pub fn models(&self) -> ModelServiceClient {
         ModelServiceClient::new(self.channel.clone())
     }
 
@@ -102,7 +102,7 @@ impl Rpc {
         Ok(self.market().get_invoice(request).await?.into_inner())
     }
 
-    fn job_service(&self) -> JobServiceClient<Channel> {
+    fn job_service(&self) -> JobServiceClient {
         JobServiceClient::new(self.channel.clone())
     }
 

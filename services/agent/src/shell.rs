@@ -6,6 +6,7 @@
 use std::{future::Future, pin::Pin, sync::Arc, time::Duration};
 
 use anyhow::Context;
+use futures::future::BoxFuture;
 use rowen_api::v1::{self, agent_message, server_message};
 use rowen_tls::Revoked;
 use tokio::{sync::mpsc, task::JoinSet, time::sleep};
@@ -39,7 +40,14 @@ const LATE_MS: u64 = 2000;
 
 /// Runs the agent until `shutdown` resolves. Its tasks go on: their shims do not need the agent, but before long they
 /// need a renewed node lease.
-pub async fn run(config: Config, shutdown: impl Future<Output = ()>) -> anyhow::Result<()> {
+pub fn run(
+    config: Config,
+    shutdown: BoxFuture<'static, ()>,
+) -> BoxFuture<'static, anyhow::Result<()>> {
+    Box::pin(run_until(config, shutdown))
+}
+
+async fn run_until(config: Config, shutdown: BoxFuture<'static, ()>) -> anyhow::Result<()> {
     crate::launch::limits::set_for_tasks(); // for readiness probes, which run without a shim
     let mut beside = JoinSet::new(); // ends with this function
     if let Some(own) = config.connector.credentials() {

@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use futures::future::BoxFuture;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use rowen_client::Client;
 use rowen_tls::Connector;
@@ -46,7 +47,11 @@ pub struct Gateway {
 impl Gateway {
     /// Starts to listen, and writes the base URL to the file `address` in the data directory. The control plane does
     /// not have to be reachable yet.
-    pub async fn start(config: Config) -> Result<Gateway, StartError> {
+    pub fn start(config: Config) -> BoxFuture<'static, Result<Gateway, StartError>> {
+        Box::pin(Gateway::open(config))
+    }
+
+    async fn open(config: Config) -> Result<Gateway, StartError> {
         let connector = Connector::open(config.cluster.tls.as_deref())
             .map_err(|error| StartError::Credentials(format!("{error:#}")))?;
         let https = config.https.clone().map(Https::open).transpose()?;

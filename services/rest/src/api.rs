@@ -1,6 +1,6 @@
 //! Registers each operation once, and derives both its route and its OpenAPI description from the handler's types.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use axum::{
     Router,
@@ -10,6 +10,7 @@ use axum::{
     response::Response,
     routing::{MethodFilter, on},
 };
+use futures::future::BoxFuture;
 use rowen_views::ErrorView;
 use schemars::{SchemaGenerator, generate::SchemaSettings};
 use serde_json::{Value, json};
@@ -28,6 +29,15 @@ const SCHEMAS: &str = "#/components/schemas/";
 /// Where request schemas are defined until [`Api::finish`] renames them. A type can have different schemas in requests
 /// and responses, and a file's section can have the name of a view.
 const INPUTS: &str = "#/inputs/";
+
+type Serve = Arc<dyn Fn(Connect, Request) -> BoxFuture<'static, Result<Response>> + Send + Sync>;
+
+/// The functions that describe an operation's types in OpenAPI.
+struct Types {
+    params: fn(&mut SchemaGenerator) -> Vec<Value>,
+    input: fn(&mut SchemaGenerator) -> Value,
+    output: fn(&mut SchemaGenerator) -> Value,
+}
 
 pub(crate) struct Api {
     router: Router<Connect>,
@@ -61,31 +71,47 @@ impl Api {
         I: Input,
         O: Output,
     {
+        let serve: Serve = Arc::new(move |connect, request| {
+            Box::pin(async move {
+                let (mut parts, body) = request.into_parts();
+                let body = read(body).await?;
+                let params = P::parse(parts.uri.query().unwrap_or_default())?;
+                let call = Call::new(&connect, &mut parts, &body).await?;
+                let input = I::parse(&parts.headers, body)?;
+                Ok(handler(call, params, input).await?.respond(&parts))
+            })
+        });
+        let types = Types { params: P::describe, input: I::describe, output: O::describe };
+        self.register(route, summary, std::any::type_name::<H>(), types, serve);
+    }
+
+    /// The part of [`Api::add`] that is compiled only once.
+    fn register(
+        &mut self,
+        route: &'static str,
+        summary: &str,
+        handler: &str,
+        types: Types,
+        serve: Serve,
+    ) {
         let (method, path) = route.split_once(' ').expect("a route is a method and a path");
         let method: Method = method.parse().expect("a route starts with a method");
         let mut parameters = common_parameters(&method, path);
-        parameters.extend(P::describe(&mut self.requests));
+        parameters.extend((types.params)(&mut self.requests));
         let mut operation = json!({
-            "operationId": std::any::type_name::<H>().rsplit("::").next(),
+            "operationId": handler.rsplit("::").next(),
             "summary": summary,
             "tags": [self.tag],
             "parameters": parameters,
-            "responses": O::describe(&mut self.responses),
+            "responses": (types.output)(&mut self.responses),
         });
         operation["responses"]["default"] = json!({ "$ref": "#/components/responses/Error" });
         if !method.is_safe() {
-            operation["requestBody"] = I::describe(&mut self.requests);
+            operation["requestBody"] = (types.input)(&mut self.requests);
         }
         self.paths[path][method.as_str().to_lowercase()] = operation;
 
-        let serve = move |State(connect): State<Connect>, request: Request| async move {
-            let (mut parts, body) = request.into_parts();
-            let body = read(body).await?;
-            let params = P::parse(parts.uri.query().unwrap_or_default())?;
-            let call = Call::new(&connect, &mut parts, &body).await?;
-            let input = I::parse(&parts.headers, body)?;
-            Ok::<Response, Error>(handler(call, params, input).await?.respond(&parts))
-        };
+        let serve = move |State(connect): State<Connect>, request: Request| serve(connect, request);
         let method = MethodFilter::try_from(method).expect("the method is a standard one");
         self.router = std::mem::take(&mut self.router).route(path, on(method, serve));
     }

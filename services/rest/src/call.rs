@@ -18,7 +18,7 @@ use sha2::{Digest as _, Sha256};
 use tonic::body::Body;
 use tower::util::BoxCloneSyncService;
 
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, reject_empty};
 
 /// A gRPC channel whose calls are authorized as those of one HTTP caller.
 pub type Channel = BoxCloneSyncService<Request<Body>, Response<Body>, Infallible>;
@@ -42,7 +42,7 @@ pub struct Call {
 macro_rules! clients {
     ($($name:ident: $client:ident),*) => {$(
         #[doc = concat!("A `", stringify!($client), "`.")]
-        pub fn $name(&self) -> $client<Channel> {
+        pub fn $name(&self) -> $client {
             $client::new(self.channel.clone()).max_decoding_message_size(MAX_RESPONSE_BYTES)
         }
     )*};
@@ -52,7 +52,9 @@ impl Call {
     /// `body` is the request's body, to which an idempotency key is bound.
     pub async fn new(connect: &Connect, parts: &mut Parts, body: &[u8]) -> Result<Call> {
         let path = Path::<Vec<String>>::from_request_parts(parts, &()).await;
-        let name = path.map_err(|error| Error::invalid("path", error))?.0.pop().unwrap_or_default();
+        let name = path.map_err(|error| Error::invalid("path", error))?.0.pop();
+        name.iter().try_for_each(|name| reject_empty("path", name))?;
+        let name = name.unwrap_or_default();
         let request = (!parts.method.is_safe()).then(|| request_id(parts, body)).transpose()?;
         Ok(Call { name, request, channel: connect(parts) })
     }

@@ -8,7 +8,6 @@ mod calendar;
 pub(crate) mod care;
 mod cluster;
 mod control;
-mod fabric;
 mod filler;
 mod health;
 mod hosting;
@@ -24,10 +23,12 @@ mod reason;
 mod step;
 mod unix_user;
 
-pub use fabric::{fabric_from_proto, fabric_to_proto};
 pub use job::job_state_to_proto;
 pub use queue::{queue_spec_from_proto, queue_spec_to_proto};
-pub use rowen_convert::{condition_from_proto, filler_spec_from_proto, job_spec_from_proto};
+pub use rowen_convert::{
+    condition_from_proto, fabric_from_proto, fabric_to_proto, filler_spec_from_proto,
+    job_spec_from_proto,
+};
 
 pub(crate) use access::{binding_to_proto, token_to_proto, witness_request, witnessed_from_proto};
 pub(crate) use agent::{Wishes, checkpoint, is_for_buyer, node_report, secrets_of, task_report};

@@ -31,7 +31,7 @@ use crate::{
         state_machine::{ClusterStateMachine, Feed},
     },
     leader::{self, agents::Sessions, clock::Clock},
-    server::Server,
+    server::{Parts, Server},
     services::{AgentApi, ClusterApi, JobApi, ReplicaApi, job::ends},
     storage::{backup, data_dir},
 };
@@ -55,7 +55,7 @@ impl RunningReplica {
         sign_in: Option<SignIn>,
     ) -> RunningReplica {
         let (renewals, received) = mpsc::channel(leader::RENEWALS);
-        let server = Arc::new(Server {
+        let server = Arc::new(Server::from(Parts {
             backup_s: AtomicU64::new(0),
             outside: OnceLock::new(),
             stopped: watch::channel(None).0,
@@ -84,7 +84,7 @@ impl RunningReplica {
             limits: Arc::default(),
             sign_in,
             peers,
-        });
+        }));
         let leading = task::spawn(leader::run(server.clone(), received));
         let agents = AgentApi::new(server.clone(), renewals);
         RunningReplica { server, agents, leading }

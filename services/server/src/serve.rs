@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use anyhow::Context;
+use futures::future::BoxFuture;
 use rowen_raft::Replica;
 use rowen_tls::{Connector, Credentials};
 use tokio::{net::TcpListener, task::JoinSet};
@@ -43,11 +44,20 @@ const STREAMS: u32 = 1_024;
 ///
 /// An error means that the replica could not start, or that it stopped itself: because its
 /// disk or Raft failed, or because its state differs from the other replicas'.
-pub async fn serve(
+pub fn serve(
     config: Config,
     sign_in: Option<SignIn>,
-    rest: impl FnOnce(Connect) -> axum::Router,
-    shutdown: impl Future<Output = ()> + Send,
+    rest: fn(Connect) -> axum::Router,
+    shutdown: BoxFuture<'static, ()>,
+) -> BoxFuture<'static, anyhow::Result<()>> {
+    Box::pin(run(config, sign_in, rest, shutdown))
+}
+
+async fn run(
+    config: Config,
+    sign_in: Option<SignIn>,
+    rest: fn(Connect) -> axum::Router,
+    shutdown: BoxFuture<'static, ()>,
 ) -> anyhow::Result<()> {
     config.validate().map_err(anyhow::Error::msg)?;
     let listener = TcpListener::bind(config.listen).await.with_context(|| {

@@ -1,8 +1,11 @@
 //! [`Server`] holds the state shared by all parts of a running replica. It proposes commands to the log and reads the
 //! cluster state; `versions.rs` and `read.rs` extend these two functions.
 
+use std::borrow::Borrow;
+use std::ops::Deref;
 use std::sync::{Arc, Mutex, OnceLock, atomic::AtomicU64};
 
+use futures::future::BoxFuture;
 use rowen_api::{LEADER_KEY, REASON_KEY};
 use rowen_planted::{Bug, planted};
 use rowen_raft::{Member, ProposeError, Replica};
@@ -28,7 +31,27 @@ use crate::{
 };
 
 /// The shared part of one running replica.
-pub(crate) struct Server {
+///
+/// The fields are behind a trait object only to shorten the build. Otherwise the compiler proves again for every future
+/// that each field is `Sync`, which doubles the time that it needs to check this crate.
+pub(crate) struct Server(Box<dyn Borrow<Parts> + Send + Sync>);
+
+impl From<Parts> for Server {
+    fn from(parts: Parts) -> Server {
+        Server(Box::new(parts))
+    }
+}
+
+impl Deref for Server {
+    type Target = Parts;
+
+    fn deref(&self) -> &Parts {
+        Borrow::<Parts>::borrow(&*self.0)
+    }
+}
+
+/// The fields of a [`Server`].
+pub(crate) struct Parts {
     pub(crate) config: Config,
     pub(crate) replica: Replica,
     pub(crate) feed: Feed,
@@ -91,46 +114,62 @@ impl Server {
         &self,
         principal: &Principal,
         request: Option<RequestId>,
-        mut command: Command,
+        command: Command,
     ) -> Result<Done, Status> {
         let Some(at_ms) = self.clock.now_ms() else { return Err(self.not_leading()) };
-        let version = self.view().meta().version;
-        if !Feature::TaskUsage.is_in(version)
-            && let Command::Report(tasks) | Command::NodeUp(NodeReport { tasks, .. }) = &mut command
-        {
-            // Older versions have no place for these.
-            tasks.iter_mut().for_each(|task| (task.usage, task.instance) = (None, None));
-        }
-        if !Feature::Witnesses.is_in(version) {
-            if let Command::NodeUp(report) = &mut command {
-                *report.witness = None;
-            }
-            if let Command::Report(tasks) | Command::NodeUp(NodeReport { tasks, .. }) = &mut command
+        self.commit_at(at_ms, principal, request, command).await
+    }
+
+    /// Like [`Server::commit`], with the entry's timestamp as an argument.
+    pub(crate) fn commit_at<'a>(
+        &'a self,
+        at_ms: u64,
+        principal: &'a Principal,
+        request: Option<RequestId>,
+        mut command: Command,
+    ) -> BoxFuture<'a, Result<Done, Status>> {
+        Box::pin(async move {
+            let version = self.view().meta().version;
+            if !Feature::TaskUsage.is_in(version)
+                && let Command::Report(tasks) | Command::NodeUp(NodeReport { tasks, .. }) =
+                    &mut command
             {
-                tasks.iter_mut().for_each(|task| *task.ended_ms = None);
+                // Older versions have no place for these.
+                tasks.iter_mut().for_each(|task| (task.usage, task.instance) = (None, None));
             }
-        }
-        let request =
-            request.map(|id| idempotency::scoped(&self.view(), principal, id)).transpose()?;
-        let asked =
-            tracing::debug_span!(target: "rowen::trace", "commit", command = command.summary());
-        let entry = Entry { at_ms, principal: principal.in_log(&self.view()), request, command };
-        let bytes = codec::encode(version, entry).map_err(|error| match error {
-            codec::CodecError::Older { .. } => Status::failed_precondition(error.to_string()),
-            _ => Status::invalid_argument(format!("request: {error}; make it smaller")),
-        })?;
-        let committed = self.replica.propose(bytes).instrument(asked).await;
-        let committed = committed.map_err(|error| propose_status(&error))?;
-        let answer: Answer = codec::decode(&committed.reply).map_err(|error| {
-            Status::internal(format!("answer of entry {}: {error}", committed.index))
-        })?;
-        match answer {
-            Ok(reply) => Ok(Done { index: committed.index, reply }),
-            Err(refusal) => {
-                let view = self.view();
-                Err(refusal_status(&refusal, Words::new(&view, principal.reader())))
+            if !Feature::Witnesses.is_in(version) {
+                if let Command::NodeUp(report) = &mut command {
+                    *report.witness = None;
+                }
+                if let Command::Report(tasks) | Command::NodeUp(NodeReport { tasks, .. }) =
+                    &mut command
+                {
+                    tasks.iter_mut().for_each(|task| *task.ended_ms = None);
+                }
             }
-        }
+            let request =
+                request.map(|id| idempotency::scoped(&self.view(), principal, id)).transpose()?;
+            let asked =
+                tracing::debug_span!(target: "rowen::trace", "commit", command = command.summary());
+            let entry =
+                Entry { at_ms, principal: principal.in_log(&self.view()), request, command };
+            let bytes = codec::encode(version, entry).map_err(|error| match error {
+                codec::CodecError::Older { .. } => Status::failed_precondition(error.to_string()),
+                _ => Status::invalid_argument(format!("request: {error}; make it smaller")),
+            })?;
+            let committed = self.replica.propose(bytes).instrument(asked).await;
+            let committed = committed.map_err(|error| propose_status(&error))?;
+            let answer: Answer = codec::decode(&committed.reply).map_err(|error| {
+                Status::internal(format!("answer of entry {}: {error}", committed.index))
+            })?;
+            match answer {
+                Ok(reply) => Ok(Done { index: committed.index, reply }),
+                Err(refusal) => {
+                    let view = self.view();
+                    Err(refusal_status(&refusal, Words::new(&view, principal.reader())))
+                }
+            }
+        })
     }
 
     /// The result of an earlier request with the same idempotency key, if there was one.
@@ -148,11 +187,13 @@ impl Server {
 
     /// The state, at least as new as everything acknowledged before this call. Only the leader can give it. It is meant
     /// for checks before a proposal; other reads go through `read.rs`, and work on any replica.
-    pub(crate) async fn read(&self) -> Result<Arc<Cluster>, Status> {
-        if !planted(Bug::StaleRead) {
-            self.replica.read_index().await.map_err(|error| propose_status(&error))?;
-        }
-        Ok(self.feed.views.borrow().clone())
+    pub(crate) fn read(&self) -> BoxFuture<'_, Result<Arc<Cluster>, Status>> {
+        Box::pin(async move {
+            if !planted(Bug::StaleRead) {
+                self.replica.read_index().await.map_err(|error| propose_status(&error))?;
+            }
+            Ok(self.feed.views.borrow().clone())
+        })
     }
 
     /// The number by which agents tell an old leader from a new one. It rises with every leader, and with every restore

@@ -76,8 +76,8 @@ pub(crate) fn add(routes: Routes, server: &Arc<Server>, agents: AgentApi) -> Rou
         .add_service(NodeServiceServer::new(node::NodeApi(server.clone())))
         .add_service(QueueServiceServer::new(queue::QueueApi(server.clone())))
         .add_service(SessionServiceServer::new(session::SessionApi(server.clone())))
-        .add_service(ReplicaServiceServer::with_interceptor(
-            replica::ReplicaApi(server.clone()),
+        .add_service(tonic::service::interceptor::InterceptedService::new(
+            ReplicaServiceServer::new(replica::ReplicaApi(server.clone())),
             server.replica.within_cluster(),
         ))
 }

@@ -447,13 +447,6 @@ pub struct FillerSpec {
     pub serving: Box<Serving>,
 }
 
-/// The settle time of a filler that does not say one. Most pauses between gangs are short. `rowen sim harvest` shows
-/// what that means for a month of twelve clusters of SenseTime's Earth: a third fewer instances are evicted, and a
-/// quarter of a percent of the idle time is lost.
-pub const fn usual_settle_ms(warm_up_ms: u64) -> u64 {
-    warm_up_ms / 5
-}
-
 impl FillerSpec {
     /// Whether it asks for something that version 1 does not know.
     pub(crate) fn is_new(&self) -> bool {

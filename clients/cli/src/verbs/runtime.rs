@@ -4,6 +4,7 @@ use std::future::Future;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use futures::future::{BoxFuture, LocalBoxFuture};
 use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -14,6 +15,10 @@ const LAST_WORK: Duration = Duration::from_secs(2);
 
 /// Runs a verb on all cores.
 pub(super) fn on_all_cores(work: impl Future<Output = Outcome>) -> Outcome {
+    block_on(Box::pin(work))
+}
+
+fn block_on(work: LocalBoxFuture<'_, Outcome>) -> Outcome {
     let runtime = Builder::new_multi_thread().enable_all().build()?;
     let outcome = runtime.block_on(work);
     // A thread that hangs in a disk or a driver must not keep the next one from starting.
@@ -22,13 +27,13 @@ pub(super) fn on_all_cores(work: impl Future<Output = Outcome>) -> Outcome {
 }
 
 /// A future that ends with the first SIGTERM or Ctrl-C.
-pub(super) fn interrupted() -> anyhow::Result<impl Future<Output = ()>> {
+pub(super) fn interrupted() -> anyhow::Result<BoxFuture<'static, ()>> {
     let mut terminate = signal(SignalKind::terminate()).context("cannot listen for SIGTERM")?;
     let mut interrupt = signal(SignalKind::interrupt()).context("cannot listen for SIGINT")?;
-    Ok(async move {
+    Ok(Box::pin(async move {
         tokio::select! {
             _ = terminate.recv() => {}
             _ = interrupt.recv() => {}
         }
-    })
+    }))
 }

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
+use futures::future::LocalBoxFuture;
 use rowen_client::{CallError, Client};
 use rowen_terminal::{ToPrintable, note};
 use serde::Serialize;
@@ -38,13 +39,20 @@ pub(super) fn client(
     global: &GlobalArgs,
     verb: impl AsyncFnOnce(&mut Session) -> Outcome,
 ) -> Outcome {
-    let format = global.output;
-    let mut session = Session { client: global.cluster.client(), out: Output::new(format), format };
-    let runtime = Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(verb(&mut session))
+    block_on(Box::pin(verb(&mut Session::new(global))))
+}
+
+/// Not generic, so that the runtime is compiled once for all subcommands.
+fn block_on(work: LocalBoxFuture<'_, Outcome>) -> Outcome {
+    Builder::new_current_thread().enable_all().build()?.block_on(work)
 }
 
 impl Session {
+    fn new(global: &GlobalArgs) -> Session {
+        let format = global.output;
+        Session { client: global.cluster.client(), out: Output::new(format), format }
+    }
+
     /// Prints a list once, or each second.
     pub(super) async fn list<V: Serialize, T: ToPrintable>(
         &mut self,

@@ -25,6 +25,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::Result;
+use futures::future::LocalBoxFuture;
 use rowen_experiment::Report;
 use rowen_local::interrupted;
 
@@ -89,7 +90,11 @@ enum What {
 }
 
 /// Measures what was asked for.
-pub async fn run(args: Args) -> Result<ExitCode> {
+pub fn run(args: Args) -> LocalBoxFuture<'static, Result<ExitCode>> {
+    Box::pin(measure(args))
+}
+
+async fn measure(args: Args) -> Result<ExitCode> {
     match args.what {
         What::Submit(args) => {
             report(&args.common, async |at| submit::measure(&args, at).await).await

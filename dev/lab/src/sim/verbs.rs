@@ -8,8 +8,8 @@ use anyhow::{Context as _, Result};
 use clap::{Args, Subcommand};
 use futures::future::LocalBoxFuture;
 use indicatif::{ProgressBar, ProgressStyle};
+use rowen_api::usual_settle_ms;
 use rowen_experiment::{Figure, Report};
-use rowen_state::usual_settle_ms;
 use rowen_terminal::{Printable, line, note};
 use rowen_topology::FabricRecord;
 

@@ -1,7 +1,5 @@
 //! Integration tests of the simulations.
 
-#![expect(clippy::unwrap_used, reason = "test helpers fail the test by panicking")]
-
 mod back_test;
 mod engine;
 mod frag;

@@ -9,11 +9,7 @@ use rowen_raft::{ClusterId, FromCluster, Member, MemberStatus};
 use rowen_state::{ReplicaId, codec::READS_VERSION};
 use rowen_tls::{Certificate, Connector};
 use tokio::time::sleep;
-use tonic::{
-    Status,
-    service::interceptor::InterceptedService,
-    transport::{Channel, Endpoint},
-};
+use tonic::{Status, service::interceptor::InterceptedService, transport::Endpoint};
 
 use crate::consensus::state_machine::Views;
 
@@ -137,18 +133,16 @@ pub(crate) fn reads(said: u32) -> u32 {
     said.max(1)
 }
 
-type Client = ReplicaServiceClient<InterceptedService<Channel, FromCluster>>;
-
 async fn client(
     cluster: ClusterId,
     connector: &Connector,
     peer: &Member,
-) -> Result<Client, Status> {
+) -> Result<ReplicaServiceClient, Status> {
     let endpoint = Endpoint::from_shared(format!("http://{}", peer.addr))
         .map_err(|error| Status::internal(error.to_string()))?
         .connect_timeout(TIMEOUT)
         .timeout(TIMEOUT);
     let channel = connector.connect(&endpoint).await;
     let channel = channel.map_err(|error| Status::unavailable(error.to_string()))?;
-    Ok(ReplicaServiceClient::with_interceptor(channel, FromCluster(cluster)))
+    Ok(ReplicaServiceClient::new(InterceptedService::new(channel, FromCluster(cluster))))
 }

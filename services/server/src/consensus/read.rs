@@ -6,6 +6,7 @@
 
 use std::{ops::Deref, sync::Arc, time::Duration};
 
+use futures::future::BoxFuture;
 use rowen_api::{INDEX_KEY, READ_KEY};
 use rowen_raft::ProposeError;
 use rowen_state::Cluster;
@@ -80,9 +81,11 @@ impl Server {
     }
 
     /// Returns when this replica has applied the entry at `index`.
-    pub(crate) async fn caught_up(&self, index: u64) -> Result<(), Status> {
-        let applied = self.replica.wait_applied(index, PATIENCE).await;
-        applied.map_err(|error| read_status(&error))
+    pub(crate) fn caught_up(&self, index: u64) -> BoxFuture<'_, Result<(), Status>> {
+        Box::pin(async move {
+            let applied = self.replica.wait_applied(index, PATIENCE).await;
+            applied.map_err(|error| read_status(&error))
+        })
     }
 
     /// The same for answers that only the leader knows completely, such as what agents have reported. Another replica
@@ -95,9 +98,11 @@ impl Server {
     }
 
     /// Returns when this replica has applied everything that was acknowledged before this call.
-    pub(crate) async fn linear(&self) -> Result<(), Status> {
-        let read = self.replica.read_index_anywhere(PATIENCE).await;
-        read.map(drop).map_err(|error| read_status(&error))
+    pub(crate) fn linear(&self) -> BoxFuture<'_, Result<(), Status>> {
+        Box::pin(async move {
+            let read = self.replica.read_index_anywhere(PATIENCE).await;
+            read.map(drop).map_err(|error| read_status(&error))
+        })
     }
 }
 

@@ -5,6 +5,7 @@
 //! All members of the Raft group are queried, including learners. As a result, no replica receives entries that its
 //! build cannot read, and every replica can be rolled back to its previous build until the version upgrade.
 
+use futures::future::BoxFuture;
 use rowen_state::{
     Command, Entry, RequestId,
     codec::{self, CodecError},
@@ -20,23 +21,27 @@ use crate::{
 impl Server {
     /// Puts a command into the log and waits until it is applied here. If the command needs a newer cluster version,
     /// and every replica reads that one, the cluster rises first.
-    pub(crate) async fn propose(
-        &self,
-        principal: &Principal,
+    pub(crate) fn propose<'a>(
+        &'a self,
+        principal: &'a Principal,
         request: Option<RequestId>,
         command: Command,
-    ) -> Result<Done, Status> {
-        self.require_version(command.since()).await?;
-        self.commit(principal, request, command).await
+    ) -> BoxFuture<'a, Result<Done, Status>> {
+        Box::pin(async move {
+            self.require_version(command.since()).await?;
+            self.commit(principal, request, command).await
+        })
     }
 
     /// Upgrades the cluster to version `needs`, or fails if a replica does not support it.
-    pub(crate) async fn require_version(&self, needs: u32) -> Result<(), Status> {
-        let leads = self.clock.now_ms().is_some(); // if not, `commit` says which replica does
-        if leads && needs > self.view().meta().version {
-            Box::pin(rise_to(self, needs)).await?; // boxed, because it is large and rarely needed
-        }
-        Ok(())
+    pub(crate) fn require_version(&self, needs: u32) -> BoxFuture<'_, Result<(), Status>> {
+        Box::pin(async move {
+            let leads = self.clock.now_ms().is_some(); // if not, `commit` says which replica does
+            if leads && needs > self.view().meta().version {
+                rise_to(self, needs).await?;
+            }
+            Ok(())
+        })
     }
 }
 

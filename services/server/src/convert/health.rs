@@ -1,10 +1,9 @@
 //! Converts reports of faulty GPUs and links.
 
 use rowen_api::v1::{self, part::Kind};
+use rowen_convert::narrow;
 use rowen_state::{Cluster, FieldError, Health, Part, PartReport, Seer, WHOLE_MILLI};
 use rowen_topology::{DomainId, FaultyLink, Level};
-
-use super::fabric::narrow;
 
 /// Longest reason that is kept, in bytes.
 const REASON_BYTES: usize = 500;

@@ -12,6 +12,7 @@ use std::{
 };
 
 use anyhow::{Context, bail};
+use futures::future::BoxFuture;
 use rowen_api::v1::{self, cluster_service_client::ClusterServiceClient};
 use rowen_raft::{
     ArchiveRecord, ClusterId, Member, Replica, ReplicaConfig, ReplicaId, dial_by,
@@ -98,33 +99,37 @@ pub fn is_initialized(config: &Config) -> anyhow::Result<bool> {
 }
 
 /// Makes an empty data folder the first replica of a new cluster.
-pub async fn init(config: &Config) -> anyhow::Result<u64> {
-    config.validate().map_err(anyhow::Error::msg)?;
-    refuse_used(config)?;
-    found_authority(config)?;
-    let identity = Identity::founder(config)?;
-    identity.save(&config.data)?;
-    let (replica, _) = open(config, identity, &Connector::default()).await?;
-    replica.shutdown().await;
-    Ok(identity.replica)
+pub fn init(config: &Config) -> BoxFuture<'_, anyhow::Result<u64>> {
+    Box::pin(async move {
+        config.validate().map_err(anyhow::Error::msg)?;
+        refuse_used(config)?;
+        found_authority(config)?;
+        let identity = Identity::founder(config)?;
+        identity.save(&config.data)?;
+        let (replica, _) = open(config, identity, &Connector::default()).await?;
+        replica.shutdown().await;
+        Ok(identity.replica)
+    })
 }
 
 /// Makes an empty data folder that of one more replica of the cluster that answers at one of `peers`. The replica gets
 /// the log, and its vote, once it is served.
-pub async fn join(config: &Config, peers: &[String]) -> anyhow::Result<u64> {
-    config.validate().map_err(anyhow::Error::msg)?;
-    refuse_used(config)?;
-    let connector = Connector::open(config.tls.as_deref())?;
-    let admitted = admit(config.address(), peers, &connector).await?;
-    let v1::AdmitReplicaResponse { id, cluster, .. } = admitted;
-    let cluster = match cluster.as_str() {
-        "" => ClusterId::default(),
-        id => id.parse().context(
-            "the peer did not send a valid cluster ID; check that it is a Rowen replica",
-        )?,
-    };
-    Identity { replica: id, cluster, founder: false }.save(&config.data)?;
-    Ok(id)
+pub fn join<'a>(config: &'a Config, peers: &'a [String]) -> BoxFuture<'a, anyhow::Result<u64>> {
+    Box::pin(async move {
+        config.validate().map_err(anyhow::Error::msg)?;
+        refuse_used(config)?;
+        let connector = Connector::open(config.tls.as_deref())?;
+        let admitted = admit(config.address(), peers, &connector).await?;
+        let v1::AdmitReplicaResponse { id, cluster, .. } = admitted;
+        let cluster = match cluster.as_str() {
+            "" => ClusterId::default(),
+            id => id.parse().context(
+                "the peer did not send a valid cluster ID; check that it is a Rowen replica",
+            )?,
+        };
+        Identity { replica: id, cluster, founder: false }.save(&config.data)?;
+        Ok(id)
+    })
 }
 
 /// Makes an empty data folder that of the first replica of a cluster that goes on from a backup. The cluster's

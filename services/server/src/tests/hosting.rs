@@ -40,8 +40,9 @@ async fn create(models: &ModelApi, tenant: &str, name: &str) -> Result<v1::Creat
     created.map(tonic::Response::into_inner).map_err(|status| status.code())
 }
 
-async fn connect(server: &Server) -> GatewayServiceClient<Channel> {
-    GatewayServiceClient::connect(format!("http://{}", server.config.listen)).await.unwrap()
+async fn connect(server: &Server) -> GatewayServiceClient {
+    let endpoint = Channel::from_shared(format!("http://{}", server.config.listen)).unwrap();
+    GatewayServiceClient::new(endpoint.connect().await.unwrap())
 }
 
 /// The next update that contains a row.

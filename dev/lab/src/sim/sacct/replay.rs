@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use rowen_state::{
-    Command, Fact, FillerSpec, JobSpec, JobState, QueueSpec, Resources, Shape, usual_settle_ms,
-};
+use rowen_api::usual_settle_ms;
+use rowen_state::{Command, Fact, FillerSpec, JobSpec, JobState, QueueSpec, Resources, Shape};
 
 use super::{
     backlog::{Arrival, Backlog},

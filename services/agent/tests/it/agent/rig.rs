@@ -239,9 +239,12 @@ impl Agent {
 
     pub(crate) fn run(&mut self, config: Config) {
         let (stop, stopped) = oneshot::channel::<()>();
-        let run = rowen_agent::run(config, async {
-            let _ = stopped.await;
-        });
+        let run = rowen_agent::run(
+            config,
+            Box::pin(async {
+                let _ = stopped.await;
+            }),
+        );
         self.running = Some((stop, tokio::spawn(run)));
     }
 

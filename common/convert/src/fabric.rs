@@ -74,10 +74,8 @@ fn node_from_proto(at: usize, node: v1::FabricNode) -> Result<NodeRecord, FieldE
     })
 }
 
-pub(super) fn narrow<T: TryFrom<u32>>(
-    value: u32,
-    field: impl Fn() -> String,
-) -> Result<T, FieldError> {
+/// Converts a protocol number to a smaller integer type. `field` names it in the error.
+pub fn narrow<T: TryFrom<u32>>(value: u32, field: impl Fn() -> String) -> Result<T, FieldError> {
     T::try_from(value).map_err(|_| {
         FieldError::new(&field(), format!("{value} is too large"), "choose a smaller number")
     })

@@ -1,0 +1,201 @@
+//! Generates each service's client and server. They have the names and methods that tonic would generate, but call the
+//! runtime in `src/rpc.rs`.
+
+use std::collections::BTreeSet;
+
+use prost_build::{Comments, Method, Service, ServiceGenerator};
+
+#[derive(Default)]
+pub(crate) struct Generator {
+    /// The types of all requests and responses.
+    messages: BTreeSet<String>,
+}
+
+impl ServiceGenerator for Generator {
+    fn generate(&mut self, service: Service, out: &mut String) {
+        for method in &service.methods {
+            self.messages.extend([method.input_type.clone(), method.output_type.clone()]);
+        }
+        out.push_str(&client(&service));
+        out.push_str(&server(&service));
+    }
+
+    fn finalize_package(&mut self, _package: &str, out: &mut String) {
+        for message in std::mem::take(&mut self.messages) {
+            out.push_str(&format!(
+                "impl crate::rpc::Wire for {message} {{
+                    #[inline(never)]
+                    fn into_wire(self) -> Vec<u8> {{ prost::Message::encode_to_vec(&self) }}
+                    #[inline(never)]
+                    fn from_wire(bytes: &[u8]) -> Result<Self, tonic::Status> {{
+                        prost::Message::decode(bytes).map_err(|error| tonic::Status::internal(error.to_string()))
+                    }}
+                }}\n"
+            ));
+        }
+    }
+}
+
+fn client(service: &Service) -> String {
+    let (name, module) = (&service.name, module(service));
+    let methods: String =
+        service.methods.iter().map(|method| client_method(service, method)).collect();
+    format!(
+        "pub mod {module}_client {{
+            use tonic::Request;
+            use crate::rpc::{{Caller, Reply, Transport}};
+
+            #[derive(Clone, Debug)]
+            pub struct {name}Client(Caller);
+
+            impl {name}Client {{
+                pub fn new(transport: impl Transport) -> Self {{ Self(Caller::new(transport.boxed())) }}
+                /// Limits the size of a response, in bytes. The default is 4 MiB.
+                #[must_use]
+                pub fn max_decoding_message_size(self, limit: usize) -> Self {{
+                    Self(self.0.max_decoding_message_size(limit))
+                }}
+                {methods}
+            }}
+        }}\n"
+    )
+}
+
+/// The inner function is not generic, so the crates that call the method do not compile its body.
+fn client_method(service: &Service, method: &Method) -> String {
+    let Method { name, input_type, output_type, .. } = method;
+    let (argument, request, conversion) = if method.client_streaming {
+        (
+            format!("IntoStreamingRequest<Message = super::{input_type}>"),
+            format!("crate::rpc::BoxStream<super::{input_type}>"),
+            "into_streaming_request().map(|messages| Box::pin(messages) as _)",
+        )
+    } else {
+        (
+            format!("IntoRequest<super::{input_type}>"),
+            format!("super::{input_type}"),
+            "into_request()",
+        )
+    };
+    let response = message_or_stream(output_type, method.server_streaming);
+    let (docs, kind, path) = (docs(&method.comments), kind(method), path(service, method));
+    format!(
+        "{docs} pub fn {name}(&mut self, request: impl tonic::{argument}) -> Reply<'_, {response}> {{
+            #[inline(never)]
+            fn send(caller: &mut Caller, request: Request<{request}>) -> Reply<'_, {response}> {{
+                caller.{kind}({path:?}, request)
+            }}
+            send(&mut self.0, request.{conversion})
+        }}\n"
+    )
+}
+
+fn server(service: &Service) -> String {
+    let (name, module, docs) = (&service.name, module(service), docs(&service.comments));
+    let full_name = format!("{}.{}", service.package, service.proto_name);
+    let methods: String = service.methods.iter().map(trait_method).collect();
+    let route = |method: &Method| {
+        let (name, kind, path) = (&method.name, kind(method), path(service, method));
+        format!(
+            "{path:?} => limits.{kind}(request, service, |service, request| service.{name}(request)),\n"
+        )
+    };
+    let routes: String = service.methods.iter().map(route).collect();
+    format!(
+        "pub mod {module}_server {{
+            use std::{{convert::Infallible, sync::Arc, task::{{Context, Poll}}}};
+            use tonic::{{Request, Response, Status, body::Body}};
+            use crate::rpc::{{Limits, Served}};
+
+            {docs} #[tonic::async_trait]
+            pub trait {name}: Send + Sync + 'static {{ {methods} }}
+
+            pub struct {name}Server<T>(Arc<T>, Limits);
+
+            impl<T> {name}Server<T> {{
+                pub fn new(service: T) -> Self {{ Self(Arc::new(service), Limits::default()) }}
+                /// Limits the size of a request, in bytes. The default is 4 MiB.
+                #[must_use]
+                pub fn max_decoding_message_size(mut self, limit: usize) -> Self {{ self.1.decoding = Some(limit); self }}
+                /// Limits the size of a response, in bytes. By default, there is no limit.
+                #[must_use]
+                pub fn max_encoding_message_size(mut self, limit: usize) -> Self {{ self.1.encoding = Some(limit); self }}
+            }}
+
+            impl<T> Clone for {name}Server<T> {{
+                fn clone(&self) -> Self {{ Self(self.0.clone(), self.1) }}
+            }}
+
+            impl<T> tonic::server::NamedService for {name}Server<T> {{
+                const NAME: &'static str = {full_name:?};
+            }}
+
+            impl<T: {name}> tower::Service<http::Request<Body>> for {name}Server<T> {{
+                type Response = http::Response<Body>;
+                type Error = Infallible;
+                type Future = Served;
+
+                fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {{ Poll::Ready(Ok(())) }}
+
+                fn call(&mut self, request: http::Request<Body>) -> Served {{
+                    let Self(service, limits) = self.clone();
+                    match request.uri().path() {{
+                        {routes}
+                        _ => crate::rpc::unimplemented(),
+                    }}
+                }}
+            }}
+        }}\n"
+    )
+}
+
+fn trait_method(method: &Method) -> String {
+    let Method { name, proto_name, output_type, .. } = method;
+    let request = message_or_stream(&method.input_type, method.client_streaming);
+    let (stream, response) = if method.server_streaming {
+        let bound = format!("tokio_stream::Stream<Item = Result<super::{output_type}, Status>>");
+        (
+            format!("type {proto_name}Stream: {bound} + Send + 'static;"),
+            format!("Self::{proto_name}Stream"),
+        )
+    } else {
+        (String::new(), format!("super::{output_type}"))
+    };
+    let docs = docs(&method.comments);
+    format!(
+        "{stream} {docs} async fn {name}(&self, request: Request<{request}>) -> Result<Response<{response}>, Status>;\n"
+    )
+}
+
+/// The name of the runtime's function for this kind of RPC.
+fn kind(method: &Method) -> &'static str {
+    match (method.client_streaming, method.server_streaming) {
+        (false, false) => "unary",
+        (true, false) => "client_streaming",
+        (false, true) => "server_streaming",
+        (true, true) => "streaming",
+    }
+}
+
+fn message_or_stream(message: &str, is_stream: bool) -> String {
+    if is_stream {
+        format!("tonic::Streaming<super::{message}>")
+    } else {
+        format!("super::{message}")
+    }
+}
+
+fn path(service: &Service, method: &Method) -> String {
+    format!("/{}.{}/{}", service.package, service.proto_name, method.proto_name)
+}
+
+/// Every service has a name of the form `JobService`.
+fn module(service: &Service) -> String {
+    service.name.replace("Service", "_Service").to_lowercase()
+}
+
+fn docs(comments: &Comments) -> String {
+    let mut text = String::new();
+    comments.append_with_indent(0, &mut text);
+    text
+}
