@@ -158,7 +158,7 @@ struct Log {
 }
 
 fn run(seed: u64, coverage: &mut Coverage) -> Result<(), String> {
-    let log = record(seed, coverage)?;
+    let log = record(seed, codec::READS_VERSION, coverage)?;
     let mut replayed = Cluster::new(1);
     replay(&mut replayed, &log.steps)?;
     same_hash("replay", replayed.state_hash(), log.hash)?;
@@ -170,8 +170,8 @@ fn run(seed: u64, coverage: &mut Coverage) -> Result<(), String> {
 }
 
 /// Runs a new sequence, checking each step.
-fn record(seed: u64, coverage: &mut Coverage) -> Result<Log, String> {
-    let mut generator = Generator::new(seed);
+fn record(seed: u64, newest_version: u32, coverage: &mut Coverage) -> Result<Log, String> {
+    let mut generator = Generator::new(seed, newest_version);
     let mut cluster = Cluster::new(1);
     let mut memory = Memory::default();
     let mut steps: Vec<(Step, Outcome)> = Vec::new();

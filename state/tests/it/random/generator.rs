@@ -4,7 +4,6 @@ use rowen_state::{
     AllocationId, Cluster, Code, Command, Decision, Entry, Epoch, GpuMask, Liveness, NodeId,
     NodeReport, Outcome, Owner, Part, PartReport, Phase, Plan, QueueSpec, ReplicaId, RequestId,
     ReservationSpec, Role, Seer, TaskPhase, TaskReport, Timing, Token, Witnessed,
-    codec::READS_VERSION,
 };
 use rowen_topology::FaultyLink;
 
@@ -45,6 +44,8 @@ pub(crate) struct Step {
 /// All that is remembered while a sequence is drawn.
 pub(crate) struct Generator {
     rng: Rng,
+    /// The newest cluster version that the sequence can reach.
+    newest_version: u32,
     drawn: Vec<specs::DrawnNode>,
     node_names: u64,
     host_claims: bool,
@@ -60,12 +61,13 @@ pub(crate) struct Generator {
 type Drawn = (&'static str, Command, Expect);
 
 impl Generator {
-    pub(crate) fn new(seed: u64) -> Self {
+    pub(crate) fn new(seed: u64, newest_version: u32) -> Self {
         let mut rng = Rng::new(seed);
         let drawn = specs::fabric(&mut rng);
         let host_claims = rng.chance(25);
         Generator {
             rng,
+            newest_version,
             node_names: drawn.len() as u64,
             drawn,
             host_claims,
@@ -93,7 +95,7 @@ impl Generator {
         let mut commands = vec![("set fabric", fabric, Expect::Any)];
         let is_new = self.rng.chance(50); // other sequences are logs of the first release
         if is_new {
-            let to = if self.rng.chance(25) { READS_VERSION - 1 } else { READS_VERSION };
+            let to = self.newest_version - u32::from(self.rng.chance(25));
             let newest = Command::RaiseVersion { to, asked: Vec::new() };
             commands.insert(0, ("begin at the newest version", newest, Expect::Any));
         }
@@ -368,7 +370,7 @@ impl Generator {
         let (what, to, expect) = match self.rng.below(4) {
             0 => ("raise to a version that is not next", to + 1, Expect::Refused(Code::Conflict)),
             1 => ("raise to a version of before", to - 1, Expect::Refused(Code::Conflict)),
-            _ if to > READS_VERSION => return None,
+            _ if to > self.newest_version => return None,
             2 => {
                 asked.remove(self.rng.below(asked.len() as u64) as usize);
                 ("raise without asking a replica", to, Expect::Refused(Code::Conflict))

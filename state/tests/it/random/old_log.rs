@@ -7,7 +7,8 @@
 //! lets one log try many rejected commands on the same state.
 //!
 //! `logs.v2` was written by 0.1.0, from random sequences. `logs.v3` was written by 0.2.0, from the tests of `state` and
-//! `placement` and from commands with randomly changed fields. It covers versions 2 and 3.
+//! `placement` and from commands with randomly changed fields. It covers versions 2 and 3. `logs.v4` has the random
+//! sequences of 0.3.0.
 
 use std::{fs, path::PathBuf};
 
@@ -32,7 +33,8 @@ struct Log {
 fn logs(version: u32) -> Vec<Log> {
     let name = format!("tests/golden/logs.v{version}");
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(name);
-    if !path.exists() && version == READS_VERSION && std::env::var_os("UPDATE_GOLDEN").is_some() {
+    if !path.exists() && version == RELEASED_VERSION && std::env::var_os("UPDATE_GOLDEN").is_some()
+    {
         fs::write(&path, random_logs()).expect("a writable directory");
     }
     let file = fs::read(path).expect("UPDATE_GOLDEN=1 writes the logs of a newly frozen version");
@@ -56,15 +58,19 @@ fn take<const N: usize>(rest: &mut &[u8]) -> [u8; N] {
     rest.split_off(..N).and_then(|bytes| bytes.try_into().ok()).expect("a whole file")
 }
 
-/// Random sequences in the format of a golden file. Each ends before the first entry that cannot be written.
+/// Random sequences in the format of a golden file. Each ends before the first entry that the release cannot write.
 fn random_logs() -> Vec<u8> {
     let mut file = Vec::new();
     for seed in 0..60 {
         let (mut cluster, mut entries) = (Cluster::new(1), Vec::new());
-        for (step, _) in
-            super::record(seed, &mut Coverage::default()).expect("a valid sequence").steps
+        for (step, _) in super::record(seed, RELEASED_VERSION, &mut Coverage::default())
+            .expect("a valid sequence")
+            .steps
         {
             let Ok(bytes) = codec::encode(cluster.meta().version, step.entry) else { break };
+            if u32::from(bytes[2]) > RELEASED_VERSION {
+                break;
+            }
             let Ok(entry) = codec::decode(&bytes) else { break };
             cluster.apply(step.index, &entry);
             let (length, hash) = (bytes.len() as u32, cluster.state_hash());
