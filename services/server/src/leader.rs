@@ -12,6 +12,7 @@ pub(crate) mod liveness;
 pub(crate) mod progress;
 pub(crate) mod push_filter;
 pub(crate) mod reports;
+pub(crate) mod set_clock;
 pub(crate) mod step_exits;
 pub(crate) mod testimony;
 mod witness_choice;
@@ -312,6 +313,8 @@ impl Term {
     /// Does what is due because time has passed.
     fn beat(&mut self) {
         let view = self.server.view();
+        // An entry from `set-clock` can be applied after its caller has disconnected.
+        self.server.clock.advance(view.now_ms());
         push(&self.server, &view, self.push_filter.postponed(), self.fence);
         self.watch.wake(boot_ms());
         for command in self.watch.due(&view, boot_ms()) {

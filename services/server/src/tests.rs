@@ -1,5 +1,6 @@
 //! Tests that need several replicas. Three complete replicas run in this process and communicate over loopback TCP.
 
+mod clock;
 mod hosting;
 
 use std::{
@@ -265,7 +266,9 @@ async fn history_reaches_beyond_the_state() {
     }
     assert_eq!(servers[0].view().jobs().len(), 10_000);
     let url = format!("http://{}", servers[0].config.listen);
-    let mut client = JobServiceClient::connect(url).await.unwrap();
+    let mut client = JobServiceClient::new(
+        tonic::transport::Endpoint::new(url).unwrap().connect().await.unwrap(),
+    );
     let mut ids = async |asked| {
         let ended = client.list_ended_jobs(asked).await.unwrap().into_inner();
         ended.map(|job| job.unwrap().id).collect::<Vec<u64>>().await

@@ -59,11 +59,11 @@ pub(crate) enum ClusterVerb {
     /// Settings that you omit keep their current values.
     #[command(after_help = "Example:\n  rowen cluster set-timing --node-lease 30s --heartbeat 3s")]
     SetTiming(TimingArgs),
-    /// Advance the cluster's clock to this machine's time.
+    /// Advance the cluster's clock to the current time.
     ///
-    /// The cluster's clock can lag after a long outage that no agent outlasted. The skipped time counts against the time limits of running jobs.
+    /// The cluster's clock can lag after a long outage that no agent outlasted. It advances only as far as the system clocks of this machine and of most replicas agree. The skipped time counts against the time limits of running jobs, and the change cannot be undone.
     #[command(after_help = "Example:\n  rowen cluster set-clock")]
-    SetClock,
+    SetClock(ClockArgs),
     /// Back up the cluster state and the archive to one file.
     ///
     /// The backup is verified before it is renamed to FILE.
@@ -99,6 +99,14 @@ pub(crate) struct TransferArgs {
     /// ID of the new leader [default: the most up-to-date replica]
     #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
     to: Option<u64>,
+}
+
+/// `cluster set-clock`.
+#[derive(Debug, Args)]
+pub(crate) struct ClockArgs {
+    /// Advance the clock by at most this much; required if it is more than 7 days behind [default: no limit]
+    #[arg(long, value_name = "TIME", value_parser = rowen_spec::duration)]
+    at_most: Option<Duration>,
 }
 
 /// `cluster set-timing`. Omitted settings are unchanged.
@@ -172,7 +180,7 @@ pub(super) fn run(global: &GlobalArgs, verb: ClusterVerb) -> Outcome {
             client(global, async |s| transfer(s, args.to.unwrap_or(0)).await)
         }
         ClusterVerb::SetTiming(args) => client(global, async |s| set_timing(s, args).await),
-        ClusterVerb::SetClock => client(global, async |s| set_clock(s).await),
+        ClusterVerb::SetClock(args) => client(global, async |s| set_clock(s, args).await),
         ClusterVerb::Backup(args) => client(global, async |s| backup(s, args).await),
     }
 }
@@ -278,17 +286,14 @@ async fn set_timing(session: &mut Session, args: TimingArgs) -> Outcome {
     session.done(&view, &text)
 }
 
-async fn set_clock(session: &mut Session) -> Outcome {
-    let request = SetClockRequest { now_ms: now_ms() };
+async fn set_clock(session: &mut Session, args: ClockArgs) -> Outcome {
+    let at_most_ms = args.at_most.map(|limit| limit.as_millis() as u64);
+    let request = SetClockRequest { now_ms: now_ms(), at_most_ms };
     let answer = session.client.set_clock(request).await?;
     let view = ClockView { index: answer.index, by_ms: answer.by_ms };
     let text = match view.by_ms {
-        0 => {
-            "The cluster's clock is not behind this machine's, and it is never set back.".to_owned()
-        }
-        by_ms => {
-            format!("The cluster's clock was {} s behind and has been advanced.", by_ms / 1_000)
-        }
+        0 => "The cluster's clock is not behind, and it is never set back.".to_owned(),
+        by_ms => format!("Advanced the cluster's clock by {} s.", by_ms / 1_000),
     };
     session.done(&view, &text)
 }

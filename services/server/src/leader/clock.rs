@@ -51,6 +51,12 @@ struct Base {
     boot_ms: u64,
 }
 
+impl Base {
+    fn now_ms(self) -> u64 {
+        self.unix_ms + boot_ms().saturating_sub(self.boot_ms)
+    }
+}
+
 impl Clock {
     /// Starts the clock when this replica begins to lead. `state_ms`: what the state's clock shows. `lived`: what the
     /// clock has to show now, if this replica followed the log of the previous leader; then the wall clock does not
@@ -74,12 +80,13 @@ impl Clock {
         *lock(&self.base) = Some(Base { unix_ms, boot_ms: boot_ms() });
     }
 
-    /// Sets the clock to `unix_ms` for an operator, and returns how far that has moved it. It never goes back. `None`:
-    /// this replica does not lead.
+    /// Advances the clock to `unix_ms`, and returns how far it has moved. It never moves backward. Returns `None` if this
+    /// replica is not the leader.
     pub(crate) fn advance(&self, unix_ms: u64) -> Option<u64> {
-        let now_ms = self.now_ms()?;
-        let by_ms = unix_ms.saturating_sub(now_ms);
-        lock(&self.base).as_mut()?.unix_ms += by_ms;
+        let mut base = lock(&self.base);
+        let base = base.as_mut()?;
+        let by_ms = unix_ms.saturating_sub(base.now_ms());
+        base.unix_ms += by_ms;
         Some(by_ms)
     }
 
@@ -101,7 +108,7 @@ impl Clock {
     /// The time for a new entry, as unix time. It never goes back. `None`: this replica does not lead.
     pub(crate) fn now_ms(&self) -> Option<u64> {
         let base = *lock(&self.base);
-        base.map(|base| base.unix_ms + boot_ms().saturating_sub(base.boot_ms))
+        base.map(Base::now_ms)
     }
 }
 
@@ -156,7 +163,8 @@ pub(crate) fn unix_s() -> u64 {
     wall_ms() / 1_000
 }
 
-fn wall_ms() -> u64 {
+/// The system time of this machine.
+pub(crate) fn wall_ms() -> u64 {
     if let Some(process) = Process::current() {
         return process.clock().wall_ms();
     }

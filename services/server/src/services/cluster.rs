@@ -12,7 +12,9 @@ use super::shared::{Answers, answers, in_turn, invalid};
 use crate::{
     auth::principal::principal,
     consensus::{members, timing, versions},
-    convert, maintenance,
+    convert,
+    leader::set_clock,
+    maintenance,
     server::{Done, Server},
     storage::backup::{self, BackupError},
 };
@@ -175,10 +177,7 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
         request: Request<v1::SetClockRequest>,
     ) -> Result<Response<v1::SetClockResponse>, Status> {
         let principal = principal(&request)?;
-        let now_ms = request.into_inner().now_ms;
-        let by_ms = self.0.clock.advance(now_ms).ok_or_else(|| self.0.not_leading())?;
-        let index = self.0.propose(&principal, None, Command::Tick).await?.index;
-        Ok(Response::new(v1::SetClockResponse { index, by_ms }))
+        set_clock::run(&self.0, &principal, request.into_inner()).await.map(Response::new)
     }
 
     type BackupStream = Answers<v1::BackupChunk>;

@@ -9,7 +9,9 @@ use super::shared::{invalid, sent};
 use crate::{
     audit::delivery,
     consensus::{shared_settings, state_hashes},
-    convert, problems,
+    convert,
+    leader::clock::wall_ms,
+    problems,
     server::Server,
 };
 
@@ -28,6 +30,7 @@ impl v1::replica_service_server::ReplicaService for ReplicaApi {
             index,
             state_hash,
             reads_version: self.0.peers.reads_version(),
+            system_unix_ms: wall_ms(),
             timing: Some(convert::timing_to_proto(self.0.timing().initial())),
             ..problems::replicas::describe(&self.0, list_problems)
         }))

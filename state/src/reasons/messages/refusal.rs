@@ -198,7 +198,8 @@ fn sentence(refusal: &Refusal, job: impl Fn(JobId) -> String) -> String {
             format!("the timing set at log index {since} is no longer in effect")
         }
         Refusal::ClockJumps { by_s } => format!(
-            "the cluster clock would jump by {by_s} s; correct the replica's system clock"
+            "the cluster clock would jump by {by_s} s, but the limit is 7 days; if the system clocks are right, \
+             advance it in steps with `rowen cluster set-clock --at-most 6d`"
         ),
     }
 }
