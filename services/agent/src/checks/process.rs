@@ -61,6 +61,7 @@ async fn supervise(
     let mut watchdog = watchdog.process_group(0).spawn()?;
     let group = watchdog.id().expect("it has not been waited for") as i32;
     command.process_group(group).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    crate::signals::reset_for(command.as_std_mut());
     let mut child = command.kill_on_drop(true).spawn()?;
     // Programs such as `timeout` and NHC start a process group of their own.
     let groups = [group, child.id().expect("it has not been waited for") as i32];

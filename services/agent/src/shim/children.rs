@@ -16,7 +16,7 @@ use nix::{
     sys::{
         prctl,
         resource::{UsageWho, getrusage},
-        signal::{SigSet, Signal, kill, killpg},
+        signal::{Signal, kill, killpg},
         time::TimeValLike,
         wait::{WaitPidFlag, WaitStatus, waitpid},
     },
@@ -362,6 +362,7 @@ pub(super) fn command_for(spec: &Spec, program: &Program) -> Result<Command, Str
         None => drop(command.current_dir(&program.dir)),
     }
     end_with_shim(&mut command);
+    crate::signals::reset_for(&mut command);
     Ok(command)
 }
 
@@ -431,11 +432,9 @@ fn end_with_shim(command: &mut Command) {
         if unistd::getppid() != shim {
             return Err(Errno::ESRCH.into()); // the shim died before the kernel was told
         }
-        // The shim blocks signals, because it reads them from a descriptor. Programs expect to get theirs.
-        SigSet::empty().thread_set_mask()?;
         Ok(())
     };
-    #[expect(unsafe_code, reason = "three system calls, between fork and exec")]
+    #[expect(unsafe_code, reason = "two system calls, between fork and exec")]
     unsafe {
         command.pre_exec(bind);
     }

@@ -17,7 +17,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use crate::{launch::cache::cause, shim, spec::ProbeSpec, user::TaskUser};
+use crate::{launch::cache::cause, shim, signals, spec::ProbeSpec, user::TaskUser};
 
 /// A try that hangs is given up after this, unless the probe says otherwise.
 const TRY: Duration = Duration::from_secs(5);
@@ -157,6 +157,7 @@ async fn runs(target: &Target, limit: Duration) -> Result<(), String> {
     let mut command = tokio::process::Command::new(&exec[0]);
     command.args(&exec[1..]).env_clear().envs(&target.env);
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    signals::reset_for(command.as_std_mut());
     let hidden = target.hidden.clone();
     #[expect(unsafe_code, reason = "system calls, between fork and exec")]
     unsafe {

@@ -189,7 +189,7 @@ fn window(size: &Terminal) -> Winsize {
     Winsize { ws_row: size.rows as u16, ws_col: size.columns as u16, ws_xpixel: 0, ws_ypixel: 0 }
 }
 
-/// An agent that was started with `nohup` or `&` ignores some signals, which must work in a session.
+/// Makes the command the leader of a new session, which owns the terminal if there is one.
 fn lead_session(command: &mut Command, has_terminal: bool, umask: Option<u32>) {
     #[expect(unsafe_code, reason = "only system calls, between fork and exec")]
     unsafe {
@@ -197,16 +197,6 @@ fn lead_session(command: &mut Command, has_terminal: bool, umask: Option<u32>) {
             setsid()?;
             if let Some(mask) = umask {
                 libc::umask(mask);
-            }
-            for signal in [
-                libc::SIGHUP,
-                libc::SIGINT,
-                libc::SIGQUIT,
-                libc::SIGTSTP,
-                libc::SIGTTIN,
-                libc::SIGTTOU,
-            ] {
-                libc::signal(signal, libc::SIG_DFL);
             }
             if has_terminal {
                 Errno::result(libc::ioctl(0, libc::TIOCSCTTY, 0))?;
