@@ -98,6 +98,16 @@ impl Call {
         self.choose(None).ok()
     }
 
+    /// Whether an instance that has failed this request is still among the model's endpoints.
+    ///
+    /// If none is, the failures only show that the instances have stopped, for example because they were preempted.
+    pub(crate) fn has_failed_on_an_endpoint(&self) -> bool {
+        let catalog = self.shared.catalog();
+        let fillers = catalog.models.get(&self.request.model).map(|model| &model.row.fillers);
+        let mut instances = fillers.into_iter().flatten().flat_map(|filler| &filler.instances);
+        instances.any(|row| !row.is_leaving && self.failed.contains(&row.id))
+    }
+
     /// The client's request, with the fields for this instance.
     pub(crate) fn body_for(&self, instance: &Instance) -> Vec<Bytes> {
         self.request.body_for(&Target {

@@ -1,6 +1,7 @@
 //! Sends an admitted request to instances until one of them starts to answer.
 //!
-//! Nothing has reached the client yet, so every failure of an instance is retried on another.
+//! Nothing has reached the client yet, so every failure of an instance is retried on another. A request
+//! whose instance has stopped gets the same response as a request that arrives after the stop.
 
 use std::{io, sync::Arc};
 
@@ -31,7 +32,7 @@ pub(crate) enum Answer {
 enum Attempt {
     Whole(Answer, Option<Usage>),
     Stream(Box<(Source, Transcript, Vec<u8>)>),
-    /// A server error, which the client gets if no other instance can take the request.
+    /// A server error, which the client gets if the instance is an endpoint and no other can take the request.
     Refused(Answer),
 }
 
@@ -39,10 +40,12 @@ pub(crate) async fn forward(mut call: Call) -> Result<Answer, Failure> {
     let failure = loop {
         let instance = match call.find(None).await {
             Ok(instance) => instance,
-            Err(failure) if call.failed.is_empty() || failure.code != "model_unavailable" => {
-                break failure;
+            Err(failure)
+                if failure.code == "model_unavailable" && call.has_failed_on_an_endpoint() =>
+            {
+                break engine_failed();
             }
-            Err(_) => break engine_failed(),
+            Err(failure) => break failure,
         };
         call.shared.metrics.retries.inc_by(u64::from(!call.failed.is_empty()));
         let started = Instant::now();
@@ -62,7 +65,8 @@ pub(crate) async fn forward(mut call: Call) -> Result<Answer, Failure> {
             }
             Ok(Attempt::Refused(answer)) => {
                 call.give_up_on(&instance, &io::Error::other("it returned a server error"));
-                if call.attempts == MAX_ATTEMPTS || call.alternative().is_none() {
+                let is_final = call.has_failed_on_an_endpoint() && call.alternative().is_none();
+                if call.attempts == MAX_ATTEMPTS || is_final {
                     call.bill.close();
                     return Ok(answer);
                 }

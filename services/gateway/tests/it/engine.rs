@@ -13,7 +13,11 @@ use serde_json::{Value, json};
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
     net::{TcpListener, TcpStream},
+    sync::Notify,
 };
+
+/// The length of the context, which an answer without a limit fills.
+const CONTEXT_TOKENS: u64 = 8;
 
 /// One step of a response.
 #[derive(Clone)]
@@ -27,6 +31,8 @@ pub(crate) enum Act {
     Die,
     /// Sends nothing until the gateway closes the connection.
     Hang,
+    /// Sends nothing until the test gives the notification.
+    Await(Arc<Notify>),
 }
 
 #[derive(Clone)]
@@ -42,6 +48,8 @@ type Script = Box<dyn FnOnce(Vec<Act>) -> Vec<Act> + Send>;
 #[derive(Default)]
 pub(crate) struct State {
     pub(crate) is_unprotected: bool,
+    /// Whether the model list omits the context length.
+    pub(crate) hides_context: bool,
     pub(crate) seen: Vec<Seen>,
     /// The connections that carried a request, and those that the gateway closed during a response.
     pub(crate) connections: usize,
@@ -98,7 +106,9 @@ impl Engine {
             let acts = if !head.contains("authorization: Bearer engine-key\r\n") {
                 vec![Act::Json(if self.state().is_unprotected { 400 } else { 401 }, "{}".into())]
             } else if head.starts_with("GET /v1/models") {
-                vec![Act::Json(200, json!({"data": [{"id": "weights"}]}).to_string())]
+                let context = (!self.state().hides_context).then_some(CONTEXT_TOKENS);
+                let model = json!({"id": "weights", "max_model_len": context});
+                vec![Act::Json(200, json!({"data": [model]}).to_string())]
             } else {
                 let text = String::from_utf8(body).unwrap();
                 let seen = Seen { head, body: serde_json::from_str(&text).unwrap(), text };
@@ -131,6 +141,7 @@ impl Engine {
                     socket.write_all(chunk(&text).as_bytes()).await.ok()?;
                     tokio::time::sleep(Duration::from_millis(1)).await;
                 }
+                Act::Await(notify) => notify.notified().await,
                 Act::Die => return None,
                 Act::Flood | Act::Hang => {
                     let event = chunk(&format!(": {}\n\n", "x".repeat(50_000)));
@@ -157,7 +168,10 @@ pub(crate) fn done() -> Act {
 
 fn answer(request: &Value, port: u16) -> Vec<Act> {
     let prompt = request["prompt"].as_array().map_or(3, Vec::len) as u64;
-    let end = request["max_tokens"].as_u64().map_or(8, |limit| prompt + limit);
+    // As in vLLM, a completion reads a null limit as 16.
+    let default = request["prompt"].is_array().then_some(16);
+    let limit = request["max_tokens"].as_u64().or(default);
+    let end = limit.map_or(CONTEXT_TOKENS, |limit| prompt + limit);
     let usage = |at: u64| json!({"prompt_tokens": prompt, "completion_tokens": at - prompt, "total_tokens": at});
     if request["stream"] != true {
         let choices = json!([{"message": {"content": "whole"}, "finish_reason": "stop"}]);

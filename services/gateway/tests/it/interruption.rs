@@ -1,8 +1,9 @@
 //! Engines that fail before and during an answer, and clients that leave.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use serde_json::{Value, json};
+use tokio::sync::Notify;
 
 use crate::{
     engine::{Act, done, event},
@@ -49,6 +50,39 @@ async fn plain_text_continues_and_is_billed_once() {
         assert_eq!(json!(fields), json!([[0, 1, 2, 3, 4], 3, 0.5, "salt-a", null]));
     }
     assert_eq!(rig.billed().await, [7, 21, 0, 35]);
+}
+
+#[tokio::test]
+async fn a_continuation_has_the_limit_that_the_engine_applied() {
+    let rig = Rig::start().await;
+    let check = async |path, mut request: Value, expect: Option<u64>| {
+        request["stream"] = true.into();
+        request["model"] = "m".into();
+        // Both routes deliver two tokens. A chat starts with the role.
+        rig.engines[0].after(if path == CHAT { 3 } else { 2 }, [Act::Die]);
+        let story = rig.post(path, &request).await.story();
+        let sent = rig.engines[1].state().seen.pop().map(|seen| seen.body);
+        assert_eq!(sent.as_ref().and_then(|it| it["max_tokens"].as_u64()), expect, "{request}");
+        assert_eq!(story.ends_with("stream_interrupted"), expect.is_none(), "{request}: {story}");
+        assert!(sent.is_none_or(|it| it.get("n").is_none()));
+    };
+    // Five of the context's eight tokens are used.
+    check(CHAT, chat(json!({})), Some(3)).await;
+    check(CHAT, chat(json!({"max_tokens": null, "n": null})), Some(3)).await;
+    check(CHAT, chat(json!({"n_predict": 2, "max_output_tokens": 2})), Some(3)).await;
+    check(CHAT, chat(json!({"max_tokens": 5, "max_completion_tokens": 4})), Some(2)).await;
+    check("/v1/completions", json!({"prompt": "hi", "max_completion_tokens": 3}), Some(14)).await;
+    check(CHAT, chat(json!({"max_tokens": 4.0})), None).await;
+}
+
+#[tokio::test]
+async fn a_chat_without_a_limit_is_not_continued_if_the_context_length_is_unknown() {
+    let mut rig = Rig::start().await;
+    rig.engines[1].state().hides_context = true;
+    rig.restart().await;
+    rig.engines[0].after(3, [Act::Die]);
+    let reply = rig.post(CHAT, chat(json!({"stream": true}))).await;
+    assert_eq!(reply.story(), "3 4 stream_interrupted");
 }
 
 #[tokio::test]
@@ -217,6 +251,31 @@ async fn whole_answers_are_retried_elsewhere() {
     rig.engines.iter().for_each(|engine| (0..2).for_each(|_| engine.then([Act::Die])));
     assert_eq!(rig.post(CHAT, chat(json!({}))).await.error(), (502, "engine_failed".into()));
     assert_eq!(rig.billed().await, [4, 12, 0, 20]);
+}
+
+#[tokio::test]
+async fn a_request_that_is_preempted_with_the_last_instance_is_told_to_retry() {
+    let check = async |ending: Act, is_removed: bool| {
+        let rig = Rig::with("vllm", |config| config.hold = Duration::from_millis(100)).await;
+        rig.change(|catalog| filler(catalog).instances.truncate(1)).await;
+        let sigterm = Arc::new(Notify::new());
+        rig.engines[0].then([Act::Await(sigterm.clone()), ending]);
+        let preempt = async {
+            until(async || rig.engines[0].state().seen.len() == 1).await;
+            rig.change(|catalog| match is_removed {
+                true => filler(catalog).instances.clear(),
+                false => filler(catalog).instances[0].is_leaving = true,
+            })
+            .await;
+            sigterm.notify_one();
+        };
+        let (reply, ()) = tokio::join!(rig.post(CHAT, chat(json!({}))), preempt);
+        assert_eq!(reply.error(), (503, "model_unavailable".into()));
+        assert_eq!(reply.headers["retry-after"], "5");
+    };
+    check(Act::Die, false).await;
+    check(Act::Die, true).await;
+    check(Act::Json(500, "{}".into()), false).await;
 }
 
 #[tokio::test]
