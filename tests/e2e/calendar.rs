@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::rig::{Dev, shared, text, wait};
+use crate::rig::{Dev, IDLE, shared, text, wait};
 
 #[test]
 fn a_window_opens_with_its_fillers_gone() {
@@ -52,7 +52,7 @@ fn deploy(dev: &Dev, notes: &Path) {
     let end = format!("trap 'date +%s%3N > {}/end-$ROWEN_INSTANCE; exit 0' TERM", notes.display());
     let spec = format!(
         "name = 'batch'\nvalue_per_gpu_hour = 0.4\nwarm_up = '0s'\nnotice = '2s'\n\
-         command = \"{end}; while :; do sleep 0.1; done\"\n\
+         command = \"{end}; {IDLE}\"\n\
          [resources]\ngpus = 2\n[instances]\nmax = 64\n"
     );
     std::fs::write(&file, spec).unwrap();

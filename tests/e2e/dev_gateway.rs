@@ -1,19 +1,12 @@
 //! Tests that `rowen dev` starts a gateway, prints its address and restarts it.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
-
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::rig::{Dev, shared, wait};
+use crate::rig::{Dev, http_get, shared, wait};
 
-fn is_healthy(url: &str) -> Option<()> {
-    let mut stream = TcpStream::connect(url.strip_prefix("http://").unwrap()).ok()?;
-    stream.write_all(b"GET /healthz HTTP/1.1\r\nhost: rowen\r\nconnection: close\r\n\r\n").ok()?;
-    let mut response = String::new();
-    stream.read_to_string(&mut response).ok()?;
-    response.starts_with("HTTP/1.1 200").then_some(())
+fn is_healthy(url: &str) -> Option<String> {
+    http_get(url, "/healthz").ok()
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use crate::rig::{Dev, lives, shared, text, wait};
+use crate::rig::{Dev, IDLE, lives, shared, text, wait};
 
 /// Each of a node's 8 GPUs has two instances with half of it. A gang of one GPU evicts two of them, and starts when
 /// both are gone. Later a notebook takes the place of one instance.
@@ -63,7 +63,7 @@ fn deploy(dev: &Dev, notes: &Path) {
     let script = format!(
         "echo $ROWEN_GPUS $ROWEN_GPU_MILLI $CUDA_MPS_ACTIVE_THREAD_PERCENTAGE \
          $XLA_PYTHON_CLIENT_MEM_FRACTION > {0}/env-$ROWEN_INSTANCE; \
-         echo $$ > {0}/pid-$ROWEN_INSTANCE; trap 'exit 0' TERM; while :; do sleep 0.1; done",
+         echo $$ > {0}/pid-$ROWEN_INSTANCE; trap 'exit 0' TERM; {IDLE}",
         notes.display()
     );
     let file = format!(

@@ -1,14 +1,11 @@
 //! Tests that an instance being replaced keeps serving until its replacement is ready.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use crate::rig::{Dev, ROWEN, shared, text, wait};
+use crate::rig::{Dev, PATIENCE, ROWEN, http_get, shared, text, wait};
 
 /// One client calls the instance that is listed as ready, one request after the other. Meanwhile the filler's only
 /// instance moves to another node, and is then deployed anew.
@@ -19,22 +16,12 @@ fn a_filler_that_moves_loses_no_request() {
     let dev = Dev::start(&folder.path().join("data"), 2);
     deploy(&dev, folder.path(), "first");
     let (first, node) = wait("an instance", 30, || only(&dev));
+    // The successor can be ready within milliseconds, so the first instance must answer before the drain begins.
+    assert_eq!(call(&dev).0, first);
 
-    let over = AtomicBool::new(false);
-    let answers = std::thread::scope(|scope| {
-        let client = scope.spawn(|| call(&dev, &over));
-        dev.done(&["node", "drain", &node]);
-        let (second, _) = wait("its successor", 60, || only(&dev).filter(|(id, _)| *id > first));
-        deploy(&dev, folder.path(), "second");
-        wait("the new file", 60, || only(&dev).filter(|(id, _)| *id > second));
-        over.store(true, Relaxed);
-        client.join().unwrap()
-    });
-    let served = |body: &str| answers.iter().filter(|answer| *answer == body).count();
-    let (one, two, three) =
-        (served("web instance 1\n"), served("web instance 2\n"), served("web instance 3\n"));
-    assert!(one > 0 && two > 0, "{one}, {two} and {three} answers");
-    assert_eq!(one + two + three, answers.len(), "{answers:?}");
+    call_during(&dev, first + 1, || dev.done(&["node", "drain", &node]));
+    assert_ne!(wait("the first instance to end", 30, || only(&dev)).1, node);
+    call_during(&dev, first + 2, || deploy(&dev, folder.path(), "second"));
     dev.stop();
 }
 
@@ -90,25 +77,27 @@ fn only(dev: &Dev) -> Option<(u64, String)> {
     ready.then(|| (all[0]["id"].as_u64().unwrap(), all[0]["node"].as_str().unwrap().to_owned()))
 }
 
-/// What each request was answered, or why it was not.
-fn call(dev: &Dev, over: &AtomicBool) -> Vec<String> {
-    let mut answers = Vec::new();
-    let last = Instant::now() + Duration::from_secs(600);
-    while !over.load(Relaxed) && Instant::now() < last {
-        let listed = instances(dev).into_iter().find(|one| one["state"] == "ready");
-        let address = listed.as_ref().and_then(|one| one["address"].as_str());
-        answers.push(match address {
-            Some(address) => get(address).unwrap_or_else(|error| format!("{address}: {error}")),
-            None => "nobody is ready".to_owned(),
-        });
-    }
-    answers
+/// Sends requests from the start of `change` until only the instance `successor` is left and has answered.
+fn call_during(dev: &Dev, successor: u64, change: impl FnOnce() + Send) {
+    let deadline = Instant::now() + Duration::from_secs(60 * PATIENCE);
+    std::thread::scope(|scope| {
+        scope.spawn(change);
+        while call(dev) != (successor, 1) {
+            assert!(Instant::now() < deadline, "instance {successor} never took over");
+            std::thread::sleep(Duration::from_millis(20));
+        }
+    });
 }
 
-fn get(address: &str) -> std::io::Result<String> {
-    let mut stream = TcpStream::connect(address)?;
-    stream.write_all(b"GET / HTTP/1.1\r\nhost: web\r\n\r\n")?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    Ok(answer.split_once("\r\n\r\n").map_or(answer.clone(), |(_, body)| body.to_owned()))
+/// Sends a request to the first ready endpoint, which must answer. Returns its instance, and the number of endpoints
+/// that are ready or leaving.
+fn call(dev: &Dev) -> (u64, usize) {
+    let endpoints = http_get(&dev.addr, "/v1/fillers/web/endpoints").unwrap();
+    let endpoints: Value = endpoints.parse().unwrap();
+    let [ready, leaving] = ["ready", "leaving"].map(|list| endpoints[list].as_array().unwrap());
+    let first = ready.first().unwrap_or_else(|| panic!("no instance is ready: {endpoints}"));
+    let address = format!("{}:{}", first["host"].as_str().unwrap(), first["port"]);
+    let instance = first["instance"].as_u64().unwrap();
+    assert_eq!(http_get(&address, "/").unwrap(), format!("web instance {instance}\n"));
+    (instance, ready.len() + leaving.len())
 }

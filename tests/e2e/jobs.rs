@@ -117,13 +117,17 @@ fn a_small_gang_grows() {
     let first = dev.submit(0, &["--name", "first", "-g", "8", "--", "sleep", "60"]);
     dev.wait_state(&first, "running");
     let script = "echo attempt $ROWEN_ATTEMPT rank $RANK of $WORLD_SIZE in $ROWEN_GROUPS; \
-                  trap 'exit 0' TERM; while :; do sleep 0.1; done";
+                  trap 'exit 0' TERM; while :; do sleep 600 & wait; done";
     let groups = r#"topology.groups=[{"workers":1,"level":"nvlink"}]"#;
     let sizes = ["--workers", "2", "-g", "8", "--set", "min_workers=1", "--set", "grow_after=1s"];
     let rest = ["--set", groups, "--set", "notice=5s", "--", "sh", "-c", script];
     let id = dev.submit(0, &[&["--name", "small"], &sizes[..], &rest].concat());
     let workers = |job: &serde_json::Value| job["tasks"].as_array().map(Vec::len);
     assert_eq!(workers(&dev.wait_state(&id, "running")), Some(1));
+    // A running task may not have printed anything yet, and the gang stops it in order to grow.
+    wait("the first attempt's output", 20, || {
+        text(&dev.rowen(&["logs", &id]).stdout).contains("attempt 1 rank 0 of 1").then_some(())
+    });
     assert!(dev.rowen(&["cancel", &first]).status.success());
     let grown = wait("the gang to grow", 30, || {
         let job = dev.json(&["job", "show", &id]);

@@ -1,6 +1,7 @@
 //! Shared test helpers that run `rowen`, start a `rowen dev` cluster and inspect /proc.
 
-use std::io::Write as _;
+use std::io::{self, Read as _, Write as _};
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
@@ -22,10 +23,27 @@ pub(crate) fn free_addr() -> String {
     rowen_local::free_address().unwrap().to_string()
 }
 
+/// A shell command that runs until SIGTERM, and lets the shell run its traps. It starts no further processes meanwhile.
+pub(crate) const IDLE: &str = "while :; do sleep 600 & wait; done";
+
+/// Returns the body of the response to a GET request. Any status other than 200 is an error.
+pub(crate) fn http_get(addr: &str, path: &str) -> io::Result<String> {
+    let addr = addr.trim_start_matches("http://");
+    let mut stream = TcpStream::connect(addr)?;
+    let request = format!("GET {path} HTTP/1.1\r\nhost: {addr}\r\nconnection: close\r\n\r\n");
+    stream.write_all(request.as_bytes())?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    match response.split_once("\r\n\r\n") {
+        Some((head, body)) if head.starts_with("HTTP/1.1 200") => Ok(body.to_owned()),
+        _ => Err(io::Error::other(format!("the response is {response:?}"))),
+    }
+}
+
 /// Reports that a test or a part of it cannot run. CI fails unless it allows a skip of this name.
 pub(crate) fn skip(name: &str, reason: &str) {
     // libtest would capture the output of `eprintln!`.
-    std::io::stderr().write_all(format!("!!! SKIPPED {name}: {reason}\n").as_bytes()).unwrap();
+    io::stderr().write_all(format!("!!! SKIPPED {name}: {reason}\n").as_bytes()).unwrap();
 }
 
 /// A cluster under `rowen dev`.
@@ -179,17 +197,19 @@ pub(crate) fn wait<T>(what: &str, seconds: u64, look: impl FnMut() -> Option<T>)
     wait_for(seconds, look).unwrap_or_else(|| panic!("waited {patience} s in vain for {what}"))
 }
 
-/// Like [`wait`], but returns `None` after the timeout. Most looks start a process, so the pauses grow to leave the CPU
-/// to other tests.
+/// Like [`wait`], but returns `None` after the timeout.
+///
+/// Most looks start a process. To leave the CPU to other tests, the pause grows with the duration of a look, which is
+/// longer on a busy machine, and with the time that has passed.
 pub(crate) fn wait_for<T>(seconds: u64, mut look: impl FnMut() -> Option<T>) -> Option<T> {
-    let mut pause = Duration::from_millis(50);
-    let deadline = Instant::now() + Duration::from_secs(seconds * PATIENCE);
-    while Instant::now() < deadline {
+    let start = Instant::now();
+    while start.elapsed() < Duration::from_secs(seconds * PATIENCE) {
+        let look_start = Instant::now();
         if let Some(found) = look() {
             return Some(found);
         }
-        std::thread::sleep(pause);
-        pause = (pause * 5 / 4).min(Duration::from_millis(250));
+        let pause = look_start.elapsed() * 3 + start.elapsed() / 8;
+        std::thread::sleep(pause.clamp(Duration::from_millis(10), Duration::from_millis(500)));
     }
     None
 }

@@ -3,15 +3,14 @@
 
 use std::{
     fs,
-    io::{Read, Write},
-    net::TcpStream,
+    io::Write,
     path::Path,
     process::{Command, Stdio},
 };
 
 use serde_json::{Value, json};
 
-use crate::rig::{Dev, ROWEN, shared, text, wait};
+use crate::rig::{Dev, ROWEN, http_get, shared, text, wait};
 
 /// It is put together here, so that it is in no command line and in no file of a job.
 fn secret_value() -> String {
@@ -46,13 +45,8 @@ const SERVE: &str = r#"touch "$ROWEN_TASK_DIR/up"; exec sleep 600"#;
 /// The endpoints over plain HTTP, as soon as they differ from `last`.
 fn endpoints_after(dev: &Dev, last: &Value) -> Value {
     let version = last["version"].as_str().unwrap_or("");
-    let mut stream = TcpStream::connect(dev.addr.trim_start_matches("http://")).unwrap();
     let path = format!("/v1/fillers/web/endpoints?version={version}&wait_ms=30000");
-    write!(stream, "GET {path} HTTP/1.1\r\nhost: 127.0.0.1\r\nconnection: close\r\n\r\n").unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
-    serde_json::from_str(answer.split_once("\r\n\r\n").unwrap().1).unwrap()
+    http_get(&dev.addr, &path).unwrap().parse().unwrap()
 }
 
 fn ready(endpoints: &Value) -> Vec<u64> {
@@ -94,7 +88,10 @@ fn a_typo_ends_nothing_and_routers_follow_the_probe() {
     let port = format!(":{};", served["ready"][0]["port"]);
     router_has(&port);
 
-    deploy(&dev, dir, "echo no such flag; exit 2", &none);
+    // Three failures would trigger the automatic rollback before the operator's, so only the first instance fails.
+    let typo =
+        format!("mkdir {}/failed || exec sleep 600; echo no such flag; exit 2", dir.display());
+    deploy(&dev, dir, &typo, &none);
     wait("the trial to fail", 30, || has_happened(&dev, "ended", Some(2)).then_some(()));
     assert_eq!(endpoints_after(&dev, &Value::Null), served);
     let log = text(&dev.rowen(&["filler", "logs", "web", "--instance", "2"]).stdout);

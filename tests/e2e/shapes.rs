@@ -5,7 +5,7 @@ use serde_json::Value;
 use crate::rig::{Dev, shared, wait};
 
 /// The script ends when it is told to, as a job that writes checkpoints does.
-const TRAINS: &str = "trap 'exit 0' TERM; while :; do sleep 0.1; done";
+const TRAINS: &str = "trap 'exit 0' TERM; while :; do sleep 600 & wait; done";
 
 #[test]
 fn a_drained_worker_goes_to_the_spare_node_and_the_others_stay() {
@@ -33,6 +33,8 @@ fn a_job_moves_to_make_room_for_a_gang() {
         dev.submit(0, &[&args[..], &["--", "sh", "-c", TRAINS]].concat())
     };
     let [first, second, third] = ["first", "second", "third"].map(half);
+    // The third job must have its own node before the first job frees half of the other node.
+    dev.wait_state(&third, "running");
     assert!(dev.rowen(&["cancel", &first]).status.success());
     dev.wait_state(&first, "cancelled");
     let wide = dev.submit(3, &["--name", "wide", "-n", "2", "-g", "8", "--", "sleep", "60"]);

@@ -42,7 +42,9 @@ fn a_sweep_is_one_line_and_each_task_has_its_log() {
 
     dev.done(&["queue", "set", "other"]); // the queue `default` stays
     let id = dev.submit(0, &["--array", "1-1000%3", "--name", "Sweep-B", "--", "sleep", "600"]);
-    dev.wait_state(&format!("{id}_3"), "running");
+    for index in 1..=3 {
+        dev.wait_state(&format!("{id}_{index}"), "running");
+    }
     dev.done(&["cancel", &format!("{id}_[4-5]"), &format!("{id}_1")]);
     dev.wait_state(&format!("{id}_6"), "running");
     let why = printed(&dev, &["why", &format!("{id}_6")]);
@@ -76,6 +78,7 @@ fn a_job_is_released_signalled_and_measured() {
     let log = || printed(&dev, &["logs", &id, "--attempt", "1"]);
     wait("its traps", 10, || (log() == "up").then_some(()));
     dev.done(&["job", "signal", &id, "HUP"]);
+    wait("the first signal", 10, || (log() == "up\nhup").then_some(()));
     wait("a measurement", 15, || {
         dev.json(&["job", "show", &id])["tasks"][0]["usage"]["peak_memory_mib"]
             .as_u64()

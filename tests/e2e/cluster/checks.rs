@@ -122,7 +122,10 @@ fn scripts_run_around_a_job_even_if_the_agent_restarts() {
     let shown = wait_health(&group, "n1", "awaiting repair");
     assert_eq!(shown["reason"], "check memory failed: bad memory");
     wait_file(&group, "listed", "1\n");
-    let order = fs::read_to_string(group.folder.join("order")).unwrap();
+    let order = wait("the last note", 20, || {
+        let order = fs::read_to_string(group.folder.join("order")).unwrap();
+        order.contains("after-failure").then_some(order)
+    });
     assert!(order.starts_with(&format!("{started}epilog 1 0,1\nafter-failure 0,1\n")), "{order}");
     assert_eq!(order.matches("job").count(), 2, "the job must not restart on this node");
 }

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 
-use nix::sys::signal::{Signal, kill};
+use nix::sys::signal::{SigHandler, Signal, kill, signal};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
 
@@ -196,7 +197,10 @@ impl Group {
             self.issue("agent", name, &format!("agent-{name}"));
         }
         let tls: &[&str] = if self.secure { &["--tls", tls.to_str().unwrap()] } else { &[] };
-        let child = self.spawn(&[&args[..], tls].concat(), name);
+        let mut command = self.daemon(&[&args[..], tls].concat(), name);
+        // This is the state after `nohup rowen agent &` in a script. Tasks must not inherit it.
+        set_signals(&mut command, SigHandler::SigIgn);
+        let child = command.spawn().unwrap();
         self.agents.insert(name.to_owned(), child);
     }
 
@@ -277,9 +281,12 @@ impl Group {
 
     /// The number of the leading replica, which is its place in `addrs`. Its id may be another.
     pub(super) fn leader(&self) -> usize {
-        let status = self.status();
-        let replicas = status["replicas"].as_array().unwrap();
-        let leader = replicas.iter().find(|replica| replica["role"] == "leader").unwrap();
+        // A status that is read during an election lists no leader.
+        let leader = wait("a leader", 20, || {
+            let status = self.status();
+            let replicas = status["replicas"].as_array().unwrap();
+            replicas.iter().find(|replica| replica["role"] == "leader").cloned()
+        });
         1 + self.addrs.iter().position(|addr| leader["addr"] == **addr).unwrap()
     }
 
@@ -354,16 +361,33 @@ impl Group {
     }
 
     fn spawn(&self, args: &[&str], name: &str) -> Child {
+        self.daemon(args, name).spawn().unwrap()
+    }
+
+    fn daemon(&self, args: &[&str], name: &str) -> Command {
         let log = self.folder.join(format!("{name}.log"));
         let log = File::options().create(true).append(true).open(log).unwrap();
-        Command::new(&self.exe)
+        let mut command = Command::new(&self.exe);
+        command
             .args(args)
             .env("RUST_LOG", "info,openraft=warn")
             .stdin(Stdio::null())
             .stdout(log.try_clone().unwrap())
-            .stderr(log)
-            .spawn()
-            .unwrap()
+            .stderr(log);
+        command
+    }
+}
+
+/// Sets the signals that `nohup` and `&` ignore, so that `command` does not depend on how the tests were started.
+pub(super) fn set_signals(command: &mut Command, handler: SigHandler) {
+    #[expect(unsafe_code, reason = "only system calls, between fork and exec")]
+    unsafe {
+        command.pre_exec(move || {
+            for number in [Signal::SIGHUP, Signal::SIGINT, Signal::SIGQUIT] {
+                signal(number, handler)?;
+            }
+            Ok(())
+        });
     }
 }
 

@@ -187,6 +187,7 @@ fn the_example_scripts_prepare_and_wipe_a_node() {
     {
         return skip("root", "cannot create a mount namespace");
     }
+    let _slot = shared();
     let folder = tempfile::tempdir().unwrap();
     fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o755)).unwrap();
     let script = r#"

@@ -1,6 +1,5 @@
 //! Tests adding and removing replicas, and the resulting leader changes, while writes continue.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
@@ -40,30 +39,14 @@ fn refuses_nonsense(group: &Group) {
 /// The leader hands over on command and on SIGTERM, so that no write waits until the others notice its silence.
 fn leadership_is_handed_over(group: &mut Group) {
     let before = group.leader();
-    let slowest = slowest_write_during(group, |group| {
-        std::thread::sleep(Duration::from_millis(300));
+    let mut after = before;
+    check_writes_during(group, |group| {
         group.ok(&["cluster", "transfer-leader"]);
-        std::thread::sleep(Duration::from_millis(700));
+        // The command only starts the transfer.
+        after = wait("another leader", 20, || Some(group.leader()).filter(|now| *now != before));
     });
-    let after = group.leader();
-    assert_ne!(before, after, "the leadership was not handed over");
-    assert!(slowest < LONGEST_WRITE, "a write took {slowest:?} during a transfer");
-
-    // The writer has only the addresses, because `group` changes while it writes.
-    let slowest = {
-        let stop = AtomicBool::new(false);
-        let addrs = group.addrs.join(",");
-        std::thread::scope(|scope| {
-            let writer = scope.spawn(|| write_until(&addrs, &stop));
-            std::thread::sleep(Duration::from_millis(300));
-            group.end(after, Signal::SIGTERM);
-            std::thread::sleep(Duration::from_millis(700));
-            stop.store(true, Ordering::Relaxed);
-            writer.join().unwrap()
-        })
-    };
+    check_writes_during(group, |group| group.end(after, Signal::SIGTERM));
     assert_ne!(group.leader(), after);
-    assert!(slowest < LONGEST_WRITE, "a write took {slowest:?} when the leader was stopped");
     group.serve(after);
     group.wait_voters(&[1, 2, 3]);
 }
@@ -112,30 +95,27 @@ fn a_replica_that_was_taken_out_says_so(group: &Group) {
     });
 }
 
-fn slowest_write_during(group: &Group, act: impl FnOnce(&Group)) -> Duration {
-    let stop = AtomicBool::new(false);
+/// Submits one job after another, from before `act` starts until after it has ended.
+fn check_writes_during(group: &mut Group, act: impl FnOnce(&mut Group) + Send) {
     let addrs = group.addrs.join(",");
+    check_write(&addrs);
     std::thread::scope(|scope| {
-        let writer = scope.spawn(|| write_until(&addrs, &stop));
-        act(group);
-        stop.store(true, Ordering::Relaxed);
-        writer.join().unwrap()
-    })
+        let action = scope.spawn(|| act(group));
+        while !action.is_finished() {
+            check_write(&addrs);
+        }
+    });
+    check_write(&addrs);
 }
 
-/// Submits one job after the other, each of which must be accepted. Returns how long the slowest took.
-fn write_until(addrs: &str, stop: &AtomicBool) -> Duration {
-    let mut slowest = Duration::ZERO;
-    while !stop.load(Ordering::Relaxed) {
-        let begun = Instant::now();
-        let output = std::process::Command::new(crate::rig::ROWEN)
-            .args(["submit", "--parsable", "--name", "stream", "-g", "1", "--", "true"])
-            .env("ROWEN_ADDR", addrs)
-            .output()
-            .unwrap();
-        let code = output.status.code();
-        assert!(matches!(code, Some(0 | 3)), "a write failed: {}", text(&output.stderr));
-        slowest = slowest.max(begun.elapsed());
-    }
-    slowest
+fn check_write(addrs: &str) {
+    let begun = Instant::now();
+    let output = std::process::Command::new(crate::rig::ROWEN)
+        .args(["submit", "--parsable", "--name", "stream", "-g", "1", "--", "true"])
+        .env("ROWEN_ADDR", addrs)
+        .output()
+        .unwrap();
+    let code = output.status.code();
+    assert!(matches!(code, Some(0 | 3)), "a write failed: {}", text(&output.stderr));
+    assert!(begun.elapsed() < LONGEST_WRITE, "a write took {:?}", begun.elapsed());
 }

@@ -4,6 +4,7 @@
 use std::{fs, thread::sleep, time::Duration};
 
 use nix::sys::signal::Signal;
+use rowen_client::now_ms;
 use serde_json::{Value, json};
 
 use super::{
@@ -41,23 +42,29 @@ fn jobs_outlast_an_outage_and_keep_their_time_limits() {
     group.start_agents(4);
     group.wait_witnessed(4);
     let (gang, gang_pid) = start(&group, "gang", &["-n", "2", "-g", "8"]);
-    let limit = ["-g", "1", "--set", "time_limit=15s"];
-    let (quick, _) = start(&group, "quick", &limit);
-    let (slow, slow_pid) = start(&group, "slow", &limit);
-    let quick_node = show(&group, &quick)["nodes"][0].as_str().unwrap().to_owned();
-    let node = show(&group, &slow)["nodes"][0].as_str().unwrap().to_owned();
+    let (quick, _) = start(&group, "quick", &["-g", "1"]);
+    let (slow, slow_pid) = start(&group, "slow", &["-g", "1"]);
+    let shown = [&quick, &slow].map(|job| show(&group, job));
+    let [quick_node, node] =
+        shown.each_ref().map(|job| job["nodes"][0].as_str().unwrap().to_owned());
+    let [quick_start_ms, slow_start_ms] = shown.map(|job| job["running_unix_ms"].as_u64().unwrap());
+    // The limits end during the outage, however long the jobs have taken to start.
+    let limit_ms = (now_ms() - quick_start_ms + 12_000).next_multiple_of(1_000);
+    for job in [&quick, &slow] {
+        group.ok(&["job", "set", job, "--time-limit", &format!("{}s", limit_ms / 1_000)]);
+    }
+    let slow_end_ms = slow_start_ms + limit_ms;
     wait("the agent to save the time limit", 10, || {
         let saved = fs::read_to_string(group.node_dir(&node).join("witnesses")).ok()?;
-        let shown = show(&group, &slow);
-        let limit_ms = shown["running_unix_ms"].as_u64()? + 15_000;
-        saved.contains(&limit_ms.to_string()).then_some(())
+        saved.contains(&slow_end_ms.to_string()).then_some(())
     });
 
     group.end(1, Signal::SIGKILL);
     fs::write(group.folder.join("quick.done"), "").unwrap();
     sleep(TWO_TIMEOUTS);
-    assert!(lives(gang_pid) && lives(slow_pid));
     wait("the agent to enforce the time limit", 20, || (!lives(slow_pid)).then_some(()));
+    assert!(now_ms() >= slow_end_ms, "the job ended before its time limit");
+    assert!(lives(gang_pid));
     // When and why a task ended must survive a restart of its agent.
     for node in std::collections::BTreeSet::from([&quick_node, &node]) {
         group.end_agent(node, Signal::SIGKILL);
@@ -69,7 +76,10 @@ fn jobs_outlast_an_outage_and_keep_their_time_limits() {
     group.wait_voters(&[1]);
     assert_eq!(group.wait_state(&slow, "failed")["why"]["code"], "time_limit");
     let quick = group.wait_state(&quick, "completed");
-    assert!(quick["gpu_ms"].as_u64().unwrap() < 15_000, "it is charged for the outage: {quick:#}");
+    assert!(
+        quick["gpu_ms"].as_u64().unwrap() < limit_ms,
+        "it is charged for the outage: {quick:#}"
+    );
     let after = show(&group, &gang);
     assert_eq!((&after["state"], &after["attempt"]), (&json!("running"), &json!(1)));
     assert!(lives(gang_pid));

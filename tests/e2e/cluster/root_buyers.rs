@@ -30,6 +30,11 @@ fn warnings(group: &Group) -> usize {
     all.filter(|one| one.as_str().unwrap().contains("--task-user")).count()
 }
 
+/// A restarted agent attaches before its new settings are committed.
+fn wait_no_warning(group: &Group) {
+    wait("the warning to end", 20, || (warnings(group) == 0).then_some(()));
+}
+
 fn buy(group: &Group) -> Output {
     let key = group.folder.join("key.pub");
     fs::write(&key, KEY).unwrap();
@@ -63,7 +68,7 @@ fn with_tls_root_is_sold_only_if_the_operator_allows_it() {
     group.refused(CONFLICT, &["submit", "--set", "tenant=acme", "--queue", "hourly", "--", "true"]);
 
     restart_agent(&mut group, &["--task-user", "root", "--allow-root-buyers"]);
-    assert_eq!(warnings(&group), 0);
+    wait_no_warning(&group);
     let bought = buy(&group);
     assert_eq!((bought.status.code(), &*text(&bought.stderr)), (Some(0), ""));
 }
@@ -77,7 +82,7 @@ fn the_agent_refuses_root_even_after_the_sale() {
     group.ok(&["queue", "set", "hourly"]);
     group.ok(&["market", "set", "--queue", "hourly"]);
     restart_agent(&mut group, &["--task-user", "nobody"]);
-    assert_eq!(warnings(&group), 0);
+    wait_no_warning(&group);
     let job = |group: &Group, queue| {
         group.submit(&["--hold", "--set", "tenant=acme", "--queue", queue, "--", "true"])
     };
@@ -90,10 +95,12 @@ fn the_agent_refuses_root_even_after_the_sale() {
     is_refused(&group, &hourly);
 
     restart_agent(&mut group, &["--task-user", "nobody"]);
+    wait_no_warning(&group);
     assert!(buy(&group).status.success());
     let leased = job(&group, "@leased");
     restart_agent(&mut group, &["--task-user", "root"]);
     is_refused(&group, &leased);
+    wait("the warning to return", 20, || (warnings(&group) == 1).then_some(()));
     group.refused(CONFLICT, &["lease", "extend", "1", "--for", "1h"]);
 }
 

@@ -158,13 +158,11 @@ fn tokens_come_and_go(group: &Group) {
 
     // No file that the cluster keeps has a secret in it that can be used.
     let secrets = [token.clone(), key_of(&group.folder.join("tls-1/operator/tls.key"))];
-    let kept = files_below(&group.folder).into_iter().filter(|path| !path.ends_with("tls.key"));
-    for path in kept {
-        let bytes = fs::read(&path).unwrap_or_default();
-        for secret in &secrets {
-            let found = bytes.windows(secret.len()).any(|window| window == secret.as_bytes());
-            assert!(!found, "a secret is in {}", path.display());
-        }
+    for secret in &secrets {
+        // `-r` skips symbolic links, of which each agent has many that point to the large `rowen` binary.
+        let mut grep = Command::new("grep");
+        let found = grep.args(["-rlF", "--exclude=tls.key", "-e", secret]).arg(&group.folder);
+        assert_eq!(text(&found.output().unwrap().stdout), "", "these files contain a secret");
     }
 }
 
@@ -173,19 +171,7 @@ fn key_of(path: &Path) -> String {
     fs::read_to_string(path).unwrap().lines().nth(1).unwrap().to_owned()
 }
 
-/// Skips symbolic links, because each agent has many that point to the large `rowen` binary.
-fn files_below(folder: &Path) -> Vec<std::path::PathBuf> {
-    let entries = fs::read_dir(folder).unwrap().flatten().map(|entry| entry.path());
-    entries
-        .filter(|path| !path.is_symlink())
-        .flat_map(|path| match path.is_dir() {
-            true => files_below(&path),
-            false => vec![path],
-        })
-        .collect()
-}
-
-/// Certificates are renewed and revoked while a client asks without a break.
+/// Certificates are renewed and revoked while a client keeps sending requests.
 fn certificates_are_renewed_and_revoked(group: &mut Group) {
     let eve = group.issue("operator", "eve", "eve");
     assert!(group.with(&eve, &["node", "list"]).status.success());
@@ -193,28 +179,11 @@ fn certificates_are_renewed_and_revoked(group: &mut Group) {
     assert!(first.contains("operator/eve"), "{first}");
 
     std::thread::scope(|scope| {
-        let asking = scope.spawn(|| {
-            let mut answers = 0;
-            for _ in 0..40 {
-                let output = group.rowen(&["node", "list"]);
-                assert!(output.status.success(), "{}", text(&output.stderr));
-                answers += 1;
-            }
-            answers
-        });
-        std::thread::sleep(std::time::Duration::from_secs(1)); // a certificate's times are whole seconds
-        for replica in 2..=3 {
-            let (name, folder) = (format!("r{replica}"), format!("tls-{replica}"));
-            let renewed = group.issue("replica", &name, &folder);
-            std::thread::sleep(std::time::Duration::from_secs(2)); // until the replica has read it
-            group.ok(&["cert", "revoke", &format!("replica/{name}"), "--except", &renewed]);
+        let renewal = scope.spawn(|| renew_two_replicas(group));
+        while !renewal.is_finished() {
+            group.ok(&["node", "list"]);
+            std::thread::sleep(std::time::Duration::from_millis(100));
         }
-        // Agents must know which certificates are revoked. Otherwise a stolen key could pose as the replica.
-        let known = group.node_dir("n1").join("revoked");
-        wait("an agent to know", 30, || {
-            fs::read_to_string(&known).is_ok_and(|known| known.contains("replica/r3")).then_some(())
-        });
-        assert_eq!(asking.join().unwrap(), 40);
     });
     // The old certificates are revoked, so the group can only go on with the new ones.
     let leader = group.leader();
@@ -235,6 +204,21 @@ fn certificates_are_renewed_and_revoked(group: &mut Group) {
     let renewed = group.issue("operator", "eve", "eve");
     let output = group.with(&renewed, &["node", "list"]);
     assert!(output.status.success(), "{}", text(&output.stderr));
+}
+
+fn renew_two_replicas(group: &Group) {
+    std::thread::sleep(std::time::Duration::from_secs(1)); // A certificate's times are whole seconds.
+    for replica in 2..=3 {
+        let (name, folder) = (format!("r{replica}"), format!("tls-{replica}"));
+        let renewed = group.issue("replica", &name, &folder);
+        std::thread::sleep(std::time::Duration::from_secs(2)); // A replica caches its certificate for one second.
+        group.ok(&["cert", "revoke", &format!("replica/{name}"), "--except", &renewed]);
+    }
+    // Agents must know which certificates are revoked. Otherwise a stolen key could pose as the replica.
+    let known = group.node_dir("n1").join("revoked");
+    wait("an agent to know", 30, || {
+        fs::read_to_string(&known).is_ok_and(|known| known.contains("replica/r3")).then_some(())
+    });
 }
 
 /// A window that is promised to a tenant belongs to the tenant's queue.

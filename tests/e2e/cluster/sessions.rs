@@ -12,14 +12,17 @@ use std::{
 
 use nix::{
     sys::{
-        signal::{Signal, kill},
+        signal::{SigHandler, Signal, kill},
         stat::Mode,
     },
     unistd::{Pid, mkfifo},
 };
 use serde_json::Value;
 
-use super::{group::Group, users::Asker};
+use super::{
+    group::{Group, set_signals},
+    users::Asker,
+};
 use crate::rig::{lives, shared, text, wait};
 
 /// A command with piped standard input and output. It is killed when dropped.
@@ -34,6 +37,8 @@ impl Client {
     }
 
     fn of(mut command: Command) -> Client {
+        // A client that starts with SIGHUP ignored keeps ignoring it, as `nohup rowen exec` must.
+        set_signals(&mut command, SigHandler::SigDfl);
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         Client { output: BufReader::new(child.stdout.take().unwrap()), child }
     }
@@ -74,12 +79,27 @@ fn wait_gone(pid: &str) {
     wait("the process to end", 20, || (!lives(pid.parse().unwrap())).then_some(()));
 }
 
+/// Checks that a command inherits neither the signals that the agent ignores nor those that the shim blocks.
+fn check_default_signals(group: &Group, launcher: &[&str]) {
+    let status = group.ok(&[launcher, &["--", "cat", "/proc/self/status"]].concat());
+    for field in ["SigBlk:\t", "SigIgn:\t"] {
+        let mask = status.lines().find_map(|line| line.strip_prefix(field)).unwrap();
+        // The C library reserves the signals that follow the 31 standard ones.
+        assert_eq!(
+            u64::from_str_radix(mask, 16).unwrap() & 0x7fff_ffff,
+            0,
+            "{launcher:?}: {field}{mask}"
+        );
+    }
+}
+
 #[test]
 fn a_command_runs_inside_the_job_and_ends_with_it() {
     let _slot = shared();
     let folder = tempfile::tempdir().unwrap();
     let mut group = Group::start(folder.path(), 1);
     group.start_agents(2);
+    check_default_signals(&group, &["submit", "--follow"]);
     let job = running_job(&group, &["-n", "2", "-g", "8", "--env", "COLOR=blue"]);
     let exec = |args: &[&str]| group.rowen(&[&["exec", &job], args].concat());
 
@@ -101,6 +121,7 @@ fn a_command_runs_inside_the_job_and_ends_with_it() {
     let mut lines: Vec<&str> = output.lines().collect();
     lines.sort_unstable();
     assert_eq!(lines, ["0: 0,1,2,3,4,5,6,7", "1: 0,1,2,3,4,5,6,7"]);
+    check_default_signals(&group, &["exec", &job]);
     assert_eq!(exec(&["--", "no-such-program"]).status.code(), Some(127));
     assert_eq!(exec(&["--rank", "2", "--", "true"]).status.code(), Some(2));
 
@@ -192,7 +213,7 @@ fn a_terminal_loses_and_repeats_nothing_through_five_leader_kills() {
     group.wait_witnessed(2);
     let job = running_job(&group, &["--exclude", "n2"]);
     // The counter runs by itself, and each typed line is echoed with a prefix.
-    let script = "stty -echo; (n=0; while :; do n=$((n + 1)); echo $n; sleep 0.01; done) & while read w; do echo got $w; done";
+    let script = "stty -echo; (n=0; while :; do n=$((n + 1)); echo $n; sleep 0.05; done) & while read w; do echo got $w; done";
     // This client knows only one replica, which is the leader in some rounds and a follower in the others.
     let mut client = Client::of(
         group.command(&group.addrs[0], &["exec", &job, "--pty", "--", "sh", "-c", script]),

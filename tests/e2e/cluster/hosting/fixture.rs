@@ -33,7 +33,7 @@ pub(super) fn deploy(group: &Group, name: &str, changes: &Value) {
         "name": name, "model": name, "command": engine_command(group),
         "resources": {"gpus": 1}, "instances": {"min": 1, "max": 1}, "value_per_gpu_hour": 1,
         "warm_up": "100ms", "notice": "1s", "withdraw": "200ms", "settle": "0s",
-        "readiness": {"http": "/health", "period": "100ms"},
+        "readiness": {"http": "/health", "period": "250ms"},
         "serve": {"model": name, "engine": "vllm"},
     });
     let keys = spec.as_object_mut().unwrap();
@@ -51,7 +51,7 @@ pub(super) fn set_price(group: &Group, model: &str) {
 }
 
 /// Deploys and prices the model `chat`, and returns the secret of a key of the new buyer `acme`.
-pub(super) fn sell_chat(group: &Group, changes: &Value) -> String {
+pub(in crate::cluster) fn sell_chat(group: &Group, changes: &Value) -> String {
     deploy(group, "chat", changes);
     set_price(group, "chat");
     group.ok(&["buyer", "set", "acme", "--credit", "1000"]);
@@ -63,7 +63,7 @@ pub(super) fn create_key(group: &Group, tenant: &str, name: &str, flags: &[&str]
 }
 
 /// Returns a client once the gateway accepts the key.
-pub(super) fn connect(gateway: &Curl, secret: &str) -> Curl {
+pub(in crate::cluster) fn connect(gateway: &Curl, secret: &str) -> Curl {
     let client = gateway.header(&format!("Authorization: Bearer {secret}"));
     wait("the key to reach the gateway", 10, || {
         (client.get("/v1/models").status == 200).then_some(())
@@ -91,7 +91,7 @@ pub(super) fn endpoints(group: &Group, filler: &str) -> Vec<Value> {
     group.json(&["filler", "endpoints", filler])["ready"].as_array().unwrap().clone()
 }
 
-pub(super) fn wait_ready(group: &Group, filler: &str, count: usize) -> Vec<Value> {
+pub(in crate::cluster) fn wait_ready(group: &Group, filler: &str, count: usize) -> Vec<Value> {
     wait(&format!("{count} ready instances of {filler}"), 20, || {
         Some(endpoints(group, filler)).filter(|ready| ready.len() == count)
     })
@@ -110,7 +110,7 @@ pub(super) fn metric(server: &Curl, name: &str) -> f64 {
 }
 
 /// Returns the input tokens (including cached ones) and the output tokens on the invoice of `acme`.
-pub(super) fn billed(group: &Group) -> (u64, u64) {
+pub(in crate::cluster) fn billed(group: &Group) -> (u64, u64) {
     let invoice = group.json(&["invoice", "--tenant", "acme"]);
     let sum = |types: &[&str]| {
         let charges = invoice["rows"].as_array().unwrap().iter().map(|row| &row["tokens"]);
@@ -121,7 +121,7 @@ pub(super) fn billed(group: &Group) -> (u64, u64) {
 }
 
 #[track_caller]
-pub(super) fn assert_all_served(tally: &Tally) {
+pub(in crate::cluster) fn assert_all_served(tally: &Tally) {
     let problems = (tally.failed, tally.wrong_text);
     assert_eq!(problems, (0, 0), "{} served; {:?}", tally.served, tally.first_failure);
     assert!(tally.served > 0);

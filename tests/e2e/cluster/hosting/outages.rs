@@ -75,8 +75,15 @@ fn a_request_finds_the_last_running_engine_before_the_catalog_changes() {
     let ready = wait_ready(&group, "chat", 8);
     let url = group.start_gateway("g1", &[]);
     let client = connect(&Curl::new(url.clone()), &secret);
+    // The gateway uses an instance only after probing it, and never tries an instance that was killed before that.
+    let (runtime, short) = (Runtime::new().unwrap(), Chat::new("chat", PROMPT, 10));
+    wait("the gateway to use every engine", 10, || {
+        runtime.block_on(Load::run(std::slice::from_ref(&url), &secret, &short, 8, 8));
+        let has_served = |endpoint| metric(&engine(endpoint), "vllm:generation_tokens_total") > 0.0;
+        ready.iter().all(has_served).then_some(())
+    });
     // The survivor is busy, so the gateway prefers every other instance.
-    let (runtime, endless) = (Runtime::new().unwrap(), Chat::new("chat", PROMPT, 20_000));
+    let endless = Chat::new("chat", PROMPT, 20_000);
     let _load = runtime.block_on(async { Load::start(&[url], &secret, &endless, 1) });
     let survivor = wait("a busy engine", 10, || {
         ready.iter().find(|endpoint| metric(&engine(endpoint), "vllm:num_requests_running") > 0.0)

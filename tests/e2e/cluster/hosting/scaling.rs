@@ -51,8 +51,12 @@ fn requests_wake_a_model_and_the_more_valuable_model_wins() {
     let stalled = cheap.tally().served;
     wait("more premium answers", 10, || (premium.tally().served > 15).then_some(()));
     assert_eq!(cheap.tally().served, stalled);
-    assert_eq!(group.json(&["filler", "show", "cheap"])["wanted_instances"], 1);
-    assert_eq!(group.json(&["model", "list"])["models"][0]["state"], "unavailable");
+    // The rejected client pauses for as long as the idle time, so its demand can lapse between two requests.
+    wait("the cheap model to want an instance in vain", 10, || {
+        let is_wanted = group.json(&["filler", "show", "cheap"])["wanted_instances"] == 1;
+        (is_wanted && group.json(&["model", "list"])["models"][0]["state"] == "unavailable")
+            .then_some(())
+    });
 
     assert_all_served(&runtime.block_on(premium.stop()));
     wait_ready(&group, "cheap", 1);

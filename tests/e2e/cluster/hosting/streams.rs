@@ -34,8 +34,9 @@ fn streams_survive_a_preemption_an_engine_crash_and_a_leader_change() {
         let continued = metric(&gateway, "rowen_gateway_continuations_total");
         let generated = |endpoint| metric(&engine(endpoint), "vllm:generation_tokens_total");
         let before: Vec<f64> = ready.iter().map(generated).collect();
-        let load = runtime.block_on(async {
-            Load::start(std::slice::from_ref(&url), &secret, &chat, CLIENTS as usize)
+        let (urls, secret, chat) = ([url.clone()], secret.clone(), chat.clone());
+        let tally = runtime.spawn(async move {
+            Load::run(&urls, &secret, &chat, CLIENTS as usize, CLIENTS).await
         });
         let (victim, _) = wait("answers to be in progress", 10, || {
             ready
@@ -43,7 +44,6 @@ fn streams_survive_a_preemption_an_engine_crash_and_a_leader_change() {
                 .zip(&before)
                 .find(|(endpoint, before)| generated(endpoint) > *before + 40.0)
         });
-        let tally = runtime.spawn(load.stop());
         if is_crash {
             group.end(leader, Signal::SIGKILL);
             kill_engine(&group, victim);
