@@ -1,19 +1,19 @@
 //! Decides the result of `dcgmi diag`, in DCGM 2 to 4. `json` and `table` parse its two output formats.
 
 mod json;
+mod report;
 mod table;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeSet;
 
+use self::report::{Error, Row, Scope, State, Test};
 use super::verdict::{Status, Verdict, documents};
 
 /// The IDs of errors about settings, such as persistence mode, ECC or the power limit. DCGM's severities do not identify
 /// them: a failed `cuInit` is only "monitor", and a narrow PCIe link is "configuration".
 const HARMLESS: [u64; 8] = [25, 28, 29, 48, 55, 60, 72, 117];
-/// The category of the tests that check the installation and put no load on a GPU.
-const SOFTWARE_CATEGORY: &str = "Deployment";
 
 /// Returns `None` if the output has no test result. `has_failed` is whether `dcgmi` exited with an error.
 pub(super) fn read(text: &str, has_failed: bool) -> Option<Verdict> {
@@ -30,53 +30,7 @@ pub(super) fn read(text: &str, has_failed: bool) -> Option<Verdict> {
     Verdict::worst(all)
 }
 
-/// One test of a diagnostic.
-struct Test {
-    is_software: bool,
-    rows: Vec<Row>,
-}
-
-/// The result of a test for some GPUs, or its summary.
-struct Row {
-    /// The start of a message about this row.
-    label: String,
-    state: State,
-    scope: Scope,
-    errors: Vec<Error>,
-}
-
-/// In order of severity.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum State {
-    Skip,
-    Pass,
-    /// The table has an `Error` row for a test that it does not show as failed.
-    Error,
-    Warn,
-    Fail,
-}
-
-#[derive(PartialEq)]
-enum Scope {
-    /// The whole test.
-    Summary,
-    Gpus(Vec<u32>),
-    /// A CPU or a switch.
-    Other,
-}
-
-#[derive(PartialEq)]
-struct Error {
-    text: String,
-    /// Tables, and JSON before DCGM 3.3, have no IDs.
-    id: Option<u64>,
-}
-
 impl Test {
-    fn new(category: &str, name: &str) -> Test {
-        Test { is_software: category == SOFTWARE_CATEGORY || name == "software", rows: Vec::new() }
-    }
-
     /// Whether a row only repeats a failure that another row describes. DCGM 4 shows "Fail" in the summary, and can
     /// show it for every GPU, if one GPU or the node has an error.
     fn is_repetition(&self, row: &Row) -> bool {
@@ -114,25 +68,6 @@ impl Row {
 
     fn gpus(&self) -> &[u32] {
         if let Scope::Gpus(gpus) = &self.scope { gpus } else { &[] }
-    }
-}
-
-impl State {
-    fn parse(word: &str) -> Option<State> {
-        let all = [
-            ("skip", State::Skip),
-            ("pass", State::Pass),
-            ("warn", State::Warn),
-            ("fail", State::Fail),
-        ];
-        all.into_iter().find(|(name, _)| word.eq_ignore_ascii_case(name)).map(|(_, state)| state)
-    }
-}
-
-impl Scope {
-    /// Parses a list such as `0, 1`.
-    fn gpus(list: &str) -> Scope {
-        Scope::Gpus(list.split(',').filter_map(|id| id.trim().parse().ok()).collect())
     }
 }
 

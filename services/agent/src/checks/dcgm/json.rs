@@ -2,7 +2,8 @@
 
 use serde_json::Value;
 
-use super::{Error, Row, Scope, State, Status, Test, Verdict};
+use super::report::{Error, Row, Scope, State, Test};
+use crate::checks::verdict::{Status, Verdict};
 
 /// Collects the tests of a document, and the errors that prevented the diagnostic from running.
 pub(super) fn read(document: &Value, tests: &mut Vec<Test>, errors: &mut Vec<Verdict>) {

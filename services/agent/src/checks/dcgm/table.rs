@@ -1,6 +1,6 @@
 //! Parses the table that `dcgmi diag` prints without `-j`. It does not decide the result.
 
-use super::{Error, Row, Scope, State, Test};
+use super::report::{Error, Row, Scope, State, Test};
 
 /// `dcgmi` wraps a message after this many characters, even inside a word.
 const WRAP_CHARS: usize = 45;
