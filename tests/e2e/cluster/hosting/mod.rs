@@ -2,7 +2,7 @@
 
 mod access;
 mod billing;
-mod fixture;
+pub(super) mod fixture;
 mod limits;
 mod outages;
 mod private_files;
