@@ -413,10 +413,16 @@ fn answered(format: Format, text: &str) {
     }
 }
 
+#[track_caller]
+fn check_rejection(format: Format, text: &str, expected: &str) {
+    let error = import(format, text, &Options::default()).unwrap_err().to_string();
+    assert!(error.contains(expected) && !error.contains(['\n', '\r']), "{error:?}");
+}
+
 /// A key with a stray carriage return does not break the message into two lines.
 #[test]
 fn an_error_is_one_line() {
-    answered(Format::Ibnetdiscover, "\rvendid=0x2c9\n");
+    check_rejection(Format::Ibnetdiscover, "\rvendid=0x2c9\n", "vendid: unknown key");
 }
 
 /// What the fuzzer started from and what it once found.
@@ -435,7 +441,7 @@ fn the_fuzzers_corpora() {
     }
 }
 
-/// Deep, wide and repetitive inputs stay within their bounds.
+/// Deep, wide and repetitive inputs are rejected.
 #[test]
 fn hostile_sizes_are_bounded() {
     let deep = format!(
@@ -443,12 +449,16 @@ fn hostile_sizes_are_bounded() {
         "<pci busid=\"a\" class=\"0x0604\">".repeat(20_000),
         "</pci>".repeat(20_000)
     );
-    answered(Format::Nccl, &deep);
-    answered(Format::Topograph, &format!("blocks: {}", "[".repeat(20_000)));
-    answered(Format::Slurm, &"SwitchName=s[1-60000] Switches=t[1-60000]\n".repeat(100));
-    answered(Format::Slurm, &format!("SwitchName=a{}", "[1-9]".repeat(1_000)));
+    check_rejection(Format::Nccl, &deep, "more than 32 nested PCI bridges");
+    let nested = format!("blocks: {}", "[".repeat(20_000));
+    check_rejection(Format::Topograph, &nested, "recursion limit exceeded");
+    let wide = "SwitchName=s[1-60000] Switches=t[1-60000]\n".repeat(100);
+    check_rejection(Format::Slurm, &wide, "too many switches or children");
+    let product = format!("SwitchName=a{}", "[1-9]".repeat(1_000));
+    check_rejection(Format::Slurm, &product, "expands to more than 65536 names");
     let crowd: String = (0..255)
         .map(|port| format!("[{port}] \"H-{port}\"[1] # \"same mlx5_{port}\" lid 1 4xNDR\n"))
         .collect();
-    answered(Format::Ibnetdiscover, &format!("Switch 255 \"S-1\" # \"s\"\n{crowd}"));
+    let crowd = format!("Switch 255 \"S-1\" # \"s\"\n{crowd}");
+    check_rejection(Format::Ibnetdiscover, &crowd, "no connected HCA has a host name");
 }
