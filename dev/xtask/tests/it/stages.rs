@@ -75,6 +75,15 @@ fn a_failing_background_stage_fails_the_run() {
 }
 
 #[test]
+fn a_test_stage_fails_if_a_test_fails_or_none_runs() {
+    let script = r#"cargo() { echo "test result: done. $4 passed; $5 failed; 0 ignored"; return "$5"; }
+stage a 60 cargo_test 2 0
+stage b 60 cargo_test 0 0
+stage c 60 cargo_test 2 1"#;
+    check(script, 1, &["ok a", "FAILED b", "FAILED c"]);
+}
+
+#[test]
 fn a_hang_fails_the_run() {
     check("stage a 1 sleep 60\nstage b 60 true", 1, &["FAILED a", "ok b"]);
     // A command that exits with 0 when it is terminated has hung, too.
