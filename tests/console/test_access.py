@@ -44,8 +44,6 @@ def test_a_token_signs_in_and_stays_valid_after_signing_out(new_tab, replicated)
     tab.open("queues")
     tab.shows("h1", "Sign in")
     tab.sign_in(secret)
-    # The replica closes the connection of a revoked token, sometimes before it tells the tab to reload.
-    tab.expected_errors.add("net::ERR_CONNECTION_CLOSED")
     replicated.run("token", "remove", "ann")
     tab.shows("h1", "Sign in")
 

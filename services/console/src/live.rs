@@ -9,8 +9,9 @@ use axum::response::{
     sse::{Event, KeepAlive},
 };
 use futures::{StreamExt as _, stream};
+use rowen_api::Revocation;
 use tokio::{
-    sync::{Mutex, mpsc},
+    sync::{Mutex, mpsc, watch},
     time::{Instant, sleep, timeout},
 };
 
@@ -88,6 +89,7 @@ pub(crate) fn events(console: Arc<Console>, visit: &Visit) -> impl IntoResponse 
         }
         tokio::select! {
             () = sender.closed() => {}
+            () = revoked(&visit) => drop(sender.send(event("reload", "")).await),
             () = Box::pin(send_pages(&console.renderer, &visit, &target, &sender)) => {}
             () = Box::pin(logs::send(&visit, &target, &sender)) => {}
         }
@@ -96,6 +98,15 @@ pub(crate) fn events(console: Arc<Console>, visit: &Visit) -> impl IntoResponse 
         stream::unfold(receiver, async |mut receiver| Some((receiver.recv().await?, receiver)));
     let events = stream::iter([event("ready", "")]).chain(events).map(Ok::<_, Infallible>);
     ([("x-accel-buffering", "no")], Sse::new(events).keep_alive(KeepAlive::default()))
+}
+
+/// Completes shortly before the server closes the connection because of a revocation. The tab's next update could come
+/// too late to tell it to reload.
+async fn revoked(visit: &Visit) {
+    let revocation = visit.parts.extensions.get::<watch::Receiver<Revocation>>().cloned();
+    let Some(mut revocation) = revocation else { return std::future::pending().await };
+    // An error means that the connection is already closed.
+    let _ = revocation.changed().await;
 }
 
 async fn send_pages(

@@ -15,11 +15,12 @@ use std::{
     time::Duration,
 };
 
+use rowen_api::Revocation;
 use rowen_tls::{Certificate, Credentials};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::{TcpListener, TcpStream},
-    sync::{mpsc, oneshot},
+    sync::{mpsc, oneshot, watch},
     time::{Instant, sleep, timeout},
 };
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
@@ -42,6 +43,8 @@ const PATIENCE: Duration = Duration::from_secs(10);
 const VISIT: Duration = Duration::from_secs(60);
 /// How often each connection is checked. A revoked certificate works for that much longer.
 const LOOK: Duration = Duration::from_secs(2);
+/// After a revocation, how long the console has to send its last event before the connection is closed.
+const LAST_EVENT: Duration = Duration::from_secs(1);
 /// Connections that may wait to be served after their handshake.
 const WAITING: usize = 64;
 /// How long the replica waits after it could not accept a connection, because too many files are open, say.
@@ -64,6 +67,8 @@ struct Known {
     proofs: Vec<(Proof, Permit)>,
     /// Counts the caller as a stranger, as long as he is one.
     visit: Option<Visit>,
+    /// Has a receiver for each open request to the console.
+    revocation: watch::Sender<Revocation>,
 }
 
 impl Caller {
@@ -95,6 +100,11 @@ impl Caller {
         Ok(())
     }
 
+    /// Returns a receiver that changes shortly before a revocation closes the connection.
+    pub(crate) fn watch_revocation(&self) -> watch::Receiver<Revocation> {
+        self.known().revocation.subscribe()
+    }
+
     fn known(&self) -> MutexGuard<'_, Known> {
         lock(&self.known)
     }
@@ -119,6 +129,10 @@ impl Caller {
             }
             let view = views.borrow().clone();
             if !self.known().proofs.iter().all(|(proof, _)| proof.holds(&view)) {
+                let has_console = self.known().revocation.send(Revocation).is_ok();
+                if has_console {
+                    sleep(LAST_EVENT).await;
+                }
                 return "its certificate or token was revoked";
             }
         }
@@ -341,6 +355,34 @@ impl AsyncWrite for Connection {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::auth::principal::Right;
+
+    /// A connection whose token is not in the cluster's state, as after a revocation.
+    fn revoked() -> (Caller, impl Future<Output = &'static str>) {
+        let caller = Caller::test("192.0.2.1:1".parse().unwrap(), None, true);
+        let (rights, proof) = (&[Right::ReadJobs], Proof::Token([0; 32]));
+        let principal = Principal { rights, proof, ..Principal::own("ann") };
+        caller.asks(&principal, &Arc::default()).unwrap();
+        let views = watch::channel(Arc::new(rowen_state::Cluster::newest())).1;
+        (caller.clone(), caller.outlasts(oneshot::channel().1, views))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_revocation_reaches_the_console_before_the_connection_closes() {
+        let (caller, closed) = revoked();
+        let (mut revocation, closed) = (caller.watch_revocation(), tokio::spawn(closed));
+        revocation.changed().await.unwrap();
+        let notified = Instant::now();
+        assert_eq!(closed.await.unwrap(), "its certificate or token was revoked");
+        assert_eq!(notified.elapsed(), LAST_EVENT);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_revocation_closes_other_connections_without_delay() {
+        let began = Instant::now();
+        assert_eq!(revoked().1.await, "its certificate or token was revoked");
+        assert_eq!(began.elapsed(), Duration::ZERO);
+    }
 
     #[test]
     fn the_address_with_most_strangers_makes_room() {

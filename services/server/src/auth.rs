@@ -416,6 +416,9 @@ where
         let span = tracing::debug_span!(target: "rowen::trace", "rpc", otel.name = rpc, who);
         let is_limited = principal.is_limited();
         request.extensions_mut().insert(principal);
+        if let Some(caller) = caller.filter(|_| is_console(request.uri().path())) {
+            request.extensions_mut().insert(caller.watch_revocation());
+        }
         let answered = self.inner.call(request).instrument(span);
         if !is_limited {
             return Either::Left(answered);
