@@ -36,18 +36,22 @@ impl Curl {
     }
 
     pub(super) fn get(&self, path: &str) -> Reply {
-        let output = Command::new("curl")
-            .args(["--silent", "--show-error", "--include", "--globoff", "--noproxy", "*"])
-            .args(["--max-time", "60", "--header", "Expect:"])
-            .args(&self.options)
-            .arg(format!("{}{path}", self.base))
-            .output()
-            .unwrap();
-        assert!(output.status.success(), "{path}: {}", text(&output.stderr));
-        let response = String::from_utf8(output.stdout).unwrap();
-        let (headers, body) = response.split_once("\r\n\r\n").unwrap();
-        let status = headers.split(' ').nth(1).unwrap().parse().unwrap();
-        Reply { status, headers: headers.to_owned(), body: body.to_owned() }
+        Reply::parse(&run(self.arguments(path)))
+    }
+
+    /// Sends requests (method, path and JSON body) in order, with one process and one connection.
+    pub(super) fn send_all(&self, requests: &[(String, String, Value)]) -> Vec<Reply> {
+        const END: &str = "\u{1e}";
+        let arguments = requests.iter().map(|(method, path, body)| {
+            let curl = self.header("Content-Type: application/json");
+            let options =
+                ["--request", method, "--data-binary", &body.to_string(), "--write-out", END];
+            curl.with(&options).arguments(path)
+        });
+        let output = run(arguments.collect::<Vec<_>>().join(&"--next".to_owned()));
+        let replies: Vec<Reply> = output.split_terminator(END).map(Reply::parse).collect();
+        assert_eq!(replies.len(), requests.len());
+        replies
     }
 
     pub(super) fn send(&self, method: &str, path: &str, body: &Value) -> Reply {
@@ -63,9 +67,35 @@ impl Curl {
             .with(&["--data-binary", body])
             .get(path)
     }
+
+    fn arguments(&self, path: &str) -> Vec<String> {
+        let mut curl = self.with(&["--include", "--globoff", "--noproxy", "*"]);
+        curl = curl.with(&[
+            "--max-time",
+            "60",
+            "--header",
+            "Expect:",
+            &format!("{}{path}", self.base),
+        ]);
+        curl.options
+    }
+}
+
+fn run(arguments: Vec<String>) -> String {
+    let mut curl = Command::new("curl");
+    let output =
+        curl.args(["--silent", "--show-error", "--fail-early"]).args(&arguments).output().unwrap();
+    assert!(output.status.success(), "{:?}: {}", arguments.last(), text(&output.stderr));
+    String::from_utf8(output.stdout).unwrap()
 }
 
 impl Reply {
+    fn parse(response: &str) -> Reply {
+        let (headers, body) = response.split_once("\r\n\r\n").unwrap();
+        let status = headers.split(' ').nth(1).unwrap().parse().unwrap();
+        Reply { status, headers: headers.to_owned(), body: body.to_owned() }
+    }
+
     /// The body of a successful response.
     pub(super) fn json(&self) -> Value {
         assert!(matches!(self.status, 200 | 201), "{self:?}");

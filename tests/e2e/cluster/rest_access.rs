@@ -183,7 +183,7 @@ fn certificates_identify_forwarded_requests(
 
 fn the_role_matrix_holds(anonymous: &Curl, roles: &[(String, Curl)]) {
     let description = anonymous.get("/openapi.json").json();
-    let mut operations = 0;
+    let (mut requests, mut rules) = (Vec::new(), Vec::new());
     for (path, methods) in description["paths"].as_object().unwrap() {
         let path = ["{job}", "{name}", "{lease}", "{key}", "{model}"]
             .iter()
@@ -195,19 +195,22 @@ fn the_role_matrix_holds(anonymous: &Curl, roles: &[(String, Curl)]) {
                 .iter()
                 .find(|(_, names)| names.split_whitespace().any(|name| name == operation));
             let (allowed, _) = rule.unwrap_or_else(|| panic!("add {operation} to the policy"));
-            let send = |curl: &Curl| curl.send(&method.to_uppercase(), &path, &body(operation));
-            assert_eq!(send(anonymous).error(), "401 unauthenticated", "{operation}");
-            for (role, curl) in roles {
-                let reply = send(curl);
-                let is_allowed = role == "operator" || allowed.split(' ').any(|name| name == role);
-                assert_eq!(reply.status != 403, is_allowed, "{role} {operation}: {reply:?}");
-                assert!(reply.status < 500, "{role} {operation}: {reply:?}");
-            }
-            operations += 1;
+            requests.push((method.to_uppercase(), path.clone(), body(operation)));
+            rules.push((operation, allowed));
+        }
+    }
+    for (reply, (operation, _)) in anonymous.send_all(&requests).iter().zip(&rules) {
+        assert_eq!(reply.error(), "401 unauthenticated", "{operation}");
+    }
+    for (role, curl) in roles {
+        for (reply, (operation, allowed)) in curl.send_all(&requests).iter().zip(&rules) {
+            let is_allowed = role == "operator" || allowed.split(' ').any(|name| name == role);
+            assert_eq!(reply.status != 403, is_allowed, "{role} {operation}: {reply:?}");
+            assert!(reply.status < 500, "{role} {operation}: {reply:?}");
         }
     }
     assert_eq!(
-        operations,
+        rules.len(),
         POLICY.iter().map(|(_, names)| names.split_whitespace().count()).sum::<usize>()
     );
 }
