@@ -1,4 +1,5 @@
 //! Runs each emergency command from docs/guides/operations.md in the situation that it is intended for.
+//! `join.rs` tests the commands for clusters with join tokens.
 
 use std::fs;
 
@@ -48,7 +49,7 @@ fn the_page_for_emergencies_helps() {
     fs::remove_dir_all(group.folder.join("replica-2")).unwrap();
     let (config, peers) = (group.config(2), group.addrs.join(","));
     let names = [("serve.toml", &*config), ("c1.example.com:7077", &peers)];
-    follow(&mut group, "A replica is gone", &names, Some(2));
+    follow(&mut group, "Replace a replica without join tokens", &names, Some(2));
     group.wait_voters(&[1, 3, 4]);
 
     group.end(2, Signal::SIGKILL);
@@ -70,7 +71,7 @@ fn the_page_for_emergencies_helps() {
     let (ca, tls) = (format!("--ca {}", ca.display()), format!("--out {}", tls.display()));
     let before = fs::read(&file).unwrap();
     let names = [("--ca ca", &*ca), ("--out node-7", &tls), ("node-7", &node)];
-    follow(&mut group, "A certificate has expired", &names, None);
+    follow(&mut group, "Issue a certificate manually", &names, None);
     assert_ne!(fs::read(&file).unwrap(), before);
 
     follow(&mut group, "The clock is behind", &[], None);

@@ -38,7 +38,7 @@ fn machines_join_and_renew_through_a_leader_change() {
         site.stop(name);
     }
     kill(Pid::from_raw(site.running["c3"].id() as i32), Signal::SIGHUP).unwrap();
-    let old = ["n1/tls", "c2/tls"].map(|dir| (dir, site.age(dir)));
+    let old = ["n1/tls", "c2/tls"].map(|dir| (dir, site.age(dir, 1)));
     site.start("c2", &replicas, &site.serve(2));
     site.wait_for(1, "cluster status", "replicas", |one| one["role"] == "leader");
     site.start("n1", &nodes, &agent("n1", "n1"));
@@ -53,6 +53,33 @@ fn machines_join_and_renew_through_a_leader_change() {
     site.run(0, "submit --wait --workers 4 --gpus 2 -- true");
     site.run(0, "cert revoke agent/n1");
     assert!(site.run(4, "cert renew n1/tls").contains("revoked"));
+
+    // The emergencies in docs/guides/operations.md. First, the replica that is down has lost its data.
+    fs::remove_dir_all(site.path("c1/data")).unwrap();
+    site.run(0, "cluster remove 1");
+    fs::write(site.path("token"), site.run(0, "join-token create --role replica")).unwrap();
+    site.start("c1", "", &(site.serve(1) + " --join-token-file token"));
+    site.wait_for(3, "cluster status", "replicas", |one| {
+        one["id"] != 1 && one["role"] != "learner"
+    });
+
+    // Then the certificates of a node and a replica expire while their machines are off.
+    fs::write(site.path("token"), site.run(0, "join-token create")).unwrap();
+    let node = agent("n2", "n2") + " --join-token-file token";
+    for (name, line) in [("n2", node), ("c1", site.serve(1))] {
+        site.stop(name);
+        let dir = format!("{name}/tls");
+        let expired = site.age(&dir, 0);
+        site.start(name, "", &line);
+        wait("a new certificate", 30, || {
+            let new = Certificate::of_folder(&site.path(&dir)).ok()?;
+            (new.expires_s > expired.expires_s).then_some(())
+        });
+    }
+    // The replica presents its new certificate only after it has noticed the file.
+    let through_c1 = format!("cluster status --addr {}", site.addrs[0]);
+    site.wait_for(1, &through_c1, "replicas", |one| one["role"] == "leader");
+    site.run(0, "submit --wait --nodes n2 -- true");
 }
 
 #[test]
@@ -157,13 +184,13 @@ impl Site {
         });
     }
 
-    /// Replaces a certificate with one that is a year old and expires tomorrow.
-    fn age(&self, dir: &str) -> Certificate {
+    /// Replaces a certificate with one that is a year old and expires in this many days.
+    fn age(&self, dir: &str, days: u32) -> Certificate {
         let dir = self.path(dir);
         let own = Certificate::of_folder(&dir).unwrap();
         let key = SigningRequest::from_pem(&KeyDir(&dir).signing_request().unwrap()).unwrap();
         let authority = Authority::open(&self.path("c1/tls")).unwrap();
-        let aged = authority.sign(&key, &own.identity, own.issued_s - 364 * 86_400, 1).unwrap();
+        let aged = authority.sign(&key, &own.identity, own.issued_s - 364 * 86_400, days).unwrap();
         KeyDir(&dir).save_certificate(&aged).unwrap();
         Certificate::of_folder(&dir).unwrap()
     }
