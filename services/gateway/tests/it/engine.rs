@@ -54,6 +54,8 @@ pub(crate) struct State {
     /// The connections that carried a request, and those that the gateway closed during a response.
     pub(crate) connections: usize,
     pub(crate) cancelled: usize,
+    /// The responses that have sent all of their events and now wait for the gateway to close the connection.
+    pub(crate) hanging: usize,
     scripts: VecDeque<Script>,
 }
 
@@ -148,6 +150,7 @@ impl Engine {
                     while matches!(act, Act::Flood)
                         && socket.write_all(event.as_bytes()).await.is_ok()
                     {}
+                    self.state().hanging += 1;
                     _ = socket.read_u8().await;
                     self.state().cancelled += 1;
                     return None;

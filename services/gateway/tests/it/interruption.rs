@@ -303,7 +303,7 @@ async fn the_engine_is_told_when_a_client_leaves() {
         rig.engines[0].after(events, [Act::Hang]);
         tokio::select! {
             _ = rig.post(CHAT, chat(json!({"stream": stream}))) => panic!("the engine hangs"),
-            () = until(async || rig.engines[0].state().seen.len() == count) => {}
+            () = until(async || rig.engines[0].state().hanging == count) => {}
         }
         until(async || rig.engines[0].state().cancelled == count).await;
     }
