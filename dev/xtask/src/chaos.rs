@@ -1,4 +1,4 @@
-//! Builds the chaos binary with its special compiler flags, and runs it.
+//! Builds the chaos binary with its special compiler flags, and runs it. Slow tests share that build.
 //!
 //! `tokio_unstable` lets a seed determine tokio's random choices. `rowen_chaos` selects the simulated runtime and
 //! compiles in the planted bugs, each of which is active only when selected by name. Neither may reach the release
@@ -15,9 +15,9 @@ use crate::repo;
 
 /// `.ci/run` compiles its dev build with the same flags, so that `--dev` compiles no dependency again.
 const RUSTFLAGS: &str = "--cfg tokio_unstable";
-/// The crates that `--dev` optimizes, in addition to those that the dev profile optimizes. They contain the generic
-/// code of openraft, the simulated machines and the checkers.
-const OPTIMIZED: [&str; 2] = ["rowen-raft", "rowen-chaos"];
+/// The crates in which simulations spend their time. `--dev` and `test-optimized` optimize only these.
+const OPTIMIZED: [&str; 5] =
+    ["rowen-topology", "rowen-state", "rowen-placement", "rowen-raft", "rowen-chaos"];
 
 /// Runs `cargo xtask chaos [--dev] ARGS`. The binary gets ARGS. With `build` alone, it is only built.
 ///
@@ -25,7 +25,9 @@ const OPTIMIZED: [&str; 2] = ["rowen-raft", "rowen-chaos"];
 pub(crate) fn run(args: &[String]) -> anyhow::Result<ExitCode> {
     let is_dev = args.first().is_some_and(|first| first == "--dev");
     let args = &args[usize::from(is_dev)..];
-    let status = build(is_dev).status().context("cannot run cargo")?;
+    let mut build = cargo("build", is_dev);
+    let status =
+        build.args(["--quiet", "--bin", "rowen-chaos"]).status().context("cannot run cargo")?;
     ensure!(status.success(), "the chaos binary does not build");
     if args == ["build"] {
         return Ok(ExitCode::SUCCESS);
@@ -36,10 +38,17 @@ pub(crate) fn run(args: &[String]) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::from(status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(1)))
 }
 
-fn build(is_dev: bool) -> Command {
+/// Runs `cargo test --workspace ARGS` on the build of `chaos --dev`, in which simulations are over ten times faster.
+pub(crate) fn test_optimized(args: &[String]) -> anyhow::Result<ExitCode> {
+    let mut cargo = cargo("test", true);
+    let status = cargo.args(args).env("ROWEN_TEST_OPTIMIZED", "1").status();
+    Ok(ExitCode::from(u8::from(!status.context("cannot run cargo")?.success())))
+}
+
+fn cargo(subcommand: &str, is_dev: bool) -> Command {
     let mut cargo = repo::cargo();
     cargo
-        .args(["build", "--quiet", "--bin", "rowen-chaos", "--target-dir"])
+        .args([subcommand, "--target-dir"])
         .arg(repo::target())
         .env("RUSTFLAGS", RUSTFLAGS)
         .env_remove("CARGO_ENCODED_RUSTFLAGS")

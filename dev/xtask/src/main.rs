@@ -18,8 +18,9 @@ const USAGE: &str = "usage: cargo xtask check
        cargo xtask chaos [--dev] sim --seeds A..B | --seed N [--drop f3,o9-20] [--minimise] [--plant NAME] …
        cargo xtask chaos [--dev] build
        cargo xtask chaos [--dev] planted [--only NAME,...] [--within N] [--starts N] [--json]
-       cargo xtask released [--write RELEASE | --e2e [TEST]...]
-       cargo xtask releases
+       cargo xtask released [--write RELEASE | --e2e [--from RELEASE] [TEST]...]
+       cargo xtask releases [--from RELEASE]
+       cargo xtask test-optimized [ARGUMENTS OF CARGO TEST]
        cargo xtask upgrade [--from RELEASE] [--json]";
 
 fn main() -> anyhow::Result<ExitCode> {
@@ -28,7 +29,8 @@ fn main() -> anyhow::Result<ExitCode> {
         Some("check") if args.len() == 1 => check::run(),
         Some("chaos") => chaos::run(&args[1..]),
         Some("released") => released::run(&args[1..]),
-        Some("releases") if args.len() == 1 => releases::run(),
+        Some("releases") => releases::run(&args[1..]),
+        Some("test-optimized") => chaos::test_optimized(&args[1..]),
         Some("upgrade") => upgrade::run(&args[1..]),
         _ => {
             eprintln!("{USAGE}");

@@ -274,7 +274,7 @@ pub(crate) fn some_gang((size, limit, queue, level): (u32, u32, u8, usize)) -> J
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(96))]
+    #![proptest_config(crate::sample::sample(96))]
 
     /// In worlds without fillers, where nothing breaks, the first gang that waits has the start that the slow
     /// simulator finds, and no cycle makes a planned start later. With gangs in groups or on nodes of their own,

@@ -382,7 +382,7 @@ fn a_node_on_probation_or_with_a_current_fault_is_not_leased() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 128, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..crate::sample::sample(128) })]
 
     #[test]
     fn any_sequence_keeps_the_promises(steps in prop::collection::vec((0..16u32, 1..=4u32), 20..80)) {

@@ -369,7 +369,7 @@ fn unused(world: &World, name: &str) -> usize {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(192))]
+    #![proptest_config(crate::sample::sample(192))]
 
     /// HiveD's promise: a queue gets every guaranteed domain that it does not use yet after one notice at most,
     /// whatever other queues did before.

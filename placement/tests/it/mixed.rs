@@ -18,6 +18,8 @@ const FABRIC: &str =
 const QUEUES: [&str; 2] = ["default", "lab"];
 
 proptest! {
+    #![proptest_config(crate::sample::sample(256))]
+
     #[test]
     fn plans_fit_and_the_state_stays_sound(
         events in prop::collection::vec((30u8..180, any::<u32>(), any::<u32>(), any::<u32>()), 1..60),

@@ -32,7 +32,7 @@ fn drawing(blocks: &Blocks) -> String {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(512))]
+    #![proptest_config(crate::sample::sample(512))]
 
     #[test]
     fn plans_hold_in_random_worlds(

@@ -247,7 +247,7 @@ fn happen(world: &mut World, (what, a, b): Event) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(128))]
+    #![proptest_config(crate::sample::sample(128))]
 
     /// Every decision is carried out (`World::cycle` asserts it), `why` gives the reason that the plan gives, and no
     /// gang is evicted that could have stayed.

@@ -287,7 +287,7 @@ fn apply_checks_every_shape_again() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(400))]
+    #![proptest_config(crate::sample::sample(400))]
 
     #[test]
     fn shapes_hold_in_random_worlds(
@@ -308,7 +308,7 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(200))]
+    #![proptest_config(crate::sample::sample(200))]
 
     /// Gangs of every shape come, grow, lose nodes and run beside fillers. Every plan is carried out whole.
     #[test]

@@ -197,7 +197,7 @@ fn what_was_kept_for_a_gang_goes_to_the_next_in_turn() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(24))]
+    #![proptest_config(crate::sample::sample(24))]
 
     /// A plan that looks only at new jobs, and at the few for which GPUs are kept, decides the same as one that looks
     /// at all jobs.

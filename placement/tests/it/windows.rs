@@ -236,7 +236,7 @@ fn stranger(world: &World, one: &Reservation) -> Option<Owner> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(48))]
+    #![proptest_config(crate::sample::sample(48))]
 
     /// Every window opens on the second, and empty of all but the lab's own. This holds whatever runs when the nodes
     /// are promised and whatever comes until then, if all tasks that are told to end do so within their notice.

@@ -3,7 +3,6 @@
 #![expect(clippy::unwrap_used, reason = "test helpers fail the test by panicking")]
 
 mod join;
-mod random;
 mod records;
 mod requests;
 mod words;

@@ -1,6 +1,6 @@
 //! Tests that random command sequences preserve every invariant, and that log replay and snapshots reproduce the state.
 //!
-//! A failure prints its seed. To run only that seed, use `ROWEN_SEED=n cargo test --workspace --test it random::`.
+//! A failure prints its seed. To run only that seed, use `ROWEN_SEED=n cargo xtask test-optimized --test sim random_sequences`.
 
 mod checks;
 mod coverage;
@@ -245,7 +245,7 @@ fn random_sequences_keep_every_invariant() {
         for seed in seeds.clone().filter(|seed| seed % 2 == odd) {
             if let Err(error) = run(seed, &mut coverage) {
                 panic!(
-                    "seed {seed}: {error}\nagain: ROWEN_SEED={seed} cargo test --workspace --test it random::"
+                    "seed {seed}: {error}\nagain: ROWEN_SEED={seed} cargo xtask test-optimized --test sim random_sequences"
                 );
             }
         }

@@ -7,7 +7,7 @@ use rowen_state::{
     Job, JobId, JobOrder, LeaseId, LeaseKind, LeasePhase, Node, QueueSpec, StopReason,
 };
 
-use super::{
+use crate::{
     model::{Model, NEVER, Run, gpus, is_buyers},
     workload::{GRACE_MS, MINUTE_MS},
     world::{HOOK_MS, STEP_MS},

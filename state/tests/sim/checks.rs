@@ -9,7 +9,7 @@ use rowen_state::{
     record_digest,
 };
 
-use super::{
+use crate::{
     coverage::Coverage,
     generator::{Expect, Step},
 };

@@ -9,7 +9,7 @@ use rowen_state::{
     TaskPhase, TaskReport, Trade,
 };
 
-use super::{
+use crate::{
     model::Model,
     rules::Checker,
     settings,

@@ -17,7 +17,7 @@ use rowen_state::{
     codec::{self, READS_VERSION, RELEASED_VERSION},
 };
 
-use super::coverage::Coverage;
+use crate::coverage::Coverage;
 
 struct Applied {
     index: u64,
@@ -63,7 +63,7 @@ fn random_logs() -> Vec<u8> {
     let mut file = Vec::new();
     for seed in 0..60 {
         let (mut cluster, mut entries) = (Cluster::new(1), Vec::new());
-        for (step, _) in super::record(seed, RELEASED_VERSION, &mut Coverage::default())
+        for (step, _) in crate::record(seed, RELEASED_VERSION, &mut Coverage::default())
             .expect("a valid sequence")
             .steps
         {

@@ -7,7 +7,7 @@ use rowen_state::{
 };
 use rowen_topology::FaultyLink;
 
-use super::{
+use crate::{
     plans,
     rng::Rng,
     specs,

@@ -6,7 +6,7 @@ use rowen_state::{
 };
 use rowen_topology::{FabricRecord, Level, drawing};
 
-use super::rng::Rng;
+use crate::rng::Rng;
 
 /// A node as it is drawn.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -7,7 +7,7 @@ use rowen_state::{
     QueueSpec,
 };
 
-use super::{
+use crate::{
     workload::{GRACE_MS, HOURLY_BUYER},
     world::HOOK_MS,
 };

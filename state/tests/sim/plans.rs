@@ -9,7 +9,7 @@ use rowen_state::{
 };
 use rowen_topology::Level;
 
-use super::rng::Rng;
+use crate::rng::Rng;
 
 /// What the plan being made has given away already.
 struct Draft<'a> {

@@ -3,6 +3,8 @@
 //! The checker is written from that page. It reads the state's stored rows and shares no code with the planner. To run
 //! workloads other than the default sample, set `ROWEN_WORKLOADS` to a range of seeds, such as `0..2000`.
 
+#![expect(clippy::unwrap_used, reason = "test helpers fail the test by panicking")]
+
 mod model;
 mod pools;
 mod rules;
@@ -13,9 +15,9 @@ mod world;
 
 use std::collections::BTreeMap;
 
-use self::{settings::QUEUE_FLAGS, world::World};
+use crate::{settings::QUEUE_FLAGS, world::World};
 
-/// The workloads that `cargo test` runs.
+/// The workloads that run by default.
 const SAMPLE: std::ops::Range<u64> = 0..200;
 
 #[test]

@@ -10,7 +10,7 @@ use rowen_state::{
     TaskPhase, Trade, Windows,
 };
 
-use super::{
+use crate::{
     rules::Checker,
     workload::{MINUTE_MS, Workload},
     world::{node_up, reports},

@@ -8,7 +8,7 @@ use rowen_state::{
 };
 use rowen_topology::{Level, drawing};
 
-use super::{
+use crate::{
     rules::Checker,
     settings::Flag,
     workload::{GRACE_MS, Workload},

@@ -7,7 +7,7 @@ use rowen_state::{
     RateLimits, TokenCounts, TokenPrice, TokenRates, TokenReport, TokenUse, Trade, codec,
 };
 
-use super::rng::Rng;
+use crate::rng::Rng;
 
 const DAY_MS: u64 = 86_400_000;
 /// The last tenant is not a buyer, and the last model never has a price.
