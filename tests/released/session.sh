@@ -36,7 +36,7 @@ get() {
 echo 'echo said; env | cut -d= -f1 | sort >"$1"' >env.sh
 cat >job.yaml <<'END'
 name: file
-command: [sleep, "60"]
+command: [sleep, "600"]
 resources: { gpus: 1, gpu_model: H100 }
 time_limit: 1h
 checkpoint_interval: 1m
@@ -78,6 +78,15 @@ secret_key = "secret.key"'
 } >newer/replica.toml
 (cd newer && "$rowen" cluster init --config replica.toml >/dev/null 2>>../errors)
 echo "cluster init with the keys of 0.2.0 -> $?" >>exits
+mkdir 0.3.0
+{
+  echo 'join_tokens = true
+on_lease_event = "true"
+repair = "true"'
+  cat replica.toml
+} >0.3.0/replica.toml
+(cd 0.3.0 && "$rowen" cluster init --config replica.toml >/dev/null 2>>../errors)
+echo "cluster init with the keys of 0.3.0 -> $?" >>exits
 ask "cert authority" ca
 ask "cert issue" --ca ca --role agent --name n1 --out n1
 ask "cert show" n1
@@ -86,7 +95,7 @@ ask "submit" --nonsense
 ask "status" --addr 127.0.0.1:1
 
 # The cluster. Nothing of the caller's environment gets into its tasks.
-env -i PATH="$PATH" HOME="$PWD" "$rowen" dev --fabric fabric.yaml --data data \
+env -i PATH="$PATH" HOME="$PWD" "$rowen" dev --fabric fabric.yaml --data data --listen 127.0.0.1:0 \
   --node-lease-ms 4000 --ready-file ready >dev.log 2>&1 &
 dev=$!
 trap 'kill $dev; wait $dev' EXIT
@@ -241,4 +250,93 @@ ask "buyer correct" acme 2 --reason support
 ask "buyer list"
 ask "invoice" --tenant acme
 ask "usage export"
+get /metrics >>metrics
+
+# Sessions, steps and reports, since 0.3.0.
+ask "submit" --name host -g 2 -- sleep 600
+wait_until "a running job" is job host '"state": *"running"'
+# exit_code COMMAND...: keeps only the exit code, for commands that print no JSON.
+exit_code() {
+  "$rowen" "$@" </dev/null >/dev/null 2>>errors
+  echo "$* -> $?" >>exits
+}
+exit_code exec host -- sh -c 'exit 9'
+exit_code exec nobody -- true
+exit_code cp env.sh host:copy.sh
+exit_code step --job host --name variables --gpus-per-task 1 -- sh env.sh environment-of-a-step
+exit_code step --job host -- sh -c 'exit 9'
+exit_code run -g 1 -- sh -c 'exit 9'
+ask "job show" host
+ask "queue list" # A user who has GPUs is always listed.
+ask "cancel" host
+ask "report" --by queue
+ask "fabric get"
+ask "fabric diff" fabric.yaml --exit-code
+ask "user list"
+ask "user release" nobody
+ask "join-token list"
+ask "slurm install" slurm
+printf 'NodeName=n[1-3] Gres=gpu:8\nPartitionName=batch Nodes=n[1-3] Default=YES\n' >slurm.conf
+ask "import slurm" slurm.conf --dry-run
+
+# Hosted models, since 0.3.0.
+cat >served.yaml <<END
+name: served
+command: ["$rowen", sim, engine]
+resources: { gpus: 1 }
+instances: { min: 1, max: 1 }
+notice: 1s
+readiness: { http: /health, period: 50ms }
+serve: { model: tiny, engine: vllm }
+END
+ask "filler deploy" served.yaml
+ask "model price" tiny --input 1000 --output 2000 --cached 100 --flex-discount 50
+ask "model ration" tiny --rpm 1000 --tpm 100000
+ask "key create" old --tenant acme
+ask "key set" old --tenant acme --model tiny --rpm 60 --tpm 1000 --budget 50/day --expires 30d
+ask "key revoke" old --tenant acme
+key=$("$rowen" key create app --tenant acme 2>>errors)
+gateway=$(sed 's|.*"gateway": *"http://\([^"/]*\).*|\1|' <(tr -d '\n' <ready))
+# chat: prints the gateway's answer to a chat request, and fails if there is none.
+chat() {
+  local body='{"model": "tiny", "max_tokens": 2, "messages": [{"role": "user", "content": "Hello"}]}'
+  exec 3<>"/dev/tcp/${gateway/://}"
+  printf 'POST /v1/chat/completions HTTP/1.0\r\nAuthorization: Bearer %s\r\nContent-Type: application/json\r\n' "$key" >&3
+  printf 'Content-Length: %s\r\n\r\n%s' "${#body}" "$body" >&3
+  sed '1,/^\r$/d' <&3 | grep choices
+}
+has_tokens() { "$rowen" -o json invoice --tenant acme | grep -q token_type; }
+wait_until "an answer" chat
+chat >"answers/POST chat"
+wait_until "billed tokens" has_tokens
+ask "invoice" --tenant acme
+ask "model list"
+ask "key list" --all
+ask "key show" app --tenant acme
+ask "key confirm" --all
+ask "filler show" served
+ROWEN_ADDR=$gateway get /metrics >>metrics
+ask "filler restart" served
+ask "filler remove" served
+ask "tenant export" acme --to export
+ask "market close"
+ask "market open"
+
+# Health checks, since 0.3.0.
+cat >health.yaml <<END
+checks:
+  - { name: variables, command: [sh, "$PWD/env.sh", "$PWD/environment-of-a-prolog"], when: [prolog] }
+  - { name: warns, command: "echo warm; exit 1", when: [periodic] }
+END
+ask "health set" health.yaml
+ask "health get"
+ask "submit" --name checked -g 1 --nodes n2 --wait -- true
+has_warning() { "$rowen" node history n1 | grep -q warm; }
+wait_until "a warning" has_warning
+ask "health status"
+ask "node history" n1
+ask "node trust" n1
+ask "health reset"
+ask "node test" n3
+ask "node repair" n3 --reason fans
 get /metrics >>metrics

@@ -23,9 +23,10 @@ use crate::{
     repo,
 };
 
-const USAGE: &str = "usage: cargo xtask released [--write RELEASE | --e2e [TEST]...]";
+const USAGE: &str =
+    "usage: cargo xtask released [--write RELEASE | --e2e [--from RELEASE] [TEST]...]";
 
-/// Checks `target/debug/rowen`, or the binary that `$ROWEN` names. `--e2e` runs the releases' own tests against it.
+/// Checks `target/debug/rowen`, or the binary that `$ROWEN` names. `--e2e` runs a release's own tests against it.
 /// `--write` generates the lists of a release from that release's binary.
 pub(crate) fn run(args: &[String]) -> anyhow::Result<ExitCode> {
     match args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
@@ -97,6 +98,8 @@ fn generate(root: &Path, rowen: &Path) -> anyhow::Result<Vec<List>> {
         ("commands.txt", commands::lines(&help)?),
         ("environment-of-a-filler.txt", noted("environment-of-a-filler")?),
         ("environment-of-a-job.txt", noted("environment-of-a-job")?),
+        ("environment-of-a-prolog.txt", noted("environment-of-a-prolog")?),
+        ("environment-of-a-step.txt", noted("environment-of-a-step")?),
         ("environment-of-an-array-task.txt", noted("environment-of-an-array-task")?),
         ("exits.txt", noted("exits")?),
         ("files.txt", keys),
@@ -126,7 +129,7 @@ fn compare(today: &[List]) -> anyhow::Result<ExitCode> {
         }
     }
     if count == 0 {
-        println!("this build is compatible with {}", RELEASES.map(|one| one.version).join(" and "));
+        println!("this build is compatible with {}", RELEASES.map(|one| one.version).join(", "));
         return Ok(ExitCode::SUCCESS);
     }
     println!(

@@ -15,6 +15,8 @@ use anyhow::{Context, ensure};
 
 use crate::repo;
 
+const CARGO_CONFIG: &str = ".cargo/config.toml";
+
 /// The test of a release that runs older binaries, whose messages cannot change.
 const UPGRADE_TEST: &str = "tests/e2e/cluster/upgrade.rs";
 
@@ -24,6 +26,14 @@ const SKIP_LINKS: (&str, &str, &str) = (
     "true => files_below(&path),",
     "_ if path.is_symlink() => vec![], true => files_below(&path),",
 );
+
+/// Tests of 0.1.0 and 0.2.0 that expect tasks to stop when the control plane is down, or jobs to restart when the leader
+/// reaches almost no node.
+const WITHOUT_WITNESSES: &[&str] = &[
+    "ends_its_tasks_before_others_begin",
+    "demo_with_a_crash_longer_than_the_node_lease_holds",
+    "nothing_of_a_reserved_lease_ends_while_the_control_plane_is_away",
+];
 
 /// A release that this build must stay compatible with.
 #[derive(Debug)]
@@ -38,10 +48,12 @@ pub(crate) struct Release {
     pub(crate) test_edits: &'static [(&'static str, &'static str, &'static str)],
     /// Messages that its end-to-end tests expect and that later releases reworded.
     pub(crate) reworded: reworded::Reworded,
+    /// Its end-to-end tests that are not run against this build.
+    pub(crate) skipped_tests: &'static [&'static str],
 }
 
 /// All releases, oldest first.
-pub(crate) const RELEASES: [Release; 2] = [
+pub(crate) const RELEASES: [Release; 3] = [
     Release {
         version: "0.1.0",
         commit: "c771be8209f4b69d8cb27260c8e0e9049b0651be",
@@ -63,6 +75,7 @@ pub(crate) const RELEASES: [Release; 2] = [
             ("harvest.rs", "neither runs nor is the last that failed", "no weights"),
         ],
         reworded: reworded::V0_1_0,
+        skipped_tests: WITHOUT_WITNESSES,
     },
     Release {
         version: "0.2.0",
@@ -89,16 +102,58 @@ pub(crate) const RELEASES: [Release; 2] = [
             ("cluster/version.rs", r#"_version"], 3"#, r#"_version"].as_u64() >= Some(3), true"#),
         ],
         reworded: reworded::V0_2_0,
+        skipped_tests: WITHOUT_WITNESSES,
+    },
+    Release {
+        version: "0.3.0",
+        commit: "2a14606005d7a9ac8707470ec433a6c6a983d6e3",
+        cluster_version: 4,
+        test_edits: &[
+            // New clusters start at a newer cluster version.
+            (
+                "cluster/backup.rs",
+                "], READS_VERSION",
+                "].as_u64() >= Some(READS_VERSION.into()), true",
+            ),
+            (
+                "cluster/released.rs",
+                "] == READS_VERSION",
+                "].as_u64() >= Some(READS_VERSION.into())",
+            ),
+            (
+                "cluster/version.rs",
+                "], READS_VERSION",
+                "].as_u64() >= Some(READS_VERSION.into()), true",
+            ),
+        ],
+        reworded: &[],
+        // These tests have races, and sometimes fail with 0.3.0 itself. The current suite has corrected versions.
+        skipped_tests: &[
+            "a_filler_that_moves_loses_no_request",
+            "a_typo_ends_nothing_and_routers_follow_the_probe",
+        ],
     },
 ];
 
-/// Runs `cargo xtask releases`, which builds the binary and the end-to-end tests of every release.
-pub(crate) fn run() -> anyhow::Result<ExitCode> {
-    for release in &RELEASES {
-        release.build()?;
-        println!("{} {}", release.version, release.binary()?.display());
-    }
+/// Runs `cargo xtask releases`, which builds the binary and the end-to-end tests of a release.
+pub(crate) fn run(args: &[String]) -> anyhow::Result<ExitCode> {
+    let (release, others) = select(args)?;
+    ensure!(others.is_empty(), "usage: cargo xtask releases [--from RELEASE]");
+    release.build()?;
+    println!("{} {}", release.version, release.binary()?.display());
     Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the release that `--from` names, and the other arguments. The default is the latest release, because every
+/// release takes minutes to build.
+pub(crate) fn select(args: &[String]) -> anyhow::Result<(&'static Release, Vec<&str>)> {
+    let mut others: Vec<&str> = args.iter().map(String::as_str).collect();
+    let Some(at) = others.iter().position(|arg| *arg == "--from") else {
+        return Ok((&RELEASES[RELEASES.len() - 1], others));
+    };
+    let release = named(others.get(at + 1).context("--from needs a release")?)?;
+    others.drain(at..at + 2);
+    Ok((release, others))
 }
 
 /// Finds a release by its version or by a prefix of its commit.
@@ -143,6 +198,7 @@ impl Release {
             .arg(target)
             .env("ROWEN_TESTED", self.tested())
             .env("CARGO_INCREMENTAL", "0")
+            .env("CARGO_PROFILE_DEV_DEBUG", "false")
             .env_remove("RUSTC_WORKSPACE_WRAPPER"); // Old code is not linted.
         Ok(cargo)
     }
@@ -168,6 +224,8 @@ impl Release {
         ensure!(tar.context("cannot run tar")?.success(), "cannot unpack {}", archive.display());
         fs::remove_file(archive)?;
         copy_profiles(&repo::root().join("Cargo.toml"), &partial.join("Cargo.toml"))?;
+        // Borrowed dependencies are accepted only with the same compiler flags.
+        fs::copy(repo::root().join(CARGO_CONFIG), partial.join(CARGO_CONFIG))?;
         fs::rename(&partial, &source)?;
         Ok(source)
     }
@@ -277,4 +335,23 @@ fn take(from: &Path, to: &Path, link: bool) -> anyhow::Result<()> {
         fs::File::options().write(true).open(to)?.set_modified(about.modified()?)?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn check(args: &str) -> Option<(&'static str, String)> {
+        let args: Vec<String> = args.split_whitespace().map(str::to_owned).collect();
+        select(&args).ok().map(|(release, others)| (release.version, others.join(" ")))
+    }
+
+    #[test]
+    fn the_latest_release_is_the_default() {
+        let latest = RELEASES.last().unwrap().version;
+        assert_eq!(check("--json"), Some((latest, "--json".into())));
+        assert_eq!(check("a --from 0.1.0 b"), Some(("0.1.0", "a b".into())));
+        assert_eq!(check("--from"), None);
+        assert_eq!(check("--from 0.0.1"), None);
+    }
 }

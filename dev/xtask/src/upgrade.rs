@@ -1,4 +1,4 @@
-//! `cargo xtask upgrade` runs a rolling upgrade from each release to this build.
+//! `cargo xtask upgrade` runs a rolling upgrade from a release to this build.
 //!
 //! The test itself is `tests/e2e/cluster/upgrade.rs`.
 
@@ -7,27 +7,22 @@ use std::{fs, io, process::ExitCode};
 use anyhow::{Context, bail, ensure};
 
 use crate::{
-    releases::{self, RELEASES, Release},
+    releases::{self, Release},
     repo,
 };
 
 const USAGE: &str = "usage: cargo xtask upgrade [--from RELEASE] [--json]";
 
-/// Prints one report for each release: a table, or a line of JSON.
+/// Prints a report: a table, or a line of JSON.
 pub(crate) fn run(args: &[String]) -> anyhow::Result<ExitCode> {
-    let (mut from, mut format): (Vec<&Release>, _) = (RELEASES.iter().collect(), "txt");
-    let mut args = args.iter();
-    while let Some(arg) = args.next() {
-        match arg.as_str() {
-            "--from" => from = vec![releases::named(args.next().context(USAGE)?)?],
-            "--json" => format = "json",
-            other => bail!("unknown argument {other}; {USAGE}"),
-        }
-    }
-    for release in from {
-        eprintln!("upgrading from {}", release.version);
-        println!("{}", upgrade(release, format)?.trim_end());
-    }
+    let (release, others) = releases::select(args)?;
+    let format = match others[..] {
+        [] => "txt",
+        ["--json"] => "json",
+        _ => bail!(USAGE),
+    };
+    eprintln!("upgrading from {}", release.version);
+    println!("{}", upgrade(release, format)?.trim_end());
     Ok(ExitCode::SUCCESS)
 }
 

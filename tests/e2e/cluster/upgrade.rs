@@ -1,9 +1,11 @@
 //! A rolling upgrade: replicas of two builds share a cluster, while clients submit jobs and send commands that are
-//! rejected.
+//! rejected. If the release has them, a `rowen exec` session and gateway streams also run throughout.
 //!
-//! `cargo xtask upgrade` runs this test for each release. It sets `ROWEN_OLD` to the release's binary,
+//! `cargo xtask upgrade` runs this test. It sets `ROWEN_OLD` to the release's binary,
 //! `ROWEN_OLD_CLUSTER_VERSION` to the newest cluster version that it reads, and `ROWEN_UPGRADE_REPORT` to the path of
 //! the report.
+
+mod streams;
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -13,9 +15,10 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 use rowen_api::v1::{RemoveQueueRequest, queue_service_client::QueueServiceClient};
-use rowen_state::codec::READS_VERSION;
+use rowen_state::{Feature, codec::READS_VERSION};
 use serde_json::{Value, json};
 
+use self::streams::Streams;
 use super::group::Group;
 use crate::rig::{ROWEN, alone, skip, text, wait};
 
@@ -50,8 +53,12 @@ fn replicas_of_two_builds_share_a_cluster() {
     group.ok(&["queue", "set", "default"]);
     group.ok(&["queue", "set", "lab"]);
     group.ok(&["queue", "set", "team", "--parent", "lab"]);
-    let long = group.submit(&["--name", "long", "-g", "1", "--", "sleep", "600"]);
+    let has_streams = Feature::HostedModels.is_in(old_version);
+    let on_n2: &[&str] = if has_streams { &["--nodes", "n2"] } else { &[] };
+    let long =
+        group.submit(&[&["--name", "long", "-g", "1"], on_n2, &["--", "sleep", "600"]].concat());
     group.wait_state(&long, "running");
+    let streams = has_streams.then(|| Streams::start(&mut group, &long));
     let mut figures = Figures::new();
 
     let stop = AtomicBool::new(false);
@@ -68,10 +75,12 @@ fn replicas_of_two_builds_share_a_cluster() {
     let rejected = count_rejected(&group, &mixed);
     figures.push(("commands rejected while builds were mixed".to_owned(), json!(rejected)));
 
-    // Agents of both builds work, and the job that ran throughout was never restarted.
+    // Agents of both builds work, and the job that ran throughout was never restarted. The new agent adopts the session
+    // and the engine that the old one started.
     group.end_agent("n2", Signal::SIGKILL);
     group.start_agent("n2");
     group.wait_up(2);
+    figures.extend(streams.into_iter().flat_map(|streams| streams.finish(&mut group)));
     for _ in 0..2 {
         let wide = ["--name", "wide", "-n", "2", "-g", "7", "--required", "block", "--", "true"];
         let wide = group.submit(&wide);
