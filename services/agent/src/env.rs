@@ -20,10 +20,6 @@ pub(crate) use self::{
 };
 use crate::spec::NOTICE_FILE;
 
-/// The variables that tasks inherit from the agent. They get no others.
-pub const INHERITED: [&str; 9] =
-    ["PATH", "HOME", "USER", "LOGNAME", "SHELL", "LANG", "TZ", "TMPDIR", "LD_LIBRARY_PATH"];
-
 /// The variable with the value that `TMPDIR` receives when a process starts without one. See `launch::tmp_dir`.
 pub(crate) const DEFAULT_TMPDIR: &str = "ROWEN_TMPDIR";
 

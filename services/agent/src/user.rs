@@ -21,7 +21,9 @@ use nix::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::env::INHERITED;
+/// The variables that tasks inherit from the agent. They get no others.
+const INHERITED: [&str; 9] =
+    ["PATH", "HOME", "USER", "LOGNAME", "SHELL", "LANG", "TZ", "TMPDIR", "LD_LIBRARY_PATH"];
 
 /// The user's own folder, within the task's folder. Beside it the shim has files that the user must not change.
 pub(crate) const FOLDER: &str = "work";
