@@ -125,7 +125,7 @@ fn replace_all(group: &mut Group, old: &Path, version: u32, figures: &mut Figure
     assert_eq!(by_old["state_hash"], by_new["state_hash"], "the state after entry {index}");
     figures.push((format!("state hash of both builds at {index}"), by_old["state_hash"].clone()));
     group.serve(3);
-    group.wait_voters(&[1, 2, 3]);
+    wait_replicated(group); // Otherwise, killing the leader below could leave no quorum.
 
     // The cluster version now rises one step at a time, and the leader fails at about the same moment.
     let leader = group.leader();
