@@ -121,9 +121,9 @@ fn status_names_a_node_that_cannot_reach_its_witnesses() {
     let mut group = Group::start(folder.path(), 1);
     group.start_agents(2);
     group.wait_witnessed(2);
-    // No socket can send to the broadcast address without asking for it, so no packet leaves.
+    // No socket can send to the loopback network's broadcast address without SO_BROADCAST.
     group.end_agent("n2", Signal::SIGKILL);
-    group.agent_addr = "255.255.255.255";
+    group.agent_addr = "127.255.255.255";
     group.start_agent("n2");
     wait("the warning", 30, || {
         upkeep(&group).contains("n1 cannot reach enough witnesses").then_some(())
