@@ -143,10 +143,7 @@ fn parse_drop(text: &str) -> Result<Dropped, String> {
 fn main() -> anyhow::Result<ExitCode> {
     // Without `rowen_chaos` openraft starts tasks outside the simulated processes and draws its own random
     // numbers, so no seed would repeat.
-    ensure!(
-        cfg!(rowen_chaos),
-        "this build does not support simulation; run `cargo xtask chaos`"
-    );
+    ensure!(cfg!(rowen_chaos), "this build does not support simulation; run `cargo xtask chaos`");
     // RUST_LOG=info shows what the replicas log while a seed is replayed.
     if std::env::var_os("RUST_LOG").is_some() {
         let filter = tracing_subscriber::EnvFilter::from_default_env();

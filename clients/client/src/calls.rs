@@ -171,10 +171,7 @@ calls! {
 
 impl Client {
     /// Lists jobs and joins all pages into one response. A retry starts again at the first page.
-    pub fn list_jobs(
-        &mut self,
-        request: ListJobsRequest,
-    ) -> Call<'_, ListJobsResponse> {
+    pub fn list_jobs(&mut self, request: ListJobsRequest) -> Call<'_, ListJobsResponse> {
         self.call(request, services::list_jobs)
     }
 
@@ -231,10 +228,7 @@ impl Client {
     }
 
     /// Submits several jobs, with retries. Generates a request ID for each job that has none.
-    pub fn submit_jobs(
-        &mut self,
-        mut request: SubmitJobsRequest,
-    ) -> Call<'_, SubmitJobsResponse> {
+    pub fn submit_jobs(&mut self, mut request: SubmitJobsRequest) -> Call<'_, SubmitJobsResponse> {
         for job in request.jobs.iter_mut().filter(|job| job.request.is_none()) {
             job.request = self.request_id();
         }
@@ -256,10 +250,7 @@ impl Client {
     }
 
     /// Exchanges rate limit use, demand and load with the leader, with retries for 1 second.
-    pub fn sync_gateway(
-        &mut self,
-        request: SyncGatewayRequest,
-    ) -> Call<'_, SyncGatewayResponse> {
+    pub fn sync_gateway(&mut self, request: SyncGatewayRequest) -> Call<'_, SyncGatewayResponse> {
         let send = |channel, request| async move {
             services::gateways(channel).sync_gateway(request).await
         };

@@ -295,7 +295,7 @@ async fn a_folder_of_another_machine_is_refused() {
     let server = Server::start().await;
     let dir = TempDir::new().unwrap();
     fs::write(dir.path().join("machine"), "0123456789abcdef0123456789abcdef\n").unwrap();
-    let run = rowen_agent::run(config(dir.path(), &server.addr), std::future::pending::<()>());
+    let run = rowen_agent::run(config(dir.path(), &server.addr), Box::pin(std::future::pending()));
     let end = timeout(LIMIT, run).await.unwrap().unwrap_err().to_string();
     assert!(end.contains("belongs to machine 0123456789abcdef0123456789abcdef, but"), "{end}");
     assert!(end.contains("pass an empty --dir"), "{end}");
@@ -473,7 +473,7 @@ async fn one_agent_a_folder() {
     let agent = Agent::start(&server);
     let _ = server.attached().await;
     let second =
-        rowen_agent::run(config(agent.dir.path(), &server.addr), std::future::pending::<()>());
+        rowen_agent::run(config(agent.dir.path(), &server.addr), Box::pin(std::future::pending()));
     let end = second.await.unwrap_err().to_string();
     assert!(end.contains("another agent is using"), "{end}");
 }

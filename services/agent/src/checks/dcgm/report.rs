@@ -69,4 +69,3 @@ impl Scope {
         Scope::Gpus(list.split(',').filter_map(|id| id.trim().parse().ok()).collect())
     }
 }
-
