@@ -143,7 +143,7 @@ fn signals_requeues_and_endings_follow_slurm() {
     let group = start(folder.path());
     let script = r#"
         script task.sh 'trap "echo task >>got" USR1' 'touch up.${SLURM_RESTART_COUNT-0}' 'while :; do sleep 0.1 & wait; done 2>/dev/null'
-        script job.sh '#SBATCH -G 8 --no-requeue --signal=USR1@60 -t 9' 'trap "echo script >>got" USR1' 'srun bash task.sh &' 'while :; do wait; done'
+        script job.sh '#SBATCH -G 8 --no-requeue --signal=USR1@1 -t 9' 'trap "echo script >>got" USR1' 'srun bash task.sh &' 'while :; do wait; done'
         sbatch -Q job.sh; until_is up.0 ls up.0
         scancel -s USR1 1; until_is task cat got
         scancel -b -s USR1 1; until_is task,script paste -sd, got
