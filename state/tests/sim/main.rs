@@ -20,6 +20,8 @@ use rowen_state::{Cluster, Outcome, check_audit, codec};
 
 /// The default number of sequences. `.ci/long` sets `ROWEN_SEQUENCES` to run more.
 const SEQUENCES: u64 = 1_000;
+/// The number of sequences that reaches even the rarest entries of [`WANTED`].
+const COVERING: u64 = 10_000;
 /// One sequence in so many is verified after each command, the others after each tenth.
 const CLOSELY: u64 = 25;
 
@@ -256,7 +258,7 @@ fn random_sequences_keep_every_invariant() {
         some(0).with(odd.join().unwrap())
     });
     println!("{coverage}");
-    if one.is_none() {
+    if seeds.end - seeds.start >= COVERING {
         assert_eq!(coverage.missing(WANTED), [""; 0], "never reached");
     }
 }
