@@ -263,9 +263,9 @@ fn old_binary_refuses_new_data(group: &mut Group, old: &Path, version: u32) {
         .unwrap();
     let ended = wait("the old binary to refuse", 30, || child.try_wait().unwrap());
     assert!(!ended.success());
-    // The text of a released binary cannot change.
+    // The releases word the rest of this message differently.
     let said = std::io::read_to_string(child.stderr.take().unwrap()).unwrap();
-    assert!(said.contains(&format!("reads up to {version}; start a newer rowen here")), "{said}");
+    assert!(said.contains(&format!(" up to {version}; ")), "{said}");
     group.serve(3);
     wait_replicated(group);
 }
