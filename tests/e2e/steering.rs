@@ -45,6 +45,8 @@ fn a_sweep_is_one_line_and_each_task_has_its_log() {
     for index in 1..=3 {
         dev.wait_state(&format!("{id}_{index}"), "running");
     }
+    let wide = text(&dev.rowen(&["cancel", &format!("{id}_[4-200000]")]).stderr);
+    assert!(wide.contains("at most 100,000 indexes"), "{wide}");
     dev.done(&["cancel", &format!("{id}_[4-5]"), &format!("{id}_1")]);
     dev.wait_state(&format!("{id}_6"), "running");
     let why = printed(&dev, &["why", &format!("{id}_6")]);

@@ -94,9 +94,11 @@ pub(crate) fn array_indexes(list: &str) -> Option<BTreeSet<u32>> {
         let (range, step) = part.split_once(':').unwrap_or((part, "1"));
         let (first, last) = range.split_once('-').unwrap_or((range, range));
         let step = step.parse().ok().filter(|step| *step > 0)?;
-        all.extend(
-            (first.parse::<u32>().ok()?..=last.parse().ok()?).step_by(step).take(MAX_INDEXES + 1),
-        );
+        let indexes = first.parse::<u32>().ok()?..=last.parse().ok()?;
+        if indexes.is_empty() {
+            return None;
+        }
+        all.extend(indexes.step_by(step).take(MAX_INDEXES + 1));
         if all.len() > MAX_INDEXES {
             return None;
         }
@@ -296,7 +298,9 @@ mod tests {
 
     #[test]
     fn an_empty_id_is_rejected() {
-        for list in ["", " ", ",", ",7", "7,,8", "7, ,8", "_3", ".0", "7.", "7_[]", "7_[1,]"] {
+        for list in
+            ["", " ", ",", ",7", "7,,8", "7, ,8", "_3", ".0", "7.", "7_[]", "7_[1,]", "7_[5-3]"]
+        {
             let lists = ["5".to_owned(), list.to_owned()];
             assert!(Selector::parse(&lists).is_err(), "{list:?}");
             assert!(Selector::parse_for_listing(&lists).is_err(), "{list:?}");

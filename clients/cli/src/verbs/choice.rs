@@ -115,11 +115,18 @@ pub(super) async fn id_of(client: &mut Client, name: &str) -> Result<String, Cal
 pub(super) async fn expand_ranges(
     client: &mut Client,
     ids: Vec<String>,
-) -> Result<Vec<String>, CallError> {
+) -> anyhow::Result<Vec<String>> {
     let mut all = Vec::new();
     for id in ids {
         let Some(range) = TaskRange::parse(&id) else {
-            all.extend(rowen_spec::expand_tasks(id));
+            let names = rowen_spec::expand_tasks(id.clone());
+            let is_array = id.split_once("_[").is_some_and(|(job, _)| job.parse::<u64>().is_ok());
+            anyhow::ensure!(
+                !is_array || names != [id.as_str()],
+                "{id:?} is not a valid range of array tasks; specify at most 100,000 indexes in ascending \
+                 ranges, such as 12_[0-40:20,55]"
+            );
+            all.extend(names);
             continue;
         };
         let existing = match client
@@ -129,7 +136,7 @@ pub(super) async fn expand_ranges(
             Ok(job) => job.spec.unwrap_or_default().array,
             // The change itself reports a job that does not exist.
             Err(CallError::Refused { .. }) => String::new(),
-            Err(error) => return Err(error),
+            Err(error) => return Err(error.into()),
         };
         all.extend(range.tasks(&existing));
     }

@@ -92,7 +92,9 @@ fn untested(tests: &[Test]) -> Option<Verdict> {
         true => String::new(),
         false => format!(" on GPU {}", gpus.join(",")),
     };
-    let cause = skipped.iter().find_map(|row| row.errors.first());
+    // DCGM skips the hardware tests after a software test has failed.
+    let software = tests.iter().filter(|test| test.is_software).flat_map(|test| &test.rows);
+    let cause = skipped.into_iter().chain(software).find_map(|row| row.errors.first());
     let cause = cause.map(|error| format!(": {}", error.text)).unwrap_or_default();
     Some(Verdict::new(Status::Unknown, format!("every hardware test was skipped{place}{cause}")))
 }

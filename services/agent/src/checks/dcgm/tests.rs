@@ -81,6 +81,10 @@ fn a_gpu_whose_hardware_tests_were_all_skipped_does_not_pass() {
     check(&document(&[level_1(), skipped(), pcie("Pass")]), false, "ok");
     check(&document(&[level_1(), skipped(), pcie("Skip")]), false, &format!("{expect} on GPU 1"));
 
+    let setting = [result(Some(0), "Fail", &[29])];
+    let setting = category("Deployment", "software", &setting, result(None, "Fail", &[]));
+    check(&document(&[setting, skipped()]), true, &format!("{expect} on GPU 0,1: error 29"));
+
     let level_1 = ["Deployment", "Inforom|Pass", "Graphics Processes|Skip", "Hardware"];
     let with = |more: &[&str]| table(&[&level_1[..], more].concat());
     check(&with(&[]), false, "ok");
