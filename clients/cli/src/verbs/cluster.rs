@@ -287,9 +287,14 @@ async fn set_timing(session: &mut Session, args: TimingArgs) -> Outcome {
 }
 
 async fn set_clock(session: &mut Session, args: ClockArgs) -> Outcome {
-    let at_most_ms = args.at_most.map(|limit| limit.as_millis() as u64);
-    let request = SetClockRequest { now_ms: now_ms(), at_most_ms };
-    let answer = session.client.set_clock(request).await?;
+    let mut now_ms = now_ms();
+    // The client applies the limit, so that it also holds with an older leader and when the request is retried.
+    if let Some(limit) = args.at_most {
+        let request = GetStatusRequest { skip_invariants: true, ..GetStatusRequest::default() };
+        let cluster_ms = session.client.get_status(request).await?.now_ms;
+        now_ms = now_ms.min(cluster_ms.saturating_add(limit.as_millis() as u64));
+    }
+    let answer = session.client.set_clock(SetClockRequest { now_ms }).await?;
     let view = ClockView { index: answer.index, by_ms: answer.by_ms };
     let text = match view.by_ms {
         0 => "The cluster's clock is not behind, and it is never set back.".to_owned(),

@@ -20,18 +20,17 @@ pub(crate) async fn run(
 ) -> Result<v1::SetClockResponse, Status> {
     server.read().await?; // only the leader has a clock
     let agreed_ms = agreed_ms(request.now_ms, system_clocks(server).await)?;
-    advance(server, principal, agreed_ms, request.at_most_ms.unwrap_or(u64::MAX)).await
+    advance(server, principal, agreed_ms).await
 }
 
-/// Advances the clocks of the state and of the leader toward `to_ms`.
+/// Advances the clocks of the state and of the leader to `to_ms`.
 pub(crate) async fn advance(
     server: &Server,
     principal: &Principal,
     to_ms: u64,
-    at_most_ms: u64,
 ) -> Result<v1::SetClockResponse, Status> {
     let now_ms = server.clock.now_ms().ok_or_else(|| server.not_leading())?;
-    let by_ms = to_ms.saturating_sub(now_ms).min(at_most_ms);
+    let by_ms = to_ms.saturating_sub(now_ms);
     // The leader's clock moves only after apply has accepted the new time. If it moved first and apply rejected the
     // jump, apply would also reject every later entry.
     let index = server.commit_at(now_ms + by_ms, principal, None, Command::Tick).await?.index;

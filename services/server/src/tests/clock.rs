@@ -30,7 +30,7 @@ async fn a_client_with_a_wrong_clock_changes_nothing() {
     let leader = leader(dir.path()).await;
     let api = services::ClusterApi(leader.clone());
     let set = async |now_ms| {
-        let request = v1::SetClockRequest { now_ms, at_most_ms: None };
+        let request = v1::SetClockRequest { now_ms };
         api.set_clock(RunningReplica::authorized(request)).await
     };
     for now_ms in [wall_ms() + 8 * HOUR_MS, wall_ms() + 40 * DAY_MS, u64::MAX] {
@@ -45,11 +45,11 @@ async fn the_clock_moves_only_if_apply_accepts_the_jump() {
     let dir = tempfile::tempdir().unwrap();
     let leader = leader(dir.path()).await;
     let (operator, to_ms) = (Principal::own("test"), wall_ms() + 10 * DAY_MS);
-    let rejected = set_clock::advance(&leader, &operator, to_ms, u64::MAX).await.unwrap_err();
+    let rejected = set_clock::advance(&leader, &operator, to_ms).await.unwrap_err();
     assert!(rejected.message().contains("--at-most"), "{rejected}");
     assert_eq!(hours_ahead(&leader).await, [0, 0]);
     for days in [6, 10] {
-        set_clock::advance(&leader, &operator, to_ms, 6 * DAY_MS).await.unwrap();
+        set_clock::advance(&leader, &operator, wall_ms() + days * DAY_MS).await.unwrap();
         assert_eq!(hours_ahead(&leader).await, [24 * days; 2]);
     }
 }
