@@ -5,7 +5,8 @@ use super::verdict::{Status, Verdict, documents};
 /// nccl-tests prints this before it uses a GPU.
 const HEADER: &str = "# nThread";
 /// The errors of nccl-tests. Open MPI also uses the word "failure", so the word alone does not identify them.
-const FAILURES: [&str; 4] = ["NCCL failure", "CUDA failure", "Cuda failure", "Test failure"];
+const FAILURES: [&str; 5] =
+    ["Invalid number of GPUs", "NCCL failure", "CUDA failure", "Cuda failure", "Test failure"];
 /// The exit codes of a process that a signal has killed.
 const SIGNAL_CODES: std::ops::RangeInclusive<i32> = 129..=192;
 

@@ -183,6 +183,9 @@ mod tests {
         let crash = "# nThread 1 nGpus 8\nrank 3 exited\n------\n";
         check("nccl", 1, crash, "critical exit code 1: rank 3 exited");
         check("nccl", 139, "", "critical exit code 139");
+        let missing = "Invalid number of GPUs: 8 requested but only 7 were found.";
+        let output = format!("{missing}\n# nThread 1 nGpus 8\n# Using devices\n");
+        check("nccl", 5, &output, &format!("critical {missing}"));
         let no_limit = HealthCheck { format: Some("nccl".into()), ..HealthCheck::default() };
         assert_eq!(try_check_output(&no_limit, 0, "# Avg bus bandwidth : 0").status, "unknown");
     }

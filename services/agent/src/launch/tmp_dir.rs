@@ -22,6 +22,9 @@ use crate::{
     user,
 };
 
+/// The longest default directory that leaves room for the name of a socket.
+const MAX_PATH_BYTES: usize = 64;
+
 type Env = BTreeMap<String, String>;
 
 /// Creates the default directory of the task in `task_dir`, and records it in the environment of the task's processes.
@@ -53,6 +56,9 @@ pub(crate) fn create(dir: &Path) -> io::Result<()> {
 fn choose(spec: &Spec, parent: &Path, task_dir: &Path) -> io::Result<PathBuf> {
     let uid = spec.user.as_ref().map_or(geteuid().as_raw(), |user| user.uid);
     let shared = parent.join(name(spec, uid));
+    if shared.as_os_str().len() > MAX_PATH_BYTES {
+        return Ok(parent.to_owned());
+    }
     let claim = |own: &Path| {
         let _ = create(&shared);
         // Any user of the node can create a file or a link with this name first.
@@ -111,6 +117,13 @@ mod tests {
             dir(spec(OwnerKind::Filler, 1, "lab", "ann")),
         ]);
         assert_eq!(all.len(), 4);
+    }
+
+    #[test]
+    fn a_long_directory_is_not_made_longer() {
+        let (parent, task) = (Path::new("/").join("x".repeat(60)), tempdir().unwrap());
+        let spec = spec(OwnerKind::Job, 1, "lab", "ann");
+        assert_eq!(choose(&spec, &parent, task.path()).unwrap(), parent);
     }
 
     #[test]
