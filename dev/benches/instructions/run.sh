@@ -5,7 +5,7 @@
 #
 #   ROWEN=target/release/rowen dev/benches/instructions/run.sh [--update]
 #
-# ROWEN      a binary of the release profile
+# ROWEN      a binary of `cargo build --release --config profile.release.package.rowen.strip=false`
 # --update   writes the new count into `budget`: after a change that is worth it, or to keep a gain
 set -euo pipefail
 
@@ -20,7 +20,7 @@ valgrind --tool=callgrind --callgrind-out-file="$work/profile" \
   "$rowen" bench apply --jobs 1000 --json >"$work/report" 2>"$work/log" ||
   { cat "$work/report" "$work/log"; exit 1; }
 count=$(awk '/Collected :/ { print $4 }' "$work/log")
-[[ ${count:-0} -gt 0 ]] || { cat "$work/log"; echo "nothing was counted"; exit 1; }
+[[ ${count:-0} -gt 0 ]] || { cat "$work/log"; echo "nothing was counted: is the binary stripped?"; exit 1; }
 
 if [[ ${1:-} == --update ]]; then
   echo "$count" >"$here/budget"

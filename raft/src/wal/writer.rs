@@ -2,7 +2,10 @@
 //! mark, and then notifies the callers. After any failure it permanently rejects writes, because a retried sync may
 //! succeed without having written anything.
 
-use std::{path::PathBuf, sync::Arc};
+use std::{
+    path::PathBuf,
+    sync::{Arc, LazyLock},
+};
 
 use rowen_planted::{Bug, planted};
 use tokio::sync::mpsc;
@@ -50,8 +53,8 @@ const BATCH_BYTES: usize = 8 << 20;
 /// Segments are filled with zeros this far ahead, so that most syncs need not write a new length
 /// and none has to fill a whole segment.
 const FILL_BYTES: u64 = 1 << 20;
-/// Part of the binary: a buffer made anew each time costs a page fault for each of its pages.
-static ZEROS: [u8; FILL_BYTES as usize] = [0; FILL_BYTES as usize];
+/// Allocated once, because a new buffer costs a page fault for each of its pages.
+static ZEROS: LazyLock<Vec<u8>> = LazyLock::new(|| vec![0; FILL_BYTES as usize]);
 /// A larger buffer is not kept for the next batch.
 const KEPT_BUFFER_BYTES: usize = 1 << 20;
 

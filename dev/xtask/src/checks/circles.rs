@@ -14,8 +14,8 @@ use crate::repo::Repo;
 /// The directories of the crates that are checked.
 const CRATES: &[&str] = &[
     "api",
-    "clients/cli",
     "clients/client",
+    "clients/commands",
     "clients/terminal",
     "common/convert",
     "common/spec",

@@ -7,16 +7,16 @@ const CALLS: [&str; 5] = ["io::stdout", "io::stderr", "stdout()", "stderr()", "a
 
 /// The files that may use them, and why that is safe.
 const REVIEWED: [(&str, &str); 11] = [
-    ("clients/cli/src/demo/mod.rs", "it only tests for a terminal"),
-    ("clients/cli/src/demo/screen.rs", "it shows only the demo's own cluster"),
-    ("clients/cli/src/logging.rs", "its formatters escape each event"),
-    ("clients/cli/src/output/bypasses.rs", "this test"),
-    ("clients/cli/src/output/cells.rs", "it escapes the names in each row"),
-    ("clients/cli/src/output/mod.rs", "it only tests for a terminal"),
-    ("clients/cli/src/output/table.rs", "it escapes each cell"),
-    ("clients/cli/src/verbs/lease.rs", "it only tests for a terminal"),
-    ("clients/cli/src/verbs/log_sink.rs", "task logs are printed unchanged"),
-    ("clients/cli/src/verbs/report.rs", "it only tests for a terminal"),
+    ("clients/commands/src/demo/mod.rs", "it only tests for a terminal"),
+    ("clients/commands/src/demo/screen.rs", "it shows only the demo's own cluster"),
+    ("clients/commands/src/logging.rs", "its formatters escape each event"),
+    ("clients/commands/src/output/bypasses.rs", "this test"),
+    ("clients/commands/src/output/cells.rs", "it escapes the names in each row"),
+    ("clients/commands/src/output/mod.rs", "it only tests for a terminal"),
+    ("clients/commands/src/output/table.rs", "it escapes each cell"),
+    ("clients/commands/src/verbs/lease.rs", "it only tests for a terminal"),
+    ("clients/commands/src/verbs/log_sink.rs", "task logs are printed unchanged"),
+    ("clients/commands/src/verbs/report.rs", "it only tests for a terminal"),
     ("clients/terminal/src/print.rs", "it accepts only escaped text"),
 ];
 
@@ -40,7 +40,7 @@ fn only_reviewed_files_bypass_the_escaper() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap();
     let mut found = Vec::new();
     for directory in [
-        "clients/cli/src",
+        "clients/commands/src",
         "clients/client/src",
         "clients/terminal/src",
         "common/spec/src",
