@@ -300,7 +300,7 @@ fn scan(world: &World, gpus: u32) -> f64 {
     let many = || {
         let begun_us = cpu_us();
         for _ in 0..PASSES {
-            black_box(black_box(&free).iter().filter(|free| **free >= gpus as u16).count());
+            black_box(rowen_experiment::scan(black_box(&free), gpus as u16));
         }
         (cpu_us() - begun_us) / f64::from(PASSES)
     };
