@@ -60,9 +60,12 @@ fn only_hung_jobs_are_diagnosed_and_restarted() {
     }
     assert_eq!(fs::read_to_string(file).unwrap().matches("0 sees sleep").count(), 2);
     for job in healthy {
-        let job = group.json(&["job", "show", &job]);
-        assert_eq!((&job["state"], &job["attempt"]), (&json!("running"), &json!(1)), "{job:#}");
-        assert!(job["tasks"][0]["no_progress_ms"].is_u64(), "{job:#}");
+        // The leader reports this field only while its observation is fresh, so one late heartbeat hides it.
+        wait("an observation of the job's progress", 30, || {
+            let job = group.json(&["job", "show", &job]);
+            assert_eq!((&job["state"], &job["attempt"]), (&json!("running"), &json!(1)), "{job:#}");
+            job["tasks"][0]["no_progress_ms"].is_u64().then_some(())
+        });
     }
     let rest = Curl::new(format!("http://{}", group.addrs[group.leader() - 1]));
     assert!(rest.get("/v1/report?month=now").json()["total"]["gpu_ms"].as_u64() > Some(0));
