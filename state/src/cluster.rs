@@ -525,6 +525,7 @@ impl Cluster {
         }
         self.write_load(self.had_milli([&allocation]), Charge::Taken);
         self.derived.mix.count(&allocation, 1);
+        self.derived.gangs.add(&allocation);
         self.allocations.insert(id, allocation);
     }
 
@@ -678,6 +679,7 @@ impl Cluster {
         self.derived.failing.remove(&id);
         let allocation = self.allocations.remove(id)?;
         self.derived.mix.count(&allocation, -1);
+        self.derived.gangs.remove(&allocation);
         Some(allocation)
     }
 

@@ -3,6 +3,7 @@
 pub(crate) mod counts;
 pub(crate) mod cpu_room;
 pub(crate) mod derived;
+pub(crate) mod gangs;
 pub(crate) mod mix;
 pub(crate) mod node_capacity;
 pub(crate) mod pages;

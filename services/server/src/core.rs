@@ -101,10 +101,10 @@ pub fn desired_tasks(cluster: &Cluster, node: NodeId) -> Vec<(&Allocation, usize
     let allocations = row.owners().into_iter().filter_map(|id| cluster.allocations().get(id));
     allocations
         .flat_map(|allocation| {
-            let tasks = allocation.tasks.iter().enumerate();
-            tasks
-                .filter(move |(_, task)| task.node == node && task.phase.live())
-                .map(move |(rank, _)| (allocation, rank))
+            let ranks = cluster.ranks_on(allocation, node);
+            ranks
+                .filter(move |rank| allocation.tasks[*rank].phase.live())
+                .map(move |rank| (allocation, rank))
         })
         .collect()
 }

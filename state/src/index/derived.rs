@@ -15,6 +15,7 @@ use crate::{
     codec,
     hosting::KeyIndex,
     index::{
+        gangs::Gangs,
         node_capacity::{self, Rooms, Rows},
         pages::Lists,
     },
@@ -93,6 +94,7 @@ pub(crate) struct Derived {
     pub(crate) due_fillers: BTreeSet<FillerId>,
     /// What jobs of one worker take of nodes, all together.
     pub(crate) mix: Mix,
+    pub(crate) gangs: Gangs,
     pub(crate) market: Listed,
     pub(crate) keys: KeyIndex,
     /// This hash and the next five values go into the state hash. They change together with the market, the fabric, the
@@ -255,6 +257,7 @@ impl Cluster {
         derived.due_fillers = std::mem::take(&mut self.derived.due_fillers);
         derived.keys = KeyIndex::of(&self.hosted.keys);
         derived.mix = Mix::of(self.allocations.values());
+        derived.gangs = Gangs::of(self.allocations.values());
         derived.due = std::mem::take(&mut self.derived.due);
         derived.ended_tasks = std::mem::take(&mut self.derived.ended_tasks);
         self.derived = derived;
@@ -316,6 +319,7 @@ impl Derived {
             due_fillers: BTreeSet::new(),
             secrets_digest: 0,
             mix: Mix::default(),
+            gangs: Gangs::default(),
             keys: KeyIndex::default(),
             fabric_hash: fabric_hash(fabric, version),
             access_hash: Access::default().hash(version),
