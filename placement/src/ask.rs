@@ -1,7 +1,7 @@
 //! The resource request of a gang or filler instance, independent of current availability.
 //!
 //! Requests are small, comparable values, so a plan evaluates each shape only once. The large parts, groups and label
-//! rules, are stored in a [`Catalogue`] and referenced by index.
+//! rules, are stored in a [`Catalog`] and referenced by index.
 
 use std::collections::BTreeMap;
 
@@ -30,34 +30,34 @@ pub(crate) struct Claim {
     pub(crate) cpus: u64,
     pub(crate) memory_mib: u64,
     pub(crate) model: Model,
-    /// Number of the rule in the [`Catalogue`] that says which nodes will do. 0: every node will do.
+    /// Number of the rule in the [`Catalog`] that says which nodes will do. 0: every node will do.
     filter: u32,
     /// It wants its node, or the whole NVLink domain of its node, for itself.
     pub(crate) exclusive: Option<Level>,
     /// How fast the links of its node must be. `None`: any node will do.
-    pub(crate) way: Option<Way>,
+    pub(crate) way: Option<MinBandwidth>,
     /// The highest risk that its node may have. `None`: any node will do.
     pub(crate) max_risk: Option<Risk>,
 }
 
 /// How fast a node must reach the other nodes of its domain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Way {
+pub(crate) struct MinBandwidth {
     /// The level of that domain.
     pub(crate) level: Level,
     /// The part of the full bandwidth that must be left, in thousandths.
     pub(crate) least_milli: u16,
 }
 
-impl Way {
+impl MinBandwidth {
     /// A gang that requires a level gets no node below this: one slow worker slows down all.
-    pub(crate) fn required(level: Level) -> Way {
-        Way { level, least_milli: 900 }
+    pub(crate) fn required(level: Level) -> MinBandwidth {
+        MinBandwidth { level, least_milli: 900 }
     }
 
     /// All links are in order.
-    pub(crate) fn whole(level: Level) -> Way {
-        Way { level, least_milli: 1_000 }
+    pub(crate) fn whole(level: Level) -> MinBandwidth {
+        MinBandwidth { level, least_milli: 1_000 }
     }
 }
 
@@ -117,7 +117,7 @@ impl Claim {
     }
 
     /// The same claim on nodes with such links only.
-    pub(crate) fn by(&self, way: Way) -> Claim {
+    pub(crate) fn by(&self, way: MinBandwidth) -> Claim {
         Claim { way: Some(way), ..*self }
     }
 
@@ -142,7 +142,7 @@ impl Claim {
     }
 
     /// The same claim on nodes with any links and any risk.
-    pub(crate) fn any_way(&self) -> Claim {
+    pub(crate) fn without_link_or_risk_limits(&self) -> Claim {
         Claim { way: None, max_risk: None, ..*self }
     }
 
@@ -167,9 +167,9 @@ pub(crate) struct Ask {
     pub(crate) preferred: Option<Level>,
     /// Its locality wait is not over: until then the level that it prefers counts as required.
     pub(crate) waits: bool,
-    /// Number of the form in the [`Catalogue`] that its workers must have. 0: they may stand in any way.
+    /// Number of the form in the [`Catalog`] that its workers must have. 0: they may stand in any way.
     form: u32,
-    /// Number of the rule in the [`Catalogue`] for the nodes that it prefers. 0: it prefers none.
+    /// Number of the rule in the [`Catalog`] for the nodes that it prefers. 0: it prefers none.
     prefers: u32,
 }
 
@@ -275,7 +275,7 @@ impl Form {
 
 /// The long parts of what is asked for in one planning cycle. Their numbers begin with 1.
 #[derive(Default)]
-pub(crate) struct Catalogue {
+pub(crate) struct Catalog {
     forms: BTreeMap<Form, u32>,
     form_at: Vec<Form>,
     filters: BTreeMap<NodeFilter, u32>,
@@ -287,7 +287,7 @@ struct Filter {
     admits: Vec<bool>,
 }
 
-impl Catalogue {
+impl Catalog {
     /// What a job asks for. While it `waits` for its preferred level, that level counts as required.
     pub(crate) fn ask(&mut self, spec: &JobSpec, waits: bool, index: &FlatIndex) -> Ask {
         let mut ask = Ask {

@@ -33,7 +33,7 @@ pub(crate) fn spot(draft: &Overlay<'_>, ask: &Ask, counts: &Counts) -> Option<Sp
         let on = spread(draft, counts, domain, workers.into());
         return Some(Spot { domain, on, left: counts.within(domain) - u64::from(workers) });
     }
-    let form = draft.catalogue().form_of(ask);
+    let form = draft.catalog().form_of(ask);
     form.variants().find_map(|form| {
         let units = Units::of(draft.index(), &form, counts);
         let domain = units.best_domain(draft, ask)?;
@@ -47,7 +47,7 @@ pub(crate) fn fits(draft: &Overlay<'_>, ask: &Ask, counts: &Counts) -> bool {
     match ask.is_formless() {
         true => best_domain(draft, ask, counts).is_some(),
         false => {
-            let form = draft.catalogue().form_of(ask).loosest();
+            let form = draft.catalog().form_of(ask).loosest();
             Units::of(draft.index(), &form, counts).best_domain(draft, ask).is_some()
         }
     }
@@ -64,7 +64,7 @@ impl<'s> Holding<'s> {
         if ask.is_formless() {
             return Holding::Formless(counts);
         }
-        let form = draft.catalogue().form_of(ask).loosest();
+        let form = draft.catalog().form_of(ask).loosest();
         Holding::Formed(Units::of(draft.index(), &form, counts))
     }
 
@@ -87,12 +87,12 @@ impl<'s> Holding<'s> {
 pub(crate) fn most(draft: &Overlay<'_>, ask: &Ask, counts: &Counts) -> u32 {
     let nearest = Holding::of(draft, ask, counts).nearest(draft.index(), ask.required);
     let most = nearest.map_or(0, |(_, room)| room.min(ask.workers.into()) as u32);
-    let step = draft.catalogue().form_of(ask).step();
+    let step = draft.catalog().form_of(ask).step();
     (most - most % step).max(ask.least)
 }
 
 /// The ask with the number of workers to try: as many as a pool has room for, if the gang also starts with fewer.
-pub(crate) fn sized(draft: &mut Draft<'_>, ask: &Ask, pool: Pool) -> Ask {
+pub(crate) fn largest_request(draft: &mut Draft<'_>, ask: &Ask, pool: Pool) -> Ask {
     if ask.least == ask.workers {
         return *ask;
     }
@@ -141,7 +141,7 @@ fn in_fullest(
     draft: &Overlay<'_>,
     counts: &Counts,
     level: Level,
-    will_do: impl Fn(&u32) -> bool,
+    is_suitable: impl Fn(&u32) -> bool,
 ) -> Option<u32> {
     let around = match level {
         Level::Node | Level::Nvlink => Level::Block,
@@ -157,7 +157,7 @@ fn in_fullest(
         }
         let part_of = |pos: u32| index.domain_of(NodePos(pos), level).ordinal;
         let mut parts = part_of(domain.nodes.start)..=part_of(domain.nodes.end - 1);
-        best = parts.find(&will_do).map(|part| (room, part)).or(best);
+        best = parts.find(&is_suitable).map(|part| (room, part)).or(best);
     }
     best.map(|(_, part)| part)
 }

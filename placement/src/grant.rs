@@ -74,7 +74,7 @@ impl Given {
     /// The nodes beside its own that others must keep away from.
     pub(crate) fn kept_clear(&self, draft: &Overlay<'_>) -> BTreeSet<NodePos> {
         let own: Vec<NodePos> = self.on.iter().map(|grant| grant.pos).collect();
-        if self.claim.is_wide() { draft.neighbours(&own) } else { BTreeSet::new() }
+        if self.claim.is_wide() { draft.neighbors(&own) } else { BTreeSet::new() }
     }
 
     /// Does it to a draft that does not have it.

@@ -30,7 +30,7 @@ pub(crate) struct Lifted<'a> {
     seen: usize,
     bookings: usize,
     /// Asks for which no place was found on this draft.
-    pub(crate) stuck: BTreeSet<Ask>,
+    pub(crate) unplaceable: BTreeSet<Ask>,
 }
 
 impl Lifted<'_> {
@@ -77,7 +77,7 @@ impl<'a> LiftedDrafts<'a> {
                     given: 0,
                     seen: 0,
                     bookings: 0,
-                    stuck: BTreeSet::new(),
+                    unplaceable: BTreeSet::new(),
                 });
                 at
             }

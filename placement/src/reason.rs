@@ -79,7 +79,7 @@ pub(crate) fn no_such_node(draft: &mut Draft<'_>, claim: &Claim) -> Option<Why> 
     if claim.model == Model::Unknown {
         return Some(Why::NoSuchModel);
     }
-    if counts::is_ever_held(draft, claim) {
+    if counts::fits_any_empty_node(draft, claim) {
         return None;
     }
     let admitted = draft.positions().filter(|pos| draft.admits(claim, *pos));

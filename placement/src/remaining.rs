@@ -21,14 +21,14 @@ type Rest = [u64; OCTAVES];
 pub(crate) struct Remaining<'a> {
     view: &'a Cluster,
     /// By queue and [`size`]. Worked out for the first job without a time limit.
-    learnt: OnceCell<BTreeMap<(QueueId, u32), Rest>>,
+    learned: OnceCell<BTreeMap<(QueueId, u32), Rest>>,
     /// For gangs of which no similar one has run.
     unknown: OnceCell<Rest>,
 }
 
 impl<'a> Remaining<'a> {
     pub(crate) fn new(view: &'a Cluster) -> Self {
-        Remaining { view, learnt: OnceCell::new(), unknown: OnceCell::new() }
+        Remaining { view, learned: OnceCell::new(), unknown: OnceCell::new() }
     }
 
     /// Whether short jobs of a queue go first.
@@ -48,20 +48,20 @@ impl<'a> Remaining<'a> {
         };
         let ran_ms = self.view.jobs().get(id).map_or(0, |job| ran_ms(self.view, job));
         let rest_ms = match spec.time_limit_ms {
-            None => self.learnt(queue, spec)[octave(ran_ms)],
+            None => self.learned(queue, spec)[octave(ran_ms)],
             Some(limit_ms) => limit_ms.saturating_sub(ran_ms),
         };
         u128::from(rest_ms) * milli(spec)
     }
 
-    fn learnt(&self, queue: QueueId, spec: &JobSpec) -> Rest {
-        let learnt = self.learnt.get_or_init(|| self.learn());
-        let unknown = || self.unknown.get_or_init(|| Lasted::default().rest());
-        *learnt.get(&(queue, size(spec))).unwrap_or_else(unknown)
+    fn learned(&self, queue: QueueId, spec: &JobSpec) -> Rest {
+        let learned = self.learned.get_or_init(|| self.learn());
+        let unknown = || self.unknown.get_or_init(|| RunTimes::default().rest());
+        *learned.get(&(queue, size(spec))).unwrap_or_else(unknown)
     }
 
     fn learn(&self) -> BTreeMap<(QueueId, u32), Rest> {
-        let mut lasted: BTreeMap<(QueueId, u32), Lasted> = BTreeMap::new();
+        let mut run_times: BTreeMap<(QueueId, u32), RunTimes> = BTreeMap::new();
         for job in self
             .view
             .jobs()
@@ -72,12 +72,13 @@ impl<'a> Remaining<'a> {
             if ran_ms > 0
                 && let Some(queue) = self.queue(&job.spec.queue)
             {
-                let lasted = lasted.entry((queue, size(&job.spec))).or_default();
-                let jobs = if job.state.ended() { &mut lasted.ended } else { &mut lasted.live };
+                let run_times = run_times.entry((queue, size(&job.spec))).or_default();
+                let jobs =
+                    if job.state.ended() { &mut run_times.ended } else { &mut run_times.live };
                 jobs[octave(ran_ms)] += 1;
             }
         }
-        lasted.into_iter().map(|(of, lasted)| (of, lasted.rest())).collect()
+        run_times.into_iter().map(|(of, run_times)| (of, run_times.rest())).collect()
     }
 }
 
@@ -113,13 +114,13 @@ fn length_ms(octave: usize) -> u64 {
 
 /// Jobs by the octave of how long they ran.
 #[derive(Default)]
-struct Lasted {
+struct RunTimes {
     ended: [u32; OCTAVES],
     /// Jobs that still run, or that wait again after they ran.
     live: [u32; OCTAVES],
 }
 
-impl Lasted {
+impl RunTimes {
     /// The time spent on jobs that have run so long, by how many of them end in it: for the stretch
     /// of time that is best. This is the inverse of the Gittins index, by which to go first is best
     /// on average where only the distribution of run times is known (Tiresias, NSDI 2019).
@@ -163,15 +164,15 @@ mod tests {
 
     #[test]
     fn of_the_unknown_who_has_had_more_needs_more() {
-        let rest = Lasted::default().rest();
+        let rest = RunTimes::default().rest();
         assert!(rest.is_sorted() && rest[1] < rest[2] && rest[2] < rest[3], "{rest:?}");
     }
 
     #[test]
     fn where_jobs_last_an_hour_one_that_is_almost_done_goes_first() {
-        let mut lasted = Lasted::default();
-        lasted.ended[HOUR] = 100;
-        let rest = lasted.rest();
+        let mut run_times = RunTimes::default();
+        run_times.ended[HOUR] = 100;
+        let rest = run_times.rest();
         assert!(rest[HOUR] < rest[HOUR - 1] && rest[HOUR - 1] < rest[0], "{rest:?}");
         assert!(rest[HOUR + 1] > rest[0], "what outlasts them all may last long");
         assert!((40..70).contains(&(rest[0] / FIRST_MS)), "{rest:?}");
@@ -179,10 +180,10 @@ mod tests {
 
     #[test]
     fn jobs_that_run_on_count_as_well_as_those_that_ended() {
-        let mut lasted = Lasted::default();
-        lasted.ended[0] = 10;
-        let few = lasted.rest()[0];
-        lasted.live[HOUR] = 90;
-        assert!(lasted.rest()[0] > 5 * few);
+        let mut run_times = RunTimes::default();
+        run_times.ended[0] = 10;
+        let few = run_times.rest()[0];
+        run_times.live[HOUR] = 90;
+        assert!(run_times.rest()[0] > 5 * few);
     }
 }

@@ -49,9 +49,9 @@ pub(crate) struct Timeline<'a> {
     outlook: OnceCell<Outlook>,
     ready: BTreeMap<Claim, Ready>,
     /// Asks for which time limits tell no start, as long as neither the draft nor the periods change.
-    unsaid: BTreeSet<Ask>,
+    no_start: BTreeSet<Ask>,
     /// What `unsaid` holds for: the number of moves of the draft, and of changes of the periods.
-    unsaid_at: (usize, usize),
+    no_start_at: (usize, usize),
     scratch: Vec<u64>,
 }
 
@@ -64,8 +64,8 @@ impl<'a> Timeline<'a> {
             ends: OnceCell::new(),
             outlook: OnceCell::new(),
             ready: BTreeMap::new(),
-            unsaid: BTreeSet::new(),
-            unsaid_at: (0, 0),
+            no_start: BTreeSet::new(),
+            no_start_at: (0, 0),
             scratch: Vec::new(),
         }
     }
@@ -82,15 +82,15 @@ impl<'a> Timeline<'a> {
             return self.first(draft, ask, from_ms);
         }
         let at = (draft.moves().len(), self.periods.changes);
-        if std::mem::replace(&mut self.unsaid_at, at) != at {
-            self.unsaid.clear();
+        if std::mem::replace(&mut self.no_start_at, at) != at {
+            self.no_start.clear();
         }
-        if self.unsaid.contains(ask) {
+        if self.no_start.contains(ask) {
             return None;
         }
         let booking = self.first(draft, ask, 0);
         if booking.is_none() {
-            self.unsaid.insert(*ask);
+            self.no_start.insert(*ask);
         }
         booking
     }
@@ -198,7 +198,7 @@ impl<'a> Timeline<'a> {
     fn keep_near(&self, draft: &Overlay<'_>, claim: &Claim, by_ms: u64, on: &mut Vec<Grant>) {
         if claim.is_wide() {
             let own: Vec<NodePos> = on.iter().map(|grant| grant.pos).collect();
-            let near = draft.neighbours(&own).into_iter();
+            let near = draft.neighbors(&own).into_iter();
             let gpus = |pos| self.prospect(draft, pos).gpus_at(by_ms);
             let near = near.map(|pos| Grant { pos, gpus: gpus(pos), workers: 0 });
             on.extend(near.filter(|grant| !grant.gpus.is_empty()));
@@ -259,7 +259,7 @@ impl<'a> Timeline<'a> {
 
     /// When a node is empty, by time limits.
     fn clear_ms(&self, draft: &Overlay<'_>, claim: &Claim, pos: NodePos) -> u64 {
-        if counts::is_off(draft, pos) {
+        if counts::is_offline(draft, pos) {
             return 0;
         }
         if draft.has_moved(pos) || !self.periods.of(pos).is_empty() {

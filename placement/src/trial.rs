@@ -49,13 +49,13 @@ pub(crate) struct Proposal<'a> {
     /// An earlier start of the same plan that now stands elsewhere.
     pub(crate) shifted: Option<Shifted>,
     /// The gang stands in a shape that its queue is guaranteed. No later gang may shift it.
-    pub(crate) at_home: bool,
+    pub(crate) in_own_shape: bool,
 }
 
 impl From<Placement> for Proposal<'_> {
     fn from(placement: Placement) -> Self {
         let (moves, yields) = (Vec::new(), Vec::new());
-        Proposal { placement, moves, yields, shifted: None, at_home: false }
+        Proposal { placement, moves, yields, shifted: None, in_own_shape: false }
     }
 }
 

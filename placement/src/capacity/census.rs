@@ -54,8 +54,10 @@ impl Census {
     /// of the draft.
     fn of_node(draft: &Overlay<'_>, claim: &Claim, pos: NodePos, soon: u32, moved: bool) -> Census {
         let mut census = Census::default();
-        let any_way = claim.any_way();
-        if !any_way.admits_all() && !draft.admits(&any_way, pos) {
+        let without_link_or_risk_limits = claim.without_link_or_risk_limits();
+        if !without_link_or_risk_limits.admits_all()
+            && !draft.admits(&without_link_or_risk_limits, pos)
+        {
             return census;
         }
         let gpus = u32::from(draft.index().gpu_count(pos));
@@ -78,7 +80,7 @@ impl Census {
         census.add(Taken::Down, count.sick.into());
         let reserved = kept > 0 && draft.is_reserved(pos);
         census.add(if reserved { Taken::Reserved } else { Taken::Kept }, kept);
-        let home = at_home(draft.view, pos);
+        let home = gpus_in_own_shape(draft.view, pos);
         census.add(Taken::ByGuaranteed, home);
         census.add(Taken::ByGangs, (healthy - open - kept).saturating_sub(home));
         if !draft.reaches(claim, pos) {
@@ -98,7 +100,7 @@ impl Census {
 }
 
 /// The census of a domain for one claim. It is brought up to date with the nodes that moved.
-pub(super) struct Followed {
+pub(super) struct CachedCensus {
     sum: Census,
     domain: DomainId,
     /// Workers on each node of the domain when it was first counted.
@@ -109,18 +111,18 @@ pub(super) struct Followed {
     moves: usize,
 }
 
-impl Followed {
+impl CachedCensus {
     /// `soon` counts how many workers fit once everything has left that is leaving already.
     pub(super) fn new(
         draft: &Overlay<'_>,
         claim: &Claim,
         domain: DomainId,
         soon: &Counts,
-    ) -> Followed {
+    ) -> CachedCensus {
         let nodes = draft.index().domain(domain).nodes.clone();
         let first_seen = soon.nodes()[nodes.start as usize..nodes.end as usize].to_vec();
         let (mut sum, mut of_moved) = (Census::default(), Vec::new());
-        let plain = claim.any_way().admits_all() && !draft.view.has_cells();
+        let plain = claim.without_link_or_risk_limits().admits_all() && !draft.view.has_cells();
         for (pos, count) in draft.rooms().counts_of(nodes) {
             let moved = draft.has_moved(pos);
             let full = count.schedulable && count.free + count.evictable + count.sick == 0;
@@ -135,12 +137,12 @@ impl Followed {
             }
         }
         let (moved, moves) = (of_moved.into_iter().collect(), draft.moves().len());
-        Followed { sum, domain, first_seen, moved, moves }
+        CachedCensus { sum, domain, first_seen, moved, moves }
     }
 
     /// Whether it can be brought up to date. Counting everything again is quicker after many moves. It is also needed for a gang that wants
     /// NVLink domains for itself, because a node counts for it only while its neighbours are empty.
-    pub(super) fn can_follow(&self, draft: &Overlay<'_>, claim: &Claim) -> bool {
+    pub(super) fn can_catch_up(&self, draft: &Overlay<'_>, claim: &Claim) -> bool {
         let moves = draft.moves().len() - self.moves;
         moves == 0 || (moves <= self.first_seen.len() / 4 && !claim.is_wide())
     }
@@ -169,7 +171,7 @@ fn replace(sum: &mut Census, old: &Census, new: &Census) {
 }
 
 /// GPUs of a node that gangs have in a shape which their queue is guaranteed.
-fn at_home(view: &Cluster, pos: NodePos) -> u32 {
+fn gpus_in_own_shape(view: &Cluster, pos: NodePos) -> u32 {
     if !view.has_cells() {
         return 0;
     }

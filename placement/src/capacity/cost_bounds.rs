@@ -13,7 +13,7 @@ use super::{
 
 /// The fixed loss of an eviction for each GPU, by the number of GPUs of the instance. A division for each node would take as
 /// long as everything else here.
-const OWN_A_GPU: [u64; 65] = {
+const FIXED_LOSS_PER_GPU: [u64; 65] = {
     let mut own = [0; 65];
     let mut gpus = 1;
     while gpus < own.len() {
@@ -27,13 +27,13 @@ const OWN_A_GPU: [u64; 65] = {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct CostBound {
     /// What freeing a GPU loses, in micro-dollars.
-    pub(crate) loss_a_gpu: u64,
+    pub(crate) loss_per_gpu: u64,
     pub(crate) notice_ms: u64,
 }
 
 impl CostBound {
     /// For a node on which nothing can be evicted.
-    const NONE: CostBound = CostBound { loss_a_gpu: u64::MAX, notice_ms: u64::MAX };
+    const NONE: CostBound = CostBound { loss_per_gpu: u64::MAX, notice_ms: u64::MAX };
 
     /// The cost of an imagined instance that combines the best of all instances on the node: the least value, the shortest
     /// warm-up and notice, the latest start, the most GPUs.
@@ -41,14 +41,14 @@ impl CostBound {
         if evictable.largest == 0 {
             return CostBound::NONE;
         }
-        let own = OWN_A_GPU[evictable.largest as usize];
-        let loss_a_gpu = earned_a_gpu(evictable, now_ms).saturating_add(own);
-        CostBound { loss_a_gpu, notice_ms: evictable.notice_ms }
+        let own = FIXED_LOSS_PER_GPU[evictable.largest as usize];
+        let loss_per_gpu = earned_per_gpu(evictable, now_ms).saturating_add(own);
+        CostBound { loss_per_gpu, notice_ms: evictable.notice_ms }
     }
 
     fn least(self, other: CostBound) -> CostBound {
         CostBound {
-            loss_a_gpu: self.loss_a_gpu.min(other.loss_a_gpu),
+            loss_per_gpu: self.loss_per_gpu.min(other.loss_per_gpu),
             notice_ms: self.notice_ms.min(other.notice_ms),
         }
     }
@@ -57,11 +57,11 @@ impl CostBound {
 /// What evicting the only filler's instance of a node loses. For a single instance the bounds are exact.
 pub(crate) fn loss_of_only(evictable: &Evictable, now_ms: u64) -> u128 {
     let gpus = u128::from(evictable.largest);
-    EVICTION_MICROS + gpus * u128::from(earned_a_gpu(evictable, now_ms))
+    EVICTION_MICROS + gpus * u128::from(earned_per_gpu(evictable, now_ms))
 }
 
 /// The loss that [`super::occupant`] works out, without the fixed loss of an eviction.
-fn earned_a_gpu(evictable: &Evictable, now_ms: u64) -> u64 {
+fn earned_per_gpu(evictable: &Evictable, now_ms: u64) -> u64 {
     let age_ms = now_ms.saturating_sub(evictable.bound_ms);
     let lost_ms = evictable.warm_up_ms.min(age_ms) + evictable.notice_ms;
     match evictable.value_micros.checked_mul(lost_ms) {

@@ -311,7 +311,7 @@ fn only_empty_domains(draft: &Overlay<'_>, pool: Pool, at: &mut [u16]) {
     for domain in index.domains(Level::Nvlink).iter().filter(|domain| domain.nodes.len() > 1) {
         let workers = &mut at[domain.nodes.start as usize..domain.nodes.end as usize];
         let mut nodes = domain.nodes.clone().map(NodePos);
-        let open = |pos| is_empty(draft, pool, pos) || is_off(draft, pos);
+        let open = |pos| is_empty(draft, pool, pos) || is_offline(draft, pos);
         if workers.iter().any(|workers| *workers > 0) && !nodes.all(open) {
             workers.fill(0);
         }
@@ -319,15 +319,15 @@ fn only_empty_domains(draft: &Overlay<'_>, pool: Pool, at: &mut [u16]) {
 }
 
 /// Whether any node would hold a worker if it were empty.
-pub(crate) fn is_ever_held(draft: &Overlay<'_>, claim: &Claim) -> bool {
-    let claim = claim.any_way();
+pub(crate) fn fits_any_empty_node(draft: &Overlay<'_>, claim: &Claim) -> bool {
+    let claim = claim.without_link_or_risk_limits();
     let fits = Fits::new(&claim);
     let holds = |pos: &NodePos| one(draft, &fits, Pool::Empty, *pos) > 0;
     draft.positions().filter(holds).any(|pos| draft.admits(&claim, pos))
 }
 
 /// Whether nothing runs on a node and nothing may start there, not even for a buyer or a reservation.
-pub(crate) fn is_off(draft: &Overlay<'_>, pos: NodePos) -> bool {
+pub(crate) fn is_offline(draft: &Overlay<'_>, pos: NodePos) -> bool {
     let node = draft.view.node_at(pos);
     !node.schedulable()
         && node.owners().is_empty()
@@ -566,8 +566,8 @@ pub(crate) mod tests {
             for pool in [Pool::Free, Pool::Evicted, Pool::Soon, Pool::Empty] {
                 let workers = Counts::of(&draft, &claim, pool);
                 for pos in draft.positions() {
-                    let (passed, looked) = (workers.at(pos), one(&draft, &fits, pool, pos));
-                    assert_eq!(passed, u32::from(looked), "{claim:?} {pool:?} {pos:?}");
+                    let (passed, loaded) = (workers.at(pos), one(&draft, &fits, pool, pos));
+                    assert_eq!(passed, u32::from(loaded), "{claim:?} {pool:?} {pos:?}");
                 }
             }
         }

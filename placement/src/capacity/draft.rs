@@ -13,10 +13,10 @@ use rowen_state::Cluster;
 use rowen_topology::{DomainId, NodePos};
 
 use super::{
-    census::{Census, Followed},
+    census::{CachedCensus, Census},
     cost_bounds::CostBounds,
     counts::{Counts, Pool},
-    leftover::{Losses, Worth},
+    leftover::{Losses, Valuation},
     overlay::Overlay,
 };
 use crate::ask::Claim;
@@ -26,9 +26,9 @@ pub(crate) struct Draft<'a> {
     overlay: Overlay<'a>,
     counts: BTreeMap<(Claim, Pool), Counts>,
     cost_bounds: OnceCell<CostBounds>,
-    worth: OnceCell<Worth>,
+    valuation: OnceCell<Valuation>,
     losses: BTreeMap<Claim, Losses>,
-    censuses: BTreeMap<(Claim, DomainId), Followed>,
+    censuses: BTreeMap<(Claim, DomainId), CachedCensus>,
 }
 
 impl<'a> Deref for Draft<'a> {
@@ -51,7 +51,7 @@ impl<'a> Draft<'a> {
             overlay: Overlay::new(view),
             counts: BTreeMap::new(),
             cost_bounds: OnceCell::new(),
-            worth: OnceCell::new(),
+            valuation: OnceCell::new(),
             losses: BTreeMap::new(),
             censuses: BTreeMap::new(),
         }
@@ -81,21 +81,21 @@ impl<'a> Draft<'a> {
     }
 
     /// What the rest of a node is worth to jobs that are still to come.
-    pub(crate) fn worth(&self) -> &Worth {
-        self.worth.get_or_init(|| Worth::new(self.view.mix(), self.index()))
+    pub(crate) fn valuation(&self) -> &Valuation {
+        self.valuation.get_or_init(|| Valuation::new(self.view.mix(), self.index()))
     }
 
     /// The node that loses least by one worker of a claim, of those with room for it.
     pub(crate) fn least_loss(&mut self, claim: &Claim) -> Option<NodePos> {
         self.count(claim, Pool::Free);
         let known = self.losses.remove(claim);
-        let (worth, counts) = (self.worth(), self.counted(claim, Pool::Free));
+        let (valuation, counts) = (self.valuation(), self.counted(claim, Pool::Free));
         let losses = match known {
             Some(mut losses) => {
-                losses.catch_up(&self.overlay, worth, claim, counts);
+                losses.catch_up(&self.overlay, valuation, claim, counts);
                 losses
             }
-            None => Losses::of(&self.overlay, worth, claim, counts),
+            None => Losses::of(&self.overlay, valuation, claim, counts),
         };
         let least = losses.least(&self.overlay);
         self.losses.insert(*claim, losses);
@@ -106,9 +106,9 @@ impl<'a> Draft<'a> {
     pub(crate) fn census(&mut self, claim: &Claim, domain: DomainId) -> Census {
         self.count(claim, Pool::Soon);
         let known = self.censuses.remove(&(*claim, domain));
-        let known = known.filter(|known| known.can_follow(&self.overlay, claim));
+        let known = known.filter(|known| known.can_catch_up(&self.overlay, claim));
         let (draft, soon) = (&self.overlay, self.counted(claim, Pool::Soon));
-        let mut census = known.unwrap_or_else(|| Followed::new(draft, claim, domain, soon));
+        let mut census = known.unwrap_or_else(|| CachedCensus::new(draft, claim, domain, soon));
         let sum = census.catch_up(draft, claim, soon);
         self.censuses.insert((*claim, domain), census);
         sum
@@ -124,7 +124,7 @@ impl<'a> Draft<'a> {
 /// The empty fabric includes links that are faulty now, because they will be mended one day.
 fn key(claim: &Claim, pool: Pool) -> (Claim, Pool) {
     match pool {
-        Pool::Empty => (claim.any_way(), pool),
+        Pool::Empty => (claim.without_link_or_risk_limits(), pool),
         _ => (*claim, pool),
     }
 }
@@ -150,7 +150,7 @@ mod tests {
         assert_eq!((by_rows.kept(pos), by_owners.kept(pos)), (2, 2));
         assert_eq!(by_rows.evictable(pos).gpus, by_owners.evictable(pos).gpus);
         let row = cluster.rooms().evictable(pos);
-        assert!(!by_rows.rows_tell(pos, &row) && !by_owners.rows_tell(pos, &row));
+        assert!(!by_rows.rows_are_exact(pos, &row) && !by_owners.rows_are_exact(pos, &row));
         assert_eq!(by_rows.node(pos), by_owners.node(pos));
         by_rows.rollback(before);
         assert_eq!((by_rows.kept(pos), by_rows.room(pos)), (0, cluster.rooms().room(pos)));
@@ -166,7 +166,7 @@ mod tests {
         let pos = pos.expect("a third of the nodes have one filler");
         by_owners.node(pos);
         let row = by_rows.rooms().evictable(pos);
-        assert!(by_rows.rows_tell(pos, &row) && by_owners.rows_tell(pos, &row));
+        assert!(by_rows.rows_are_exact(pos, &row) && by_owners.rows_are_exact(pos, &row));
         let (victim, theirs) = (row.only.expect("found for it"), row.gpus);
         let gpus = theirs.or(by_rows.room(pos).free.lowest(1).expect("5 are free"));
         let before = by_rows.checkpoint();
@@ -174,7 +174,7 @@ mod tests {
             draft.take_from_only(pos, victim, gpus, &claim(4), 1);
             let free = draft.room(pos).free.lowest(2).expect("4 are free");
             draft.take_free(pos, free, &claim(1), 2);
-            assert!(!draft.rows_tell(pos, &row), "it moved");
+            assert!(!draft.rows_are_exact(pos, &row), "it moved");
         }
         assert!(by_rows.loaded(pos).is_none(), "nobody asked for its owners");
         assert_eq!(by_rows.room(pos), by_owners.room(pos));

@@ -26,7 +26,7 @@ const PAIR_MILLI: i64 = 6;
 const MODEL_PERCENT: i64 = 50;
 
 /// How jobs that are still to come value what is left of a node.
-pub(crate) struct Worth {
+pub(crate) struct Valuation {
     /// The worth of so many hundredths of a GPU, in thousandths of a whole one.
     parts: [i64; HUNDREDTHS + 1],
     /// Cores that a GPU needs beside it, in thousandths of a core.
@@ -47,13 +47,13 @@ struct Left {
     host: Host,
 }
 
-impl Worth {
-    pub(crate) fn new(mix: &Mix, index: &FlatIndex) -> Worth {
+impl Valuation {
+    pub(crate) fn new(mix: &Mix, index: &FlatIndex) -> Valuation {
         let a_gpu = |sum: u64| {
             let each = u128::from(sum) * 1_000_000 / u128::from(mix.gpu_milli.max(1));
             i64::try_from(each).unwrap_or(i64::MAX)
         };
-        Worth {
+        Valuation {
             parts: parts(&mix.shares),
             cpus_milli: a_gpu(mix.cpus),
             memory_milli: a_gpu(mix.memory_mib),
@@ -121,9 +121,9 @@ impl Worth {
         let gpus = left.whole * WHOLE + left.holes;
         let by_cpus = enough_for(left.host.cpus, self.cpus_milli);
         let usable = gpus.min(by_cpus).min(enough_for(left.host.memory_mib, self.memory_milli));
-        let worth = left.whole * self.part(WHOLE) + left.holes_worth - (gpus - usable);
+        let valuation = left.whole * self.part(WHOLE) + left.holes_worth - (gpus - usable);
         let together = PAIR_MILLI * left.whole * left.whole;
-        (worth + together) * FINE - left.holes * BREAK_PERCENT
+        (valuation + together) * FINE - left.holes * BREAK_PERCENT
     }
 }
 
@@ -208,8 +208,13 @@ pub(crate) struct Losses {
 const NO_ROOM: i64 = i64::MAX;
 
 impl Losses {
-    pub(crate) fn of(draft: &Overlay<'_>, worth: &Worth, claim: &Claim, counts: &Counts) -> Losses {
-        let at = draft.positions().map(|pos| loss(draft, worth, claim, counts, pos)).collect();
+    pub(crate) fn of(
+        draft: &Overlay<'_>,
+        valuation: &Valuation,
+        claim: &Claim,
+        counts: &Counts,
+    ) -> Losses {
+        let at = draft.positions().map(|pos| loss(draft, valuation, claim, counts, pos)).collect();
         Losses { at, moves: draft.moves().len() }
     }
 
@@ -217,14 +222,14 @@ impl Losses {
     pub(crate) fn catch_up(
         &mut self,
         draft: &Overlay<'_>,
-        worth: &Worth,
+        valuation: &Valuation,
         claim: &Claim,
         counts: &Counts,
     ) {
         let moved = &draft.moves()[self.moves..];
         let moved = if moved.len() > self.at.len() { draft.moved_nodes() } else { moved };
         for pos in moved {
-            self.at[pos.0 as usize] = loss(draft, worth, claim, counts, *pos);
+            self.at[pos.0 as usize] = loss(draft, valuation, claim, counts, *pos);
         }
         self.moves = draft.moves().len();
     }
@@ -239,19 +244,25 @@ impl Losses {
     }
 }
 
-fn loss(draft: &Overlay<'_>, worth: &Worth, claim: &Claim, counts: &Counts, pos: NodePos) -> i64 {
+fn loss(
+    draft: &Overlay<'_>,
+    valuation: &Valuation,
+    claim: &Claim,
+    counts: &Counts,
+    pos: NodePos,
+) -> i64 {
     if counts.at(pos) == 0 {
         return NO_ROOM;
     }
     let (room, beside) = (draft.room(pos), draft.beside(pos));
     let (loss, taken_milli) = match claim.is_share() {
-        true => match worth.loss_of_share(room, beside, claim) {
+        true => match valuation.loss_of_share(room, beside, claim) {
             Some((loss, _)) => (loss, i64::from(claim.share_milli)),
             None => return NO_ROOM,
         },
-        false => (worth.loss_of_whole(room, beside, claim), i64::from(claim.gpus) * WHOLE),
+        false => (valuation.loss_of_whole(room, beside, claim), i64::from(claim.gpus) * WHOLE),
     };
-    loss - worth.plenty[usize::from(draft.index().model(pos).0)] * taken_milli / WHOLE
+    loss - valuation.plenty[usize::from(draft.index().model(pos).0)] * taken_milli / WHOLE
 }
 
 #[cfg(test)]

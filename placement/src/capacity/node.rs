@@ -123,15 +123,15 @@ impl DraftNode {
     /// tried: the dearest first, which is right where one small victim is enough, and the dearest for each GPU first, which is right
     /// where one large victim saves several small ones.
     pub(crate) fn offers(&self, claim: &Claim, workers: RangeInclusive<u32>) -> Vec<Offer<'_>> {
-        let mut dearest: Vec<&Occupant> =
+        let mut costliest: Vec<&Occupant> =
             self.occupants.iter().filter(|occupant| occupant.fate == Fate::Evictable).collect();
-        dearest.sort_by_key(|occupant| {
+        costliest.sort_by_key(|occupant| {
             (occupant.loss_micros, occupant.notice_ms, occupant.allocation)
         });
-        let mut dearest_a_gpu = dearest.clone();
-        dearest_a_gpu.sort_by_key(|occupant| self.loss_a_gpu(occupant));
+        let mut costliest_per_gpu = costliest.clone();
+        costliest_per_gpu.sort_by_key(|occupant| self.loss_per_gpu(occupant));
         let offer = |workers| {
-            let orders = [&dearest, &dearest_a_gpu].into_iter();
+            let orders = [&costliest, &costliest_per_gpu].into_iter();
             let victims = orders.filter_map(|order| self.needed(claim, workers, order));
             let loss_micros = |these: &Vec<&Occupant>| these.iter().map(|t| t.loss_micros).sum();
             let (loss_micros, victims) =
@@ -142,8 +142,8 @@ impl DraftNode {
     }
 
     /// What it costs to free a GPU by evicting an occupant. A shared GPU comes free only when all its sharers are evicted.
-    fn loss_a_gpu(&self, occupant: &Occupant) -> (u128, u32) {
-        let Some(share) = occupant.share else { return (occupant.loss_a_gpu, 0) };
+    fn loss_per_gpu(&self, occupant: &Occupant) -> (u128, u32) {
+        let Some(share) = occupant.share else { return (occupant.loss_per_gpu, 0) };
         let theirs = self.occupants.iter().filter(|other| other.shares(share.gpu));
         let evictable = theirs.filter(|other| other.fate == Fate::Evictable);
         (evictable.map(|other| other.loss_micros).sum(), share.gpu)
@@ -225,7 +225,7 @@ impl DraftNode {
     }
 
     /// Cores and memory of the fillers that a booking of these GPUs evicts.
-    pub(crate) fn sent_away(&self, gpus: GpuMask) -> (u64, u64) {
+    pub(crate) fn preempted_host(&self, gpus: GpuMask) -> (u64, u64) {
         let fillers = self.occupants.iter().filter(|occupant| occupant.fate == Fate::Evictable);
         let theirs = fillers.filter(|occupant| !occupant.on().and(gpus).is_empty());
         theirs.fold((0, 0), |(cpus, memory_mib), occupant| {

@@ -40,7 +40,7 @@ pub(crate) struct Occupant {
     pub(super) memory_mib: u64,
     /// What evicting it loses, in micro-dollars.
     pub(crate) loss_micros: u128,
-    pub(super) loss_a_gpu: u128,
+    pub(super) loss_per_gpu: u128,
     /// It has left after this time at the latest, counted from now or from when it gets its notice.
     pub(crate) notice_ms: u64,
 }
@@ -81,7 +81,7 @@ pub(super) fn occupant(view: &Cluster, node: &Node, allocation: &Allocation) -> 
         cpus: u64::from(allocation.resources.cpus) * tasks,
         memory_mib: allocation.resources.memory_mib * tasks,
         loss_micros,
-        loss_a_gpu: loss_micros / u128::from(gpus.count().max(1)),
+        loss_per_gpu: loss_micros / u128::from(gpus.count().max(1)),
         notice_ms: leaves_in_ms(view, allocation),
     }
 }

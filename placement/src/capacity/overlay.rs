@@ -21,7 +21,7 @@ use super::{
     occupant::{self, Leaving},
     sparse::Sparse,
 };
-use crate::ask::{Ask, Candidate, Catalogue, Claim, Way};
+use crate::ask::{Ask, Candidate, Catalog, Claim, MinBandwidth};
 
 /// The view with moves on top.
 pub(crate) struct Overlay<'a> {
@@ -36,7 +36,7 @@ pub(crate) struct Overlay<'a> {
     nodes: Sparse<OnceCell<Box<DraftNode>>>,
     /// What leaves each node in the view.
     leaving: OnceCell<BTreeMap<NodePos, Leaving>>,
-    catalogue: Catalogue,
+    catalog: Catalog,
     /// Nodes that had no GPU with sharers until a move put one there. Some may have moved back.
     sharing: BTreeSet<NodePos>,
     /// Nodes that get gangs last, because jobs of several users or health checks failed there.
@@ -104,7 +104,7 @@ impl<'a> Overlay<'a> {
             }),
             nodes: Sparse::new(index.node_count()),
             leaving: OnceCell::new(),
-            catalogue: Catalogue::default(),
+            catalog: Catalog::default(),
             sharing: BTreeSet::new(),
             suspects: view
                 .last_resorts()
@@ -134,10 +134,10 @@ impl<'a> Overlay<'a> {
     /// What a job asks for. `waits`: its locality wait, if it has one, is not over.
     pub(crate) fn ask(&mut self, spec: &JobSpec, waits: bool) -> Ask {
         let waits = waits && spec.shape.locality_wait_ms.is_some();
-        let mut ask = self.catalogue.ask(spec, waits, self.view.index());
+        let mut ask = self.catalog.ask(spec, waits, self.view.index());
         let bound = ask.workers > 1 && (spec.required.is_some() || waits);
         if bound && !self.view.impaired().is_empty() {
-            ask.claim.way = Some(Way::required(ask.required));
+            ask.claim.way = Some(MinBandwidth::required(ask.required));
         }
         ask.claim.max_risk = self.view.avoids_risks(spec).then_some(Risk::TOLERABLE);
         ask
@@ -145,7 +145,7 @@ impl<'a> Overlay<'a> {
 
     /// What an instance of a filler needs.
     pub(crate) fn claim_of(&mut self, spec: &rowen_state::FillerSpec) -> Claim {
-        self.catalogue.claim(spec, self.view.index())
+        self.catalog.claim(spec, self.view.index())
     }
 
     /// Nodes that get gangs last.
@@ -154,13 +154,13 @@ impl<'a> Overlay<'a> {
     }
 
     /// What the numbers in asks stand for.
-    pub(crate) fn catalogue(&self) -> &Catalogue {
-        &self.catalogue
+    pub(crate) fn catalog(&self) -> &Catalog {
+        &self.catalog
     }
 
     /// Whether a node will do for a claim, whatever is free there.
     pub(crate) fn admits(&self, claim: &Claim, pos: NodePos) -> bool {
-        self.catalogue.admits(claim, pos, self.index())
+        self.catalog.admits(claim, pos, self.index())
             && self.reaches(claim, pos)
             && self.risk(claim, pos) <= claim.max_risk
     }
@@ -219,7 +219,7 @@ impl<'a> Overlay<'a> {
 
     /// Whether the rows of the view tell exactly what can be evicted on a node. They do where that is nothing, or one instance
     /// that no move has touched.
-    pub(crate) fn rows_tell(&self, pos: NodePos, evictable: &Evictable) -> bool {
+    pub(crate) fn rows_are_exact(&self, pos: NodePos, evictable: &Evictable) -> bool {
         let nobody_or_one = evictable.largest == 0 || evictable.only.is_some();
         let is_touched =
             || self.gone(pos).is_some() || self.loaded(pos).is_some() || self.kept(pos) > 0;
@@ -359,13 +359,13 @@ impl<'a> Overlay<'a> {
     }
 
     /// Whether anything can be leaving, moves included. Mostly nothing is, and a look at the nodes that moved can be saved.
-    pub(crate) fn may_be_left(&self) -> bool {
+    pub(crate) fn may_be_releasing(&self) -> bool {
         let view = self.view;
         self.evicted || view.stopping().next().is_some() || view.may_have_evictables()
     }
 
     /// Nodes with GPUs that come free because their owners are leaving already, moves included.
-    pub(crate) fn left_by_some(&self) -> impl Iterator<Item = NodePos> {
+    pub(crate) fn releasing_nodes(&self) -> impl Iterator<Item = NodePos> {
         let gives = |leaving: &Leaving, pos| !leaving.gpus.is_empty() || self.has_shares(pos);
         let seen = self.leaving().iter().filter(move |(pos, leaving)| gives(leaving, **pos));
         let moved = self.moved_nodes.iter().copied().filter(|pos| match self.gone(*pos) {
@@ -385,7 +385,7 @@ impl<'a> Overlay<'a> {
     /// The nodes of an allocation, and for a level above the node also their neighbours in the NVLink domain.
     pub(crate) fn around(&self, id: AllocationId, level: Level) -> BTreeSet<NodePos> {
         let own = self.nodes_of_allocation(id);
-        let near = if level < Level::Node { self.neighbours(&own) } else { BTreeSet::new() };
+        let near = if level < Level::Node { self.neighbors(&own) } else { BTreeSet::new() };
         near.into_iter().chain(own).collect()
     }
 
@@ -412,7 +412,7 @@ impl<'a> Overlay<'a> {
     }
 
     /// The other nodes of the NVLink domains of these nodes.
-    pub(crate) fn neighbours(&self, nodes: &[NodePos]) -> BTreeSet<NodePos> {
+    pub(crate) fn neighbors(&self, nodes: &[NodePos]) -> BTreeSet<NodePos> {
         let domain = |pos: &NodePos| self.index().domain_of(*pos, Level::Nvlink);
         let domains: BTreeSet<DomainId> = nodes.iter().map(domain).collect();
         let own: BTreeSet<NodePos> = nodes.iter().copied().collect();

@@ -1,6 +1,6 @@
-//! The first phase of a planning cycle, which places the gangs that a guaranteed shape or a GPU guarantee covers.
+//! The phase of a planning cycle that places the gangs that a guaranteed shape or a GPU guarantee covers.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_state::JobId;
 use rowen_topology::NodePos;
@@ -8,26 +8,46 @@ use rowen_topology::NodePos;
 use super::{Cycle, Selector, Verdict, obstacle};
 use crate::{ask::Candidate, passes::cells, queues::order::Order, reason, waiting::MAX_DECISIONS};
 
+/// The progress and results of the guarantee phase.
+#[derive(Default)]
+pub(super) struct GuaranteePhase {
+    /// The phase is running. The gangs that it places cannot be shifted by later gangs.
+    pub(super) is_active: bool,
+    pub(super) verdicts: BTreeMap<JobId, Verdict>,
+    /// The order of the verdicts. A later gang may use GPUs that a job yielded to an earlier one.
+    order: Vec<JobId>,
+}
+
 impl<'a> Cycle<'a> {
-    /// Gives every gang that fits into the cells of its queue its place there, before any other gang is placed.
-    pub(super) fn send_home(&mut self) {
+    /// Runs the phase, except for the gangs that `is_behind` selects. Returns the queues whose first waiting gang has
+    /// not started.
+    pub(super) fn place_guaranteed(&mut self, is_behind: &Selector<'_>) -> BTreeSet<&'a str> {
+        self.guarantees.is_active = true;
+        self.place_in_shapes();
+        let blocked = self.honor_guarantees(is_behind);
+        self.guarantees.is_active = false;
+        blocked
+    }
+
+    /// Places every gang that fits in a guaranteed shape of its queue, before any other gang is placed.
+    fn place_in_shapes(&mut self) {
         if !self.ledger.view.has_cells() {
             return;
         }
         let given = self.ledger.given.iter().flat_map(|given| given.reach(&self.trial.draft));
-        self.cells.close(given.collect::<Vec<NodePos>>());
+        self.searches.cells.close(given.collect::<Vec<NodePos>>());
         let mut order = Order::new(self.ledger.view, &self.ledger.remaining, |_| true);
         while let Some(job) = order.next(&self.ledger.queues) {
             let view = self.ledger.view;
             if view.is_unsure_of(job.id) || job.pauses_until_ms(view.now_ms()).is_some() {
                 continue;
             }
-            let (ledger, trial, cells) = (&self.ledger, &mut self.trial, &mut self.cells);
+            let (ledger, trial, cells) = (&self.ledger, &mut self.trial, &mut self.searches.cells);
             let candidate = trial.draft.candidate(job);
             match cells::place(ledger, trial, cells, &candidate) {
                 Some(found) => {
                     let verdict = self.commit(&candidate, found);
-                    self.settle_early(job.id, verdict);
+                    self.record_guaranteed(job.id, verdict);
                 }
                 None => cells::keep(ledger, &trial.draft, cells, &candidate),
             }
@@ -37,33 +57,34 @@ impl<'a> Cycle<'a> {
     /// Tries the first jobs of each queue for as long as a guarantee covers them. This comes before any backfill
     /// reservation is made for another job, because none may delay them.
     /// Returns the queues whose first waiting gang has not started.
-    pub(super) fn honor_guarantees(&mut self, is_behind: &Selector<'_>) -> BTreeSet<&'a str> {
+    fn honor_guarantees(&mut self, is_behind: &Selector<'_>) -> BTreeSet<&'a str> {
         let mut blocked = BTreeSet::new();
         if !self.may_honor_guarantees() {
             return blocked;
         }
         let mut order = self.order();
         while let Some(job) =
-            order.next(&self.ledger.queues).filter(|_| self.early_order.len() < MAX_DECISIONS)
+            order.next(&self.ledger.queues).filter(|_| self.guarantees.order.len() < MAX_DECISIONS)
         {
             if is_behind(&self.ledger.remaining, job) {
                 order.skip_queue();
                 continue;
             }
             let candidate = self.trial.draft.candidate(job);
-            if self.early.contains_key(&job.id) || obstacle(self.ledger.view, &candidate).is_some()
+            if self.guarantees.verdicts.contains_key(&job.id)
+                || obstacle(self.ledger.view, &candidate).is_some()
             {
                 continue;
             }
-            let goes_on = match self.by_guarantee(&candidate) {
+            let continues = match self.by_guarantee(&candidate) {
                 Some(verdict) => {
                     let is_placed = matches!(verdict, Verdict::Placed(_));
-                    self.settle_early(job.id, verdict);
+                    self.record_guaranteed(job.id, verdict);
                     is_placed
                 }
-                None => self.on_open_models(&candidate, Self::can_never_start),
+                None => self.on_allowed_models(&candidate, Self::can_never_start),
             };
-            if !goes_on {
+            if !continues {
                 blocked.insert(job.spec.queue.as_str());
                 order.skip_queue();
             }
@@ -72,12 +93,14 @@ impl<'a> Cycle<'a> {
     }
 
     pub(super) fn may_honor_guarantees(&self) -> bool {
-        self.ledger.queues.any_is_owed() && !self.cells.sends_away() && !self.lets_go
+        self.ledger.queues.any_is_owed()
+            && !self.searches.cells.preempts_gangs()
+            && !self.decisions.releases_nodes
     }
 
     /// Tries a gang if a guarantee covers it. `None`: nothing was given to it or kept for it.
     pub(super) fn by_guarantee(&mut self, candidate: &Candidate<'_>) -> Option<Verdict> {
-        self.on_open_models(candidate, |cycle, candidate| {
+        self.on_allowed_models(candidate, |cycle, candidate| {
             let guarantees =
                 cycle.ledger.queues.guarantees(candidate.spec, candidate.ask.least_gpus());
             if guarantees.is_empty() { None } else { cycle.place(candidate).ok() }
@@ -90,21 +113,22 @@ impl<'a> Cycle<'a> {
             || reason::never(&mut self.trial.draft, &candidate.ask).is_some()
     }
 
-    fn settle_early(&mut self, job: JobId, verdict: Verdict) {
-        self.early.insert(job, verdict);
-        self.early_order.push(job);
+    fn record_guaranteed(&mut self, job: JobId, verdict: Verdict) {
+        self.guarantees.verdicts.insert(job, verdict);
+        self.guarantees.order.push(job);
     }
 
     /// Writes the decisions on the gangs that were tried first. They come before those on other gangs, because other
     /// decisions count them towards the limits of queues.
-    pub(super) fn write_early(&mut self) -> BTreeSet<JobId> {
+    pub(super) fn decide_guaranteed(&mut self) -> BTreeSet<JobId> {
         let mut written = BTreeSet::new();
-        for id in std::mem::take(&mut self.early_order) {
-            if self.is_full() {
+        for id in std::mem::take(&mut self.guarantees.order) {
+            if self.decisions.is_full() {
                 break;
             }
-            if let Some(verdict) = self.early.remove(&id) {
-                self.decide(self.ledger.view.jobs().get(id).expect("the job is queued"), verdict);
+            if let Some(verdict) = self.guarantees.verdicts.remove(&id) {
+                let job = self.ledger.view.jobs().get(id).expect("the job is queued");
+                self.decisions.add(self.ledger.view, job, verdict);
                 written.insert(id);
             }
         }

@@ -4,7 +4,7 @@ use rowen_state::{Choice, GpuMask, Why};
 use rowen_topology::Level;
 
 use crate::{
-    ask::{Ask, Claim, Way},
+    ask::{Ask, Claim, MinBandwidth},
     capacity::{counts::Pool, draft::Draft, node},
     fit::{self, Spot},
     grant::{Grant, Placement, places},
@@ -18,7 +18,7 @@ pub(crate) fn allocate(draft: &mut Draft<'_>, ask: &Ask) -> Option<Placement> {
         return share::start(draft, ask);
     }
     draft.count(&ask.claim, Pool::Free);
-    let (found, choice) = match is_choosy(draft, ask) {
+    let (found, choice) = match needs_loss_estimate(draft, ask) {
         true => (single(draft, &ask.claim)?, Choice::LeavesMost),
         false => {
             let counts = draft.counted(&ask.claim, Pool::Free);
@@ -52,7 +52,7 @@ pub(super) fn take(draft: &mut Draft<'_>, ask: &Ask, spot: Spot, choice: Choice)
 }
 
 /// Whether the tightest fit is not always the best one: for a single worker, where nodes differ in cores, memory or GPUs.
-fn is_choosy(draft: &Draft<'_>, ask: &Ask) -> bool {
+fn needs_loss_estimate(draft: &Draft<'_>, ask: &Ask) -> bool {
     let alike = draft.rooms().are_alike() && draft.index().model_count() == 1;
     let any = ask.claim.exclusive.is_none() && ask.preferring().is_none();
     ask.workers == 1 && ask.is_formless() && any && !alike
@@ -71,7 +71,7 @@ fn single(draft: &mut Draft<'_>, claim: &Claim) -> Option<Spot> {
 fn better(draft: &mut Draft<'_>, ask: &Ask, found: &Spot) -> Option<Spot> {
     let level = found.domain.level;
     let slow = !draft.view.impaired().is_empty() && ask.gpus() > 1;
-    let fast = |claim: Claim| claim.by(Way::whole(level.min(Level::Nvlink)));
+    let fast = |claim: Claim| claim.by(MinBandwidth::whole(level.min(Level::Nvlink)));
     let preferred = ask.preferring();
     let both = preferred.filter(|_| slow).map(fast);
     let claims = [both, preferred, slow.then(|| fast(ask.claim))];

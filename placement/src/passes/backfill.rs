@@ -24,11 +24,11 @@ use crate::{
 };
 
 /// Gangs of a queue that get a planned start. Gangs behind them only must not delay these.
-const PLANNED_OF_A_QUEUE: u32 = 8;
+const MAX_PER_QUEUE: u32 = 8;
 /// Planned starts of all queues together. The first waiting gang of a queue gets one in any case.
-const PLANNED: usize = 64;
+const MAX_RESERVATIONS: usize = 64;
 /// How many leases in a row a planned start is moved past.
-const LEASES_PASSED: usize = 8;
+const MAX_LEASES_SKIPPED: usize = 8;
 
 /// Where a gang is tried that will have ended before some bookings begin: a draft without these, and what the gang asks for there.
 pub(crate) struct Gap {
@@ -46,11 +46,11 @@ pub(crate) fn gap<'a>(
     let at = trial.lifted.find(ledger, &trial.timeline.periods, until_ms)?;
     let lifted = trial.lifted.at(at);
     let ask = lifted.ask(candidate);
-    (!lifted.stuck.contains(&ask)).then_some(Gap { lifted: at, ask })
+    (!lifted.unplaceable.contains(&ask)).then_some(Gap { lifted: at, ask })
 }
 
 /// Tries `pass` in the gap.
-pub(crate) fn slip(
+pub(crate) fn try_in_gap(
     ledger: &Ledger<'_>,
     trial: &mut Trial<'_>,
     candidate: &Candidate<'_>,
@@ -65,8 +65,8 @@ pub(crate) fn slip(
 }
 
 /// Notes that no pass found room in the gap.
-pub(crate) fn give_up(trial: &mut Trial<'_>, gap: Gap) {
-    trial.lifted.at(gap.lifted).stuck.insert(gap.ask);
+pub(crate) fn mark_gap_full(trial: &mut Trial<'_>, gap: Gap) {
+    trial.lifted.at(gap.lifted).unplaceable.insert(gap.ask);
 }
 
 /// What a gang that waits is promised.
@@ -77,13 +77,13 @@ pub(crate) struct Planned {
 }
 
 /// Whether a gang that cannot start is one of the first, so that [`plan_start`] may plan its start.
-pub(crate) fn is_first(ledger: &Ledger<'_>, candidate: &Candidate<'_>) -> bool {
+pub(crate) fn may_reserve(ledger: &Ledger<'_>, candidate: &Candidate<'_>) -> bool {
     let (queue, bookings) = (&candidate.spec.queue, &ledger.bookings);
     let planned = bookings.of_queue[kind(&candidate.ask)].get(queue).copied().unwrap_or(0);
-    let room = planned < PLANNED_OF_A_QUEUE
-        && bookings.planned < PLANNED
-        && !takes_its_turn(ledger, queue);
-    room || (planned == 0 && (ledger.is_for_sales || !takes_its_turn(ledger, queue)))
+    let room = planned < MAX_PER_QUEUE
+        && bookings.planned < MAX_RESERVATIONS
+        && !preempts_longer_jobs(ledger, queue);
+    room || (planned == 0 && (ledger.is_for_sales || !preempts_longer_jobs(ledger, queue)))
 }
 
 /// Planned starts of gangs with whole GPUs and with shares are counted apart.
@@ -124,7 +124,7 @@ pub(crate) fn plan_start(
         UNKNOWN => NEVER,
         start_ms => End::of_new(candidate.spec, start_ms).unwrap_or(NEVER),
     };
-    let start = said(ledger, &booking).map_or(Start::Kept, Start::By);
+    let start = expected_start(ledger, &booking).map_or(Start::Kept, Start::By);
     Some(Planned { start, booking: Some((booking, until_ms)) })
 }
 
@@ -137,7 +137,7 @@ fn between_leases(
     ask: &Ask,
     mut from_ms: u64,
 ) -> Option<Booking> {
-    for _ in 0..LEASES_PASSED {
+    for _ in 0..MAX_LEASES_SKIPPED {
         let booking = earliest(trial, ask, from_ms)?;
         let needed = Windows::once(booking.start_ms, spec.notice_ms + COMMIT_MS);
         let promises = booking.on.iter().flat_map(|grant| ledger.view.promises(grant.pos));
@@ -153,7 +153,7 @@ fn between_leases(
 }
 
 /// Whether gangs of a queue take what they need from longer ones of it. What was kept for them would lie idle until then.
-fn takes_its_turn(ledger: &Ledger<'_>, queue: &str) -> bool {
+fn preempts_longer_jobs(ledger: &Ledger<'_>, queue: &str) -> bool {
     let preempts = ledger.view.queue_named(queue).is_some_and(|queue| queue.spec.preempts);
     preempts && ledger.remaining.count_in(queue)
 }
@@ -173,7 +173,7 @@ pub(crate) fn estimate(
 ) -> Option<PlannedStart> {
     trial.update_timeline(ledger);
     let booking = earliest(trial, ask, 0)?;
-    said(ledger, &booking)
+    expected_start(ledger, &booking)
 }
 
 /// The longest time limit with which a gang that waits would start now, before planned starts of others. `None`: no limit would help,
@@ -186,19 +186,19 @@ pub(crate) fn longest_limit_ms<'a>(
     let bookings = ledger.bookings.all.iter().map(|booking| booking.start_ms);
     let starts: BTreeSet<u64> = bookings.filter(|start_ms| *start_ms < UNKNOWN).collect();
     let limited = |limit_ms| JobSpec { time_limit_ms: Some(limit_ms), ..candidate.spec.clone() };
-    let beside_limit_ms = End::of_new(&limited(1), ledger.view.now_ms() + COMMIT_MS)? - 1;
+    let overhead_ms = End::of_new(&limited(1), ledger.view.now_ms() + COMMIT_MS)? - 1;
     starts.into_iter().rev().find_map(|start_ms| {
         // In whole seconds, as people write it.
-        let limit_ms = start_ms.checked_sub(beside_limit_ms)? / 1_000 * 1_000;
+        let limit_ms = start_ms.checked_sub(overhead_ms)? / 1_000 * 1_000;
         let spec = limited(limit_ms);
         let candidate = Candidate { spec: &spec, ..*candidate };
         let gap = gap(ledger, trial, &candidate)?;
-        slip(ledger, trial, &candidate, &gap, allocate::allocate).map(|_| limit_ms)
+        try_in_gap(ledger, trial, &candidate, &gap, allocate::allocate).map(|_| limit_ms)
     })
 }
 
 /// The start that a gang is told. Fillers and spot leases may have its GPUs until then, and leave after their notice.
-pub(crate) fn said(ledger: &Ledger<'_>, booking: &Booking) -> Option<PlannedStart> {
+pub(crate) fn expected_start(ledger: &Ledger<'_>, booking: &Booking) -> Option<PlannedStart> {
     if booking.start_ms == UNKNOWN {
         return None;
     }

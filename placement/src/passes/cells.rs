@@ -20,7 +20,7 @@ use rowen_state::{
 };
 use rowen_topology::{Level, NodePos};
 
-use self::node::{CellNode, Who};
+use self::node::{CellNode, GuestId};
 use crate::{
     ask::{Ask, Candidate},
     capacity::{
@@ -43,7 +43,7 @@ pub(crate) struct Cells {
     nodes: BTreeMap<NodePos, CellNode>,
     /// Asks that the cells of a queue do not hold: with or without the nodes that are kept there, and for gangs that so many reservations
     /// begin too soon for.
-    stuck: BTreeSet<(QueueId, Ask, bool, usize)>,
+    unplaceable: BTreeSet<(QueueId, Ask, bool, usize)>,
     /// Whether the cells of a queue would hold an ask if the queue had no other gangs.
     empty: BTreeMap<(QueueId, Ask), bool>,
     /// Nodes that this plan has given to gangs that lost some, and as spare nodes.
@@ -51,9 +51,9 @@ pub(crate) struct Cells {
     /// Jobs that gave up GPUs which were held for them.
     yielded: BTreeSet<JobId>,
     /// Guests that leave for gangs of this plan.
-    leaving: BTreeSet<Who>,
+    leaving: BTreeSet<GuestId>,
     /// Running gangs are among them.
-    sends_gangs: bool,
+    preempts_running: bool,
     /// What each queue keeps for its first gang that has waited long.
     kept: BTreeMap<QueueId, Kept>,
 }
@@ -88,31 +88,32 @@ pub(crate) fn place<'a>(
     let own = line.first()?.id;
     // A gang that ends before the others there may use what is kept.
     let end_ms = End::of_new(candidate.spec, view.now_ms()).unwrap_or(NEVER);
-    let slips = cells.kept.get(&own).is_none_or(|kept| end_ms <= kept.until_ms);
+    let ends_in_time = cells.kept.get(&own).is_none_or(|kept| end_ms <= kept.until_ms);
     let windows = view.reservations().values().filter_map(|one| one.gone_by_ms(view.now_ms()));
-    let key = (own, candidate.ask, slips, windows.filter(|by_ms| *by_ms < end_ms).count());
+    let key = (own, candidate.ask, ends_in_time, windows.filter(|by_ms| *by_ms < end_ms).count());
     let mut of_line: Vec<&Cell> = line.iter().flat_map(|queue| view.cells_of(queue)).collect();
     let share = candidate.ask.claim.is_share(); // it finds a place anywhere
-    if of_line.is_empty() || share || cells.stuck.contains(&key) {
+    if of_line.is_empty() || share || cells.unplaceable.contains(&key) {
         return None;
     }
     of_line.iter().for_each(|cell| cells.load(view, cell));
     of_line.sort_by_cached_key(|cell| cells.guests_in(view, cell));
-    let kept = cells.kept.get(&own).filter(|kept| !slips && kept.job != candidate.id);
+    let kept = cells.kept.get(&own).filter(|kept| !ends_in_time && kept.job != candidate.id);
     let beside = kept.map_or(Beside::Own, |kept| Beside::Kept(&kept.nodes));
     let draft = &trial.draft;
     let find = |ask: &Ask| cells.find(draft, ask, &of_line, beside, end_ms);
     let Some((ask, spot)) = find(&candidate.ask) else {
-        cells.stuck.insert(key);
+        cells.unplaceable.insert(key);
         return None;
     };
-    let is_let_in = |ask: &Ask| ledger.queues.over_limit(candidate.spec, ask.gpus()).is_none();
-    let (ask, spot) = if is_let_in(&ask) {
+    let is_within_limit =
+        |ask: &Ask| ledger.queues.over_limit(candidate.spec, ask.gpus()).is_none();
+    let (ask, spot) = if is_within_limit(&ask) {
         (ask, spot)
     } else {
         // A gang that also starts with fewer workers gets as few as it accepts.
         let least = candidate.ask.with(candidate.ask.least);
-        find(&least).filter(|(ask, _)| is_let_in(ask))?
+        find(&least).filter(|(ask, _)| is_within_limit(ask))?
     };
     let proposal = cells.take(draft, &ask, spot);
     Given::of(candidate, &proposal.placement, view.now_ms()).put_on(&mut trial.draft);
@@ -150,14 +151,14 @@ pub(crate) fn keep(
     let spot = enough.and_then(|enough| fit::spot(draft, &ask, &count(enough)));
     let on: Vec<NodePos> = spot.iter().flat_map(|spot| &spot.on).map(|(pos, _)| *pos).collect();
     let until_ms = on.iter().map(|pos| ends_ms(view, *pos, own_gpus(pos))).max().unwrap_or(0);
-    let beside = if ask.claim.is_wide() { draft.neighbours(&on) } else { BTreeSet::new() };
+    let beside = if ask.claim.is_wide() { draft.neighbors(&on) } else { BTreeSet::new() };
     let nodes = beside.into_iter().chain(on).collect();
     cells.kept.insert(own, Kept { job: candidate.id, nodes, until_ms });
 }
 
 /// Why a gang may stand nowhere but in the cells of its queue. It may not if the queue may have no more than these, and they would hold
 /// the gang if they were empty: GPUs elsewhere would be refused to it later.
-pub(crate) fn stay(
+pub(crate) fn confinement(
     ledger: &Ledger<'_>,
     draft: &Overlay<'_>,
     cells: &mut Cells,
@@ -202,8 +203,8 @@ impl Cells {
     }
 
     /// Whether running gangs leave, or jobs give up held GPUs, for gangs of this plan.
-    pub(crate) fn sends_away(&self) -> bool {
-        self.sends_gangs || !self.yielded.is_empty()
+    pub(crate) fn preempts_gangs(&self) -> bool {
+        self.preempts_running || !self.yielded.is_empty()
     }
 
     /// No gang gets these nodes in this cycle any more.
@@ -215,7 +216,7 @@ impl Cells {
         for pos in positions(view, cell) {
             let load = || {
                 let mut node = CellNode::of(view, view.node_at(pos)).without(&self.yielded);
-                node.see_off(&self.leaving);
+                node.mark_stopping(&self.leaving);
                 node
             };
             self.nodes.entry(pos).or_insert_with(load);
@@ -343,7 +344,7 @@ impl Cells {
         }
         if claim.is_wide() {
             let nodes: Vec<NodePos> = on.iter().map(|grant| grant.pos).collect();
-            for pos in draft.neighbours(&nodes) {
+            for pos in draft.neighbors(&nodes) {
                 let node = self.nodes.get_mut(&pos).expect("its domain is in the cells");
                 node.take(claim, 0, &mut leave);
             }
@@ -354,8 +355,8 @@ impl Cells {
         let (mut victims, mut yields) = (Vec::new(), Vec::new());
         for who in leave {
             match who {
-                Who::Owner(id) => victims.push(id),
-                Who::Hold(job) => yields.push(job),
+                GuestId::Owner(id) => victims.push(id),
+                GuestId::Hold(job) => yields.push(job),
             }
         }
         self.release(&yields);
@@ -365,17 +366,17 @@ impl Cells {
             let one = view.allocations().get(*id);
             one.is_some_and(|one| one.stop.is_none() && matches!(one.owner, Owner::Gang { .. }))
         };
-        self.sends_gangs |= victims.iter().any(runs);
+        self.preempts_running |= victims.iter().any(runs);
         let (at, guests) = (reason::at(draft, spot.domain), victims.len() as u32);
         let why = Why::Guaranteed { at, guests, within_ms: notice_ms };
         let placement = Placement { places: by_rank, on, victims, notice_ms, why };
-        Proposal { yields, at_home: true, ..placement.into() }
+        Proposal { yields, in_own_shape: true, ..placement.into() }
     }
 
     /// A guest that leaves one node for a gang leaves all of its nodes.
-    fn leave(&mut self, who: &[Who]) {
+    fn leave(&mut self, who: &[GuestId]) {
         self.leaving.extend(who);
-        self.nodes.values_mut().for_each(|node| node.see_off(&self.leaving));
+        self.nodes.values_mut().for_each(|node| node.mark_stopping(&self.leaving));
     }
 
     /// Nothing is held for these jobs any more.
@@ -401,8 +402,8 @@ fn positions(view: &Cluster, cell: &Cell) -> impl Iterator<Item = NodePos> {
 /// When gangs have given back these GPUs of a node, by their time limits.
 fn ends_ms(view: &Cluster, pos: NodePos, gpus: GpuMask) -> u64 {
     let ends = || view.rooms().ends(pos).iter().filter(|end| !end.gpus.and(gpus).is_empty());
-    let said = ends().fold(GpuMask::NONE, |said, end| said.or(end.gpus));
-    match gpus.without(said).is_empty() {
+    let covered = ends().fold(GpuMask::NONE, |covered, end| covered.or(end.gpus));
+    match gpus.without(covered).is_empty() {
         true => ends().map(|end| end.at_ms(view.now_ms())).max().unwrap_or(0),
         false => UNKNOWN,
     }

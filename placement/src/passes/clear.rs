@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// So many domains of a level are laid out.
-const LOOKS: usize = 8;
+const MAX_CANDIDATES: usize = 8;
 /// With more victims than this no second lay-out is tried that might spare some of them.
 const MOST: usize = 128;
 
@@ -33,10 +33,10 @@ const MOST: usize = 128;
 pub(crate) fn clear(draft: &mut Draft<'_>, ask: &Ask) -> Option<Placement> {
     draft.count(&ask.claim, Pool::Evicted);
     draft.count(&ask.claim, Pool::Free);
-    let form = draft.catalogue().form_of(ask);
+    let form = draft.catalog().form_of(ask);
     let best = form.variants().find_map(|form| Search { draft, ask, form }.best())?;
     let before = draft.checkpoint();
-    let placement = best.carry_out(draft, ask);
+    let placement = best.apply_to_draft(draft, ask);
     if placement.is_none() {
         draft.rollback(before);
     }
@@ -67,7 +67,7 @@ impl Search<'_, '_> {
                 .map(|domain| (self.ask.workers.saturating_sub(free.within(domain)), domain))
                 .collect();
             domains.sort_unstable();
-            for (_, domain) in domains.into_iter().take(LOOKS) {
+            for (_, domain) in domains.into_iter().take(MAX_CANDIDATES) {
                 let Some(mut laid_out) = self.lay_out(&units, domain) else { continue };
                 laid_out.micros += span_micros;
                 if best.as_ref().is_none_or(|best| laid_out.micros < best.micros) {
@@ -75,22 +75,22 @@ impl Search<'_, '_> {
                 }
             }
         }
-        best.map(|best| self.without_the_spared(best))
+        best.map(|best| self.without_unneeded_victims(best))
     }
 
     /// Lays the gang out in the same domain with as few victims as will do. The dearest are spared first.
-    fn without_the_spared(&self, best: LaidOut) -> LaidOut {
+    fn without_unneeded_victims(&self, best: LaidOut) -> LaidOut {
         let (domain, workers) = (best.domain, u64::from(self.ask.workers));
         let there = best.victims.keys().flat_map(|pos| &self.draft.node(*pos).occupants);
         let all: BTreeSet<AllocationId> = best.victims.values().flatten().copied().collect();
         let leave = there.filter(|occupant| all.contains(&occupant.allocation));
-        let dearest: BTreeSet<(u128, AllocationId)> =
+        let costliest: BTreeSet<(u128, AllocationId)> =
             leave.map(|occupant| (occupant.loss_micros, occupant.allocation)).collect();
         if all.len() > MOST || self.counts_without(domain, &all).within(domain) <= workers {
             return best;
         }
         let mut left = all.clone();
-        for (_, victim) in dearest.into_iter().rev() {
+        for (_, victim) in costliest.into_iter().rev() {
             left.remove(&victim);
             let units = self.units(&self.counts_without(domain, &left));
             if u64::from(units.within(domain)) < workers {
@@ -127,7 +127,7 @@ impl Search<'_, '_> {
                     false => draft.node(pos).holds_without(claim, &leave),
                 };
             }
-            let near = if claim.is_wide() { draft.neighbours(&[pos]) } else { BTreeSet::new() };
+            let near = if claim.is_wide() { draft.neighbors(&[pos]) } else { BTreeSet::new() };
             let mut all = near.into_iter().flat_map(|pos| fillers_on(draft, pos)).chain(there);
             let emptied = all.all(|one| left.contains(&one));
             if emptied { draft.counted(claim, Pool::Evicted).at(pos) } else { free.at(pos) }
@@ -144,11 +144,11 @@ impl Search<'_, '_> {
         let free = self.draft.counted(claim, Pool::Free);
         let gain = |pos: &NodePos| all.at(*pos) > free.at(*pos);
         let gaining = self.draft.positions().filter(gain);
-        let mut prices: Vec<u64> = gaining.map(|pos| bounds.at(pos).loss_a_gpu).collect();
+        let mut prices: Vec<u64> = gaining.map(|pos| bounds.at(pos).loss_per_gpu).collect();
         prices.sort_unstable();
         prices.dedup();
         let at_price = |price: u64| {
-            Counts::count(self.draft, claim, |pos| match bounds.at(pos).loss_a_gpu <= price {
+            Counts::count(self.draft, claim, |pos| match bounds.at(pos).loss_per_gpu <= price {
                 true => all.at(pos),
                 false => free.at(pos),
             })
@@ -199,7 +199,7 @@ impl Search<'_, '_> {
             return Vec::new();
         }
         let nodes: Vec<NodePos> = on.iter().map(|(pos, _)| *pos).collect();
-        self.draft.neighbours(&nodes).into_iter().map(|pos| (pos, 0)).collect()
+        self.draft.neighbors(&nodes).into_iter().map(|pos| (pos, 0)).collect()
     }
 }
 
@@ -252,7 +252,7 @@ struct LaidOut {
 }
 
 impl LaidOut {
-    fn carry_out(self, draft: &mut Draft<'_>, ask: &Ask) -> Option<Placement> {
+    fn apply_to_draft(self, draft: &mut Draft<'_>, ask: &Ask) -> Option<Placement> {
         let mut victims: Vec<AllocationId> = self.victims.values().flatten().copied().collect();
         if victims.is_empty() {
             return None; // it fits on what is free, which is for another pass

@@ -66,7 +66,7 @@ fn beside(draft: &mut Draft<'_>, ask: &Ask, leavers: &[Leaver]) -> Option<Placem
         let in_time = in_time(leavers, within_ms);
         let pass =
             |draft: &mut Draft<'_>| allocate::allocate(draft, ask).or_else(|| evict(draft, ask));
-        within_ms = match once_gone(draft, &in_time, pass) {
+        within_ms = match after_release(draft, &in_time, pass) {
             // An allocation that leaves before the evicted ones counts, too.
             Some(found)
                 if leavers
@@ -105,12 +105,14 @@ pub(crate) fn longest_notice_ms(view: &Cluster) -> u64 {
 /// with fillers if need be.
 pub(crate) fn leavers(draft: &Overlay<'_>, waits: Waits, claim: Option<&Claim>) -> Vec<Leaver> {
     // Cluster version 1 cannot carry out a hold that waits for an allocation which is leaving already.
-    if !draft.view.has(Feature::GangPreemption) || planted(Bug::EvictsAgain) || !draft.may_be_left()
+    if !draft.view.has(Feature::GangPreemption)
+        || planted(Bug::EvictsAgain)
+        || !draft.may_be_releasing()
     {
         return Vec::new();
     }
     let mut found: BTreeMap<(AllocationId, u64), bool> = BTreeMap::new();
-    for pos in draft.left_by_some() {
+    for pos in draft.releasing_nodes() {
         let node = draft.node(pos);
         let gives = |claim: &Claim| {
             let soon = node.holds(claim, |occupant| occupant.fate != Fate::Staying);
@@ -143,7 +145,7 @@ pub(crate) fn in_time(leavers: &[Leaver], within_ms: u64) -> Vec<&Leaver> {
 }
 
 /// What `pass` finds once they have left. The draft stays as it is.
-pub(crate) fn once_gone<T>(
+pub(crate) fn after_release<T>(
     draft: &mut Draft<'_>,
     leavers: &[&Leaver],
     pass: impl FnOnce(&mut Draft<'_>) -> Option<T>,
@@ -176,7 +178,7 @@ pub(crate) fn awaiting(
     }
     if claim.is_wide() {
         let nodes: Vec<NodePos> = placement.nodes().collect();
-        for pos in draft.neighbours(&nodes) {
+        for pos in draft.neighbors(&nodes) {
             let kept = Grant { pos, gpus: GpuMask::NONE, workers: 0 };
             gone.extend(in_the_way(draft, claim, kept, &gone, leavers));
         }

@@ -32,7 +32,7 @@ pub(crate) struct CpuRooms {
     /// The queues whose first waiting job has a reservation.
     served: BTreeSet<String>,
     /// What found no room before. Nodes only get fuller within a cycle.
-    stuck: BTreeMap<Kind, Why>,
+    unplaceable: BTreeMap<Kind, Why>,
 }
 
 /// A part of a node that is reserved for a waiting job.
@@ -63,7 +63,7 @@ impl CpuRooms {
             started: BTreeMap::new(),
             reserved: BTreeMap::new(),
             served: BTreeSet::new(),
-            stuck: BTreeMap::new(),
+            unplaceable: BTreeMap::new(),
         }
     }
 
@@ -80,7 +80,7 @@ impl CpuRooms {
         let (spec, borrowing) = (job.spec, draft.view.borrowing_claim(job.spec));
         let flags = [spec.resources.preemptible, borrowing.is_some(), spec.needs_port()];
         let kind = (job.ask, spec.queue.clone(), spec.time_limit_ms, spec.notice_ms, flags);
-        if let Some(why) = self.stuck.get(&kind) {
+        if let Some(why) = self.unplaceable.get(&kind) {
             return Err(wait(why.clone()));
         }
         let until_ms = End::of_new(spec, draft.view.now_ms() + COMMIT_MS).unwrap_or(NEVER);
@@ -94,7 +94,7 @@ impl CpuRooms {
         let Some((claim, on)) = found else {
             let claim = borrowing.as_ref().unwrap_or(&spec.resources);
             let why = self.why_not(draft, job, claim);
-            self.stuck.insert(kind, why.clone());
+            self.unplaceable.insert(kind, why.clone());
             let start = if why == Why::NoCores(Lack::Never) {
                 None
             } else {
@@ -242,7 +242,8 @@ fn find(
     room: impl Fn(NodePos, &Node) -> Option<CpuRoom>,
 ) -> Option<Vec<Grant>> {
     let most = job.spec.shape.spread.first().map_or(u32::MAX, |spread| spread.workers);
-    let (wanted, suspects) = (job.ask.claim.any_way(), draft.view.last_resorts());
+    let (wanted, suspects) =
+        (job.ask.claim.without_link_or_risk_limits(), draft.view.last_resorts());
     let offer = |pos| {
         let node = draft.view.node_at(pos);
         let room = room(pos, node).filter(|room| room.ports > 0 || !job.spec.needs_port())?;

@@ -19,7 +19,7 @@ pub(crate) fn earmark(draft: &mut Draft<'_>, ask: &Ask) -> Option<(Why, Vec<Gran
     if ask.claim.is_share() {
         return None; // a hold of its own gets it there, or the next cycle does
     }
-    if !draft.may_be_left() {
+    if !draft.may_be_releasing() {
         return None; // nothing comes free, and no other pass found room among what is free
     }
     draft.count(&ask.claim, Pool::Soon);

@@ -37,7 +37,7 @@ pub(crate) fn elsewhere(
         let all = GpuMask::first(draft.index().gpu_count(*pos).into());
         draft.book(*pos, all, 0, 0);
     }
-    let found = safest(draft, ask).or_else(|| at_once(draft, ask));
+    let found = safest(draft, ask).or_else(|| without_moving_gangs(draft, ask));
     draft.rollback(before);
     let Some(found) = found else { return safest(draft, ask) };
     put_on(draft, &ask.claim, &found.on, &found.victims);
@@ -51,7 +51,7 @@ fn safest(draft: &mut Draft<'_>, ask: &Ask) -> Option<Placement> {
     let levels: BTreeSet<Risk> = risks.collect();
     levels.first()?;
     let up_to = |level| ask.inside(ask.required, ask.claim.up_to(level));
-    at_once(draft, &up_to(Risk::NONE))
+    without_moving_gangs(draft, &up_to(Risk::NONE))
         .or_else(|| levels.into_iter().find_map(|level| with_fewest(draft, &up_to(level), level)))
 }
 
@@ -61,7 +61,7 @@ fn with_fewest(draft: &mut Draft<'_>, ask: &Ask, level: Risk) -> Option<Placemen
     let mut without = |closed: &[NodePos]| {
         let before = draft.checkpoint();
         closed.iter().for_each(|pos| draft.close(*pos));
-        let found = at_once(draft, ask);
+        let found = without_moving_gangs(draft, ask);
         draft.rollback(before);
         found
     };
@@ -80,6 +80,6 @@ fn with_fewest(draft: &mut Draft<'_>, ask: &Ask, level: Risk) -> Option<Placemen
     Some(best)
 }
 
-fn at_once(draft: &mut Draft<'_>, ask: &Ask) -> Option<Placement> {
+fn without_moving_gangs(draft: &mut Draft<'_>, ask: &Ask) -> Option<Placement> {
     allocate::allocate(draft, ask).or_else(|| coming::evicting(draft, ask, Waits::ForAll))
 }

@@ -24,7 +24,7 @@ use rowen_topology::{Level, NodePos};
 
 use self::{
     census::Census,
-    nodes::{Stay, Tier, Victims, Wish, candidates},
+    nodes::{InstanceRequest, Residency, Tier, Victims, candidates},
     spread::Spread,
 };
 use crate::{
@@ -75,7 +75,7 @@ struct Filling<'f, 'a> {
     block_free: Vec<u32>,
     census: Census<'a>,
     /// Claims for which no node has room any more.
-    used_up: BTreeSet<(Claim, Stay)>,
+    used_up: BTreeSet<(Claim, Residency)>,
     /// The nodes of the instances that this plan starts for fillers that spread.
     spread_on: BTreeMap<FillerId, Vec<NodePos>>,
 }
@@ -118,8 +118,8 @@ impl<'f, 'a> Filling<'f, 'a> {
         if count == 0 || self.is_full() {
             return;
         }
-        let Some(wish) = Wish::of(self.draft, filler, revision, tier) else { return };
-        let lacks = count - self.start(&wish, count);
+        let Some(request) = InstanceRequest::of(self.draft, filler, revision, tier) else { return };
+        let lacks = count - self.start(&request, count);
         if lacks == 0 || !self.draft.view.has(Feature::Rollouts) {
             return;
         }
@@ -131,7 +131,7 @@ impl<'f, 'a> Filling<'f, 'a> {
         if !takes && !has_lost(&self.census) && !self.census.awaits(filler) {
             return;
         }
-        let mut lacks = lacks.saturating_sub(self.await_leavers(&wish, lacks));
+        let mut lacks = lacks.saturating_sub(self.await_leavers(&request, lacks));
         if filler.rollout.stage == Stage::Fresh {
             // Few instances leave for a specification that has never served.
             lacks = lacks.min(room(&self.census, filler.min_instances().max(1)));
@@ -139,57 +139,57 @@ impl<'f, 'a> Filling<'f, 'a> {
         // Beyond its minimum a filler waits for its last victims before it names more. Each cycle may share out the GPUs
         // that are coming free in another way, and would find that one more instance has to leave.
         if takes && (tier == Tier::Minimum || !self.census.awaits(filler)) {
-            self.evict(&wish, lacks, Victims::Cheaper);
+            self.evict(&request, lacks, Victims::Cheaper);
         }
-        if has_lost(&self.census) && !self.has_room_soon(&wish) && !planted(Bug::TrialKeepsGpu) {
-            self.evict(&wish, room(&self.census, wanted), Victims::Trial);
+        if has_lost(&self.census) && !self.has_room_soon(&request) && !planted(Bug::TrialKeepsGpu) {
+            self.evict(&request, room(&self.census, wanted), Victims::Trial);
         }
     }
 
     /// Whether a node has room that only pauses for a moment, after a first failure there.
-    fn has_room_soon(&mut self, wish: &Wish<'a>) -> bool {
+    fn has_room_soon(&mut self, request: &InstanceRequest<'a>) -> bool {
         let view = self.draft.view;
-        wish.paused(view).any(|pos| {
-            wish.backoff.failures_on(view.rooms().node(pos), view.now_ms()) == 1
-                && self.draft.count(&wish.claim, Pool::Free).at(pos) > 0
+        request.paused(view).any(|pos| {
+            request.backoff.failures_on(view.rooms().node(pos), view.now_ms()) == 1
+                && self.draft.count(&request.claim, Pool::Free).at(pos) > 0
         })
     }
 
     /// Starts up to `count` instances on free GPUs. Returns how many.
-    fn start(&mut self, wish: &Wish<'a>, count: u32) -> u32 {
-        if self.used_up.contains(&(wish.claim, wish.stay)) {
+    fn start(&mut self, request: &InstanceRequest<'a>, count: u32) -> u32 {
+        if self.used_up.contains(&(request.claim, request.stay)) {
             return 0;
         }
         let (filler, wanted) =
-            (wish.filler.id, (count as usize).min(self.most - self.decisions.len()));
+            (request.filler.id, (count as usize).min(self.most - self.decisions.len()));
         let mut places = Vec::new();
         let mut spread =
-            Spread::of(self.draft.view, wish, &self.census, self.spread_on.get(&filler));
+            Spread::of(self.draft.view, request, &self.census, self.spread_on.get(&filler));
         if let Some(spread) = &mut spread {
             while spread.widen(wanted - places.len()) {
                 let mut admits = |pos| spread.admits(pos);
-                places.extend(self.places(wish, wanted - places.len(), &mut admits));
+                places.extend(self.places(request, wanted - places.len(), &mut admits));
             }
         }
         if places.len() < wanted {
-            places.extend(self.places(wish, wanted - places.len(), &mut |_| true));
+            places.extend(self.places(request, wanted - places.len(), &mut |_| true));
         }
         let started = places.len() as u32;
         for place in places {
-            self.census.starts(wish.filler, wish.revision);
-            if wish.filler.spec.serving.spread.is_some() {
+            self.census.starts(request.filler, request.revision);
+            if request.filler.spec.serving.spread.is_some() {
                 self.spread_on
                     .entry(filler)
                     .or_default()
                     .extend(self.draft.view.pos_of(place.node));
             }
-            self.decisions.push(match wish.revision {
+            self.decisions.push(match request.revision {
                 Revision::Present => Decision::StartInstance { filler, place },
                 Revision::Fallback => Decision::StartFallback { filler, place },
             });
         }
-        if started < count && !self.is_full() && wish.paused(self.draft.view).next().is_none() {
-            self.used_up.insert((wish.claim, wish.stay));
+        if started < count && !self.is_full() && request.paused(self.draft.view).next().is_none() {
+            self.used_up.insert((request.claim, request.stay));
         }
         started
     }
@@ -197,22 +197,22 @@ impl<'f, 'a> Filling<'f, 'a> {
     /// Places for so many instances, if there are as many. `admits` is asked before each one is taken.
     fn places(
         &mut self,
-        wish: &Wish<'_>,
+        request: &InstanceRequest<'_>,
         wanted: usize,
         admits: &mut dyn FnMut(NodePos) -> bool,
     ) -> Vec<Place> {
-        let claim = &wish.claim;
+        let claim = &request.claim;
         if claim.is_share() {
-            return shares::fill(self.draft, wish, &self.block_free, wanted, admits);
+            return shares::fill(self.draft, request, &self.block_free, wanted, admits);
         }
         let mut places = Vec::new();
-        for (pos, instances) in candidates(self.draft, wish, &self.block_free) {
-            let will_do = wish.gpus(self.draft, pos);
+        for (pos, instances) in candidates(self.draft, request, &self.block_free) {
+            let suitable = request.gpus(self.draft, pos);
             for _ in 0..instances {
                 if places.len() >= wanted {
                     return places;
                 }
-                let free = self.draft.room(pos).free.and(will_do);
+                let free = self.draft.room(pos).free.and(suitable);
                 let Some(gpus) = free.lowest(claim.gpus).filter(|_| admits(pos)) else { break };
                 places.push(Place { node: self.draft.rooms().node(pos), gpus });
                 self.draft.take_free(pos, gpus, claim, 1);
@@ -228,29 +228,30 @@ impl<'f, 'a> Filling<'f, 'a> {
         if has.earlier == 0 || has.present >= most.max(1) || !may_take(filler, view.now_ms()) {
             return;
         }
-        if has.all() > most && self.census.is_worn(filler) && !filler.is_on_trial() {
+        if has.all() > most && self.census.is_at_eviction_limit(filler) && !filler.is_on_trial() {
             return; // no successor could start
         }
-        let Some(wish) = Wish::of(self.draft, filler, Revision::Present, Tier::Owed) else {
+        let Some(request) = InstanceRequest::of(self.draft, filler, Revision::Present, Tier::Owed)
+        else {
             return;
         };
-        let under_way = self.census.under_way(filler);
+        let in_progress = self.census.in_progress(filler);
         let at_a_time = if filler.is_on_trial() { 1 } else { filler.batch(has) };
         let left = if filler.is_on_trial() { 1 } else { most }.saturating_sub(has.present);
-        let wanted = at_a_time.saturating_sub(under_way).min(left);
+        let wanted = at_a_time.saturating_sub(in_progress).min(left);
         // GPUs that have not settled are free all the same, and no instance leaves while there are some.
         let wanted = wanted
             - self.start(
-                &wish,
+                &request,
                 wanted.min(filler.room_for(Revision::Present, has, most, view.now_ms())),
             );
-        self.evict(&wish, wanted, Victims::Own);
-        if self.census.under_way(filler) == 0 && !filler.spares_minimum(has) {
-            self.evict(&wish, wanted.min(1), Victims::OwnMinimum);
+        self.evict(&request, wanted, Victims::Own);
+        if self.census.in_progress(filler) == 0 && !filler.spares_minimum(has) {
+            self.evict(&request, wanted.min(1), Victims::OwnMinimum);
         }
         let serves = has.present >= filler.min_instances().max(1) && !filler.is_on_trial();
         if serves
-            && self.census.under_way(filler) == 0
+            && self.census.in_progress(filler) == 0
             && !self.census.awaits(filler)
             && !self.is_full()
         {
@@ -286,39 +287,39 @@ impl<'f, 'a> Filling<'f, 'a> {
         let tries = filler.is_on_trial() && has.present == 0;
         let counted = if filler.is_on_trial() { has.earlier } else { has.all() };
         let is_stuck =
-            has.earlier > 0 && !filler.is_on_trial() && self.census.under_way(filler) == 0;
+            has.earlier > 0 && !filler.is_on_trial() && self.census.in_progress(filler) == 0;
         if counted >= filler.max_instances() && !tries && !is_stuck {
             return None;
         }
         let revision = if tries { Revision::Present } else { main(filler) };
-        let Some(wish) = Wish::of(self.draft, filler, revision, Tier::Beyond) else {
+        let Some(request) = InstanceRequest::of(self.draft, filler, revision, Tier::Beyond) else {
             return Some(Why::Pauses);
         };
         if let Some(times) = filler.spec.evictions_per_h
-            && self.census.is_worn(filler)
+            && self.census.is_at_eviction_limit(filler)
         {
             return Some(Why::OftenEvicted { times });
         }
-        let paused: Vec<NodePos> = wish.paused(view).collect();
-        let has_room = |pos| self.draft.count(&wish.claim, Pool::Free).at(pos) > 0;
+        let paused: Vec<NodePos> = request.paused(view).collect();
+        let has_room = |pos| self.draft.count(&request.claim, Pool::Free).at(pos) > 0;
         if paused.into_iter().any(has_room) || (is_stuck && !may_take(filler, view.now_ms())) {
             return Some(Why::Pauses);
         }
         Some(
-            reason::no_such_node(self.draft, &wish.claim)
-                .unwrap_or_else(|| self.no_room(&wish, tries)),
+            reason::no_such_node(self.draft, &request.claim)
+                .unwrap_or_else(|| self.no_room(&request, tries)),
         )
     }
 
-    fn no_room(&mut self, wish: &Wish<'_>, tries: bool) -> Why {
-        let (view, has) = (self.draft.view, self.census.has(wish.filler).all());
-        if tries && wish.filler.was_ever_tried() {
+    fn no_room(&mut self, request: &InstanceRequest<'_>, tries: bool) -> Why {
+        let (view, has) = (self.draft.view, self.census.has(request.filler).all());
+        if tries && request.filler.was_ever_tried() {
             return Why::TrialWaits;
         }
-        if has < wish.filler.min_instances().max(1) && view.has(Feature::Rollouts) {
+        if has < request.filler.min_instances().max(1) && view.has(Feature::Rollouts) {
             let mut fit = |pool| {
                 self.draft
-                    .count(&wish.claim, pool)
+                    .count(&request.claim, pool)
                     .nodes()
                     .iter()
                     .map(|fit| u32::from(*fit))
@@ -328,7 +329,7 @@ impl<'f, 'a> Filling<'f, 'a> {
                 return Why::OtherFillers;
             }
         }
-        Why::NoNodeFree { some_reserved: wish.stay.is_kept_from_some(view) }
+        Why::NoNodeFree { some_reserved: request.stay.is_kept_from_some(view) }
     }
 }
 

@@ -38,19 +38,19 @@ fn is_due(view: &Cluster, job: &Job) -> bool {
 fn larger(ledger: &Ledger<'_>, trial: &mut Trial<'_>, job: &Job) -> Option<NextAttempt> {
     let (view, draft) = (ledger.view, &mut trial.draft);
     let (own, have) = attempt(view, job.id)?;
-    let worth = have.saturating_mul(2).min(job.spec.workers);
+    let required = have.saturating_mul(2).min(job.spec.workers);
     let ask = draft.ask(&job.spec, false);
     let room = draft.count(&ask.claim, Pool::Evicted);
     let most = domains(view.index(), ask.required).map(|domain| room.within(domain));
-    if most.max()? + u64::from(have) < worth.into() {
+    if most.max()? + u64::from(have) < required.into() {
         return None; // its own GPUs give no more workers than it has
     }
     draft.vacate(own, ask.claim.exclusive);
-    let sized = fit::sized(draft, &ask, Pool::Evicted);
-    if sized.workers < worth {
+    let largest = fit::largest_request(draft, &ask, Pool::Evicted);
+    if largest.workers < required {
         return None;
     }
-    let placement = coming::next_attempt(draft, &sized)?;
+    let placement = coming::next_attempt(draft, &largest)?;
     // Both attempts count in the queue until the present one has ended, except for GPUs that both have.
     let more_gpus = view.held_beside(job.id, &placement.places).values().sum();
     if ledger.queues.refuse(&job.spec, more_gpus).is_some() {
@@ -58,8 +58,8 @@ fn larger(ledger: &Ledger<'_>, trial: &mut Trial<'_>, job: &Job) -> Option<NextA
     }
     let candidate = Candidate::placed_before(job, ask);
     let given = Given::of(&candidate, &placement, view.now_ms());
-    draft.occupy(own, &sized.claim);
-    let why = Why::Grows { from: have, to: sized.workers };
+    draft.occupy(own, &largest.claim);
+    let why = Why::Grows { from: have, to: largest.workers };
     let (places, victims) = (placement.places, placement.victims);
     let decision = Decision::Grow { job: job.id, places, victims, why };
     Some(NextAttempt { decision, given: Some((given, more_gpus)) })

@@ -37,7 +37,7 @@ pub(crate) fn preempt(draft: &mut Draft<'_>, ask: &Ask) -> Option<Placement> {
     draft.count(&ask.claim, Pool::Evicted);
     draft.count(&ask.claim, Pool::Free);
     let best = Search::new(draft, ask).best()?;
-    carry_out(draft, ask, &best)
+    apply_to_draft(draft, ask, &best)
 }
 
 /// The cheapest domain so far, and which fillers leave there.
@@ -53,11 +53,11 @@ impl Search<'_, '_> {
         let mut finer = 0;
         for (wider, level) in (0u128..).zip(self.ask.levels()) {
             let span_micros = delay_micros(self.ask, wider * WIDER_MS);
-            let dearer = |best: &Option<Best>, least_micros: u64| {
+            let costs_more = |best: &Option<Best>, least_micros: u64| {
                 let least_micros = span_micros + u128::from(least_micros);
                 best.as_ref().is_some_and(|best| best.micros <= least_micros)
             };
-            if dearer(&best, 0) {
+            if costs_more(&best, 0) {
                 break; // every domain of a wider level is dearer still
             }
             let count = self.draft.index().domains(level).len();
@@ -66,28 +66,28 @@ impl Search<'_, '_> {
             }
             let bounds = self.least_micros_of(level);
             let Some((first, least_micros)) = least(&bounds) else { continue };
-            if dearer(&best, least_micros) {
+            if costs_more(&best, least_micros) {
                 continue;
             }
             // Mostly the domain with the lowest bound is the best, and its cost rules out all others. Only those that it does not rule
             // out are sorted.
-            self.look_at(DomainId { level, ordinal: first }, span_micros, &mut best);
+            self.evaluate(DomainId { level, ordinal: first }, span_micros, &mut best);
             let mut rest: Vec<(u64, u32)> = bounds.into_iter().zip(0..).collect();
             rest.retain(|(least_micros, ordinal)| {
-                *least_micros != TOO_SMALL && *ordinal != first && !dearer(&best, *least_micros)
+                *least_micros != TOO_SMALL && *ordinal != first && !costs_more(&best, *least_micros)
             });
             rest.sort_unstable();
             for (least_micros, ordinal) in rest {
-                if dearer(&best, least_micros) {
+                if costs_more(&best, least_micros) {
                     break;
                 }
-                self.look_at(DomainId { level, ordinal }, span_micros, &mut best);
+                self.evaluate(DomainId { level, ordinal }, span_micros, &mut best);
             }
         }
         best
     }
 
-    fn look_at(&self, domain: DomainId, span_micros: u128, best: &mut Option<Best>) {
+    fn evaluate(&self, domain: DomainId, span_micros: u128, best: &mut Option<Best>) {
         let Some(choice) = choose(self, domain) else { return };
         let delay_micros = delay_micros(self.ask, choice.notice_ms().into());
         let micros = span_micros + choice.loss_micros + delay_micros;
@@ -137,7 +137,7 @@ impl Search<'_, '_> {
                 known = (least.notice_ms, delay(least.notice_ms));
             }
             let missing = gpus.saturating_sub(free.into());
-            missing.saturating_mul(least.loss_a_gpu).saturating_add(known.1).min(TOO_SMALL - 1)
+            missing.saturating_mul(least.loss_per_gpu).saturating_add(known.1).min(TOO_SMALL - 1)
         }
     }
 }
@@ -159,7 +159,7 @@ pub(super) fn delay_micros(ask: &Ask, ms: u128) -> u128 {
 }
 
 /// Places the gang on the draft as it was chosen. If that fails, the draft stays as it was.
-fn carry_out(draft: &mut Draft<'_>, ask: &Ask, best: &Best) -> Option<Placement> {
+fn apply_to_draft(draft: &mut Draft<'_>, ask: &Ask, best: &Best) -> Option<Placement> {
     let before = draft.checkpoint();
     let placement = try_on(draft, ask, best);
     if placement.is_none() {

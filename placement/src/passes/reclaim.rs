@@ -49,7 +49,7 @@ const SEARCHES: u32 = 64;
 pub(crate) struct Searches<'a> {
     count: u32,
     /// Asks of a queue for which too few gangs may leave. For later gangs of the queue there are no more.
-    in_vain: BTreeSet<(QueueId, Ask)>,
+    failed: BTreeSet<(QueueId, Ask)>,
     /// Queues, each with the guarantee that it claims, for whose first gang no gang may leave.
     no_victims: BTreeSet<(QueueId, Option<QueueId>)>,
     /// Running gangs by queue, worked out for the first search.
@@ -82,7 +82,7 @@ pub(crate) fn reclaim<'a>(
         let mut ask = ask;
         ask.claim.model = model.map_or(ask.claim.model, Model::Only);
         if searches.count >= SEARCHES
-            || searches.in_vain.contains(&(own, ask))
+            || searches.failed.contains(&(own, ask))
             || searches.no_victims.contains(&(own, claimant))
         {
             continue;
@@ -103,7 +103,7 @@ pub(crate) fn reclaim<'a>(
                 return Some(Found::Place(placement));
             }
             Some(found) => return Some(found),
-            None => drop(searches.in_vain.insert((own, ask))),
+            None => drop(searches.failed.insert((own, ask))),
         }
     }
     None
@@ -123,10 +123,10 @@ fn search<'a>(
     let mut mature: Vec<Gang<'a>> = outranked.iter().copied().filter(is_mature).collect();
     let may = victims::borrowers(ledger, spec, &mature);
     if let Some((full, ..)) = ledger.queues.passed(spec, ask.gpus(), &BTreeMap::new()) {
-        if !may.is_empty() && gets_back(ledger, spec, ask, full, &may) {
+        if !may.is_empty() && regains_limit_soon(ledger, spec, ask, full, &may) {
             return Some(Found::QueueWaits);
         }
-        return in_their_place(ledger, trial, searches, spec, ask, full, may).map(Found::Place);
+        return replace_at_limit(ledger, trial, searches, spec, ask, full, may).map(Found::Place);
     }
     *searches += u32::from(!outranked.is_empty());
     let mut allowed = |gangs: &[Gang<'a>]| {
@@ -187,7 +187,7 @@ pub(crate) fn make_room<'a>(
     let leavers = coming::leavers(draft, Waits::ForAll, None);
     let notice_ms = may.iter().map(|gang| gang.allocation.notice_ms).max()?;
     let leavers = coming::in_time(&leavers, notice_ms);
-    let (placement, victims) = coming::once_gone(draft, &leavers, |draft| {
+    let (placement, victims) = coming::after_release(draft, &leavers, |draft| {
         let found = needed(draft, ask, may);
         // Beside allocations that leave anyway fewer may be enough.
         let near = |gang: &Gang<'_>| coming::is_beside(draft.view, gang.allocation, &leavers);
@@ -210,18 +210,18 @@ fn needed<'a>(draft: &mut Draft<'_>, ask: &Ask, may: &[Gang<'a>]) -> Option<Vec<
         draft.rollback(before);
         fits
     };
-    let mut some = first(draft, may, fits)?;
+    let mut some = shortest_prefix(draft, may, fits)?;
     if some.len() > 1 {
         // Of many small gangs most stand elsewhere.
         let there = in_the_way(draft, ask, &some);
         some = there.filter(|there| fits(draft, there)).unwrap_or(some);
     }
-    spare(draft, some, fits)
+    drop_unneeded(draft, some, fits)
 }
 
 /// Whether a queue that is at its limit gets enough GPUs back before gangs that may leave would have left. Apply counts only what
 /// evicted gangs give back, so the waiting gang is let in only once the others have left.
-fn gets_back(
+fn regains_limit_soon(
     Ledger { view, queues, .. }: &Ledger<'_>,
     spec: &JobSpec,
     ask: &Ask,
@@ -245,7 +245,7 @@ fn gets_back(
 }
 
 /// A place for a gang whose queue is at its limit, or below the queue that is `full`: on GPUs of gangs that leave there.
-fn in_their_place<'a>(
+fn replace_at_limit<'a>(
     ledger: &Ledger<'a>,
     trial: &mut Trial<'a>,
     searches: &mut u32,
@@ -259,12 +259,12 @@ fn in_their_place<'a>(
         view.queue_line(&gang.job.spec.queue).iter().any(|queue| queue.id == full.id)
     };
     may.retain(counts);
-    let is_let_in = |gangs: &[Gang<'_>]| {
+    let is_within_limit = |gangs: &[Gang<'_>]| {
         let others = gangs.iter().map(|gang| gang.allocation.id);
         let leaving: Vec<AllocationId> = evicted.iter().chain(others).collect();
         queues.passed(spec, ask.gpus(), &view.given_back(&leaving)).is_none()
     };
-    if ask.claim.is_share() || may.is_empty() || !is_let_in(&may) {
+    if ask.claim.is_share() || may.is_empty() || !is_within_limit(&may) {
         return None;
     }
     *searches += 1;
@@ -291,45 +291,45 @@ fn in_their_place<'a>(
         placement
     };
     let fits = |draft: &mut Draft<'_>, gangs: &[Gang<'_>]| {
-        is_let_in(gangs) && found(draft, gangs).is_some()
+        is_within_limit(gangs) && found(draft, gangs).is_some()
     };
-    let mut some = first(draft, &may, fits)?;
+    let mut some = shortest_prefix(draft, &may, fits)?;
     let on = found(draft, &some)?.on;
     some.retain(|gang| {
         let theirs = gpus_by_node(draft, &[*gang]);
         on.iter().any(|grant| theirs.contains_key(&grant.pos))
     });
-    let victims = spare(draft, some, fits)?;
+    let victims = drop_unneeded(draft, some, fits)?;
     let placement = found(draft, &victims)?;
     let on: BTreeSet<NodePos> = placement.nodes().collect();
     let is_there =
         |gang: &Gang<'_>| gpus_by_node(draft, &[*gang]).keys().any(|pos| on.contains(pos));
-    let all = victims.iter().all(is_there) && is_let_in(&victims);
+    let all = victims.iter().all(is_there) && is_within_limit(&victims);
     all.then(|| evicting_these(draft, placement, &victims))
 }
 
 /// The smallest number of gangs that will do if they are taken in their order.
-fn first<'a>(
+fn shortest_prefix<'a>(
     draft: &mut Draft<'_>,
     may: &[Gang<'a>],
-    will_do: impl Fn(&mut Draft<'_>, &[Gang<'a>]) -> bool,
+    is_enough: impl Fn(&mut Draft<'_>, &[Gang<'a>]) -> bool,
 ) -> Option<Vec<Gang<'a>>> {
-    let enough = fewest(may.len(), |count| will_do(draft, &may[..count]))?;
+    let enough = fewest(may.len(), |count| is_enough(draft, &may[..count]))?;
     Some(may[..enough].to_vec())
 }
 
 /// Only the gangs that are needed: without any one of them the others will not do.
-fn spare<'a>(
+fn drop_unneeded<'a>(
     draft: &mut Draft<'_>,
     mut gangs: Vec<Gang<'a>>,
-    will_do: impl Fn(&mut Draft<'_>, &[Gang<'a>]) -> bool,
+    is_enough: impl Fn(&mut Draft<'_>, &[Gang<'a>]) -> bool,
 ) -> Option<Vec<Gang<'a>>> {
     if gangs.len() > MOST {
         return None;
     }
     for at in (0..gangs.len()).rev() {
         let gang = gangs.remove(at);
-        if !will_do(draft, &gangs) {
+        if !is_enough(draft, &gangs) {
             gangs.insert(at, gang);
         }
     }
@@ -352,7 +352,7 @@ fn in_the_way<'a>(draft: &mut Draft<'_>, ask: &Ask, gangs: &[Gang<'a>]) -> Optio
     let placement = place(draft, ask, gangs)?;
     let mut nodes: Vec<NodePos> = placement.nodes().collect();
     if ask.claim.is_wide() {
-        nodes.extend(draft.neighbours(&nodes));
+        nodes.extend(draft.neighbors(&nodes));
     }
     let nodes: BTreeSet<NodePos> = nodes.into_iter().collect();
     let there =

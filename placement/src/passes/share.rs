@@ -13,13 +13,13 @@ use crate::{
 };
 
 /// Nodes whose fillers are looked at for one eviction. Cost bounds put the cheapest first.
-const LOOKS: usize = 128;
+const MAX_CANDIDATES: usize = 128;
 
 /// Places a share on the draft where there is room for it.
 pub(crate) fn start(draft: &mut Draft<'_>, ask: &Ask) -> Option<Placement> {
     let pos = draft.least_loss(&ask.claim)?;
     let (room, beside) = (draft.room(pos), draft.beside(pos));
-    let (_, gpu) = draft.worth().loss_of_share(room, beside, &ask.claim)?;
+    let (_, gpu) = draft.valuation().loss_of_share(room, beside, &ask.claim)?;
     let shared = !draft.room(pos).free.contains(gpu);
     draft.take_share(pos, gpu, &ask.claim);
     let why = Why::FreeShare { node: draft.rooms().node(pos), gpu, shared };
@@ -58,12 +58,12 @@ pub(crate) fn evict(draft: &mut Draft<'_>, ask: &Ask) -> Option<Placement> {
         .map(|(_, pos)| {
             let bound = draft.cost_bounds().at(NodePos(pos));
             let delay_micros = delay_micros(ask, bound.notice_ms.into());
-            (delay_micros.saturating_add(bound.loss_a_gpu.into()), NodePos(pos))
+            (delay_micros.saturating_add(bound.loss_per_gpu.into()), NodePos(pos))
         })
         .collect();
     nodes.sort_unstable();
     let mut best: Option<Best> = None;
-    for (least_micros, pos) in nodes.into_iter().take(LOOKS) {
+    for (least_micros, pos) in nodes.into_iter().take(MAX_CANDIDATES) {
         if best.as_ref().is_some_and(|best| best.micros <= least_micros) {
             break;
         }

@@ -7,7 +7,7 @@
 use rowen_topology::{Level, NodePos};
 
 use crate::{
-    ask::{Ask, Way},
+    ask::{Ask, MinBandwidth},
     capacity::{domains::domains, draft::Draft},
     grant::{Given, Grant, Placement},
     ledger::Ledger,
@@ -83,7 +83,7 @@ fn exchange(
         let level = draft.span(on.iter().map(|grant| grant.pos)).map(|domain| domain.level);
         level.min(other.preferred.or(Some(Level::Node)))
     };
-    let at_full_speed = other.claim.by(Way::whole(Level::Nvlink));
+    let at_full_speed = other.claim.by(MinBandwidth::whole(Level::Nvlink));
     let reaches = |pos: NodePos| draft.reaches(&at_full_speed, pos);
     let reach = |on: &[Grant]| on.len() == 1 || on.iter().all(|grant| reaches(grant.pos));
     let loses = near(&elsewhere.on) < near(&given.on) || !reach(&elsewhere.on);

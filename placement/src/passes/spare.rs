@@ -20,7 +20,7 @@ use crate::{
     trial::Trial,
 };
 
-/// The gang as [`beside`] wants it, if it may lack spare nodes: workers on each of its nodes. `None`: it is not known where it will stand,
+/// The gang as [`choose`] wants it, if it may lack spare nodes: workers on each of its nodes. `None`: it is not known where it will stand,
 /// or it leaves.
 pub(crate) fn nodes_of(ledger: &Ledger<'_>, job: &Job) -> Option<BTreeMap<NodePos, u32>> {
     let view = ledger.view;
@@ -43,7 +43,7 @@ pub(crate) fn nodes_of(ledger: &Ledger<'_>, job: &Job) -> Option<BTreeMap<NodePo
 
 /// As many empty nodes as a gang lacks that has so many workers on each of its own, and `have` already. They are shared out evenly over
 /// the domains inside which its workers must stay together. The draft keeps them.
-pub(crate) fn beside(
+pub(crate) fn choose(
     ledger: &Ledger<'_>,
     trial: &mut Trial<'_>,
     candidate: &Candidate<'_>,

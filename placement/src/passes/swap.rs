@@ -28,24 +28,24 @@ use crate::{
 /// The next attempt of a gang that lost places. `None`: nothing is decided yet.
 pub(crate) fn swap(ledger: &Ledger<'_>, trial: &mut Trial<'_>, job: &Job) -> Option<NextAttempt> {
     let view = ledger.view;
-    let crowded = is_crowded(&trial.draft, job);
+    let overcommitted = is_overcommitted(&trial.draft, job);
     let before = trial.draft.checkpoint();
-    let found = replaced(ledger, trial, job, crowded);
+    let found = replaced(ledger, trial, job, overcommitted);
     if !matches!(found, Some(Some(_))) {
         trial.draft.rollback(before);
     }
     found.unwrap_or_else(|| {
-        let decision = job.allocation.is_none().then(|| rest(view, job));
-        let decision = decision.filter(|decision| is_due(view, decision, crowded))?;
+        let decision = job.allocation.is_none().then(|| without_replacement(view, job));
+        let decision = decision.filter(|decision| is_acceptable(view, decision, overcommitted))?;
         Some(NextAttempt { decision, given: None })
     })
 }
 
 /// Whether apply would accept a swap now. It would not if a victim was already evicted for another gang.
-fn is_due(view: &Cluster, decision: &Decision, crowded: bool) -> bool {
+fn is_acceptable(view: &Cluster, decision: &Decision, overcommitted: bool) -> bool {
     match decision {
         Decision::Swap { job, places, victims, .. } => {
-            !crowded && view.admits_swap(*job, places, victims)
+            !overcommitted && view.admits_swap(*job, places, victims)
         }
         _ => true,
     }
@@ -53,7 +53,7 @@ fn is_due(view: &Cluster, decision: &Decision, crowded: bool) -> bool {
 
 /// Whether a node that the gang keeps lacks cores or memory until victims of other gangs have left, because this plan promised too
 /// much there.
-fn is_crowded(draft: &Overlay<'_>, job: &Job) -> bool {
+fn is_overcommitted(draft: &Overlay<'_>, job: &Job) -> bool {
     let claim = &job.spec.resources;
     let kept = job.hold.iter().flat_map(|hold| &hold.places);
     kept.filter_map(|place| draft.view.pos_of(place.node)).any(|pos| {
@@ -80,7 +80,7 @@ fn replaced(
     ledger: &Ledger<'_>,
     trial: &mut Trial<'_>,
     job: &Job,
-    crowded: bool,
+    overcommitted: bool,
 ) -> Option<Option<NextAttempt>> {
     let (view, draft) = (ledger.view, &mut trial.draft);
     let tasks = tasks(view, job);
@@ -88,7 +88,7 @@ fn replaced(
     let seats = seats(job, tasks);
     let stay: Vec<NodePos> =
         seats.iter().flatten().filter_map(|place| view.pos_of(place.node)).collect();
-    let alone = if ask.claim.is_wide() { draft.neighbours(&stay) } else { BTreeSet::new() };
+    let alone = if ask.claim.is_wide() { draft.neighbors(&stay) } else { BTreeSet::new() };
     let mut gang = Gang { job, seats, avoid: BTreeSet::new(), alone };
     let mut lost: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
     for (rank, task) in tasks.iter().enumerate().filter(|(rank, _)| gang.seats[*rank].is_none()) {
@@ -102,7 +102,7 @@ fn replaced(
     closed.iter().for_each(|pos| draft.open(*pos));
     let leavers = coming::leavers(draft, Waits::ForFillers, None);
     let leavers = coming::in_time(&leavers, coming::longest_notice_ms(view));
-    let found = coming::once_gone(draft, &leavers, |draft| gang.find(draft, &ask, lost))?;
+    let found = coming::after_release(draft, &leavers, |draft| gang.find(draft, &ask, lost))?;
     let why = found.why.clone();
     let found = coming::awaiting(draft, &ask.claim, found, &leavers);
     put_on(draft, &ask.claim, &found.on, &found.victims);
@@ -114,7 +114,7 @@ fn replaced(
         return None;
     }
     let decision = Decision::Swap { job: job.id, places, victims: found.victims.clone(), why };
-    if !is_due(view, &decision, crowded) {
+    if !is_acceptable(view, &decision, overcommitted) {
         return Some(None);
     }
     let new = found.on.iter().filter(|grant| !job.spares.contains(&draft.rooms().node(grant.pos)));
@@ -126,7 +126,7 @@ fn replaced(
 
 /// What becomes of a gang whose last attempt has ended while no other node is to be had. It goes on with as many whole groups as are left,
 /// if it accepts so few workers, or it waits.
-fn rest(view: &Cluster, job: &Job) -> Decision {
+fn without_replacement(view: &Cluster, job: &Job) -> Decision {
     let seats = seats(job, tasks(view, job));
     let shape = &job.spec.shape;
     let groups = seats.chunks(shape.step() as usize);
@@ -170,7 +170,7 @@ impl Gang<'_> {
             let mut leaving = clear::victims_on(draft, &ask.claim, pos, workers)?;
             let gpus = clear::settle(draft, &ask.claim, pos, workers, &leaving)?;
             if ask.claim.is_wide() {
-                for near in draft.neighbours(&[pos]) {
+                for near in draft.neighbors(&[pos]) {
                     let beside = clear::fillers_on(draft, near);
                     beside.iter().for_each(|victim| draft.evict(*victim));
                     leaving.extend(beside);
@@ -199,16 +199,16 @@ impl Gang<'_> {
             draft.count(claim, Pool::Evicted);
         }
         let (draft, index) = (&*draft, draft.index());
-        let near = self.neighbour(draft, ranks);
+        let near = self.neighbor(draft, ranks);
         let nodes = match self.bounds(draft, ranks) {
             Some(domain) => index.domain(domain).nodes.clone(),
             None => 0..index.node_count(),
         };
-        let crowd = self.crowd(draft);
+        let workers_by_domain = self.workers_by_domain(draft);
         let fits = |pos: &NodePos| {
             draft.counted(claim_at(*pos), Pool::Evicted).at(*pos) >= workers
                 && !draft.view.fails_checks(draft.rooms().node(*pos))
-                && self.keeps_spread(index, &crowd, *pos, workers)
+                && self.keeps_spread(index, &workers_by_domain, *pos, workers)
         };
         nodes.map(NodePos).filter(fits).min_by_key(|pos| {
             let node = draft.rooms().node(*pos);
@@ -229,7 +229,7 @@ impl Gang<'_> {
     }
 
     /// The node of the nearest rank that is not lost.
-    fn neighbour(&self, draft: &Overlay<'_>, ranks: &[usize]) -> Option<NodePos> {
+    fn neighbor(&self, draft: &Overlay<'_>, ranks: &[usize]) -> Option<NodePos> {
         let first = *ranks.first()?;
         let before = (0..first).rev().find_map(|rank| self.pos_of(draft, rank));
         before.or_else(|| (first..self.seats.len()).find_map(|rank| self.pos_of(draft, rank)))
@@ -252,26 +252,29 @@ impl Gang<'_> {
     }
 
     /// Workers in each domain of the levels over which the gang is spread.
-    fn crowd(&self, draft: &Overlay<'_>) -> BTreeMap<DomainId, u32> {
-        let mut crowd = BTreeMap::new();
+    fn workers_by_domain(&self, draft: &Overlay<'_>) -> BTreeMap<DomainId, u32> {
+        let mut workers_by_domain = BTreeMap::new();
         for spread in &self.job.spec.shape.spread {
             let sits = (0..self.seats.len()).filter_map(|rank| self.pos_of(draft, rank));
             for pos in sits {
-                *crowd.entry(draft.index().domain_of(pos, spread.level)).or_default() += 1;
+                *workers_by_domain
+                    .entry(draft.index().domain_of(pos, spread.level))
+                    .or_default() += 1;
             }
         }
-        crowd
+        workers_by_domain
     }
 
     fn keeps_spread(
         &self,
         index: &FlatIndex,
-        crowd: &BTreeMap<DomainId, u32>,
+        workers_by_domain: &BTreeMap<DomainId, u32>,
         pos: NodePos,
         workers: u32,
     ) -> bool {
         self.job.spec.shape.spread.iter().all(|spread| {
-            let there = crowd.get(&index.domain_of(pos, spread.level)).copied().unwrap_or(0);
+            let there =
+                workers_by_domain.get(&index.domain_of(pos, spread.level)).copied().unwrap_or(0);
             there + workers <= spread.workers
         })
     }

@@ -24,17 +24,18 @@ impl Timeline<'_> {
         ask: &Ask,
         from_ms: u64,
     ) -> Option<Booking> {
-        let (ready, form) = (&self.ready[&ask.claim], draft.catalogue().form_of(ask).loosest());
-        stand(draft, ask, &form, &ready.ever)?; // or no moment will do
-        let stand = |by_ms| stand(draft, ask, &form, &ready.counts_by(draft, &ask.claim, by_ms));
+        let (ready, form) = (&self.ready[&ask.claim], draft.catalog().form_of(ask).loosest());
+        lay_out(draft, ask, &form, &ready.ever)?; // or no moment will do
+        let lay_out =
+            |by_ms| lay_out(draft, ask, &form, &ready.counts_by(draft, &ask.claim, by_ms));
         let moments = ready.moments();
-        let first = moments.partition_point(|at_ms| stand(*at_ms).is_none());
+        let first = moments.partition_point(|at_ms| lay_out(*at_ms).is_none());
         let start_ms = from_ms.max(*moments.get(first)?);
         if start_ms <= self.view.now_ms() {
             return None; // other passes place it
         }
         let mut booking = Booking { start_ms, after: None, on: Vec::new() };
-        for (pos, workers) in stand(start_ms)? {
+        for (pos, workers) in lay_out(start_ms)? {
             let prospect = self.prospect(draft, pos);
             let grant = kept(&ask.claim, pos, prospect.gpus_at(start_ms), workers)?;
             booking.after = booking.after.or_else(|| prospect.ends_at(start_ms, grant.gpus));
@@ -52,16 +53,16 @@ impl Timeline<'_> {
         ask: &Ask,
         mut nodes: Vec<NodePos>,
     ) -> Option<Booking> {
-        let (ready, form) = (&self.ready[&ask.claim], draft.catalogue().form_of(ask).loosest());
+        let (ready, form) = (&self.ready[&ask.claim], draft.catalog().form_of(ask).loosest());
         nodes.retain(|pos| !ready.at(*pos).is_empty());
         nodes.sort_by_key(|pos| Reverse(ready.by(*pos, UNKNOWN - 1))); // stable
-        let stand = |count: usize| {
+        let lay_out = |count: usize| {
             let mut at = vec![0; draft.index().node_count() as usize];
             nodes[..count].iter().for_each(|pos| at[pos.0 as usize] = ready.at(*pos).len() as u16);
-            stand(draft, ask, &form, &Counts::summed(draft, &ask.claim, at))
+            lay_out(draft, ask, &form, &Counts::summed(draft, &ask.claim, at))
         };
-        let enough = fewest(nodes.len(), |count| stand(count).is_some())?;
-        let on = stand(enough)?.into_iter().filter_map(|(pos, workers)| {
+        let enough = fewest(nodes.len(), |count| lay_out(count).is_some())?;
+        let on = lay_out(enough)?.into_iter().filter_map(|(pos, workers)| {
             kept(&ask.claim, pos, self.prospect(draft, pos).gpus_at(UNKNOWN - 1), workers)
         });
         let mut on = on.collect();
@@ -71,7 +72,7 @@ impl Timeline<'_> {
 }
 
 /// The first place where a gang stands, by node.
-fn stand(
+fn lay_out(
     draft: &Overlay<'_>,
     ask: &Ask,
     form: &Form,

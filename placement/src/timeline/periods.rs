@@ -109,7 +109,7 @@ impl<'a> Periods<'a> {
         for Grant { pos, gpus, workers } in &booking.on {
             let (cpus, memory_mib) = host_of(claim, *workers);
             let are_free = gpus.without(draft.room(*pos).free).is_empty();
-            let evicted = if are_free { (0, 0) } else { draft.node(*pos).sent_away(*gpus) };
+            let evicted = if are_free { (0, 0) } else { draft.node(*pos).preempted_host(*gpus) };
             let period = Period {
                 job,
                 gpus: *gpus,
@@ -165,10 +165,10 @@ impl<'a> Periods<'a> {
         let mut most = (0, 0);
         for at_ms in periods.iter().filter(|period| binds(period)).map(|period| period.from_ms) {
             let (freed_cpus, freed_memory_mib) = self.freed(pos, at_ms);
-            let under_way = |period: &&Period| {
+            let in_progress = |period: &&Period| {
                 binds(period) && period.from_ms <= at_ms && at_ms < period.until_ms
             };
-            let claims = periods.iter().filter(under_way);
+            let claims = periods.iter().filter(in_progress);
             let (cpus, memory_mib) = claims.fold((0, 0), |(cpus, memory_mib), period| {
                 (cpus + period.cpus, memory_mib + period.memory_mib)
             });

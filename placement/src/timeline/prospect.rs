@@ -30,7 +30,7 @@ impl Prospect<'_> {
     /// What comes free on a node of which nothing is booked, in the order of time. GPUs that are promised to one gang while another
     /// still has them come free with the later one.
     pub(super) fn freed(&self) -> Vec<Freed> {
-        let ends = self.shares().map(|(at_ms, end)| Freed {
+        let ends = self.releases().map(|(at_ms, end)| Freed {
             at_ms,
             gpus: end.gpus,
             cpus: end.cpus as i64,
@@ -57,7 +57,7 @@ impl Prospect<'_> {
     pub(super) fn times(&self) -> Vec<u64> {
         let periods =
             self.periods.iter().map(|period| period.until_ms).filter(|until| *until < UNKNOWN);
-        let mut times: Vec<u64> = self.shares().map(|(at_ms, ..)| at_ms).chain(periods).collect();
+        let mut times: Vec<u64> = self.releases().map(|(at_ms, ..)| at_ms).chain(periods).collect();
         times.push(0);
         times.sort_unstable();
         times.dedup();
@@ -65,7 +65,7 @@ impl Prospect<'_> {
     }
 
     /// What running gangs give back by their time limits, and when: never in the past.
-    pub(super) fn shares(&self) -> impl Iterator<Item = (u64, &End)> {
+    pub(super) fn releases(&self) -> impl Iterator<Item = (u64, &End)> {
         self.ends.iter().map(|end| (end.at_ms(self.now_ms).max(self.now_ms + 1), *end))
     }
 
@@ -76,7 +76,7 @@ impl Prospect<'_> {
             true => free = free.or(gpus),
             false => later = later.or(gpus),
         };
-        self.shares().for_each(|(at_ms, share)| end(at_ms, share.gpus));
+        self.releases().for_each(|(at_ms, release)| end(at_ms, release.gpus));
         self.periods.iter().for_each(|period| end(period.until_ms, period.gpus));
         free.without(later)
     }
@@ -94,7 +94,7 @@ impl Prospect<'_> {
 
     fn host_then(&self, at_ms: u64) -> Host {
         let mut host = self.host;
-        for (_, end) in self.shares().filter(|(end_ms, _)| *end_ms <= at_ms) {
+        for (_, end) in self.releases().filter(|(end_ms, _)| *end_ms <= at_ms) {
             host = host.plus(end.cpus as i64, end.memory_mib as i64);
         }
         for period in self.periods {
@@ -117,18 +117,19 @@ impl Prospect<'_> {
 
     /// When the last owner has left these GPUs.
     pub(super) fn clear_ms(&self, gpus: GpuMask) -> u64 {
-        let ends = self.shares().map(|(end_ms, end)| (end_ms, end.gpus));
+        let ends = self.releases().map(|(end_ms, end)| (end_ms, end.gpus));
         let periods = self.periods.iter().map(|period| (period.until_ms, period.gpus));
         let theirs = ends.chain(periods).filter(|(_, theirs)| !theirs.and(gpus).is_empty());
-        let (said, last_ms) = theirs.fold((self.open, 0), |(said, last_ms), (end_ms, theirs)| {
-            (said.or(theirs), last_ms.max(end_ms))
-        });
-        if gpus.without(said).is_empty() { last_ms } else { NEVER }
+        let (covered, last_ms) = theirs
+            .fold((self.open, 0), |(covered, last_ms), (end_ms, theirs)| {
+                (covered.or(theirs), last_ms.max(end_ms))
+            });
+        if gpus.without(covered).is_empty() { last_ms } else { NEVER }
     }
 
     /// The job that has some of the GPUs until then.
     pub(super) fn ends_at(&self, at_ms: u64, gpus: GpuMask) -> Option<JobId> {
-        let ends = self.shares().map(|(end_ms, end)| (end_ms, end.gpus, end.job));
+        let ends = self.releases().map(|(end_ms, end)| (end_ms, end.gpus, end.job));
         let periods = self.periods.iter().map(|period| (period.until_ms, period.gpus, period.job));
         let mut all = ends.chain(periods);
         let found =

@@ -34,7 +34,7 @@ impl Overlay<'_> {
         self.put(pos, before, room, gone);
     }
 
-    /// Evicts the only filler of a node for which [`Overlay::rows_tell`] says yes. Workers of a claim get GPUs that were free or
+    /// Evicts the only filler of a node for which [`Overlay::rows_are_exact`] says yes. Workers of a claim get GPUs that were free or
     /// belonged to it.
     pub(crate) fn take_from_only(
         &mut self,
@@ -158,7 +158,7 @@ impl Overlay<'_> {
     pub(crate) fn shut(&mut self, claim: &Claim, nodes: impl Iterator<Item = NodePos>) {
         if claim.is_wide() {
             let nodes: Vec<NodePos> = nodes.collect();
-            self.neighbours(&nodes).into_iter().for_each(|pos| self.close(pos));
+            self.neighbors(&nodes).into_iter().for_each(|pos| self.close(pos));
         }
     }
 
@@ -184,7 +184,7 @@ impl Overlay<'_> {
         }
         if exclusive.is_some_and(|level| level < Level::Node) {
             let own = self.nodes_of_allocation(gang);
-            self.neighbours(&own).into_iter().for_each(|pos| self.open(pos));
+            self.neighbors(&own).into_iter().for_each(|pos| self.open(pos));
         }
     }
 
@@ -199,7 +199,7 @@ impl Overlay<'_> {
         }
         if claim.is_wide() {
             let own = self.nodes_of_allocation(gang);
-            self.neighbours(&own).into_iter().for_each(|pos| self.close(pos));
+            self.neighbors(&own).into_iter().for_each(|pos| self.close(pos));
         }
     }
 

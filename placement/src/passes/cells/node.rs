@@ -31,7 +31,7 @@ pub(super) struct CellNode {
 
 /// What stands or holds GPUs on the node without being guaranteed them.
 struct Guest {
-    who: Who,
+    who: GuestId,
     /// GPUs that it has, has a part of, or holds.
     gpus: GpuMask,
     cpus: i64,
@@ -44,7 +44,7 @@ struct Guest {
 /// Cores and memory of a leaving attempt. They count for the hold of its job while that stays, and for the attempt otherwise.
 #[derive(Clone, Copy)]
 struct Kept {
-    attempt: Who,
+    attempt: GuestId,
     cpus: i64,
     memory_mib: i64,
 }
@@ -67,7 +67,7 @@ enum Rank {
 
 /// An allocation, or a job for which GPUs are held.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Who {
+pub(super) enum GuestId {
     Owner(AllocationId),
     Hold(JobId),
 }
@@ -105,7 +105,7 @@ impl CellNode {
             };
             let overdue = rank == Rank::Gang && owner.stop.is_some(); // it may never leave, so no gang waits for it
             let there = Guest {
-                who: Who::Owner(owner.id),
+                who: GuestId::Owner(owner.id),
                 gpus: node.mask(|slot| slot.has(owner.id)),
                 cpus: tasks * i64::from(claim.cpus),
                 memory_mib: tasks * claim.memory_mib as i64,
@@ -127,7 +127,7 @@ impl CellNode {
             let claim = &job.spec.resources;
             let workers = i64::from(view.next_on(node, job));
             let mut there = Guest {
-                who: Who::Hold(job.id),
+                who: GuestId::Hold(job.id),
                 gpus,
                 cpus: workers * i64::from(claim.cpus),
                 memory_mib: workers * claim.memory_mib as i64,
@@ -135,7 +135,7 @@ impl CellNode {
                 kept: None,
             };
             if let Some(own) = job.allocation.and_then(|own| view.allocations().get(own))
-                && let Some(attempt) = space.guest(Who::Owner(own.id))
+                && let Some(attempt) = space.guest(GuestId::Owner(own.id))
             {
                 let tasks = i64::from(view.tasks_on(node, own) - view.frees_on(node, own));
                 let kept = Kept {
@@ -172,14 +172,15 @@ impl CellNode {
     }
 
     /// These guests got their notice for a gang of this plan.
-    pub(super) fn see_off(&mut self, leaving: &BTreeSet<Who>) {
+    pub(super) fn mark_stopping(&mut self, leaving: &BTreeSet<GuestId>) {
         let leaves = |guest: &&mut Guest| leaving.contains(&guest.who);
         self.guests.iter_mut().filter(leaves).for_each(|guest| guest.rank = Rank::Leaving);
     }
 
     /// The node without the holds of these jobs.
     pub(super) fn without(mut self, yielded: &BTreeSet<JobId>) -> CellNode {
-        let gone = |guest: &Guest| matches!(guest.who, Who::Hold(job) if yielded.contains(&job));
+        let gone =
+            |guest: &Guest| matches!(guest.who, GuestId::Hold(job) if yielded.contains(&job));
         for at in 0..self.guests.len() {
             if gone(&self.guests[at]) {
                 self.give_back(at);
@@ -189,7 +190,7 @@ impl CellNode {
         self
     }
 
-    fn guest(&mut self, who: Who) -> Option<&mut Guest> {
+    fn guest(&mut self, who: GuestId) -> Option<&mut Guest> {
         self.guests.iter_mut().find(|guest| guest.who == who)
     }
 
@@ -215,12 +216,17 @@ impl CellNode {
     }
 
     /// Gives GPUs to so many workers of the queue. Adds to `leave` the guests that must leave for them.
-    pub(super) fn take(&mut self, claim: &Claim, workers: u32, leave: &mut Vec<Who>) -> GpuMask {
+    pub(super) fn take(
+        &mut self,
+        claim: &Claim,
+        workers: u32,
+        leave: &mut Vec<GuestId>,
+    ) -> GpuMask {
         let gpus = self.cheapest(workers * claim.gpus);
         let need =
             (claim.cpus as i64 * i64::from(workers), claim.memory_mib as i64 * i64::from(workers));
         let own = Guest {
-            who: Who::Hold(JobId::default()),
+            who: GuestId::Hold(JobId::default()),
             gpus,
             cpus: need.0,
             memory_mib: need.1,

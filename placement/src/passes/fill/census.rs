@@ -69,12 +69,16 @@ impl<'a> Census<'a> {
     }
 
     /// Whether a filler is evicted as often as it accepts.
-    pub(super) fn is_worn(&self, filler: &Filler) -> bool {
+    pub(super) fn is_at_eviction_limit(&self, filler: &Filler) -> bool {
         filler.is_worn_after(self.rows[&filler.id].evictions, self.view.now_ms())
     }
 
     pub(super) fn may_have(&self, filler: &Filler) -> u32 {
-        if self.is_worn(filler) { filler.min_instances() } else { filler.max_instances() }
+        if self.is_at_eviction_limit(filler) {
+            filler.min_instances()
+        } else {
+            filler.max_instances()
+        }
     }
 
     /// Whether a filler that earns less has instances.
@@ -98,7 +102,7 @@ impl<'a> Census<'a> {
     }
 
     /// How many instances of the present specification do not serve yet.
-    pub(super) fn under_way(&self, filler: &'a Filler) -> u32 {
+    pub(super) fn in_progress(&self, filler: &'a Filler) -> u32 {
         let warms =
             |one: &&Allocation| !filler.is_former(one) && !filler.serves(one, self.view.now_ms());
         self.rows[&filler.id].new + self.staying(filler).filter(warms).count() as u32

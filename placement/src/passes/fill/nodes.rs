@@ -11,7 +11,7 @@ use crate::{
 
 /// How long GPUs must have been free, and must stay so, for an instance.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Stay {
+pub(super) struct Residency {
     /// No gang has had them for so long.
     settle_ms: u64,
     /// No reservation wants them back for so long: an instance should serve for at least as long as it warms up.
@@ -56,19 +56,19 @@ pub(super) enum Tier {
 }
 
 /// What the next instances of a filler need.
-pub(super) struct Wish<'a> {
+pub(super) struct InstanceRequest<'a> {
     pub(super) filler: &'a Filler,
     pub(super) revision: Revision,
     pub(super) tier: Tier,
     pub(super) claim: Claim,
-    pub(super) stay: Stay,
+    pub(super) stay: Residency,
     /// Where their specification has failed.
     pub(super) backoff: &'a Backoff,
     /// The keys of the files that they need.
     files: Vec<u128>,
 }
 
-impl<'a> Wish<'a> {
+impl<'a> InstanceRequest<'a> {
     /// `None`: no instance of that specification may start now.
     pub(super) fn of(
         draft: &mut Draft<'_>,
@@ -81,10 +81,19 @@ impl<'a> Wish<'a> {
             if revision == Revision::Present { filler.warm_up_ms() } else { spec.warm_up_ms };
         let settle_ms = if tier == Tier::Beyond { filler.settle_ms() } else { 0 };
         let avoids_buyers = spec.serving.cache.iter().any(|file| *file.private);
-        let stay = Stay { settle_ms, least_ms: spec.notice_ms + 2 * warm_up_ms, avoids_buyers };
+        let stay =
+            Residency { settle_ms, least_ms: spec.notice_ms + 2 * warm_up_ms, avoids_buyers };
         let files = spec.serving.cache.iter().filter(|_| !planted(Bug::CacheIgnored));
         let files = files.map(CachedFile::key).collect();
-        Some(Wish { filler, revision, tier, claim: draft.claim_of(spec), stay, backoff, files })
+        Some(InstanceRequest {
+            filler,
+            revision,
+            tier,
+            claim: draft.claim_of(spec),
+            stay,
+            backoff,
+            files,
+        })
     }
 
     /// The nodes on which no instance starts now, because the last ones have failed there.
@@ -114,7 +123,7 @@ impl<'a> Wish<'a> {
 
     /// What speaks against a node, the worst first: how often instances have failed there, that a guarantee would not hold
     /// there, and how many files it would have to fetch.
-    pub(super) fn dislike(&self, view: &Cluster, pos: NodePos) -> (u32, bool, usize) {
+    pub(super) fn penalty(&self, view: &Cluster, pos: NodePos) -> (u32, bool, usize) {
         let node = view.rooms().node(pos);
         let is_guaranteed =
             self.tier != Tier::Beyond && self.filler.settings().serving.queue.is_some();
@@ -127,7 +136,7 @@ impl<'a> Wish<'a> {
     }
 }
 
-impl Stay {
+impl Residency {
     /// Whether some reservation wants its nodes too soon, or nodes are promised to leases or run idle checks.
     pub(super) fn is_kept_from_some(self, view: &Cluster) -> bool {
         let mut all = view.reservations().values();
@@ -148,18 +157,18 @@ fn has_buyers_job(view: &Cluster, pos: NodePos) -> bool {
 /// each node is filled up before the next.
 pub(super) fn candidates(
     draft: &mut Draft<'_>,
-    wish: &Wish<'_>,
+    request: &InstanceRequest<'_>,
     block_free: &[u32],
 ) -> Vec<(NodePos, u32)> {
     let index = draft.index();
-    let instances = draft.count(&wish.claim, Pool::Free).nodes().iter().zip(0u32..);
+    let instances = draft.count(&request.claim, Pool::Free).nodes().iter().zip(0u32..);
     let mut nodes: Vec<(NodePos, u32)> = instances
         .filter(|(instances, _)| **instances > 0)
         .map(|(instances, pos)| (NodePos(pos), u32::from(*instances)))
         .collect();
     nodes.sort_by_cached_key(|(pos, _)| {
         let block = index.domain_of(*pos, Level::Block).ordinal;
-        (wish.dislike(draft.view, *pos), draft.free_at(*pos), block_free[block as usize], *pos)
+        (request.penalty(draft.view, *pos), draft.free_at(*pos), block_free[block as usize], *pos)
     });
     nodes
 }

@@ -13,7 +13,7 @@ use rowen_topology::NodePos;
 
 use super::{
     Filling,
-    nodes::{Tier, Victims, Wish},
+    nodes::{InstanceRequest, Tier, Victims},
 };
 use crate::capacity::{
     node::{DraftNode, pick},
@@ -22,41 +22,41 @@ use crate::capacity::{
 
 impl<'a> Filling<'_, 'a> {
     /// Keeps GPUs for up to `wanted` instances where instances are leaving already. Returns for how many.
-    pub(super) fn await_leavers(&mut self, wish: &Wish<'a>, wanted: u32) -> u32 {
+    pub(super) fn await_leavers(&mut self, request: &InstanceRequest<'a>, wanted: u32) -> u32 {
         let view = self.draft.view;
         let leavers = view.stopping().filter(|one| one.owner.filler().is_some());
         let nodes: BTreeSet<NodePos> =
             leavers.filter_map(|one| view.pos_of(one.tasks[0].node)).collect();
         let mut kept = 0;
         for pos in nodes {
-            while kept < wanted && self.draft.admits(&wish.claim, pos) {
-                let Some(more) = self.keep(wish, pos, &[]) else { break };
+            while kept < wanted && self.draft.admits(&request.claim, pos) {
+                let Some(more) = self.keep(request, pos, &[]) else { break };
                 kept = wanted.min(kept + more);
             }
         }
-        self.census.will_start(wish.filler, wish.revision, kept);
+        self.census.will_start(request.filler, request.revision, kept);
         kept
     }
 
     /// Tells instances to end until `wanted` more will have room, on those nodes first where that loses least.
-    pub(super) fn evict(&mut self, wish: &Wish<'a>, mut wanted: u32, who: Victims) {
+    pub(super) fn evict(&mut self, request: &InstanceRequest<'a>, mut wanted: u32, who: Victims) {
         if wanted == 0 || self.is_full() {
             return;
         }
-        let nodes = self.nodes_with(wish, who).into_iter();
-        let offers = nodes.filter_map(|pos| Some((self.offer(wish, pos, who)?.0, pos)));
+        let nodes = self.nodes_with(request, who).into_iter();
+        let offers = nodes.filter_map(|pos| Some((self.offer(request, pos, who)?.0, pos)));
         let mut offers: Vec<(u128, NodePos)> = offers.collect();
         offers.sort_by_cached_key(|(loss_micros, pos)| {
-            (wish.dislike(self.draft.view, *pos), *loss_micros, *pos)
+            (request.penalty(self.draft.view, *pos), *loss_micros, *pos)
         });
         for (_, pos) in offers {
             while wanted > 0 && !self.is_full() {
-                let Some((_, victims)) = self.offer(wish, pos, who) else { break };
-                let Some(starts) = self.keep(wish, pos, &victims) else { break };
+                let Some((_, victims)) = self.offer(request, pos, who) else { break };
+                let Some(starts) = self.keep(request, pos, &victims) else { break };
                 let starts = starts.min(wanted);
                 wanted -= starts;
-                self.census.will_start(wish.filler, wish.revision, starts);
-                self.make_room(wish.filler, victims, starts);
+                self.census.will_start(request.filler, request.revision, starts);
+                self.make_room(request.filler, victims, starts);
             }
         }
     }
@@ -75,8 +75,8 @@ impl<'a> Filling<'_, 'a> {
     }
 
     /// The nodes on which such instances may be. For other fillers the rows of the view rule out most nodes.
-    fn nodes_with(&self, wish: &Wish<'a>, who: Victims) -> BTreeSet<NodePos> {
-        let (draft, filler) = (&*self.draft, wish.filler);
+    fn nodes_with(&self, request: &InstanceRequest<'a>, who: Victims) -> BTreeSet<NodePos> {
+        let (draft, filler) = (&*self.draft, request.filler);
         let mut nodes: BTreeSet<NodePos> = match who {
             Victims::Cheaper => {
                 let rows = draft.rooms().evictables().flatten().zip(draft.positions());
@@ -88,7 +88,7 @@ impl<'a> Filling<'_, 'a> {
                     };
                     row.largest > 0
                         && is_cheaper
-                        && (wish.claim.is_share() || gpus() >= wish.claim.gpus)
+                        && (request.claim.is_share() || gpus() >= request.claim.gpus)
                 });
                 may_do.map(|(_, pos)| pos).collect()
             }
@@ -99,23 +99,24 @@ impl<'a> Filling<'_, 'a> {
         };
         // No instance leaves for a node on which the specification has failed. One that has served is forgiven one crash.
         let has_served =
-            wish.revision == Revision::Fallback || filler.rollout.stage == Stage::Proven;
+            request.revision == Revision::Fallback || filler.rollout.stage == Stage::Proven;
         let forgiven = u32::from(has_served && who == Victims::Cheaper);
-        let has_failed =
-            |pos| wish.backoff.failures_on(draft.rooms().node(pos), draft.view.now_ms()) > forgiven;
-        nodes.retain(|pos| draft.admits(&wish.claim, *pos) && !has_failed(*pos));
+        let has_failed = |pos| {
+            request.backoff.failures_on(draft.rooms().node(pos), draft.view.now_ms()) > forgiven
+        };
+        nodes.retain(|pos| draft.admits(&request.claim, *pos) && !has_failed(*pos));
         nodes
     }
 
     /// The cheapest victims on a node that make room for one instance, and what their eviction loses.
     fn offer(
         &mut self,
-        wish: &Wish<'a>,
+        request: &InstanceRequest<'a>,
         pos: NodePos,
         who: Victims,
     ) -> Option<(u128, Vec<AllocationId>)> {
         let view = self.draft.view;
-        let (mut node, leavers) = self.usable(wish, pos);
+        let (mut node, leavers) = self.usable(request, pos);
         leavers.into_iter().for_each(|leaver| node.vacate(leaver, None));
         let mut spare = BTreeMap::new();
         for occupant in node.occupants.iter_mut().filter(|one| one.fate != Fate::Leaving) {
@@ -123,14 +124,14 @@ impl<'a> Filling<'_, 'a> {
             let theirs = one.owner.filler().and_then(|id| view.fillers().get(id));
             let is_open = occupant.fate == Fate::Evictable;
             let theirs = theirs.filter(|theirs| match who {
-                Victims::Cheaper => is_open && wish.filler.outbids(theirs),
+                Victims::Cheaper => is_open && request.filler.outbids(theirs),
                 _ => {
-                    let is_own = theirs.id == wish.filler.id && who.has_own(theirs, one);
+                    let is_own = theirs.id == request.filler.id && who.has_own(theirs, one);
                     is_own && (is_open || one.service.guaranteed.is_some())
                 }
             });
             let may_leave = theirs.is_some_and(|theirs| {
-                if who == Victims::OwnMinimum || wish.tier == Tier::Minimum {
+                if who == Victims::OwnMinimum || request.tier == Tier::Minimum {
                     return true;
                 }
                 let (all, ready) =
@@ -144,14 +145,18 @@ impl<'a> Filling<'_, 'a> {
             });
             occupant.fate = if may_leave { Fate::Evictable } else { Fate::Staying };
         }
-        let offer = node.offers(&wish.claim, 1..=1).pop()?;
+        let offer = node.offers(&request.claim, 1..=1).pop()?;
         Some((offer.loss_micros, offer.victims.iter().map(|one| one.allocation).collect()))
     }
 
     /// A node without the GPUs on which an instance may not start, and the instances that are leaving it already.
-    fn usable(&self, wish: &Wish<'_>, pos: NodePos) -> (DraftNode, Vec<AllocationId>) {
+    fn usable(
+        &self,
+        request: &InstanceRequest<'_>,
+        pos: NodePos,
+    ) -> (DraftNode, Vec<AllocationId>) {
         let mut node = self.draft.node(pos).clone();
-        node.promise(GpuMask(u64::MAX).without(wish.gpus(self.draft, pos)));
+        node.promise(GpuMask(u64::MAX).without(request.gpus(self.draft, pos)));
         let is_instance = |id: &AllocationId| {
             self.draft.view.allocations().get(*id).is_some_and(|one| one.owner.filler().is_some())
         };
@@ -161,8 +166,13 @@ impl<'a> Filling<'_, 'a> {
 
     /// Keeps room on a node for one instance, once `victims` and the instances that are leaving already have gone. Returns
     /// how many instances that room holds: a GPU that is kept for a share holds several.
-    fn keep(&mut self, wish: &Wish<'_>, pos: NodePos, victims: &[AllocationId]) -> Option<u32> {
-        let (claim, (mut node, mut gone)) = (&wish.claim, self.usable(wish, pos));
+    fn keep(
+        &mut self,
+        request: &InstanceRequest<'_>,
+        pos: NodePos,
+        victims: &[AllocationId],
+    ) -> Option<u32> {
+        let (claim, (mut node, mut gone)) = (&request.claim, self.usable(request, pos));
         gone.extend(victims);
         let holds = node.holds_without(claim, &gone);
         if holds == 0 || gone.is_empty() {

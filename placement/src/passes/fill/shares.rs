@@ -6,7 +6,7 @@
 use rowen_state::{GpuMask, Place, WHOLE_MILLI};
 use rowen_topology::NodePos;
 
-use super::nodes::{Wish, candidates};
+use super::nodes::{InstanceRequest, candidates};
 use crate::{
     ask::Claim,
     capacity::{draft::Draft, overlay::Overlay},
@@ -28,12 +28,12 @@ fn shared_rooms(draft: &Overlay<'_>, claim: &Claim) -> Vec<(u32, NodePos, u32)> 
 /// Starts up to `most` instances, and gives their places. `admits` is asked before each one is taken.
 pub(super) fn fill(
     draft: &mut Draft<'_>,
-    wish: &Wish<'_>,
+    request: &InstanceRequest<'_>,
     block_free: &[u32],
     most: usize,
     admits: &mut dyn FnMut(NodePos) -> bool,
 ) -> Vec<Place> {
-    let (claim, mut places) = (&wish.claim, Vec::new());
+    let (claim, mut places) = (&request.claim, Vec::new());
     let mut fill_gpu = |draft: &mut Draft<'_>, pos, gpu, room_milli| {
         for _ in 0..claim.shares_in(room_milli) {
             if places.len() >= most || !draft.node(pos).has_host(claim) || !admits(pos) {
@@ -44,13 +44,13 @@ pub(super) fn fill(
         }
     };
     let mut rooms = shared_rooms(draft, claim);
-    rooms.retain(|(_, pos, _)| wish.may_begin(draft, *pos));
-    rooms.sort_by_cached_key(|room| (wish.dislike(draft.view, room.1), *room));
+    rooms.retain(|(_, pos, _)| request.may_begin(draft, *pos));
+    rooms.sort_by_cached_key(|room| (request.penalty(draft.view, room.1), *room));
     for (room_milli, pos, gpu) in rooms {
         fill_gpu(draft, pos, gpu, room_milli);
     }
-    for (pos, _) in candidates(draft, wish, block_free) {
-        for gpu in draft.room(pos).free.and(wish.gpus(draft, pos)).iter() {
+    for (pos, _) in candidates(draft, request, block_free) {
+        for gpu in draft.room(pos).free.and(request.gpus(draft, pos)).iter() {
             fill_gpu(draft, pos, gpu, WHOLE_MILLI.into());
         }
     }

@@ -9,7 +9,7 @@ use rowen_planted::{Bug, planted};
 use rowen_state::Cluster;
 use rowen_topology::NodePos;
 
-use super::{census::Census, nodes::Wish};
+use super::{census::Census, nodes::InstanceRequest};
 
 pub(super) struct Spread<'a> {
     view: &'a Cluster,
@@ -29,15 +29,15 @@ impl<'a> Spread<'a> {
     /// that this plan has started before.
     pub(super) fn of(
         view: &'a Cluster,
-        wish: &Wish<'a>,
+        request: &InstanceRequest<'a>,
         census: &Census<'a>,
         started: Option<&Vec<NodePos>>,
     ) -> Option<Self> {
-        let filler = wish.filler;
+        let filler = request.filler;
         let kind =
             filler.spec.serving.spread.as_deref().filter(|_| !planted(Bug::SpreadIgnored))?;
         let own =
-            census.staying(filler).filter(|one| filler.revision_of(one) == Some(wish.revision));
+            census.staying(filler).filter(|one| filler.revision_of(one) == Some(request.revision));
         let started = started.into_iter().flatten().map(|pos| view.rooms().node(*pos));
         let mut counts = BTreeMap::new();
         for node in own.map(|one| one.tasks[0].node).chain(started) {
@@ -51,9 +51,9 @@ impl<'a> Spread<'a> {
     pub(super) fn widen(&mut self, wanted: usize) -> bool {
         self.lacks = self.lacks.min(wanted);
         let refused = std::mem::take(&mut self.refused);
-        let goes_on = self.lacks > 0 && (self.each == 0 || !refused.is_empty());
+        let continues = self.lacks > 0 && (self.each == 0 || !refused.is_empty());
         self.each += self.lacks.checked_div(refused.len()).unwrap_or(0).max(1);
-        goes_on
+        continues
     }
 
     /// Whether an instance may start on a node in this round. If so, it is counted.

@@ -51,7 +51,7 @@ pub(super) fn choose(search: &Search<'_, '_>, domain: DomainId) -> Option<Choice
     let workers = u64::from(search.ask.workers);
     let mut missing = workers.saturating_sub(search.free.within(domain)) as u32;
     let mut bids = first_bids(search, domain, missing);
-    let mut looked: Vec<Looked<'_>> = Vec::new();
+    let mut loaded: Vec<LoadedNode<'_>> = Vec::new();
     let mut victims = Vec::with_capacity(missing as usize);
     while missing > 0 {
         let Reverse(bid) = bids.pop()?;
@@ -70,12 +70,12 @@ pub(super) fn choose(search: &Search<'_, '_>, domain: DomainId) -> Option<Choice
             }
             Of::Only => bids.push(Reverse(Bid { more: missing, ..bid })),
             Of::Bound => {
-                let node = Looked::new(search, bid.pos, missing);
-                bids.extend(node.best(looked.len() as u32, missing).map(Reverse));
-                looked.push(node);
+                let node = LoadedNode::new(search, bid.pos, missing);
+                bids.extend(node.best(loaded.len() as u32, missing).map(Reverse));
+                loaded.push(node);
             }
-            Of::Offer { looked: at, offer } => {
-                let node = &mut looked[at as usize];
+            Of::Offer { loaded: at, offer } => {
+                let node = &mut loaded[at as usize];
                 if taken {
                     node.taken = Some(offer as usize);
                 }
@@ -83,7 +83,7 @@ pub(super) fn choose(search: &Search<'_, '_>, domain: DomainId) -> Option<Choice
             }
         }
     }
-    victims.extend(looked.iter().flat_map(Looked::victims));
+    victims.extend(loaded.iter().flat_map(LoadedNode::victims));
     victims.sort_unstable_by_key(|victim| (victim.pos, victim.allocation));
     let mut choice = Choice { victims, loss_micros: 0 };
     choice.drop_superfluous(search, domain);
@@ -96,7 +96,7 @@ fn first_bids(search: &Search<'_, '_>, domain: DomainId, missing: u32) -> Binary
     let nodes = draft.nodes_of(domain).filter(|pos| all.at(*pos) > free.at(*pos));
     let now_ms = draft.view.now_ms();
     let bids = draft.rooms().evictables_of(nodes).map(|(pos, evictable)| {
-        Reverse(match draft.rows_tell(pos, &evictable) {
+        Reverse(match draft.rows_are_exact(pos, &evictable) {
             true => Bid {
                 micros: bounded(loss_of_only(&evictable, now_ms)),
                 more: (all.at(pos) - free.at(pos)).min(missing),
@@ -118,7 +118,7 @@ impl Search<'_, '_> {
     fn bound_of_next(&self, pos: NodePos) -> u64 {
         let needs = (self.free.at(pos) + 1) * self.ask.claim.gpus;
         let lacks = needs.saturating_sub(self.draft.free_at(pos));
-        u64::from(lacks).saturating_mul(self.bounds.at(pos).loss_a_gpu)
+        u64::from(lacks).saturating_mul(self.bounds.at(pos).loss_per_gpu)
     }
 
     /// The only instance on a node.
@@ -163,7 +163,7 @@ impl Search<'_, '_> {
 }
 
 /// A node for which it was loaded who is on it.
-struct Looked<'d> {
+struct LoadedNode<'d> {
     pos: NodePos,
     /// Workers that fit now.
     free: u32,
@@ -171,13 +171,13 @@ struct Looked<'d> {
     taken: Option<usize>,
 }
 
-impl<'d> Looked<'d> {
-    fn new(search: &Search<'d, '_>, pos: NodePos, missing: u32) -> Looked<'d> {
+impl<'d> LoadedNode<'d> {
+    fn new(search: &Search<'d, '_>, pos: NodePos, missing: u32) -> LoadedNode<'d> {
         let free = search.free.at(pos);
         let most = search.all.at(pos).min(free + missing);
         let node = search.draft.node(pos);
         let offers = node.offers(&search.ask.claim, free + 1..=most);
-        Looked { pos, free, offers, taken: None }
+        LoadedNode { pos, free, offers, taken: None }
     }
 
     /// The offer that costs least for each worker that it adds to the offer taken so far.
@@ -192,7 +192,7 @@ impl<'d> Looked<'d> {
             micros: bounded(offer.loss_micros.saturating_sub(loss_micros)),
             more: offer.workers - workers,
             pos: self.pos,
-            of: Of::Offer { looked: at, offer: number },
+            of: Of::Offer { loaded: at, offer: number },
         });
         bids.min()
     }
@@ -227,7 +227,7 @@ enum Of {
     /// A lower bound, because it is not loaded who is on the node.
     Bound,
     /// An offer of a node for which that is loaded.
-    Offer { looked: u32, offer: u32 },
+    Offer { loaded: u32, offer: u32 },
 }
 
 /// Sorted by the cost for each worker. Of equal bids an exact one goes before a bound, then the one with more workers, then the first node.
@@ -263,20 +263,20 @@ impl Choice {
         let mut spare = room - u64::from(search.ask.workers);
         // Sparing one victim can make another superfluous that was needed before, because workers are whole. Where no worker fits
         // beyond the gang, every victim is needed.
-        while spare > 0 && self.drop_dearest(search, &mut spare) {}
+        while spare > 0 && self.drop_costliest(search, &mut spare) {}
         self.victims.retain(|victim| !victim.stays);
         self.loss_micros = self.victims.iter().map(|victim| u128::from(victim.loss_micros)).sum();
     }
 
     /// Looks at each victim once. Gives whether one was spared.
-    fn drop_dearest(&mut self, search: &Search<'_, '_>, spare: &mut u64) -> bool {
-        let dearest = |at: &usize| {
+    fn drop_costliest(&mut self, search: &Search<'_, '_>, spare: &mut u64) -> bool {
+        let costliest = |at: &usize| {
             let Victim { loss_micros, pos, allocation, .. } = self.victims[*at];
             Reverse((loss_micros, pos, allocation))
         };
         let mut order: Vec<usize> = (0..self.victims.len()).collect();
         order.retain(|at| !self.victims[*at].stays);
-        order.sort_unstable_by_key(dearest);
+        order.sort_unstable_by_key(costliest);
         let mut dropped = false;
         for at in order {
             let Victim { pos, allocation, .. } = self.victims[at];

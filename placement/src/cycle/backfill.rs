@@ -1,0 +1,122 @@
+//! Records the backfill reservations of waiting gangs, and the bookings for the calendar.
+
+use rowen_state::{End, Feature, JobId, Start, Wait, Why};
+use rowen_topology::NodePos;
+
+use super::{Cycle, Verdict};
+use crate::{
+    ask::{Candidate, Claim},
+    grant::{Grant, NEVER},
+    ledger::Ledger,
+    passes::{
+        backfill::{self, Planned},
+        cells, window,
+    },
+    reason,
+    timeline::periods::{Booking, UNKNOWN},
+    trial::Trial,
+};
+
+impl Cycle<'_> {
+    /// Sets aside the nodes of calendar reservations and imminent leases.
+    pub(super) fn book_calendar(&mut self) {
+        for (booking, until_ms) in window::bookings(self.ledger.view) {
+            self.book(booking, JobId::default(), until_ms, &Claim::ONE_GPU);
+        }
+    }
+
+    /// Makes a backfill reservation for a gang that waits for the reason `why`, if it is one of its queue's first.
+    pub(super) fn reserve_start(&mut self, candidate: &Candidate<'_>, why: &Why) -> Start {
+        let (ledger, spec, gpus) = (&self.ledger, candidate.spec, candidate.ask.least_gpus());
+        // A user who is at the limit gets one reservation, so that the user's other jobs do not use up the queue's.
+        let waits_for_user = matches!(why, Why::OverUserLimit { .. } | Why::LimitReserved(_))
+            && ledger.queues.waits_for_user(spec, gpus);
+        if reason::is_never(why)
+            || !backfill::may_reserve(ledger, candidate)
+            || (waits_for_user && ledger.queues.user_has_reservation(spec))
+            || ledger.queues.can_never_allow(spec, gpus)
+        {
+            return Start::Unknown;
+        }
+        let from_ms = ledger.queues.allowed_from_ms(spec, gpus);
+        let planned = if from_ms < UNKNOWN {
+            let opens_ms = cells::opens_ms(&self.trial.draft, &mut self.searches.cells, candidate);
+            let among = self.searches.cells.kept_for(candidate.id);
+            backfill::plan_start(ledger, &mut self.trial, candidate, (from_ms, opens_ms), among)
+        } else {
+            // No nodes are booked, because the jobs that return GPUs to the limit also leave their nodes.
+            let is_kept = ledger.view.has(Feature::LimitReservations)
+                && (waits_for_user || !ledger.bookings.without_start.contains(&spec.queue))
+                && reason::never(&mut self.trial.draft, &candidate.ask).is_none();
+            is_kept.then_some(Planned { start: Start::Kept, booking: None })
+        };
+        let Some(planned) = planned else { return Start::Unknown };
+        let start = planned.start;
+        self.record_reservation(candidate, planned, !waits_for_user);
+        start
+    }
+
+    /// Reserves the GPUs of gangs that can be preempted once they have had their minimum run time.
+    pub(super) fn reserve_after_minimum_run(
+        &mut self,
+        candidate: &Candidate<'_>,
+        mut booking: Booking,
+        why: &Why,
+    ) -> Verdict {
+        let why = booking.after.take().map_or(why.clone(), Why::AwaitsMinimumRun);
+        let start = backfill::expected_start(&self.ledger, &booking).map_or(Start::Kept, Start::By);
+        let until_ms = End::of_new(candidate.spec, booking.start_ms).unwrap_or(NEVER);
+        self.trial.update_timeline(&self.ledger);
+        let planned = Planned { start, booking: Some((booking, until_ms)) };
+        self.record_reservation(candidate, planned, true);
+        Verdict::Wait(Wait { why, start })
+    }
+
+    /// Records a gang's backfill reservation. If `counts` is set, it counts against the number that its queue may have.
+    fn record_reservation(
+        &mut self,
+        candidate: &Candidate<'_>,
+        Planned { start, booking }: Planned,
+        counts: bool,
+    ) {
+        let (queue, Ledger { bookings, queues, .. }) = (&candidate.spec.queue, &mut self.ledger);
+        let start_ms = match (&booking, start) {
+            (Some((booking, _)), _) => booking.start_ms,
+            (None, Start::By(start)) => start.by_ms,
+            (None, _) => UNKNOWN,
+        };
+        queues.reserve(candidate.id, candidate.spec, candidate.ask.least_gpus(), start_ms);
+        if counts {
+            queues.serve(queue);
+            *bookings.of_queue[backfill::kind(&candidate.ask)].entry(queue.clone()).or_default() +=
+                1;
+            if start == Start::Kept {
+                bookings.without_start.insert(queue.clone());
+            }
+        }
+        let on = booking.as_ref().map(|(booking, _)| booking.on.clone());
+        self.kept_for.insert(candidate.id, on.unwrap_or_default());
+        if let Some((booking, until_ms)) = booking {
+            bookings.planned += 1;
+            self.book(booking, candidate.id, until_ms, &candidate.ask.claim.whole());
+        }
+    }
+
+    /// Sets GPUs aside for a job from the booking's start until `until_ms`.
+    fn book(&mut self, booking: Booking, job: JobId, until_ms: u64, claim: &Claim) {
+        let number = self.ledger.bookings.all.len();
+        let Trial { draft, timeline, .. } = &mut self.trial;
+        timeline.periods.book(draft, &booking, (job, number, until_ms), claim);
+        for Grant { pos, gpus, .. } in &booking.on {
+            self.trial.draft.book(*pos, *gpus, 0, 0);
+            self.charge(*pos);
+        }
+        self.ledger.bookings.all.push(booking);
+    }
+
+    /// Sets aside the cores and memory that the bookings on a node need, beyond those that are released in time.
+    pub(super) fn charge(&mut self, pos: NodePos) {
+        let Trial { draft, timeline, .. } = &mut self.trial;
+        timeline.charged.update(draft, &timeline.periods, pos, NEVER);
+    }
+}

@@ -1,0 +1,50 @@
+//! The last phase of a planning cycle, which starts filler instances.
+
+use std::collections::BTreeSet;
+
+use rowen_topology::NodePos;
+
+use super::Cycle;
+use crate::{capacity::draft::Draft, passes::fill, waiting::MAX_DECISIONS};
+
+impl<'a> Cycle<'a> {
+    /// Starts instances on the remaining GPUs. These include booked GPUs and spare nodes, because fillers stop within
+    /// their grace period.
+    pub(super) fn place_fillers(&mut self) {
+        if self.ledger.view.fillers().is_empty() {
+            return;
+        }
+        if let Some(draft) = self.unbooked() {
+            self.trial.draft = draft;
+        }
+        self.open_spares();
+        let most = MAX_DECISIONS.saturating_sub(self.decisions.list.len());
+        self.decisions.list.extend(fill::fill(&self.ledger, &mut self.trial, most));
+    }
+
+    fn open_spares(&mut self) {
+        let (view, draft) = (self.ledger.view, &mut self.trial.draft);
+        let mut spares = view.spares().peekable();
+        if spares.peek().is_none() {
+            return;
+        }
+        let used = self.ledger.given.iter().flat_map(|given| given.reach(draft));
+        let used: BTreeSet<NodePos> = used.collect();
+        for pos in spares.filter_map(|(node, _)| view.pos_of(node)) {
+            let closed = view.is_taken_whole(view.node_at(pos), &[]);
+            if !used.contains(&pos) && !closed {
+                draft.open(pos);
+            }
+        }
+    }
+
+    /// A draft with the cycle's grants but without its bookings. Returns `None` if there are no bookings.
+    pub(crate) fn unbooked(&self) -> Option<Draft<'a>> {
+        if self.ledger.bookings.all.is_empty() {
+            return None;
+        }
+        let mut draft = Draft::new(self.ledger.view);
+        self.ledger.given.iter().for_each(|given| given.put_on(&mut draft));
+        Some(draft)
+    }
+}

@@ -1,0 +1,102 @@
+//! Records the placements that passes find in the ledger and the timeline.
+
+use rowen_state::{Decision, JobId, Why};
+use rowen_topology::NodePos;
+
+use super::{Cycle, Placed, Verdict};
+use crate::{
+    ask::Candidate,
+    grant::{Given, Grant},
+    trial::{Proposal, Shifted},
+};
+
+impl<'a> Cycle<'a> {
+    /// Records a pass's proposal and its consequences. The pass has already put the gang on the draft.
+    pub(super) fn commit(&mut self, candidate: &Candidate<'_>, found: Proposal<'a>) -> Verdict {
+        let Proposal { placement, moves, yields, shifted, in_own_shape } = found;
+        let now_ms = self.ledger.view.now_ms();
+        if let Some(shifted) = shifted {
+            self.record_shift(shifted);
+        }
+        if !yields.is_empty() {
+            // A job that gives up its pending placement needs no replacement for a lost node.
+            let yielded = |job: &JobId| yields.contains(job);
+            let decisions = &mut self.decisions.list;
+            decisions.retain(|one| !matches!(one, Decision::Swap { job, .. } if yielded(job)));
+        }
+        let give_way = |job| Decision::Yield { job, to: candidate.id, why: Why::NotGuaranteed };
+        let mut before: Vec<Decision> = yields.iter().copied().map(give_way).collect();
+        for one in moves {
+            let (job, placement) = (one.job, one.placement);
+            self.ledger.queues.give(&job.spec, one.ask.gpus());
+            job.allocation.into_iter().for_each(|own| self.ledger.evicted.moves(own));
+            self.trial.timeline.periods.evict(job.id);
+            let mover = Candidate::placed_before(job, one.ask);
+            self.give(Given::of(&mover, &placement, now_ms));
+            let (places, victims) = (placement.places, placement.victims);
+            let why = Why::MovesFor(candidate.id);
+            before.push(Decision::Move { job: job.id, places, victims, why });
+        }
+        for victim in &placement.victims {
+            if let Some(job) = self.ledger.evicted.leaves(self.ledger.view, *victim) {
+                self.trial.timeline.periods.evict(job);
+            }
+        }
+        // A gang cannot be shifted away from its spare nodes or out of a guaranteed shape. A shift to another GPU model
+        // would change what counts toward its queue's quotas.
+        if placement.victims.is_empty()
+            && !in_own_shape
+            && !self.guarantees.is_active
+            && !self.ledger.queues.counts_models(candidate.spec)
+            && candidate.spec.shape.spares == 0
+            && candidate.retry.is_none()
+            && candidate.ask.claim.max_risk.is_none()
+        {
+            self.searches.starts.note(&candidate.ask, &placement, self.ledger.given.len());
+        }
+        self.give(Given::of(candidate, &placement, now_ms + placement.notice_ms));
+        self.ledger.queues.give_places(candidate.spec, &placement);
+        let mut spares = Vec::new();
+        if candidate.spec.shape.spares > 0 {
+            let on = placement.on.iter().map(|grant| (grant.pos, grant.workers)).collect();
+            spares = self.keep_spares(candidate, &on, &[]);
+        }
+        Verdict::Placed(Placed { placement, spares, before })
+    }
+
+    /// Records the GPUs that the earmark pass has set aside for a gang.
+    pub(super) fn record_earmark(&mut self, candidate: &Candidate<'_>, on: Vec<Grant>) {
+        let (now_ms, gpus) = (self.ledger.view.now_ms(), candidate.ask.least_gpus());
+        self.kept_for.insert(candidate.id, on.clone());
+        self.give(Given::kept(candidate, on, now_ms));
+        self.ledger.queues.reserve(candidate.id, candidate.spec, gpus, now_ms);
+    }
+
+    /// Replaces the placement of a gang that starts earlier in this plan.
+    fn record_shift(&mut self, Shifted { at, elsewhere }: Shifted) {
+        let given = &mut self.ledger.given[at];
+        given.on = elsewhere.on;
+        self.trial.timeline.periods.forget_given();
+        self.trial.lifted.forget();
+        let shifted = given.job;
+        let mut decisions = self.decisions.list.iter_mut().rev();
+        let start = decisions.find_map(|decision| match decision {
+            Decision::Start { job, places, why } if *job == shifted => Some((places, why)),
+            _ => None,
+        });
+        if let Some((places, why)) = start {
+            (*places, *why) = (elsewhere.places, elsewhere.why);
+        }
+    }
+
+    /// Records a grant, so that the timeline and the other drafts include it.
+    pub(super) fn give(&mut self, given: Given) {
+        if self.ledger.bookings.all.is_empty() {
+            return self.ledger.given.push(given);
+        }
+        let nodes: Vec<NodePos> = given.on.iter().map(|grant| grant.pos).collect();
+        self.ledger.given.push(given);
+        self.trial.update_timeline(&self.ledger);
+        nodes.into_iter().for_each(|pos| self.charge(pos));
+    }
+}

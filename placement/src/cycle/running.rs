@@ -1,0 +1,95 @@
+//! The phases of a planning cycle for gangs that already have GPUs: node swaps, spare nodes and growth. Each phase
+//! considers the oldest job first.
+
+use std::collections::BTreeMap;
+
+use rowen_state::{Decision, Job, NodeId};
+use rowen_topology::NodePos;
+
+use super::Cycle;
+use crate::{
+    ask::Candidate,
+    grant::Grant,
+    passes::{grow, spare, swap},
+    reason,
+    trial::NextAttempt,
+};
+
+impl Cycle<'_> {
+    /// Finds replacements for the nodes that gangs have lost.
+    pub(super) fn swap_lost_nodes(&mut self) {
+        let view = self.ledger.view;
+        for job in view.lacking().filter(|job| !view.is_unsure_of(job.id)) {
+            if self.decisions.is_full() {
+                return;
+            }
+            if let Some(next) = swap::swap(&self.ledger, &mut self.trial, job) {
+                self.decisions.releases_nodes |= matches!(next.decision, Decision::Wait { .. });
+                self.record_next_attempt(job, next);
+            }
+        }
+    }
+
+    /// Finds larger placements for gangs that run with fewer workers than they requested.
+    pub(super) fn grow_gangs(&mut self) {
+        for job in self.ledger.view.growing() {
+            if self.decisions.is_full() {
+                return;
+            }
+            if let Some(next) = grow::grow(&self.ledger, &mut self.trial, job) {
+                self.record_next_attempt(job, next);
+            }
+        }
+    }
+
+    fn record_next_attempt(&mut self, job: &Job, next: NextAttempt) {
+        if let Some((given, more_gpus)) = next.given {
+            self.ledger.queues.give(&job.spec, more_gpus);
+            self.give(given);
+        }
+        self.decisions.list.push(next.decision);
+    }
+
+    /// Finds spare nodes for gangs that have too few.
+    pub(super) fn assign_spares(&mut self) {
+        let view = self.ledger.view;
+        if view.sparing().next().is_none() || self.is_gang_waiting_for_gpus() {
+            return;
+        }
+        for job in view.sparing() {
+            if self.decisions.is_full() {
+                return;
+            }
+            let Some(on) = spare::nodes_of(&self.ledger, job) else { continue };
+            let ask = self.trial.draft.ask(&job.spec, false);
+            let candidate = Candidate::placed_before(job, ask);
+            let nodes = self.keep_spares(&candidate, &on, &job.spares);
+            self.decisions.add_spares(job.id, nodes);
+        }
+    }
+
+    /// Whether a gang waits for GPUs. Released nodes must not become spares one by one before there are enough for it.
+    fn is_gang_waiting_for_gpus(&mut self) -> bool {
+        let draft = &mut self.trial.draft;
+        self.searches.unplaceable.keys().any(|ask| reason::never(draft, ask).is_none())
+    }
+
+    /// Sets aside spare nodes for a gang. `on` has its number of workers on each node, and `have` its current spares.
+    pub(super) fn keep_spares(
+        &mut self,
+        candidate: &Candidate<'_>,
+        on: &BTreeMap<NodePos, u32>,
+        have: &[NodeId],
+    ) -> Vec<NodeId> {
+        let mut nodes = Vec::new();
+        for spare in spare::choose(&self.ledger, &mut self.trial, candidate, on, have) {
+            for Grant { pos, gpus, .. } in &spare.on {
+                self.ledger.queues.give(candidate.spec, gpus.count().into());
+                self.searches.cells.close([*pos]);
+                nodes.push(self.trial.draft.rooms().node(*pos));
+            }
+            self.give(spare);
+        }
+        nodes
+    }
+}

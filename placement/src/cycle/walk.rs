@@ -1,0 +1,108 @@
+//! Visits the queued gangs in scheduling order, either to plan them or to answer a question about one of them.
+
+use std::collections::BTreeSet;
+
+use rowen_state::{Job, JobSpec};
+
+use super::{Cycle, Selector, Verdict};
+use crate::{queues::order::Order, remaining::Remaining};
+
+impl<'a> Cycle<'a> {
+    /// Considers every queued gang. Returns false if the plan ended early, or if it releases GPUs that only the next
+    /// cycle can assign.
+    pub(super) fn place_gangs(&mut self) -> bool {
+        let mut decided = None;
+        let is_complete = self.walk_rest(|cycle, job| {
+            if cycle.decisions.is_full() || cycle.decisions.releases_nodes {
+                return false;
+            }
+            if decided.get_or_insert_with(|| cycle.decide_guaranteed()).contains(&job.id) {
+                return true;
+            }
+            if cycle.decisions.is_full() {
+                return false;
+            }
+            // The GPUs that preempted guests release may suit this gang, but only the next cycle sees them.
+            if cycle.searches.cells.preempts_gangs()
+                && !cycle.guarantees.verdicts.contains_key(&job.id)
+            {
+                return true;
+            }
+            let candidate = cycle.trial.draft.candidate(job);
+            let verdict = cycle.consider(&candidate);
+            let is_known = cycle.previous.is_some_and(|previous| previous.knows(job.id));
+            // Only a full cycle changes the reason of a job that was already waiting.
+            if !(is_known && matches!(verdict, Verdict::Wait(_))) {
+                cycle.decisions.add(cycle.ledger.view, job, verdict);
+            }
+            true
+        });
+        is_complete
+            && !self.decisions.needs_rows
+            && !self.decisions.releases_nodes
+            && !self.searches.cells.preempts_gangs()
+    }
+
+    /// Calls `step` for each queued gang in scheduling order. Stops and returns false when `step` does.
+    pub(crate) fn walk(&mut self, step: impl FnMut(&mut Self, &'a Job) -> bool) -> bool {
+        self.begin(&|_, _| false);
+        self.walk_rest(step)
+    }
+
+    /// Considers the gangs that precede the first one that `until` selects, without recording decisions.
+    pub(crate) fn gangs_before(&mut self, until: impl Fn(&Remaining<'_>, &Job) -> bool) {
+        self.begin(&|_, _| false);
+        self.rest_before(&until);
+    }
+
+    /// Considers a job that has not been submitted. `is_behind` selects the gangs that it would precede.
+    pub(crate) fn consider_new(&mut self, spec: &JobSpec, is_behind: &Selector<'_>) -> Verdict {
+        let is_first = !self.begin(is_behind).contains(spec.queue.as_str());
+        let candidate = self.trial.draft.new_candidate(spec);
+        if is_first && !spec.resources.is_cpu_only() && self.may_honor_guarantees() {
+            self.guarantees.is_active = true;
+            let verdict = self.by_guarantee(&candidate);
+            self.guarantees.is_active = false;
+            if let Some(verdict) = verdict {
+                return verdict;
+            }
+        }
+        self.rest_before(is_behind);
+        self.consider(&candidate)
+    }
+
+    /// Runs the first three phases of [`Cycle::run`]. Returns the result of [`Cycle::place_guaranteed`].
+    fn begin(&mut self, is_behind: &Selector<'_>) -> BTreeSet<&'a str> {
+        self.book_calendar();
+        self.swap_lost_nodes();
+        self.place_guaranteed(is_behind)
+    }
+
+    fn rest_before(&mut self, until: &Selector<'_>) {
+        self.walk_rest(|cycle, job| {
+            let before = !until(&cycle.ledger.remaining, job);
+            if before {
+                let candidate = cycle.trial.draft.candidate(job);
+                cycle.consider(&candidate);
+            }
+            before
+        });
+    }
+
+    fn walk_rest(&mut self, mut step: impl FnMut(&mut Self, &'a Job) -> bool) -> bool {
+        let mut order = self.order();
+        while let Some(job) = order.next(&self.ledger.queues) {
+            if !step(self, job) {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// The queued gangs that this cycle considers.
+    pub(super) fn order(&self) -> Order<'a> {
+        let previous = self.previous;
+        let concerned = move |id| previous.is_none_or(|previous| previous.concerns(id));
+        Order::new(self.ledger.view, &self.ledger.remaining, concerned)
+    }
+}
