@@ -17,27 +17,27 @@ use crate::{
     reason::name,
 };
 
-/// How many recalls for earlier jobs a dry run follows.
-const RECALLS: usize = 8;
+/// The most lease reclaims for earlier jobs that a dry run simulates.
+const MAX_RECALLS: usize = 8;
 
 /// What would happen if the job were submitted now.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DryRun {
-    /// On GPUs that are free.
+    /// Whether the job would start on free GPUs.
     pub fits_now: bool,
-    /// Once `victims` and the allocations that leave anyway are gone.
+    /// Whether the job would start once `victims` and the allocations that are already stopping have stopped.
     pub fits_by_eviction: bool,
-    /// By rank; empty when it would wait.
+    /// The place of each worker, ordered by rank. Empty if the job would wait.
     pub places: Vec<Place>,
-    /// Nodes that would be kept beside it.
+    /// The spare nodes that would be reserved for the job.
     pub spares: Vec<NodeId>,
-    /// Filler instances that would get their notice.
+    /// The allocations that would be preempted.
     pub victims: Vec<AllocationId>,
-    /// At the latest: the longest notice of those who leave, 0 without any. `None`: it would wait.
+    /// The longest grace period that the job would wait for. `None` if it would stay queued.
     pub start_in_ms: Option<u64>,
-    /// Why there; or why it would wait, and when it would start at the latest.
+    /// The reason for the placement, or the reason for waiting with the expected start time.
     pub reason: Wait,
-    /// The tightest domain that holds all places, `block b1-leaf`; empty when it would wait.
+    /// The smallest domain that contains all workers, such as `block b1-leaf`. Empty if the job would wait.
     pub span: String,
     /// The spot leases that it would reclaim.
     pub leases: Vec<LeaseChange>,
@@ -62,8 +62,8 @@ impl DryRun {
     }
 }
 
-/// A dry run of a submit: nothing changes. Jobs that are queued already go first where their
-/// priority is higher, or the same and they are no longer where short ones go first.
+/// Predicts the result of a submission. A queued job precedes the new job if it has a higher priority. With equal
+/// priorities it also does, unless the queue runs short jobs first and the new job is shorter.
 pub fn dry_run(view: &Cluster, spec: &JobSpec) -> DryRun {
     if let Some(buyer) = view.buyer_named(&spec.tenant).filter(|_| spec.is_leased()) {
         return dry_run(
@@ -81,8 +81,8 @@ pub fn dry_run(view: &Cluster, spec: &JobSpec) -> DryRun {
     let end_ms =
         End::of_new(spec, view.now_ms() + found.start_in_ms.unwrap_or(0)).unwrap_or(u64::MAX);
     let leave_ms = view.leaves_for_lease_ms(spec).saturating_sub(view.now_ms());
-    let is_in_the_way = |at_ms: &u64| (view.now_ms() + 1..end_ms).contains(at_ms);
-    found.preempted_ms = taken_ms.filter(is_in_the_way).map(|at_ms| at_ms.saturating_sub(leave_ms));
+    let is_during_run = |at_ms: &u64| (view.now_ms() + 1..end_ms).contains(at_ms);
+    found.preempted_ms = taken_ms.filter(is_during_run).map(|at_ms| at_ms.saturating_sub(leave_ms));
     found
 }
 
@@ -100,8 +100,8 @@ fn recalling(view: &Cluster, spec: &JobSpec) -> Option<DryRun> {
     let (mut copy, spec) =
         (view.clone(), JobSpec { run: Box::default(), control: Box::default(), ..spec.clone() });
     let Reply::Job(id) = apply(&mut copy, Command::SubmitJob(spec))? else { return None };
-    // A plan has one recall at most, and earlier jobs get theirs first.
-    for _ in 0..RECALLS {
+    // A plan reclaims leases for at most one job, and earlier jobs take precedence.
+    for _ in 0..MAX_RECALLS {
         let (before, plan) = (copy.clone(), plan(&copy));
         let [Decision::Recall { job, .. }] = plan.decisions[..] else { return None };
         apply(&mut copy, Command::CommitPlan(plan))?;
@@ -135,9 +135,9 @@ fn without_leases(view: &Cluster, spec: &JobSpec) -> DryRun {
     let rest = cycle.ledger.remaining.of(JobId::default(), spec);
     let verdict = cycle.consider_new(spec, &|remaining, job| {
         let own = view.queues().is_empty() || job.spec.queue == spec.queue;
-        let goes = |priority, rest| (Reverse(priority), rest);
-        let theirs = goes(job.spec.priority, remaining.of(job.id, &job.spec));
-        own && theirs > goes(spec.priority, rest)
+        let rank = |priority, rest| (Reverse(priority), rest);
+        let theirs = rank(job.spec.priority, remaining.of(job.id, &job.spec));
+        own && theirs > rank(spec.priority, rest)
     });
     match verdict {
         Verdict::Wait(mut reason) => {

@@ -18,43 +18,43 @@ use crate::{
     remaining::Remaining,
 };
 
-/// Why a job waits, or where it is.
+/// Why a job is waiting, or where it runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Explanation {
-    /// Where it is, and why.
+    /// The job's situation and its reason.
     pub summary: Summary,
-    /// What it waits for, if it waits.
+    /// The constraint that keeps the job waiting.
     pub constraint: Option<Constraint>,
-    /// Its place in the queue, from 1. 0: it is not queued.
+    /// The job's position in the scheduling order, starting at 1. It is 0 if the job is not queued.
     pub queue_position: u32,
-    /// Queued jobs.
+    /// The number of queued jobs.
     pub queue_length: u32,
-    /// From the site down to the node. Empty when it is not queued.
+    /// The capacity at each level, from the site down to the node. Empty if the job is not queued.
     pub levels: Vec<LevelReason>,
-    /// Changes that would let it start, each of them alone.
+    /// Alternative changes, each of which would let the job start.
     pub changes: Vec<Change>,
-    /// Unix time, as far as time limits and notices tell. It may start earlier or later.
+    /// The Unix time that follows from time limits and grace periods. The job may start earlier or later.
     pub start_estimate_ms: Option<u64>,
 }
 
-/// What one level has for a job, fillers' GPUs counted as free.
+/// The capacity for a job at one level of the fabric. GPUs that fillers use count as free.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LevelReason {
-    /// Which.
+    /// The level.
     pub level: Level,
-    /// Domains there are.
+    /// The number of domains at this level.
     pub considered: u32,
-    /// Those that would hold the job if nothing else ran.
+    /// The number of domains in which the job would fit if nothing else ran.
     pub could_if_empty: u32,
-    /// The domain with the most room now.
+    /// The domain with the most available capacity.
     pub nearest: String,
-    /// GPUs that it lacks; 0: it has room.
+    /// The number of GPUs that this domain lacks, or 0 if the job fits.
     pub nearest_lacks_gpus: u64,
-    /// What has most of them. `None`: it has room.
+    /// What occupies most of the missing GPUs. `None` if the job fits.
     pub bound_by: Option<Constraint>,
 }
 
-/// Why a job waits (or where it is): for `rowen why`.
+/// Explains why a job is waiting, or where it runs.
 pub fn explain(view: &Cluster, job: &Job) -> Explanation {
     if let Some(buyer) = view.buyer_named(&job.spec.tenant).filter(|_| job.spec.is_leased()) {
         let own = view.of_buyer(buyer.id);
@@ -99,7 +99,7 @@ fn holding(view: &Cluster, job: &Job, base: Explanation) -> Explanation {
     Explanation { constraint: Some(constraint), start_estimate_ms: known, ..base }
 }
 
-/// Replays the cycle up to the job, so that the answer is the one the planner gives.
+/// Replays the cycle up to the job, so that the answer matches the planner's decision.
 fn queued(view: &Cluster, job: &Job, base: Explanation) -> Explanation {
     let mut cycle = Cycle::new(view, None);
     cycle.gangs_before(|_, other| other.id == job.id);
@@ -113,13 +113,13 @@ fn queued(view: &Cluster, job: &Job, base: Explanation) -> Explanation {
     let queues = cycle.ledger.queues.clone();
     match cycle.consider(&candidate) {
         Verdict::Placed(found) => Explanation {
-            summary: Summary::GoesNext(planned(view, job.id)),
+            summary: Summary::GoesNext(placement_reason(view, job.id)),
             constraint: Some(Constraint::NextPlan),
             start_estimate_ms: Some(view.now_ms() + found.placement.notice_ms),
             ..base
         },
         Verdict::Wait(reason) => {
-            cycle.trial.draft.rollback(before); // GPUs that are kept for it are no obstacle
+            cycle.trial.draft.rollback(before); // The job's own backfill reservation is not an obstacle.
             let planned = if let Start::By(start) = reason.start { Some(start) } else { None };
             let summary = match view.is_told(job, &reason) {
                 true => Summary::AsItIs,
@@ -130,14 +130,14 @@ fn queued(view: &Cluster, job: &Job, base: Explanation) -> Explanation {
                 return Explanation { summary, constraint, start_estimate_ms: start, ..base };
             }
             let wait_end_ms = wait_end_ms(&mut cycle.trial.draft, job, &ask);
-            cycle.ledger.queues = queues; // Its own reservation against a limit is no obstacle either.
+            cycle.ledger.queues = queues; // Neither is its own reservation under a limit.
             let (spec, gpus) = (&job.spec, ask.with(ask.least).gpus());
             let narrowed = cycle.ledger.queues.without_full_models(spec, gpus);
             let refused =
                 cycle.ledger.queues.refuse(narrowed.as_ref().unwrap_or(spec), gpus).is_some();
             // The estimate considers only nodes, whereas a backfill reservation also considers limits and leases.
             let estimate = planned.or(estimate.filter(|_| !refused));
-            let binding = binding(&mut cycle.trial.draft, &ask); // before changes are tried on the draft
+            let binding = binding_constraint(&mut cycle.trial.draft, &ask); // This must precede `changes`, which modifies the draft.
             let changes = changes(&mut cycle, &candidate, estimate);
             let by_ms = estimate.map(|planned| planned.by_ms);
             Explanation {
@@ -155,8 +155,9 @@ fn queued(view: &Cluster, job: &Job, base: Explanation) -> Explanation {
     }
 }
 
-/// Why the next plan puts it where it does, after later gangs may have shifted it. `None`: that plan is full before its turn.
-fn planned(view: &Cluster, wanted: JobId) -> Option<Why> {
+/// The reason for the job's placement in the next plan, in which later gangs may relocate it. `None` if that plan is
+/// full before it reaches the job.
+fn placement_reason(view: &Cluster, wanted: JobId) -> Option<Why> {
     let of_job = |decision| match decision {
         Decision::Start { job, why, .. } | Decision::Hold { job, why, .. } => {
             (job == wanted).then_some(why)
@@ -166,7 +167,7 @@ fn planned(view: &Cluster, wanted: JobId) -> Option<Why> {
     plan(view).decisions.into_iter().find_map(of_job)
 }
 
-/// Its place in the queue, from 1, before the plan gives anything.
+/// The job's position in the scheduling order at the start of a cycle. The first job has position 1.
 fn position(view: &Cluster, job: &Job) -> u32 {
     let (mut order, queues) =
         (Order::new(view, &Remaining::new(view), |_| true), Queues::new(view));
@@ -207,7 +208,8 @@ fn levels(draft: &mut Draft<'_>, ask: &Ask) -> Vec<LevelReason> {
     levels.into_iter().map(bound).collect()
 }
 
-fn binding(draft: &mut Draft<'_>, ask: &Ask) -> Constraint {
+/// The constraint that prevents the gang from starting at its required level.
+fn binding_constraint(draft: &mut Draft<'_>, ask: &Ask) -> Constraint {
     if reason::never(draft, ask).is_some() {
         return Constraint::Fabric;
     }
@@ -218,7 +220,7 @@ fn binding(draft: &mut Draft<'_>, ask: &Ask) -> Constraint {
     nearest.map_or(Constraint::NoNodes, |nearest| held_back_by(draft, ask, nearest))
 }
 
-/// What has most of the GPUs that a gang lacks in a domain.
+/// What occupies most of the GPUs that a gang lacks in a domain.
 fn held_back_by(draft: &mut Draft<'_>, ask: &Ask, domain: DomainId) -> Constraint {
     draft.count(&ask.claim, Pool::Soon);
     let counts = draft.counted(&ask.claim, Pool::Soon);
@@ -230,7 +232,7 @@ fn held_back_by(draft: &mut Draft<'_>, ask: &Ask, domain: DomainId) -> Constrain
     Constraint::Gpus(draft.census(&ask.claim, domain).with_lost(lost).binding())
 }
 
-/// When the locality wait ends, where that would admit the job.
+/// The end of the locality wait, if the job would fit afterward.
 fn wait_end_ms(draft: &mut Draft<'_>, job: &Job, ask: &Ask) -> Option<u64> {
     if !ask.waits {
         return None;
@@ -241,18 +243,18 @@ fn wait_end_ms(draft: &mut Draft<'_>, job: &Job, ask: &Ask) -> Option<u64> {
     fit::fits(draft, &later.with(later.least), counts).then(|| waits_until_ms(job))
 }
 
-/// Changes that would let the job start now, or sooner, each of them alone.
+/// Alternative changes, each of which would let the job start now or sooner.
 fn changes(
     cycle: &mut Cycle<'_>,
     candidate: &Candidate<'_>,
     estimate: Option<PlannedStart>,
 ) -> Vec<Change> {
     let ask = &candidate.ask;
-    // The queue may give so many workers, whatever is free.
+    // The queue's limits allow this many workers, regardless of the available GPUs.
     let (ledger, trial) = (&cycle.ledger, &mut cycle.trial);
-    let may =
+    let is_allowed =
         |workers: &u32| ledger.queues.refuse(candidate.spec, ask.with(*workers).gpus()).is_none();
-    let allowed = (1..=ask.least).rev().find(may).unwrap_or(0);
+    let allowed = (1..=ask.least).rev().find(is_allowed).unwrap_or(0);
     let draft = &mut trial.draft;
     let pool = match reason::never(draft, ask).is_some() {
         true => Pool::Empty,

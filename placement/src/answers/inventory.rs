@@ -9,83 +9,83 @@ use crate::{
     cycle::Cycle,
 };
 
-/// What can be sold of one GPU model.
+/// The sellable capacity of one GPU model.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Surplus {
-    /// The model.
+    /// The GPU model.
     pub gpu_model: String,
-    /// GPUs in service.
+    /// The number of GPUs in service.
     pub gpus: u32,
-    /// How many of them gangs have or get.
+    /// How many of these GPUs gangs use, or receive in the next plan.
     pub used: u32,
-    /// One for each time that was asked for.
+    /// One offer for each requested duration.
     pub offers: Vec<Offer>,
 }
 
-/// What is free for so long.
+/// The capacity that is available for a duration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Offer {
-    /// How long the buyer can stay before he gets notice.
+    /// How long a buyer can use the GPUs before the preemption notice.
     pub for_ms: u64,
-    /// Single GPUs, then domains that are free as a whole, small ones first.
+    /// Single GPUs, followed by completely free domains from the smallest level to the largest.
     pub shapes: Vec<Available>,
-    /// What gangs will want. `None`: too little is known yet.
+    /// The expected demand of gangs. `None` if there is not enough history.
     pub forecast: Option<Forecast>,
 }
 
-/// How many there are of a shape.
+/// The available number of one shape.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Available {
-    /// Domains of this level; `None`: GPUs.
+    /// The level of the counted domains, or `None` for single GPUs.
     pub level: Option<Level>,
-    /// Not reserved.
+    /// The number that is neither used nor reserved.
     pub open: u32,
-    /// How many of them are left if gangs want as much as the forecast says.
+    /// The number that remains if demand reaches the forecast.
     pub likely: u32,
 }
 
-/// What can be sold of each GPU model for each of `times_ms`. The buyer gets his notice `notice_ms` before he must have left.
+/// The sellable capacity of each GPU model for each duration in `times_ms`, with a grace period of `notice_ms`.
 pub fn inventory(view: &Cluster, times_ms: &[u64], notice_ms: u64) -> Vec<Surplus> {
     let mut cycle = Cycle::new(view, None);
     cycle.gangs_before(|_, _| false);
     let unbooked = cycle.unbooked();
     let draft = unbooked.as_ref().unwrap_or(&cycle.trial.draft);
-    let stock = Stock {
+    let capacity = Capacity {
         draft,
         open: draft.positions().map(|pos| open(draft, pos)).collect(),
-        served: draft.positions().map(|pos| served(view.node_at(pos))).collect(),
+        in_service: draft.positions().map(|pos| in_service(view.node_at(pos))).collect(),
         wanted: &|pos, by_ms| cycle.trial.timeline.periods.wanted(pos, by_ms),
     };
     let models = (0..view.index().model_count()).map(ModelId);
-    let models = models.filter(|model| !view.index().model_name(*model).is_empty()); // nodes without GPUs have none
-    models.map(|model| stock.surplus(model, times_ms, notice_ms)).collect()
+    let models = models.filter(|model| !view.index().model_name(*model).is_empty()); // Nodes without GPUs have an unnamed model.
+    models.map(|model| capacity.surplus(model, times_ms, notice_ms)).collect()
 }
 
-/// GPUs that are free, or that fillers have.
+/// The GPUs that are free, used by fillers, or being released.
 fn open(draft: &Overlay<'_>, pos: NodePos) -> GpuMask {
     draft.room(pos).free.or(draft.evictable(pos).gpus).or(draft.leaving_at(pos).gpus)
 }
 
-fn served(node: &Node) -> u32 {
+fn in_service(node: &Node) -> u32 {
     if node.schedulable() { node.mask(|slot| slot.healthy).count() } else { 0 }
 }
 
-struct Stock<'c> {
-    /// After every gang that waits got what it could.
+struct Capacity<'c> {
+    /// Contains the placements of all waiting gangs that can start now.
     draft: &'c Draft<'c>,
-    /// By position.
+    /// The result of [`open`] for each node position.
     open: Vec<GpuMask>,
     /// GPUs in service, by position.
-    served: Vec<u32>,
-    /// GPUs of a node that gangs which wait are to have by then.
+    in_service: Vec<u32>,
+    /// The GPUs of a node whose backfill reservations begin before a given time.
     wanted: &'c dyn Fn(NodePos, u64) -> GpuMask,
 }
 
-impl Stock<'_> {
+impl Capacity<'_> {
     fn surplus(&self, model: ModelId, times_ms: &[u64], notice_ms: u64) -> Surplus {
         let (view, index) = (self.draft.view, self.draft.index());
         let nodes = || self.draft.positions().filter(|pos| index.model(*pos) == model);
-        let gpus: u32 = nodes().map(|pos| self.served[pos.0 as usize]).sum();
+        let gpus: u32 = nodes().map(|pos| self.in_service[pos.0 as usize]).sum();
         let open: u32 = nodes().map(|pos| self.open[pos.0 as usize].count()).sum();
         let gpu_model = index.model_name(model).to_owned();
         let load_milli = view.load_milli(&gpu_model);
@@ -102,7 +102,7 @@ impl Stock<'_> {
         Surplus { gpu_model, gpus, used: gpus.saturating_sub(open), offers }
     }
 
-    /// What is free until then, if gangs leave so many GPUs at least.
+    /// The shapes that are free for `stay_ms`. According to the forecast, gangs leave at least `left` GPUs unused.
     fn shapes(&self, model: ModelId, stay_ms: u64, left: u32) -> Vec<Available> {
         let index = self.draft.index();
         let own = |pos| if index.model(pos) == model { self.free(pos, stay_ms) } else { 0 };
@@ -114,7 +114,7 @@ impl Stock<'_> {
         let mut finer = 0;
         for level in [Level::Node, Level::Nvlink, Level::Block] {
             if std::mem::replace(&mut finer, index.domains(level).len()) == finer {
-                continue; // each is one of those on the level before
+                continue; // This level has the same domains as the previous one.
             }
             let whole = |pos: NodePos| free(pos) == u32::from(index.gpu_count(pos));
             let wholes = domains(index, level)
@@ -123,7 +123,7 @@ impl Stock<'_> {
                 .filter(|gpus| *gpus > 0);
             let (count, gpus) =
                 wholes.fold((0u32, 0), |(count, gpus), one| (count + 1, gpus + one));
-            // Gangs that come take whole domains.
+            // Future gangs are assumed to take whole domains.
             let lost =
                 (u64::from(open - likely) * u64::from(count)).div_ceil(u64::from(gpus.max(1)));
             let likely = count.saturating_sub(lost.min(u64::from(u32::MAX)) as u32);
@@ -132,7 +132,8 @@ impl Stock<'_> {
         shapes
     }
 
-    /// GPUs of a node that a reservation takes in that time. While the reservation lasts, the ones that are still free.
+    /// The GPUs of a node that a reservation or a lease takes within `stay_ms`. During a reservation, only its unused
+    /// GPUs count.
     fn promised(&self, pos: NodePos, stay_ms: u64) -> u32 {
         let (view, node) = (self.draft.view, self.draft.rooms().node(pos));
         match view.reserved(node).any(Reservation::is_open) {
@@ -141,13 +142,13 @@ impl Stock<'_> {
                 if view.kept_empty(node, stay_ms).is_some()
                     || view.is_sold_within(node, stay_ms) =>
             {
-                self.served[pos.0 as usize]
+                self.in_service[pos.0 as usize]
             }
             false => 0,
         }
     }
 
-    /// GPUs of a node that are free for so long.
+    /// The number of a node's GPUs that stay free for `stay_ms`.
     fn free(&self, pos: NodePos, stay_ms: u64) -> u32 {
         let wanted = (self.wanted)(pos, self.draft.view.now_ms() + stay_ms);
         match self.promised(pos, stay_ms) {

@@ -18,9 +18,9 @@ pub enum LeaseLoss {
 pub struct LeaseChange {
     /// The lease.
     pub id: LeaseId,
-    /// How it loses them.
+    /// How the lease loses the GPUs.
     pub loss: LeaseLoss,
-    /// How many it loses.
+    /// The number of GPUs that the lease loses.
     pub gpus: u32,
 }
 

@@ -13,93 +13,92 @@ use rowen_state::{
 use super::leases::{LeaseChange, lease_changes};
 use crate::{capacity::draft::Draft, plan::plan, reason::name as name_of};
 
-/// Cycles of planning and ending that are looked at.
-const ROUNDS: usize = 16;
+/// The most rounds of planning and stopping that are simulated.
+const MAX_ROUNDS: usize = 16;
 
-/// What would come of changes.
+/// The predicted effects of the changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WhatIf {
-    /// Jobs of which something changes, by id.
+    /// The affected jobs, ordered by ID.
     pub jobs: Vec<JobChange>,
-    /// Fillers likewise.
+    /// The affected fillers, ordered by ID.
     pub fillers: Vec<FillerChange>,
     /// The leases that lose GPUs.
     pub leases: Vec<LeaseChange>,
-    /// GPUs that nobody has: before, and in the end.
+    /// The number of idle GPUs before and after the changes.
     pub idle_gpus: [u32; 2],
-    /// There was more to decide than was looked at.
+    /// Whether decisions remained when the simulation reached its limit.
     pub open: bool,
 }
 
-/// What becomes of a job.
+/// The effect on a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Becomes {
-    /// It starts, and would not have now.
+    /// The job starts.
     Starts,
-    /// It ends where it is, and starts elsewhere (or there again).
+    /// The job stops and starts again, possibly on the same nodes.
     Moves,
-    /// It ends where it is, and waits.
+    /// The job stops and returns to the queue.
     Requeues,
-    /// It waits, for another reason than before; or is new.
+    /// The job is new and waits, or it waits for a different reason.
     Waits,
-    /// It is over.
+    /// The job reaches a final state.
     Ends,
 }
 
-/// A job of which something changes.
+/// An affected job.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JobChange {
-    /// Which; of a new one the id that it would get.
+    /// The job's ID, or the ID that a new job would receive.
     pub id: JobId,
-    /// Its name.
+    /// The job's name.
     pub name: String,
-    /// One of the changes submits it.
+    /// Whether one of the changes submits the job.
     pub new: bool,
-    /// What becomes of it.
+    /// The effect on the job.
     pub becomes: Becomes,
-    /// Why it was stopped, if it was.
+    /// Why the job was stopped, if it was.
     pub stopped: Option<Told>,
-    /// Why it is where it is in the end: as that state says it.
+    /// The job's reason at the end of the simulation.
     pub reason: Told,
-    /// Names of its nodes, in rank order, each once.
+    /// The names of the job's nodes, ordered by rank and without repetitions.
     pub nodes: Vec<String>,
-    /// The tightest domain that holds it, `block b1-leaf`; empty while it waits.
+    /// The smallest domain that contains the job, such as `block b1-leaf`. Empty if the job waits.
     pub span: String,
-    /// From now until it has its GPUs, at the latest.
+    /// The longest time from now until the job receives its GPUs.
     pub after_ms: u64,
-    /// All that it asks for.
+    /// The number of GPUs that the job requests.
     pub gpus: u64,
 }
 
-/// A filler of which instances come or go.
+/// A filler that gains or loses instances.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FillerChange {
-    /// Its name.
+    /// The filler's name.
     pub name: String,
-    /// Instances before, and in the end.
+    /// The number of instances before and after the changes.
     pub instances: [u32; 2],
-    /// Of those before: how many get their notice.
+    /// The number of current instances that are preempted.
     pub evicted: u32,
 }
 
-/// Applies `changes` in their order to a copy of the state, and plans. The first change that is
-/// refused is the answer.
+/// Applies `changes` in order to a copy of the state, and plans. Fails with the error of the first rejected change.
 pub fn what_if(view: &Cluster, changes: Vec<Command>) -> Result<WhatIf, Refusal> {
-    let mut world = World {
+    let mut simulation = Simulation {
         cluster: view.clone(),
         began_ms: view.now_ms(),
         new: Vec::new(),
         stopped: BTreeMap::new(),
     };
     for change in changes {
-        if let Reply::Job(id) = world.apply(change)? {
-            world.new.push(id);
+        if let Reply::Job(id) = simulation.apply(change)? {
+            simulation.new.push(id);
         }
     }
-    let open = !world.settle()?;
-    let after = &world.cluster;
+    let open = !simulation.settle()?;
+    let after = &simulation.cluster;
     Ok(WhatIf {
-        jobs: world.job_changes(view),
+        jobs: simulation.job_changes(view),
         fillers: filler_changes(view, after),
         leases: lease_changes(view, after),
         idle_gpus: [view, after].map(idle_gpus),
@@ -107,7 +106,7 @@ pub fn what_if(view: &Cluster, changes: Vec<Command>) -> Result<WhatIf, Refusal>
     })
 }
 
-struct World {
+struct Simulation {
     cluster: Cluster,
     began_ms: u64,
     /// Jobs that the changes submitted.
@@ -116,8 +115,8 @@ struct World {
     stopped: BTreeMap<JobId, Told>,
 }
 
-impl World {
-    /// Only those ask who may see the whole cluster.
+impl Simulation {
+    /// Only callers that may view the whole cluster can request a preview.
     fn words(&self) -> Words<'_> {
         Words::new(&self.cluster, Reader::Everything)
     }
@@ -132,10 +131,10 @@ impl World {
         outcome.answer.expect("apply returns a reply")
     }
 
-    /// Plans, and ends what has to end, until neither changes anything. Whether it came so far.
+    /// Alternates between planning and stopping tasks. Returns whether the state became stable.
     fn settle(&mut self) -> Result<bool, Refusal> {
-        for _ in 0..ROUNDS {
-            // At once, as the leader does: it does not wait for what ends.
+        for _ in 0..MAX_ROUNDS {
+            // Like the leader, plan without waiting for the tasks that are stopping.
             let Plan { based_on, decisions } = plan(&self.cluster);
             let moves = decisions.iter().any(|decision| {
                 !matches!(decision, Decision::Wait { .. } | Decision::Unfilled { .. })
@@ -143,7 +142,7 @@ impl World {
             if !decisions.is_empty() {
                 self.apply(Command::CommitPlan(Plan { based_on, decisions }))?;
             }
-            let ended = self.end_what_stops()?;
+            let ended = self.stop_tasks()?;
             if !moves && !ended && !self.return_leased_nodes()? {
                 return Ok(true);
             }
@@ -151,7 +150,7 @@ impl World {
         Ok(false)
     }
 
-    /// Takes the next step on the way back of the leased nodes that jobs hold, as late as its time limit allows. Returns
+    /// Simulates the next step in reclaiming the leased nodes of pending placements, at the step's deadline. Returns
     /// whether there was a step.
     fn return_leased_nodes(&mut self) -> Result<bool, Refusal> {
         let cluster = &self.cluster;
@@ -186,8 +185,8 @@ impl World {
         Ok(true)
     }
 
-    /// Every task that has its notice ends, when the last of them must have. Whether any did.
-    fn end_what_stops(&mut self) -> Result<bool, Refusal> {
+    /// Reports all stopping tasks as exited at the end of the longest grace period. Returns whether there were any.
+    fn stop_tasks(&mut self) -> Result<bool, Refusal> {
         let stopping: Vec<_> = self.cluster.stopping().cloned().collect();
         let mut at_ms = self.cluster.now_ms();
         let mut reports = Vec::new();
@@ -246,8 +245,8 @@ impl World {
         nodes.dedup();
         let span = draft.span(nodes.iter().filter_map(|node| self.cluster.pos_of(*node)));
         let name = |id| self.cluster.nodes().get(id).map(|node| node.name.clone());
-        let then = is.state == JobState::Queued || becomes == Becomes::Moves;
-        let stopped = self.stopped.get(&is.id).filter(|_| then).cloned();
+        let was_stopped = is.state == JobState::Queued || becomes == Becomes::Moves;
+        let stopped = self.stopped.get(&is.id).filter(|_| was_stopped).cloned();
         let starts = is.allocation.is_some();
         Some(JobChange {
             id: is.id,
@@ -282,7 +281,7 @@ fn filler_changes(view: &Cluster, after: &Cluster) -> Vec<FillerChange> {
     view.fillers().iter().filter_map(change).collect()
 }
 
-/// GPUs that somebody could be given at once.
+/// The number of GPUs that could be allocated immediately.
 fn idle_gpus(cluster: &Cluster) -> u32 {
     cluster.nodes().values().map(|node| node.free().count()).sum()
 }

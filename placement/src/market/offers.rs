@@ -13,30 +13,30 @@ use super::{
 use crate::grant::NEVER;
 
 /// A shorter gap is not offered.
-const LEAST_MS: u64 = 10 * MINUTE_MS;
-/// So many leases and reservations of a node are passed over in the search for a gap.
-const HOPS: usize = 16;
-/// The most offers. The earliest ones are kept.
-const MOST: usize = 1_000;
+const MIN_GAP_MS: u64 = 10 * MINUTE_MS;
+/// The most leases and reservations of a node that the search for a gap skips.
+const MAX_SKIPPED: usize = 16;
+/// The most offers in a list. The earliest offers are kept.
+const MAX_OFFERS: usize = 1_000;
 
-/// Nodes that are for sale in a window, whole or in any part.
+/// Nodes that are for sale during a window. A buyer can take any subset of the nodes and any part of the window.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Offered<'a> {
     /// The GPU model.
     pub model: String,
     /// The kind of lease. The same nodes may be offered as several kinds.
     pub kind: LeaseKind,
-    /// The notice of a spot lease. 0 for other kinds.
+    /// The grace period of a spot lease, or 0 for other kinds.
     pub notice_ms: u64,
-    /// The nodes, by blocks.
+    /// The number of blocks, and of nodes in each block.
     pub shape: GuaranteedShape,
-    /// Their GPUs.
+    /// The number of GPUs on these nodes.
     pub gpus: u32,
     /// The hardware of each node.
     pub node: NodeType<'a>,
     /// The earliest start of a lease.
     pub start_ms: u64,
-    /// The latest end. Notice and hand-back are then over before the nodes are needed. `None`: nothing needs them yet.
+    /// The latest end that leaves time for deprovisioning before the nodes are needed. `None` if nothing needs them yet.
     pub end_ms: Option<u64>,
     /// The lowest and the highest price of a GPU-hour during a day, without discounts.
     pub price_micros: (u64, u64),
@@ -45,19 +45,19 @@ pub struct Offered<'a> {
 /// The hardware and the site of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct NodeType<'a> {
-    /// Its GPUs.
+    /// The number of GPUs.
     pub gpus: u16,
     /// The memory of each GPU.
     pub gpu_memory_mib: u64,
-    /// Its hardware threads.
+    /// The number of hardware threads.
     pub cpus: u32,
-    /// Its main memory.
+    /// The main memory.
     pub memory_mib: u64,
-    /// Its links to leaf switches.
+    /// The number of links to leaf switches.
     pub links: u32,
-    /// The model of its network adapters. Empty if unknown.
+    /// The model of the network adapters. Empty if unknown.
     pub nic_model: &'a str,
-    /// Its site.
+    /// The name of the site.
     pub site: &'a str,
 }
 
@@ -98,7 +98,7 @@ pub fn offers(view: &Cluster) -> (Vec<Offered<'_>>, BTreeMap<String, u64>) {
     };
     let (mut all, mut now) = (Vec::new(), BTreeMap::new());
     for group in LeaseKind::ALL.into_iter().filter(|_| !sales.is_closed) {
-        let sold: Vec<Sold<'_>> =
+        let sold: Vec<Product<'_>> =
             sold.iter().copied().filter(|((_, kind, _), _)| like(*kind) == group).collect();
         let (offers, gpus_now) = offers_of(&stock, group, &sold);
         all.extend(offers);
@@ -107,18 +107,18 @@ pub fn offers(view: &Cluster) -> (Vec<Offered<'_>>, BTreeMap<String, u64>) {
         }
     }
     all.sort_by_key(|offer| offer.start_ms);
-    all.truncate(MOST);
+    all.truncate(MAX_OFFERS);
     (all, now)
 }
 
-/// A GPU model, a kind and a notice, with the lowest and the highest price.
-type Sold<'a> = ((&'a str, LeaseKind, u64), (u64, u64));
+/// A GPU model, a lease kind and a grace period, with the lowest and the highest price.
+type Product<'a> = ((&'a str, LeaseKind, u64), (u64, u64));
 
 /// The offers for `sold` on the nodes that a lease of the kind `like` may take.
 fn offers_of<'a>(
     stock: &Stock<'a>,
     like: LeaseKind,
-    sold: &[Sold<'_>],
+    sold: &[Product<'_>],
 ) -> (Vec<Offered<'a>>, BTreeMap<String, u64>) {
     let (view, index) = (stock.view, stock.view.index());
     let (now_ms, reserved_ms) = (handed_over_ms(view), soonest_ms(view));
@@ -184,10 +184,10 @@ fn offers_of<'a>(
             },
         )
     });
-    (all.take(MOST).collect(), now)
+    (all.take(MAX_OFFERS).collect(), now)
 }
 
-/// The first window that a lease could have on a node. `now_start_ms` is the start of one that is bought now.
+/// The first window that a lease could have on a node. A lease that is bought now starts at `now_start_ms`.
 fn gap(stock: &Stock<'_>, pos: NodePos, kind: LeaseKind, now_start_ms: u64) -> Option<(u64, u64)> {
     let (view, rules) = (stock.view, &stock.view.market().rules);
     let mut take_ms = stock.clear_of_gangs_ms(pos)?;
@@ -196,7 +196,7 @@ fn gap(stock: &Stock<'_>, pos: NodePos, kind: LeaseKind, now_start_ms: u64) -> O
         let reserved = view.reserved(node.id).map(|one| one.spec.windows());
         view.promises(pos).iter().map(|promise| promise.span).chain(reserved)
     };
-    for _ in 0..HOPS {
+    for _ in 0..MAX_SKIPPED {
         let next = taken()
             .filter_map(|one| {
                 one.after(take_ms).map(|start_ms| (start_ms, start_ms + one.duration_ms))
@@ -215,8 +215,9 @@ fn gap(stock: &Stock<'_>, pos: NodePos, kind: LeaseKind, now_start_ms: u64) -> O
         } else {
             needed_ms.saturating_sub(rules.hand_back_ms) / MINUTE_MS * MINUTE_MS
         };
-        if start_ms + LEAST_MS <= end_ms {
-            let wish = Wish { span: Windows::once(take_ms, LEAST_MS), take_ms, is_punctual: false };
+        if start_ms + MIN_GAP_MS <= end_ms {
+            let wish =
+                Wish { span: Windows::once(take_ms, MIN_GAP_MS), take_ms, is_punctual: false };
             return view.is_for_sale(node, &wish).then_some((start_ms, end_ms));
         }
         take_ms = next?.1;

@@ -12,94 +12,94 @@ use super::stock::{Stock, single_nodes};
 
 pub(super) const MINUTE_MS: u64 = 60_000;
 /// The most starts that are tried for one inquiry.
-const TRIES: usize = 8;
-/// The most alternatives with another model, kind or notice.
-const OTHERS: usize = 3;
+const MAX_STARTS: usize = 8;
+/// The most alternatives with another model, kind or grace period.
+const MAX_ALTERNATIVES: usize = 3;
 
-/// When a lease is to begin.
+/// The requested start of a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Begin {
-    /// As soon as it can.
+    /// As soon as possible.
     Now,
-    /// At this unix time.
+    /// At this Unix time.
     At(u64),
-    /// When it is cheapest, at this unix time at the latest.
+    /// At the cheapest time up to this Unix time.
     Before(u64),
 }
 
-/// What a buyer asks for.
+/// A request for a quote.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Inquiry {
     /// The nodes.
     pub shape: GuaranteedShape,
     /// Asks for enough whole nodes to have this many GPUs, instead of for `shape`.
     pub gpus: Option<u32>,
-    /// The GPU model. `None`: the cheapest that has room.
+    /// The GPU model. `None` selects the cheapest available model.
     pub model: Option<String>,
     /// The kind of lease.
     pub kind: LeaseKind,
-    /// The notice of a spot lease. `None`: the longest that has a price.
+    /// The grace period of a spot lease. `None` selects the longest one that has a price.
     pub notice_ms: Option<u64>,
-    /// When it begins. Only a reserved lease can begin later.
+    /// When the lease begins. Only a reserved lease can begin later.
     pub begin: Begin,
-    /// The length and the repetition of its windows. Their start does not count.
+    /// The duration and the repetition of the lease's windows. Their start is ignored.
     pub windows: Windows,
     /// The most that a GPU-hour may cost.
     pub max_micros: Option<u64>,
 }
 
-/// What can be bought.
+/// A lease that can be bought.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Quote {
-    /// What buys it, once it has a tenant.
+    /// The order that buys the lease. The caller adds the tenant.
     pub order: Order,
     /// The shape of the nodes.
     pub shape: GuaranteedShape,
-    /// Their GPU model.
+    /// The GPU model.
     pub model: String,
-    /// Their GPUs.
+    /// The number of GPUs.
     pub gpus: u32,
     /// The highest price of a GPU-hour in its windows.
     pub highest_micros: u64,
-    /// Until then it can be bought, if no other buyer is quicker.
+    /// When the quote expires. A quote does not reserve its nodes.
     pub holds_until_ms: u64,
 }
 
-/// How an alternative differs from what was asked for.
+/// How an alternative differs from the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Differs {
-    /// It begins later.
+    /// The lease begins later.
     Later,
-    /// Its nodes may lie anywhere.
+    /// The nodes can be anywhere in the cluster.
     Shape,
-    /// It has another GPU model.
+    /// The GPU model differs.
     Model,
-    /// It is of another kind, or has another notice.
+    /// The kind or the grace period differs.
     Terms,
 }
 
 /// The answer to an inquiry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Quoted {
-    /// What was asked for, or why that is not to be had.
+    /// The requested lease, or why it is not available.
     pub quote: Result<Quote, NoSale>,
-    /// What would be cheaper, or could be had instead.
+    /// Cheaper alternatives, or available ones if the requested lease is not available.
     pub others: Vec<(Differs, Quote)>,
 }
 
-/// A GPU model, a kind and a notice.
+/// A GPU model, a lease kind and a grace period.
 type Terms<'a> = (&'a str, LeaseKind, u64);
 
 /// Answers an inquiry. The same view always gives the same answer.
 pub fn quote(view: &Cluster, inquiry: &Inquiry) -> Quoted {
     let mut prices = view.market().prices_at(view.now_ms());
-    // A reserved lease may lie in the time of a price that is only announced so far.
+    // A reserved lease can start after an announced price has taken effect.
     let is_coming =
         |price: &&Price| price.kind == LeaseKind::Reserved && price.from_ms > view.now_ms();
     prices.extend(view.market().prices.iter().filter(is_coming));
     let sold: BTreeSet<Terms<'_>> =
         prices.iter().map(|price| (&*price.model, price.kind, price.notice_ms)).collect();
-    let desk = Desk { stock: Stock::new(view), inquiry, soonest_ms: soonest_ms(view) };
+    let search = Search { stock: Stock::new(view), inquiry, soonest_ms: soonest_ms(view) };
     let is_model =
         |model: &str| inquiry.model.as_ref().is_none_or(|own| own.eq_ignore_ascii_case(model));
     let fitting =
@@ -108,8 +108,8 @@ pub fn quote(view: &Cluster, inquiry: &Inquiry) -> Quoted {
     let (asked, rest): (Vec<Terms<'_>>, Vec<Terms<'_>>) = sold.iter().partition(|terms| {
         is_model(terms.0) && (terms.1, Some(terms.2)) == (inquiry.kind, notice_ms)
     });
-    let starts = desk.starts(inquiry.kind, inquiry.begin);
-    let quote = desk.cheapest(inquiry.shape, &asked, &starts, u64::MAX);
+    let starts = search.starts(inquiry.kind, inquiry.begin);
+    let quote = search.cheapest(inquiry.shape, &asked, &starts, u64::MAX);
 
     let below =
         quote.as_ref().map_or(u64::MAX, |quote| quote.order.amount_micros / u64::from(quote.gpus));
@@ -119,18 +119,18 @@ pub fn quote(view: &Cluster, inquiry: &Inquiry) -> Quoted {
         .copied()
         .filter(|(model, kind, _)| is_model(model) && *kind == LeaseKind::Reserved)
         .collect();
-    let first_ms = starts.iter().copied().min().unwrap_or(0).max(desk.soonest_ms);
+    let first_ms = starts.iter().copied().min().unwrap_or(0).max(search.soonest_ms);
     let later = match quote {
-        Err(NoSale::Taken) => desk.free_times(first_ms, u64::MAX),
+        Err(NoSale::Taken) => search.free_times(first_ms, u64::MAX),
         _ => hours(first_ms, first_ms + 24 * HOUR_MS).collect(),
     };
     others.extend(
-        desk.cheapest(inquiry.shape, &reserved, &later, below).map(|one| (Differs::Later, one)),
+        search.cheapest(inquiry.shape, &reserved, &later, below).map(|one| (Differs::Later, one)),
     );
     if let (Err(NoSale::Taken), Some(nodes)) = (&quote, inquiry.shape.nodes) {
         let anywhere = single_nodes(inquiry.shape.count.saturating_mul(nodes));
         others.extend(
-            desk.cheapest(anywhere, &asked, &starts, below).map(|one| (Differs::Shape, one)),
+            search.cheapest(anywhere, &asked, &starts, below).map(|one| (Differs::Shape, one)),
         );
     }
     let may_be_now = inquiry.windows.every_ms.is_none() && !matches!(inquiry.begin, Begin::At(_));
@@ -140,10 +140,10 @@ pub fn quote(view: &Cluster, inquiry: &Inquiry) -> Quoted {
     });
     let found = rest.filter_map(|terms| {
         let differs = if is_model(terms.0) { Differs::Terms } else { Differs::Model };
-        let starts = desk.starts(terms.1, inquiry.begin);
-        Some((differs, desk.cheapest(inquiry.shape, &[terms], &starts, below).ok()?))
+        let starts = search.starts(terms.1, inquiry.begin);
+        Some((differs, search.cheapest(inquiry.shape, &[terms], &starts, below).ok()?))
     });
-    others.extend(found.take(OTHERS));
+    others.extend(found.take(MAX_ALTERNATIVES));
     Quoted { quote, others }
 }
 
@@ -157,7 +157,7 @@ pub fn delays_a_run(view: &Cluster, kind: LeaseKind, nodes: &[NodeId], end_ms: u
         .any(|pos| stock.needed_ms(pos, kind) < until_ms)
 }
 
-/// When the nodes of any filler or preemptible job could be handed over, if it were told now.
+/// When the nodes of any filler or preemptible job could be provisioned, if it were preempted now.
 pub(super) fn handed_over_ms(view: &Cluster) -> u64 {
     view.now_ms()
         + view.longest_clear_ms().max(view.longest_job_clear_ms())
@@ -169,19 +169,19 @@ pub(super) fn soonest_ms(view: &Cluster) -> u64 {
     (handed_over_ms(view) + MINUTE_MS).next_multiple_of(MINUTE_MS)
 }
 
-/// The full hours after one time, up to another.
+/// The full hours after `after_ms`, up to and including `until_ms`.
 fn hours(after_ms: u64, until_ms: u64) -> impl Iterator<Item = u64> {
     (after_ms / HOUR_MS + 1..=until_ms / HOUR_MS).map(|hour| hour * HOUR_MS)
 }
 
-struct Desk<'a> {
+struct Search<'a> {
     stock: Stock<'a>,
     inquiry: &'a Inquiry,
     soonest_ms: u64,
 }
 
-impl Desk<'_> {
-    /// The starts that are worth a look.
+impl Search<'_> {
+    /// The candidate start times.
     fn starts(&self, kind: LeaseKind, begin: Begin) -> Vec<u64> {
         match (kind, begin) {
             (LeaseKind::Reserved, Begin::Now) => vec![self.soonest_ms],
@@ -195,7 +195,7 @@ impl Desk<'_> {
         }
     }
 
-    /// Some of the times in a span at which nodes come free and could be handed over, the last of them included.
+    /// A sample of the times in a range at which released nodes could be provisioned. It includes the last such time.
     fn free_times(&self, after_ms: u64, until_ms: u64) -> Vec<u64> {
         let view = self.stock.view;
         let reserved = view.reservations().values().map(|one| one.end_ms());
@@ -206,12 +206,12 @@ impl Desk<'_> {
             all.filter(|at_ms| (after_ms + 1..=until_ms).contains(at_ms)).collect();
         all.sort_unstable();
         all.dedup();
-        let step = all.len().div_ceil(TRIES).max(1);
+        let step = all.len().div_ceil(MAX_STARTS).max(1);
         all.into_iter().rev().step_by(step).collect()
     }
 
-    /// The cheapest quote with one of these terms and starts, if a GPU costs less than `below_micros`. Of equally cheap
-    /// ones it is the earliest.
+    /// The cheapest quote with one of these terms and starts, if a GPU costs less than `below_micros`. Ties go to the
+    /// earliest start.
     fn cheapest(
         &self,
         shape: GuaranteedShape,
@@ -238,10 +238,10 @@ impl Desk<'_> {
             }
         }
         priced.sort_unstable();
-        // Where the cheap starts have no room, the last ones are the most likely to have some.
-        let last = priced.iter().skip(TRIES).max_by_key(|(_, first_ms, _)| *first_ms);
-        for (_, first_ms, terms) in priced.iter().take(TRIES).chain(last) {
-            match self.seat(shape, *terms, *first_ms) {
+        // If the cheapest starts have no capacity, the latest start is the most likely to have some.
+        let last = priced.iter().skip(MAX_STARTS).max_by_key(|(_, first_ms, _)| *first_ms);
+        for (_, first_ms, terms) in priced.iter().take(MAX_STARTS).chain(last) {
+            match self.quote_at(shape, *terms, *first_ms) {
                 Ok(quote) => return Ok(quote),
                 Err(why) => why_not = why,
             }
@@ -249,7 +249,8 @@ impl Desk<'_> {
         Err(why_not)
     }
 
-    fn seat(
+    /// Selects the nodes and computes the price for one start time.
+    fn quote_at(
         &self,
         shape: GuaranteedShape,
         terms: Terms<'_>,

@@ -8,16 +8,16 @@ use rowen_topology::{Level, ModelId, NodePos};
 
 use crate::{cycle::Cycle, grant::NEVER};
 
-/// The nodes of a cluster, with what is known of the gangs that wait.
+/// The nodes of a cluster, and when waiting gangs need them.
 pub(super) struct Stock<'a> {
     pub(super) view: &'a Cluster,
-    /// When a gang that waits now is to get each node, and 0 if the next plan gives it away. It is empty if no gang waits.
+    /// The start of each node's first backfill reservation, or 0 if the next plan assigns the node. Empty if no gang waits.
     runs_ms: Vec<u64>,
     /// A quote tries many starts, so these are read from the state only once.
     rows: OnceCell<Vec<Row<'a>>>,
 }
 
-/// What decides whether a node may do for a lease.
+/// The data that decides whether a node is a candidate for a lease.
 struct Row<'a> {
     model: ModelId,
     promises: &'a [Promise],
@@ -26,8 +26,8 @@ struct Row<'a> {
 }
 
 impl Row<'_> {
-    /// `run_ms`: no waiting gang may get the node before this time.
-    fn may_do(&self, model: ModelId, wish: &Wish, run_ms: u64) -> bool {
+    /// No waiting gang may need the node before `run_ms`.
+    fn is_candidate(&self, model: ModelId, wish: &Wish, run_ms: u64) -> bool {
         self.model == model
             && self.run_ms >= run_ms
             && self.clear_ms.is_some_and(|at_ms| at_ms <= wish.take_ms)
@@ -61,7 +61,7 @@ impl<'a> Stock<'a> {
     }
 
     /// When a lease of this kind must have left a node for a waiting gang. The gang reclaims a spot lease when it
-    /// can start, so only a node that it gets now is not for sale as spot.
+    /// can start, so only a node that the gang receives now is not for sale as spot.
     pub(super) fn needed_ms(&self, pos: NodePos, kind: LeaseKind) -> u64 {
         let run_ms = self.run_ms(pos);
         if kind == LeaseKind::Spot && run_ms > 0 { NEVER } else { run_ms }
@@ -71,7 +71,7 @@ impl<'a> Stock<'a> {
         self.runs_ms.get(pos.0 as usize).copied().unwrap_or(NEVER)
     }
 
-    /// When the gangs on a node have ended at the latest. `None`: that is not known, or the node is out of service.
+    /// The latest end of the gangs on a node. `None` if that time is unknown, or if the node is out of service.
     pub(super) fn clear_of_gangs_ms(&self, pos: NodePos) -> Option<u64> {
         let (rooms, now_ms) = (self.view.rooms(), self.view.now_ms());
         let count = rooms.count(pos);
@@ -100,7 +100,7 @@ impl<'a> Stock<'a> {
         self.rows.get_or_init(|| self.positions().map(row).collect())
     }
 
-    /// The times at which gangs and leases leave nodes, in no order.
+    /// The times at which gangs and leases release nodes, unsorted.
     pub(super) fn ends_ms(&self) -> impl Iterator<Item = u64> {
         let promised = self.rows().iter().flat_map(|row| row.promises);
         let gangs = self.rows().iter().filter_map(|row| row.clear_ms);
@@ -131,26 +131,26 @@ impl<'a> Stock<'a> {
         })
     }
 
-    /// Nodes for a shape, from the domains that have the fewest to spare. `None`: there are too few.
+    /// Nodes for a shape, from the domains with the fewest candidates. `None` if there are too few nodes.
     pub(super) fn pick(
         &self,
         shape: GuaranteedShape,
         terms: (ModelId, LeaseKind),
         wish: &Wish,
     ) -> Option<Vec<NodeId>> {
-        // For each position, how many nodes before it may do.
+        // For each position, the number of candidates at lower positions.
         let mut before = Vec::with_capacity(self.view.index().node_count() as usize + 1);
         before.push(0);
         let run_ms = if terms.1 == LeaseKind::Spot { 1 } else { wish.span.end_ms() };
         before.extend(self.rows().iter().scan(0, |sum, row| {
-            *sum += u32::from(row.may_do(terms.0, wish, run_ms));
+            *sum += u32::from(row.is_candidate(terms.0, wish, run_ms));
             Some(*sum)
         }));
         let within = |level, count, nodes| {
             self.pick_within(&before, GuaranteedShape { count, level, nodes }, wish)
         };
         match shape.level {
-            // Single nodes lie as near each other as they can.
+            // Single nodes are taken from the smallest domain that has enough of them.
             Level::Node if shape.nodes.is_none_or(|nodes| nodes == 1) => {
                 [Level::Block, Level::Pod, Level::Site]
                     .into_iter()
