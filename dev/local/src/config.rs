@@ -21,6 +21,12 @@ pub struct Timing {
     pub kill_ms: u64,
 }
 
+impl Timing {
+    /// The defaults of `rowen serve`.
+    pub const PRODUCTION: Timing =
+        Timing { node_lease_ms: 10_000, heartbeat_ms: 1_000, kill_ms: 2_000 };
+}
+
 impl Default for Timing {
     fn default() -> Timing {
         Timing { node_lease_ms: 2000, heartbeat_ms: 300, kill_ms: 500 }

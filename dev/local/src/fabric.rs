@@ -1,6 +1,6 @@
-//! Fabrics for a local cluster: the example fabric, or a fabric of any size with the same wiring.
+//! Fabrics for a local cluster: the example fabric, a fabric of any size with the same wiring, or a large fabric.
 //!
-//! Both are built from an inventory and pass the same validation as a real cluster's fabric.
+//! All are built from an inventory and pass the same validation as a real cluster's fabric.
 
 use anyhow::{Context, Result};
 use rowen_api::v1;
@@ -25,6 +25,32 @@ pub fn example() -> Result<v1::Fabric> {
 /// A fabric of as many nodes as asked, wired like the example.
 pub fn of_size(nodes: u32, gpus: u16) -> Result<v1::Fabric> {
     Ok(fabric_to_proto(&sized(nodes, gpus).expand()?))
+}
+
+/// A fabric of up to 16,384 nodes with 8 GPUs each, which still fits in one log entry. It has racks of 8 nodes, blocks of
+/// 32 and pods of 512.
+pub fn large(nodes: u32) -> Result<v1::Fabric> {
+    let spines = |pod: u32| format!("s{pod}-[0-3]");
+    let leafs = |block: u32| format!("l{block}-[0-7]");
+    let block =
+        |block| LeafGroup { names: leafs(block), rail: None, spines: Some(spines(block / 16)) };
+    let rack = |first: u32| NodeGroup {
+        names: format!("gpu-[{first:05}-{:05}]", (first + 8).min(nodes) - 1),
+        rack: Some(format!("r{}", first / 8)),
+        ..node_group(first, first, 0, &leafs(first / 32), 8)
+    };
+    let inventory = Inventory {
+        spines: Some((0..nodes.div_ceil(512)).map(spines).collect::<Vec<_>>().join(",")),
+        leafs: (0..nodes.div_ceil(32)).map(block).collect(),
+        nodes: (0..nodes).step_by(8).map(rack).collect(),
+        ..Default::default()
+    };
+    Ok(fabric_to_proto(&inventory.expand()?))
+}
+
+/// The name of a node of a [`large`] fabric, counting from 0.
+pub fn large_name(node: u32) -> String {
+    format!("gpu-{node:05}")
 }
 
 fn sized(nodes: u32, gpus: u16) -> Inventory {
@@ -68,6 +94,15 @@ fn node_group(from: u32, to: u32, width: usize, leafs: &str, gpus: u16) -> NodeG
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_large_fabric_has_the_nodes_that_were_asked_for() {
+        for nodes in [16, 17, 513] {
+            let names: Vec<_> =
+                large(nodes).unwrap().nodes.into_iter().map(|one| one.name).collect();
+            assert_eq!(names, (0..nodes).map(large_name).collect::<Vec<_>>());
+        }
+    }
 
     #[test]
     fn any_size_expands() {

@@ -271,7 +271,8 @@ impl Group {
         }
     }
 
-    fn ensure_alive(&mut self) -> Result<()> {
+    /// Fails if a replica or an agent has exited without being killed.
+    pub fn ensure_alive(&mut self) -> Result<()> {
         let replicas = self.replicas.iter_mut().filter_map(|replica| replica.process.as_mut());
         replicas.chain(self.agents.values_mut()).try_for_each(Process::ensure_alive)
     }

@@ -103,7 +103,7 @@ impl Rpc {
     }
 
     fn job_service(&self) -> JobServiceClient {
-        JobServiceClient::new(self.channel.clone())
+        JobServiceClient::new(self.channel.clone()).max_decoding_message_size(64 << 20)
     }
 
     /// What the cluster says of itself.
@@ -196,6 +196,12 @@ impl Rpc {
     /// Why a job waits.
     pub async fn why(&self, id: u64) -> Result<v1::WhyJobResponse, Status> {
         Ok(self.job_service().why_job(v1::WhyJobRequest { id: id.to_string() }).await?.into_inner())
+    }
+
+    /// Previews a change.
+    pub async fn what_if(&self, change: v1::Change) -> Result<v1::WhatIfResponse, Status> {
+        let request = v1::WhatIfRequest { changes: vec![change] };
+        Ok(self.job_service().what_if(request).await?.into_inner())
     }
 
     /// Ends a job.
@@ -297,10 +303,18 @@ impl Rpc {
         Ok(client.deploy_filler(request).await?.into_inner().id)
     }
 
+    /// Removes a filler.
+    pub async fn remove_filler(&self, name: &str) -> Result<(), Status> {
+        let request =
+            v1::RemoveFillerRequest { request: Some(self.request_id()), name: name.into() };
+        FillerServiceClient::new(self.channel.clone()).remove_filler(request).await?;
+        Ok(())
+    }
+
     /// All fillers with their instances.
     pub async fn fillers(&self) -> Result<Vec<v1::Filler>, Status> {
         let mut client = FillerServiceClient::new(self.channel.clone());
-        Ok(client.list_fillers(v1::ListFillersRequest {}).await?.into_inner().fillers)
+        Ok(client.list_fillers(v1::ListFillersRequest::default()).await?.into_inner().fillers)
     }
 }
 

@@ -23,7 +23,7 @@ use crate::{
     json_file,
     logs::{Reads, copies},
     sessions::Sessions,
-    stream::{self, Link, leader::Leader},
+    stream::{self, Link, RESEND_MS, leader::Leader},
     tasks::{self, Found, Tasks},
     wire,
     witnesses::Witnesses,
@@ -33,8 +33,6 @@ use crate::{
 const REVOKED_FILE: &str = "revoked";
 /// The loop looks at the clock this often when nothing happens.
 const TICK_MS: u64 = 100;
-/// A report that is not acknowledged is sent again after this.
-const RESEND_MS: u64 = 1000;
 /// The report of a task that ended longer ago than this contains the time of the end.
 const LATE_MS: u64 = 2000;
 
@@ -470,27 +468,23 @@ impl Shell {
         // leader takes a task that is not named here for lost.
         let report = |(key, task): (&TaskKey, &Task)| self.task_report(key, &task.at_hello());
         v1::Hello {
-            protocol: rowen_api::AGENT_PROTOCOL,
             node: self.config.node.clone(),
             boot_id: self.dir.boot_id.clone(),
             instance: self.instance.clone(),
             addr: self.config.addr.clone(),
             gpus: self.gpus.now(),
             simulated: self.config.simulate.is_some(),
-            version: env!("CARGO_PKG_VERSION").to_string(),
             highest_term: self.core.term(),
             ports: self.tasks.ports.offered(),
             running: self.core.tasks().iter().map(report).collect(),
             folder: self.dir.id.clone(),
             said_ms: clock::boottime_ms(),
-            takes_texts: true,
-            runs_checks: true,
-            has_sessions: true,
             witness_key: self.witnesses.key.clone(),
             witness_port: self.witnesses.port.into(),
             cluster_ms: self.core.outage.cluster_ms(clock::boottime_ms()).unwrap_or(0),
             buyer_access: self.buyer_access.into(),
             unlimited: unlimited(self.tasks.cgroups.unlimited, self.gpus.open_to_all()),
+            ..wire::capabilities()
         }
     }
 }

@@ -3,7 +3,7 @@
 //! Messages are forwarded without inspection, except that `Refused` and `Replicas` specify where and when to reconnect,
 //! and `Welcome` specifies how long to wait for a message from the server.
 
-pub(crate) mod leader;
+pub mod leader;
 pub(crate) mod outage;
 mod servers;
 
@@ -27,6 +27,8 @@ use tonic::{
 
 use crate::stream::{outage::Outage, servers::Servers};
 
+/// A report that is not acknowledged is sent again after this time.
+pub const RESEND_MS: u64 = 1000;
 const BACKOFF_MIN_MS: u64 = 50;
 const BACKOFF_MAX_MS: u64 = 2000;
 /// If a connection lasted this long, the next one is made with the shortest pause. One that ends sooner may do so

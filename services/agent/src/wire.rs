@@ -15,6 +15,19 @@ use crate::{
 /// The time between two tries if a probe does not say it.
 const PROBE_PERIOD_MS: u64 = 500;
 
+/// The fields of a `Hello` that describe this build. The benchmarks' simulated agents send them too, so add every new
+/// capability here.
+pub fn capabilities() -> v1::Hello {
+    v1::Hello {
+        protocol: rowen_api::AGENT_PROTOCOL,
+        version: env!("CARGO_PKG_VERSION").to_string(),
+        takes_texts: true,
+        runs_checks: true,
+        has_sessions: true,
+        ..Default::default()
+    }
+}
+
 /// The key of a task that the leader wants.
 pub fn key(task: &v1::DesiredTask) -> TaskKey {
     let epoch = epoch_from_proto(task.epoch.unwrap_or_default());

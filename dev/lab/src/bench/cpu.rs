@@ -56,7 +56,6 @@ mod tests {
         let before = own.used().unwrap();
         let begun = std::time::Instant::now();
         let mut sum = 0_u64;
-        // Linux counts CPU time in ticks of 10 ms, so it must be some of them.
         while own.used().unwrap().leader_us - before.leader_us < 50_000.0 {
             sum = (0..100_000).fold(sum, |sum, n| sum.wrapping_mul(31).wrapping_add(n));
             assert!(begun.elapsed().as_secs() < 60, "no CPU time was counted ({sum})");

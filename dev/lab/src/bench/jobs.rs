@@ -5,13 +5,12 @@
 //! time. The leader is then killed under load. The benchmark measures the time until every agent holds a node lease
 //! from the new leader, and checks that nothing was lost.
 
-mod agents;
 pub(super) mod heartbeats;
 mod journal;
 pub(super) mod kueue;
 mod load;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -21,9 +20,9 @@ use rowen_experiment::{Check, Figure, Report, percentile};
 use rowen_local::{Group, Timing, fabric};
 use rowen_terminal::note;
 
-use self::agents::{Agents, Setting};
 use self::journal::{Journal, Life};
 use self::load::Load;
+use super::agents::Agents;
 use super::common::Common;
 use super::proc;
 
@@ -36,7 +35,7 @@ const RUNNING_BAR_MS: f64 = 500.0;
 /// Jobs a second that Slurm sustains, by its "High Throughput Computing" guide.
 const SLURM: f64 = 500.0;
 /// Node lease and heartbeat as they are on a real cluster.
-const TIMING: Timing = Timing { node_lease_ms: 10_000, heartbeat_ms: 1000, kill_ms: 2000 };
+const TIMING: Timing = Timing::PRODUCTION;
 /// How long the load runs before anything is counted.
 const WARM_UP: Duration = Duration::from_secs(3);
 /// Jobs a second while the leader is killed.
@@ -73,6 +72,9 @@ pub(crate) struct Args {
     /// Enable certificates, TLS and authorization.
     #[arg(long)]
     with_tls: bool,
+    /// Another `rowen` executable whose replicas are measured afterward, with the same clients and agents.
+    #[arg(long, value_name = "FILE")]
+    baseline: Option<PathBuf>,
     #[command(flatten)]
     pub(super) common: Common,
 }
@@ -86,13 +88,44 @@ impl Args {
 }
 
 pub(super) async fn measure(args: &Args, folder: &Path) -> Result<Report> {
-    let mut group = Group::start_with(&folder.join("cluster"), 3, TIMING, args.with_tls).await?;
+    let mut reports = Vec::new();
+    for exe in [std::env::current_exe()?].into_iter().chain(args.baseline.clone()) {
+        let folder = folder.join(format!("cluster-{}", reports.len()));
+        reports.push(measure_build(args, exe, &folder).await?);
+    }
+    let mut report = reports.remove(0);
+    if let Some(baseline) = reports.pop() {
+        compare(&mut report, &baseline)?;
+    }
+    Ok(report)
+}
+
+/// Adds the throughput and its cost relative to the baseline, for each number of jobs per request.
+fn compare(report: &mut Report, baseline: &Report) -> Result<()> {
+    let failed = baseline.checks.iter().find(|check| !check.ok);
+    ensure!(failed.is_none(), "--baseline: a check failed for that build: {failed:?}");
+    let mut compared = Vec::new();
+    let names = ["jobs_per_s", "cpu_per_job_leader", "cpu_per_job_all"];
+    for own in report.figures.iter().filter(|own| names.contains(&own.name)) {
+        let is_same = |other: &&Figure| (other.name, &other.case) == (own.name, &own.case);
+        let other = baseline.figures.iter().find(is_same);
+        if let Some(other) = other.filter(|_| own.case.contains("jobs/request")) {
+            let figure =
+                Figure::new(own.name, format!("{} compared", own.case), own.value, own.unit);
+            compared.push(figure.beside("baseline", other.value));
+        }
+    }
+    report.figures.extend(compared);
+    Ok(())
+}
+
+async fn measure_build(args: &Args, exe: PathBuf, folder: &Path) -> Result<Report> {
+    let mut group = Group::start_of(exe, folder, 3, TIMING, args.with_tls).await?;
     let fabric = fabric::of_size(args.agents, 8)?;
     let leader = group.leader().await?;
     group.rpc(leader).set_fabric(fabric.clone()).await?;
-    let journal = Arc::new(Journal::new(args.room()));
-    let setting = Setting::new(&group, &fabric.nodes, &journal, args.run_ms)?;
-    let agents = Agents::start(&fabric.nodes, &setting);
+    let journal = Arc::new(Journal::new(args.room(), args.run_ms));
+    let agents = Agents::start(&group, &fabric.nodes, journal.clone())?;
     let count = fabric.nodes.len();
     let mut bench =
         Bench { group, agents, count, journal, figures: Vec::new(), checks: Vec::new() };

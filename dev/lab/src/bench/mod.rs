@@ -1,7 +1,9 @@
 //! `rowen bench`: benchmarks of the production code, each compared with a theoretical bound or an equivalent system.
 
+mod agents;
 mod apply;
 mod bounds;
+mod cluster;
 mod commit;
 mod common;
 mod cpu;
@@ -73,6 +75,12 @@ enum What {
     /// Measure the CPU time that the heartbeats of idle agents cost the leader.
     #[command(after_help = "Example:\n  rowen bench heartbeats --agents 1000 --baseline old/rowen")]
     Heartbeats(jobs::heartbeats::Args),
+    /// Measure the whole control plane with up to 16,384 simulated agents and one gang on all of them.
+    ///
+    /// The benchmark fills the cluster with fillers, starts the gang, kills a node, kills the leader and cancels the
+    /// gang. It then measures small jobs and questions behind a backlog of large jobs.
+    #[command(after_help = "Example:\n  rowen bench cluster --nodes 256,1024 --parts gang")]
+    Cluster(cluster::Args),
     /// Measure a replica's disk usage and restart time over millions of log entries.
     #[command(after_help = "Example:\n  rowen bench disk --entries 200000")]
     Disk(disk::Args),
@@ -120,6 +128,9 @@ async fn measure(args: Args) -> Result<ExitCode> {
         What::Jobs(args) => report(&args.common, async |at| jobs::measure(&args, at).await).await,
         What::Heartbeats(args) => {
             report(&args.common, async |at| jobs::heartbeats::measure(&args, at).await).await
+        }
+        What::Cluster(args) => {
+            report(&args.common, async |at| Box::pin(cluster::measure(&args, at)).await).await
         }
         What::Disk(args) => {
             Box::pin(report(&args.common, async |at| Box::pin(disk::measure(&args, at)).await))

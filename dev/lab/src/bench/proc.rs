@@ -2,14 +2,17 @@
 //! the usage in that interval.
 
 use anyhow::{Context, Result};
-use nix::time::{ClockId, clock_gettime};
-use procfs::process::{Stat, Status};
+use nix::time::{ClockId, clock_getcpuclockid, clock_gettime};
+use nix::unistd::Pid;
+use procfs::process::Status;
 use procfs::{CurrentSI, FromRead, KernelStats};
 
 /// CPU seconds that all threads of a process have used, in user and kernel mode.
 pub(super) fn cpu_s(pid: u32) -> Result<f64> {
-    let stat = Stat::from_file(format!("/proc/{pid}/stat"))?;
-    Ok(seconds(stat.utime + stat.stime))
+    // /proc counts in ticks of 10 ms, which is too coarse for one request.
+    let time = clock_getcpuclockid(Pid::from_raw(pid.cast_signed())).and_then(clock_gettime);
+    let time = time.with_context(|| format!("cannot read the CPU time of process {pid}"))?;
+    Ok(std::time::Duration::from(time).as_secs_f64())
 }
 
 /// CPU time of the calling thread in microseconds.
@@ -35,6 +38,18 @@ pub(super) fn resident_bytes(pid: u32) -> Result<u64> {
 /// Resident memory of a process, in MiB.
 pub(super) fn resident_mib(pid: u32) -> Result<f64> {
     Ok(resident_bytes(pid)? as f64 / f64::from(1 << 20))
+}
+
+/// The highest resident memory of a process since [`reset_peak`], in MiB.
+pub(super) fn peak_mib(pid: u32) -> Result<f64> {
+    let status = Status::from_file(format!("/proc/{pid}/status"))?;
+    Ok(status.vmhwm.with_context(|| format!("process {pid} has exited"))? as f64 / 1024.0)
+}
+
+/// Sets the peak memory of a process to its current resident memory.
+pub(super) fn reset_peak(pid: u32) -> Result<()> {
+    std::fs::write(format!("/proc/{pid}/clear_refs"), "5")
+        .with_context(|| format!("cannot reset the peak memory of process {pid}"))
 }
 
 fn seconds(ticks: u64) -> f64 {

@@ -12,7 +12,7 @@ const HEALTH_MS: u64 = 60_000;
 
 /// The connection to the leader, if there is one.
 #[derive(Default)]
-pub(crate) struct Leader {
+pub struct Leader {
     outbox: Option<Outbox>,
     /// The leader's answer to the hello. Before it has come, nothing but the hello may be sent.
     welcome: Option<Welcome>,
@@ -22,32 +22,32 @@ pub(crate) struct Leader {
 
 impl Leader {
     /// There is a new connection.
-    pub(crate) fn connected(&mut self, outbox: Outbox) {
+    pub fn connected(&mut self, outbox: Outbox) {
         (self.outbox, self.welcome) = (Some(outbox), None);
     }
 
     /// The connection has ended.
-    pub(crate) fn disconnected(&mut self) {
+    pub fn disconnected(&mut self) {
         (self.outbox, self.welcome) = (None, None);
     }
 
     /// It took the hello.
-    pub(crate) fn welcomed(&mut self, welcome: Welcome) {
+    pub fn welcomed(&mut self, welcome: Welcome) {
         (self.welcome, self.heartbeat_at_ms) = (Some(welcome), 0);
     }
 
     /// What the leader said when it took the hello.
-    pub(crate) fn welcome(&self) -> Option<&Welcome> {
+    pub fn welcome(&self) -> Option<&Welcome> {
         self.welcome.as_ref()
     }
 
     /// Ends the connection.
-    pub(crate) fn hang_up(&mut self) {
+    pub fn hang_up(&mut self) {
         self.outbox.take().into_iter().for_each(Outbox::hang_up);
     }
 
     /// Whether a heartbeat has to be sent now. The next one is due a period later.
-    pub(crate) fn is_heartbeat_due(&mut self, now: u64) -> bool {
+    pub fn is_heartbeat_due(&mut self, now: u64) -> bool {
         let Some(welcome) = self.welcome.filter(|_| now >= self.heartbeat_at_ms) else {
             return false;
         };
@@ -55,13 +55,18 @@ impl Leader {
         true
     }
 
+    /// When the next heartbeat is due, if a leader has accepted the agent.
+    pub fn next_heartbeat_ms(&self) -> Option<u64> {
+        self.welcome.as_ref().map(|_| self.heartbeat_at_ms)
+    }
+
     /// Makes the next heartbeat due immediately.
-    pub(crate) fn beat_now(&mut self) {
+    pub fn beat_now(&mut self) {
         self.heartbeat_at_ms = 0;
     }
 
     /// Whether the health of the GPUs has to be sent now.
-    pub(crate) fn is_health_due(&mut self, now: u64) -> bool {
+    pub fn is_health_due(&mut self, now: u64) -> bool {
         let hears = self.welcome.is_some_and(|welcome| welcome.hears_gpu_health);
         let is_due = hears && now >= self.health_at_ms;
         if is_due {
@@ -90,7 +95,7 @@ impl Leader {
 
     /// Never waits. If the server is so slow that its queue is full, the agent leaves it. Nothing is lost by that:
     /// the next server is told everything again that was not acknowledged.
-    pub(crate) fn send(&mut self, kind: Kind) {
+    pub fn send(&mut self, kind: Kind) {
         let Some(outbox) = &self.outbox else { return };
         if outbox.control.try_send(AgentMessage { kind: Some(kind) }).is_err() {
             self.hang_up();

@@ -10,11 +10,8 @@ use anyhow::{Context, Result, ensure};
 use rowen_experiment::{Figure, Report, percentile};
 use rowen_local::{Group, Timing, fabric};
 
-use super::{
-    agents::{Agents, Setting},
-    journal::Journal,
-};
-use crate::bench::{common::Common, proc};
+use super::journal::Journal;
+use crate::bench::{agents::Agents, common::Common, proc};
 
 /// The highest acceptable cost relative to the baseline.
 const BAR: f64 = 1.1;
@@ -74,8 +71,8 @@ async fn cost_us(args: &Args, exe: &Path, folder: &Path) -> Result<f64> {
     // With 8 GPUs and their links on each node, the largest fabric would not fit in a log entry.
     let fabric = fabric::of_size(args.agents, 1)?;
     group.rpc(0).set_fabric(fabric.clone()).await?;
-    let journal = Arc::new(Journal::new(1));
-    let _agents = Agents::start(&fabric.nodes, &Setting::new(&group, &fabric.nodes, &journal, 1)?);
+    let journal = Arc::new(Journal::new(1, 1));
+    let _agents = Agents::start(&group, &fabric.nodes, journal.clone())?;
     let begun = Instant::now();
     while journal.leases_since(0).len() < fabric.nodes.len() {
         ensure!(begun.elapsed() < LIMIT, "the agents did not connect: {:?}", journal.faults());

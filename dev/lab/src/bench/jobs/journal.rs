@@ -5,7 +5,12 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{RngCore, SeedableRng};
+use rowen_api::v1::Owner;
 use tokio::sync::Semaphore;
+
+use crate::bench::agents::{Event, Observer};
 
 /// How many faults the report shows.
 const FAULTS: usize = 20;
@@ -13,6 +18,8 @@ const FAULTS: usize = 20;
 /// All jobs of a run, and the node leases of the agents.
 pub(super) struct Journal {
     begun: Instant,
+    /// A job without its own run time runs for half of this to one and a half times this.
+    run_ms: u64,
     inner: Mutex<Inner>,
     /// How many more jobs may be submitted before others are over.
     pub(super) room: Semaphore,
@@ -41,19 +48,19 @@ pub(super) struct Life {
     pub(super) running_us: u64,
     /// When its end was in the log.
     pub(super) over_us: u64,
-    /// How long it runs; 0: its node draws a time.
+    /// How long it runs; 0: a random time.
     run_ms: u64,
     launches: u32,
     launched_id: u64,
 }
 
 impl Journal {
-    pub(super) fn new(room: usize) -> Journal {
+    pub(super) fn new(room: usize, run_ms: u64) -> Journal {
         let inner = Mutex::new(Inner::default());
-        Journal { begun: Instant::now(), inner, room: Semaphore::new(room) }
+        Journal { begun: Instant::now(), run_ms, inner, room: Semaphore::new(room) }
     }
 
-    /// The number of a new job, whose submission begins now. It runs for `run_ms`; 0: its node draws a time.
+    /// The number of a new job, whose submission begins now. It runs for `run_ms`; 0: a random time.
     pub(super) fn submits(&self, run_ms: u64) -> usize {
         let submitted_us = self.now_us();
         let mut inner = self.lock();
@@ -68,30 +75,33 @@ impl Journal {
         (job.id, job.acknowledged_us) = (id, now_us);
     }
 
-    /// Notes that a node was told to launch a job. How long the job runs; `None`: the node draws a time.
-    pub(super) fn launched(&self, number: usize, id: u64) -> Option<u64> {
+    /// Notes that a node was told to launch a job, and returns how long the job runs.
+    fn launched(&self, number: usize, id: u64) -> u64 {
         let now_us = self.now_us();
         let mut inner = self.lock();
         let job = &mut inner.jobs[number];
         job.placed_us = job.placed_us.max(now_us);
         (job.launches, job.launched_id) = (job.launches + 1, id);
-        Some(job.run_ms).filter(|run_ms| *run_ms > 0)
+        match job.run_ms {
+            0 => {
+                self.run_ms / 2 + SplitMix64::seed_from_u64(number as u64).next_u64() % self.run_ms
+            }
+            run_ms => run_ms,
+        }
     }
 
-    /// Notes that the leader has acknowledged a report of these jobs: their numbers, and whether each is over.
-    pub(super) fn reported(&self, jobs: impl Iterator<Item = (usize, bool)>) {
+    /// Notes that the leader has acknowledged a report of a job.
+    fn reported(&self, number: usize, is_over: bool) {
         let now_us = self.now_us();
         let mut inner = self.lock();
-        for (number, over) in jobs {
-            let job = &mut inner.jobs[number];
-            if job.running_us == 0 {
-                job.running_us = now_us;
-            }
-            if over && job.over_us == 0 {
-                job.over_us = now_us;
-                inner.over += 1;
-                self.room.add_permits(1);
-            }
+        let job = &mut inner.jobs[number];
+        if job.running_us == 0 {
+            job.running_us = now_us;
+        }
+        if is_over && job.over_us == 0 {
+            job.over_us = now_us;
+            inner.over += 1;
+            self.room.add_permits(1);
         }
     }
 
@@ -101,7 +111,7 @@ impl Journal {
     }
 
     /// Notes that the leader of `term` has renewed an agent's node lease.
-    pub(super) fn renewed(&self, agent: usize, term: u64) {
+    fn renewed(&self, agent: usize, term: u64) {
         let now_us = self.now_us();
         let mut inner = self.lock();
         inner.renewals += 1;
@@ -111,7 +121,7 @@ impl Journal {
         }
     }
 
-    pub(super) fn fault(&self, what: String) {
+    fn fault(&self, what: String) {
         let mut inner = self.lock();
         if inner.faults.len() < FAULTS {
             inner.faults.push(what);
@@ -148,6 +158,29 @@ impl Journal {
     }
 }
 
+impl Observer for Journal {
+    fn observe(&self, agent: usize, event: Event<'_>) {
+        match event {
+            Event::Renewed { term, .. } => self.renewed(agent, term),
+            Event::Up(owner) | Event::Ended(owner) => {
+                if let Some(number) = number(&owner.name) {
+                    self.reported(number, matches!(event, Event::Ended(_)));
+                }
+            }
+            Event::Fault(what) => self.fault(what),
+            Event::Received { .. } | Event::Disconnected | Event::Witnessed | Event::Stopped => {}
+        }
+    }
+
+    fn launch(&self, owner: &Owner) -> Option<u64> {
+        let run_ms = number(&owner.name).map(|number| self.launched(number, owner.id));
+        if run_ms.is_none() {
+            self.fault(format!("a node received an unexpected task of {:?}", owner.name));
+        }
+        run_ms
+    }
+}
+
 /// What is wrong with a job that was acknowledged and should be over, if anything.
 pub(super) fn wrong(number: usize, job: &Life) -> Option<String> {
     let what = match job {
@@ -166,7 +199,7 @@ pub(super) fn name(number: usize) -> String {
 }
 
 /// The number of the job with that name.
-pub(super) fn number(name: &str) -> Option<usize> {
+fn number(name: &str) -> Option<usize> {
     name.strip_prefix("bench-")?.parse().ok()
 }
 
@@ -176,15 +209,16 @@ mod tests {
 
     #[test]
     fn a_job_is_right_only_if_it_ran_once_under_its_own_id() {
-        let journal = Journal::new(0);
+        let journal = Journal::new(0, 1);
         let at = journal.submits(0);
         journal.acknowledged(at, 7);
         let wrong_now = || wrong(at, &journal.lives()[at]).unwrap_or_default();
         assert_eq!(wrong_now(), "bench-0 (job 7) never ran");
         journal.launched(at, 7);
-        journal.reported([(at, false)].into_iter());
+        journal.reported(at, false);
         assert_eq!(wrong_now(), "bench-0 (job 7) has not finished");
-        journal.reported([(at, true), (at, true)].into_iter());
+        journal.reported(at, true);
+        journal.reported(at, true);
         assert_eq!((wrong_now().as_str(), journal.counts()), ("", (1, 1)));
         assert_eq!(journal.room.available_permits(), 1, "once, however often it is told");
         journal.launched(at, 8);
@@ -194,7 +228,7 @@ mod tests {
 
     #[test]
     fn a_lease_counts_from_the_first_renewal_of_its_term() {
-        let journal = Journal::new(0);
+        let journal = Journal::new(0, 1);
         journal.renewed(0, 3);
         journal.renewed(1, 4);
         let first = journal.leases_since(4);

@@ -18,10 +18,10 @@ use rowen_server::convert::fabric_to_proto;
 use rowen_topology::drawing;
 use serde::Deserialize;
 
-use super::agents::{Agents, Setting};
 use super::journal::{self, Journal};
 use super::load::Submitter;
 use super::{Bench, LIMIT, TIMING};
+use crate::bench::agents::Agents;
 use crate::bench::common::Common;
 
 /// Aim: all jobs are placed within so many seconds.
@@ -200,9 +200,8 @@ pub(crate) async fn measure(args: &Args, folder: &Path) -> Result<Report> {
     for queue in parents.into_iter().chain(feeds.iter().map(|feed| feed.queue.clone())) {
         rpc.set_queue(queue).await?;
     }
-    let journal = Arc::new(Journal::new(0));
-    let setting = Setting::new(&group, &fabric.nodes, &journal, 1)?;
-    let agents = Agents::start(&fabric.nodes, &setting);
+    let journal = Arc::new(Journal::new(0, 1));
+    let agents = Agents::start(&group, &fabric.nodes, journal.clone())?;
     let nodes = fabric.nodes.len();
     let (figures, checks) = (Vec::new(), Vec::new());
     let mut bench = Bench { group, agents, count: nodes, journal, figures, checks };
