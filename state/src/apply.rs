@@ -33,11 +33,15 @@ mod queues;
 mod replicas;
 mod reports;
 mod rerun;
+mod resume;
 mod revisions;
 mod rollout;
+#[cfg(test)]
+mod scale_tests;
 mod secrets;
 mod shapes;
 mod steps;
+mod submissions;
 mod swap;
 mod tick;
 mod timing;
@@ -49,8 +53,8 @@ pub use probes::CACHED_FILES;
 pub use rerun::Rerun;
 
 use crate::{
-    Cluster, Command, Entry, Feature, Hosting, JobId, Meta, Outcome, Refusal, Replan, Reply,
-    Standing, Vouching, cluster::ENDED_JOBS, reasons::messages::NoMessages, requests::Seen,
+    Cluster, Command, Entry, Feature, Hosting, JobId, Meta, NodeChange, Outcome, Refusal, Replan,
+    Reply, Standing, Vouching, cluster::ENDED_JOBS, reasons::messages::NoMessages, requests::Seen,
 };
 
 /// The most by which one entry may move the clock. Otherwise a single leader whose clock is far in the future would end
@@ -70,7 +74,12 @@ impl Cluster {
         let _no_messages = NoMessages::enter();
         self.meta.applied = index;
         let mut outcome = Outcome::default();
-        let answer = self.answer(entry, &mut outcome);
+        let answer = match &entry.command {
+            Command::SubmitJobs(jobs) if self.has(Feature::BatchedSubmissions) => {
+                Ok(self.submit_jobs(entry, jobs, &mut outcome))
+            }
+            _ => self.answer(entry, &mut outcome),
+        };
         outcome.answer = Some(answer);
         self.tend_leases(&mut outcome);
         self.review_due(&mut outcome);
@@ -137,8 +146,8 @@ impl Cluster {
     fn dispatch(&mut self, entry: &Entry, outcome: &mut Outcome) -> Answer {
         let command = &entry.command;
         self.since_passed(command)?;
-        // A tick lets the planner look again too, because the back-off of a filler may have ended.
         outcome.replan = match command {
+            Command::Tick => Replan::Tick,
             Command::SubmitJob(_) => Replan::New,
             // These change nothing that a waiting job needs. Handlers that free GPUs set `replan` themselves.
             Command::Report(_)
@@ -165,6 +174,9 @@ impl Cluster {
             Command::ExtendFabric(record) => self.extend_fabric(record, outcome),
             Command::Joining(command) => self.joining(command, outcome),
             Command::SubmitJob(spec) => self.submit_job(spec, &entry.principal, outcome),
+            Command::SubmitJobs(_) => {
+                unreachable!("`apply` splits a batch, and older versions reject it")
+            }
             Command::CancelJob(id) => self.cancel_job(*id, &entry.principal, outcome),
             Command::RequeueJob(id) => self.requeue_job(*id, &entry.principal, outcome),
             Command::ChangeJob { job, index, change } => {
@@ -190,13 +202,12 @@ impl Cluster {
             Command::UndrainNode(node) => self.undrain_node(*node),
             Command::NodeUp(report) => self.node_up(report, outcome),
             Command::NodeSilent { node, came } => {
-                self.not_come_again(*node, *came)?;
-                self.node_silent(*node, outcome)
+                self.node_change(&NodeChange::Silent(*node, *came), outcome)
             }
             Command::NodeLost { node, came } => {
-                self.not_come_again(*node, *came)?;
-                self.node_lost(*node, outcome)
+                self.node_change(&NodeChange::Lost(*node, *came), outcome)
             }
+            Command::Nodes(changes) => self.node_changes(changes, outcome),
             Command::ForgetNode(node) => self.forget_node(*node, outcome),
             Command::AdmitReplica { id, addr } => self.admit_replica(*id, addr),
             Command::RemoveReplica(id) => self.remove_replica(*id),

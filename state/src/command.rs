@@ -229,6 +229,26 @@ pub enum Command {
     ExtendFabric(FabricRecord),
     /// A gang has missed its progress deadline.
     Hang(AllocationId, crate::HangStage),
+    /// Changes the liveness of several nodes. A change that would be rejected on its own is skipped.
+    Nodes(Vec<crate::NodeChange>),
+    /// Adds several jobs. Each is deduplicated, answered and audited as if it were an entry of its own.
+    SubmitJobs(Vec<Submission>),
+}
+
+/// One job of [`Command::SubmitJobs`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Submission {
+    /// The request ID of this job. The entry's own ID is ignored.
+    pub request: Option<RequestId>,
+    /// The job.
+    pub spec: JobSpec,
+}
+
+impl Submission {
+    /// How many bytes it adds to an entry.
+    pub fn size_bytes(&self) -> usize {
+        crate::codec::size_bytes(self)
+    }
 }
 
 /// A request that only the audit has to know about.
@@ -264,6 +284,8 @@ impl Command {
     /// The newest feature that the command needs, if any. Newer features must come first in the match.
     fn needs(&self) -> Option<Feature> {
         Some(match self {
+            Command::Nodes(_) => Feature::NodeBatches,
+            Command::SubmitJobs(_) => Feature::BatchedSubmissions,
             Command::SubmitJob(spec) if spec.uses_slurm_features() => Feature::SlurmJobs,
             Command::Step(_) => Feature::Steps,
             Command::SubmitJob(spec) if spec.runs_once() => Feature::Steps,
@@ -416,6 +438,8 @@ pub struct Outcome {
     pub answer: Option<Result<Reply, Refusal>>,
     /// Lines that every replica adds to its archive.
     pub records: Vec<Record>,
+    /// A file that every replica adds to its billing store. It must be on disk before the entry is discarded.
+    pub segment: Option<crate::SegmentFile>,
     /// What the leader has to do. Followers ignore it, and a new leader can derive it from the state.
     pub effects: Vec<Effect>,
     /// Which waiting jobs the entry may let start.
@@ -430,6 +454,9 @@ pub enum Replan {
     No,
     /// Only jobs that were submitted since the planner last looked.
     New,
+    /// Time has passed. Any job may start if a deadline of the planner has passed, or if the state has changed in any
+    /// way since the planner last considered all jobs.
+    Tick,
     /// Any job.
     All,
 }
@@ -458,6 +485,8 @@ pub enum Reply {
     Key(KeyId),
     /// The number of confirmed keys, of a gateway's last applied report, or of a new step.
     Count(u64),
+    /// The result of each job of [`Command::SubmitJobs`]. `None`: its request ID was already used for another command.
+    Jobs(Vec<Result<Option<JobId>, Refusal>>),
 }
 
 impl Reply {

@@ -49,13 +49,13 @@ pub use apply::Rerun;
 pub use audit::{AuditError, AuditHead, AuditLine, check_audit};
 pub use care::{
     Care, CheckFormat, CheckReport, CheckRun, CheckStatus, Finding, HealthCheck, NodeCare,
-    NodeEvent, NodeEventKind, NodeLimit, OnFailure, Policy, Repair, RepairPolicy, RepairStage,
-    Risk, Trigger,
+    NodeEvent, NodeEventKind, NodeHistory, NodeLimit, OnFailure, Policy, Repair, RepairPolicy,
+    RepairStage, Risk, Trigger,
 };
 pub use cluster::{Cluster, gpu_ms};
 pub use command::{
     Command, Effect, Entry, InstanceReport, NodeReport, Outcome, Record, Replan, Reply, RequestId,
-    TaskReport, Witnessed,
+    Submission, TaskReport, Witnessed,
 };
 pub use fillers::filler::{Failure, Filler, FillerEdit, FillerState, Former};
 pub use fillers::history::{FillerEvent, Happened};
@@ -103,17 +103,20 @@ pub use jobs::usage::Usage;
 pub use market::{
     Adjustment, Billed, BillingRecord, Buyer, BuyerSpec, Discount, Fact, Invoice, InvoiceRow,
     JobTime, LEASED_QUEUE, Labels, Lease, LeaseKind, LeasePhase, Ledger, Market, MarketRules,
-    Order, Payment, Price, Promise, QUOTE_MS, RateLimits, SaleRules, Ssh, SshEnd, Step, Tariff,
-    Tenure, TenureStage, TokenCharge, TokenCounts, TokenPrice, TokenRates, TokenSum, TokenType,
-    Trade, Wish, micros, tier_name,
+    MissingRecords, Order, Payment, Price, Promise, QUOTE_MS, RateLimits, ReadSegment,
+    SEGMENT_RECORDS, SaleRules, Segment, SegmentFile, Ssh, SshEnd, Step, Tariff, Tenure,
+    TenureStage, TokenCharge, TokenCounts, TokenPrice, TokenRates, TokenSum, TokenType, Trade,
+    Wish, micros, tier_name,
 };
 pub use meta::{Ends, FailureCounts, Meta};
 pub use nodes::allocation::{
     Allocation, Failing, Owner, Service, Stop, StopReason, Task, TaskPhase,
 };
+pub use nodes::changes::NodeChange;
 pub use nodes::health::{Health, Part, PartReport, Seer, WHOLE_MILLI};
 pub use nodes::launch::LaunchFailure;
 pub use nodes::node::{Duty, GpuSlot, Liveness, Node, Share};
+pub use nodes::tasks::{TaskIter, Tasks};
 pub use nodes::witnesses::{Vouching, Witness, WitnessChange, WitnessSet, Witnessing};
 pub use plan::{Decision, Place, Plan};
 pub use queues::cell::{Cell, GuaranteedShape};

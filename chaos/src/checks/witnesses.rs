@@ -1,6 +1,6 @@
 //! Checks the leader's decisions about nodes that have witnesses against what happened on the machines.
 
-use rowen_state::{AllocationId, Cluster, Command, JobId, Node, NodeId};
+use rowen_state::{AllocationId, Cluster, Command, JobId, Node, NodeChange, NodeId};
 
 use crate::{
     checks::invariant::Invariant,
@@ -17,6 +17,11 @@ impl World {
             Command::NodeLost { node, .. } => {
                 before.nodes().get(*node).and_then(|node| self.lost_too_early(before, node))
             }
+            Command::Nodes(changes) => changes.iter().find_map(|change| {
+                let NodeChange::Lost(node, came) = *change else { return None };
+                let node = before.nodes().get(node).filter(|node| node.came == came)?;
+                self.lost_too_early(before, node)
+            }),
             Command::SettleTiming { .. } if before.is_unsure_of(JobId(1)) => self.stray(before),
             _ => return,
         };

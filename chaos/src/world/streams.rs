@@ -83,7 +83,7 @@ impl World {
             });
             let mut outgoing = shell.attach(Box::pin(incoming));
             drop(shell);
-            while let Some(Ok(message)) = outgoing.recv().await {
+            while let Some(Ok(message)) = futures::StreamExt::next(&mut outgoing).await {
                 if let Some(message) = to_agent(message, &addr) {
                     inbox.push(Arrived::Said { session, message });
                 }
@@ -341,6 +341,7 @@ fn to_agent(message: v1::ServerMessage, addr: &str) -> Option<ToAgent> {
         server_message::Kind::StopLog(stop) => ToAgent::StopLog { read: stop.read },
         // Agents of these worlds run no programs, so they need no texts and relay no sessions.
         server_message::Kind::Text(_)
+        | server_message::Kind::HostList(_)
         | server_message::Kind::Bridge(_)
         | server_message::Kind::Checks(_)
         | server_message::Kind::CheckAck(_) => return None,

@@ -23,7 +23,7 @@ use crate::{
     json_file,
     logs::{Reads, copies},
     sessions::Sessions,
-    stream::{self, Link, RESEND_MS, leader::Leader},
+    stream::{self, Link, RESEND_MS, host_lists::HostLists, leader::Leader},
     tasks::{self, Found, Tasks},
     wire,
     witnesses::Witnesses,
@@ -119,6 +119,7 @@ struct Shell {
     ports: Vec<v1::PortStatus>,
     tasks: Tasks,
     leader: Leader,
+    host_lists: HostLists,
     witnesses: Witnesses,
     reads: Reads,
     sessions: Sessions,
@@ -178,6 +179,7 @@ impl Shell {
             sessions: Sessions::new(dir.path.clone(), events.clone()),
             tasks: Tasks::new(config.clone(), dir.clone(), count, found, events)?,
             leader: Leader::default(),
+            host_lists: HostLists::default(),
             witnesses,
             reads: Reads::default(),
             config,
@@ -269,8 +271,12 @@ impl Shell {
                     self.distrust(&ack.revoked);
                 }
             }
-            Some(Kind::Desired(desired)) => {
-                if self.core.desire(wire::desired(&desired, clock::boottime_ms()))? {
+            Some(Kind::HostList(list)) => self.host_lists.keep(list),
+            Some(Kind::Desired(mut desired)) => {
+                if let Err(error) = self.host_lists.expand(&mut desired) {
+                    tracing::error!(%error, "reconnecting to receive the desired state again");
+                    self.leader.hang_up();
+                } else if self.core.desire(wire::desired(&desired, clock::boottime_ms()))? {
                     self.sessions.want(&desired.tasks);
                     self.tasks.want(desired.tasks, desired.for_buyer);
                     self.tasks.forget(&self.core);

@@ -3,6 +3,7 @@
 //! Messages are forwarded without inspection, except that `Refused` and `Replicas` specify where and when to reconnect,
 //! and `Welcome` specifies how long to wait for a message from the server.
 
+pub(crate) mod host_lists;
 pub mod leader;
 pub(crate) mod outage;
 mod servers;

@@ -24,6 +24,7 @@ pub fn capabilities() -> v1::Hello {
         takes_texts: true,
         runs_checks: true,
         has_sessions: true,
+        takes_host_lists: true,
         ..Default::default()
     }
 }

@@ -31,7 +31,9 @@ pub use rowen_convert::{
 };
 
 pub(crate) use access::{binding_to_proto, token_to_proto, witness_request, witnessed_from_proto};
-pub(crate) use agent::{Wishes, checkpoint, is_for_buyer, node_report, secrets_of, task_report};
+pub(crate) use agent::{
+    checkpoint, desired, hints, is_for_buyer, node_report, rendezvous, secrets_of, task_report,
+};
 pub(crate) use briefing::{briefing, deadlines, witness_set_id};
 pub(crate) use calendar::{
     check_inventory_request, inventory_to_proto, reservation_spec_from_proto, reservation_to_proto,
@@ -41,7 +43,7 @@ pub(crate) use cluster::{
     timing_to_proto,
 };
 pub(crate) use control::{change_from_proto, usage_to_proto};
-pub(crate) use filler::{endpoint, filler_to_proto, instance_state, routable};
+pub(crate) use filler::{endpoint, filler_to_proto, instance_state, routable, withdrawal_ms};
 pub(crate) use health::{gpu_reports, health_to_proto, part_reports};
 pub(crate) use hosting::{
     budget_to_proto, key_change_from_proto, key_to_proto, limits_from_proto, limits_to_proto,

@@ -22,7 +22,7 @@ use tonic::service::Routes;
 use tonic_health::{ServingStatus, server::HealthReporter};
 
 use crate::{
-    consensus::membership_check, hosting::gateways::Gateways, lock, maintenance::Upkeep,
+    auth::principal::Principal, consensus::membership_check, lock, maintenance::Upkeep,
     problems::local, server::Server,
 };
 
@@ -53,25 +53,34 @@ async fn readyz(State(server): State<Arc<Server>>) -> Response {
 }
 
 async fn scraped(State(server): State<Arc<Server>>) -> Response {
-    // This walks the whole state, so it gets a thread of its own.
-    let text = task::blocking(move || {
-        let view = server.view();
+    let (pool, view) = (server.clone(), server.view());
+    // This part reads the disk and takes locks that heartbeats need, so it must not run at a low priority.
+    let own = task::blocking(move || {
         let own = metrics::Own {
             is_leader: server.replica.leadership().borrow().is_leader,
             is_ready: server.unready.borrow().is_none(),
             disagreements: server.disagreements.load(Relaxed),
             failed_commands: server.failed_commands.load(Relaxed),
-            gateways: lock(&server.gateways).as_ref().map_or(0, Gateways::count),
+            gateways: server.leading().map_or(0, |leading| lock(&leading.gateways).count()),
             token_reports: server.token_reports.load(Relaxed),
             upkeep: Upkeep::of(&server, &view),
             disk: local::Disk::of(&server),
             hooks: local::hooks(&server, &view),
         };
-        metrics::text(&view, &server.replica.metrics(), &own)
+        (view, server.replica.metrics(), own)
     });
-    match text.await {
+    let (view, replica, own) = match own.await {
+        Ok(own) => own,
+        Err(error) => {
+            return (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")).into_response();
+        }
+    };
+    let text = move |view: &_| metrics::text(view, &replica, &own);
+    match pool.scan(&Principal::own("metrics"), &view, text).await {
         Ok(text) => ([(CONTENT_TYPE, OPEN_METRICS)], text).into_response(),
-        Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")).into_response(),
+        Err(status) => {
+            (StatusCode::SERVICE_UNAVAILABLE, format!("{}\n", status.message())).into_response()
+        }
     }
 }
 

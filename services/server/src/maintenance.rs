@@ -51,7 +51,8 @@ pub(crate) struct Upkeep {
 impl Upkeep {
     pub(crate) fn of(server: &Server, view: &Cluster) -> Upkeep {
         let now_s = unix_s();
-        let mut certificates = server.sessions.certificates();
+        let mut certificates =
+            server.leading().map(|own| own.sessions.certificates()).unwrap_or_default();
         certificates.extend(server.peers.certificate());
         certificates.sort_by_key(|one| one.expires_s);
         let clock_behind_s = match view.now_ms() {
@@ -196,7 +197,7 @@ impl Upkeep {
 
 /// Warnings about the agents that are connected to this replica.
 pub(crate) fn agent_warnings(server: &Server, view: &Cluster) -> Vec<String> {
-    let nodes = server.sessions.lacking_witnesses().into_iter();
+    let nodes = server.leading().into_iter().flat_map(|own| own.sessions.lacking_witnesses());
     let nodes: Vec<String> = nodes.map(|node| convert::node_name(view, node)).collect();
     let lacking = (!nodes.is_empty()).then(|| {
         format!(

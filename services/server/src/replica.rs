@@ -6,17 +6,14 @@ use std::{
     sync::{Arc, Mutex, OnceLock, atomic::AtomicU64},
 };
 
-use futures::Stream;
+use futures::{Stream, stream::BoxStream};
 use rowen_api::v1::{
     AgentMessage, ServerMessage, cluster_service_server::ClusterService,
     job_service_server::JobService, replica_service_server::ReplicaService,
 };
 use rowen_raft::{Replica, ReplicaConfig, sim_disk::SimDisk, task};
 use rowen_state::{Cluster, Command, Reply, RequestId, User, UserKind};
-use tokio::{
-    sync::{Semaphore, mpsc, watch},
-    task::JoinHandle,
-};
+use tokio::{sync::watch, task::JoinHandle};
 use tonic::{Request, Status};
 
 use crate::{
@@ -30,14 +27,11 @@ use crate::{
         peers::{PeerCalls, Peers},
         state_machine::{ClusterStateMachine, Feed},
     },
-    leader::{self, agents::Sessions, clock::Clock},
+    leader,
     server::{Parts, Server},
     services::{AgentApi, ClusterApi, JobApi, ReplicaApi, job::ends},
     storage::{backup, data_dir},
 };
-
-/// How many `job history` searches read the archive at once. They all share one disk.
-const HISTORIES: usize = 2;
 
 /// One replica that runs in this process.
 pub struct RunningReplica {
@@ -54,7 +48,6 @@ impl RunningReplica {
         peers: Peers,
         sign_in: Option<SignIn>,
     ) -> RunningReplica {
-        let (renewals, received) = mpsc::channel(leader::RENEWALS);
         let server = Arc::new(Server::from(Parts {
             backup_s: AtomicU64::new(0),
             outside: OnceLock::new(),
@@ -65,28 +58,22 @@ impl RunningReplica {
             lease_event_hook: Mutex::default(),
             unready: watch::channel(Some("this replica is starting".into())).0,
             changing_timing: tokio::sync::Mutex::default(),
-            histories: Arc::new(Semaphore::new(HISTORIES)),
-            verifying: Arc::new(Semaphore::new(1)),
+            questions: Default::default(),
             config,
             replica,
             feed,
-            clock: Clock::default(),
-            sessions: Sessions::default(),
-            bridges: Default::default(),
-            step_exits: Mutex::default(),
-            gateways: Mutex::default(),
+            leading: Mutex::default(),
             overviews: Default::default(),
             goodput: Default::default(),
-            links: Mutex::default(),
-            key_secrets: Mutex::default(),
+            models: Arc::default(),
             token_reports: AtomicU64::new(0),
             audit: AuditOutbox::default(),
             limits: Arc::default(),
             sign_in,
             peers,
         }));
-        let leading = task::spawn(leader::run(server.clone(), received));
-        let agents = AgentApi::new(server.clone(), renewals);
+        let leading = task::spawn(leader::run(server.clone()));
+        let agents = AgentApi(server.clone());
         RunningReplica { server, agents, leading }
     }
 
@@ -100,12 +87,12 @@ impl RunningReplica {
         RunningReplica::start(config, replica, feed.0, Peers::Simulated(peers), None)
     }
 
-    /// Serves an agent's stream. The agent has to be sent what arrives at the receiver.
+    /// Serves an agent's stream. Returns the messages for the agent.
     pub fn attach(
         &self,
         incoming: impl Stream<Item = Result<AgentMessage, Status>> + Send + Unpin + 'static,
-    ) -> mpsc::Receiver<Result<ServerMessage, Status>> {
-        self.agents.serve(incoming, None)
+    ) -> BoxStream<'static, Result<ServerMessage, Status>> {
+        Box::pin(self.agents.serve(Box::pin(incoming), None))
     }
 
     /// A request of an operator on this machine, as if the authorization point had let it pass.
@@ -190,7 +177,7 @@ impl RunningReplica {
             bytes.extend(chunk);
             Ok(())
         };
-        let coverage = backup::write(&view, self.server.replica.archive(), keep)
+        let coverage = backup::write(&view, &self.server.replica, keep)
             .map_err(|error| Status::internal(error.to_string()))?;
         Ok((bytes, coverage))
     }

@@ -3,17 +3,16 @@
 use std::{sync::Arc, time::Duration};
 
 use anyhow::Context;
-use futures::future::BoxFuture;
-use rowen_raft::Replica;
+use futures::{FutureExt as _, future::BoxFuture};
+use rowen_raft::{Replica, task::Thread};
 use rowen_tls::{Connector, Credentials};
-use tokio::{net::TcpListener, task::JoinSet};
+use tokio::{runtime::Handle, task::JoinSet};
 use tonic::service::Routes;
-use tower::layer::util::{Identity as Bare, Stack};
 
 use crate::{
-    accept,
+    accept::{self, Incoming},
     audit::delivery,
-    auth::{Authorization, login::SignIn},
+    auth::{Authorization, limits, login::SignIn},
     config::Config,
     consensus::{
         members,
@@ -60,7 +59,8 @@ async fn run(
     shutdown: BoxFuture<'static, ()>,
 ) -> anyhow::Result<()> {
     config.validate().map_err(anyhow::Error::msg)?;
-    let listener = TcpListener::bind(config.listen).await.with_context(|| {
+    limits::raise_open_files();
+    let listener = accept::bind(config.listen).with_context(|| {
         format!("listen: cannot listen on {}; choose another address", config.listen)
     })?;
     let identity = data_dir::identify(&config)?;
@@ -74,7 +74,9 @@ async fn run(
         ),
     }
     let connector = Connector::new(credentials.clone());
-    let (replica, feed) = data_dir::open(&config, identity, &connector).await?;
+    let raft = Thread::start("rowen-raft").context("cannot start a thread")?;
+    let runtime = Some(raft.runtime().clone());
+    let (replica, feed) = data_dir::open(&config, identity, &connector, runtime).await?;
     let (own, members) = (config.address(), replica.members());
     let listed = members.iter().find(|status| status.member.id == replica.id());
     if let Some(listed) = listed.map(|status| &status.member.addr).filter(|addr| **addr != own) {
@@ -100,6 +102,7 @@ async fn run(
     beside.spawn(events::run(server.clone()));
     beside.spawn(shared_settings::run(server.clone()));
     beside.spawn(crate::console::overview::sample(server.clone()));
+    beside.spawn(crate::storage::billing::run(replica.clone(), server.feed.views.clone()));
     beside.spawn(hourly_backups::run(server.clone()));
     beside.spawn(http::watch_health(server.clone(), reporter));
     if let Some(own) = connector.credentials() {
@@ -114,13 +117,11 @@ async fn run(
     let routes = Routes::new(replica.service()).add_service(health).add_service(reflection);
     let routes = services::add(routes, &server, agents);
     let rest = rest(backend::connect(&server, routes.clone(), connector));
-    let router = limited(&server).add_routes(http::add(routes, &server, rest));
+    let routes = http::add(routes, &server, rest);
     let (close, closed) = tokio::sync::oneshot::channel::<()>();
-    let incoming = accept::incoming(listener, credentials, server.feed.views.clone());
-    let serving = router.serve_with_incoming_shutdown(incoming, async {
-        let _ = closed.await;
-    });
-    tokio::pin!(serving);
+    let views = server.feed.views.clone();
+    let incoming = accept::incoming(listener, credentials, views, raft.runtime())?;
+    let mut serving = answer(&server, routes, incoming, raft.runtime(), closed.map(drop).boxed());
     let Identity { replica: id, cluster, .. } = identity;
     tracing::info!(listen = %server.config.listen, replica = id, %cluster, "serving");
 
@@ -133,7 +134,7 @@ async fn run(
     let _ = tokio::time::timeout(LAST_WORDS, delivery::deliver(&server)).await;
     hand_over(&replica).await;
     // This ends the streams of agents. All other streams get half a second.
-    server.sessions.close();
+    server.leading().iter().for_each(|leading| leading.sessions.close());
     let _ = close.send(());
     let _ = tokio::time::timeout(Duration::from_millis(500), &mut serving).await;
     leading.abort();
@@ -142,17 +143,29 @@ async fn run(
     outcome
 }
 
-/// A gRPC server with the authorization point in front of all services, and with limits on each connection.
-pub(crate) fn limited(server: &Arc<Server>) -> tonic::transport::Server<Guarded> {
-    tonic::transport::Server::builder()
-        .accept_http1(true)
-        .http2_keepalive_interval(Some(Duration::from_secs(10)))
-        .http2_keepalive_timeout(Some(Duration::from_secs(10)))
-        .max_concurrent_streams(STREAMS)
-        .layer(Authorization(server.clone()))
+/// Serves Raft's connections on its runtime `raft`. The returned future serves all others until `close` resolves.
+pub(crate) fn answer(
+    server: &Arc<Server>,
+    routes: Routes,
+    incoming: Incoming,
+    raft: &Handle,
+    close: BoxFuture<'static, ()>,
+) -> BoxFuture<'static, Result<(), tonic::transport::Error>> {
+    let serve = |routes, connections, close: BoxFuture<'static, ()>| {
+        tonic::transport::Server::builder()
+            .accept_http1(true)
+            .http2_keepalive_interval(Some(Duration::from_secs(10)))
+            .http2_keepalive_timeout(Some(Duration::from_secs(10)))
+            .max_concurrent_streams(STREAMS)
+            .layer(Authorization(server.clone()))
+            .add_routes(routes)
+            .serve_with_incoming_shutdown(connections, close)
+            .boxed()
+    };
+    let only_raft = Routes::new(server.replica.service());
+    raft.spawn(serve(only_raft, incoming.raft, std::future::pending().boxed()));
+    serve(routes, incoming.clients, close)
 }
-
-type Guarded = Stack<Authorization, Bare>;
 
 /// Hands the leadership over, if this replica has it. Otherwise the others would have to notice first that the leader
 /// is silent.

@@ -13,7 +13,7 @@ use rowen_state::{
     Cluster, Code, Command, Entry, Feature, NodeReport, Refusal, Reply, RequestId, Told, Words,
     codec,
 };
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tonic::{Status, metadata::MetadataValue};
 use tracing::Instrument as _;
 
@@ -22,12 +22,12 @@ use crate::{
     auth::{limits::Limits, login::SignIn, principal::Principal},
     config::{Config, Timing},
     consensus::{peers::Peers, state_machine::Feed},
-    console::{cache::Overviews, links::Links},
+    console::cache::Overviews,
     core::Answer,
     hooks::health::HookHealth,
-    hosting::{gateways::Gateways, key_secrets::KeySecrets},
     idempotency,
-    leader::{agents::Sessions, bridges::Bridges, clock::Clock, step_exits::StepExits},
+    leader::leading::Leading,
+    lock,
 };
 
 /// The shared part of one running replica.
@@ -55,16 +55,11 @@ pub(crate) struct Parts {
     pub(crate) config: Config,
     pub(crate) replica: Replica,
     pub(crate) feed: Feed,
-    pub(crate) clock: Clock,
-    pub(crate) sessions: Sessions,
-    pub(crate) bridges: Bridges,
-    pub(crate) step_exits: Mutex<StepExits>,
     /// `None` unless this replica is the leader.
-    pub(crate) gateways: Mutex<Option<Gateways>>,
+    pub(crate) leading: Mutex<Option<Arc<Leading>>>,
     pub(crate) overviews: Overviews,
-    pub(crate) goodput: crate::goodput::recent::RecentGoodput,
-    pub(crate) links: Mutex<Links>,
-    pub(crate) key_secrets: Mutex<KeySecrets>,
+    pub(crate) goodput: tokio::sync::Mutex<crate::goodput::recent::RecentGoodput>,
+    pub(crate) models: Arc<Mutex<crate::hosting::models::Models>>,
     /// The number of usage reports that this replica has committed for gateways.
     pub(crate) token_reports: AtomicU64,
     pub(crate) peers: Peers,
@@ -75,10 +70,7 @@ pub(crate) struct Parts {
     /// Held while an operator changes the timing, from reading it until the new one is in the state. Of two changes at
     /// once, each would undo the other's.
     pub(crate) changing_timing: tokio::sync::Mutex<()>,
-    /// Lets a few `job history` searches read the archive at once. The others wait for their turn.
-    pub(crate) histories: Arc<Semaphore>,
-    /// Lets one `status` at a time check the invariants of the whole state.
-    pub(crate) verifying: Arc<Semaphore>,
+    pub(crate) questions: crate::questions::Questions,
     /// Counts decisions of this replica's planner that were refused although the state was still the one they were made
     /// for. Each is a bug.
     pub(crate) disagreements: AtomicU64,
@@ -108,6 +100,16 @@ impl Server {
         &self.config.timing
     }
 
+    /// The leader's state, if this replica is the leader.
+    pub(crate) fn leading(&self) -> Option<Arc<Leading>> {
+        lock(&self.leading).clone()
+    }
+
+    /// The leader's state, or the error that directs the caller to the leader.
+    pub(crate) fn require_leading(&self) -> Result<Arc<Leading>, Status> {
+        self.leading().ok_or_else(|| self.not_leading())
+    }
+
     /// Puts a command into the log and waits until it is applied here. The cluster version has to know the command; use
     /// [`Server::propose`] where that is not sure.
     pub(crate) async fn commit(
@@ -116,7 +118,7 @@ impl Server {
         request: Option<RequestId>,
         command: Command,
     ) -> Result<Done, Status> {
-        let Some(at_ms) = self.clock.now_ms() else { return Err(self.not_leading()) };
+        let at_ms = self.require_leading()?.clock.now_ms();
         self.commit_at(at_ms, principal, request, command).await
     }
 

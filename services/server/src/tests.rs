@@ -1,5 +1,7 @@
 //! Tests that need several replicas. Three complete replicas run in this process and communicate over loopback TCP.
 
+mod agents;
+mod billing;
 mod clock;
 mod hosting;
 
@@ -85,10 +87,12 @@ async fn group<M: StateMachine>(
         let RunningReplica { server, agents, .. } =
             RunningReplica::start(config, replica.clone(), feed, peers, None);
         let routes = services::add(Routes::new(replica.service()), &server, agents);
-        let incoming = accept::incoming(listener, None, server.feed.views.clone());
+        let runtime = raft.runtime.clone().unwrap_or_else(tokio::runtime::Handle::current);
+        let incoming =
+            accept::incoming(listener, None, server.feed.views.clone(), &runtime).unwrap();
         let routes = http::add(routes, &server, axum::Router::new());
-        let router = serve::limited(&server).add_routes(routes);
-        tokio::spawn(router.serve_with_incoming(incoming));
+        let never = Box::pin(std::future::pending());
+        tokio::spawn(serve::answer(&server, routes, incoming, &runtime, never));
         servers.push(server);
     }
     servers[0].replica.initialize(members).await.unwrap();
@@ -121,6 +125,27 @@ async fn a_leader_that_stops_hands_over() {
     hand_over(&servers[0].replica).await;
     let others = [leads(&servers[1]), leads(&servers[2])].map(Box::pin);
     in_time("another leads", futures::future::select_all(others)).await;
+}
+
+#[tokio::test]
+async fn raft_replicates_while_the_main_runtime_is_blocked() {
+    let (dir, raft) =
+        (tempfile::tempdir().unwrap(), rowen_raft::task::Thread::start("raft").unwrap());
+    let apart = |config| ReplicaConfig { runtime: Some(raft.runtime().clone()), ..patient(config) };
+    let servers = group(configs(dir.path()).map(apart), |_, machine| machine).await;
+    in_time("the first leads", leads(&servers[0])).await;
+    let (first, second) = (servers[0].clone(), servers[1].clone());
+    let (done, finished) = std::sync::mpsc::channel();
+    // The new leader needs new connections, an election, a commit and a round of heartbeats.
+    raft.runtime().spawn(async move {
+        let last = first.replica.metrics().last_log.unwrap();
+        second.replica.wait_applied(last, PATIENCE).await.unwrap();
+        first.replica.transfer_leadership(second.replica.id()).await.unwrap();
+        leads(&second).await;
+        done.send(second.replica.confirm_leadership().await).unwrap();
+    });
+    // This blocks the only thread of the main runtime.
+    finished.recv_timeout(PATIENCE).unwrap().unwrap();
 }
 
 /// `rowen dev` relies on this: it sends its fabric only once, as soon as a replica says that it leads.
@@ -230,6 +255,52 @@ async fn a_replica_whose_state_differs_stops_and_stays_stopped() {
         panic!("it would serve its wrong state again");
     };
     assert_eq!(said, why);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_jobs_of_a_request_share_entries_and_keep_their_own_results() {
+    use v1::job_service_server::JobService as _;
+
+    let dir = tempfile::tempdir().unwrap();
+    let servers = group(configs(dir.path()).map(patient), |_, machine| machine).await;
+    let begins = async {
+        while servers[0]
+            .require_version(rowen_state::Feature::BatchedSubmissions.since())
+            .await
+            .is_err()
+            || !servers[0].view().has(rowen_state::Feature::BatchedSubmissions)
+            || servers[0].leading().is_none()
+        {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    in_time("it leads", begins).await;
+    let job = |client: &str, workers, argument_bytes| v1::SubmitJobRequest {
+        request: Some(v1::RequestId { client: client.into(), seq: 1 }),
+        spec: Some(v1::JobSpec {
+            name: "train".into(),
+            workers,
+            resources: Some(v1::Resources { gpus: 1, ..Default::default() }),
+            command: vec!["true".into(), "x".repeat(argument_bytes)],
+            ..Default::default()
+        }),
+    };
+    let submit = async |jobs| {
+        let request = RunningReplica::authorized(v1::SubmitJobsRequest { jobs });
+        services::JobApi(servers[0].clone()).submit_jobs(request).await.unwrap().into_inner().jobs
+    };
+    let key = |rest: &str| format!("{}k:{rest}", rowen_api::IDEMPOTENCY_PREFIX);
+    let first = submit(vec![job(&key("a"), 1, 1), job("b", 0, 1), job("c", 1, 1)]).await;
+    assert!(first.iter().map(|result| result.id).eq([1, 0, 2]), "{first:?}");
+    assert_eq!(first[0].index, first[2].index);
+
+    let again = submit(vec![job(&key("other"), 1, 1), job(&key("a"), 1, 1), job("d", 1, 1)]).await;
+    assert!(again.iter().map(|result| result.id).eq([0, 1, 3]), "{again:?}");
+    assert_eq!(again[0].reason_code, "idempotency_key_reused");
+
+    let large = submit((0..64).map(|n| job(&format!("large-{n}"), 1, 20_000)).collect()).await;
+    assert!(large.iter().map(|result| result.id).eq(4..68), "{:?}", large[0]);
+    assert_eq!(large.chunk_by(|a, b| a.index == b.index).count(), 2);
 }
 
 /// The state keeps only the newest 10,000 jobs that have ended. Older ones are in the archive.
@@ -345,7 +416,7 @@ async fn only_a_status_with_invariants_waits_for_the_check_under_way() {
         let request = v1::GetStatusRequest { skip_invariants, ..Default::default() };
         api.get_status(RunningReplica::authorized(request))
     };
-    let under_way = servers[0].verifying.acquire().await;
+    let under_way = servers[0].questions.verified.lock().await;
     let mut whole = status(false);
     tokio::select! {
         _ = &mut whole => panic!("two checks run at once"),

@@ -6,12 +6,47 @@ use rowen_planted::{Bug, hash_order, planted};
 
 use super::Answer;
 use crate::{
-    Absent, AllocationId, Cluster, Effect, Feature, Liveness, Loss, Node, NodeEventKind, NodeId,
-    NodeReport, Out, Outcome, Owner, Refusal, Reply, SshEnd, StopReason, TaskPhase, Why,
-    Witnessing, format::stored_text,
+    Absent, AllocationId, Cluster, Effect, Feature, Liveness, Loss, Node, NodeChange,
+    NodeEventKind, NodeId, NodeReport, Out, Outcome, Owner, Refusal, Reply, SshEnd, StopReason,
+    TaskPhase, Vouching, Why, Witnessing, format::stored_text, index::derived::Batch,
 };
 
 impl Cluster {
+    pub(super) fn node_changes(&mut self, changes: &[NodeChange], outcome: &mut Outcome) -> Answer {
+        let failing = changes.iter().filter_map(|change| match *change {
+            NodeChange::Up(_) => None,
+            NodeChange::Unreachable(node, came)
+            | NodeChange::Silent(node, came)
+            | NodeChange::Lost(node, came) => {
+                self.not_come_again(node, came).is_ok().then_some(node)
+            }
+        });
+        self.derived.batch = Some(Batch { failing: failing.collect(), ..Batch::default() });
+        for change in changes {
+            // A rejected change has no effect. The leader learns of it from the node's row.
+            let _ = self.node_change(change, outcome);
+        }
+        self.derived.batch = None;
+        Ok(Reply::Done)
+    }
+
+    pub(super) fn node_change(&mut self, change: &NodeChange, outcome: &mut Outcome) -> Answer {
+        match *change {
+            NodeChange::Up(ref report) => self.node_up(report, outcome),
+            NodeChange::Unreachable(node, came) => {
+                self.vouching(&Vouching::Unreachable { node, came }, outcome)
+            }
+            NodeChange::Silent(node, came) => {
+                self.not_come_again(node, came)?;
+                self.node_silent(node, outcome)
+            }
+            NodeChange::Lost(node, came) => {
+                self.not_come_again(node, came)?;
+                self.node_lost(node, outcome)
+            }
+        }
+    }
+
     /// An agent has connected, for the first time or again. What it knows of its tasks is reconciled with the state.
     pub(super) fn node_up(&mut self, report: &NodeReport, outcome: &mut Outcome) -> Answer {
         self.may_come(report)?;
@@ -84,7 +119,7 @@ impl Cluster {
 
     /// Gangs on a node that may have been launched and have ended after the backup was made from which the cluster was
     /// restored. Their next attempt may run elsewhere, so they must not be launched now.
-    fn unsure_gangs_on(&self, id: NodeId) -> Vec<AllocationId> {
+    pub(super) fn unsure_gangs_on(&self, id: NodeId) -> Vec<AllocationId> {
         let node = self.nodes.get(id).expect("the caller looked it up");
         let is_unsure = |owner: &AllocationId| {
             let owner = self.allocations.get(*owner).map(|allocation| allocation.owner);
@@ -104,7 +139,7 @@ impl Cluster {
 
     /// Refuses a report that could make the state forget what runs on a node. Two reports that an agent sent on
     /// different streams may arrive in the wrong order, and two agents may claim to be one node.
-    fn may_come(&self, report: &NodeReport) -> Result<(), Refusal> {
+    pub fn may_come(&self, report: &NodeReport) -> Result<(), Refusal> {
         let node = self.nodes.get(report.node).ok_or(Absent::Node(report.node))?;
         let same_boot = node.boot_id == report.boot_id;
         if same_boot && report.said_ms.is_some() && report.said_ms <= node.said_ms {
@@ -129,8 +164,9 @@ impl Cluster {
 
     pub(super) fn runs_something(&self, node: &Node) -> bool {
         let owners = node.owners().into_iter().filter_map(|id| self.allocations.get(id));
-        let mut tasks = owners.flat_map(|allocation| &allocation.tasks);
-        tasks.any(|task| task.node == node.id && task.phase.live())
+        owners
+            .flat_map(|allocation| self.tasks_at(allocation, node.id))
+            .any(|task| task.phase.live())
     }
 
     /// Refuses what the leader has decided about a silent node if its agent has connected since. The leader decides
@@ -234,13 +270,11 @@ impl Cluster {
                 Owner::Gang { job, .. } => Some(job),
                 Owner::Instance { .. } => None,
             };
-            let ranks: Vec<usize> = (0..)
-                .zip(&allocation.tasks)
-                .filter(|(rank, task)| {
-                    task.node == id && task.phase.live() && lost(owner, *rank, task.phase)
-                })
-                .map(|(rank, _)| rank)
-                .collect();
+            let is_lost = |rank: &usize| {
+                let phase = allocation.tasks[*rank].phase;
+                phase.live() && lost(owner, *rank, phase)
+            };
+            let ranks: Vec<usize> = self.ranks_on(allocation, id).filter(is_lost).collect();
             for rank in ranks {
                 if let Some(job) = gang {
                     let why = Why::WorkerLost { rank: rank as u32, node: id, how: how.clone() };

@@ -190,7 +190,16 @@ features! {
         /// Nodes vouch for each other during a control plane outage, and report when their tasks ended during one.
         Witnesses,
     }
-    5 => {}
+    5 => {
+        /// One entry can record the connections and losses of many nodes, and an unchanged node reconnects without one.
+        NodeBatches,
+        /// One entry can submit several jobs.
+        BatchedSubmissions,
+        /// The hash of a node's health record covers a digest of its history instead of every event.
+        NodeHistoryDigest,
+        /// Closed token records move from the state to the billing store.
+        BillingStore,
+    }
 }
 
 impl Feature {

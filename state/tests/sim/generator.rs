@@ -542,6 +542,20 @@ impl Generator {
         let out: Vec<_> = nodes.iter().filter(|n| n.duty != rowen_state::Duty::InService).collect();
         let reason = String::from("a test");
         Some(match self.rng.below(45) {
+            0..=3 if cluster.has(rowen_state::Feature::NodeBatches) => {
+                let mut commands = Vec::new();
+                for _ in 0..self.rng.between(2, 6) {
+                    let node = self.rng.pick(&nodes)?;
+                    let (id, came) = (node.id, self.came(node));
+                    commands.push(match self.rng.below(4) {
+                        0 => Command::NodeSilent { node: id, came },
+                        1 => Command::NodeLost { node: id, came },
+                        _ => self.node_up(cluster, id),
+                    });
+                }
+                let changes = commands.iter().filter_map(rowen_state::NodeChange::of).collect();
+                ("several nodes", Command::Nodes(changes), Expect::Any)
+            }
             0..=14 => {
                 let node = self.rng.pick(&idle).map_or(node, |node| node);
                 ("node up", self.node_up(cluster, node.id), Expect::Any)

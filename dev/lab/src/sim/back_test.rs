@@ -9,7 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_experiment::{Line, Plot, Report, ReportMaker, percentile};
 use rowen_server::Core;
-use rowen_state::{Cluster, Command, Entry, Job, JobId, JobState, QueueSpec, Reply, codec};
+use rowen_state::{
+    Cluster, Command, Entry, Job, JobId, JobState, NodeChange, QueueSpec, Reply, codec,
+};
 
 use crate::sim::{
     Pace, World,
@@ -56,8 +58,8 @@ struct Recorded {
     ended: Vec<Job>,
     /// How long each gang runs, counted from the beginning of the log.
     run_ms: BTreeMap<JobId, u64>,
-    /// The jobs that submissions made, by the submission's place in the log.
-    submitted: BTreeMap<usize, JobId>,
+    /// The jobs that submissions made, by the entry's place in the log and the job's place in the entry.
+    submitted: BTreeMap<(usize, usize), JobId>,
     /// Places in the log of commands that were refused.
     refused: BTreeSet<usize>,
     /// The median time from the start of a gang until it ran.
@@ -150,18 +152,28 @@ impl Recorded {
         let (mut ended, mut run_ms) = (Vec::new(), BTreeMap::new());
         let (mut submitted, mut refused) = (BTreeMap::new(), BTreeSet::new());
         for (at, (index, entry)) in entries.iter().enumerate() {
-            let known = core.cluster().jobs().iter().next_back().map(|(id, _)| id);
+            let mut known = core.cluster().jobs().iter().next_back().map(|(id, _)| id);
             let step = core.apply_entry(*index, entry);
             for record in step.records.iter().filter(|record| record.key.starts_with(b"job/")) {
                 let job: Job = codec::decode(&record.value).expect("this build wrote the record");
                 run_ms.insert(job.id, length_ms(&job));
                 ended.push(job);
             }
-            match step.answer {
+            let ids = match step.answer {
+                Ok(Reply::Job(id)) => vec![Some(id)],
+                Ok(Reply::Jobs(results)) => results.into_iter().map(|id| id.ok()?).collect(),
+                Ok(_) => continue,
+                Err(_) => {
+                    refused.insert(at);
+                    continue;
+                }
+            };
+            for (part, id) in ids.into_iter().enumerate() {
                 // A retried request is answered with the job that it made before.
-                Ok(Reply::Job(id)) if Some(id) > known => drop(submitted.insert(at, id)),
-                Ok(_) => {}
-                Err(_) => drop(refused.insert(at)),
+                if id > known {
+                    known = id;
+                    submitted.extend(id.map(|id| ((at, part), id)));
+                }
             }
         }
         for (id, job) in begin.cluster().jobs().iter() {
@@ -234,8 +246,13 @@ fn play(
         match &entry.command {
             _ if recorded.refused.contains(&at) => {}
             Command::SubmitJob(spec) => {
-                if let Some(job) = recorded.submitted.get(&at) {
+                if let Some(job) = recorded.submitted.get(&(at, 0)) {
                     world.submit(after_ms, spec.clone(), recorded.run_ms(*job));
+                }
+            }
+            Command::SubmitJobs(jobs) => {
+                for ((_, part), job) in recorded.submitted.range((at, 0)..(at + 1, 0)) {
+                    world.submit(after_ms, jobs[*part].spec.clone(), recorded.run_ms(*job));
                 }
             }
             Command::SetQueue(spec) => {
@@ -254,6 +271,15 @@ fn play(
             // The tasks of a silent node end when its lease has run out.
             Command::NodeSilent { node, came } => {
                 world.ask(after_ms, Command::NodeLost { node: *node, came: *came });
+            }
+            Command::Nodes(changes) => {
+                for change in changes.iter().cloned() {
+                    let change = match change {
+                        NodeChange::Silent(node, came) => NodeChange::Lost(node, came),
+                        other => other,
+                    };
+                    world.ask(after_ms, change.into());
+                }
             }
             other => world.ask(after_ms, other.clone()),
         }

@@ -23,7 +23,7 @@ pub(crate) async fn check_sale(
     if view.market().rules.removes_agent {
         return Ok(Vec::new()); // no agent runs the buyer's processes
     }
-    let access = server.sessions.buyer_access();
+    let access = buyer_access(server);
     let having = |kind| names(&view, nodes.iter().filter(|node| access.get(node) == Some(&kind)));
     if let Some(nodes) = having(BuyerAccess::RootRefused) {
         server.audit.denied(buyer.to_string(), format!("lease {nodes} with root access"));
@@ -48,12 +48,16 @@ pub(crate) async fn check_sale(
     Ok(tolerated.into_iter().chain(unknown).collect())
 }
 
+fn buyer_access(server: &Server) -> std::collections::BTreeMap<NodeId, BuyerAccess> {
+    server.leading().map(|leading| leading.sessions.buyer_access()).unwrap_or_default()
+}
+
 /// Rejects a job that is billed by the GPU-hour if every agent would refuse it.
 pub(crate) fn check_job(server: &Server, spec: &JobSpec) -> Result<(), Status> {
     if server.view().pays_by_the_hour(spec).is_none() {
         return Ok(());
     }
-    let access = server.sessions.buyer_access();
+    let access = buyer_access(server);
     if access.is_empty() || access.values().any(|one| *one != BuyerAccess::RootRefused) {
         return Ok(());
     }
@@ -67,7 +71,7 @@ pub(crate) fn warnings(server: &Server, view: &Cluster) -> Vec<String> {
     if view.market().prices.is_empty() {
         return Vec::new();
     }
-    let access = server.sessions.buyer_access();
+    let access = buyer_access(server);
     let having =
         |kind| names(view, access.iter().filter(|(_, one)| **one == kind).map(|(node, _)| node));
     let refused = having(BuyerAccess::RootRefused)

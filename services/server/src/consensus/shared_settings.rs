@@ -84,7 +84,7 @@ pub(crate) fn warnings(view: &Cluster) -> Vec<String> {
 pub(crate) async fn run(server: Arc<Server>) {
     let mut logged = Vec::new();
     loop {
-        if server.clock.now_ms().is_some() && server.view().has(Feature::ReplicaSettings) {
+        if server.leading().is_some() && server.view().has(Feature::ReplicaSettings) {
             record(&server).await;
             // A cluster that was upgraded with prices has no secret yet.
             if !server.view().market().prices.is_empty() {

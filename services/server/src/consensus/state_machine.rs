@@ -1,9 +1,13 @@
 //! The Raft state machine, which applies committed entries to the core. After each batch, it publishes a new view for
 //! readers and passes the resulting effects to the leader's loop.
 
-use std::sync::{Arc, Mutex};
+use std::collections::BTreeSet;
+use std::sync::{
+    Arc, Mutex,
+    atomic::{AtomicUsize, Ordering::Relaxed},
+};
 
-use rowen_raft::{Applied, ArchiveRecord, StateMachine};
+use rowen_raft::{Applied, ArchiveRecord, Blob, StateMachine};
 use rowen_state::{Cluster, Effect, Feature, Replan, codec};
 use tokio::sync::{Notify, watch};
 
@@ -22,6 +26,8 @@ pub(crate) struct Feed {
     pub(crate) work: Arc<Work>,
     /// For the comparison with the other replicas.
     pub(crate) state_hashes: Arc<HashHistory>,
+    /// The size of the last snapshot that was built or installed.
+    pub(crate) snapshot_bytes: Arc<AtomicUsize>,
 }
 
 /// Collects effects, and how much has to be planned anew, until the leader's loop takes them.
@@ -34,7 +40,7 @@ pub(crate) struct Work {
 /// What the leader's loop takes at once.
 #[derive(Debug, Default)]
 pub(crate) struct Pending {
-    pub(crate) effects: Vec<Effect>,
+    pub(crate) effects: BTreeSet<Effect>,
     pub(crate) replan: Replan,
 }
 
@@ -52,17 +58,15 @@ impl Work {
 
     /// Asks for a new plan.
     pub(crate) fn replan(&self, replan: Replan) {
-        self.add(Vec::new(), replan);
+        self.add(BTreeSet::new(), replan);
     }
 
-    fn add(&self, effects: Vec<Effect>, replan: Replan) {
+    fn add(&self, effects: BTreeSet<Effect>, replan: Replan) {
         if effects.is_empty() && replan == Replan::No {
             return;
         }
         let mut pending = lock(&self.pending);
         pending.effects.extend(effects);
-        pending.effects.sort_unstable();
-        pending.effects.dedup(); // so there are never more than nodes, even if this replica does not lead
         pending.replan = pending.replan.max(replan);
         drop(pending);
         self.wake.notify_one();
@@ -78,6 +82,7 @@ pub(crate) struct ClusterStateMachine {
     views: watch::Sender<Arc<Cluster>>,
     work: Arc<Work>,
     state_hashes: Arc<HashHistory>,
+    snapshot_bytes: Arc<AtomicUsize>,
 }
 
 impl ClusterStateMachine {
@@ -86,14 +91,16 @@ impl ClusterStateMachine {
         let (sender, views) = watch::channel(Arc::new(core.cluster().clone()));
         let work = Arc::new(Work::default());
         let state_hashes = Arc::new(HashHistory::default());
+        let snapshot_bytes = Arc::new(AtomicUsize::new(0));
         let machine = ClusterStateMachine {
             core,
             unseen: Pending::default(),
             views: sender,
             work: work.clone(),
             state_hashes: state_hashes.clone(),
+            snapshot_bytes: snapshot_bytes.clone(),
         };
-        (machine, Feed { views, work, state_hashes })
+        (machine, Feed { views, work, state_hashes, snapshot_bytes })
     }
 
     pub(crate) fn cluster(&self) -> &Cluster {
@@ -125,6 +132,7 @@ impl StateMachine for ClusterStateMachine {
             records: records
                 .map(|record| ArchiveRecord { key: record.key, value: record.value })
                 .collect(),
+            blob: step.segment.map(|file| Blob { id: file.first, bytes: file.bytes }),
         }
     }
 
@@ -134,13 +142,17 @@ impl StateMachine for ClusterStateMachine {
 
     fn snapshot(&self) -> Box<dyn FnOnce() -> Vec<u8> + Send> {
         let cluster = self.core.cluster().clone();
+        let snapshot_bytes = self.snapshot_bytes.clone();
         Box::new(move || {
-            cluster.to_snapshot().expect("the state is within the snapshot size limit")
+            let snapshot = cluster.to_snapshot().expect("a state fits the format of its version");
+            snapshot_bytes.store(snapshot.len(), Relaxed);
+            snapshot
         })
     }
 
     fn restore(&mut self, _index: u64, snapshot: &[u8]) -> Result<(), String> {
         self.core.restore(snapshot).map_err(|error| error.to_string())?;
+        self.snapshot_bytes.store(snapshot.len(), Relaxed);
         self.publish();
         Ok(())
     }

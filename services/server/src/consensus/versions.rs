@@ -36,7 +36,7 @@ impl Server {
     /// Upgrades the cluster to version `needs`, or fails if a replica does not support it.
     pub(crate) fn require_version(&self, needs: u32) -> BoxFuture<'_, Result<(), Status>> {
         Box::pin(async move {
-            let leads = self.clock.now_ms().is_some(); // if not, `commit` says which replica does
+            let leads = self.leading().is_some(); // if not, `commit` says which replica does
             if leads && needs > self.view().meta().version {
                 rise_to(self, needs).await?;
             }

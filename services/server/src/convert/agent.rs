@@ -15,75 +15,52 @@ use super::{
 };
 use crate::core::desired_tasks;
 
-/// Makes the desired states of several nodes from one view. What all nodes of a gang are sent, such as the list of its
-/// hosts, is made only once. Otherwise the work would grow with the square of the gang's size.
-pub(crate) struct Wishes<'a> {
-    cluster: &'a Cluster,
-    term: u64,
+/// Everything that a node should run, without the data that [`rendezvous`] and [`hints`] compute once for a whole gang.
+/// `term` is the number of this leader. Remaining times count from `now_ms`.
+pub(crate) fn desired(cluster: &Cluster, node: NodeId, term: u64, now_ms: u64) -> v1::Desired {
+    let tasks = desired_tasks(cluster, node).into_iter();
+    let tasks = tasks.map(|(allocation, rank)| desired_task(cluster, allocation, rank, now_ms));
+    v1::Desired {
+        generation: cluster.nodes().get(node).map_or(0, |node| node.generation),
+        term,
+        tasks: tasks.chain(ssh_task(cluster, node, now_ms)).collect(),
+        for_buyer: is_for_buyer(cluster, node),
+    }
+}
+
+fn desired_task(
+    cluster: &Cluster,
+    allocation: &Allocation,
+    rank: usize,
     now_ms: u64,
-    gangs: BTreeMap<AllocationId, Gang>,
-}
-
-/// What is the same for all workers of a gang.
-struct Gang {
-    rendezvous: v1::Rendezvous,
-    hints: BTreeMap<String, String>,
-}
-
-impl<'a> Wishes<'a> {
-    /// `term`: the number of this leader. Times that remain count from `now_ms` on.
-    pub(crate) fn new(cluster: &'a Cluster, term: u64, now_ms: u64) -> Self {
-        Wishes { cluster, term, now_ms, gangs: BTreeMap::new() }
-    }
-
-    /// Everything that a node should run.
-    pub(crate) fn of(&mut self, node: NodeId) -> v1::Desired {
-        let generation = self.cluster.nodes().get(node).map_or(0, |node| node.generation);
-        let tasks = desired_tasks(self.cluster, node).into_iter();
-        let ssh = ssh_task(self.cluster, node, self.now_ms);
-        v1::Desired {
-            generation,
-            term: self.term,
-            tasks: tasks.map(|(allocation, rank)| self.task(allocation, rank)).chain(ssh).collect(),
-            for_buyer: is_for_buyer(self.cluster, node),
+) -> v1::DesiredTask {
+    let mut task = task(cluster, allocation, rank, now_ms);
+    if let Owner::Gang { job, .. } = allocation.owner {
+        let job = cluster.jobs().get(job).expect("an owner outlives its allocation");
+        task.env.extend(array_variables(cluster, job).into_iter().flatten());
+        if let Some(start_ms) = job.bound_ms.filter(|_| !task.slurm.is_empty()) {
+            let end_ms = job.spec.time_limit_ms.map(|limit_ms| start_ms + limit_ms);
+            let times = [("SLURM_JOB_START_TIME", Some(start_ms)), ("SLURM_JOB_END_TIME", end_ms)];
+            let known = |(name, ms): (&str, Option<u64>)| {
+                Some((name.to_owned(), (ms? / 1_000).to_string()))
+            };
+            task.slurm.extend(times.into_iter().filter_map(known));
         }
-    }
-
-    fn task(&mut self, allocation: &Allocation, rank: usize) -> v1::DesiredTask {
-        let mut task = task(self.cluster, allocation, rank, self.now_ms);
-        if let Owner::Gang { job, .. } = allocation.owner {
-            let job = self.cluster.jobs().get(job).expect("an owner outlives its allocation");
-            task.env.extend(array_variables(self.cluster, job).into_iter().flatten());
-            if let Some(start_ms) = job.bound_ms.filter(|_| !task.slurm.is_empty()) {
-                let end_ms = job.spec.time_limit_ms.map(|limit_ms| start_ms + limit_ms);
-                let times =
-                    [("SLURM_JOB_START_TIME", Some(start_ms)), ("SLURM_JOB_END_TIME", end_ms)];
-                let known = |(name, ms): (&str, Option<u64>)| {
-                    Some((name.to_owned(), (ms? / 1_000).to_string()))
-                };
-                task.slurm.extend(times.into_iter().filter_map(known));
-            }
-            task.progress =
-                job.spec.control.progress.as_deref().map(super::control::progress_to_proto);
-            task.diagnose = job.current_hang().is_some();
-            task.kind = super::step::kind_to_proto(&job.spec);
-            task.steps = super::step::desired_steps(self.cluster, job.id, task.rank);
-            let sent = job.signals.iter().flat_map(|signals| &signals.sent);
-            task.signals = sent.map(|(seq, signal)| (*seq, signal_to_proto(*signal))).collect();
-            let gang = self.gangs.entry(allocation.id).or_insert_with(|| Gang {
-                rendezvous: rendezvous(self.cluster, allocation, !job.spec.run.slurm.is_empty()),
-                hints: hints(self.cluster, allocation),
-            });
-            task.rendezvous = Some(gang.rendezvous.clone());
-            task.hints.clone_from(&gang.hints);
-            if let Some(account) = job.spec.account.as_ref() {
-                task.hints.insert("SLURM_JOB_ACCOUNT".into(), account.clone());
-                task.hints.insert("ROWEN_TENANT".into(), job.spec.accounted_to().into());
-            }
-            unix_user::set(self.cluster, &self.cluster.user_of_job(job), &mut task);
+        task.progress = job.spec.control.progress.as_deref().map(super::control::progress_to_proto);
+        task.diagnose = job.current_hang().is_some();
+        task.kind = super::step::kind_to_proto(&job.spec);
+        task.steps = super::step::desired_steps(cluster, job.id, task.rank);
+        let sent = job.signals.iter().flat_map(|signals| &signals.sent);
+        task.signals = sent.map(|(seq, signal)| (*seq, signal_to_proto(*signal))).collect();
+        let port = on_wire(allocation.port).into();
+        task.rendezvous = Some(v1::Rendezvous { port, ..Default::default() });
+        if let Some(account) = job.spec.account.as_ref() {
+            task.hints.insert("SLURM_JOB_ACCOUNT".into(), account.clone());
+            task.hints.insert("ROWEN_TENANT".into(), job.spec.accounted_to().into());
         }
-        task
+        unix_user::set(cluster, &cluster.user_of_job(job), &mut task);
     }
+    task
 }
 
 /// Whether a node is being leased or runs a buyer's task.
@@ -189,7 +166,7 @@ fn task(cluster: &Cluster, allocation: &Allocation, rank: usize, now_ms: u64) ->
             .is_some_and(|serving| *serving.working_dir_is_default),
         workers: allocation.tasks.len() as u32,
         processes_per_worker: program.processes,
-        rendezvous: None, // filled in by `Wishes::task`, for gangs
+        rendezvous: None, // filled in by `desired_task`, for gangs
         notice_ms: allocation.notice_ms,
         stop: allocation.stop.map(|stop| v1::Stop {
             remaining_ms: stop.deadline_ms.saturating_sub(now_ms),
@@ -217,7 +194,7 @@ fn task(cluster: &Cluster, allocation: &Allocation, rank: usize, now_ms: u64) ->
         memory_mib: allocation.resources.memory_mib,
         gpu_milli: on_wire(allocation.resources.gpu_milli),
         job_number: program.job_number,
-        user: String::new(), // filled in by `Wishes::task`, for gangs
+        user: String::new(), // filled in by `desired_task`, for gangs
         hints: BTreeMap::new(),
         signals: BTreeMap::new(),
         progress: None,
@@ -294,7 +271,9 @@ fn key(text: Option<Text>) -> Vec<u8> {
     }
 }
 
-fn rendezvous(cluster: &Cluster, allocation: &Allocation, is_slurm: bool) -> v1::Rendezvous {
+/// The addresses and node names of a gang's workers.
+pub(crate) fn rendezvous(cluster: &Cluster, allocation: &Allocation) -> v1::Rendezvous {
+    let is_slurm = program(cluster, allocation).is_some_and(|one| !one.run.slurm.is_empty());
     let nodes: Vec<_> =
         allocation.tasks.iter().filter_map(|task| cluster.nodes().get(task.node)).collect();
     v1::Rendezvous {
@@ -306,13 +285,14 @@ fn rendezvous(cluster: &Cluster, allocation: &Allocation, is_slurm: bool) -> v1:
             .filter(|_| is_slurm)
             .map(|node| super::node::distinct_host(node))
             .collect(),
+        host_list: Vec::new(),
     }
 }
 
 /// Environment variables that follow from the fabric. If a gang spans several nodes whose network is wired by rails,
 /// NCCL should keep each ring on one rail (`NCCL_CROSS_NIC=0`, see NCCL's documentation). `ROWEN_GROUPS` has the groups
 /// of the gang's ranks and the workers in each, from the outside in: `block:8,nvlink:2`.
-fn hints(cluster: &Cluster, allocation: &Allocation) -> BTreeMap<String, String> {
+pub(crate) fn hints(cluster: &Cluster, allocation: &Allocation) -> BTreeMap<String, String> {
     let mut hints = BTreeMap::new();
     let several = allocation.tasks.iter().any(|task| task.node != allocation.tasks[0].node);
     let railed = allocation.tasks.iter().all(|task| {
@@ -415,71 +395,5 @@ pub(crate) fn task_report(node: NodeId, report: &v1::TaskReport) -> TaskReport {
             let probe_got = given(report.probe_got.chars().take(500).collect::<String>());
             Box::new(InstanceReport { probe_got, cached: report.cached.as_ref().map(keys) })
         }),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use rowen_state::{Command, Entry};
-
-    use super::*;
-    use crate::core::Core;
-
-    fn apply(core: &mut Core, command: Command) {
-        let entry = Entry { at_ms: 1_000, principal: "test".into(), request: None, command };
-        let index = core.cluster().applied() + 1;
-        core.apply_entry(index, &entry).answer.expect("the command is right");
-    }
-
-    /// Two gangs on four nodes. Each gang has one worker on each node.
-    fn two_gangs() -> Core {
-        let mut core = Core::default();
-        let fabric = rowen_topology::drawing::parse("block a: n[1-4] x2");
-        apply(&mut core, Command::SetFabric(fabric.expect("it is a drawing")));
-        for node in 1..=4 {
-            let gpu = |ordinal| v1::Gpu { ordinal, healthy: true, ..Default::default() };
-            let hello = v1::Hello {
-                boot_id: "boot".into(),
-                addr: format!("10.0.0.{node}"),
-                gpus: (0..2).map(gpu).collect(),
-                ..Default::default()
-            };
-            let report = node_report(NodeId(node), &hello).expect("a hello");
-            apply(&mut core, Command::NodeUp(report));
-        }
-        for name in ["one", "two"] {
-            let spec = v1::JobSpec {
-                name: name.into(),
-                workers: 4,
-                resources: Some(v1::Resources { gpus: 1, ..Default::default() }),
-                command: vec!["true".into()],
-                ..Default::default()
-            };
-            let spec = super::super::job_spec_from_proto(spec).expect("a job");
-            apply(&mut core, Command::SubmitJob(spec));
-        }
-        let plan = Core::plan(core.cluster()).expect("they fit");
-        apply(&mut core, plan);
-        core
-    }
-
-    #[test]
-    fn nodes_that_are_told_together_are_told_what_each_would_be_told_alone() {
-        let core = two_gangs();
-        let nodes: Vec<NodeId> = core.cluster().nodes().iter().map(|(id, _)| id).collect();
-        let mut together = Wishes::new(core.cluster(), 7, 2_000);
-        let mut tasks = 0;
-        for node in nodes {
-            let desired = together.of(node);
-            assert_eq!(desired, Wishes::new(core.cluster(), 7, 2_000).of(node));
-            for task in &desired.tasks {
-                tasks += 1;
-                let rendezvous = task.rendezvous.as_ref().expect("of a gang");
-                assert_eq!((rendezvous.hosts.len(), rendezvous.nodes.len()), (4, 4));
-                let own = &core.cluster().nodes().get(node).expect("listed").addr;
-                assert_eq!(&rendezvous.hosts[task.rank as usize], own, "its own place is by rank");
-            }
-        }
-        assert_eq!(tasks, 8, "two gangs of four");
     }
 }

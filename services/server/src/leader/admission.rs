@@ -2,9 +2,9 @@
 //!
 //! The leader assigns time slots at fixed intervals. If no slot is free, it reserves a later slot and returns the retry
 //! time to the agent. Thousands of agents therefore connect no faster than the leader can handle, and none is deferred
-//! twice. This module performs no IO: the time is an argument, in milliseconds on the boot clock.
+//! twice unless the leader falls behind. This module performs no IO: the time is an argument, in milliseconds on the boot clock.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use rowen_state::NodeId;
 
@@ -14,6 +14,10 @@ const BURST: u64 = 64;
 const LATE_US: u64 = 10_000_000;
 /// The least number of agents that may connect per second, however small the cluster is.
 const LEAST_PER_S: u64 = 1_000;
+/// The number of agents that may be registering at once. It is reached only if the leader is overloaded.
+const BACKLOG: usize = 2_048;
+/// How long an agent waits if the backlog is full.
+const BACKLOG_RETRY_MS: u64 = 500;
 
 /// How many agents must connect per second so that all of them are back within a quarter of their node lease. The rest
 /// of the lease has to cover the election, and the time since each lease was last renewed.
@@ -28,11 +32,29 @@ pub(crate) struct Admission {
     next_us: u64,
     /// The moments that are kept for agents, by node.
     kept: BTreeMap<NodeId, u64>,
+    handshakes: Handshake,
 }
 
+/// Counts toward the backlog until it is dropped.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Handshake(Arc<()>);
+
 impl Admission {
+    /// Lets an agent register now, or returns the number of milliseconds that it must wait.
+    pub(crate) fn begin(
+        &mut self,
+        node: NodeId,
+        now_ms: u64,
+        per_s: u64,
+    ) -> Result<Handshake, u64> {
+        if Arc::strong_count(&self.handshakes.0) > BACKLOG {
+            return Err(BACKLOG_RETRY_MS);
+        }
+        self.ask(node, now_ms, per_s).map(|()| self.handshakes.clone())
+    }
+
     /// Whether the agent of a node may connect now. The error says in how many milliseconds it may.
-    pub(crate) fn ask(&mut self, node: NodeId, now_ms: u64, per_s: u64) -> Result<(), u64> {
+    fn ask(&mut self, node: NodeId, now_ms: u64, per_s: u64) -> Result<(), u64> {
         let now_us = now_ms * 1_000;
         let wait_ms = |at_us: u64| (at_us - now_us).div_ceil(1_000);
         match self.kept.remove(&node) {
@@ -127,6 +149,16 @@ mod tests {
                 assert_eq!(admission.ask(NodeId(node), NOW_MS + second * 1_000, 500), Ok(()));
             }
         }
+    }
+
+    #[test]
+    fn a_leader_that_falls_behind_admits_no_more_agents() {
+        let mut admission = Admission::default();
+        let mut begin = |at: u64| admission.begin(NodeId(at as u32), NOW_MS + at, 1_000);
+        let mut open: Vec<Handshake> = (0..BACKLOG as u64).map(|at| begin(at).unwrap()).collect();
+        assert_eq!(begin(5_000).err(), Some(BACKLOG_RETRY_MS));
+        open.pop();
+        assert!(begin(5_001).is_ok());
     }
 
     #[test]

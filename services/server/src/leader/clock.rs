@@ -39,10 +39,10 @@ pub(crate) fn catch_up_ms(view: &Cluster) -> u64 {
     }
 }
 
-/// Runs only while this replica leads.
-#[derive(Debug, Default)]
+/// The cluster's time during one term.
+#[derive(Debug)]
 pub(crate) struct Clock {
-    base: Mutex<Option<Base>>,
+    base: Mutex<Base>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -61,7 +61,7 @@ impl Clock {
     /// Starts the clock when this replica begins to lead. `state_ms`: what the state's clock shows. `lived`: what the
     /// clock has to show now, if this replica followed the log of the previous leader; then the wall clock does not
     /// matter. `catch_up_ms`: see [`catch_up_ms`].
-    pub(crate) fn start(&self, state_ms: u64, lived: Option<u64>, catch_up_ms: u64) {
+    pub(crate) fn start(state_ms: u64, lived: Option<u64>, catch_up_ms: u64) -> Clock {
         let wall = wall_ms();
         let unix_ms = match lived {
             _ if state_ms == 0 => wall,
@@ -77,38 +77,30 @@ impl Clock {
                  cluster set-clock`"
             );
         }
-        *lock(&self.base) = Some(Base { unix_ms, boot_ms: boot_ms() });
+        Clock { base: Mutex::new(Base { unix_ms, boot_ms: boot_ms() }) }
     }
 
-    /// Advances the clock to `unix_ms`, and returns how far it has moved. It never moves backward. Returns `None` if this
-    /// replica is not the leader.
-    pub(crate) fn advance(&self, unix_ms: u64) -> Option<u64> {
+    /// Advances the clock to `unix_ms`, and returns how far it has moved. It never moves backward.
+    pub(crate) fn advance(&self, unix_ms: u64) -> u64 {
         let mut base = lock(&self.base);
-        let base = base.as_mut()?;
         let by_ms = unix_ms.saturating_sub(base.now_ms());
         base.unix_ms += by_ms;
-        Some(by_ms)
+        by_ms
     }
 
     /// Catches up after an outage, as far as two independent clocks agree: this machine's wall clock, and `agent_ms`, the
     /// cluster's time as an agent has kept it. `state_ms` is the time of the last entry.
     pub(crate) fn catch_up(&self, state_ms: u64, agent_ms: u64) {
         let agreed_ms = agent_ms.min(wall_ms()).min(state_ms + MAX_CONFIRMED_MS);
-        if self.now_ms().is_some_and(|now_ms| agreed_ms > now_ms + STEP_MS) {
+        if agreed_ms > self.now_ms() + STEP_MS {
             let by_ms = self.advance(agreed_ms);
             tracing::info!(by_ms, "advanced the cluster clock to the time that an agent confirmed");
         }
     }
 
-    /// Stops the clock, because this replica does not lead any more.
-    pub(crate) fn stop(&self) {
-        *lock(&self.base) = None;
-    }
-
-    /// The time for a new entry, as unix time. It never goes back. `None`: this replica does not lead.
-    pub(crate) fn now_ms(&self) -> Option<u64> {
-        let base = *lock(&self.base);
-        base.map(Base::now_ms)
+    /// The Unix time for a new entry. It never moves backward.
+    pub(crate) fn now_ms(&self) -> u64 {
+        lock(&self.base).now_ms()
     }
 }
 
@@ -136,8 +128,7 @@ impl Pace {
     }
 
     /// This replica has just stopped leading, and its clock showed `now_ms`.
-    pub(crate) fn led(&mut self, now_ms: Option<u64>, boot_ms: u64) {
-        let Some(now_ms) = now_ms else { return };
+    pub(crate) fn led(&mut self, now_ms: u64, boot_ms: u64) {
         *self =
             Pace { since_boot_ms: boot_ms.saturating_sub(FOLLOWED_MS), state_ms: now_ms, boot_ms };
     }
@@ -193,28 +184,23 @@ mod tests {
         const HOUR_MS: u64 = 3_600_000;
         let state_ms = wall_ms() - 3 * HOUR_MS;
         for (agent_hours, expect_hours) in [(0, 0), (2, 2), (3, 3), (50, 3)] {
-            let clock = Clock::default();
-            clock.start(state_ms, None, MAX_TIMED_CATCH_UP_MS);
+            let clock = Clock::start(state_ms, None, MAX_TIMED_CATCH_UP_MS);
             clock.catch_up(state_ms, state_ms + agent_hours * HOUR_MS);
-            assert_eq!((clock.now_ms().unwrap() - state_ms) / HOUR_MS, expect_hours);
+            assert_eq!((clock.now_ms() - state_ms) / HOUR_MS, expect_hours);
         }
     }
 
     #[test]
-    fn only_a_leader_has_a_stamp_and_what_was_followed_beats_wall_time() {
-        let clock = Clock::default();
-        assert_eq!(clock.now_ms(), None);
-        clock.start(5_000, Some(7_000), MAX_CATCH_UP_MS);
-        assert!((7_000..8_000).contains(&clock.now_ms().unwrap()));
-        clock.start(5_000, None, MAX_CATCH_UP_MS);
-        assert!(clock.now_ms().unwrap() >= 5_000 + MAX_CATCH_UP_MS, "wall time is far ahead");
-        clock.start(5_000, None, MAX_TIMED_CATCH_UP_MS);
-        let shows_ms = clock.now_ms().unwrap();
+    fn the_followed_time_takes_precedence_over_the_wall_clock() {
+        let clock = Clock::start(5_000, Some(7_000), MAX_CATCH_UP_MS);
+        assert!((7_000..8_000).contains(&clock.now_ms()));
+        let clock = Clock::start(5_000, None, MAX_CATCH_UP_MS);
+        assert!(clock.now_ms() >= 5_000 + MAX_CATCH_UP_MS, "wall time is far ahead");
+        let clock = Clock::start(5_000, None, MAX_TIMED_CATCH_UP_MS);
+        let shows_ms = clock.now_ms();
         assert!(shows_ms < 5_000 + 3_600_000, "a job of an hour would be ended at {shows_ms}");
-        assert!(clock.advance(90_000_000).unwrap() > 86_400_000, "an operator may");
-        assert_eq!(clock.advance(5_000), Some(0), "it never goes back");
-        assert!(clock.now_ms().unwrap() >= 90_000_000);
-        clock.stop();
-        assert_eq!((clock.now_ms(), clock.advance(1)), (None, None));
+        assert!(clock.advance(90_000_000) > 86_400_000, "an operator may");
+        assert_eq!(clock.advance(5_000), 0, "it never goes back");
+        assert!(clock.now_ms() >= 90_000_000);
     }
 }

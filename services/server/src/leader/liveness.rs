@@ -4,10 +4,10 @@
 //! This module performs no IO: the time is an argument, in milliseconds on a clock that keeps running while the machine
 //! is suspended.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_planted::{Bug, planted};
-use rowen_state::{Cluster, Command, Liveness, Node, NodeId, Timing, Vouching};
+use rowen_state::{Cluster, Command, Liveness, Node, NodeId, Table, Timing, Vouching};
 
 use super::testimony::{Testimonies, Testimony, with_drift};
 
@@ -27,7 +27,7 @@ pub(crate) struct Watch {
     /// The longest times of all earlier timings, and since when they are not granted any more. Agents may still have
     /// such leases, so no node counts as lost before they have run out.
     earlier: Option<(u64, Timing)>,
-    /// When to propose [`Command::SettleTiming`] again, in case the last one was lost.
+    /// When to check again whether [`Command::SettleTiming`] must be proposed.
     settle_again_at_ms: u64,
     /// By this time, all leases of earlier timings have run out. Unlike `earlier`, it is never forgotten, because witnesses
     /// may have extended such a lease at its very end.
@@ -36,8 +36,12 @@ pub(crate) struct Watch {
     awake_ms: u64,
     nodes: BTreeMap<NodeId, Heard>,
     testimonies: Testimonies,
-    /// Log index of the state with which `nodes` was last compared.
-    followed: Option<u64>,
+    /// The rows with which `nodes` was last compared.
+    followed: Table<NodeId, Node>,
+    /// The nodes that had missed their heartbeat timeout at the last scan.
+    overdue: BTreeSet<NodeId>,
+    /// No other node has been silent since an earlier time, so no scan is needed until one timeout after it.
+    oldest_ms: u64,
 }
 
 /// What the leader knows of a node whose agent has connected.
@@ -131,13 +135,17 @@ impl Watch {
             awake_ms: now_ms,
             nodes: BTreeMap::new(),
             testimonies: Testimonies::default(),
-            followed: None,
+            followed: cluster.nodes().clone(),
+            overdue: BTreeSet::new(),
+            oldest_ms: now_ms,
         };
         if let Some(in_force) = cluster.meta().timing {
             (watch.timing, watch.since) = (in_force.timing, in_force.since);
             in_force.earlier.into_iter().for_each(|earlier| watch.remember(earlier, now_ms));
         }
-        watch.follow(cluster, now_ms);
+        for node in cluster.nodes().values().filter(|node| is_watched(node)) {
+            watch.heard(node, now_ms);
+        }
         watch
     }
 
@@ -166,6 +174,17 @@ impl Watch {
                 Heard { first_ms, saved_index, ..Heard::new(row.came, heard.at_ms.max(now_ms)) };
         }
         !heard.doomed
+    }
+
+    /// Records that an agent has reconnected without a log entry. Fails if a verdict about the node may be on its way to
+    /// the log, because only a new entry voids that.
+    pub(crate) fn resume(&mut self, node: &Node, now_ms: u64) -> bool {
+        let heard = self.heard(node, now_ms);
+        let is_undisputed = heard.proposed.is_none();
+        if is_undisputed {
+            *heard = Heard::new(node.came, heard.at_ms.max(now_ms));
+        }
+        is_undisputed
     }
 
     /// Records the testimony in a heartbeat that [`Watch::renew`] has just accepted.
@@ -202,8 +221,9 @@ impl Watch {
     pub(crate) fn due(&mut self, cluster: &Cluster, now_ms: u64) -> Vec<Command> {
         self.follow(cluster, now_ms);
         let mut commands = Vec::from_iter(self.settled(cluster, now_ms));
+        let remembered = self.earlier;
         let earlier_over = |notice_ms| {
-            self.earlier.is_none_or(|(since_ms, timing)| {
+            remembered.is_none_or(|(since_ms, timing)| {
                 now_ms.saturating_sub(since_ms) > until_lost_ms(timing, notice_ms)
             })
         };
@@ -215,7 +235,9 @@ impl Watch {
         let lease_ms = self.timing.node_lease_ms.max(beats_ms);
         let Timing { kill_ms, drift_ppm, .. } =
             earlier.map_or(self.timing, |earlier| earlier.widest(self.timing));
-        for (id, heard) in &mut self.nodes {
+        self.find_overdue(lease_ms, now_ms);
+        for id in &self.overdue {
+            let Some(heard) = self.nodes.get_mut(id) else { continue };
             let silence_ms = now_ms.saturating_sub(heard.at_ms);
             if silence_ms <= lease_ms {
                 continue;
@@ -261,6 +283,23 @@ impl Watch {
         commands
     }
 
+    /// Updates `overdue`. While all agents send heartbeats, this visits the nodes about once per heartbeat timeout.
+    fn find_overdue(&mut self, lease_ms: u64, now_ms: u64) {
+        let is_overdue = |at_ms: u64| now_ms.saturating_sub(at_ms) > lease_ms;
+        if !is_overdue(self.oldest_ms) {
+            return;
+        }
+        self.overdue.clear();
+        self.oldest_ms = now_ms;
+        for (id, heard) in &self.nodes {
+            if is_overdue(heard.at_ms) {
+                self.overdue.insert(*id);
+            } else {
+                self.oldest_ms = self.oldest_ms.min(heard.at_ms);
+            }
+        }
+    }
+
     /// Takes over a new timing from the state. Leases that were granted before it stay valid, and are remembered.
     fn follow_timing(&mut self, cluster: &Cluster, now_ms: u64) {
         let Some(in_force) = cluster.meta().timing.filter(|new| new.since != self.since) else {
@@ -281,16 +320,21 @@ impl Watch {
     /// The command that says that no lease of an earlier timing is left, once that is sure.
     fn settled(&mut self, cluster: &Cluster, now_ms: u64) -> Option<Command> {
         let (since_ms, timing) = self.earlier?;
-        if now_ms.saturating_sub(since_ms)
-            <= until_lost_ms(timing, longest_notice_of_all_ms(cluster))
-        {
+        if now_ms < self.settle_again_at_ms {
+            return None;
+        }
+        let end_ms = since_ms + until_lost_ms(timing, longest_notice_of_all_ms(cluster));
+        if now_ms <= end_ms {
+            // The check visits all allocations, so it is not repeated on every beat.
+            self.settle_again_at_ms = end_ms.min(now_ms + self.timing.node_lease_ms);
             return None;
         }
         let Some(in_force) = cluster.meta().timing.filter(|timing| timing.earlier.is_some()) else {
             self.earlier = None;
             return None;
         };
-        if now_ms < self.settle_again_at_ms || cluster.unknown_nodes().next().is_some() {
+        if cluster.unknown_nodes().next().is_some() {
+            self.settle_again_at_ms = now_ms + PROPOSE_AGAIN_MS;
             return None;
         }
         self.settle_again_at_ms = now_ms + PROPOSE_AGAIN_MAX_MS;
@@ -300,14 +344,12 @@ impl Watch {
     /// Takes over from the state which agents have connected, and which nodes are lost or gone.
     fn follow(&mut self, cluster: &Cluster, now_ms: u64) {
         self.follow_timing(cluster, now_ms);
-        if self.followed.replace(cluster.applied()) == Some(cluster.applied()) {
-            return;
-        }
-        let awaited = |liveness| matches!(liveness, Liveness::Up | Liveness::Silent);
-        let known = |id: &NodeId| cluster.nodes().get(*id).is_some_and(|row| awaited(row.liveness));
-        self.nodes.retain(|id, _| known(id));
-        for node in cluster.nodes().values().filter(|node| awaited(node.liveness)) {
-            self.heard(node, now_ms);
+        let earlier = std::mem::replace(&mut self.followed, cluster.nodes().clone());
+        for id in cluster.nodes().changed_since(&earlier) {
+            match cluster.nodes().get(id).filter(|node| is_watched(node)) {
+                Some(node) => _ = self.heard(node, now_ms),
+                None => _ = self.nodes.remove(&id),
+            }
         }
     }
 
@@ -319,6 +361,10 @@ impl Watch {
         }
         heard
     }
+}
+
+fn is_watched(node: &Node) -> bool {
+    matches!(node.liveness, Liveness::Up | Liveness::Silent)
 }
 
 /// The longest grace period of any task that may be running.
@@ -444,6 +490,16 @@ mod tests {
         world.come();
         assert!(watch.renew(&world.0, NODE, CONFIGURED, 99_001));
         assert_eq!(watch.due(&world.0, 99_002), []);
+    }
+
+    #[test]
+    fn a_node_resumes_only_while_no_verdict_about_it_is_proposed() {
+        let world = World::new();
+        let (mut watch, node) = (Watch::new(CONFIGURED, &world.0, 0), world.0.nodes().get(NODE));
+        assert!(watch.resume(node.unwrap(), 9_000));
+        assert_eq!(watch.due(&world.0, 19_000), []);
+        assert!(matches!(watch.due(&world.0, 19_001)[..], [Command::NodeSilent { .. }]));
+        assert!(!watch.resume(node.unwrap(), 19_002));
     }
 
     #[test]

@@ -1,101 +1,139 @@
-//! Writes agent reports to the log. Reports that arrive while an entry is being written are batched into the next
-//! entry. A thousand simultaneous reports therefore need only a few entries, and a single report never waits for a
-//! batch to fill.
+//! Writes the registrations and the reports of agents to the log. Those that arrive while an entry is being written are
+//! batched into the next entry. A thousand simultaneous reports therefore need only a few entries, and a single report
+//! never waits for a batch to fill.
 //!
-//! A report is acknowledged after its entry is committed. Only one entry is in flight at a time, so each agent's
-//! reports are applied in the order in which they were sent. This module does not interpret reports.
+//! One task writes all of them, so each agent's reports are applied in order, and never before an earlier registration.
 
-use std::{collections::VecDeque, sync::Arc};
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering::Relaxed},
+};
 
-use rowen_api::v1::{ReportAck, ServerMessage, server_message};
-use rowen_state::{Command, NodeId, TaskReport};
-use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use futures::future::join_all;
+use rowen_api::v1::{ReportAck, server_message::Kind};
+use rowen_state::{Command, Feature, NodeChange, NodeId, NodeReport, TaskReport};
+use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use tonic::Status;
 
+use super::{agents::outgoing::Item, leading::Leading, mailbox::Mailbox};
 use crate::{auth::principal::Principal, server::Server};
 
-/// How many reports may wait. If there are more, the streams of the agents wait.
-pub(crate) const WAITING: usize = 4_096;
-/// Largest sum of reports in one entry. An entry may have 4 MiB.
+/// The largest sum of reports in one entry. An entry may have 4 MiB.
 const ENTRY_BYTES: usize = 1 << 20;
-/// Size of a task's report without its message, rounded up.
+/// The size of a task's report without its message, rounded up.
 const TASK_BYTES: usize = 96;
+/// The largest size of a registration without its tasks and ports.
+const NODE_BYTES: usize = 1_024;
+
+/// The requests that wait for the next entry.
+pub(crate) type Reports = Mailbox<Request>;
+
+pub(crate) enum Request {
+    Registration(Box<Registration>),
+    Report(Report),
+}
+
+pub(crate) struct Registration {
+    pub(crate) report: NodeReport,
+    /// Receives the index of the entry. Apply may still have skipped the registration.
+    pub(crate) logged: oneshot::Sender<Result<u64, Status>>,
+}
 
 /// One agent's report.
-#[derive(Debug)]
 pub(crate) struct Report {
     pub(crate) node: NodeId,
-    /// The agent's number for this report. The acknowledgement contains it.
-    pub(crate) seq: u64,
+    /// The number to acknowledge. It increases if the agent resends the report while it is waiting.
+    pub(crate) seq: Arc<AtomicU64>,
     pub(crate) tasks: Vec<TaskReport>,
-    /// Where the acknowledgement goes.
-    pub(crate) outgoing: mpsc::Sender<Result<ServerMessage, Status>>,
-    /// Counts against the messages that the agent may have open at once.
+    pub(crate) outgoing: mpsc::Sender<Item>,
+    /// Limits the number of waiting reports of one agent.
     pub(crate) _permit: OwnedSemaphorePermit,
 }
 
-impl Report {
-    fn bytes(&self) -> usize {
-        let more = |said: &rowen_state::InstanceReport| {
-            said.probe_got.as_ref().map_or(0, String::len)
-                + said.cached.as_ref().map_or(0, |keys| 20 * keys.len())
-        };
-        let bytes =
-            |task: &TaskReport| task.message.len() + task.instance.as_deref().map_or(0, more);
-        self.tasks.iter().map(|task| TASK_BYTES + bytes(task)).sum()
-    }
-}
-
-/// Puts reports into the log until all senders are dropped.
-pub(crate) async fn run(server: Arc<Server>, mut sent: mpsc::Receiver<Report>) {
-    let mut waiting = VecDeque::new();
+/// Runs until it is aborted at the end of the term.
+pub(super) async fn run(server: Arc<Server>, leading: Arc<Leading>) {
     loop {
-        if waiting.is_empty() {
-            let Some(report) = sent.recv().await else { return };
-            waiting.push_back(report);
+        leading.reports.wait().await;
+        let (mut registrations, mut reports) = (Vec::new(), Vec::new());
+        for request in leading.reports.take() {
+            match request {
+                Request::Registration(one) => registrations.push(one),
+                Request::Report(one) => reports.push(one),
+            }
         }
-        while waiting.len() < WAITING
-            && let Ok(report) = sent.try_recv()
-        {
-            waiting.push_back(report);
+        let can_batch = server.view().has(Feature::NodeBatches);
+        let size = |Registration { report, .. }: &Registration| match can_batch {
+            true => NODE_BYTES + 3 * report.ports.len() + bytes(&report.tasks),
+            false => ENTRY_BYTES,
+        };
+        let batches = entries(registrations, |one| size(one));
+        join_all(batches.into_iter().map(|batch| register(&server, batch))).await;
+        for batch in entries(reports, |report| bytes(&report.tasks)) {
+            commit(&server, batch).await;
         }
-        let together = next_entry(&mut waiting);
-        commit(&server, together).await;
     }
 }
 
-/// Takes as many reports from the front as fit into one entry, and at least one.
-fn next_entry(waiting: &mut VecDeque<Report>) -> Vec<Report> {
-    let mut bytes = 0;
-    let fits = waiting.iter().take_while(|report| {
-        bytes += report.bytes();
-        bytes <= ENTRY_BYTES
-    });
-    let count = fits.count().clamp(1, waiting.len());
-    waiting.drain(..count).collect()
+fn bytes(tasks: &[TaskReport]) -> usize {
+    let more = |instance: &rowen_state::InstanceReport| {
+        instance.probe_got.as_ref().map_or(0, String::len)
+            + instance.cached.as_ref().map_or(0, |keys| 20 * keys.len())
+    };
+    let bytes = |task: &TaskReport| task.message.len() + task.instance.as_deref().map_or(0, more);
+    tasks.iter().map(|task| TASK_BYTES + bytes(task)).sum()
 }
 
-async fn commit(server: &Server, mut together: Vec<Report>) {
-    let nodes: Vec<NodeId> = together.iter().map(|report| report.node).collect();
-    let tasks = together.iter_mut().flat_map(|report| std::mem::take(&mut report.tasks)).collect();
-    let principal = principal(server, &nodes);
-    if let Err(status) = server.propose(&principal, None, Command::Report(tasks)).await {
-        let reports = together.len();
+/// Divides items into entries, in order. An item that exceeds the limit gets an entry of its own.
+fn entries<T>(items: Vec<T>, bytes: impl Fn(&T) -> usize) -> Vec<Vec<T>> {
+    let (mut entries, mut sum) = (Vec::<Vec<T>>::new(), 0);
+    for item in items {
+        let size = bytes(&item);
+        sum += size;
+        match entries.last_mut().filter(|_| sum <= ENTRY_BYTES) {
+            Some(last) => last.push(item),
+            None => {
+                entries.push(vec![item]);
+                sum = size;
+            }
+        }
+    }
+    entries
+}
+
+async fn register(server: &Server, batch: impl IntoIterator<Item = Box<Registration>>) {
+    let (mut reports, waiting): (Vec<NodeReport>, Vec<_>) =
+        batch.into_iter().map(|one| (one.report, one.logged)).unzip();
+    let principal = principal(server, reports.iter().map(|report| report.node));
+    let command = match reports.len() {
+        1 => Command::NodeUp(reports.remove(0)),
+        _ => Command::Nodes(reports.into_iter().map(|one| NodeChange::Up(Box::new(one))).collect()),
+    };
+    let index = server.commit(&principal, None, command).await.map(|done| done.index);
+    for logged in waiting {
+        let _ = logged.send(index.clone()); // The agent may have disconnected.
+    }
+}
+
+async fn commit(server: &Server, mut batch: Vec<Report>) {
+    let principal = principal(server, batch.iter().map(|report| report.node));
+    let tasks = batch.iter_mut().flat_map(|report| std::mem::take(&mut report.tasks)).collect();
+    if let Err(status) = server.commit(&principal, None, Command::Report(tasks)).await {
+        let reports = batch.len();
         tracing::warn!(%status, reports, "reports were not committed; the agents will resend them");
         return;
     }
-    for Report { seq, outgoing, .. } in together {
-        let kind = Some(server_message::Kind::ReportAck(ReportAck { seq }));
-        // If the agent does not read, this is lost, and the agent sends the report again.
-        let _ = outgoing.try_send(Ok(ServerMessage { kind }));
+    for Report { seq, outgoing, .. } in batch {
+        // If the queue is full, the agent sends the report again.
+        let ack = ReportAck { seq: seq.load(Relaxed) };
+        let _ = outgoing.try_send(Item::Message(Kind::ReportAck(ack)));
     }
 }
 
-/// In whose name the entry is written: that of the agent, or `agents` if there are several. Each report names its node.
-fn principal(server: &Server, nodes: &[NodeId]) -> Principal {
-    let first = nodes.first().copied().filter(|first| nodes.iter().all(|node| node == first));
+/// The principal of an entry: the agent, or `agents` if there are several.
+fn principal(server: &Server, mut nodes: impl Iterator<Item = NodeId>) -> Principal {
+    let only = nodes.next().filter(|first| nodes.all(|node| node == *first));
     let view = server.view();
-    match first.and_then(|node| view.nodes().get(node)) {
+    match only.and_then(|node| view.nodes().get(node)) {
         Some(node) => Principal::agent(&node.name),
         None => Principal::own("agents"),
     }
@@ -124,7 +162,7 @@ mod tests {
         let permit = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
         Report {
             node: NodeId(node),
-            seq: 1,
+            seq: Arc::default(),
             tasks: vec![task; tasks],
             outgoing: mpsc::channel(1).0,
             _permit: permit,
@@ -133,17 +171,12 @@ mod tests {
 
     /// The nodes whose reports went into each entry.
     fn entries(reports: Vec<Report>) -> Vec<Vec<u32>> {
-        let mut waiting = VecDeque::from(reports);
-        let mut entries = Vec::new();
-        while !waiting.is_empty() {
-            let entry = next_entry(&mut waiting);
-            entries.push(entry.iter().map(|report| report.node.0).collect());
-        }
-        entries
+        let entries = super::entries(reports, |report| bytes(&report.tasks));
+        entries.iter().map(|entry| entry.iter().map(|report| report.node.0).collect()).collect()
     }
 
     #[test]
-    fn what_waits_goes_together_in_its_order_and_no_entry_outgrows_the_log() {
+    fn reports_are_batched_in_order_up_to_the_size_limit() {
         assert_eq!(entries(vec![report(3, 1, 0)]), [[3]]);
         assert_eq!(entries((0..1_000).map(|n| report(n, 2, 20)).collect()).len(), 1);
         let half = ENTRY_BYTES / (TASK_BYTES + 500) / 2;

@@ -29,12 +29,13 @@ pub(crate) async fn advance(
     principal: &Principal,
     to_ms: u64,
 ) -> Result<v1::SetClockResponse, Status> {
-    let now_ms = server.clock.now_ms().ok_or_else(|| server.not_leading())?;
+    let leading = server.require_leading()?;
+    let now_ms = leading.clock.now_ms();
     let by_ms = to_ms.saturating_sub(now_ms);
     // The leader's clock moves only after apply has accepted the new time. If it moved first and apply rejected the
     // jump, apply would also reject every later entry.
     let index = server.commit_at(now_ms + by_ms, principal, None, Command::Tick).await?.index;
-    server.clock.advance(now_ms + by_ms);
+    leading.clock.advance(now_ms + by_ms);
     Ok(v1::SetClockResponse { index, by_ms })
 }
 

@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 
 use rowen_state::{Cluster, Command, Feature, Liveness, Node, NodeId, Vouching, WitnessChange};
 
-use super::{agents::Sessions, liveness::Watch, witness_choice::Ring};
+use super::{leading::Leading, liveness::Contact, witness_choice::Ring};
+use crate::lock;
 
 /// At ten beats per second, a round over 16,384 nodes takes 6.4 s.
 const NODES_PER_BEAT: usize = 256;
@@ -29,8 +30,7 @@ impl Round {
     pub(crate) fn step(
         &mut self,
         view: &Cluster,
-        watch: &Watch,
-        sessions: &Sessions,
+        leading: &Leading,
         now_ms: u64,
     ) -> Option<Command> {
         if !view.has(Feature::Witnesses) {
@@ -52,14 +52,17 @@ impl Round {
             if node.liveness != Liveness::Up {
                 continue;
             }
-            if node.witnessing.own.is_some() {
-                sessions.brief(view, node);
+            if node.witnessing.own.is_some()
+                && let Some(connection) = leading.sessions.get(node.id)
+            {
+                connection.brief(view, node);
             }
             let of = &node.witnessing;
             if of.next.is_none() && self.settled.get(&node.id) == Some(&of.saved.index) {
                 continue;
             }
-            changes.extend(self.change(view, watch, node, now_ms).map(|change| (node.id, change)));
+            let Some(contact) = lock(&leading.watch).contact(node) else { continue };
+            changes.extend(self.change(view, &contact, node, now_ms).map(|one| (node.id, one)));
         }
         (!changes.is_empty()).then_some(Command::Vouching(Vouching::Update(changes)))
     }
@@ -67,12 +70,11 @@ impl Round {
     fn change(
         &mut self,
         view: &Cluster,
-        watch: &Watch,
+        contact: &Contact,
         node: &Node,
         now_ms: u64,
     ) -> Option<WitnessChange> {
         let (of, timing) = (&node.witnessing, view.meta().timing?.timing);
-        let contact = watch.contact(node)?;
         if of.own.is_none() {
             let timeout_ms =
                 of.sets().filter_map(|set| set.timeout_ms).fold(timing.node_lease_ms, u64::max);

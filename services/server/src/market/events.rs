@@ -21,7 +21,7 @@ pub(crate) async fn run(server: Arc<Server>) {
     loop {
         let view = server.view();
         let (delivered, last) = (*view.meta().events_delivered, view.meta().last_billing);
-        if delivered >= last || !view.has(Feature::LeaseEvents) || server.clock.now_ms().is_none() {
+        if delivered >= last || !view.has(Feature::LeaseEvents) || server.leading().is_none() {
             drop(view);
             sleep(POLL).await;
             continue;

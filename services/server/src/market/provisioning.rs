@@ -67,7 +67,9 @@ pub(crate) async fn run(server: Arc<Server>) {
         for (lease, step, node) in
             view.awaited_steps().filter(|(.., node)| leads && !busy.contains(node))
         {
-            let has_private_files = |node| server.sessions.may_have_private_files(&view, node);
+            let has_private_files = |node| {
+                server.leading().is_none_or(|own| own.sessions.may_have_private_files(&view, node))
+            };
             if step == Step::HandOver && view.nodes().get(node).is_some_and(has_private_files) {
                 awaits_agent = true;
             } else {

@@ -1,5 +1,7 @@
 //! Detects the problems that are visible only on this replica, such as a full disk. It never contacts another replica.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use nix::sys::statvfs::statvfs;
 use rowen_api::v1;
 use rowen_state::Cluster;
@@ -8,11 +10,13 @@ use rowen_views::words;
 
 use crate::{
     convert, hooks::health::HookStatus, leader::clock::boot_ms, lock, maintenance::Upkeep,
-    server::Server,
+    server::Server, storage::billing,
 };
 
 /// A disk with this much free space is never nearly full, however large it is.
 const AMPLE_BYTES: u64 = 10 << 30;
+/// A snapshot of this size may take too long to reach another replica.
+const LARGE_SNAPSHOT_BYTES: usize = 1 << 30;
 
 /// The file system of the data directory.
 #[derive(Clone, Copy)]
@@ -28,7 +32,9 @@ pub(crate) fn list(server: &Server) -> v1::ReplicaProblems {
     failures.extend(
         hooks(server, &view).iter().filter_map(|hook| hook.problem(id, is_leader, boot_ms())),
     );
-    let throttled = server.sessions.throttled_nodes().into_iter();
+    failures.extend(billing::problem(&server.replica, &view));
+    failures.extend(large_state(id, server.feed.snapshot_bytes.load(Relaxed)));
+    let throttled = server.leading().into_iter().flat_map(|own| own.sessions.throttled_nodes());
     let throttled: Vec<String> = throttled.map(|node| convert::node_name(&view, node)).collect();
     if !throttled.is_empty() {
         let nodes = words::shortened(&hostlist::compress(&throttled), 200);
@@ -39,6 +45,7 @@ pub(crate) fn list(server: &Server) -> v1::ReplicaProblems {
     v1::ReplicaProblems {
         unready: server.unready.borrow().clone().unwrap_or_default(),
         failures,
+        missing_segments: billing::missing(&server.replica, &view).len() as u64,
         upkeep: upkeep
             .clock()
             .filter(|_| is_leader)
@@ -46,6 +53,16 @@ pub(crate) fn list(server: &Server) -> v1::ReplicaProblems {
             .chain(upkeep.of_replica())
             .collect(),
     }
+}
+
+fn large_state(replica: u64, snapshot_bytes: usize) -> Option<String> {
+    (snapshot_bytes >= LARGE_SNAPSHOT_BYTES).then(|| {
+        format!(
+            "the last snapshot of replica {replica} has {} MiB, so restarts are slow and new replicas may fail to catch \
+             up; finish any upgrade, or shorten the retention of billing records with `rowen market set --keep`",
+            snapshot_bytes >> 20
+        )
+    })
 }
 
 /// The event hooks that this replica's configuration sets.
@@ -84,6 +101,12 @@ impl Disk {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_snapshot_of_a_gibibyte_is_reported() {
+        assert_eq!(large_state(2, (1 << 30) - 1), None);
+        assert!(large_state(2, 5 << 30).unwrap().contains("replica 2 has 5120 MiB"));
+    }
 
     #[test]
     fn a_disk_is_nearly_full_below_a_tenth_and_ten_gibibytes() {

@@ -8,7 +8,7 @@ use rowen_state::{Cluster, Command, ReplicaId, Reply, Vouching};
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status};
 
-use super::shared::{Answers, answers, in_turn, invalid};
+use super::shared::{Answers, answers, invalid};
 use crate::{
     auth::principal::principal,
     consensus::{members, timing, versions},
@@ -34,16 +34,14 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
             true => self.0.read_at_leader(&request).await?, // only the leader knows how much of the log the others have
             false => self.0.read_for(&request).await?,
         };
-        let (asked, walked) = (request.into_inner(), view.clone());
-        let server = self.0.clone();
-        let failed = |error| Status::internal(format!("status: {error}"));
-        // This counts all jobs, so it gets a thread of its own.
-        let mut status = task::blocking(move || status(&server, &walked)).await.map_err(failed)?;
+        let (principal, asked) = (principal(&request)?, request.into_inner());
+        let of_state = self.0.scan(&principal, &view, convert::cluster_to_proto).await?;
+        // This takes locks that heartbeats need, so it must not run at a low priority.
+        let (server, walked) = (self.0.clone(), view.clone());
+        let status = task::blocking(move || status(&server, &walked, of_state)).await;
+        let mut status = status.map_err(|error| Status::internal(format!("status: {error}")))?;
         if !asked.skip_invariants {
-            let walked = view.clone();
-            let found =
-                in_turn(&self.0.verifying, move || walked.verify()).await.map_err(failed)?;
-            status.violations = found.iter().map(ToString::to_string).collect();
+            status.violations = self.0.violations(&view).await?;
         }
         if asked.list_problems {
             let problems = crate::problems::list(&self.0, &view).await;
@@ -70,13 +68,15 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
         request: Request<v1::WatchOccupancyRequest>,
     ) -> Result<Response<Self::WatchOccupancyStream>, Status> {
         let view = self.0.read_for(&request).await?;
+        let (server, principal) = (self.0.clone(), principal(&request)?);
         let mut views = self.0.feed.views.clone();
         views.mark_changed();
         let (sender, receiver) = mpsc::channel(1);
         task::spawn(async move {
             while views.changed().await.is_ok() {
                 let view = views.borrow_and_update().clone();
-                if sender.send(Ok(convert::occupancy(&view))).await.is_err() {
+                let occupancy = server.scan(&principal, &view, convert::occupancy).await;
+                if sender.send(occupancy).await.is_err() {
                     return;
                 }
                 tokio::time::sleep(WATCH_PERIOD).await;
@@ -198,7 +198,7 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
                     .blocking_send(Ok(v1::BackupChunk { data: chunk, lacks_history: false }))
                     .map_err(|_| BackupError::Gone)
             };
-            let last = match backup::write(&view, replica.archive(), send) {
+            let last = match backup::write(&view, &replica, send) {
                 Ok(backup::Coverage::Whole) | Err(BackupError::Gone) => return,
                 Ok(backup::Coverage::WithGap) => {
                     Ok(v1::BackupChunk { data: Vec::new(), lacks_history: true })
@@ -211,10 +211,10 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
     }
 }
 
-fn status(server: &Server, view: &Cluster) -> v1::ClusterStatus {
+fn status(server: &Server, view: &Cluster, of_state: v1::ClusterStatus) -> v1::ClusterStatus {
     let (metrics, id) = (server.replica.metrics(), server.replica.id().0);
     let mut replicas = convert::replicas_to_proto(&server.replica);
-    if server.clock.now_ms().is_none() {
+    if server.leading().is_none() {
         // Raft may have elected it a moment ago, but it takes no commands yet.
         replicas.iter_mut().filter(|one| one.id == id).for_each(|one| one.leader = false);
     }
@@ -226,6 +226,6 @@ fn status(server: &Server, view: &Cluster) -> v1::ClusterStatus {
         checkpoint: server.feed.state_hashes.agreed(),
         timing: Some(convert::timing_to_proto(timing::in_force(server, view))),
         upkeep: crate::problems::upkeep(server, view),
-        ..convert::cluster_to_proto(view)
+        ..of_state
     }
 }

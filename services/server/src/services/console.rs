@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use rowen_api::{CONSOLE_TOKEN_PREFIX, v1};
-use rowen_raft::task;
 use rowen_state::{Command, Role, Token};
 use sha2::{Digest as _, Sha256};
 use tonic::{Request, Response, Status};
@@ -32,9 +31,9 @@ impl v1::console_service_server::ConsoleService for ConsoleApi {
         request: Request<v1::GetOverviewRequest>,
     ) -> Result<Response<v1::Overview>, Status> {
         let (principal, view) = (principal(&request)?, self.0.read_for(&request).await?);
-        let (server, walked) = (self.0.clone(), view.clone());
-        let mut overview =
-            task::blocking(move || overview::get(&server, &walked)).await.map_err(internal)?;
+        let server = self.0.clone();
+        let summarize = move |view: &_| overview::get(&server, view);
+        let mut overview = self.0.scan(&principal, &view, summarize).await?;
         overview.problems = overview::problems(&self.0, &view).await;
         overview.revenue.take_if(|_| !principal.rights.contains(&Right::ReadMarket));
         Ok(view.answer(overview))
@@ -44,10 +43,10 @@ impl v1::console_service_server::ConsoleService for ConsoleApi {
         &self,
         request: Request<v1::GetFleetRequest>,
     ) -> Result<Response<v1::Fleet>, Status> {
-        let view = self.0.read_for(&request).await?;
-        let walked = view.clone();
-        let fleet = task::blocking(move || fleet::describe(&walked, request.get_ref()));
-        Ok(view.answer(fleet.await.map_err(internal)??))
+        let (principal, view) = (principal(&request)?, self.0.read_for(&request).await?);
+        let asked = request.into_inner();
+        let describe = move |view: &_| fleet::describe(view, &asked);
+        Ok(view.answer(self.0.scan(&principal, &view, describe).await??))
     }
 
     async fn get_traffic(
@@ -55,8 +54,7 @@ impl v1::console_service_server::ConsoleService for ConsoleApi {
         request: Request<v1::GetTrafficRequest>,
     ) -> Result<Response<v1::Traffic>, Status> {
         let principal = principal(&request)?;
-        let traffic = lock(&self.0.gateways).as_mut().map(|all| all.traffic(boot_ms()));
-        let mut traffic = traffic.ok_or_else(|| self.0.not_leading())?;
+        let mut traffic = lock(&self.0.require_leading()?.gateways).traffic(boot_ms());
         traffic.models.retain(|_| principal.tenant().is_none());
         Ok(Response::new(traffic))
     }
@@ -87,9 +85,9 @@ impl v1::console_service_server::ConsoleService for ConsoleApi {
                 ));
             }
         };
-        let now_ms = self.0.clock.now_ms().ok_or_else(|| self.0.not_leading())?;
+        let leading = self.0.require_leading()?;
         let code = random_id("link").map_err(internal)?;
-        lock(&self.0.links).add(&code, Grant { principal, token }, now_ms);
+        lock(&leading.links).add(&code, Grant { principal, token }, leading.clock.now_ms());
         Ok(Response::new(v1::Link { code }))
     }
 
@@ -98,8 +96,8 @@ impl v1::console_service_server::ConsoleService for ConsoleApi {
         request: Request<v1::Link>,
     ) -> Result<Response<v1::RedeemLinkResponse>, Status> {
         let (caller, view) = (principal(&request)?, self.0.read().await?);
-        let now_ms = self.0.clock.now_ms().ok_or_else(|| self.0.not_leading())?;
-        let grant = lock(&self.0.links).take(&request.get_ref().code, now_ms);
+        let leading = self.0.require_leading()?;
+        let grant = lock(&leading.links).take(&request.get_ref().code, leading.clock.now_ms());
         let Some(grant) = grant.filter(|grant| grant.principal.proof.holds(&view)) else {
             self.0.audit.denied(caller.to_string(), "console: the link is not valid".into());
             return Err(Status::unauthenticated(
@@ -108,7 +106,7 @@ impl v1::console_service_server::ConsoleService for ConsoleApi {
         };
         let token = match grant.token {
             Some(token) => token,
-            None => self.token_for(&grant.principal, now_ms).await?,
+            None => self.token_for(&grant.principal, leading.clock.now_ms()).await?,
         };
         Ok(Response::new(v1::RedeemLinkResponse { token }))
     }

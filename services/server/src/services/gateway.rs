@@ -49,15 +49,15 @@ impl v1::gateway_service_server::GatewayService for GatewayApi {
         &self,
         request: Request<v1::WatchCatalogRequest>,
     ) -> Result<Response<Self::WatchCatalogStream>, Status> {
-        let (principal, gateway) = (principal(&request)?, request.into_inner().gateway);
-        check_id(&gateway)?;
+        let (principal, request) = (principal(&request)?, request.into_inner());
+        check_id(&request.gateway)?;
         if !matches!(timeout(CONTACT, self.0.linear()).await, Ok(Ok(()))) {
             return Err(no_contact());
         }
         let (server, (sender, receiver)) = (self.0.clone(), mpsc::channel(1));
         task::spawn(async move {
             let status = tokio::select! {
-                status = send_updates(&server, &principal, Catalog::new(gateway), &sender) => status,
+                status = send_updates(&server, &principal, Catalog::new(request), &sender) => status,
                 () = contact_lost(&server) => no_contact(),
                 () = sender.closed() => return,
             };
@@ -77,11 +77,9 @@ impl v1::gateway_service_server::GatewayService for GatewayApi {
         check_count("demand", request.demand.len(), MAX_DEMANDS)?;
         // A leader that was replaced must not grant shares in addition to those of the new leader.
         let view = self.0.read().await?;
-        let server = self.0.clone();
-        let exchange = task::blocking(move || match lock(&server.gateways).as_mut() {
-            Some(gateways) => gateways.exchange(&view, request, boot_ms()),
-            None => Err(server.not_leading()),
-        });
+        let leading = self.0.require_leading()?;
+        let exchange =
+            task::blocking(move || lock(&leading.gateways).exchange(&view, request, boot_ms()));
         exchange.await.map_err(|error| Status::internal(error.to_string()))?.map(Response::new)
     }
 
@@ -120,9 +118,11 @@ async fn send_updates(
         if view.now_ms() != last_entry.0 {
             last_entry = (view.now_ms(), boot_ms());
         }
-        let now_ms =
-            server.clock.now_ms().unwrap_or_else(|| last_entry.0 + boot_ms() - last_entry.1);
-        let built = task::blocking(move || (catalog.update(view, now_ms), catalog)).await;
+        let now_ms = server
+            .leading()
+            .map_or(last_entry.0 + boot_ms() - last_entry.1, |own| own.clock.now_ms());
+        let models = server.models.clone();
+        let built = task::blocking(move || (catalog.update(&models, view, now_ms), catalog)).await;
         let Ok(((parts, is_news), updated)) = built else {
             return Status::internal("cannot build the catalog");
         };

@@ -4,12 +4,11 @@ use std::{mem, sync::Arc, time::Duration};
 
 use prost::Message as _;
 use rowen_api::v1;
-use rowen_placement as placement;
+use rowen_placement::{self as placement, Basis};
 use rowen_planted::{Bug, planted};
 use rowen_raft::task;
 use rowen_state::{
-    Cluster, Command, Dependency, Job, JobChange, JobId, JobSpec, LEASED_QUEUE, MAX_PARENTS, Reply,
-    Text, Usage,
+    Cluster, Dependency, Job, JobChange, JobId, JobSpec, LEASED_QUEUE, MAX_PARENTS, Text, Usage,
 };
 use tokio::sync::mpsc;
 use tonic::{Code, Request, Response, Status};
@@ -23,7 +22,8 @@ use crate::{
         rights::Deed,
     },
     convert,
-    server::{Done, Server},
+    questions::pool::Cost,
+    server::Server,
     what_if::what_if_for,
 };
 
@@ -31,12 +31,14 @@ mod bulk;
 mod change;
 mod choice;
 pub(crate) mod ends;
+mod filter;
 mod history;
 mod logs;
 pub(super) mod lookup;
 mod order;
 mod queues;
 mod rerun;
+mod submit;
 pub(super) mod tenant;
 
 use choice::Choice;
@@ -77,9 +79,7 @@ impl v1::job_service_server::JobService for JobApi {
                 "jobs: the request has {count} jobs; send 1 to {TOGETHER}"
             )));
         }
-        // All are proposed at once, in their order, so that they share one write to the disk.
-        let submitted = jobs.into_iter().map(|job| self.submit(&principal, job));
-        let mut results = futures::future::join_all(submitted).await;
+        let mut results = self.submit_all(&principal, jobs).await;
         // If this replica does not lead, the whole call fails as `SubmitJob` does, and the client goes to the leader.
         let moved = |result: &Result<_, Status>| {
             result.as_ref().is_err_and(|status| status.code() == Code::Unavailable)
@@ -102,10 +102,10 @@ impl v1::job_service_server::JobService for JobApi {
         let spec = checked(&self.0, &principal, request.into_inner().spec)?;
         view.check_queue(&spec.queue, &spec.tenant).map_err(invalid)?;
         view.check_node_names(&spec).map_err(invalid)?;
-        let (copied, spec) = (view.clone(), Arc::new(view.in_its_pool(&spec)));
+        let spec = Arc::new(view.in_its_pool(&spec));
         let asked = spec.clone();
-        let found = planned(&self.0, &principal, move || placement::dry_run(&copied, &asked));
-        let found = found.await?;
+        let dry_run = move |basis: Basis<'_>| placement::dry_run(basis, &asked);
+        let found = planned(&self.0, &principal, (&view, Cost::Short), dry_run).await?;
         let seen = Seen { view: &view, principal: &principal };
         Ok(view.answer(seen.plan(convert::dry_run_to_proto(&view, &spec, found, seen.words()))))
     }
@@ -116,7 +116,9 @@ impl v1::job_service_server::JobService for JobApi {
     ) -> Result<Response<v1::DescribeQueuesResponse>, Status> {
         let principal = principal(&request)?;
         let view = self.0.read_for(&request).await?;
-        Ok(view.answer(queues::describe(&view, &principal, request.get_ref())?))
+        let (caller, asked) = (principal.clone(), request.into_inner());
+        let describe = move |view: &_| queues::describe(view, &caller, &asked);
+        Ok(view.answer(self.0.scan(&principal, &view, describe).await??))
     }
 
     async fn what_if(
@@ -125,10 +127,9 @@ impl v1::job_service_server::JobService for JobApi {
     ) -> Result<Response<v1::WhatIfResponse>, Status> {
         let principal = principal(&request)?;
         let view = self.0.read_for(&request).await?;
-        let (copied, asked) = (view.clone(), request.into_inner());
-        let caller = principal.clone();
-        let found = planned(&self.0, &principal, move || what_if_for(&copied, &caller, asked));
-        Ok(view.answer(found.await??))
+        let (caller, asked) = (principal.clone(), request.into_inner());
+        let preview = move |basis: Basis<'_>| what_if_for(basis, &caller, asked);
+        Ok(view.answer(planned(&self.0, &principal, (&view, Cost::Long), preview).await??))
     }
 
     type ListJobsStream = Answers<v1::ListJobsResponse>;
@@ -141,16 +142,17 @@ impl v1::job_service_server::JobService for JobApi {
         let permit = self.0.limits.take(Limited::Questions, &principal)?;
         let view = self.0.read_for(&request).await?;
         let (listed, asked) = (view.clone(), request.into_inner());
-        if asked.usage && self.0.clock.now_ms().is_none() {
+        if asked.usage && self.0.leading().is_none() {
             return Err(self.0.not_leading());
         }
         let seen = Seen { view: &view, principal: &principal };
         let after = lookup::cursor(self.0.replica.archive(), &seen, asked.after_id)?;
+        let ids = filter::candidates(&self.0, &principal, &view, &asked).await?;
         let server = self.0.clone();
         let (sender, receiver) = mpsc::channel(1);
         task::spawn(async move {
             let _permit = permit;
-            if list(&server, &listed, &principal, (&asked, after), &sender).await.is_none() {
+            if list(&server, &listed, &principal, (&asked, after, ids), &sender).await.is_none() {
                 drop(listed); // the client may never read the error, and the state is large
                 let late =
                     Status::deadline_exceeded("the client read the list too slowly; try again");
@@ -167,7 +169,7 @@ impl v1::job_service_server::JobService for JobApi {
         let principal = principal(&request)?;
         let view = self.0.read_for(&request).await?;
         let v1::GetJobRequest { id: text, at_leader } = request.into_inner();
-        if at_leader && self.0.clock.now_ms().is_none() {
+        if at_leader && self.0.leading().is_none() {
             return Err(self.0.not_leading());
         }
         let seen = Seen { view: &view, principal: &principal };
@@ -181,8 +183,11 @@ impl v1::job_service_server::JobService for JobApi {
             spec.script = view.text(id).map(ToString::to_string).unwrap_or_default();
         }
         add_usage(&self.0, seen.view, &job, &mut answer);
-        answer.goodput =
-            crate::goodput::job::describe(&view, &job, &self.0.goodput, principal.tenant());
+        if let Some(meter) = view.goodput_of(&job) {
+            let rows = self.0.recent_goodput(&view).await?;
+            answer.goodput =
+                Some(crate::goodput::job::describe(&view, &meter, &rows, principal.tenant()));
+        }
         answer.steps = lookup::steps(self.0.replica.archive(), &view, &job, SHOWN_STEPS)?;
         let story = lookup::story(self.0.replica.archive(), job.id)?;
         answer.events = story.iter().map(|event| seen.event(&job, event)).collect();
@@ -198,9 +203,10 @@ impl v1::job_service_server::JobService for JobApi {
         let text = request.into_inner().id;
         let seen = Seen { view: &view, principal: &principal };
         let job = self.find(&seen, &text)?;
-        let (copied, asked) = (view.clone(), view.next_task(&job).unwrap_or(&job).clone());
+        let asked = view.next_task(&job).unwrap_or(&job).clone();
         let explained = asked.clone();
-        let found = planned(&self.0, &principal, move || placement::explain(&copied, &asked));
+        let explain = move |basis: Basis<'_>| placement::explain(basis, &asked);
+        let found = planned(&self.0, &principal, (&view, Cost::Short), explain);
         let mut found = convert::explanation_to_proto(&explained, found.await?, seen.words());
         found.id = job.id.0;
         found.awaited_nodes =
@@ -317,19 +323,12 @@ async fn list(
     server: &Server,
     view: &Cluster,
     principal: &Principal,
-    (asked, after): (&v1::ListJobsRequest, JobId),
+    (asked, after, candidates): (&v1::ListJobsRequest, JobId, Option<Vec<JobId>>),
     pages: &mpsc::Sender<Result<v1::ListJobsResponse, Status>>,
 ) -> Option<()> {
     let seen = Seen { view, principal };
     let choice = Choice::new(asked.choice.clone());
-    let wanted = |job: &&Job| {
-        (asked.all || !job.state.ended())
-            && (asked.tasks || job.task_of.is_none())
-            && choice.has(&seen, job)
-            && seen.has(job)
-            && (asked.tenant.is_empty() || job.spec.is_listed_under(&asked.tenant))
-            && (asked.queue.is_empty() || asked.queue == job.spec.queue)
-    };
+    let wanted = |job: &&Job| filter::selects(&seen, asked, &choice, job);
     let (index, cluster_version) = (seen.index(view.applied()), view.meta().version);
     let (mut jobs, mut bytes) = (Vec::new(), 0);
     let tell = |job: &Job| {
@@ -342,7 +341,7 @@ async fn list(
         }
         told
     };
-    let remaining = order::jobs(view, asked.order(), after);
+    let remaining = order::jobs(view, asked.order(), after, candidates);
     let limit = if asked.limit == 0 { usize::MAX } else { asked.limit as usize };
     for mut job in remaining.filter(wanted).take(limit).map(tell) {
         if let Some(spec) = job.spec.as_mut().filter(|_| asked.brief) {
@@ -364,12 +363,16 @@ async fn list(
 
 /// Adds what running tasks have used so far, which only the leader has heard. An array stands for its tasks.
 fn add_usage(server: &Server, view: &Cluster, job: &Job, told: &mut v1::Job) {
+    let leading = server.leading();
     let measured = |job: &Job| {
         let own = job.allocation.and_then(|own| view.allocations().get(own));
-        own.map(|own| server.sessions.usage_of(own)).unwrap_or_default()
+        own.map(|own| crate::leader::agents::usage::usage_of(leading.as_deref(), own))
+            .unwrap_or_default()
     };
-    if let Some(own) = job.allocation.and_then(|own| view.allocations().get(own)) {
-        server.sessions.add_condition(own, &mut told.tasks);
+    if let Some(own) = job.allocation.and_then(|own| view.allocations().get(own))
+        && let Some(leading) = &leading
+    {
+        leading.add_condition(own, &mut told.tasks);
     }
     let mut used = measured(job);
     for (task, one) in told.tasks.iter_mut().zip(&used) {
@@ -439,42 +442,6 @@ impl JobApi {
     /// Finds the job that a caller calls `text`.
     fn find(&self, seen: &Seen<'_>, text: &str) -> Result<Job, Status> {
         lookup::find(self.0.replica.archive(), seen, text)
-    }
-
-    async fn submit(
-        &self,
-        principal: &Principal,
-        request: v1::SubmitJobRequest,
-    ) -> Result<v1::SubmitJobResponse, Status> {
-        let id = convert::request_id(request.request).map_err(invalid)?;
-        let mut after = request.spec.as_ref().map(|spec| spec.after.clone()).unwrap_or_default();
-        after.retain(|one| one.condition != rowen_convert::SINGLETON); // apply resolves it
-        let mut spec = checked(&self.0, principal, request.spec)?;
-        let mut replayed = None;
-        if !after.is_empty() {
-            let view = Box::pin(self.0.read()).await?;
-            replayed = self.0.replayed(&view, principal, id.as_ref())?;
-            if replayed.is_none() {
-                spec.control.after =
-                    self.parents(&Seen { view: &view, principal }, &spec.tenant, &after)?;
-            }
-        }
-        crate::auth::root_buyers::check_job(&self.0, &spec)?;
-        let Done { index, reply } = match replayed {
-            Some(done) => done,
-            None => self.0.propose(principal, id, Command::SubmitJob(spec)).await?,
-        };
-        let Reply::Job(id) = reply else {
-            return Err(Status::internal("unexpected response to a job submission"));
-        };
-        if principal.tenant().is_none() {
-            return Ok(v1::SubmitJobResponse { id: id.0, index });
-        }
-        self.0.caught_up(index).await?; // the view contains the job then
-        let view = self.0.view();
-        let seen = Seen { view: &view, principal };
-        let job = lookup::get(self.0.replica.archive(), &seen, id, "of this request")?;
-        Ok(v1::SubmitJobResponse { id: seen.number(&job), index: seen.index(index) })
     }
 
     /// Looks up the parents of a new job, in the archive if the state has forgotten them.

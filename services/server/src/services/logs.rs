@@ -102,7 +102,10 @@ async fn follow(
             gap: None,
         })
     };
-    let Some(mut log) = server.sessions.read_log(source.node, source.request.clone()) else {
+    let leading = server.leading();
+    let log =
+        leading.as_ref().and_then(|own| own.sessions.read_log(source.node, source.request.clone()));
+    let Some(mut log) = log else {
         let text = match source.node_name.as_str() {
             "" => "rowen: this log cannot be read, because its node was removed from the fabric"
                 .into(),

@@ -8,15 +8,16 @@ use tonic::{Request, Response, Status};
 
 use super::{
     market::{buyer, one_tenant, tenant_of},
-    shared::{invalid, planned, sent},
+    shared::{invalid, limited, sent},
 };
 use crate::{
     auth::principal::{Principal, principal},
     convert,
-    hosting::{models, price_warnings},
+    hosting::price_warnings,
     leader::clock::boot_ms,
     lock,
     market::keys,
+    questions::pool::Cost,
     server::{Done, Server},
 };
 
@@ -121,7 +122,12 @@ impl v1::model_service_server::ModelService for ModelApi {
         request: Request<v1::ListModelsRequest>,
     ) -> Answer<v1::ListModelsResponse> {
         let (principal, view) = (principal(&request)?, self.0.read_for(&request).await?);
-        let models = models::for_user(&view, principal.tenant());
+        // Gateways wait for the same lock, so this does not run at the low priority of other questions.
+        let (models, state) = (self.0.models.clone(), Arc::<Cluster>::clone(&view));
+        let list = move || lock(&models).for_user(state, principal.tenant());
+        let models = rowen_raft::task::blocking(list)
+            .await
+            .map_err(|error| Status::internal(error.to_string()))?;
         Ok(view.answer(v1::ListModelsResponse { models }))
     }
 
@@ -154,14 +160,15 @@ impl v1::model_service_server::ModelService for ModelApi {
         let tenant = one_tenant(&principal, &tenant)?;
         let settings = convert::key_change_from_proto(settings).map_err(invalid)?;
         keys::prepare_hosting(&self.0).await?;
-        let generated = lock(&self.0.key_secrets).generate(boot_ms());
+        let leading = self.0.require_leading()?;
+        let generated = lock(&leading.key_secrets).generate(boot_ms());
         let new = generated.map_err(|_| Status::internal("cannot generate random bytes"))?;
         let command =
             Hosting::CreateKey { tenant, name, sha256: new.sha256, hint: new.hint(), settings };
         let (key, now_ms) = self.change_key(&principal, request, command).await?;
         // The response to a repeated request is the key that the first attempt created.
         let secret = Some(new).filter(|new| new.sha256 == key.sha256);
-        let secret = secret.or_else(|| lock(&self.0.key_secrets).find(&key.sha256));
+        let secret = secret.or_else(|| lock(&leading.key_secrets).find(&key.sha256));
         let Some(secret) = secret.filter(|_| key.revoked_ms.is_none()) else {
             return Err(Status::failed_precondition(format!(
                 "an earlier attempt of this request created key {id}, and its secret cannot be \
@@ -195,7 +202,9 @@ impl v1::model_service_server::ModelService for ModelApi {
             keys.sort_by_key(|key| key.id);
             keys.into_iter().map(|key| convert::key_to_proto(key, now_ms)).collect()
         };
-        Ok(view.answer(v1::ListKeysResponse { keys: planned(&self.0, &principal, list).await? }))
+        Ok(view.answer(v1::ListKeysResponse {
+            keys: limited(&self.0, &principal, Cost::Short, list).await?,
+        }))
     }
 
     async fn get_key(&self, request: Request<v1::GetKeyRequest>) -> Answer<v1::ApiKey> {

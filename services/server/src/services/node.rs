@@ -25,7 +25,7 @@ impl v1::node_service_server::NodeService for NodeApi {
         request: Request<v1::ListNodesRequest>,
     ) -> Result<Response<v1::ListNodesResponse>, Status> {
         let view = self.0.read_for(&request).await?;
-        let occupancy = convert::occupancy(&view);
+        let occupancy = self.0.scan(&principal(&request)?, &view, convert::occupancy).await?;
         Ok(view.answer(v1::ListNodesResponse { nodes: occupancy.nodes, index: occupancy.index }))
     }
 
@@ -37,12 +37,15 @@ impl v1::node_service_server::NodeService for NodeApi {
         let name = request.into_inner().name;
         let node = view.node_named(&name).ok_or_else(|| no_node(&name))?;
         let mut answer = convert::node_to_proto(&view, node);
-        (answer.hardware, answer.unlimited) = self.0.sessions.machine(node.id);
+        let leading = self.0.leading();
+        let sessions = leading.as_ref().map(|leading| &leading.sessions);
+        (answer.hardware, answer.unlimited) =
+            sessions.map(|all| all.machine(node.id)).unwrap_or_default();
         let witnesses = node.witnessing.saved.witnesses.iter();
         answer.witnesses = witnesses.map(|one| convert::node_name(&view, one.node)).collect();
         answer.outlasts_outage = node.is_firm()
             || node.witnessing.protects()
-                && !self.0.sessions.lacking_witnesses().contains(&node.id);
+                && !sessions.is_some_and(|all| all.lacks_witnesses(node.id));
         Ok(view.answer(answer))
     }
 

@@ -20,7 +20,7 @@ async fn leader(dir: &Path) -> Arc<Server> {
 /// machine.
 async fn hours_ahead(leader: &Server) -> [u64; 2] {
     leader.propose(&Principal::own("test"), None, Command::Tick).await.unwrap();
-    [leader.clock.now_ms().unwrap(), leader.read().await.unwrap().now_ms()]
+    [leader.leading().unwrap().clock.now_ms(), leader.read().await.unwrap().now_ms()]
         .map(|now_ms| (now_ms + HOUR_MS / 2 - wall_ms()) / HOUR_MS)
 }
 

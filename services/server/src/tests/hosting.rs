@@ -11,10 +11,10 @@ use super::*;
 use crate::{lock, services::ModelApi};
 
 /// Three replicas with the buyers `acme` and `beta` and a price for the model `m`. The first replica leads.
-async fn market(dir: &Path) -> (Vec<Arc<Server>>, ModelApi) {
+pub(super) async fn market(dir: &Path) -> (Vec<Arc<Server>>, ModelApi) {
     let servers = group(configs(dir).map(patient), |_, machine| machine).await;
     let is_leading = async {
-        while servers[0].clock.now_ms().is_none() {
+        while servers[0].leading().is_none() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
@@ -64,7 +64,7 @@ async fn a_buyer_reaches_only_its_own_keys_and_a_retry_never_returns_a_wrong_sec
     let (servers, models) = market(dir.path()).await;
     let created = create(&models, "acme", "app").await.unwrap();
     assert_eq!(create(&models, "acme", "app").await.unwrap().secret, created.secret);
-    lock(&servers[0].key_secrets).expire(u64::MAX);
+    lock(&servers[0].leading().unwrap().key_secrets).expire(u64::MAX);
     assert_eq!(create(&models, "acme", "app").await.unwrap_err(), Code::FailedPrecondition);
     assert_ne!(create(&models, "beta", "app").await.unwrap().secret, created.secret);
 
@@ -88,7 +88,7 @@ async fn a_follower_streams_only_the_changes_until_it_loses_the_leader() {
     let created = create(&models, "acme", "app").await.unwrap();
     create(&models, "beta", "other").await.unwrap();
     let (mut leader, mut follower) = (connect(&servers[0]).await, connect(&servers[1]).await);
-    let watch = v1::WatchCatalogRequest { gateway: "g".into() };
+    let watch = v1::WatchCatalogRequest { gateway: "g".into(), separate_instances: true };
     let mut updates = follower.watch_catalog(watch.clone()).await.unwrap().into_inner();
     let all = next_rows(&mut updates).await;
     assert_eq!((all.is_reset, all.keys.len(), all.tenants.len()), (true, 2, 2));

@@ -50,15 +50,13 @@ impl Cluster {
 
     /// Whether the buyer gets nothing from a node, because its processes fail to start and no job runs there.
     pub(crate) fn locks_buyer_out(&self, node: &Node) -> bool {
-        let runs = |task: &Task| {
-            task.node == node.id && task.phase.live() && task.phase != TaskPhase::Bound
-        };
+        let runs = |task: &Task| task.phase.up();
         node.sold.as_ref().is_some_and(|tenure| tenure.fault_until_ms.is_some())
             && !node
                 .owners()
                 .into_iter()
                 .filter_map(|id| self.allocations.get(id))
-                .any(|one| one.tasks.iter().any(runs))
+                .any(|one| self.tasks_at(one, node.id).any(runs))
     }
 
     /// A job could not be launched because the buyer has no Unix user on a node.
@@ -102,7 +100,8 @@ impl Cluster {
                     .and_then(|tenure| tenure.live_ssh())
                     .is_some_and(|ssh| ssh.port.is_none())
         };
-        if !lease.nodes.iter().any(is_starting) {
+        // Servers start roughly in the order of the nodes, so a search from the end stops early.
+        if !lease.nodes.iter().rev().any(is_starting) {
             outcome.effects.extend(lease.nodes.iter().map(|node| Effect::Push(*node)));
         }
     }

@@ -1,14 +1,23 @@
-//! Sends a node its complete desired state. Scripts and environments that tasks share are sent first, and only once.
+//! Builds a node's complete desired state. Scripts, environments and host lists are sent separately, and only once.
 
-use std::collections::BTreeSet;
-
-use rowen_api::v1::{Desired, DesiredTask, ServerMessage, Text, server_message::Kind};
-use rowen_state::{
-    Allocation, AllocationId, Cluster, Engine, NodeId, Owner, Serving, TaskPhase, TextId,
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    sync::Arc,
+    time::Duration,
 };
 
-use super::Sessions;
-use crate::{auth::secrets, config::Config, consensus::shared_settings, convert, market::keys};
+use rowen_api::v1::{Desired, DesiredTask, Rendezvous, Text, server_message::Kind};
+use rowen_state::{Allocation, AllocationId, Cluster, Engine, Owner, Serving, TaskPhase, TextId};
+
+use super::{Connection, Machine, pacer};
+use crate::{
+    auth::secrets,
+    config::Config,
+    consensus::shared_settings,
+    convert,
+    leader::{gangs::Gang, leading::Leading},
+    market::keys,
+};
 
 /// Why a task fails whose agent is too old for it.
 const TOO_OLD: &str = "the agent of this node is older than the control plane, and knows no scripts, containers, \
@@ -17,50 +26,95 @@ const TOO_OLD: &str = "the agent of this node is older than the control plane, a
 /// The variables that contain the key of a served instance. llama.cpp and vLLM read theirs without a flag.
 const ENGINE_KEY_VARIABLES: [&str; 3] = ["ROWEN_API_KEY", "LLAMA_API_KEY", "VLLM_API_KEY"];
 
-impl Sessions {
-    /// Sends `desired` to the agent of a node, if that is connected.
-    pub(crate) fn desire(
-        &self,
+/// The keys of the shared data that an agent has.
+#[derive(Default)]
+pub(super) struct SentData {
+    texts: BTreeSet<Vec<u8>>,
+    host_lists: BTreeSet<Vec<u8>>,
+}
+
+/// A desired state without its host lists.
+pub(super) struct Draft<'a> {
+    view: &'a Cluster,
+    machine: &'a Machine,
+    desired: Desired,
+    /// The tasks that need their gang's host list, by position.
+    launches: Vec<(usize, Arc<Gang>)>,
+}
+
+impl<'a> Draft<'a> {
+    pub(super) fn new(
         config: &Config,
-        view: &Cluster,
-        node: NodeId,
-        mut desired: Desired,
-    ) {
+        leading: &Leading,
+        view: &'a Cluster,
+        Connection { node, machine, .. }: &'a Connection,
+    ) -> Self {
+        let mut desired = convert::desired(view, *node, leading.fence, leading.clock.now_ms());
         desired.tasks.retain_mut(|task| add_secrets(config, view, task));
-        let mut attached = self.attached();
-        let Some(session) = attached.nodes.get_mut(&node) else { return };
-        session.private_files.desire(&desired);
-        if !session.machine.takes_texts {
-            desired
-                .tasks
-                .iter_mut()
-                .filter(|task| is_new(task))
-                .for_each(|task| fail(task, TOO_OLD));
+        let (mut launches, mut gangs) = (Vec::new(), BTreeMap::new());
+        for (at, task) in desired.tasks.iter_mut().enumerate() {
+            if !machine.takes_texts && is_new(task) {
+                fail(task, TOO_OLD);
+            }
+            if !machine.has_sessions && !task.kind.is_empty() {
+                fail(
+                    task,
+                    "the agent of this node does not support batch and interactive jobs; upgrade it",
+                );
+            }
+            let own = view.allocations().get(AllocationId(task.allocation));
+            let Some(own) = own.filter(|_| task.rendezvous.is_some()) else { continue };
+            let gang: &Arc<Gang> =
+                gangs.entry(own.id).or_insert_with(|| leading.gangs.get(view, own));
+            task.hints.extend(gang.hints.clone());
+            // Agents use the lists only to launch a task.
+            if gang.host_list.is_none() || own.tasks[task.rank as usize].phase == TaskPhase::Bound {
+                launches.push((at, gang.clone()));
+            }
         }
-        for task in desired
-            .tasks
-            .iter_mut()
-            .filter(|task| !task.kind.is_empty() && !session.machine.has_sessions)
-        {
-            fail(
-                task,
-                "the agent of this node does not support batch and interactive jobs; upgrade it",
-            );
+        Draft { view, machine, desired, launches }
+    }
+
+    /// The cost of the parts that grow with the size of a gang or a lease.
+    pub(super) fn cost(&self, sent: &SentData) -> Duration {
+        let leases = self.desired.tasks.iter().filter_map(|task| task.lease_access.as_ref());
+        let mut names: usize = leases.map(|access| 3 * access.peers.len()).sum();
+        let mut new_lists = BTreeMap::new();
+        for (_, gang) in &self.launches {
+            let Rendezvous { hosts, nodes, distinct_hosts, .. } = &gang.rendezvous;
+            match gang.host_list.as_ref().filter(|_| self.machine.takes_host_lists) {
+                Some(list) if sent.host_lists.contains(&list.key) => {}
+                Some(list) => drop(new_lists.insert(&list.key, list.deflated.len())),
+                None => names += hosts.len() + nodes.len() + distinct_hosts.len(),
+            }
         }
-        let keys = desired.tasks.iter().flat_map(|task| [&task.script, &task.environment]);
+        pacer::cost_of_names(names) + pacer::cost_of_bytes(new_lists.values().sum())
+    }
+
+    /// Adds the shared data that the agent lacks to `messages`, and returns the desired state, which must follow them.
+    pub(super) fn finish(mut self, sent: &mut SentData, messages: &mut VecDeque<Kind>) -> Desired {
+        let known_lists = std::mem::take(&mut sent.host_lists);
+        for (at, gang) in &self.launches {
+            let rendezvous = self.desired.tasks[*at].rendezvous.get_or_insert_default();
+            let Some(list) = gang.host_list.as_ref().filter(|_| self.machine.takes_host_lists)
+            else {
+                rendezvous.clone_from(&gang.rendezvous);
+                continue;
+            };
+            rendezvous.host_list.clone_from(&list.key);
+            if sent.host_lists.insert(list.key.clone()) && !known_lists.contains(&list.key) {
+                messages.push_back(Kind::HostList(list.clone()));
+            }
+        }
+        let keys = self.desired.tasks.iter().flat_map(|task| [&task.script, &task.environment]);
         let named: BTreeSet<Vec<u8>> = keys.filter(|key| !key.is_empty()).cloned().collect();
-        let new = named.difference(&session.texts).filter(|_| session.machine.takes_texts);
-        let texts = new.filter_map(|key| {
+        let new = named.difference(&sent.texts).filter(|_| self.machine.takes_texts);
+        messages.extend(new.filter_map(|key| {
             let id = TextId(key.as_slice().try_into().ok()?);
-            Some(Kind::Text(Text { key: key.clone(), text: view.text(id)?.to_string() }))
-        });
-        let kinds: Vec<Kind> = texts.chain([Kind::Desired(desired)]).collect();
-        session.texts = named;
-        let mut sent = kinds.into_iter().map(|kind| ServerMessage { kind: Some(kind) });
-        if sent.any(|message| session.sender.try_send(Ok(message)).is_err()) {
-            tracing::warn!(%node, "an agent is not reading its messages; closing its connection");
-            attached.nodes.remove(&node);
-        }
+            Some(Kind::Text(Text { key: key.clone(), text: self.view.text(id)?.to_string() }))
+        }));
+        sent.texts = named;
+        self.desired
     }
 }
 

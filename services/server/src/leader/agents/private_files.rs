@@ -11,6 +11,8 @@ pub(super) struct PrivateFiles {
     are_present: Option<bool>,
     /// The generation of the last desired state that contained a private file.
     desired_generation: Option<u64>,
+    /// Whether a heartbeat has reported private files since the last update of the desired state.
+    is_reported: bool,
 }
 
 impl PrivateFiles {
@@ -26,6 +28,12 @@ impl PrivateFiles {
     pub(super) fn observe(&mut self, heartbeat: &Heartbeat) {
         let may_download = self.desired_generation.is_some_and(|last| heartbeat.generation <= last);
         self.are_present = Some(heartbeat.has_private_files || may_download);
+        self.is_reported = heartbeat.has_private_files;
+    }
+
+    /// Returns true once for each heartbeat that reports private files.
+    pub(super) fn take_reported(&mut self) -> bool {
+        std::mem::take(&mut self.is_reported)
     }
 }
 

@@ -42,7 +42,7 @@ pub(crate) async fn tell_all<F: Future<Output = ()>>(server: &Server, tell: impl
         let view = views.borrow_and_update().clone();
         let is_due = view.has(Feature::JobEndHook)
             && view.meta().ends.is_none_or(|ends| ends.told < ends.last);
-        if !is_due || server.clock.now_ms().is_none() {
+        if !is_due || server.leading().is_none() {
             let Ok(()) = views.changed().await else { return };
         } else if let Err(status) = tell_some(server, &view, &tell).await {
             tracing::warn!(why = status.message(), "on_job_end has to wait");

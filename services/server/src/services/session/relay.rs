@@ -39,15 +39,16 @@ pub(super) async fn run(
             sleep(CHECK_PERIOD).await;
         }
     };
+    let Some(leading) = server.leading() else { return };
     let failure = tokio::select! {
         Err(status) = serve(&entry, &workers, &responses) => Some(status),
         () = route(&entry, &mut requests, &workers) => None,
         () = responses.closed() => None,
         () = revoked => Some(Status::unauthenticated("the certificate or token has expired or was revoked")),
-        _ = server.bridges.register(entry.session) => None,
+        _ = leading.bridges.register(entry.session) => None,
         _ = leadership.wait_for(|now| !now.ready || now.term != term) => None,
     };
-    server.bridges.unregister(entry.session);
+    leading.bridges.unregister(entry.session);
     // A step's client may be a batch script, whose credentials are those of its node.
     let is_node = matches!(&entry.principal.proof, Proof::Certificate(identity, _) if identity.starts_with("agent/"));
     if !(is_allowed() || (is_node && entry.step.is_some())) {

@@ -81,7 +81,7 @@ fn target(entry: &Entry, rank: u32) -> Result<(NodeId, v1::BridgeTarget), String
         });
         return Err(format!("the job has stopped on this node{}", why.unwrap_or_default()));
     };
-    if entry.server.sessions.lacks_sessions(task.node) {
+    if entry.server.leading().is_some_and(|leading| leading.sessions.lacks_sessions(task.node)) {
         return Err("the agent of this node does not support sessions; upgrade it".into());
     }
     let target = v1::BridgeTarget {
@@ -96,8 +96,9 @@ fn target(entry: &Entry, rank: u32) -> Result<(NodeId, v1::BridgeTarget), String
 
 async fn connect(entry: &Entry, node: NodeId, target: v1::BridgeTarget) -> Option<Bridge> {
     let server = &entry.server;
-    let mut ticket = server.bridges.expect(convert::node_name(&server.view(), node))?;
-    server.sessions.offer(node, server_message::Kind::Bridge(ticket.number)).then_some(())?;
+    let leading = server.leading()?;
+    let mut ticket = leading.bridges.expect(convert::node_name(&server.view(), node))?;
+    leading.sessions.offer(node, server_message::Kind::Bridge(ticket.number)).then_some(())?;
     let bridge = timeout(CONNECT_LIMIT, &mut ticket.bridge).await.ok()?.ok()?;
     bridge.outgoing.send(Ok(BridgeMessage { kind: Some(Kind::Target(target)) })).await.ok()?;
     Some(bridge)

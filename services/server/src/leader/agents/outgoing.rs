@@ -1,0 +1,157 @@
+//! The stream of messages to one agent.
+//!
+//! The queue holds only a marker for a new desired state. The message is built from the newest view when the transport
+//! asks for it, on the connection's own task. A slow agent therefore skips generations, and never causes a second copy.
+
+use std::{
+    collections::VecDeque,
+    pin::Pin,
+    sync::{Arc, Weak, atomic::Ordering::SeqCst},
+    task::{Context, Poll, ready},
+};
+
+use futures::Stream;
+use rowen_api::v1::{HeartbeatAck, ServerMessage, server_message::Kind};
+use rowen_raft::task;
+use tokio::{sync::mpsc, time::sleep_until};
+use tonic::Status;
+
+use super::{
+    Connection, QUEUE,
+    checks::SentChecks,
+    desired::{Draft, SentData},
+};
+use crate::{convert, leader::leading::Leading, lock, server::Server};
+
+/// An entry in the queue of a stream.
+pub(crate) enum Item {
+    Message(Kind),
+    /// The agent is registered. This also sends its first desired state.
+    Registered(Box<Updater>),
+    /// The node's desired state may have changed.
+    Update,
+    /// The pacer permits the update that it has delayed.
+    Turn,
+    /// Also triggers an update, for the changes that have no effect in the log, such as a new health policy.
+    HeartbeatAck(HeartbeatAck),
+    /// It is sent after the next update, because the agent launches tasks as soon as it receives it.
+    CheckAck(u64),
+}
+
+/// The messages for an agent. The stream ends when all senders of its queue are dropped.
+pub(crate) struct Outgoing {
+    items: mpsc::Receiver<Item>,
+    ready: VecDeque<Kind>,
+    updater: Option<Box<Updater>>,
+}
+
+impl Outgoing {
+    pub(crate) fn new() -> (mpsc::Sender<Item>, Outgoing) {
+        let (sender, items) = mpsc::channel(QUEUE);
+        (sender, Outgoing { items, ready: VecDeque::new(), updater: None })
+    }
+
+    fn process(&mut self, item: Item) {
+        match (item, &mut self.updater) {
+            (Item::Message(kind), _) => return self.ready.push_back(kind),
+            (Item::HeartbeatAck(ack), _) => self.ready.push_back(Kind::HeartbeatAck(ack)),
+            (Item::Registered(new), updater) => *updater = Some(new),
+            (Item::CheckAck(seq), Some(updater)) => updater.check_acks.push(seq),
+            (Item::Turn, Some(updater)) => updater.pace = Pace::Permitted,
+            _ => {}
+        }
+        if let Some(updater) = &mut self.updater {
+            updater.update(&mut self.ready);
+        }
+    }
+}
+
+impl Stream for Outgoing {
+    type Item = Result<ServerMessage, Status>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        loop {
+            if let Some(kind) = self.ready.pop_front() {
+                return Poll::Ready(Some(Ok(ServerMessage { kind: Some(kind) })));
+            }
+            let Some(item) = ready!(self.items.poll_recv(context)) else {
+                return Poll::Ready(None);
+            };
+            self.process(item);
+        }
+    }
+}
+
+/// Remembers what an agent was sent, and sends what has changed since.
+pub(crate) struct Updater {
+    server: Arc<Server>,
+    leading: Arc<Leading>,
+    /// A strong reference would keep the queue open forever.
+    connection: Weak<Connection>,
+    generation: Option<u64>,
+    checks: SentChecks,
+    data: SentData,
+    check_acks: Vec<u64>,
+    pace: Pace,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Pace {
+    Unreserved,
+    Waiting,
+    Permitted,
+}
+
+impl Updater {
+    pub(crate) fn new(
+        server: Arc<Server>,
+        leading: Arc<Leading>,
+        connection: &Arc<Connection>,
+    ) -> Box<Updater> {
+        Box::new(Updater {
+            server,
+            leading,
+            connection: Arc::downgrade(connection),
+            generation: None,
+            checks: SentChecks::default(),
+            data: SentData::default(),
+            check_acks: Vec::new(),
+            pace: Pace::Unreserved,
+        })
+    }
+
+    fn update(&mut self, messages: &mut VecDeque<Kind>) {
+        let Some(connection) = self.connection.upgrade().filter(|_| self.pace != Pace::Waiting)
+        else {
+            return;
+        };
+        let is_permitted = std::mem::replace(&mut self.pace, Pace::Unreserved) == Pace::Permitted;
+        // The flag is cleared before the view is read, so that no later change is missed.
+        connection.is_update_due.store(false, SeqCst);
+        let (view, node) = (self.server.view(), connection.node);
+        let row = view.nodes().get(node);
+        if let Some(row) = row.filter(|_| connection.machine.runs_checks) {
+            messages.extend(self.checks.update(&view, row).map(Kind::Checks));
+        }
+        // A lease that takes an idle node changes no task, so the generation stays the same.
+        let must_delete = lock(&connection.observed).private_files.take_reported()
+            && convert::is_for_buyer(&view, node);
+        if must_delete || self.generation != Some(row.map_or(0, |row| row.generation)) {
+            let draft = Draft::new(&self.server.config, &self.leading, &view, &connection);
+            if !is_permitted && let Some(at) = self.leading.pacer.reserve(draft.cost(&self.data)) {
+                self.pace = Pace::Waiting;
+                let connection = self.connection.clone();
+                task::spawn(async move {
+                    sleep_until(at).await;
+                    connection.upgrade().map(|connection| connection.push(Item::Turn))
+                });
+                return;
+            }
+            let desired = draft.finish(&mut self.data, messages);
+            self.generation = Some(desired.generation);
+            lock(&connection.observed).private_files.desire(&desired);
+            messages.push_back(Kind::Desired(desired));
+        }
+        messages.extend(self.check_acks.drain(..).map(Kind::CheckAck));
+    }
+}

@@ -1,0 +1,94 @@
+//! Acknowledges heartbeats, on a task that does nothing else and never waits for the log.
+//!
+//! A majority of the replicas must confirm the leadership after a heartbeat has arrived. Otherwise, a leader that was
+//! replaced could keep extending heartbeat timeouts. All waiting heartbeats share one confirmation.
+
+use std::{sync::Arc, time::Duration};
+
+use rowen_api::v1;
+use rowen_planted::{Bug, planted};
+use tokio::{
+    sync::{OwnedSemaphorePermit, oneshot},
+    time::{Instant, sleep_until},
+};
+
+use super::{
+    agents::{Connection, outgoing::Item},
+    clock::boot_ms,
+    leading::Leading,
+    mailbox::Mailbox,
+    testimony::Testimony,
+};
+use crate::{consensus::timing, lock, server::Server};
+
+/// The maximum number of confirmations per heartbeat interval.
+const ROUNDS_PER_HEARTBEAT: u32 = 10;
+
+/// The requests that wait for the next confirmation.
+pub(crate) type Heartbeats = Mailbox<Request>;
+
+pub(crate) enum Request {
+    /// The sender is dropped if the leadership is not confirmed.
+    Hello(oneshot::Sender<()>),
+    Heartbeat(Heartbeat),
+}
+
+pub(crate) struct Heartbeat {
+    pub(crate) connection: Arc<Connection>,
+    pub(crate) seq: u64,
+    pub(crate) testimony: Option<Testimony>,
+    /// Limits the number of waiting heartbeats of one agent.
+    pub(crate) _permit: OwnedSemaphorePermit,
+}
+
+/// Runs until it is aborted at the end of the term.
+pub(super) async fn run(server: Arc<Server>, leading: Arc<Leading>) {
+    let mut next_round = Instant::now();
+    loop {
+        leading.heartbeats.wait().await;
+        sleep_until(next_round).await;
+        let heartbeat_ms = timing::in_force(&server, &server.view()).heartbeat_ms;
+        next_round = Instant::now() + Duration::from_millis(heartbeat_ms) / ROUNDS_PER_HEARTBEAT;
+        let requests = leading.heartbeats.take();
+        let is_confirmed =
+            planted(Bug::RenewWithoutQuorum) || server.replica.confirm_leadership().await.is_ok();
+        // This replica may have lost the leadership and regained it in the meantime.
+        if is_confirmed && is_current(&server, &leading) {
+            answer(&server, &leading, requests);
+        }
+    }
+}
+
+/// Whether the term of `leading` is still Raft's term.
+pub(crate) fn is_current(server: &Server, leading: &Leading) -> bool {
+    let leadership = server.replica.leadership().borrow().clone();
+    leadership.ready && server.fence(leadership.term) == leading.fence
+}
+
+fn answer(server: &Server, leading: &Leading, requests: Vec<Request>) {
+    let mut watch = lock(&leading.watch);
+    let (view, leader_ms) = (server.view(), boot_ms());
+    let in_force = timing::in_force(server, &view);
+    let (revoked, cluster_ms) = (view.revoked_replicas(), leading.clock.now_ms());
+    for request in requests {
+        let Heartbeat { connection, seq, testimony, .. } = match request {
+            Request::Heartbeat(heartbeat) => heartbeat,
+            Request::Hello(confirmed) => {
+                let _ = confirmed.send(()); // The agent may have disconnected.
+                continue;
+            }
+        };
+        let Connection { node, came, timing, .. } = *connection;
+        let is_registered = view.nodes().get(node).is_some_and(|row| row.came == came);
+        if !(is_registered && timing == in_force && watch.renew(&view, node, timing, leader_ms)) {
+            connection.close();
+            continue;
+        }
+        if let Some(testimony) = testimony {
+            watch.testify(&view, node, testimony);
+        }
+        let (term, revoked) = (leading.fence, revoked.clone());
+        let ack = v1::HeartbeatAck { seq, term, revoked, leader_ms, cluster_ms };
+        connection.push(Item::HeartbeatAck(ack));
+    }
+}

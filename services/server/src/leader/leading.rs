@@ -1,0 +1,63 @@
+//! [`Leading`] holds the state that exists only while this replica is the leader.
+
+use std::sync::Mutex;
+
+use rowen_state::{Cluster, Timing};
+
+use super::{
+    agents::{Sessions, pacer::Pacer},
+    bridges::Bridges,
+    clock::{Clock, boot_ms},
+    gangs::Gangs,
+    heartbeats::Heartbeats,
+    liveness::Watch,
+    progress::Progress,
+    reports::Reports,
+    step_exits::StepExits,
+};
+use crate::{
+    console::links::Links,
+    hosting::{gateways::Gateways, key_secrets::KeySecrets},
+};
+
+/// The state that the leader's loop shares with the services during one term. Every term starts with a new one.
+pub(crate) struct Leading {
+    /// The number by which agents order leaders. See [`crate::server::Server::fence`].
+    pub(crate) fence: u64,
+    pub(crate) clock: Clock,
+    /// Read the view after locking this, so that it never sees an older state after a newer one.
+    pub(crate) watch: Mutex<Watch>,
+    pub(crate) sessions: Sessions,
+    pub(crate) heartbeats: Heartbeats,
+    pub(crate) reports: Reports,
+    pub(crate) gangs: Gangs,
+    pub(crate) pacer: Pacer,
+    pub(crate) progress: Mutex<Progress>,
+    pub(crate) bridges: Bridges,
+    pub(crate) step_exits: Mutex<StepExits>,
+    pub(crate) gateways: Mutex<Gateways>,
+    pub(crate) key_secrets: Mutex<KeySecrets>,
+    pub(crate) links: Mutex<Links>,
+}
+
+impl Leading {
+    /// `configured` is the timing that applies until the state has one.
+    pub(super) fn new(fence: u64, clock: Clock, configured: Timing, view: &Cluster) -> Leading {
+        Leading {
+            fence,
+            clock,
+            watch: Mutex::new(Watch::new(configured, view, boot_ms())),
+            sessions: Sessions::new(fence),
+            heartbeats: Heartbeats::default(),
+            reports: Reports::default(),
+            gangs: Gangs::default(),
+            pacer: Pacer::default(),
+            progress: Mutex::default(),
+            bridges: Bridges::default(),
+            step_exits: Mutex::default(),
+            gateways: Mutex::default(),
+            key_secrets: Mutex::default(),
+            links: Mutex::default(),
+        }
+    }
+}

@@ -1,0 +1,239 @@
+//! Registers an agent that has sent its hello. If nothing has changed on its node, that needs no log entry.
+//!
+//! A hello can arrive after a newer one of the same agent. If it were logged, the tasks that the agent has launched since
+//! would count as lost while they are running. The state rejects such a hello only if the newer one was logged, so this
+//! module prevents the other cases. See `docs/designs/0020-agent-streams.md`.
+
+use std::sync::Arc;
+
+use rowen_api::{
+    AGENT_PROTOCOL,
+    v1::{self, agent_message, server_message},
+};
+use rowen_state::{Cluster, Feature, Liveness, NodeId, NodeReport, Reader, Timing, Words};
+use rowen_tls::Certificate;
+use tokio::sync::{mpsc, oneshot};
+use tonic::Code;
+
+use super::{
+    Incoming, next,
+    session::{Session, come_again, not_leading},
+};
+use crate::{
+    consensus::timing,
+    convert,
+    leader::{
+        admission::{Handshake, enough_per_s},
+        agents::{
+            Connection, Machine,
+            outgoing::{Item, Updater},
+        },
+        clock::boot_ms,
+        heartbeats,
+        leading::Leading,
+        reports::{self, Registration},
+    },
+    lock,
+    server::Server,
+};
+
+/// Returns the agent's session, and the first message after the hello if that had to be read.
+pub(super) async fn register(
+    server: Arc<Server>,
+    (hello, certificate): (v1::Hello, Option<Arc<Certificate>>),
+    incoming: &mut Incoming,
+    outgoing: &mpsc::Sender<Item>,
+) -> Result<(Session, Option<agent_message::Kind>), v1::Refused> {
+    check_identity(&server, &hello, certificate.as_deref())?;
+    let leading = lead(&server, &hello)?;
+    let report = check_node(&server.view(), &leading, &hello)?;
+    let node = report.node;
+    let _handshake = admit(&server, &leading, node)?;
+    let number = leading.sessions.number_hello(&report).ok_or_else(disconnected)?;
+    let timing = timing::in_force(&server, &server.view());
+    let (confirm, confirmed) = oneshot::channel();
+    leading.heartbeats.push(heartbeats::Request::Hello(confirm));
+    tokio::select! {
+        confirmed = confirmed => confirmed.map_err(|_| not_leading(&server))?,
+        () = outgoing.closed() => return Err(disconnected()),
+    }
+    leading.clock.catch_up(server.view().now_ms(), hello.cluster_ms);
+    let welcome = welcome(&server.view(), node, leading.fence, timing);
+    let welcome = Item::Message(server_message::Kind::Welcome(welcome));
+    outgoing.try_send(welcome).map_err(|_| disconnected())?;
+
+    let registers_later = report.witness.is_some() && !server.view().has(Feature::Witnesses);
+    let mut first = None;
+    let came = match resume(&server, &leading, &report) {
+        Some(came) => came,
+        None => {
+            if may_have_resumed(&server.view(), &report) {
+                // A response to the welcome proves that the agent has not used another stream with an earlier leader.
+                first = Some(next(incoming).await.ok_or_else(disconnected)?);
+            }
+            log(&server, &leading, report).await?
+        }
+    };
+    let machine = Machine {
+        buyer_access: hello.buyer_access(),
+        folder: hello.folder,
+        hardware: hello.gpus,
+        unlimited: hello.unlimited,
+        takes_texts: hello.takes_texts,
+        takes_host_lists: hello.takes_host_lists,
+        runs_checks: hello.runs_checks,
+        has_sessions: hello.has_sessions,
+        certificate,
+    };
+    let stream = (node, number, came);
+    let connection = Connection::new(&server.view(), stream, timing, machine, outgoing.clone());
+    if !leading.sessions.attach(&connection) {
+        return Err(not_leading(&server));
+    }
+    connection.push(Item::Registered(Updater::new(server.clone(), leading.clone(), &connection)));
+    tracing::info!(node = hello.node, "agent attached");
+    let session =
+        Session::new(server, leading, connection, outgoing.clone(), hello.node, registers_later);
+    Ok((session, first))
+}
+
+fn check_identity(
+    server: &Server,
+    hello: &v1::Hello,
+    certificate: Option<&Certificate>,
+) -> Result<(), v1::Refused> {
+    let only = certificate.map(|own| &own.identity.name);
+    let Some(only) = only.filter(|only| **only != hello.node) else { return Ok(()) };
+    server.audit.denied(format!("agent/{only}"), format!("speak for node {:.64}", hello.node));
+    let node = &hello.node;
+    Err(permanent(format!(
+        "the certificate belongs to agent/{only}; issue a certificate for agent/{node}"
+    )))
+}
+
+/// Fails unless this replica leads, and the agent has not seen a newer leader.
+fn lead(server: &Server, hello: &v1::Hello) -> Result<Arc<Leading>, v1::Refused> {
+    if hello.protocol != AGENT_PROTOCOL {
+        return Err(permanent(format!(
+            "the agent uses protocol {}, but this replica uses {AGENT_PROTOCOL}; run the same \
+             version of Rowen on both",
+            hello.protocol
+        )));
+    }
+    let leading = server.leading().filter(|leading| {
+        leading.fence >= hello.highest_term && heartbeats::is_current(server, leading)
+    });
+    leading.ok_or_else(|| not_leading(server))
+}
+
+fn check_node(
+    view: &Cluster,
+    leading: &Leading,
+    hello: &v1::Hello,
+) -> Result<NodeReport, v1::Refused> {
+    let Some(node) = view.node_named(&hello.node) else {
+        // The agent may try again, because an operator may be about to add the node.
+        return Err(until_mended(format!(
+            "the fabric has no node {}; add it with `rowen fabric set`, or correct --node; to join again \
+             with a token, delete `tls` in the agent's --dir",
+            hello.node
+        )));
+    };
+    if node.liveness == Liveness::Up && leading.sessions.is_anothers(node.id, &hello.folder) {
+        return Err(until_mended(format!(
+            "an agent on {} is already registered as {}; give each machine a unique node \
+             name, or stop that agent",
+            node.addr, hello.node
+        )));
+    }
+    convert::node_report(node.id, hello).map_err(|error| permanent(error.to_string()))
+}
+
+/// Limits the rate of registrations. After a leader change, thousands of agents connect at once.
+fn admit(server: &Server, leading: &Leading, node: NodeId) -> Result<Handshake, v1::Refused> {
+    let view = server.view();
+    let enough = || enough_per_s(view.nodes().len(), timing::in_force(server, &view).node_lease_ms);
+    let per_s = server.config.agents_per_s.unwrap_or_else(enough);
+    leading.sessions.admit(node, boot_ms(), per_s).map_err(|retry_after_ms| v1::Refused {
+        why: "too many agents are connecting at once".into(),
+        retry_after_ms,
+        ..Default::default()
+    })
+}
+
+fn welcome(view: &Cluster, node: NodeId, term: u64, timing: Timing) -> v1::Welcome {
+    let witnessing = view.nodes().get(node).map(|row| &row.witnessing);
+    v1::Welcome {
+        saved_witnesses: witnessing.and_then(|of| convert::witness_set_id(view, &of.saved)),
+        next_witnesses: witnessing.and_then(|of| convert::witness_set_id(view, of.next.as_ref()?)),
+        term,
+        node_lease_ms: timing.node_lease_ms,
+        heartbeat_ms: timing.heartbeat_ms,
+        kill_ms: timing.kill_ms,
+        hears_gpu_health: true,
+        accepts_port_health: true,
+        hears_checkpoints: true,
+        tells_revoked: true,
+        takes_logs: true,
+    }
+}
+
+/// Continues the node's existing registration, and returns its log index.
+fn resume(server: &Server, leading: &Leading, report: &NodeReport) -> Option<u64> {
+    let mut watch = lock(&leading.watch);
+    let view = server.view();
+    let node = view.nodes().get(report.node)?;
+    (view.is_resumable(report) && watch.resume(node, boot_ms())).then_some(node.came)
+}
+
+/// Whether the agent may have sent a newer hello that is not in the log.
+fn may_have_resumed(view: &Cluster, report: &NodeReport) -> bool {
+    view.has(Feature::NodeBatches)
+        && view.nodes().get(report.node).is_some_and(|node| node.boot_id == report.boot_id)
+}
+
+/// Logs a registration, and returns its log index.
+async fn log(server: &Server, leading: &Leading, report: NodeReport) -> Result<u64, v1::Refused> {
+    let summary = NodeReport { tasks: Vec::new(), ..report.clone() };
+    let known_addr = server.view().nodes().get(report.node).map(|node| node.addr.clone());
+    let (logged, index) = oneshot::channel();
+    let enqueue = |report| {
+        let registration = Box::new(Registration { report, logged });
+        leading.reports.push(reports::Request::Registration(registration));
+    };
+    leading.sessions.if_newest(report, enqueue).ok_or_else(disconnected)?;
+    let index = index.await.map_err(|_| not_leading(server))?;
+    let index = index.map_err(|status| v1::Refused {
+        why: status.message().to_owned(),
+        until_mended: status.code() == Code::FailedPrecondition,
+        ..Default::default()
+    })?;
+    let view = server.view();
+    let is_accepted = view.nodes().get(summary.node).is_some_and(|node| {
+        (node.came, node.said_ms, &node.folder) == (index, summary.said_ms, &summary.folder)
+    });
+    if !is_accepted {
+        // Apply has skipped this part of a batch, or a newer hello has replaced it.
+        return Err(match view.may_come(&summary) {
+            Err(why) => until_mended(Words::new(&view, Reader::Everything).refusal(&why).sentence),
+            Ok(()) => come_again(server),
+        });
+    }
+    if known_addr.is_some_and(|addr| !addr.is_empty() && addr != summary.addr) {
+        leading.gangs.clear();
+    }
+    Ok(index)
+}
+
+fn disconnected() -> v1::Refused {
+    v1::Refused { why: "the agent disconnected".into(), ..Default::default() }
+}
+
+/// The agent may try again, but it is rejected until an operator fixes the cause.
+fn until_mended(why: String) -> v1::Refused {
+    v1::Refused { why, until_mended: true, ..Default::default() }
+}
+
+fn permanent(why: String) -> v1::Refused {
+    v1::Refused { why, r#final: true, ..Default::default() }
+}

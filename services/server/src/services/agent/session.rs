@@ -1,0 +1,332 @@
+//! Handles the messages of a registered agent. Reports that wait for the log never delay its heartbeats.
+
+use std::{
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use futures::StreamExt as _;
+use rowen_api::v1::{self, agent_message::Kind};
+use rowen_raft::task;
+use rowen_state::{Allocation, AllocationId, Command, Feature, NodeId, Owner, Timing};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+
+use super::Incoming;
+use crate::{
+    auth::principal::Principal,
+    convert,
+    leader::{
+        agents::{Connection, outgoing::Item},
+        clock::boot_ms,
+        heartbeats::{self, Heartbeat},
+        leading::Leading,
+        progress::Reporter,
+        reports::{self, Report},
+        testimony::Testimony,
+    },
+    lock,
+    server::Server,
+    services::join,
+};
+
+/// The number of heartbeats, of reports and of other messages that one agent may have waiting.
+const BUSY: usize = 32;
+/// The minimum time between two log entries for a gang's checkpoints.
+const CHECKPOINT_MS: u64 = 10_000;
+
+/// One agent's stream, after its hello was accepted.
+pub(super) struct Session {
+    server: Arc<Server>,
+    leading: Arc<Leading>,
+    connection: Arc<Connection>,
+    outgoing: mpsc::Sender<Item>,
+    node: NodeId,
+    name: String,
+    /// The agent can be a witness, but the cluster version could not record that when it connected.
+    registers_later: bool,
+    heartbeats: Arc<Semaphore>,
+    reports: Arc<Semaphore>,
+    /// Limits the other messages.
+    busy: Arc<Semaphore>,
+    /// A hash of the last report, and its number for as long as it waits for the log.
+    last_report: (u128, Weak<AtomicU64>),
+}
+
+impl Session {
+    pub(super) fn new(
+        server: Arc<Server>,
+        leading: Arc<Leading>,
+        connection: Arc<Connection>,
+        outgoing: mpsc::Sender<Item>,
+        name: String,
+        registers_later: bool,
+    ) -> Session {
+        let [heartbeats, reports, busy] = [(); 3].map(|()| Arc::new(Semaphore::new(BUSY)));
+        Session {
+            server,
+            leading,
+            node: connection.node,
+            connection,
+            outgoing,
+            name,
+            registers_later,
+            heartbeats,
+            reports,
+            busy,
+            last_report: Default::default(),
+        }
+    }
+
+    /// Handles `first` and all later messages. If this replica ends the stream, returns the last message for the agent,
+    /// which would otherwise notice only when its heartbeats are not acknowledged.
+    pub(super) async fn run(
+        mut self,
+        first: Option<Kind>,
+        incoming: Incoming,
+    ) -> Option<v1::Refused> {
+        let (connection, outgoing) = (self.connection.clone(), self.outgoing.clone());
+        let is_closed_here = tokio::select! {
+            _ = self.serve(first, incoming) => false,
+            () = outgoing.closed() => false,
+            () = connection.closed.notified() => true,
+        };
+        connection.close();
+        self.leading.sessions.detach(&connection);
+        tracing::info!(node = self.name, "agent detached");
+        is_closed_here.then(|| come_again(&self.server))
+    }
+
+    /// Handles messages until the stream ends, or until the agent violates the protocol.
+    async fn serve(&mut self, mut first: Option<Kind>, mut incoming: Incoming) -> Option<()> {
+        // An older agent's heartbeats wait behind its log chunks. This is how long all readers of the node's logs may
+        // delay them together.
+        let Timing { heartbeat_ms, node_lease_ms, .. } = self.connection.timing;
+        let all = Duration::from_millis((3 * heartbeat_ms).min(node_lease_ms / 3));
+        let (mut patience, mut ports_match, mut replicas) = (all, true, Vec::new());
+        loop {
+            let kind = match first.take() {
+                Some(kind) => kind,
+                None => incoming.next().await?.ok()?.kind?,
+            };
+            let permit = self.busy.clone().acquire_owned();
+            match kind {
+                Kind::Hello(_) => return None,
+                Kind::Heartbeat(heartbeat) => {
+                    // Each heartbeat gives the readers only the time until the next one, so delays do not add up.
+                    patience = (patience + Duration::from_millis(heartbeat_ms)).min(all);
+                    self.heartbeat(&heartbeat);
+                    if let Some(new) = join::new_replicas(&self.server, &self.name, &mut replicas) {
+                        self.connection.send(new);
+                    }
+                }
+                Kind::Report(report) => self.report(report),
+                Kind::Log(chunk) => self.connection.log_chunk(chunk, &mut patience).await,
+                Kind::GpuHealth(health) => self.gpu_health(&health, permit.await.ok()?),
+                Kind::PortHealth(health) => {
+                    self.port_health(&health, &mut ports_match, permit.await.ok()?);
+                }
+                Kind::WorkSaved(saved) => self.checkpoint(saved, permit.await.ok()?),
+                Kind::CheckReport(report) => self.check_report(&report, permit.await.ok()?),
+                Kind::StepExit(exit) => self.step_exit(&exit, permit.await.ok()?),
+            }
+        }
+    }
+
+    fn heartbeat(&self, heartbeat: &v1::Heartbeat) {
+        if self.registers_later && self.server.view().has(Feature::Witnesses) {
+            return self.connection.close();
+        }
+        self.measured(&heartbeat.measured);
+        self.progress(&heartbeat.progress);
+        self.connection.observe(heartbeat);
+        let Ok(_permit) = self.heartbeats.clone().try_acquire_owned() else { return };
+        let (connection, seq) = (self.connection.clone(), heartbeat.seq);
+        let came = connection.came;
+        let testimony =
+            heartbeat.testimony.map(|said| Testimony { came, received_ms: boot_ms(), said });
+        let heartbeat = Heartbeat { connection, seq, testimony, _permit };
+        self.leading.heartbeats.push(heartbeats::Request::Heartbeat(heartbeat));
+    }
+
+    /// Queues a report for the log. Agents resend every report that is not acknowledged within a second. A slow log
+    /// would fall further behind if it had to store those copies too.
+    fn report(&mut self, mut report: v1::Report) {
+        let seq = std::mem::take(&mut report.seq);
+        let hash = xxhash_rust::xxh3::xxh3_128(&prost::Message::encode_to_vec(&report));
+        if let Some(waiting) = self.last_report.1.upgrade().filter(|_| self.last_report.0 == hash) {
+            return waiting.store(seq, Relaxed);
+        }
+        let Ok(_permit) = self.reports.clone().try_acquire_owned() else { return };
+        let (node, seq, outgoing) = (self.node, Arc::new(seq.into()), self.outgoing.clone());
+        self.last_report = (hash, Arc::downgrade(&seq));
+        let tasks = report.tasks.iter().map(|task| convert::task_report(node, task)).collect();
+        let report = Report { node, seq, tasks, outgoing, _permit };
+        self.leading.reports.push(reports::Request::Report(report));
+    }
+
+    fn step_exit(&self, exit: &v1::StepExit, permit: OwnedSemaphorePermit) {
+        let view = self.server.view();
+        let end = lock(&self.leading.step_exits).report(&view, self.node, exit, boot_ms());
+        if let Some(end) = end {
+            task::spawn(self.write_down(end, permit));
+        }
+    }
+
+    /// Records the usage of running tasks. It is logged only when GPUs have become idle or busy.
+    fn measured(&self, tasks: &[v1::TaskReport]) {
+        if tasks.is_empty() {
+            return;
+        }
+        let view = self.server.view();
+        let (mut known, mut changed) = (Vec::new(), Vec::new());
+        for report in tasks.iter().map(|task| convert::task_report(self.node, task)) {
+            let own =
+                view.allocations().get(report.allocation).filter(|own| own.epoch == report.epoch);
+            let task = own.and_then(|own| own.tasks.get(report.rank as usize));
+            let Some(task) = task.filter(|task| task.node == self.node && task.phase.up()) else {
+                continue;
+            };
+            if report
+                .usage
+                .as_ref()
+                .is_some_and(|usage| usage.idle_gpus.and(task.gpus) != task.idle_gpus())
+            {
+                // The phase Ready would claim that the probe passes, which a measurement does not show.
+                let phase = rowen_state::TaskPhase::Running;
+                changed.push(rowen_state::TaskReport { phase, instance: None, ..report.clone() });
+            }
+            known.push(report);
+        }
+        self.connection.keep_measured(known);
+        // If the replica is busy now, the next measurement brings the change again.
+        if !changed.is_empty()
+            && view.has(Feature::TaskUsage)
+            && let Ok(permit) = self.busy.clone().try_acquire_owned()
+        {
+            task::spawn(self.write_down(Command::Report(changed), permit));
+        }
+    }
+
+    /// Records the progress of running tasks. Only a hang is logged.
+    fn progress(&self, tasks: &[v1::TaskProgress]) {
+        let Connection { node, number, timing, .. } = *self.connection;
+        let from = Reporter { node, came: number, heartbeat_ms: timing.heartbeat_ms };
+        for task in tasks {
+            let view = self.server.view();
+            let command = lock(&self.leading.progress).report(&view, from, task, boot_ms());
+            if let Some(command) = command
+                && let Ok(permit) = self.busy.clone().try_acquire_owned()
+            {
+                task::spawn(self.write_down(command, permit));
+            }
+        }
+    }
+
+    /// Logs changes in the health of GPUs. The agent resends the message periodically, so it is not acknowledged.
+    fn gpu_health(&self, said: &v1::GpuHealth, permit: OwnedSemaphorePermit) {
+        let view = self.server.view();
+        let reports = convert::gpu_reports(&view, &self.name, said);
+        let command = Command::SetHealth(reports);
+        let none = matches!(&command, Command::SetHealth(reports) if reports.is_empty());
+        if none || view.meta().version < command.since() {
+            return;
+        }
+        tracing::warn!(node = self.name, ?command, "GPU health changed on this node");
+        task::spawn(self.write_down(command, permit));
+    }
+
+    /// Writes changes of the node's rails to the log. `matched` is whether the previous ports matched the fabric.
+    fn port_health(&self, said: &v1::PortHealth, matched: &mut bool, permit: OwnedSemaphorePermit) {
+        let reports = convert::rail_reports(&self.server.view(), self.node, &said.ports);
+        if std::mem::replace(matched, reports.is_some()) && reports.is_none() {
+            tracing::warn!(
+                node = self.name,
+                "links are not monitored, because the node's InfiniBand ports do not match its leaf \
+                 switches; list one port per leaf switch with `rowen agent --ib-ports`"
+            );
+        }
+        if let Some(reports) = reports.filter(|reports| !reports.is_empty()) {
+            tracing::warn!(node = self.name, ?reports, "link health changed on this node");
+            task::spawn(self.write_down(Command::SetHealth(reports), permit));
+        }
+    }
+
+    /// Logs a gang's checkpoint. All of its workers may report it, but one entry every few seconds is enough.
+    fn checkpoint(&self, said: v1::WorkSaved, permit: OwnedSemaphorePermit) {
+        let view = self.server.view();
+        let command = convert::checkpoint(self.node, said);
+        // A report from another node must not suppress those of the gang's own nodes.
+        let is_here = |one: &&Allocation| view.ranks_on(one, self.node).next().is_some();
+        let gang = view.allocations().get(AllocationId(said.allocation)).filter(is_here);
+        let Some(Owner::Gang { job, .. }) = gang.map(|one| one.owner) else { return };
+        let said_ms = view.jobs().get(job).and_then(|job| job.checkpoint_ms);
+        // No later report would replace the one from the grace period.
+        let stop_ms = gang.and_then(|one| one.stop).map_or(0, |stop| stop.since_ms);
+        let due = said_ms
+            .is_none_or(|said_ms| said_ms < stop_ms || view.now_ms() >= said_ms + CHECKPOINT_MS);
+        if due && view.meta().version >= command.since() && self.leading.sessions.begin_saving(job)
+        {
+            let (leading, written) = (self.leading.clone(), self.write_down(command, permit));
+            task::spawn(async move {
+                written.await;
+                leading.sessions.end_saving(job);
+            });
+        }
+    }
+
+    /// Logs the results of checks that have changed, and then acknowledges them.
+    fn check_report(&self, report: &v1::CheckReport, permit: OwnedSemaphorePermit) {
+        let (server, connection, view) =
+            (self.server.clone(), self.connection.clone(), self.server.view());
+        let (seq, principal) = (report.seq, Principal::agent(&self.name));
+        let news = convert::care::check_report(&view, self.node, report);
+        let news = news.filter(|report| view.is_news(report));
+        task::spawn(async move {
+            let _permit = permit;
+            if let Some(report) = news {
+                let command = Command::Care(rowen_state::Care::Report(report));
+                let Ok(_) = server.propose(&principal, None, command).await else { return };
+            }
+            connection.push(Item::CheckAck(seq));
+        });
+    }
+
+    /// Proposes a command in the agent's name. The agent does not wait for it.
+    fn write_down(
+        &self,
+        command: Command,
+        permit: OwnedSemaphorePermit,
+    ) -> impl Future<Output = ()> + use<> {
+        let (server, principal) = (self.server.clone(), Principal::agent(&self.name));
+        async move {
+            let _permit = permit;
+            if let Err(status) = server.propose(&principal, None, command).await {
+                let (node, why) = (principal.name, status.message());
+                tracing::debug!(node, why, "cannot commit a command for an agent");
+            }
+        }
+    }
+}
+
+/// Directs an agent to the leader, if that is known.
+pub(super) fn not_leading(server: &Server) -> v1::Refused {
+    let leadership = server.replica.leadership().borrow().clone();
+    let leader = leadership.leader.filter(|_| !leadership.is_leader);
+    v1::Refused {
+        why: "this replica is not the leader".into(),
+        leader: leader.map(|leader| leader.addr).unwrap_or_default(),
+        ..Default::default()
+    }
+}
+
+/// Directs an agent whose stream ends to the leader, which may still be this replica.
+pub(super) fn come_again(server: &Server) -> v1::Refused {
+    if !server.replica.leadership().borrow().ready {
+        return not_leading(server);
+    }
+    let why = "the agent must register again".into();
+    v1::Refused { why, leader: server.config.address(), ..Default::default() }
+}

@@ -1,0 +1,143 @@
+//! Tests of agent streams: host lists, and reconnection without a log entry.
+
+use futures::{StreamExt as _, channel::mpsc};
+use rowen_api::{
+    host_list,
+    v1::{self, AgentMessage, agent_message, server_message::Kind},
+};
+use rowen_state::{Feature, JobState, NodeId};
+
+use super::*;
+use crate::{leader::agents::outgoing::Outgoing, services::AgentApi};
+
+const NODES: u32 = 12;
+
+struct Agent {
+    sender: mpsc::UnboundedSender<Result<AgentMessage, tonic::Status>>,
+    messages: Outgoing,
+}
+
+impl Agent {
+    /// Sends a hello, and waits for the welcome.
+    async fn connect(server: &Arc<Server>, hello: v1::Hello) -> Agent {
+        let (sender, incoming) = mpsc::unbounded();
+        let messages = AgentApi(server.clone()).serve(Box::pin(incoming), None);
+        let mut agent = Agent { sender, messages };
+        agent.send(agent_message::Kind::Hello(hello));
+        let first = agent.next().await;
+        assert!(matches!(first, Some(Kind::Welcome(_))), "{first:?}");
+        agent
+    }
+
+    fn send(&self, kind: agent_message::Kind) {
+        self.sender.unbounded_send(Ok(AgentMessage { kind: Some(kind) })).unwrap();
+    }
+
+    async fn next(&mut self) -> Option<Kind> {
+        in_time("a message", self.messages.next()).await?.unwrap().kind
+    }
+
+    /// The next desired state with this many tasks, and the host lists that came before it.
+    async fn desired(&mut self, tasks: usize) -> (Vec<v1::DesiredTask>, Vec<v1::HostList>) {
+        let mut lists = Vec::new();
+        loop {
+            match self.next().await.unwrap() {
+                Kind::HostList(list) => lists.push(list),
+                Kind::Desired(one) if one.tasks.len() == tasks => return (one.tasks, lists),
+                _ => {}
+            }
+        }
+    }
+}
+
+/// The agent of `n1` does not support host lists.
+fn hello(node: u32, said_ms: u64, running: &[v1::TaskReport]) -> v1::Hello {
+    let gpu = |ordinal| v1::Gpu { ordinal, healthy: true, ..Default::default() };
+    v1::Hello {
+        protocol: rowen_api::AGENT_PROTOCOL,
+        node: format!("n{node}"),
+        boot_id: "boot".into(),
+        addr: format!("10.0.0.{node}"),
+        gpus: (0..2).map(gpu).collect(),
+        ports: vec![29_500],
+        takes_host_lists: node > 1,
+        running: running.to_vec(),
+        said_ms,
+        ..Default::default()
+    }
+}
+
+async fn until(server: &Server, what: &str, holds: impl Fn(&rowen_state::Cluster) -> bool) {
+    let mut views = server.feed.views.clone();
+    in_time(what, views.wait_for(|view| holds(view))).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_gang_gets_its_host_list_once_and_its_agents_resume_without_an_entry() {
+    let dir = tempfile::tempdir().unwrap();
+    let servers = group(configs(dir.path()).map(patient), |_, machine| machine).await;
+    let (first, operator) = (&servers[0], Principal::own("test"));
+    until(first, "a leader", |view| view.has(Feature::NodeBatches) && view.meta().timing.is_some())
+        .await;
+    let fabric = rowen_topology::drawing::parse(&format!("block a: n[1-{NODES}] x2")).unwrap();
+    first.propose(&operator, None, Command::SetFabric(fabric)).await.unwrap();
+    let connecting = (1..=NODES).map(|node| Agent::connect(first, hello(node, 10, &[])));
+    let mut agents = futures::future::join_all(connecting).await;
+    let spec = v1::JobSpec {
+        name: "train".into(),
+        workers: 2 * NODES,
+        resources: Some(v1::Resources { gpus: 1, ..Default::default() }),
+        command: vec!["train".into()],
+        ..Default::default()
+    };
+    let spec = convert::job_spec_from_proto(spec).unwrap();
+    first.propose(&operator, None, Command::SubmitJob(spec)).await.unwrap();
+
+    let mut running = Vec::new();
+    for (node, agent) in (1..).zip(&mut agents) {
+        let (tasks, lists) = agent.desired(2).await;
+        assert_eq!(lists.len(), usize::from(node > 1));
+        let report = |task: v1::DesiredTask| {
+            let mut rendezvous = task.rendezvous.unwrap();
+            if let Some(list) = lists.first() {
+                assert_eq!((&rendezvous.host_list, rendezvous.hosts.len()), (&list.key, 0));
+                rendezvous = host_list::decompress(&list.deflated).unwrap();
+            }
+            assert_eq!(rendezvous.nodes.len(), 2 * NODES as usize);
+            assert_eq!(rendezvous.hosts[task.rank as usize], format!("10.0.0.{node}"));
+            let v1::DesiredTask { allocation, rank, epoch, .. } = task;
+            let phase = v1::TaskPhase::Running.into();
+            v1::TaskReport { allocation, rank, epoch, phase, ..Default::default() }
+        };
+        let tasks: Vec<v1::TaskReport> = tasks.into_iter().map(report).collect();
+        agent.send(agent_message::Kind::Report(v1::Report { seq: 1, tasks: tasks.clone() }));
+        running.push(tasks);
+    }
+    let is_running = |view: &rowen_state::Cluster| {
+        view.jobs().get(JobId(1)).is_some_and(|job| job.state == JobState::Running)
+    };
+    until(first, "the gang runs", is_running).await;
+    let came = |server: &Server, node| server.view().nodes().get(NodeId(node)).unwrap().came;
+    let before: Vec<u64> = (1..=NODES).map(|node| came(first, node)).collect();
+
+    for (node, tasks) in (1..).zip(&running) {
+        let (tasks, lists) = Agent::connect(first, hello(node, 30, tasks)).await.desired(2).await;
+        assert!(lists.is_empty() && tasks[0].rendezvous.as_ref().unwrap().hosts.is_empty());
+    }
+    assert_eq!((1..=NODES).map(|node| came(first, node)).collect::<Vec<_>>(), before);
+
+    // The next leader receives a hello from before the launch, on a stream that its agent has left.
+    first.replica.transfer_leadership(ReplicaId(2)).await.unwrap();
+    let second = &servers[1];
+    until(second, "the second leader", |_| second.leading().is_some()).await;
+    let mut delayed = Agent::connect(second, hello(2, 20, &[])).await;
+    delayed.sender.close_channel();
+    assert!(matches!(delayed.next().await, Some(Kind::Refused(_))));
+    assert!(is_running(&second.read().await.unwrap()) && came(second, 2) == before[1]);
+
+    // An agent that has really forgotten its tasks responds to the welcome.
+    let forgetful = Agent::connect(second, hello(2, 40, &[])).await;
+    forgetful.send(agent_message::Kind::Heartbeat(v1::Heartbeat::default()));
+    until(second, "the gang stops", |view| !is_running(view)).await;
+    assert!(came(second, 2) > before[1]);
+}

@@ -1,0 +1,46 @@
+//! The liveness changes that one log entry can record for many nodes.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Command, NodeId, NodeReport, Vouching};
+
+/// One change in [`Command::Nodes`]. Each `u64` is [`crate::Node::came`] at the time of the leader's decision.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum NodeChange {
+    /// See [`Command::NodeUp`].
+    Up(Box<NodeReport>),
+    /// See [`Vouching::Unreachable`].
+    Unreachable(NodeId, u64),
+    /// See [`Command::NodeSilent`].
+    Silent(NodeId, u64),
+    /// See [`Command::NodeLost`].
+    Lost(NodeId, u64),
+}
+
+impl From<NodeChange> for Command {
+    fn from(change: NodeChange) -> Command {
+        match change {
+            NodeChange::Up(report) => Command::NodeUp(*report),
+            NodeChange::Unreachable(node, came) => {
+                Command::Vouching(Vouching::Unreachable { node, came })
+            }
+            NodeChange::Silent(node, came) => Command::NodeSilent { node, came },
+            NodeChange::Lost(node, came) => Command::NodeLost { node, came },
+        }
+    }
+}
+
+impl NodeChange {
+    /// The change that has the same effect as a command, if there is one.
+    pub fn of(command: &Command) -> Option<NodeChange> {
+        Some(match *command {
+            Command::NodeUp(ref report) => NodeChange::Up(Box::new(report.clone())),
+            Command::Vouching(Vouching::Unreachable { node, came }) => {
+                NodeChange::Unreachable(node, came)
+            }
+            Command::NodeSilent { node, came } => NodeChange::Silent(node, came),
+            Command::NodeLost { node, came } => NodeChange::Lost(node, came),
+            _ => return None,
+        })
+    }
+}
