@@ -93,6 +93,11 @@ impl Claim {
         }
     }
 
+    /// Whether the claim includes cores or memory.
+    pub(crate) fn needs_host(&self) -> bool {
+        self.cpus > 0 || self.memory_mib > 0
+    }
+
     /// Whether it asks for a part of one GPU.
     pub(crate) fn is_share(&self) -> bool {
         self.share_milli > 0

@@ -10,5 +10,6 @@ pub(crate) mod groups;
 pub(crate) mod leftover;
 pub(crate) mod node;
 pub(crate) mod occupant;
+pub(crate) mod open;
 pub(crate) mod overlay;
 pub(crate) mod sparse;

@@ -10,7 +10,7 @@ mod record;
 mod running;
 mod walk;
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use rowen_planted::{Bug, planted};
 use rowen_state::{Cluster, Decision, End, Feature, Job, NodeId, Start, Wait, Why};
@@ -21,7 +21,7 @@ use crate::{
     ask::{Ask, Candidate},
     capacity::{counts::Pool, draft::Draft},
     fit,
-    grant::{COMMIT_MS, NEVER, Placement},
+    grant::{COMMIT_MS, Grants, NEVER, Placement},
     ledger::Ledger,
     passes::{
         allocate,
@@ -36,8 +36,9 @@ use crate::{
     },
     reason,
     remaining::Remaining,
+    reuse::Reuse,
     trial::Trial,
-    waiting::{KeptFor, Waiting},
+    waiting::{Considered, KeptFor, Waiting},
 };
 
 /// Selects queued jobs, given the estimates of their remaining run times.
@@ -51,8 +52,17 @@ pub(crate) struct Cycle<'a> {
     searches: Searches<'a>,
     guarantees: GuaranteePhase,
     kept_for: KeptFor,
-    /// The result of the previous cycle, if this cycle is incremental.
-    previous: Option<&'a Waiting>,
+    /// The jobs that the previous cycle has considered, if this cycle is incremental.
+    considered: Option<&'a Considered>,
+}
+
+/// The results of a cycle.
+pub(crate) struct Finished {
+    pub(crate) decisions: Vec<Decision>,
+    /// `None` if the plan ended early.
+    pub(crate) kept_for: Option<KeptFor>,
+    /// The backfill reservations for the next cycle.
+    pub(crate) waiting: Waiting,
 }
 
 /// The state that passes keep between the gangs of one cycle.
@@ -93,23 +103,25 @@ impl Verdict {
 }
 
 impl<'a> Cycle<'a> {
-    /// With `previous`, the cycle is incremental: it considers only the jobs that were submitted since that result.
+    /// With `previous`, the cycle reuses the results of an earlier one, and it defers bookings. Call
+    /// [`Trial::complete_bookings`] before you read the timeline's periods.
     pub(crate) fn new(view: &'a Cluster, previous: Option<&'a Waiting>) -> Self {
         let ledger = Ledger::new(view);
+        let reuse = previous.map(|previous| Reuse::new(previous.saved.as_deref(), view.now_ms()));
         Cycle {
-            trial: Trial::new(&ledger),
+            trial: Trial::new(&ledger, reuse.unwrap_or_default()),
             ledger,
             decisions: Decisions::new(view),
             searches: Searches::default(),
             guarantees: GuaranteePhase::default(),
             kept_for: KeptFor::new(),
-            previous,
+            considered: previous.and_then(|previous| previous.considered.as_deref()),
         }
     }
 
-    /// Runs all phases. Returns the decisions, and the GPUs set aside for waiting gangs unless the plan ended early.
-    pub(crate) fn run(mut self) -> (Vec<Decision>, Option<KeptFor>) {
-        let is_full_cycle = self.previous.is_none();
+    /// Runs all phases.
+    pub(crate) fn run(mut self) -> Finished {
+        let is_full_cycle = self.considered.is_none();
 
         // 1. Set aside the nodes of calendar reservations and imminent leases.
         self.book_calendar();
@@ -123,7 +135,7 @@ impl<'a> Cycle<'a> {
         // 4. Place the other gangs in scheduling order. If the plan ends early, the later phases are skipped, because
         //    the remaining gangs take precedence over them.
         if !self.place_gangs() {
-            return (self.decisions.list, None);
+            return self.finish(false);
         }
 
         // 5. Assign missing spare nodes, and grow the gangs that run with fewer workers than they requested.
@@ -134,14 +146,24 @@ impl<'a> Cycle<'a> {
 
         // 6. Place the jobs without GPUs.
         if !self.place_cpu_jobs() {
-            return (self.decisions.list, None);
+            return self.finish(false);
         }
 
         // 7. Start filler instances on the remaining GPUs.
         if is_full_cycle {
             self.place_fillers();
         }
-        (self.decisions.list, Some(self.kept_for))
+        self.finish(true)
+    }
+
+    pub(crate) fn finish(self, is_complete: bool) -> Finished {
+        let Trial { reuse, draft, .. } = self.trial;
+        let (searches, saved) = (reuse.searches, reuse.save(&draft).map(Arc::new));
+        Finished {
+            decisions: self.decisions.list,
+            kept_for: is_complete.then_some(self.kept_for),
+            waiting: Waiting { considered: None, saved, searches },
+        }
     }
 
     /// Decides whether a job starts now. If it cannot, it may receive a backfill reservation.
@@ -321,7 +343,7 @@ impl<'a> Cycle<'a> {
             Found::Place(placement) => self.commit(candidate, placement.into()),
             Found::QueueWaits => {
                 self.ledger.queues.give(candidate.spec, candidate.ask.least_gpus());
-                self.kept_for.insert(candidate.id, Vec::new());
+                self.kept_for.insert(candidate.id, Grants::default());
                 Verdict::wait(why.clone())
             }
             Found::Later(booking) => self.reserve_after_minimum_run(candidate, booking, why),

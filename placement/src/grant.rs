@@ -1,6 +1,6 @@
 //! The resources granted to a gang: its placement, the victims to evict, and the resulting changes to a draft.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, ops::Deref, sync::Arc};
 
 use rowen_state::{AllocationId, End, GpuMask, JobId, NodeId, Place, Why};
 use rowen_topology::NodePos;
@@ -16,11 +16,35 @@ pub(crate) const NEVER: u64 = u64::MAX;
 pub(crate) const COMMIT_MS: u64 = 30_000;
 
 /// GPUs of one node, and for how many workers they are. None, where a node is kept but not used.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Grant {
     pub(crate) pos: NodePos,
     pub(crate) gpus: GpuMask,
     pub(crate) workers: u32,
+}
+
+/// A shared list of grants. Cloning it is cheap, and so is comparing it with its clones.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Grants(Arc<Vec<Grant>>);
+
+impl From<Vec<Grant>> for Grants {
+    fn from(grants: Vec<Grant>) -> Self {
+        Grants(Arc::new(grants))
+    }
+}
+
+impl Deref for Grants {
+    type Target = [Grant];
+
+    fn deref(&self) -> &[Grant] {
+        &self.0
+    }
+}
+
+impl PartialEq for Grants {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0) || self.0 == other.0
+    }
 }
 
 /// Where a gang goes.

@@ -1,11 +1,17 @@
 //! Records the resources that a planning cycle has granted so far. Passes read the ledger, and only the cycle writes
 //! it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    cell::OnceCell,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use rowen_state::{AllocationId, Cluster, JobId, Owner};
 
-use crate::{grant::Given, queues::Queues, remaining::Remaining, timeline::periods::Booking};
+use crate::{
+    capacity::open::OpenNodes, grant::Given, queues::Queues, remaining::Remaining,
+    timeline::periods::Booking,
+};
 
 /// What a planning cycle has given so far.
 pub(crate) struct Ledger<'a> {
@@ -18,6 +24,7 @@ pub(crate) struct Ledger<'a> {
     pub(crate) bookings: Bookings,
     /// The cycle only finds the nodes that a sale must leave alone, so every queue's first waiting gang is booked.
     pub(crate) is_for_sales: bool,
+    open: OnceCell<OpenNodes>,
 }
 
 impl<'a> Ledger<'a> {
@@ -30,7 +37,13 @@ impl<'a> Ledger<'a> {
             evicted: EvictedGangs::default(),
             bookings: Bookings::default(),
             is_for_sales: false,
+            open: OnceCell::new(),
         }
+    }
+
+    /// The nodes on which a gang can start without preempting or moving another gang.
+    pub(crate) fn open(&self) -> &OpenNodes {
+        self.open.get_or_init(|| OpenNodes::of(self.view))
     }
 }
 
@@ -43,6 +56,10 @@ pub(crate) struct EvictedGangs {
 }
 
 impl EvictedGangs {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.gangs.is_empty()
+    }
+
     pub(crate) fn contains(&self, gang: AllocationId) -> bool {
         self.gangs.contains(&gang)
     }

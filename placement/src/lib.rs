@@ -15,10 +15,12 @@
 //! | [`timeline`] | The times at which GPUs become free |
 //! | [`fit`], [`reason`] | Where a gang fits, or why it does not |
 //! | [`queues`], [`remaining`] | Scheduling order |
-//! | [`ledger`], [`lifted`], [`trial`] | The inputs and outputs of a pass |
+//! | [`ledger`], [`lifted`], [`reuse`], [`trial`] | The inputs and outputs of a pass |
 //! | [`passes`] | Placement strategies, one per pass |
 //! | [`cycle`] | Running the passes in order, and the only place that records their results |
 //! | [`recall`], [`market`] | Reclaiming spot leases, and finding capacity to lease |
+//! | [`deadline`], [`planner`] | When to plan again, and how much |
+//! | [`basis`] | The input of a question, including the backfill reservations that it can reuse |
 //! | [`answers`] | User queries, such as why a job is waiting or what a change would do |
 //!
 //! # Precedence between gangs
@@ -59,8 +61,10 @@
 
 mod answers;
 mod ask;
+mod basis;
 mod capacity;
 mod cycle;
+mod deadline;
 mod fit;
 mod grant;
 mod ledger;
@@ -68,10 +72,12 @@ mod lifted;
 mod market;
 mod passes;
 mod plan;
+mod planner;
 mod queues;
 mod reason;
 mod recall;
 mod remaining;
+mod reuse;
 mod timeline;
 mod trial;
 mod waiting;
@@ -83,10 +89,13 @@ pub use answers::{
     leases::{LeaseChange, LeaseLoss},
     what_if::{Becomes, FillerChange, JobChange, WhatIf, what_if},
 };
+pub use basis::Basis;
+pub use deadline::MAX_IDLE_MS;
 pub use market::{
     offers::{NodeType, Offered, offers},
     quote::{Begin, Differs, Inquiry, Quote, Quoted, delays_a_run, quote},
 };
 pub use plan::{plan, plan_new, planned_starts};
+pub use planner::Planner;
 pub use rowen_state::Forecast;
 pub use waiting::{MAX_DECISIONS, Waiting};

@@ -29,6 +29,8 @@ pub(crate) struct Lifted<'a> {
     /// For so many of them the draft's cores and memory for bookings are up to date.
     seen: usize,
     bookings: usize,
+    /// The draft has bookings only on the [open nodes](Ledger::open), which suffices until a gang is preempted or moved.
+    is_partial: bool,
     /// Asks for which no place was found on this draft.
     pub(crate) unplaceable: BTreeSet<Ask>,
 }
@@ -60,6 +62,7 @@ impl<'a> LiftedDrafts<'a> {
     ) -> Option<usize> {
         let starts = || ledger.bookings.all.iter().map(|booking| booking.start_ms);
         starts().find(|start_ms| *start_ms >= until_ms)?;
+        self.0.retain(|lifted| !lifted.is_partial || ledger.evicted.is_empty());
         let lifted = &self.0;
         let stricter = (0..lifted.len()).filter(|at| lifted[*at].until_ms >= until_ms);
         let nearest = stricter.min_by_key(|at| lifted[*at].until_ms);
@@ -77,6 +80,7 @@ impl<'a> LiftedDrafts<'a> {
                     given: 0,
                     seen: 0,
                     bookings: 0,
+                    is_partial: ledger.evicted.is_empty(),
                     unplaceable: BTreeSet::new(),
                 });
                 at
@@ -89,6 +93,8 @@ impl<'a> LiftedDrafts<'a> {
 
 impl Lifted<'_> {
     fn catch_up(&mut self, ledger: &Ledger<'_>, periods: &Periods<'_>) {
+        let open = self.is_partial.then(|| ledger.open());
+        let is_needed = |grant: &&Grant| open.is_none_or(|open| open.contains(grant.pos));
         let Lifted { until_ms, draft, charged, .. } = self;
         ledger.given[self.given..].iter().for_each(|given| given.put_on(draft));
         for Grant { pos, .. } in ledger.given[self.seen..].iter().flat_map(|given| &given.on) {
@@ -97,7 +103,7 @@ impl Lifted<'_> {
         (self.given, self.seen) = (ledger.given.len(), ledger.given.len());
         let new = &ledger.bookings.all[self.bookings..];
         for booking in new.iter().filter(|booking| booking.start_ms < *until_ms) {
-            for Grant { pos, gpus, .. } in &booking.on {
+            for Grant { pos, gpus, .. } in booking.on.iter().filter(is_needed) {
                 draft.book(*pos, *gpus, 0, 0);
                 charged.update(draft, periods, *pos, *until_ms);
             }

@@ -1,39 +1,43 @@
 //! The crate's entry points for computing a plan, used by the leader, the simulator and the tests.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use rowen_state::{Cluster, Decision, JobId, Plan, PlannedStart, Start, Wait};
 
 use crate::{
-    cycle::{Cycle, Verdict},
+    cycle::{Cycle, Finished, Verdict},
     recall::recall,
-    waiting::{MAX_DECISIONS, Waiting},
+    waiting::{Considered, MAX_DECISIONS, Waiting},
 };
 
-/// Everything that one cycle proposes for the view as it is. The same view always gives the same plan.
+/// Computes a plan without the results of earlier cycles. The same view always produces the same plan.
 pub fn plan(view: &Cluster) -> Plan {
-    plan_new(view, None).0
+    plan_new(view, &Waiting::default()).0
 }
 
-/// The plan for the jobs that were submitted since the cycle that left `waiting`, if nothing else has happened. Other jobs are not looked at.
-/// Also gives what this cycle leaves to the next.
-pub fn plan_new(view: &Cluster, waiting: Option<&Waiting>) -> (Plan, Option<Waiting>) {
-    let (mut decisions, kept_for) = Cycle::new(view, waiting).run();
-    if let (Some(waiting), Some(kept_for)) = (waiting, &kept_for)
-        && (waiting.gives_back(kept_for) || evicts_minimum(view, &decisions))
+/// Computes a plan with the results of the previous cycle, and returns the results for the next one. If anything other
+/// than a submission has happened since that cycle, pass [`Waiting::for_all_jobs`].
+pub fn plan_new(view: &Cluster, previous: &Waiting) -> (Plan, Waiting) {
+    let Finished { mut decisions, kept_for, mut waiting } = Cycle::new(view, Some(previous)).run();
+    let considered = previous.considered.as_deref();
+    if let (Some(considered), Some(kept_for)) = (considered, &kept_for)
+        && (considered.is_displaced_in(kept_for) || evicts_minimum(view, &decisions))
     {
-        return plan_new(view, None);
+        let (plan, next) = plan_new(view, &waiting);
+        return (plan, Waiting { searches: waiting.searches + next.searches, ..next });
     }
-    if let Some(recall) = recall(view, &decisions) {
-        return (Plan { based_on: view.applied(), decisions: vec![recall] }, None);
+    let is_new = |job| considered.is_none_or(|considered| !considered.contains(job));
+    if let Some(recall) = recall(view, &decisions, is_new) {
+        return (Plan { based_on: view.applied(), decisions: vec![recall] }, waiting);
     }
     for buyer in view.waiting_buyers() {
         if decisions.len() < MAX_DECISIONS {
-            decisions.extend(Cycle::new(&view.of_buyer(buyer), None).run().0);
+            decisions.extend(Cycle::new(&view.of_buyer(buyer), None).run().decisions);
         }
     }
     let plan = view.plan_in_words(Plan { based_on: view.applied(), decisions });
-    let waiting = kept_for.and_then(|kept_for| Waiting::after(view, &plan, kept_for));
+    waiting.considered =
+        kept_for.and_then(|kept_for| Considered::after(view, &plan, kept_for)).map(Arc::new);
     (plan, waiting)
 }
 

@@ -11,13 +11,16 @@ use std::{
 
 use rowen_planted::{Bug, planted};
 use rowen_state::{
-    Cluster, End, Feature, GivenBack, JobSpec, ModelGpus, Owner, Queue, QueueId, WHOLE_MILLI, Why,
+    Cluster, End, Feature, GivenBack, JobSpec, ModelGpus, Queue, QueueId, WHOLE_MILLI, Why,
     of_model,
 };
 use rowen_topology::ModelId;
 
 use self::reservations::{Reservations, Use};
-use crate::grant::{NEVER, Placement};
+use crate::{
+    capacity::occupant::allocated_jobs,
+    grant::{NEVER, Placement},
+};
 
 /// For fair share, a resource that a queue gets in this cycle counts as if the queue had used it for an hour.
 const GIVEN_MS: u128 = 3_600_000;
@@ -94,9 +97,8 @@ impl<'a> Queues<'a> {
         if view.queues().is_empty() || !view.has_cpu_tasks() {
             return;
         }
-        for one in view.allocations().values().filter(|one| one.resources.is_cpu_only()) {
-            let Owner::Gang { job, .. } = one.owner else { continue };
-            let Some(job) = view.jobs().get(job) else { continue };
+        let all = allocated_jobs(view).into_iter();
+        for (job, one) in all.filter(|(_, one)| one.resources.is_cpu_only()) {
             let milli = one.resources.extra_share_milli() * one.tasks.len() as u64;
             self.charge_host(&job.spec, milli, (view.now_ms() - one.bound_ms).into());
         }

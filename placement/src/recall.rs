@@ -9,8 +9,13 @@ use crate::{
     grant::Placement,
 };
 
-/// The decision for the first such gang. Gangs that `decisions` place without evicting other gangs need none.
-pub(crate) fn recall(view: &Cluster, decisions: &[Decision]) -> Option<Decision> {
+/// The decision for the first such gang. Gangs that `decisions` place without preempting other gangs need none. `is_new`
+/// selects the jobs that no earlier cycle has considered for the same capacity.
+pub(crate) fn recall(
+    view: &Cluster,
+    decisions: &[Decision],
+    is_new: impl Fn(JobId) -> bool,
+) -> Option<Decision> {
     if view.leases().is_empty() || view.queue_len() == 0 {
         return None;
     }
@@ -22,10 +27,8 @@ pub(crate) fn recall(view: &Cluster, decisions: &[Decision]) -> Option<Decision>
             _ => None,
         })
         .collect();
-    if placed.len() == view.queue_len() {
-        return None;
-    }
     placed.sort_unstable();
+    view.queue_of(is_new).find(|job| placed.binary_search(&job.id).is_err())?;
     let mut leases: Vec<(u64, LeaseId)> =
         view.spot_leases().map(|lease| (lease.micros_an_hour(view.now_ms()), lease.id)).collect();
     if hand_backs_fail(view) {

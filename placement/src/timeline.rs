@@ -11,6 +11,7 @@ mod formed;
 pub(crate) mod periods;
 mod prospect;
 mod ready;
+pub(crate) mod snapshot;
 
 use std::{
     cell::OnceCell,
@@ -34,6 +35,7 @@ use crate::{
         draft::Draft,
         overlay::Overlay,
     },
+    fit,
     grant::Grant,
 };
 
@@ -95,10 +97,18 @@ impl<'a> Timeline<'a> {
         booking
     }
 
+    /// Whether anything in the view or in this cycle has a time limit.
+    pub(crate) fn has_ends(&self) -> bool {
+        self.periods.limited || *self.ends.get_or_init(|| self.view.rooms().count_ends() > 0)
+    }
+
+    /// Whether a gang does not fit even after all time limits have expired. Call it only after a search for the gang.
+    pub(crate) fn never_fits(&self, draft: &Overlay<'_>, ask: &Ask) -> bool {
+        self.ready.get(&ask.claim).is_some_and(|ready| !fit::fits(draft, ask, &ready.ever))
+    }
+
     fn first(&mut self, draft: &mut Draft<'_>, ask: &Ask, from_ms: u64) -> Option<Booking> {
-        let has_ends =
-            self.periods.limited || *self.ends.get_or_init(|| self.view.rooms().count_ends() > 0);
-        if !has_ends && from_ms == 0 {
+        if !self.has_ends() && from_ms == 0 {
             return None;
         }
         self.catch_up(draft, &ask.claim);
@@ -191,7 +201,7 @@ impl<'a> Timeline<'a> {
             }
         }
         self.keep_near(draft, &ask.claim, UNKNOWN - 1, &mut on);
-        Some(Booking { start_ms: UNKNOWN, after: None, on })
+        Some(Booking { start_ms: UNKNOWN, after: None, on: on.into() })
     }
 
     /// Adds the neighbours of the gang's nodes if it wants their NVLink domains for itself.
@@ -226,26 +236,30 @@ impl<'a> Timeline<'a> {
             }
         }
         self.keep_near(draft, &ask.claim, start_ms, &mut on);
-        Booking { start_ms, after, on }
+        Booking { start_ms, after, on: on.into() }
     }
 
     /// Brings up to date when workers of a claim are ready on each node.
     fn catch_up(&mut self, draft: &mut Draft<'_>, claim: &Claim) {
         // The first step treats a gang that wants NVLink domains for itself as one that only wants its nodes.
         let own = claim.narrow();
-        draft.count(&own, Pool::Soon);
-        draft.count(&own, Pool::Empty);
         let moves = draft.moves().len();
-        let few = |ready: &Ready| {
+        let can_update = |ready: &Ready| {
             let moved = moves - ready.moves;
-            moved <= ready.nodes() / 4 && (moved == 0 || !claim.is_wide())
+            moved == 0 || !claim.is_wide()
         };
-        let known = self.ready.remove(claim).filter(few);
+        let known = self.ready.remove(claim).filter(can_update);
         let new = known.is_none();
-        let mut ready = known.unwrap_or_else(|| Ready::of_view(draft, &own, self.outlook(draft)));
-        let moved = if new { draft.moved_nodes() } else { &draft.moves()[ready.moves..] };
-        for pos in moved {
-            ready.set(draft, *pos, |into| self.fill(draft, &own, *pos, into));
+        let mut ready = known.unwrap_or_else(|| {
+            draft.count(&own, Pool::Soon);
+            draft.count(&own, Pool::Empty);
+            Ready::of_view(draft, &own, self.outlook(draft))
+        });
+        let moved = &draft.moves()[ready.moves..];
+        let all = draft.moved_nodes();
+        let moved = if new || moved.len() > all.len() { all } else { moved };
+        for pos in moved.chunk_by(PartialEq::eq).map(|same| same[0]) {
+            ready.set(draft, pos, |into| self.fill(draft, &own, pos, into));
         }
         if new && claim.is_wide() {
             for domain in domains(draft.index(), Level::Nvlink) {
@@ -286,12 +300,15 @@ impl<'a> Timeline<'a> {
                 into[ready..here].fill(at_ms);
                 ready = here;
             }
+            ready < into.len()
         };
         if prospect.periods.iter().any(|period| period.booking.is_some()) {
-            prospect
-                .times()
-                .into_iter()
-                .for_each(|at| slots_at(at, prospect.slots(claim, least, at)));
+            let mut next_ms = prospect.first_ms(claim.gpus.max(least));
+            while let Some(at_ms) = next_ms
+                && slots_at(at_ms, prospect.slots(claim, least, at_ms))
+            {
+                next_ms = prospect.next_ms(at_ms);
+            }
             return ready;
         }
         // Nothing on the node is booked, so more and more comes free.
@@ -308,15 +325,12 @@ impl<'a> Timeline<'a> {
     fn prospect(&self, draft: &Overlay<'_>, pos: NodePos) -> Prospect<'_> {
         let (room, freed, leaving) = (draft.room(pos), draft.evictable(pos), draft.leaving_at(pos));
         let (cpus, memory_mib) = self.charged.at(pos);
+        let now = Prospect::new(room, &freed, leaving, self.view.now_ms());
         Prospect {
-            open: room.free.or(freed.gpus).or(leaving.gpus),
-            host: room.host.plus(
-                i64::from(freed.cpus) + leaving.cpus as i64 + cpus,
-                freed.memory_mib as i64 + leaving.memory_mib as i64 + memory_mib,
-            ),
+            host: now.host.plus(cpus, memory_mib),
             ends: self.periods.ends(pos).collect(),
             periods: self.periods.of(pos),
-            now_ms: self.view.now_ms(),
+            ..now
         }
     }
 }
@@ -330,7 +344,7 @@ fn kept(claim: &Claim, pos: NodePos, gpus: GpuMask, workers: u32) -> Option<Gran
 
 /// Whether a job, a lease or a booking has some of a node. A gang that finds none of these in its way waits for something
 /// that idle GPUs do not bring closer, such as a repair.
-fn is_occupied(draft: &Overlay<'_>, pos: NodePos) -> bool {
+pub(crate) fn is_occupied(draft: &Overlay<'_>, pos: NodePos) -> bool {
     let (view, node) = (draft.view, draft.view.node_at(pos));
     draft.has_moved(pos)
         || node.sold.is_some()

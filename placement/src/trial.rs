@@ -5,13 +5,15 @@
 //! the consequences of a proposal, so a pass changes nothing else, except that it may cache its own failed searches.
 
 use rowen_state::{Decision, Job, JobId};
+use rowen_topology::NodePos;
 
 use crate::{
     ask::Ask,
     capacity::draft::Draft,
-    grant::{Given, Placement},
+    grant::{Given, Grant, NEVER, Placement},
     ledger::Ledger,
     lifted::LiftedDrafts,
+    reuse::{Booked, Reuse},
     timeline::Timeline,
 };
 
@@ -21,16 +23,68 @@ pub(crate) struct Trial<'a> {
     pub(crate) draft: Draft<'a>,
     pub(crate) timeline: Timeline<'a>,
     pub(crate) lifted: LiftedDrafts<'a>,
+    pub(crate) reuse: Reuse<'a>,
+    /// The numbers of the bookings that the draft and the timeline have only on the [open nodes](Ledger::open).
+    deferred: Vec<usize>,
 }
 
 impl<'a> Trial<'a> {
-    pub(crate) fn new(ledger: &Ledger<'a>) -> Self {
+    pub(crate) fn new(ledger: &Ledger<'a>, reuse: Reuse<'a>) -> Self {
         let view = ledger.view;
         Trial {
             draft: Draft::new(view),
             timeline: Timeline::new(view),
             lifted: LiftedDrafts::default(),
+            reuse,
+            deferred: Vec::new(),
         }
+    }
+
+    /// Adds the cycle's next booking to the draft and the timeline. A gang's booking is deferred on the nodes that other
+    /// gangs use fully, because writing it there would dominate a cycle that reuses its searches.
+    pub(crate) fn book(&mut self, ledger: &Ledger<'_>, booked: Booked) {
+        let number = self.reuse.bookings.len();
+        let defers = self.reuse.is_enabled
+            && booked.job != JobId::default()
+            && ledger.evicted.is_empty()
+            && !ledger.view.has_cells();
+        self.reuse.book(booked);
+        let open = defers.then(|| ledger.open());
+        self.write_booking(number, |pos| open.is_none_or(|open| open.contains(pos)));
+        self.deferred.extend(defers.then_some(number));
+    }
+
+    /// Writes the deferred parts of all bookings. This must precede a search in the timeline, and any attempt to preempt
+    /// or move a gang. It must not be rolled back.
+    pub(crate) fn complete_bookings(&mut self, ledger: &Ledger<'_>) {
+        for number in std::mem::take(&mut self.deferred) {
+            let open = ledger.open();
+            self.write_booking(number, |pos| !open.contains(pos));
+        }
+    }
+
+    /// Completes the bookings if they need cores or memory, which jobs without GPUs can take on any node.
+    pub(crate) fn complete_host_bookings(&mut self, ledger: &Ledger<'_>) {
+        if self.deferred.iter().any(|number| self.reuse.bookings[*number].claim.needs_host()) {
+            self.complete_bookings(ledger);
+        }
+    }
+
+    fn write_booking(&mut self, number: usize, is_selected: impl Fn(NodePos) -> bool) {
+        let Trial { draft, timeline, reuse, .. } = self;
+        let Booked { booking, job, until_ms, claim } = &reuse.bookings[number];
+        timeline.periods.note_end(*until_ms);
+        for grant @ Grant { pos, gpus, .. } in booking.on.iter().filter(|one| is_selected(one.pos))
+        {
+            timeline.periods.book(draft, grant, (*job, number), booking.start_ms..*until_ms, claim);
+            draft.book(*pos, *gpus, 0, 0);
+            timeline.charged.update(draft, &timeline.periods, *pos, NEVER);
+        }
+    }
+
+    /// Sets aside the cores and memory that the bookings on a node need, beyond those that are released in time.
+    pub(crate) fn charge(&mut self, pos: NodePos) {
+        self.timeline.charged.update(&mut self.draft, &self.timeline.periods, pos, NEVER);
     }
 
     /// Brings the timeline up to date with what the cycle gave.

@@ -1,37 +1,66 @@
-//! Remembers waiting gangs between cycles, so that the planner reconsiders them only after a change that could let one
-//! start.
+//! The results that one planning cycle passes to the next: the jobs that it has considered, and its backfill
+//! reservations. The reason and the expected start time of each waiting job are in the state, because plans log them.
 //!
-//! Submitting a job frees no resources, so gangs that were waiting still cannot start. The next cycle considers only
-//! the new job, after the few gangs for which GPUs are set aside. Any other event, including the passage of time, may
-//! let any gang start, so all gangs are reconsidered.
+//! Submitting a job frees no resources, so gangs that were waiting still cannot start. The next cycle can then be
+//! *incremental*: it considers only the new jobs and the few gangs for which GPUs are set aside.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use rowen_state::{Cluster, Decision, JobId, Plan};
 
-use crate::grant::Grant;
+use crate::{
+    grant::{Grant, Grants},
+    reuse::Saved,
+};
 
-/// A plan has at most about this many decisions, and the next cycle decides the rest. A caller plans again after each commit, until a
-/// plan is empty.
+/// A plan has at most about this many decisions. The caller plans again after each commit, until a plan is empty.
 pub const MAX_DECISIONS: usize = 4_096;
 
-/// Gangs for which GPUs are kept while they wait, and which. None: a reservation or the limit of its queue keeps them.
-pub(crate) type KeptFor = BTreeMap<JobId, Vec<Grant>>;
+/// The GPUs that are set aside for each waiting gang. The list is empty if a calendar reservation or the queue's limit
+/// sets them aside.
+pub(crate) type KeptFor = BTreeMap<JobId, Grants>;
 
-/// What one planning cycle leaves to the next.
-#[derive(Clone, Debug)]
+/// The results of a planning cycle that later cycles reuse. A clone is cheap. The default value has no results.
+#[derive(Clone, Debug, Default)]
 pub struct Waiting {
-    /// All jobs up to this one were looked at.
-    newest: JobId,
-    /// Later gangs are tried beside these.
-    kept_for: KeptFor,
+    /// `None` if the next cycle must consider all jobs.
+    pub(crate) considered: Option<Arc<Considered>>,
+    /// The backfill reservations. They can be offered to a cycle for any view, which checks them.
+    pub(crate) saved: Option<Arc<Saved>>,
+    pub(crate) searches: usize,
 }
 
 impl Waiting {
-    /// `None`: the next cycle has to look at all gangs. It has to if the plan was cut, if the plan evicts something, or if queues are
-    /// guaranteed shapes.
-    pub(crate) fn after(view: &Cluster, plan: &Plan, kept_for: KeptFor) -> Option<Waiting> {
-        let only_takes = |decision: &Decision| {
+    /// The same results for a cycle that considers all jobs. Use it after any change other than a submission.
+    #[must_use]
+    pub fn for_all_jobs(&self) -> Waiting {
+        Waiting { considered: None, ..self.clone() }
+    }
+
+    /// Whether the next cycle considers only new jobs.
+    pub fn is_incremental(&self) -> bool {
+        self.considered.is_some()
+    }
+
+    /// How many times the cycle searched the nodes for a backfill reservation, instead of reusing an earlier result.
+    pub fn searches(&self) -> usize {
+        self.searches
+    }
+}
+
+/// The jobs that a cycle has considered.
+#[derive(Debug)]
+pub(crate) struct Considered {
+    /// The highest ID among them.
+    newest: JobId,
+    kept_for: KeptFor,
+}
+
+impl Considered {
+    /// Returns `None` if the next cycle must consider all gangs: the plan is incomplete, it preempts something, or
+    /// queues have guaranteed shapes.
+    pub(crate) fn after(view: &Cluster, plan: &Plan, kept_for: KeptFor) -> Option<Considered> {
+        let frees_nothing = |decision: &Decision| {
             matches!(
                 decision,
                 Decision::Start { .. }
@@ -41,29 +70,28 @@ impl Waiting {
                     | Decision::Unfilled { .. }
             )
         };
-        let whole = plan.decisions.len() < MAX_DECISIONS && plan.decisions.iter().all(only_takes);
-        let newest = view.meta().last_job;
-        (whole && !view.has_cells()).then_some(Waiting { newest: JobId(newest), kept_for })
+        let suffices =
+            plan.decisions.len() < MAX_DECISIONS && plan.decisions.iter().all(frees_nothing);
+        let newest = JobId(view.meta().last_job);
+        (suffices && !view.has_cells()).then_some(Considered { newest, kept_for })
     }
 
-    /// Whether a gang was looked at before.
-    pub(crate) fn knows(&self, job: JobId) -> bool {
+    pub(crate) fn contains(&self, job: JobId) -> bool {
         job <= self.newest
     }
 
-    /// Whether a gang is to be looked at after a submission.
-    pub(crate) fn concerns(&self, job: JobId) -> bool {
-        !self.knows(job) || self.kept_for.contains_key(&job)
+    /// Whether an incremental cycle must consider a gang.
+    pub(crate) fn is_needed(&self, job: JobId) -> bool {
+        !self.contains(job) || self.kept_for.contains_key(&job)
     }
 
-    /// Whether GPUs that were kept for a gang no longer are, because a new job took some of them. Jobs that have waited longer than the new
-    /// ones may want the rest, so all are to be looked at.
-    pub(crate) fn gives_back(&self, kept_for: &KeptFor) -> bool {
-        let gpus =
-            |on: &[Grant]| on.iter().map(|grant| (grant.pos, grant.gpus)).collect::<Vec<_>>();
-        let still = |(job, before): (&JobId, &Vec<Grant>)| {
-            kept_for.get(job).is_some_and(|now| gpus(now) == gpus(before))
-        };
-        !self.kept_for.iter().all(still)
+    /// Whether a new job has displaced GPUs that were set aside for a gang. Older jobs may then be able to use the rest.
+    pub(crate) fn is_displaced_in(&self, kept_for: &KeptFor) -> bool {
+        let gpus = |grant: &Grant| (grant.pos, grant.gpus);
+        !self.kept_for.iter().all(|(job, before)| {
+            kept_for.get(job).is_some_and(|now| {
+                now == before || now.iter().map(gpus).eq(before.iter().map(gpus))
+            })
+        })
     }
 }

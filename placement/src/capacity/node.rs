@@ -202,11 +202,6 @@ impl DraftNode {
         leaving.filter(gives).map(|occupant| (occupant.allocation, occupant.notice_ms))
     }
 
-    /// Whether an allocation is on the node.
-    pub(crate) fn has(&self, allocation: AllocationId) -> bool {
-        self.occupants.iter().any(|occupant| occupant.allocation == allocation)
-    }
-
     /// GPUs that an allocation has, or has a part of, and that no job holds.
     pub(crate) fn on(&self, allocation: AllocationId) -> GpuMask {
         let occupant = self.occupants.iter().find(|occupant| occupant.allocation == allocation);
@@ -216,6 +211,12 @@ impl DraftNode {
     /// GPUs that are free, or whose owners leave or can be evicted.
     pub(crate) fn open(&self) -> GpuMask {
         self.free.or(self.gpus_of(|fate| fate != Fate::Staying))
+    }
+
+    /// Whether any of these GPUs is not promised yet.
+    pub(crate) fn offers_any_of(&self, gpus: GpuMask) -> bool {
+        let used = self.occupants.iter().fold(self.free, |all, occupant| all.or(occupant.on()));
+        !used.and(gpus).is_empty() || self.shared.iter().any(|shared| gpus.contains(shared.gpu))
     }
 
     /// Keeps GPUs for a planned start, and the cores and memory that the start needs beyond what comes free by then.

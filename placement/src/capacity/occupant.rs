@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use rowen_planted::{Bug, planted};
-use rowen_state::{Allocation, AllocationId, Cluster, GpuMask, Node, Owner, Stop};
+use rowen_state::{Allocation, AllocationId, Cluster, GpuMask, Job, Node, Owner, Stop};
 use rowen_topology::{Level, NodePos};
 
 /// The fixed loss of every eviction, so that of two ways that cost the same the one with fewer victims is better. All usual
@@ -90,6 +90,27 @@ pub(super) fn occupant(view: &Cluster, node: &Node, allocation: &Allocation) -> 
 pub(crate) fn leaves_in_ms(view: &Cluster, allocation: &Allocation) -> u64 {
     let left_ms = |stop: Stop| stop.deadline_ms.saturating_sub(view.now_ms());
     allocation.stop.map_or(allocation.notice_ms, left_ms)
+}
+
+/// The level at which a gang has exclusive use of its nodes' domains, if any.
+pub(crate) fn exclusive_level(view: &Cluster, allocation: &Allocation) -> Option<Level> {
+    let Owner::Gang { job, .. } = allocation.owner else { return None };
+    view.jobs().get(job)?.spec.shape.nodes.exclusive
+}
+
+/// The jobs that have an allocation, in no particular order. It scans the smaller table, because either filler instances
+/// or waiting jobs can outnumber them by far.
+pub(crate) fn allocated_jobs(view: &Cluster) -> Vec<(&Job, &Allocation)> {
+    let (jobs, allocations) = (view.jobs(), view.allocations());
+    if jobs.len() < allocations.len() {
+        let with_allocation = |job: &Job| allocations.get(job.allocation?);
+        return jobs.values().filter_map(|job| Some((job, with_allocation(job)?))).collect();
+    }
+    let with_job = allocations.values().filter_map(|one| match one.owner {
+        Owner::Gang { job, .. } => Some((jobs.get(job)?, one)),
+        Owner::Instance { .. } => None,
+    });
+    with_job.collect()
 }
 
 pub(crate) fn fate(view: &Cluster, allocation: &Allocation) -> Fate {

@@ -12,7 +12,7 @@ use std::{
 };
 
 use rowen_state::{
-    AllocationId, Beside, Cluster, Evictable, GpuMask, Job, JobSpec, Owner, Risk, Room, Rooms,
+    AllocationId, Beside, Cluster, Evictable, GpuMask, Job, JobSpec, Risk, Room, Rooms,
 };
 use rowen_topology::{DomainId, FlatIndex, Level, NodePos};
 
@@ -378,8 +378,7 @@ impl<'a> Overlay<'a> {
 
     /// What a gang has for itself: its nodes, or the NVLink domains of these.
     pub(crate) fn exclusive_of(&self, id: AllocationId) -> Option<Level> {
-        let Owner::Gang { job, .. } = self.view.allocations().get(id)?.owner else { return None };
-        self.view.jobs().get(job)?.spec.shape.nodes.exclusive
+        occupant::exclusive_level(self.view, self.view.allocations().get(id)?)
     }
 
     /// The nodes of an allocation, and for a level above the node also their neighbours in the NVLink domain.
@@ -429,9 +428,9 @@ impl<'a> Overlay<'a> {
 
     /// The nodes of an allocation, each once.
     fn nodes_of_allocation(&self, id: AllocationId) -> Vec<NodePos> {
-        let tasks = self.view.allocations().get(id).map_or(&[][..], |one| &one.tasks);
+        let tasks = self.view.allocations().get(id).into_iter().flat_map(|one| &one.tasks);
         let mut nodes: Vec<NodePos> =
-            tasks.iter().filter_map(|task| self.view.pos_of(task.node)).collect();
+            tasks.filter_map(|task| self.view.pos_of(task.node)).collect();
         nodes.sort_unstable();
         nodes.dedup();
         nodes

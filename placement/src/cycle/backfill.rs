@@ -1,20 +1,19 @@
 //! Records the backfill reservations of waiting gangs, and the bookings for the calendar.
 
 use rowen_state::{End, Feature, JobId, Start, Wait, Why};
-use rowen_topology::NodePos;
 
 use super::{Cycle, Verdict};
 use crate::{
     ask::{Candidate, Claim},
-    grant::{Grant, NEVER},
+    grant::NEVER,
     ledger::Ledger,
     passes::{
         backfill::{self, Planned},
         cells, window,
     },
     reason,
+    reuse::Booked,
     timeline::periods::{Booking, UNKNOWN},
-    trial::Trial,
 };
 
 impl Cycle<'_> {
@@ -104,19 +103,7 @@ impl Cycle<'_> {
 
     /// Sets GPUs aside for a job from the booking's start until `until_ms`.
     fn book(&mut self, booking: Booking, job: JobId, until_ms: u64, claim: &Claim) {
-        let number = self.ledger.bookings.all.len();
-        let Trial { draft, timeline, .. } = &mut self.trial;
-        timeline.periods.book(draft, &booking, (job, number, until_ms), claim);
-        for Grant { pos, gpus, .. } in &booking.on {
-            self.trial.draft.book(*pos, *gpus, 0, 0);
-            self.charge(*pos);
-        }
-        self.ledger.bookings.all.push(booking);
-    }
-
-    /// Sets aside the cores and memory that the bookings on a node need, beyond those that are released in time.
-    pub(super) fn charge(&mut self, pos: NodePos) {
-        let Trial { draft, timeline, .. } = &mut self.trial;
-        timeline.charged.update(draft, &timeline.periods, pos, NEVER);
+        self.ledger.bookings.all.push(booking.clone());
+        self.trial.book(&self.ledger, Booked { booking, job, until_ms, claim: *claim });
     }
 }

@@ -27,6 +27,7 @@ impl Cycle<'_> {
 
     /// Runs the only pass for a job without GPUs.
     pub(super) fn place_cpu_job(&mut self, candidate: &Candidate<'_>) -> Verdict {
+        self.trial.complete_host_bookings(&self.ledger);
         let (view, draft) = (self.ledger.view, &mut self.trial.draft);
         let rooms = self.searches.cpu_rooms.get_or_insert_with(|| {
             let given = self.ledger.given.iter().flat_map(|given| given.reach(draft));
@@ -34,8 +35,11 @@ impl Cycle<'_> {
             let is_exclusive = |id: &JobId| {
                 view.jobs().get(*id).is_some_and(|job| job.spec.shape.nodes.exclusive.is_some())
             };
-            let kept =
-                self.kept_for.iter().filter(|(id, _)| is_exclusive(id)).flat_map(|(_, on)| on);
+            let kept = self
+                .kept_for
+                .iter()
+                .filter(|(id, _)| is_exclusive(id))
+                .flat_map(|(_, on)| on.iter());
             CpuRooms::new(draft, &given.chain(kept.map(|grant| grant.pos)).collect())
         });
         match rooms.place(draft, candidate) {

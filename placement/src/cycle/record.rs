@@ -67,7 +67,7 @@ impl<'a> Cycle<'a> {
     /// Records the GPUs that the earmark pass has set aside for a gang.
     pub(super) fn record_earmark(&mut self, candidate: &Candidate<'_>, on: Vec<Grant>) {
         let (now_ms, gpus) = (self.ledger.view.now_ms(), candidate.ask.least_gpus());
-        self.kept_for.insert(candidate.id, on.clone());
+        self.kept_for.insert(candidate.id, on.clone().into());
         self.give(Given::kept(candidate, on, now_ms));
         self.ledger.queues.reserve(candidate.id, candidate.spec, gpus, now_ms);
     }
@@ -97,6 +97,6 @@ impl<'a> Cycle<'a> {
         let nodes: Vec<NodePos> = given.on.iter().map(|grant| grant.pos).collect();
         self.ledger.given.push(given);
         self.trial.update_timeline(&self.ledger);
-        nodes.into_iter().for_each(|pos| self.charge(pos));
+        nodes.into_iter().for_each(|pos| self.trial.charge(pos));
     }
 }

@@ -30,7 +30,7 @@ impl<'a> Cycle<'a> {
             }
             let candidate = cycle.trial.draft.candidate(job);
             let verdict = cycle.consider(&candidate);
-            let is_known = cycle.previous.is_some_and(|previous| previous.knows(job.id));
+            let is_known = cycle.considered.is_some_and(|considered| considered.contains(job.id));
             // Only a full cycle changes the reason of a job that was already waiting.
             if !(is_known && matches!(verdict, Verdict::Wait(_))) {
                 cycle.decisions.add(cycle.ledger.view, job, verdict);
@@ -101,8 +101,8 @@ impl<'a> Cycle<'a> {
 
     /// The queued gangs that this cycle considers.
     pub(super) fn order(&self) -> Order<'a> {
-        let previous = self.previous;
-        let concerned = move |id| previous.is_none_or(|previous| previous.concerns(id));
+        let considered = self.considered;
+        let concerned = move |id| considered.is_none_or(|considered| considered.is_needed(id));
         Order::new(self.ledger.view, &self.ledger.remaining, concerned)
     }
 }

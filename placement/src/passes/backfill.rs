@@ -5,8 +5,8 @@
 //! limits determine which GPUs become free for the gang, and when. A gang that would still be running at that time
 //! cannot use those GPUs.
 //!
-//! Backfill reservations are not written to the log. The next cycle computes the same reservation or a better one, and
-//! a backfilled gang never delays it (see [`crate::timeline`]).
+//! Backfill reservations are not written to the log. The next cycle [reuses](crate::reuse) a reservation, or computes
+//! the same one or a better one. A backfilled gang never delays it (see [`crate::timeline`]).
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,11 @@ use crate::{
     grant::{COMMIT_MS, Given, NEVER, Placement},
     ledger::Ledger,
     passes::allocate,
-    timeline::periods::{Booking, UNKNOWN},
+    reuse::Search,
+    timeline::{
+        is_occupied,
+        periods::{Booking, UNKNOWN},
+    },
     trial::Trial,
 };
 
@@ -43,6 +47,12 @@ pub(crate) fn gap<'a>(
     candidate: &Candidate<'_>,
 ) -> Option<Gap> {
     let until_ms = End::of_new(candidate.spec, ledger.view.now_ms() + COMMIT_MS)?;
+    // Building a draft is expensive, and no draft has more GPUs than the view.
+    if ledger.bookings.all.is_empty()
+        || (ledger.evicted.is_empty() && ledger.open().max_gpus < candidate.ask.least_gpus())
+    {
+        return None;
+    }
     let at = trial.lifted.find(ledger, &trial.timeline.periods, until_ms)?;
     let lifted = trial.lifted.at(at);
     let ask = lifted.ask(candidate);
@@ -115,7 +125,7 @@ pub(crate) fn plan_start(
         // A share needs no more than the first GPU that comes free.
         None if ask.claim.is_share() => return None,
         None if ledger.bookings.without_start.contains(&candidate.spec.queue) => return None,
-        None => trial.timeline.nearest(&mut trial.draft, &ask, among)?,
+        None => nearest(ledger, trial, candidate.spec, &ask, among)?,
     };
     if ledger.view.pays_by_the_hour(candidate.spec).is_some() && reclaim_ms(ledger, &booking) > 0 {
         return None; // A buyer's job cannot end a spot lease.
@@ -138,7 +148,10 @@ fn between_leases(
     mut from_ms: u64,
 ) -> Option<Booking> {
     for _ in 0..MAX_LEASES_SKIPPED {
-        let booking = earliest(trial, ask, from_ms)?;
+        let booking = earliest_or_saved(ledger, trial, spec, ask, from_ms)?;
+        if !ledger.view.has_promises() {
+            return Some(booking);
+        }
         let needed = Windows::once(booking.start_ms, spec.notice_ms + COMMIT_MS);
         let promises = booking.on.iter().flat_map(|grant| ledger.view.promises(grant.pos));
         let spans =
@@ -158,21 +171,71 @@ fn preempts_longer_jobs(ledger: &Ledger<'_>, queue: &str) -> bool {
     preempts && ledger.remaining.count_in(queue)
 }
 
-/// When and where a gang starts at the latest, by time limits. These tell when whole GPUs come free, so a share is booked a GPU of its
-/// own.
-fn earliest(trial: &mut Trial<'_>, ask: &Ask, from_ms: u64) -> Option<Booking> {
-    let ask = ask.inside(ask.required, ask.claim.whole());
-    trial.timeline.earliest(&mut trial.draft, &ask, from_ms)
+/// Time limits tell only when whole GPUs become free, so a share is booked a whole GPU.
+fn whole_gpus(ask: &Ask) -> Ask {
+    ask.inside(ask.required, ask.claim.whole())
+}
+
+/// When and where time limits let a gang start, but not before `from_ms`.
+fn earliest_or_saved(
+    ledger: &Ledger<'_>,
+    trial: &mut Trial<'_>,
+    spec: &JobSpec,
+    ask: &Ask,
+    from_ms: u64,
+) -> Option<Booking> {
+    if from_ms == 0 && !trial.timeline.has_ends() {
+        return None;
+    }
+    let ask = whole_gpus(ask);
+    let key = (Search::Earliest(from_ms), &ask, &spec.shape);
+    if let Some(saved) = trial.reuse.get(ledger, &trial.draft, key) {
+        return saved;
+    }
+    trial.complete_bookings(ledger);
+    trial.reuse.searches += 1;
+    let booking = trial.timeline.earliest(&mut trial.draft, &ask, from_ms);
+    // The search also fails if the gang fits now, which any change can undo.
+    if booking.is_some()
+        || (trial.reuse.is_enabled && trial.timeline.never_fits(&trial.draft, &ask))
+    {
+        trial.reuse.put(ledger, key, booking.as_ref());
+    }
+    booking
+}
+
+/// The nodes to set aside for a gang whose start time is unknown.
+fn nearest(
+    ledger: &Ledger<'_>,
+    trial: &mut Trial<'_>,
+    spec: &JobSpec,
+    ask: &Ask,
+    among: Option<&BTreeSet<NodePos>>,
+) -> Option<Booking> {
+    let key = (Search::Nearest, ask, &spec.shape);
+    if among.is_none()
+        && let Some(Some(saved)) = trial.reuse.get(ledger, &trial.draft, key)
+        && saved.on.iter().any(|grant| is_occupied(&trial.draft, grant.pos))
+    {
+        return Some(saved);
+    }
+    trial.complete_bookings(ledger);
+    trial.reuse.searches += 1;
+    let booking = trial.timeline.nearest(&mut trial.draft, ask, among)?;
+    if among.is_none() {
+        trial.reuse.put(ledger, key, Some(&booking));
+    }
+    Some(booking)
 }
 
 /// When a gang would start that is not one of the first, or not even submitted. Books nothing.
 pub(crate) fn estimate(
     ledger: &Ledger<'_>,
     trial: &mut Trial<'_>,
-    ask: &Ask,
+    candidate: &Candidate<'_>,
 ) -> Option<PlannedStart> {
     trial.update_timeline(ledger);
-    let booking = earliest(trial, ask, 0)?;
+    let booking = earliest_or_saved(ledger, trial, candidate.spec, &candidate.ask, 0)?;
     expected_start(ledger, &booking)
 }
 
@@ -209,6 +272,9 @@ pub(crate) fn expected_start(ledger: &Ledger<'_>, booking: &Booking) -> Option<P
 
 /// How long it takes to reclaim the booked nodes from spot leases.
 fn reclaim_ms(ledger: &Ledger<'_>, booking: &Booking) -> u64 {
+    if ledger.view.leases().is_empty() {
+        return 0;
+    }
     let ends = booking.on.iter().flat_map(|grant| ledger.view.rooms().ends(grant.pos));
     ends.filter_map(End::reclaim_ms).max().unwrap_or(0)
 }

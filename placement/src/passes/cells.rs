@@ -275,6 +275,7 @@ impl Cells {
         }
         let index = draft.index();
         let like = |pos: &NodePos| (counts.at(*pos), self.nodes[pos].open.count());
+        let mut used: BTreeSet<NodePos> = spot.on.iter().map(|(pos, _)| *pos).collect();
         for at in 0..spot.on.len() {
             let (pos, workers) = spot.on[at];
             if self.nodes[&pos].is_clear_for(&ask.claim, workers) {
@@ -284,11 +285,15 @@ impl Cells {
             let near = near.map(|domain| index.domain(domain).nodes.clone());
             let mut near = near.filter(|nodes| nodes.len() > 1).take(1).flatten().map(NodePos);
             let better = near.find(|other| {
-                let open = counts.at(*other) > 0 && spot.on.iter().all(|(used, _)| used != other);
+                let open = counts.at(*other) > 0 && !used.contains(other);
                 let alike = open && like(other) == like(&pos);
                 alike && self.nodes[other].is_clear_for(&ask.claim, workers)
             });
-            spot.on[at].0 = better.unwrap_or(pos);
+            if let Some(better) = better {
+                used.remove(&pos);
+                used.insert(better);
+                spot.on[at].0 = better;
+            }
         }
         spot.on.sort_unstable();
         spot

@@ -266,8 +266,8 @@ impl LaidOut {
             by_rank.extend(places(draft.rooms().node(pos), gpus, &ask.claim));
             on.push(Grant { pos, gpus, workers: *workers });
         }
-        let on_none =
-            self.victims.iter().filter(|(pos, _)| on.iter().all(|grant| grant.pos != **pos));
+        let used: BTreeSet<NodePos> = on.iter().map(|grant| grant.pos).collect();
+        let on_none = self.victims.iter().filter(|(pos, _)| !used.contains(pos));
         on_none.flat_map(|(_, here)| here).for_each(|victim| draft.evict(*victim));
         draft.shut(&ask.claim, on.iter().map(|grant| grant.pos));
         let notice_ms = self.notice_ms;

@@ -161,7 +161,7 @@ pub(crate) fn after_release<T>(
 pub(crate) fn is_beside(view: &Cluster, one: &Allocation, leavers: &[&Leaver]) -> bool {
     let nodes = one.tasks.iter().filter_map(|task| view.nodes().get(task.node));
     let mut owners = nodes.flat_map(Node::owners);
-    owners.any(|owner| leavers.iter().any(|leaver| leaver.id == owner))
+    owners.any(|owner| find(leavers, owner).is_some())
 }
 
 /// Completes a placement that was found as if `leavers` had left: those that the gang has to wait for count as victims, too.
@@ -172,21 +172,29 @@ pub(crate) fn awaiting(
     leavers: &[&Leaver],
 ) -> Placement {
     let evicted = placement.victims.len();
-    let mut gone = placement.victims.clone();
-    for grant in &placement.on {
-        gone.extend(in_the_way(draft, claim, *grant, &gone, leavers));
+    let mut gone: BTreeSet<AllocationId> = placement.victims.iter().copied().collect();
+    let mut exclusive: BTreeMap<NodePos, Vec<AllocationId>> = BTreeMap::new();
+    for leaver in leavers {
+        leaver.around.iter().for_each(|pos| exclusive.entry(*pos).or_default().push(leaver.id));
     }
+    let mut grants = placement.on.clone();
     if claim.is_wide() {
         let nodes: Vec<NodePos> = placement.nodes().collect();
-        for pos in draft.neighbors(&nodes) {
-            let kept = Grant { pos, gpus: GpuMask::NONE, workers: 0 };
-            gone.extend(in_the_way(draft, claim, kept, &gone, leavers));
+        let neighbors = draft.neighbors(&nodes).into_iter();
+        grants.extend(neighbors.map(|pos| Grant { pos, gpus: GpuMask::NONE, workers: 0 }));
+    }
+    for grant in grants {
+        let occupants = draft.node(grant.pos).occupants.iter().map(|one| one.allocation);
+        let ids = occupants.chain(exclusive.remove(&grant.pos).unwrap_or_default());
+        let ids: BTreeSet<AllocationId> = ids.filter(|id| !gone.contains(id)).collect();
+        let here = ids.into_iter().filter_map(|id| find(leavers, id));
+        for leaver in in_the_way(draft, claim, grant, &gone, here) {
+            gone.insert(leaver.id);
+            placement.victims.push(leaver.id);
+            placement.notice_ms = placement.notice_ms.max(leaver.in_ms);
         }
     }
-    let waits_for = |leaver: &&&Leaver| gone[evicted..].contains(&leaver.id);
-    let in_ms = leavers.iter().filter(waits_for).map(|leaver| leaver.in_ms).max();
-    placement.notice_ms = placement.notice_ms.max(in_ms.unwrap_or(0));
-    let leave_anyway = (gone.len() - evicted) as u32;
+    let leave_anyway = (placement.victims.len() - evicted) as u32;
     match &mut placement.why {
         _ if leave_anyway == 0 => {}
         Why::FillersLeave { others, .. } if evicted > 0 => *others = leave_anyway,
@@ -196,37 +204,37 @@ pub(crate) fn awaiting(
             *why = Why::AllLeave { at, within_ms: placement.notice_ms };
         }
     }
-    gone.sort_unstable();
-    placement.victims = gone;
+    placement.victims.sort_unstable();
     placement
 }
 
-/// Which of them must have left a node before workers can have these GPUs of it, beside those that are `gone`.
-fn in_the_way(
+/// Looks up an allocation in a list that is sorted by ID, as the result of [`leavers`] is.
+fn find<'l>(leavers: &[&'l Leaver], id: AllocationId) -> Option<&'l Leaver> {
+    Some(leavers[leavers.binary_search_by_key(&id, |leaver| leaver.id).ok()?])
+}
+
+/// The allocations among `here` that must stop before workers can use a grant, in addition to those in `gone`.
+fn in_the_way<'l>(
     draft: &Overlay<'_>,
     claim: &Claim,
     Grant { pos, gpus, workers }: Grant,
-    gone: &[AllocationId],
-    leavers: &[&Leaver],
-) -> Vec<AllocationId> {
+    gone: &BTreeSet<AllocationId>,
+    here: impl Iterator<Item = &'l Leaver>,
+) -> Vec<&'l Leaver> {
     let node = draft.node(pos);
-    let there = |leaver: &&&Leaver| {
-        !gone.contains(&leaver.id) && (leaver.around.contains(&pos) || node.has(leaver.id))
+    let conflicts = |leaver: &&Leaver| {
+        let is_exclusive = claim.exclusive.is_some() || leaver.around.contains(&pos);
+        is_exclusive || !node.on(leaver.id).and(gpus).is_empty()
     };
-    let has_to = |leaver: &&Leaver| {
-        let alone = claim.exclusive.is_some() || leaver.around.contains(&pos);
-        alone || !node.on(leaver.id).and(gpus).is_empty()
-    };
-    let (first, mut others): (Vec<&Leaver>, Vec<&Leaver>) =
-        leavers.iter().filter(there).copied().partition(has_to);
+    let (mut needed, mut others): (Vec<&Leaver>, Vec<&Leaver>) = here.partition(conflicts);
     others.sort_by_key(|leaver| (leaver.in_ms, leaver.id));
-    let mut new: Vec<AllocationId> = first.iter().map(|leaver| leaver.id).collect();
     for leaver in others {
-        // The gang does not need its GPUs, but there may be too few cores until it has left.
-        if node.holds_without(claim, &[gone, &new].concat()) >= workers {
+        // The gang does not need this allocation's GPUs, but it may need its cores or memory.
+        let stops = |id| gone.contains(&id) || needed.iter().any(|one| one.id == id);
+        if node.holds(claim, |occupant| stops(occupant.allocation)) >= workers {
             break;
         }
-        new.push(leaver.id);
+        needed.push(leaver);
     }
-    new
+    needed
 }

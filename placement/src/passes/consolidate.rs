@@ -46,6 +46,7 @@ pub(crate) fn consolidate<'a>(
         return None;
     }
     *searches += 1;
+    trial.complete_bookings(ledger);
     let (mut placement, movers) = reclaim::make_room(&mut trial.draft, ask, &may)?;
     let before = trial.draft.checkpoint();
     Given::of(candidate, &placement, ledger.view.now_ms()).put_on(&mut trial.draft);

@@ -21,6 +21,7 @@ pub(crate) fn grow(ledger: &Ledger<'_>, trial: &mut Trial<'_>, job: &Job) -> Opt
     if !is_due(ledger.view, job) || job.allocation.is_some_and(|own| ledger.evicted.contains(own)) {
         return None;
     }
+    trial.complete_bookings(ledger);
     let before = trial.draft.checkpoint();
     let found = larger(ledger, trial, job);
     if found.is_none() {

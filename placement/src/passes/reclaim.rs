@@ -74,7 +74,8 @@ pub(crate) fn reclaim<'a>(
     candidate: &Candidate<'_>,
 ) -> Option<Found> {
     let ask = candidate.ask.with(candidate.ask.least);
-    let own = ledger.view.queue_named(&candidate.spec.queue)?.id;
+    let queue = ledger.view.queue_named(&candidate.spec.queue)?;
+    let own = queue.id;
     let guarantees = ledger.queues.guarantees(candidate.spec, ask.gpus());
     let unclaimed = guarantees.iter().all(|(_, model)| model.is_some()).then_some((None, None));
     let claims = guarantees.into_iter().map(|(queue, model)| (Some(queue), model)).chain(unclaimed);
@@ -82,6 +83,7 @@ pub(crate) fn reclaim<'a>(
         let mut ask = ask;
         ask.claim.model = model.map_or(ask.claim.model, Model::Only);
         if searches.count >= SEARCHES
+            || (claimant.is_none() && !queue.spec.preempts)
             || searches.failed.contains(&(own, ask))
             || searches.no_victims.contains(&(own, claimant))
         {
@@ -97,6 +99,7 @@ pub(crate) fn reclaim<'a>(
             ledger.view.pos_of(task.node).is_some_and(|pos| trial.draft.admits(&ask.claim, pos))
         };
         outranked.retain(|gang| ask.claim.is_wide() || gang.allocation.tasks.iter().any(is_usable));
+        trial.complete_bookings(ledger);
         match search(ledger, trial, &mut searches.count, (candidate.spec, &ask), &outranked) {
             Some(Found::Place(placement)) => {
                 Given::of(candidate, &placement, ledger.view.now_ms()).put_on(&mut trial.draft);
@@ -157,17 +160,16 @@ fn search<'a>(
     Some(Found::Later(Booking {
         start_ms: last.leaves_by_ms(view),
         after: Some(last.job.id),
-        on: placement.on,
+        on: placement.on.into(),
     }))
 }
 
 /// Running gangs by the name of their queue.
 fn by_queue(view: &Cluster) -> BTreeMap<&str, Vec<Gang<'_>>> {
     let mut gangs: BTreeMap<&str, Vec<Gang<'_>>> = BTreeMap::new();
-    for allocation in view.allocations().values().filter(|one| one.stop.is_none()) {
-        let Owner::Gang { job, .. } = allocation.owner else { continue };
-        let Some(job) = view.jobs().get(job) else { continue };
-        if matches!(job.state, JobState::Starting | JobState::Running)
+    for (job, allocation) in occupant::allocated_jobs(view) {
+        if allocation.stop.is_none()
+            && matches!(job.state, JobState::Starting | JobState::Running)
             && !allocation.resources.is_cpu_only()
         {
             let gang = Gang { job, allocation, returns_home: false };
@@ -294,11 +296,8 @@ fn replace_at_limit<'a>(
         is_within_limit(gangs) && found(draft, gangs).is_some()
     };
     let mut some = shortest_prefix(draft, &may, fits)?;
-    let on = found(draft, &some)?.on;
-    some.retain(|gang| {
-        let theirs = gpus_by_node(draft, &[*gang]);
-        on.iter().any(|grant| theirs.contains_key(&grant.pos))
-    });
+    let on: BTreeSet<NodePos> = found(draft, &some)?.nodes().collect();
+    some.retain(|gang| gpus_by_node(draft, &[*gang]).keys().any(|pos| on.contains(pos)));
     let victims = drop_unneeded(draft, some, fits)?;
     let placement = found(draft, &victims)?;
     let on: BTreeSet<NodePos> = placement.nodes().collect();

@@ -10,7 +10,9 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-use rowen_state::{Cluster, Decision, Job, NodeId, Place, Start, Task, TaskPhase, Wait, Why};
+use rowen_state::{
+    Cluster, Decision, Job, NodeId, Place, Start, Task, TaskPhase, Tasks, Wait, Why,
+};
 use rowen_topology::{DomainId, FlatIndex, Level, NodePos};
 
 use crate::{
@@ -63,13 +65,13 @@ fn is_overcommitted(draft: &Overlay<'_>, job: &Job) -> bool {
 }
 
 /// The tasks of the last attempt, by rank.
-fn tasks<'a>(view: &'a Cluster, job: &'a Job) -> &'a [Task] {
+fn tasks<'a>(view: &'a Cluster, job: &'a Job) -> &'a Tasks {
     let own = job.allocation.and_then(|own| view.allocations().get(own));
     own.map_or(&job.last_tasks, |own| &own.tasks)
 }
 
 /// For each rank: its place, if the gang keeps it.
-fn seats(job: &Job, tasks: &[Task]) -> Vec<Option<Place>> {
+fn seats(job: &Job, tasks: &Tasks) -> Vec<Option<Place>> {
     let mut kept = job.hold.iter().flat_map(|hold| &hold.places).copied().peekable();
     let place = |task: &Task| Place { node: task.node, gpus: task.gpus };
     tasks.iter().map(|task| kept.next_if_eq(&place(task))).collect()
@@ -106,8 +108,8 @@ fn replaced(
     let why = found.why.clone();
     let found = coming::awaiting(draft, &ask.claim, found, &leavers);
     put_on(draft, &ask.claim, &found.on, &found.victims);
-    let taken = |pos: &&NodePos| found.nodes().any(|used| used == **pos);
-    closed.iter().filter(|pos| !taken(pos)).for_each(|pos| draft.close(*pos));
+    let taken: BTreeSet<NodePos> = found.nodes().collect();
+    closed.difference(&taken).for_each(|pos| draft.close(*pos));
     let places = gang.seats.into_iter().collect::<Option<Vec<Place>>>()?;
     let more: u64 = view.beyond(job.id, &places).values().sum();
     if more > 0 && ledger.queues.over_limit(&job.spec, more).is_some() {

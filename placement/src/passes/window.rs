@@ -20,9 +20,9 @@ pub(crate) fn bookings(view: &Cluster) -> impl Iterator<Item = (Booking, u64)> {
         let start_ms = one.gone_by_ms(view.now_ms())?;
         let whole = |pos| GpuMask::first(view.index().gpu_count(pos).into());
         let nodes = one.nodes().filter_map(|node| view.pos_of(node));
-        let on = nodes.map(|pos| Grant { pos, gpus: whole(pos), workers: 0 }).collect();
+        let on: Vec<Grant> = nodes.map(|pos| Grant { pos, gpus: whole(pos), workers: 0 }).collect();
         let until_ms = if one.spec.every_ms.is_some() { NEVER } else { one.end_ms() };
-        Some((Booking { start_ms, after: None, on }, until_ms))
+        Some((Booking { start_ms, after: None, on: on.into() }, until_ms))
     });
     reserved.chain(leased(view))
 }
@@ -50,9 +50,9 @@ fn leased(view: &Cluster) -> impl Iterator<Item = (Booking, u64)> {
             });
         }
     }
-    by_time
-        .into_iter()
-        .map(|(start_ms, (on, until_ms))| (Booking { start_ms, after: None, on }, until_ms))
+    by_time.into_iter().map(|(start_ms, (on, until_ms))| {
+        (Booking { start_ms, after: None, on: on.into() }, until_ms)
+    })
 }
 
 /// The open nodes that a lease will take, each with the time at which it does.

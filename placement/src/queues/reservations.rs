@@ -2,9 +2,9 @@
 
 use std::{cell::OnceCell, collections::BTreeMap};
 
-use rowen_state::{Cluster, End, JobId, JobSpec, ModelGpus, Owner, QueueId, of_model};
+use rowen_state::{Cluster, End, JobId, JobSpec, ModelGpus, QueueId, of_model};
 
-use crate::grant::NEVER;
+use crate::{capacity::occupant::allocated_jobs, grant::NEVER};
 
 /// A number of GPUs that several jobs share.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -105,10 +105,9 @@ impl Reservations {
 
 fn running(view: &Cluster) -> Vec<Use> {
     let soonest_ms = view.now_ms() + 1;
-    let allocations = view.allocations().values().filter_map(|one| {
-        let Owner::Gang { job, .. } = one.owner else { return None };
+    let allocations = allocated_jobs(view).into_iter().filter_map(|(job, one)| {
         let until_ms = view.gone_by(one)?.max(soonest_ms);
-        Some(Use::of(view, &view.jobs().get(job)?.spec, view.gpus_of_gang(one), until_ms))
+        Some(Use::of(view, &job.spec, view.gpus_of_gang(one), until_ms))
     });
     let holds = view.jobs().values().filter_map(|job| {
         let hold = job.hold.as_ref()?;

@@ -34,15 +34,15 @@ impl Timeline<'_> {
         if start_ms <= self.view.now_ms() {
             return None; // other passes place it
         }
-        let mut booking = Booking { start_ms, after: None, on: Vec::new() };
+        let (mut on, mut after) = (Vec::new(), None);
         for (pos, workers) in lay_out(start_ms)? {
             let prospect = self.prospect(draft, pos);
             let grant = kept(&ask.claim, pos, prospect.gpus_at(start_ms), workers)?;
-            booking.after = booking.after.or_else(|| prospect.ends_at(start_ms, grant.gpus));
-            booking.on.push(grant);
+            after = after.or_else(|| prospect.ends_at(start_ms, grant.gpus));
+            on.push(grant);
         }
-        self.keep_near(draft, &ask.claim, start_ms, &mut booking.on);
-        Some(booking)
+        self.keep_near(draft, &ask.claim, start_ms, &mut on);
+        Some(Booking { start_ms, after, on: on.into() })
     }
 
     /// What [`Timeline::nearest`] gives for such a gang: as few of these nodes as hold it when they are empty. Nodes on which
@@ -65,9 +65,9 @@ impl Timeline<'_> {
         let on = lay_out(enough)?.into_iter().filter_map(|(pos, workers)| {
             kept(&ask.claim, pos, self.prospect(draft, pos).gpus_at(UNKNOWN - 1), workers)
         });
-        let mut on = on.collect();
+        let mut on: Vec<_> = on.collect();
         self.keep_near(draft, &ask.claim, UNKNOWN - 1, &mut on);
-        Some(Booking { start_ms: UNKNOWN, after: None, on })
+        Some(Booking { start_ms: UNKNOWN, after: None, on: on.into() })
     }
 }
 

@@ -1,7 +1,7 @@
 //! The current cycle's commitments on each node, with their durations: gangs that start and run until their time
 //! limits, and backfill reservations for waiting gangs.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{collections::BTreeSet, ops::Range};
 
 use rowen_state::{Cluster, End, GpuMask, JobId};
 use rowen_topology::NodePos;
@@ -9,20 +9,20 @@ use rowen_topology::NodePos;
 use crate::{
     ask::Claim,
     capacity::{overlay::Overlay, sparse::Sparse},
-    grant::{Given, Grant, NEVER},
+    grant::{Given, Grant, Grants, NEVER},
 };
 
 /// When a booking begins for which no time limit tells the start. Every gang with a limit has ended before.
 pub(crate) const UNKNOWN: u64 = NEVER - 1;
 
 /// GPUs kept for a gang that waits, from `start_ms` on.
-#[derive(Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Booking {
     /// By the time limits of the gangs that have the GPUs now, or [`UNKNOWN`].
     pub(crate) start_ms: u64,
     /// The job whose time limit decides that.
     pub(crate) after: Option<JobId>,
-    pub(crate) on: Vec<Grant>,
+    pub(crate) on: Grants,
 }
 
 /// GPUs, cores and memory of one node that a job is to have for a while.
@@ -50,12 +50,22 @@ pub(crate) struct Periods<'a> {
     pub(super) limited: bool,
     /// How often anything here has changed.
     pub(super) changes: usize,
+    /// At least one booking includes cores or memory.
+    books_host: bool,
 }
 
 impl<'a> Periods<'a> {
     pub(super) fn new(view: &'a Cluster) -> Self {
         let (by_node, evicted) = (Sparse::new(view.index().node_count()), BTreeSet::new());
-        Periods { view, by_node, evicted, written: 0, limited: false, changes: 0 }
+        Periods {
+            view,
+            by_node,
+            evicted,
+            written: 0,
+            limited: false,
+            changes: 0,
+            books_host: false,
+        }
     }
 
     /// Writes down what this cycle gave since the last call.
@@ -98,34 +108,39 @@ impl<'a> Periods<'a> {
         self.changes += 1;
     }
 
-    /// Writes down the booking with this number. Its gang ends at `until_ms` at the latest.
+    /// Records one node's part of the booking with this number.
     pub(crate) fn book(
         &mut self,
         draft: &Overlay<'_>,
-        booking: &Booking,
-        (job, number, until_ms): (JobId, usize, u64),
+        &Grant { pos, gpus, workers }: &Grant,
+        (job, number): (JobId, usize),
+        during_ms: Range<u64>,
         claim: &Claim,
     ) {
-        for Grant { pos, gpus, workers } in &booking.on {
-            let (cpus, memory_mib) = host_of(claim, *workers);
-            let are_free = gpus.without(draft.room(*pos).free).is_empty();
-            let evicted = if are_free { (0, 0) } else { draft.node(*pos).preempted_host(*gpus) };
-            let period = Period {
-                job,
-                gpus: *gpus,
-                cpus: (cpus - evicted.0 as i64).max(0),
-                memory_mib: (memory_mib - evicted.1 as i64).max(0),
-                from_ms: booking.start_ms,
-                until_ms,
-                booking: Some(number),
-            };
-            self.add(*pos, period);
-        }
+        let (cpus, memory_mib) = host_of(claim, workers);
+        let preempts = claim.needs_host() && !gpus.without(draft.room(pos).free).is_empty();
+        let preempted = if preempts { draft.node(pos).preempted_host(gpus) } else { (0, 0) };
+        self.books_host |= claim.needs_host();
+        let period = Period {
+            job,
+            gpus,
+            cpus: (cpus - preempted.0 as i64).max(0),
+            memory_mib: (memory_mib - preempted.1 as i64).max(0),
+            from_ms: during_ms.start,
+            until_ms: during_ms.end,
+            booking: Some(number),
+        };
+        self.add(pos, period);
+    }
+
+    /// Records that a period ends at this time.
+    pub(crate) fn note_end(&mut self, until_ms: u64) {
+        self.limited |= until_ms < UNKNOWN;
+        self.changes += 1;
     }
 
     fn add(&mut self, pos: NodePos, period: Period) {
-        self.limited |= period.until_ms < UNKNOWN;
-        self.changes += 1;
+        self.note_end(period.until_ms);
         let periods = self.by_node.get_or_init_mut(pos);
         periods.reserve_exact(usize::from(periods.is_empty())); // Most nodes never get a second one.
         periods.push(period);
@@ -141,22 +156,6 @@ impl<'a> Periods<'a> {
         ends.filter(|end| self.evicted.is_empty() || !self.evicted.contains(&end.job))
     }
 
-    /// GPUs of a node that gangs which wait are to have before `by_ms`, and those that are kept for a gang whose
-    /// start no time limit tells.
-    pub(crate) fn wanted(&self, pos: NodePos, by_ms: u64) -> GpuMask {
-        let waits = |period: &&Period| period.booking.is_some() && period.job != JobId::default();
-        let soon = |period: &&Period| period.from_ms < by_ms || period.from_ms == UNKNOWN;
-        let periods = self.of(pos).iter().filter(waits).filter(soon);
-        periods.fold(GpuMask::NONE, |wanted, period| wanted.or(period.gpus))
-    }
-
-    /// When the first gang that waits is to have GPUs of a node. 1: they are kept for one whose start is not known.
-    pub(crate) fn wanted_from_ms(&self, pos: NodePos) -> u64 {
-        let waits = |period: &&Period| period.booking.is_some() && period.job != JobId::default();
-        let starts = self.of(pos).iter().filter(waits).map(|period| period.from_ms);
-        starts.map(|from_ms| if from_ms == UNKNOWN { 1 } else { from_ms }).min().unwrap_or(NEVER)
-    }
-
     /// Cores and memory of a node that must stay unclaimed for the bookings of which `bind` says yes: what they will
     /// claim beyond what has come free by then.
     fn charge(&self, pos: NodePos, bind: impl Fn(&Period) -> bool) -> (i64, i64) {
@@ -164,7 +163,6 @@ impl<'a> Periods<'a> {
         let binds = |period: &Period| period.booking.is_some() && bind(period);
         let mut most = (0, 0);
         for at_ms in periods.iter().filter(|period| binds(period)).map(|period| period.from_ms) {
-            let (freed_cpus, freed_memory_mib) = self.freed(pos, at_ms);
             let in_progress = |period: &&Period| {
                 binds(period) && period.from_ms <= at_ms && at_ms < period.until_ms
             };
@@ -172,6 +170,7 @@ impl<'a> Periods<'a> {
             let (cpus, memory_mib) = claims.fold((0, 0), |(cpus, memory_mib), period| {
                 (cpus + period.cpus, memory_mib + period.memory_mib)
             });
+            let (freed_cpus, freed_memory_mib) = self.freed(pos, at_ms);
             most = (most.0.max(cpus - freed_cpus), most.1.max(memory_mib - freed_memory_mib));
         }
         most
@@ -191,7 +190,7 @@ impl<'a> Periods<'a> {
 
 /// Cores and memory that a draft keeps unclaimed for bookings, by node.
 #[derive(Default)]
-pub(crate) struct Charged(BTreeMap<NodePos, (i64, i64)>);
+pub(crate) struct Charged(Vec<(i64, i64)>);
 
 impl Charged {
     /// Brings a draft up to date with what the bookings that begin before `until_ms` need of a node.
@@ -202,16 +201,20 @@ impl Charged {
         pos: NodePos,
         until_ms: u64,
     ) {
+        if !periods.books_host {
+            return;
+        }
         let new = periods.charge(pos, |period| period.from_ms < until_ms);
         let old = self.at(pos);
         if new != old {
             draft.book(pos, GpuMask::NONE, new.0 - old.0, new.1 - old.1);
-            self.0.insert(pos, new);
+            self.0.resize(draft.index().node_count() as usize, (0, 0));
+            self.0[pos.0 as usize] = new;
         }
     }
 
     pub(super) fn at(&self, pos: NodePos) -> (i64, i64) {
-        self.0.get(&pos).copied().unwrap_or_default()
+        self.0.get(pos.0 as usize).copied().unwrap_or_default()
     }
 }
 

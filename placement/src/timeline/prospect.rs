@@ -1,10 +1,10 @@
 //! Projects the availability of one node over time, from time limits and the cycle's commitments. This module does not
 //! consider other nodes.
 
-use rowen_state::{End, GpuMask, Host, JobId};
+use rowen_state::{End, Evictable, GpuMask, Host, JobId, Room};
 
 use super::periods::{Period, UNKNOWN};
-use crate::{ask::Claim, grant::NEVER};
+use crate::{ask::Claim, capacity::occupant::Leaving, grant::NEVER};
 
 /// What is on a node now, what ends there, and what is promised.
 pub(super) struct Prospect<'c> {
@@ -27,6 +27,20 @@ pub(super) struct Freed {
 }
 
 impl Prospect<'_> {
+    /// A node without time limits or periods.
+    pub(super) fn new(room: Room, fillers: &Evictable, leaving: Leaving, now_ms: u64) -> Self {
+        Prospect {
+            open: room.free.or(fillers.gpus).or(leaving.gpus),
+            host: room.host.plus(
+                i64::from(fillers.cpus) + leaving.cpus as i64,
+                fillers.memory_mib as i64 + leaving.memory_mib as i64,
+            ),
+            ends: Vec::new(),
+            periods: &[],
+            now_ms,
+        }
+    }
+
     /// What comes free on a node of which nothing is booked, in the order of time. GPUs that are promised to one gang while another
     /// still has them come free with the later one.
     pub(super) fn freed(&self) -> Vec<Freed> {
@@ -53,20 +67,59 @@ impl Prospect<'_> {
         all
     }
 
-    /// When something comes free, rising.
-    pub(super) fn times(&self) -> Vec<u64> {
-        let periods =
-            self.periods.iter().map(|period| period.until_ms).filter(|until| *until < UNKNOWN);
-        let mut times: Vec<u64> = self.releases().map(|(at_ms, ..)| at_ms).chain(periods).collect();
-        times.push(0);
-        times.sort_unstable();
-        times.dedup();
-        times
+    /// The first time from which `count` GPUs stay free. Returns `None` if time limits do not tell.
+    pub(super) fn first_ms(&self, count: u32) -> Option<u64> {
+        let mut free = self.gpu_releases().fold(self.open, |all, (_, gpus)| all.or(gpus));
+        // Go back in time, and remove the GPUs of the latest release until too few remain.
+        let mut at_ms = NEVER;
+        while free.count() >= count {
+            let releases = self.gpu_releases().filter(|(_, gpus)| !gpus.and(free).is_empty());
+            let Some(last) = releases.max_by_key(|(at_ms, _)| *at_ms) else { return Some(0) };
+            (at_ms, free) = (last.0, free.without(last.1));
+        }
+        (at_ms < UNKNOWN).then_some(at_ms)
     }
 
-    /// What running gangs give back by their time limits, and when: never in the past.
+    /// The time of the next release after `after_ms`.
+    pub(super) fn next_ms(&self, after_ms: u64) -> Option<u64> {
+        let times = self.gpu_releases().map(|(at_ms, _)| at_ms);
+        times.filter(|at_ms| (after_ms + 1..UNKNOWN).contains(at_ms)).min()
+    }
+
+    fn gpu_releases(&self) -> impl Iterator<Item = (u64, GpuMask)> {
+        let periods = self.periods.iter().map(|period| (period.until_ms, period.gpus));
+        self.releases().map(|(at_ms, end)| (at_ms, end.gpus)).chain(periods)
+    }
+
+    /// The resources that running gangs release at their time limits, with the times.
     pub(super) fn releases(&self) -> impl Iterator<Item = (u64, &End)> {
-        self.ends.iter().map(|end| (end.at_ms(self.now_ms).max(self.now_ms + 1), *end))
+        self.ends.iter().map(|end| (self.release_ms(end), *end))
+    }
+
+    /// When a running gang releases its resources. The time is never in the past.
+    pub(super) fn release_ms(&self, end: &End) -> u64 {
+        end.at_ms(self.now_ms).max(self.now_ms + 1)
+    }
+
+    /// Compares two prospects of a node without periods. Returns the time from which they agree, and whether nothing is
+    /// available earlier in this prospect than in `old`.
+    pub(super) fn difference_from(&self, old: &Prospect<'_>) -> (u64, bool) {
+        let key = |(at_ms, end): (u64, &End)| (at_ms, end.job, end.gpus, end.cpus, end.memory_mib);
+        let releases: Vec<_> = self.releases().map(key).collect();
+        let old_releases: Vec<_> = old.releases().map(key).collect();
+        let all = || releases.iter().chain(&old_releases);
+        let changed = all().filter(|one| !releases.contains(one) || !old_releases.contains(one));
+        let last_ms = changed.map(|(at_ms, ..)| *at_ms).max().unwrap_or(0);
+        let available = |one: &Prospect<'_>, at_ms| (one.gpus_at(at_ms), one.host_then(at_ms));
+        let agree = available(self, last_ms) == available(old, last_ms);
+        let is_loss = all().map(|(at_ms, ..)| *at_ms).chain([0]).all(|at_ms| {
+            let ((gpus, host), (old_gpus, old_host)) =
+                (available(self, at_ms), available(old, at_ms));
+            gpus.without(old_gpus).is_empty()
+                && host.cpus <= old_host.cpus
+                && host.memory_mib <= old_host.memory_mib
+        });
+        (if agree { last_ms } else { NEVER }, is_loss)
     }
 
     /// GPUs that are free from then on.
@@ -112,7 +165,8 @@ impl Prospect<'_> {
     }
 
     pub(super) fn slots(&self, claim: &Claim, least: u32, from_ms: u64) -> u32 {
-        workers(claim, least, self.gpus_at(from_ms).count(), self.host_at(from_ms))
+        let host = if claim.needs_host() { self.host_at(from_ms) } else { self.host };
+        workers(claim, least, self.gpus_at(from_ms).count(), host)
     }
 
     /// When the last owner has left these GPUs.

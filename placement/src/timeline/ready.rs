@@ -87,10 +87,6 @@ impl Ready {
         }
     }
 
-    pub(super) fn nodes(&self) -> usize {
-        self.first.len() - 1
-    }
-
     pub(super) fn at(&self, NodePos(pos): NodePos) -> &[u64] {
         let pos = pos as usize;
         &self.times[self.first[pos] as usize..self.first[pos + 1] as usize]

@@ -200,9 +200,10 @@ fn a_short_cycle_starts_the_successor_of_a_minimum() {
     world.run();
     world.finish(first, 0);
     world.settle();
-    let (_, waiting) = rowen_placement::plan_new(&world.cluster, None);
+    let (_, waiting) = rowen_placement::plan_new(&world.cluster, &Default::default());
+    assert!(waiting.is_incremental());
     world.submit(gang(2, 2, Some(Level::Block)));
-    let (plan, _) = rowen_placement::plan_new(&world.cluster, Some(&waiting.unwrap()));
+    let (plan, _) = rowen_placement::plan_new(&world.cluster, &waiting);
     world.apply(Command::CommitPlan(plan));
     assert_eq!(listed(&world), "2!");
 }

@@ -5,7 +5,7 @@ use rand_xoshiro::{
     SplitMix64,
     rand_core::{RngCore, SeedableRng},
 };
-use rowen_placement::{plan, plan_new};
+use rowen_placement::{Waiting, plan, plan_new};
 use rowen_state::{Command, Decision, JobSpec, JobState, Plan, Start, TaskPhase, Wait, Why};
 use rowen_topology::Level;
 
@@ -186,9 +186,10 @@ fn what_was_kept_for_a_gang_goes_to_the_next_in_turn() {
     let whole = world.submit(JobSpec { priority: 5, ..gang(1, 4, None) });
     let older = world.submit(JobSpec { time_limit_ms: Some(3_600_000), ..single(0) });
     world.settle();
-    let (_, waiting) = plan_new(&world.cluster, None);
+    let (_, waiting) = plan_new(&world.cluster, &Waiting::default());
     let (urgent, newer) = (world.submit(single(9)), world.submit(single(0)));
-    let (plan, _) = plan_new(&world.cluster, Some(&waiting.expect("nothing has changed")));
+    assert!(waiting.is_incremental());
+    let (plan, _) = plan_new(&world.cluster, &waiting);
     let starts = plan.decisions.iter().filter_map(|one| match one {
         Decision::Start { job, .. } => Some(*job),
         _ => None,
@@ -215,16 +216,17 @@ proptest! {
         for new in gangs.chunks(at_once) {
             let waiting = (0..8).find_map(|_| {
                 world.cycle();
-                let (plan, waiting) = plan_new(&world.cluster, None);
-                if plan.decisions.is_empty() { waiting } else { None }
+                let (plan, waiting) = plan_new(&world.cluster, &Waiting::default());
+                (plan.decisions.is_empty() && waiting.is_incremental()).then_some(waiting)
             });
+ let waiting = waiting.unwrap_or_default();
             for spec in new {
                 world.submit(some_gang(*spec));
             }
             let all = plan(&world.cluster);
-            let (few, _) = plan_new(&world.cluster, waiting.as_ref());
+            let (few, _) = plan_new(&world.cluster, &waiting);
             prop_assert_eq!(gangs_of(&few), gangs_of(&all), "{}", world.picture());
-            looked_at_few += usize::from(waiting.is_some());
+            looked_at_few += usize::from(waiting.is_incremental());
             world.agents();
         }
         prop_assert!(looked_at_few > 4, "{looked_at_few} times");

@@ -5,6 +5,7 @@
 //! is a complete plan for a queue that contains one gang. It starts from an immutable view of the state and produces
 //! the gang's placement, its preemption victims, or the reason that it must wait.
 
+mod backlog;
 mod beside;
 mod span;
 pub(super) mod world;
@@ -76,6 +77,8 @@ pub(super) fn measure(args: &Args) -> Result<Report> {
         bench.decisions(world, gpus, "half+fillers", &args.gangs)?;
         bench.cycle(gpus, None)?;
         bench.cycle(gpus, Some(3_600_000))?;
+        note(&format!("{gpus} GPUs, a backlog of large jobs"));
+        bench.figures.extend(backlog::measure(gpus)?);
     }
     bench.fits(&args.gpus);
     let detail = bench.outcomes.join(", ");
@@ -202,13 +205,13 @@ impl Bench {
 
     /// Times the plan when one more job has come and nothing else has changed since the last plan.
     fn one_new(&self, world: &mut World) -> Result<f64> {
-        let (plan, mut waiting) = rowen_placement::plan_new(&world.cluster, None);
+        let (plan, mut waiting) = rowen_placement::plan_new(&world.cluster, &Default::default());
         world.commit(plan)?;
         let mut us = Vec::new();
         for number in 0..self.samples.min(50) {
             world.submit(shape(number % SHAPES))?;
             let begun_us = cpu_us();
-            let (plan, left) = rowen_placement::plan_new(&world.cluster, waiting.as_ref());
+            let (plan, left) = rowen_placement::plan_new(&world.cluster, &waiting);
             us.push(cpu_us() - begun_us);
             world.commit(plan)?;
             waiting = left;

@@ -106,6 +106,13 @@ impl Overlay<'_> {
     /// Keeps GPUs for a planned start. Each cycle books all nodes of all later leases, so free GPUs are booked without
     /// loading their node.
     pub(crate) fn book(&mut self, pos: NodePos, gpus: GpuMask, cpus: i64, memory_mib: i64) {
+        // A node often has many consecutive bookings, and only the first one changes it.
+        if (cpus, memory_mib) == (0, 0)
+            && self.has_moved(pos)
+            && self.loaded(pos).is_some_and(|node| !node.offers_any_of(gpus))
+        {
+            return self.moves.push(pos);
+        }
         let are_free = !gpus.is_empty() && gpus.without(self.room(pos).free).is_empty();
         let kept = if are_free && self.loaded(pos).is_none() {
             let (room, gone) = self.note(pos, None);

@@ -23,9 +23,6 @@ pub(super) fn outranked<'a>(
 ) -> Vec<Gang<'a>> {
     let (view, spec, remaining) = (ledger.view, candidate.spec, &ledger.remaining);
     let preempts = view.queue_named(&spec.queue).is_some_and(|own| own.spec.preempts);
-    if claimant.is_none() && !preempts {
-        return Vec::new();
-    }
     let lends = |name: &str| if name == spec.queue { preempts } else { claimant.is_some() };
     let gangs = running.iter().filter(|(name, _)| lends(name)).flat_map(|(_, gangs)| gangs);
     let own_rest = remaining.of(candidate.id, spec);

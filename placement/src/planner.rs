@@ -1,0 +1,71 @@
+//! Decides how much to plan after each change. The leader, the simulator and the chaos tests all use this logic.
+
+use rowen_state::{Cluster, Command, Replan};
+
+use crate::{deadline::next_deadline_ms, plan::plan_new, waiting::Waiting};
+
+/// Computes consecutive plans, and avoids the work that the changes since the previous plan cannot affect.
+#[derive(Debug, Default)]
+pub struct Planner {
+    waiting: Waiting,
+    idle: Option<Idle>,
+    cycles: u64,
+}
+
+/// A state for which a full cycle found nothing to do.
+#[derive(Debug)]
+struct Idle {
+    /// The result of [`Cluster::planning_digest`].
+    digest: u128,
+    planned_ms: u64,
+    /// Computed at the first tick, because a busy cluster changes before it is needed.
+    deadline_ms: Option<u64>,
+}
+
+impl Planner {
+    /// The next plan, or `None` if there is nothing to do. `replan` summarizes the entries since the previous call.
+    pub fn plan(&mut self, view: &Cluster, replan: Replan) -> Option<Command> {
+        if replan == Replan::Tick && self.is_idle(view) {
+            return None;
+        }
+        if replan > Replan::New {
+            self.forget();
+        }
+        let is_full_cycle = !self.waiting.is_incremental();
+        let plan;
+        (plan, self.waiting) = plan_new(view, &self.waiting);
+        self.cycles += 1;
+        self.idle = (is_full_cycle && plan.decisions.is_empty()).then(|| Idle {
+            digest: view.planning_digest(),
+            planned_ms: view.now_ms(),
+            deadline_ms: None,
+        });
+        (!plan.decisions.is_empty()).then_some(Command::CommitPlan(plan))
+    }
+
+    /// Makes the next cycle consider all jobs. Call it if a decision of the previous plan was rejected.
+    pub fn forget(&mut self) {
+        (self.waiting, self.idle) = (self.waiting.for_all_jobs(), None);
+    }
+
+    /// The results of the latest cycle.
+    pub fn waiting(&self) -> &Waiting {
+        &self.waiting
+    }
+
+    /// The number of cycles that this planner has run.
+    pub fn cycles(&self) -> u64 {
+        self.cycles
+    }
+
+    fn is_idle(&mut self, view: &Cluster) -> bool {
+        let Some(idle) = self.idle.as_mut().filter(|idle| idle.digest == view.planning_digest())
+        else {
+            return false;
+        };
+        let planned_ms = idle.planned_ms;
+        let deadline_ms =
+            idle.deadline_ms.get_or_insert_with(|| next_deadline_ms(view, planned_ms));
+        (planned_ms..*deadline_ms).contains(&view.now_ms())
+    }
+}
