@@ -18,6 +18,8 @@ use crate::request::{Ending, Request};
 
 /// How many failed tasks are named. The tasks of a large step often fail together.
 const NAMED_FAILURES: u32 = 10;
+/// A longer host list fits into no variable, so it is not sent. Each worker then uses the addresses of its job.
+const MAX_HOSTS_BYTES: usize = 128 << 10;
 
 /// An event for the local end of a session.
 #[derive(Clone, Debug, PartialEq)]
@@ -220,7 +222,9 @@ impl Exchange {
         let layout = StepLayout {
             tasks_per_node: self.workers.iter().map(|worker| worker.about.tasks).collect(),
             node: 0,
-            hosts: hostlist::compress(&addrs),
+            hosts: Some(hostlist::compress(&addrs))
+                .filter(|list| list.len() <= MAX_HOSTS_BYTES)
+                .unwrap_or_default(),
             master_addr: addrs[0].clone(),
             master_port: self.workers[0].port,
             ranks: self.workers.iter().map(|worker| worker.about.rank).collect(),

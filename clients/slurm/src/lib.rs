@@ -6,6 +6,7 @@
 mod accounts;
 mod allocation;
 mod columns;
+mod host_file;
 mod install;
 mod jobs;
 mod json;

@@ -8,7 +8,7 @@ use clap::Parser;
 use rowen_api::v1::GetJobRequest;
 use rowen_topology::hostlist;
 
-use crate::{Command, Outcome, print, print_version, variable};
+use crate::{Command, Outcome, host_file, print, print_version, variable};
 
 /// Show and change jobs, nodes and partitions.
 #[derive(Debug, Parser)]
@@ -84,8 +84,7 @@ async fn show(command: &mut Command, args: &Args, words: &[String]) -> Outcome {
             .or_else(|| variable("SLURM_JOB_NODELIST"))
             .or_else(|| variable("SLURM_NODELIST"));
         let list = list.context("host list is empty")?;
-        let list = if list.starts_with('/') { std::fs::read_to_string(&list)? } else { list };
-        hostlist::expand(&list.split_whitespace().collect::<Vec<_>>().join(","))
+        hostlist::expand(&host_file::resolve(&list)?)
             .with_context(|| format!("Invalid hostlist: {list}"))
     };
     let records = match () {

@@ -10,7 +10,7 @@ use rowen_spec::{
 };
 use rowen_topology::hostlist;
 
-use crate::{Command, Outcome, print, print_version, unix_user, value::Value};
+use crate::{Command, Outcome, host_file, print, print_version, unix_user, value::Value};
 
 /// The first cluster version that stores Slurm's attributes.
 const SLURM_VERSION: u32 = 4;
@@ -26,6 +26,12 @@ pub(crate) fn parse(command: &Command, program: Program) -> anyhow::Result<Optio
         return print(&help(program)).map(|_| None);
     }
     for Component { options, .. } in &mut components {
+        for option in ["nodelist", "exclude"] {
+            if let Some(list) = options.text(option).filter(|list| list.contains('/')) {
+                let list = host_file::resolve(list).with_context(|| format!("--{option}"))?;
+                options.set(program, option, &list);
+            }
+        }
         let Some(file) = options.text("nodefile") else { continue };
         let text =
             fs::read_to_string(file).with_context(|| format!("--nodefile: cannot read {file}"))?;

@@ -4,6 +4,7 @@
 //! agent's own environment is passed in as `base`.
 
 mod batch;
+mod hosts;
 mod step;
 mod values;
 
@@ -12,11 +13,15 @@ use std::path::Path;
 pub use rowen_api::NOTICE_URL;
 use rowen_api::v1::{DesiredTask, Owner, OwnerKind, Rendezvous};
 
-pub use self::values::Node;
-use self::values::{Env, join, node_list, set};
 pub(crate) use self::{
     batch::{hosts_by_rank, resolves},
-    step::{inherit, of_step},
+    hosts::{JOB_LISTS, List},
+    step::{inherit, of_step, step_lists},
+};
+pub use self::{hosts::HostLists, values::Node};
+use self::{
+    hosts::STEP_LIST,
+    values::{Env, join, node_list, set},
 };
 use crate::spec::NOTICE_FILE;
 
@@ -33,10 +38,40 @@ pub(crate) const FENCING: [&str; 6] = [
     "CUDA_VISIBLE_DEVICES",
 ];
 
+/// The host lists of a task whose directory is `dir`. They grow with the gang, so they are built once for all processes.
+pub fn host_lists(task: &DesiredTask, node: &Node<'_>, dir: &Path) -> HostLists {
+    let mut lists = HostLists::default();
+    let is_job = task.owner.as_ref().is_some_and(|owner| owner.kind() == OwnerKind::Job);
+    if is_job && !batch::add_lists(&mut lists, task, node, dir) {
+        let own = [node.addr.to_owned()];
+        let hosts = Some(addresses(task)).filter(|hosts| !hosts.is_empty()).unwrap_or(&own);
+        let mut names = JOB_LISTS.to_vec();
+        names.extend(task.kind.is_empty().then_some(STEP_LIST));
+        lists.add(&names, List { hosts, usual: node_list(hosts), file: dir.join("nodelist") });
+    }
+    lists
+}
+
+/// The address of each worker, as a host list that keeps repetitions. Empty if [`hosts_by_rank`] applies instead.
+pub(crate) fn addresses_by_rank(task: &DesiredTask) -> String {
+    if task.slurm.is_empty() { node_list(addresses(task)) } else { String::new() }
+}
+
+fn addresses(task: &DesiredTask) -> &[String] {
+    task.rendezvous.as_ref().map_or(&[], |rendezvous| &rendezvous.hosts)
+}
+
 /// The environment of process number `local` of `task`. What was brought along gives way to the variables that Rowen
 /// sets, because it may be of another job. Variables that the job sets itself replace all others, but for those that keep
 /// it on its GPUs and in its folder.
-pub fn build(task: &DesiredTask, node: &Node<'_>, dir: &Path, port: u16, local: u32) -> Env {
+pub fn build(
+    task: &DesiredTask,
+    node: &Node<'_>,
+    lists: &HostLists,
+    dir: &Path,
+    port: u16,
+    local: u32,
+) -> Env {
     let place = Place::new(task, node, local);
     let mut env = node.base.clone();
     // The agent's directory is only the parent of the task's default.
@@ -65,6 +100,7 @@ pub fn build(task: &DesiredTask, node: &Node<'_>, dir: &Path, port: u16, local: 
     if !task.slurm.is_empty() {
         batch::describe(&mut env, task, node);
     }
+    lists.export(&mut env);
     env.extend(task.env.clone());
     if let Some(path) = env.get_mut("PATH").filter(|_| crate::launch::script::has_commands(task)) {
         *path = format!("{}:{path}", dir.join(crate::launch::script::BIN).display());
@@ -89,7 +125,6 @@ struct Place<'a> {
     is_ranked: bool,
     /// Host and port of rank 0.
     master: Option<(&'a str, u32)>,
-    hosts: &'a [String],
 }
 
 impl<'a> Place<'a> {
@@ -97,8 +132,7 @@ impl<'a> Place<'a> {
         let per_worker = task.processes_per_worker.max(1);
         let workers = task.workers.max(1);
         let rendezvous: Option<&Rendezvous> = task.rendezvous.as_ref();
-        let hosts = rendezvous.map_or(&[][..], |rendezvous| &rendezvous.hosts);
-        let host = hosts.first().map_or(node.addr, String::as_str);
+        let host = addresses(task).first().map_or(node.addr, String::as_str);
         let is_instance =
             task.owner.as_ref().is_some_and(|owner| owner.kind() == OwnerKind::Filler);
         let is_alone = workers * per_worker == 1 && (is_instance || task.gpus.len() != 1);
@@ -113,7 +147,6 @@ impl<'a> Place<'a> {
             is_ranked: task.ranks || !is_alone,
             // A worker for which its node had no port left has nobody to meet.
             master: rendezvous.filter(|one| one.port > 0).map(|one| (host, one.port)),
-            hosts,
         }
     }
 }
@@ -192,11 +225,6 @@ fn slurm(env: &mut Env, task: &DesiredTask, node: &Node<'_>, place: &Place<'_>) 
     let Some(owner) = task.owner.as_ref().filter(|owner| owner.kind() == OwnerKind::Job) else {
         return;
     };
-    let own = [node.addr.to_string()];
-    let hosts = node_list(if place.hosts.is_empty() { &own } else { place.hosts });
-    for name in ["SLURM_JOB_NODELIST", "SLURM_NODELIST", "SLURM_STEP_NODELIST"] {
-        set(env, name, &hosts);
-    }
     for name in ["SLURM_JOB_ID", "SLURM_JOBID"] {
         set(env, name, job_number(task, owner));
     }

@@ -108,6 +108,9 @@ pub struct Spec {
     /// The host of each worker of a Slurm job, as a host list.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub hosts: String,
+    /// The address of each worker of any other job, as a host list. Empty in files of older builds.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub addresses: String,
     /// The folder in which it starts; empty: the task's own.
     pub working_dir: String,
     /// The user that it runs as. `None`: it runs as the shim does.
@@ -192,6 +195,7 @@ impl Spec {
             container: None,
             container_template: None,
             hosts: String::new(),
+            addresses: String::new(),
             working_dir: String::new(),
             user: None,
             processes: Vec::new(),
@@ -366,6 +370,7 @@ mod tests {
             container: None,
             container_template: None,
             hosts: String::new(),
+            addresses: String::new(),
             working_dir: "/srv".into(),
             user: None,
             processes: vec![[("ROWEN_RANK".into(), "1".into())].into()],

@@ -318,6 +318,8 @@ impl Tasks {
             base: &self.inherited,
             brought: &self.texts.environment(&task.environment)?,
         };
+        let lists = env::host_lists(task, &node, &dir);
+        lists.write().context("cannot write the host list")?;
         let locals = 0..wire::processes(task);
         let name = dir.file_name().unwrap_or_default();
         let mut cgroups = self.cgroups.folders.iter().map(|parent| parent.join(name));
@@ -336,9 +338,12 @@ impl Tasks {
             container: None,
             container_template: None,
             hosts: env::hosts_by_rank(task, &node),
+            addresses: env::addresses_by_rank(task),
             working_dir: task.working_dir.clone(),
             user: None,
-            processes: locals.map(|local| env::build(seeing, &node, &dir, port, local)).collect(),
+            processes: locals
+                .map(|local| env::build(seeing, &node, &lists, &dir, port, local))
+                .collect(),
             notice_ms: task.notice_ms,
             lease_file: if task.firm {
                 self.dir.endless_lease_file().context("cannot write the node lease")?

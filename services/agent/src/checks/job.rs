@@ -20,6 +20,7 @@ use super::runner::{Batch, Runner};
 use crate::{
     clock,
     core::{Epoch, TaskKey},
+    env::{HostLists, JOB_LISTS, List},
     json_file, user, wire,
 };
 
@@ -55,8 +56,6 @@ impl Job {
             ),
             ("SLURM_JOB_GPUS", env["ROWEN_GPUS"].clone()),
             ("SLURM_JOB_NAME", owner.name.clone()),
-            ("SLURM_JOB_NODELIST", hostlist::compress(&nodes)),
-            ("SLURM_NODELIST", hostlist::compress(&nodes)),
             ("SLURM_JOB_NUM_NODES", nodes.len().to_string()),
             ("SLURM_JOB_PARTITION", task.queue.clone()),
             ("SLURM_JOB_RESTART_COUNT", owner.part.saturating_sub(1).to_string()),
@@ -68,7 +67,13 @@ impl Job {
         ];
         env.extend(variables.map(|(name, value)| (name.to_owned(), value)));
         let TaskKey { allocation, epoch, .. } = wire::key(task);
-        let job = Job { allocation, epoch, begun_ms: clock::boottime_ms(), env };
+        let mut job = Job { allocation, epoch, begun_ms: clock::boottime_ms(), env };
+        let (mut lists, file) = (HostLists::default(), job.host_file(&runner.dir));
+        lists.add(&JOB_LISTS, List { hosts: &nodes, usual: hostlist::compress(&nodes), file });
+        lists.export(&mut job.env);
+        if let Err(error) = lists.write() {
+            tracing::warn!(%error, "cannot write the host list for a job's prolog and epilog");
+        }
         if let Err(error) = json_file::write(&job.path(&runner.dir), &job) {
             tracing::warn!(%error, "cannot record a job; its epilog will not run if the agent restarts");
         }
@@ -84,7 +89,12 @@ impl Job {
     }
 
     pub(super) fn forget(&self, dir: &Path) {
+        let _ = fs::remove_file(self.host_file(dir));
         let _ = fs::remove_file(self.path(dir));
+    }
+
+    fn host_file(&self, dir: &Path) -> PathBuf {
+        self.path(dir).with_extension("nodelist")
     }
 
     fn path(&self, dir: &Path) -> PathBuf {

@@ -1,10 +1,21 @@
 //! Sets the variables that sbatch(1) defines for a job that was described with Slurm's options.
 
-use std::net::{IpAddr, ToSocketAddrs as _};
+use std::{
+    net::{IpAddr, ToSocketAddrs as _},
+    path::Path,
+};
 
 use rowen_api::v1::DesiredTask;
 
-use super::values::{Env, Node, counts_text, join, node_list, set};
+use super::{
+    hosts::{HostLists, JOB_LISTS, List, MAX_VALUE_BYTES},
+    values::{Env, Node, counts_text, join, node_list, set},
+};
+
+/// The space for the host lists of all components of a heterogeneous job, because Linux also limits the whole environment.
+const COMPONENTS_BYTES: usize = 2 * MAX_VALUE_BYTES;
+/// A component's list of this size never needs a file.
+const SMALL_LIST_BYTES: usize = 1 << 10;
 
 /// The variables that count tasks. In a gang of several processes, they must count those processes.
 const TASK_COUNTS: [&str; 3] = ["SLURM_NPROCS", "SLURM_NTASKS", "SLURM_NTASKS_PER_NODE"];
@@ -98,27 +109,41 @@ fn count(task: &DesiredTask, suffix: &str, workers: u32) -> Env {
     env
 }
 
-/// Lists the nodes. In a heterogeneous job, the variables without a suffix describe the first component.
+/// Adds the host lists of a batch script. Returns false if the task is not one.
+pub(super) fn add_lists(
+    lists: &mut HostLists,
+    task: &DesiredTask,
+    node: &Node<'_>,
+    dir: &Path,
+) -> bool {
+    let all = hosts(task, node);
+    if task.kind.is_empty() || all.len() <= task.rank as usize {
+        return false;
+    }
+    let list = |hosts, file: &str| List { hosts, usual: node_list(hosts), file: dir.join(file) };
+    let (components, mut room) = (components(task, all), COMPONENTS_BYTES);
+    lists.add(&JOB_LISTS, list(components.first().map_or(all, |(_, first)| first), "nodelist"));
+    for (group, (suffix, hosts)) in components.into_iter().enumerate() {
+        let names = JOB_LISTS.map(|name| format!("{name}{suffix}"));
+        let max_bytes = room.clamp(SMALL_LIST_BYTES, MAX_VALUE_BYTES);
+        let used = lists.add_within(max_bytes, &names, list(hosts, &format!("nodelist.{group}")));
+        room = room.saturating_sub(used);
+    }
+    true
+}
+
+/// Counts the nodes. In a heterogeneous job, the variables without a suffix describe the first component.
 fn allocation(env: &mut Env, task: &DesiredTask, hosts: &[String]) {
     let Some(own) = hosts.get(task.rank as usize) else { return };
     set(env, "SLURMD_NODENAME", own);
     let describe = |env: &mut Env, suffix: &str, hosts: &[String]| {
-        for name in ["SLURM_JOB_NODELIST", "SLURM_NODELIST"] {
-            set(env, &format!("{name}{suffix}"), node_list(hosts));
-        }
         for name in ["SLURM_JOB_NUM_NODES", "SLURM_NNODES"] {
             set(env, &format!("{name}{suffix}"), hosts.len());
         }
         env.extend(count(task, suffix, hosts.len() as u32));
     };
     describe(env, "", hosts);
-    let mut rest = hosts;
-    for group in 0.. {
-        let suffix = format!("_HET_GROUP_{group}");
-        let size = task.slurm.get(&format!("SLURM_JOB_NUM_NODES{suffix}"));
-        let size = size.and_then(|size| size.parse().ok()).filter(|size| *size > 0);
-        let Some((own, later)) = size.and_then(|size| rest.split_at_checked(size)) else { break };
-        rest = later;
+    for (group, (suffix, own)) in components(task, hosts).into_iter().enumerate() {
         describe(env, &suffix, own);
         if group == 0 {
             describe(env, "", own);
@@ -127,4 +152,16 @@ fn allocation(env: &mut Env, task: &DesiredTask, hosts: &[String]) {
             env.extend(env.get(name).map(|value| (format!("{name}{suffix}"), value.clone())));
         }
     }
+}
+
+/// The suffix of the variables and the hosts of each component. Empty unless the job is heterogeneous.
+fn components<'a>(task: &DesiredTask, mut rest: &'a [String]) -> Vec<(String, &'a [String])> {
+    let component = |group: u32| {
+        let suffix = format!("_HET_GROUP_{group}");
+        let size = task.slurm.get(&format!("SLURM_JOB_NUM_NODES{suffix}"))?;
+        let (own, later) = rest.split_at_checked(size.parse().ok().filter(|size| *size > 0)?)?;
+        rest = later;
+        Some((suffix, own))
+    };
+    (0..).map_while(component).collect()
 }

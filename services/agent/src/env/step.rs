@@ -1,12 +1,17 @@
 //! Builds the environment of a step's tasks.
 
+use std::path::Path;
+
 use rowen_api::v1::{DesiredStep, Launch, StepLayout};
 use rowen_topology::hostlist;
 
 use super::{
-    DEFAULT_TMPDIR, FENCING, Place, jax, ranks, torchrun,
+    DEFAULT_TMPDIR, FENCING, Place,
+    hosts::{HostLists, List, STEP_LIST, use_own_files},
+    jax, ranks, torchrun,
     values::{Env, counts_text, join, node_list, set},
 };
+use crate::spec::Spec;
 
 /// The variables that describe a worker or its node, in addition to [`FENCING`].
 const OF_WORKER: [&str; 6] =
@@ -45,6 +50,7 @@ pub(crate) fn inherit(own: &Env, caller: Env) -> Env {
         env.remove(name);
         env.extend(own.get(name).map(|value| (name.to_owned(), value.clone())));
     }
+    use_own_files(&mut env, own);
     // Only the tasks of gangs and steps have this variable, and their rendezvous is not that of the new step.
     if env.contains_key("PET_NODE_RANK") {
         env.retain(|name, _| !OF_RENDEZVOUS.iter().chain(&OF_TASK).any(|stale| name == stale));
@@ -52,12 +58,12 @@ pub(crate) fn inherit(own: &Env, caller: Env) -> Env {
     env
 }
 
-/// The environment of each task on a worker that has `worker_gpus`. `job_hosts` is the result of `hosts_by_rank`.
+/// The environment of each task on a worker that has `worker_gpus`. `lists` is the result of [`step_lists`].
 ///
 /// Returns `None` if the layout does not match the step.
 pub(crate) fn of_step(
     base: &Env,
-    (worker_gpus, job_hosts): (&[u32], &str),
+    (worker_gpus, lists): (&[u32], &HostLists),
     step: &DesiredStep,
     launch: &Launch,
 ) -> Option<Vec<Env>> {
@@ -69,7 +75,7 @@ pub(crate) fn of_step(
     // The job's task count must not reach a step that has a single task, and therefore sets none.
     let mut kept = base.clone();
     kept.retain(|name, _| launch.slurm || !name.starts_with("SLURM_NTASKS"));
-    let hosts = step_hosts(job_hosts, layout).unwrap_or_else(|| layout.hosts.clone());
+    lists.export(&mut kept);
     let task = |local: u32| {
         let gpus = match launch.gpus_per_task.unwrap_or(step.gpus_per_task) {
             0 if launch.gpus_per_task.is_some() => &[],
@@ -86,7 +92,6 @@ pub(crate) fn of_step(
             world,
             is_ranked: !launch.slurm && (world > 1 || gpus.len() == 1),
             master: Some((&layout.master_addr, layout.master_port)),
-            hosts: &[],
         };
         let mut env = Env::new();
         if launch.slurm {
@@ -111,7 +116,6 @@ pub(crate) fn of_step(
         set(&mut env, "ROWEN_GPUS", join(gpus.iter()));
         set(&mut env, "ROWEN_STEP_ID", step.number);
         set(&mut env, "ROWEN_STEP_RANK", place.rank);
-        set(&mut env, "SLURM_STEP_NODELIST", &hosts);
         slurm(&mut env, &place, step, counts);
         if launch.pmi {
             set(&mut env, "PMI_RANK", place.rank);
@@ -127,12 +131,28 @@ pub(crate) fn of_step(
     (0..step.tasks).map(task).collect()
 }
 
-/// The step's hosts, spelled as in the job's host list.
-fn step_hosts(job_hosts: &str, layout: &StepLayout) -> Option<String> {
-    let all = hostlist::expand(job_hosts).ok().filter(|_| !layout.ranks.is_empty())?;
-    let own: Option<Vec<String>> =
-        layout.ranks.iter().map(|rank| all.get(*rank as usize).cloned()).collect();
-    own.map(|own| node_list(&own))
+/// The host list of step `number` of a task whose directory is `dir`.
+pub(crate) fn step_lists(task: &Spec, dir: &Path, number: u32, layout: &StepLayout) -> HostLists {
+    // A Slurm job's hosts are spelled as in the job's list. A client omits addresses that are too long for a variable.
+    let job = if task.hosts.is_empty() && layout.hosts.is_empty() {
+        &task.addresses
+    } else {
+        &task.hosts
+    };
+    let (usual, hosts) = match select(job, &layout.ranks) {
+        Some(hosts) => (node_list(&hosts), hosts),
+        None => (layout.hosts.clone(), hostlist::expand(&layout.hosts).unwrap_or_default()),
+    };
+    let mut lists = HostLists::default();
+    let file = dir.join(format!("nodelist.step{number}"));
+    lists.add(&[STEP_LIST], List { hosts: &hosts, usual, file });
+    lists
+}
+
+/// The hosts of some of the job's workers.
+fn select(job_hosts: &str, ranks: &[u32]) -> Option<Vec<String>> {
+    let all = hostlist::expand(job_hosts).ok().filter(|_| !ranks.is_empty())?;
+    ranks.iter().map(|rank| all.get(*rank as usize).cloned()).collect()
 }
 
 fn slurm(env: &mut Env, place: &Place<'_>, step: &DesiredStep, counts: &[u32]) {

@@ -5,7 +5,13 @@ use std::{collections::BTreeMap, path::Path};
 use expect_test::{Expect, expect};
 use rowen_api::v1::{DesiredTask, Epoch, Owner, OwnerKind, Rendezvous};
 
-use super::{Node, build, node_list};
+use super::{Env, Node, host_lists, node_list};
+
+mod large_gangs;
+
+fn build(task: &DesiredTask, node: &Node<'_>, dir: &Path, port: u16, local: u32) -> Env {
+    super::build(task, node, &host_lists(task, node, dir), dir, port, local)
+}
 
 #[expect(clippy::needless_pass_by_value, reason = "reads better where it is called")]
 fn check(task: &DesiredTask, simulated: bool, port: u16, local: u32, expect: Expect) {

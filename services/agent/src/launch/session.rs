@@ -1,19 +1,23 @@
 //! Derives the processes of a session from the specification of its task. This module performs no I/O.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, path::Path};
 
 use rowen_api::v1::{Launch, session_spec::Kind};
 
 use crate::{
-    env,
+    env::{self, HostLists},
     spec::{NOTICE_FILE, Spec},
 };
 
-/// A copy of `task` that runs the session's program.
-pub(crate) fn spec_for(task: &Spec, kind: &Kind, launch: &Launch) -> Result<Spec, String> {
-    let mut spec = task.clone();
+/// A copy of `task` that runs the session's program, and the host lists whose files the program needs.
+pub(crate) fn spec_for(
+    task: &Spec,
+    kind: &Kind,
+    launch: &Launch,
+) -> Result<(Spec, HostLists), String> {
+    let (mut spec, mut lists) = (task.clone(), HostLists::default());
     if matches!(kind, Kind::Main(_)) {
-        return Ok(spec);
+        return Ok((spec, lists));
     }
     let own = &task.processes[0];
     // Paths in the caller's task directory, such as that of the batch script, have a counterpart on every worker.
@@ -24,8 +28,13 @@ pub(crate) fn spec_for(task: &Spec, kind: &Kind, launch: &Launch) -> Result<Spec
     let inherited = launch.inherited.iter().map(|(name, value)| (name.clone(), localize(value)));
     let base = env::inherit(own, inherited.collect());
     spec.processes = match kind {
-        Kind::Step(step) => env::of_step(&base, (&task.gpus, &task.hosts), step, launch)
-            .ok_or("the step's layout is not valid")?,
+        Kind::Step(step) => {
+            if let Some((dir, layout)) = task_dir(own).zip(launch.layout.as_ref()) {
+                lists = env::step_lists(task, Path::new(dir), step.number, layout);
+            }
+            env::of_step(&base, (&task.gpus, &lists), step, launch)
+                .ok_or("the step's layout is not valid")?
+        }
         _ => vec![if launch.inherited.is_empty() { own.clone() } else { base }],
     };
     let mut outer = own.clone();
@@ -60,7 +69,7 @@ pub(crate) fn spec_for(task: &Spec, kind: &Kind, launch: &Launch) -> Result<Spec
         }
         dir => spec.working_dir = format!("{}/{dir}", task.working_dir),
     }
-    Ok(spec)
+    Ok((spec, lists))
 }
 
 fn task_dir(env: &BTreeMap<String, String>) -> Option<&str> {

@@ -272,7 +272,7 @@ impl Session {
             Kind::Exec(_) | Kind::Port(_) => None,
         };
         let launched = spec_for(&self.task, &self.kind, launch)
-            .and_then(|spec| self.group.launch(spec, launch, log_dir));
+            .and_then(|(spec, lists)| self.group.launch(spec, lists, launch, log_dir));
         self.launched(launched);
     }
 

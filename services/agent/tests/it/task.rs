@@ -39,6 +39,7 @@ pub(crate) fn start(script: &str, lease_ms: u64, change: impl FnOnce(&mut Spec))
     let mut spec = Spec {
         container_template: None,
         hosts: String::new(),
+        addresses: String::new(),
         role: Default::default(),
         boot_id: String::new(),
         allocation: 1,

@@ -37,7 +37,7 @@ pub(super) fn run(task: &Spec) -> io::Result<i32> {
     let launch = Launch { command: deadline.diagnostic, env, ..Launch::default() };
     let mut group = Group::default();
     let spec = spec_for(task, &Kind::Exec(launch.clone()), &launch);
-    let exit = match spec.and_then(|spec| group.launch(spec, &launch, None)) {
+    let exit = match spec.and_then(|(spec, lists)| group.launch(spec, lists, &launch, None)) {
         Ok(()) => supervise(group, &mut log, deadline.diagnostic_timeout_ms),
         Err(message) => Exit { code: LAUNCH_FAILED, message, ..Exit::default() },
     };

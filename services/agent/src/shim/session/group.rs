@@ -15,6 +15,7 @@ use rowen_session::pmi;
 
 use super::{client::Client, pipe::Pipe, task::Task};
 use crate::{
+    env::HostLists,
     process,
     progress_file::ProgressFile,
     shim::{children::below, inside::inside},
@@ -31,6 +32,14 @@ pub(super) struct Group {
     is_contained: bool,
     /// Open only if the session does the job's work, so that `rowen exec` cannot hide a hang.
     progress: ProgressFile,
+    lists: HostLists,
+}
+
+/// A job can run many steps, and each can have a large host file.
+impl Drop for Group {
+    fn drop(&mut self) {
+        self.lists.delete();
+    }
 }
 
 impl Group {
@@ -38,9 +47,12 @@ impl Group {
     pub(super) fn launch(
         &mut self,
         mut spec: Spec,
+        lists: HostLists,
         launch: &Launch,
         log_dir: Option<&Path>,
     ) -> Result<(), String> {
+        self.lists = lists;
+        self.lists.write().map_err(|error| format!("cannot write the host list: {error}"))?;
         self.is_contained = spec.container.is_some();
         self.progress = log_dir.map(|_| ProgressFile::open(Path::new("."))).unwrap_or_default();
         let layout = launch.layout.clone().unwrap_or_default();
