@@ -1,5 +1,6 @@
 //! Fillers: their stored form, serving settings, rolling updates and event history.
 
+mod changes;
 pub(crate) mod filler;
 pub(crate) mod history;
 pub(crate) mod rollout;

@@ -2,14 +2,15 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
-    sync::{Arc, Mutex, atomic::Ordering::Relaxed},
+    sync::{Arc, Mutex},
 };
 
 use prometheus_client::metrics::counter::Counter;
-use rowen_api::v1::{CatalogKey, CatalogModel, CatalogTenant, CatalogUpdate};
+use rowen_api::v1::{CatalogKey, CatalogModel, CatalogTenant, CatalogUpdate, ServedInstance};
 
 use crate::{
     instance::Instance,
+    listings::Listings,
     metrics::Metrics,
     routing::{AnswerTimes, PrefixCache},
 };
@@ -22,7 +23,7 @@ pub(crate) struct Catalog {
     /// The number of this gateway's last applied report.
     pub(crate) reported: u64,
     pub(crate) models: BTreeMap<String, Arc<Model>>,
-    pub(crate) instances: HashMap<u64, Arc<Instance>>,
+    pub(crate) instances: Listings,
     /// The keys by the hash of their secret.
     pub(crate) keys: HashMap<Vec<u8>, Arc<CatalogKey>>,
     pub(crate) tenants: HashMap<String, Arc<CatalogTenant>>,
@@ -31,6 +32,7 @@ pub(crate) struct Catalog {
 
 /// A model that is for sale.
 pub(crate) struct Model {
+    /// Its fillers contain no instances. Those are in [`Catalog::instances`].
     pub(crate) row: CatalogModel,
     pub(crate) traffic: Arc<Mutex<Traffic>>,
     /// The metrics of input, cached and output tokens.
@@ -74,25 +76,37 @@ impl Catalog {
         metrics: &Metrics,
     ) -> Vec<Arc<Instance>> {
         let mut earlier = BTreeMap::new();
-        let mut has_new_models = false;
         for part in parts {
             if part.is_reset {
                 earlier = std::mem::take(&mut self.models);
+                self.instances.clear();
                 *self = Catalog {
                     instances: std::mem::take(&mut self.instances),
                     ..Catalog::default()
                 };
             }
             (self.version, self.reported) = (Some((part.incarnation, part.index)), part.reported);
-            has_new_models |= part.is_reset || part.models.len() + part.removed_models.len() > 0;
             for name in &part.removed_models {
                 self.models.remove(name);
+                self.instances.remove_model(name);
             }
-            for row in part.models {
+            for mut row in part.models {
+                if !part.separate_instances {
+                    self.instances.remove_model(&row.name);
+                }
+                for filler in &mut row.fillers {
+                    for instance in std::mem::take(&mut filler.instances) {
+                        self.instances.insert(row.name.clone(), filler.tenant.clone(), instance);
+                    }
+                }
                 let known = self.models.get(&row.name).or_else(|| earlier.get(&row.name));
                 let traffic = known.map(|model| model.traffic.clone()).unwrap_or_default();
                 let tokens = metrics.tokens(&row.name);
                 self.models.insert(row.name.clone(), Arc::new(Model { row, traffic, tokens }));
+            }
+            part.removed_instances.iter().for_each(|id| self.instances.remove(*id));
+            for ServedInstance { model, tenant, instance } in part.instances {
+                self.instances.insert(model, tenant, instance.unwrap_or_default());
             }
             for id in part.removed_keys.iter().chain(part.keys.iter().map(|key| &key.id)) {
                 if let Some(hash) = self.hashes.remove(id) {
@@ -108,26 +122,82 @@ impl Catalog {
             }
             self.tenants.extend(part.tenants.into_iter().map(|it| (it.name.clone(), Arc::new(it))));
         }
-        if has_new_models { self.update_instances() } else { Vec::new() }
+        self.instances.finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::Ordering::Relaxed;
+
+    use proptest::prelude::*;
+    use rowen_api::v1::{CatalogFiller, CatalogInstance, Endpoint};
+
+    use super::*;
+
+    const MODELS: [&str; 2] = ["even", "odd"];
+
+    /// The port and the concurrency of each instance. Only a new port means a new process.
+    type Rows = BTreeMap<u64, (u32, u32)>;
+
+    fn model_of(id: u64) -> &'static str {
+        MODELS[id as usize % 2]
     }
 
-    fn update_instances(&mut self) -> Vec<Arc<Instance>> {
-        let (mut earlier, mut new) = (std::mem::take(&mut self.instances), Vec::new());
-        for filler in self.models.values().flat_map(|model| &model.row.fillers) {
-            let has_one_tenant = !filler.tenant.is_empty();
-            for row in &filler.instances {
-                let Some(fresh) = Instance::new(row, has_one_tenant) else { continue };
-                let known = earlier.get(&row.id).is_some_and(|known| known.is_same(&fresh));
-                let instance =
-                    known.then(|| earlier.remove(&row.id)).flatten().unwrap_or_else(|| {
-                        let fresh = Arc::new(fresh);
-                        new.push(fresh.clone());
-                        fresh
-                    });
-                self.instances.insert(row.id, instance);
+    fn row(id: u64, (port, concurrency): (u32, u32)) -> CatalogInstance {
+        let endpoint = Some(Endpoint { host: "h".into(), port, ..Default::default() });
+        CatalogInstance { id, endpoint, concurrency, engine: "vllm".into(), ..Default::default() }
+    }
+
+    /// An update that replaces whole models, as from 0.3.0, or one that lists only the changed instances.
+    fn update(old: &Rows, new: &Rows, is_reset: bool, separate_instances: bool) -> CatalogUpdate {
+        let model = |name: &str| {
+            let own = new.iter().filter(|(id, _)| !separate_instances && model_of(**id) == name);
+            let instances = own.map(|(id, it)| row(*id, *it)).collect();
+            let fillers = vec![CatalogFiller { instances, ..Default::default() }];
+            CatalogModel { name: name.into(), fillers, ..Default::default() }
+        };
+        let models = MODELS.map(model).into();
+        let mut update =
+            CatalogUpdate { is_reset, separate_instances, models, ..Default::default() };
+        if separate_instances {
+            for (id, it) in new.iter().filter(|(id, it)| is_reset || old.get(id) != Some(it)) {
+                let (model, instance) = (model_of(*id).into(), Some(row(*id, *it)));
+                update.instances.push(ServedInstance { model, tenant: String::new(), instance });
             }
+            update.removed_instances =
+                old.keys().filter(|id| !is_reset && !new.contains_key(id)).copied().collect();
         }
-        earlier.values().for_each(|instance| instance.is_gone.store(true, Relaxed));
-        new
+        update
+    }
+
+    proptest! {
+        #[test]
+        fn both_kinds_of_update_keep_exactly_the_instances_that_still_run(
+            steps in prop::collection::vec(
+                (prop::collection::btree_map(0..6_u64, (1..3_u32, 1..3_u32), 0..6), any::<[bool; 2]>()),
+                1..8,
+            ),
+        ) {
+            let (mut catalog, metrics, mut old) = (Catalog::default(), Metrics::new(), Rows::new());
+            for (new, [is_reset, is_separate]) in steps {
+                let before: Vec<_> = catalog.instances.all().map(|it| it.instance.clone()).collect();
+                let added = catalog.apply(vec![update(&old, &new, is_reset, is_separate)], &metrics);
+                let stays = |id: &u64| old.get(id).zip(new.get(id)).is_some_and(|(a, b)| a.0 == b.0);
+                let mut added: Vec<u64> = added.iter().map(|it| it.id).collect();
+                added.sort_unstable();
+                prop_assert!(added.iter().eq(new.keys().filter(|id| !stays(id))));
+                prop_assert!(before.iter().all(|it| it.is_gone.load(Relaxed) != stays(&it.id)));
+                for name in MODELS {
+                    let expected = new.iter().filter(|(id, _)| model_of(**id) == name);
+                    let found = catalog.instances.of_model(name).map(|it| it.row.clone());
+                    prop_assert!(found.eq(expected.map(|(id, it)| row(*id, *it))));
+                }
+                old = new;
+            }
+            let removed_models = MODELS.map(String::from).into();
+            catalog.apply(vec![CatalogUpdate { removed_models, ..Default::default() }], &metrics);
+            prop_assert_eq!(catalog.instances.all().count(), 0);
+        }
     }
 }

@@ -3,7 +3,6 @@
 //! Requests never wait for the control plane. While it is unreachable, they use the last catalog and the last shares.
 
 use std::{
-    collections::HashMap,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
@@ -11,6 +10,7 @@ use std::{
 use rowen_api::v1::{InstanceLoad, ModelDemand, SyncGatewayRequest, WatchCatalogRequest};
 use rowen_client::Client;
 use tokio::{
+    sync::Semaphore,
     task::JoinSet,
     time::{Instant, sleep, timeout},
 };
@@ -22,6 +22,8 @@ const WATCH_SILENCE: Duration = Duration::from_millis(750);
 const SYNC_INTERVAL: Duration = Duration::from_millis(200);
 /// The shortest time between two exchanges, or between two attempts to watch the catalog.
 const PAUSE: Duration = Duration::from_millis(50);
+/// The most probes at once. Each needs a socket, and a first catalog can have over 100,000 instances.
+const PROBES: usize = 1_024;
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Logs a problem that persists, but neither one that passes quickly nor every repetition.
@@ -46,9 +48,10 @@ impl Trouble {
 pub(crate) async fn watch_catalog(shared: Arc<Shared>, gateway: String) {
     let mut client = Client::new(shared.config.cluster.clone());
     let (mut probes, mut trouble) = (JoinSet::new(), Trouble::default());
+    let request = WatchCatalogRequest { gateway, separate_instances: true };
+    let turns = Arc::new(Semaphore::new(PROBES));
     loop {
-        let why = match client.watch_catalog(WatchCatalogRequest { gateway: gateway.clone() }).await
-        {
+        let why = match client.watch_catalog(request.clone()).await {
             Err(error) => error.to_string(),
             Ok(mut updates) => {
                 // A busy replica can take a while to assemble the whole catalog.
@@ -66,7 +69,7 @@ pub(crate) async fn watch_catalog(shared: Arc<Shared>, gateway: String) {
                     parts.push(part);
                     if is_whole {
                         for instance in shared.update(std::mem::take(&mut parts)) {
-                            probes.spawn(probe(shared.clone(), instance));
+                            probes.spawn(probe(shared.clone(), instance, turns.clone()));
                         }
                         while probes.try_join_next().is_some() {}
                         patience = WATCH_SILENCE;
@@ -82,10 +85,14 @@ pub(crate) async fn watch_catalog(shared: Arc<Shared>, gateway: String) {
 }
 
 /// Probes a new instance until it requires its key. Until then, it gets no requests.
-async fn probe(shared: Arc<Shared>, instance: Arc<Instance>) {
+async fn probe(shared: Arc<Shared>, instance: Arc<Instance>, turns: Arc<Semaphore>) {
     let mut trouble = Trouble::default();
-    while !instance.is_gone.load(Relaxed) {
-        match instance.probe().await {
+    while let Ok(turn) = turns.acquire().await
+        && !instance.is_gone.load(Relaxed)
+    {
+        let result = Box::pin(instance.probe()).await;
+        drop(turn);
+        match result {
             Ok(is_protected) => {
                 instance.is_unprotected.store(!is_protected, Relaxed);
                 shared.instances_changed.notify_waiters();
@@ -111,9 +118,10 @@ async fn probe(shared: Arc<Shared>, instance: Arc<Instance>) {
 pub(crate) async fn sync_limits(shared: Arc<Shared>, gateway: String, url: String) {
     let (mut client, mut trouble) =
         (Client::new(shared.config.cluster.clone()), Trouble::default());
+    let mut other_loads = Vec::new();
     loop {
         let buckets = lock(&shared.limits).uses(shared.uptime_ms());
-        let (demand, loads) = (take_demand(&shared), loads(&shared));
+        let (demand, loads) = (take_demand(&shared), shared.in_use.sweep());
         let (gateway, process) = (gateway.clone(), shared.process);
         let request = SyncGatewayRequest {
             gateway,
@@ -123,22 +131,19 @@ pub(crate) async fn sync_limits(shared: Arc<Shared>, gateway: String, url: Strin
             loads,
             url: url.clone(),
         };
-        let others: HashMap<u64, u32> = match client.sync_gateway(request).await {
+        let others = match client.sync_gateway(request).await {
             Ok(response) => {
                 lock(&shared.limits).synced(&buckets, &response, shared.uptime_ms());
                 shared.note_leader();
                 trouble.clear();
-                response.other_loads.iter().map(|load| (load.instance, load.requests)).collect()
+                response.other_loads
             }
             Err(error) => {
                 trouble.warn("exchange rate limits with the leader", error);
-                HashMap::new()
+                Vec::new()
             }
         };
-        for (id, instance) in &shared.catalog().instances {
-            instance.other_load.store(*others.get(id).unwrap_or(&0), Relaxed);
-            instance.close_idle();
-        }
+        other_loads = set_other_loads(&shared, others, &other_loads);
         sleep(PAUSE).await;
         _ = timeout(SYNC_INTERVAL - PAUSE, shared.demand_changed.notified()).await;
     }
@@ -170,11 +175,17 @@ fn take_demand(shared: &Shared) -> Vec<ModelDemand> {
     rows
 }
 
-fn loads(shared: &Shared) -> Vec<InstanceLoad> {
+/// Replaces the loads of the other gateways. Returns the IDs of the loaded instances, sorted, as `earlier` for the next call.
+fn set_other_loads(shared: &Shared, loads: Vec<InstanceLoad>, earlier: &[u64]) -> Vec<u64> {
+    let mut ids: Vec<u64> = loads.iter().map(|load| load.instance).collect();
+    ids.sort_unstable();
     let catalog = shared.catalog();
-    let loads = catalog.instances.values().map(|it| (it.id, it.load.load(Relaxed)));
-    loads
-        .filter(|load| load.1 > 0)
-        .map(|(instance, requests)| InstanceLoad { instance, requests })
-        .collect()
+    let ended = earlier.iter().filter(|id| ids.binary_search(id).is_err()).map(|id| (*id, 0));
+    for (id, requests) in loads.into_iter().map(|load| (load.instance, load.requests)).chain(ended)
+    {
+        if let Some(listing) = catalog.instances.get(id) {
+            listing.instance.other_load.store(requests, Relaxed);
+        }
+    }
+    ids
 }

@@ -17,6 +17,7 @@ use crate::{
     buffers::Reservation,
     failure::Failure,
     instance::{Instance, Reply},
+    listings::Listing,
     request::{Request, Target},
     routing::{self, Candidate, Choice},
     shared::Shared,
@@ -103,9 +104,7 @@ impl Call {
     /// If none is, the failures only show that the instances have stopped, for example because they were preempted.
     pub(crate) fn has_failed_on_an_endpoint(&self) -> bool {
         let catalog = self.shared.catalog();
-        let fillers = catalog.models.get(&self.request.model).map(|model| &model.row.fillers);
-        let mut instances = fillers.into_iter().flatten().flat_map(|filler| &filler.instances);
-        instances.any(|row| !row.is_leaving && self.failed.contains(&row.id))
+        self.failed.iter().filter_map(|id| catalog.instances.get(*id)).any(|it| !it.row.is_leaving)
     }
 
     /// The client's request, with the fields for this instance.
@@ -124,8 +123,9 @@ impl Call {
         path: &'static str,
         body: &[Bytes],
     ) -> io::Result<Reply> {
-        let reply =
-            instance.post(path, &self.headers, body, self.shared.config.stall_timeout).await;
+        let reply = instance
+            .post(&self.shared.in_use, path, &self.headers, body, self.shared.config.stall_timeout)
+            .await;
         // Only a refused connection counts against an instance. A slow answer or an error status may be the fault of
         // one request, and must not affect other clients.
         if reply.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused) {
@@ -159,8 +159,11 @@ impl Call {
         let (mut candidates, mut avoided) = (Vec::new(), Vec::new());
         let (mut is_probing, mut is_elsewhere, mut is_here) = (false, false, false);
         let mut is_unsalted = false;
-        for row in fillers().flat_map(|filler| &filler.instances) {
-            let Some(instance) = catalog.instances.get(&row.id) else { continue };
+        for Listing { tenant, row, instance, .. } in catalog.instances.of_model(&self.request.model)
+        {
+            if !tenant.is_empty() && *tenant != key.tenant {
+                continue;
+            }
             if !key.sites.is_empty() && !key.sites.contains(&row.site) {
                 is_elsewhere = true;
                 continue;
@@ -210,7 +213,12 @@ impl Call {
         match choice {
             Choice::Instance(id) => {
                 traffic.prefixes.record(request.prefix, id);
-                Ok(catalog.instances[&id].clone())
+                Ok(catalog
+                    .instances
+                    .get(id)
+                    .expect("candidates are in the catalog")
+                    .instance
+                    .clone())
             }
             _ if is_probing => Err(Lack::Starting(0)),
             Choice::Saturated => Err(Lack::Saturated),

@@ -15,7 +15,7 @@ use std::{
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
 use hyper::body::Incoming;
-use rowen_api::v1::CatalogInstance;
+use rowen_api::v1::{CatalogInstance, InstanceLoad};
 use tokio::time::{Instant, Sleep, sleep, timeout};
 
 use crate::{
@@ -106,12 +106,13 @@ impl Instance {
     /// Sends a request with the engine's key. It fails if the engine is silent for `stall`.
     pub(crate) async fn post(
         self: &Arc<Self>,
+        in_use: &InUse,
         path: &'static str,
         headers: &HeaderMap,
         body: &[Bytes],
         stall: Duration,
     ) -> io::Result<Reply> {
-        let load = Load::new(self);
+        let load = Load::new(self, in_use);
         let request = || {
             let mut request = self.request(Method::POST, path, headers.clone(), body.to_vec());
             request.headers_mut().insert(header::AUTHORIZATION, self.authorization.clone());
@@ -174,11 +175,13 @@ impl Instance {
         timeout(PROBE_TIMEOUT, Box::pin(probe)).await?
     }
 
-    /// Closes the connections that have been idle for too long.
-    pub(crate) fn close_idle(&self) {
-        for connections in lock(&self.idle).values_mut() {
+    /// Closes the connections that have been idle for too long. Returns whether any idle connection remains.
+    fn close_idle(&self) -> bool {
+        let mut idle = lock(&self.idle);
+        for connections in idle.values_mut() {
             connections.retain(|(since, _)| since.elapsed() < MAX_IDLE);
         }
+        idle.values().any(|connections| !connections.is_empty())
     }
 
     fn take_idle(&self) -> Option<Connection> {
@@ -248,12 +251,35 @@ impl Silence {
     }
 }
 
+/// The instances that have requests or idle connections, so that periodic work does not visit the whole catalog. The key
+/// is the address, because a restore can reuse an ID.
+#[derive(Default)]
+pub(crate) struct InUse(Mutex<HashMap<usize, Arc<Instance>>>);
+
+impl InUse {
+    /// Closes the connections that have been idle for too long, and returns the loads that are not 0.
+    pub(crate) fn sweep(&self) -> Vec<InstanceLoad> {
+        let mut loads = Vec::new();
+        lock(&self.0).retain(|_, instance| {
+            // A request returns its connection before it leaves the load, so the load is read first.
+            let requests = instance.load.load(Relaxed);
+            if requests > 0 && !instance.is_gone.load(Relaxed) {
+                loads.push(InstanceLoad { instance: instance.id, requests });
+            }
+            instance.close_idle() || requests > 0
+        });
+        loads
+    }
+}
+
 /// Counts one request in the load of an instance, however the request ends.
 struct Load(Arc<Instance>);
 
 impl Load {
-    fn new(instance: &Arc<Instance>) -> Load {
-        instance.load.fetch_add(1, Relaxed);
+    fn new(instance: &Arc<Instance>, in_use: &InUse) -> Load {
+        if instance.load.fetch_add(1, Relaxed) == 0 {
+            lock(&in_use.0).insert(Arc::as_ptr(instance).addr(), instance.clone());
+        }
         Load(instance.clone())
     }
 }
@@ -297,5 +323,25 @@ impl Reply {
             body.extend_from_slice(&bytes);
         }
         Ok(body)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rowen_api::v1::Endpoint;
+
+    use super::*;
+
+    #[test]
+    fn only_instances_with_requests_are_visited() {
+        let endpoint = Some(Endpoint { host: "h".into(), port: 1, ..Default::default() });
+        let row = CatalogInstance { id: 7, endpoint, engine: "vllm".into(), ..Default::default() };
+        let (instance, in_use) = (Arc::new(Instance::new(&row, false).unwrap()), InUse::default());
+        for _ in 0..2 {
+            let loads = [Load::new(&instance, &in_use), Load::new(&instance, &in_use)];
+            assert_eq!(in_use.sweep(), [InstanceLoad { instance: 7, requests: 2 }]);
+            drop(loads);
+            assert_eq!((in_use.sweep(), lock(&in_use.0).len()), (Vec::new(), 0));
+        }
     }
 }

@@ -26,6 +26,7 @@ mod https;
 mod instance;
 mod ledger;
 mod limits;
+mod listings;
 mod metrics;
 mod pages;
 mod proxy;

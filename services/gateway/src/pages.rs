@@ -49,7 +49,7 @@ pub(crate) fn health(shared: &Shared) -> Result<(), Failure> {
 
 pub(crate) fn metrics(shared: &Shared) -> String {
     let (metrics, catalog) = (&shared.metrics, shared.catalog());
-    let unprotected = catalog.instances.values().filter(|it| it.is_unprotected.load(Relaxed));
+    let unprotected = catalog.instances.all().filter(|it| it.instance.is_unprotected.load(Relaxed));
     metrics.unprotected_instances.set(unprotected.count() as i64);
     metrics.buffered_bytes.set(shared.buffers.used_bytes() as i64);
     metrics.has_leader.set(shared.has_leader().into());

@@ -12,8 +12,15 @@ use rowen_api::v1::CatalogUpdate;
 use tokio::sync::Notify;
 
 use crate::{
-    buffers::Buffers, catalog::Catalog, config::Config, instance::Instance, ledger::Ledger,
-    limits::Limits, metrics::Metrics, strangers::Strangers, sync::lock,
+    buffers::Buffers,
+    catalog::Catalog,
+    config::Config,
+    instance::{InUse, Instance},
+    ledger::Ledger,
+    limits::Limits,
+    metrics::Metrics,
+    strangers::Strangers,
+    sync::lock,
 };
 
 /// The leader counts as lost after this time without an exchange.
@@ -24,6 +31,7 @@ pub(crate) struct Shared {
     pub(crate) config: Config,
     pub(crate) metrics: Metrics,
     pub(crate) buffers: Arc<Buffers>,
+    pub(crate) in_use: InUse,
     pub(crate) limits: Mutex<Limits>,
     pub(crate) ledger: Mutex<Ledger>,
     pub(crate) strangers: Mutex<Strangers>,
@@ -48,6 +56,7 @@ impl Shared {
             metrics: Metrics::new(),
             buffers: Buffers::new(config.max_buffered_bytes),
             config,
+            in_use: InUse::default(),
             limits: Mutex::default(),
             ledger: Mutex::default(),
             strangers: Mutex::default(),
@@ -72,8 +81,13 @@ impl Shared {
         if let Some(last) = parts.last() {
             self.epoch_ms.store(last.unix_ms.saturating_sub(self.uptime_ms()), Relaxed);
         }
-        let has_models =
-            parts.iter().any(|it| !it.models.is_empty() || !it.removed_models.is_empty());
+        let has_models = parts.iter().any(|it| {
+            it.models.len()
+                + it.removed_models.len()
+                + it.instances.len()
+                + it.removed_instances.len()
+                > 0
+        });
         let mut catalog = self.catalog.write().unwrap_or_else(PoisonError::into_inner);
         let new = catalog.apply(parts, &self.metrics);
         lock(&self.ledger).applied(catalog.reported);

@@ -4,6 +4,7 @@
 pub(crate) mod buckets;
 pub(crate) mod catalog;
 pub(crate) mod gateways;
+mod instances;
 pub(crate) mod key_secrets;
 pub(crate) mod models;
 pub(crate) mod price_warnings;

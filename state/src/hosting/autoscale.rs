@@ -60,6 +60,20 @@ pub struct Autoscaler {
     meters: BTreeMap<String, Meter>,
     fillers: BTreeMap<FillerId, History>,
     decided_ms: Option<u64>,
+    census: Census,
+}
+
+/// Counts the instances of each filler, and reads only the instances that have changed since the last count.
+#[derive(Clone, Debug, Default)]
+struct Census {
+    view: Option<Box<Cluster>>,
+    fillers: BTreeMap<FillerId, Counts>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Counts {
+    staying: u32,
+    ready: u32,
 }
 
 /// A model, and the tenant that has its own fillers for the model.
@@ -89,6 +103,7 @@ struct History {
 struct Member<'a> {
     filler: &'a Filler,
     serve: &'a Serve,
+    has: Counts,
     /// The number of instances that have been assigned so far.
     count: u32,
     /// The number of instances that can be assigned.
@@ -115,7 +130,12 @@ impl Autoscaler {
         self.note_peaks(now_ms);
         let recent = std::mem::take(&mut self.recent);
         let elapsed_ms = now_ms.saturating_sub(self.decided_ms.replace(now_ms).unwrap_or(now_ms));
-        let models = members_by_model(view);
+        if !view.fillers().values().any(is_autoscaled) {
+            (self.meters, self.fillers, self.census) = Default::default();
+            return Vec::new();
+        }
+        self.census.advance(view);
+        let models = members_by_model(view, &self.census);
         self.meters.retain(|model, _| models.contains_key(model.as_str()));
         self.fillers.retain(|id, _| view.fillers().get(*id).is_some_and(is_autoscaled));
         let mut decisions = Vec::new();
@@ -132,13 +152,13 @@ impl Autoscaler {
             assign(&mut members, None, shared);
 
             let active: u64 = pools.iter().map(|(_, (load, _))| load.active).sum();
-            let busy = if active == 0 { 0 } else { active.min(ready_slots(view, &members)) };
+            let busy = active.min(members.iter().map(Member::ready_slots).sum());
             let picos = pools.iter().map(|(_, (_, picos))| picos).sum();
             let new = Meter { since_ms: now_ms, picos: 0, request_ms: 0 };
             let meter = self.meters.entry(model.to_owned()).or_insert(new);
             let measured = meter.add(picos, busy * elapsed_ms.min(STALE_MS), now_ms);
             let scaled = members.iter().filter(|member| is_autoscaled(member.filler));
-            decisions.extend(scaled.filter_map(|one| self.scaling(view, one, measured, now_ms)));
+            decisions.extend(scaled.filter_map(|one| self.scaling(one, measured, now_ms)));
         }
         decisions
     }
@@ -161,7 +181,6 @@ impl Autoscaler {
 
     fn scaling(
         &mut self,
-        view: &Cluster,
         member: &Member<'_>,
         measured: Option<Meter>,
         now_ms: u64,
@@ -170,8 +189,7 @@ impl Autoscaler {
         let (logged, settings) = (filler.max_instances(), filler.settings());
         let history = self.fillers.entry(filler.id).or_default();
         // A warm-up that is longer than the idle time must not stop the first instance before it has served anyone.
-        let is_waking = view.instances_of(filler).any(|one| one.stays())
-            && !view.instances_of(filler).any(|one| filler.is_ready(one));
+        let is_waking = member.has.staying > 0 && member.has.ready == 0;
         if history.needs.is_empty() || is_waking {
             history.need(if history.needs.is_empty() { logged } else { logged.min(1) }, now_ms);
         }
@@ -185,6 +203,27 @@ impl Autoscaler {
         let value_micros = measured.map(|meter| meter.value_micros(member)).filter(differs);
         let is_news = wanted != logged || value_micros.is_some();
         is_news.then_some(Scaling { filler: filler.id, wanted, value_micros })
+    }
+}
+
+impl Census {
+    fn advance(&mut self, view: &Cluster) {
+        if self.view.as_ref().is_some_and(|earlier| earlier.applied() == view.applied()) {
+            return;
+        }
+        let earlier = self.view.replace(Box::new(view.clone())).unwrap_or_default();
+        for (filler, id) in view.changed_instances(&earlier) {
+            let [old, new] = [&*earlier, view].map(|view| match view.instance_with_filler(id) {
+                Some((one, filler)) => {
+                    Counts { staying: one.stays().into(), ready: filler.is_ready(one).into() }
+                }
+                None => Counts::default(),
+            });
+            let counts = self.fillers.entry(filler).or_default();
+            counts.staying = counts.staying + new.staying - old.staying;
+            counts.ready = counts.ready + new.ready - old.ready;
+        }
+        self.fillers.retain(|id, _| view.fillers().contains(*id));
     }
 }
 
@@ -238,17 +277,23 @@ impl History {
 }
 
 impl<'a> Member<'a> {
-    fn of(view: &Cluster, filler: &'a Filler) -> Option<Self> {
+    fn of(filler: &'a Filler, census: &Census) -> Option<Self> {
         let serve = filler.serve().filter(|_| filler.state == FillerState::Active)?;
-        let (has, settings) = (view.headcount(filler).all(), filler.settings());
+        let has = census.fillers.get(&filler.id).copied().unwrap_or_default();
+        let settings = filler.settings();
         let (count, most) = match serve.autoscale {
             Some(_) => (settings.min_instances, settings.max_instances),
-            None => (has, has),
+            None => (has.staying, has.staying),
         };
-        let is_stuck =
-            has < filler.max_instances() && !matches!(filler.reason, None | Some(Why::MakesRoom));
-        let available = if is_stuck { has } else { most };
-        Some(Member { filler, serve, count, most, available, requests: 0 })
+        let is_stuck = has.staying < filler.max_instances()
+            && !matches!(filler.reason, None | Some(Why::MakesRoom));
+        let available = if is_stuck { has.staying } else { most };
+        Some(Member { filler, serve, has, count, most, available, requests: 0 })
+    }
+
+    /// The number of requests that the ready instances serve at once.
+    fn ready_slots(&self) -> u64 {
+        u64::from(self.has.ready) * u64::from(self.serve.concurrency)
     }
 
     /// Takes as many requests as the assigned instances can serve, and returns the rest.
@@ -261,9 +306,9 @@ impl<'a> Member<'a> {
 }
 
 /// The served fillers of each model, starting with the filler that serves the most requests per GPU.
-fn members_by_model(view: &Cluster) -> BTreeMap<&str, Vec<Member<'_>>> {
+fn members_by_model<'a>(view: &'a Cluster, census: &Census) -> BTreeMap<&'a str, Vec<Member<'a>>> {
     let mut models: BTreeMap<&str, Vec<Member<'_>>> = BTreeMap::new();
-    for member in view.fillers().values().filter_map(|filler| Member::of(view, filler)) {
+    for member in view.fillers().values().filter_map(|filler| Member::of(filler, census)) {
         let serve = member.serve;
         models.entry(&serve.model).or_default().push(member);
     }
@@ -292,15 +337,6 @@ fn assign(members: &mut [Member<'_>], tenant: Option<&String>, mut requests: u64
         requests = member.take(requests);
     }
     requests
-}
-
-/// The number of requests that the ready instances serve at once.
-fn ready_slots(view: &Cluster, members: &[Member<'_>]) -> u64 {
-    let slots = |member: &Member<'_>| {
-        let ready = view.instances_of(member.filler).filter(|one| member.filler.is_ready(one));
-        ready.count() as u64 * u64::from(member.serve.concurrency)
-    };
-    members.iter().map(slots).sum()
 }
 
 fn is_autoscaled(filler: &Filler) -> bool {

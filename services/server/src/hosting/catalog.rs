@@ -1,55 +1,76 @@
 //! Computes the updates that bring one gateway's catalog from one state to the next. It performs no I/O.
 //!
-//! Keys and tenants are compared by the structure that the two states share, so an update costs as much as the rows
-//! that changed. Models also change as time passes, so they are rebuilt and compared with the rows that were sent.
+//! An update costs as much as the rows that changed. Keys and tenants are compared by the structure that the two states
+//! share, and the changes of instances come from the log that all gateways share. Gateways from 0.3.0 can only replace
+//! a whole model, so they receive all its instances again.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Mutex},
+};
 
 use prost::Message;
 use rowen_api::v1;
 use rowen_state::{ApiKey, Buyer, Cluster};
 
-use super::models;
-use crate::{convert, market::keys};
+use super::{
+    instances::{Group, Row},
+    models::{Models, Priced},
+};
+use crate::{convert, lock, market::keys};
 
 /// A part of an update is closed when its rows reach this size.
 const PART_BYTES: usize = 1 << 20;
 
 /// The catalog that a gateway has received.
 pub(crate) struct Catalog {
-    gateway: String,
+    request: v1::WatchCatalogRequest,
     view: Option<Arc<Cluster>>,
-    models: BTreeMap<String, v1::CatalogModel>,
+    models: Priced,
+    /// The position in the log of instances.
+    position: u64,
+}
+
+/// The changes of models that one gateway has not received.
+#[derive(Default)]
+struct Changes {
+    is_reset: bool,
+    models: BTreeSet<String>,
+    removed_models: Vec<String>,
+    instances: Vec<(Arc<Group>, Row)>,
+    removed_instances: Vec<u64>,
 }
 
 impl Catalog {
     /// The catalog of a gateway that has received nothing.
-    pub(crate) fn new(gateway: String) -> Catalog {
-        Catalog { gateway, view: None, models: BTreeMap::new() }
+    pub(crate) fn new(request: v1::WatchCatalogRequest) -> Catalog {
+        Catalog { request, view: None, models: Priced::default(), position: 0 }
     }
 
-    /// The parts of the update to `view`, and whether the update changes anything other than the index and the time.
+    /// The parts of the update to `view` or a later state, and whether the update changes anything other than the index
+    /// and the time.
     pub(crate) fn update(
         &mut self,
+        models: &Mutex<Models>,
         view: Arc<Cluster>,
         now_ms: u64,
     ) -> (Vec<v1::CatalogUpdate>, bool) {
-        let earlier = self.view.take().filter(|earlier| {
-            earlier.meta().incarnation == view.meta().incarnation
-                && earlier.market().secret == view.market().secret
-        });
-        let reported = view.reported(&self.gateway);
+        let (view, changes) = {
+            let mut models = lock(models);
+            (models.advance(view, now_ms), self.take_changes(&models))
+        };
+        let earlier = self.view.take().filter(|_| !changes.is_reset);
+        let reported = view.reported(&self.request.gateway);
         let mut parts = Parts::default();
         match &earlier {
             Some(earlier) => add_changes(&mut parts, earlier, &view),
-            None => {
-                self.models.clear();
-                add_all(&mut parts, &view);
-            }
+            None => add_all(&mut parts, &view),
         }
-        self.add_models(&mut parts, models::for_gateways(&view, now_ms));
+        self.add_models(&mut parts, changes);
         let is_news = !parts.all.is_empty()
-            || earlier.as_ref().is_none_or(|earlier| earlier.reported(&self.gateway) != reported);
+            || earlier
+                .as_ref()
+                .is_none_or(|earlier| earlier.reported(&self.request.gateway) != reported);
         let mut all = parts.all;
         all.resize_with(all.len().max(1), Default::default);
         let last = all.len() - 1;
@@ -57,19 +78,74 @@ impl Catalog {
             (part.index, part.incarnation) = (view.applied(), view.meta().incarnation);
             (part.is_reset, part.has_more) = (earlier.is_none() && number == 0, number < last);
             (part.unix_ms, part.reported) = (now_ms, reported);
+            part.separate_instances = self.request.separate_instances;
         }
         self.view = Some(view);
         (all, is_news)
     }
 
-    fn add_models(&mut self, parts: &mut Parts, models: BTreeMap<String, v1::CatalogModel>) {
-        for model in models.values().filter(|model| self.models.get(&model.name) != Some(model)) {
-            parts.add(model.clone(), |part| &mut part.models);
+    /// Collects the changes since the last call. All gateways wait for this function, so it copies no instance.
+    fn take_changes(&mut self, Models { instances, priced, .. }: &Models) -> Changes {
+        let logged = self.view.as_ref().and_then(|_| instances.changed_since(self.position));
+        let mut changes = Changes { is_reset: logged.is_none(), ..Changes::default() };
+        let known = std::mem::replace(&mut self.models, priced.clone());
+        let known = if changes.is_reset { Priced::default() } else { known };
+        self.position = instances.position();
+        if !Arc::ptr_eq(&known, priced) {
+            let changed = priced.iter().filter(|(name, model)| known.get(*name) != Some(model));
+            changes.models = changed.map(|(name, _)| name.clone()).collect();
+            changes.removed_models =
+                known.keys().filter(|name| !priced.contains_key(*name)).cloned().collect();
         }
-        for name in self.models.keys().filter(|name| !models.contains_key(*name)) {
-            parts.add(name.clone(), |part| &mut part.removed_models);
+        for (id, group) in logged.into_iter().flatten() {
+            match instances.row(id) {
+                _ if !(known.contains_key(&group.model) && priced.contains_key(&group.model)) => {}
+                _ if !self.request.separate_instances => {
+                    _ = changes.models.insert(group.model.clone())
+                }
+                Some(row) => changes.instances.push((group.clone(), row.clone())),
+                None => changes.removed_instances.push(id.0),
+            }
         }
-        self.models = models;
+        let needs_all = |model: &String| {
+            changes.models.contains(model)
+                && !(self.request.separate_instances && known.contains_key(model))
+        };
+        for (group, members) in
+            instances.groups().iter().filter(|(group, _)| needs_all(&group.model))
+        {
+            changes.instances.extend(members.rows.values().map(|row| (group.clone(), row.clone())));
+        }
+        changes
+    }
+
+    fn add_models(&self, parts: &mut Parts, changes: Changes) {
+        let mut instances = changes.instances.into_iter().peekable();
+        for name in &changes.models {
+            let mut model = self.models[name].clone();
+            // The fillers and the instances are both ordered by group.
+            for filler in model.fillers.iter_mut().filter(|_| !self.request.separate_instances) {
+                let is_own = |(group, _): &(Arc<Group>, Row)| {
+                    (&group.model, group.filler.0, &group.tenant)
+                        == (name, filler.id, &filler.tenant)
+                };
+                let rows = std::iter::from_fn(|| instances.next_if(is_own));
+                filler.instances = rows.map(|(_, row)| Arc::unwrap_or_clone(row)).collect();
+            }
+            parts.add(model, |part| &mut part.models);
+        }
+        for name in changes.removed_models {
+            parts.add(name, |part| &mut part.removed_models);
+        }
+        for (group, row) in instances {
+            let (model, tenant) = (group.model.clone(), group.tenant.clone());
+            let row =
+                v1::ServedInstance { model, tenant, instance: Some(Arc::unwrap_or_clone(row)) };
+            parts.add(row, |part| &mut part.instances);
+        }
+        for id in changes.removed_instances {
+            parts.add(id, |part| &mut part.removed_instances);
+        }
     }
 }
 
@@ -151,18 +227,4 @@ fn tenant_row(view: &Cluster, buyer: &Buyer) -> v1::CatalogTenant {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_large_update_is_split_without_losing_rows() {
-        let mut parts = Parts::default();
-        for id in 0..3_000 {
-            let key = v1::CatalogKey { id, tenant: "t".repeat(1_000), ..Default::default() };
-            parts.add(key, |part| &mut part.keys);
-        }
-        assert_eq!(parts.all.len(), 3);
-        assert!(parts.all.iter().all(|part| part.encoded_len() < PART_BYTES + PART_BYTES / 100));
-        assert!(parts.all.iter().flat_map(|part| &part.keys).map(|key| key.id).eq(0..3_000));
-    }
-}
+mod tests;

@@ -13,7 +13,7 @@ use axum::{
 };
 use prost::Message as _;
 use rowen_api::v1;
-use rowen_state::{Cluster, Filler};
+use rowen_state::{Cluster, Filler, FillerId};
 use serde::Deserialize;
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Status;
@@ -23,7 +23,7 @@ use crate::{auth::principal::Principal, convert, server::Server};
 
 /// No caller waits longer, so that one whose token was revoked has to show it again.
 const LONGEST_WAIT: Duration = Duration::from_secs(60);
-/// The list is made at most this often for one caller, however many entries are applied.
+/// The state is checked at most this often for one caller, however many entries are applied.
 const LOOK: Duration = Duration::from_millis(20);
 
 /// The endpoints of a filler, as soon as they have another version than the request names, or its time is over.
@@ -35,22 +35,49 @@ pub(crate) async fn next(
     let deadline = Instant::now() + Duration::from_millis(asked.wait_ms).min(LONGEST_WAIT);
     let tenant = principal.tenant().filter(|_| !server.config.public_endpoints);
     let mut views = server.feed.views.clone();
+    let mut last = None;
     loop {
         let view = views.borrow_and_update().clone();
         let filler = view.filler_named(&asked.name);
         let filler = filler.filter(|filler| tenant.is_none_or(|own| own == filler.spec.tenant));
-        let found = of(&view, filler.ok_or_else(|| no_filler(&asked.name))?);
-        drop(view);
-        if found.version != asked.version {
-            return Ok(found);
+        let listing = Listing::new(&view, filler.ok_or_else(|| no_filler(&asked.name))?, last);
+        if listing.endpoints.version != asked.version {
+            return Ok(listing.endpoints);
         }
         let changed = async {
             sleep(LOOK).await;
             views.changed().await
         };
         if !matches!(timeout_at(deadline, changed).await, Ok(Ok(()))) {
-            return Ok(found);
+            return Ok(listing.endpoints);
         }
+        last = Some(listing);
+    }
+}
+
+/// A filler's endpoints in one state.
+pub(crate) struct Listing {
+    view: Arc<Cluster>,
+    pub(crate) endpoints: v1::Endpoints,
+    filler: FillerId,
+    /// When the next instance moves from `ready` to `leaving`.
+    expires_ms: Option<u64>,
+}
+
+impl Listing {
+    /// Reads the filler's instances only if they may have changed since `earlier`.
+    pub(crate) fn new(view: &Arc<Cluster>, filler: &Filler, earlier: Option<Listing>) -> Listing {
+        let is_current = |earlier: &Listing| {
+            (earlier.filler, &earlier.endpoints.model) == (filler.id, &filler.spec.model)
+                && earlier.expires_ms.is_none_or(|at_ms| view.now_ms() < at_ms)
+                && view.changed_instances(&earlier.view).iter().all(|(own, _)| *own != filler.id)
+        };
+        if let Some(earlier) = earlier.filter(is_current) {
+            return Listing { view: view.clone(), ..earlier };
+        }
+        let endpoints = of(view, filler);
+        let expires_ms = endpoints.ready.iter().filter_map(convert::withdrawal_ms).min();
+        Listing { view: view.clone(), endpoints, filler: filler.id, expires_ms }
     }
 }
 

@@ -1,0 +1,88 @@
+//! The instances in the gateway's catalog. An instance keeps its connections and its load while its row changes.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
+
+use rowen_api::v1::CatalogInstance;
+
+use crate::instance::Instance;
+
+/// The instances by ID and by model. An update is a series of changes that ends with [`Listings::finish`].
+#[derive(Default)]
+pub(crate) struct Listings {
+    by_id: HashMap<u64, Arc<Listing>>,
+    by_model: HashMap<String, BTreeMap<u64, Arc<Listing>>>,
+    /// The instances that the current update has removed. It may add them again.
+    removed: HashMap<u64, Arc<Instance>>,
+    /// The instances that are new in the current update.
+    added: Vec<Arc<Instance>>,
+}
+
+/// An instance and its current row.
+pub(crate) struct Listing {
+    pub(crate) model: String,
+    /// The only tenant that the instance serves. If empty, it serves every tenant.
+    pub(crate) tenant: String,
+    pub(crate) row: CatalogInstance,
+    pub(crate) instance: Arc<Instance>,
+}
+
+impl Listings {
+    pub(crate) fn get(&self, id: u64) -> Option<&Listing> {
+        self.by_id.get(&id).map(Arc::as_ref)
+    }
+
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Listing> {
+        self.by_id.values().map(Arc::as_ref)
+    }
+
+    pub(crate) fn of_model(&self, model: &str) -> impl Iterator<Item = &Listing> {
+        self.by_model.get(model).into_iter().flat_map(BTreeMap::values).map(Arc::as_ref)
+    }
+
+    /// Adds or replaces a row. A row that this build cannot use only removes the earlier row.
+    pub(crate) fn insert(&mut self, model: String, tenant: String, row: CatalogInstance) {
+        self.remove(row.id);
+        let Some(fresh) = Instance::new(&row, !tenant.is_empty()) else { return };
+        let is_known = self.removed.get(&row.id).is_some_and(|known| known.is_same(&fresh));
+        let instance =
+            is_known.then(|| self.removed.remove(&row.id)).flatten().unwrap_or_else(|| {
+                let fresh = Arc::new(fresh);
+                self.added.push(fresh.clone());
+                fresh
+            });
+        let (id, listing) =
+            (row.id, Arc::new(Listing { model: model.clone(), tenant, row, instance }));
+        self.by_model.entry(model).or_default().insert(id, listing.clone());
+        self.by_id.insert(id, listing);
+    }
+
+    pub(crate) fn remove(&mut self, id: u64) {
+        let Some(listing) = self.by_id.remove(&id) else { return };
+        if let Some(listings) = self.by_model.get_mut(&listing.model) {
+            listings.remove(&id);
+        }
+        if let Some(replaced) = self.removed.insert(id, listing.instance.clone()) {
+            replaced.is_gone.store(true, Relaxed);
+        }
+    }
+
+    pub(crate) fn remove_model(&mut self, model: &str) {
+        self.by_model.remove(model).unwrap_or_default().into_keys().for_each(|id| self.remove(id));
+    }
+
+    pub(crate) fn clear(&mut self) {
+        let models: Vec<String> = self.by_model.keys().cloned().collect();
+        models.iter().for_each(|model| self.remove_model(model));
+    }
+
+    /// Marks the removed instances as gone, and returns the new instances.
+    pub(crate) fn finish(&mut self) -> Vec<Arc<Instance>> {
+        for instance in std::mem::take(&mut self.removed).into_values() {
+            instance.is_gone.store(true, Relaxed);
+        }
+        std::mem::take(&mut self.added)
+    }
+}
