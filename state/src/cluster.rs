@@ -18,6 +18,7 @@ use crate::{
     hosting::Hosted,
     index::{
         derived::{Derived, usage_hash},
+        instances::Listing,
         node_capacity::Rooms,
     },
     nodes::health::{self, Health, Part, Parts},
@@ -70,6 +71,8 @@ pub struct Cluster {
     pub(crate) buyers: Table<BuyerId, Buyer>,
     pub(crate) leases: Table<LeaseId, Lease>,
     pub(crate) billing: Table<u64, BillingRecord>,
+    /// The token records in the billing store, by the start of their month.
+    pub(crate) stored_months: Table<u64, crate::market::StoredMonth>,
     pub(crate) hosted: Hosted,
     pub(crate) care: CareState,
     pub(crate) steps: Table<crate::StepId, crate::JobStep>,
@@ -135,6 +138,7 @@ impl Cluster {
             buyers: Table::new(12),
             leases: Table::new(13),
             billing: Table::new(14),
+            stored_months: Table::new(30),
             hosted: Hosted::new(),
             care: CareState::from_rows(Default::default(), FIRST_VERSION),
             steps: Table::new(18),
@@ -330,18 +334,21 @@ impl Cluster {
     pub fn usage(&self) -> BTreeMap<UsageKey, u128> {
         let mut usage: BTreeMap<_, _> =
             self.booked_usage().map(|(key, gpu_us)| (key.clone(), gpu_us)).collect();
+        // Borrowed keys avoid copying two strings for each task.
+        let mut running: BTreeMap<_, u128> = BTreeMap::new();
         for allocation in self.allocations.values() {
+            let (tenant, class) = (self.accounted_to(allocation), allocation.owner.class());
             for task in
                 allocation.tasks.iter().filter(|task| !task.released && !task.gpus.is_empty())
             {
                 let Some(node) = self.nodes.get(task.node) else { continue };
-                let key = UsageKey {
-                    tenant: self.accounted_to(allocation).to_owned(),
-                    class: allocation.owner.class(),
-                    gpu_model: node.gpu_model.clone(),
-                };
-                *usage.entry(key).or_default() += allocation.task_us(task, self.meta.now_ms);
+                *running.entry((tenant, class, &node.gpu_model)).or_default() +=
+                    allocation.task_us(task, self.meta.now_ms);
             }
+        }
+        for ((tenant, class, gpu_model), gpu_us) in running {
+            let key = UsageKey { tenant: tenant.to_owned(), class, gpu_model: gpu_model.clone() };
+            *usage.entry(key).or_default() += gpu_us;
         }
         usage
     }
@@ -581,9 +588,14 @@ impl Cluster {
             }
         }
         node.meter_unowned(now_ms);
+        // While pending placements have all GPUs of the node, no other gang or filler can use what an instance releases.
+        let is_claimed = owner.filler().is_some()
+            && node.gpus.iter().all(|slot| slot.held.is_some() || !slot.healthy);
         let times = if planted(Bug::UsageTwice) { 2 } else { 1 };
         let gpu_us = gpu_us * times;
         let model = node.gpu_model.clone();
+        let held =
+            node.mask(|slot| matches!(owner, Owner::Gang { job, .. } if slot.held == Some(job)));
         if let Some(buyer) = billed_to {
             self.meter_hours(buyer, model.clone(), -i64::from(milli) * i64::from(gpus.count()));
         }
@@ -598,7 +610,7 @@ impl Cluster {
                 job.gpu_us += gpu_us;
                 if !self.queues.is_empty() {
                     let spec = job.spec.clone();
-                    let held = job.held_on(node_id).and(gpus); // these stay with the job, for its next attempt
+                    // Held GPUs stay with the job, for its next attempt.
                     let back = [(model, u64::from(gpus.without(held).count()))].into();
                     self.queue_uses(&spec, &back, Charge::GivenBack);
                 }
@@ -609,7 +621,9 @@ impl Cluster {
             }
         }
         outcome.effects.push(Effect::Push(node_id));
-        outcome.replan = Replan::All;
+        if !is_claimed {
+            outcome.replan = Replan::All;
+        }
     }
 
     fn book(&mut self, key: UsageKey, gpu_us: u128) {
@@ -637,11 +651,11 @@ impl Cluster {
         }
         self.end_guarantee(id);
         self.derived.stopping.insert(id);
-        let allocation = self.allocations.get_mut(id).expect("looked up above");
+        let allocation = self.allocations.get(id).expect("looked up above");
         let evicted = matches!(reason, StopReason::Evicted { .. });
         let unnoticed = evicted && planted(Bug::EvictionWithoutNotice);
         let notice_ms = if unnoticed { 0 } else { allocation.notice_ms };
-        allocation.stop = Some(crate::Stop {
+        let stop = Some(crate::Stop {
             reason,
             since_ms: now_ms,
             deadline_ms: now_ms + notice_ms,
@@ -649,6 +663,7 @@ impl Cluster {
         });
         let owner = allocation.owner;
         let nodes: Vec<_> = allocation.tasks.iter().map(|task| task.node).collect();
+        self.change_allocation(id, |allocation| allocation.stop = stop);
         outcome.effects.extend(nodes.iter().copied().map(Effect::Push));
         match owner {
             // What the planner expects to come free there has changed.
@@ -680,6 +695,7 @@ impl Cluster {
         let allocation = self.allocations.remove(id)?;
         self.derived.mix.count(&allocation, -1);
         self.derived.gangs.remove(&allocation);
+        self.derived.instances.update(Listing::of(&allocation), Listing::default());
         Some(allocation)
     }
 

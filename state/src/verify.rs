@@ -325,7 +325,7 @@ impl Cluster {
         }
         for (id, filler) in self.fillers.iter() {
             let owned = owned.remove(&id).unwrap_or_default();
-            findings.check(filler.instances == owned, Check::InstancesListed, || {
+            findings.check(filler.instances.iter().eq(&owned), Check::InstancesListed, || {
                 format!("{}: lists {:?}, owns {owned:?}", filler.spec.name, filler.instances)
             });
             let over = filler.state == FillerState::Removing && owned.is_empty();
@@ -558,6 +558,7 @@ impl Cluster {
             && self.buyers.fresh_digest(version) == self.buyers.digest()
             && self.leases.fresh_digest(version) == self.leases.digest()
             && self.billing.fresh_digest(version) == self.billing.digest()
+            && self.stored_months.fresh_digest(version) == self.stored_months.digest()
             && self.goodput.fresh_digest(version) == self.goodput.digest()
             && self.hosted.fresh_digests(version) == self.hosted.digests()
             && self.care.nodes.fresh_digest(version) == self.care.nodes.digest()
@@ -575,7 +576,9 @@ impl Cluster {
         findings.check(fresh.derived.queue == self.derived.queue, Check::QueueDerived, || {
             format!("{:?} differs from {:?}", self.derived.queue, fresh.derived.queue)
         });
-        findings.check(fresh.derived.timed == self.derived.timed, Check::TimedDerived, || {
+        let timed = fresh.derived.timed == self.derived.timed
+            && fresh.derived.deadlines == self.derived.deadlines;
+        findings.check(timed, Check::TimedDerived, || {
             format!("{:?} differs from {:?}", self.derived.timed, fresh.derived.timed)
         });
         let ended = fresh.derived.ended == self.derived.ended
@@ -600,6 +603,16 @@ impl Cluster {
         let stopping = fresh.derived.stopping == self.derived.stopping
             && fresh.derived.failing == self.derived.failing;
         findings.check(stopping, Check::StoppingDerived, String::new);
+        findings.check(fresh.derived.gangs == self.derived.gangs, Check::GangsDerived, String::new);
+        let instances = fresh.derived.instances == self.derived.instances;
+        findings.check(instances, Check::InstancesDerived, String::new);
+        for (id, gone) in &self.derived.gone_victims {
+            let victims =
+                self.jobs.get(*id).and_then(|job| job.hold.as_ref()?.victims.get(..*gone));
+            let are_gone =
+                victims.is_some_and(|all| !all.iter().any(|id| self.allocations.contains(*id)));
+            findings.check(are_gone, Check::VictimsDerived, || format!("job {id}: {gone}"));
+        }
         let mix = fresh.derived.mix == self.derived.mix;
         findings.check(mix, Check::MixDerived, String::new);
         let names = fresh.derived.fillers_by_name == self.derived.fillers_by_name

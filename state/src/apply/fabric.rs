@@ -37,9 +37,13 @@ impl Cluster {
         let now_ms = self.meta.now_ms;
         let kept: Vec<NodeId> = self.nodes.iter().map(|(id, _)| id).collect();
         for id in kept {
-            let node = self.nodes.get_mut(id).expect("just listed");
+            let node = self.nodes.get(id).expect("just listed");
             let record = wanted.remove(node.name.as_str()).expect("the others are gone");
-            (node.cpus, node.memory_mib) = declared(record);
+            if (node.cpus, node.memory_mib) != declared(record) {
+                let node = self.nodes.get_mut(id).expect("just listed");
+                (node.cpus, node.memory_mib) = declared(record);
+            }
+            self.nodes.touch(id);
         }
         // New nodes get their ids in the order in which the operator has listed them.
         for record in record.nodes.iter().filter(|node| wanted.contains_key(node.name.as_str())) {
@@ -49,7 +53,7 @@ impl Cluster {
         }
         let new: BTreeSet<String> = wanted.into_keys().map(str::to_owned).collect();
         self.fabric = record.clone().into();
-        self.rebuild_derived();
+        self.rebuild_for_fabric();
         if let Some(id) = self.crowded()
             && let Some(before) = before
         {

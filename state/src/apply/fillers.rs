@@ -1,6 +1,6 @@
 //! Handles the operator commands that deploy, promote, roll back, restart, scale, drain and remove fillers.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use super::Answer;
 use crate::{
@@ -265,9 +265,9 @@ impl Cluster {
 
     /// Updates the rooms of all nodes with instances of a filler, after the value of their GPUs may have changed.
     pub(super) fn refresh_rooms_of_filler(&mut self, id: FillerId) {
-        for instance in self.fillers.get(id).expect("the caller looked it up").instances.clone() {
-            self.refresh_rooms_of(instance);
-        }
+        let filler = self.fillers.get(id).expect("the caller looked it up");
+        let nodes: BTreeSet<_> = self.instances_of(filler).map(|one| one.tasks[0].node).collect();
+        nodes.into_iter().for_each(|node| self.refresh_index(node));
     }
 
     /// Forgets earlier specifications that no instance runs any more. Otherwise one instance that serves for a long

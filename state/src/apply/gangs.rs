@@ -109,10 +109,10 @@ impl Cluster {
         why: &Why,
         outcome: &mut Outcome,
     ) {
-        let job = self.jobs.get_mut(id).expect("an allocation's owner exists");
+        let job = self.jobs.get(id).expect("an allocation's owner exists");
         let Some(allocation) = job.allocation else { return };
         if job.stopping.is_none() {
-            job.stopping = Some(reason);
+            self.jobs.get_mut(id).expect("looked up above").stopping = Some(reason);
             self.set_job_state(id, JobState::Stopping);
             self.say(id, Note::Stops(why.clone()), outcome);
             self.stop(allocation, reason, outcome);
@@ -144,18 +144,14 @@ impl Cluster {
         self.signal(id, warning.signal, outcome);
     }
 
-    /// Updates a gang after the phase of one of its tasks has changed.
-    pub(super) fn gang_changed(&mut self, id: AllocationId, outcome: &mut Outcome) {
+    /// Updates a gang after the phase of the task with this rank has changed.
+    pub(super) fn gang_changed(&mut self, id: AllocationId, changed: usize, outcome: &mut Outcome) {
         let allocation =
             self.allocations.get(id).expect("the report was matched to this allocation");
         let Owner::Gang { job: job_id, .. } = allocation.owner else { return };
-        let failed = allocation.tasks.iter().position(|task| match task.phase {
-            TaskPhase::Exited { code } => code != 0,
-            _ => false,
-        });
-        let lost = allocation.tasks.iter().position(|task| task.phase == TaskPhase::Lost);
-        let all_came = allocation.tasks.iter().all(|task| task.phase != TaskPhase::Bound);
-        let live = allocation.live();
+        let tally = self.tally(allocation);
+        let (failed, lost) = (tally.failed, tally.lost);
+        let (all_came, live) = (tally.bound == 0, tally.live > 0);
         let has_succeeded = allocation.tasks[0].phase == TaskPhase::Exited { code: 0 };
         if !live {
             self.withdraw_stop(job_id, id, outcome);
@@ -181,7 +177,7 @@ impl Cluster {
         if let Some(rank) = lost {
             self.task_lost(job_id, id, rank, outcome);
         }
-        self.advance_steps(job_id, outcome);
+        self.worker_changed(job_id, changed as u32, outcome);
         if !live {
             self.finish_attempt(job_id, id, outcome);
         }

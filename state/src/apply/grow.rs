@@ -70,12 +70,12 @@ impl Cluster {
         if job.moves_ms().is_none_or(|due_ms| self.meta.now_ms < due_ms) {
             return Err(Misfit::NotToMove(id));
         }
-        let tasks = self.allocations.get(own).map_or(&[][..], |own| &own.tasks);
+        let own = self.allocations.get(own).ok_or(Misfit::NotToMove(id))?;
         let stays = |place: &Place| {
-            let mut there = tasks.iter().filter(|task| task.node == place.node);
-            there.any(|task| !task.gpus.and(place.gpus).is_empty())
+            let mut there = self.ranks_on(own, place.node);
+            there.any(|rank| !own.tasks[rank].gpus.and(place.gpus).is_empty())
         };
-        if places.len() != tasks.len() || places.iter().any(stays) {
+        if places.len() != own.tasks.len() || places.iter().any(stays) {
             return Err(Misfit::NotToMove(id));
         }
         Ok(())
@@ -92,6 +92,7 @@ impl Cluster {
         hold.deadline_ms = hold.deadline_ms.max(now_ms); // on a lost node the old attempt may have ended later
         let nodes: Vec<NodeId> = hold.places.iter().map(|place| place.node).collect();
         nodes.iter().for_each(|node| self.nodes.touch(*node)); // planning reads the deadline from the rows of the nodes
+        self.list_job(id);
         nodes
     }
 }

@@ -5,8 +5,9 @@
 
 use rowen_planted::{Bug, planted};
 
+use super::rollout::is_cross_checked;
 use crate::{
-    Allocation, AllocationId, Cluster, FieldError, FillerId, FillerSpec, ModelGpus, NodeId,
+    Allocation, AllocationId, Cluster, FieldError, Filler, FillerId, FillerSpec, ModelGpus, NodeId,
     Outcome, Place, Problem, QueueId, Replan, ReservationId, queues::queue::Charge,
 };
 
@@ -54,6 +55,10 @@ impl Cluster {
         let before: u64 = before.map(|other| least_gpus(other.settings())).sum();
         let mut left =
             queue.map_or(0, |queue| queue.spec.quota.guarantee_gpus.saturating_sub(before));
+        let is_settled = self.is_guarantee_settled(filler, queue.map(|queue| queue.id), left);
+        if is_settled && !is_cross_checked(filler) {
+            return;
+        }
         let mut places = filler.min_instances();
         let mut all: Vec<&Allocation> = self.instances_of(filler).collect();
         all.sort_by_key(|one| (!filler.is_ready(one), one.service.guaranteed.is_none()));
@@ -70,6 +75,7 @@ impl Cluster {
                 changes.push((one.id, guaranteed));
             }
         }
+        debug_assert!(!is_settled || changes.is_empty(), "{changes:?}");
         changes.iter().for_each(|(instance, _)| self.end_guarantee(*instance));
         for (instance, queue) in changes {
             if let Some(queue) = queue {
@@ -77,6 +83,23 @@ impl Cluster {
             }
             outcome.replan = Replan::All;
         }
+    }
+
+    /// Whether the protected instances are certain to stay the same, given that the queue has `gpus` for them. The other
+    /// instances are not scanned.
+    fn is_guarantee_settled(&self, filler: &Filler, queue: Option<QueueId>, gpus: u64) -> bool {
+        let protected: Vec<&Allocation> = self.guaranteed_instances(filler.id).collect();
+        let wanted = if queue.is_some() { filler.min_instances() as usize } else { 0 };
+        let used: u64 = protected.iter().map(|one| u64::from(one.resources.place_gpus())).sum();
+        let is_valid = |one: &&Allocation| {
+            one.service.guaranteed == queue && !self.is_promised(one.tasks[0].node)
+        };
+        let none_is_ready =
+            || filler.former.is_empty() && self.longest_ready(filler).next().is_none();
+        protected.len() == wanted
+            && used <= gpus
+            && protected.iter().all(is_valid)
+            && (protected.iter().all(|one| filler.is_ready(one)) || none_is_ready())
     }
 
     /// Takes an allocation off the guarantee of its queue, if it is on one.
@@ -89,8 +112,8 @@ impl Cluster {
     fn set_guarantee(&mut self, id: AllocationId, queue: QueueId, charge: Charge) {
         let gpus = self.instance_gpus(self.allocations.get(id).expect("the caller looked it up"));
         self.queue_keeps(queue, &gpus, charge);
-        let service = &mut self.allocations.get_mut(id).expect("looked up above").service;
-        service.guaranteed = (charge == Charge::Taken).then_some(queue);
+        let guaranteed = (charge == Charge::Taken).then_some(queue);
+        self.change_allocation(id, |instance| instance.service.guaranteed = guaranteed);
         self.refresh_rooms_of(id);
     }
 

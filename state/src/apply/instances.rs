@@ -4,8 +4,8 @@ use rowen_planted::{Bug, planted};
 
 use super::gangs::new_task;
 use crate::{
-    Allocation, AllocationId, AttemptNodes, Cluster, Effect, Failure, Feature, FillerId, Happened,
-    Headcount, Misfit, Outcome, Owner, Place, Revision, StopReason, TaskPhase,
+    Allocation, AllocationId, AttemptNodes, Cluster, Effect, Failure, Feature, Filler, FillerId,
+    Happened, Headcount, Misfit, Outcome, Owner, Place, Revision, StopReason, TaskPhase,
     fillers::rollout::FIRST_PAUSE_MS, jobs::retry::pause_ms,
 };
 
@@ -18,13 +18,21 @@ fn is_eviction(reason: StopReason) -> bool {
     matches!(reason, StopReason::Evicted { .. } | StopReason::Outbid { .. })
 }
 
+/// The instances of a filler that can serve on until their replacements are ready. It stays valid while instances start.
+pub(super) struct Shortfall {
+    /// How many more ready instances the filler needs for its minimum.
+    lacking: usize,
+    /// The instances that were evicted just now, newest first, each with how long it can serve on.
+    evicted: Vec<(AllocationId, u64)>,
+}
+
 impl Cluster {
-    /// `has` is the headcount of the filler, and is kept up to date.
+    /// `has` and `shortfall` describe the filler, and are kept up to date.
     pub(super) fn start_instance(
         &mut self,
         (id, revision): (FillerId, Revision),
         place: Place,
-        has: &mut Headcount,
+        (has, shortfall): &mut (Headcount, Shortfall),
         outcome: &mut Outcome,
     ) -> Result<(), Misfit> {
         let (now_ms, version) = (self.meta.now_ms, self.meta.version);
@@ -59,7 +67,7 @@ impl Cluster {
             filler.close_range(filler.spec.clone());
         }
         filler.last_number += 1;
-        filler.instances.push(allocation);
+        filler.instances.insert(allocation);
         if fallback {
             filler.close_range(spec.clone());
         } else if Feature::Rollouts.is_in(version) {
@@ -78,14 +86,14 @@ impl Cluster {
             bound_ms: now_ms,
             resources: spec.resources.clone(),
             notice_ms: spec.notice_ms,
-            tasks: vec![new_task(place, now_ms)],
+            tasks: vec![new_task(place, now_ms)].into(),
             port: None,
             stop: None,
             service: Default::default(),
         };
         self.tell_instance(&bound, Happened::Started { fallback }, outcome);
         self.bind(bound, outcome);
-        self.serve_on(id);
+        self.serve_on(id, shortfall);
         self.tend_soon(id);
         Ok(())
     }
@@ -127,40 +135,44 @@ impl Cluster {
         for (victim, reason) in victims.iter().zip(reasons) {
             self.stop(*victim, reason, outcome);
         }
-        (0..starts).for_each(|_| self.serve_on(id));
+        let mut shortfall = self.shortfall(self.fillers.get(id).expect("looked up above"));
+        (0..starts).for_each(|_| self.serve_on(id, &mut shortfall));
         Ok(())
     }
 
-    /// The instances of a filler that were told to end, oldest first.
-    pub(crate) fn leavers_of(&self, id: FillerId) -> impl Iterator<Item = &Allocation> {
-        let theirs = move |owner| matches!(owner, Owner::Instance { filler, .. } if filler == id);
-        self.stopping().filter(move |allocation| theirs(allocation.owner))
+    pub(super) fn shortfall(&self, filler: &Filler) -> Shortfall {
+        let (now_ms, least) = (self.meta.now_ms, filler.min_instances() as usize);
+        let is_evicted = |one: &&Allocation| {
+            let now = |stop: crate::Stop| stop.since_ms == now_ms && is_eviction(stop.reason);
+            one.stop.is_some_and(now) && !filler.lists(one, now_ms)
+        };
+        let mut evicted = Vec::new();
+        if self.has(Feature::InstanceReplacement) && least > 0 {
+            let leavers = self.leavers_from(filler.id, now_ms).filter(is_evicted);
+            evicted.extend(
+                leavers.map(|one| (one.id, filler.serves_on_ms(one))).filter(|(_, ms)| *ms > 0),
+            );
+            evicted.sort_unstable_by(|a, b| b.cmp(a));
+        }
+        let least = if evicted.is_empty() { 0 } else { least };
+        let listed = self.instances_of(filler).filter(|one| filler.lists(one, now_ms));
+        Shortfall { lacking: least - listed.take(least).count(), evicted }
     }
 
     /// Called when an instance starts, or room is made for one. If the filler has fewer ready instances than its minimum,
     /// an instance that was evicted just now serves on until the new one is ready.
-    pub(super) fn serve_on(&mut self, id: FillerId) {
-        let now_ms = self.meta.now_ms;
-        let filler = self.fillers.get(id).expect("the caller looked it up");
-        let least = filler.min_instances() as usize;
-        if !self.has(Feature::InstanceReplacement) || least == 0 || self.derived.stopping.is_empty()
-        {
-            return; // nearly always; the search below would be slow, because a filler may have 100,000 instances
-        }
-        let listed = self.instances_of(filler).filter(|one| filler.lists(one, now_ms));
-        if listed.take(least).count() == least {
+    fn serve_on(&mut self, filler: FillerId, shortfall: &mut Shortfall) {
+        let Some(&(id, first_ms)) = shortfall.evicted.last().filter(|_| shortfall.lacking > 0)
+        else {
             return;
-        }
-        let evicted = |one: &&Allocation| {
-            let now = |stop: crate::Stop| stop.since_ms == now_ms && is_eviction(stop.reason);
-            one.stop.is_some_and(now) && !filler.lists(one, now_ms)
         };
-        let leavers = self.leavers_of(id).filter(evicted);
-        let leaver = leavers.map(|one| (one.id, filler.serves_on_ms(one))).find(|(_, ms)| *ms > 0);
-        if let Some((id, first_ms)) = leaver
-            && let Some(stop) = self.allocations.get_mut(id).and_then(|one| one.stop.as_mut())
-        {
-            stop.withdraw_ms += first_ms;
+        self.change_allocation(id, |one| {
+            one.stop.iter_mut().for_each(|stop| stop.withdraw_ms += first_ms);
+        });
+        let both = self.fillers.get(filler).zip(self.allocations.get(id));
+        if both.is_some_and(|(filler, instance)| filler.lists(instance, self.meta.now_ms)) {
+            shortfall.evicted.pop();
+            shortfall.lacking -= 1;
         }
     }
 
@@ -174,11 +186,12 @@ impl Cluster {
             return;
         }
         let withdraw_ms = filler.spec_of(instance).withdraw_ms;
-        let instance = self.allocations.get_mut(id).expect("looked up above");
-        if let Some(stop) = instance.stop.as_mut() {
-            stop.withdraw_ms = now_ms - stop.since_ms + withdraw_ms;
-            outcome.effects.push(Effect::Push(instance.tasks[0].node));
-        }
+        self.change_allocation(id, |instance| {
+            if let Some(stop) = instance.stop.as_mut() {
+                stop.withdraw_ms = now_ms - stop.since_ms + withdraw_ms;
+                outcome.effects.push(Effect::Push(instance.tasks[0].node));
+            }
+        });
     }
 
     /// Updates a filler after the phase of one of its instances has changed. Of the phase before, `served` says whether
@@ -210,8 +223,11 @@ impl Cluster {
         let successor = self.allocations.get(successor).filter(|one| one.stop.is_none());
         let Some(successor) = successor else { return };
         let proven = !filler.is_former(successor) && filler.failures == 0;
-        let leaver = self.leavers_of(id).find(|one| filler.lists(one, now_ms));
-        if let Some(leaver) = leaver.map(|one| one.id) {
+        // An instance serves on only while its SIGTERM is further away than its drain delay.
+        let delays_ms = filler.former.iter().map(|former| former.spec.withdraw_ms);
+        let from_ms = now_ms + delays_ms.fold(filler.spec.withdraw_ms, u64::min) + 1;
+        let serving = self.leavers_from(id, from_ms).filter(|one| filler.lists(one, now_ms));
+        if let Some(leaver) = serving.map(|one| one.id).min() {
             self.withdraw(leaver, outcome);
         }
         if proven && !self.has(Feature::Rollouts) {
@@ -283,8 +299,8 @@ impl Cluster {
         self.release_task(id, 0, outcome);
         self.forget_allocation(id);
         let filler = self.fillers.get_mut(filler_id).expect("an allocation's owner exists");
-        filler.instances.retain(|instance| *instance != id);
-        let oldest = filler.instances.first().and_then(|id| self.allocations.get(*id));
+        filler.instances.remove(&id);
+        let oldest = filler.instances.get_min().and_then(|id| self.allocations.get(*id));
         let oldest = oldest.and_then(|oldest| oldest.owner.number()).unwrap_or(u64::MAX);
         filler.former.retain(|former| oldest <= former.last_number);
         self.forget_if_gone(filler_id);

@@ -33,8 +33,8 @@ impl Cluster {
     ) {
         let allocation = self.allocations.get(allocation).expect("the caller looked it up");
         let runs_once = self.jobs.get(id).is_some_and(|job| job.spec.runs_once());
-        let deciding = if runs_once { &allocation.tasks[..1] } else { &allocation.tasks };
-        let ended_ms = deciding.iter().map(|task| task.since_ms).max();
+        let deciding = allocation.tasks.iter().take(if runs_once { 1 } else { usize::MAX });
+        let ended_ms = deciding.clone().map(|task| task.since_ms).max();
         let Some(ended_ms) = ended_ms.filter(|ended_ms| *ended_ms != self.meta.now_ms) else {
             return;
         };
@@ -50,7 +50,7 @@ impl Cluster {
             Some(StopReason::TimeLimit) => {
                 job.limit_ms().is_some_and(|limit_ms| ended_ms < limit_ms)
             }
-            Some(_) => deciding.iter().all(|task| task.phase != TaskPhase::Lost),
+            Some(_) => deciding.clone().all(|task| task.phase != TaskPhase::Lost),
         } && allocation.stop.is_some_and(|stop| ended_ms < stop.since_ms);
         if let (Some(warning), Some(signals)) = (job.spec.control.warning, &mut job.signals)
             && signals.warned_of_ms.is_some_and(|of_ms| ended_ms + warning.before_ms < of_ms)

@@ -70,20 +70,10 @@ impl Cluster {
     /// Gives notice to the oldest `most` instances that run an earlier specification.
     pub(super) fn roll(&mut self, id: FillerId, most: usize, outcome: &mut Outcome) {
         let filler = self.fillers.get(id).expect("the caller looked it up");
-        let number = |id: &AllocationId| self.allocations.get(*id)?.owner.number();
-        let (mut go, mut after) = (Vec::new(), 0);
-        for Former { spec, last_number } in &filler.former {
-            let first = filler.instances.partition_point(|one| number(one) <= Some(after));
-            after = *last_number;
-            if spec.runs_differently(&filler.spec) {
-                let own =
-                    filler.instances[first..].iter().take_while(|one| number(one) <= Some(after));
-                let stays = |id: &&AllocationId| {
-                    self.allocations.get(**id).is_some_and(|one| one.stop.is_none())
-                };
-                go.extend(own.filter(stays).take(most - go.len()));
-            }
-        }
+        let go =
+            self.instances_of(filler).filter(|one| one.stop.is_none() && filler.is_former(one));
+        let most = if filler.former.is_empty() { 0 } else { most };
+        let go: Vec<AllocationId> = go.take(most).map(|one| one.id).collect();
         for instance in go {
             self.stop(instance, StopReason::Redeployed, outcome);
         }

@@ -70,9 +70,9 @@ impl Cluster {
         }
         let job = self.jobs.get(id).expect("checked by the caller");
         let (spec, own) = (&job.spec, job.allocation.and_then(|own| self.allocations.get(own)));
-        let is_there = |node: &NodeId| own.is_some_and(|own| self.reach(own).contains(node));
+        let own = own.map(|own| self.reach(own)).unwrap_or_default();
         let until_ms = End::of_new(spec, self.meta.now_ms).unwrap_or(u64::MAX);
-        for node in self.wanted(id, places).into_iter().filter(|node| !is_there(node)) {
+        for node in self.wanted(id, places).into_iter().filter(|node| !own.contains(node)) {
             if let Some(one) = self.kept_from_gang(&spec.queue, node, until_ms) {
                 return Err(Misfit::Reserved { node, by: one.id });
             }
@@ -195,18 +195,25 @@ impl Cluster {
         for id in holders {
             let job = self.jobs.get(id).expect("a pending placement belongs to a live job");
             let Some(hold) = &job.hold else { continue };
-            let gone = hold.victims.iter().all(|victim| !self.allocations.contains(*victim));
+            // Allocations never return, so the search for a remaining victim continues where it last stopped.
+            let known = self.derived.gone_victims.get(&id).copied().unwrap_or(0);
+            let is_gone = |victim: &&AllocationId| !self.allocations.contains(**victim);
+            let gone = known + hold.victims[known..].iter().take_while(is_gone).count();
+            if gone > known {
+                self.derived.gone_victims.insert(id, gone);
+            }
             let claim = &job.spec.resources;
             let is_back =
                 |node: &NodeId| self.nodes.get(*node).is_some_and(|node| node.sold.is_none());
             let are_back =
                 || self.leases.is_empty() || self.wanted(id, &hold.places).iter().all(is_back);
             let clear = hold.lacks == 0
+                && gone == hold.victims.len()
                 && (job.spec.is_leased() || are_back())
-                && gone
                 && hold.places.iter().all(|place| self.has_room(claim, place));
             if clear {
                 self.bind_hold(id, outcome);
+                outcome.replan = crate::Replan::All;
             }
         }
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::Answer;
+use super::{Answer, instances::Shortfall};
 use crate::{
     AllocationId, Cluster, Decision, Feature, FillerId, Headcount, Hold, JobId, JobState, Misfit,
     NodeId, Note, Outcome, Owner, Place, Plan, Rejected, Reply, Revision, StopReason, Why,
@@ -29,7 +29,7 @@ impl Cluster {
     fn decide(
         &mut self,
         decision: &Decision,
-        headcounts: &mut BTreeMap<FillerId, Headcount>,
+        headcounts: &mut BTreeMap<FillerId, (Headcount, Shortfall)>,
         outcome: &mut Outcome,
     ) -> Result<(), Misfit> {
         let revision = match decision {
@@ -63,7 +63,9 @@ impl Cluster {
             Decision::StartInstance { filler, place }
             | Decision::StartFallback { filler, place } => {
                 let row = self.fillers.get(*filler).ok_or(Misfit::FillerGone(*filler))?;
-                let has = headcounts.entry(*filler).or_insert_with(|| self.headcount(row));
+                let has = headcounts
+                    .entry(*filler)
+                    .or_insert_with(|| (self.headcount(row), self.shortfall(row)));
                 self.start_instance((*filler, revision), *place, has, outcome)?;
             }
             Decision::MakeRoom { filler, victims, starts } => {

@@ -13,17 +13,19 @@ const NOT_LAUNCHED: i32 = 125;
 
 impl Cluster {
     pub(super) fn report(&mut self, reports: &[TaskReport], outcome: &mut Outcome) -> Answer {
+        self.derived.batch = Some(Default::default());
         for report in reports {
             self.task_report(report, outcome);
         }
+        self.derived.batch = None;
         Ok(Reply::Done)
     }
 
     /// A task of a gang says that the gang's work is saved.
     pub(super) fn checkpoint(&mut self, node: NodeId, id: AllocationId, epoch: Epoch) -> Answer {
         let says = |allocation: &&Allocation| {
-            let mut tasks = allocation.tasks.iter().filter(|task| task.phase.live());
-            allocation.epoch == epoch && tasks.any(|task| task.node == node)
+            allocation.epoch == epoch
+                && self.tasks_at(allocation, node).any(|task| task.phase.live())
         };
         let owner = self.allocations.get(id).filter(says).map(|allocation| allocation.owner);
         if let Some(Owner::Gang { job, .. }) = owner {
@@ -75,14 +77,15 @@ impl Cluster {
 
     /// Keeps what a task has used. The story of its job says when the first of its GPUs is found idle.
     fn measured(&mut self, report: &TaskReport, outcome: &mut Outcome) {
-        let allocation =
-            self.allocations.get_mut(report.allocation).expect("the caller looked it up");
-        let task = &mut allocation.tasks[report.rank as usize];
-        let was_busy = task.idle_gpus().is_empty();
-        task.usage.clone_from(&report.usage);
-        let is_new = was_busy && report.phase.live() && !task.idle_gpus().is_empty();
+        let mut is_new = false;
+        self.change_task(report.allocation, report.rank as usize, |task| {
+            let was_busy = task.idle_gpus().is_empty();
+            task.usage.clone_from(&report.usage);
+            is_new = was_busy && report.phase.live() && !task.idle_gpus().is_empty();
+        });
+        let allocation = self.allocations.get(report.allocation).expect("the caller looked it up");
         if let (Owner::Gang { job, .. }, true) = (allocation.owner, is_new)
-            && allocation.tasks.iter().filter(|task| !task.idle_gpus().is_empty()).count() == 1
+            && self.tally(allocation).idle == 1
         {
             self.tell(job, Note::IdleGpus(report.node), outcome);
         }
@@ -116,28 +119,29 @@ impl Cluster {
     ) {
         let (now_ms, is_watched) = (self.meta.now_ms, self.has(Feature::SafeRollouts));
         let not_launched = is_watched && phase == TaskPhase::Exited { code: NOT_LAUNCHED };
-        let failed = self.allocations.get(id).filter(|_| not_launched);
-        let removed = failed.and_then(|allocation| self.removed_secret(allocation));
-        let allocation = self.allocations.get_mut(id).expect("the caller looked it up");
+        let allocation = self.allocations.get(id).expect("the caller looked it up");
+        let removed = not_launched.then(|| self.removed_secret(allocation)).flatten();
         let owner = allocation.owner;
         let filler = owner.filler().and_then(|filler| self.fillers.get(filler));
         let served = filler.is_some_and(|filler| filler.serves(allocation, now_ms));
-        let task = &mut allocation.tasks[rank];
+        let task = &allocation.tasks[rank];
         // The probe of a crashing instance often fails before its process exits.
         let before = (served || is_watched && task.phase == TaskPhase::Ready, task.since_ms);
         let ended_ms = ended_ms.filter(|_| !phase.live() && owner.filler().is_none());
         let since_ms = ended_ms.map_or(now_ms, |ended_ms| ended_ms.clamp(task.since_ms, now_ms));
-        (task.phase, task.since_ms) = (phase, since_ms);
-        if port != 0 {
-            task.port = Some(port);
-        }
         // This text is stored, and is part of the state hash.
-        task.message = match removed {
+        let message = match removed {
             Some(name) => format!("secret {name} was removed"),
             None => clip(message.to_owned()),
         };
+        self.change_task(id, rank, |task| {
+            (task.phase, task.since_ms, task.message) = (phase, since_ms, message);
+            if port != 0 {
+                task.port = Some(port);
+            }
+        });
         match owner {
-            Owner::Gang { .. } => self.gang_changed(id, outcome),
+            Owner::Gang { .. } => self.gang_changed(id, rank, outcome),
             Owner::Instance { .. } => self.instance_changed(id, before, outcome),
         }
     }

@@ -75,8 +75,16 @@ impl Cluster {
             one.stop.is_none() && !filler.is_former(one) && serves
         };
         let waits = filler.rollout.stage == Stage::Canary && !planted(Bug::CanaryGoesOn);
-        if filler.rollout.stage != Stage::Proven && !waits && self.instances_of(filler).any(proves)
-        {
+        let is_proven = || {
+            let scan = || self.instances_of(filler).any(proves);
+            if !filler.former.is_empty() || planted(Bug::StartIsProof) {
+                return scan();
+            }
+            let is_proven = self.longest_ready(filler).any(proves);
+            debug_assert!(!is_cross_checked(filler) || is_proven == scan());
+            is_proven
+        };
+        if filler.rollout.stage != Stage::Proven && !waits && is_proven() {
             if filler.is_on_trial() {
                 self.tell_filler(id, Happened::Proven, outcome);
                 outcome.replan = Replan::All;
@@ -101,6 +109,9 @@ impl Cluster {
     fn superfluous(&self, filler: &Filler) -> Vec<(AllocationId, StopReason)> {
         let (now_ms, most) = (self.meta.now_ms, filler.max_instances() as usize);
         let mut go = Vec::new();
+        if filler.is_steady() && self.headcount(filler).present as usize <= most {
+            return go;
+        }
         let (mut present, mut earlier, mut drained) = (Vec::new(), Vec::new(), Vec::new());
         for one in self.instances_of(filler).filter(|one| one.stop.is_none()) {
             let is_ready = filler.is_ready(one);
@@ -159,4 +170,9 @@ fn needs_tending(filler: &Filler) -> bool {
     !filler.is_steady()
         || filler.rollout.stage == Stage::Fresh
         || filler.spec.serving.queue.is_some()
+}
+
+/// Whether assertions compare the answers of the instance index with a scan of the filler's instances.
+pub(super) fn is_cross_checked(filler: &Filler) -> bool {
+    cfg!(debug_assertions) && filler.instances.len() <= 16
 }

@@ -5,7 +5,7 @@ use rowen_planted::{Bug, planted};
 use super::Answer;
 use crate::{
     Allocation, Cluster, Counted, Effect, JobId, JobStep, LIVE_STEPS, Outcome, Refusal, Reply,
-    STEP_TASKS_PER_WORKER, Signal, StepCommand, StepId, StepSpec,
+    STEP_TASKS_PER_WORKER, Signal, StepCommand, StepId, StepPart, StepSpec,
     rules::{length, range},
     steps::fit::Unused,
 };
@@ -88,6 +88,28 @@ impl Cluster {
     /// A job can start steps until SIGTERM is due, for example to save a checkpoint after its warning signal.
     fn accepts_steps(&self, allocation: &Allocation) -> bool {
         allocation.stop.is_none_or(|stop| self.meta.now_ms < stop.since_ms + stop.withdraw_ms)
+    }
+
+    /// Updates a job's steps after the phase of one worker has changed. Unless a step is waiting, the cost does not
+    /// depend on the size of the job.
+    pub(super) fn worker_changed(&mut self, job: JobId, rank: u32, outcome: &mut Outcome) {
+        let is_affected = |step: &JobStep| {
+            let Ok(at) = step.parts.binary_search_by_key(&rank, |part| part.rank) else {
+                return step.started_ms.is_none();
+            };
+            let Some(allocation) = self.allocation_of(job, step.attempt) else { return false };
+            let is_live = |part: Option<&StepPart>| {
+                part.is_some_and(|part| allocation.tasks[part.rank as usize].phase.live())
+            };
+            // A search from one end would pass over the same ended workers for every report.
+            let (before, after) = step.parts.split_at(at);
+            !(0..step.parts.len()).any(|distance| {
+                is_live(after.get(distance)) || is_live(before.iter().nth_back(distance))
+            })
+        };
+        if self.steps_of(job).any(is_affected) {
+            self.advance_steps(job, outcome);
+        }
     }
 
     /// Starts the waiting steps that fit, oldest first, and ends the steps that cannot continue.

@@ -11,7 +11,7 @@ use rowen_topology::Level;
 
 use crate::{
     AllocationId, Cluster, Feature, Hold, JobId, JobState, Misfit, NodeId, Note, Outcome, Place,
-    Replan, StopReason, Task, TaskPhase, Why, queues::queue::Charge,
+    Replan, StopReason, Task, TaskPhase, Why, index::derived::Batch, queues::queue::Charge,
 };
 
 impl Cluster {
@@ -22,12 +22,19 @@ impl Cluster {
         let goes_on = job.stopping.is_some_and(StopReason::may_keep_places);
         let own = job.allocation.and_then(|own| self.allocations.get(own));
         let Some(own) = own.filter(|own| goes_on && own.resources.gpus > 0) else { return };
+        let is_known = |batch: &Batch| batch.nothing_to_keep.contains(&own.id);
+        if !self.has(Feature::HotSwap) || self.derived.batch.as_ref().is_some_and(is_known) {
+            return;
+        }
         let keeps =
             |task: &&Task| self.is_sound(own.id, task) && !self.is_awaited(id, own.id, task);
         let sound = own.tasks.iter().filter(keeps);
         let places: Vec<Place> =
             sound.map(|task| Place { node: task.node, gpus: task.gpus }).collect();
-        if !self.has(Feature::HotSwap) || (places.is_empty() && job.spares.is_empty()) {
+        if places.is_empty() && job.spares.is_empty() {
+            if let Some(batch) = &mut self.derived.batch {
+                batch.nothing_to_keep.insert(own.id);
+            }
             return;
         }
         let lacks = (own.tasks.len() - places.len()) as u32;
@@ -55,6 +62,7 @@ impl Cluster {
         let usable =
             node.mask(|slot| slot.healthy && slot.held.is_none() && slot.owner == Some(own));
         task.phase != TaskPhase::Lost
+            && !self.derived.batch.as_ref().is_some_and(|batch| batch.failing.contains(&node.id))
             && !self.fails_checks(node.id)
             && task.gpus.without(usable).is_empty()
     }
@@ -67,7 +75,7 @@ impl Cluster {
             around.flat_map(|node| node.holders().into_iter().chain(self.shut_by(node).1));
         holders.any(|holder| {
             let hold = self.jobs.get(holder).and_then(|job| job.hold.as_ref());
-            hold.is_some_and(|hold| hold.victims.contains(&own))
+            hold.is_some_and(|hold| hold.victims.binary_search(&own).is_ok())
         })
     }
 

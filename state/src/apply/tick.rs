@@ -7,6 +7,7 @@
 //! - Opens and closes calendar windows, and updates leased nodes.
 //! - Stops filler instances whose probes have failed for too long.
 //! - Drops the expired inputs of finished jobs, old revoked API keys and idle gateways.
+//! - Moves closed token records to the billing store.
 
 use rowen_planted::{Bug, hash_order, planted};
 
@@ -28,9 +29,12 @@ impl Cluster {
         self.tick_leases(outcome);
         self.give_up_instances(outcome);
         self.tick_hosting();
+        self.store_token_records(outcome);
         let begun = self.derived.begins.iter().take_while(|(at_ms, _)| *at_ms <= now_ms);
         self.derived.due.extend(begun.filter_map(|(_, id)| Some(self.jobs.get(*id)?.turn())));
-        let mut timed: Vec<_> = self.derived.timed.iter().copied().collect();
+        let due = self.derived.deadlines.iter().take_while(|(due_ms, _)| *due_ms <= now_ms);
+        let mut timed: Vec<_> = due.map(|(_, id)| *id).collect();
+        timed.sort_unstable();
         if planted(Bug::HashOrder) {
             hash_order(&mut timed);
         }

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use imbl::OrdSet;
 use rowen_planted::{Bug, planted};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::{
     Allocation, AllocationId, Autoscaled, Backoff, FillerId, FillerSpec, NodeId, Owner, Revision,
@@ -33,7 +34,8 @@ pub struct Filler {
     /// What is wanted of it.
     pub state: FillerState,
     /// Live instances, oldest first.
-    pub instances: Vec<AllocationId>,
+    #[serde(deserialize_with = "read_instances")]
+    pub instances: OrdSet<AllocationId>,
     /// Number of the newest instance.
     pub last_number: u64,
     /// GPU-microseconds of instances that have ended.
@@ -58,6 +60,11 @@ pub struct Filler {
     pub rollout: Box<Rollout>,
     /// The logged decisions of autoscaling.
     pub autoscaled: Since<4, Autoscaled>,
+}
+
+/// Unlike the set's own reader, that of a `Vec` does not trust the stored length when it reserves memory.
+fn read_instances<'de, D: Deserializer<'de>>(from: D) -> Result<OrdSet<AllocationId>, D::Error> {
+    Vec::<AllocationId>::deserialize(from).map(OrdSet::from_iter)
 }
 
 /// A change of a filler that exists. From version 3 on.
@@ -111,7 +118,7 @@ impl Filler {
             id,
             spec: Arc::new(spec),
             state: FillerState::Active,
-            instances: Vec::new(),
+            instances: OrdSet::new(),
             last_number: 0,
             gpu_us: 0,
             evictions: 0,

@@ -304,7 +304,7 @@ impl Cluster {
     /// Counts the instances of a filler that stay. A steady filler may have 100,000, and they are not looked at.
     pub fn headcount(&self, filler: &Filler) -> Headcount {
         if filler.is_steady() || !self.has(Feature::Rollouts) {
-            let leaving = self.leavers_of(filler.id).count();
+            let leaving = self.count_leavers(filler.id);
             return Headcount { present: (filler.instances.len() - leaving) as u32, earlier: 0 };
         }
         let mut has = Headcount::default();

@@ -66,7 +66,7 @@ fn schema(version: u32) -> Registry {
             if Feature::ErrorCodes.is_in(version) {
                 trace!(tracer, crate: SshEnd);
             }
-            trace!(tracer, crate: Admits HangStage Joining);
+            trace!(tracer, crate: Admits HangStage Joining NodeChange);
             tracer.trace_simple_type::<Result<crate::Reply, crate::Refusal>>().expect("answers");
         }
     });

@@ -16,6 +16,7 @@ use crate::{
     hosting::KeyIndex,
     index::{
         gangs::Gangs,
+        instances::{Instances, replace},
         node_capacity::{self, Rooms, Rows},
         pages::Lists,
     },
@@ -36,6 +37,15 @@ fn put<T: Ord + Clone>(list: &mut OrdSet<T>, row: T, belongs: bool) -> bool {
         true => list.insert(row).is_none(),
         false => list.remove(&row).is_some(),
     }
+}
+
+/// Lets an entry with many reports or node changes examine a gang's placement once, instead of once for each item.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Batch {
+    /// The nodes that the entry declares unreachable. No gang keeps its GPUs there for its next attempt.
+    pub(crate) failing: BTreeSet<NodeId>,
+    /// The attempts of which no GPU could be kept, since a pending placement last changed.
+    pub(crate) nothing_to_keep: BTreeSet<AllocationId>,
 }
 
 /// Everything that is derived from the rest of the state.
@@ -72,8 +82,11 @@ pub(crate) struct Derived {
     pub(crate) ended_weight: u64,
     /// Finished jobs that keep their inputs, by the time at which they finished.
     pub(crate) with_inputs: OrdSet<(u64, JobId)>,
-    /// Jobs that may change with time alone: they run with a time limit, or GPUs are held for them.
-    pub(crate) timed: OrdSet<JobId>,
+    /// Jobs that may change with time alone: they run with a time limit, or GPUs are held for them. Each has its
+    /// [`Job::due_ms`].
+    pub(crate) timed: OrdMap<JobId, u64>,
+    /// The same jobs, by that time.
+    pub(crate) deadlines: OrdSet<(u64, JobId)>,
     /// Running jobs that have fewer workers than they asked for, and may grow.
     pub(crate) growing: OrdSet<JobId>,
     /// Running jobs that may be moved.
@@ -95,6 +108,11 @@ pub(crate) struct Derived {
     /// What jobs of one worker take of nodes, all together.
     pub(crate) mix: Mix,
     pub(crate) gangs: Gangs,
+    pub(crate) instances: Instances,
+    /// For jobs with a pending placement: how many of the first victims are known to be gone. The default is 0.
+    pub(crate) gone_victims: OrdMap<JobId, usize>,
+    /// Set while an entry with many reports or node changes is applied.
+    pub(crate) batch: Option<Batch>,
     pub(crate) market: Listed,
     pub(crate) keys: KeyIndex,
     /// This hash and the next five values go into the state hash. They change together with the market, the fabric, the
@@ -140,7 +158,6 @@ impl Cluster {
         let job = self.jobs.get(id).expect("the job exists");
         let (spec, ended) = (&job.spec, job.state.ended());
         let runs = job.state == JobState::Running;
-        let is_timed = job.state == JobState::Holding || (runs && spec.time_limit_ms.is_some());
         let is_small = runs && self.is_small(job);
         let waits = job.state == JobState::Queued && job.is_eligible();
         let buyer = spec
@@ -149,7 +166,17 @@ impl Cluster {
             .flatten()
             .map(|buyer| buyer.id);
         let lists = &mut self.derived;
-        put(&mut lists.timed, id, is_timed);
+        let (was_due_ms, due_ms) = (lists.timed.get(&id).copied(), job.due_ms());
+        if was_due_ms != due_ms {
+            replace(&mut lists.deadlines, was_due_ms.zip(Some(id)), due_ms.zip(Some(id)));
+            match due_ms {
+                Some(due_ms) => lists.timed.insert(id, due_ms),
+                None => lists.timed.remove(&id),
+            };
+        }
+        if job.hold.is_none() && lists.gone_victims.contains_key(&id) {
+            lists.gone_victims.remove(&id);
+        }
         if job.inputs.is_some() {
             lists.with_inputs.insert((job.ended_ms.unwrap_or(0), id));
         }
@@ -229,8 +256,20 @@ impl Cluster {
             self.secrets.values().map(|secret| secret.hash(version)).fold(0, u128::wrapping_add);
     }
 
-    /// Derives everything anew, after a change of the fabric or a restore.
+    /// Derives everything anew, after a restore.
     pub(crate) fn rebuild_derived(&mut self) {
+        let (all, derived) = (|| self.allocations.values(), &mut self.derived);
+        derived.stopping = all().filter(|one| one.stop.is_some()).map(|one| one.id).collect();
+        derived.failing =
+            all().filter(|one| one.service.failing.is_some()).map(|one| one.id).collect();
+        derived.mix = Mix::of(all());
+        derived.gangs = Gangs::of(all());
+        derived.instances = Instances::of(all());
+        self.rebuild_for_fabric();
+    }
+
+    /// Derives everything anew except the indexes of allocations, which do not depend on the fabric.
+    pub(crate) fn rebuild_for_fabric(&mut self) {
         let mut derived = Derived::empty(&self.fabric, self.meta.version);
         derived.by_name = self.nodes.iter().map(|(id, node)| (node.name.clone(), id)).collect();
         let node_at: Vec<NodeId> = (0..derived.index.node_count())
@@ -250,14 +289,13 @@ impl Cluster {
         let spares =
             self.jobs.iter().flat_map(|(id, job)| job.spares.iter().map(move |node| (*node, id)));
         derived.spares = spares.collect();
-        let stopping = self.allocations.iter().filter(|(_, allocation)| allocation.stop.is_some());
-        derived.stopping = stopping.map(|(id, _)| id).collect();
-        let failing = self.allocations.values().filter(|one| one.service.failing.is_some());
-        derived.failing = failing.map(|one| one.id).collect();
+        derived.stopping = std::mem::take(&mut self.derived.stopping);
+        derived.failing = std::mem::take(&mut self.derived.failing);
+        derived.mix = std::mem::take(&mut self.derived.mix);
+        derived.gangs = std::mem::take(&mut self.derived.gangs);
+        derived.instances = std::mem::take(&mut self.derived.instances);
         derived.due_fillers = std::mem::take(&mut self.derived.due_fillers);
         derived.keys = KeyIndex::of(&self.hosted.keys);
-        derived.mix = Mix::of(self.allocations.values());
-        derived.gangs = Gangs::of(self.allocations.values());
         derived.due = std::mem::take(&mut self.derived.due);
         derived.ended_tasks = std::mem::take(&mut self.derived.ended_tasks);
         self.derived = derived;
@@ -307,7 +345,8 @@ impl Derived {
             ended: OrdSet::new(),
             ended_weight: 0,
             with_inputs: OrdSet::new(),
-            timed: OrdSet::new(),
+            timed: OrdMap::new(),
+            deadlines: OrdSet::new(),
             growing: OrdSet::new(),
             movable: OrdSet::new(),
             lacking: OrdSet::new(),
@@ -320,6 +359,9 @@ impl Derived {
             secrets_digest: 0,
             mix: Mix::default(),
             gangs: Gangs::default(),
+            instances: Instances::default(),
+            gone_victims: OrdMap::new(),
+            batch: None,
             keys: KeyIndex::default(),
             fabric_hash: fabric_hash(fabric, version),
             access_hash: Access::default().hash(version),

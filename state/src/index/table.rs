@@ -10,19 +10,30 @@ use imbl::{OrdMap, ordmap::DiffItem};
 use serde::Serialize;
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::codec;
+use crate::{codec, index::work};
+
+/// A table hashes its changed rows when their number, plus the number of entries since the first change, exceeds this.
+/// Simulations read the digest after every entry, so builds with assertions keep fewer rows waiting.
+const HASH_DELAY: usize = if cfg!(debug_assertions) { 16 } else { 1_024 };
 
 /// Rows by key. A clone is O(1) and shares what does not change.
 ///
-/// The digest is the sum (mod 2^128) of the rows' hashes: independent of the
-/// order of changes, so that a restored snapshot and a replayed log agree.
-/// [`Table::settle`] brings it up to date after changes; [`crate::Cluster`]
-/// does so once at the end of each apply, however often a row changed in it.
+/// The digest is the sum (mod 2^128) of the rows' hashes. It does not depend on the order of changes, so a restored
+/// snapshot and a replayed log agree. Rows are hashed lazily, because the digest is read rarely, while a job changes
+/// several times in quick succession, and thousands of entries in a row can change one large gang or filler.
 #[derive(Clone)]
 pub struct Table<K, V> {
     rows: OrdMap<K, Row<V>>,
+    /// The keys that the current entry has changed or touched.
     dirty: BTreeSet<K>,
-    digest: u128,
+    /// The sum of the hashes that the rows have.
+    sum: u128,
+    /// The keys of the rows without a hash. It can also contain duplicates, and keys that were removed.
+    unhashed: Vec<K>,
+    /// The number of entries that have ended since `unhashed` was empty.
+    waited: usize,
+    /// The cluster version as of the last [`Table::settle`].
+    version: u32,
     tag: u8,
 }
 
@@ -31,7 +42,14 @@ struct Row<V> {
     /// When a row changes while a clone of the map exists, the map also copies the rows beside it. An `Arc` makes that
     /// cheap.
     value: Arc<V>,
-    hash: u128, // as of the last settle, 0 before the first
+    /// `None` if the value has changed since it was last hashed. Two halves need less padding than a `u128`.
+    hash: Option<(u64, u64)>,
+}
+
+impl<V> Row<V> {
+    fn hash(&self) -> Option<u128> {
+        self.hash.map(|(high, low)| u128::from(high) << 64 | u128::from(low))
+    }
 }
 
 /// A derived `Clone` would require that `V` can be cloned.
@@ -41,10 +59,12 @@ impl<V> Clone for Row<V> {
     }
 }
 
-/// Settled rows are equal if their hashes are.
-impl<V> PartialEq for Row<V> {
+impl<V: PartialEq> PartialEq for Row<V> {
     fn eq(&self, other: &Self) -> bool {
-        self.hash == other.hash
+        match self.hash.zip(other.hash) {
+            Some((own, other)) => own == other,
+            None => Arc::ptr_eq(&self.value, &other.value) || self.value == other.value,
+        }
     }
 }
 
@@ -57,16 +77,26 @@ impl<K: Ord + Debug, V: Debug> Debug for Table<K, V> {
 impl<K: Ord + Copy + Debug + Serialize, V: Clone + codec::Row> Table<K, V> {
     /// An empty table. `tag` goes into the hashes, so that equal rows of two tables have different ones.
     pub(crate) fn new(tag: u8) -> Self {
-        Table { rows: OrdMap::new(), dirty: BTreeSet::new(), digest: 0, tag }
+        Table {
+            rows: OrdMap::new(),
+            dirty: BTreeSet::new(),
+            sum: 0,
+            unhashed: Vec::new(),
+            waited: 0,
+            version: 0,
+            tag,
+        }
     }
 
     /// The row of `key`.
     pub fn get(&self, key: K) -> Option<&V> {
+        work::count(1);
         self.rows.get(&key).map(|row| &*row.value)
     }
 
     /// Whether `key` has a row.
     pub fn contains(&self, key: K) -> bool {
+        work::count(1);
         self.rows.contains_key(&key)
     }
 
@@ -92,7 +122,10 @@ impl<K: Ord + Copy + Debug + Serialize, V: Clone + codec::Row> Table<K, V> {
 
     /// The keys of the rows that were added, changed or removed since `earlier`. The parts that both tables share are
     /// skipped, so comparing a table with a recent clone is cheap.
-    pub fn changed_since(&self, earlier: &Self) -> Vec<K> {
+    pub fn changed_since(&self, earlier: &Self) -> Vec<K>
+    where
+        V: PartialEq,
+    {
         let key = |change| match change {
             DiffItem::Add(key, _) | DiffItem::Update { new: (key, _), .. } => K::clone(key),
             DiffItem::Remove(key, _) => K::clone(key),
@@ -113,14 +146,30 @@ impl<K: Ord + Copy + Debug + Serialize, V: Clone + codec::Row> Table<K, V> {
     /// The digest as of the last [`Table::settle`].
     pub(crate) fn digest(&self) -> u128 {
         debug_assert!(self.dirty.is_empty(), "the digest was read before settle");
-        self.digest
+        let mut keys = self.unhashed.clone();
+        keys.sort_unstable();
+        keys.dedup();
+        let mut bytes = Vec::new();
+        let hashes = keys.iter().filter_map(|key| {
+            Some(hash_of(self.tag, key, &*self.rows.get(key)?.value, self.version, &mut bytes))
+        });
+        hashes.fold(self.sum, u128::wrapping_add)
     }
 
-    /// The row of `key`, to be changed. It is hashed anew at the next [`Table::settle`].
+    /// The row of `key`, to be changed.
     pub(crate) fn get_mut(&mut self, key: K) -> Option<&mut V> {
+        self.forget_hash(key).map(Arc::make_mut)
+    }
+
+    fn forget_hash(&mut self, key: K) -> Option<&mut Arc<V>> {
+        work::count(1);
         let row = self.rows.get_mut(&key)?;
+        if let Some(hash) = row.hash() {
+            (self.sum, row.hash) = (self.sum.wrapping_sub(hash), None);
+            self.unhashed.push(key);
+        }
         self.dirty.insert(key);
-        Some(Arc::make_mut(&mut row.value))
+        Some(&mut row.value)
     }
 
     /// Marks a row as changed, because something has changed that is derived from it. The row itself may be as it was.
@@ -132,8 +181,11 @@ impl<K: Ord + Copy + Debug + Serialize, V: Clone + codec::Row> Table<K, V> {
 
     /// Adds or replaces a row.
     pub(crate) fn insert(&mut self, key: K, value: V) {
-        let hash = self.rows.get(&key).map_or(0, |row| row.hash);
-        self.rows.insert(key, Row { value: Arc::new(value), hash });
+        let old = self.rows.insert(key, Row { value: Arc::new(value), hash: None });
+        if let Some(hash) = old.map_or(Some(0), |old| old.hash()) {
+            self.sum = self.sum.wrapping_sub(hash);
+            self.unhashed.push(key);
+        }
         self.dirty.insert(key);
     }
 
@@ -141,7 +193,7 @@ impl<K: Ord + Copy + Debug + Serialize, V: Clone + codec::Row> Table<K, V> {
     pub(crate) fn remove(&mut self, key: K) -> Option<V> {
         let row = self.rows.remove(&key)?;
         self.dirty.remove(&key);
-        self.digest = self.digest.wrapping_sub(row.hash);
+        self.sum = self.sum.wrapping_sub(row.hash().unwrap_or(0));
         Some(Arc::unwrap_or_clone(row.value))
     }
 
@@ -152,20 +204,27 @@ impl<K: Ord + Copy + Debug + Serialize, V: Clone + codec::Row> Table<K, V> {
 
     /// Marks all rows as changed, because the cluster version has risen and they have to be hashed anew.
     pub(crate) fn rise(&mut self) {
-        self.dirty.extend(self.rows.keys().copied());
+        for key in self.rows.keys().copied().collect::<Vec<_>>() {
+            self.forget_hash(key);
+        }
     }
 
-    /// Brings the digest up to date. Rows are hashed as a cluster of this version does it.
+    /// Ends an entry in a cluster of this version, and hashes the changed rows if they are due.
     pub(crate) fn settle(&mut self, version: u32) {
-        if self.dirty.is_empty() {
+        self.version = version;
+        self.dirty.clear();
+        self.waited += usize::from(!self.unhashed.is_empty());
+        if self.waited + self.unhashed.len() <= HASH_DELAY {
             return;
         }
+        self.waited = 0;
         let mut bytes = Vec::with_capacity(codec::HASHED_BYTES);
-        for key in std::mem::take(&mut self.dirty) {
-            let row = self.rows.get_mut(&key).expect("a dirty row is in the table");
-            let hash = hash_of(self.tag, &key, &*row.value, version, &mut bytes);
-            self.digest = self.digest.wrapping_sub(row.hash).wrapping_add(hash);
-            row.hash = hash;
+        for key in std::mem::take(&mut self.unhashed) {
+            if let Some(row) = self.rows.get_mut(&key).filter(|row| row.hash.is_none()) {
+                let hash = hash_of(self.tag, &key, &*row.value, version, &mut bytes);
+                self.sum = self.sum.wrapping_add(hash);
+                row.hash = Some(((hash >> 64) as u64, hash as u64));
+            }
         }
     }
 
@@ -190,4 +249,53 @@ fn hash_of<K: Serialize, V: codec::Row>(
     codec::canonical(key, bytes);
     value.canonical(version, bytes);
     xxh3_128(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A row that counts as one unit of work for each byte that is hashed.
+    #[derive(Clone, PartialEq)]
+    struct Bytes(Vec<u8>);
+
+    impl codec::Row for Bytes {
+        fn canonical(&self, _: u32, into: &mut Vec<u8>) {
+            work::count(self.0.len());
+            into.extend(&self.0);
+        }
+    }
+
+    #[test]
+    fn a_row_that_every_entry_changes_is_hashed_rarely() {
+        let (mut table, size) = (Table::new(1), 10_000);
+        table.insert(1_u64, Bytes(vec![0; size]));
+        let work = work::measure(|| {
+            for entry in 0..10 * HASH_DELAY {
+                table.get_mut(1).unwrap().0[0] = entry as u8;
+                table.settle(5);
+            }
+        });
+        assert_eq!(work, 10 * size + 10 * HASH_DELAY);
+    }
+
+    #[test]
+    fn the_digest_and_the_changes_do_not_depend_on_when_rows_are_hashed() {
+        let mut table = Table::new(1);
+        for step in 0..2_000_u64 {
+            let earlier = table.clone();
+            let drawn = step.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 40;
+            let (key, value) = (drawn % 7, Bytes(vec![(drawn / 7 % 2) as u8]));
+            match drawn / 14 % 4 {
+                0 => drop(table.remove(key)),
+                1 => table.insert(key, value),
+                2 => table.get_mut(key).into_iter().for_each(|row| *row = value.clone()),
+                _ => table.touch(key),
+            }
+            table.settle(5);
+            assert_eq!(table.digest(), table.fresh_digest(5), "step {step}");
+            let changed = (table.get(key) != earlier.get(key)).then_some(key);
+            assert_eq!(table.changed_since(&earlier), Vec::from_iter(changed), "step {step}");
+        }
+    }
 }

@@ -6,8 +6,8 @@ use rowen_planted::{Bug, planted};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    AllocationId, Array, GpuMask, HeldBy, JobId, JobSpec, NodeId, Note, Place, Retry, Signals,
-    StopReason, Task, TaskOf, Usage,
+    AllocationId, Array, HeldBy, JobId, JobSpec, NodeId, Note, Place, Retry, Signals, StopReason,
+    TaskOf, Tasks, Usage,
 };
 
 /// Where a job is in its life.
@@ -54,7 +54,7 @@ pub struct Hold {
     /// The places that the gang is to have, by rank.
     pub places: Vec<Place>,
     /// The allocations that have to leave first. They have these GPUs, or cores and memory that the gang needs beside
-    /// them.
+    /// them. They are sorted.
     pub victims: Vec<AllocationId>,
     /// When the hold began.
     pub since_ms: u64,
@@ -117,7 +117,7 @@ pub struct Job {
     /// GPU-microseconds of the attempts that are over.
     pub gpu_us: u128,
     /// The tasks of the newest attempt that has ended, by rank.
-    pub last_tasks: Vec<Task>,
+    pub last_tasks: Tasks,
     /// When it began to wait: when it was submitted, or when it was queued again after its last attempt. In version 1
     /// this is always the time when it was submitted.
     pub queued_ms: u64,
@@ -184,13 +184,6 @@ impl Job {
         both.is_some_and(|(hang, deadline)| hang.number > deadline.restarts)
     }
 
-    /// GPUs of a node that are held for it.
-    pub(crate) fn held_on(&self, node: NodeId) -> GpuMask {
-        let places = self.hold.iter().flat_map(|hold| &hold.places);
-        let here = places.filter(|place| place.node == node);
-        here.fold(GpuMask::NONE, |mask, place| mask.or(place.gpus))
-    }
-
     /// Whether it is a gang with fewer spare nodes than it asked for.
     pub(crate) fn lacks_spares(&self) -> bool {
         let stands =
@@ -201,6 +194,19 @@ impl Job {
     /// When its running attempt reaches the time limit. `None`: it does not run, or has no limit.
     pub fn limit_ms(&self) -> Option<u64> {
         Some(self.running_ms? + self.spec.time_limit_ms?)
+    }
+
+    /// From when a tick may have to act on the job. `None` if it has neither a running time limit nor a pending
+    /// placement.
+    pub(crate) fn due_ms(&self) -> Option<u64> {
+        match self.state {
+            JobState::Holding => Some(self.hold.as_ref().map_or(0, |hold| hold.deadline_ms)),
+            JobState::Running => {
+                let warning_ms = self.spec.control.warning.map_or(0, |warning| warning.before_ms);
+                Some(self.limit_ms()?.saturating_sub(warning_ms))
+            }
+            _ => None,
+        }
     }
 
     /// The earliest time at which a larger attempt may replace the running one.
@@ -249,7 +255,7 @@ impl Job {
             ended_ms: None,
             exit_code: 0,
             gpu_us: 0,
-            last_tasks: Vec::new(),
+            last_tasks: Tasks::default(),
             queued_ms: now_ms,
             spares: Vec::new(),
             checkpoint_ms: None,

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    AllocationId, Epoch, FillerId, GpuMask, JobId, NodeId, QueueId, Resources, Usage,
+    AllocationId, Epoch, FillerId, GpuMask, JobId, NodeId, QueueId, Resources, Tasks, Usage,
     accounting::ledger::Class,
 };
 
@@ -222,7 +222,7 @@ pub struct Allocation {
     /// The time from being told to end to SIGKILL, as it was promised when the allocation was bound.
     pub notice_ms: u64,
     /// Its tasks, by rank.
-    pub tasks: Vec<Task>,
+    pub tasks: Tasks,
     /// A port for rendezvous on the node of rank 0. `None`: the node had none left.
     pub port: Option<u16>,
     /// This is set when it was told to end.

@@ -18,6 +18,9 @@ impl Cluster {
     }
 
     fn set_holder(&mut self, places: &[Place], id: JobId, holder: Option<JobId>) {
+        if let Some(batch) = &mut self.derived.batch {
+            batch.nothing_to_keep.clear();
+        }
         for Place { node, gpus } in places {
             let Some(node) = self.nodes.get_mut(*node) else { continue };
             for ordinal in gpus.iter() {

@@ -157,7 +157,11 @@ impl Cluster {
         let is_evicted = |one: &&Allocation| {
             one.stop.is_some_and(|stop| matches!(stop.reason, StopReason::Evicted { .. }))
         };
-        let evicted = self.stopping().filter(is_evicted).map(|one| one.id);
+        let evicted = self
+            .stopping()
+            .filter(|one| one.owner.filler().is_none())
+            .filter(is_evicted)
+            .map(|one| one.id);
         let gangs: BTreeSet<AllocationId> = evicted.chain(gangs.iter().copied()).collect();
         let mut back = GivenBack::new();
         for one in gangs.into_iter().filter_map(|id| self.allocations.get(id)) {

@@ -684,8 +684,8 @@ impl Cluster {
 
     /// GPUs that an allocation still has.
     pub fn gpus_of_allocation(&self, id: AllocationId) -> u64 {
-        let tasks = self.allocations.get(id).map_or(&[][..], |allocation| &allocation.tasks);
-        let kept = tasks.iter().filter(|task| !task.released);
+        let tasks = self.allocations.get(id).into_iter().flat_map(|allocation| &allocation.tasks);
+        let kept = tasks.filter(|task| !task.released);
         kept.map(|task| u64::from(task.gpus.count())).sum()
     }
 }

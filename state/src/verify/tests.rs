@@ -64,7 +64,7 @@ const FAULTS: &[(Check, Fault)] = &[
     (Check::RestartsAsked, |c| job(c, 1).failures = 2),
     (Check::StoppingReasoned, |c| job(c, 1).stopping = Some(StopReason::Cancelled)),
     (Check::AttemptOwns, |c| job(c, 1).attempt += 1),
-    (Check::AllOrNothing, |c| drop(gang(c).tasks.pop())),
+    (Check::AllOrNothing, |c| gang(c).tasks = vec![gang(c).tasks[0].clone()].into()),
     (Check::StoppingNoticed, |c| {
         let reason = StopReason::Requeued;
         gang(c).stop = Some(Stop { reason, since_ms: 0, deadline_ms: 0, withdraw_ms: 0 });
@@ -83,6 +83,10 @@ const FAULTS: &[(Check, Fault)] = &[
     }),
     (Check::SparesAsked, |c| job(c, 1).spares.push(NodeId(3))),
     (Check::SparesFree, |c| job(c, 1).spares.push(NodeId(2))),
+    (Check::GangsDerived, |c| gang(c).tasks = vec![gang(c).tasks[0].clone(); 3].into()),
+    (Check::InstancesDerived, |c| instance(c).tasks[0].phase = TaskPhase::Ready),
+    (Check::VictimsDerived, |c| c.derived.gone_victims.extend([(JobId(2), 1_usize)])),
+    (Check::TimedDerived, |c| c.derived.deadlines = Default::default()),
     (Check::MixDerived, |c| c.derived.mix.cpus += 1),
     (Check::SparesDerived, |c| {
         c.derived.spares.insert(NodeId(3), JobId(1));
@@ -473,7 +477,7 @@ fn plan(c: &mut Cluster, decisions: Vec<Decision>) {
     assert_eq!(reply, Reply::Planned { accepted, rejected: Vec::new() });
 }
 
-fn agent(node: NodeId) -> NodeReport {
+pub(crate) fn agent(node: NodeId) -> NodeReport {
     NodeReport {
         node,
         boot_id: "boot".into(),
@@ -515,7 +519,7 @@ pub(crate) fn gang_of_two() -> JobSpec {
     }
 }
 
-fn filler() -> FillerSpec {
+pub(crate) fn filler() -> FillerSpec {
     FillerSpec {
         name: "serve".into(),
         tenant: "lab".into(),

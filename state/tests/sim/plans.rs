@@ -696,7 +696,7 @@ pub(crate) fn garbage(rng: &mut Rng, cluster: &Cluster) -> Option<(&'static str,
             let jobs: Vec<_> = cluster.jobs().values().cloned().collect();
             let job = rng.pick(&jobs)?;
             let own = job.allocation.and_then(|own| cluster.allocations().get(own));
-            let tasks = own.map_or(&[][..], |own| &own.tasks).iter();
+            let tasks = own.into_iter().flat_map(|own| &own.tasks);
             let mut places: Vec<_> =
                 tasks.map(|task| Place { node: task.node, gpus: task.gpus }).collect();
             if places.is_empty() {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use rowen_api::v1;
 use rowen_planted::{Bug, planted};
-use rowen_state::{AllocationId, Cluster, Command, NodeId, Owner, StepCommand, StepId};
+use rowen_state::{AllocationId, Cluster, Command, NodeId, Owner, StepCommand, StepId, StepPart};
 
 use crate::convert;
 
@@ -24,6 +24,8 @@ pub(crate) struct StepExits {
 #[derive(Debug, Default)]
 struct Exits {
     by_rank: BTreeMap<u32, i32>,
+    /// The number of leading parts of the step that are known to have ended.
+    ended: usize,
     retry_at_ms: u64,
 }
 
@@ -47,12 +49,14 @@ impl StepExits {
         step.part(exit.rank).filter(|part| part.node == node)?;
         let exits = self.steps.entry(step.id).or_default();
         exits.by_rank.insert(exit.rank, exit.exit_code);
-        let code = step.parts.iter().try_fold(0, |highest: i32, part| {
+        let code_of = |part: &StepPart| {
             let is_gone =
                 !allocation.tasks[part.rank as usize].phase.live() || planted(Bug::StepEndsEarly);
-            Some(highest.max(exits.by_rank.get(&part.rank).copied().or(is_gone.then_some(KILLED))?))
-        })?;
-        (now_ms >= exits.retry_at_ms).then(|| {
+            exits.by_rank.get(&part.rank).copied().or(is_gone.then_some(KILLED))
+        };
+        exits.ended += step.parts[exits.ended..].iter().map_while(code_of).count();
+        (exits.ended == step.parts.len() && now_ms >= exits.retry_at_ms).then(|| {
+            let code = step.parts.iter().filter_map(code_of).fold(0, i32::max);
             exits.retry_at_ms = now_ms + RETRY_MS;
             Command::Step(StepCommand::End(step.id, code))
         })

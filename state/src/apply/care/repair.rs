@@ -111,10 +111,9 @@ impl Cluster {
         self.release_holds_on(id, how, outcome);
         for owner in owners.into_iter().filter(|owner| Some(*owner) != spared) {
             let Some(allocation) = self.allocations.get(owner) else { continue };
-            let mut phases =
-                allocation.tasks.iter().filter(|task| task.node == id).map(|task| task.phase);
-            let must_stop =
-                phases.any(|phase| phase == TaskPhase::Bound || (drains && phase.live()));
+            let must_stop = self
+                .tasks_at(allocation, id)
+                .any(|task| task.phase == TaskPhase::Bound || (drains && task.phase.live()));
             match allocation.owner {
                 Owner::Gang { job, .. } if must_stop => {
                     self.stop_gang(

@@ -247,9 +247,8 @@ impl Cluster {
         self.lose_tasks(id, |_, _, _| true, &Loss::NodeLost, outcome);
         // A gang gives its GPUs back when its last task has ended, and that may be on another node.
         for owner in self.nodes.get(id).expect("the caller looked it up").owners() {
-            let tasks = self.allocations.get(owner).map_or(&[][..], |one| &one.tasks);
-            let ranks: Vec<usize> =
-                (0..tasks.len()).filter(|rank| tasks[*rank].node == id).collect();
+            let Some(allocation) = self.allocations.get(owner) else { continue };
+            let ranks: Vec<usize> = self.ranks_on(allocation, id).collect();
             ranks.into_iter().for_each(|rank| self.release_task(owner, rank, outcome));
         }
     }

@@ -3,9 +3,11 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use imbl::OrdSet;
+
 use crate::{
     AllocationId, AttemptNodes, FillerEvent, FillerId, GpuMask, JobId, JobStep, NodeId, QueueId,
-    ReplicaId, ReservationId,
+    ReplicaId, ReservationId, Task, Tasks,
 };
 
 /// A type of an older version that can be converted to its successor in the next version.
@@ -139,6 +141,26 @@ impl<Next, Old: Frozen<Next>> Frozen<Vec<Next>> for Vec<Old> {
 
     fn next(self) -> Vec<Next> {
         self.into_iter().map(Old::next).collect()
+    }
+}
+
+impl<Old: Frozen<Task>> Frozen<Tasks> for Vec<Old> {
+    fn of(next: Tasks) -> Option<Self> {
+        next.iter().cloned().map(Old::of).collect()
+    }
+
+    fn next(self) -> Tasks {
+        self.into_iter().map(Old::next).collect()
+    }
+}
+
+impl Frozen<OrdSet<AllocationId>> for Vec<AllocationId> {
+    fn of(next: OrdSet<AllocationId>) -> Option<Self> {
+        Some(next.into_iter().collect())
+    }
+
+    fn next(self) -> OrdSet<AllocationId> {
+        self.into_iter().collect()
     }
 }
 

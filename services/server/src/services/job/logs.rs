@@ -1,7 +1,7 @@
 //! Locates a job's logs. Each worker has one log, on the node where it runs or ran.
 
 use rowen_api::v1;
-use rowen_state::{AttemptNodes, Cluster, Job, NodeId, StepId, Task, codec};
+use rowen_state::{AttemptNodes, Cluster, Job, NodeId, StepId, codec};
 use tonic::Status;
 
 use super::tenant::Seen;
@@ -108,6 +108,6 @@ fn nodes(server: &Server, seen: &Seen<'_>, job: &Job, attempt: u32) -> Result<Ve
         return Ok(nodes);
     }
     let allocation = job.allocation.and_then(|id| seen.view.allocations().get(id));
-    let tasks: &[Task] = allocation.map_or(&job.last_tasks, |allocation| &allocation.tasks);
+    let tasks = allocation.map_or(&job.last_tasks, |allocation| &allocation.tasks);
     Ok(tasks.iter().map(|task| task.node).collect())
 }
