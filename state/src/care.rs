@@ -9,7 +9,8 @@ use std::{collections::BTreeSet, sync::Arc};
 use imbl::OrdMap;
 pub use policy::{CheckFormat, HealthCheck, NodeLimit, OnFailure, Policy, RepairPolicy, Trigger};
 pub use record::{
-    CheckRun, CheckStatus, Finding, NodeCare, NodeEvent, NodeEventKind, Repair, RepairStage, Risk,
+    CheckRun, CheckStatus, Finding, NodeCare, NodeEvent, NodeEventKind, NodeHistory, Repair,
+    RepairStage, Risk,
 };
 use rowen_topology::FaultyLink;
 use serde::{Deserialize, Serialize};

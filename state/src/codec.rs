@@ -2,7 +2,7 @@
 //!
 //! A record consists of the header `magic, kind, schema, reserved` and a bincode body. bincode is not self-describing:
 //! if enum variants are reordered, old bytes decode as the wrong variant. Therefore, each (kind, schema) pair
-//! identifies one frozen format, enums are append-only, trailing bytes are rejected, sizes are limited, and
+//! identifies one frozen format, enums are append-only, trailing bytes are rejected, lengths are checked, and
 //! `tests/golden/` contains the bytes of every schema ever written.
 //!
 //! A record's schema is the cluster version for which it was written (`Meta::version`). All older schemas remain
@@ -35,7 +35,7 @@ pub enum Kind {
     Answer = 2,
     /// A snapshot of the whole state.
     Snapshot = 3,
-    /// A line of the archive.
+    /// A line of the archive, or a block of the billing store.
     Archive = 4,
 }
 
@@ -44,7 +44,8 @@ impl Kind {
     pub const fn limit_bytes(self) -> usize {
         match self {
             Kind::Entry | Kind::Answer | Kind::Archive => 16 << 20,
-            Kind::Snapshot => 4 << 30,
+            // A replica must be able to save whatever state it has reached.
+            Kind::Snapshot => usize::MAX,
         }
     }
 }
@@ -193,6 +194,12 @@ pub(crate) fn canonical_in<T: Serialize + ?Sized>(version: u32, value: &T, into:
     }
 }
 
+/// The size of a value's encoding in the newest version.
+pub(crate) fn size_bytes<T: Serialize>(value: &T) -> usize {
+    let (size, _) = in_version(READS_VERSION, || unlimited().serialized_size(value));
+    size.expect("the newest version can express every value") as usize
+}
+
 /// Adds the canonical bytes of a value that is the same in all versions, such as a key or a digest.
 pub(crate) fn canonical<T: Serialize + ?Sized>(value: &T, into: &mut Vec<u8>) {
     unlimited().serialize_into(&mut *into, value).expect("a state row always serializes");
@@ -211,4 +218,19 @@ pub(crate) fn hash(version: u32, head: &[u8], rows: &[&dyn Row]) -> u128 {
 pub trait Row {
     /// Adds its bytes in a cluster of this version.
     fn canonical(&self, version: u32, into: &mut Vec<u8>);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// [`Body::put`] applies the limit when it measures the value, which needs no memory.
+    #[test]
+    fn a_snapshot_may_exceed_four_gibibytes() {
+        let mebibyte = "x".repeat(1 << 20);
+        let large = vec![mebibyte.as_str(); 5 << 10];
+        let size = |kind: Kind| options(kind.limit_bytes()).serialized_size(&large).ok();
+        assert!(size(Kind::Snapshot) > Some(5 << 30));
+        assert_eq!(size(Kind::Entry), None);
+    }
 }

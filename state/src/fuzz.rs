@@ -20,7 +20,10 @@ pub const MOST_BYTES: usize = 4 << 20;
 pub fn entry(bytes: &[u8]) {
     let Some(entry) = read::<Entry>(bytes) else { return };
     // In the input the keys of a map may be in any order, or occur twice. They are always written in one order.
-    let has_map = matches!(entry.command, Command::SubmitJob(_) | Command::DeployFiller(_));
+    let has_map = matches!(
+        entry.command,
+        Command::SubmitJob(_) | Command::SubmitJobs(_) | Command::DeployFiller(_)
+    );
     write_again(bytes, &entry, !has_map);
 }
 

@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
-use imbl::OrdMap;
+use imbl::{OrdMap, OrdSet};
 use rowen_planted::{Bug, planted};
 use serde::{Deserialize, Serialize};
 
@@ -130,8 +130,8 @@ impl From<ClientRow> for Client {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Requests {
     clients: OrdMap<Arc<str>, Arc<Client>>,
-    /// Clients by the log index of their newest request. Each index belongs to a single client.
-    by_age: OrdMap<u64, Arc<str>>, // derived
+    /// Clients by the log index of their newest request. One entry can contain requests of several clients.
+    by_age: OrdSet<(u64, Arc<str>)>, // derived
     /// How many clients each tenant has.
     of_tenants: OrdMap<String, usize>, // derived
     digest: u128, // a chain over every answer; it is part of the state
@@ -216,28 +216,25 @@ impl Requests {
         request: &RequestId,
         answer: &Result<Reply, Refusal>,
     ) {
-        let name = match self.clients.get_mut(request.client.as_str()) {
-            Some(known) => {
-                let client = Arc::make_mut(known);
-                let name = self.by_age.remove(&client.last_index);
-                client.remember(index, now_ms, request.seq, answer);
-                name.expect("each client has an age")
+        match self.clients.get_key_value_mut(request.client.as_str()) {
+            Some((name, known)) => {
+                if known.last_index != index {
+                    self.by_age.remove(&(known.last_index, Arc::clone(name)));
+                    self.by_age.insert((index, Arc::clone(name)));
+                }
+                Arc::make_mut(known).remember(index, now_ms, request.seq, answer);
             }
             None => {
-                let (name, mut client) = (Arc::from(request.client.as_str()), Client::default());
+                let mut client = Client::default();
                 client.remember(index, now_ms, request.seq, answer);
-                self.insert(Arc::clone(&name), client);
-                name
+                self.insert(request.client.as_str().into(), client);
             }
-        };
-        self.by_age.insert(index, name);
+        }
         self.digest = codec::hash(version, &self.digest.to_le_bytes(), &[&index, request, answer]);
         if self.clients.len() > CLIENTS
             && self.oldest_is_over(now_ms)
-            && let Some((oldest_index, oldest)) =
-                self.by_age.get_min().map(|(index, name)| (*index, Arc::clone(name)))
+            && let Some((_, oldest)) = self.by_age.remove_min()
         {
-            self.by_age.remove(&oldest_index);
             self.clients.remove(&*oldest);
             if let Some(tenant) = tenant_of(&oldest) {
                 let left =
@@ -251,6 +248,7 @@ impl Requests {
         if let Some(tenant) = tenant_of(&name) {
             *self.of_tenants.entry(tenant.to_owned()).or_default() += 1;
         }
+        self.by_age.insert((client.last_index, Arc::clone(&name)));
         self.clients.insert(name, Arc::new(client));
     }
 
@@ -273,9 +271,7 @@ impl Requests {
     pub(crate) fn from_parts(digest: u128, clients: Vec<(String, ClientRow)>) -> Self {
         let mut requests = Requests { digest, ..Requests::default() };
         for (name, client) in clients {
-            let name: Arc<str> = name.into();
-            requests.by_age.insert(client.last_index, Arc::clone(&name));
-            requests.insert(name, client.into());
+            requests.insert(name.into(), client.into());
         }
         requests
     }

@@ -441,7 +441,9 @@ impl World {
 fn invoice(cluster: &Cluster, arguments: &str) -> Vec<String> {
     let (tenant, day) = arguments.split_once(" day=").unwrap_or((arguments, "0"));
     let buyer = cluster.buyer_named(tenant).expect("a buyer").id;
-    let invoice = cluster.invoice(buyer, BudgetPeriod::Month.start_ms(number(day) * 86_400_000));
+    let invoice = cluster
+        .invoice(buyer, BudgetPeriod::Month.start_ms(number(day) * 86_400_000), &|_, _| None)
+        .expect("no segments");
     let mut lines =
         vec![format!("invoice: final {}, balance {}", invoice.is_final, invoice.balance_micros)];
     for row in &invoice.rows {
@@ -585,6 +587,7 @@ fn told(cluster: &Cluster, outcome: &Outcome) -> Vec<String> {
             lines.extend(reasons);
         }
         Ok(Reply::Job(id)) => lines.push(format!("answer: job {id}")),
+        Ok(Reply::Jobs(results)) => lines.push(format!("answer: jobs {results:?}")),
         Ok(Reply::Lease(id)) => lines.push(format!("answer: lease {id}")),
         Ok(Reply::Key(id)) => lines.push(format!("answer: key {id}")),
         Ok(Reply::Count(count)) => lines.push(format!("answer: {count}")),

@@ -206,6 +206,7 @@ impl From<&Result<Reply, Refusal>> for Answer {
                 | Reply::Replica(_)
                 | Reply::Lease(_)
                 | Reply::Key(_)
+                | Reply::Jobs(_)
                 | Reply::Count(_),
             ) => Answer::Done,
             Err(refusal) => Answer::Refused(refusal.kind()),

@@ -1,11 +1,17 @@
 //! The health record of one node: its failing checks, its repair, its probation and its history.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, ops::Deref, sync::Arc};
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use xxhash_rust::xxh3::xxh3_128;
 
 use super::policy::{Policy, Trigger, named};
-use crate::{GpuMask, cluster::clip, jobs::spec::DAY_MS};
+use crate::{
+    Feature, GpuMask,
+    cluster::clip,
+    codec::{self, Row},
+    jobs::spec::DAY_MS,
+};
 
 /// How long faults and events are kept.
 const HISTORY_MS: u64 = 28 * DAY_MS;
@@ -34,7 +40,7 @@ pub struct NodeCare {
     /// The times of its faults, oldest first.
     pub faults_ms: Vec<u64>,
     /// Its history, oldest first.
-    pub events: Vec<NodeEvent>,
+    pub events: NodeHistory,
     /// When it went down while it was in service.
     pub(crate) down_ms: Option<u64>,
     /// Whether it has not recovered since its last fault.
@@ -127,6 +133,87 @@ pub struct NodeEvent {
     pub is_fault: bool,
     /// The message of a check, a driver or an operator.
     pub detail: String,
+}
+
+impl NodeEvent {
+    fn hash(&self) -> u128 {
+        let mut bytes = Vec::with_capacity(codec::HASHED_BYTES);
+        codec::canonical(self, &mut bytes);
+        xxh3_128(&bytes)
+    }
+}
+
+/// A node's events, oldest first. It is stored as a plain list.
+///
+/// A full history has tens of kilobytes. Views therefore share the events, and a change updates a digest instead of
+/// hashing all of them again.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NodeHistory {
+    events: Vec<Arc<NodeEvent>>,
+    /// The sum of the events' hashes.
+    digest: u128,
+}
+
+impl NodeHistory {
+    fn push(&mut self, event: NodeEvent) {
+        self.digest = self.digest.wrapping_add(event.hash());
+        self.events.push(Arc::new(event));
+    }
+
+    fn remove(&mut self, at: usize) -> Arc<NodeEvent> {
+        let event = self.events.remove(at);
+        self.digest = self.digest.wrapping_sub(event.hash());
+        event
+    }
+}
+
+impl Deref for NodeHistory {
+    type Target = [Arc<NodeEvent>];
+
+    fn deref(&self) -> &Self::Target {
+        &self.events
+    }
+}
+
+impl Serialize for NodeHistory {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.events.serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for NodeHistory {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let mut history = NodeHistory::default();
+        Vec::deserialize(deserializer)?.into_iter().for_each(|event| history.push(event));
+        Ok(history)
+    }
+}
+
+impl Row for NodeCare {
+    fn canonical(&self, version: u32, into: &mut Vec<u8>) {
+        if !Feature::NodeHistoryDigest.is_in(version) {
+            return codec::canonical_in(version, self, into);
+        }
+        let NodeCare {
+            findings,
+            repair,
+            planned,
+            attempts,
+            run,
+            probation_until_ms,
+            suspect_until_ms,
+            faults_ms,
+            events,
+            down_ms,
+            has_incident,
+            idle_ms,
+            after_failure_ms,
+        } = self;
+        let service =
+            (findings, repair, planned, attempts, run, probation_until_ms, suspect_until_ms);
+        let past = (faults_ms, events.digest, down_ms, has_incident, idle_ms, after_failure_ms);
+        codec::canonical_in(version, &(service, past), into);
+    }
 }
 
 named! {
@@ -229,7 +316,8 @@ impl NodeCare {
             self.has_incident = true;
             self.faults_ms.push(at_ms);
             self.faults_ms.drain(..self.faults_ms.len().saturating_sub(MAX_FAULTS));
-            self.events.last_mut().expect("it was just added").is_fault = true;
+            let event = Arc::unwrap_or_clone(self.events.remove(self.events.len() - 1));
+            self.events.push(NodeEvent { is_fault: true, ..event });
         }
     }
 
@@ -244,12 +332,46 @@ impl NodeCare {
 
     /// Drops old history, and ends a probation that is over.
     pub(crate) fn expire(&mut self, now_ms: u64) {
-        self.events.retain(|event| now_ms < event.at_ms + HISTORY_MS);
+        while let Some(at) = self.events.iter().position(|event| now_ms >= event.at_ms + HISTORY_MS)
+        {
+            self.events.remove(at);
+        }
         self.faults_ms.retain(|at_ms| now_ms < at_ms + HISTORY_MS);
         self.suspect_until_ms.take_if(|until_ms| *until_ms <= now_ms);
         if self.probation_until_ms.take_if(|until_ms| *until_ms <= now_ms).is_some() {
             self.attempts = 0;
             self.note(now_ms, NodeEventKind::ProbationEnded, "");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn hashed(row: &NodeCare, version: u32) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        row.canonical(version, &mut bytes);
+        bytes
+    }
+
+    #[test]
+    fn the_hashed_bytes_follow_the_history_but_do_not_grow_with_it() {
+        let version = Feature::NodeHistoryDigest.since();
+        let mut row = NodeCare::default();
+        for day in 0..3 * MAX_EVENTS as u64 {
+            let (before, at_ms) = (hashed(&row, version), day * DAY_MS / 5);
+            match day % 50 {
+                0 => row.note_fault(at_ms, NodeEventKind::CheckFailed, "xid"),
+                _ => row.note(at_ms, NodeEventKind::CheckWarned, &"x".repeat(200)),
+            }
+            row.expire(at_ms);
+            assert_ne!(hashed(&row, version), before);
+            assert_eq!(
+                row.events.digest,
+                row.events.iter().map(|event| event.hash()).fold(0, u128::wrapping_add)
+            );
+        }
+        assert!(hashed(&row, version).len() < 200 && hashed(&row, version - 1).len() > 20_000);
     }
 }

@@ -97,7 +97,7 @@ macro_rules! plain_rows {
 }
 
 plain_rows! { u64, u128, &str, crate::Secret, crate::Market, crate::Buyer, crate::Lease, crate::BillingRecord }
-plain_rows! { crate::NodeCare, crate::Policy }
+plain_rows! { crate::market::StoredMonth, crate::Policy }
 plain_rows! { crate::ApiKey, crate::hosting::Gateway, crate::hosting::OpenSum, JobStep, crate::GoodputRow }
 
 impl Shaped for Result<Reply, Refusal> {
@@ -167,6 +167,19 @@ impl Stored for Result<Reply, Refusal> {
 
     fn read(schema: u8, body: &[u8]) -> Result<Self, CodecError> {
         codec::take(Kind::Answer, schema, body)
+    }
+}
+
+/// One buyer's block in a segment of the billing store.
+impl Stored for Vec<crate::BillingRecord> {
+    const KIND: Kind = Kind::Archive;
+
+    fn write(self, _: u8, body: Body) -> Result<Vec<u8>, CodecError> {
+        body.put(&self)
+    }
+
+    fn read(schema: u8, body: &[u8]) -> Result<Self, CodecError> {
+        codec::take(Kind::Archive, schema, body)
     }
 }
 

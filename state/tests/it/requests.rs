@@ -228,3 +228,62 @@ fn a_job_with_a_long_command_counts_as_several() {
     assert_eq!(cluster.jobs().len(), 10_000 / 32);
     assert_eq!(cluster.verify(), []);
 }
+
+#[test]
+fn a_batch_has_the_results_and_records_of_separate_entries() {
+    use rowen_state::{AuditLine, Record, Submission, codec};
+
+    let submission = |client: &str, seq, spec| Submission {
+        request: Some(RequestId { client: client.into(), seq }),
+        spec,
+    };
+    let jobs = vec![
+        submission("a", 1, job("first")),
+        submission("b", 1, JobSpec { workers: 0, ..job("invalid") }),
+        submission("a", 1, job("retried")),
+        submission("c", 7, job("forgotten")),
+        submission("a", 2, job("second")),
+        Submission { request: None, spec: job("third") },
+    ];
+    let apply = |cluster: &mut Cluster, request, command| {
+        let entry =
+            Entry { at_ms: 1_000, principal: "operator/ann@192.0.2.7".into(), request, command };
+        cluster.apply(cluster.applied() + 1, &entry)
+    };
+    let audit = |records: &[Record]| -> Vec<_> {
+        let lines = records.iter().filter(|record| record.key.starts_with(b"audit/"));
+        let lines = lines.map(|record| codec::decode::<String>(&record.value).unwrap());
+        let lines = lines.map(|line| serde_json::from_str::<AuditLine>(&line).unwrap());
+        lines.map(|line| (line.number, line.who, line.what, line.outcome)).collect()
+    };
+    let (mut separate, mut expected, mut records) = (Cluster::newest(), Vec::new(), Vec::new());
+    for Submission { request, spec } in jobs.clone() {
+        let outcome = apply(&mut separate, request, Command::SubmitJob(spec));
+        expected.push(outcome.answer.unwrap().map(|reply| match reply {
+            Reply::Job(id) => Some(id),
+            other => panic!("{other:?}"),
+        }));
+        records.extend(outcome.records);
+    }
+    let ids = expected.iter().map(|result| result.clone().ok().flatten().map(|id| id.0));
+    assert!(ids.eq([Some(1), None, Some(1), None, Some(2), Some(3)]));
+
+    let mut cluster = Cluster::newest();
+    let outcome = apply(&mut cluster, None, Command::SubmitJobs(jobs.clone()));
+    assert_eq!(outcome.answer, Some(Ok(Reply::Jobs(expected.clone()))));
+    assert_eq!(outcome.replan, rowen_state::Replan::New);
+    assert_eq!(audit(&outcome.records), audit(&records));
+    let keys: std::collections::BTreeSet<_> = outcome.records.iter().map(|one| &one.key).collect();
+    assert_eq!(keys.len(), records.len());
+    assert!(cluster.verify().is_empty());
+
+    // A retry after a restart creates no job.
+    let mut restored = Cluster::from_snapshot(&cluster.to_snapshot().unwrap()).unwrap();
+    let retry = apply(&mut restored, None, Command::SubmitJobs(jobs[..5].to_vec()));
+    assert_eq!(retry.answer, Some(Ok(Reply::Jobs(expected[..5].to_vec()))));
+    assert_eq!(restored.jobs().len(), 3);
+
+    let mut older = Cluster::at_version(4);
+    assert!(apply(&mut older, None, Command::SubmitJobs(jobs)).answer.unwrap().is_err());
+    assert!(older.jobs().is_empty());
+}

@@ -3,7 +3,7 @@
 use rowen_experiment::Report;
 use rowen_lab::sim::{Pace, QueueChange, World, run_back_test, uniform_fabric};
 use rowen_server::Core;
-use rowen_state::{Command, JobOrder, JobSpec, QueueSpec, Resources};
+use rowen_state::{Command, Entry, JobOrder, JobSpec, QueueSpec, Resources, Submission};
 
 /// It wants the whole node and says how long it needs.
 fn job(limit_ms: u64) -> JobSpec {
@@ -71,4 +71,23 @@ fn nothing_changed_gives_what_happened_and_a_change_shows() {
     let [was, changed] = ["unchanged", "changed"]
         .map(|queues| value(&report, &format!("queues={queues}"), "wait_mean"));
     assert!(changed < was / 3.0, "{}", report.json());
+}
+
+#[test]
+fn every_new_job_of_a_batch_is_played() {
+    let (begin, world) = recorded();
+    let (mut log, mut jobs) = (world.log().to_vec(), Vec::new());
+    // The last submission takes the place of the five short ones, and of a rejected job.
+    let is_short = |entry: &Entry| entry.command == Command::SubmitJob(job(70_000));
+    let (last, _) = *log.iter().rfind(|(_, entry)| is_short(entry)).unwrap();
+    jobs.push(Submission { request: None, spec: JobSpec { workers: 0, ..job(0) } });
+    for (index, entry) in log.iter_mut().filter(|(_, entry)| is_short(entry)) {
+        jobs.push(Submission { request: None, spec: job(70_000) });
+        entry.command =
+            if *index == last { Command::SubmitJobs(jobs.clone()) } else { Command::Tick };
+    }
+    let report = run_back_test(&begin, &log, &[]).unwrap();
+    for case in ["what happened", "queues=unchanged"] {
+        assert_eq!(value(&report, case, "completed"), 7.0, "{}", report.json());
+    }
 }

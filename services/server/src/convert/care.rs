@@ -115,7 +115,7 @@ pub(crate) fn node_health(view: &Cluster, node: &Node) -> v1::NodeHealth {
 }
 
 pub(crate) fn node_history(view: &Cluster, node: &Node) -> v1::NodeHealth {
-    let events = view.node_care().get(node.id).into_iter().flat_map(|row| &row.events);
+    let events = view.node_care().get(node.id).into_iter().flat_map(|row| row.events.iter());
     let events = events.map(|event| v1::NodeEvent {
         unix_ms: event.at_ms,
         event: event.kind.as_str().into(),

@@ -1,0 +1,172 @@
+//! Submits jobs. The jobs of one request share a log entry, but each has its own request ID and result.
+
+use futures::future::join_all;
+use rowen_api::v1;
+use rowen_state::{Command, Feature, Reply, Submission, Words};
+use tonic::Status;
+
+use super::{JobApi, checked, lookup, tenant::Seen};
+use crate::{
+    auth::{principal::Principal, root_buyers},
+    convert, idempotency,
+    server::{Done, refusal_status},
+    services::shared::invalid,
+};
+
+/// The most bytes of jobs that share an entry. It is well below the limit of an entry, which a single job may still use.
+const BATCH_BYTES: usize = 1 << 20;
+
+/// A job that has passed the server's checks.
+#[expect(clippy::large_enum_variant, reason = "nearly all jobs are new")]
+enum Prepared {
+    New(Submission),
+    /// An earlier request had the same idempotency key.
+    Replayed(Done),
+}
+
+impl JobApi {
+    pub(super) async fn submit(
+        &self,
+        principal: &Principal,
+        request: v1::SubmitJobRequest,
+    ) -> Result<v1::SubmitJobResponse, Status> {
+        let done = match self.prepare(principal, request).await? {
+            Prepared::Replayed(done) => done,
+            Prepared::New(job) => {
+                self.0.propose(principal, job.request, Command::SubmitJob(job.spec)).await?
+            }
+        };
+        self.respond(principal, done).await
+    }
+
+    /// Returns one result for each request, in their order.
+    pub(super) async fn submit_all(
+        &self,
+        principal: &Principal,
+        requests: Vec<v1::SubmitJobRequest>,
+    ) -> Vec<Result<v1::SubmitJobResponse, Status>> {
+        // `settled` has `None` for each job in `new`.
+        let (mut settled, mut new) = (Vec::new(), Vec::with_capacity(requests.len()));
+        for prepared in join_all(requests.into_iter().map(|job| self.prepare(principal, job))).await
+        {
+            settled.push(match prepared {
+                Ok(Prepared::New(job)) => {
+                    new.push(job);
+                    None
+                }
+                Ok(Prepared::Replayed(done)) => Some(Ok(done)),
+                Err(status) => Some(Err(status)),
+            });
+        }
+        let limit_bytes =
+            if self.0.view().has(Feature::BatchedSubmissions) { BATCH_BYTES } else { 0 };
+        // All entries are proposed at once, in their order, so that they share one write to the disk.
+        let entries =
+            batches(new, limit_bytes).into_iter().map(|jobs| self.commit(principal, jobs));
+        let mut committed = join_all(entries).await.into_iter().flatten();
+        let mut results = Vec::with_capacity(settled.len());
+        for done in settled {
+            results.push(match done.or_else(|| committed.next()).expect("each job has a result") {
+                Ok(done) => self.respond(principal, done).await,
+                Err(status) => Err(status),
+            });
+        }
+        results
+    }
+
+    async fn prepare(
+        &self,
+        principal: &Principal,
+        request: v1::SubmitJobRequest,
+    ) -> Result<Prepared, Status> {
+        let id = convert::request_id(request.request).map_err(invalid)?;
+        let mut after = request.spec.as_ref().map(|spec| spec.after.clone()).unwrap_or_default();
+        after.retain(|one| one.condition != rowen_convert::SINGLETON); // apply resolves it
+        let mut spec = checked(&self.0, principal, request.spec)?;
+        let mut replayed = None;
+        if !after.is_empty() {
+            let view = self.0.read().await?;
+            replayed = self.0.replayed(&view, principal, id.as_ref())?;
+            if replayed.is_none() {
+                spec.control.after =
+                    self.parents(&Seen { view: &view, principal }, &spec.tenant, &after)?;
+            }
+        }
+        root_buyers::check_job(&self.0, &spec)?;
+        Ok(replayed.map_or(Prepared::New(Submission { request: id, spec }), Prepared::Replayed))
+    }
+
+    /// Commits `jobs` as one entry, and returns one result for each.
+    async fn commit(
+        &self,
+        principal: &Principal,
+        mut jobs: Vec<Submission>,
+    ) -> Vec<Result<Done, Status>> {
+        if jobs.len() == 1 {
+            let Submission { request, spec } = jobs.remove(0);
+            return vec![self.0.propose(principal, request, Command::SubmitJob(spec)).await];
+        }
+        let (view, mut rejected) = (self.0.view(), Vec::with_capacity(jobs.len()));
+        jobs.retain_mut(|job| {
+            let scoped = job.request.take().map(|id| idempotency::scoped(&view, principal, id));
+            rejected.push(scoped.transpose().map(|id| job.request = id).err());
+            rejected.last().is_some_and(Option::is_none)
+        });
+        drop(view);
+        let mut committed =
+            self.0.commit(principal, None, Command::SubmitJobs(jobs)).await.and_then(|done| {
+                match done.reply {
+                    Reply::Jobs(results) => Ok((done.index, results.into_iter())),
+                    _ => Err(unexpected()),
+                }
+            });
+        let view = self.0.view();
+        let mut next = || {
+            let (index, results) = committed.as_mut().map_err(|status| status.clone())?;
+            match results.next().ok_or_else(unexpected)? {
+                Ok(id) => Ok(Done { index: *index, reply: Reply::Job(id.ok_or_else(unexpected)?) }),
+                Err(refusal) => {
+                    Err(refusal_status(&refusal, Words::new(&view, principal.reader())))
+                }
+            }
+        };
+        rejected.into_iter().map(|status| status.map_or_else(&mut next, Err)).collect()
+    }
+
+    async fn respond(
+        &self,
+        principal: &Principal,
+        Done { index, reply }: Done,
+    ) -> Result<v1::SubmitJobResponse, Status> {
+        let Reply::Job(id) = reply else { return Err(unexpected()) };
+        if principal.tenant().is_none() {
+            return Ok(v1::SubmitJobResponse { id: id.0, index });
+        }
+        self.0.caught_up(index).await?; // the view contains the job then
+        let view = self.0.view();
+        let seen = Seen { view: &view, principal };
+        let job = lookup::get(self.0.replica.archive(), &seen, id, "of this request")?;
+        Ok(v1::SubmitJobResponse { id: seen.number(&job), index: seen.index(index) })
+    }
+}
+
+/// Divides jobs into consecutive batches of at most `limit_bytes`. A larger job is a batch of its own.
+fn batches(jobs: Vec<Submission>, limit_bytes: usize) -> Vec<Vec<Submission>> {
+    let (mut batches, mut batch_bytes) = (Vec::<Vec<_>>::new(), 0);
+    for job in jobs {
+        let bytes = job.size_bytes();
+        batch_bytes += bytes;
+        match batches.last_mut().filter(|_| batch_bytes <= limit_bytes) {
+            Some(batch) => batch.push(job),
+            None => {
+                batches.push(vec![job]);
+                batch_bytes = bytes;
+            }
+        }
+    }
+    batches
+}
+
+fn unexpected() -> Status {
+    Status::internal("unexpected response to a job submission")
+}
