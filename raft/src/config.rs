@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use tokio::runtime::Handle;
+
 use crate::{ClusterId, OpenError, ReplicaId, archive::Retention};
 
 /// No entry is larger, whatever the configuration says.
@@ -22,7 +24,7 @@ pub struct ReplicaConfig {
     /// The cluster that the replica belongs to. It exchanges messages with replicas of this cluster
     /// only.
     pub cluster: ClusterId,
-    /// Where everything is kept: `log/`, `snapshots/`, `archive/` and a lock file.
+    /// Where everything is kept: `log/`, `snapshots/`, `archive/`, `blobs/` and a lock file.
     pub dir: PathBuf,
     /// How often a leader says that it is alive.
     pub heartbeat_ms: u64,
@@ -58,6 +60,9 @@ pub struct ReplicaConfig {
     /// write that was never acknowledged. It is then dropped. Without this, the replica refuses to
     /// start with such a log, unless its group can elect a leader without it (`recovering`).
     pub accept_torn_tail: bool,
+    /// The runtime for the Raft protocol and its outgoing connections, such as that of a
+    /// [`crate::task::Thread`]. By default, they share the runtime that opens the replica.
+    pub runtime: Option<Handle>,
 }
 
 impl ReplicaConfig {
@@ -82,6 +87,7 @@ impl ReplicaConfig {
             max_entry_bytes: 4 << 20,
             max_pending_bytes: 64 << 20,
             accept_torn_tail: false,
+            runtime: None,
         }
     }
 
@@ -125,6 +131,9 @@ impl ReplicaConfig {
             install_snapshot_timeout: self.snapshot_timeout_ms,
             snapshot_policy: openraft::SnapshotPolicy::LogsSinceLast(self.snapshot_every),
             max_in_snapshot_log_to_keep: self.keep_log,
+            // The core stops answering while this queue is full. The default of 1,024 batches is
+            // too small for a follower that spends a second on one entry.
+            state_machine_channel_size: Some(1 << 16),
             enable_pre_vote: Some(true),
             // A peer that dropped a torn tail comes back with less log than it had. Without this,
             // the leader would never send it anything again. `recovering` explains why it is safe.

@@ -25,12 +25,12 @@ use openraft::{
 use tokio::{runtime::Handle, sync::watch};
 
 use crate::{
-    machine::Applier,
+    apply_thread::ApplyThread,
     sim::{self, Process},
     types::{Snapshot, TypeConfig, Vote},
 };
 
-pub(crate) type OpenRaft = Raft<TypeConfig, Applier>;
+pub(crate) type OpenRaft = Raft<TypeConfig, ApplyThread>;
 
 /// A handle on openraft's core.
 #[derive(Clone)]

@@ -8,7 +8,9 @@
 //!
 //! [`read_offline`] reads a stopped replica's data directory, and [`seed`] creates a data directory from a backup.
 
+mod apply_thread;
 mod archive;
+mod blobs;
 mod cluster_id;
 mod codec;
 mod config;
@@ -37,12 +39,15 @@ mod snapshots;
 /// it.
 pub mod task {
     pub use crate::sim::{blocking, spawn};
+    pub use crate::thread::Thread;
 }
+mod thread;
 mod transport;
 mod types;
 mod wal;
 
 pub use archive::{Archive, ArchiveError, ArchiveRecord, OfflineArchive};
+pub use blobs::{Blob, Blobs};
 pub use cluster_id::{ClusterId, FromCluster, WithinCluster};
 pub use codec::CodecError;
 pub use config::{ARCHIVE_PERIOD_ENTRIES, ARCHIVE_RETAIN, MAX_ENTRY_BYTES, ReplicaConfig};
@@ -53,5 +58,7 @@ pub use offline::{OfflineEntries, OfflineLog, OfflineReplay, read_offline};
 pub use replica::{Committed, Leadership, Member, Replica, ReplicaId, ReplicaMetrics};
 pub use seed::{seed, seed_on};
 pub use snapshots::SnapshotError;
-pub use transport::{DESCRIPTORS, Dial, Network, RaftService, TransportService, dial_by, dial_tcp};
+pub use transport::{
+    DESCRIPTORS, Dial, Network, PEER_WINDOW_BYTES, RaftService, TransportService, dial_by, dial_tcp,
+};
 pub use wal::WalError;

@@ -11,7 +11,7 @@ use tokio::{sync::watch, time::MissedTickBehavior};
 
 use crate::{
     Archive, Leadership, Member, ReplicaId,
-    machine::Applier,
+    apply_thread::ApplyThread,
     replica::member,
     sim,
     transport::{Peers, fetch_archive},
@@ -27,7 +27,7 @@ const ROUNDS_A_CHECK: u32 = 10;
 /// Turns what openraft and the log report into leadership and failure.
 pub(crate) struct Observer {
     pub(crate) id: ReplicaId,
-    pub(crate) raft: Raft<TypeConfig, Applier>,
+    pub(crate) raft: Raft<TypeConfig, ApplyThread>,
     pub(crate) wal: Wal,
     pub(crate) leadership: watch::Sender<Leadership>,
     pub(crate) failed: watch::Sender<Option<String>>,
@@ -102,7 +102,7 @@ impl Observer {
 /// too, but each has some.
 pub(crate) async fn repair_archive(
     own: ReplicaId,
-    raft: Raft<TypeConfig, Applier>,
+    raft: Raft<TypeConfig, ApplyThread>,
     leadership: watch::Receiver<Leadership>,
     archive: Arc<Archive>,
     peers: Peers,
@@ -143,7 +143,11 @@ pub(crate) async fn repair_archive(
 }
 
 /// All members but `own`, the leader first.
-fn others(raft: &Raft<TypeConfig, Applier>, own: ReplicaId, leader: Option<Member>) -> Vec<Member> {
+fn others(
+    raft: &Raft<TypeConfig, ApplyThread>,
+    own: ReplicaId,
+    leader: Option<Member>,
+) -> Vec<Member> {
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
     let members = metrics.membership_config.nodes().map(|(id, node)| member(*id, node));

@@ -41,9 +41,10 @@ use std::{
 use openraft::{Raft, async_runtime::watch::WatchReceiver};
 
 use crate::{
-    OpenError, WalError, codec,
+    OpenError, WalError,
+    apply_thread::ApplyThread,
+    codec,
     disk::Disk,
-    machine::Applier,
     snapshots::Snapshots,
     types::{Membership, TypeConfig},
     wal::{
@@ -131,7 +132,7 @@ impl Recovering {
     /// Runs until this replica may vote and stand for election like any other.
     pub(crate) async fn run(
         &self,
-        raft: &Raft<TypeConfig, Applier>,
+        raft: &Raft<TypeConfig, ApplyThread>,
         wal: &Wal,
         election: Duration,
     ) {
@@ -144,7 +145,7 @@ impl Recovering {
     }
 
     /// Waits until the log reaches far enough, then lets this replica vote.
-    async fn catch_up(&self, raft: &Raft<TypeConfig, Applier>, wal: &Wal) {
+    async fn catch_up(&self, raft: &Raft<TypeConfig, ApplyThread>, wal: &Wal) {
         let mut metrics = raft.metrics();
         while metrics.borrow_watched().last_log_index <= Some(self.upto) {
             if metrics.changed().await.is_err() {

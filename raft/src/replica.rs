@@ -27,8 +27,9 @@ use tokio::{
 use tonic::Code;
 
 use crate::{
-    Archive, ArchiveError, ClusterId, OpenError, ProposeError, RaftError, ReplicaConfig,
+    Archive, ArchiveError, Blobs, ClusterId, OpenError, ProposeError, RaftError, ReplicaConfig,
     StateMachine, WalError, WithinCluster,
+    apply_thread::ApplyThread,
     core::{Core, OpenRaft},
     disk::{Disk, DiskLock, RealDisk},
     log_store::LogStore,
@@ -39,7 +40,10 @@ use crate::{
     recovering::Recovering,
     seed, sim,
     snapshots::Snapshots,
-    transport::{Network, Peers, RaftService, TransportService, ask_read_index, dial_tcp},
+    thread::Thread,
+    transport::{
+        Network, Peers, RaftService, TransportService, ask_read_index, dial_tcp, fetch_blob,
+    },
     types::{EntryBytes, TypeConfig},
     wal::{Wal, WalOptions},
 };
@@ -125,6 +129,7 @@ struct Inner {
     wal: Wal,
     recovering: Arc<Recovering>,
     archive: Arc<Archive>,
+    blobs: Arc<Blobs>,
     snapshots: Arc<Snapshots>,
     peers: Peers,
     quarantine: Quarantine,
@@ -146,6 +151,7 @@ struct Parts {
     wal: Wal,
     recovering: Arc<Recovering>,
     archive: Arc<Archive>,
+    blobs: Arc<Blobs>,
     snapshots: Arc<Snapshots>,
     peers: Peers,
     quarantine: Quarantine,
@@ -206,11 +212,14 @@ impl Replica {
         seed::check_finished(&*disk, &config.dir)?;
         let quarantine = Quarantine::check(Arc::clone(&disk), &config.dir)?;
         let may_block = !disk.is_simulated();
+        let apply_thread = may_block.then(|| Thread::start_without_io("rowen-apply"));
+        let apply_thread = apply_thread.transpose().map_err(io)?;
         let snapshots = Arc::new(Snapshots::open(
             disk.clone(),
             &config.dir.join("snapshots"),
             config.retain_entries,
         )?);
+        let blobs = Arc::new(Blobs::open(disk.clone(), &config.dir)?);
         let archive_disk = disk.clone();
         let (wal, recovering) =
             Recovering::open_log(disk, &config.dir, wal_options(&config), &snapshots)?;
@@ -226,10 +235,17 @@ impl Replica {
         };
         let log =
             LogStore { wal: wal.clone(), archive: archive.clone(), snapshots: snapshots.clone() };
-        let applier = Applier::new(machine, archive.clone(), snapshots.clone(), may_block);
-        let peers = Peers::new(config.id.0, config.cluster, network);
-        let core = Raft::new(config.id.0, raft_config, peers.clone(), log, applier);
-        let raft = match Box::pin(core).await {
+        let applier =
+            Applier::new(machine, archive.clone(), blobs.clone(), snapshots.clone(), may_block);
+        let applier = ApplyThread::new(applier, apply_thread);
+        let peers = Peers::new(config.id.0, config.cluster, network, config.runtime.clone());
+        // openraft spawns its tasks on the runtime that creates it.
+        let core = Box::pin(Raft::new(config.id.0, raft_config, peers.clone(), log, applier));
+        let created = match &config.runtime {
+            Some(runtime) => runtime.spawn(core).await.unwrap_or(Err(Fatal::Panicked)),
+            None => core.await,
+        };
+        let raft = match created {
             Ok(raft) => raft,
             Err(error) => {
                 wal.close().await;
@@ -237,7 +253,8 @@ impl Replica {
                 return Err(OpenError::Raft(error.to_string()));
             }
         };
-        let parts = Parts { raft, wal, recovering, archive, snapshots, peers, quarantine, lock };
+        let parts =
+            Parts { raft, wal, recovering, archive, blobs, snapshots, peers, quarantine, lock };
         let replica = Replica::assemble(&config, parts);
         if let Err(error) = replica.elect_lone_voter().await {
             replica.shutdown().await;
@@ -264,7 +281,8 @@ impl Replica {
     }
 
     fn assemble(config: &ReplicaConfig, parts: Parts) -> Replica {
-        let Parts { raft, wal, recovering, archive, snapshots, peers, quarantine, lock } = parts;
+        let Parts { raft, wal, recovering, archive, blobs, snapshots, peers, quarantine, lock } =
+            parts;
         let stopped = Arc::new(OnceLock::new());
         let (leadership_sender, leadership) = watch::channel(Leadership::default());
         let (failed_sender, failed) = watch::channel(None);
@@ -281,7 +299,12 @@ impl Replica {
         let (proposals, proposed) = mpsc::unbounded_channel(); // `pending` bounds it
         let core = Core { raft: raft.clone(), failed };
         let proposing = proposals::run(core.clone(), proposed, leadership.clone());
-        let mut tasks = vec![sim::spawn(observer.run()), sim::spawn(repair), sim::spawn(proposing)];
+        let observing = match &config.runtime {
+            Some(runtime) => runtime.spawn(observer.run()),
+            None => sim::spawn(observer.run()),
+        };
+        // Proposals are batched on the proposers' runtime, so that a batch changes threads only once.
+        let mut tasks = vec![observing, sim::spawn(repair), sim::spawn(proposing)];
         if !recovering.may_stand() {
             let (recovering, raft, wal) = (Arc::clone(&recovering), raft.clone(), wal.clone());
             let election = Duration::from_millis(config.election_max_ms);
@@ -294,6 +317,7 @@ impl Replica {
             wal,
             recovering,
             archive,
+            blobs,
             snapshots,
             peers,
             quarantine,
@@ -428,15 +452,30 @@ impl Replica {
     pub async fn read_index(&self) -> Result<u64, ProposeError> {
         let read =
             |raft: OpenRaft| async move { raft.ensure_linearizable(ReadPolicy::ReadIndex).await };
-        match self.inner.core.ask(read).await {
-            Ok(read) => Ok(read.index()),
-            Err(CoreError::Fatal(fatal)) => Err(ProposeError::Stopped(self.why_stopped(&fatal))),
-            Err(CoreError::APIError(error)) => Err(match error {
-                LinearizableReadError::ForwardToLeader(to) => {
-                    ProposeError::NotLeader { leader: leader_of(to) }
-                }
-                LinearizableReadError::QuorumNotEnough(_) => ProposeError::NoQuorum,
-            }),
+        let read = self.inner.core.ask(read).await;
+        read.map(|read| read.index()).map_err(|error| self.read_error(error))
+    }
+
+    /// Succeeds if a majority confirms, after the call began, that this replica is the leader.
+    /// Unlike [`Replica::read_index`], it does not wait for committed entries to be applied.
+    pub async fn confirm_leadership(&self) -> Result<(), ProposeError> {
+        let read =
+            |raft: OpenRaft| async move { raft.get_read_log_id(ReadPolicy::ReadIndex).await };
+        self.inner.core.ask(read).await.map(drop).map_err(|error| self.read_error(error))
+    }
+
+    fn read_error(
+        &self,
+        error: CoreError<TypeConfig, LinearizableReadError<TypeConfig>>,
+    ) -> ProposeError {
+        match error {
+            CoreError::Fatal(fatal) => ProposeError::Stopped(self.why_stopped(&fatal)),
+            CoreError::APIError(LinearizableReadError::ForwardToLeader(to)) => {
+                ProposeError::NotLeader { leader: leader_of(to) }
+            }
+            CoreError::APIError(LinearizableReadError::QuorumNotEnough(_)) => {
+                ProposeError::NoQuorum
+            }
         }
     }
 
@@ -514,6 +553,20 @@ impl Replica {
         &self.inner.archive
     }
 
+    /// The files that the state machine returned for keeping.
+    pub fn blobs(&self) -> &Blobs {
+        &self.inner.blobs
+    }
+
+    /// Reads a peer's copy of a blob, which the caller must verify. `None`: the peer cannot read it.
+    pub fn fetch_blob<'a>(
+        &'a self,
+        peer: &'a Member,
+        id: u64,
+    ) -> BoxFuture<'a, Result<Option<Vec<u8>>, tonic::Status>> {
+        Box::pin(fetch_blob(&self.inner.peers, peer, id))
+    }
+
     /// The service that answers other replicas, for the router of this process's gRPC server.
     pub fn service(&self) -> RaftService {
         self.transport().service()
@@ -525,6 +578,7 @@ impl Replica {
             within: self.inner.within.clone(),
             raft: self.inner.core.clone(),
             archive: Arc::clone(&self.inner.archive),
+            blobs: Arc::clone(&self.inner.blobs),
             stopped: Arc::clone(&self.inner.stopped),
             recovering: Arc::clone(&self.inner.recovering),
         }
@@ -561,6 +615,7 @@ impl Replica {
         self.inner.core.end().await;
         self.inner.wal.close().await;
         self.inner.snapshots.close();
+        self.inner.blobs.close();
         self.inner.archive.close();
         let tasks =
             std::mem::take(&mut *self.inner.tasks.lock().expect("the lock is not poisoned"));

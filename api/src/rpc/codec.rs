@@ -4,7 +4,7 @@ use std::marker::PhantomData;
 
 use prost::bytes::{Buf as _, BufMut as _};
 use tonic::Status;
-use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
+use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
 /// A request or response. Unlike the methods of `prost::Message`, these are not generic, so only this crate compiles
 /// them.
@@ -22,6 +22,12 @@ impl Wire for Vec<u8> {
     fn from_wire(bytes: &[u8]) -> Result<Self, Status> {
         Ok(bytes.to_vec())
     }
+}
+
+/// Each direction of a stream starts with a buffer of 512 bytes, which grows as needed. tonic's default of 8 KiB would be
+/// over a third of the memory of an idle agent's connection.
+fn buffers() -> BufferSettings {
+    BufferSettings::new(512, 32 << 10)
 }
 
 /// Sends encoded messages, and receives messages of type `T`.
@@ -56,6 +62,10 @@ impl Encoder for WireCodec<Vec<u8>> {
         buffer.put_slice(&message);
         Ok(())
     }
+
+    fn buffer_settings(&self) -> BufferSettings {
+        buffers()
+    }
 }
 
 impl<T: Wire> Decoder for WireCodec<T> {
@@ -64,5 +74,9 @@ impl<T: Wire> Decoder for WireCodec<T> {
 
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<T>, Status> {
         T::from_wire(&buffer.copy_to_bytes(buffer.remaining())).map(Some)
+    }
+
+    fn buffer_settings(&self) -> BufferSettings {
+        buffers()
     }
 }

@@ -32,7 +32,12 @@ pub struct Connector {
     own: Option<Arc<Credentials>>,
     refusal: Refusal,
     revoked: Arc<Mutex<Revoked>>,
+    is_for_raft: bool,
 }
+
+/// The application protocol (ALPN) that Raft's connections offer in addition to HTTP/2. No server
+/// selects it. It only lets a replica recognize such a connection before the handshake.
+pub const RAFT_PROTOCOL: &[u8] = b"rowen-raft";
 
 /// The latest revocation of each identity (`ROLE/NAME`), in seconds of Unix time. Certificates
 /// issued to it up to then are void.
@@ -50,6 +55,11 @@ impl Connector {
     /// A connector with credentials that the caller uses elsewhere, too.
     pub fn new(own: Option<Arc<Credentials>>) -> Connector {
         Connector { own, ..Connector::default() }
+    }
+
+    /// A copy whose connections offer [`RAFT_PROTOCOL`].
+    pub fn for_raft(&self) -> Connector {
+        Connector { is_for_raft: true, ..self.clone() }
     }
 
     /// The credentials with which it connects.
@@ -120,7 +130,11 @@ impl Connector {
         let stream = TcpStream::connect(addr).await?;
         stream.set_nodelay(true)?;
         let name = ServerName::try_from(SERVER_NAME).expect("SERVER_NAME is a valid DNS name");
-        let stream = TlsConnector::from(own.client()).connect(name, stream).await?;
+        let mut config = own.client();
+        if self.is_for_raft {
+            Arc::make_mut(&mut config).alpn_protocols.push(RAFT_PROTOCOL.to_vec());
+        }
+        let stream = TlsConnector::from(config).connect(name, stream).await?;
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
         let peer =
             chain.first().ok_or_else(|| io::Error::other("the replica sent no certificate"))?;

@@ -17,7 +17,7 @@ mod validity;
 
 pub use authority::{Authority, DEFAULT_DAYS, SigningRequest, write_secret};
 pub use clocks::CLOCKS_APART;
-pub use connector::{Connector, Revoked, Secured};
+pub use connector::{Connector, RAFT_PROTOCOL, Revoked, Secured};
 pub use credentials::Credentials;
 pub use identity::{Certificate, Identity, Role};
 pub use join_token::JoinToken;

@@ -20,7 +20,7 @@ use openraft::{
         TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
-use tokio::time::Instant;
+use tokio::{runtime::Handle, time::Instant};
 use tonic::{
     Code, Request, Status,
     service::interceptor::InterceptedService,
@@ -62,6 +62,10 @@ impl From<Arc<MemoryNetwork>> for Network {
 /// Makes a connection to an address, which is not established yet. This is where TLS comes in.
 pub type Dial = Arc<dyn Fn(&str) -> io::Result<Channel> + Send + Sync>;
 
+/// The HTTP/2 stream window of Raft's connections. The value is unusual, so that a server can
+/// recognize such a connection by its first frame.
+pub const PEER_WINDOW_BYTES: u32 = (2 << 20) + 0x5246;
+
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long to wait for the next part of an archive. The peer may have to open old periods first.
 const ARCHIVE_PATIENCE: Duration = Duration::from_secs(30);
@@ -78,6 +82,7 @@ pub fn dial_by(open: impl Fn(&Endpoint) -> Channel + Send + Sync + 'static) -> D
         let endpoint = Endpoint::from_shared(format!("http://{addr}")).map_err(io::Error::other)?;
         let endpoint = endpoint
             .tcp_nodelay(true)
+            .initial_stream_window_size(PEER_WINDOW_BYTES)
             .connect_timeout(CONNECT_TIMEOUT)
             .http2_keep_alive_interval(KEEP_ALIVE)
             .keep_alive_timeout(KEEP_ALIVE)
@@ -107,12 +112,19 @@ pub(crate) struct Peers {
     own_id: u64,
     cluster: ClusterId,
     network: Network,
+    /// Drives the connections, whichever task uses them first.
+    runtime: Option<Handle>,
     channels: Arc<Mutex<BTreeMap<(String, Purpose), Channel>>>,
 }
 
 impl Peers {
-    pub(crate) fn new(own_id: u64, cluster: ClusterId, network: Network) -> Peers {
-        Peers { own_id, cluster, network, channels: Arc::default() }
+    pub(crate) fn new(
+        own_id: u64,
+        cluster: ClusterId,
+        network: Network,
+        runtime: Option<Handle>,
+    ) -> Peers {
+        Peers { own_id, cluster, network, runtime, channels: Arc::default() }
     }
 
     fn peer(&self, target: u64, node: &BasicNode, purpose: Purpose) -> Peer {
@@ -137,6 +149,7 @@ impl Peers {
                 let Network::Grpc(dial) = &self.network else {
                     return Err("gRPC is not available in simulation".into());
                 };
+                let _entered = self.runtime.as_ref().map(Handle::enter);
                 let channel = dial(addr).map_err(|error| format!("{addr}: {error}"))?;
                 channels.insert(key, channel.clone());
                 channel
@@ -422,6 +435,19 @@ pub(crate) async fn ask_read_index(peers: &Peers, leader: &Member) -> Result<u64
     let request = proto::ReadIndexRequest { to: leader.id.0 };
     let answer = client.map_err(Status::unavailable)?.read_index(request).await?;
     Ok(answer.into_inner().index)
+}
+
+/// See [`crate::Replica::fetch_blob`].
+pub(crate) async fn fetch_blob(
+    peers: &Peers,
+    peer: &Member,
+    id: u64,
+) -> Result<Option<Vec<u8>>, Status> {
+    let mut client = peers.client(&peer.addr, Purpose::Snapshot).map_err(Status::unavailable)?;
+    let request = proto::BlobRequest { to: peer.id.0, id };
+    let answer = tokio::time::timeout(ARCHIVE_PATIENCE, client.blob(request)).await;
+    let answer = answer.map_err(|_| Status::deadline_exceeded("the peer did not respond"))?;
+    Ok(answer?.into_inner().bytes)
 }
 
 async fn archive_parts(

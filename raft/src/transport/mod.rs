@@ -11,8 +11,8 @@ mod memory;
 mod pipeline;
 mod server;
 
-pub use client::{Dial, Network, dial_by, dial_tcp};
-pub(crate) use client::{Peers, ask_read_index, fetch_archive};
+pub use client::{Dial, Network, PEER_WINDOW_BYTES, dial_by, dial_tcp};
+pub(crate) use client::{Peers, ask_read_index, fetch_archive, fetch_blob};
 pub use server::{RaftService, TransportService};
 
 #[expect(
@@ -32,5 +32,3 @@ const CHUNK_BYTES: usize = 1 << 20;
 /// No message is larger: one request's entries (2 MiB, or a single entry of at most
 /// [`crate::config::MAX_ENTRY_BYTES`]) and their frames.
 const MESSAGE_BYTES: usize = crate::config::MAX_ENTRY_BYTES + (4 << 20);
-/// The largest snapshot that a replica accepts.
-const SNAPSHOT_BYTES: u64 = 4 << 30;

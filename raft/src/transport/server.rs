@@ -12,10 +12,11 @@ use openraft::{
     errors::{LinearizableReadError, RaftError},
     raft::AppendEntriesRequest,
 };
+use tokio::task::spawn_blocking;
 use tonic::{Request, Response, Status, Streaming, service::interceptor::InterceptedService};
 
 use super::{
-    CHUNK_BYTES, MESSAGE_BYTES, SNAPSHOT_BYTES, convert,
+    CHUNK_BYTES, MESSAGE_BYTES, convert,
     proto::{
         self,
         raft_transport_server::{RaftTransport, RaftTransportServer},
@@ -23,7 +24,7 @@ use super::{
     },
 };
 use crate::{
-    WithinCluster,
+    Blobs, WithinCluster,
     archive::{Archive, ArchiveError, Indexed},
     core::{Core, OpenRaft},
     recovering::Recovering,
@@ -39,6 +40,7 @@ pub struct TransportService {
     pub(crate) within: WithinCluster,
     pub(crate) raft: Core,
     pub(crate) archive: Arc<Archive>,
+    pub(crate) blobs: Arc<Blobs>,
     pub(crate) stopped: Arc<OnceLock<String>>,
     pub(crate) recovering: Arc<Recovering>,
 }
@@ -192,6 +194,17 @@ impl RaftTransport for TransportService {
         Ok(Response::new(convert::transferred_to(answer)))
     }
 
+    async fn blob(
+        &self,
+        request: Request<proto::BlobRequest>,
+    ) -> Result<Response<proto::BlobResponse>, Status> {
+        let proto::BlobRequest { to, id } = request.into_inner();
+        self.check(to)?;
+        let blobs = Arc::clone(&self.blobs);
+        let bytes = crate::sim::blocking(move || blobs.read(id).ok()).await.map_err(stopped)?;
+        Ok(Response::new(proto::BlobResponse { bytes }))
+    }
+
     type ArchiveStream = Pin<Box<dyn Stream<Item = Result<proto::ArchivePart, Status>> + Send>>;
 
     async fn archive(
@@ -200,8 +213,18 @@ impl RaftTransport for TransportService {
     ) -> Result<Response<Self::ArchiveStream>, Status> {
         let request = request.into_inner();
         self.check(request.to)?;
-        let parts = archive_parts(&self.archive, &request).map_err(stopped)?;
-        Ok(Response::new(Box::pin(futures::stream::iter(parts))))
+        // Reading the archive blocks, and this thread also answers heartbeats.
+        let archive = Arc::clone(&self.archive);
+        let parts = spawn_blocking(move || archive_parts(&archive, &request));
+        let parts = parts.await.map_err(stopped)?.map_err(stopped)?;
+        let parts = futures::stream::unfold(Some(parts), |parts| async move {
+            let mut parts = parts?;
+            match spawn_blocking(move || Some((parts.next()?, Some(parts)))).await {
+                Ok(next) => next,
+                Err(error) => Some((Err(stopped(error)), None)),
+            }
+        });
+        Ok(Response::new(Box::pin(parts)))
     }
 }
 
@@ -238,11 +261,7 @@ async fn receive_body(
     parts: &mut Streaming<proto::SnapshotPart>,
     header: &proto::SnapshotHeader,
 ) -> Result<Vec<u8>, Status> {
-    if header.length > SNAPSHOT_BYTES {
-        let why =
-            format!("the snapshot is {} bytes, but the limit is {SNAPSHOT_BYTES}", header.length);
-        return Err(Status::resource_exhausted(why));
-    }
+    // There is no limit, because a replica must be able to receive any state. Memory grows only as chunks arrive.
     let mut body = Vec::new();
     while let Some(part) = next_part(parts).await? {
         let Part::Chunk(chunk) = part else {

@@ -317,3 +317,31 @@ async fn every_archive_is_whole(group: &Group) {
     })
     .await;
 }
+
+/// All replicas share the test's one thread, so an apply that ran on it would block the test.
+#[tokio::test]
+async fn leadership_is_confirmed_while_every_replica_applies_a_slow_entry() {
+    let group = Group::start().await;
+    let leader = group.node(group.leader().await).replica.clone();
+    let keepers: Vec<Keeper> = group.running().map(|node| node.keeper.clone()).collect();
+    let (holding, held) = std::sync::mpsc::channel();
+    let (release, released) = std::sync::mpsc::channel();
+    let holder = std::thread::spawn(move || {
+        let _locks: Vec<_> = keepers.iter().map(|keeper| keeper.0.lock().unwrap()).collect();
+        holding.send(()).unwrap();
+        released.recv_timeout(Duration::from_secs(60))
+    });
+    held.recv().unwrap();
+    let (before, proposer) = (leader.metrics(), leader.clone());
+    let slow = tokio::spawn(async move { proposer.propose(b"slow".to_vec()).await });
+    eventually("the entry is committed", || leader.metrics().committed > before.last_log).await;
+
+    leader.confirm_leadership().await.unwrap();
+    assert!(!slow.is_finished());
+    release.send(()).unwrap();
+    holder.join().unwrap().unwrap();
+    slow.await.unwrap().unwrap();
+    for node in group.nodes.into_iter().flatten() {
+        node.stop().await;
+    }
+}

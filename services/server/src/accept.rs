@@ -1,404 +1,298 @@
-//! Accepts connections, tracks each caller's identity and limits connection lifetimes.
+//! Accepts connections on a thread of its own, and hands each one to Raft's runtime or to the main runtime.
 //!
-//! A caller without a certificate is unauthenticated (a *stranger*) until a request presents a token. If there are too
-//! many unauthenticated connections, the server closes the oldest one from the address that has the most, so that one
-//! address cannot lock out the others. A connection is also closed when the caller's certificate or token expires or is
-//! revoked.
+//! Replicas share the port with agents and clients, but never wait behind them: their connections are recognized before
+//! any work is queued on the main runtime (`greeting.rs`), and some file descriptors are reserved for them.
 
-use std::{
-    collections::{BTreeMap, VecDeque},
-    io,
-    net::{IpAddr, Ipv6Addr, SocketAddr},
-    pin::Pin,
-    sync::{Arc, Mutex, MutexGuard},
-    task::{Context, Poll},
-    time::Duration,
-};
+mod caller;
+mod closer;
+mod connection;
+mod greeting;
+mod strangers;
 
-use rowen_api::Revocation;
-use rowen_tls::{Certificate, Credentials};
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+
+use anyhow::ensure;
+use rowen_raft::task::Thread;
+use rowen_tls::{Certificate, Credentials, Role};
 use tokio::{
-    io::{AsyncRead, AsyncWrite, ReadBuf},
-    net::{TcpListener, TcpStream},
-    sync::{mpsc, oneshot, watch},
+    net::{TcpListener, TcpSocket, TcpStream},
+    runtime::Handle,
+    sync::{OwnedSemaphorePermit, Semaphore, mpsc},
     time::{Instant, sleep, timeout},
 };
-use tokio_rustls::{TlsAcceptor, server::TlsStream};
+use tokio_rustls::TlsAcceptor;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Status, transport::server::Connected};
 
+pub(crate) use self::caller::Caller;
+use self::{
+    caller::Callers,
+    closer::Closer,
+    connection::{Connection, Io},
+    strangers::{Strangers, Visit},
+};
 use crate::{
-    auth::{
-        limits::{Limited, Limits, Permit, most_connections},
-        principal::{Principal, Proof},
-    },
+    auth::limits::{most_connections, open_files},
     consensus::state_machine::Views,
-    leader::clock::unix_s,
-    lock,
 };
 
-/// How long the TLS handshake may take, and after it the first request.
+/// How long the TLS handshake may take.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// How long a stranger may stay. He can only ask whether the replica is healthy.
-const VISIT: Duration = Duration::from_secs(60);
-/// How often each connection is checked. A revoked certificate works for that much longer.
-const LOOK: Duration = Duration::from_secs(2);
-/// After a revocation, how long the console has to send its last event before the connection is closed.
-const LAST_EVENT: Duration = Duration::from_secs(1);
 /// Connections that may wait to be served after their handshake.
 const WAITING: usize = 64;
-/// How long the replica waits after it could not accept a connection, because too many files are open, say.
+/// How long the replica waits after it could not accept a connection.
 const PAUSE: Duration = Duration::from_millis(100);
+/// Connections that may wait to be accepted. The kernel lowers this to `net.core.somaxconn`.
+const BACKLOG: u32 = 65_535;
+/// The most file descriptors that are kept from clients, for the log, the archive, hooks and Raft's connections.
+const RESERVED_FILES: usize = 1_024;
 
-/// The other end of a connection.
-#[derive(Clone, Debug)]
-pub(crate) struct Caller {
-    pub(crate) addr: SocketAddr,
-    /// Already checked by the TLS handshake. `None`: the caller has shown none, or the replica runs without TLS.
-    pub(crate) certificate: Option<Arc<Certificate>>,
-    pub(crate) is_secure: bool,
-    known: Arc<Mutex<Known>>,
+/// Connections that are ready to be served.
+pub(crate) type Connections = ReceiverStream<io::Result<Connection>>;
+
+/// The connections of one port.
+pub(crate) struct Incoming {
+    /// These must be served on Raft's runtime.
+    pub(crate) raft: Connections,
+    /// All others. Dropping this stream closes the port.
+    pub(crate) clients: Connections,
 }
 
-/// What the requests on a connection have shown of its caller.
-#[derive(Debug, Default)]
-struct Known {
-    /// Certificates and tokens of the requests that were allowed. The connection ends when one of them is revoked.
-    proofs: Vec<(Proof, Permit)>,
-    /// Counts the caller as a stranger, as long as he is one.
-    visit: Option<Visit>,
-    /// Has a receiver for each open request to the console.
-    revocation: watch::Sender<Revocation>,
+/// Listens with a backlog that can hold a wave of reconnecting agents. A full backlog would also drop Raft's attempts.
+pub(crate) fn bind(addr: SocketAddr) -> io::Result<TcpListener> {
+    let socket = if addr.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(addr)?;
+    socket.listen(BACKLOG)
 }
 
-impl Caller {
-    /// A caller that has not presented a certificate.
-    pub(crate) fn new(addr: SocketAddr, is_secure: bool) -> Caller {
-        Caller { addr, certificate: None, is_secure, known: Arc::default() }
-    }
-
-    /// A caller without a connection.
-    #[cfg(test)]
-    pub(crate) fn test(addr: SocketAddr, identity: Option<&str>, is_secure: bool) -> Caller {
-        let certificate = identity.map(|identity| Certificate {
-            identity: identity.parse().unwrap(),
-            issued_s: 1_000,
-            expires_s: u64::MAX,
-        });
-        Caller { certificate: certificate.map(Arc::new), ..Caller::new(addr, is_secure) }
-    }
-
-    /// Takes note of a request that is allowed. Fails if the principal has too many connections.
-    pub(crate) fn asks(&self, principal: &Principal, limits: &Arc<Limits>) -> Result<(), Status> {
-        let mut known = self.known();
-        let is_known = known.proofs.iter().any(|(proof, _)| *proof == principal.proof);
-        if !is_known && !principal.rights.is_empty() {
-            let permit = limits.take(Limited::Connections, principal)?;
-            known.proofs.push((principal.proof.clone(), permit));
-            known.visit = None;
-        }
-        Ok(())
-    }
-
-    /// Returns a receiver that changes shortly before a revocation closes the connection.
-    pub(crate) fn watch_revocation(&self) -> watch::Receiver<Revocation> {
-        self.known().revocation.subscribe()
-    }
-
-    fn known(&self) -> MutexGuard<'_, Known> {
-        lock(&self.known)
-    }
-
-    /// Waits until the connection has to end, and says why.
-    async fn outlasts(self, mut sent_away: oneshot::Receiver<()>, views: Views) -> &'static str {
-        let until = Instant::now() + if self.certificate.is_some() { PATIENCE } else { VISIT };
-        let mut is_stranger = true;
-        loop {
-            tokio::select! {
-                sent = &mut sent_away, if is_stranger => match sent {
-                    Ok(()) => return "too many unauthenticated connections",
-                    Err(_) => is_stranger = false, // a token has shown who he is
-                },
-                () = sleep(LOOK) => {}
-            }
-            if self.known().proofs.is_empty() && Instant::now() >= until {
-                return "no authorized request arrived in time";
-            }
-            if self.certificate.as_ref().is_some_and(|own| unix_s() > own.expires_s) {
-                return "its certificate has expired";
-            }
-            let view = views.borrow().clone();
-            if !self.known().proofs.iter().all(|(proof, _)| proof.holds(&view)) {
-                let has_console = self.known().revocation.send(Revocation).is_ok();
-                if has_console {
-                    sleep(LAST_EVENT).await;
-                }
-                return "its certificate or token was revoked";
-            }
-        }
-    }
-}
-
-/// Accepts connections for as long as the receiver lives. With `credentials`, only TLS is accepted.
+/// Starts to accept connections. With `credentials`, only TLS is accepted. `raft` is Raft's runtime.
 pub(crate) fn incoming(
     listener: TcpListener,
     credentials: Option<Arc<Credentials>>,
     views: Views,
-) -> ReceiverStream<io::Result<Connection>> {
-    let (sender, receiver) = mpsc::channel(WAITING);
-    let strangers = Arc::new(Strangers::new(most_connections()));
+    raft: &Handle,
+) -> io::Result<Incoming> {
+    with_file_limit(listener, credentials, views, raft, open_files())
+}
+
+fn with_file_limit(
+    listener: TcpListener,
+    credentials: Option<Arc<Credentials>>,
+    views: Views,
+    raft: &Handle,
+    files: usize,
+) -> io::Result<Incoming> {
+    let route = |runtime| {
+        let (sender, receiver) = mpsc::channel(WAITING);
+        (Route { runtime, sender }, ReceiverStream::new(receiver))
+    };
+    let ((to_raft, raft), (to_clients, clients)) = (route(raft.clone()), route(Handle::current()));
+    let reserved = RESERVED_FILES.min(files / 4);
+    let acceptor = Arc::new(Acceptor {
+        credentials,
+        to_raft,
+        to_clients,
+        strangers: Arc::new(Strangers::new(most_connections())),
+        callers: Callers::default(),
+        client_files: Arc::new(Semaphore::new(files - reserved)),
+        spare_files: Arc::new(Semaphore::new(reserved.div_ceil(4))),
+    });
+    let thread = Thread::start("rowen-accept")?;
+    let listener = {
+        let _entered = thread.runtime().enter();
+        TcpListener::from_std(listener.into_std()?)?
+    };
+    thread.runtime().spawn(acceptor.clone().run(listener));
     tokio::spawn(async move {
-        loop {
-            let (stream, addr) = tokio::select! {
-                () = sender.closed() => return,
-                accepted = listener.accept() => match accepted {
-                    Ok(accepted) => accepted,
-                    Err(error) => {
-                        tracing::warn!("cannot accept a connection: {error}; trying again");
-                        sleep(PAUSE).await;
-                        continue;
-                    }
-                }
-            };
-            let (visit, mut sent_away) = strangers.let_in(addr.ip());
-            let (sender, credentials, views) = (sender.clone(), credentials.clone(), views.clone());
-            tokio::spawn(async move {
-                let opened = tokio::select! {
-                    opened = open(stream, addr, credentials) => opened,
-                    _ = &mut sent_away => return,
-                };
-                let (stream, caller) = match opened {
-                    Ok(opened) => opened,
-                    Err(error) => return tracing::debug!(%addr, "refused a connection: {error:#}"),
-                };
-                // Operators, agents and replicas are known by their certificates. Tenants may be many, and count as
-                // strangers until their first request.
-                let role = caller.certificate.as_ref().map(|own| own.identity.role);
-                if caller.is_secure && role.is_none_or(|role| role == rowen_tls::Role::Tenant) {
-                    caller.known().visit = Some(visit);
-                }
-                let until = Box::pin(caller.clone().outlasts(sent_away, views));
-                let _ = sender.send(Ok(Connection { stream, caller, until })).await;
-            });
+        tokio::select! {
+            () = acceptor.to_clients.sender.closed() => drop(thread),
+            () = acceptor.callers.run(views) => {}
         }
     });
-    ReceiverStream::new(receiver)
+    Ok(Incoming { raft, clients })
 }
 
-/// The connections whose callers are still strangers.
-#[derive(Debug)]
-struct Strangers {
-    /// The most that may be there at once.
-    room: usize,
-    there: Mutex<There>,
-}
-
-#[derive(Debug, Default)]
-struct There {
-    count: usize,
-    last: u64,
-    /// The oldest first. The sender tells a connection to end.
-    by_address: BTreeMap<IpAddr, VecDeque<(u64, oneshot::Sender<()>)>>,
-}
-
-/// Counts as one stranger until it is dropped.
-#[derive(Debug)]
-struct Visit {
-    strangers: Arc<Strangers>,
-    from: IpAddr,
-    id: u64,
-}
-
-impl Strangers {
-    fn new(room: usize) -> Strangers {
-        Strangers { room, there: Mutex::default() }
-    }
-
-    /// Counts one more stranger. The receiver resolves when his connection must make room for another; it fails when he
-    /// is no stranger any more.
-    fn let_in(self: &Arc<Self>, addr: IpAddr) -> (Visit, oneshot::Receiver<()>) {
-        let (sender, sent_away) = oneshot::channel();
-        let from = network_of(addr);
-        let mut there = self.there();
-        if there.count >= self.room {
-            let most = there.by_address.values_mut().max_by_key(|visits| visits.len());
-            if let Some((_, oldest)) = most.and_then(VecDeque::pop_front) {
-                let _ = oldest.send(());
-                there.count -= 1;
-            }
-        }
-        there.last += 1;
-        there.count += 1;
-        let id = there.last;
-        there.by_address.entry(from).or_default().push_back((id, sender));
-        (Visit { strangers: self.clone(), from, id }, sent_away)
-    }
-
-    fn there(&self) -> MutexGuard<'_, There> {
-        lock(&self.there)
-    }
-}
-
-impl Drop for Visit {
-    fn drop(&mut self) {
-        let mut there = self.strangers.there();
-        let Some(visits) = there.by_address.get_mut(&self.from) else { return };
-        let before = visits.len();
-        visits.retain(|(id, _)| *id != self.id);
-        let (left, is_last) = (before - visits.len(), visits.is_empty());
-        there.count -= left;
-        if is_last {
-            there.by_address.remove(&self.from);
-        }
-    }
-}
-
-/// The /64 network of an IPv6 address: one machine can have all addresses of such a network.
-fn network_of(addr: IpAddr) -> IpAddr {
-    match addr.to_canonical() {
-        IpAddr::V6(addr) => Ipv6Addr::from_bits(addr.to_bits() & !(u128::MAX >> 64)).into(),
-        addr => addr,
-    }
-}
-
-async fn open(
-    stream: TcpStream,
-    addr: SocketAddr,
+struct Acceptor {
     credentials: Option<Arc<Credentials>>,
-) -> anyhow::Result<(Box<dyn Io>, Caller)> {
-    // Without this each streamed answer waits 40 ms for the client's delayed acknowledgement.
-    stream.set_nodelay(true)?;
-    let is_secure = credentials.is_some();
-    let caller = Caller::new(addr, is_secure);
-    let Some(credentials) = credentials else { return Ok((Box::new(stream), caller)) };
-    let acceptor = TlsAcceptor::from(credentials.server()?);
-    let stream = timeout(PATIENCE, acceptor.accept(stream)).await??;
-    let peer = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-    let certificate = peer.map(|der| Certificate::read(der)).transpose()?.map(Arc::new);
-    Ok((Box::new(stream), Caller { certificate, ..caller }))
+    to_raft: Route,
+    to_clients: Route,
+    strangers: Arc<Strangers>,
+    callers: Callers,
+    /// One permit for each connection that is not Raft's.
+    client_files: Arc<Semaphore>,
+    /// When clients have used all their permits, these allow accepting a connection to see whether it is Raft's.
+    spare_files: Arc<Semaphore>,
 }
 
-/// With TLS or without.
-trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl Io for TcpStream {}
-impl Io for TlsStream<TcpStream> {}
-
-/// One connection.
-pub(crate) struct Connection {
-    stream: Box<dyn Io>,
-    caller: Caller,
-    until: Pin<Box<dyn Future<Output = &'static str> + Send>>,
+/// Where one kind of connection is served.
+struct Route {
+    runtime: Handle,
+    sender: mpsc::Sender<io::Result<Connection>>,
 }
 
-impl Connection {
-    /// The stream, or an error once the connection has to end. Both reads and writes ask, because a peer that stops
-    /// reading may leave the replica with nothing but writes to try.
-    fn open(&mut self, context: &mut Context<'_>) -> io::Result<Pin<&mut dyn Io>> {
-        let Poll::Ready(why) = self.until.as_mut().poll(context) else {
-            return Ok(Pin::new(&mut *self.stream));
+/// A connection before its handshake.
+struct Arrival {
+    addr: SocketAddr,
+    visit: Visit,
+    closer: Arc<Closer>,
+    file: OwnedSemaphorePermit,
+}
+
+impl Acceptor {
+    async fn run(self: Arc<Self>, listener: TcpListener) {
+        let mut warned = None::<Instant>;
+        loop {
+            let (stream, addr) = match listener.accept().await {
+                Ok(accepted) => accepted,
+                Err(error) => {
+                    tracing::warn!("cannot accept a connection: {error}; trying again");
+                    sleep(PAUSE).await;
+                    continue;
+                }
+            };
+            let (file, is_spare) = tokio::select! {
+                biased;
+                file = self.client_files.clone().acquire_owned() => (file, false),
+                file = self.spare_files.clone().acquire_owned() => (file, true),
+            };
+            if is_spare && warned.is_none_or(|at| at.elapsed() > PATIENCE) {
+                warned = Some(Instant::now());
+                tracing::warn!(
+                    "too many connections, so new clients are rejected; raise the limit of {} open files",
+                    open_files()
+                );
+            }
+            let file = file.expect("the semaphores are never closed");
+            let (visit, closer) = self.strangers.admit(addr.ip());
+            tokio::spawn(self.clone().route(
+                stream,
+                Arrival { addr, visit, closer, file },
+                is_spare,
+            ));
+        }
+    }
+
+    async fn route(self: Arc<Self>, stream: TcpStream, arrival: Arrival, is_spare: bool) {
+        let is_secure = self.credentials.is_some();
+        let is_raft = (is_secure || arrival.addr.ip().to_canonical().is_loopback())
+            && greeting::is_raft(&stream, is_secure).await;
+        let Ok(stream) = stream.into_std() else { return };
+        if is_raft {
+            // The handshake stays on this thread, so that Raft's thread does no work for an unauthenticated caller.
+            tokio::spawn(self.serve(stream, arrival, true));
+        } else if !is_spare {
+            // Without TLS there is no handshake, so nothing waits for the main runtime while it counts as a stranger.
+            let runtime =
+                if is_secure { self.to_clients.runtime.clone() } else { Handle::current() };
+            runtime.spawn(self.serve(stream, arrival, false));
+        }
+    }
+
+    async fn serve(self: Arc<Self>, stream: std::net::TcpStream, arrival: Arrival, is_raft: bool) {
+        let Arrival { addr, visit, closer, file } = arrival;
+        let route = if is_raft { &self.to_raft } else { &self.to_clients };
+        let evicted = std::future::poll_fn(|context| closer.poll(context));
+        let opened = tokio::select! {
+            opened = self.open(stream, addr, &route.runtime, is_raft) => opened,
+            _ = evicted => return,
         };
-        self.until = Box::pin(std::future::ready(why));
-        tracing::debug!(addr = %self.caller.addr, "closing a connection: {why}");
-        Err(io::Error::new(io::ErrorKind::PermissionDenied, why))
-    }
-}
-
-impl Connected for Connection {
-    type ConnectInfo = Caller;
-
-    fn connect_info(&self) -> Caller {
-        self.caller.clone()
-    }
-}
-
-impl AsyncRead for Connection {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        into: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        self.open(context)?.poll_read(context, into)
-    }
-}
-
-impl AsyncWrite for Connection {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        self.open(context)?.poll_write(context, bytes)
+        let (stream, caller) = match opened {
+            Ok(opened) => opened,
+            Err(error) => return tracing::debug!(%addr, "refused a connection: {error:#}"),
+        };
+        // Operators, agents and replicas are known by their certificates. Tenants may be many, and count as strangers
+        // until their first request.
+        let role = caller.certificate.as_ref().map(|own| own.identity.role);
+        match caller.is_secure && role.is_none_or(|role| role == Role::Tenant) {
+            true => caller.set_stranger(visit),
+            false => drop(visit),
+        }
+        let (tracked, _file) = (self.callers.track(caller, closer), (!is_raft).then_some(file));
+        let _ = route.sender.send(Ok(Connection { stream, tracked, _file })).await;
     }
 
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        slices: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        self.open(context)?.poll_write_vectored(context, slices)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        true // both kinds are
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.open(context)?.poll_flush(context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.open(context)?.poll_shutdown(context)
+    /// Registers the socket with `runtime`, and performs the TLS handshake.
+    async fn open(
+        &self,
+        stream: std::net::TcpStream,
+        addr: SocketAddr,
+        runtime: &Handle,
+        is_raft: bool,
+    ) -> anyhow::Result<(Box<dyn Io>, Caller)> {
+        // Without this each streamed answer waits 40 ms for the client's delayed acknowledgement.
+        stream.set_nodelay(true)?;
+        let stream = {
+            let _entered = runtime.enter();
+            TcpStream::from_std(stream)?
+        };
+        let mut caller = Caller::new(addr, self.credentials.is_some());
+        let Some(credentials) = &self.credentials else { return Ok((Box::new(stream), caller)) };
+        let acceptor = TlsAcceptor::from(credentials.server()?);
+        let stream = timeout(PATIENCE, acceptor.accept(stream)).await??;
+        let peer = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
+        caller.certificate = peer.map(|der| Certificate::read(der)).transpose()?.map(Arc::new);
+        let role = caller.certificate.as_ref().map(|own| own.identity.role);
+        ensure!(!is_raft || role == Some(Role::Replica), "Raft requires a replica's certificate");
+        Ok((Box::new(stream), caller))
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use futures::StreamExt as _;
+    use rowen_tls::{Authority, Connector, Identity};
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tower::ServiceExt as _;
+
     use super::*;
-    use crate::auth::principal::Right;
 
-    /// A connection whose token is not in the cluster's state, as after a revocation.
-    fn revoked() -> (Caller, impl Future<Output = &'static str>) {
-        let caller = Caller::test("192.0.2.1:1".parse().unwrap(), None, true);
-        let (rights, proof) = (&[Right::ReadJobs], Proof::Token([0; 32]));
-        let principal = Principal { rights, proof, ..Principal::own("ann") };
-        caller.asks(&principal, &Arc::default()).unwrap();
-        let views = watch::channel(Arc::new(rowen_state::Cluster::newest())).1;
-        (caller.clone(), caller.outlasts(oneshot::channel().1, views))
+    fn listen(credentials: Option<Arc<Credentials>>, files: usize) -> (String, Incoming) {
+        let listener = bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let addr = listener.local_addr().unwrap().to_string();
+        let views = tokio::sync::watch::channel(Arc::default()).1;
+        (addr, with_file_limit(listener, credentials, views, &Handle::current(), files).unwrap())
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn a_revocation_reaches_the_console_before_the_connection_closes() {
-        let (caller, closed) = revoked();
-        let (mut revocation, closed) = (caller.watch_revocation(), tokio::spawn(closed));
-        revocation.changed().await.unwrap();
-        let notified = Instant::now();
-        assert_eq!(closed.await.unwrap(), "its certificate or token was revoked");
-        assert_eq!(notified.elapsed(), LAST_EVENT);
+    #[tokio::test]
+    async fn raft_connects_when_clients_have_used_all_their_files() {
+        let (addr, mut incoming) = listen(None, 4);
+        let connect = async || {
+            let mut client = TcpStream::connect(&addr).await.unwrap();
+            client.write_all(b"GET /").await.unwrap();
+            client
+        };
+        let mut open = Vec::new();
+        for _ in 0..3 {
+            open.push((connect().await, incoming.clients.next().await));
+        }
+        assert!(connect().await.read_u8().await.is_err(), "a fourth client is rejected");
+        let channel = rowen_raft::dial_tcp()(&addr).unwrap();
+        tokio::spawn(channel.oneshot(Default::default()));
+        let _raft = incoming.raft.next().await.unwrap().unwrap();
+        open.pop();
+        let _client = connect().await;
+        incoming.clients.next().await.unwrap().unwrap();
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn a_revocation_closes_other_connections_without_delay() {
-        let began = Instant::now();
-        assert_eq!(revoked().1.await, "its certificate or token was revoked");
-        assert_eq!(began.elapsed(), Duration::ZERO);
-    }
-
-    #[test]
-    fn the_address_with_most_strangers_makes_room() {
-        let strangers = Arc::new(Strangers::new(4));
-        let come = |addr: &str| strangers.let_in(addr.parse().unwrap());
-        let mut many: Vec<_> = (1..=3).map(|n| come(&format!("2001:db8::{n}"))).collect();
-        let (one, mut is_sent) = come("192.0.2.1");
-        let next = come("::ffff:192.0.2.1");
-        assert_eq!(many[0].1.try_recv(), Ok(()), "the oldest of the largest network");
-        assert!(many[1].1.try_recv().is_err() && is_sent.try_recv().is_err());
-        // A stranger is not counted any more when he was sent away, and when he leaves by himself.
-        drop(many.remove(0));
-        assert_eq!(strangers.there().count, 4);
-        drop(one);
-        assert_eq!(is_sent.try_recv(), Err(oneshot::error::TryRecvError::Closed));
-        drop((many, next));
-        assert!(strangers.there().by_address.is_empty() && strangers.there().count == 0);
+    #[tokio::test]
+    async fn with_tls_only_a_replica_reaches_the_runtime_of_raft() {
+        let dir = tempfile::tempdir().unwrap();
+        let authority = Authority::create(&dir.path().join("ca")).unwrap();
+        let credentials = |role, name| {
+            let own = dir.path().join(name);
+            authority.issue(&Identity::new(role, name).unwrap(), 1, &own).unwrap();
+            Some(Arc::new(Credentials::open(&own).unwrap()))
+        };
+        let (addr, mut incoming) = listen(credentials(Role::Replica, "r1"), 100);
+        let agent = Connector::new(credentials(Role::Agent, "n1"));
+        assert!(agent.for_raft().stream(&addr).await.unwrap().read_u8().await.is_err());
+        let replica = Connector::new(credentials(Role::Replica, "r2"));
+        let _raft = replica.for_raft().stream(&addr).await.unwrap();
+        let _other = replica.stream(&addr).await.unwrap();
+        for connections in [&mut incoming.raft, &mut incoming.clients] {
+            let connection = connections.next().await.unwrap().unwrap();
+            let certificate = connection.tracked.caller.certificate.as_ref().unwrap();
+            assert_eq!(certificate.identity.name, "r2");
+        }
     }
 }

@@ -6,7 +6,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use nix::sys::resource::{Resource, getrlimit};
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use rowen_state::NodeId;
 use tonic::Status;
 
@@ -47,10 +47,29 @@ impl Limited {
     }
 }
 
-/// All connections that a replica has room for. They may take a quarter of the files that this process may open.
+/// The soft limit of open files that a replica asks for. It also bounds the memory of unauthenticated connections, so it
+/// is not raised to the hard limit, which is often a million.
+const WANTED_FILES: u64 = 65_536;
+
+/// Raises the soft limit of open files, which is often only 1,024, as far as the hard limit allows.
+pub(crate) fn raise_open_files() {
+    if let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE)
+        && let Err(error) =
+            setrlimit(Resource::RLIMIT_NOFILE, soft.max(hard.min(WANTED_FILES)), hard)
+    {
+        tracing::warn!("cannot raise the limit of {soft} open files: {error}");
+    }
+}
+
+/// How many files this process may open.
+pub(crate) fn open_files() -> usize {
+    let (soft, _) = getrlimit(Resource::RLIMIT_NOFILE).unwrap_or((1_024, 1_024));
+    soft.min(u32::MAX.into()) as usize
+}
+
+/// The limit for unauthenticated connections: a quarter of the files that this process may open.
 pub(crate) fn most_connections() -> usize {
-    let (descriptors, _) = getrlimit(Resource::RLIMIT_NOFILE).unwrap_or((1_024, 1_024));
-    usize::try_from(descriptors / 4).unwrap_or(usize::MAX).max(16)
+    (open_files() / 4).max(16)
 }
 
 /// What is counted, and for which caller.

@@ -106,7 +106,7 @@ pub fn init(config: &Config) -> BoxFuture<'_, anyhow::Result<u64>> {
         found_authority(config)?;
         let identity = Identity::founder(config)?;
         identity.save(&config.data)?;
-        let (replica, _) = open(config, identity, &Connector::default()).await?;
+        let (replica, _) = open(config, identity, &Connector::default(), None).await?;
         replica.shutdown().await;
         Ok(identity.replica)
     })
@@ -145,12 +145,13 @@ pub fn restore(config: &Config, bytes: &[u8], longest_lease: Duration) -> anyhow
     }
     refuse_used(config)?;
     let since = (unix_s(), config.timing.initial(), longest_ms);
-    let Reborn { index, snapshot, records, member } = reborn(bytes, config.address(), since)?;
+    let Reborn { index, snapshot, records, segments, member } =
+        reborn(bytes, config.address(), since)?;
     let id = member.id;
     // The restored cluster gets an id of its own. Replicas of the old one that still run somewhere cannot join it.
     let identity = Identity { replica: id.0, ..Identity::founder(config)? };
     let raft = raft_config(config, identity);
-    rowen_raft::seed(&raft, index, &snapshot, records.into_iter(), member)?;
+    rowen_raft::seed(&raft, index, &snapshot, records.into_iter(), &segments, member)?;
     identity.save(&config.data)?;
     Ok(id.0)
 }
@@ -165,17 +166,20 @@ pub(crate) async fn restore_on(
     (unix_s, longest_ms): (u64, u64),
 ) -> anyhow::Result<()> {
     let since = (unix_s, config.timing.initial(), longest_ms);
-    let Reborn { index, snapshot, records, member } = reborn(bytes, config.address(), since)?;
+    let Reborn { index, snapshot, records, segments, member } =
+        reborn(bytes, config.address(), since)?;
     raft.id = member.id;
-    rowen_raft::seed_on(disk, raft, (index, &snapshot), records.into_iter(), member).await?;
+    rowen_raft::seed_on(disk, raft, (index, &snapshot), records.into_iter(), &segments, member)
+        .await?;
     Ok(())
 }
 
 /// What the first replica of a restored cluster begins with.
-struct Reborn {
+struct Reborn<'a> {
     index: u64,
     snapshot: Vec<u8>,
     records: Vec<ArchiveRecord>,
+    segments: Vec<(u64, &'a [u8])>,
     member: Member,
 }
 
@@ -183,15 +187,16 @@ fn reborn(
     bytes: &[u8],
     addr: String,
     (unix_s, timing, longest_ms): (u64, Timing, u64),
-) -> anyhow::Result<Reborn> {
+) -> anyhow::Result<Reborn<'_>> {
     let backup = backup::read(bytes)?;
     let (cluster, id, written) = backup.cluster.reincarnate(&addr, unix_s, timing, longest_ms);
     let written =
         written.into_iter().map(|record| ArchiveRecord { key: record.key, value: record.value });
     let records = backup.records.into_iter().chain(written).collect();
+    let segments = backup.segments.into_iter().map(|(first, at)| (first, &bytes[at])).collect();
     let member = Member { id: ReplicaId(id.0), addr };
     let (index, snapshot) = (cluster.applied(), cluster.to_snapshot()?);
-    Ok(Reborn { index, snapshot, records, member })
+    Ok(Reborn { index, snapshot, records, segments, member })
 }
 
 /// Opens the folder's replica. The first replica of a new cluster begins the Raft group, unless it has done so already.
@@ -199,12 +204,14 @@ pub(crate) async fn open(
     config: &Config,
     identity: Identity,
     connector: &Connector,
+    runtime: Option<tokio::runtime::Handle>,
 ) -> anyhow::Result<(Replica, Feed)> {
     let (machine, feed) = ClusterStateMachine::new();
     let id = ReplicaId(identity.replica);
-    let (disk, connector) = (Arc::new(RealDisk::default()), connector.clone());
+    let (disk, connector) = (Arc::new(RealDisk::default()), connector.for_raft());
     let dial = dial_by(move |endpoint| connector.connect_lazy(endpoint));
-    let replica = Replica::open_on(raft_config(config, identity), machine, disk, dial)
+    let raft = ReplicaConfig { runtime, ..raft_config(config, identity) };
+    let replica = Replica::open_on(raft, machine, disk, dial)
         .await
         .with_context(|| format!("data: cannot open {}", config.data.display()))?;
     if identity.founder && !replica.is_initialized().await? {

@@ -1,0 +1,207 @@
+//! Tracks each caller's identity, and closes a connection when its certificate or token expires or is revoked.
+//!
+//! One task checks all connections. A timer in each connection would wake thousands of idle tasks every second.
+
+use std::{
+    net::SocketAddr,
+    sync::{Arc, Mutex, MutexGuard, Weak},
+    time::Duration,
+};
+
+use rowen_api::Revocation;
+use rowen_state::Cluster;
+use rowen_tls::Certificate;
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep},
+};
+use tonic::Status;
+
+use super::{closer::Closer, strangers::Visit};
+use crate::{
+    auth::{
+        limits::{Limited, Limits, Permit},
+        principal::{Principal, Proof},
+    },
+    consensus::state_machine::Views,
+    leader::clock::unix_s,
+    lock,
+};
+
+/// How long a caller with a certificate may take to send its first request.
+const FIRST_REQUEST: Duration = Duration::from_secs(10);
+/// How long a stranger may stay connected. It can only ask whether the replica is healthy.
+const VISIT: Duration = Duration::from_secs(60);
+/// How often each connection is checked. A revoked certificate works for that much longer.
+const LOOK: Duration = Duration::from_secs(2);
+/// After a revocation, how long the console has to send its last event before the connection is closed.
+const LAST_EVENT: Duration = Duration::from_secs(1);
+
+/// The other end of a connection.
+#[derive(Clone, Debug)]
+pub(crate) struct Caller {
+    pub(crate) addr: SocketAddr,
+    /// Already checked by the TLS handshake. `None`: the caller has shown none, or the replica runs without TLS.
+    pub(crate) certificate: Option<Arc<Certificate>>,
+    pub(crate) is_secure: bool,
+    known: Arc<Mutex<Known>>,
+}
+
+/// What the requests on a connection have shown of its caller.
+#[derive(Debug, Default)]
+struct Known {
+    /// Certificates and tokens of the requests that were allowed. The connection ends when one of them is revoked.
+    proofs: Vec<(Proof, Permit)>,
+    /// Set while the caller counts as a stranger.
+    visit: Option<Visit>,
+    /// Has a receiver for each open request to the console.
+    revocation: watch::Sender<Revocation>,
+}
+
+impl Caller {
+    /// A caller that has not presented a certificate.
+    pub(crate) fn new(addr: SocketAddr, is_secure: bool) -> Caller {
+        Caller { addr, certificate: None, is_secure, known: Arc::default() }
+    }
+
+    /// A caller without a connection.
+    #[cfg(test)]
+    pub(crate) fn test(addr: SocketAddr, identity: Option<&str>, is_secure: bool) -> Caller {
+        let certificate = identity.map(|identity| Certificate {
+            identity: identity.parse().unwrap(),
+            issued_s: 1_000,
+            expires_s: u64::MAX,
+        });
+        Caller { certificate: certificate.map(Arc::new), ..Caller::new(addr, is_secure) }
+    }
+
+    /// Takes note of a request that is allowed. Fails if the principal has too many connections.
+    pub(crate) fn asks(&self, principal: &Principal, limits: &Arc<Limits>) -> Result<(), Status> {
+        let mut known = self.known();
+        let is_known = known.proofs.iter().any(|(proof, _)| *proof == principal.proof);
+        if !is_known && !principal.rights.is_empty() {
+            let permit = limits.take(Limited::Connections, principal)?;
+            known.proofs.push((principal.proof.clone(), permit));
+            known.visit = None;
+        }
+        Ok(())
+    }
+
+    /// Returns a receiver that changes shortly before a revocation closes the connection.
+    pub(crate) fn watch_revocation(&self) -> watch::Receiver<Revocation> {
+        self.known().revocation.subscribe()
+    }
+
+    /// Counts the caller as a stranger until one of its requests is allowed.
+    pub(super) fn set_stranger(&self, visit: Visit) {
+        self.known().visit = Some(visit);
+    }
+
+    fn known(&self) -> MutexGuard<'_, Known> {
+        lock(&self.known)
+    }
+}
+
+/// The caller of an open connection.
+pub(super) struct Tracked {
+    pub(super) caller: Caller,
+    pub(super) closer: Arc<Closer>,
+    /// The deadline for the first authorized request.
+    until: Instant,
+}
+
+impl Tracked {
+    fn check(&self, view: &Cluster, now: Instant, now_s: u64) {
+        const REVOKED: &str = "its certificate or token was revoked";
+        let known = self.caller.known();
+        if known.proofs.is_empty() && now >= self.until {
+            self.closer.close("no authorized request arrived in time");
+        } else if self.caller.certificate.as_ref().is_some_and(|own| now_s > own.expires_s) {
+            self.closer.close("its certificate has expired");
+        } else if !known.proofs.iter().all(|(proof, _)| proof.holds(view)) {
+            let has_console = known.revocation.send(Revocation).is_ok();
+            if !has_console {
+                return self.closer.close(REVOKED);
+            }
+            let closer = self.closer.clone();
+            tokio::spawn(async move {
+                sleep(LAST_EVENT).await;
+                closer.close(REVOKED);
+            });
+        }
+    }
+}
+
+/// The callers of all open connections.
+#[derive(Default)]
+pub(super) struct Callers(Mutex<Vec<Weak<Tracked>>>);
+
+impl Callers {
+    /// Checks `caller` periodically until the result is dropped.
+    pub(super) fn track(&self, caller: Caller, closer: Arc<Closer>) -> Arc<Tracked> {
+        let patience = if caller.certificate.is_some() { FIRST_REQUEST } else { VISIT };
+        let tracked = Arc::new(Tracked { caller, closer, until: Instant::now() + patience });
+        lock(&self.0).push(Arc::downgrade(&tracked));
+        tracked
+    }
+
+    /// Closes the connections that may no longer stay open. Never returns.
+    pub(super) async fn run(&self, views: Views) {
+        loop {
+            sleep(LOOK).await;
+            // The list is taken out, so that new connections do not wait for the checks.
+            let mut all = std::mem::take(&mut *lock(&self.0));
+            let (view, now, now_s) = (views.borrow().clone(), Instant::now(), unix_s());
+            all.retain(|one| one.upgrade().inspect(|one| one.check(&view, now, now_s)).is_some());
+            lock(&self.0).append(&mut all);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::auth::principal::Right;
+
+    /// A caller whose token is not in the cluster's state, as after a revocation.
+    fn revoked() -> Caller {
+        let caller = Caller::test("192.0.2.1:1".parse().unwrap(), None, true);
+        let (rights, proof) = (&[Right::ReadJobs], Proof::Token([0; 32]));
+        let principal = Principal { rights, proof, ..Principal::own("ann") };
+        caller.asks(&principal, &Arc::default()).unwrap();
+        caller
+    }
+
+    /// Why the caller's connection is closed, and after how much simulated time.
+    async fn closed(caller: Caller) -> (&'static str, Duration) {
+        let (callers, began) = (Callers::default(), Instant::now());
+        let tracked = callers.track(caller, Arc::default());
+        tokio::select! {
+            () = callers.run(watch::channel(Arc::new(Cluster::newest())).1) => unreachable!(),
+            why = std::future::poll_fn(|context| tracked.closer.poll(context)) => (why, began.elapsed()),
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_revocation_reaches_the_console_before_the_connection_closes() {
+        let caller = revoked();
+        let (mut revocation, closed) = (caller.watch_revocation(), tokio::spawn(closed(caller)));
+        revocation.changed().await.unwrap();
+        let notified = Instant::now();
+        assert_eq!(closed.await.unwrap().0, "its certificate or token was revoked");
+        assert_eq!(notified.elapsed(), LAST_EVENT);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_revocation_closes_other_connections_at_the_next_check() {
+        assert_eq!(closed(revoked()).await, ("its certificate or token was revoked", LOOK));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_connection_without_an_authorized_request_is_closed() {
+        let why = "no authorized request arrived in time";
+        let caller = |identity| Caller::test("192.0.2.1:1".parse().unwrap(), identity, true);
+        assert_eq!(closed(caller(None)).await, (why, VISIT));
+        assert_eq!(closed(caller(Some("agent/n1"))).await, (why, FIRST_REQUEST));
+    }
+}
