@@ -24,7 +24,7 @@ struct Counter(u64);
 impl StateMachine for Counter {
     fn apply(&mut self, _index: u64, _entry: &[u8]) -> Applied {
         self.0 += 1;
-        Applied { reply: self.0.to_le_bytes().to_vec(), records: Vec::new() }
+        Applied { reply: self.0.to_le_bytes().to_vec(), ..Applied::default() }
     }
 
     fn applied(&mut self, _index: u64) {}

@@ -174,6 +174,10 @@ mod tests {
         }
     }
 
+    fn no_blobs() -> Arc<crate::Blobs> {
+        Arc::new(crate::Blobs::open(Arc::new(SimDisk::new(0)), Path::new("/")).unwrap())
+    }
+
     struct Builder;
 
     impl StoreBuilder<TypeConfig, LogStore, Applier, TempDir> for Builder {
@@ -184,7 +188,13 @@ mod tests {
             let archive = Arc::new(Archive::open(&dir.path().join("archive"), SMALL).unwrap());
             let snapshots = Snapshots::open(disk, &dir.path().join("snapshots"), 0).unwrap();
             let snapshots = Arc::new(snapshots);
-            let applier = Applier::new(Box::new(Nothing), archive.clone(), snapshots.clone(), true);
+            let applier = Applier::new(
+                Box::new(Nothing),
+                archive.clone(),
+                no_blobs(),
+                snapshots.clone(),
+                true,
+            );
             Ok((dir, LogStore { wal, archive, snapshots }, applier))
         }
     }
@@ -203,7 +213,7 @@ mod tests {
         let archive = Arc::new(archive);
         let snapshots = Arc::new(Snapshots::open(disk, &dir.join("snapshots"), 0).unwrap());
         let mut applier =
-            Applier::new(Box::new(Nothing), archive.clone(), snapshots.clone(), false);
+            Applier::new(Box::new(Nothing), archive.clone(), no_blobs(), snapshots.clone(), false);
         let mut log = LogStore { wal: wal.clone(), archive: archive.clone(), snapshots };
         let last = log_id(1, 3);
         let entry = |index| Entry { log_id: log_id(1, index), payload: EntryPayload::Blank };

@@ -16,6 +16,7 @@ use tokio::task::JoinHandle;
 
 use crate::{
     archive::{Archive, ArchiveError, ArchiveRecord, Indexed},
+    blobs::{Blob, Blobs},
     snapshots::Snapshots,
     types::{
         Entry, LogId, Reply, Snapshot, SnapshotBytes, SnapshotMeta, StoredMembership, TypeConfig,
@@ -29,6 +30,8 @@ pub struct Applied {
     pub reply: Vec<u8>,
     /// Records to keep in the archive of every replica.
     pub records: Vec<ArchiveRecord>,
+    /// A file that is on this replica's disk before the entry counts as applied.
+    pub blob: Option<Blob>,
 }
 
 /// The replicated state, implemented by the caller of this crate. Its methods are called from one
@@ -75,6 +78,7 @@ pub(crate) struct Applier {
     last: Option<LogId>,
     membership: StoredMembership,
     archive: Arc<Archive>,
+    blobs: Arc<Blobs>,
     snapshots: Arc<Snapshots>,
     /// Writes the archive's records out, while entries are applied.
     spilling: Option<JoinHandle<Result<(), ArchiveError>>>,
@@ -94,6 +98,7 @@ impl Applier {
     pub(crate) fn new(
         machine: Box<dyn StateMachine>,
         archive: Arc<Archive>,
+        blobs: Arc<Blobs>,
         snapshots: Arc<Snapshots>,
         may_block: bool,
     ) -> Applier {
@@ -103,6 +108,7 @@ impl Applier {
             last: None,
             membership: StoredMembership::default(),
             archive,
+            blobs,
             snapshots,
             spilling: None,
             may_block,
@@ -152,6 +158,13 @@ impl Applier {
         self.spill().await
     }
 
+    /// No snapshot can cover the entry before this returns, so the log is never purged ahead of a blob.
+    async fn write_blob(&mut self, blob: Blob) -> io::Result<()> {
+        let blobs = Arc::clone(&self.blobs);
+        let write = move || blobs.write(blob.id, &blob.bytes).map_err(io::Error::other);
+        if self.may_block { tokio::task::spawn_blocking(write).await? } else { write() }
+    }
+
     /// Has the archive write its records to the database once there are many in memory. Entries are
     /// applied meanwhile, unless far too many records have come in since.
     async fn spill(&mut self) -> io::Result<()> {
@@ -190,7 +203,10 @@ impl RaftStateMachine<TypeConfig> for Applier {
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
             let index = entry.log_id.index();
-            let Applied { reply, records } = self.apply_entry(entry)?;
+            let Applied { reply, records, blob } = self.apply_entry(entry)?;
+            if let Some(blob) = blob {
+                self.write_blob(blob).await?;
+            }
             batch.records.extend(records.into_iter().map(|record| Indexed { index, record }));
             batch.replies.extend(responder.map(|responder| (responder, Reply(reply))));
             batch.entries += 1;

@@ -7,7 +7,7 @@ use openraft::BasicNode;
 use tokio::sync::oneshot;
 
 use crate::{
-    ArchiveRecord, Member, OpenError, ReplicaConfig, WalError,
+    ArchiveRecord, Blobs, Member, OpenError, ReplicaConfig, WalError,
     archive::{Archive, Indexed},
     codec,
     disk::{Disk, RealDisk},
@@ -26,12 +26,14 @@ const TERM: u64 = 1;
 const PIECE: usize = 1_000;
 
 /// Makes the empty folder of `config` into that of a group whose one member is `member`, whose
-/// state is `snapshot` at `index` and whose archive holds `records`. Blocks its thread.
+/// state is `snapshot` at `index`, and which has the archive `records` and these `blobs`. Blocks
+/// its thread.
 pub fn seed(
     config: &ReplicaConfig,
     index: u64,
     snapshot: &[u8],
     records: impl Iterator<Item = ArchiveRecord>,
+    blobs: &[(u64, &[u8])],
     member: Member,
 ) -> Result<(), OpenError> {
     let dir = config.dir.as_path();
@@ -44,7 +46,7 @@ pub fn seed(
         return Err(OpenError::Config { field: "dir", fix });
     }
     // The log writes on a thread of its own, so nothing here needs a tokio runtime.
-    futures::executor::block_on(seed_on(disk, config, (index, snapshot), records, member))
+    futures::executor::block_on(seed_on(disk, config, (index, snapshot), records, blobs, member))
 }
 
 /// Like [`seed`], on a given disk, whose folder must be empty. On a real disk it blocks its task.
@@ -53,6 +55,7 @@ pub async fn seed_on(
     config: &ReplicaConfig,
     (index, snapshot): (u64, &[u8]),
     records: impl Iterator<Item = ArchiveRecord>,
+    blobs: &[(u64, &[u8])],
     member: Member,
 ) -> Result<(), OpenError> {
     config.check()?;
@@ -71,6 +74,8 @@ pub async fn seed_on(
     disk.sync_dir(dir).map_err(fail)?;
 
     write_archive(&disk, config, index, records)?;
+    let store = Blobs::open(disk.clone(), dir)?;
+    blobs.iter().try_for_each(|(id, bytes)| store.write(*id, bytes))?;
     write_snapshot(disk.clone(), config, index, snapshot, member)?;
     write_log(disk.clone(), config, index).await?;
 

@@ -20,6 +20,30 @@ pub fn record_digest(key: &[u8], value: &[u8]) -> u128 {
 }
 
 impl Cluster {
+    /// A hash of the rows that the planner reads. Unlike the [state hash](Cluster::state_hash), it does not change with
+    /// the clock or the log index. It is neither stored nor compared between replicas.
+    pub fn planning_digest(&self) -> u128 {
+        let (policy, tripped_ms, care) = self.care.digests();
+        let digests = [
+            self.nodes.digest(),
+            self.jobs.digest(),
+            self.fillers.digest(),
+            self.allocations.digest(),
+            self.queues.digest(),
+            self.reservations.digest(),
+            self.buyers.digest(),
+            self.leases.digest(),
+            self.health.digest(),
+            self.derived.fabric_hash,
+            self.derived.market_hash,
+            policy,
+            care,
+            tripped_ms.map_or(0, u128::from),
+            self.meta.unsure_jobs.into(),
+        ];
+        digests.into_iter().fold(0, u128::wrapping_add)
+    }
+
     /// The hash of the whole state. All replicas that have applied the log up to the same index have the same hash.
     pub fn state_hash(&self) -> u128 {
         let mut bytes = Vec::with_capacity(256);
@@ -68,6 +92,9 @@ impl Cluster {
         if self.has(Feature::Steps) {
             codec::canonical(&self.steps.digest(), &mut bytes);
         }
+        if self.has(Feature::BillingStore) {
+            codec::canonical(&self.stored_months.digest(), &mut bytes);
+        }
         xxh3_128(&bytes)
     }
 
@@ -114,6 +141,7 @@ impl Cluster {
         self.buyers.settle(version);
         self.leases.settle(version);
         self.billing.settle(version);
+        self.stored_months.settle(version);
         self.goodput.settle(version);
         self.hosted.settle(version);
         self.care.settle(version);

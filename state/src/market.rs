@@ -3,12 +3,15 @@
 //! This module defines the operator's settings and the market commands. `apply/market.rs` executes the commands.
 
 pub(crate) mod billing;
+mod billing_index;
 mod gpu_hours;
 mod invoice;
 mod lease;
 mod price;
 mod promises;
 mod sale_rules;
+mod segment;
+mod store;
 mod tokens;
 mod views;
 
@@ -25,6 +28,9 @@ pub use price::{Discount, LeaseKind, Price, Tariff, micros};
 pub(crate) use promises::Listed;
 pub use promises::{Promise, Wish};
 pub use sale_rules::SaleRules;
+pub use segment::{MissingRecords, ReadSegment, Segment, SegmentFile};
+pub use store::SEGMENT_RECORDS;
+pub(crate) use store::StoredMonth;
 pub(crate) use tokens::PICOS_PER_MICRO;
 pub use tokens::{
     RateLimits, TokenCharge, TokenCounts, TokenPrice, TokenRates, TokenSum, TokenType, tier_name,

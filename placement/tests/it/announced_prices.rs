@@ -38,6 +38,6 @@ fn each_hour_costs_its_announced_price_and_later_announcements_change_no_lease()
     world.pass(30_000);
     world.pass(4 * HOUR_MS);
     let buyer = world.cluster.buyer_named("acme").unwrap().id;
-    let rows = world.cluster.invoice(buyer, DECEMBER_MS).rows;
+    let rows = world.cluster.invoice(buyer, DECEMBER_MS, &|_, _| None).unwrap().rows;
     assert_eq!(rows.iter().map(|row| row.amount_micros).sum::<i128>(), 11_000_000);
 }

@@ -110,8 +110,10 @@ impl World {
 
     /// The rows of December: what is billed, in GPU-minutes and micro-dollars.
     fn december(&self) -> Vec<(Billed, u64, i128)> {
-        let invoice =
-            self.cluster.invoice(self.cluster.buyer_named("acme").unwrap().id, DECEMBER_MS);
+        let invoice = self
+            .cluster
+            .invoice(self.cluster.buyer_named("acme").unwrap().id, DECEMBER_MS, &|_, _| None)
+            .unwrap();
         invoice
             .rows
             .iter()

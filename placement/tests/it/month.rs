@@ -191,7 +191,7 @@ fn every_invoice_equals_the_check_and_the_ledger() {
         for buyer in cluster.buyers().values() {
             let (mut priced_ms, mut corrected_micros) = ([0; 3], 0);
             for (month, from_ms) in [("2026-12", DECEMBER_MS), ("2027-01", JANUARY_MS)] {
-                let invoice = cluster.invoice(buyer.id, from_ms);
+                let invoice = cluster.invoice(buyer.id, from_ms, &|_, _| None).unwrap();
                 assert_eq!(
                     invoice.total_micros(),
                     checked(&events, &buyer.spec.tenant, month),

@@ -26,8 +26,11 @@ impl World {
     }
 
     fn credited_gpu_s(&self) -> u64 {
-        let rows =
-            self.cluster.invoice(self.cluster.buyer_named("acme").unwrap().id, DECEMBER_MS).rows;
+        let rows = self
+            .cluster
+            .invoice(self.cluster.buyer_named("acme").unwrap().id, DECEMBER_MS, &|_, _| None)
+            .unwrap()
+            .rows;
         rows.iter()
             .filter(|row| row.of.unwrap().2 == Billed::Credit)
             .map(|row| row.gpu_ms / 1_000)
@@ -126,8 +129,10 @@ fn a_shrinking_lease_loses_only_the_needed_nodes_and_pays_for_what_it_had() {
     assert_eq!(world.cluster.leases().get(id).unwrap().gpus, 16);
     world.pass(48 * MINUTE_MS);
     let buyer = world.cluster.buyer_named("acme").unwrap();
-    let (invoice, due) =
-        (world.cluster.invoice(buyer.id, DECEMBER_MS), (16 * 60 + 8 * 12) * 1_390_000 / 60);
+    let (invoice, due) = (
+        world.cluster.invoice(buyer.id, DECEMBER_MS, &|_, _| None).unwrap(),
+        (16 * 60 + 8 * 12) * 1_390_000 / 60,
+    );
     for micros in [invoice.total_micros(), invoice.balance_micros, buyer.owes_micros()] {
         assert!((micros - due).abs() <= 2, "{micros} instead of {due}");
     }

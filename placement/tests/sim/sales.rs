@@ -262,7 +262,10 @@ impl Market<'_> {
 
     fn check_invoice(&mut self) {
         let Settings { rules, address, .. } = self.settings;
-        let invoice = self.cluster.invoice(self.cluster.buyer_named("acme").unwrap().id, START_MS);
+        let invoice = self
+            .cluster
+            .invoice(self.cluster.buyer_named("acme").unwrap().id, START_MS, &|_, _| None)
+            .expect("no segments");
         let is = (invoice.seller, invoice.seller_address, invoice.buyer_address, invoice.due_ms);
         let due_ms = START_MS + 30 * DAY_MS + rules.payment_term_ms.unwrap_or(30 * DAY_MS);
         let set = (rules.seller.clone(), rules.seller_address.0.clone(), address.clone(), due_ms);

@@ -42,7 +42,11 @@ impl StateMachine for Keeper {
             key: [b"entry/", entry].concat(),
             value: index.to_string().into_bytes(),
         };
-        Applied { reply: seen.entries.len().to_string().into_bytes(), records: vec![record] }
+        Applied {
+            reply: seen.entries.len().to_string().into_bytes(),
+            records: vec![record],
+            blob: None,
+        }
     }
 
     fn applied(&mut self, _index: u64) {

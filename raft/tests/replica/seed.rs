@@ -27,7 +27,7 @@ async fn a_seeded_folder_opens_as_a_group_of_one() {
     let config = config(7, &dir.path().join("data"));
     let state = snapshot(&[b"one", b"two"]);
     let address = member(7, "127.0.0.1:1");
-    seed(&config, 41_000, &state, records(2_500), address.clone()).unwrap();
+    seed(&config, 41_000, &state, records(2_500), &[], address.clone()).unwrap();
 
     let (replica, keeper) = lone(config.clone()).await;
     assert!(replica.is_initialized().await.unwrap());
@@ -46,7 +46,7 @@ async fn a_seeded_folder_opens_as_a_group_of_one() {
     let (replica, keeper) = lone(config.clone()).await;
     assert_eq!(keeper.len(), 3, "it goes on like any other");
     replica.shutdown().await;
-    let again = seed(&config, 1, &state, records(0), address).unwrap_err().to_string();
+    let again = seed(&config, 1, &state, records(0), &[], address).unwrap_err().to_string();
     assert!(again.contains("is not empty; choose another directory"), "{again}");
 }
 
@@ -54,12 +54,12 @@ async fn a_seeded_folder_opens_as_a_group_of_one() {
 async fn a_half_seeded_folder_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let config = config(1, &dir.path().join("data"));
-    let wrong = seed(&config, 5, b"", records(0), member(2, "127.0.0.1:1")).unwrap_err();
+    let wrong = seed(&config, 5, b"", records(0), &[], member(2, "127.0.0.1:1")).unwrap_err();
     assert_eq!(
         wrong.to_string(),
         "id: the member is replica 2, but the directory belongs to replica 1"
     );
-    seed(&config, 5, &snapshot(&[]), records(0), member(1, "127.0.0.1:1")).unwrap();
+    seed(&config, 5, &snapshot(&[]), records(0), &[], member(1, "127.0.0.1:1")).unwrap();
     // As if it had died before the end.
     std::fs::write(config.dir.join("UNFINISHED"), b"").unwrap();
     let refused = Replica::open(config, Keeper::default()).await.err().unwrap();

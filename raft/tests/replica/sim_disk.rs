@@ -98,7 +98,7 @@ async fn a_restored_folder_that_was_served_stays_one() {
     let restore = async |disk: &SimDisk| {
         let (config, member) = (config(1, dir), member(1, "127.0.0.1:1"));
         let disk = Arc::new(disk.process());
-        seed_on(disk, &config, (500, b""), std::iter::empty(), member).await
+        seed_on(disk, &config, (500, b""), std::iter::empty(), &[], member).await
     };
     let mut served = 0;
     for step in 1.. {

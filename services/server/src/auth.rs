@@ -58,6 +58,7 @@ const RULES: &[(&str, &str, Right)] = &[
     ("rowen.raft.v1.RaftTransport", "Append", Replicate),
     ("rowen.raft.v1.RaftTransport", "AppendStream", Replicate),
     ("rowen.raft.v1.RaftTransport", "Archive", Replicate),
+    ("rowen.raft.v1.RaftTransport", "Blob", Replicate),
     ("rowen.raft.v1.RaftTransport", "PreVote", Replicate),
     ("rowen.raft.v1.RaftTransport", "ReadIndex", Replicate),
     ("rowen.raft.v1.RaftTransport", "Snapshot", Replicate),

@@ -1,7 +1,7 @@
 //! [`Core`] combines the state and the planner, and performs no IO. The same core runs in `rowen serve`, in `rowen sim`
 //! and in the `chaos` crate's simulations.
 
-use rowen_placement as placement;
+pub use rowen_placement::Planner;
 use rowen_state::{
     Allocation, Cluster, Command, Effect, Entry, NodeId, Record, Refusal, Replan, Reply,
     SnapshotError,
@@ -24,6 +24,8 @@ pub struct Step {
     pub answer: Answer,
     /// For the archive. Every replica writes them.
     pub records: Vec<Record>,
+    /// For the billing store. Every replica writes it.
+    pub segment: Option<rowen_state::SegmentFile>,
     /// What has to be done outside the state. Only the leader does it.
     pub effects: Vec<Effect>,
     /// Which waiting jobs may be able to start now.
@@ -53,6 +55,7 @@ impl Core {
         Step {
             answer: outcome.answer.expect("apply always returns a reply"),
             records: outcome.records,
+            segment: outcome.segment,
             effects: outcome.effects,
             replan: outcome.replan,
         }
@@ -67,30 +70,6 @@ impl Core {
     pub fn restore(&mut self, bytes: &[u8]) -> Result<(), SnapshotError> {
         self.cluster = Cluster::from_snapshot(bytes)?;
         Ok(())
-    }
-}
-
-/// Makes one plan after the other. It remembers which jobs have to wait, so that it need not look at all of them each
-/// time.
-#[derive(Debug, Default)]
-pub struct Planner {
-    /// `None`: all waiting jobs have to be looked at.
-    waiting: Option<placement::Waiting>,
-}
-
-impl Planner {
-    /// The next plan. `None`: there is nothing to do. `replan`: how much has to be planned anew because of what has
-    /// changed since the last plan.
-    pub fn plan(&mut self, cluster: &Cluster, replan: Replan) -> Option<Command> {
-        let waiting = self.waiting.take().filter(|_| replan < Replan::All);
-        let (plan, waiting) = placement::plan_new(cluster, waiting.as_ref());
-        self.waiting = waiting;
-        (!plan.decisions.is_empty()).then_some(Command::CommitPlan(plan))
-    }
-
-    /// Has to be called if a part of the last plan was rejected.
-    pub fn forget(&mut self) {
-        self.waiting = None;
     }
 }
 

@@ -1,6 +1,7 @@
 //! The data directory, backups and offline replay.
 
 pub mod backup;
+pub(crate) mod billing;
 pub(crate) mod data_dir;
 pub(crate) mod hourly_backups;
 pub(crate) mod replay;

@@ -32,7 +32,11 @@ impl Cluster {
             Hosting::ConfirmKeys(keys) => self.confirm_keys(keys.as_deref(), by).map(Reply::Count),
             Hosting::SetPrice(price) => self.set_token_price(price),
             Hosting::Ration { model, limits } => self.ration(model, *limits),
-            Hosting::Report(report) => self.report_tokens(report).map(Reply::Count),
+            Hosting::Report(report) => {
+                let reported = self.report_tokens(report)?;
+                self.store_token_records(outcome);
+                Ok(Reply::Count(reported))
+            }
             Hosting::Scale(all) => {
                 all.iter().for_each(|scaling| self.autoscale(scaling, outcome));
                 Ok(Reply::Done)

@@ -61,7 +61,12 @@ impl Cluster {
         self.texts.rise();
         self.buyers.rise();
         self.leases.rise();
-        self.billing.rise();
+        // Before the billing store, the state can have millions of records, which one entry must not rehash. Their bytes
+        // are the same in both versions.
+        if Feature::BillingStore.since() != to {
+            self.billing.rise();
+        }
+        self.stored_months.rise();
         self.goodput.rise();
         self.hosted.rise();
         self.care.rise(to);

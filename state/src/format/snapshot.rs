@@ -47,6 +47,7 @@ pub(crate) struct Snapshot {
     pub(crate) care: Since<4, CareRows>,
     pub(crate) steps: Since<4, Vec<crate::JobStep>>,
     pub(crate) goodput: Since<4, Vec<crate::GoodputRow>>,
+    pub(crate) stored_months: Since<5, Vec<crate::market::StoredMonth>>,
 }
 
 /// Why bytes cannot be used as a snapshot.
@@ -107,6 +108,7 @@ impl Cluster {
             care: Since(self.care.rows()),
             steps: Since(self.steps.values().cloned().collect()),
             goodput: Since(self.goodput.values().cloned().collect()),
+            stored_months: Since(self.stored_months.values().cloned().collect()),
         };
         Ok(codec::encode(self.meta.version, snapshot)?)
     }
@@ -136,6 +138,7 @@ impl Cluster {
         fill(&mut cluster.billing, snapshot.billing, version, |record| record.number);
         fill(&mut cluster.steps, snapshot.steps.0, version, |step| step.id);
         fill(&mut cluster.goodput, snapshot.goodput.0, version, crate::GoodputRow::key);
+        fill(&mut cluster.stored_months, snapshot.stored_months.0, version, |month| month.from_ms);
         cluster.hosted = Hosted::from_rows(snapshot.hosted.0, version);
         cluster.care = CareState::from_rows(snapshot.care.0, version);
         cluster.market = Arc::new(snapshot.market);

@@ -1,5 +1,7 @@
-//! Billing records: the events of each lease, and the billed GPU time and tokens. Records are rows in the state, so
-//! every replica and backup contains them. Retention is based on time.
+//! Billing records: the events of each lease, and the billed GPU time and tokens. Records start as rows in the state,
+//! and `store.rs` later moves the token records to the billing store. Retention is based on time.
+
+use std::ops::Range;
 
 use jiff::{Timestamp, ToSpan, tz::TimeZone};
 use rowen_planted::{Bug, planted};
@@ -256,7 +258,9 @@ pub(crate) fn month_end_ms(unix_ms: u64) -> u64 {
 }
 
 impl Cluster {
-    /// The billing records with numbers above `after`, in that order: those of one buyer, or all.
+    /// The billing records in the state with numbers above `after`, in that order: those of one buyer, or all.
+    ///
+    /// Token records that have moved to the billing store are not included. See [`Cluster::billing_page`].
     pub fn billing(
         &self,
         buyer: Option<BuyerId>,
@@ -264,8 +268,25 @@ impl Cluster {
     ) -> Box<dyn Iterator<Item = &BillingRecord> + '_> {
         let first = after.saturating_add(1);
         let Some(buyer) = buyer else { return Box::new(self.billing.values_from(first)) };
-        let numbers = self.derived.market.billing.range((buyer, first)..=(buyer, u64::MAX));
+        let numbers =
+            self.derived.market.billing.by_buyer.range((buyer, first)..=(buyer, u64::MAX));
         Box::new(numbers.filter_map(|(_, number)| self.billing.get(*number)))
+    }
+
+    /// A buyer's records in the state whose [`BillingRecord::counts_ms`] is in `span`, ordered by number.
+    pub(super) fn billing_during(&self, buyer: BuyerId, span: Range<u64>) -> Vec<&BillingRecord> {
+        let index = &self.derived.market.billing.by_time;
+        let found = index.range((buyer, span.start, 0)..(buyer, span.end, 0));
+        let mut records: Vec<_> = found.filter_map(|(.., at)| self.billing.get(*at)).collect();
+        records.sort_unstable_by_key(|record| record.number);
+        records
+    }
+
+    /// The last purchase or extension of a record's lease before that record.
+    pub(super) fn purchase_before(&self, record: &BillingRecord) -> Option<&Fact> {
+        let index = &self.derived.market.billing.purchases;
+        let (lease, number) = index.get_prev(&(record.lease, record.number))?;
+        self.billing.get(*number).filter(|_| *lease == record.lease).map(|bought| &bought.fact)
     }
 
     pub(crate) fn write_fact(
@@ -277,9 +298,15 @@ impl Cluster {
     ) {
         self.meta.last_billing += 1;
         let (number, incarnation) = (self.meta.last_billing, self.meta.incarnation);
-        self.billing
-            .insert(number, BillingRecord { number, incarnation, at_ms, buyer, lease, fact });
-        self.derived.market.billing.insert((buyer, number));
+        let record = BillingRecord { number, incarnation, at_ms, buyer, lease, fact };
+        self.derived.market.billing.add(&record);
+        self.billing.insert(number, record);
+    }
+
+    pub(super) fn remove_record(&mut self, number: u64) -> BillingRecord {
+        let record = self.billing.remove(number).expect("the caller looked it up");
+        self.derived.market.billing.remove(&record);
+        record
     }
 
     /// Writes a record about a lease that is true from now on.
@@ -349,14 +376,16 @@ impl Cluster {
 
     /// Removes the billing records that are older than the rules keep them.
     pub(crate) fn forget_billing(&mut self) {
-        let is_old =
-            |record: &&BillingRecord| record.at_ms + self.market.rules.keep_ms < self.meta.now_ms;
-        let old =
-            self.billing.values().take_while(is_old).map(|record| (record.buyer, record.number));
-        for (buyer, number) in old.collect::<Vec<_>>() {
-            self.billing.remove(number);
-            self.derived.market.billing.remove(&(buyer, number));
+        let old = self.billing.values().take_while(|record| self.is_expired(record.at_ms));
+        for number in old.map(|record| record.number).collect::<Vec<_>>() {
+            self.remove_record(number);
         }
+        self.forget_segments();
+    }
+
+    /// Whether a record that was written at `at_ms` is older than the retention period.
+    pub(super) fn is_expired(&self, at_ms: u64) -> bool {
+        at_ms + self.market.rules.keep_ms < self.meta.now_ms
     }
 }
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::{
-    Billed, BillingRecord, Fact, Labels, LeaseKind, LeasePhase, PICOS_PER_MICRO, TokenCharge,
-    micros, month_end_ms,
+    Billed, BillingRecord, Fact, Labels, LeaseKind, LeasePhase, MissingRecords, PICOS_PER_MICRO,
+    ReadSegment, TokenCharge, micros, month_end_ms,
 };
 use crate::{BuyerId, Cluster, LeaseId};
 
@@ -101,9 +101,28 @@ impl InvoiceRow {
     }
 }
 
+/// Adds a token record to the rows of its charges.
+fn add_token_record(rows: &mut BTreeMap<TokenCharge, InvoiceRow>, record: &BillingRecord) {
+    let Fact::Tokens(sum) = &record.fact else { return };
+    for charge in sum.charges() {
+        let new = || InvoiceRow {
+            labels: Labels { name: sum.key_name.clone(), ..Labels::default() },
+            from_ms: sum.from_ms,
+            ..InvoiceRow::default()
+        };
+        let row = rows.entry(TokenCharge { count: 0, ..charge.clone() });
+        row.or_insert_with(new).add_tokens(record, charge);
+    }
+}
+
 impl Cluster {
-    /// The invoice for the month that begins at `from_ms`.
-    pub fn invoice(&self, buyer: BuyerId, from_ms: u64) -> Invoice {
+    /// The invoice for the month that begins at `from_ms`. It reads only that month's segments from the billing store.
+    pub fn invoice(
+        &self,
+        buyer: BuyerId,
+        from_ms: u64,
+        read: ReadSegment,
+    ) -> Result<Invoice, MissingRecords> {
         let (to_ms, mut billed) = (month_end_ms(from_ms), self.clone());
         self.leases
             .values()
@@ -113,9 +132,12 @@ impl Cluster {
         billed.bill_hours(buyer);
         billed.bill_tokens(buyer);
         let mut tokens = BTreeMap::new();
-        let (mut bought, mut rows, mut corrections) =
-            (BTreeMap::new(), BTreeMap::new(), Vec::new());
-        for record in billed.billing(Some(buyer), 0) {
+        for segment in self.segments_of(buyer, from_ms) {
+            let records = segment.records(Some(buyer), read)?;
+            records.iter().for_each(|record| add_token_record(&mut tokens, record));
+        }
+        let (mut rows, mut corrections, mut payments) = (BTreeMap::new(), Vec::new(), Vec::new());
+        for record in billed.billing_during(buyer, from_ms..to_ms) {
             let (lease, begins_ms) = (record.lease, record.counts_ms());
             let row = |kind, billed, model: &str, (list_micros, price_micros)| InvoiceRow {
                 of: Some((lease, kind, billed)),
@@ -126,10 +148,6 @@ impl Cluster {
                 ..InvoiceRow::default()
             };
             match &record.fact {
-                Fact::Bought { kind, model, labels, .. } => {
-                    bought.insert(lease, (*kind, model.as_str(), Some(&**labels)));
-                }
-                _ if !(from_ms..to_ms).contains(&begins_ms) => {}
                 &Fact::Time { billed, gpu_ms, list_micros, price_micros, .. } => {
                     // The record of the purchase is gone if the lease lasts longer than records are kept.
                     let known = || {
@@ -137,11 +155,14 @@ impl Cluster {
                             .get(lease?)
                             .map(|one| (one.kind, one.model.as_str(), Some(&one.labels)))
                     };
-                    let (kind, model, labels) = bought
-                        .get(&lease)
-                        .copied()
-                        .or_else(known)
-                        .unwrap_or((LeaseKind::Reserved, "", None));
+                    let bought = match self.purchase_before(record) {
+                        Some(Fact::Bought { kind, model, labels, .. }) => {
+                            Some((*kind, model.as_str(), Some(&**labels)))
+                        }
+                        _ => None,
+                    };
+                    let (kind, model, labels) =
+                        bought.or_else(known).unwrap_or((LeaseKind::Reserved, "", None));
                     let prices = (list_micros, price_micros);
                     let new = || InvoiceRow {
                         labels: labels.cloned().unwrap_or_default(),
@@ -158,16 +179,10 @@ impl Cluster {
                         .or_insert_with(new)
                         .add(record, *gpu_ms);
                 }
-                Fact::Tokens(sum) => {
-                    for charge in sum.charges() {
-                        let new = || InvoiceRow {
-                            labels: Labels { name: sum.key_name.clone(), ..Labels::default() },
-                            from_ms: begins_ms,
-                            ..InvoiceRow::default()
-                        };
-                        let row = tokens.entry(TokenCharge { count: 0, ..charge.clone() });
-                        row.or_insert_with(new).add_tokens(record, charge);
-                    }
+                Fact::Tokens(_) => add_token_record(&mut tokens, record),
+                Fact::Payment(micros, reason) => {
+                    let at_ms = record.at_ms;
+                    payments.push(Payment { at_ms, micros: *micros, reason: reason.clone() });
                 }
                 Fact::Correction(micros, reason) => corrections.push(InvoiceRow {
                     labels: Labels { name: reason.clone(), ..Labels::default() },
@@ -184,15 +199,9 @@ impl Cluster {
             rows.into_values().chain(tokens.into_values()).chain(corrections).collect();
         rows.iter_mut()
             .for_each(|row| row.records.retain(|number| *number <= self.meta.last_billing));
-        let payments = self.billing(Some(buyer), 0).filter_map(|record| match &record.fact {
-            Fact::Payment(micros, reason) if (from_ms..to_ms).contains(&record.at_ms) => {
-                Some(Payment { at_ms: record.at_ms, micros: *micros, reason: reason.clone() })
-            }
-            _ => None,
-        });
-        let (payments, balance_micros) = (payments.collect(), billed.balance_micros(buyer, to_ms));
+        let balance_micros = billed.balance_micros(buyer, to_ms);
         let rules = &self.market.rules;
-        Invoice {
+        Ok(Invoice {
             seller: rules.seller.clone(),
             seller_address: rules.seller_address.0.clone(),
             buyer_address: self
@@ -206,18 +215,18 @@ impl Cluster {
             rows,
             payments,
             balance_micros,
-        }
+        })
     }
 
-    /// A buyer's balance at a past time. It is computed backward from today's, because old records may have expired.
+    /// A buyer's balance at the end of a month. It is computed backward from today's, because old records may have expired.
     fn balance_micros(&self, buyer: BuyerId, at_ms: u64) -> i128 {
         let live =
             self.leases.values().filter(|one| one.buyer == buyer && one.phase != LeasePhase::Over);
         let unbilled: i128 =
             live.map(|one| i128::from(one.amount_micros) - one.ledger.micros()).sum();
         let cost = |gpu_ms: u64, price: u64| micros(u128::from(gpu_ms) * u128::from(price)) as i128;
-        let later = || self.billing(Some(buyer), 0).filter(|record| record.counts_ms() >= at_ms);
-        let added = later().map(|record| match record.fact {
+        let later = self.billing_during(buyer, at_ms..u64::MAX);
+        let added = later.iter().map(|record| match record.fact {
             Fact::Time { billed: Billed::Credit, gpu_ms, price_micros, .. } => {
                 -cost(gpu_ms, price_micros)
             }
@@ -227,12 +236,13 @@ impl Cluster {
             Fact::Payment(micros, _) => -i128::from(micros),
             _ => 0,
         });
-        let later_picos = later().map(|record| match &record.fact {
+        let later_picos = later.iter().map(|record| match &record.fact {
             Fact::Tokens(sum) => sum.picos(),
             _ => 0,
         });
+        let later_picos = later_picos.sum::<u128>() + self.stored_picos(buyer, at_ms);
         let Some(buyer) = self.buyers.get(buyer) else { return 0 };
-        let tokens = (buyer.token_picos() - later_picos.sum::<u128>()) / PICOS_PER_MICRO;
+        let tokens = (buyer.token_picos() - later_picos) / PICOS_PER_MICRO;
         buyer.owes_for_gpus_micros() - unbilled - added.sum::<i128>() + tokens as i128
     }
 }

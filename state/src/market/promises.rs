@@ -56,7 +56,7 @@ pub(crate) struct Listed {
     pub(crate) waiting: OrdSet<(BuyerId, JobId)>,
     /// Buyers whose jobs have GPU time that is in no billing record yet.
     pub(crate) metered: OrdSet<BuyerId>,
-    pub(crate) billing: OrdSet<(BuyerId, u64)>,
+    pub(crate) billing: super::billing_index::BillingIndex,
 }
 
 impl Listed {
@@ -299,8 +299,8 @@ impl Cluster {
         listed.buyers = self.buyers.values().map(|one| (one.spec.tenant.clone(), one.id)).collect();
         listed.metered =
             self.buyers.values().filter(|one| !one.job_time.is_idle()).map(|one| one.id).collect();
-        listed.billing =
-            self.billing.values().map(|record| (record.buyer, record.number)).collect();
+        listed.billing = Default::default();
+        self.billing.values().for_each(|record| listed.billing.add(record));
         let moving = self
             .nodes
             .values()

@@ -158,7 +158,9 @@ fn check_invoices(
 ) {
     let mut owed: BTreeMap<&str, u128> = BTreeMap::new();
     for (month @ (tenant, from_ms), picos) in &model.billed {
-        let invoice = cluster.invoice(cluster.buyer_named(tenant).expect("a buyer").id, *from_ms);
+        let invoice = cluster
+            .invoice(cluster.buyer_named(tenant).expect("a buyer").id, *from_ms, &|_, _| None)
+            .expect("no segments");
         let charges = invoice.rows.iter().filter_map(|row| row.tokens.as_ref());
         let exact: u128 = charges.map(|one| u128::from(one.count * one.million_micros)).sum();
         assert_eq!(exact, *picos, "seed {seed}");

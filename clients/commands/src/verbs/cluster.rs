@@ -326,8 +326,8 @@ async fn download(session: &mut Session, out: &mut File, file: &Path) -> anyhow:
         out.write_all(&chunk.data).with_context(cannot)?;
         if chunk.lacks_history {
             note(
-                "the backup contains the complete state but only part of the history, which this \
-                 replica is still fetching; take another backup later, or use another replica",
+                "the backup contains the complete state but only part of the history or billing records, \
+                 which this replica is still fetching; take another backup later, or use another replica",
             );
         }
     }

@@ -2,6 +2,7 @@
 
 mod agents;
 mod apply;
+mod billing;
 mod bounds;
 mod cluster;
 mod commit;
@@ -61,6 +62,9 @@ enum What {
     /// Measure the per-job cost of decoding, applying and planning on one thread, without disk or network.
     #[command(after_help = "Example:\n  rowen bench apply --jobs 5000")]
     Apply(apply::Args),
+    /// Measure the size of the state after months of token billing.
+    #[command(after_help = "Example:\n  rowen bench billing --keys 100 --days 30")]
+    Billing(billing::Args),
     /// Measure the planner's decision latency on 1,024 to 131,072 GPUs.
     #[command(after_help = "Example:\n  rowen bench placement --gpus 8192 --gangs 8,512")]
     Placement(placement::Args),
@@ -117,6 +121,7 @@ async fn measure(args: Args) -> Result<ExitCode> {
             report(&args.common, async |at| faults::measure(&args, at).await).await
         }
         What::Apply(args) => report(&args.common, async |_| apply::measure(&args)).await,
+        What::Billing(args) => report(&args.common, async |_| billing::measure(&args)).await,
         What::Placement(args) => report(&args.common, async |_| placement::measure(&args)).await,
         What::Leases(args) => report(&args.common, async |_| leases::measure(&args)).await,
         What::Hostile(args) => {

@@ -104,11 +104,34 @@ pub(crate) async fn check_removal(server: &Server, gone: ReplicaId) -> Result<()
     }
     let (staying, silent) = silent_without(server, &view, gone).await;
     match keeps_majority(staying, silent.len()) {
-        true => Ok(()),
+        true => check_billing_store(server, &view, gone).await,
         false => Err(Status::failed_precondition(format!(
             "cannot remove replica {gone}: {staying} voters would remain, and {silent:?} are \
              unreachable, so there would be no quorum; start or remove those replicas first"
         ))),
+    }
+}
+
+/// Rejects the removal of a running replica whose billing store is more complete than that of every remaining voter.
+async fn check_billing_store(
+    server: &Server,
+    view: &Cluster,
+    gone: ReplicaId,
+) -> Result<(), Status> {
+    let group = server.replica.members();
+    let leaving = group.iter().find(|status| status.member.id.0 == gone.0);
+    let Some(leaving) = leaving.filter(|_| view.segments().next().is_some()) else { return Ok(()) };
+    let mut missing = Vec::new();
+    for status in [leaving].into_iter().chain(&staying_voters(view, &group, gone)) {
+        let answer = crate::problems::replicas::ask(server, status).await;
+        missing.push(answer.and_then(|answer| Some(answer.problems?.missing_segments)));
+    }
+    match (missing[0], missing[1..].iter().flatten().min()) {
+        (Some(own), Some(others)) if own < *others => Err(Status::failed_precondition(format!(
+            "cannot remove replica {gone}: the other replicas are still fetching billing records from it; try again \
+             when `rowen status` no longer reports this"
+        ))),
+        _ => Ok(()),
     }
 }
 

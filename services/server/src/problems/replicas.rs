@@ -30,7 +30,8 @@ pub(super) async fn list(server: &Server) -> (Vec<String>, Vec<String>) {
     (failures, upkeep)
 }
 
-async fn ask(server: &Server, status: &MemberStatus) -> Option<v1::Checkpoint> {
+/// A member's answer, with its problems. `None` if it does not answer.
+pub(crate) async fn ask(server: &Server, status: &MemberStatus) -> Option<v1::Checkpoint> {
     match status.member.id == server.replica.id() {
         true => Some(describe(server, true)),
         false => server.peers.problems(&status.member).await.ok(),

@@ -10,7 +10,7 @@ use rowen_state::{
 };
 use tonic::{Request, Response, Status};
 
-use super::shared::{invalid, planned, sent};
+use super::shared::{invalid, limited, planned, sent};
 use crate::{
     auth::{
         principal::{Principal, principal},
@@ -19,7 +19,9 @@ use crate::{
     convert::{self, given},
     hosting::models,
     market::{keys, ssh_key},
+    questions::pool::Cost,
     server::{Done, Server, refusal_status},
+    storage::billing,
 };
 
 /// Billing records in one answer.
@@ -39,8 +41,8 @@ impl MarketApi {
     ) -> Result<(), Status> {
         let view = self.0.view();
         if view.queue_len() > 0
-            && planned(&self.0, principal, move || {
-                rowen_placement::delays_a_run(&view, kind, &nodes, end_ms)
+            && planned(&self.0, principal, (&view, Cost::Short), move |basis| {
+                rowen_placement::delays_a_run(basis, kind, &nodes, end_ms)
             })
             .await?
         {
@@ -253,9 +255,8 @@ impl v1::market_service_server::MarketService for MarketApi {
         request: Request<v1::ListOffersRequest>,
     ) -> Answer<v1::ListOffersResponse> {
         let (principal, view) = (principal(&request)?, self.0.read_for(&request).await?);
-        let seen = view.clone();
-        Ok(view
-            .answer(planned(&self.0, &principal, move || convert::offers_to_proto(&seen)).await?))
+        let offers = planned(&self.0, &principal, (&view, Cost::Short), convert::offers_to_proto);
+        Ok(view.answer(offers.await?))
     }
 
     async fn get_quote(
@@ -263,11 +264,12 @@ impl v1::market_service_server::MarketService for MarketApi {
         request: Request<v1::GetQuoteRequest>,
     ) -> Answer<v1::GetQuoteResponse> {
         let (principal, view) = (principal(&request)?, self.0.read_for(&request).await?);
-        let (inquiry, seen) =
-            (convert::inquiry_from_proto(request.into_inner()).map_err(invalid)?, view.clone());
+        let inquiry = convert::inquiry_from_proto(request.into_inner()).map_err(invalid)?;
         let model = inquiry.model.clone();
-        let quoted =
-            planned(&self.0, &principal, move || rowen_placement::quote(&seen, &inquiry)).await?;
+        let quoted = planned(&self.0, &principal, (&view, Cost::Short), move |basis| {
+            rowen_placement::quote(basis, &inquiry)
+        })
+        .await?;
         let why_not = match quoted.quote {
             Ok(_) => String::new(),
             Err(NoSale::Taken) => {
@@ -446,8 +448,9 @@ impl v1::market_service_server::MarketService for MarketApi {
                  than that"
             )));
         }
-        let seen = view.clone();
-        let invoice = planned(&self.0, &principal, move || seen.invoice(buyer, from_ms)).await?;
+        let (seen, replica) = (view.clone(), self.0.replica.clone());
+        let invoice = move || billing::query(&replica, |read| seen.invoice(buyer, from_ms, read));
+        let invoice = limited(&self.0, &principal, Cost::Long, invoice).await??;
         Ok(view.answer(convert::invoice_to_proto(&tenant, (&month, from_ms), invoice)))
     }
 
@@ -458,15 +461,17 @@ impl v1::market_service_server::MarketService for MarketApi {
         let (principal, view) = (principal(&request)?, self.0.read_for(&request).await?);
         let tenant = tenant_of(&principal, &request.get_ref().tenant)?;
         let only = tenant.map(|tenant| buyer(&view, &tenant).map(|buyer| buyer.id)).transpose()?;
-        let mut page =
-            v1::ReadBillingResponse { events: Vec::new(), last: request.get_ref().after };
-        for record in view.billing(only, page.last).take(PAGE) {
-            page.events.push(
-                record
-                    .event(view.buyers().get(record.buyer).map_or("", |buyer| &buyer.spec.tenant)),
-            );
-            page.last = record.number;
-        }
-        Ok(view.answer(page))
+        let (seen, replica, after) =
+            (view.clone(), self.0.replica.clone(), request.get_ref().after);
+        let page = self.0.ask(&principal, Cost::Long, move || {
+            let records =
+                billing::query(&replica, |read| seen.billing_page(only, after, PAGE, read))?;
+            let tenant = |id| seen.buyers().get(id).map_or("", |buyer| &buyer.spec.tenant);
+            Ok::<_, Status>(v1::ReadBillingResponse {
+                events: records.iter().map(|record| record.event(tenant(record.buyer))).collect(),
+                last: records.last().map_or(after, |record| record.number),
+            })
+        });
+        Ok(view.answer(page.await??))
     }
 }

@@ -1,18 +1,24 @@
-//! The backup file format, which contains a cluster's state and archive.
+//! The backup file format, which contains a cluster's state, billing store and archive.
 //!
 //! The file starts with a magic number, followed by frames. Each frame has a kind (u8), a length (u32, little-endian)
-//! and a payload. One or more frames contain the state, one frame follows for each archive record, and the final frame
-//! contains the xxh3-128 checksum of all preceding bytes. A file with no final frame or with a wrong checksum is
-//! rejected.
+//! and a payload. One or more frames contain the state, one frame follows for each segment of the billing store and for
+//! each archive record, and the final frame contains the xxh3-128 checksum of all preceding bytes. A file with no final
+//! frame or with a wrong checksum is rejected.
 
-use rowen_raft::{Archive, ArchiveError, ArchiveRecord};
+use std::ops::Range;
+
+use rowen_raft::{ArchiveError, ArchiveRecord, Replica};
 use rowen_state::{Cluster, SnapshotError};
 use xxhash_rust::xxh3::Xxh3;
+
+use crate::storage::billing;
 
 const MAGIC: &[u8; 8] = b"ROWENBK1";
 const STATE: u8 = 1;
 const RECORD: u8 = 2;
 const END: u8 = 3;
+/// The number of the segment's first record (u64, little-endian), and the segment.
+const SEGMENT: u8 = 4;
 /// Size of the pieces in which a backup is sent, about.
 const CHUNK_BYTES: usize = 1 << 20;
 /// Largest frame. A state that is larger is cut into several.
@@ -43,7 +49,7 @@ pub enum BackupError {
     },
 }
 
-/// How much of the archive a backup contains. The state is always whole.
+/// How much of the archive and the billing store a backup contains. The state is always whole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Coverage {
     /// Every record that is still kept.
@@ -53,18 +59,26 @@ pub enum Coverage {
     WithGap,
 }
 
-/// Sends a backup of `view` in pieces, with the records that `archive` had at that time. Later records are left out.
+/// Sends a backup of `view` in pieces, with the records that `replica` had at that time. Later records are left out.
 /// They have log indexes that the restored cluster uses again for other entries.
 pub(crate) fn write(
     view: &Cluster,
-    archive: &Archive,
+    replica: &Replica,
     send: impl FnMut(Vec<u8>) -> Result<(), BackupError>,
 ) -> Result<Coverage, BackupError> {
     // A gap can close while the archive is read, and reading can find a new one.
-    let had_gap = archive.has_gap()?;
-    write_frames(view, archive.scan_until(view.applied())?, send)?;
-    if had_gap || archive.has_gap()? {
-        tracing::warn!("the backup is missing part of the history, because the archive has a gap");
+    let archive = replica.archive();
+    let mut has_gap = archive.has_gap()?;
+    let segments = view.segments().filter_map(|segment| {
+        let file = billing::read(replica, segment);
+        has_gap |= file.is_none();
+        Some((segment.first, file?))
+    });
+    write_frames(view, segments, archive.scan_until(view.applied())?, send)?;
+    if has_gap || archive.has_gap()? {
+        tracing::warn!(
+            "the backup lacks archive or billing records that this replica does not have"
+        );
         return Ok(Coverage::WithGap);
     }
     Ok(Coverage::Whole)
@@ -72,6 +86,7 @@ pub(crate) fn write(
 
 fn write_frames(
     view: &Cluster,
+    segments: impl Iterator<Item = (u64, Vec<u8>)>,
     records: impl Iterator<Item = Result<ArchiveRecord, ArchiveError>>,
     send: impl FnMut(Vec<u8>) -> Result<(), BackupError>,
 ) -> Result<(), BackupError> {
@@ -79,6 +94,9 @@ fn write_frames(
     writer.sum.update(MAGIC);
     for piece in view.to_snapshot()?.chunks(FRAME_BYTES) {
         writer.frame(STATE, piece)?;
+    }
+    for (first, file) in segments {
+        writer.frame(SEGMENT, &[&first.to_le_bytes()[..], &file].concat())?;
     }
     for record in records {
         let ArchiveRecord { key, value } = record?;
@@ -126,13 +144,15 @@ pub struct Backup {
     pub cluster: Cluster,
     /// The records of the archive, in the order of their keys.
     pub records: Vec<ArchiveRecord>,
+    /// The segments of the billing store, as positions in the file. They can be too large to copy.
+    pub(crate) segments: Vec<(u64, Range<usize>)>,
 }
 
 /// Reads and checks a backup file. A damaged one is refused as a whole.
 pub fn read(bytes: &[u8]) -> Result<Backup, BackupError> {
     let damaged = |at, why| BackupError::Damaged { at, why };
     let mut rest = bytes.strip_prefix(MAGIC).ok_or(damaged(0, "not a Rowen backup file"))?;
-    let (mut state, mut records) = (Vec::new(), Vec::new());
+    let (mut state, mut records, mut segments) = (Vec::new(), Vec::new(), Vec::new());
     loop {
         let at = bytes.len() - rest.len();
         let (head, tail) =
@@ -151,6 +171,12 @@ pub fn read(bytes: &[u8]) -> Result<Backup, BackupError> {
                     body.split_at_checked(cut).ok_or(damaged(at, "a record is too short"))?;
                 records.push(ArchiveRecord { key: key.to_vec(), value: value.to_vec() });
             }
+            SEGMENT => {
+                let (first, file) =
+                    body.split_first_chunk().ok_or(damaged(at, "a record is too short"))?;
+                let end = bytes.len() - rest.len();
+                segments.push((u64::from_le_bytes(*first), end - file.len()..end));
+            }
             END => {
                 let mut sum = Xxh3::new();
                 sum.update(&bytes[..at]);
@@ -160,7 +186,7 @@ pub fn read(bytes: &[u8]) -> Result<Backup, BackupError> {
                 if !rest.is_empty() {
                     return Err(damaged(at, "unexpected data after the last record"));
                 }
-                return Ok(Backup { cluster: Cluster::from_snapshot(&state)?, records });
+                return Ok(Backup { cluster: Cluster::from_snapshot(&state)?, records, segments });
             }
             _ => return Err(damaged(at, "unknown record type")),
         }
@@ -184,7 +210,7 @@ mod tests {
             bytes.extend(chunk);
             Ok(())
         };
-        write_frames(&state, records.iter().cloned().map(Ok), keep).unwrap();
+        write_frames(&state, std::iter::empty(), records.iter().cloned().map(Ok), keep).unwrap();
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/backup.v1");
         if std::env::var_os("UPDATE_GOLDEN").is_some() && !path.exists() {
             fs::write(&path, &bytes).unwrap();
@@ -196,13 +222,13 @@ mod tests {
         assert_eq!(backup.records, records);
     }
 
-    fn written(view: &Cluster, archive: &Archive) -> Vec<u8> {
+    fn written(view: &Cluster, replica: &Replica) -> Vec<u8> {
         let mut bytes = Vec::new();
         let keep = |chunk: Vec<u8>| {
             bytes.extend(chunk);
             Ok(())
         };
-        assert_eq!(write(view, archive, keep).unwrap(), Coverage::Whole);
+        assert_eq!(write(view, replica, keep).unwrap(), Coverage::Whole);
         bytes
     }
 
@@ -211,10 +237,10 @@ mod tests {
         let replica = TestReplica::start().await;
         let first = replica.submit().await;
         let view = replica.view();
-        let then = written(&view, replica.raft.archive());
+        let then = written(&view, &replica.raft);
         // Jobs are submitted while the backup is written.
         replica.submit().await;
-        let later = written(&view, replica.raft.archive());
+        let later = written(&view, &replica.raft);
         assert!(then == later, "the same state, and another backup");
         let read = read(&later).unwrap();
         assert_eq!(read.cluster.state_hash(), view.state_hash());

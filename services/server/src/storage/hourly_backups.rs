@@ -84,7 +84,7 @@ fn write(folder: &Path, own: &str, view: &Cluster, replica: &Replica) -> anyhow:
     // A backup contains every job's `env` values, so it keeps tempfile's mode 0600.
     let mut file =
         tempfile::Builder::new().prefix(&unfinished).rand_bytes(0).tempfile_in(folder)?;
-    backup::write(view, replica.archive(), |chunk| Ok(file.write_all(&chunk)?))?;
+    backup::write(view, replica, |chunk| Ok(file.write_all(&chunk)?))?;
     file.as_file().sync_all()?;
     file.persist(folder.join(name))?;
     File::open(folder)?.sync_all()?;

@@ -63,7 +63,7 @@ impl StateMachine for Machine {
             driven.archived_bytes += (record.key.len() + record.value.len()) as u64;
             records.push(ArchiveRecord { key: record.key, value: record.value });
         }
-        Applied { reply, records }
+        Applied { reply, records, blob: None }
     }
 
     fn applied(&mut self, _index: u64) {}

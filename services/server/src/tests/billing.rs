@@ -1,0 +1,98 @@
+//! Tests the billing store on a group of replicas.
+
+use std::{fs, path::PathBuf};
+
+use rowen_api::v1::market_service_client::MarketServiceClient;
+use rowen_state::{
+    HOUR_MS, Hosting, KeyId, ReplicaId as MemberId, SEGMENT_RECORDS, TokenCounts, TokenReport,
+    TokenUse,
+};
+use tonic::{Code, transport::Channel};
+
+use super::*;
+use crate::{
+    consensus::members,
+    leader::set_clock,
+    problems,
+    storage::{backup, billing, data_dir},
+};
+
+/// Fills one segment with records of `acme`, and returns the path of each replica's copy.
+async fn fill_segment(servers: &[Arc<Server>]) -> Vec<PathBuf> {
+    let (leader, by) = (&servers[0], Principal::own("leader"));
+    let counts = TokenCounts { output_tokens: 1, ..TokenCounts::default() };
+    let line = |key| TokenUse {
+        key: KeyId(key),
+        tenant: "acme".into(),
+        model: "m".into(),
+        is_flex: false,
+        counts,
+    };
+    let (at_ms, lines) = (leader.view().now_ms(), (0..SEGMENT_RECORDS as u64).map(line).collect());
+    let report = TokenReport { gateway: "g".into(), number: 1, at_ms, lines };
+    leader.propose(&by, None, Hosting::Report(report).into()).await.unwrap();
+    set_clock::advance(leader, &by, at_ms + 2 * HOUR_MS).await.unwrap();
+    let mut files = Vec::new();
+    for server in servers {
+        let mut views = server.feed.views.clone();
+        in_time("a segment", views.wait_for(|view| view.segments().count() == 1)).await.unwrap();
+        files.push(server.config.data.join("blobs/00000000000000000001"));
+    }
+    files
+}
+
+async fn first_page(server: &Server) -> Result<Vec<String>, Code> {
+    let endpoint = Channel::from_shared(format!("http://{}", server.config.listen)).unwrap();
+    let mut client = MarketServiceClient::new(endpoint.connect().await.unwrap());
+    let page = client.read_billing(v1::ReadBillingRequest::default()).await;
+    page.map(|page| page.into_inner().events).map_err(|status| status.code())
+}
+
+fn take_backup(server: &Server) -> (Vec<u8>, backup::Coverage) {
+    let mut bytes = Vec::new();
+    let coverage = backup::write(&server.view(), &server.replica, |chunk| {
+        bytes.extend(chunk);
+        Ok(())
+    });
+    (bytes, coverage.unwrap())
+}
+
+async fn repaired(server: &Server) {
+    let task = tokio::spawn(billing::run(server.replica.clone(), server.feed.views.clone()));
+    let is_complete = async {
+        while billing::problem(&server.replica, &server.view()).is_some() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    in_time("the segment is fetched", is_complete).await;
+    task.abort();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lost_billing_records_are_reported_fetched_backed_up_and_restored() {
+    let dir = tempfile::tempdir().unwrap();
+    let (servers, _) = hosting::market(dir.path()).await;
+    let (leader, files) = (&servers[0], fill_segment(&servers).await);
+    let (page, intact) = (first_page(leader).await.unwrap(), fs::read(&files[2]).unwrap());
+    assert_eq!(page.len(), 2_000);
+
+    // Only the third replica keeps an intact copy. A query detects the first loss, and a backup the second.
+    fs::remove_file(&files[0]).unwrap();
+    fs::write(&files[1], &intact[1..]).unwrap();
+    assert_eq!(first_page(leader).await, Err(Code::Unavailable));
+    assert_eq!(take_backup(&servers[1]).1, backup::Coverage::WithGap);
+    let failures = problems::replicas::describe(leader, true).problems.unwrap().failures;
+    assert!(failures.iter().any(|one| one.contains("between 1 and 8192")), "{failures:?}");
+    let refused = members::check_removal(leader, MemberId(3)).await.unwrap_err();
+    assert!(refused.message().contains("still fetching billing records"), "{refused}");
+
+    repaired(leader).await;
+    assert_eq!(first_page(leader).await, Ok(page));
+    members::check_removal(leader, MemberId(3)).await.unwrap();
+
+    let (bytes, coverage) = take_backup(leader);
+    assert_eq!(coverage, backup::Coverage::Whole);
+    let config = Config { data: dir.path().join("restored"), ..leader.config.clone() };
+    data_dir::restore(&config, &bytes, Duration::ZERO).unwrap();
+    assert!(fs::read(config.data.join("blobs/00000000000000000001")).unwrap() == intact);
+}
