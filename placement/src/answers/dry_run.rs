@@ -9,11 +9,11 @@ use rowen_state::{
 
 use super::leases::{LeaseChange, lease_changes};
 use crate::{
+    basis::Basis,
     capacity::draft::Draft,
     cycle::{Cycle, Placed, Verdict},
     grant::Placement,
     passes::backfill,
-    plan::plan,
     reason::name,
 };
 
@@ -64,16 +64,21 @@ impl DryRun {
 
 /// Predicts the result of a submission. A queued job precedes the new job if it has a higher priority. With equal
 /// priorities it also does, unless the queue runs short jobs first and the new job is shorter.
-pub fn dry_run(view: &Cluster, spec: &JobSpec) -> DryRun {
+pub fn dry_run<'a>(basis: impl Into<Basis<'a>>, spec: &JobSpec) -> DryRun {
+    dry_run_on(&basis.into(), spec)
+}
+
+fn dry_run_on(basis: &Basis<'_>, spec: &JobSpec) -> DryRun {
+    let view = basis.view();
     if let Some(buyer) = view.buyer_named(&spec.tenant).filter(|_| spec.is_leased()) {
         return dry_run(
             &view.of_buyer(buyer.id),
             &JobSpec { queue: "default".into(), ..spec.clone() },
         );
     }
-    let mut found = without_leases(view, spec);
+    let mut found = without_leases(basis, spec);
     if !found.fits_now
-        && let Some(recalling) = recalling(view, spec)
+        && let Some(recalling) = recalling(basis.clone(), spec)
     {
         found = recalling;
     }
@@ -87,7 +92,8 @@ pub fn dry_run(view: &Cluster, spec: &JobSpec) -> DryRun {
 }
 
 /// The outcome if the job would reclaim leased nodes. The job is submitted to a copy of the state, which is then planned.
-fn recalling(view: &Cluster, spec: &JobSpec) -> Option<DryRun> {
+fn recalling(mut basis: Basis<'_>, spec: &JobSpec) -> Option<DryRun> {
+    let view = basis.view();
     if view.spot_leases().next().is_none() && view.moving_nodes().next().is_none() {
         return None;
     }
@@ -102,7 +108,7 @@ fn recalling(view: &Cluster, spec: &JobSpec) -> Option<DryRun> {
     let Reply::Job(id) = apply(&mut copy, Command::SubmitJob(spec))? else { return None };
     // A plan reclaims leases for at most one job, and earlier jobs take precedence.
     for _ in 0..MAX_RECALLS {
-        let (before, plan) = (copy.clone(), plan(&copy));
+        let (before, plan) = (copy.clone(), basis.plan(&copy));
         let [Decision::Recall { job, .. }] = plan.decisions[..] else { return None };
         apply(&mut copy, Command::CommitPlan(plan))?;
         if job == id {
@@ -130,8 +136,8 @@ fn recalling(view: &Cluster, spec: &JobSpec) -> Option<DryRun> {
     None
 }
 
-fn without_leases(view: &Cluster, spec: &JobSpec) -> DryRun {
-    let mut cycle = Cycle::new(view, None);
+fn without_leases(basis: &Basis<'_>, spec: &JobSpec) -> DryRun {
+    let (view, mut cycle) = (basis.view(), basis.cycle());
     let rest = cycle.ledger.remaining.of(JobId::default(), spec);
     let verdict = cycle.consider_new(spec, &|remaining, job| {
         let own = view.queues().is_empty() || job.spec.queue == spec.queue;
@@ -152,8 +158,7 @@ fn without_leases(view: &Cluster, spec: &JobSpec) -> DryRun {
             if !matches!(reason.start, Start::By(_))
                 && !spec.resources.is_cpu_only()
                 && !is_limited
-                && let Some(start) =
-                    backfill::estimate(&cycle.ledger, &mut cycle.trial, &candidate.ask)
+                && let Some(start) = backfill::estimate(&cycle.ledger, &mut cycle.trial, &candidate)
             {
                 reason.start = Start::By(start);
             }

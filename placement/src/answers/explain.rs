@@ -8,11 +8,11 @@ use rowen_topology::{DomainId, Level};
 
 use crate::{
     ask::{Ask, Candidate},
+    basis::Basis,
     capacity::{counts::Pool, domains::domains, draft::Draft, overlay::waits_until_ms},
     cycle::{Cycle, Verdict},
     fit::{self, Holding},
     passes::backfill,
-    plan::plan,
     queues::{Queues, order::Order},
     reason,
     remaining::Remaining,
@@ -55,7 +55,12 @@ pub struct LevelReason {
 }
 
 /// Explains why a job is waiting, or where it runs.
-pub fn explain(view: &Cluster, job: &Job) -> Explanation {
+pub fn explain<'a>(basis: impl Into<Basis<'a>>, job: &Job) -> Explanation {
+    explain_on(&basis.into(), job)
+}
+
+fn explain_on(basis: &Basis<'_>, job: &Job) -> Explanation {
+    let view = basis.view();
     if let Some(buyer) = view.buyer_named(&job.spec.tenant).filter(|_| job.spec.is_leased()) {
         let own = view.of_buyer(buyer.id);
         return own.jobs().get(job.id).map_or_else(Explanation::default, |job| explain(&own, job));
@@ -71,7 +76,7 @@ pub fn explain(view: &Cluster, job: &Job) -> Explanation {
             };
             Explanation { start_estimate_ms, ..base }
         }
-        JobState::Queued => queued(view, job, base),
+        JobState::Queued => queued(basis, job, base),
         JobState::Holding | JobState::Stopping if job.hold.is_some() => holding(view, job, base),
         JobState::Running if view.growing().any(|small| small.id == job.id) => {
             let own = job.allocation.and_then(|own| view.allocations().get(own));
@@ -100,20 +105,20 @@ fn holding(view: &Cluster, job: &Job, base: Explanation) -> Explanation {
 }
 
 /// Replays the cycle up to the job, so that the answer matches the planner's decision.
-fn queued(view: &Cluster, job: &Job, base: Explanation) -> Explanation {
-    let mut cycle = Cycle::new(view, None);
+fn queued(basis: &Basis<'_>, job: &Job, base: Explanation) -> Explanation {
+    let (view, mut cycle) = (basis.view(), basis.cycle());
     cycle.gangs_before(|_, other| other.id == job.id);
     let candidate = cycle.trial.draft.candidate(job);
     let ask = candidate.ask;
     let levels = levels(&mut cycle.trial.draft, &ask);
     let position = position(view, job);
     let base = Explanation { levels, queue_position: position, ..base };
+    let estimate = backfill::estimate(&cycle.ledger, &mut cycle.trial, &candidate);
     let before = cycle.trial.draft.checkpoint();
-    let estimate = backfill::estimate(&cycle.ledger, &mut cycle.trial, &ask);
     let queues = cycle.ledger.queues.clone();
     match cycle.consider(&candidate) {
         Verdict::Placed(found) => Explanation {
-            summary: Summary::GoesNext(placement_reason(view, job.id)),
+            summary: Summary::GoesNext(placement_reason(basis, job.id)),
             constraint: Some(Constraint::NextPlan),
             start_estimate_ms: Some(view.now_ms() + found.placement.notice_ms),
             ..base
@@ -137,7 +142,8 @@ fn queued(view: &Cluster, job: &Job, base: Explanation) -> Explanation {
                 cycle.ledger.queues.refuse(narrowed.as_ref().unwrap_or(spec), gpus).is_some();
             // The estimate considers only nodes, whereas a backfill reservation also considers limits and leases.
             let estimate = planned.or(estimate.filter(|_| !refused));
-            let binding = binding_constraint(&mut cycle.trial.draft, &ask); // This must precede `changes`, which modifies the draft.
+            // This must precede `changes`, which modifies the draft.
+            let binding = binding_constraint(&mut cycle.trial.draft, &ask);
             let changes = changes(&mut cycle, &candidate, estimate);
             let by_ms = estimate.map(|planned| planned.by_ms);
             Explanation {
@@ -157,14 +163,14 @@ fn queued(view: &Cluster, job: &Job, base: Explanation) -> Explanation {
 
 /// The reason for the job's placement in the next plan, in which later gangs may relocate it. `None` if that plan is
 /// full before it reaches the job.
-fn placement_reason(view: &Cluster, wanted: JobId) -> Option<Why> {
+fn placement_reason(basis: &Basis<'_>, wanted: JobId) -> Option<Why> {
     let of_job = |decision| match decision {
         Decision::Start { job, why, .. } | Decision::Hold { job, why, .. } => {
             (job == wanted).then_some(why)
         }
         _ => None,
     };
-    plan(view).decisions.into_iter().find_map(of_job)
+    basis.clone().plan(basis.view()).decisions.into_iter().find_map(of_job)
 }
 
 /// The job's position in the scheduling order at the start of a cycle. The first job has position 1.

@@ -1,12 +1,13 @@
 //! Reports which GPUs can be sold now, for how long, and in which shapes. A GPU is for sale if it is not assigned to a
 //! gang, not reserved, and not needed by a waiting gang or by the demand forecast.
 
-use rowen_state::{Cluster, Forecast, GpuMask, HOUR_MS, Node, Reservation};
+use rowen_state::{Forecast, GpuMask, HOUR_MS, Node, Reservation};
 use rowen_topology::{Level, ModelId, NodePos};
 
 use crate::{
+    basis::Basis,
     capacity::{domains::domains, draft::Draft, overlay::Overlay},
-    cycle::Cycle,
+    timeline::periods::{Booking, UNKNOWN},
 };
 
 /// The sellable capacity of one GPU model.
@@ -45,8 +46,16 @@ pub struct Available {
 }
 
 /// The sellable capacity of each GPU model for each duration in `times_ms`, with a grace period of `notice_ms`.
-pub fn inventory(view: &Cluster, times_ms: &[u64], notice_ms: u64) -> Vec<Surplus> {
-    let mut cycle = Cycle::new(view, None);
+pub fn inventory<'a>(
+    basis: impl Into<Basis<'a>>,
+    times_ms: &[u64],
+    notice_ms: u64,
+) -> Vec<Surplus> {
+    inventory_on(&basis.into(), times_ms, notice_ms)
+}
+
+fn inventory_on(basis: &Basis<'_>, times_ms: &[u64], notice_ms: u64) -> Vec<Surplus> {
+    let (view, mut cycle) = (basis.view(), basis.cycle());
     cycle.gangs_before(|_, _| false);
     let unbooked = cycle.unbooked();
     let draft = unbooked.as_ref().unwrap_or(&cycle.trial.draft);
@@ -54,7 +63,7 @@ pub fn inventory(view: &Cluster, times_ms: &[u64], notice_ms: u64) -> Vec<Surplu
         draft,
         open: draft.positions().map(|pos| open(draft, pos)).collect(),
         in_service: draft.positions().map(|pos| in_service(view.node_at(pos))).collect(),
-        wanted: &|pos, by_ms| cycle.trial.timeline.periods.wanted(pos, by_ms),
+        bookings: cycle.trial.reuse.gang_bookings().collect(),
     };
     let models = (0..view.index().model_count()).map(ModelId);
     let models = models.filter(|model| !view.index().model_name(*model).is_empty()); // Nodes without GPUs have an unnamed model.
@@ -77,8 +86,8 @@ struct Capacity<'c> {
     open: Vec<GpuMask>,
     /// GPUs in service, by position.
     in_service: Vec<u32>,
-    /// The GPUs of a node whose backfill reservations begin before a given time.
-    wanted: &'c dyn Fn(NodePos, u64) -> GpuMask,
+    /// The backfill reservations of waiting gangs.
+    bookings: Vec<&'c Booking>,
 }
 
 impl Capacity<'_> {
@@ -94,19 +103,24 @@ impl Capacity<'_> {
             let forecast = Forecast::of(&load_milli, hours);
             let most = forecast.map_or(0, |forecast| forecast.most_gpus);
             let stay_ms = for_ms + notice_ms;
-            let promised: u32 = nodes().map(|pos| self.promised(pos, stay_ms)).sum();
-            let shapes = self.shapes(model, stay_ms, gpus.saturating_sub(most + promised));
+            let (unbooked, mut promised) = (self.unbooked(stay_ms), 0);
+            let mut free = vec![0; unbooked.len()];
+            for pos in nodes() {
+                match self.promised(pos, stay_ms) {
+                    0 => free[pos.0 as usize] = unbooked[pos.0 as usize].count(),
+                    gpus => promised += gpus,
+                }
+            }
+            let shapes = self.shapes(&free, gpus.saturating_sub(most + promised));
             Offer { for_ms, shapes, forecast }
         };
         let offers = times_ms.iter().copied().map(offer).collect();
         Surplus { gpu_model, gpus, used: gpus.saturating_sub(open), offers }
     }
 
-    /// The shapes that are free for `stay_ms`. According to the forecast, gangs leave at least `left` GPUs unused.
-    fn shapes(&self, model: ModelId, stay_ms: u64, left: u32) -> Vec<Available> {
+    /// The shapes that the `free` GPUs of each node form. According to the forecast, gangs leave at least `left` unused.
+    fn shapes(&self, free: &[u32], left: u32) -> Vec<Available> {
         let index = self.draft.index();
-        let own = |pos| if index.model(pos) == model { self.free(pos, stay_ms) } else { 0 };
-        let free: Vec<u32> = self.draft.positions().map(own).collect();
         let free = |pos: NodePos| free[pos.0 as usize];
         let open: u32 = self.draft.positions().map(free).sum();
         let likely = open.min(left);
@@ -148,12 +162,14 @@ impl Capacity<'_> {
         }
     }
 
-    /// The number of a node's GPUs that stay free for `stay_ms`.
-    fn free(&self, pos: NodePos, stay_ms: u64) -> u32 {
-        let wanted = (self.wanted)(pos, self.draft.view.now_ms() + stay_ms);
-        match self.promised(pos, stay_ms) {
-            0 => self.open[pos.0 as usize].without(wanted).count(),
-            _ => 0,
+    /// The open GPUs of each node that no waiting gang needs within `stay_ms`, or at an unknown time.
+    fn unbooked(&self, stay_ms: u64) -> Vec<GpuMask> {
+        let (mut open, by_ms) = (self.open.clone(), self.draft.view.now_ms() + stay_ms);
+        let is_soon = |one: &&&Booking| one.start_ms < by_ms || one.start_ms == UNKNOWN;
+        for grant in self.bookings.iter().filter(is_soon).flat_map(|booking| booking.on.iter()) {
+            let gpus = &mut open[grant.pos.0 as usize];
+            *gpus = gpus.without(grant.gpus);
         }
+        open
     }
 }

@@ -11,7 +11,7 @@ use rowen_state::{
 };
 
 use super::leases::{LeaseChange, lease_changes};
-use crate::{capacity::draft::Draft, plan::plan, reason::name as name_of};
+use crate::{basis::Basis, capacity::draft::Draft, reason::name as name_of};
 
 /// The most rounds of planning and stopping that are simulated.
 const MAX_ROUNDS: usize = 16;
@@ -83,7 +83,12 @@ pub struct FillerChange {
 }
 
 /// Applies `changes` in order to a copy of the state, and plans. Fails with the error of the first rejected change.
-pub fn what_if(view: &Cluster, changes: Vec<Command>) -> Result<WhatIf, Refusal> {
+pub fn what_if<'a>(basis: impl Into<Basis<'a>>, changes: Vec<Command>) -> Result<WhatIf, Refusal> {
+    what_if_on(basis.into(), changes)
+}
+
+fn what_if_on(mut basis: Basis<'_>, changes: Vec<Command>) -> Result<WhatIf, Refusal> {
+    let view = basis.view();
     let mut simulation = Simulation {
         cluster: view.clone(),
         began_ms: view.now_ms(),
@@ -95,7 +100,7 @@ pub fn what_if(view: &Cluster, changes: Vec<Command>) -> Result<WhatIf, Refusal>
             simulation.new.push(id);
         }
     }
-    let open = !simulation.settle()?;
+    let open = !simulation.settle(&mut basis)?;
     let after = &simulation.cluster;
     Ok(WhatIf {
         jobs: simulation.job_changes(view),
@@ -132,10 +137,10 @@ impl Simulation {
     }
 
     /// Alternates between planning and stopping tasks. Returns whether the state became stable.
-    fn settle(&mut self) -> Result<bool, Refusal> {
+    fn settle(&mut self, basis: &mut Basis<'_>) -> Result<bool, Refusal> {
         for _ in 0..MAX_ROUNDS {
             // Like the leader, plan without waiting for the tasks that are stopping.
-            let Plan { based_on, decisions } = plan(&self.cluster);
+            let Plan { based_on, decisions } = basis.plan(&self.cluster);
             let moves = decisions.iter().any(|decision| {
                 !matches!(decision, Decision::Wait { .. } | Decision::Unfilled { .. })
             });
@@ -222,7 +227,8 @@ impl Simulation {
 
     fn job_changes(&self, view: &Cluster) -> Vec<JobChange> {
         let draft = Draft::new(&self.cluster);
-        let jobs = self.cluster.jobs().values();
+        let changed = self.cluster.jobs().changed_since(view.jobs()).into_iter();
+        let jobs = changed.filter_map(|id| self.cluster.jobs().get(id));
         jobs.filter_map(|job| self.job_change(view.jobs().get(job.id), job, &draft)).collect()
     }
 
@@ -270,10 +276,15 @@ fn filler_changes(view: &Cluster, after: &Cluster) -> Vec<FillerChange> {
     let stays = |cluster: &Cluster, id: AllocationId| {
         cluster.allocations().get(id).is_some_and(|allocation| allocation.stop.is_none())
     };
+    let mut evicted: BTreeMap<FillerId, u32> = BTreeMap::new();
+    let changed = after.allocations().changed_since(view.allocations()).into_iter();
+    let stopped = changed.filter(|id| stays(view, *id) && !stays(after, *id));
+    for filler in stopped.filter_map(|id| view.allocations().get(id)?.owner.filler()) {
+        *evicted.entry(filler).or_default() += 1;
+    }
     let change = |(id, was): (FillerId, &Filler)| {
         let is = after.fillers().get(id).map_or(0, |filler| filler.instances.len());
-        let leaves = |id: &&AllocationId| stays(view, **id) && !stays(after, **id);
-        let evicted = was.instances.iter().filter(leaves).count() as u32;
+        let evicted = evicted.get(&id).copied().unwrap_or(0);
         let instances = [was.instances.len() as u32, is as u32];
         let changed = evicted > 0 || instances[0] != instances[1];
         changed.then(|| FillerChange { name: was.spec.name.clone(), instances, evicted })

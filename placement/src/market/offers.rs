@@ -3,14 +3,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rowen_state::{Cluster, GuaranteedShape, LeaseKind, Tariff, Windows, Wish};
+use rowen_state::{GuaranteedShape, LeaseKind, Tariff, Windows, Wish};
 use rowen_topology::{Level, NodePos, NodeRecord};
 
 use super::{
     quote::{MINUTE_MS, handed_over_ms, soonest_ms},
     stock::Stock,
 };
-use crate::grant::NEVER;
+use crate::{basis::Basis, grant::NEVER};
 
 /// A shorter gap is not offered.
 const MIN_GAP_MS: u64 = 10 * MINUTE_MS;
@@ -77,8 +77,13 @@ impl NodeType<'_> {
 }
 
 /// All offers, the earliest first, and the GPUs of each model that a lease could take now.
-pub fn offers(view: &Cluster) -> (Vec<Offered<'_>>, BTreeMap<String, u64>) {
-    let (stock, rules) = (Stock::new(view), &view.market().rules);
+pub fn offers<'a>(basis: impl Into<Basis<'a>>) -> (Vec<Offered<'a>>, BTreeMap<String, u64>) {
+    offers_on(&basis.into())
+}
+
+fn offers_on<'a>(basis: &Basis<'a>) -> (Vec<Offered<'a>>, BTreeMap<String, u64>) {
+    let view = basis.view();
+    let rules = &view.market().rules;
     let prices = view.market().prices_at(view.now_ms());
     let sold: BTreeSet<_> =
         prices.iter().map(|price| (&*price.model, price.kind, price.notice_ms)).collect();
@@ -88,6 +93,10 @@ pub fn offers(view: &Cluster) -> (Vec<Offered<'_>>, BTreeMap<String, u64>) {
         Some((terms, (day().min()?, day().max()?)))
     };
     let sold: Vec<_> = sold.into_iter().filter_map(range).collect();
+    if sold.is_empty() {
+        return Default::default();
+    }
+    let stock = Stock::new(basis);
     // Kinds get the same nodes unless a limit, a guarantee, the forecast or a waiting gang treats them differently.
     let sales = view.sale_rules();
     let spot_differs = view.queue_len() > 0 || !view.queues().is_empty() || sales.uses_forecast;
@@ -125,9 +134,12 @@ fn offers_of<'a>(
     let is_sold = |pos: &NodePos| {
         sold.iter().any(|((model, ..), _)| *model == index.model_name(index.model(*pos)))
     };
+    // Only a reserved lease can start later, so the other kinds need no gaps on busy nodes.
+    let sells_later = sold.iter().any(|((_, kind, _), _)| *kind == LeaseKind::Reserved);
     let gaps = stock
         .positions()
         .filter(is_sold)
+        .filter(|pos| sells_later || stock.clear_of_gangs_ms(*pos) == Some(view.now_ms()))
         .filter_map(|pos| Some((gap(stock, pos, like, now_ms)?, pos)));
     let mut gaps: Vec<_> = gaps.collect();
     gaps.sort_unstable_by_key(|((start_ms, end_ms), pos)| (*start_ms, NEVER - end_ms, *pos));

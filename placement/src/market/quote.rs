@@ -9,6 +9,7 @@ use rowen_state::{
 };
 
 use super::stock::{Stock, single_nodes};
+use crate::basis::Basis;
 
 pub(super) const MINUTE_MS: u64 = 60_000;
 /// The most starts that are tried for one inquiry.
@@ -91,7 +92,12 @@ pub struct Quoted {
 type Terms<'a> = (&'a str, LeaseKind, u64);
 
 /// Answers an inquiry. The same view always gives the same answer.
-pub fn quote(view: &Cluster, inquiry: &Inquiry) -> Quoted {
+pub fn quote<'a>(basis: impl Into<Basis<'a>>, inquiry: &Inquiry) -> Quoted {
+    quote_on(&basis.into(), inquiry)
+}
+
+fn quote_on(basis: &Basis<'_>, inquiry: &Inquiry) -> Quoted {
+    let view = basis.view();
     let mut prices = view.market().prices_at(view.now_ms());
     // A reserved lease can start after an announced price has taken effect.
     let is_coming =
@@ -99,7 +105,12 @@ pub fn quote(view: &Cluster, inquiry: &Inquiry) -> Quoted {
     prices.extend(view.market().prices.iter().filter(is_coming));
     let sold: BTreeSet<Terms<'_>> =
         prices.iter().map(|price| (&*price.model, price.kind, price.notice_ms)).collect();
-    let search = Search { stock: Stock::new(view), inquiry, soonest_ms: soonest_ms(view) };
+    let search = Search {
+        stock: Stock::new(basis),
+        inquiry,
+        handed_over_ms: handed_over_ms(view),
+        soonest_ms: soonest_ms(view),
+    };
     let is_model =
         |model: &str| inquiry.model.as_ref().is_none_or(|own| own.eq_ignore_ascii_case(model));
     let fitting =
@@ -148,9 +159,15 @@ pub fn quote(view: &Cluster, inquiry: &Inquiry) -> Quoted {
 }
 
 /// Whether a lease of this kind that ends at `end_ms` would keep one of these nodes from a waiting gang.
-pub fn delays_a_run(view: &Cluster, kind: LeaseKind, nodes: &[NodeId], end_ms: u64) -> bool {
-    let (stock, until_ms) =
-        (Stock::new(view), end_ms.saturating_add(view.market().rules.hand_back_ms));
+pub fn delays_a_run<'a>(
+    basis: impl Into<Basis<'a>>,
+    kind: LeaseKind,
+    nodes: &[NodeId],
+    end_ms: u64,
+) -> bool {
+    let stock = Stock::new(&basis.into());
+    let view = stock.view;
+    let until_ms = end_ms.saturating_add(view.market().rules.hand_back_ms);
     nodes
         .iter()
         .filter_map(|node| view.pos_of(*node))
@@ -177,6 +194,7 @@ fn hours(after_ms: u64, until_ms: u64) -> impl Iterator<Item = u64> {
 struct Search<'a> {
     stock: Stock<'a>,
     inquiry: &'a Inquiry,
+    handed_over_ms: u64,
     soonest_ms: u64,
 }
 
@@ -191,7 +209,7 @@ impl Search<'_> {
                 let day = hours(first_ms, last_ms.min(first_ms + 24 * HOUR_MS));
                 day.chain(self.free_times(first_ms, last_ms)).chain([first_ms, last_ms]).collect()
             }
-            _ => vec![handed_over_ms(self.stock.view)],
+            _ => vec![self.handed_over_ms],
         }
     }
 

@@ -6,7 +6,7 @@ use std::{cell::OnceCell, collections::BTreeSet};
 use rowen_state::{Cluster, GuaranteedShape, LeaseKind, NodeId, Promise, Wish};
 use rowen_topology::{Level, ModelId, NodePos};
 
-use crate::{cycle::Cycle, grant::NEVER};
+use crate::{basis::Basis, grant::NEVER, timeline::periods::UNKNOWN};
 
 /// The nodes of a cluster, and when waiting gangs need them.
 pub(super) struct Stock<'a> {
@@ -41,16 +41,23 @@ pub(super) fn single_nodes(count: u32) -> GuaranteedShape {
 }
 
 impl<'a> Stock<'a> {
-    pub(super) fn new(view: &'a Cluster) -> Self {
+    pub(super) fn new(basis: &Basis<'a>) -> Self {
+        let view = basis.view();
         if view.queue_len() == 0 {
             return Stock { view, runs_ms: Vec::new(), rows: OnceCell::new() };
         }
-        let mut cycle = Cycle::new(view, None);
+        let mut cycle = basis.cycle();
         cycle.ledger.is_for_sales = true;
         cycle.gangs_before(|_, _| false);
-        let periods = &cycle.trial.timeline.periods;
-        let mut runs_ms: Vec<u64> =
-            cycle.trial.draft.positions().map(|pos| periods.wanted_from_ms(pos)).collect();
+        let mut runs_ms = vec![NEVER; view.index().node_count() as usize];
+        for booking in cycle.trial.reuse.gang_bookings() {
+            // A gang without a known start time may need its nodes at any moment.
+            let start_ms = if booking.start_ms == UNKNOWN { 1 } else { booking.start_ms };
+            for grant in booking.on.iter() {
+                let run_ms = &mut runs_ms[grant.pos.0 as usize];
+                *run_ms = start_ms.min(*run_ms);
+            }
+        }
         let given = cycle.ledger.given.iter().flat_map(|given| given.reach(&cycle.trial.draft));
         given.for_each(|pos| runs_ms[pos.0 as usize] = 0);
         Stock { view, runs_ms, rows: OnceCell::new() }

@@ -21,6 +21,7 @@ mod leader;
 mod maintenance;
 mod market;
 mod problems;
+mod questions;
 mod repairs;
 mod replica;
 mod serve;

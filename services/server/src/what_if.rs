@@ -2,7 +2,7 @@
 //! state, or of a state reconstructed by replay. Nothing is written to the log.
 
 use rowen_api::v1::{self, change::Kind};
-use rowen_placement as placement;
+use rowen_placement::{self as placement, Basis};
 use rowen_state::{Cluster, Command, JobId, NodeId, Reader, Words};
 use rowen_topology::{Level, NodePos, NodeRecord, hostlist};
 use tonic::Status;
@@ -20,23 +20,25 @@ const REASON: &str = "what if";
 /// Applies the changes to a copy of the state, and plans until nothing changes any more. Nothing is waited for: the
 /// time that evicted jobs have to end passes at once.
 pub fn what_if(view: &Cluster, request: v1::WhatIfRequest) -> Result<v1::WhatIfResponse, Status> {
-    answer(view, read(view, request, None)?)
+    answer(view.into(), read(view, request, None)?)
 }
 
 /// Like [`what_if`], but jobs get the tenant that they would get if `caller` submitted them.
 pub(crate) fn what_if_for(
-    view: &Cluster,
+    basis: Basis<'_>,
     caller: &Principal,
     request: v1::WhatIfRequest,
 ) -> Result<v1::WhatIfResponse, Status> {
-    answer(view, read(view, request, Some(caller))?)
+    let asked = read(basis.view(), request, Some(caller))?;
+    answer(basis, asked)
 }
 
 fn answer(
-    view: &Cluster,
+    basis: Basis<'_>,
     Asked { commands, drained }: Asked,
 ) -> Result<v1::WhatIfResponse, Status> {
-    let found = placement::what_if(view, commands)
+    let view = basis.view();
+    let found = placement::what_if(basis, commands)
         .map_err(|refusal| refusal_status(&refusal, Words::new(view, Reader::Everything)))?;
     Ok(convert::what_if_to_proto(view, found, drained))
 }

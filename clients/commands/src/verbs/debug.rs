@@ -51,7 +51,7 @@ pub(super) async fn bundle(session: &mut Session, file: &Path) -> Outcome {
     keep("health", said(client.list_health(ListHealthRequest {}).await));
     keep("queues", said(client.list_queues(ListQueuesRequest {}).await));
     keep("calendar", said(client.list_reservations(ListReservationsRequest {}).await));
-    let mut fillers = client.list_fillers(ListFillersRequest {}).await;
+    let mut fillers = client.list_fillers(ListFillersRequest::default()).await;
     for filler in fillers.iter_mut().flat_map(|answer| &mut answer.fillers) {
         let Some(spec) = &mut filler.spec else { continue };
         hide(&mut spec.command, &mut spec.env);

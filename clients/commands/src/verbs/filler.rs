@@ -294,7 +294,7 @@ async fn story(session: &mut Session, args: StoryArgs) -> Outcome {
 async fn list(session: &mut Session, args: WatchArgs) -> Outcome {
     let style = session.out.style();
     let fetch = async |client: &mut Client| {
-        Ok(FillerListView::new(&client.list_fillers(ListFillersRequest {}).await?))
+        Ok(FillerListView::new(&client.list_fillers(ListFillersRequest::default()).await?))
     };
     session.list(args.watch, fetch, |view| filler::list(view, style)).await
 }

@@ -185,9 +185,14 @@ async fn place(visit: &Visit, job: &JobView) -> Result<Markup> {
         let request = v1::GetFleetRequest { nodes: job.nodes.clone(), ..Default::default() };
         fleet = visit.call.console().get_fleet(request).await?.into_inner();
     }
+    // The picture has at most 128 nodes, whereas a gang can have thousands.
+    let members = fleet.blocks.iter().flat_map(|block| &block.nodes);
+    let shown: BTreeSet<&String> =
+        members.filter_map(|one| Some(&one.node.as_ref()?.name)).collect();
     let own = job
         .tasks
         .iter()
+        .filter(|task| shown.contains(&task.node))
         .flat_map(|task| task.gpus.iter().map(|gpu| (task.node.as_str(), *gpu as usize)));
     let own: BTreeSet<(&str, usize)> = own.collect();
     let paint =

@@ -24,7 +24,7 @@ pub(super) async fn show(visit: &Visit) -> Result<Page> {
         let all = visit
             .call
             .fillers()
-            .list_fillers(v1::ListFillersRequest {})
+            .list_fillers(v1::ListFillersRequest { brief: true })
             .await?
             .into_inner()
             .fillers;
@@ -83,7 +83,11 @@ fn hosted(visit: &Visit, models: &[v1::HostedModel], traffic: &v1::Traffic) -> M
 
 fn fillers(all: &[v1::Filler]) -> Markup {
     let row = |filler: &v1::Filler| {
-        let count = |state: &str| filler.instances.iter().filter(|one| one.state == state).count();
+        let count = |state: &str| {
+            // A replica of an earlier release lists the instances instead of counting them.
+            let listed = || filler.instances.iter().filter(|one| one.state == state).count();
+            filler.instance_counts.get(state).map_or_else(listed, |count| *count as usize)
+        };
         let (name, most) =
             filler.spec.as_ref().map_or(("", 0), |spec| (&spec.name, spec.max_instances));
         let rollout = match filler.stage.as_str() {

@@ -78,7 +78,8 @@ async fn list_fillers(
     Paged(position, _): Paged<Empty>,
     (): (),
 ) -> Result<Linked<Page<FillerListView>>> {
-    let mut list = call.fillers().list_fillers(v1::ListFillersRequest {}).await?.into_inner();
+    let mut list =
+        call.fillers().list_fillers(v1::ListFillersRequest::default()).await?.into_inner();
     let name = |filler: &v1::Filler| {
         filler.spec.as_ref().map(|spec| spec.name.clone()).unwrap_or_default()
     };

@@ -18,7 +18,7 @@ const PAGE_GPUS: usize = 1_024;
 pub(crate) fn describe(view: &Cluster, request: &v1::GetFleetRequest) -> Result<v1::Fleet, Status> {
     let index = view.index();
     let position = |name: &str| view.pos_of(view.node_named(name)?.id);
-    let mut fleet = v1::Fleet::default();
+    let (mut fleet, mut classifier) = (v1::Fleet::default(), Classifier::new(view));
     if !request.nodes.is_empty() {
         let own: BTreeSet<u32> =
             request.nodes.iter().filter_map(|name| Some(position(name)?.0)).collect();
@@ -54,8 +54,10 @@ pub(crate) fn describe(view: &Cluster, request: &v1::GetFleetRequest) -> Result<
     // Only the last domain is counted, because the others can be much larger.
     let last = path.len() - 1;
     let domains = path.into_iter().enumerate();
-    fleet.path =
-        domains.map(|(depth, (id, nodes))| domain(view, id, nodes, depth == last)).collect();
+    let part = |(depth, (id, nodes))| {
+        domain(view, id, nodes, Some(&mut classifier).filter(|_| depth == last))
+    };
+    fleet.path = domains.map(part).collect();
     let offset = request.offset as usize;
     match parts(view, &nodes).filter(|_| !fits(view, nodes.clone())) {
         Some((level, ordinals)) => {
@@ -63,7 +65,9 @@ pub(crate) fn describe(view: &Cluster, request: &v1::GetFleetRequest) -> Result<
                 if ordinals.len() > offset + PAGE { (offset + PAGE) as u32 } else { 0 };
             let ids = ordinals.skip(offset).take(PAGE).map(|ordinal| DomainId { level, ordinal });
             fleet.parts = ids
-                .map(|id| domain(view, Some(id), index.domain(id).nodes.clone(), true))
+                .map(|id| {
+                    domain(view, Some(id), index.domain(id).nodes.clone(), Some(&mut classifier))
+                })
                 .collect();
         }
         None => add_nodes(view, &mut fleet, nodes, offset),
@@ -96,11 +100,12 @@ fn fits(view: &Cluster, mut nodes: impl Iterator<Item = u32> + Clone) -> bool {
     nodes.nth(page(view, nodes.clone()).len()).is_none()
 }
 
-fn domain(
-    view: &Cluster,
+/// The GPUs are counted only if a classifier is given.
+fn domain<'v>(
+    view: &'v Cluster,
     id: Option<DomainId>,
     nodes: Range<u32>,
-    is_counted: bool,
+    classifier: Option<&mut Classifier<'v>>,
 ) -> v1::FleetDomain {
     let index = view.index();
     let all = || nodes.clone().map(|pos| view.node_at(NodePos(pos)));
@@ -109,7 +114,7 @@ fn domain(
         name: id.map(|id| index.domain(id).name.clone()).unwrap_or_default(),
         first_node: all().next().map(|node| node.name.clone()).unwrap_or_default(),
         nodes: nodes.len() as u32,
-        gpus: is_counted.then(|| Classifier::new(view).count(all())),
+        gpus: classifier.map(|classifier| classifier.count(all())),
     }
 }
 
@@ -123,6 +128,7 @@ fn add_nodes(
     let shown = page(view, nodes.clone().skip(offset));
     let end = offset + shown.len();
     fleet.next_offset = if nodes.clone().nth(end).is_some() { end as u32 } else { 0 };
+    let mut classifier = Classifier::new(view);
     let block_of = |pos: &NodePos| index.domain_of(*pos, Level::Block);
     for members in shown.chunk_by(|a, b| block_of(a) == block_of(b)) {
         let id = block_of(&members[0]);
@@ -141,13 +147,13 @@ fn add_nodes(
             has_fault(view, || FaultyLink::Uplink { leaf: leaf.clone(), spine: spine.clone() })
         };
         fleet.blocks.push(v1::FleetBlock {
-            domain: Some(domain(view, Some(id), index.domain(id).nodes.clone(), false)),
+            domain: Some(domain(view, Some(id), index.domain(id).nodes.clone(), None)),
             faulty_uplinks: uplinks
                 .filter(is_faulty)
                 .map(|(leaf, spine)| v1::UplinkPart { leaf, spine })
                 .collect(),
             leafs,
-            nodes: members.iter().map(|pos| node(view, *pos)).collect(),
+            nodes: members.iter().map(|pos| node(view, &mut classifier, *pos)).collect(),
         });
     }
 }
@@ -157,7 +163,7 @@ fn has_fault(view: &Cluster, link: impl FnOnce() -> FaultyLink) -> bool {
         && view.health_of(&Part::Link(link())).is_some_and(|health| health.left_milli < 1_000)
 }
 
-fn node(view: &Cluster, pos: NodePos) -> v1::FleetNode {
+fn node(view: &Cluster, classifier: &mut Classifier<'_>, pos: NodePos) -> v1::FleetNode {
     let (node, record) = (view.node_at(pos), &view.fabric().nodes[view.index().node_record(pos)]);
     let name = || node.name.clone();
     let is_faulty = |gpu: &u16| {
@@ -171,7 +177,7 @@ fn node(view: &Cluster, pos: NodePos) -> v1::FleetNode {
     v1::FleetNode {
         node: Some(convert::node_to_proto(view, node)),
         nvlink_domain: record.nvlink_domain.clone().unwrap_or_default(),
-        uses: Classifier::new(view).uses(node).map(|one| one.as_str().to_owned()).collect(),
+        uses: classifier.uses(node).map(|one| one.as_str().to_owned()).collect(),
         faulty_gpus: (0..node.gpus.len() as u16).filter(is_faulty).map(u32::from).collect(),
         faulty_rails: rails.cloned().collect(),
     }

@@ -1,7 +1,9 @@
 //! Classifies GPUs by what they are used for.
 
+use std::collections::BTreeMap;
+
 use rowen_api::v1;
-use rowen_state::{AllocationId, Class, Cluster, GpuMask, Node};
+use rowen_state::{AllocationId, Class, Cluster, GpuMask, Node, NodeId};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Use {
@@ -19,16 +21,16 @@ impl Use {
     }
 }
 
-/// Looks up few allocations, because a summary visits every GPU of the cluster.
+/// Looks up each allocation only once, because a summary visits every GPU of the cluster.
 pub(crate) struct Classifier<'v> {
     view: &'v Cluster,
-    /// The last allocation that was looked up, and whether any of its GPUs are idle.
-    last: Option<(AllocationId, bool)>,
+    /// The idle GPUs of each allocation that was looked up. Nodes without idle GPUs are omitted.
+    idle: BTreeMap<AllocationId, BTreeMap<NodeId, GpuMask>>,
 }
 
 impl<'v> Classifier<'v> {
     pub(crate) fn new(view: &'v Cluster) -> Self {
-        Classifier { view, last: None }
+        Classifier { view, idle: BTreeMap::new() }
     }
 
     pub(crate) fn uses<'a>(
@@ -56,13 +58,16 @@ impl<'v> Classifier<'v> {
     }
 
     fn is_idle(&mut self, id: AllocationId, node: &Node, ordinal: u32) -> bool {
-        if self.last == Some((id, false)) {
-            return false;
-        }
-        let tasks = self.view.allocations().get(id).map_or(&[][..], |allocation| &allocation.tasks);
-        let idle = || tasks.iter().filter(|task| task.idle_gpus() != GpuMask::NONE);
-        self.last = Some((id, idle().next().is_some()));
-        idle().any(|task| task.node == node.id && task.idle_gpus().contains(ordinal))
+        let idle = self.idle.entry(id).or_insert_with(|| {
+            let tasks = self.view.allocations().get(id).into_iter().flat_map(|own| &own.tasks);
+            let mut idle = BTreeMap::new();
+            for task in tasks.filter(|task| task.idle_gpus() != GpuMask::NONE) {
+                let gpus = idle.entry(task.node).or_insert(GpuMask::NONE);
+                *gpus = gpus.or(task.idle_gpus());
+            }
+            idle
+        });
+        idle.get(&node.id).is_some_and(|gpus| gpus.contains(ordinal))
     }
 
     pub(crate) fn count(&mut self, nodes: impl Iterator<Item = &'v Node>) -> v1::GpuUse {

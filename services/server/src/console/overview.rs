@@ -3,12 +3,12 @@
 use std::{sync::Arc, time::Duration};
 
 use rowen_api::v1;
-use rowen_raft::task;
 use rowen_state::Cluster;
 use tokio::time::Instant;
 
 use super::gpu_use::Classifier;
 use crate::{
+    auth::principal::Principal,
     convert::{self, money},
     leader::clock::unix_s,
     lock, problems,
@@ -26,9 +26,8 @@ const KEPT: Duration = Duration::from_secs(1);
 pub(crate) async fn sample(server: Arc<Server>) {
     loop {
         tokio::time::sleep(SAMPLE_PERIOD).await;
-        let view = server.view();
-        let gpus =
-            task::blocking(move || Classifier::new(&view).count(view.nodes().values())).await;
+        let count = |view: &Cluster| Classifier::new(view).count(view.nodes().values());
+        let gpus = server.scan(&Principal::own("console"), &server.view(), count).await;
         let mut history = lock(&server.overviews.history);
         if history.len() == MAX_SAMPLES {
             history.pop_front();
@@ -37,7 +36,7 @@ pub(crate) async fn sample(server: Arc<Server>) {
     }
 }
 
-/// This walks all nodes and allocations, so it must run on a blocking thread.
+/// This walks all nodes and allocations, so it must run through [`Server::scan`].
 pub(crate) fn get(server: &Server, view: &Cluster) -> v1::Overview {
     let mut last = lock(&server.overviews.last);
     last.take_if(|(made, _)| made.elapsed() >= KEPT);

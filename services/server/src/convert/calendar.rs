@@ -1,7 +1,7 @@
 //! Converts reservations, and the inventory of GPUs that will be free.
 
 use rowen_api::v1;
-use rowen_placement::{Available, Forecast, Offer, Surplus};
+use rowen_placement::{Available, Basis, Forecast, Offer, Surplus};
 use rowen_state::{
     Cluster, FieldError, NodeId, Phase, Reader, Reservation, ReservationSpec, Words,
 };
@@ -111,10 +111,12 @@ pub(crate) fn check_inventory_request(request: &v1::GetInventoryRequest) -> Resu
 
 /// How many GPUs of each model can be offered to others, and how many are sold and for sale.
 pub(crate) fn inventory_to_proto(
-    view: &Cluster,
+    basis: Basis<'_>,
     asked: &v1::GetInventoryRequest,
 ) -> Vec<v1::Surplus> {
-    let for_sale = (!view.market().prices.is_empty()).then(|| rowen_placement::offers(view).1);
+    let view = basis.view();
+    let for_sale =
+        (!view.market().prices.is_empty()).then(|| rowen_placement::offers(basis.clone()).1);
     let sale = |model: &str| {
         let for_sale = for_sale.as_ref()?.get(model).copied().unwrap_or(0);
         let nodes = || view.nodes().values().filter(|node| node.gpu_model == model);
@@ -123,7 +125,7 @@ pub(crate) fn inventory_to_proto(
             nodes().filter(|node| node.sold.is_some()).map(|node| node.gpus.len() as u64).sum();
         Some(v1::Sale { sold, for_sale, kept: all.saturating_sub(sold + for_sale) })
     };
-    let all = rowen_placement::inventory(view, &asked.for_ms, asked.notice_ms).into_iter();
+    let all = rowen_placement::inventory(basis, &asked.for_ms, asked.notice_ms).into_iter();
     all.map(|surplus| v1::Surplus { sale: sale(&surplus.gpu_model), ..surplus_to_proto(surplus) })
         .collect()
 }

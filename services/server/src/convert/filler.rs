@@ -1,5 +1,7 @@
 //! Converts fillers: preemptible inference services that run on idle GPUs.
 
+use std::collections::BTreeMap;
+
 use rowen_api::v1;
 use rowen_state::{
     Allocation, CachedFile, Cluster, Filler, FillerSpec, FillerState, Liveness, Reader, Serve,
@@ -88,14 +90,18 @@ fn filler_spec_to_proto(spec: &FillerSpec) -> v1::FillerSpec {
     }
 }
 
-/// A filler with its instances.
-pub(crate) fn filler_to_proto(cluster: &Cluster, filler: &Filler) -> v1::Filler {
+/// A filler with its instances, or with only their counts if `brief` is set.
+pub(crate) fn filler_to_proto(cluster: &Cluster, filler: &Filler, brief: bool) -> v1::Filler {
     let words = Words::new(cluster, Reader::Everything);
-    let allocations: Vec<_> = cluster.instances_of(filler).collect();
-    let now_ms = cluster.now_ms();
     let reason = words.unfilled(filler);
-    let running = allocations.iter().map(|one| one.task_us(&one.tasks[0], now_ms));
-    let gpu_us = filler.gpu_us + running.sum::<u128>();
+    let (mut gpu_us, mut instances, mut counts) = (filler.gpu_us, Vec::new(), BTreeMap::new());
+    for one in cluster.instances_of(filler) {
+        gpu_us += one.task_us(&one.tasks[0], cluster.now_ms());
+        match brief {
+            true => *counts.entry(instance_state(cluster, filler, one)).or_insert(0) += 1,
+            false => instances.push(instance_to_proto(cluster, filler, one)),
+        }
+    }
     v1::Filler {
         id: filler.id.0,
         spec: Some(filler_spec_to_proto(&filler.spec)),
@@ -105,7 +111,8 @@ pub(crate) fn filler_to_proto(cluster: &Cluster, filler: &Filler) -> v1::Filler 
             FillerState::Removing => "removing",
         }
         .into(),
-        instances: allocations.iter().map(|a| instance_to_proto(cluster, filler, a)).collect(),
+        instances,
+        instance_counts: counts.into_iter().map(|(state, count)| (state.into(), count)).collect(),
         gpu_ms: gpu_ms(gpu_us),
         evictions: filler.evictions,
         restarts: filler.rollout.restarts,
@@ -194,6 +201,11 @@ pub(crate) fn endpoint(
         sigterm_unix_ms: sigterm_ms,
         sigkill_unix_ms: stop.map(|stop| stop.deadline_ms),
     })
+}
+
+/// When a stopping instance leaves the list of ready instances. No log entry marks that time.
+pub(crate) fn withdrawal_ms(endpoint: &v1::Endpoint) -> Option<u64> {
+    endpoint.sigterm_unix_ms.and(endpoint.leaves_unix_ms)
 }
 
 /// The word for how far an instance is.

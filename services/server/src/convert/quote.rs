@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use rowen_api::v1;
-use rowen_placement::{Begin, Differs, Inquiry, NodeType, Offered, Quote};
+use rowen_placement::{Basis, Begin, Differs, Inquiry, NodeType, Offered, Quote};
 use rowen_state::{
     Cluster, FieldError, GuaranteedShape, Labels, LeaseKind, NodeId, Order, Windows,
 };
@@ -210,7 +210,7 @@ pub(crate) fn order_from_proto(
     Ok(order)
 }
 
-pub(crate) fn offers_to_proto(view: &Cluster) -> v1::ListOffersResponse {
+pub(crate) fn offers_to_proto(basis: Basis<'_>) -> v1::ListOffersResponse {
     let offer = |one: Offered<'_>| v1::LeaseOffer {
         node: Some(node_type_to_proto(one.node)),
         gpu_model: one.model,
@@ -224,8 +224,8 @@ pub(crate) fn offers_to_proto(view: &Cluster) -> v1::ListOffersResponse {
         highest_gpu_hour_micros: one.price_micros.1,
     };
     v1::ListOffersResponse {
-        offers: rowen_placement::offers(view).0.into_iter().map(offer).collect(),
-        unix_ms: view.now_ms(),
+        unix_ms: basis.view().now_ms(),
+        offers: rowen_placement::offers(basis).0.into_iter().map(offer).collect(),
     }
 }
 

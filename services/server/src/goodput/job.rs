@@ -1,12 +1,9 @@
 //! Describes the goodput of one job, and recommends a checkpoint interval.
 
 use rowen_api::v1;
-use rowen_state::{Cluster, Culprit, GoodputRow, Interruption, Job, gpu_ms};
+use rowen_state::{Cluster, Culprit, GoodputRow, Interruption, JobGoodput, gpu_ms};
 
-use super::{
-    recent::RecentGoodput,
-    wire::{cost_to_proto, sums_to_proto},
-};
+use super::wire::{cost_to_proto, sums_to_proto};
 use crate::convert::node_name;
 
 /// The failure rate is measured over the months that began within this time.
@@ -19,11 +16,10 @@ const WRITE_MS: u64 = 60_000;
 /// `tenant` is the caller's tenant, if it has one.
 pub(crate) fn describe(
     view: &Cluster,
-    job: &Job,
-    recent: &RecentGoodput,
+    meter: &JobGoodput,
+    rows: &[GoodputRow],
     tenant: Option<&str>,
-) -> Option<v1::JobGoodput> {
-    let meter = view.goodput_of(job)?;
+) -> v1::JobGoodput {
     let interruption = |one: &Interruption| v1::Interruption {
         attempt: one.attempt,
         at_ms: one.at_ms,
@@ -36,12 +32,12 @@ pub(crate) fn describe(
         node: one.node.map(|id| node_name(view, id)).unwrap_or_default(),
         cost: Some(cost_to_proto(one.cost)),
     };
-    Some(v1::JobGoodput {
+    v1::JobGoodput {
         sums: Some(sums_to_proto(&meter.sums)),
         unmeasured_gpu_ms: gpu_ms(meter.unmeasured_us),
         interruptions: meter.interruptions.iter().map(interruption).collect(),
-        advice: advice(&recent.rows(view), tenant, meter.nodes, view.now_ms()),
-    })
+        advice: advice(rows, tenant, meter.nodes, view.now_ms()),
+    }
 }
 
 /// Applies Young's formula. Preemptions do not count, because a job can save its work during the grace period.

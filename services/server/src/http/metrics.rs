@@ -79,15 +79,25 @@ impl Metrics {
     }
 
     fn fleet(&mut self, view: &Cluster) {
-        let nodes = || view.nodes().values();
-        let rows = nodes().map(|node| (vec![("state", node_state(node).to_owned())], 1.0));
+        // The sums come first, because creating the labels for each GPU would dominate a scrape.
+        let (mut states, mut gpus) = (BTreeMap::new(), BTreeMap::new());
+        for node in view.nodes().values() {
+            *states.entry(node_state(node)).or_insert(0.0) += 1.0;
+            let sums = gpus.entry(&node.gpu_model).or_insert([0_u64; Class::ALL.len()]);
+            for gpu in &node.gpus {
+                for (sum, milli) in sums.iter_mut().zip(gpu.meter.split_milli) {
+                    *sum += u64::from(milli);
+                }
+            }
+        }
+        let rows =
+            states.into_iter().map(|(state, nodes)| (vec![("state", state.to_owned())], nodes));
         self.gauge("nodes", "Number of nodes by state; only ready nodes receive new tasks", rows);
-        let gpus = nodes().flat_map(|node| node.gpus.iter().map(move |gpu| (node, gpu)));
-        let rows = gpus.flat_map(|(node, gpu)| {
-            let split = Class::ALL.into_iter().zip(gpu.meter.split_milli);
+        let rows = gpus.into_iter().flat_map(|(model, sums)| {
+            let split = Class::ALL.into_iter().zip(sums);
             split.filter(|(_, milli)| *milli > 0).map(move |(class, milli)| {
-                let model = ("gpu_model", node.gpu_model.clone());
-                (vec![("class", class.as_str().to_owned()), model], f64::from(milli) / 1e3)
+                let model = ("gpu_model", model.clone());
+                (vec![("class", class.as_str().to_owned()), model], milli as f64 / 1e3)
             })
         });
         self.gauge("gpus", "Number of GPUs by usage class; shared GPUs count fractionally", rows);

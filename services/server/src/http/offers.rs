@@ -9,10 +9,9 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use rowen_api::v1;
-use rowen_raft::task;
 use tokio::{sync::Mutex, time::Instant};
 
-use crate::{convert, server::Server};
+use crate::{convert, questions::pool::Cost, server::Server};
 
 /// The path.
 pub(crate) const PATH: &str = "/offers";
@@ -28,16 +27,23 @@ pub(crate) async fn get(State((server, last)): State<(Arc<Server>, Last)>) -> Re
     }
     // The lock stays with the work when the caller has gone.
     let mut last = last.lock_owned().await;
-    let made = task::blocking(move || {
-        last.take_if(|(made, _)| made.elapsed() >= KEPT);
-        let make = || {
-            let offers = convert::offers_to_proto(&server.view());
-            (Instant::now(), offers)
-        };
-        last.get_or_insert_with(make).1.clone()
+    last.take_if(|(made, _)| made.elapsed() >= KEPT);
+    if let Some((_, offers)) = &*last {
+        return respond(offers);
+    }
+    let own = server.clone();
+    let made = server.questions.pool.run(PATH, Cost::Short, move || {
+        let offers = convert::offers_to_proto(own.basis(&own.view()));
+        last.insert((Instant::now(), offers)).1.clone()
     });
     match made.await {
-        Ok(offers) => ([(CACHE_CONTROL, "no-store")], Json(offers)).into_response(),
-        Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")).into_response(),
+        Ok(offers) => respond(&offers),
+        Err(status) => {
+            (StatusCode::SERVICE_UNAVAILABLE, format!("{}\n", status.message())).into_response()
+        }
     }
+}
+
+fn respond(offers: &v1::ListOffersResponse) -> Response {
+    ([(CACHE_CONTROL, "no-store")], Json(offers)).into_response()
 }

@@ -3,11 +3,14 @@
 use std::sync::Arc;
 
 use rowen_api::v1;
+use rowen_placement::Basis;
 use rowen_state::Command;
 use tonic::{Request, Response, Status};
 
 use super::shared::{invalid, planned, sent};
-use crate::{auth::principal::principal, convert, maintenance::Upkeep, server::Server};
+use crate::{
+    auth::principal::principal, convert, maintenance::Upkeep, questions::pool::Cost, server::Server,
+};
 
 pub(super) struct CalendarApi(pub(super) Arc<Server>);
 
@@ -61,9 +64,8 @@ impl v1::calendar_service_server::CalendarService for CalendarApi {
         let view = self.0.read_for(&request).await?;
         let request = request.into_inner();
         convert::check_inventory_request(&request).map_err(invalid)?;
-        let seen = view.clone();
-        let count = move || convert::inventory_to_proto(&seen, &request);
-        let found = planned(&self.0, &principal, count).await?;
+        let count = move |basis: Basis<'_>| convert::inventory_to_proto(basis, &request);
+        let found = planned(&self.0, &principal, (&view, Cost::Short), count).await?;
         Ok(view.answer(v1::GetInventoryResponse {
             surplus: found,
             unix_ms: view.now_ms(),

@@ -13,7 +13,7 @@ use tonic::{Request, Response, Status};
 
 use super::{
     logs::{self, Source, check_stream},
-    shared::{Answers, archive_status, in_turn, invalid, sent},
+    shared::{Answers, archive_status, invalid, sent},
 };
 use crate::{
     auth::{
@@ -23,6 +23,7 @@ use crate::{
     convert,
     http::endpoints::{self, no_filler},
     market::keys,
+    questions::pool::Cost,
     server::{Done, Server},
 };
 
@@ -70,9 +71,12 @@ impl v1::filler_service_server::FillerService for FillerApi {
         request: Request<v1::ListFillersRequest>,
     ) -> Result<Response<v1::ListFillersResponse>, Status> {
         let (principal, view) = (principal(&request)?, self.0.read_for(&request).await?);
-        let fillers = view.fillers().values().map(|filler| shown(&view, &principal, filler));
-        Ok(view
-            .answer(v1::ListFillersResponse { fillers: fillers.collect(), index: view.applied() }))
+        let (kind, brief) = (principal.kind(), request.get_ref().brief);
+        let list = move |view: &Cluster| {
+            view.fillers().values().map(|filler| shown(view, kind, filler, brief)).collect()
+        };
+        let fillers = self.0.scan(&principal, &view, list).await?;
+        Ok(view.answer(v1::ListFillersResponse { fillers, index: view.applied() }))
     }
 
     async fn get_filler(
@@ -80,9 +84,12 @@ impl v1::filler_service_server::FillerService for FillerApi {
         request: Request<v1::GetFillerRequest>,
     ) -> Result<Response<v1::Filler>, Status> {
         let (principal, view) = (principal(&request)?, self.0.read_for(&request).await?);
-        let name = request.into_inner().name;
-        let filler = view.filler_named(&name).ok_or_else(|| no_filler(&name))?;
-        Ok(view.answer(shown(&view, &principal, filler)))
+        let (name, kind) = (request.into_inner().name, principal.kind());
+        let show = move |view: &Cluster| {
+            let filler = view.filler_named(&name).ok_or_else(|| no_filler(&name));
+            filler.map(|filler| shown(view, kind, filler, false))
+        };
+        Ok(view.answer(self.0.scan(&principal, &view, show).await??))
     }
 
     async fn drain_filler(
@@ -141,12 +148,12 @@ impl v1::filler_service_server::FillerService for FillerApi {
         &self,
         request: Request<v1::ReadFillerStoryRequest>,
     ) -> Result<Response<v1::FillerStory>, Status> {
-        let view = self.0.read_for(&request).await?;
+        let (principal, view) = (principal(&request)?, self.0.read_for(&request).await?);
         let asked = request.into_inner();
         let filler = view.filler_named(&asked.name).ok_or_else(|| no_filler(&asked.name))?.id;
         let (server, state) = (self.0.clone(), Arc::clone(&view));
-        let read = in_turn(&self.0.histories, move || story::read(&server, &state, filler, &asked));
-        Ok(view.answer(read.await.map_err(archive_status)??))
+        let read = move || story::read(&server, &state, filler, &asked);
+        Ok(view.answer(self.0.ask(&principal, Cost::Long, read).await??))
     }
 
     type ReadInstanceLogsStream = Answers<v1::LogLine>;
@@ -172,9 +179,9 @@ impl v1::filler_service_server::FillerService for FillerApi {
 }
 
 /// A filler as the caller may see it. Only operators deploy fillers, so only they see the values of its variables.
-fn shown(view: &Cluster, principal: &Principal, filler: &Filler) -> v1::Filler {
-    let mut shown = convert::filler_to_proto(view, filler);
-    if let Some(spec) = shown.spec.as_mut().filter(|_| principal.kind() != Kind::Operator) {
+fn shown(view: &Cluster, kind: Kind, filler: &Filler, brief: bool) -> v1::Filler {
+    let mut shown = convert::filler_to_proto(view, filler, brief);
+    if let Some(spec) = shown.spec.as_mut().filter(|_| kind != Kind::Operator) {
         spec.env.values_mut().for_each(|value| HIDDEN.clone_into(value));
     }
     shown

@@ -3,11 +3,14 @@
 use std::sync::Arc;
 
 use rowen_api::v1;
-use rowen_state::{Cluster, Command, Feature, HALF_LIFE_MS};
+use rowen_state::{Command, Feature, HALF_LIFE_MS};
 use tonic::{Request, Response, Status};
 
-use super::shared::{in_turn, invalid, sent};
-use crate::{auth::principal::principal, convert, goodput::report::report, server::Server};
+use super::shared::{invalid, sent};
+use crate::{
+    auth::principal::principal, convert, goodput::report::report, questions::pool::Cost,
+    server::Server,
+};
 
 pub(super) struct QueueApi(pub(super) Arc<Server>);
 
@@ -35,7 +38,7 @@ impl v1::queue_service_server::QueueService for QueueApi {
     ) -> Result<Response<v1::ListQueuesResponse>, Status> {
         let view = self.0.read_for(&request).await?;
         Ok(view.answer(v1::ListQueuesResponse {
-            queues: convert::queues_to_proto(&view),
+            queues: self.0.scan(&principal(&request)?, &view, convert::queues_to_proto).await?,
             half_life_ms: HALF_LIFE_MS,
             index: view.applied(),
         }))
@@ -54,11 +57,10 @@ impl v1::queue_service_server::QueueService for QueueApi {
         }
         let request = request.into_inner();
         let rows = if request.cached {
-            self.0.goodput.rows(&view)
+            self.0.recent_goodput(&view).await?
         } else {
-            let state = Cluster::clone(&view);
-            let rows = in_turn(&self.0.histories, move || state.goodput_rows()).await;
-            rows.map_err(|error| Status::internal(format!("the report failed: {error}")))?.into()
+            let state = Arc::clone(&view);
+            self.0.ask(&principal, Cost::Long, move || state.goodput_rows()).await?.into()
         };
         let report = report(&rows, &request, principal.tenant(), view.now_ms()).map_err(invalid)?;
         Ok(view.answer(report))

@@ -3,15 +3,15 @@
 use std::{fmt::Display, pin::Pin, sync::Arc};
 
 use futures::Stream;
-use rowen_raft::task;
-use rowen_state::FieldError;
+use rowen_placement::Basis;
+use rowen_state::{Cluster, FieldError};
 use tokio::sync::mpsc;
-use tokio::{sync::Semaphore, task::JoinError};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use crate::{
     auth::{limits::Limited, principal::Principal},
+    questions::pool::Cost,
     server::Server,
 };
 
@@ -25,33 +25,30 @@ pub(super) fn answers<T: Send + 'static>(
     Box::pin(ReceiverStream::new(receiver))
 }
 
-/// Asks the planner, on a thread of its own.
-pub(super) async fn planned<T: Send + 'static>(
-    server: &Arc<Server>,
+/// Runs `work` in the pool for questions, and counts it against the caller's limit of long-running queries.
+pub(super) async fn limited<T: Send + 'static>(
+    server: &Server,
     principal: &Principal,
-    ask: impl FnOnce() -> T + Send + 'static,
+    cost: Cost,
+    work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Status> {
     let permit = server.limits.take(Limited::Questions, principal)?;
-    let said = task::blocking(move || {
-        let _permit = permit; // held until the planner is done, even if the caller has gone
-        ask()
-    });
-    let said = said.await;
-    said.map_err(|error| Status::internal(format!("the planner failed: {error}")))
+    let counted = move || {
+        let _permit = permit; // held until the work is done, even if the caller has gone
+        work()
+    };
+    server.ask(principal, cost, counted).await
 }
 
-/// Does long work on a thread of its own when one of `turns` is free. The turn is held until the work is done, so callers
-/// that give up and ask again cannot pile up threads.
-pub(super) async fn in_turn<T: Send + 'static>(
-    turns: &Arc<Semaphore>,
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, JoinError> {
-    let turn = Arc::clone(turns).acquire_owned().await;
-    task::blocking(move || {
-        let _turn = turn;
-        work()
-    })
-    .await
+/// Like [`limited`], for a question to the planner about `view`.
+pub(super) fn planned<'a, T: Send + 'static>(
+    server: &'a Arc<Server>,
+    principal: &'a Principal,
+    (view, cost): (&Arc<Cluster>, Cost),
+    work: impl FnOnce(Basis<'_>) -> T + Send + 'static,
+) -> impl Future<Output = Result<T, Status>> + Send + 'a {
+    let (own, view) = (server.clone(), view.clone());
+    limited(server, principal, cost, move || work(own.basis(&view)))
 }
 
 /// A field that the request must have.

@@ -181,7 +181,7 @@ impl Reader<'_> {
     }
 
     async fn fillers(&mut self) -> Result<Vec<FillerView>> {
-        let all = self.client.list_fillers(v1::ListFillersRequest {}).await?.fillers;
+        let all = self.client.list_fillers(v1::ListFillersRequest::default()).await?.fillers;
         Ok(all.iter().map(FillerView::new).filter(|one| one.spec.tenant == self.tenant).collect())
     }
 

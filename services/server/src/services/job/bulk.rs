@@ -21,8 +21,9 @@ use super::{
 use crate::{
     auth::{limits::Limited, principal::Principal},
     convert,
+    questions::pool::Cost,
     server::Server,
-    services::shared::{Answers, invalid, planned, sent},
+    services::shared::{Answers, invalid, limited, sent},
 };
 
 /// The maximum number of IDs in a request. A filter may select more jobs.
@@ -67,7 +68,7 @@ pub(super) async fn start(
     let permit = server.limits.take(Limited::Questions, &principal)?;
     let (server, caller) = (server.clone(), principal.clone());
     let selecting = server.clone();
-    let targets = planned(&server, &principal, move || {
+    let targets = limited(&server, &principal, Cost::Short, move || {
         let seen = Seen { view: &view, principal: &caller };
         let mut targets = match filter {
             Some(filter) => filtered(&selecting, &seen, filter, &change),

@@ -1,11 +1,14 @@
 //! Filters jobs by user, name or state, or selects the caller's own jobs.
 
 use rowen_api::v1;
-use rowen_state::{Cluster, Job};
+use rowen_state::{Cluster, Feature, Job, JobId};
 use wildmatch::WildMatch;
 
 use super::tenant::Seen;
-use crate::convert;
+use crate::{
+    convert,
+    questions::job_index::{Key, NameSearch},
+};
 
 pub(super) struct Choice {
     asked: v1::JobChoice,
@@ -41,6 +44,40 @@ impl Choice {
             && self.has_user(seen, job)
     }
 
+    /// Every selected job has at least one index key from each list.
+    pub(super) fn keys(&self, seen: &Seen<'_>) -> Vec<Vec<Key>> {
+        let (asked, caller, mut all) = (&self.asked, seen.principal, Vec::new());
+        if !asked.states.is_empty() {
+            all.push(asked.states().map(Key::State).chain([Key::Array]).collect());
+        }
+        // A tenant's job numbers are not IDs.
+        if !asked.ids.is_empty() && caller.tenant().is_none() {
+            all.push(asked.ids.iter().map(|id| Key::Id(JobId(*id))).collect());
+        }
+        if seen.view.has(Feature::DistinctUsers) {
+            if !asked.user.is_empty() {
+                all.push(vec![Key::User(asked.user.clone())]);
+            }
+            if asked.mine {
+                all.push(vec![Key::User(caller.name.clone()), Key::User(caller.user.name.clone())]);
+            }
+        }
+        all
+    }
+
+    pub(super) fn filters_by_name(&self) -> bool {
+        !self.asked.name.is_empty()
+    }
+
+    /// `matches` must call [`Choice::has_name`].
+    pub(super) fn name_search<'a>(
+        &'a self,
+        matches: &'a dyn Fn(&str) -> bool,
+    ) -> Option<NameSearch<'a>> {
+        let prefix = &self.asked.name[..self.literal_bytes];
+        self.filters_by_name().then_some(NameSearch { prefix, matches })
+    }
+
     /// No job with a lower ID is selected. A tenant's number for a job never exceeds the job's ID.
     pub(super) fn lowest_id(&self) -> u64 {
         self.asked.ids.first().copied().unwrap_or(0)
@@ -54,7 +91,7 @@ impl Choice {
     }
 
     /// Comparing the start of the name is much cheaper than matching the pattern, and rejects most jobs.
-    fn has_name(&self, name: &str) -> bool {
+    pub(super) fn has_name(&self, name: &str) -> bool {
         let pattern = &self.asked.name;
         if self.is_substring {
             return name.contains(&pattern[1..pattern.len() - 1]);

@@ -10,8 +10,9 @@ use tonic::Status;
 use super::{choice::Choice, lookup, tenant::Seen};
 use crate::{
     auth::{limits::Permit, principal::Principal},
+    questions::pool::Cost,
     server::Server,
-    services::shared::{archive_status, in_turn},
+    services::shared::archive_status,
 };
 
 /// How many ids are looked up at once, before another search gets its turn.
@@ -37,12 +38,15 @@ impl History {
     /// Sends the jobs until there are no older ones, or the client has gone.
     pub(super) async fn tell(mut self, sender: mpsc::Sender<Result<v1::Job, Status>>) {
         while self.next > 0 && !sender.is_closed() {
-            let turns = self.server.histories.clone();
-            let looked = in_turn(&turns, move || {
+            let (server, principal) = (self.server.clone(), self.principal.clone());
+            let looked = server.ask(&principal, Cost::Long, move || {
                 let found = self.look();
                 (self, found)
             });
-            let Ok((next, found)) = looked.await else { return };
+            let (next, found) = match looked.await {
+                Ok(looked) => looked,
+                Err(status) => return drop(sender.send(Err(status)).await),
+            };
             self = next;
             let answers = match found {
                 Ok(found) => found.into_iter().map(Ok).collect(),

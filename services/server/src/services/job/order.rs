@@ -5,8 +5,30 @@ use std::cmp::Reverse;
 use rowen_api::v1::JobOrder;
 use rowen_state::{Cluster, Job, JobId, Owner};
 
-/// The jobs in an order. The orders by ID continue after `cursor`, unless it is 0.
+/// The jobs in an order. The orders by ID continue after `cursor`, unless it is 0. Jobs that are not among the sorted
+/// `candidates` may be omitted.
 pub(super) fn jobs(
+    view: &Cluster,
+    order: JobOrder,
+    cursor: JobId,
+    candidates: Option<Vec<JobId>>,
+) -> Box<dyn Iterator<Item = &Job> + Send + '_> {
+    let Some(ids) = candidates else { return all_jobs(view, order, cursor) };
+    let job = |id| view.jobs().get(id);
+    match order {
+        JobOrder::Unspecified => {
+            Box::new(ids.into_iter().filter(move |id| *id > cursor).filter_map(job))
+        }
+        JobOrder::Newest => {
+            let is_older = move |id: &JobId| cursor.0 == 0 || *id < cursor;
+            Box::new(ids.into_iter().rev().filter(is_older).filter_map(job))
+        }
+        JobOrder::Queue => Box::new(view.queue_of(move |id| ids.binary_search(&id).is_ok())),
+        JobOrder::Largest => all_jobs(view, order, cursor),
+    }
+}
+
+fn all_jobs(
     view: &Cluster,
     order: JobOrder,
     cursor: JobId,

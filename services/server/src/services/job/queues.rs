@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rowen_api::v1;
 use rowen_convert::hosts;
-use rowen_state::{Cluster, JobSpec, NodeFilter};
+use rowen_state::{Cluster, JobSpec, LabelRule, NodeFilter};
 use tonic::Status;
 
 use crate::{
@@ -44,9 +44,12 @@ pub(super) fn describe(
     };
     let features = request.features.iter().map(|word| word.to_ascii_lowercase()).collect();
     let upcoming = reservation.filter(|one| !one.is_open() && !names.is_empty());
-    let describe = |queue: String| v1::QueueNodes {
-        classes: classes(view, &queue, &filter, &features),
-        queue,
+    // Most queues have the same label rules, usually none, so the nodes are counted once for each set of rules.
+    let mut by_rules = BTreeMap::new();
+    let describe = |queue: String| {
+        let known = by_rules.entry(view.labels_of_queue(&queue));
+        let known = known.or_insert_with_key(|rules| classes(view, rules, &filter, &features));
+        v1::QueueNodes { classes: known.clone(), queue }
     };
     Ok(v1::DescribeQueuesResponse {
         reserved_from_ms: upcoming.map_or(0, |one| one.start_ms),
@@ -57,11 +60,10 @@ pub(super) fn describe(
 
 fn classes(
     view: &Cluster,
-    queue: &str,
+    pool: &[&LabelRule],
     filter: &NodeFilter,
     features: &BTreeSet<String>,
 ) -> Vec<v1::NodeClass> {
-    let pool = view.labels_of_queue(queue);
     let is_requested = |word: &String| features.contains(&word.to_ascii_lowercase());
     let mut counts = BTreeMap::new();
     for node in &view.fabric().nodes {

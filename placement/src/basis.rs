@@ -1,0 +1,49 @@
+//! The input of a question: a view, and optionally the backfill reservations that the planner has already found.
+
+use rowen_state::{Cluster, Plan};
+
+use crate::{cycle::Cycle, plan::plan_new, waiting::Waiting};
+
+/// The state that a question is about. A plain view converts to a basis that searches for every reservation again.
+#[derive(Clone, Debug)]
+pub struct Basis<'a> {
+    view: &'a Cluster,
+    waiting: Option<Waiting>,
+}
+
+impl<'a> Basis<'a> {
+    /// A basis that reuses the reservations in `waiting`. They can come from any earlier or later view, because each
+    /// one is checked against `view` before it is used.
+    pub fn new(view: &'a Cluster, waiting: &Waiting) -> Self {
+        Basis { view, waiting: Some(waiting.for_all_jobs()) }
+    }
+
+    /// The state.
+    pub fn view(&self) -> &'a Cluster {
+        self.view
+    }
+
+    /// The reservations of all waiting gangs in this view, for a replica that does not run the planner.
+    pub fn reservations(&self) -> Waiting {
+        let mut cycle = self.cycle();
+        cycle.gangs_before(|_, _| false);
+        cycle.finish(false).waiting
+    }
+
+    pub(crate) fn cycle(&self) -> Cycle<'_> {
+        Cycle::new(self.view, self.waiting.as_ref())
+    }
+
+    /// Plans `view`, which is this basis's view or a modified copy, and keeps the reservations for the next call.
+    pub(crate) fn plan(&mut self, view: &Cluster) -> Plan {
+        let (plan, waiting) = plan_new(view, &self.waiting.take().unwrap_or_default());
+        self.waiting = Some(waiting.for_all_jobs());
+        plan
+    }
+}
+
+impl<'a> From<&'a Cluster> for Basis<'a> {
+    fn from(view: &'a Cluster) -> Self {
+        Basis { view, waiting: None }
+    }
+}

@@ -1,0 +1,24 @@
+//! The state that a replica shares between expensive read-only requests, which are called questions: the threads that
+//! answer them, and the results that later questions reuse. Nothing here changes the cluster state.
+
+mod ask;
+pub(crate) mod job_index;
+mod last_plan;
+pub(crate) mod pool;
+
+use std::sync::{Arc, Mutex};
+
+use self::{job_index::JobIndex, last_plan::LastPlan, pool::Pool};
+
+/// The violated invariants of the state at a log index.
+type Verified = (u64, Vec<String>);
+
+#[derive(Default)]
+pub(crate) struct Questions {
+    pub(crate) pool: Pool,
+    pub(crate) last_plan: LastPlan,
+    /// Only the pool's threads lock it.
+    pub(crate) jobs: Mutex<JobIndex>,
+    /// Locked during a verification, so that concurrent callers share the next one.
+    pub(crate) verified: Arc<tokio::sync::Mutex<Option<Verified>>>,
+}

@@ -1,0 +1,77 @@
+//! The methods through which services hand questions to the pool.
+
+use std::sync::Arc;
+
+use rowen_placement::Basis;
+use rowen_state::{Cluster, GoodputRow};
+use tonic::Status;
+
+use super::pool::Cost;
+use crate::{auth::principal::Principal, server::Server};
+
+/// The caller of the work that all questions share. No principal has this name.
+const SHARED: &str = "";
+/// Visiting this many rows takes about as long as handing the work to another thread.
+const FEW_ROWS: usize = 1_000;
+
+impl Server {
+    /// Runs `work` in the pool. All callers of a tenant share their lanes.
+    pub(crate) fn ask<'a, T: Send + 'static>(
+        &'a self,
+        principal: &'a Principal,
+        cost: Cost,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> impl Future<Output = Result<T, Status>> + Send + 'a {
+        self.questions.pool.run(principal.tenant().unwrap_or(&principal.name), cost, work)
+    }
+
+    /// Runs `work`, which visits all nodes, jobs or allocations: immediately in a small cluster, otherwise in the pool.
+    pub(crate) async fn scan<T: Send + 'static>(
+        &self,
+        principal: &Principal,
+        view: &Arc<Cluster>,
+        work: impl FnOnce(&Cluster) -> T + Send + 'static,
+    ) -> Result<T, Status> {
+        if view.nodes().len() + view.jobs().len() + view.allocations().len() <= FEW_ROWS {
+            return Ok(work(view));
+        }
+        let view = view.clone();
+        self.ask(principal, Cost::Short, move || work(&view)).await
+    }
+
+    /// The input of a question to the planner about `view`. Call this only in the pool.
+    pub(crate) fn basis<'a>(&self, view: &'a Cluster) -> Basis<'a> {
+        if self.leading().is_none() {
+            self.questions.last_plan.refresh(view);
+        }
+        self.questions.last_plan.basis(view)
+    }
+
+    /// The violated invariants of a state that is at least as new as `view`.
+    pub(crate) async fn violations(&self, view: &Cluster) -> Result<Vec<String>, Status> {
+        let mut last = self.questions.verified.clone().lock_owned().await;
+        if let Some((_, found)) = last.as_ref().filter(|(index, _)| *index >= view.applied()) {
+            return Ok(found.clone());
+        }
+        // The newest state also serves the callers that are waiting for the lock.
+        let view = self.view();
+        let verify = move || {
+            let found = view.verify().iter().map(ToString::to_string).collect();
+            last.insert((view.applied(), found)).1.clone()
+        };
+        self.questions.pool.run(SHARED, Cost::Long, verify).await
+    }
+
+    /// The monthly goodput sums, which may be a few seconds old.
+    pub(crate) async fn recent_goodput(
+        &self,
+        view: &Arc<Cluster>,
+    ) -> Result<Arc<[GoodputRow]>, Status> {
+        let mut recent = self.goodput.lock().await;
+        if let Some(rows) = recent.rows() {
+            return Ok(rows);
+        }
+        let rows = self.scan(&Principal::own(SHARED), view, Cluster::goodput_rows).await?;
+        Ok(recent.store(rows))
+    }
+}
