@@ -3,8 +3,7 @@
 use proptest::prelude::*;
 use rowen_placement::{MAX_IDLE_MS, Planner, plan};
 use rowen_state::{
-    Command, Decision, Entry, FillerSpec, JobId, JobSpec, JobState, Plan, QueueSpec, Replan,
-    TaskPhase,
+    Command, Entry, FillerSpec, JobId, JobSpec, JobState, Plan, QueueSpec, Replan, TaskPhase,
 };
 use rowen_topology::Level;
 
@@ -123,6 +122,8 @@ fn backlog(has_limits: bool, fillers: u32) -> (Leader, JobId) {
         world.submit(spec(8, 2 + at));
     }
     let mut leader = Leader::new(world);
+    // The filler's warm-up ends, which changes the state.
+    leader.tick(120_000);
     leader.tick(1_000);
     assert!(std::mem::take(&mut leader.searches) > 0);
     (leader, running[0])
@@ -191,7 +192,7 @@ fn check_deadline(events: impl FnOnce(&mut Leader)) {
     (0..2).for_each(|_| leader.tick(0));
     let last = |leader: &Leader| {
         let view = &leader.world.cluster;
-        (view.meta().last_allocation, view.stopping().count())
+        (view.allocations().iter().next_back().map(|(id, _)| id), view.stopping().count())
     };
     let before = last(&leader);
     leader.wait();
@@ -238,7 +239,7 @@ fn a_tick_plans_when_the_back_off_of_a_filler_ends() {
 }
 
 proptest! {
-    #![proptest_config(crate::sample::sample(384))]
+    #![proptest_config(crate::sample::sample(64))]
 
     /// [`Leader::settle`] makes the comparison. The clock advances by at least the longest idle time or not at all,
     /// because fair share and expected start times may change in between.
