@@ -149,6 +149,8 @@ struct Shell {
     /// The term of the last renewal of the node lease.
     renewed_term: u64,
     is_witnessed: bool,
+    /// Whether every desired task has been launched or stopped, so that a heartbeat needs no reconciliation.
+    is_settled: bool,
 }
 
 impl Shell {
@@ -164,6 +166,7 @@ impl Shell {
             reports: BTreeMap::new(),
             renewed_term: 0,
             is_witnessed: false,
+            is_settled: false,
         }
     }
 
@@ -258,6 +261,7 @@ impl Shell {
         if !self.core.desire(wire::desired(message, clock::boottime_ms()))? {
             return Ok(());
         }
+        self.is_settled = false;
         self.known.values_mut().for_each(|known| known.is_wanted = false);
         let mut assigned = BTreeSet::new();
         for task in &message.tasks {
@@ -299,18 +303,8 @@ impl Shell {
             self.ends.remove(&(at, key));
             self.core.observe(key, Phase::Exited { code: 0, message: String::new() });
         }
-        for action in self.core.reconcile(now) {
-            match action {
-                Action::Persist => {}
-                Action::Launch(key) => self.launch(key, now),
-                Action::Stop(key, stop) => {
-                    self.ends.retain(|(_, ends)| *ends != key);
-                    let message = stop.reason;
-                    self.core.observe(key, Phase::Exited { code: TERMINATED, message });
-                    self.notify(Event::Stopped);
-                }
-                Action::Refuse(key, phase) => self.fault(format!("refused {key:?}: {phase:?}")),
-            }
+        if !self.is_settled || !self.core.holds_lease(now) {
+            self.reconcile(now);
         }
         self.report(now);
         if self.leader.is_heartbeat_due(now) {
@@ -321,6 +315,25 @@ impl Shell {
             let gpus = (0..self.machine.gpus.gpus.into()).map(healthy).collect();
             self.leader.send(agent_message::Kind::GpuHealth(v1::GpuHealth { gpus }));
         }
+    }
+
+    fn reconcile(&mut self, now: u64) {
+        for action in self.core.reconcile(now) {
+            match action {
+                Action::Persist => {}
+                Action::Launch(key) => self.launch(key, now),
+                Action::Stop(key, stop) => {
+                    self.ends.retain(|(_, ends)| *ends != key);
+                    let message = stop.reason;
+                    self.core.observe(key, Phase::Exited { code: TERMINATED, message });
+                    self.notify(Event::Stopped);
+                }
+                // The order to stop arrived before the task was launched.
+                Action::Refuse(_, Phase::Exited { .. }) => self.notify(Event::Stopped),
+                Action::Refuse(key, phase) => self.fault(format!("refused {key:?}: {phase:?}")),
+            }
+        }
+        self.is_settled = self.known.keys().all(|key| self.core.task(key).is_some());
     }
 
     fn launch(&mut self, key: TaskKey, now: u64) {

@@ -22,7 +22,7 @@ use super::common::Common;
 use crate::sim::engine::raise_file_limit;
 
 /// The open files that a process needs in addition to one connection for each agent.
-const OTHER_FILES: u64 = 512;
+const OTHER_FILES: u64 = 1_536;
 
 /// Arguments of `rowen bench cluster`.
 #[derive(Debug, clap::Args)]
@@ -37,10 +37,11 @@ pub(crate) struct Args {
     #[arg(long, default_value_t = 1_000, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=50_000))]
     waiting: u32,
     /// Interval between heartbeats, in milliseconds; raise it if the machine cannot keep up.
-    ///
-    /// The heartbeat timeout is ten intervals. The report names any interval other than the default.
     #[arg(long, default_value_t = 1_000, value_name = "N", value_parser = clap::value_parser!(u64).range(1_000..=60_000))]
     heartbeat_ms: u64,
+    /// Heartbeat timeout, in milliseconds [default: ten heartbeat intervals]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(10_000..=3_600_000))]
+    node_lease_ms: Option<u64>,
     /// Length of each idle phase, in heartbeat intervals.
     #[arg(long, default_value_t = 10, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=3600))]
     idle_heartbeats: u32,
@@ -82,7 +83,7 @@ pub(super) async fn measure(args: &Args, folder: &Path) -> Result<Report> {
     let settings = Settings {
         exe: args.binary.clone().map_or_else(std::env::current_exe, Ok)?,
         timing: Timing {
-            node_lease_ms: 10 * args.heartbeat_ms,
+            node_lease_ms: args.node_lease_ms.unwrap_or(10 * args.heartbeat_ms),
             heartbeat_ms: args.heartbeat_ms,
             ..Timing::PRODUCTION
         },
@@ -122,6 +123,9 @@ fn conditions(args: &Args) -> String {
     let mut text = String::new();
     if args.heartbeat_ms != Timing::PRODUCTION.heartbeat_ms {
         text += &format!(" heartbeat={}ms", args.heartbeat_ms);
+    }
+    if let Some(node_lease_ms) = args.node_lease_ms {
+        text += &format!(" node-lease={node_lease_ms}ms");
     }
     if args.quick_reboot {
         text += " quick-reboot";
