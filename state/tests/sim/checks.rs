@@ -207,6 +207,11 @@ fn check_ends(before: &Cluster, command: &Command, after: &Cluster) -> Result<()
             let may_end = match command {
                 Command::NodeLost { node, .. } | Command::ForgetNode(node) => *node == task.node,
                 Command::NodeUp(report) => report.node == task.node,
+                Command::Nodes(changes) => changes.iter().any(|change| match change {
+                    rowen_state::NodeChange::Up(report) => report.node == task.node,
+                    rowen_state::NodeChange::Lost(node, _) => *node == task.node,
+                    _ => false,
+                }),
                 Command::Report(reports) => {
                     reports.iter().any(|report| report.allocation == id && report.rank == rank)
                 }
