@@ -1,8 +1,8 @@
 """Stands in for thousands of agents: registers their nodes, and reports their tasks as running.
 
-Each call uses one short `AgentService.Attach` stream of api/proto/rowen/v1/agent.proto. Nothing sends heartbeats, so
-the cluster needs a heartbeat timeout that is longer than the benchmark. The few frames and fields are encoded here, so
-that the benchmark needs no gRPC library.
+Each call uses one short `AgentService.Attach` stream of api/proto/rowen/v1/agent.proto. A stream sends only one
+heartbeat, so the cluster needs a heartbeat timeout that is longer than the benchmark. The few frames and fields are
+encoded here, so that the benchmark needs no gRPC library.
 """
 
 import socket
@@ -18,8 +18,8 @@ DATA, HEADERS, RESET, SETTINGS, PING, GOAWAY, WINDOW_UPDATE = 0, 1, 3, 4, 6, 7, 
 # An HTTP/2 setting, and its value.
 INITIAL_WINDOW_SIZE, WINDOW_BYTES = 4, 1 << 30
 # Fields of AgentMessage and ServerMessage.
-HELLO, REPORT = 1, 3
-DESIRED, REPORT_ACK, REFUSED = 3, 4, 7
+HELLO, HEARTBEAT, REPORT = 1, 2, 3
+WELCOME, DESIRED, REPORT_ACK, REFUSED = 1, 3, 4, 7
 # A field of Refused.
 RETRY_AFTER_MS = 4
 
@@ -103,7 +103,11 @@ def attach(addr: str, node: str) -> Iterator[tuple[Stream, list[Fields]]]:
             stream = Stream(connection, addr)
             with stream.reader:
                 stream.send(HELLO, hello)
-                kind, fields = stream.receive(DESIRED, REFUSED)
+                kind, fields = stream.receive(WELCOME, REFUSED)
+                if kind == WELCOME:
+                    # Like a real agent, respond with a heartbeat, which the leader may need to register the node.
+                    stream.send(HEARTBEAT, encode((1, 1)))
+                    kind, fields = stream.receive(DESIRED, REFUSED)
                 if kind == DESIRED:
                     yield stream, [decode(task) for task in fields.get(3, [])]
                     return
