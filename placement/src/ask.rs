@@ -12,50 +12,50 @@ use rowen_state::{
 };
 use rowen_topology::{FlatIndex, Level, ModelId, NodePos};
 
-/// Which GPUs will do.
+/// The acceptable GPU models.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Model {
     Any,
     Only(ModelId),
-    /// No node of the fabric has a model of the name that was asked for.
+    /// No node in the fabric has the requested model.
     Unknown,
 }
 
-/// What one worker or instance needs of its node.
+/// The resources that one worker or instance needs on its node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Claim {
     pub(crate) gpus: u32,
-    /// The part of one GPU that it needs, in thousandths. 0: it needs whole GPUs.
+    /// The requested fraction of one GPU, in thousandths, or 0 for whole GPUs.
     pub(crate) share_milli: u32,
     pub(crate) cpus: u64,
     pub(crate) memory_mib: u64,
     pub(crate) model: Model,
-    /// Number of the rule in the [`Catalog`] that says which nodes will do. 0: every node will do.
+    /// The index of the node filter in the [`Catalog`], or 0 if every node is eligible.
     filter: u32,
-    /// It wants its node, or the whole NVLink domain of its node, for itself.
+    /// Requests exclusive use of the node or of its NVLink domain.
     pub(crate) exclusive: Option<Level>,
-    /// How fast the links of its node must be. `None`: any node will do.
+    /// The minimum bandwidth of the node's links, if any.
     pub(crate) way: Option<MinBandwidth>,
-    /// The highest risk that its node may have. `None`: any node will do.
+    /// The highest acceptable failure risk of the node, if any.
     pub(crate) max_risk: Option<Risk>,
 }
 
-/// How fast a node must reach the other nodes of its domain.
+/// The minimum bandwidth between a node and the other nodes of its domain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct MinBandwidth {
     /// The level of that domain.
     pub(crate) level: Level,
-    /// The part of the full bandwidth that must be left, in thousandths.
+    /// The required fraction of the full bandwidth, in thousandths.
     pub(crate) least_milli: u16,
 }
 
 impl MinBandwidth {
-    /// A gang that requires a level gets no node below this: one slow worker slows down all.
+    /// The minimum for a gang that requires a level, because one slow worker slows down all others.
     pub(crate) fn required(level: Level) -> MinBandwidth {
         MinBandwidth { level, least_milli: 900 }
     }
 
-    /// All links are in order.
+    /// Requires the full bandwidth.
     pub(crate) fn whole(level: Level) -> MinBandwidth {
         MinBandwidth { level, least_milli: 1_000 }
     }
@@ -98,22 +98,22 @@ impl Claim {
         self.cpus > 0 || self.memory_mib > 0
     }
 
-    /// Whether it asks for a part of one GPU.
+    /// Whether the claim is for a fraction of one GPU, which is called a share.
     pub(crate) fn is_share(&self) -> bool {
         self.share_milli > 0
     }
 
-    /// How many such parts fit on a GPU of which `room_milli` thousandths are left.
+    /// The number of these shares that fit in `room_milli` thousandths of a GPU.
     pub(crate) fn shares_in(&self, room_milli: u32) -> u32 {
         room_milli / self.share_milli.max(1)
     }
 
-    /// Whether it wants more than its own nodes for itself.
+    /// Whether the claim requests exclusive use of whole NVLink domains.
     pub(crate) fn is_wide(&self) -> bool {
         self.exclusive.is_some_and(|level| level < Level::Node)
     }
 
-    /// Whether every node with enough room will do.
+    /// Whether every node with enough capacity is eligible.
     pub(crate) fn admits_all(&self) -> bool {
         self.model == Model::Any
             && self.filter == 0
@@ -121,7 +121,7 @@ impl Claim {
             && self.max_risk.is_none()
     }
 
-    /// The same claim on nodes with such links only.
+    /// The same claim with a minimum bandwidth.
     pub(crate) fn by(&self, way: MinBandwidth) -> Claim {
         Claim { way: Some(way), ..*self }
     }
@@ -131,17 +131,17 @@ impl Claim {
         Claim { max_risk: Some(risk), ..*self }
     }
 
-    /// The same claim with its node for itself.
+    /// The same claim with exclusive use of its node.
     pub(crate) fn alone(&self) -> Claim {
         Claim { exclusive: Some(Level::Node), ..*self }
     }
 
-    /// The same claim with a whole GPU where it asks for a part of one.
+    /// The same claim with a whole GPU instead of a share.
     pub(crate) fn whole(&self) -> Claim {
         Claim { share_milli: 0, ..*self }
     }
 
-    /// The same claim with its own nodes for itself where it wants their NVLink domains.
+    /// The same claim with exclusive nodes instead of exclusive NVLink domains.
     pub(crate) fn narrow(&self) -> Claim {
         Claim { exclusive: self.exclusive.map(|_| Level::Node), ..*self }
     }
@@ -160,21 +160,21 @@ impl Claim {
     }
 }
 
-/// What a gang asks for.
+/// A gang's resource request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Ask {
     pub(crate) claim: Claim,
     pub(crate) workers: u32,
-    /// The gang also starts with fewer workers, but not with fewer than these.
+    /// The minimum number of workers.
     pub(crate) least: u32,
     /// All workers must be inside one domain of this level. A gang never spans sites.
     pub(crate) required: Level,
     pub(crate) preferred: Option<Level>,
-    /// Its locality wait is not over: until then the level that it prefers counts as required.
+    /// The locality wait has not ended, so the preferred level counts as required.
     pub(crate) waits: bool,
-    /// Number of the form in the [`Catalog`] that its workers must have. 0: they may stand in any way.
+    /// The index of the layout constraints in the [`Catalog`], or 0 if there are none.
     form: u32,
-    /// Number of the rule in the [`Catalog`] for the nodes that it prefers. 0: it prefers none.
+    /// The index of the filter for preferred nodes in the [`Catalog`], or 0 if there is none.
     prefers: u32,
 }
 
@@ -190,17 +190,17 @@ impl Ask {
         u64::from(self.workers) * u64::from(self.claim.gpus)
     }
 
-    /// GPUs without which it does not start.
+    /// The GPUs for the minimum number of workers.
     pub(crate) fn least_gpus(&self) -> u64 {
         u64::from(self.least) * u64::from(self.claim.gpus)
     }
 
-    /// The claim for which only the preferred nodes will do.
+    /// The claim restricted to the preferred nodes, if there are any.
     pub(crate) fn preferring(&self) -> Option<Claim> {
         (self.prefers > 0).then_some(Claim { filter: self.prefers, ..self.claim })
     }
 
-    /// Whether its workers may stand in any way inside one domain.
+    /// Whether the gang has no group, spread or packing constraints.
     pub(crate) fn is_formless(&self) -> bool {
         self.form == 0
     }
@@ -216,7 +216,7 @@ impl Ask {
         Ask { claim, required, ..self }
     }
 
-    /// The same gang with exactly so many workers.
+    /// The same request with exactly this number of workers.
     pub(crate) fn with(self, workers: u32) -> Ask {
         Ask { workers, least: workers, ..self }
     }
@@ -225,11 +225,11 @@ impl Ask {
 /// A gang that is to be placed.
 #[derive(Clone, Copy)]
 pub(crate) struct Candidate<'j> {
-    /// The default id for a job that is not submitted yet.
+    /// The default ID for a job that is not submitted yet.
     pub(crate) id: JobId,
     pub(crate) spec: &'j JobSpec,
     pub(crate) ask: Ask,
-    /// How it is started again after it has failed by itself. `None`: it has not.
+    /// Set if the job is being retried after a failure.
     pub(crate) retry: Option<&'j Retry>,
 }
 
@@ -240,7 +240,7 @@ impl<'j> Candidate<'j> {
     }
 }
 
-/// How the workers of a gang stand to each other: in groups, spread out, packed or balanced.
+/// The layout constraints of a gang: groups, spread and packing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Form {
     /// The outer groups first.
@@ -250,8 +250,8 @@ pub(crate) struct Form {
 }
 
 impl Form {
-    /// The forms to try, strictest first. Preferred groups are given up from the outside in, because workers of
-    /// the inner ones talk most.
+    /// The forms to try, strictest first. Outer preferred groups are dropped first, because the workers of inner groups
+    /// communicate the most.
     pub(crate) fn variants(&self) -> impl Iterator<Item = Form> + '_ {
         let preferred = self.groups.iter().filter(|group| group.preferred).count();
         (0..=preferred).map(|given_up| self.without(given_up))
@@ -278,7 +278,7 @@ impl Form {
     }
 }
 
-/// The long parts of what is asked for in one planning cycle. Their numbers begin with 1.
+/// The node filters and layout constraints of one cycle's requests. Indexes start at 1.
 #[derive(Default)]
 pub(crate) struct Catalog {
     forms: BTreeMap<Form, u32>,
@@ -287,13 +287,13 @@ pub(crate) struct Catalog {
     filter_at: Vec<Filter>,
 }
 
-/// For each node, by position: whether it will do.
+/// Whether each node is eligible, by position.
 struct Filter {
     admits: Vec<bool>,
 }
 
 impl Catalog {
-    /// What a job asks for. While it `waits` for its preferred level, that level counts as required.
+    /// A job's request. While `waits` is set, the preferred level counts as required.
     pub(crate) fn ask(&mut self, spec: &JobSpec, waits: bool, index: &FlatIndex) -> Ask {
         let mut ask = Ask {
             claim: Claim::new(&spec.resources, index),
@@ -330,7 +330,7 @@ impl Catalog {
         ask
     }
 
-    /// What an instance of a filler needs.
+    /// The claim of one filler instance.
     pub(crate) fn claim(&mut self, spec: &FillerSpec, index: &FlatIndex) -> Claim {
         let labels =
             if planted(Bug::LabelsIgnored) { Vec::new() } else { spec.serving.labels.clone() };
@@ -376,14 +376,14 @@ impl Catalog {
         Some(&self.filter_at[claim.filter.checked_sub(1)? as usize])
     }
 
-    /// Whether the model and the labels of a node will do for a claim.
+    /// Whether a node's GPU model and labels satisfy a claim.
     pub(crate) fn admits(&self, claim: &Claim, pos: NodePos, index: &FlatIndex) -> bool {
         claim.admits(index.model(pos))
             && self.filter_of(claim).is_none_or(|filter| filter.admits[pos.0 as usize])
     }
 }
 
-/// For each node, by position: whether its name, its model and its labels will do.
+/// Whether each node's name, GPU model and labels satisfy a filter, by position.
 fn admitted(asked: &NodeFilter, index: &FlatIndex) -> Vec<bool> {
     let models = &asked.gpu_models;
     let wanted: Vec<bool> = (0..index.model_count())

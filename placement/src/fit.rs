@@ -15,7 +15,7 @@ use crate::{
     },
 };
 
-/// Where a gang would stand.
+/// A candidate location for a gang.
 pub(crate) struct Spot {
     pub(crate) domain: DomainId,
     /// Workers of each node, in rank order.
@@ -24,8 +24,8 @@ pub(crate) struct Spot {
     pub(crate) left: u64,
 }
 
-/// The best fit: on the tightest level that holds the gang, the domain with the least room left over, so that large free parts
-/// stay whole for later gangs. Spots that keep preferred groups together go first.
+/// The best fit: the domain with the least remaining capacity on the tightest level that holds the gang. This keeps
+/// large domains free for later gangs. Locations that keep preferred groups together take precedence.
 pub(crate) fn spot(draft: &Overlay<'_>, ask: &Ask, counts: &Counts) -> Option<Spot> {
     let workers = ask.workers;
     if ask.is_formless() {
@@ -42,7 +42,7 @@ pub(crate) fn spot(draft: &Overlay<'_>, ask: &Ask, counts: &Counts) -> Option<Sp
     })
 }
 
-/// Whether a gang has a spot.
+/// Whether a gang fits anywhere.
 pub(crate) fn fits(draft: &Overlay<'_>, ask: &Ask, counts: &Counts) -> bool {
     match ask.is_formless() {
         true => best_domain(draft, ask, counts).is_some(),
@@ -53,7 +53,7 @@ pub(crate) fn fits(draft: &Overlay<'_>, ask: &Ask, counts: &Counts) -> bool {
     }
 }
 
-/// How many workers of a gang each domain holds, whatever the gang only prefers.
+/// The number of a gang's workers that fit in each domain, ignoring its preferences.
 pub(crate) enum Holding<'s> {
     Formless(&'s Counts),
     Formed(Units),
@@ -75,15 +75,14 @@ impl<'s> Holding<'s> {
         }
     }
 
-    /// The domain of a level with the most room, and how many workers it holds. `None`: there are no nodes.
+    /// The domain of a level with the most room, and how many workers it holds. `None` if there are no nodes.
     pub(crate) fn nearest(&self, index: &FlatIndex, level: Level) -> Option<(DomainId, u64)> {
         let with_room = domains(index, level).map(|domain| (domain, self.within(domain)));
         with_room.max_by_key(|(domain, room)| (*room, Reverse(*domain)))
     }
 }
 
-/// For a gang that also starts with fewer workers: as many as one domain holds. The least number that it accepts where no domain
-/// holds even those.
+/// The most workers of an elastic gang that fit in one domain, but at least its minimum.
 pub(crate) fn most(draft: &Overlay<'_>, ask: &Ask, counts: &Counts) -> u32 {
     let nearest = Holding::of(draft, ask, counts).nearest(draft.index(), ask.required);
     let most = nearest.map_or(0, |(_, room)| room.min(ask.workers.into()) as u32);
@@ -91,7 +90,7 @@ pub(crate) fn most(draft: &Overlay<'_>, ask: &Ask, counts: &Counts) -> u32 {
     (most - most % step).max(ask.least)
 }
 
-/// The ask with the number of workers to try: as many as a pool has room for, if the gang also starts with fewer.
+/// The request with as many workers as fit in a pool, if the gang is elastic.
 pub(crate) fn largest_request(draft: &mut Draft<'_>, ask: &Ask, pool: Pool) -> Ask {
     if ask.least == ask.workers {
         return *ask;
@@ -105,8 +104,8 @@ fn best_domain(draft: &Overlay<'_>, ask: &Ask, counts: &Counts) -> Option<Domain
     ask.levels().filter(large).find_map(|level| tightest(draft, counts, level, ask))
 }
 
-/// Of a level's domains, the one with the least room that still holds the gang. Of equal ones it takes the one with the fewest free
-/// GPUs, then the one with the fullest surroundings, then the first.
+/// The domain of a level with the least capacity that holds the gang. Ties go to the fewest free GPUs, then to the
+/// fullest enclosing domain, then to the first.
 fn tightest(draft: &Overlay<'_>, counts: &Counts, level: Level, ask: &Ask) -> Option<DomainId> {
     let row = counts.of_level(level);
     let room = row.least(ask.workers)?;
@@ -118,13 +117,13 @@ fn tightest(draft: &Overlay<'_>, counts: &Counts, level: Level, ask: &Ask) -> Op
         if fewest.is_none_or(|(fewest, _)| here < fewest) {
             fewest = Some((here, ordinal));
             if u64::from(here) <= needed {
-                break; // no domain with so much room has fewer free GPUs
+                break; // No domain with this capacity has fewer free GPUs.
             }
         }
     }
     let (fewest, first) = fewest?;
     let is_equal = |part: &u32| row.at(*part) == room && free(*part) == fewest;
-    // A gang that stands in the guaranteed shape of another queue may have to leave again.
+    // A gang in another queue's guaranteed shape may be preempted.
     let is_open =
         |part: &u32| is_equal(part) && !draft.is_guaranteed(DomainId { level, ordinal: *part });
     let ordinal = match draft.view.has_cells() {
@@ -135,8 +134,8 @@ fn tightest(draft: &Overlay<'_>, counts: &Counts, level: Level, ask: &Ask) -> Op
     Some(DomainId { level, ordinal })
 }
 
-/// Of the parts that will do, the first one in the block with the least room for such workers, so that whole blocks stay free for
-/// larger gangs. For blocks it is the pod with the least room.
+/// The first suitable domain in the fullest block, so that whole blocks stay free for larger gangs. For blocks, the
+/// fullest pod is used.
 fn in_fullest(
     draft: &Overlay<'_>,
     counts: &Counts,
@@ -162,8 +161,8 @@ fn in_fullest(
     best.map(|(_, part)| part)
 }
 
-/// Puts `workers` on as few parts of the domain as possible on every level, in rank order. It takes the tightest part that holds
-/// all of them. If none does, it fills the part with the most room and goes on with the others.
+/// Assigns `workers` to as few subdomains as possible on every level, in rank order. It uses the tightest subdomain
+/// that holds them all. If there is none, it fills the largest one and continues.
 fn spread(
     draft: &Overlay<'_>,
     counts: &Counts,
@@ -172,7 +171,7 @@ fn spread(
 ) -> Vec<(NodePos, u32)> {
     let mut on = Vec::new();
     spread_into(draft, counts, domain, workers, &mut on);
-    on.sort(); // mostly long parts are in order already, which this kind of sort makes use of
+    on.sort(); // The stable sort is faster, because long runs are already in order.
     on
 }
 
@@ -198,7 +197,7 @@ fn spread_into(
         .filter(|(room, _)| *room > 0)
         .map(|(room, part)| (room, draft.free_in(part), part))
         .collect();
-    // Sorted by rising room. Of equal parts the fullest is taken first, then the first one.
+    // Sort by ascending capacity. Among equal subdomains, the fullest is used first, and then the first.
     parts.sort_unstable_by_key(|(room, free, part)| (*room, Reverse(*free), Reverse(*part)));
     while workers > 0 {
         let tight = parts.partition_point(|(room, ..)| *room < workers);

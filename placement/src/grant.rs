@@ -12,10 +12,10 @@ use crate::{
 
 /// When a gang without a time limit ends.
 pub(crate) const NEVER: u64 = u64::MAX;
-/// The time until a plan is carried out. A gang that runs until a booking begins must have ended even so.
+/// The time allowed for committing a plan. A backfilled gang must end before the booking begins despite this delay.
 pub(crate) const COMMIT_MS: u64 = 30_000;
 
-/// GPUs of one node, and for how many workers they are. None, where a node is kept but not used.
+/// GPUs on one node, and the number of workers that use them. That number is 0 if the node is only set aside.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Grant {
     pub(crate) pos: NodePos,
@@ -47,14 +47,14 @@ impl PartialEq for Grants {
     }
 }
 
-/// Where a gang goes.
+/// The GPUs of a gang, and the allocations that must stop first.
 pub(crate) struct Placement {
-    /// One place for each rank. Nodes are in the order of the fabric, so that neighbours in rank are near each other.
+    /// One place for each rank. Nodes are in the order of the fabric, so that neighbors in rank are near each other.
     pub(crate) places: Vec<Place>,
     /// The same places, by node.
     pub(crate) on: Vec<Grant>,
     pub(crate) victims: Vec<AllocationId>,
-    /// The last victim has gone after this time at the latest.
+    /// The longest grace period of the victims.
     pub(crate) notice_ms: u64,
     pub(crate) why: Why,
 }
@@ -65,10 +65,10 @@ impl Placement {
     }
 }
 
-/// Something that this planning cycle gave. It can be done again on another draft of the same view.
+/// Resources that this cycle has granted. The grant can be replayed on another draft of the same view.
 pub(crate) struct Given {
     pub(crate) job: JobId,
-    /// When its time limit ends it at the latest, or [`NEVER`].
+    /// The latest end according to the time limit, or [`NEVER`].
     pub(crate) until_ms: u64,
     pub(crate) claim: Claim,
     pub(crate) on: Vec<Grant>,
@@ -76,39 +76,39 @@ pub(crate) struct Given {
 }
 
 impl Given {
-    /// What a placement gives to a gang that starts at `from_ms`.
+    /// The grant for a placement that starts at `from_ms`.
     pub(crate) fn of(candidate: &Candidate<'_>, placement: &Placement, from_ms: u64) -> Given {
         let on = placement.on.clone();
         Given { victims: placement.victims.clone(), ..Given::kept(candidate, on, from_ms) }
     }
 
-    /// What is kept for a gang that does not start yet.
+    /// The resources set aside for a gang that does not start yet.
     pub(crate) fn kept(candidate: &Candidate<'_>, on: Vec<Grant>, from_ms: u64) -> Given {
         let until_ms = End::of_new(candidate.spec, from_ms).unwrap_or(NEVER);
         let (job, claim) = (candidate.id, candidate.ask.claim);
         Given { job, until_ms, claim, on, victims: Vec::new() }
     }
 
-    /// The nodes that it takes, and those that others must keep away from because of it.
+    /// The granted nodes, and the nodes that the grant closes to others.
     pub(crate) fn reach(&self, draft: &Overlay<'_>) -> BTreeSet<NodePos> {
         let own = self.on.iter().map(|grant| grant.pos);
         self.kept_clear(draft).into_iter().chain(own).collect()
     }
 
-    /// The nodes beside its own that others must keep away from.
+    /// The other nodes of the grant's exclusive NVLink domains.
     pub(crate) fn kept_clear(&self, draft: &Overlay<'_>) -> BTreeSet<NodePos> {
         let own: Vec<NodePos> = self.on.iter().map(|grant| grant.pos).collect();
         if self.claim.is_wide() { draft.neighbors(&own) } else { BTreeSet::new() }
     }
 
-    /// Does it to a draft that does not have it.
+    /// Replays the grant on a draft that does not contain it.
     pub(crate) fn put_on(&self, draft: &mut Overlay<'_>) {
         put_on(draft, &self.claim, &self.on, &self.victims);
     }
 }
 
-/// Does to a draft what was found on another one, or on this one before it was rolled back. Does not ask whether it fits:
-/// it did where it was found.
+/// Applies a placement that was found on another draft, or on this one before a rollback. It does not check the
+/// capacity again.
 pub(crate) fn put_on(
     draft: &mut Overlay<'_>,
     claim: &Claim,
@@ -124,7 +124,7 @@ pub(crate) fn put_on(
         }
     }
     draft.shut(claim, on.iter().map(|grant| grant.pos));
-    // The next cycle gives away what else the victims leave behind on nodes that they had for themselves.
+    // Only the next cycle can assign the other resources on the victims' exclusive nodes.
     for victim in victims {
         if let Some(level) = draft.exclusive_of(*victim) {
             draft.around(*victim, level).into_iter().for_each(|pos| draft.close(pos));
@@ -132,7 +132,7 @@ pub(crate) fn put_on(
     }
 }
 
-/// One place for each worker that `gpus` of a node are enough for.
+/// One place for each worker that fits on `gpus`.
 pub(crate) fn places(
     node: NodeId,
     mut gpus: GpuMask,

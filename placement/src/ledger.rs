@@ -13,16 +13,16 @@ use crate::{
     timeline::periods::Booking,
 };
 
-/// What a planning cycle has given so far.
+/// The resources that a planning cycle has granted so far.
 pub(crate) struct Ledger<'a> {
     pub(crate) view: &'a Cluster,
     pub(crate) queues: Queues<'a>,
     pub(crate) remaining: Remaining<'a>,
-    /// Every start, every hold and everything that is kept for a gang, in order.
+    /// Every start, pending placement, earmark and spare node, in order.
     pub(crate) given: Vec<Given>,
     pub(crate) evicted: EvictedGangs,
     pub(crate) bookings: Bookings,
-    /// The cycle only finds the nodes that a sale must leave alone, so every queue's first waiting gang is booked.
+    /// The cycle only finds the nodes that must not be sold, so every queue's first waiting gang is booked.
     pub(crate) is_for_sales: bool,
     open: OnceCell<OpenNodes>,
 }
@@ -47,11 +47,11 @@ impl<'a> Ledger<'a> {
     }
 }
 
-/// Gangs that leave because of this plan, or move.
+/// The gangs that this plan preempts or moves.
 #[derive(Default)]
 pub(crate) struct EvictedGangs {
     gangs: BTreeSet<AllocationId>,
-    /// Those that are preempted, so that their queues get the GPUs back.
+    /// The preempted gangs, whose queues regain the GPUs.
     pub(crate) preempted: Vec<AllocationId>,
 }
 
@@ -68,12 +68,12 @@ impl EvictedGangs {
         self.gangs.iter().copied()
     }
 
-    /// A gang moves. It leaves its place, but its queue gives up nothing.
+    /// Records a gang that moves. Its queue's usage does not decrease.
     pub(crate) fn moves(&mut self, gang: AllocationId) {
         self.gangs.insert(gang);
     }
 
-    /// An allocation leaves for a gang. Gives the job whose time limit does not count any more, if it was a running gang.
+    /// Records a victim. If it is a running gang, returns its job, whose time limit no longer applies.
     pub(crate) fn leaves(&mut self, view: &Cluster, id: AllocationId) -> Option<JobId> {
         let allocation =
             view.allocations().get(id).filter(|allocation| allocation.stop.is_none())?;
@@ -86,14 +86,15 @@ impl EvictedGangs {
     }
 }
 
-/// GPUs that are kept for later: for reservations, which come first, and for gangs that wait.
+/// The GPUs set aside for later: first for calendar reservations and leases, then for waiting gangs.
 #[derive(Default)]
 pub(crate) struct Bookings {
     pub(crate) all: Vec<Booking>,
-    /// Gangs that were promised a start.
+    /// The number of waiting gangs with a booking.
     pub(crate) planned: usize,
-    /// The same by queue: gangs with whole GPUs, and gangs with shares, so that notebooks take no planned start away from others.
+    /// The number of backfill reservations by queue, for whole GPUs and for shares. They are counted separately, so
+    /// that notebooks do not use up the reservations of larger jobs.
     pub(crate) of_queue: [BTreeMap<String, u32>; 2],
-    /// Queues for whose first gang GPUs are kept although no time limit tells when it starts.
+    /// The queues whose first gang has a reservation with an unknown start time.
     pub(crate) without_start: BTreeSet<String>,
 }

@@ -12,7 +12,7 @@ use crate::{
     timeline::periods::{Charged, Periods},
 };
 
-/// Drafts that are kept. A gang for which there is none takes one with more bookings than it needs.
+/// The most drafts in a cycle. Beyond that, a gang uses a draft with more bookings than necessary.
 const MOST: usize = 16;
 
 /// The drafts of one cycle.
@@ -24,19 +24,19 @@ pub(crate) struct Lifted<'a> {
     until_ms: u64,
     pub(crate) draft: Draft<'a>,
     charged: Charged,
-    /// So many of the things that the cycle gave are on the draft.
+    /// The number of the cycle's grants that are on the draft.
     pub(crate) given: usize,
-    /// For so many of them the draft's cores and memory for bookings are up to date.
+    /// The number of grants for which the booked cores and memory are up to date.
     seen: usize,
     bookings: usize,
     /// The draft has bookings only on the [open nodes](Ledger::open), which suffices until a gang is preempted or moved.
     is_partial: bool,
-    /// Asks for which no place was found on this draft.
+    /// Requests for which no place was found on this draft.
     pub(crate) unplaceable: BTreeSet<Ask>,
 }
 
 impl Lifted<'_> {
-    /// What a gang asks for in the terms of this draft, which has a catalogue of its own. With as few workers as the gang accepts.
+    /// A gang's smallest request, with the indexes of this draft's catalog.
     pub(crate) fn ask(&mut self, candidate: &Candidate<'_>) -> Ask {
         let ask = self.draft.ask(candidate.spec, candidate.ask.waits);
         ask.with(ask.least)
@@ -44,7 +44,7 @@ impl Lifted<'_> {
 }
 
 impl<'a> LiftedDrafts<'a> {
-    /// Drops all drafts, because something that the cycle gave has changed.
+    /// Drops all drafts, because a grant has changed.
     pub(crate) fn forget(&mut self) {
         self.0.clear();
     }
@@ -53,7 +53,7 @@ impl<'a> LiftedDrafts<'a> {
         &mut self.0[at]
     }
 
-    /// The draft for gangs that will have ended by `until_ms`. `None`: all bookings begin before that.
+    /// The draft for gangs that will have ended by `until_ms`. `None` if all bookings begin before that.
     pub(crate) fn find(
         &mut self,
         ledger: &Ledger<'a>,

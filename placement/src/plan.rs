@@ -53,7 +53,7 @@ fn evicts_minimum(view: &Cluster, decisions: &[Decision]) -> bool {
     fillers.any(|filler| filler.min_instances() > 0)
 }
 
-/// The planned starts of gangs that wait, for the first ones of each queue and as far as time limits tell them.
+/// The expected start times of the waiting gangs with a backfill reservation, where time limits determine them.
 pub fn planned_starts(view: &Cluster) -> BTreeMap<JobId, PlannedStart> {
     let mut starts = BTreeMap::new();
     Cycle::new(view, None).walk(|cycle, job| {

@@ -186,7 +186,7 @@ impl<'a> Queues<'a> {
         any.map(|queue| (queue, None)).into_iter().chain(of_models).collect()
     }
 
-    /// Why a job may not have `gpus` more now. `None`: it may.
+    /// Why a job may not use `gpus` more now, or `None` if it may.
     pub(crate) fn refuse(&self, spec: &JobSpec, gpus: u64) -> Option<Why> {
         if self.view.queues().is_empty() {
             return None;
@@ -240,7 +240,7 @@ impl<'a> Queues<'a> {
         })
     }
 
-    /// The job without the GPU models whose limits keep it from starting. `None`: that is none of its models, or all.
+    /// The job without the GPU models whose limits block it. Returns `None` if none or all of its models are blocked.
     pub(crate) fn without_full_models(&self, spec: &JobSpec, gpus: u64) -> Option<JobSpec> {
         let limits_models =
             |queue: &&Queue| queue.spec.by_model.values().any(|quota| quota.limit_gpus.is_some());
@@ -279,8 +279,8 @@ impl<'a> Queues<'a> {
         })
     }
 
-    /// The idle GPUs that other queues do not lend to a job: their number, and the largest part with its queue. `None`:
-    /// there are none, or a guarantee covers the job.
+    /// The idle GPUs that other queues do not lend to a job: their number, and the largest part with its queue. `None`
+    /// if there are none, or a guarantee covers the job.
     fn not_lent(&self, spec: &JobSpec, gpus: u64) -> Option<(u64, u64, QueueId)> {
         self.view.queues().values().find(|queue| queue.spec.lend_gpus.is_some())?;
         let line = self.view.queue_line(&spec.queue);

@@ -17,7 +17,7 @@ use crate::{
     fit::Holding,
 };
 
-/// Why a gang that no pass could place waits.
+/// The reason for a gang that no pass could place.
 pub(crate) fn why_not(draft: &mut Draft<'_>, ask: &Ask) -> Why {
     if let Some(why) = never(draft, ask) {
         return why;
@@ -42,14 +42,14 @@ pub(crate) fn why_not(draft: &mut Draft<'_>, ask: &Ask) -> Why {
     }
 }
 
-/// Why a gang would not fit even if the fabric were empty. `None`: it would.
+/// Why a gang would not fit even if the fabric were empty. `None` if it would.
 pub(crate) fn never(draft: &mut Draft<'_>, ask: &Ask) -> Option<Why> {
     if let Some(why) = no_such_node(draft, &ask.claim) {
         return Some(why);
     }
     let index = draft.index();
     if ask.waits {
-        return None; // once its locality wait is over, another level will do
+        return None; // Another level is acceptable after the locality wait.
     }
     draft.count(&ask.claim, Pool::Empty);
     let empty = Holding::of(draft, ask, draft.counted(&ask.claim, Pool::Empty));
@@ -70,7 +70,7 @@ pub(crate) fn is_never(why: &Why) -> bool {
     )
 }
 
-/// Why not even an empty node holds one worker. `None`: some node would.
+/// Why one worker does not fit even on an empty node, or `None` if it does.
 pub(crate) fn no_such_node(draft: &mut Draft<'_>, claim: &Claim) -> Option<Why> {
     let index = draft.index();
     if index.node_count() == 0 {
@@ -89,8 +89,7 @@ pub(crate) fn no_such_node(draft: &mut Draft<'_>, claim: &Claim) -> Option<Why> 
     Some(if most_gpus < claim.gpus { Why::TooManyGpus { most_gpus } } else { Why::NoSuchHost })
 }
 
-/// The loss of evicting so many fillers' instances as people are told it, in cents: without the fixed loss that only planning
-/// counts.
+/// The cost of evictions as reported to users, in cents. It excludes the fixed cost, which only guides planning.
 pub(crate) fn loss_cents(fillers: usize, loss_micros: u128) -> u64 {
     let loss_micros = loss_micros.saturating_sub(EVICTION_MICROS * fillers as u128);
     u64::try_from(loss_micros.div_ceil(10_000)).unwrap_or(u64::MAX)
@@ -126,7 +125,7 @@ pub(crate) fn first_named(mut jobs: impl Iterator<Item = JobId>) -> (Vec<JobId>,
     (jobs.by_ref().take(NAMED).collect(), jobs.count() as u32)
 }
 
-/// A domain as people read it, `block b1-leaf` say.
+/// A domain's display name, such as `block b1-leaf`.
 pub(crate) fn name(index: &FlatIndex, domain: DomainId) -> String {
     format!("{} {}", level_word(domain.level), index.domain(domain).name)
 }

@@ -11,16 +11,16 @@ use rowen_state::{Cluster, Job, JobId, JobOrder, JobSpec, JobState, QueueId};
 /// Run times are sorted into octaves, powers of two from a minute to half a year.
 const OCTAVES: usize = 20;
 const FIRST_MS: u64 = 60_000;
-/// The number 1 in the sums over octaves.
+/// The fixed-point representation of 1.
 const ONE: u128 = 1 << 32;
 
-/// How long a job still runs, for each octave of how long it has run already.
+/// A job's expected remaining run time, for each octave of its elapsed time.
 type Rest = [u64; OCTAVES];
 
 /// How much GPU time jobs of the view still need.
 pub(crate) struct Remaining<'a> {
     view: &'a Cluster,
-    /// By queue and [`size`]. Worked out for the first job without a time limit.
+    /// By queue and [`size`]. Computed for the first job without a time limit.
     learned: OnceCell<BTreeMap<(QueueId, u32), Rest>>,
     /// For gangs of which no similar one has run.
     unknown: OnceCell<Rest>,
@@ -82,7 +82,7 @@ impl<'a> Remaining<'a> {
     }
 }
 
-/// How long a job has run, as far as its work is not lost: all attempts where it writes checkpoints, else the present one.
+/// A job's useful run time: all attempts if it writes checkpoints, and otherwise the current attempt.
 fn ran_ms(view: &Cluster, job: &Job) -> u64 {
     let runs = matches!(job.state, JobState::Running | JobState::Stopping);
     let up_ms = job.running_ms.filter(|_| runs);
@@ -99,7 +99,7 @@ fn milli(spec: &JobSpec) -> u128 {
     u128::from(spec.workers) * u128::from(a_worker)
 }
 
-/// Gangs of one size have as many GPUs up to a factor of two.
+/// A gang's size class. The GPU counts in one class differ by less than a factor of two.
 fn size(spec: &JobSpec) -> u32 {
     (spec.workers * spec.resources.place_gpus()).ilog2()
 }
@@ -121,9 +121,9 @@ struct RunTimes {
 }
 
 impl RunTimes {
-    /// The time spent on jobs that have run so long, by how many of them end in it: for the stretch
-    /// of time that is best. This is the inverse of the Gittins index, by which to go first is best
-    /// on average where only the distribution of run times is known (Tiresias, NSDI 2019).
+    /// For each octave, the expected run time per completed job, minimized over the length of the next stretch. This is
+    /// the inverse of the Gittins index, which gives the best average order if only the distribution of run times is
+    /// known (Tiresias, NSDI 2019).
     fn rest(&self) -> Rest {
         let ends: [u128; OCTAVES] = std::array::from_fn(|octave| self.ends(octave));
         std::array::from_fn(|from| {
@@ -139,8 +139,8 @@ impl RunTimes {
         })
     }
 
-    /// Of the jobs that reach an octave, the part that ends in it. One more job is counted of which
-    /// three tenths end in each: so the rest of what is unknown grows with what it has had.
+    /// The fraction of the jobs reaching an octave that end in it. As a prior, one more job is counted that ends in
+    /// each octave with probability 0.3, so that without data the estimate grows with the elapsed time.
     fn ends(&self, octave: usize) -> u128 {
         let sum = |jobs: &[u32]| jobs.iter().map(|jobs| u128::from(*jobs)).sum::<u128>();
         let reached = sum(&self.ended[octave..]) + sum(&self.live[octave + 1..]);
@@ -163,13 +163,13 @@ mod tests {
     }
 
     #[test]
-    fn of_the_unknown_who_has_had_more_needs_more() {
+    fn without_history_the_estimate_grows_with_elapsed_time() {
         let rest = RunTimes::default().rest();
         assert!(rest.is_sorted() && rest[1] < rest[2] && rest[2] < rest[3], "{rest:?}");
     }
 
     #[test]
-    fn where_jobs_last_an_hour_one_that_is_almost_done_goes_first() {
+    fn a_job_near_the_typical_run_time_has_the_lowest_estimate() {
         let mut run_times = RunTimes::default();
         run_times.ended[HOUR] = 100;
         let rest = run_times.rest();
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn jobs_that_run_on_count_as_well_as_those_that_ended() {
+    fn running_jobs_affect_the_estimate() {
         let mut run_times = RunTimes::default();
         run_times.ended[0] = 10;
         let few = run_times.rest()[0];

@@ -39,20 +39,20 @@ use crate::{
     grant::Grant,
 };
 
-/// When GPUs come free, for one planning cycle.
+/// When GPUs become free, for one planning cycle.
 pub(crate) struct Timeline<'a> {
     view: &'a Cluster,
     /// Written by the cycle alone.
     pub(crate) periods: Periods<'a>,
-    /// What the cycle's draft keeps of nodes for all bookings.
+    /// The cores and memory that the cycle's draft sets aside for bookings.
     pub(crate) charged: Charged,
     /// Whether anything in the view ends by a time limit.
     ends: OnceCell<bool>,
     outlook: OnceCell<Outlook>,
     ready: BTreeMap<Claim, Ready>,
-    /// Asks for which time limits tell no start, as long as neither the draft nor the periods change.
+    /// Requests without a known start time. Valid while the draft and the periods are unchanged.
     no_start: BTreeSet<Ask>,
-    /// What `unsaid` holds for: the number of moves of the draft, and of changes of the periods.
+    /// The numbers of draft moves and period changes for which `no_start` is valid.
     no_start_at: (usize, usize),
     scratch: Vec<u64>,
 }
@@ -72,8 +72,8 @@ impl<'a> Timeline<'a> {
         }
     }
 
-    /// When and where a gang can start at the latest, by time limits, if it may not start before `from_ms`. `None`: the
-    /// time limits do not tell.
+    /// The earliest start and placement that time limits guarantee, but not before `from_ms`. Returns `None` if they
+    /// guarantee none.
     pub(crate) fn earliest(
         &mut self,
         draft: &mut Draft<'_>,
@@ -123,7 +123,7 @@ impl<'a> Timeline<'a> {
             first_ms = found.unwrap_or(first_ms);
         }
         first_ms = first_ms.max(from_ms);
-        // Other passes place a gang for which there is enough now, or once everything has left that leaves already.
+        // Other passes handle a gang that fits now, or after the stopping allocations have ended.
         if first_ms == UNKNOWN || first_ms <= self.view.now_ms() {
             return None;
         }
@@ -132,8 +132,8 @@ impl<'a> Timeline<'a> {
         Some(self.booking(draft, ask, domain, first_ms))
     }
 
-    /// For a gang whose start no time limit tells: the nodes on which most of what it needs is free or comes free. They are
-    /// in a domain that would hold the gang if it were empty. `among`: only these nodes count.
+    /// The nodes that come closest to fitting a gang whose start time is unknown. They are in one domain that is large
+    /// enough. If `among` is set, only those nodes count.
     pub(crate) fn nearest(
         &mut self,
         draft: &mut Draft<'_>,
@@ -153,7 +153,8 @@ impl<'a> Timeline<'a> {
             return self.nearest_formed(draft, ask, nodes);
         }
         let (ready, outlook) = (&self.ready[&ask.claim], self.outlook(draft));
-        // Of each node: workers for whom there is room at some time, GPUs that come free, workers on the empty node.
+        // For each node: the workers that eventually fit, the GPUs that become free, and the workers that fit on the
+        // empty node.
         let by_node: Vec<(usize, GpuMask, usize)> = draft
             .positions()
             .map(|pos| match counts(&pos) {
@@ -182,7 +183,7 @@ impl<'a> Timeline<'a> {
         nodes.iter().find(|pos| is_occupied(draft, **pos))?;
         nodes.sort_by_cached_key(|pos| {
             let (workers, gpus, _) = by_node[pos.0 as usize];
-            // A gang that wants NVLink domains for itself gets one after the other.
+            // A gang with exclusive NVLink domains takes one whole domain at a time.
             let near = ask.claim.is_wide().then(|| {
                 let near = draft.index().domain_of(*pos, Level::Nvlink);
                 (of(&near), Reverse(near))
@@ -204,7 +205,7 @@ impl<'a> Timeline<'a> {
         Some(Booking { start_ms: UNKNOWN, after: None, on: on.into() })
     }
 
-    /// Adds the neighbours of the gang's nodes if it wants their NVLink domains for itself.
+    /// Adds the other nodes of the gang's exclusive NVLink domains.
     fn keep_near(&self, draft: &Overlay<'_>, claim: &Claim, by_ms: u64, on: &mut Vec<Grant>) {
         if claim.is_wide() {
             let own: Vec<NodePos> = on.iter().map(|grant| grant.pos).collect();
@@ -239,9 +240,9 @@ impl<'a> Timeline<'a> {
         Booking { start_ms, after, on: on.into() }
     }
 
-    /// Brings up to date when workers of a claim are ready on each node.
+    /// Updates the times at which each node can run workers of a claim.
     fn catch_up(&mut self, draft: &mut Draft<'_>, claim: &Claim) {
-        // The first step treats a gang that wants NVLink domains for itself as one that only wants its nodes.
+        // Exclusive NVLink domains are first treated as exclusive nodes.
         let own = claim.narrow();
         let moves = draft.moves().len();
         let can_update = |ready: &Ready| {
@@ -287,7 +288,7 @@ impl<'a> Timeline<'a> {
         self.outlook.get_or_init(|| Outlook::new(self.view, draft))
     }
 
-    /// Writes when each of the workers that a node can hold is ready there, rising. Gives how many ever are.
+    /// Writes the time at which each worker fits on a node, in ascending order. Returns how many ever fit.
     fn fill(&self, draft: &Overlay<'_>, claim: &Claim, pos: NodePos, into: &mut [u64]) -> usize {
         if !draft.admits(claim, pos) {
             return 0;
@@ -311,7 +312,7 @@ impl<'a> Timeline<'a> {
             }
             return ready;
         }
-        // Nothing on the node is booked, so more and more comes free.
+        // Without bookings, the available resources only increase.
         let (mut gpus, mut host) = (prospect.open, prospect.host);
         slots_at(0, workers(claim, least, gpus.count(), host));
         for freed in prospect.freed() {
@@ -335,15 +336,15 @@ impl<'a> Timeline<'a> {
     }
 }
 
-/// What a booking keeps of a node on which these GPUs are free by then, if anything.
+/// The part of a node that a booking sets aside, given the GPUs that are free by its start.
 fn kept(claim: &Claim, pos: NodePos, gpus: GpuMask, workers: u32) -> Option<Grant> {
     let most = (workers * claim.gpus).min(gpus.count());
     let kept = if claim.exclusive.is_some() { gpus } else { gpus.lowest(most)? };
     (!kept.is_empty()).then_some(Grant { pos, gpus: kept, workers })
 }
 
-/// Whether a job, a lease or a booking has some of a node. A gang that finds none of these in its way waits for something
-/// that idle GPUs do not bring closer, such as a repair.
+/// Whether a job, a lease or a booking uses part of a node. If none does, the gang waits for something else, such as a
+/// repair, and reserving GPUs would not help.
 pub(crate) fn is_occupied(draft: &Overlay<'_>, pos: NodePos) -> bool {
     let (view, node) = (draft.view, draft.view.node_at(pos));
     draft.has_moved(pos)

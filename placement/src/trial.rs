@@ -17,9 +17,9 @@ use crate::{
     timeline::Timeline,
 };
 
-/// Where passes try things out.
+/// The drafts and the timeline on which passes try placements.
 pub(crate) struct Trial<'a> {
-    /// With everything that the cycle gave, and all bookings.
+    /// Contains the cycle's grants and bookings.
     pub(crate) draft: Draft<'a>,
     pub(crate) timeline: Timeline<'a>,
     pub(crate) lifted: LiftedDrafts<'a>,
@@ -87,22 +87,22 @@ impl<'a> Trial<'a> {
         self.timeline.charged.update(&mut self.draft, &self.timeline.periods, pos, NEVER);
     }
 
-    /// Brings the timeline up to date with what the cycle gave.
+    /// Adds the cycle's latest grants to the timeline.
     pub(crate) fn update_timeline(&mut self, ledger: &Ledger<'_>) {
         self.timeline.periods.write(&self.draft, &ledger.given);
     }
 }
 
-/// A place for a gang, and what else must happen so that the gang gets it.
+/// A gang's placement, with the other changes that it requires.
 pub(crate) struct Proposal<'a> {
     pub(crate) placement: Placement,
     /// Gangs that move elsewhere for it.
     pub(crate) moves: Vec<Move<'a>>,
-    /// Jobs that give up GPUs which are held for them.
+    /// Jobs that give up their pending placements.
     pub(crate) yields: Vec<JobId>,
-    /// An earlier start of the same plan that now stands elsewhere.
+    /// An earlier start in the same plan that is relocated.
     pub(crate) shifted: Option<Shifted>,
-    /// The gang stands in a shape that its queue is guaranteed. No later gang may shift it.
+    /// The gang is in a guaranteed shape of its queue, so it cannot be shifted.
     pub(crate) in_own_shape: bool,
 }
 
@@ -113,16 +113,16 @@ impl From<Placement> for Proposal<'_> {
     }
 }
 
-/// A running gang that gets another place.
+/// A running gang that receives a new placement.
 pub(crate) struct Move<'a> {
     pub(crate) job: &'a Job,
     pub(crate) ask: Ask,
     pub(crate) placement: Placement,
 }
 
-/// A start of the same plan that stands elsewhere.
+/// A relocated start in the same plan.
 pub(crate) struct Shifted {
-    /// Its place in [`Ledger::given`].
+    /// Its index in [`Ledger::given`].
     pub(crate) at: usize,
     pub(crate) elsewhere: Placement,
 }
@@ -130,6 +130,6 @@ pub(crate) struct Shifted {
 /// A decision on a gang that already has GPUs, or had some until a node was lost.
 pub(crate) struct NextAttempt {
     pub(crate) decision: Decision,
-    /// What it gets, and how many more GPUs than now its queue is charged for.
+    /// The grant, and the number of additional GPUs that are charged to the queue.
     pub(crate) given: Option<(Given, u64)>,
 }

@@ -8,7 +8,7 @@ use rowen_topology::{DomainId, NodePos};
 use super::{counts::Counts, overlay::Overlay};
 use crate::ask::Claim;
 
-/// In the order in which a reason names them.
+/// The causes, in the order in which a reason lists them.
 const CAUSES: [Taken; 12] = [
     Taken::ByGangs,
     Taken::ByGuaranteed,
@@ -24,7 +24,7 @@ const CAUSES: [Taken; 12] = [
     Taken::OnProbation,
 ];
 
-/// GPUs that a claim cannot use, not even once everything has left that is leaving already. One number for each cause.
+/// The number of GPUs, by cause, that a claim cannot use even after all stopping allocations have ended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Census([u64; CAUSES.len()]);
 
@@ -33,13 +33,13 @@ impl Census {
         self.0[cause as usize] += u64::from(gpus);
     }
 
-    /// With GPUs whose workers make up no whole group.
+    /// Adds the GPUs whose workers do not form a whole group.
     pub(crate) fn with_lost(mut self, lost: u64) -> Census {
         self.0[Taken::BesideGroups as usize] = lost;
         self
     }
 
-    /// The causes that there are, and their GPUs.
+    /// The causes with at least one GPU, and their counts.
     pub(crate) fn taken(&self) -> Vec<(Taken, u64)> {
         CAUSES.into_iter().zip(self.0).filter(|(_, gpus)| *gpus > 0).collect()
     }
@@ -50,8 +50,8 @@ impl Census {
         causes.max_by_key(|(_, gpus)| *gpus).map(|(taken, _)| taken)
     }
 
-    /// The census of one node. `soon`: so many workers fit there once everything has left that is leaving already. `moved`: with the moves
-    /// of the draft.
+    /// The census of one node. `soon` is the number of workers that fit after all stopping allocations have ended. If
+    /// `moved` is set, the draft's moves are included.
     fn of_node(draft: &Overlay<'_>, claim: &Claim, pos: NodePos, soon: u32, moved: bool) -> Census {
         let mut census = Census::default();
         let without_link_or_risk_limits = claim.without_link_or_risk_limits();
@@ -99,20 +99,20 @@ impl Census {
     }
 }
 
-/// The census of a domain for one claim. It is brought up to date with the nodes that moved.
+/// The census of a domain for one claim. It is updated for the changed nodes.
 pub(super) struct CachedCensus {
     sum: Census,
     domain: DomainId,
     /// Workers on each node of the domain when it was first counted.
     first_seen: Vec<u16>,
-    /// The part of each node that has moved.
+    /// The census of each changed node.
     moved: BTreeMap<NodePos, Census>,
-    /// So many moves of the draft are in it.
+    /// The number of the draft's moves that are included.
     moves: usize,
 }
 
 impl CachedCensus {
-    /// `soon` counts how many workers fit once everything has left that is leaving already.
+    /// `soon` counts the workers that fit after all stopping allocations have ended.
     pub(super) fn new(
         draft: &Overlay<'_>,
         claim: &Claim,
@@ -127,7 +127,7 @@ impl CachedCensus {
             let moved = draft.has_moved(pos);
             let full = count.schedulable && count.free + count.evictable + count.sick == 0;
             if plain && full && !moved && draft.leaving().is_empty() {
-                sum.add(Taken::ByGangs, draft.index().gpu_count(pos).into()); // like most nodes of a busy cluster
+                sum.add(Taken::ByGangs, draft.index().gpu_count(pos).into()); // This is the common case on a busy cluster.
                 continue;
             }
             let part = Census::of_node(draft, claim, pos, soon.at(pos), moved);
@@ -140,14 +140,14 @@ impl CachedCensus {
         CachedCensus { sum, domain, first_seen, moved, moves }
     }
 
-    /// Whether it can be brought up to date. Counting everything again is quicker after many moves. It is also needed for a gang that wants
-    /// NVLink domains for itself, because a node counts for it only while its neighbours are empty.
+    /// Whether an incremental update is possible. A recount is faster after many moves. It is also required for
+    /// exclusive NVLink domains, because a node then counts only while its neighbors are empty.
     pub(super) fn can_catch_up(&self, draft: &Overlay<'_>, claim: &Claim) -> bool {
         let moves = draft.moves().len() - self.moves;
         moves == 0 || (moves <= self.first_seen.len() / 4 && !claim.is_wide())
     }
 
-    /// Counts the nodes again that moved since, and gives the sum.
+    /// Recounts the nodes that have changed, and returns the total.
     pub(super) fn catch_up(&mut self, draft: &Overlay<'_>, claim: &Claim, soon: &Counts) -> Census {
         let nodes = &draft.index().domain(self.domain).nodes;
         for pos in draft.moves()[self.moves..].iter().filter(|pos| nodes.contains(&pos.0)) {
@@ -170,7 +170,7 @@ fn replace(sum: &mut Census, old: &Census, new: &Census) {
     }
 }
 
-/// GPUs of a node that gangs have in a shape which their queue is guaranteed.
+/// The GPUs of a node that gangs use inside their own queue's guaranteed shape.
 fn gpus_in_own_shape(view: &Cluster, pos: NodePos) -> u32 {
     if !view.has_cells() {
         return 0;

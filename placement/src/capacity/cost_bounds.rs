@@ -26,7 +26,7 @@ const FIXED_LOSS_PER_GPU: [u64; 65] = {
 /// A lower bound.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct CostBound {
-    /// What freeing a GPU loses, in micro-dollars.
+    /// The cost of freeing one GPU, in micro-dollars.
     pub(crate) loss_per_gpu: u64,
     pub(crate) notice_ms: u64,
 }
@@ -35,8 +35,8 @@ impl CostBound {
     /// For a node on which nothing can be evicted.
     const NONE: CostBound = CostBound { loss_per_gpu: u64::MAX, notice_ms: u64::MAX };
 
-    /// The cost of an imagined instance that combines the best of all instances on the node: the least value, the shortest
-    /// warm-up and notice, the latest start, the most GPUs.
+    /// The cost of a hypothetical instance that combines the cheapest properties of all instances on the node: the
+    /// lowest value, the shortest warm-up and grace period, the latest start and the most GPUs.
     fn of(evictable: &Evictable, now_ms: u64) -> CostBound {
         if evictable.largest == 0 {
             return CostBound::NONE;
@@ -54,18 +54,18 @@ impl CostBound {
     }
 }
 
-/// What evicting the only filler's instance of a node loses. For a single instance the bounds are exact.
+/// The exact cost of evicting a node's only instance.
 pub(crate) fn loss_of_only(evictable: &Evictable, now_ms: u64) -> u128 {
     let gpus = u128::from(evictable.largest);
     EVICTION_MICROS + gpus * u128::from(earned_per_gpu(evictable, now_ms))
 }
 
-/// The loss that [`super::occupant`] works out, without the fixed loss of an eviction.
+/// The cost that [`super::occupant`] computes, without the fixed cost of an eviction.
 fn earned_per_gpu(evictable: &Evictable, now_ms: u64) -> u64 {
     let age_ms = now_ms.saturating_sub(evictable.bound_ms);
     let lost_ms = evictable.warm_up_ms.min(age_ms) + evictable.notice_ms;
     match evictable.value_micros.checked_mul(lost_ms) {
-        Some(product) => product / HOUR_MS as u64, // a division by a constant
+        Some(product) => product / HOUR_MS as u64, // Division by a constant is fast.
         None => {
             let product = u128::from(evictable.value_micros) * u128::from(lost_ms);
             u64::try_from(product / HOUR_MS).unwrap_or(u64::MAX)
@@ -78,7 +78,7 @@ fn earned_per_gpu(evictable: &Evictable, now_ms: u64) -> u64 {
 pub(crate) struct CostBounds(Vec<CostBound>);
 
 impl CostBounds {
-    /// What is left to evict after some evictions never costs less, so the bounds hold for a whole cycle.
+    /// Evictions never make the remaining instances cheaper, so the bounds are valid for a whole cycle.
     pub(crate) fn new<'r>(
         evictables: impl Iterator<Item = &'r [Evictable]>,
         now_ms: u64,

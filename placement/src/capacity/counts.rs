@@ -11,14 +11,14 @@ use rowen_topology::{DomainId, FlatIndex, Level, NodePos};
 use super::{occupant::Fate, overlay::Overlay};
 use crate::ask::Claim;
 
-/// Which GPUs, cores and memory a count takes for free.
+/// The resources that a count treats as available.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Pool {
-    /// Only what is free now.
+    /// Free resources.
     Free,
-    /// What fillers have that can be evicted, too.
+    /// Free resources and those of evictable allocations.
     Evicted,
-    /// And what is leaving already.
+    /// Those of [`Pool::Evicted`], and those of stopping allocations.
     Soon,
     /// The whole fabric, as if nothing ran and every node were up.
     Empty,
@@ -31,12 +31,12 @@ pub(crate) struct Counts {
     at: Vec<u16>,
     /// For each site, pod, block and NVLink domain, by ordinal. Empty for NVLink domains where each is one node.
     sums: [Vec<u32>; 4],
-    /// Moves of the draft that are counted in.
+    /// The number of the draft's moves that are included.
     pub(super) moves: usize,
 }
 
 impl Counts {
-    /// Counts a claim against what a pool has.
+    /// Counts the workers of a claim that fit in a pool.
     pub(crate) fn of(draft: &Overlay<'_>, claim: &Claim, pool: Pool) -> Counts {
         let fits = Fits::new(claim);
         let beside = draft.nodes_with_shares();
@@ -52,9 +52,9 @@ impl Counts {
                 machines.map(|((_, host), pos)| fits.on(gpus(pos), *host)).collect()
             }
         };
-        // The rows tell what the view has. Nodes that moved or that something is leaving are counted again.
+        // The rows describe the view, so nodes with moves or stopping allocations are recounted.
         let leaving = (pool == Pool::Soon).then(|| draft.leaving().keys().copied());
-        // The rows do not tell what is left of GPUs with sharers.
+        // The rows do not include the remaining capacity of shared GPUs.
         let beside = beside.filter(|_| claim.is_share() && pool != Pool::Empty);
         let again = draft.moved_nodes().iter().copied().chain(leaving.into_iter().flatten());
         for pos in again.chain(beside) {
@@ -69,7 +69,7 @@ impl Counts {
         Counts::summed(draft, claim, at)
     }
 
-    /// The count with so many workers on each node that will do for the claim.
+    /// Builds a count from the number of workers on each node. Ineligible nodes count as 0.
     pub(crate) fn count(
         draft: &Overlay<'_>,
         claim: &Claim,
@@ -102,7 +102,7 @@ impl Counts {
         Counts { at, sums, moves: draft.moves().len() }
     }
 
-    /// Counts the nodes again that moved since.
+    /// Recounts the nodes that have changed.
     pub(crate) fn catch_up(&mut self, draft: &Overlay<'_>, claim: &Claim, pool: Pool) {
         if pool == Pool::Empty || self.moves == draft.moves().len() {
             return;
@@ -149,7 +149,7 @@ impl Counts {
     pub(crate) fn of_level(&self, level: Level) -> Row<'_> {
         match self.sums.get(level as usize).filter(|sums| !sums.is_empty()) {
             Some(sums) => Row::Sums(sums),
-            None => Row::Nodes(&self.at), // one node a domain, in the order of positions
+            None => Row::Nodes(&self.at), // Each domain is one node.
         }
     }
 }
@@ -169,7 +169,7 @@ impl Row<'_> {
         }
     }
 
-    /// Ordinals with that count, rising.
+    /// The ordinals with this count, in ascending order.
     pub(crate) fn equal_to(self, count: u32) -> impl Iterator<Item = u32> {
         let (sums, nodes): (&[u32], &[u16]) = match self {
             Row::Sums(sums) => (sums, &[]),
@@ -180,14 +180,14 @@ impl Row<'_> {
         sums.map(|(_, ordinal)| ordinal).chain(nodes.map(|(_, ordinal)| ordinal))
     }
 
-    /// The least count that is `workers` or more.
+    /// The smallest count that is at least `workers`.
     pub(crate) fn least(self, workers: u32) -> Option<u32> {
         let enough = |count: &u32| *count >= workers;
         match self {
             Row::Sums(sums) => sums.iter().copied().filter(enough).min(),
             Row::Nodes(nodes) => {
                 let workers = u16::try_from(workers).ok()?;
-                // Much of the planner's time goes here. Where there are too few, the difference wraps and is the largest.
+                // This is a hot loop. If a count is too small, the difference wraps around and is never the minimum.
                 let left = nodes.iter().map(|count| count.wrapping_sub(workers));
                 let left = left.fold(u16::MAX, u16::min);
                 (left <= u16::MAX - workers).then(|| (workers + left).into())
@@ -204,14 +204,14 @@ fn by_range(index: &FlatIndex, level: Level, at: &[u16]) -> Vec<u32> {
     index.domains(level).iter().map(|one| sum(&one.nodes)).collect()
 }
 
-/// Workers on what is free on each node. One plain pass over columns, because the planner spends much of its time here.
+/// The workers that fit on each node's free resources. This is a hot loop, so it is one pass over dense columns.
 fn free(rooms: &Rooms, fits: &Fits) -> Vec<u16> {
     let mut at: Vec<u16> = Vec::with_capacity(rooms.machines().len());
     for run in rooms.columns() {
         let first = at.len();
         at.extend(run.free.iter().map(|free| fits.by_gpus(*free)));
         let beside = || run.cpus_a_gpu.iter().zip(run.memory_gib_a_gpu);
-        // Mostly a whole run of nodes has enough cores and memory, and one test without branches tells that.
+        // Usually all nodes of a run have enough cores and memory, which one branch-free test confirms.
         if !beside().fold(false, |any, (cpus, gib)| any | fits.may_lack_host(*cpus, *gib)) {
             continue;
         }
@@ -224,7 +224,7 @@ fn free(rooms: &Rooms, fits: &Fits) -> Vec<u16> {
     at
 }
 
-/// Workers on each node once every filler has left.
+/// The workers that fit on each node after all fillers are evicted.
 fn evicted(rooms: &Rooms, fits: &Fits) -> Vec<u16> {
     let mut at = Vec::with_capacity(rooms.machines().len());
     for run in rooms.columns() {
@@ -240,7 +240,7 @@ fn evicted(rooms: &Rooms, fits: &Fits) -> Vec<u16> {
     at
 }
 
-/// How many workers fit on one node, moves included.
+/// How many workers fit on one node, including moves.
 fn one(draft: &Overlay<'_>, fits: &Fits, pool: Pool, pos: NodePos) -> u16 {
     if fits.claim.is_share() && pool != Pool::Empty && draft.has_shares(pos) {
         return beside(draft, fits, pool, pos);
@@ -268,7 +268,7 @@ fn one(draft: &Overlay<'_>, fits: &Fits, pool: Pool, pos: NodePos) -> u16 {
     fits.on(gpus.count() as u8, room.host.plus(cpus as i64, memory_mib as i64))
 }
 
-/// How many workers fit on one node where GPUs have sharers.
+/// The workers that fit on a node with shared GPUs.
 fn beside(draft: &Overlay<'_>, fits: &Fits, pool: Pool, pos: NodePos) -> u16 {
     let claim = &fits.claim;
     if pool == Pool::Free {
@@ -277,7 +277,7 @@ fn beside(draft: &Overlay<'_>, fits: &Fits, pool: Pool, pos: NodePos) -> u16 {
         let free = u32::from(fits.by_gpus(room.free.count() as u8));
         return fits.by_host((free + beside).into(), room.host).min(u16::MAX.into()) as u16;
     }
-    // Which GPUs come free depends on who shares them.
+    // Which GPUs become free depends on who shares them.
     let goes = |fate| match pool {
         Pool::Free | Pool::Empty => false,
         Pool::Evicted => fate == Fate::Evictable,
@@ -287,7 +287,7 @@ fn beside(draft: &Overlay<'_>, fits: &Fits, pool: Pool, pos: NodePos) -> u16 {
     workers.min(u16::MAX.into()) as u16
 }
 
-/// Sets to 0 every node that is not empty. Mostly the counts of the rows tell that.
+/// Sets the count of every node that is not empty to 0. The rows usually suffice to decide that.
 fn only_empty(draft: &Overlay<'_>, pool: Pool, at: &mut [u16]) {
     let columns = draft.rooms().columns();
     let rows = columns.flat_map(|run| run.free.iter().zip(run.evictable).zip(run.sick));
@@ -336,7 +336,7 @@ pub(crate) fn is_offline(draft: &Overlay<'_>, pos: NodePos) -> bool {
         && !draft.is_reserved(pos)
 }
 
-/// Whether a node is empty once everything has left that the pool counts as free.
+/// Whether a node is empty, ignoring the allocations that the pool treats as available.
 fn is_empty(draft: &Overlay<'_>, pool: Pool, pos: NodePos) -> bool {
     if pool == Pool::Empty {
         return true;
@@ -348,7 +348,7 @@ fn is_empty(draft: &Overlay<'_>, pool: Pool, pos: NodePos) -> bool {
     if pool == Pool::Soon {
         gpus = gpus.or(draft.leaving_at(pos).gpus);
     }
-    // A booking closes a node by taking its GPUs, so it does not show where all of them are faulty.
+    // A booking closes a node by taking its GPUs, which has no effect if all of them are faulty.
     if gpus.is_empty() && draft.is_reserved(pos) {
         return false;
     }
@@ -371,11 +371,11 @@ pub(crate) struct Fits {
     claim: Claim,
     /// 32,768 divided by the GPUs of the claim, rounded up.
     part: u16,
-    /// Workers on the GPUs of one claim: one, or as many as can share a GPU.
+    /// The number of workers per claimed GPU: 1, or the number of shares that fit on a GPU.
     each: u16,
     cpus: i64,
     memory_mib: i64,
-    /// What each GPU needs beside it, rounded up.
+    /// The cores and memory needed per GPU, rounded up.
     cpus_a_gpu: u16,
     memory_gib_a_gpu: u16,
 }
@@ -384,7 +384,7 @@ impl Fits {
     pub(crate) fn new(claim: &Claim) -> Fits {
         let on_each = if claim.is_share() { claim.shares_in(WHOLE_MILLI.into()) } else { 1 };
         let bounded = |amount| i64::try_from(amount).unwrap_or(i64::MAX);
-        // Where this does not fit into 16 bits, the exact look at the host decides.
+        // If this exceeds 16 bits, the exact comparison with the node's resources decides.
         let gpus = u64::from(claim.gpus);
         let each = |amount: u64| u16::try_from(amount * u64::from(on_each)).unwrap_or(u16::MAX);
         Fits {
@@ -402,14 +402,13 @@ impl Fits {
         self.cpus == 0 && self.memory_mib == 0
     }
 
-    /// Workers on so many GPUs, of which there are at most 64. It divides by multiplying, which a processor does for many nodes
-    /// at once.
+    /// The workers that fit on at most 64 GPUs. It multiplies instead of dividing, so that the loop can be vectorized.
     fn by_gpus(&self, gpus: u8) -> u16 {
         let whole = (u32::from(u16::from(gpus) * 2) * u32::from(self.part)) >> 16;
         whole as u16 * self.each
     }
 
-    /// Whether a node may lack cores or memory for all that its free GPUs could take.
+    /// Whether a node may have too few cores or too little memory to use all its free GPUs.
     fn may_lack_host(&self, cpus_a_gpu: u16, memory_gib_a_gpu: u16) -> bool {
         let lacks = |have: u16, each: u16| (have < each) | (each == u16::MAX);
         lacks(cpus_a_gpu, self.cpus_a_gpu) | lacks(memory_gib_a_gpu, self.memory_gib_a_gpu)
@@ -430,7 +429,7 @@ impl Fits {
         }
     }
 
-    /// A claim without cores or memory fits even where more is claimed than there is. Apply judges the same way.
+    /// A claim without cores or memory fits even on an overcommitted node. Apply uses the same rule.
     fn by_host(&self, workers: i64, host: Host) -> i64 {
         let times = |have: i64, each: i64| if each == 0 { workers } else { have.max(0) / each };
         times(host.cpus, self.cpus).min(times(host.memory_mib, self.memory_mib)).min(workers)
@@ -496,7 +495,7 @@ pub(crate) mod tests {
         }
     }
 
-    /// More nodes than two pages of rows have, no two neighbours alike.
+    /// A cluster that spans three pages of rows, and in which adjacent nodes differ.
     pub(crate) fn cluster() -> Cluster {
         let mut cluster = Cluster::new(1);
         let inventory = Inventory { nodes: (0..600).map(nodes).collect(), ..Default::default() };
@@ -535,14 +534,14 @@ pub(crate) mod tests {
         cluster
     }
 
-    /// Of GPUs alone.
+    /// A claim without cores or memory.
     pub(crate) fn claim(gpus: u32) -> Claim {
         let resources = Resources { gpus, ..Resources::default() };
         Claim::new(&resources, &FlatIndex::default())
     }
 
     #[test]
-    fn gpus_are_shared_out_as_a_division_does() {
+    fn the_fast_division_of_gpus_is_exact() {
         for gpus in 1..=64 {
             let fits = Fits::new(&claim(gpus));
             (0..=64u8).for_each(|free| {
@@ -556,7 +555,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_pass_over_all_rows_counts_what_a_look_at_each_does() {
+    fn the_column_scan_matches_counting_each_node() {
         let cluster = cluster();
         let draft = Draft::new(&cluster);
         for (gpus, cpus, memory_mib) in [(1, 0, 0), (1, 7, 0), (2, 5, 20 << 10), (8, 40, 1)] {

@@ -13,7 +13,7 @@ pub(crate) fn nearness(index: &FlatIndex, a: NodePos, b: NodePos) -> Option<Leve
     Level::ALL.into_iter().rev().find(same)
 }
 
-/// The smallest number that is enough, if `all` is. What is enough stays enough with more.
+/// The smallest number up to `all` that satisfies a monotonic condition.
 pub(crate) fn fewest(all: usize, mut is_enough: impl FnMut(usize) -> bool) -> Option<usize> {
     if !is_enough(all) {
         return None;

@@ -21,7 +21,7 @@ use super::{
 };
 use crate::ask::Claim;
 
-/// An overlay that remembers what was counted on it.
+/// An overlay with cached counts.
 pub(crate) struct Draft<'a> {
     overlay: Overlay<'a>,
     counts: BTreeMap<(Claim, Pool), Counts>,
@@ -80,12 +80,12 @@ impl<'a> Draft<'a> {
         counts
     }
 
-    /// What the rest of a node is worth to jobs that are still to come.
+    /// The value of a node's remaining capacity to future jobs.
     pub(crate) fn valuation(&self) -> &Valuation {
         self.valuation.get_or_init(|| Valuation::new(self.view.mix(), self.index()))
     }
 
-    /// The node that loses least by one worker of a claim, of those with room for it.
+    /// The node that loses the least value by running one worker of a claim.
     pub(crate) fn least_loss(&mut self, claim: &Claim) -> Option<NodePos> {
         self.count(claim, Pool::Free);
         let known = self.losses.remove(claim);
@@ -102,7 +102,7 @@ impl<'a> Draft<'a> {
         least
     }
 
-    /// What has become of the GPUs of a domain that a claim cannot use.
+    /// Why a claim cannot use the GPUs of a domain.
     pub(crate) fn census(&mut self, claim: &Claim, domain: DomainId) -> Census {
         self.count(claim, Pool::Soon);
         let known = self.censuses.remove(&(*claim, domain));
@@ -114,14 +114,14 @@ impl<'a> Draft<'a> {
         sum
     }
 
-    /// What evictions cost at least on each node.
+    /// Lower bounds on the cost of evictions on each node.
     pub(crate) fn cost_bounds(&self) -> &CostBounds {
         let view = self.view;
         self.cost_bounds.get_or_init(|| CostBounds::new(view.rooms().evictables(), view.now_ms()))
     }
 }
 
-/// The empty fabric includes links that are faulty now, because they will be mended one day.
+/// The empty fabric ignores faulty links and risks, because they are temporary.
 fn key(claim: &Claim, pool: Pool) -> (Claim, Pool) {
     match pool {
         Pool::Empty => (claim.without_link_or_risk_limits(), pool),
@@ -137,7 +137,7 @@ mod tests {
     use crate::capacity::counts::tests::{claim, cluster};
 
     #[test]
-    fn a_booking_of_free_gpus_is_the_same_with_and_without_the_owners() {
+    fn booking_free_gpus_does_not_depend_on_loading_the_node() {
         let cluster = cluster();
         let (mut by_rows, mut by_owners) = (Draft::new(&cluster), Draft::new(&cluster));
         let pos = by_rows.positions().find(|pos| by_rows.rooms().evictable(*pos).only.is_some());
@@ -156,10 +156,10 @@ mod tests {
         assert_eq!((by_rows.kept(pos), by_rows.room(pos)), (0, cluster.rooms().room(pos)));
     }
 
-    /// A node of which only the rows were known is the same, once loaded, as one that was loaded
-    /// before: after an eviction, after more was taken of it, and after the way back.
+    /// Loading a node before or after a move gives the same result: after an eviction, after further grants, and after
+    /// a rollback.
     #[test]
-    fn a_move_told_by_rows_is_the_move_of_owners() {
+    fn moves_do_not_depend_on_loading_the_node() {
         let cluster = cluster();
         let (mut by_rows, mut by_owners) = (Draft::new(&cluster), Draft::new(&cluster));
         let pos = by_rows.positions().find(|pos| by_rows.rooms().evictable(*pos).only.is_some());

@@ -14,7 +14,7 @@ use rowen_topology::{DomainId, FlatIndex, Level, NodePos};
 use super::{counts::Counts, overlay::Overlay};
 use crate::ask::{Ask, Form};
 
-/// Workers that each domain holds of a gang of some form.
+/// The number of workers that fit in each domain, given a gang's layout constraints.
 #[derive(Debug)]
 pub(crate) struct Units {
     /// For each level: the size of the largest group that stays inside one domain of it. 1: there is none.
@@ -23,7 +23,7 @@ pub(crate) struct Units {
     room: [Vec<u32>; 5],
     spread: Vec<Spread>,
     packing: Packing,
-    /// Takes the first parts and not the best ones. A booking needs that: see [`crate::timeline`].
+    /// Selects the first suitable subdomains instead of the best fit, as a booking requires. See [`crate::timeline`].
     first: bool,
 }
 
@@ -61,8 +61,8 @@ impl Units {
         self.room[domain.level as usize][domain.ordinal as usize]
     }
 
-    /// On the tightest level that holds the gang, the domain with the least room left over. Of equal ones it takes the one with
-    /// the fewest free GPUs, then the first.
+    /// The best fit on the tightest level that holds the gang. Ties go to the domain with the fewest free GPUs, and
+    /// then to the first.
     pub(crate) fn best_domain(&self, draft: &Overlay<'_>, ask: &Ask) -> Option<DomainId> {
         ask.levels().find_map(|level| {
             let holding = self.holding(level, ask.workers);
@@ -82,7 +82,7 @@ impl Units {
         holding.map(move |(_, ordinal)| DomainId { level, ordinal })
     }
 
-    /// Whether the spread allows so many workers inside one domain of a level.
+    /// Whether the spread constraints allow this many workers in one domain of a level.
     fn may_be_inside(&self, level: Level, workers: u32) -> bool {
         self.spread.iter().all(|spread| spread.level > level || spread.workers >= workers)
     }
@@ -101,7 +101,7 @@ impl Units {
         on
     }
 
-    /// The same with the first parts that will do, whatever is free now.
+    /// Like [`Units::lay_out`], but uses the first suitable subdomains, regardless of their free GPUs.
     pub(crate) fn lay_out_first(
         mut self,
         draft: &Overlay<'_>,
@@ -128,7 +128,7 @@ impl Units {
         let mut parts: Vec<Part> = parts.filter(|part| part.room > 0).collect();
         let fill = if self.first { fill_first } else { fill_up };
         if !self.first {
-            // The part with the most room first, of equal ones the fullest, then the first.
+            // Sort by descending capacity, then by free GPUs, then by position.
             parts.sort_by_cached_key(|part| {
                 (Reverse(whole(part.room, unit)), draft.free_in(part.part), part.part)
             });
@@ -138,7 +138,7 @@ impl Units {
             false => workers,
         };
         let missing = fill(&mut parts, missing, unit);
-        let missing = fill(&mut parts, missing, 1); // in what is left beside whole units
+        let missing = fill(&mut parts, missing, 1); // Use the capacity that is too small for whole units.
         assert_eq!(missing, 0, "the workers fit in the domain, so they fit in its subdomains");
         for part in parts.into_iter().filter(|part| part.given > 0) {
             self.lay_into(draft, part.part, part.given, on);
@@ -147,7 +147,7 @@ impl Units {
 }
 
 struct Part {
-    /// For more workers.
+    /// The number of additional workers that fit.
     room: u32,
     part: DomainId,
     given: u32,
@@ -160,7 +160,7 @@ impl Part {
     }
 }
 
-/// Fills one part after the other in whole units. Gives the workers that are left over.
+/// Fills the subdomains in order, in whole units. Returns the number of remaining workers.
 fn fill_first(parts: &mut [Part], mut workers: u32, unit: u32) -> u32 {
     for part in parts {
         let given = whole(part.room, unit).min(workers);
@@ -170,8 +170,8 @@ fn fill_first(parts: &mut [Part], mut workers: u32, unit: u32) -> u32 {
     workers
 }
 
-/// Takes the tightest part that holds all workers. If none does, it fills the roomiest part and goes on with the rest. Always in
-/// whole units. Gives the workers that are left over.
+/// Uses the tightest subdomain that holds all workers. If there is none, fills the largest one and continues. Assigns
+/// whole units, and returns the number of remaining workers.
 fn fill_up(parts: &mut [Part], mut workers: u32, unit: u32) -> u32 {
     parts.sort_by_key(|part| Reverse(whole(part.room, unit))); // stable
     let mut rest = parts;
@@ -194,7 +194,8 @@ fn fill_up(parts: &mut [Part], mut workers: u32, unit: u32) -> u32 {
     workers
 }
 
-/// Shares workers out evenly over as few parts as hold them, in whole units. Gives the workers that are left over.
+/// Distributes workers evenly over as few subdomains as possible, in whole units. Returns the number of remaining
+/// workers.
 fn share_out(parts: &mut [Part], mut workers: u32, unit: u32) -> u32 {
     let mut sum = 0;
     let enough = parts.iter().position(|part| {

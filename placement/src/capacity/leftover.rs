@@ -17,31 +17,31 @@ const WHOLE: i64 = WHOLE_MILLI as i64;
 /// Losses are counted in hundred-thousandths of a GPU.
 const FINE: i64 = 100;
 
-/// A share goes into a GPU that has sharers already before it breaks into a free one, and into the smaller rest first.
+/// A share prefers a GPU that is already shared to a free one, and then the smallest remainder.
 const BREAK_PERCENT: i64 = 10;
 const HOLE_PERCENT: i64 = 3;
-/// Free GPUs of one node are worth more together, because larger jobs want them: so many thousandths of a GPU for each pair.
+/// The extra value of each pair of free GPUs on one node, in thousandths of a GPU. Larger jobs need them together.
 const PAIR_MILLI: i64 = 6;
-/// A GPU of a model of which none is left is dearer by half a GPU than one of which all are.
+/// A GPU of an exhausted model costs half a GPU more than a GPU of an unused model.
 const MODEL_PERCENT: i64 = 50;
 
-/// How jobs that are still to come value what is left of a node.
+/// The value of a node's remaining capacity to future jobs.
 pub(crate) struct Valuation {
-    /// The worth of so many hundredths of a GPU, in thousandths of a whole one.
+    /// The value of each number of hundredths of a GPU, in thousandths of a GPU.
     parts: [i64; HUNDREDTHS + 1],
-    /// Cores that a GPU needs beside it, in thousandths of a core.
+    /// The cores needed per GPU, in thousandths.
     cpus_milli: i64,
-    /// Memory that a GPU needs beside it, in thousandths of a MiB.
+    /// The memory needed per GPU, in thousandths of a MiB.
     memory_milli: i64,
     /// For each model: how much cheaper a GPU is because others of the model are free.
     plenty: Vec<i64>,
 }
 
-/// What is left of a node.
+/// The remaining capacity of a node.
 #[derive(Clone, Copy)]
 struct Left {
     whole: i64,
-    /// What is left of GPUs with sharers, in thousandths of a GPU, and its worth.
+    /// The remaining capacity of shared GPUs and its value, in thousandths of a GPU.
     holes: i64,
     holes_worth: i64,
     host: Host,
@@ -61,7 +61,7 @@ impl Valuation {
         }
     }
 
-    /// What a node loses by a claim of whole GPUs.
+    /// The value that a node loses by a claim of whole GPUs.
     fn loss_of_whole(
         &self,
         room: Room,
@@ -73,7 +73,7 @@ impl Valuation {
         self.of(before) - self.of(Left { whole, host: less(before.host, claim), ..before })
     }
 
-    /// What a node loses by a share, and the GPU on which it loses least.
+    /// The value that a node loses by a share, and the GPU that minimizes it.
     pub(crate) fn loss_of_share(
         &self,
         room: Room,
@@ -116,7 +116,7 @@ impl Valuation {
         self.parts[milli as usize * HUNDREDTHS / WHOLE as usize]
     }
 
-    /// GPUs without enough cores or memory beside them are worth nothing.
+    /// GPUs without enough cores or memory have no value.
     fn of(&self, left: Left) -> i64 {
         let gpus = left.whole * WHOLE + left.holes;
         let by_cpus = enough_for(left.host.cpus, self.cpus_milli);
@@ -131,7 +131,7 @@ fn less(host: Host, claim: &Claim) -> Host {
     host.plus(-(claim.cpus as i64), -(claim.memory_mib as i64))
 }
 
-/// For how many thousandths of a GPU there is enough, where a whole GPU needs `each_milli` thousandths.
+/// The thousandths of a GPU that an amount supports, if a whole GPU needs `each_milli` thousandths.
 fn enough_for(have: i64, each_milli: i64) -> i64 {
     if have == Host::UNCOUNTED || each_milli == 0 {
         return i64::MAX;
@@ -148,9 +148,9 @@ fn plenty(index: &FlatIndex, model: ModelId) -> i64 {
     WHOLE * MODEL_PERCENT * free / all.max(1)
 }
 
-/// What parts of a GPU are worth, by hundredths: as much as the most valuable shares of the mix that fit into them together. A
-/// share is worth what one more like it costs when all shares are packed well: nothing where it fills a rest, a whole GPU where
-/// no other share goes beside it.
+/// The value of each fraction of a GPU, by hundredths: the most valuable combination of shares that fits in it. A
+/// share's value is the marginal cost of one more such share in a good packing. That is zero if it fills a remainder,
+/// and a whole GPU if no other share fits with it.
 fn parts(shares: &[u32; HUNDREDTHS + 1]) -> [i64; HUNDREDTHS + 1] {
     const ALL: u64 = 1_000_000;
     const MORE: u64 = ALL * 3 / 100;
@@ -170,11 +170,11 @@ fn parts(shares: &[u32; HUNDREDTHS + 1]) -> [i64; HUNDREDTHS + 1] {
         let best = fits.map(|(size, price)| parts[part - size] + price).max();
         parts[part] = best.unwrap_or(0).max(parts[part - 1]);
     }
-    parts[HUNDREDTHS] = parts[HUNDREDTHS].max(WHOLE); // some job wants a whole one
+    parts[HUNDREDTHS] = parts[HUNDREDTHS].max(WHOLE); // Some job always needs a whole GPU.
     parts
 }
 
-/// GPUs that so many shares of each size take when the largest go first, each into the smallest rest that holds it.
+/// The number of GPUs that best-fit decreasing packing needs for the given number of shares of each size.
 fn packed(shares: &[u64; HUNDREDTHS + 1]) -> u64 {
     let mut holes = [0; HUNDREDTHS + 1];
     let mut gpus = 0;
@@ -197,10 +197,10 @@ fn packed(shares: &[u64; HUNDREDTHS + 1]) -> u64 {
     gpus
 }
 
-/// What each node would lose by one worker of a claim, by position.
+/// The value that each node would lose by one worker of a claim, by position.
 pub(crate) struct Losses {
     at: Vec<i64>,
-    /// Moves of the draft that are counted in.
+    /// The number of the draft's moves that are included.
     moves: usize,
 }
 
@@ -218,7 +218,7 @@ impl Losses {
         Losses { at, moves: draft.moves().len() }
     }
 
-    /// Works out the nodes again that moved since.
+    /// Recomputes the nodes that have changed.
     pub(crate) fn catch_up(
         &mut self,
         draft: &Overlay<'_>,
@@ -234,7 +234,7 @@ impl Losses {
         self.moves = draft.moves().len();
     }
 
-    /// The node that loses least, and of equal ones the one in the fullest block.
+    /// The node that loses the least value. Ties go to the fullest block.
     pub(crate) fn least(&self, draft: &Overlay<'_>) -> Option<NodePos> {
         let least = *self.at.iter().min().filter(|least| **least < NO_ROOM)?;
         let nodes = self.at.iter().zip((0u32..).map(NodePos)).filter(|(loss, _)| **loss == least);
@@ -277,7 +277,7 @@ mod tests {
         mix
     }
 
-    /// One after the other.
+    /// A slow reference that packs one share at a time.
     fn packed_singly(shares: &[(usize, u64)]) -> u64 {
         let mut holes: Vec<usize> = Vec::new();
         for (size, count) in shares.iter().rev() {
@@ -294,17 +294,17 @@ mod tests {
 
     proptest! {
         #[test]
-        fn many_at_once_are_packed_as_one_by_one(
+        fn bulk_packing_matches_packing_one_share_at_a_time(
             shares in prop::collection::btree_map(1usize..=100, 1u64..9, 0..6),
         ) {
             let shares: Vec<(usize, u64)> = shares.into_iter().collect();
-            // Of those that fill a GPU only in part all may be counted as full: one a size at most.
+            // The fast packing may count one partly filled GPU of each size as full.
             let (fast, slow) = (packed(&mix(&shares)), packed_singly(&shares));
             prop_assert!(fast.abs_diff(slow) <= shares.len() as u64, "{fast} against {slow}");
         }
     }
 
-    /// What each part of a GPU is worth beside such shares, in thousandths of a GPU.
+    /// Checks the value of fractions of a GPU for a mix of shares, in thousandths of a GPU.
     fn check(shares: &[(usize, u32)], wanted: &[(usize, i64)]) {
         let parts = parts(&mix(shares));
         let seen: Vec<_> = wanted.iter().map(|(part, _)| (*part, parts[*part])).collect();
@@ -312,13 +312,13 @@ mod tests {
     }
 
     #[test]
-    fn a_part_is_worth_what_fits_into_it_and_is_hard_to_place() {
+    fn a_fraction_is_valued_by_the_shares_that_fit_in_it() {
         check(&[], &[(50, 0), (99, 0), (100, 1_000)]);
-        // What is left beside 0.6 is of no use to it.
+        // The remainder of 0.4 is too small for another share of 0.6.
         check(&[(60, 1)], &[(40, 0), (60, 1_000), (99, 1_000), (100, 1_000)]);
         // Two halves make a whole.
         check(&[(50, 1)], &[(49, 0), (50, 500), (100, 1_000)]);
-        // Small ones that go beside large ones cost nothing, as long as there are fewer.
+        // Small shares cost nothing while they fit next to the large ones.
         check(&[(40, 1), (60, 3)], &[(40, 0), (60, 1_000), (100, 1_000)]);
         check(&[(40, 5), (60, 1)], &[(40, 500), (60, 500), (80, 1_000), (100, 1_000)]);
     }

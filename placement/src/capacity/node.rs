@@ -14,9 +14,9 @@ use crate::ask::Claim;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Shared {
     pub(crate) gpu: u32,
-    /// What is left of it, in thousandths.
+    /// The remaining capacity, in thousandths.
     pub(crate) room_milli: u32,
-    /// How many sharers it has, those of this draft included.
+    /// The number of sharers, including those of this draft.
     staying: u32,
 }
 
@@ -24,7 +24,7 @@ pub(crate) struct Shared {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct DraftNode {
     pub(crate) free: GpuMask,
-    /// By allocation id. Empty where nothing new may be placed.
+    /// By allocation ID. Empty where nothing new may be placed.
     pub(crate) occupants: Vec<Occupant>,
     /// GPUs with sharers that have room for more.
     pub(crate) shared: Vec<Shared>,
@@ -33,8 +33,8 @@ pub(crate) struct DraftNode {
 }
 
 impl DraftNode {
-    /// The node with the allocations on it. `room` is what is free, moves of the draft included. `beside` is what is left of GPUs
-    /// with sharers.
+    /// Loads a node's allocations. `room` has the free resources, including the draft's moves, and `beside` has the
+    /// remaining capacity of shared GPUs.
     pub(crate) fn load(view: &Cluster, node: &Node, room: Room, beside: &[Beside]) -> DraftNode {
         if !node.schedulable() {
             return DraftNode::default();
@@ -50,12 +50,12 @@ impl DraftNode {
         DraftNode { free: room.free, shared: shared.collect(), occupants, host: room.host }
     }
 
-    /// What is free.
+    /// The free resources.
     pub(crate) fn room(&self) -> Room {
         Room { free: self.free, host: self.host }
     }
 
-    /// What evictions would free, with the cost bounds of `before`.
+    /// The resources that evictions would free, with the cost bounds of `before`.
     pub(crate) fn evictable(&self, before: Evictable) -> Evictable {
         let mut sum = Leaving::default();
         let evictable = self.occupants.iter().filter(|occupant| occupant.fate == Fate::Evictable);
@@ -65,18 +65,18 @@ impl DraftNode {
         Evictable { gpus, cpus: cpus as u32, memory_mib, only: None, ..before }
     }
 
-    /// What comes free because its owners are leaving already.
+    /// The resources that stopping allocations release.
     pub(crate) fn leaving(&self) -> Leaving {
         let mut sum = Leaving::default();
         let leaving = self.occupants.iter().filter(|occupant| occupant.fate == Fate::Leaving);
         leaving.for_each(|occupant| sum.add(occupant));
         let evictable = self.shared_by(|occupant| occupant.fate == Fate::Evictable);
         let open = self.shared_by(|occupant| occupant.fate != Fate::Staying);
-        sum.gpus = sum.gpus.or(open.without(evictable)); // evictions give the others
+        sum.gpus = sum.gpus.or(open.without(evictable)); // The others count as evictable.
         sum
     }
 
-    /// Shared GPUs for all of whose sharers `such` says yes.
+    /// The shared GPUs whose sharers all satisfy `such`.
     fn shared_by(&self, such: impl Fn(&Occupant) -> bool) -> GpuMask {
         let all = |shared: &&Shared| {
             let theirs = self.occupants.iter().filter(|occupant| occupant.shares(shared.gpu));
@@ -90,7 +90,7 @@ impl DraftNode {
         times(self.host.cpus, claim.cpus) > 0 && times(self.host.memory_mib, claim.memory_mib) > 0
     }
 
-    /// The GPU for a share once `victims` have left: beside sharers that stay, else on a GPU of the victims, else on a free one.
+    /// The GPU for a share after `victims` have stopped. It prefers a shared GPU, then a victim's GPU, then a free one.
     pub(crate) fn spot_of_share(&self, claim: &Claim, victims: &[AllocationId]) -> Option<u32> {
         let gone = |occupant: &&Occupant| victims.contains(&occupant.allocation);
         let rest = self.without(self.occupants.iter().filter(gone));
@@ -102,12 +102,12 @@ impl DraftNode {
             .or_else(|| self.free.iter().next())
     }
 
-    /// How many workers it holds once the occupants have left for which `gone` says yes.
+    /// The number of workers that fit without the occupants that `gone` selects.
     pub(crate) fn holds(&self, claim: &Claim, gone: impl Fn(&Occupant) -> bool) -> u32 {
         self.without(self.occupants.iter().filter(|occupant| gone(occupant))).holds(claim)
     }
 
-    /// How many workers it holds once exactly `victims` have left.
+    /// The number of workers that fit without `victims`.
     pub(crate) fn holds_without(&self, claim: &Claim, victims: &[AllocationId]) -> u32 {
         self.holds(claim, |occupant| victims.contains(&occupant.allocation))
     }
@@ -119,9 +119,9 @@ impl DraftNode {
         occupants.fold(shared, |mask, occupant| mask.or(occupant.gpus))
     }
 
-    /// The cheapest victims that were found for each number of workers. Every one of them is needed. Two orders of sparing them are
-    /// tried: the dearest first, which is right where one small victim is enough, and the dearest for each GPU first, which is right
-    /// where one large victim saves several small ones.
+    /// The cheapest minimal set of victims that was found for each number of workers. Victims are spared in two orders.
+    /// The highest total cost first is best if one small victim suffices. The highest cost per GPU first is best if one
+    /// large victim replaces several small ones.
     pub(crate) fn offers(&self, claim: &Claim, workers: RangeInclusive<u32>) -> Vec<Offer<'_>> {
         let mut costliest: Vec<&Occupant> =
             self.occupants.iter().filter(|occupant| occupant.fate == Fate::Evictable).collect();
@@ -141,7 +141,8 @@ impl DraftNode {
         workers.map_while(offer).collect()
     }
 
-    /// What it costs to free a GPU by evicting an occupant. A shared GPU comes free only when all its sharers are evicted.
+    /// What it costs to free a GPU by evicting an occupant. A shared GPU becomes free only when all its sharers are
+    /// evicted.
     fn loss_per_gpu(&self, occupant: &Occupant) -> (u128, u32) {
         let Some(share) = occupant.share else { return (occupant.loss_per_gpu, 0) };
         let theirs = self.occupants.iter().filter(|other| other.shares(share.gpu));
@@ -149,7 +150,7 @@ impl DraftNode {
         (evictable.map(|other| other.loss_micros).sum(), share.gpu)
     }
 
-    /// Begins with all occupants in `order` and spares from its end those that are not needed.
+    /// Starts with all occupants in `order` as victims, and spares the unnecessary ones, last first.
     fn needed<'t>(
         &self,
         claim: &Claim,
@@ -187,28 +188,27 @@ impl DraftNode {
         occupants.fold(shared, |mask, occupant| mask.or(occupant.gpus))
     }
 
-    /// A filler's instance gets its notice.
+    /// Marks an allocation as stopping.
     pub(crate) fn evict(&mut self, victim: AllocationId) {
         for occupant in self.occupants.iter_mut().filter(|occupant| occupant.allocation == victim) {
             occupant.fate = Fate::Leaving;
         }
     }
 
-    /// Allocations that are leaving and free GPUs, or a part of one, that no job holds; and after how many milliseconds they have
-    /// left.
+    /// The stopping allocations that release GPUs outside pending placements, with their remaining grace periods.
     pub(crate) fn leavers(&self) -> impl Iterator<Item = (AllocationId, u64)> {
         let gives = |occupant: &&Occupant| !occupant.on().is_empty();
         let leaving = self.occupants.iter().filter(|occupant| occupant.fate == Fate::Leaving);
         leaving.filter(gives).map(|occupant| (occupant.allocation, occupant.notice_ms))
     }
 
-    /// GPUs that an allocation has, or has a part of, and that no job holds.
+    /// The GPUs that an allocation uses or shares, except those in pending placements.
     pub(crate) fn on(&self, allocation: AllocationId) -> GpuMask {
         let occupant = self.occupants.iter().find(|occupant| occupant.allocation == allocation);
         occupant.map_or(GpuMask::NONE, Occupant::on)
     }
 
-    /// GPUs that are free, or whose owners leave or can be evicted.
+    /// The GPUs that are free, being released or evictable.
     pub(crate) fn open(&self) -> GpuMask {
         self.free.or(self.gpus_of(|fate| fate != Fate::Staying))
     }
@@ -219,7 +219,7 @@ impl DraftNode {
         !used.and(gpus).is_empty() || self.shared.iter().any(|shared| gpus.contains(shared.gpu))
     }
 
-    /// Keeps GPUs for a planned start, and the cores and memory that the start needs beyond what comes free by then.
+    /// Sets aside GPUs for a booking, with the cores and memory that are not released in time.
     pub(crate) fn book(&mut self, gpus: GpuMask, cpus: i64, memory_mib: i64) {
         self.promise(gpus);
         self.host = self.host.plus(-cpus, -memory_mib);
@@ -234,7 +234,7 @@ impl DraftNode {
         })
     }
 
-    /// Makes the node look as if an owner had left. `whole` is what comes free where that owner had the node for itself.
+    /// Removes an allocation. If it had exclusive use of the node, `whole` has the resources that become free.
     pub(crate) fn vacate(&mut self, owner: AllocationId, whole: Option<Room>) {
         let Some(at) = self.occupants.iter().position(|occupant| occupant.allocation == owner)
         else {
@@ -273,13 +273,13 @@ impl DraftNode {
         }
     }
 
-    /// Promises GPUs to so many workers, with the cores and memory that they claim.
+    /// Assigns GPUs to workers, with their cores and memory.
     pub(crate) fn take(&mut self, gpus: GpuMask, claim: &Claim, workers: u32) {
         if !claim.is_share() || !self.share(gpus, claim) {
             self.promise(gpus);
         }
         if claim.exclusive.is_some() {
-            self.promise(GpuMask(u64::MAX)); // it gets what others leave behind there, too
+            self.promise(GpuMask(u64::MAX)); // It also receives the GPUs that others release.
         }
         let workers = i64::from(workers);
         self.host =
@@ -288,7 +288,7 @@ impl DraftNode {
 }
 
 impl DraftNode {
-    /// Gives a share on a GPU that has sharers and room for it, else on a free GPU.
+    /// Assigns a share on a shared GPU with enough capacity, or else on a free GPU.
     fn share(&mut self, gpus: GpuMask, claim: &Claim) -> bool {
         let mut found = self.shared.iter_mut().find(|one| gpus.contains(one.gpu));
         if let Some(one) = found.as_mut().filter(|one| one.room_milli >= claim.share_milli) {
@@ -302,7 +302,7 @@ impl DraftNode {
         true
     }
 
-    /// Closes a GPU for a share that waits until victims have left. No other share joins before it has started.
+    /// Closes a GPU for a share that waits for its victims. No other share can join until it has started.
     pub(crate) fn hold_for_share(&mut self, gpus: GpuMask, claim: &Claim) {
         self.promise(gpus);
         self.host = self.host.plus(-(claim.cpus as i64), -(claim.memory_mib as i64));
@@ -315,15 +315,15 @@ pub(crate) fn pick(count: u32, better: GpuMask, others: GpuMask) -> Option<GpuMa
     Some(chosen.or(others.lowest(count - chosen.count())?))
 }
 
-/// So many workers fit on a node if these victims leave, at this loss.
+/// The number of workers that fit on a node if these victims stop, and the cost.
 pub(crate) struct Offer<'t> {
     pub(crate) workers: u32,
     pub(crate) loss_micros: u128,
     pub(crate) victims: Vec<&'t Occupant>,
 }
 
-/// What a node has for workers. Occupants with whole GPUs never overlap, so numbers are enough. A shared GPU counts as free once
-/// its last sharer has left.
+/// The resources of a node that are available to workers. Counts suffice, because whole GPUs have one owner. A shared
+/// GPU counts as free after its last sharer has stopped.
 #[derive(Clone)]
 struct Remainder {
     gpus: u32,
@@ -372,8 +372,8 @@ impl Remainder {
     }
 }
 
-/// How often `each` fits into what is left. Less than nothing may be left while fillers are leaving a node that is held for a
-/// gang. A claim of nothing fits even then, as apply judges it.
+/// How many times `each` fits in `left`, which is negative while fillers are stopping for a pending placement. A claim
+/// of zero fits even then, as it does in apply.
 fn times(left: i64, each: u64) -> u32 {
     if left == Host::UNCOUNTED || each == 0 {
         return u32::MAX;

@@ -7,23 +7,22 @@ use rowen_planted::{Bug, planted};
 use rowen_state::{Allocation, AllocationId, Cluster, GpuMask, Job, Node, Owner, Stop};
 use rowen_topology::{Level, NodePos};
 
-/// The fixed loss of every eviction, so that of two ways that cost the same the one with fewer victims is better. All usual
-/// sizes of instances divide it, which makes [`super::cost_bounds`] exact where all fillers are alike.
+/// The fixed cost of every eviction, which favors fewer victims. It is divisible by all common instance sizes, so that
+/// [`super::cost_bounds`] is exact if all fillers are alike.
 pub(crate) const EVICTION_MICROS: u128 = 1_680;
 pub(crate) const HOUR_MS: u128 = 3_600_000;
 /// An allocation that should have ended this long ago may never end, so no gang waits for it.
 const OVERDUE_MS: u64 = 30_000;
 
-/// What can become of an allocation on a node.
+/// Whether an allocation's resources can become available.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fate {
     /// An instance of a filler, or a preemptible job without GPUs. It can be evicted.
     Evictable,
-    /// It is being stopped already, and what it leaves behind is not promised to a gang.
+    /// The allocation is already stopping.
     Leaving,
-    /// It stays for all that planning can tell: a gang, an instance on a guarantee or some of whose GPUs were promised to a gang,
-    /// or what should
-    /// have ended long ago.
+    /// The planner cannot free it: a gang, an instance under a guarantee or with promised GPUs, or an overdue
+    /// allocation.
     Staying,
 }
 
@@ -32,16 +31,17 @@ pub(crate) enum Fate {
 pub(crate) struct Occupant {
     pub(crate) allocation: AllocationId,
     pub(crate) fate: Fate,
-    /// GPUs that come free when it leaves. None for a share, because a GPU comes free with its last sharer.
+    /// The GPUs that become free when it stops. Empty for a share, because a GPU becomes free only with its last
+    /// sharer.
     pub(crate) gpus: GpuMask,
-    /// The part of a GPU that comes free when it leaves.
+    /// The part of a GPU that becomes free when it stops.
     pub(crate) share: Option<Share>,
     pub(super) cpus: u64,
     pub(super) memory_mib: u64,
-    /// What evicting it loses, in micro-dollars.
+    /// The cost of evicting it, in micro-dollars.
     pub(crate) loss_micros: u128,
     pub(super) loss_per_gpu: u128,
-    /// It has left after this time at the latest, counted from now or from when it gets its notice.
+    /// Its remaining grace period, or the whole grace period if it is not stopping yet.
     pub(crate) notice_ms: u64,
 }
 
@@ -57,14 +57,14 @@ impl Occupant {
         self.share.is_some_and(|share| share.gpu == gpu)
     }
 
-    /// GPUs that it has, or has a part of.
+    /// The GPUs that it uses or shares.
     pub(super) fn on(&self) -> GpuMask {
         self.share.map_or(self.gpus, |share| GpuMask::one(share.gpu))
     }
 }
 
 pub(super) fn occupant(view: &Cluster, node: &Node, allocation: &Allocation) -> Occupant {
-    // A gang that was promised a faulty GPU would lose its hold again.
+    // A pending placement on a faulty GPU would be released again.
     let usable = |slot: &rowen_state::GpuSlot| slot.healthy && slot.held.is_none();
     let gpus = node.mask(|slot| slot.owner == Some(allocation.id) && usable(slot));
     let share = allocation.resources.gpu_milli.map(|milli| {
@@ -86,7 +86,7 @@ pub(super) fn occupant(view: &Cluster, node: &Node, allocation: &Allocation) -> 
     }
 }
 
-/// An allocation has left after this time at the latest, if it gets its notice now or got it before.
+/// An allocation's remaining grace period, or its whole grace period if it is not stopping yet.
 pub(crate) fn leaves_in_ms(view: &Cluster, allocation: &Allocation) -> u64 {
     let left_ms = |stop: Stop| stop.deadline_ms.saturating_sub(view.now_ms());
     allocation.stop.map_or(allocation.notice_ms, left_ms)
@@ -130,8 +130,7 @@ pub(crate) fn fate(view: &Cluster, allocation: &Allocation) -> Fate {
     }
 }
 
-/// What evicting an instance loses: what it would earn during its notice, and its warm-up, which another instance must go through
-/// again.
+/// The cost of evicting an instance: its earnings during the grace period, and during its successor's warm-up.
 fn loss_micros(view: &Cluster, allocation: &Allocation) -> u128 {
     let Owner::Instance { filler, .. } = allocation.owner else {
         return if allocation.resources.preemptible { EVICTION_MICROS } else { 0 };
@@ -144,7 +143,7 @@ fn loss_micros(view: &Cluster, allocation: &Allocation) -> u128 {
     EVICTION_MICROS + gpus * (u128::from(value_micros) * lost_ms / HOUR_MS)
 }
 
-/// What comes free on a node because its owners are leaving already.
+/// The resources that stopping allocations release on a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Leaving {
     pub(crate) gpus: GpuMask,
@@ -160,7 +159,7 @@ impl Leaving {
     }
 }
 
-/// What comes free that way in the view, by node.
+/// The resources that stopping allocations release in the view, by node.
 pub(crate) fn leaving(view: &Cluster) -> BTreeMap<NodePos, Leaving> {
     let mut leaving: BTreeMap<NodePos, Leaving> = BTreeMap::new();
     for allocation in view.stopping() {
@@ -181,8 +180,8 @@ pub(crate) fn leaving(view: &Cluster) -> BTreeMap<NodePos, Leaving> {
     leaving
 }
 
-/// Whether GPUs are held for a gang that wants the node, or its NVLink domain, for itself. That gang gets what others leave behind
-/// there.
+/// Whether a pending placement has exclusive use of the node or its NVLink domain, including all resources that others
+/// release there.
 pub(crate) fn is_held_whole(view: &Cluster, node: &Node) -> bool {
     view.is_taken_whole(node, &[]) && {
         let domain = view.pos_of(node.id).map(|pos| view.index().domain_of(pos, Level::Nvlink));
@@ -194,7 +193,7 @@ pub(crate) fn is_held_whole(view: &Cluster, node: &Node) -> bool {
     }
 }
 
-/// The GPU of a sharer that leaves, if all its other sharers leave too or can be evicted.
+/// The GPU of a stopping sharer, if all its other sharers are stopping or evictable.
 fn last_shared(view: &Cluster, node: &Node, sharer: &Occupant) -> GpuMask {
     let Some(share) = sharer.share else { return GpuMask::NONE };
     let owners = node.gpus[share.gpu as usize].owners();

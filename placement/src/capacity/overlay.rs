@@ -26,39 +26,39 @@ use crate::ask::{Ask, Candidate, Catalog, Claim, MinBandwidth};
 /// The view with moves on top.
 pub(crate) struct Overlay<'a> {
     pub(crate) view: &'a Cluster,
-    /// Nodes that moved.
+    /// The changed nodes.
     rooms: Vec<Moved>,
-    /// For each node: one more than its place in `rooms`. 0: it did not move.
+    /// For each node, its index in `rooms` plus one, or 0 if it is unchanged.
     room_of: Sparse<u32>,
     /// Free GPUs that moves took from each site, pod, block and NVLink domain. Empty where each NVLink domain is one node.
     taken: [Vec<i32>; 4],
-    /// Who is on a node, where a pass asked for that.
+    /// The nodes whose allocations have been loaded.
     nodes: Sparse<OnceCell<Box<DraftNode>>>,
-    /// What leaves each node in the view.
+    /// The resources that stopping allocations release in the view, by node.
     leaving: OnceCell<BTreeMap<NodePos, Leaving>>,
     catalog: Catalog,
-    /// Nodes that had no GPU with sharers until a move put one there. Some may have moved back.
+    /// Nodes on which a move has created the first shared GPU. The move may have been rolled back.
     sharing: BTreeSet<NodePos>,
-    /// Nodes that get gangs last, because jobs of several users or health checks failed there.
+    /// Nodes that gangs use last, because jobs of several users or health checks have failed on them.
     suspects: Vec<NodePos>,
     /// The risk of each node, by position.
     risks: OnceCell<Vec<Risk>>,
-    /// An allocation was evicted by its id, and so perhaps a gang.
+    /// An allocation was evicted by ID, so it may be a gang.
     evicted: bool,
     /// Nodes as they were before each move.
     journal: Vec<Before>,
-    /// Every node that moved or moved back, in order.
+    /// The node of every move and rollback, in order.
     moves: Vec<NodePos>,
     moved_nodes: Vec<NodePos>,
 }
 
-/// A node that moved.
+/// A changed node.
 #[derive(Clone, Copy)]
 struct Moved {
     room: Room,
-    /// Says what happened to the only filler of the node while the node's owners are not loaded.
+    /// Records the eviction of the node's only instance while its allocations are not loaded.
     gone: Option<Gone>,
-    /// How many of its GPUs are kept for gangs that wait, and for reservations.
+    /// The number of GPUs that are set aside for waiting gangs and reservations.
     kept: u32,
 }
 
@@ -75,7 +75,7 @@ struct Before {
     room: Room,
     gone: Option<Gone>,
     kept: u32,
-    /// `None`: its owners were not loaded.
+    /// `None` if its allocations were not loaded.
     node: Option<Box<DraftNode>>,
 }
 
@@ -119,7 +119,7 @@ impl<'a> Overlay<'a> {
         }
     }
 
-    /// A queued job, with what it asks for now.
+    /// A queued job with its current request.
     pub(crate) fn candidate<'j>(&mut self, job: &'j Job) -> Candidate<'j> {
         let ask = self.ask(&job.spec, self.view.now_ms() < waits_until_ms(job));
         Candidate { id: job.id, spec: &job.spec, ask, retry: job.retry.as_ref() }
@@ -131,7 +131,7 @@ impl<'a> Overlay<'a> {
         Candidate { id: Default::default(), spec, ask, retry: None }
     }
 
-    /// What a job asks for. `waits`: its locality wait, if it has one, is not over.
+    /// A job's request. `waits` means that its locality wait, if any, has not ended.
     pub(crate) fn ask(&mut self, spec: &JobSpec, waits: bool) -> Ask {
         let waits = waits && spec.shape.locality_wait_ms.is_some();
         let mut ask = self.catalog.ask(spec, waits, self.view.index());
@@ -143,22 +143,22 @@ impl<'a> Overlay<'a> {
         ask
     }
 
-    /// What an instance of a filler needs.
+    /// The claim of one filler instance.
     pub(crate) fn claim_of(&mut self, spec: &rowen_state::FillerSpec) -> Claim {
         self.catalog.claim(spec, self.view.index())
     }
 
-    /// Nodes that get gangs last.
+    /// The nodes that gangs use last.
     pub(crate) fn suspects(&self) -> &[NodePos] {
         &self.suspects
     }
 
-    /// What the numbers in asks stand for.
+    /// The filters and constraints to which requests refer.
     pub(crate) fn catalog(&self) -> &Catalog {
         &self.catalog
     }
 
-    /// Whether a node will do for a claim, whatever is free there.
+    /// Whether a node is eligible for a claim, regardless of its free resources.
     pub(crate) fn admits(&self, claim: &Claim, pos: NodePos) -> bool {
         self.catalog.admits(claim, pos, self.index())
             && self.reaches(claim, pos)
@@ -178,7 +178,7 @@ impl<'a> Overlay<'a> {
         Some(risks[pos.0 as usize])
     }
 
-    /// Whether the links of a node are as fast as a claim wants them.
+    /// Whether a node's links have the claim's minimum bandwidth.
     pub(crate) fn reaches(&self, claim: &Claim, pos: NodePos) -> bool {
         let Some(way) = claim.way else { return true };
         let impaired = self.view.impaired();
@@ -186,22 +186,22 @@ impl<'a> Overlay<'a> {
         slow.is_err() || slow.is_ok_and(|at| impaired[at].left_milli(way.level) >= way.least_milli)
     }
 
-    /// The shape of the fabric. The free GPUs that it tells are those of the view: ask [`Overlay::free_in`] for these.
+    /// The fabric's index. Its free GPUs are those of the view, so use [`Overlay::free_in`] to include moves.
     pub(crate) fn index(&self) -> &'a FlatIndex {
         self.view.index()
     }
 
-    /// What each node has in the view.
+    /// The resources of each node in the view.
     pub(crate) fn rooms(&self) -> &'a Rooms {
         self.view.rooms()
     }
 
-    /// What is free on a node, moves included.
+    /// A node's free resources, including moves.
     pub(crate) fn room(&self, pos: NodePos) -> Room {
         self.moved(pos).map_or_else(|| self.rooms().room(pos), |moved| moved.room)
     }
 
-    /// What evictions on a node would free, moves included. The bounds on their cost stay as they are in the view.
+    /// The resources that evictions on a node would free, including moves. The cost bounds are those of the view.
     pub(crate) fn evictable(&self, pos: NodePos) -> Evictable {
         if !self.view.may_have_evictables() {
             return Evictable::default();
@@ -217,8 +217,8 @@ impl<'a> Overlay<'a> {
         }
     }
 
-    /// Whether the rows of the view tell exactly what can be evicted on a node. They do where that is nothing, or one instance
-    /// that no move has touched.
+    /// Whether the view's rows describe a node's evictable allocations exactly. They do if there are none, or if there
+    /// is one instance that no move has affected.
     pub(crate) fn rows_are_exact(&self, pos: NodePos, evictable: &Evictable) -> bool {
         let nobody_or_one = evictable.largest == 0 || evictable.only.is_some();
         let is_touched =
@@ -230,12 +230,12 @@ impl<'a> Overlay<'a> {
         self.room_of.get(pos).is_some_and(|place| *place > 0)
     }
 
-    /// How many GPUs of a node are kept for gangs that wait, and for reservations.
+    /// The number of a node's GPUs that are set aside for waiting gangs and reservations.
     pub(crate) fn kept(&self, pos: NodePos) -> u32 {
         self.moved(pos).map_or(0, |moved| moved.kept)
     }
 
-    /// Lets a move change that count. The node must have moved.
+    /// The mutable count for [`Overlay::kept`]. The node must have a move.
     fn kept_mut(&mut self, pos: NodePos) -> &mut u32 {
         &mut self.rooms[*self.room_of.get_or_init(pos) as usize - 1].kept
     }
@@ -266,12 +266,12 @@ impl<'a> Overlay<'a> {
         }
     }
 
-    /// Every node that moved or moved back, in order.
+    /// The node of every move and rollback, in order.
     pub(crate) fn moves(&self) -> &[NodePos] {
         &self.moves
     }
 
-    /// Each node that ever moved, once.
+    /// Every node that has had a move, without duplicates.
     pub(crate) fn moved_nodes(&self) -> &[NodePos] {
         &self.moved_nodes
     }
@@ -292,7 +292,7 @@ impl<'a> Overlay<'a> {
         first.is_some_and(|pos| self.view.cell_owner(self.rooms().node(pos)).is_some())
     }
 
-    /// Who is on a node.
+    /// A node with its allocations, which are loaded on first use.
     pub(crate) fn node(&self, pos: NodePos) -> &DraftNode {
         self.nodes.get_or_init(pos).get_or_init(|| {
             let mut node = {
@@ -312,17 +312,17 @@ impl<'a> Overlay<'a> {
         })
     }
 
-    /// Who is on a node, if that was loaded before.
+    /// A node with its allocations, if they are already loaded.
     pub(crate) fn loaded(&self, pos: NodePos) -> Option<&DraftNode> {
         self.nodes.get(pos)?.get().map(Box::as_ref)
     }
 
-    /// What comes free in the view because its owners are leaving already, by node.
+    /// The resources that stopping allocations release in the view, by node.
     pub(crate) fn leaving(&self) -> &BTreeMap<NodePos, Leaving> {
         self.leaving.get_or_init(|| occupant::leaving(self.view))
     }
 
-    /// What comes free on a node that way, moves included.
+    /// The resources that stopping allocations release on a node, including moves.
     pub(crate) fn leaving_at(&self, pos: NodePos) -> Leaving {
         match self.loaded(pos).filter(|_| self.has_moved(pos)) {
             Some(node) => node.leaving(),
@@ -358,13 +358,13 @@ impl<'a> Overlay<'a> {
         }
     }
 
-    /// Whether anything can be leaving, moves included. Mostly nothing is, and a look at the nodes that moved can be saved.
+    /// Whether any allocation may be stopping, including moves. If not, callers can skip the changed nodes.
     pub(crate) fn may_be_releasing(&self) -> bool {
         let view = self.view;
         self.evicted || view.stopping().next().is_some() || view.may_have_evictables()
     }
 
-    /// Nodes with GPUs that come free because their owners are leaving already, moves included.
+    /// The nodes on which stopping allocations release GPUs, including moves.
     pub(crate) fn releasing_nodes(&self) -> impl Iterator<Item = NodePos> {
         let gives = |leaving: &Leaving, pos| !leaving.gpus.is_empty() || self.has_shares(pos);
         let seen = self.leaving().iter().filter(move |(pos, leaving)| gives(leaving, **pos));
@@ -376,31 +376,31 @@ impl<'a> Overlay<'a> {
         seen.map(|(pos, _)| *pos).chain(moved)
     }
 
-    /// What a gang has for itself: its nodes, or the NVLink domains of these.
+    /// The level at which a gang has exclusive use of its nodes' domains, if any.
     pub(crate) fn exclusive_of(&self, id: AllocationId) -> Option<Level> {
         occupant::exclusive_level(self.view, self.view.allocations().get(id)?)
     }
 
-    /// The nodes of an allocation, and for a level above the node also their neighbours in the NVLink domain.
+    /// The nodes of an allocation, and for a level above the node also their neighbors in the NVLink domain.
     pub(crate) fn around(&self, id: AllocationId, level: Level) -> BTreeSet<NodePos> {
         let own = self.nodes_of_allocation(id);
         let near = if level < Level::Node { self.neighbors(&own) } else { BTreeSet::new() };
         near.into_iter().chain(own).collect()
     }
 
-    /// Nodes some of whose GPUs may have sharers.
+    /// The nodes that may have shared GPUs.
     pub(crate) fn nodes_with_shares(&self) -> impl Iterator<Item = NodePos> {
         let rooms = self.rooms();
         let new = self.sharing.iter().copied().filter(|pos| rooms.shared(*pos).is_empty());
         rooms.all_shared().map(|(pos, _)| pos).chain(new)
     }
 
-    /// Whether a node is one of them.
+    /// Whether a node may have shared GPUs.
     pub(crate) fn has_shares(&self, pos: NodePos) -> bool {
         !self.rooms().shared(pos).is_empty() || self.sharing.contains(&pos)
     }
 
-    /// What is left of the shared GPUs of a node, moves included.
+    /// The remaining capacity of a node's shared GPUs, including moves.
     pub(crate) fn beside(&self, pos: NodePos) -> impl Iterator<Item = Beside> + Clone {
         let (seen, loaded) = match self.loaded(pos) {
             Some(node) => (&[][..], &node.shared[..]),
@@ -447,7 +447,7 @@ impl<'a> Overlay<'a> {
         )
     }
 
-    /// Replaces what is free on a node, and brings the free GPUs of its domains up to date.
+    /// Replaces a node's free resources, and updates the free GPUs of its domains.
     fn put(&mut self, pos: NodePos, old: Room, room: Room, gone: Option<Gone>) {
         let taken = old.free.count() as i32 - room.free.count() as i32;
         let place = self.room_of.get_or_init_mut(pos);

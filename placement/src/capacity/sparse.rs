@@ -5,7 +5,7 @@ use std::cell::OnceCell;
 
 use rowen_topology::NodePos;
 
-/// Values of a page.
+/// The number of values in a page.
 const VALUES: usize = 256;
 
 /// A value for each node, in pages that are made when one of their values is first needed.
@@ -16,7 +16,7 @@ impl<T: Default> Sparse<T> {
         Sparse((0..nodes).step_by(VALUES).map(|_| OnceCell::new()).collect())
     }
 
-    /// The value of a node. `None`: no value of its page was needed before.
+    /// The value of a node. `None` if no value of its page was needed before.
     pub(crate) fn get(&self, NodePos(pos): NodePos) -> Option<&T> {
         Some(&self.0[pos as usize / VALUES].get()?[pos as usize % VALUES])
     }

@@ -98,7 +98,7 @@ impl<'a> Cycle<'a> {
             && !self.decisions.releases_nodes
     }
 
-    /// Tries a gang if a guarantee covers it. `None`: nothing was given to it or kept for it.
+    /// Tries a gang if a guarantee covers it. Returns `None` if nothing was granted to it or set aside for it.
     pub(super) fn by_guarantee(&mut self, candidate: &Candidate<'_>) -> Option<Verdict> {
         self.on_allowed_models(candidate, |cycle, candidate| {
             let guarantees =
@@ -118,8 +118,8 @@ impl<'a> Cycle<'a> {
         self.guarantees.order.push(job);
     }
 
-    /// Writes the decisions on the gangs that were tried first. They come before those on other gangs, because other
-    /// decisions count them towards the limits of queues.
+    /// Adds this phase's decisions to the plan, and returns their jobs. They precede all others, because later
+    /// decisions count them toward the queues' limits.
     pub(super) fn decide_guaranteed(&mut self) -> BTreeSet<JobId> {
         let mut written = BTreeSet::new();
         for id in std::mem::take(&mut self.guarantees.order) {

@@ -12,7 +12,7 @@ use crate::{
     reason,
 };
 
-/// Places the gang on the draft, if what is free holds it.
+/// Places the gang on the draft if it fits on free GPUs.
 pub(crate) fn allocate(draft: &mut Draft<'_>, ask: &Ask) -> Option<Placement> {
     if ask.claim.is_share() {
         return share::start(draft, ask);
@@ -33,8 +33,8 @@ pub(crate) fn allocate(draft: &mut Draft<'_>, ask: &Ask) -> Option<Placement> {
 pub(super) fn take(draft: &mut Draft<'_>, ask: &Ask, spot: Spot, choice: Choice) -> Placement {
     let mut by_rank = Vec::with_capacity(ask.workers as usize);
     let mut on = Vec::with_capacity(spot.on.len());
-    // GPUs with the same number are connected to the same rail. So the gang gets GPUs that are free on every node, else those
-    // with the numbers that it has on the node before.
+    // GPUs with the same number share a rail. Prefer the numbers that are free on every node, and then those that the
+    // gang uses on the previous node.
     let free: Vec<GpuMask> = spot.on.iter().map(|(pos, _)| draft.room(*pos).free).collect();
     let mut rails = free.iter().fold(GpuMask(u64::MAX), |all, free| all.and(*free));
     for ((pos, workers), free) in spot.on.into_iter().zip(free) {
@@ -51,14 +51,14 @@ pub(super) fn take(draft: &mut Draft<'_>, ask: &Ask, spot: Spot, choice: Choice)
     Placement { places: by_rank, on, victims: Vec::new(), notice_ms: 0, why }
 }
 
-/// Whether the tightest fit is not always the best one: for a single worker, where nodes differ in cores, memory or GPUs.
+/// Whether the tightest fit may not be the best: for a single worker, if nodes differ in cores, memory or GPUs.
 fn needs_loss_estimate(draft: &Draft<'_>, ask: &Ask) -> bool {
     let alike = draft.rooms().are_alike() && draft.index().model_count() == 1;
     let any = ask.claim.exclusive.is_none() && ask.preferring().is_none();
     ask.workers == 1 && ask.is_formless() && any && !alike
 }
 
-/// The node that loses least by one worker.
+/// The node that loses the least value by running one worker.
 fn single(draft: &mut Draft<'_>, claim: &Claim) -> Option<Spot> {
     let pos = draft.least_loss(claim)?;
     let domain = draft.index().domain_of(pos, Level::Node);
@@ -66,8 +66,8 @@ fn single(draft: &mut Draft<'_>, claim: &Claim) -> Option<Spot> {
     Some(Spot { domain, on: vec![(pos, 1)], left })
 }
 
-/// Another spot of the same level, if some nodes of the one that was found are not preferred by the job or do not reach each other
-/// at full speed. A spot on a wider level would cost the job more than a slow link or another label.
+/// Another location on the same level, if `found` has nodes that the job does not prefer or that have slow links. A
+/// wider level would cost the job more than either.
 fn better(draft: &mut Draft<'_>, ask: &Ask, found: &Spot) -> Option<Spot> {
     let level = found.domain.level;
     let slow = !draft.view.impaired().is_empty() && ask.gpus() > 1;

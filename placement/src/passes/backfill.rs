@@ -27,20 +27,20 @@ use crate::{
     trial::Trial,
 };
 
-/// Gangs of a queue that get a planned start. Gangs behind them only must not delay these.
+/// The most backfill reservations per queue. Later gangs have none, and must not delay these.
 const MAX_PER_QUEUE: u32 = 8;
-/// Planned starts of all queues together. The first waiting gang of a queue gets one in any case.
+/// The most backfill reservations in total. Each queue's first waiting gang receives one regardless.
 const MAX_RESERVATIONS: usize = 64;
-/// How many leases in a row a planned start is moved past.
+/// The most consecutive leases past which a reservation is moved.
 const MAX_LEASES_SKIPPED: usize = 8;
 
-/// Where a gang is tried that will have ended before some bookings begin: a draft without these, and what the gang asks for there.
+/// A draft without the bookings that begin after a gang's time limit, and the gang's request on that draft.
 pub(crate) struct Gap {
     lifted: usize,
     ask: Ask,
 }
 
-/// Finds the gap for a gang. `None`: no booking begins that late, or such a gang was found to have no room there.
+/// Finds the gap for a gang. Returns `None` if no booking begins late enough, or if the gang cannot fit there.
 pub(crate) fn gap<'a>(
     ledger: &Ledger<'a>,
     trial: &mut Trial<'a>,
@@ -69,7 +69,7 @@ pub(crate) fn try_in_gap(
 ) -> Option<Placement> {
     let lifted = trial.lifted.at(gap.lifted);
     let placement = pass(&mut lifted.draft, &gap.ask)?;
-    lifted.given += 1; // it is on that draft already when the cycle writes it down
+    lifted.given += 1; // This draft already has the grant that the cycle will record.
     Given::of(candidate, &placement, ledger.view.now_ms()).put_on(&mut trial.draft);
     Some(placement)
 }
@@ -79,14 +79,15 @@ pub(crate) fn mark_gap_full(trial: &mut Trial<'_>, gap: Gap) {
     trial.lifted.at(gap.lifted).unplaceable.insert(gap.ask);
 }
 
-/// What a gang that waits is promised.
+/// The backfill reservation of a waiting gang.
 pub(crate) struct Planned {
     pub(crate) start: Start,
-    /// GPUs to keep for it, and when it gives them back at the latest. `None`: a reservation of its queue keeps them already.
+    /// The booked GPUs, and when the gang releases them at the latest. `None` if a calendar reservation of its queue
+    /// already sets them aside.
     pub(crate) booking: Option<(Booking, u64)>,
 }
 
-/// Whether a gang that cannot start is one of the first, so that [`plan_start`] may plan its start.
+/// Whether a waiting gang is early enough in its queue to receive a backfill reservation.
 pub(crate) fn may_reserve(ledger: &Ledger<'_>, candidate: &Candidate<'_>) -> bool {
     let (queue, bookings) = (&candidate.spec.queue, &ledger.bookings);
     let planned = bookings.of_queue[kind(&candidate.ask)].get(queue).copied().unwrap_or(0);
@@ -96,13 +97,14 @@ pub(crate) fn may_reserve(ledger: &Ledger<'_>, candidate: &Candidate<'_>) -> boo
     room || (planned == 0 && (ledger.is_for_sales || !preempts_longer_jobs(ledger, queue)))
 }
 
-/// Planned starts of gangs with whole GPUs and with shares are counted apart.
+/// The index under which a reservation is counted: 0 for whole GPUs, and 1 for a share.
 pub(crate) fn kind(ask: &Ask) -> usize {
     usize::from(ask.claim.is_share())
 }
 
-/// When a gang starts at the latest, and where. `from_ms`: its limits allow no earlier start. `opens_ms`: then a
-/// reservation of its queue begins that holds it. `among`: the nodes that are kept for it in the shapes of its queue.
+/// Computes a gang's backfill reservation. Its limits allow no start before `from_ms`. `opens_ms` is the start of a
+/// calendar reservation of its queue that holds it. `among` has the nodes set aside for it in its queue's guaranteed
+/// shapes.
 pub(crate) fn plan_start(
     ledger: &Ledger<'_>,
     trial: &mut Trial<'_>,
@@ -122,7 +124,7 @@ pub(crate) fn plan_start(
     }
     let booking = match limits {
         Some(booking) => booking,
-        // A share needs no more than the first GPU that comes free.
+        // A share needs no more than the first GPU that becomes free.
         None if ask.claim.is_share() => return None,
         None if ledger.bookings.without_start.contains(&candidate.spec.queue) => return None,
         None => nearest(ledger, trial, candidate.spec, &ask, among)?,
@@ -138,8 +140,8 @@ pub(crate) fn plan_start(
     Some(Planned { start, booking: Some((booking, until_ms)) })
 }
 
-/// The earliest start from `from_ms` on that no on-demand or reserved lease is in the way of. Only leases that begin soon
-/// are booked, so the timeline does not know the others.
+/// The earliest start from `from_ms` on that does not conflict with an on-demand or reserved lease. The timeline
+/// contains only the leases that begin soon.
 fn between_leases(
     ledger: &Ledger<'_>,
     trial: &mut Trial<'_>,
@@ -165,7 +167,7 @@ fn between_leases(
     None
 }
 
-/// Whether gangs of a queue take what they need from longer ones of it. What was kept for them would lie idle until then.
+/// Whether a queue's gangs preempt its longer jobs. GPUs that were reserved for them would stay idle in the meantime.
 fn preempts_longer_jobs(ledger: &Ledger<'_>, queue: &str) -> bool {
     let preempts = ledger.view.queue_named(queue).is_some_and(|queue| queue.spec.preempts);
     preempts && ledger.remaining.count_in(queue)
@@ -228,7 +230,7 @@ fn nearest(
     Some(booking)
 }
 
-/// When a gang would start that is not one of the first, or not even submitted. Books nothing.
+/// Estimates the start time of a gang without a reservation. It books nothing.
 pub(crate) fn estimate(
     ledger: &Ledger<'_>,
     trial: &mut Trial<'_>,
@@ -239,8 +241,8 @@ pub(crate) fn estimate(
     expected_start(ledger, &booking)
 }
 
-/// The longest time limit with which a gang that waits would start now, before planned starts of others. `None`: no limit would help,
-/// or the gang would start with any.
+/// The longest time limit with which a waiting gang could be backfilled now. Returns `None` if the limit makes no
+/// difference.
 pub(crate) fn longest_limit_ms<'a>(
     ledger: &Ledger<'a>,
     trial: &mut Trial<'a>,
@@ -251,7 +253,7 @@ pub(crate) fn longest_limit_ms<'a>(
     let limited = |limit_ms| JobSpec { time_limit_ms: Some(limit_ms), ..candidate.spec.clone() };
     let overhead_ms = End::of_new(&limited(1), ledger.view.now_ms() + COMMIT_MS)? - 1;
     starts.into_iter().rev().find_map(|start_ms| {
-        // In whole seconds, as people write it.
+        // Round down to whole seconds.
         let limit_ms = start_ms.checked_sub(overhead_ms)? / 1_000 * 1_000;
         let spec = limited(limit_ms);
         let candidate = Candidate { spec: &spec, ..*candidate };
@@ -260,7 +262,8 @@ pub(crate) fn longest_limit_ms<'a>(
     })
 }
 
-/// The start that a gang is told. Fillers and spot leases may have its GPUs until then, and leave after their notice.
+/// The start time that is reported for a gang. It includes the grace periods of the fillers and spot leases on its
+/// GPUs.
 pub(crate) fn expected_start(ledger: &Ledger<'_>, booking: &Booking) -> Option<PlannedStart> {
     if booking.start_ms == UNKNOWN {
         return None;

@@ -37,46 +37,46 @@ use crate::{
     trial::{Proposal, Trial},
 };
 
-/// What the pass knows of the cells of all queues, with the gangs that it placed.
+/// The state of all queues' cells, including the gangs that this pass has placed.
 #[derive(Default)]
 pub(crate) struct Cells {
     nodes: BTreeMap<NodePos, CellNode>,
-    /// Asks that the cells of a queue do not hold: with or without the nodes that are kept there, and for gangs that so many reservations
-    /// begin too soon for.
+    /// Requests that do not fit in a queue's cells. The key includes whether the gang may use nodes that are set aside,
+    /// and the number of calendar reservations that begin before it ends.
     unplaceable: BTreeSet<(QueueId, Ask, bool, usize)>,
-    /// Whether the cells of a queue would hold an ask if the queue had no other gangs.
+    /// Whether the cells of a queue would hold a request if the queue had no other gangs.
     empty: BTreeMap<(QueueId, Ask), bool>,
-    /// Nodes that this plan has given to gangs that lost some, and as spare nodes.
+    /// Nodes that this plan has assigned as replacements or spares.
     closed: BTreeSet<NodePos>,
-    /// Jobs that gave up GPUs which were held for them.
+    /// Jobs that have given up their pending placements.
     yielded: BTreeSet<JobId>,
-    /// Guests that leave for gangs of this plan.
+    /// Guests that this plan preempts.
     leaving: BTreeSet<GuestId>,
-    /// Running gangs are among them.
+    /// At least one of those guests is a running gang.
     preempts_running: bool,
-    /// What each queue keeps for its first gang that has waited long.
+    /// The nodes that each queue sets aside for its first waiting gang.
     kept: BTreeMap<QueueId, Kept>,
 }
 
-/// Nodes that later gangs of the queue leave to one gang.
+/// Nodes that are set aside for one gang of a queue.
 struct Kept {
     job: JobId,
     nodes: BTreeSet<NodePos>,
-    /// Until then other gangs of the queue run there, by their time limits. [`UNKNOWN`]: these do not tell.
+    /// When the queue's gangs on these nodes end according to their time limits, or [`UNKNOWN`].
     until_ms: u64,
 }
 
-/// What a gang finds in the cells of its queue, guests aside.
+/// The obstacles that a count considers in a queue's cells. Guests never count.
 #[derive(Clone, Copy)]
 enum Beside<'c> {
     Nothing,
     /// Gangs of the queue.
     Own,
-    /// These and nodes that are kept for a gang which has waited long.
+    /// Gangs of the queue, and the nodes that are set aside for a waiting gang.
     Kept(&'c BTreeSet<NodePos>),
 }
 
-/// Finds the gang a place in the cells of its queue. The draft then has it.
+/// Places the gang on the draft, in the cells of its queue.
 pub(crate) fn place<'a>(
     ledger: &Ledger<'a>,
     trial: &mut Trial<'a>,
@@ -86,13 +86,13 @@ pub(crate) fn place<'a>(
     let view = ledger.view;
     let line = view.queue_line(&candidate.spec.queue);
     let own = line.first()?.id;
-    // A gang that ends before the others there may use what is kept.
+    // A gang may use nodes that are set aside if it ends before the gangs that already run there.
     let end_ms = End::of_new(candidate.spec, view.now_ms()).unwrap_or(NEVER);
     let ends_in_time = cells.kept.get(&own).is_none_or(|kept| end_ms <= kept.until_ms);
     let windows = view.reservations().values().filter_map(|one| one.gone_by_ms(view.now_ms()));
     let key = (own, candidate.ask, ends_in_time, windows.filter(|by_ms| *by_ms < end_ms).count());
     let mut of_line: Vec<&Cell> = line.iter().flat_map(|queue| view.cells_of(queue)).collect();
-    let share = candidate.ask.claim.is_share(); // it finds a place anywhere
+    let share = candidate.ask.claim.is_share(); // A share can start anywhere.
     if of_line.is_empty() || share || cells.unplaceable.contains(&key) {
         return None;
     }
@@ -111,7 +111,7 @@ pub(crate) fn place<'a>(
     let (ask, spot) = if is_within_limit(&ask) {
         (ask, spot)
     } else {
-        // A gang that also starts with fewer workers gets as few as it accepts.
+        // An elastic gang falls back to its minimum size.
         let least = candidate.ask.with(candidate.ask.least);
         find(&least).filter(|(ask, _)| is_within_limit(ask))?
     };
@@ -120,7 +120,7 @@ pub(crate) fn place<'a>(
     Some(proposal)
 }
 
-/// Keeps nodes of its queue's cells for a waiting gang that would fit there if other gangs of the queue had left.
+/// Sets aside nodes in the queue's cells for a waiting gang that would fit there after other gangs of the queue end.
 pub(crate) fn keep(
     ledger: &Ledger<'_>,
     draft: &Overlay<'_>,
@@ -142,7 +142,7 @@ pub(crate) fn keep(
     let in_the_way: u32 = nodes.iter().map(|pos| own_gpus(pos).count()).sum();
     let more = ask.gpus().saturating_sub(in_the_way.into());
     if ledger.queues.over_limit(candidate.spec, more).is_some() {
-        return; // the limit of its queue would keep it out even then
+        return; // The queue's limit would still block the gang.
     }
     nodes.sort_by_key(|pos| (own_gpus(pos).count(), *pos));
     let count =
@@ -156,8 +156,8 @@ pub(crate) fn keep(
     cells.kept.insert(own, Kept { job: candidate.id, nodes, until_ms });
 }
 
-/// Why a gang may stand nowhere but in the cells of its queue. It may not if the queue may have no more than these, and they would hold
-/// the gang if they were empty: GPUs elsewhere would be refused to it later.
+/// Why a gang is confined to its queue's cells, if it is. That is the case if the queue's limit does not exceed the
+/// cells and the gang fits in the empty cells. GPUs elsewhere would use up the limit that the cells need.
 pub(crate) fn confinement(
     ledger: &Ledger<'_>,
     draft: &Overlay<'_>,
@@ -176,7 +176,7 @@ pub(crate) fn confinement(
     fits.then_some(Why::OwnShapesTaken(closed.id))
 }
 
-/// When the next reservation of its queue begins whose nodes hold a gang.
+/// The start of the next calendar reservation of the gang's queue in which the gang fits.
 pub(crate) fn opens_ms(
     draft: &Overlay<'_>,
     cells: &mut Cells,
@@ -196,18 +196,18 @@ pub(crate) fn opens_ms(
 }
 
 impl Cells {
-    /// The nodes that are kept for a gang which has waited long, if any are.
+    /// The nodes that are set aside for a waiting gang, if any.
     pub(crate) fn kept_for(&self, job: JobId) -> Option<&BTreeSet<NodePos>> {
         let mut kept = self.kept.values();
         kept.find(|kept| kept.job == job).map(|kept| &kept.nodes)
     }
 
-    /// Whether running gangs leave, or jobs give up held GPUs, for gangs of this plan.
+    /// Whether this pass has preempted a running gang or revoked a pending placement.
     pub(crate) fn preempts_gangs(&self) -> bool {
         self.preempts_running || !self.yielded.is_empty()
     }
 
-    /// No gang gets these nodes in this cycle any more.
+    /// Closes these nodes to gangs for the rest of the cycle.
     pub(crate) fn close(&mut self, nodes: impl IntoIterator<Item = NodePos>) {
         self.closed.extend(nodes);
     }
@@ -223,7 +223,8 @@ impl Cells {
         }
     }
 
-    /// Sorts cells: those that the queue uses already go first, then those with the fewest GPUs of guests that are gangs.
+    /// The sort key of a cell: cells that the queue already uses come first, then those in which guest gangs use the
+    /// fewest GPUs.
     fn guests_in(&self, view: &Cluster, cell: &Cell) -> (bool, u32, Option<NodePos>) {
         let nodes = || positions(view, cell).map(|pos| &self.nodes[&pos]);
         let unused = !nodes().any(|node| node.used);
@@ -243,7 +244,8 @@ impl Cells {
         fits
     }
 
-    /// Where the first cells, as few as will do, hold a gang that has ended by `end_ms`. With as many workers as it gets there.
+    /// Fits a gang that ends by `end_ms` in the shortest prefix of `cells`. Also returns the request with the resulting
+    /// number of workers.
     fn find(
         &self,
         draft: &Overlay<'_>,
@@ -267,8 +269,7 @@ impl Cells {
         Some((ask, self.past_guests(draft, &ask, &counts, spot)))
     }
 
-    /// The same spot, with other nodes in the place of those that guests would have to leave, where such a node is as good for the queue and
-    /// no guest is in the way.
+    /// Replaces nodes on which guests would be preempted with equivalent nodes that need no preemption.
     fn past_guests(&self, draft: &Overlay<'_>, ask: &Ask, counts: &Counts, mut spot: Spot) -> Spot {
         if ask.claim.is_wide() {
             return spot;
@@ -337,7 +338,7 @@ impl Cells {
         Counts::summed(draft, &ask.claim, at)
     }
 
-    /// Gives the gang its GPUs in the cells, and guests their notice.
+    /// Assigns the gang's GPUs in the cells, and preempts the guests in its way.
     fn take<'a>(&mut self, draft: &Overlay<'_>, ask: &Ask, spot: Spot) -> Proposal<'a> {
         let (view, claim) = (draft.view, &ask.claim);
         let (mut by_rank, mut on, mut leave) = (Vec::new(), Vec::new(), Vec::new());
@@ -378,13 +379,13 @@ impl Cells {
         Proposal { yields, in_own_shape: true, ..placement.into() }
     }
 
-    /// A guest that leaves one node for a gang leaves all of its nodes.
+    /// Marks guests as stopping on all their nodes.
     fn leave(&mut self, who: &[GuestId]) {
         self.leaving.extend(who);
         self.nodes.values_mut().for_each(|node| node.mark_stopping(&self.leaving));
     }
 
-    /// Nothing is held for these jobs any more.
+    /// Removes the pending placements of these jobs.
     fn release(&mut self, jobs: &[JobId]) {
         if !jobs.is_empty() {
             self.yielded.extend(jobs);
@@ -404,7 +405,7 @@ fn positions(view: &Cluster, cell: &Cell) -> impl Iterator<Item = NodePos> {
     cell.nodes.iter().filter_map(|node| view.pos_of(*node))
 }
 
-/// When gangs have given back these GPUs of a node, by their time limits.
+/// When gangs release these GPUs according to their time limits.
 fn ends_ms(view: &Cluster, pos: NodePos, gpus: GpuMask) -> u64 {
     let ends = || view.rooms().ends(pos).iter().filter(|end| !end.gpus.and(gpus).is_empty());
     let covered = ends().fold(GpuMask::NONE, |covered, end| covered.or(end.gpus));

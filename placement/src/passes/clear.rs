@@ -24,9 +24,9 @@ use crate::{
     reason,
 };
 
-/// So many domains of a level are laid out.
+/// The most domains of a level for which a layout is computed.
 const MAX_CANDIDATES: usize = 8;
-/// With more victims than this no second lay-out is tried that might spare some of them.
+/// With more victims than this, the layout is not recomputed to spare some of them.
 const MOST: usize = 128;
 
 /// Places the gang on the draft, if evictions make room for it.
@@ -78,7 +78,7 @@ impl Search<'_, '_> {
         best.map(|best| self.without_unneeded_victims(best))
     }
 
-    /// Lays the gang out in the same domain with as few victims as will do. The dearest are spared first.
+    /// Recomputes the layout in the same domain without unnecessary victims. The costliest are spared first.
     fn without_unneeded_victims(&self, best: LaidOut) -> LaidOut {
         let (domain, workers) = (best.domain, u64::from(self.ask.workers));
         let there = best.victims.keys().flat_map(|pos| &self.draft.node(*pos).occupants);
@@ -109,7 +109,7 @@ impl Search<'_, '_> {
         .unwrap_or(best)
     }
 
-    /// Workers on each node of a domain once exactly these have left.
+    /// The workers that fit on each node of a domain without these allocations.
     fn counts_without(&self, domain: DomainId, left: &BTreeSet<AllocationId>) -> Counts {
         let (draft, claim) = (self.draft, &self.ask.claim);
         let nodes = draft.index().domain(domain).nodes.clone();
@@ -159,8 +159,8 @@ impl Search<'_, '_> {
         at_price(prices.get(least).copied().unwrap_or(u64::MAX))
     }
 
-    /// Lays the gang out in a domain, with the victims that it needs there. `None`: the bound of a node promised more than its fillers
-    /// give.
+    /// Computes the gang's layout and victims in a domain. Returns `None` if a node's fillers free less than its bound
+    /// suggested.
     fn lay_out(&self, units: &Units, domain: DomainId) -> Option<LaidOut> {
         let on = units.lay_out(self.draft, domain, self.ask.workers);
         self.price(domain, on, |pos, workers| match workers {
@@ -193,7 +193,7 @@ impl Search<'_, '_> {
 }
 
 impl Search<'_, '_> {
-    /// Nodes that the gang keeps empty beside its own.
+    /// The other nodes of the gang's exclusive NVLink domains.
     fn beside(&self, on: &[(NodePos, u32)]) -> Vec<(NodePos, u32)> {
         if !self.ask.claim.is_wide() {
             return Vec::new();
@@ -203,7 +203,7 @@ impl Search<'_, '_> {
     }
 }
 
-/// The fillers that must leave a node so that it holds so many workers.
+/// The instances that must be evicted for the workers to fit on a node.
 pub(super) fn victims_on(
     draft: &Draft<'_>,
     claim: &Claim,
@@ -221,13 +221,13 @@ pub(super) fn victims_on(
     Some(offer.victims.into_iter().map(|occupant| occupant.allocation).collect())
 }
 
-/// Every filler's instance on a node.
+/// All evictable allocations on a node.
 pub(super) fn fillers_on(draft: &Draft<'_>, pos: NodePos) -> Vec<AllocationId> {
     let fillers = draft.node(pos).occupants.iter().filter(|one| one.fate == Fate::Evictable);
     fillers.map(|one| one.allocation).collect()
 }
 
-/// Gives so many workers GPUs on a node that `leaving` have to leave for them.
+/// Assigns GPUs on a node to workers, and evicts `leaving` for them.
 pub(super) fn settle(
     draft: &mut Draft<'_>,
     claim: &Claim,
@@ -240,7 +240,7 @@ pub(super) fn settle(
     draft.take(pos, gpus, claim, workers, leaving).then_some(gpus)
 }
 
-/// Where the gang would stand, and what that costs.
+/// A layout for the gang, and its cost.
 struct LaidOut {
     domain: DomainId,
     on: Vec<(NodePos, u32)>,
@@ -255,7 +255,7 @@ impl LaidOut {
     fn apply_to_draft(self, draft: &mut Draft<'_>, ask: &Ask) -> Option<Placement> {
         let mut victims: Vec<AllocationId> = self.victims.values().flatten().copied().collect();
         if victims.is_empty() {
-            return None; // it fits on what is free, which is for another pass
+            return None; // The gang fits on free GPUs, which another pass handles.
         }
         victims.sort_unstable();
         let mut by_rank = Vec::with_capacity(ask.workers as usize);

@@ -23,7 +23,7 @@ use crate::{
     reason,
 };
 
-/// What a gang may wait for.
+/// The stopping allocations that a gang may wait for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Waits {
     ForAll,
@@ -31,23 +31,23 @@ pub(crate) enum Waits {
     ForFillers,
 }
 
-/// An allocation that is leaving already, and not all of whose GPUs are held for a gang.
+/// A stopping allocation with GPUs that no pending placement has claimed.
 pub(crate) struct Leaver {
     id: AllocationId,
     in_ms: u64,
-    /// Set for a gang that has its nodes, or their NVLink domains, for itself.
+    /// Set if a gang has exclusive use of its nodes or their NVLink domains.
     exclusive: Option<Level>,
-    /// These nodes then.
+    /// The nodes that it uses exclusively.
     around: BTreeSet<NodePos>,
 }
 
-/// A place for the next attempt of a running gang: on free GPUs, or where only fillers leave.
+/// A placement for a running gang's next attempt, on free GPUs or by evicting only fillers.
 pub(crate) fn next_attempt(draft: &mut Draft<'_>, ask: &Ask) -> Option<Placement> {
     let free = allocate::allocate(draft, ask);
     free.or_else(|| evicting(draft, ask, Waits::ForFillers))
 }
 
-/// Fillers leave for a gang, but only those that it needs beside what comes free anyway.
+/// Evicts the fillers that a gang needs in addition to the resources that are already being released.
 pub(crate) fn evicting(draft: &mut Draft<'_>, ask: &Ask, waits: Waits) -> Option<Placement> {
     let leavers = leavers(draft, waits, Some(&ask.claim));
     if leavers.is_empty() {
@@ -67,7 +67,7 @@ fn beside(draft: &mut Draft<'_>, ask: &Ask, leavers: &[Leaver]) -> Option<Placem
         let pass =
             |draft: &mut Draft<'_>| allocate::allocate(draft, ask).or_else(|| evict(draft, ask));
         within_ms = match after_release(draft, &in_time, pass) {
-            // An allocation that leaves before the evicted ones counts, too.
+            // Also count the allocations that stop before the new victims do.
             Some(found)
                 if leavers
                     .iter()
@@ -82,7 +82,7 @@ fn beside(draft: &mut Draft<'_>, ask: &Ask, leavers: &[Leaver]) -> Option<Placem
     }
 }
 
-/// Evicts fillers by the pass that knows what the gang asks for.
+/// Evicts fillers with the pass that supports the gang's constraints.
 fn evict(draft: &mut Draft<'_>, ask: &Ask) -> Option<Placement> {
     if !draft.view.may_have_evictables() {
         return None;
@@ -96,15 +96,15 @@ fn evict(draft: &mut Draft<'_>, ask: &Ask) -> Option<Placement> {
     }
 }
 
-/// The longest notice of any filler.
+/// The longest grace period of any filler.
 pub(crate) fn longest_notice_ms(view: &Cluster) -> u64 {
     view.fillers().values().map(|filler| filler.spec.notice_ms).max().unwrap_or(0)
 }
 
-/// Every allocation that is leaving already, moves of the draft included. With a claim only those that leave room for it, together
-/// with fillers if need be.
+/// All stopping allocations, including the draft's victims, sorted by ID. With a claim, only those on nodes where it
+/// could gain capacity.
 pub(crate) fn leavers(draft: &Overlay<'_>, waits: Waits, claim: Option<&Claim>) -> Vec<Leaver> {
-    // Cluster version 1 cannot carry out a hold that waits for an allocation which is leaving already.
+    // Cluster version 1 does not support a pending placement that waits for an allocation that is already stopping.
     if !draft.view.has(Feature::GangPreemption)
         || planted(Bug::EvictsAgain)
         || !draft.may_be_releasing()
@@ -130,21 +130,21 @@ pub(crate) fn leavers(draft: &Overlay<'_>, waits: Waits, claim: Option<&Claim>) 
         };
         let exclusive = draft.exclusive_of(id);
         let around = exclusive.map_or_else(BTreeSet::new, |level| draft.around(id, level));
-        // GPUs that are held for other jobs on such nodes cannot be told apart from the rest.
+        // On exclusive nodes, the GPUs of other jobs' pending placements cannot be distinguished from the rest.
         let is_whole = |pos: &NodePos| draft.view.node_at(*pos).holders().is_empty();
-        let of_use = of_use || exclusive.is_some(); // it gives back more than its own GPUs
+        let of_use = of_use || exclusive.is_some(); // It releases more than its own GPUs.
         let counts = of_use && waits == Waits::ForAll && around.iter().all(is_whole);
         counts.then_some(Leaver { id, in_ms, exclusive, around })
     };
     found.into_iter().filter_map(leaver).collect()
 }
 
-/// Those that have left by then.
+/// The allocations that stop within this time.
 pub(crate) fn in_time(leavers: &[Leaver], within_ms: u64) -> Vec<&Leaver> {
     leavers.iter().filter(|leaver| leaver.in_ms <= within_ms).collect()
 }
 
-/// What `pass` finds once they have left. The draft stays as it is.
+/// Runs `pass` as if the allocations had stopped, and then restores the draft.
 pub(crate) fn after_release<T>(
     draft: &mut Draft<'_>,
     leavers: &[&Leaver],
@@ -157,14 +157,14 @@ pub(crate) fn after_release<T>(
     found
 }
 
-/// Whether an allocation has GPUs on a node that one of them is leaving.
+/// Whether an allocation shares a node with one of `leavers`.
 pub(crate) fn is_beside(view: &Cluster, one: &Allocation, leavers: &[&Leaver]) -> bool {
     let nodes = one.tasks.iter().filter_map(|task| view.nodes().get(task.node));
     let mut owners = nodes.flat_map(Node::owners);
     owners.any(|owner| find(leavers, owner).is_some())
 }
 
-/// Completes a placement that was found as if `leavers` had left: those that the gang has to wait for count as victims, too.
+/// Completes a placement that was found as if `leavers` had stopped. Those that the gang must wait for become victims.
 pub(crate) fn awaiting(
     draft: &Overlay<'_>,
     claim: &Claim,

@@ -24,9 +24,9 @@ use crate::{
     trial::{Move, Proposal, Trial},
 };
 
-/// So many gangs may move for one.
+/// The most gangs that may move for one gang.
 const MOST: usize = 64;
-/// So many searches fit into one cycle, because each tries many drafts.
+/// The most searches in one cycle. Each search tries many drafts.
 const SEARCHES: u32 = 8;
 
 /// Places the gang on the draft, if moves make room for it. `searches` counts those of the cycle.
@@ -42,7 +42,7 @@ pub(crate) fn consolidate<'a>(
     }
     let may = movable(ledger, trial);
     if may.is_empty() {
-        *searches = SEARCHES; // there is less and less room in a cycle, so no gang could move later either
+        *searches = SEARCHES; // Capacity only decreases during a cycle, so no gang can move later either.
         return None;
     }
     *searches += 1;
@@ -61,7 +61,7 @@ pub(crate) fn consolidate<'a>(
     Some(Proposal { moves, ..placement.into() })
 }
 
-/// Running gangs that accept a move now and would have another place. Those that lose least come first.
+/// The running gangs that may move now and fit elsewhere, ordered by the work that they would lose.
 fn movable<'a>(ledger: &Ledger<'a>, trial: &mut Trial<'a>) -> Vec<Gang<'a>> {
     let (view, draft) = (ledger.view, &mut trial.draft);
     let due = |job: &&Job| {
@@ -91,12 +91,12 @@ fn is_home(view: &Cluster, gang: &Gang<'_>) -> bool {
     view.has_cells() && tasks.any(|task| view.is_home(&gang.job.spec.queue, task.node))
 }
 
-/// What a gang asks for with as many workers as it has.
+/// A gang's request with its current number of workers.
 fn ask_of(draft: &mut Overlay<'_>, gang: &Gang<'_>) -> Ask {
     draft.ask(&gang.job.spec, false).with(gang.allocation.tasks.len() as u32)
 }
 
-/// Gives a gang its next place on the draft. Until it has left the old one, both count in its queue.
+/// Gives a gang its next placement on the draft. Both placements count in its queue until the old one is released.
 fn move_of<'a>(
     trial: &mut Trial<'a>,
     queues: &mut Queues<'a>,

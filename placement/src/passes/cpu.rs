@@ -22,16 +22,16 @@ use crate::{
     timeline::periods::UNKNOWN,
 };
 
-/// What the nodes have for jobs without GPUs, with the starts of this plan.
+/// The nodes' capacity for jobs without GPUs, including the starts in this plan.
 pub(crate) struct CpuRooms {
-    /// By position. `None`: the node takes no such job now.
+    /// By position. `None` if the node takes no such job now.
     rooms: Vec<Option<CpuRoom>>,
     /// The workers that this plan starts on each node, with their ends.
     started: BTreeMap<NodePos, Vec<(u64, Resources)>>,
     reserved: BTreeMap<NodePos, Reserved>,
     /// The queues whose first waiting job has a reservation.
     served: BTreeSet<String>,
-    /// What found no room before. Nodes only get fuller within a cycle.
+    /// Jobs that did not fit, with the reason. Nodes only get fuller during a cycle.
     unplaceable: BTreeMap<Kind, Why>,
 }
 
@@ -39,23 +39,24 @@ pub(crate) struct CpuRooms {
 struct Reserved {
     job: JobId,
     start_ms: u64,
-    /// What the node still has once that job has started.
+    /// The node's remaining capacity after that job has started.
     spare: CpuRoom,
 }
 
-/// All that decides where a job fits: its ask, queue, time limit and grace period, whether it is preemptible or may be,
-/// and whether it needs a port.
+/// All that decides where a job fits: its request, queue, time limit and grace period, whether it is preemptible or may
+/// be, and whether it needs a port.
 type Kind = (Ask, String, Option<u64>, u64, [bool; 3]);
 
 impl CpuRooms {
-    /// `closed`: nodes on which this plan gives something to a gang. The next plan knows what is left there.
+    /// `closed` has the nodes on which this plan grants resources to a gang. Only the next plan sees their remaining
+    /// capacity.
     pub(crate) fn new(draft: &Draft<'_>, closed: &BTreeSet<NodePos>) -> CpuRooms {
         let view = draft.view;
         let room = |pos| {
             let node = view.node_at(pos);
             let is_kept = view.is_taken_whole(node, &[]) || view.spare_of(node.id).is_some();
             let is_open = node.schedulable() && !is_kept && !closed.contains(&pos);
-            // The draft also knows the cores that planned starts of gangs will need.
+            // The draft also accounts for the cores that backfill reservations need.
             is_open.then(|| CpuRoom { unclaimed: draft.room(pos).host, ..view.cpu_room(node) })
         };
         CpuRooms {
@@ -67,7 +68,7 @@ impl CpuRooms {
         }
     }
 
-    /// Puts a job on the draft, or says why it waits.
+    /// Places a job on the draft, or returns the reason for waiting.
     pub(crate) fn place(
         &mut self,
         draft: &mut Draft<'_>,
@@ -122,7 +123,7 @@ impl CpuRooms {
         Ok(Placement { why: why(places[0].node), places, on, victims: Vec::new(), notice_ms: 0 })
     }
 
-    /// What a node has for a job, if neither the calendar nor a lease needs the node too soon.
+    /// A node's capacity for a job, unless a reservation or a lease needs the node too soon.
     fn room(
         &self,
         draft: &Draft<'_>,
@@ -158,7 +159,7 @@ impl CpuRooms {
     }
 
     fn why_not(&self, draft: &Draft<'_>, job: &Candidate<'_>, claim: &Resources) -> Why {
-        // A node whose agent has never connected has not said its ports yet.
+        // A node reports its ports only when its agent first connects.
         if find(draft, job, claim, |_, node| Some(CpuRoom { ports: 1, ..CpuRoom::at_best(node) }))
             .is_none()
         {
@@ -234,7 +235,7 @@ impl CpuRooms {
     }
 }
 
-/// The best nodes of the first domain that holds all workers, if each node has what `room` says.
+/// The best nodes in the first domain that holds all workers, given each node's capacity from `room`.
 fn find(
     draft: &Draft<'_>,
     job: &Candidate<'_>,
@@ -251,7 +252,7 @@ fn find(
             || job.retry.is_some_and(|retry| retry.failed_on.contains(&node.id));
         let spare = if claim.preemptible { room.unclaimed } else { room.beside_shares };
         let spare = if claim.cpus == 0 { room.tasks.into() } else { spare.cpus };
-        // A job that stays would keep a whole node from gangs that want it for themselves.
+        // A job that is not preemptible would block the whole node for gangs that need exclusive nodes.
         let is_unused = !claim.preemptible
             && !node.gpus.is_empty()
             && room.tasks == CpuRoom::at_best(node).tasks

@@ -13,14 +13,14 @@ use crate::{
     reason,
 };
 
-/// Keeps GPUs on the draft for a gang that fits once everything has left that is leaving already. Gives why it waits, and what is
-/// kept.
+/// Sets aside GPUs for a gang that fits after all stopping allocations have ended. Returns the reason for waiting and
+/// the GPUs.
 pub(crate) fn earmark(draft: &mut Draft<'_>, ask: &Ask) -> Option<(Why, Vec<Grant>)> {
     if ask.claim.is_share() {
-        return None; // a hold of its own gets it there, or the next cycle does
+        return None; // A share receives a pending placement, or starts in a later cycle.
     }
     if !draft.may_be_releasing() {
-        return None; // nothing comes free, and no other pass found room among what is free
+        return None; // Nothing is being released, and the gang does not fit on free GPUs.
     }
     draft.count(&ask.claim, Pool::Soon);
     let counts = draft.counted(&ask.claim, Pool::Soon);
@@ -34,7 +34,7 @@ pub(crate) fn earmark(draft: &mut Draft<'_>, ask: &Ask) -> Option<(Why, Vec<Gran
     Some((Why::ComesFree(reason::at(draft, domain)), kept))
 }
 
-/// GPUs that are leaving their owners first, then free ones, then those of fillers.
+/// Selects GPUs that are being released first, then free GPUs, and then those of fillers.
 fn soonest(node: &DraftNode, count: u32) -> GpuMask {
     let mut chosen = GpuMask::NONE;
     let of = |fate| node.gpus_of(|other| other == fate);

@@ -17,8 +17,8 @@ use crate::{
     },
 };
 
-/// Places the gang on the draft without the nodes that it should keep away from. Gives nothing if there are none, and if the other nodes
-/// have no room: then the other passes may use all of them.
+/// Places the gang without the nodes that it should avoid. Returns `None` if there are no such nodes or if the gang
+/// needs them, so that the other passes can use all nodes.
 pub(crate) fn elsewhere(
     draft: &mut Draft<'_>,
     candidate: &Candidate<'_>,

@@ -35,7 +35,7 @@ use crate::{
     trial::Trial,
 };
 
-/// Starts instances on the draft, and says of each filler why it has no more. Gives at most so many decisions.
+/// Starts instances, and records why each filler has no more. Returns at most `most` decisions.
 pub(crate) fn fill<'a>(ledger: &Ledger<'a>, trial: &mut Trial<'a>, most: usize) -> Vec<Decision> {
     let view = ledger.view;
     if view.fillers().is_empty() {
@@ -61,7 +61,7 @@ pub(crate) fn fill<'a>(ledger: &Ledger<'a>, trial: &mut Trial<'a>, most: usize) 
     filling.decisions
 }
 
-/// The specification with which most instances of a filler start.
+/// The revision with which most of a filler's instances start.
 fn main(filler: &Filler) -> Revision {
     if filler.is_on_trial() { Revision::Fallback } else { Revision::Present }
 }
@@ -69,7 +69,7 @@ fn main(filler: &Filler) -> Revision {
 struct Filling<'f, 'a> {
     draft: &'f mut Draft<'a>,
     decisions: Vec<Decision>,
-    /// There may be so many decisions.
+    /// The most decisions that this pass may make.
     most: usize,
     /// Free GPUs of each block before anything was filled.
     block_free: Vec<u32>,
@@ -94,8 +94,8 @@ impl<'f, 'a> Filling<'f, 'a> {
         self.decisions.len() >= self.most
     }
 
-    /// Gives a filler all that it may have. A specification on trial gets its one instance as soon as the one that worked
-    /// has one, but last once it has failed.
+    /// Scales a filler up to its maximum. A revision on trial gets its one instance as soon as the previous revision
+    /// has one. After a failure, it gets the instance last.
     fn beyond_minimum(&mut self, filler: &'a Filler) {
         let most = self.census.may_have(filler);
         if filler.is_on_trial() {
@@ -107,7 +107,8 @@ impl<'f, 'a> Filling<'f, 'a> {
         self.replace_in_place(filler, most);
     }
 
-    /// Starts instances until the filler has `wanted`, or there is no room, or the plan is full. Then it makes room.
+    /// Starts instances until the filler has `wanted`, no GPU is free, or the plan is full. Then evicts instances to
+    /// make room.
     fn grow(&mut self, filler: &'a Filler, revision: Revision, tier: Tier, wanted: u32) {
         let now_ms = self.draft.view.now_ms();
         let room = |census: &Census<'_>, wanted| {
@@ -133,11 +134,11 @@ impl<'f, 'a> Filling<'f, 'a> {
         }
         let mut lacks = lacks.saturating_sub(self.await_leavers(&request, lacks));
         if filler.rollout.stage == Stage::Fresh {
-            // Few instances leave for a specification that has never served.
+            // Limit the evictions for a revision that has never served.
             lacks = lacks.min(room(&self.census, filler.min_instances().max(1)));
         }
-        // Beyond its minimum a filler waits for its last victims before it names more. Each cycle may share out the GPUs
-        // that are coming free in another way, and would find that one more instance has to leave.
+        // Beyond its minimum, a filler waits for its victims before it selects more. Otherwise, each cycle could divide
+        // the released GPUs differently and evict one more instance.
         if takes && (tier == Tier::Minimum || !self.census.awaits(filler)) {
             self.evict(&request, lacks, Victims::Cheaper);
         }
@@ -146,7 +147,7 @@ impl<'f, 'a> Filling<'f, 'a> {
         }
     }
 
-    /// Whether a node has room that only pauses for a moment, after a first failure there.
+    /// Whether a node with free capacity is in the short back-off after its first failure.
     fn has_room_soon(&mut self, request: &InstanceRequest<'a>) -> bool {
         let view = self.draft.view;
         request.paused(view).any(|pos| {
@@ -194,7 +195,7 @@ impl<'f, 'a> Filling<'f, 'a> {
         started
     }
 
-    /// Places for so many instances, if there are as many. `admits` is asked before each one is taken.
+    /// Places up to `wanted` instances. `admits` must accept the node of each one.
     fn places(
         &mut self,
         request: &InstanceRequest<'_>,
@@ -221,8 +222,8 @@ impl<'f, 'a> Filling<'f, 'a> {
         places
     }
 
-    /// Where no GPU is free for the successors of old instances, some of these leave first: a quarter at a time, and only
-    /// one at a time where the filler would fall below its minimum.
+    /// Stops old instances first if no GPU is free for their successors: a quarter at a time, or one at a time if the
+    /// filler would fall below its minimum.
     fn replace_in_place(&mut self, filler: &'a Filler, most: u32) {
         let (view, has) = (self.draft.view, self.census.has(filler));
         if has.earlier == 0 || has.present >= most.max(1) || !may_take(filler, view.now_ms()) {
@@ -239,7 +240,7 @@ impl<'f, 'a> Filling<'f, 'a> {
         let at_a_time = if filler.is_on_trial() { 1 } else { filler.batch(has) };
         let left = if filler.is_on_trial() { 1 } else { most }.saturating_sub(has.present);
         let wanted = at_a_time.saturating_sub(in_progress).min(left);
-        // GPUs that have not settled are free all the same, and no instance leaves while there are some.
+        // GPUs that have not settled count as free here, so that no instance stops while there are any.
         let wanted = wanted
             - self.start(
                 &request,
@@ -255,7 +256,7 @@ impl<'f, 'a> Filling<'f, 'a> {
             && !self.census.awaits(filler)
             && !self.is_full()
         {
-            // No successor can ever stand where the old instances are, and enough new ones serve elsewhere.
+            // No successor can ever use the old instances' GPUs, and enough new instances serve elsewhere.
             let old = self.census.staying(filler).filter(|one| filler.is_former(one));
             let victims = old.take(at_a_time as usize).map(|one| one.id).collect();
             self.make_room(filler, victims, 0);
@@ -275,7 +276,7 @@ impl<'f, 'a> Filling<'f, 'a> {
         }
     }
 
-    /// Why a filler has no more instances. `None`: it has all that it may have.
+    /// Why a filler has no more instances. `None` if it has all that it may have.
     fn reason(&mut self, filler: &'a Filler) -> Option<Why> {
         let (view, has) = (self.draft.view, self.census.has(filler));
         if filler.state != FillerState::Active {
@@ -333,8 +334,8 @@ impl<'f, 'a> Filling<'f, 'a> {
     }
 }
 
-/// Whether instances of other fillers may be told to end for a specification. One that has served keeps that right after a
-/// crash, because a cheaper filler takes the GPU while the node pauses.
+/// Whether a revision may evict instances of other fillers. A revision that has served keeps that right after a crash,
+/// because a cheaper filler takes the GPU during the back-off.
 fn may_outbid(filler: &Filler, revision: Revision) -> bool {
     match (revision, filler.rollout.stage) {
         (Revision::Fallback, _) | (_, Stage::Proven) => true,
@@ -343,8 +344,8 @@ fn may_outbid(filler: &Filler, revision: Revision) -> bool {
     }
 }
 
-/// Whether old instances of a filler may be told to end for its present specification. One bad node does not forbid that. A
-/// trial gets one chance.
+/// Whether a filler's old instances may be stopped for its current revision. One bad node does not prevent that. A
+/// revision on trial gets one attempt.
 fn may_take(filler: &Filler, now_ms: u64) -> bool {
     match filler.is_on_trial() {
         true => !filler.rollout.tried,

@@ -35,7 +35,7 @@ fn is_due(view: &Cluster, job: &Job) -> bool {
     is_due && !view.is_unsure_of(job.id)
 }
 
-/// Tries it on the draft as if the present attempt had ended.
+/// Tries a larger attempt on the draft, as if the current attempt had ended.
 fn larger(ledger: &Ledger<'_>, trial: &mut Trial<'_>, job: &Job) -> Option<NextAttempt> {
     let (view, draft) = (ledger.view, &mut trial.draft);
     let (own, have) = attempt(view, job.id)?;
@@ -66,7 +66,7 @@ fn larger(ledger: &Ledger<'_>, trial: &mut Trial<'_>, job: &Job) -> Option<NextA
     Some(NextAttempt { decision, given: Some((given, more_gpus)) })
 }
 
-/// The allocation of the present attempt, and how many workers it has.
+/// The allocation of the current attempt, and how many workers it has.
 fn attempt(view: &Cluster, job: JobId) -> Option<(AllocationId, u32)> {
     let own = view.allocations().get(view.jobs().get(job)?.allocation?)?;
     Some((own.id, own.tasks.len() as u32))

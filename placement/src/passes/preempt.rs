@@ -25,11 +25,11 @@ use crate::{
     reason,
 };
 
-/// The assumed worth of an hour of a gang's GPU while the gang waits.
+/// The assumed cost of one GPU-hour that a gang spends waiting.
 const GANG_HOUR_MICROS: u128 = 2_000_000;
-/// Standing on a level wider costs a gang as much as waiting this much longer.
+/// The waiting time that costs a gang as much as spanning the next wider level.
 pub(super) const WIDER_MS: u128 = 60_000;
-/// Stands for the cost of a domain that does not hold the gang.
+/// The cost of a domain in which the gang does not fit.
 const TOO_SMALL: u64 = u64::MAX;
 
 /// Places the gang on the draft, if evictions make room for it.
@@ -40,7 +40,7 @@ pub(crate) fn preempt(draft: &mut Draft<'_>, ask: &Ask) -> Option<Placement> {
     apply_to_draft(draft, ask, &best)
 }
 
-/// The cheapest domain so far, and which fillers leave there.
+/// The cheapest domain so far, with its victims.
 struct Best {
     micros: u128,
     domain: DomainId,
@@ -58,19 +58,19 @@ impl Search<'_, '_> {
                 best.as_ref().is_some_and(|best| best.micros <= least_micros)
             };
             if costs_more(&best, 0) {
-                break; // every domain of a wider level is dearer still
+                break; // Every domain of a wider level costs even more.
             }
             let count = self.draft.index().domains(level).len();
             if std::mem::replace(&mut finer, count) == count {
-                continue; // they are the same as on the level before
+                continue; // The domains are the same as on the previous level.
             }
             let bounds = self.least_micros_of(level);
             let Some((first, least_micros)) = least(&bounds) else { continue };
             if costs_more(&best, least_micros) {
                 continue;
             }
-            // Mostly the domain with the lowest bound is the best, and its cost rules out all others. Only those that it does not rule
-            // out are sorted.
+            // The domain with the lowest bound is usually the best, and its cost excludes all others. Only the
+            // remaining domains are sorted.
             self.evaluate(DomainId { level, ordinal: first }, span_micros, &mut best);
             let mut rest: Vec<(u64, u32)> = bounds.into_iter().zip(0..).collect();
             rest.retain(|(least_micros, ordinal)| {
@@ -96,7 +96,7 @@ impl Search<'_, '_> {
         }
     }
 
-    /// What the gang costs at least in each domain of a level, by ordinal.
+    /// A lower bound on the cost in each domain of a level, by ordinal.
     fn least_micros_of(&self, level: Level) -> Vec<u64> {
         let (draft, workers) = (self.draft, self.ask.workers);
         let row = self.all.of_level(level);
@@ -123,8 +123,8 @@ impl Search<'_, '_> {
         bounds.collect()
     }
 
-    /// GPUs that are not free must be freed. That costs at least the least loss for each GPU and takes at least the shortest notice of
-    /// all fillers there.
+    /// Each missing GPU costs at least the lowest loss per GPU, and the gang waits for at least the shortest grace
+    /// period.
     fn bound(&self) -> impl FnMut(u32, CostBound) -> u64 {
         let (ask, gpus) = (self.ask, self.ask.gpus());
         let delay = |notice_ms: u64| {
@@ -142,23 +142,23 @@ impl Search<'_, '_> {
     }
 }
 
-/// The place of the lowest bound, and the bound. Of equal ones it takes the first.
+/// The index and value of the first lowest bound.
 fn least(bounds: &[u64]) -> Option<(u32, u64)> {
     let least = bounds.iter().copied().min().filter(|least| *least != TOO_SMALL)?;
     let first = bounds.iter().position(|bound| *bound == least)?;
     Some((first as u32, least))
 }
 
-/// What it costs to keep a whole gang waiting for so long.
+/// The cost of delaying a whole gang by `ms`.
 pub(super) fn delay_micros(ask: &Ask, ms: u128) -> u128 {
     let hourly_micros = u128::from(ask.gpus()) * GANG_HOUR_MICROS;
     match u64::try_from(hourly_micros.saturating_mul(ms)) {
-        Ok(product) => (product / HOUR_MS as u64).into(), // a division by a constant
+        Ok(product) => (product / HOUR_MS as u64).into(), // Division by a constant is fast.
         Err(_) => hourly_micros * ms / HOUR_MS,
     }
 }
 
-/// Places the gang on the draft as it was chosen. If that fails, the draft stays as it was.
+/// Places the gang on the draft as chosen. On failure, the draft is unchanged.
 fn apply_to_draft(draft: &mut Draft<'_>, ask: &Ask, best: &Best) -> Option<Placement> {
     let before = draft.checkpoint();
     let placement = try_on(draft, ask, best);

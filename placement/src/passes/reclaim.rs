@@ -39,34 +39,34 @@ use crate::{
     trial::Trial,
 };
 
-/// The most gangs that leave for one job.
+/// The most gangs that are preempted for one job.
 const MOST: usize = 128;
-/// So many searches fit into one cycle, because each tries many drafts.
+/// The most searches in one cycle. Each search tries many drafts.
 const SEARCHES: u32 = 64;
 
-/// What the pass knows from earlier searches of the cycle.
+/// The results of the cycle's earlier searches.
 #[derive(Default)]
 pub(crate) struct Searches<'a> {
     count: u32,
-    /// Asks of a queue for which too few gangs may leave. For later gangs of the queue there are no more.
+    /// Requests for which a queue has too few eligible victims. Its later gangs have no more.
     failed: BTreeSet<(QueueId, Ask)>,
-    /// Queues, each with the guarantee that it claims, for whose first gang no gang may leave.
+    /// Queues without any eligible victim, each with the guarantee that it claims.
     no_victims: BTreeSet<(QueueId, Option<QueueId>)>,
-    /// Running gangs by queue, worked out for the first search.
+    /// Running gangs by queue, computed for the first search.
     running: Option<BTreeMap<&'a str, Vec<Gang<'a>>>>,
 }
 
 /// What the pass found.
 pub(crate) enum Found {
-    /// The gang fits once the victims have left. It is on the draft.
+    /// The gang fits once the victims have stopped. It is on the draft.
     Place(Placement),
-    /// Its queue gets enough GPUs back soon without any eviction. Later gangs of the queue must not get them first.
+    /// The queue soon regains enough GPUs without a preemption. Its later gangs must not take them first.
     QueueWaits,
     /// The gang fits once its victims have had their minimum run time. The booking names the last of them.
     Later(Booking),
 }
 
-/// Looks for gangs whose eviction makes room for the gang, in its queue too.
+/// Searches for gangs whose preemption makes room for the gang, both on nodes and under its queue's limit.
 pub(crate) fn reclaim<'a>(
     ledger: &Ledger<'a>,
     trial: &mut Trial<'a>,
@@ -112,7 +112,7 @@ pub(crate) fn reclaim<'a>(
     None
 }
 
-/// Chooses victims among the gangs that the job outranks. The draft stays as it is.
+/// Chooses victims among the gangs that the job outranks. The draft is unchanged.
 fn search<'a>(
     ledger: &Ledger<'a>,
     trial: &mut Trial<'a>,
@@ -179,8 +179,8 @@ fn by_queue(view: &Cluster) -> BTreeMap<&str, Vec<Gang<'_>>> {
     gangs
 }
 
-/// Where the gang goes once some of them have left, and which. All of these are needed beside what comes free anyway by the time that
-/// they have left. The draft stays as it is.
+/// The gang's placement, and the minimal set of victims among `may`. Resources that are released within the victims'
+/// grace period count as free. The draft is unchanged.
 pub(crate) fn make_room<'a>(
     draft: &mut Draft<'_>,
     ask: &Ask,
@@ -191,7 +191,7 @@ pub(crate) fn make_room<'a>(
     let leavers = coming::in_time(&leavers, notice_ms);
     let (placement, victims) = coming::after_release(draft, &leavers, |draft| {
         let found = needed(draft, ask, may);
-        // Beside allocations that leave anyway fewer may be enough.
+        // Fewer victims may suffice next to allocations that are already stopping.
         let near = |gang: &Gang<'_>| coming::is_beside(draft.view, gang.allocation, &leavers);
         let mut nearest = if leavers.is_empty() { Vec::new() } else { may.to_vec() };
         nearest.sort_by_cached_key(|gang| (gang.job.spec.priority, !near(gang)));
@@ -202,7 +202,7 @@ pub(crate) fn make_room<'a>(
     Some((coming::awaiting(draft, &ask.claim, placement, &leavers), victims))
 }
 
-/// As few of them, taken in their order, as make the gang fit, and of those only the ones that are needed.
+/// The necessary gangs in the shortest prefix of `may` that makes the gang fit.
 fn needed<'a>(draft: &mut Draft<'_>, ask: &Ask, may: &[Gang<'a>]) -> Option<Vec<Gang<'a>>> {
     let fits = |draft: &mut Draft<'_>, gangs: &[Gang<'_>]| {
         let before = draft.checkpoint();
@@ -214,15 +214,15 @@ fn needed<'a>(draft: &mut Draft<'_>, ask: &Ask, may: &[Gang<'a>]) -> Option<Vec<
     };
     let mut some = shortest_prefix(draft, may, fits)?;
     if some.len() > 1 {
-        // Of many small gangs most stand elsewhere.
+        // Most of the small gangs in the prefix are on other nodes.
         let there = in_the_way(draft, ask, &some);
         some = there.filter(|there| fits(draft, there)).unwrap_or(some);
     }
     drop_unneeded(draft, some, fits)
 }
 
-/// Whether a queue that is at its limit gets enough GPUs back before gangs that may leave would have left. Apply counts only what
-/// evicted gangs give back, so the waiting gang is let in only once the others have left.
+/// Whether a queue at its limit regains enough GPUs within the victims' grace period. Apply counts only the GPUs of
+/// preempted gangs, so the waiting gang is admitted only after the others have stopped.
 fn regains_limit_soon(
     Ledger { view, queues, .. }: &Ledger<'_>,
     spec: &JobSpec,
@@ -246,7 +246,7 @@ fn regains_limit_soon(
     !leavers.is_empty() && queues.passed(spec, ask.gpus(), &back).is_none()
 }
 
-/// A place for a gang whose queue is at its limit, or below the queue that is `full`: on GPUs of gangs that leave there.
+/// A placement on the GPUs of preempted gangs of `full`, which is the gang's queue or an ancestor and is at its limit.
 fn replace_at_limit<'a>(
     ledger: &Ledger<'a>,
     trial: &mut Trial<'a>,
@@ -270,8 +270,8 @@ fn replace_at_limit<'a>(
         return None;
     }
     *searches += 1;
-    // Where another queue has less than its guarantee, the gang gets no more on each node than the victims give back there: other free
-    // GPUs may be the ones that this queue is owed.
+    // If another queue is below its guarantee, the gang gets no more GPUs on each node than the victims release. The
+    // other queue may be owed the free ones.
     let is_owed = queues.owes_another(spec);
     let spot = |draft: &mut Draft<'_>, gangs: &[Gang<'_>]| {
         draft.count(&ask.claim, Pool::Free);
@@ -307,7 +307,7 @@ fn replace_at_limit<'a>(
     all.then(|| evicting_these(draft, placement, &victims))
 }
 
-/// The smallest number of gangs that will do if they are taken in their order.
+/// The shortest prefix of `may` that is sufficient.
 fn shortest_prefix<'a>(
     draft: &mut Draft<'_>,
     may: &[Gang<'a>],
@@ -317,7 +317,7 @@ fn shortest_prefix<'a>(
     Some(may[..enough].to_vec())
 }
 
-/// Only the gangs that are needed: without any one of them the others will not do.
+/// Removes gangs until each remaining one is necessary.
 fn drop_unneeded<'a>(
     draft: &mut Draft<'_>,
     mut gangs: Vec<Gang<'a>>,
@@ -346,7 +346,7 @@ fn gpus_by_node(draft: &Overlay<'_>, gangs: &[Gang<'_>]) -> BTreeMap<NodePos, u3
     gpus
 }
 
-/// The gangs that are on the nodes where the waiting gang would go if all of them left.
+/// The gangs on the nodes that the waiting gang would use if all of them were preempted.
 fn in_the_way<'a>(draft: &mut Draft<'_>, ask: &Ask, gangs: &[Gang<'a>]) -> Option<Vec<Gang<'a>>> {
     let placement = place(draft, ask, gangs)?;
     let mut nodes: Vec<NodePos> = placement.nodes().collect();
@@ -359,7 +359,7 @@ fn in_the_way<'a>(draft: &mut Draft<'_>, ask: &Ask, gangs: &[Gang<'a>]) -> Optio
     Some(gangs.iter().filter(there).copied().collect())
 }
 
-/// Where the gang goes once these victims have left, and fillers as far as it takes. The draft stays as it is.
+/// The gang's placement after these victims and any necessary fillers are preempted. The draft is unchanged.
 fn place(draft: &mut Draft<'_>, ask: &Ask, victims: &[Gang<'_>]) -> Option<Placement> {
     let before = draft.checkpoint();
     victims.iter().for_each(|gang| vacate(draft, gang));
@@ -369,7 +369,7 @@ fn place(draft: &mut Draft<'_>, ask: &Ask, victims: &[Gang<'_>]) -> Option<Place
     Some(evicting_these(draft, found?, victims))
 }
 
-/// Completes a placement that was found as if `victims` had left.
+/// Completes a placement that was found as if `victims` had stopped.
 fn evicting_these(
     draft: &Overlay<'_>,
     mut placement: Placement,
@@ -389,7 +389,7 @@ fn why(draft: &Overlay<'_>, victims: &[Gang<'_>], placement: &Placement) -> Why 
     Why::JobsEvicted { at: reason::span(draft, nodes), jobs, more, within_ms: placement.notice_ms }
 }
 
-/// Makes the draft look as if a gang had left, except for GPUs that it would come back to at once.
+/// Removes a gang from the draft, except for the GPUs that it would reclaim immediately.
 fn vacate(draft: &mut Overlay<'_>, gang: &Gang<'_>) {
     draft.vacate(gang.allocation.id, gang.job.spec.shape.nodes.exclusive);
     if gang.returns_home {

@@ -12,7 +12,7 @@ use crate::{
     reason,
 };
 
-/// Nodes whose fillers are looked at for one eviction. Cost bounds put the cheapest first.
+/// The most nodes whose fillers are inspected for one share. Cost bounds put the cheapest first.
 const MAX_CANDIDATES: usize = 128;
 
 /// Places a share on the draft where there is room for it.
@@ -38,17 +38,17 @@ fn placement(
     Placement { places, on: vec![Grant { pos, gpus, workers: 1 }], victims, notice_ms, why }
 }
 
-/// The instances that leave a node, and what that costs.
+/// The victims on a node, and their cost.
 struct Best {
     loss_micros: u128,
-    /// With what the notice costs.
+    /// The cost including the wait for the grace period.
     micros: u128,
     pos: NodePos,
     victims: Vec<AllocationId>,
     notice_ms: u64,
 }
 
-/// Evicts the fillers that lose least, where nothing has room for the share.
+/// Evicts the cheapest fillers for a share that fits nowhere.
 pub(crate) fn evict(draft: &mut Draft<'_>, ask: &Ask) -> Option<Placement> {
     let claim = &ask.claim;
     draft.count(claim, Pool::Evicted);

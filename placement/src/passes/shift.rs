@@ -15,7 +15,7 @@ use crate::{
     trial::{Proposal, Shifted, Trial},
 };
 
-/// So many tries fit into one cycle. With more, hardly another gang starts (`dev/benches/optimality/run.sh`).
+/// The most attempts in one cycle. More attempts rarely start another gang (`dev/benches/optimality/run.sh`).
 const TRIES: u32 = 16;
 /// Gangs on more nodes than this are not shifted, because a try should cost no more than a decision.
 const NODES: usize = 64;
@@ -23,13 +23,13 @@ const NODES: usize = 64;
 /// Starts of this cycle that can still be shifted.
 #[derive(Default)]
 pub(crate) struct Starts {
-    /// What each asked for, and its place in [`Ledger::given`].
+    /// The request of each gang, and its index in [`Ledger::given`].
     started: Vec<(Ask, usize)>,
     tries: u32,
 }
 
 impl Starts {
-    /// Notes a gang that starts on free GPUs. `at` will be its place in [`Ledger::given`].
+    /// Records a gang that starts on free GPUs. `at` will be its index in [`Ledger::given`].
     pub(crate) fn note(&mut self, ask: &Ask, placement: &Placement, at: usize) {
         if ask.is_plain() && placement.on.len() <= NODES {
             self.started.push((ask.with(placement.places.len() as u32), at));
@@ -37,7 +37,8 @@ impl Starts {
     }
 }
 
-/// Places the gang on the draft where an earlier start of the cycle stands, and that one elsewhere. The latest start is tried first.
+/// Places the gang on the GPUs of an earlier start in this cycle, and relocates that start. The latest start is tried
+/// first.
 pub(crate) fn shift<'a>(
     ledger: &Ledger<'a>,
     trial: &mut Trial<'a>,
@@ -78,7 +79,7 @@ fn exchange(
     }
     let placement = allocate::allocate(draft, ask)?;
     let elsewhere = allocate::allocate(draft, other)?;
-    // Standing nearer together than the job prefers is worth nothing.
+    // A tighter placement than the job prefers has no value.
     let near = |on: &[Grant]| {
         let level = draft.span(on.iter().map(|grant| grant.pos)).map(|domain| domain.level);
         level.min(other.preferred.or(Some(Level::Node)))

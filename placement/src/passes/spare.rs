@@ -20,8 +20,8 @@ use crate::{
     trial::Trial,
 };
 
-/// The gang as [`choose`] wants it, if it may lack spare nodes: workers on each of its nodes. `None`: it is not known where it will stand,
-/// or it leaves.
+/// The gang's number of workers on each node, for [`choose`]. Returns `None` if its placement is incomplete or it is
+/// being preempted.
 pub(crate) fn nodes_of(ledger: &Ledger<'_>, job: &Job) -> Option<BTreeMap<NodePos, u32>> {
     let view = ledger.view;
     if job.hold.as_ref().is_some_and(|hold| hold.lacks > 0) {
@@ -41,8 +41,8 @@ pub(crate) fn nodes_of(ledger: &Ledger<'_>, job: &Job) -> Option<BTreeMap<NodePo
     Some(on)
 }
 
-/// As many empty nodes as a gang lacks that has so many workers on each of its own, and `have` already. They are shared out evenly over
-/// the domains inside which its workers must stay together. The draft keeps them.
+/// Sets aside the spare nodes that a gang lacks, given its workers on each node and the spares in `have`. They are
+/// distributed evenly over the domains in which its workers must stay together.
 pub(crate) fn choose(
     ledger: &Ledger<'_>,
     trial: &mut Trial<'_>,
@@ -109,7 +109,7 @@ fn home(index: &FlatIndex, spec: &JobSpec, pos: NodePos) -> DomainId {
     tightest.unwrap_or_else(|| index.domain_of(pos, Level::Site))
 }
 
-/// The nearest node without a gang that holds so many workers.
+/// The nearest node without a gang on which the workers fit.
 fn empty_node(
     draft: &mut Draft<'_>,
     queues: &Queues<'_>,

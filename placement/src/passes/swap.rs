@@ -27,7 +27,7 @@ use crate::{
     trial::{NextAttempt, Trial},
 };
 
-/// The next attempt of a gang that lost places. `None`: nothing is decided yet.
+/// The next attempt of a gang that has lost nodes. Returns `None` if nothing can be decided yet.
 pub(crate) fn swap(ledger: &Ledger<'_>, trial: &mut Trial<'_>, job: &Job) -> Option<NextAttempt> {
     let view = ledger.view;
     let overcommitted = is_overcommitted(&trial.draft, job);
@@ -53,8 +53,8 @@ fn is_acceptable(view: &Cluster, decision: &Decision, overcommitted: bool) -> bo
     }
 }
 
-/// Whether a node that the gang keeps lacks cores or memory until victims of other gangs have left, because this plan promised too
-/// much there.
+/// Whether this plan has overcommitted the cores or memory of one of the gang's remaining nodes, until other gangs'
+/// victims stop.
 fn is_overcommitted(draft: &Overlay<'_>, job: &Job) -> bool {
     let claim = &job.spec.resources;
     let kept = job.hold.iter().flat_map(|hold| &hold.places);
@@ -77,7 +77,8 @@ fn seats(job: &Job, tasks: &Tasks) -> Vec<Option<Place>> {
     tasks.iter().map(|task| kept.next_if_eq(&place(task))).collect()
 }
 
-/// The whole gang with other nodes in the place of the lost ones. `None`: there are no such nodes. `Some(None)`: there are, but not yet.
+/// The gang's placement with replacements for its lost nodes. Returns `None` if there are no replacements, and
+/// `Some(None)` if they cannot be used yet.
 fn replaced(
     ledger: &Ledger<'_>,
     trial: &mut Trial<'_>,
@@ -126,8 +127,8 @@ fn replaced(
     Some(Some(NextAttempt { decision, given: Some((given, more_gpus)) }))
 }
 
-/// What becomes of a gang whose last attempt has ended while no other node is to be had. It goes on with as many whole groups as are left,
-/// if it accepts so few workers, or it waits.
+/// The decision for a gang whose attempt has ended without a replacement node. It continues with its remaining whole
+/// groups if that is enough workers. Otherwise it waits.
 fn without_replacement(view: &Cluster, job: &Job) -> Decision {
     let seats = seats(job, tasks(view, job));
     let shape = &job.spec.shape;
@@ -149,16 +150,16 @@ fn without_replacement(view: &Cluster, job: &Job) -> Decision {
 
 struct Gang<'j> {
     job: &'j Job,
-    /// For each rank: its place. `None`: it is lost.
+    /// For each rank: its place. `None` if it is lost.
     seats: Vec<Option<Place>>,
     /// Nodes that are up but lost a worker. They are tried last.
     avoid: BTreeSet<NodeId>,
-    /// The other nodes of the NVLink domains that it has for itself.
+    /// The other nodes of its exclusive NVLink domains.
     alone: BTreeSet<NodePos>,
 }
 
 impl Gang<'_> {
-    /// Finds other nodes in the place of the lost ones, and the fillers that must leave them, and seats the workers there.
+    /// Finds replacements for the lost nodes and the fillers to evict there, and assigns the workers.
     fn find(
         &mut self,
         draft: &mut Draft<'_>,
@@ -189,12 +190,12 @@ impl Gang<'_> {
         Some(Placement { places, on, victims, notice_ms: 0, why })
     }
 
-    /// The node to which all workers of a lost one go. It prefers the lowest risk, then a spare node, then the nearest
-    /// one, then one that no filler has to leave, then the fullest.
+    /// The replacement for a lost node. It prefers the lowest risk, then a spare node, then the nearest node, then a
+    /// node without evictions, then the fullest.
     fn other_node(&self, draft: &mut Draft<'_>, ask: &Ask, ranks: &[usize]) -> Option<NodePos> {
         let workers = ranks.len() as u32;
         let claims = [ask.claim, ask.claim.alone()];
-        // In NVLink domains that it has for itself the gang is alone.
+        // The gang already has exclusive use of these NVLink domains.
         let claim_at = |pos| &claims[usize::from(self.alone.contains(&pos))];
         for claim in &claims[..1 + usize::from(!self.alone.is_empty())] {
             draft.count(claim, Pool::Free);

@@ -64,7 +64,7 @@ pub(crate) fn promised(view: &Cluster) -> impl Iterator<Item = (u64, NodePos)> {
     })
 }
 
-/// When any gang that this cycle could place can have left again for a lease.
+/// The time by which any gang that this cycle could place can be preempted again for a lease.
 fn horizon_ms(view: &Cluster) -> u64 {
     if !view.has(Feature::LeasePreemption) {
         return NEVER;

@@ -104,7 +104,8 @@ impl Queues<'_> {
         })
     }
 
-    /// When the limits allow a job to start at the latest: 0 for now, and [`UNKNOWN`] if time limits do not tell.
+    /// When the limits allow a job to start at the latest: 0 for now, and [`UNKNOWN`] if time limits do not determine
+    /// it.
     pub(crate) fn allowed_from_ms(&self, spec: &JobSpec, gpus: u64) -> u64 {
         if !self.has_limits() {
             return if self.refuse(spec, gpus).is_some() { UNKNOWN } else { 0 };

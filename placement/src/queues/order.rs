@@ -23,7 +23,7 @@ enum Turn {
     Later,
 }
 
-/// A queue of a line, and what it has had.
+/// A queue or one of its ancestors, with its recent usage.
 struct Level<'a> {
     queue: &'a Queue,
     spent_gpu_ms: u64,
@@ -38,7 +38,7 @@ pub(crate) enum Order<'a> {
 
 pub(crate) struct Fair<'a> {
     lanes: Vec<Lane<'a>>,
-    /// The lane whose turn it is. It stays until the queues change.
+    /// The current lane, which stays current until the queues' usage changes.
     turn: Option<(usize, u64)>,
 }
 
@@ -48,15 +48,15 @@ struct Lane<'a> {
     line: Vec<Level<'a>>,
     /// Queues right below the last of them.
     below: Vec<Level<'a>>,
-    /// Users take turns. Where short jobs go first they do not, and all jobs are in one entry.
+    /// The users, who take turns. If the shortest jobs run first, all jobs are in one entry.
     users: Vec<User<'a>>,
 }
 
-/// Waiting jobs of one user in a queue, and the GPU time that the user has had of the queue.
+/// One user's waiting jobs and recent usage in a queue.
 struct User<'a> {
     name: &'a str,
     spent_gpu_ms: u64,
-    /// Last first.
+    /// In reverse order.
     jobs: Vec<&'a Job>,
 }
 
@@ -185,7 +185,7 @@ impl<'a> Lane<'a> {
         self.users.iter().all(|user| user.jobs.is_empty())
     }
 
-    /// The job with the highest priority. Of several, the one whose user has had least of the queue lately.
+    /// The job with the highest priority. Ties go to the user with the lowest recent usage.
     fn next(&mut self, queues: &Queues<'_>) -> Option<&'a Job> {
         if let [only] = &mut self.users[..] {
             return only.jobs.pop();

@@ -17,7 +17,7 @@ use crate::{
 };
 
 impl Timeline<'_> {
-    /// What [`Timeline::earliest`] gives for such a gang. The times of its claim are up to date.
+    /// [`Timeline::earliest`] for a gang with layout constraints. The times of its claim must be up to date.
     pub(super) fn first_formed(
         &self,
         draft: &Overlay<'_>,
@@ -25,7 +25,7 @@ impl Timeline<'_> {
         from_ms: u64,
     ) -> Option<Booking> {
         let (ready, form) = (&self.ready[&ask.claim], draft.catalog().form_of(ask).loosest());
-        lay_out(draft, ask, &form, &ready.ever)?; // or no moment will do
+        lay_out(draft, ask, &form, &ready.ever)?; // Otherwise, the gang never fits.
         let lay_out =
             |by_ms| lay_out(draft, ask, &form, &ready.counts_by(draft, &ask.claim, by_ms));
         let moments = ready.moments();
@@ -45,8 +45,8 @@ impl Timeline<'_> {
         Some(Booking { start_ms, after, on: on.into() })
     }
 
-    /// What [`Timeline::nearest`] gives for such a gang: as few of these nodes as hold it when they are empty. Nodes on which
-    /// more comes free go first.
+    /// [`Timeline::nearest`] for a gang with layout constraints: the fewest of these nodes that hold it when empty.
+    /// Nodes that release more are preferred.
     pub(super) fn nearest_formed(
         &self,
         draft: &Overlay<'_>,
@@ -71,7 +71,7 @@ impl Timeline<'_> {
     }
 }
 
-/// The first place where a gang stands, by node.
+/// The gang's workers on each node, in the first domain that holds it.
 fn lay_out(
     draft: &Overlay<'_>,
     ask: &Ask,

@@ -12,10 +12,10 @@ use crate::{
     grant::{Given, Grant, Grants, NEVER},
 };
 
-/// When a booking begins for which no time limit tells the start. Every gang with a limit has ended before.
+/// The start of a booking that time limits do not determine. Every gang with a time limit ends earlier.
 pub(crate) const UNKNOWN: u64 = NEVER - 1;
 
-/// GPUs kept for a gang that waits, from `start_ms` on.
+/// GPUs set aside for a waiting gang, from `start_ms` on.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Booking {
     /// By the time limits of the gangs that have the GPUs now, or [`UNKNOWN`].
@@ -25,7 +25,7 @@ pub(crate) struct Booking {
     pub(crate) on: Grants,
 }
 
-/// GPUs, cores and memory of one node that a job is to have for a while.
+/// The resources of one node that are granted or booked for an interval.
 #[derive(Debug)]
 pub(super) struct Period {
     pub(super) job: JobId,
@@ -34,7 +34,7 @@ pub(super) struct Period {
     pub(super) memory_mib: i64,
     pub(super) from_ms: u64,
     pub(super) until_ms: u64,
-    /// The number of the booking that it is a part of. `None`: it begins now.
+    /// The number of the booking that it is a part of. `None` if it begins now.
     pub(super) booking: Option<usize>,
 }
 
@@ -44,7 +44,7 @@ pub(crate) struct Periods<'a> {
     by_node: Sparse<Vec<Period>>,
     /// Gangs that are evicted in this cycle, so that their time limits do not count any more.
     evicted: BTreeSet<JobId>,
-    /// So many of the things that this cycle gave are written down.
+    /// The number of the cycle's grants that are recorded.
     written: usize,
     /// At least one period ends at a time that is known.
     pub(super) limited: bool,
@@ -68,14 +68,14 @@ impl<'a> Periods<'a> {
         }
     }
 
-    /// Writes down what this cycle gave since the last call.
+    /// Records the grants since the previous call.
     pub(crate) fn write(&mut self, draft: &Overlay<'_>, given: &[Given]) {
         let whole = |pos: NodePos| draft.view.node_at(pos).mask(|slot| slot.healthy);
         for one in &given[self.written..] {
             let claim = &one.claim;
             let own = one.on.iter().map(|Grant { pos, gpus, workers }| {
                 let gpus = match claim {
-                    _ if claim.is_share() => GpuMask::NONE, // the end of a share gives back no whole GPU
+                    _ if claim.is_share() => GpuMask::NONE, // the end of a share releases no whole GPU
                     _ if claim.exclusive.is_some() => whole(*pos),
                     _ => *gpus,
                 };
@@ -93,8 +93,8 @@ impl<'a> Periods<'a> {
         self.written = given.len();
     }
 
-    /// Forgets what this cycle gave, because some of it has changed. [`Periods::write`] writes it down again. No gang
-    /// that waits may be booked yet.
+    /// Drops the recorded grants after one has changed. [`Periods::write`] records them again. No waiting gang may have
+    /// a booking yet.
     pub(crate) fn forget_given(&mut self) {
         self.written = 0;
         let periods = self.by_node.values_mut();
@@ -102,7 +102,7 @@ impl<'a> Periods<'a> {
         self.changes += 1;
     }
 
-    /// A gang is evicted: its GPUs count as coming free at once, whatever its time limit says.
+    /// Records that a gang is preempted. Its GPUs count as being released, regardless of its time limit.
     pub(crate) fn evict(&mut self, job: JobId) {
         self.evicted.insert(job);
         self.changes += 1;
@@ -150,14 +150,14 @@ impl<'a> Periods<'a> {
         self.by_node.get(pos).map_or(&[], Vec::as_slice)
     }
 
-    /// What running gangs give back on a node by their time limits.
+    /// The resources that running gangs release on a node at their time limits.
     pub(super) fn ends(&self, pos: NodePos) -> impl Iterator<Item = &End> {
         let ends = self.view.rooms().ends(pos).iter();
         ends.filter(|end| self.evicted.is_empty() || !self.evicted.contains(&end.job))
     }
 
-    /// Cores and memory of a node that must stay unclaimed for the bookings of which `bind` says yes: what they will
-    /// claim beyond what has come free by then.
+    /// The cores and memory of a node that the bookings selected by `bind` need, beyond those that are released in
+    /// time.
     fn charge(&self, pos: NodePos, bind: impl Fn(&Period) -> bool) -> (i64, i64) {
         let periods = self.of(pos);
         let binds = |period: &Period| period.booking.is_some() && bind(period);
@@ -176,7 +176,7 @@ impl<'a> Periods<'a> {
         most
     }
 
-    /// Cores and memory of a node that time limits have given back by then.
+    /// Cores and memory of a node that time limits have released by then.
     fn freed(&self, pos: NodePos, at_ms: u64) -> (i64, i64) {
         let now_ms = self.view.now_ms();
         let ends = self.ends(pos).filter(|end| end.at_ms(now_ms) <= at_ms);
@@ -193,7 +193,7 @@ impl<'a> Periods<'a> {
 pub(crate) struct Charged(Vec<(i64, i64)>);
 
 impl Charged {
-    /// Brings a draft up to date with what the bookings that begin before `until_ms` need of a node.
+    /// Updates a draft with the cores and memory that the bookings that begin before `until_ms` need of a node.
     pub(crate) fn update(
         &mut self,
         draft: &mut Overlay<'_>,
@@ -218,7 +218,7 @@ impl Charged {
     }
 }
 
-/// Cores and memory of so many workers.
+/// The total cores and memory of the workers.
 fn host_of(claim: &Claim, workers: u32) -> (i64, i64) {
     let times = |each: u64| (each as i64).saturating_mul(workers.into());
     (times(claim.cpus), times(claim.memory_mib))

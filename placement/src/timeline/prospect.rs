@@ -6,19 +6,19 @@ use rowen_state::{End, Evictable, GpuMask, Host, JobId, Room};
 use super::periods::{Period, UNKNOWN};
 use crate::{ask::Claim, capacity::occupant::Leaving, grant::NEVER};
 
-/// What is on a node now, what ends there, and what is promised.
+/// A node's available resources, with its future releases and commitments.
 pub(super) struct Prospect<'c> {
-    /// GPUs that are free, that fillers have, or whose owners leave already.
+    /// The GPUs that are free, used by fillers, or being released.
     pub(super) open: GpuMask,
-    /// Cores and memory in the same sense, before bookings take theirs.
+    /// The corresponding cores and memory, before bookings are subtracted.
     pub(super) host: Host,
-    /// What running gangs give back by their time limits.
+    /// The resources that running gangs release at their time limits.
     pub(super) ends: Vec<&'c End>,
     pub(super) periods: &'c [Period],
     pub(super) now_ms: u64,
 }
 
-/// What comes free on a node at one time.
+/// The resources that a node releases at one time.
 pub(super) struct Freed {
     pub(super) at_ms: u64,
     pub(super) gpus: GpuMask,
@@ -41,8 +41,8 @@ impl Prospect<'_> {
         }
     }
 
-    /// What comes free on a node of which nothing is booked, in the order of time. GPUs that are promised to one gang while another
-    /// still has them come free with the later one.
+    /// The releases of a node without bookings, in chronological order. A GPU that is promised to one gang while
+    /// another still uses it is released with the later gang.
     pub(super) fn freed(&self) -> Vec<Freed> {
         let ends = self.releases().map(|(at_ms, end)| Freed {
             at_ms,
@@ -181,7 +181,7 @@ impl Prospect<'_> {
         if gpus.without(covered).is_empty() { last_ms } else { NEVER }
     }
 
-    /// The job that has some of the GPUs until then.
+    /// The job that releases some of the GPUs at this time.
     pub(super) fn ends_at(&self, at_ms: u64, gpus: GpuMask) -> Option<JobId> {
         let ends = self.releases().map(|(end_ms, end)| (end_ms, end.gpus, end.job));
         let periods = self.periods.iter().map(|period| (period.until_ms, period.gpus, period.job));
@@ -192,7 +192,7 @@ impl Prospect<'_> {
     }
 }
 
-/// How many workers there is enough for; none below `least` GPUs.
+/// The number of workers that fit. It is 0 with fewer than `least` GPUs.
 pub(super) fn workers(claim: &Claim, least: u32, gpus: u32, host: Host) -> u32 {
     if gpus < least {
         return 0;

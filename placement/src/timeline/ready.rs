@@ -18,19 +18,19 @@ use super::periods::UNKNOWN;
 
 /// When each worker of a claim is ready, for every node.
 pub(super) struct Ready {
-    /// For each node, by position: where its times begin. One entry more marks the end.
+    /// The index of each node's first time, by position, followed by the total length.
     first: Vec<u32>,
-    /// For each worker that a node holds when it is empty, rising. 0: now.
+    /// The ascending times of each worker that fits on the empty node. A time of 0 means now.
     times: Vec<u64>,
     /// Workers that are ready at some time.
     pub(super) ever: Counts,
-    /// Moves of the draft that are counted in.
+    /// The number of the draft's moves that are included.
     pub(super) moves: usize,
 }
 
 impl Ready {
-    /// The times in the view. The draft has counted the claim against what is free soon and against the empty fabric. The
-    /// caller corrects the nodes that moved.
+    /// The times in the view. The draft must have counts for [`Pool::Soon`] and [`Pool::Empty`]. The caller corrects
+    /// the changed nodes.
     pub(super) fn of_view(draft: &Draft<'_>, claim: &Claim, outlook: &Outlook) -> Ready {
         let empty = draft.counted(claim, Pool::Empty).nodes();
         let mut first = Vec::with_capacity(empty.len() + 1);
@@ -63,7 +63,7 @@ impl Ready {
         ready
     }
 
-    /// Replaces the times of a node by what `fill` writes, rising.
+    /// Replaces the times of a node by what `fill` writes, in ascending order.
     pub(super) fn set(
         &mut self,
         draft: &Overlay<'_>,
@@ -76,7 +76,7 @@ impl Ready {
         self.ever.replace(draft.index(), pos, ever);
     }
 
-    /// Nothing of a domain is ready earlier than that.
+    /// Delays all times in a domain to at least `clear_ms`.
     pub(super) fn not_before(&mut self, draft: &Overlay<'_>, domain: DomainId, clear_ms: u64) {
         for pos in draft.nodes_of(domain) {
             let later = |at_ms: &mut u64| *at_ms = clear_ms.max(*at_ms);
@@ -118,7 +118,7 @@ impl Ready {
         if self.ever.within(domain) < workers as u64 {
             return None;
         }
-        // Collects the least times. Whenever there are many, only as many are kept as the gang has workers.
+        // Collect the earliest times. When the list grows long, keep only one for each worker.
         least.clear();
         let mut below_ms = below_ms;
         for at_ms in self.of(draft, domain) {
@@ -138,7 +138,7 @@ impl Ready {
         Counts::count(draft, claim, |pos| self.by(pos, by_ms) as u32)
     }
 
-    /// Times at which anything comes free, rising.
+    /// Times at which anything becomes free, in ascending order.
     pub(super) fn moments(&self) -> Vec<u64> {
         let mut moments: Vec<u64> =
             self.times.iter().copied().filter(|at_ms| *at_ms < UNKNOWN).collect();
@@ -165,17 +165,17 @@ impl Ready {
     }
 }
 
-/// Times that are kept beside those of the workers asked for.
+/// The extra times that are collected before the list is truncated.
 const KEPT: usize = 64;
 
-/// What comes free on each node in the view, without moves: the same for all claims of a cycle.
+/// The releases on each node in the view, without moves. All claims of a cycle share them.
 pub(super) struct Outlook {
     nodes: Vec<Node>,
     gains: Vec<Gain>,
 }
 
 struct Node {
-    /// GPUs that are free, that fillers have, or whose owners leave already.
+    /// The GPUs that are free, used by fillers, or being released.
     open: GpuMask,
     host: Host,
     /// GPUs that are free once everything has ended that has a time limit.
@@ -184,7 +184,7 @@ struct Node {
     gains: u32,
 }
 
-/// What one gang gives back at the end of its time limit. There may be one for each GPU, so it is small.
+/// The resources that one gang releases at its time limit. There may be one per GPU, so the type is small.
 struct Gain {
     at_ms: u64,
     memory_mib: i64,
@@ -226,12 +226,12 @@ impl Outlook {
         Outlook { nodes, gains }
     }
 
-    /// GPUs that come free at some time.
+    /// GPUs that become free at some time.
     pub(super) fn all(&self, pos: NodePos) -> GpuMask {
         self.nodes[pos.0 as usize].all
     }
 
-    /// When so many GPUs of a node, which are all that it has, are free.
+    /// When all `gpus` healthy GPUs of a node are free.
     pub(super) fn clear_ms(&self, pos: NodePos, gpus: u32) -> u64 {
         let node = &self.nodes[pos.0 as usize];
         match self.gains_of(pos).last() {
@@ -250,8 +250,8 @@ impl Outlook {
         &self.gains[from as usize..self.nodes[pos as usize].gains as usize]
     }
 
-    /// Writes when each of the workers that the node can hold is ready there, rising. Gives how many ever are.
-    /// Nothing is booked, so more and more comes free.
+    /// Writes the time at which each worker fits on a node without bookings, in ascending order. Returns how many ever
+    /// fit.
     fn fill(&self, pos: NodePos, fits: &Fits, least: u32, into: &mut [u64]) -> u16 {
         let Node { open, mut host, .. } = self.nodes[pos.0 as usize];
         let mut gpus = open.count();
@@ -271,8 +271,7 @@ impl Outlook {
     }
 }
 
-/// GPUs of a node that must be free before a worker can stand there: all of them, for a gang that wants its nodes for
-/// itself.
+/// The number of a node's GPUs that must be free for a worker: all healthy GPUs for exclusive nodes, and otherwise 0.
 pub(super) fn least_gpus(draft: &Overlay<'_>, claim: &Claim, pos: NodePos) -> u32 {
     match claim.exclusive {
         None => 0,

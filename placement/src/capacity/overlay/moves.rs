@@ -21,7 +21,7 @@ impl Overlay<'_> {
         self.put(pos, room, less(room, gpus, claim, workers), gone);
     }
 
-    /// Takes back what [`Overlay::take_free`] gave to a start of this cycle.
+    /// Reverts [`Overlay::take_free`] for a gang that starts in this cycle.
     pub(crate) fn give_back(&mut self, pos: NodePos, gpus: GpuMask, claim: &Claim, workers: u32) {
         let (before, workers) = (self.room(pos), i64::from(workers));
         let claimed = (claim.cpus as i64 * workers, claim.memory_mib as i64 * workers);
@@ -34,8 +34,8 @@ impl Overlay<'_> {
         self.put(pos, before, room, gone);
     }
 
-    /// Evicts the only filler of a node for which [`Overlay::rows_are_exact`] says yes. Workers of a claim get GPUs that were free or
-    /// belonged to it.
+    /// Evicts the only instance of a node for which [`Overlay::rows_are_exact`] is true, and assigns free or released
+    /// GPUs to workers.
     pub(crate) fn take_from_only(
         &mut self,
         pos: NodePos,
@@ -44,7 +44,7 @@ impl Overlay<'_> {
         claim: &Claim,
         workers: u32,
     ) {
-        // The rows do not tell that no share may join one that is leaving.
+        // The rows do not record that no share may join a GPU with a stopping sharer.
         if self.loaded(pos).is_some() || self.has_shares(pos) {
             return self.change(pos, |node| {
                 node.evict(victim);
@@ -61,7 +61,7 @@ impl Overlay<'_> {
         self.change(pos, |node| node.take(GpuMask::one(gpu), claim, 1));
     }
 
-    /// Keeps a GPU for a share that waits until victims have left.
+    /// Sets aside a GPU for a share that waits until victims have stopped.
     pub(crate) fn hold_for_share(
         &mut self,
         pos: NodePos,
@@ -75,8 +75,8 @@ impl Overlay<'_> {
         });
     }
 
-    /// Gives workers GPUs that are free or belong to `victims`, which leave for them. If the GPUs are not to be had, or the node lacks
-    /// cores or memory, it changes nothing and gives false.
+    /// Assigns GPUs that are free or belong to `victims`, and evicts the victims. Returns false and changes nothing if
+    /// the GPUs, cores or memory are not available.
     pub(crate) fn take(
         &mut self,
         pos: NodePos,
@@ -97,14 +97,14 @@ impl Overlay<'_> {
         fits
     }
 
-    /// Keeps GPUs for workers of a gang that has to wait for some of them.
+    /// Sets aside GPUs for workers of a gang that has to wait for some of them.
     pub(crate) fn earmark(&mut self, pos: NodePos, gpus: GpuMask, claim: &Claim, workers: u32) {
         self.change(pos, |node| node.take(gpus, claim, workers));
         *self.kept_mut(pos) += gpus.count();
     }
 
-    /// Keeps GPUs for a planned start. Each cycle books all nodes of all later leases, so free GPUs are booked without
-    /// loading their node.
+    /// Sets aside GPUs for a booking. Each cycle books the nodes of future leases, so free GPUs are booked without
+    /// loading the node's allocations.
     pub(crate) fn book(&mut self, pos: NodePos, gpus: GpuMask, cpus: i64, memory_mib: i64) {
         // A node often has many consecutive bookings, and only the first one changes it.
         if (cpus, memory_mib) == (0, 0)
@@ -137,7 +137,7 @@ impl Overlay<'_> {
         self.change(pos, |node| node.take(gpus, claim, workers));
     }
 
-    /// An allocation gets its notice.
+    /// Marks an allocation as stopping.
     pub(crate) fn evict(&mut self, victim: AllocationId) {
         self.evicted = true;
         for pos in self.nodes_of_allocation(victim) {
@@ -145,7 +145,7 @@ impl Overlay<'_> {
         }
     }
 
-    /// Opens a node that is kept beside a gang as its spare: for that gang, or for fillers. A reserved node stays closed.
+    /// Opens a spare node for its gang or for fillers. A reserved node stays closed.
     pub(crate) fn open(&mut self, pos: NodePos) {
         let node = self.view.node_at(pos);
         if self.is_reserved(pos) {
@@ -161,7 +161,7 @@ impl Overlay<'_> {
         *self.kept_mut(pos) = 0;
     }
 
-    /// Closes the other nodes of the NVLink domains that a gang on these nodes wants for itself.
+    /// Closes the other nodes of a gang's exclusive NVLink domains.
     pub(crate) fn shut(&mut self, claim: &Claim, nodes: impl Iterator<Item = NodePos>) {
         if claim.is_wide() {
             let nodes: Vec<NodePos> = nodes.collect();
@@ -179,7 +179,7 @@ impl Overlay<'_> {
         self.change(pos, |node| node.promise(gpus));
     }
 
-    /// Makes the draft look as if a gang had left. All of a node comes free that it had for itself.
+    /// Removes a gang from the draft. Its exclusive nodes become completely free.
     pub(crate) fn vacate(&mut self, gang: AllocationId, exclusive: Option<Level>) {
         for pos in self.nodes_of_allocation(gang) {
             let node = self.view.node_at(pos);
@@ -195,8 +195,8 @@ impl Overlay<'_> {
         }
     }
 
-    /// Puts a gang back that [`Overlay::vacate`] had taken away, because its next attempt only starts when this one has ended. Until
-    /// then no other gang gets its GPUs, and its cores and memory count beside those of the next attempt.
+    /// Restores a gang that [`Overlay::vacate`] removed. Its next attempt starts only after this one ends, so no other
+    /// gang can use its GPUs, and the cores and memory of both attempts count.
     pub(crate) fn occupy(&mut self, gang: AllocationId, claim: &Claim) {
         for pos in self.nodes_of_allocation(gang) {
             let node = self.view.node_at(pos);
@@ -210,7 +210,7 @@ impl Overlay<'_> {
         }
     }
 
-    /// Writes a node into the journal as it is before a move.
+    /// Records a node's state in the journal before a move.
     fn note(&mut self, pos: NodePos, node: Option<Box<DraftNode>>) -> (Room, Option<Gone>) {
         let (room, gone, kept) = (self.room(pos), self.gone(pos), self.kept(pos));
         self.journal.push(Before { pos, room, gone, kept, node });
@@ -228,7 +228,7 @@ impl Overlay<'_> {
     }
 }
 
-/// What is left free once workers of a claim have these GPUs.
+/// The free resources that remain after workers of a claim take these GPUs.
 fn less(room: Room, gpus: GpuMask, claim: &Claim, workers: u32) -> Room {
     let workers = i64::from(workers);
     let host = room.host.plus(-(claim.cpus as i64) * workers, -(claim.memory_mib as i64) * workers);

@@ -18,30 +18,32 @@ use crate::{
 pub(super) struct CellNode {
     /// GPUs that the queue's gangs could have if the queue had none.
     pub(super) all: GpuMask,
-    /// GPUs that the queue's gangs do not have.
+    /// The GPUs that the queue's gangs do not use.
     pub(super) open: GpuMask,
-    /// Cores and memory that they do not have.
+    /// The cores and memory that the queue's gangs do not use.
     pub(super) host: Host,
     /// The queue has a gang here.
     pub(super) used: bool,
-    /// A gang that begins now must have left by then, because a reservation begins.
+    /// A new gang must end by this time, because a reservation or a lease begins.
     pub(super) gone_by_ms: u64,
     guests: Vec<Guest>,
 }
 
-/// What stands or holds GPUs on the node without being guaranteed them.
+/// An allocation or a pending placement on the node that the guarantee does not cover.
 struct Guest {
     who: GuestId,
-    /// GPUs that it has, has a part of, or holds.
+    /// The GPUs that it uses, shares or has set aside.
     gpus: GpuMask,
     cpus: i64,
     memory_mib: i64,
     rank: Rank,
-    /// What a hold takes over from the leaving attempt of its job. It is part of `cpus` and `memory_mib`.
+    /// The resources that a pending placement inherits from its job's stopping attempt. They are included in `cpus` and
+    /// `memory_mib`.
     kept: Option<Kept>,
 }
 
-/// Cores and memory of a leaving attempt. They count for the hold of its job while that stays, and for the attempt otherwise.
+/// The cores and memory of a stopping attempt. They count for the job's pending placement while it exists, and
+/// otherwise for the attempt.
 #[derive(Clone, Copy)]
 struct Kept {
     attempt: GuestId,
@@ -56,7 +58,7 @@ impl Guest {
     }
 }
 
-/// In which order guests leave.
+/// The order in which guests are preempted.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Rank {
     Leaving,
@@ -65,7 +67,7 @@ enum Rank {
     Gang,
 }
 
-/// An allocation, or a job for which GPUs are held.
+/// An allocation, or a job with a pending placement.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum GuestId {
     Owner(AllocationId),
@@ -153,7 +155,7 @@ impl CellNode {
         space
     }
 
-    /// Whether there is room for so many workers beside all guests that are not leaving already.
+    /// Whether the workers fit without preempting another guest.
     pub(super) fn is_clear_for(&self, claim: &Claim, workers: u32) -> bool {
         let stay = self.guests.iter().filter(|guest| guest.rank > Rank::Leaving);
         let (mut open, mut host) = (self.open, self.host);
@@ -165,19 +167,19 @@ impl CellNode {
         !alone && u32::from(Fits::new(claim).on(open.count() as u8, host)) >= workers
     }
 
-    /// GPUs of guests that are gangs, or that are held for gangs.
+    /// The GPUs of guests that are gangs or pending placements.
     pub(super) fn gpus_of_gangs(&self) -> u32 {
         let gangs = self.guests.iter().filter(|guest| guest.rank >= Rank::Hold);
         gangs.fold(GpuMask::NONE, |mask, guest| mask.or(guest.gpus)).count()
     }
 
-    /// These guests got their notice for a gang of this plan.
+    /// Marks the guests that this plan preempts.
     pub(super) fn mark_stopping(&mut self, leaving: &BTreeSet<GuestId>) {
         let leaves = |guest: &&mut Guest| leaving.contains(&guest.who);
         self.guests.iter_mut().filter(leaves).for_each(|guest| guest.rank = Rank::Leaving);
     }
 
-    /// The node without the holds of these jobs.
+    /// The node without the pending placements of these jobs.
     pub(super) fn without(mut self, yielded: &BTreeSet<JobId>) -> CellNode {
         let gone =
             |guest: &Guest| matches!(guest.who, GuestId::Hold(job) if yielded.contains(&job));
@@ -194,7 +196,7 @@ impl CellNode {
         self.guests.iter_mut().find(|guest| guest.who == who)
     }
 
-    /// The guest at this position leaves. If it is a hold, what it took over counts for the leaving attempt again.
+    /// Returns the resources that a preempted pending placement had inherited to its job's stopping attempt.
     fn give_back(&mut self, at: usize) {
         let Some(kept) = self.guests[at].kept.take() else { return };
         self.guests[at].claim_more(kept, -1);
@@ -215,7 +217,7 @@ impl CellNode {
         self.host = self.host.plus(-there.cpus, -there.memory_mib);
     }
 
-    /// Gives GPUs to so many workers of the queue. Adds to `leave` the guests that must leave for them.
+    /// Assigns GPUs to workers of the queue, and adds the guests that must be preempted to `leave`.
     pub(super) fn take(
         &mut self,
         claim: &Claim,
@@ -253,7 +255,8 @@ impl CellNode {
         gpus
     }
 
-    /// Free GPUs first, then those of the guests that leave most easily. GPUs of one guest stay together.
+    /// Selects free GPUs first, and then those of the guests that are cheapest to preempt. The GPUs of one guest stay
+    /// together.
     fn cheapest(&self, count: u32) -> GpuMask {
         let mut open: Vec<_> = self
             .open

@@ -10,21 +10,21 @@ use rowen_state::{
 pub(super) struct Census<'a> {
     view: &'a Cluster,
     rows: BTreeMap<FillerId, Row>,
-    /// Allocations that this plan tells to end.
+    /// The allocations that this plan stops.
     evicted: BTreeSet<AllocationId>,
-    /// The lowest value of a filler that has instances.
+    /// The filler with the lowest value among those with instances.
     cheapest: Option<&'a Filler>,
 }
 
 #[derive(Default)]
 struct Row {
-    /// Instances that stay, with those that start and those for which GPUs are coming free.
+    /// The instances that keep running, start in this plan, or wait for GPUs that are being released.
     has: Headcount,
-    /// How many of these are new in this plan, and run the present specification.
+    /// How many of these are new in this plan, and run the current revision.
     new: u32,
-    /// GPUs are coming free for some of them.
+    /// Some instances wait for GPUs that are being released.
     is_promised_room: bool,
-    /// Instances were told to end for it before this plan, and have not gone yet.
+    /// Instances that an earlier plan evicted for this filler are still stopping.
     awaits: bool,
     /// Evictions for gangs in this plan.
     evictions: u64,
@@ -68,7 +68,7 @@ impl<'a> Census<'a> {
         self.rows[&filler.id].has
     }
 
-    /// Whether a filler is evicted as often as it accepts.
+    /// Whether a filler has reached its limit of evictions per hour.
     pub(super) fn is_at_eviction_limit(&self, filler: &Filler) -> bool {
         filler.is_worn_after(self.rows[&filler.id].evictions, self.view.now_ms())
     }
@@ -86,29 +86,29 @@ impl<'a> Census<'a> {
         self.cheapest.is_some_and(|cheapest| filler.outbids(cheapest))
     }
 
-    /// Whether instances are still there that were told to end for a filler.
+    /// Whether instances that were evicted for a filler are still stopping.
     pub(super) fn awaits(&self, filler: &Filler) -> bool {
         self.rows[&filler.id].awaits
     }
 
-    /// Whether GPUs that are coming free are kept for a filler.
+    /// Whether GPUs that are being released are set aside for a filler.
     pub(super) fn is_promised_room(&self, filler: &Filler) -> bool {
         self.rows[&filler.id].is_promised_room
     }
 
-    /// The instances of a filler that were there before this plan, and stay.
+    /// A filler's existing instances that are not stopping.
     pub(super) fn staying(&self, filler: &'a Filler) -> impl Iterator<Item = &'a Allocation> {
         self.view.instances_of(filler).filter(|one| one.stays() && !self.evicted.contains(&one.id))
     }
 
-    /// How many instances of the present specification do not serve yet.
+    /// How many instances of the current revision do not serve yet.
     pub(super) fn in_progress(&self, filler: &'a Filler) -> u32 {
         let warms =
             |one: &&Allocation| !filler.is_former(one) && !filler.serves(one, self.view.now_ms());
         self.rows[&filler.id].new + self.staying(filler).filter(warms).count() as u32
     }
 
-    /// How many instances may leave before a filler has only its minimum: of all, and of those that are ready.
+    /// How many of a filler's instances, and how many of its ready instances, exceed its minimum.
     pub(super) fn beyond_minimum(&mut self, filler: &'a Filler) -> (u32, u32) {
         let (all, least) = (self.has(filler).all(), filler.min_instances());
         if least == 0 {
@@ -117,7 +117,7 @@ impl<'a> Census<'a> {
         let count = || self.staying(filler).filter(|one| filler.is_ready(one)).count() as u32;
         let ready = self.rows[&filler.id].ready.unwrap_or_else(count);
         self.row_mut(filler.id).ready = Some(ready);
-        // An instance that tries a specification is no part of the minimum.
+        // The instance of a revision on trial does not count toward the minimum.
         let all = if filler.is_on_trial() { self.has(filler).earlier } else { all };
         (all.saturating_sub(least), ready.saturating_sub(least))
     }
@@ -129,13 +129,13 @@ impl<'a> Census<'a> {
         row.new += u32::from(revision == Revision::Present);
     }
 
-    /// Counts instances that will start when others have left.
+    /// Counts instances that will start when others have stopped.
     pub(super) fn will_start(&mut self, filler: &Filler, revision: Revision, count: u32) {
         (0..count).for_each(|_| self.starts(filler, revision));
         self.row_mut(filler.id).is_promised_room |= count > 0;
     }
 
-    /// Stops counting an instance that this plan tells to end.
+    /// Stops counting an instance that this plan stops.
     pub(super) fn leaves(&mut self, instance: &Allocation) {
         let filler = instance.owner.filler().and_then(|id| self.view.fillers().get(id));
         let filler = filler.expect("the caller checked that it is an instance");

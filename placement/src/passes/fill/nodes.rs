@@ -9,32 +9,33 @@ use crate::{
     capacity::{counts::Pool, draft::Draft, overlay::Overlay},
 };
 
-/// How long GPUs must have been free, and must stay so, for an instance.
+/// How long GPUs must have been free, and must stay available, for an instance.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Residency {
-    /// No gang has had them for so long.
+    /// The time since a gang last used the GPUs.
     settle_ms: u64,
-    /// No reservation wants them back for so long: an instance should serve for at least as long as it warms up.
+    /// The time until a reservation needs the GPUs. An instance should serve for at least as long as it warms up.
     least_ms: u64,
     /// The instance has private files, which an agent refuses while a buyer's job is on its node.
     avoids_buyers: bool,
 }
 
-/// Which instances may be told to end.
+/// The instances that may be evicted.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Victims {
-    /// Those of fillers that earn less. These keep their minimum, unless the room is for a minimum too.
+    /// Instances of lower-value fillers. These fillers keep their minimum, unless the new instances belong to a minimum
+    /// too.
     Cheaper,
-    /// The filler's own that run an earlier specification, as long as its minimum stays ready.
+    /// The filler's instances of an earlier revision, as long as its minimum stays ready.
     Own,
-    /// The filler's own that run an earlier specification, even if fewer than its minimum stay ready.
+    /// The filler's instances of an earlier revision, even if fewer than its minimum stay ready.
     OwnMinimum,
-    /// The filler's own that tries a specification, unless it is ready.
+    /// The filler's instance of a revision on trial, unless it is ready.
     Trial,
 }
 
 impl Victims {
-    /// Whether an instance of the filler that needs the room is one of them.
+    /// Whether one of the filler's own instances may be evicted.
     pub(super) fn has_own(self, filler: &Filler, instance: &Allocation) -> bool {
         match self {
             Victims::Cheaper => false,
@@ -47,29 +48,29 @@ impl Victims {
 /// In which round of a plan instances start.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Tier {
-    /// Old instances of the filler have left for them, or are about to.
+    /// Replacements for old instances that have stopped or are stopping.
     Owed,
-    /// They belong to the filler's minimum.
+    /// Instances within the filler's minimum.
     Minimum,
-    /// They are more than its minimum, and wait until GPUs have settled.
+    /// Instances beyond the minimum, which wait until GPUs have settled.
     Beyond,
 }
 
-/// What the next instances of a filler need.
+/// The requirements of a filler's next instances.
 pub(super) struct InstanceRequest<'a> {
     pub(super) filler: &'a Filler,
     pub(super) revision: Revision,
     pub(super) tier: Tier,
     pub(super) claim: Claim,
     pub(super) stay: Residency,
-    /// Where their specification has failed.
+    /// The nodes on which the revision has failed.
     pub(super) backoff: &'a Backoff,
     /// The keys of the files that they need.
     files: Vec<u128>,
 }
 
 impl<'a> InstanceRequest<'a> {
-    /// `None`: no instance of that specification may start now.
+    /// Returns `None` if no instance of the revision may start now.
     pub(super) fn of(
         draft: &mut Draft<'_>,
         filler: &'a Filler,
@@ -96,14 +97,14 @@ impl<'a> InstanceRequest<'a> {
         })
     }
 
-    /// The nodes on which no instance starts now, because the last ones have failed there.
+    /// The nodes that are in back-off after failed instances.
     pub(super) fn paused(&self, view: &Cluster) -> impl Iterator<Item = NodePos> {
         let nodes =
             self.backoff.nodes.keys().filter(|node| self.backoff.pauses(**node, view.now_ms()));
         nodes.filter_map(|node| view.pos_of(*node))
     }
 
-    /// Whether an instance may start on a node: it does not pause there, and no reservation or lease wants the node too soon.
+    /// Whether an instance may start on a node: it is not in back-off, and no reservation or lease needs it too soon.
     pub(super) fn may_begin(&self, draft: &Overlay<'_>, pos: NodePos) -> bool {
         let node = draft.rooms().node(pos);
         draft.view.kept_empty(node, self.stay.least_ms).is_none()
@@ -113,7 +114,7 @@ impl<'a> InstanceRequest<'a> {
             && (!self.stay.avoids_buyers || !has_buyers_job(draft.view, pos))
     }
 
-    /// GPUs of a node that will do as soon as they are free.
+    /// The GPUs of a node that are eligible once they are free.
     pub(super) fn gpus(&self, draft: &Overlay<'_>, pos: NodePos) -> GpuMask {
         match self.may_begin(draft, pos) {
             true => draft.settled(pos, self.stay.settle_ms),
@@ -121,8 +122,8 @@ impl<'a> InstanceRequest<'a> {
         }
     }
 
-    /// What speaks against a node, the worst first: how often instances have failed there, that a guarantee would not hold
-    /// there, and how many files it would have to fetch.
+    /// A node's sort key, most important first: failed instances, whether a guarantee would not apply there, and the
+    /// number of files to download.
     pub(super) fn penalty(&self, view: &Cluster, pos: NodePos) -> (u32, bool, usize) {
         let node = view.rooms().node(pos);
         let is_guaranteed =
@@ -153,8 +154,8 @@ fn has_buyers_job(view: &Cluster, pos: NodePos) -> bool {
     owners.any(|one| one.service.billed_to.is_some())
 }
 
-/// Nodes that hold instances, and how many each. Of those that are equally liked, the fullest comes first, and still is the fullest after it got an instance, so
-/// each node is filled up before the next.
+/// The nodes on which instances fit, with their number. Among nodes with equal penalties the fullest comes first, so
+/// each node is filled before the next.
 pub(super) fn candidates(
     draft: &mut Draft<'_>,
     request: &InstanceRequest<'_>,

@@ -21,7 +21,7 @@ use crate::capacity::{
 };
 
 impl<'a> Filling<'_, 'a> {
-    /// Keeps GPUs for up to `wanted` instances where instances are leaving already. Returns for how many.
+    /// Sets aside GPUs of stopping instances for up to `wanted` instances. Returns the number of instances.
     pub(super) fn await_leavers(&mut self, request: &InstanceRequest<'a>, wanted: u32) -> u32 {
         let view = self.draft.view;
         let leavers = view.stopping().filter(|one| one.owner.filler().is_some());
@@ -38,7 +38,7 @@ impl<'a> Filling<'_, 'a> {
         kept
     }
 
-    /// Tells instances to end until `wanted` more will have room, on those nodes first where that loses least.
+    /// Evicts instances until `wanted` more fit, starting with the cheapest nodes.
     pub(super) fn evict(&mut self, request: &InstanceRequest<'a>, mut wanted: u32, who: Victims) {
         if wanted == 0 || self.is_full() {
             return;
@@ -61,7 +61,7 @@ impl<'a> Filling<'_, 'a> {
         }
     }
 
-    /// Writes down that instances leave for a filler.
+    /// Records that instances are evicted for a filler.
     pub(super) fn make_room(&mut self, filler: &Filler, victims: Vec<AllocationId>, starts: u32) {
         if victims.is_empty() {
             return;
@@ -74,7 +74,7 @@ impl<'a> Filling<'_, 'a> {
         self.decisions.push(Decision::MakeRoom { filler: filler.id, victims, starts });
     }
 
-    /// The nodes on which such instances may be. For other fillers the rows of the view rule out most nodes.
+    /// The nodes that may have such victims. For other fillers' instances, the view's rows exclude most nodes.
     fn nodes_with(&self, request: &InstanceRequest<'a>, who: Victims) -> BTreeSet<NodePos> {
         let (draft, filler) = (&*self.draft, request.filler);
         let mut nodes: BTreeSet<NodePos> = match who {
@@ -97,7 +97,7 @@ impl<'a> Filling<'_, 'a> {
                 own.filter_map(|one| draft.view.pos_of(one.tasks[0].node)).collect()
             }
         };
-        // No instance leaves for a node on which the specification has failed. One that has served is forgiven one crash.
+        // Nothing is evicted on a node where the revision has failed. A revision that has served is allowed one crash.
         let has_served =
             request.revision == Revision::Fallback || filler.rollout.stage == Stage::Proven;
         let forgiven = u32::from(has_served && who == Victims::Cheaper);
@@ -108,7 +108,7 @@ impl<'a> Filling<'_, 'a> {
         nodes
     }
 
-    /// The cheapest victims on a node that make room for one instance, and what their eviction loses.
+    /// The cheapest victims on a node that make room for one instance, and their cost.
     fn offer(
         &mut self,
         request: &InstanceRequest<'a>,
@@ -149,7 +149,7 @@ impl<'a> Filling<'_, 'a> {
         Some((offer.loss_micros, offer.victims.iter().map(|one| one.allocation).collect()))
     }
 
-    /// A node without the GPUs on which an instance may not start, and the instances that are leaving it already.
+    /// A node without its ineligible GPUs, and its stopping instances.
     fn usable(
         &self,
         request: &InstanceRequest<'_>,
@@ -164,8 +164,8 @@ impl<'a> Filling<'_, 'a> {
         (node, leavers)
     }
 
-    /// Keeps room on a node for one instance, once `victims` and the instances that are leaving already have gone. Returns
-    /// how many instances that room holds: a GPU that is kept for a share holds several.
+    /// Sets aside capacity for one instance, which is available after `victims` and the stopping instances have ended.
+    /// Returns the number of instances that fit in it, which can be several for shares.
     fn keep(
         &mut self,
         request: &InstanceRequest<'_>,

@@ -12,7 +12,7 @@ use crate::{
     capacity::{draft::Draft, overlay::Overlay},
 };
 
-/// Shared GPUs with room for an instance: what is left of each, and where it is.
+/// The shared GPUs on which an instance fits: their remaining capacity, node and number.
 fn shared_rooms(draft: &Overlay<'_>, claim: &Claim) -> Vec<(u32, NodePos, u32)> {
     let mut rooms = Vec::new();
     for pos in draft.nodes_with_shares().filter(|pos| draft.admits(claim, *pos)) {
@@ -25,7 +25,7 @@ fn shared_rooms(draft: &Overlay<'_>, claim: &Claim) -> Vec<(u32, NodePos, u32)> 
     rooms
 }
 
-/// Starts up to `most` instances, and gives their places. `admits` is asked before each one is taken.
+/// Starts up to `most` instances, and returns their places. `admits` must accept the node of each one.
 pub(super) fn fill(
     draft: &mut Draft<'_>,
     request: &InstanceRequest<'_>,

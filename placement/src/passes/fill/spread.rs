@@ -25,8 +25,8 @@ pub(super) struct Spread<'a> {
 }
 
 impl<'a> Spread<'a> {
-    /// `None`: the filler does not spread, or the specification has its minimum. `started` are the nodes of the instances
-    /// that this plan has started before.
+    /// Returns `None` if the filler does not spread, or the revision has its minimum. `started` are the nodes of the
+    /// instances that this plan has started before.
     pub(super) fn of(
         view: &'a Cluster,
         request: &InstanceRequest<'a>,

@@ -18,35 +18,35 @@ use crate::capacity::{
     node::{DraftNode, Offer},
 };
 
-/// The fillers that leave.
+/// The selected victims.
 pub(super) struct Choice {
-    /// Sorted by the position of the node, then by id.
+    /// Sorted by the position of the node, then by ID.
     pub(super) victims: Vec<Victim>,
     pub(super) loss_micros: u128,
 }
 
-/// A filler instance that leaves.
+/// An instance to evict.
 #[derive(Clone, Copy)]
 pub(super) struct Victim {
     pos: NodePos,
     pub(super) allocation: AllocationId,
     loss_micros: u64,
     notice_ms: u64,
-    /// It is the only instance on its node, and the rows tell everything about it.
+    /// It is the node's only instance, so the rows describe it completely.
     pub(super) only: bool,
-    /// It was found not to be needed.
+    /// It was spared as unnecessary.
     stays: bool,
 }
 
-/// Workers on a node, and the fillers that leave there for them.
+/// The workers on a node, and the victims there.
 pub(super) struct OnNode<'c> {
     pub(super) pos: NodePos,
     pub(super) workers: u32,
     pub(super) victims: &'c [Victim],
 }
 
-/// Takes the offer that costs least for each worker, again and again. Then it spares every victim that a later offer made superfluous.
-/// What is free costs nothing and is taken first.
+/// Uses free capacity first, and then repeatedly accepts the offer with the lowest cost per worker. Finally, spares the
+/// victims that later offers have made unnecessary.
 pub(super) fn choose(search: &Search<'_, '_>, domain: DomainId) -> Option<Choice> {
     let workers = u64::from(search.ask.workers);
     let mut missing = workers.saturating_sub(search.free.within(domain)) as u32;
@@ -90,7 +90,7 @@ pub(super) fn choose(search: &Search<'_, '_>, domain: DomainId) -> Option<Choice
     Some(choice)
 }
 
-/// What each node offers beyond what is free on it, exactly or as a lower bound of the cost.
+/// Each node's first offer beyond its free capacity, with an exact cost or a lower bound.
 fn first_bids(search: &Search<'_, '_>, domain: DomainId, missing: u32) -> BinaryHeap<Reverse<Bid>> {
     let Search { draft, free, all, .. } = *search;
     let nodes = draft.nodes_of(domain).filter(|pos| all.at(*pos) > free.at(*pos));
@@ -114,7 +114,7 @@ fn bounded(micros: u128) -> u64 {
 }
 
 impl Search<'_, '_> {
-    /// What one worker more than fit now costs on a node at least. Further ones cost no less each.
+    /// A lower bound on the cost of each additional worker on a node.
     fn bound_of_next(&self, pos: NodePos) -> u64 {
         let needs = (self.free.at(pos) + 1) * self.ask.claim.gpus;
         let lacks = needs.saturating_sub(self.draft.free_at(pos));
@@ -134,7 +134,7 @@ impl Search<'_, '_> {
         }
     }
 
-    /// Whether a look at who is on a node confirms what its rows told.
+    /// Whether a node's allocations confirm what its rows say.
     fn owners_agree(&self, bid: &Bid) -> bool {
         let view = self.draft.view;
         let beside = view.rooms().shared(bid.pos);
@@ -149,7 +149,7 @@ impl Search<'_, '_> {
         })
     }
 
-    /// Workers that a node holds once its victims have left, except those that are spared after all and the one named by `but`.
+    /// The workers that fit on a node after its victims have stopped, except for the spared victims and `but`.
     fn room_at(&self, pos: NodePos, victims: &[Victim], but: Option<AllocationId>) -> u32 {
         let gone = victims.iter().filter(|one| !one.stays && Some(one.allocation) != but);
         match gone.clone().next() {
@@ -162,7 +162,7 @@ impl Search<'_, '_> {
     }
 }
 
-/// A node for which it was loaded who is on it.
+/// A node whose allocations are loaded.
 struct LoadedNode<'d> {
     pos: NodePos,
     /// Workers that fit now.
@@ -210,7 +210,7 @@ impl<'d> LoadedNode<'d> {
     }
 }
 
-/// What some more workers on a node cost.
+/// The cost of additional workers on a node.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Bid {
     micros: u64,
@@ -222,15 +222,15 @@ struct Bid {
 /// What a bid is based on.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Of {
-    /// The only instance of the node leaves.
+    /// The eviction of the node's only instance.
     Only,
-    /// A lower bound, because it is not loaded who is on the node.
+    /// A lower bound, because the node's allocations are not loaded.
     Bound,
-    /// An offer of a node for which that is loaded.
+    /// An offer of a loaded node.
     Offer { loaded: u32, offer: u32 },
 }
 
-/// Sorted by the cost for each worker. Of equal bids an exact one goes before a bound, then the one with more workers, then the first node.
+/// Orders bids by cost per worker. Ties go to an exact bid, then to more workers, then to the first node.
 impl Ord for Bid {
     fn cmp(&self, other: &Self) -> Ordering {
         let mine = u128::from(self.micros) * u128::from(other.more);
@@ -249,12 +249,12 @@ impl PartialOrd for Bid {
 }
 
 impl Choice {
-    /// The last victim has left after this time at the latest.
+    /// The longest grace period of the victims.
     pub(super) fn notice_ms(&self) -> u64 {
         self.victims.iter().map(|victim| victim.notice_ms).max().unwrap_or(0)
     }
 
-    /// Spares victims, the dearest first, as long as the domain still holds the gang.
+    /// Spares victims, the costliest first, as long as the domain still holds the gang.
     fn drop_superfluous(&mut self, search: &Search<'_, '_>, domain: DomainId) {
         let freed = self.by_node().map(|(pos, victims)| {
             u64::from(search.room_at(pos, victims, None)) - u64::from(search.free.at(pos))
@@ -268,7 +268,7 @@ impl Choice {
         self.loss_micros = self.victims.iter().map(|victim| u128::from(victim.loss_micros)).sum();
     }
 
-    /// Looks at each victim once. Gives whether one was spared.
+    /// Considers each victim once. Returns whether any was spared.
     fn drop_costliest(&mut self, search: &Search<'_, '_>, spare: &mut u64) -> bool {
         let costliest = |at: &usize| {
             let Victim { loss_micros, pos, allocation, .. } = self.victims[*at];
@@ -303,8 +303,8 @@ impl Choice {
         nodes.map(|victims| (victims[0].pos, victims))
     }
 
-    /// The gang's nodes in rank order. Nodes with victims are filled first, so that no victim leaves in vain, then those with the most
-    /// room.
+    /// The gang's nodes in rank order. Nodes with victims are filled first, so that no eviction is wasted. The nodes
+    /// with the most capacity follow.
     pub(super) fn nodes(
         &self,
         search: &Search<'_, '_>,

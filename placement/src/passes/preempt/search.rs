@@ -15,13 +15,13 @@ pub(super) struct Search<'d, 'a> {
     pub(super) ask: &'d Ask,
     /// Workers that fit now.
     pub(super) free: &'d Counts,
-    /// Workers that fit once every filler has left.
+    /// The workers that fit after all fillers are evicted.
     pub(super) all: &'d Counts,
     pub(super) bounds: &'d CostBounds,
 }
 
 impl<'d, 'a> Search<'d, 'a> {
-    /// The draft has counted both.
+    /// The draft must have current counts for both pools.
     pub(super) fn new(draft: &'d Draft<'a>, ask: &'d Ask) -> Self {
         let all = draft.counted(&ask.claim, Pool::Evicted);
         let free = draft.counted(&ask.claim, Pool::Free);

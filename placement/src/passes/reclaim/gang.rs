@@ -2,13 +2,13 @@
 
 use rowen_state::{Allocation, Cluster, Job};
 
-/// A gang that runs.
+/// A running gang.
 #[derive(Clone, Copy)]
 pub(crate) struct Gang<'a> {
     pub(crate) job: &'a Job,
     pub(crate) allocation: &'a Allocation,
-    /// Some of its GPUs are in a shape that its queue is guaranteed, and that the gang it would leave for has no right to. It would come
-    /// back there at once, and the other gang would have to leave in turn.
+    /// Some of its GPUs are in a guaranteed shape of its own queue, but not of the waiting gang's. It would reclaim
+    /// them immediately, and preempt that gang in turn.
     pub(super) returns_home: bool,
 }
 
@@ -18,7 +18,7 @@ impl<'a> Gang<'a> {
         Some(Gang { job, allocation, returns_home: false })
     }
 
-    /// When it has left at the latest if it is preempted as soon as its minimum run time allows.
+    /// Its latest end if it is preempted as soon as its minimum run time allows.
     pub(super) fn leaves_by_ms(&self, view: &Cluster) -> u64 {
         let preempted_ms =
             view.protected_until_ms(self.allocation, &self.job.spec) + self.allocation.notice_ms;
