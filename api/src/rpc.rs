@@ -4,6 +4,7 @@
 //! awaits the call. Here, messages cross that machinery as bytes and the transport is boxed, so it is compiled only
 //! once. The protocol on the wire is unchanged.
 
+mod body;
 mod client;
 mod codec;
 mod server;

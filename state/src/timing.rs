@@ -11,13 +11,15 @@ const KILL_MS: std::ops::RangeInclusive<u64> = 500..=600_000;
 const MAX_DRIFT_PPM: u64 = 100_000;
 /// An agent must be able to miss two heartbeats and keep its lease.
 const HEARTBEATS_A_LEASE: u64 = 3;
+/// The total rate of heartbeats above which their interval is lengthened.
+const HEARTBEATS_PER_S: u64 = 6_000;
 
 /// How long things may take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Timing {
     /// How long an agent may run tasks without a leader that a quorum has confirmed.
     pub node_lease_ms: u64,
-    /// The time between two heartbeats of an agent.
+    /// The shortest time between two heartbeats of an agent. See [`Timing::heartbeat_interval_ms`].
     pub heartbeat_ms: u64,
     /// The longest time from SIGKILL until the processes are gone.
     pub kill_ms: u64,
@@ -38,6 +40,13 @@ pub struct InForce {
 }
 
 impl Timing {
+    /// The time between two heartbeats in a cluster of this size. A leader's CPU time is mostly spent on heartbeats, so
+    /// a large cluster sends them less often, but at least four times per heartbeat timeout.
+    pub fn heartbeat_interval_ms(&self, nodes: usize) -> u64 {
+        let affordable_ms = nodes as u64 * 1_000 / HEARTBEATS_PER_S;
+        self.heartbeat_ms.max(affordable_ms.min(self.node_lease_ms / 4))
+    }
+
     /// Checks all values, and returns the first error.
     pub fn validate(&self) -> Result<(), FieldError> {
         let error =
@@ -81,5 +90,22 @@ impl Timing {
             ("kill_ms", self.kill_ms),
             ("drift_ppm", self.drift_ppm),
         ]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn large_clusters_send_heartbeats_less_often() {
+        let usual =
+            Timing { node_lease_ms: 10_000, heartbeat_ms: 1_000, kill_ms: 2_000, drift_ppm: 0 };
+        let sizes = [1, 6_000, 12_000, 16_384];
+        assert_eq!(
+            sizes.map(|nodes| usual.heartbeat_interval_ms(nodes)),
+            [1_000, 1_000, 2_000, 2_500]
+        );
+        assert_eq!(Timing { heartbeat_ms: 3_000, ..usual }.heartbeat_interval_ms(16_384), 3_000);
     }
 }

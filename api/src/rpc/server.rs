@@ -6,8 +6,8 @@ use tokio_stream::{Stream, StreamExt as _};
 use tonic::{Request, Response, Status, Streaming, body::Body, codegen::BoxFuture, server::Grpc};
 use tower::service_fn;
 
-use super::codec::WireCodec;
 use super::{BoxStream, Reply, Wire};
+use super::{body::Unbuffered, codec::WireCodec};
 
 /// The pending HTTP response to an RPC.
 pub(crate) type Served = BoxFuture<http::Response<Body>, Infallible>;
@@ -62,7 +62,9 @@ impl Limits {
         service: Arc<T>,
         method: Method<T, Streaming<Q>, impl Stream<Item = Result<A, Status>> + Send + 'static>,
     ) -> Served {
-        self.receive_many(request, handler(service, method, Ok, many))
+        let decode = |body| Streaming::new_request(WireCodec::new(), body, None, self.decoding);
+        let mut handler = handler(service, method, Ok, many);
+        respond(handler(Request::from_http(request.map(decode))))
     }
 
     #[inline(never)]
@@ -83,6 +85,23 @@ impl Limits {
     fn grpc<Q: Wire>(self) -> Grpc<WireCodec<Q>> {
         Grpc::new(WireCodec::new()).apply_max_message_size_config(self.decoding, self.encoding)
     }
+}
+
+#[inline(never)]
+fn respond(reply: Reply<'static, Encoded>) -> Served {
+    Box::pin(async move {
+        let (metadata, messages, extensions) = match reply.await {
+            Ok(response) => response.into_parts(),
+            Err(status) => return Ok(status.into_http()),
+        };
+        let mut response = http::Response::new(Body::new(Unbuffered(Some(messages))));
+        (*response.headers_mut(), *response.extensions_mut()) =
+            (metadata.into_headers(), extensions);
+        response
+            .headers_mut()
+            .insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
+        Ok(response)
+    })
 }
 
 /// The response to a path that the service does not have.

@@ -217,7 +217,11 @@ impl Invariant {
             Check::KeyOfBuyer | Check::SumsCurrent | Check::TokensOwed => {
                 Invariant::TokensBilledOnce
             }
-            Check::MarketDerived | Check::KeysDerived => Invariant::SnapshotReplays,
+            Check::MarketDerived
+            | Check::KeysDerived
+            | Check::GangsDerived
+            | Check::InstancesDerived
+            | Check::VictimsDerived => Invariant::SnapshotReplays,
             Check::IdsOnce | Check::KeysUnique => Invariant::Once,
             Check::PortOnce
             | Check::RestartsAsked

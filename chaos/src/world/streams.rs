@@ -235,6 +235,7 @@ fn from_agent(message: ToLeader, machine: MachineAt, gpus: u32, node: String) ->
                 said_ms,
                 unlimited: String::new(),
                 takes_texts: true,
+                takes_host_lists: true,
                 has_sessions: true,
                 runs_checks: false,
                 witness_key: vec![machine as u8; if is_older { 0 } else { 32 }],

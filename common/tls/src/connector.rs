@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeMap,
     io,
+    net::Ipv4Addr,
     path::Path,
     pin::Pin,
     sync::{Arc, Mutex, PoisonError},
@@ -14,7 +15,7 @@ use hyper_util::rt::TokioIo;
 use rustls::{AlertDescription, pki_types::ServerName};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
-    net::TcpStream,
+    net::{TcpSocket, TcpStream},
 };
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use tonic::{
@@ -33,6 +34,7 @@ pub struct Connector {
     refusal: Refusal,
     revoked: Arc<Mutex<Revoked>>,
     is_for_raft: bool,
+    source: Option<Ipv4Addr>,
 }
 
 /// The application protocol (ALPN) that Raft's connections offer in addition to HTTP/2. No server
@@ -62,6 +64,12 @@ impl Connector {
         Connector { is_for_raft: true, ..self.clone() }
     }
 
+    /// A copy that connects from this local address, for a process that needs more connections than
+    /// one address has ports. With TLS, the replicas must then be given as IPv4 addresses.
+    pub fn with_source(self, source: Ipv4Addr) -> Connector {
+        Connector { source: Some(source), ..self }
+    }
+
     /// The credentials with which it connects.
     pub fn credentials(&self) -> Option<&Arc<Credentials>> {
         self.own.as_ref()
@@ -79,7 +87,7 @@ impl Connector {
     /// Connects to an `http://` endpoint, whose own timeout holds for the handshake, too.
     pub async fn connect(&self, endpoint: &Endpoint) -> Result<Channel, Error> {
         match self.own {
-            None => endpoint.connect().await,
+            None => endpoint.clone().local_address(self.source.map(Into::into)).connect().await,
             Some(_) => {
                 let connector = self.clone();
                 let secure = service_fn(move |uri| connector.clone().secure(uri));
@@ -92,7 +100,7 @@ impl Connector {
     /// connection is lost.
     pub fn connect_lazy(&self, endpoint: &Endpoint) -> Channel {
         match self.own {
-            None => endpoint.connect_lazy(),
+            None => endpoint.clone().local_address(self.source.map(Into::into)).connect_lazy(),
             Some(_) => {
                 let connector = self.clone();
                 let secure = service_fn(move |uri| connector.clone().secure(uri));
@@ -127,7 +135,14 @@ impl Connector {
             .own
             .as_ref()
             .ok_or_else(|| io::Error::other("no TLS credentials are configured"))?;
-        let stream = TcpStream::connect(addr).await?;
+        let stream = match self.source {
+            None => TcpStream::connect(addr).await?,
+            Some(source) => {
+                let socket = TcpSocket::new_v4()?;
+                socket.bind((source, 0).into())?;
+                socket.connect(addr.parse().map_err(io::Error::other)?).await?
+            }
+        };
         stream.set_nodelay(true)?;
         let name = ServerName::try_from(SERVER_NAME).expect("SERVER_NAME is a valid DNS name");
         let mut config = own.client();

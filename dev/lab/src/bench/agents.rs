@@ -1,16 +1,16 @@
 //! Runs thousands of simulated agents in one process. Each has its own connection, and uses the production agent's
 //! connection, timing and core. It launches no processes: a task starts, becomes ready and stops instantly.
 //!
-//! The agents write nothing to disk, keep no host lists and report no usage. They confirm witnesses and testify, which
-//! costs the leader time, but never ask each other to vouch.
+//! The agents write nothing to disk, keep no host lists and report no usage. Witnesses vouch for each other
+//! through channels instead of signed datagrams.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::Result;
 use prost::Message as _;
-use rowen_agent::core::{Action, Core, Fence, Phase, Saved, StaleTerm, Task, TaskKey};
+use rowen_agent::core::{Action, Core, Fence, Phase, Request, Saved, StaleTerm, Task, TaskKey};
 use rowen_agent::stream::{self, Link, RESEND_MS, leader::Leader};
 use rowen_agent::{Simulate, clock, discover, wire};
 use rowen_api::v1::{self, agent_message, server_message};
@@ -21,6 +21,8 @@ use tokio::task::{AbortHandle, JoinSet};
 
 /// The time between two turns of an agent that has no leader.
 const TICK_MS: u64 = 500;
+/// The time between the starts of two agents. Their connection attempts share the machine's cores with the replicas.
+const START_SPACING: Duration = Duration::from_micros(500);
 /// The exit code of a task that was told to stop.
 const TERMINATED: i32 = 143;
 /// The port of the filler instance on GPU 0. No simulated port is ever opened.
@@ -73,6 +75,30 @@ struct Machine {
     servers: Arc<[String]>,
     connector: Connector,
     observer: Arc<dyn Observer>,
+    /// The inbox of each agent's current boot, by number.
+    inboxes: Arc<Mutex<BTreeMap<usize, mpsc::Sender<Input>>>>,
+}
+
+/// An event in an agent's inbox.
+enum Input {
+    Link(Link),
+    /// The agent with this number asks for a vouch. The last field is this witness's position in that agent's set.
+    Asked(usize, Request, usize),
+    Vouched(Request, usize),
+}
+
+impl From<Link> for Input {
+    fn from(link: Link) -> Input {
+        Input::Link(link)
+    }
+}
+
+impl Machine {
+    /// Like a datagram, the input is lost if the other agent is off or busy.
+    fn send(&self, to: usize, input: Input) {
+        let inbox = self.inboxes.lock().expect("no holder panics").get(&to).cloned();
+        let _ = inbox.map(|inbox| inbox.try_send(input));
+    }
 }
 
 impl Agents {
@@ -86,6 +112,7 @@ impl Agents {
         let connectors = nodes.iter().map(|node| group.agent_connector(&node.name));
         let connectors: Vec<Connector> = connectors.collect::<Result<_>>()?;
         let servers: Arc<[String]> = group.addrs().into();
+        let inboxes = Arc::default();
         let mut agents = Agents { tasks: JoinSet::new(), machines: Vec::new() };
         for (number, (node, connector)) in nodes.iter().zip(connectors).enumerate() {
             let gpus = Simulate {
@@ -94,8 +121,16 @@ impl Agents {
                 memory_mib: node.gpu_memory_mib,
             };
             let (node, servers, observer) = (node.name.clone(), servers.clone(), observer.clone());
-            let machine = Machine { number, node, gpus, boots: 0, servers, connector, observer };
-            let task = agents.tasks.spawn(Shell::new(machine.clone()).run());
+            // With one source address, the kernel's search for a free port would dominate large runs.
+            let connector = connector.with_source([127, 0, 1, number as u8 | 1].into());
+            let inboxes = Arc::clone(&inboxes);
+            let machine =
+                Machine { number, node, gpus, boots: 0, servers, connector, observer, inboxes };
+            let shell = Shell::new(machine.clone());
+            let task = agents.tasks.spawn(async move {
+                tokio::time::sleep(START_SPACING * number as u32).await;
+                shell.run().await;
+            });
             agents.machines.push((machine, task));
         }
         Ok(agents)
@@ -172,6 +207,8 @@ impl Shell {
 
     async fn run(mut self) {
         let (links_in, mut links) = mpsc::channel(256);
+        let Machine { number, inboxes, .. } = &self.machine;
+        inboxes.lock().expect("no holder panics").insert(*number, links_in.clone());
         let (servers, connector) = (self.machine.servers.to_vec(), self.machine.connector.clone());
         let link = stream::run(servers, connector, links_in);
         tokio::pin!(link);
@@ -181,12 +218,12 @@ impl Shell {
                     let why = end.err().map(|error| format!("{error:#}")).unwrap_or_default();
                     return self.fault(format!("the agent exited: {why}"));
                 }
-                Some(link) = links.recv() => self.on_link(link),
+                Some(input) = links.recv() => self.on_input(input),
                 () = tokio::time::sleep(self.until_next()) => {}
             }
             // Messages that arrived together lead to one report.
-            while let Ok(link) = links.try_recv() {
-                self.on_link(link);
+            while let Ok(input) = links.try_recv() {
+                self.on_input(input);
             }
             self.turn();
         }
@@ -199,6 +236,32 @@ impl Shell {
         let beat = self.leader.next_heartbeat_ms().unwrap_or(now + TICK_MS);
         let resend = if self.reports.is_empty() { u64::MAX } else { now + RESEND_MS };
         Duration::from_millis(end.min(beat).min(resend).saturating_sub(now))
+    }
+
+    fn on_input(&mut self, input: Input) {
+        match input {
+            Input::Link(link) => self.on_link(link),
+            Input::Asked(by, request, position) => {
+                if self.core.outage.vouch(clock::boottime_ms()) {
+                    self.machine.send(by, Input::Vouched(request, position));
+                }
+            }
+            Input::Vouched(request, position) => {
+                self.core.vouched(request, Some(position), clock::boottime_ms());
+            }
+        }
+    }
+
+    /// A witness's key starts with its agent's number.
+    fn ask_witnesses(&mut self, now: u64) {
+        let Some(request) = self.core.ask(now) else { return };
+        let witnesses = self.core.outage.set().into_iter().flat_map(|set| &set.witnesses);
+        for (position, witness) in witnesses.enumerate() {
+            let Some(number) = witness.key.first_chunk() else { continue };
+            let asked = Input::Asked(self.machine.number, request, position);
+            self.machine.send(u64::from_le_bytes(*number) as usize, asked);
+        }
+        self.core.vouched(request, None, now);
     }
 
     fn on_link(&mut self, link: Link) {
@@ -303,6 +366,7 @@ impl Shell {
             self.ends.remove(&(at, key));
             self.core.observe(key, Phase::Exited { code: 0, message: String::new() });
         }
+        self.ask_witnesses(now);
         if !self.is_settled || !self.core.holds_lease(now) {
             self.reconcile(now);
         }

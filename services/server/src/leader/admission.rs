@@ -1,8 +1,8 @@
-//! Rate-limits agent connections, which all arrive at once after a leader change.
+//! Limits the registrations of agents, which all connect at once after a leader change.
 //!
-//! The leader assigns time slots at fixed intervals. If no slot is free, it reserves a later slot and returns the retry
-//! time to the agent. Thousands of agents therefore connect no faster than the leader can handle, and none is deferred
-//! twice unless the leader falls behind. This module performs no IO: the time is an argument, in milliseconds on the boot clock.
+//! An agent must wait if too many others are still registering. If the operator has also set a rate, the leader assigns
+//! time slots at fixed intervals, and reserves a later slot for an agent that finds none free. This module performs no
+//! IO: the time is an argument, in milliseconds on the boot clock.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -12,18 +12,10 @@ use rowen_state::NodeId;
 const BURST: u64 = 64;
 /// How long after its moment an agent may come. If it comes later, it has to ask for a new one.
 const LATE_US: u64 = 10_000_000;
-/// The least number of agents that may connect per second, however small the cluster is.
-const LEAST_PER_S: u64 = 1_000;
 /// The number of agents that may be registering at once. It is reached only if the leader is overloaded.
 const BACKLOG: usize = 2_048;
-/// How long an agent waits if the backlog is full.
+/// The shortest wait if the backlog is full. Agents wait up to twice as long, so that they do not return together.
 const BACKLOG_RETRY_MS: u64 = 500;
-
-/// How many agents must connect per second so that all of them are back within a quarter of their node lease. The rest
-/// of the lease has to cover the election, and the time since each lease was last renewed.
-pub(crate) fn enough_per_s(nodes: usize, node_lease_ms: u64) -> u64 {
-    (nodes as u64 * 4_000).div_ceil(node_lease_ms.max(1)).max(LEAST_PER_S)
-}
 
 /// The moments that were handed out.
 #[derive(Debug, Default)]
@@ -45,12 +37,13 @@ impl Admission {
         &mut self,
         node: NodeId,
         now_ms: u64,
-        per_s: u64,
+        per_s: Option<u64>,
     ) -> Result<Handshake, u64> {
         if Arc::strong_count(&self.handshakes.0) > BACKLOG {
-            return Err(BACKLOG_RETRY_MS);
+            return Err(BACKLOG_RETRY_MS + u64::from(node.0) % BACKLOG_RETRY_MS);
         }
-        self.ask(node, now_ms, per_s).map(|()| self.handshakes.clone())
+        per_s.map_or(Ok(()), |per_s| self.ask(node, now_ms, per_s))?;
+        Ok(self.handshakes.clone())
     }
 
     /// Whether the agent of a node may connect now. The error says in how many milliseconds it may.
@@ -154,17 +147,10 @@ mod tests {
     #[test]
     fn a_leader_that_falls_behind_admits_no_more_agents() {
         let mut admission = Admission::default();
-        let mut begin = |at: u64| admission.begin(NodeId(at as u32), NOW_MS + at, 1_000);
+        let mut begin = |at: u64| admission.begin(NodeId(at as u32), NOW_MS, None);
         let mut open: Vec<Handshake> = (0..BACKLOG as u64).map(|at| begin(at).unwrap()).collect();
         assert_eq!(begin(5_000).err(), Some(BACKLOG_RETRY_MS));
         open.pop();
         assert!(begin(5_001).is_ok());
-    }
-
-    #[test]
-    fn the_rate_grows_with_the_fabric() {
-        assert_eq!(enough_per_s(1_000, 10_000), 1_000);
-        assert_eq!(enough_per_s(16_384, 10_000), 6_554);
-        assert_eq!(enough_per_s(16_384, 0), 65_536_000);
     }
 }

@@ -67,6 +67,8 @@ pub(crate) struct Connection {
     registered: u64,
     /// The timing that the agent was given.
     pub(crate) timing: Timing,
+    /// The interval between its heartbeats.
+    pub(crate) heartbeat_ms: u64,
     machine: Machine,
     outgoing: mpsc::Sender<Item>,
     /// Whether an update is already queued.
@@ -121,6 +123,7 @@ impl Connection {
             came,
             registered: view.applied(),
             timing,
+            heartbeat_ms: timing.heartbeat_interval_ms(view.nodes().len()),
             machine,
             outgoing,
             is_update_due: AtomicBool::new(false),
@@ -199,7 +202,12 @@ impl Sessions {
     }
 
     /// Lets an agent register now, or returns the number of milliseconds that it must wait.
-    pub(crate) fn admit(&self, node: NodeId, now_ms: u64, per_s: u64) -> Result<Handshake, u64> {
+    pub(crate) fn admit(
+        &self,
+        node: NodeId,
+        now_ms: u64,
+        per_s: Option<u64>,
+    ) -> Result<Handshake, u64> {
         self.table().admission.begin(node, now_ms, per_s)
     }
 

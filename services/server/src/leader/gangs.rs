@@ -20,6 +20,8 @@ pub(crate) struct Gangs(Mutex<BTreeMap<AllocationId, Arc<Gang>>>);
 
 pub(crate) struct Gang {
     pub(crate) rendezvous: v1::Rendezvous,
+    /// The encoded size of `rendezvous`.
+    pub(crate) bytes: usize,
     /// The compressed lists of `rendezvous`. `None` for a small gang.
     pub(crate) host_list: Option<v1::HostList>,
     pub(crate) hints: BTreeMap<String, String>,
@@ -33,7 +35,8 @@ impl Gangs {
                 let deflated = host_list::compress(&rendezvous);
                 v1::HostList { key: xxh3_128(&deflated).to_le_bytes().to_vec(), deflated }
             });
-            Arc::new(Gang { rendezvous, host_list, hints: convert::hints(view, allocation) })
+            let bytes = prost::Message::encoded_len(&rendezvous);
+            Arc::new(Gang { rendezvous, bytes, host_list, hints: convert::hints(view, allocation) })
         };
         if allocation.tasks.len() <= SMALL_WORKERS {
             return build(false);

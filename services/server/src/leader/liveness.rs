@@ -231,7 +231,9 @@ impl Watch {
         // rarely follows from the earlier interval between heartbeats, and not from the earlier lease. After a restore
         // that may be of any length.
         let earlier = cluster.meta().timing.and_then(|in_force| in_force.earlier);
-        let beats_ms = earlier.map_or(0, |earlier| earlier.heartbeat_ms * BEATS_A_LEASE);
+        let beats_ms = earlier.map_or(0, |earlier| {
+            earlier.heartbeat_interval_ms(cluster.nodes().len()) * BEATS_A_LEASE
+        });
         let lease_ms = self.timing.node_lease_ms.max(beats_ms);
         let Timing { kill_ms, drift_ppm, .. } =
             earlier.map_or(self.timing, |earlier| earlier.widest(self.timing));

@@ -86,7 +86,7 @@ impl Round {
                 .then_some(WitnessChange::Confirm(next.index));
         }
         // A node that has just died would never confirm, and would then need two majorities.
-        if now_ms > contact.last_ms + 2 * timing.heartbeat_ms {
+        if now_ms > contact.last_ms + 2 * timing.heartbeat_interval_ms(view.nodes().len()) {
             return None;
         }
         let chosen =

@@ -79,16 +79,20 @@ impl<'a> Draft<'a> {
     pub(super) fn cost(&self, sent: &SentData) -> Duration {
         let leases = self.desired.tasks.iter().filter_map(|task| task.lease_access.as_ref());
         let mut names: usize = leases.map(|access| 3 * access.peers.len()).sum();
-        let mut new_lists = BTreeMap::new();
+        let (mut new_lists, mut bytes) = (BTreeMap::new(), 0);
         for (_, gang) in &self.launches {
             let Rendezvous { hosts, nodes, distinct_hosts, .. } = &gang.rendezvous;
             match gang.host_list.as_ref().filter(|_| self.machine.takes_host_lists) {
                 Some(list) if sent.host_lists.contains(&list.key) => {}
                 Some(list) => drop(new_lists.insert(&list.key, list.deflated.len())),
-                None => names += hosts.len() + nodes.len() + distinct_hosts.len(),
+                None => {
+                    names += hosts.len() + nodes.len() + distinct_hosts.len();
+                    bytes += gang.bytes;
+                }
             }
         }
-        pacer::cost_of_names(names) + pacer::cost_of_bytes(new_lists.values().sum())
+        pacer::cost_of_names(names)
+            + pacer::cost_of_bytes(bytes + new_lists.values().sum::<usize>())
     }
 
     /// Adds the shared data that the agent lacks to `messages`, and returns the desired state, which must follow them.

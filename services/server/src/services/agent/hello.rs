@@ -23,7 +23,7 @@ use crate::{
     consensus::timing,
     convert,
     leader::{
-        admission::{Handshake, enough_per_s},
+        admission::Handshake,
         agents::{
             Connection, Machine,
             outgoing::{Item, Updater},
@@ -149,11 +149,9 @@ fn check_node(
     convert::node_report(node.id, hello).map_err(|error| permanent(error.to_string()))
 }
 
-/// Limits the rate of registrations. After a leader change, thousands of agents connect at once.
+/// Limits concurrent registrations. After a leader change, thousands of agents connect at once.
 fn admit(server: &Server, leading: &Leading, node: NodeId) -> Result<Handshake, v1::Refused> {
-    let view = server.view();
-    let enough = || enough_per_s(view.nodes().len(), timing::in_force(server, &view).node_lease_ms);
-    let per_s = server.config.agents_per_s.unwrap_or_else(enough);
+    let per_s = server.config.agents_per_s;
     leading.sessions.admit(node, boot_ms(), per_s).map_err(|retry_after_ms| v1::Refused {
         why: "too many agents are connecting at once".into(),
         retry_after_ms,
@@ -168,7 +166,7 @@ fn welcome(view: &Cluster, node: NodeId, term: u64, timing: Timing) -> v1::Welco
         next_witnesses: witnessing.and_then(|of| convert::witness_set_id(view, of.next.as_ref()?)),
         term,
         node_lease_ms: timing.node_lease_ms,
-        heartbeat_ms: timing.heartbeat_ms,
+        heartbeat_ms: timing.heartbeat_interval_ms(view.nodes().len()),
         kill_ms: timing.kill_ms,
         hears_gpu_health: true,
         accepts_port_health: true,

@@ -11,7 +11,7 @@ use std::{
 use futures::StreamExt as _;
 use rowen_api::v1::{self, agent_message::Kind};
 use rowen_raft::task;
-use rowen_state::{Allocation, AllocationId, Command, Feature, NodeId, Owner, Timing};
+use rowen_state::{Allocation, AllocationId, Command, Feature, NodeId, Owner};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::Incoming;
@@ -103,8 +103,8 @@ impl Session {
     async fn serve(&mut self, mut first: Option<Kind>, mut incoming: Incoming) -> Option<()> {
         // An older agent's heartbeats wait behind its log chunks. This is how long all readers of the node's logs may
         // delay them together.
-        let Timing { heartbeat_ms, node_lease_ms, .. } = self.connection.timing;
-        let all = Duration::from_millis((3 * heartbeat_ms).min(node_lease_ms / 3));
+        let Connection { heartbeat_ms, timing, .. } = *self.connection;
+        let all = Duration::from_millis((3 * heartbeat_ms).min(timing.node_lease_ms / 3));
         let (mut patience, mut ports_match, mut replicas) = (all, true, Vec::new());
         loop {
             let kind = match first.take() {
@@ -212,8 +212,8 @@ impl Session {
 
     /// Records the progress of running tasks. Only a hang is logged.
     fn progress(&self, tasks: &[v1::TaskProgress]) {
-        let Connection { node, number, timing, .. } = *self.connection;
-        let from = Reporter { node, came: number, heartbeat_ms: timing.heartbeat_ms };
+        let Connection { node, number, heartbeat_ms, .. } = *self.connection;
+        let from = Reporter { node, came: number, heartbeat_ms };
         for task in tasks {
             let view = self.server.view();
             let command = lock(&self.leading.progress).report(&view, from, task, boot_ms());
