@@ -35,6 +35,7 @@ macro_rules! targets {
 
 targets! {
     agent_check_output "../services/agent/fuzz/fuzz_targets/check_output.rs"
+    agent_host_list "../services/agent/fuzz/fuzz_targets/host_list.rs"
     agent_links "../services/agent/fuzz/fuzz_targets/links.rs"
     gateway_events "../services/gateway/fuzz/fuzz_targets/events.rs"
     gateway_json "../services/gateway/fuzz/fuzz_targets/json.rs"

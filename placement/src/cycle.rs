@@ -8,15 +8,17 @@ mod fillers;
 mod guarantees;
 mod record;
 mod running;
+mod verdict;
 mod walk;
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use rowen_planted::{Bug, planted};
-use rowen_state::{Cluster, Decision, End, Feature, Job, NodeId, Start, Wait, Why};
+use rowen_state::{Cluster, Decision, End, Feature, Job, Wait, Why};
 use rowen_topology::NodePos;
 
-use self::{decisions::Decisions, guarantees::GuaranteePhase};
+pub(crate) use self::verdict::{Placed, Verdict};
+use self::{decisions::Decisions, verdict::GuaranteePhase};
 use crate::{
     ask::{Ask, Candidate},
     capacity::{counts::Pool, draft::Draft},
@@ -79,27 +81,6 @@ struct Searches<'a> {
     leased: Option<Vec<(u64, NodePos)>>,
     /// Computed for the first job without GPUs.
     cpu_rooms: Option<CpuRooms>,
-}
-
-/// The result for one job.
-pub(crate) enum Verdict {
-    /// The job starts, or receives a pending placement until its victims have stopped.
-    Placed(Placed),
-    Wait(Wait),
-}
-
-/// A job that receives resources.
-pub(crate) struct Placed {
-    pub(crate) placement: Placement,
-    pub(crate) spares: Vec<NodeId>,
-    /// Decisions that must precede this job's decision in the plan.
-    pub(crate) before: Vec<Decision>,
-}
-
-impl Verdict {
-    fn wait(why: Why) -> Verdict {
-        Verdict::Wait(Wait { why, start: Start::Unknown })
-    }
 }
 
 impl<'a> Cycle<'a> {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use rowen_state::{Cluster, Decision, Job, JobId, NodeId};
 
-use super::{Placed, Verdict};
+use super::verdict::{Placed, Verdict};
 use crate::{grant::Placement, waiting::MAX_DECISIONS};
 
 /// Avoiding the nodes of future leases takes time for each gang and node, so a plan ends after this many.

@@ -1,22 +1,12 @@
 //! The phase of a planning cycle that places the gangs that a guaranteed shape or a GPU guarantee covers.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use rowen_state::JobId;
 use rowen_topology::NodePos;
 
 use super::{Cycle, Selector, Verdict, obstacle};
 use crate::{ask::Candidate, passes::cells, queues::order::Order, reason, waiting::MAX_DECISIONS};
-
-/// The progress and results of the guarantee phase.
-#[derive(Default)]
-pub(super) struct GuaranteePhase {
-    /// The phase is running. The gangs that it places cannot be shifted by later gangs.
-    pub(super) is_active: bool,
-    pub(super) verdicts: BTreeMap<JobId, Verdict>,
-    /// The order of the verdicts. A later gang may use GPUs that a job yielded to an earlier one.
-    order: Vec<JobId>,
-}
 
 impl<'a> Cycle<'a> {
     /// Runs the phase, except for the gangs that `is_behind` selects. Returns the queues whose first waiting gang has

@@ -122,9 +122,9 @@ fn backlog(has_limits: bool, fillers: u32) -> (Leader, JobId) {
         world.submit(spec(8, 2 + at));
     }
     let mut leader = Leader::new(world);
-    // The filler's warm-up ends, which changes the state.
+    // The filler's warm-up ends, which changes the state. The second tick is late enough to start a new idle period.
     leader.tick(120_000);
-    leader.tick(1_000);
+    leader.tick(MAX_IDLE_MS);
     assert!(std::mem::take(&mut leader.searches) > 0);
     (leader, running[0])
 }

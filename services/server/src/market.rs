@@ -3,5 +3,6 @@
 pub(crate) mod events;
 pub(crate) mod keys;
 pub(crate) mod provisioning;
+pub(crate) mod secret;
 pub(crate) mod ssh_key;
 pub(crate) mod warnings;

@@ -301,6 +301,15 @@ async fn the_jobs_of_a_request_share_entries_and_keep_their_own_results() {
     let large = submit((0..64).map(|n| job(&format!("large-{n}"), 1, 20_000)).collect()).await;
     assert!(large.iter().map(|result| result.id).eq(4..68), "{:?}", large[0]);
     assert_eq!(large.chunk_by(|a, b| a.index == b.index).count(), 2);
+
+    let mut child = job("child", 1, 1);
+    let parent = v1::Dependency { condition: "ok".into(), job: "prepare".into() };
+    child.spec.as_mut().unwrap().after.push(parent);
+    let mut parent = job("parent", 1, 1);
+    parent.spec.as_mut().unwrap().name = "prepare".into();
+    let ids: Vec<u64> = submit(vec![parent, child]).await.iter().map(|one| one.id).collect();
+    let view = servers[0].view();
+    assert_eq!(view.jobs().get(JobId(ids[1])).unwrap().spec.control.after[0].job, JobId(ids[0]));
 }
 
 /// The state keeps only the newest 10,000 jobs that have ended. Older ones are in the archive.

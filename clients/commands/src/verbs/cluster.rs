@@ -213,7 +213,7 @@ fn restore(out: Output, args: &RestoreArgs) -> Outcome {
     let bytes = read_backup(&args.file)
         .with_context(|| format!("cannot read the backup {}", args.file.display()))?;
     let done = set_up(out, &config, async {
-        rowen_server::restore(&config, &bytes, args.longest_lease)
+        rowen_server::restore(&config, &bytes, args.longest_lease, &mut rowen_terminal::note)
             .with_context(|| args.file.display().to_string())
     })?;
     rowen_terminal::note(

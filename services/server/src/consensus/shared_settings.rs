@@ -13,7 +13,7 @@ use rowen_state::{Cluster, Command, Feature, Replica, ReplicaId};
 use sha2::{Digest, Sha256};
 use tokio::time::sleep;
 
-use crate::{auth::principal::Principal, config::Config, market::keys, server::Server};
+use crate::{auth::principal::Principal, config::Config, market::secret, server::Server};
 
 const PERIOD: Duration = Duration::from_secs(1);
 
@@ -88,7 +88,7 @@ pub(crate) async fn run(server: Arc<Server>) {
             record(&server).await;
             // A cluster that was upgraded with prices has no secret yet.
             if !server.view().market().prices.is_empty() {
-                let _ = keys::ensure_secret(&server).await; // The next round tries again.
+                let _ = secret::ensure_secret(&server).await; // The next round tries again.
             }
         }
         let now = warnings(&server.view());

@@ -15,19 +15,20 @@ pub(crate) mod usage;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
-        Arc, Mutex, MutexGuard,
+        Arc, Mutex, MutexGuard, Weak,
         atomic::{AtomicBool, Ordering::SeqCst},
     },
 };
 
 use rowen_api::v1::{
-    BuyerAccess, Deadline, Gpu, Heartbeat, LogChunk, ThrottledGpu, server_message::Kind,
+    BuyerAccess, Deadline, Gpu, Heartbeat, HeartbeatAck, LogChunk, ThrottledGpu,
+    server_message::Kind,
 };
 use rowen_state::{Cluster, JobId, Node, NodeId, NodeReport, TaskReport, Timing};
 use rowen_tls::Certificate;
 use tokio::sync::{Notify, mpsc};
 
-use self::{outgoing::Item, private_files::PrivateFiles};
+use self::private_files::PrivateFiles;
 use crate::{
     convert,
     leader::admission::{Admission, Handshake},
@@ -75,6 +76,21 @@ pub(crate) struct Connection {
     is_update_due: AtomicBool,
     pub(crate) closed: Notify,
     observed: Mutex<Observed>,
+}
+
+/// An entry in the queue of a stream.
+pub(crate) enum Item {
+    Message(Kind),
+    /// The agent is registered with the leader that has this number. This also sends its first desired state.
+    Registered(Weak<Connection>, u64),
+    /// The node's desired state may have changed.
+    Update,
+    /// The pacer permits the update that it has delayed.
+    Turn,
+    /// Also triggers an update, for the changes that have no effect in the log, such as a new health policy.
+    HeartbeatAck(HeartbeatAck),
+    /// It is sent after the next update, because the agent launches tasks as soon as it receives it.
+    CheckAck(u64),
 }
 
 /// The changing state of a connection.
@@ -186,7 +202,8 @@ impl Connection {
 
 impl Sessions {
     pub(super) fn new(fence: u64) -> Sessions {
-        Sessions(Mutex::new(Table { last_read: logs::first_read(fence), ..Table::default() }))
+        // The IDs of reads start with the leader's number, so that a late agent cannot answer another leader's request.
+        Sessions(Mutex::new(Table { last_read: fence << 32, ..Table::default() }))
     }
 
     /// The stream of a node, if its agent is connected.

@@ -7,39 +7,18 @@ use std::{sync::Arc, time::Duration};
 
 use rowen_api::v1;
 use rowen_planted::{Bug, planted};
-use tokio::{
-    sync::{OwnedSemaphorePermit, oneshot},
-    time::{Instant, sleep_until},
-};
+use tokio::time::{Instant, sleep_until};
 
 use super::{
-    agents::{Connection, outgoing::Item},
+    agents::{Connection, Item},
     clock::boot_ms,
     leading::Leading,
-    mailbox::Mailbox,
-    testimony::Testimony,
+    requests::{Heartbeat, ToConfirm},
 };
 use crate::{consensus::timing, lock, server::Server};
 
 /// The maximum number of confirmations per heartbeat interval.
 const ROUNDS_PER_HEARTBEAT: u32 = 10;
-
-/// The requests that wait for the next confirmation.
-pub(crate) type Heartbeats = Mailbox<Request>;
-
-pub(crate) enum Request {
-    /// The sender is dropped if the leadership is not confirmed.
-    Hello(oneshot::Sender<()>),
-    Heartbeat(Heartbeat),
-}
-
-pub(crate) struct Heartbeat {
-    pub(crate) connection: Arc<Connection>,
-    pub(crate) seq: u64,
-    pub(crate) testimony: Option<Testimony>,
-    /// Limits the number of waiting heartbeats of one agent.
-    pub(crate) _permit: OwnedSemaphorePermit,
-}
 
 /// Runs until it is aborted at the end of the term.
 pub(super) async fn run(server: Arc<Server>, leading: Arc<Leading>) {
@@ -65,15 +44,15 @@ pub(crate) fn is_current(server: &Server, leading: &Leading) -> bool {
     leadership.ready && server.fence(leadership.term) == leading.fence
 }
 
-fn answer(server: &Server, leading: &Leading, requests: Vec<Request>) {
+fn answer(server: &Server, leading: &Leading, requests: Vec<ToConfirm>) {
     let mut watch = lock(&leading.watch);
     let (view, leader_ms) = (server.view(), boot_ms());
     let in_force = timing::in_force(server, &view);
     let (revoked, cluster_ms) = (view.revoked_replicas(), leading.clock.now_ms());
     for request in requests {
         let Heartbeat { connection, seq, testimony, .. } = match request {
-            Request::Heartbeat(heartbeat) => heartbeat,
-            Request::Hello(confirmed) => {
+            ToConfirm::Heartbeat(heartbeat) => heartbeat,
+            ToConfirm::Hello(confirmed) => {
                 let _ = confirmed.send(()); // The agent may have disconnected.
                 continue;
             }

@@ -4,18 +4,17 @@
 //!
 //! One task writes all of them, so each agent's reports are applied in order, and never before an earlier registration.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicU64, Ordering::Relaxed},
-};
+use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use futures::future::join_all;
 use rowen_api::v1::{ReportAck, server_message::Kind};
 use rowen_state::{Command, Feature, NodeChange, NodeId, NodeReport, TaskReport};
-use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
-use tonic::Status;
 
-use super::{agents::outgoing::Item, leading::Leading, mailbox::Mailbox};
+use super::{
+    agents::Item,
+    leading::Leading,
+    requests::{Registration, Report, ToLog},
+};
 use crate::{auth::principal::Principal, server::Server};
 
 /// The largest sum of reports in one entry. An entry may have 4 MiB.
@@ -25,31 +24,6 @@ const TASK_BYTES: usize = 96;
 /// The largest size of a registration without its tasks and ports.
 const NODE_BYTES: usize = 1_024;
 
-/// The requests that wait for the next entry.
-pub(crate) type Reports = Mailbox<Request>;
-
-pub(crate) enum Request {
-    Registration(Box<Registration>),
-    Report(Report),
-}
-
-pub(crate) struct Registration {
-    pub(crate) report: NodeReport,
-    /// Receives the index of the entry. Apply may still have skipped the registration.
-    pub(crate) logged: oneshot::Sender<Result<u64, Status>>,
-}
-
-/// One agent's report.
-pub(crate) struct Report {
-    pub(crate) node: NodeId,
-    /// The number to acknowledge. It increases if the agent resends the report while it is waiting.
-    pub(crate) seq: Arc<AtomicU64>,
-    pub(crate) tasks: Vec<TaskReport>,
-    pub(crate) outgoing: mpsc::Sender<Item>,
-    /// Limits the number of waiting reports of one agent.
-    pub(crate) _permit: OwnedSemaphorePermit,
-}
-
 /// Runs until it is aborted at the end of the term.
 pub(super) async fn run(server: Arc<Server>, leading: Arc<Leading>) {
     loop {
@@ -57,8 +31,8 @@ pub(super) async fn run(server: Arc<Server>, leading: Arc<Leading>) {
         let (mut registrations, mut reports) = (Vec::new(), Vec::new());
         for request in leading.reports.take() {
             match request {
-                Request::Registration(one) => registrations.push(one),
-                Request::Report(one) => reports.push(one),
+                ToLog::Registration(one) => registrations.push(one),
+                ToLog::Report(one) => reports.push(one),
             }
         }
         let can_batch = server.view().has(Feature::NodeBatches);
@@ -142,7 +116,7 @@ fn principal(server: &Server, mut nodes: impl Iterator<Item = NodeId>) -> Princi
 #[cfg(test)]
 mod tests {
     use rowen_state::{AllocationId, Epoch, TaskPhase};
-    use tokio::sync::Semaphore;
+    use tokio::sync::{Semaphore, mpsc};
 
     use super::*;
 

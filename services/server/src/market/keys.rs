@@ -8,31 +8,9 @@ use aws_lc_rs::{
     signature::{Ed25519KeyPair, KeyPair},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use rowen_state::{Allocation, Cluster, Command, Feature, Hosting, Lease, Trade};
-use tonic::Status;
-
-use crate::{auth::principal::Principal, server::Server};
+use rowen_state::{Allocation, Cluster, Lease};
 
 const KIND: &str = "ssh-ed25519";
-
-/// Gives the market its secret, unless it has one or the cluster version cannot store it.
-pub(crate) async fn ensure_secret(server: &Server) -> Result<(), Status> {
-    let view = server.view();
-    if view.market().secret.is_some() || !view.has(Feature::SaleRules) {
-        return Ok(());
-    }
-    let mut secret = [0; 32];
-    aws_lc_rs::rand::fill(&mut secret)
-        .map_err(|_| Status::internal("cannot generate random bytes"))?;
-    let command = Command::Trade(Box::new(Trade::SetSecret(secret)));
-    server.propose(&Principal::own("leader"), None, command).await.map(drop)
-}
-
-/// Ensures that engine keys and cache salts can be derived before the first served filler or API key exists.
-pub(crate) async fn prepare_hosting(server: &Server) -> Result<(), Status> {
-    server.require_version(Command::from(Hosting::Scale(Vec::new())).since()).await?;
-    ensure_secret(server).await
-}
 
 /// The bearer token that the engine of a served instance requires. The epoch distinguishes allocations that get the same
 /// ID after a restore.

@@ -3,31 +3,26 @@
 mod hello;
 mod session;
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
-use futures::{StreamExt, stream::BoxStream};
+use futures::StreamExt;
 use rowen_api::v1::{self, AgentMessage, ServerMessage, agent_message, server_message};
 use rowen_raft::task;
 use rowen_tls::Certificate;
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, Streaming};
 
+use self::session::Incoming;
 use super::shared::{Answers, answers};
 use crate::{
     accept::Caller,
     convert,
     leader::{
-        agents::outgoing::{Item, Outgoing},
+        agents::{Item, outgoing::Outgoing},
         bridges::Bridge,
     },
     server::Server,
 };
-
-/// How long an agent may take to send its hello, and again to respond to the welcome.
-const HELLO_LIMIT: Duration = Duration::from_secs(10);
-
-/// The messages of an agent.
-type Incoming = BoxStream<'static, Result<AgentMessage, Status>>;
 
 #[derive(Clone)]
 pub(crate) struct AgentApi(pub(crate) Arc<Server>);
@@ -40,11 +35,11 @@ impl AgentApi {
         mut incoming: Incoming,
         certificate: Option<Arc<Certificate>>,
     ) -> Outgoing {
-        let (server, (sender, outgoing)) = (self.0.clone(), Outgoing::new());
+        let (server, (sender, outgoing)) = (self.0.clone(), Outgoing::new(self.0.clone()));
         task::spawn(async move {
             // The future is boxed, so that its memory is released for the rest of the session.
             let begun = Box::pin(async {
-                let agent_message::Kind::Hello(hello) = next(&mut incoming).await? else {
+                let agent_message::Kind::Hello(hello) = hello::next(&mut incoming).await? else {
                     return None;
                 };
                 Some(hello::register(server, (hello, certificate), &mut incoming, &sender).await)
@@ -66,11 +61,6 @@ impl AgentApi {
         });
         outgoing
     }
-}
-
-/// The next message of an agent that is registering.
-async fn next(incoming: &mut Incoming) -> Option<agent_message::Kind> {
-    tokio::time::timeout(HELLO_LIMIT, incoming.next()).await.ok()??.ok()?.kind
 }
 
 #[tonic::async_trait]

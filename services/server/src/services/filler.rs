@@ -22,7 +22,7 @@ use crate::{
     },
     convert,
     http::endpoints::{self, no_filler},
-    market::keys,
+    market::secret,
     questions::pool::Cost,
     server::{Done, Server},
 };
@@ -50,7 +50,7 @@ impl v1::filler_service_server::FillerService for FillerApi {
         }
         spec.validate().map_err(invalid)?;
         if spec.serving.serve.is_some() {
-            keys::prepare_hosting(&self.0).await?;
+            secret::prepare_hosting(&self.0).await?;
         }
         let command = match request.canary {
             false => Command::DeployFiller(spec),

@@ -18,7 +18,7 @@ use crate::{
     },
     convert::{self, given},
     hosting::models,
-    market::{keys, ssh_key},
+    market::{secret, ssh_key},
     questions::pool::Cost,
     server::{Done, Server, refusal_status},
     storage::billing,
@@ -144,7 +144,7 @@ impl v1::market_service_server::MarketService for MarketApi {
         let (principal, request) = (principal(&request)?, request.into_inner());
         let price = convert::price_from_proto(sent("price", request.price)?).map_err(invalid)?;
         let price = Price { voids_quotes: request.void_quotes.into(), ..price };
-        keys::ensure_secret(&self.0).await?;
+        secret::ensure_secret(&self.0).await?;
         self.trade(&principal, request.request, Trade::SetPrice(price)).await
     }
 

@@ -16,7 +16,7 @@ use crate::{
     hosting::price_warnings,
     leader::clock::boot_ms,
     lock,
-    market::keys,
+    market::secret,
     questions::pool::Cost,
     server::{Done, Server},
 };
@@ -159,7 +159,7 @@ impl v1::model_service_server::ModelService for ModelApi {
         let v1::CreateKeyRequest { request, tenant, name, settings } = request.into_inner();
         let tenant = one_tenant(&principal, &tenant)?;
         let settings = convert::key_change_from_proto(settings).map_err(invalid)?;
-        keys::prepare_hosting(&self.0).await?;
+        secret::prepare_hosting(&self.0).await?;
         let leading = self.0.require_leading()?;
         let generated = lock(&leading.key_secrets).generate(boot_ms());
         let new = generated.map_err(|_| Status::internal("cannot generate random bytes"))?;

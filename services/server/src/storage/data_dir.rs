@@ -137,7 +137,14 @@ pub fn join<'a>(config: &'a Config, peers: &'a [String]) -> BoxFuture<'a, anyhow
 ///
 /// `longest_lease`: the longest node lease that an agent may still have. The backup cannot know which leases were
 /// granted after it was made. Nodes that do not come back keep their GPUs for that long.
-pub fn restore(config: &Config, bytes: &[u8], longest_lease: Duration) -> anyhow::Result<u64> {
+///
+/// `warn` is called if the backup lacks billing records.
+pub fn restore(
+    config: &Config,
+    bytes: &[u8],
+    longest_lease: Duration,
+    warn: &mut dyn FnMut(&str),
+) -> anyhow::Result<u64> {
     config.validate().map_err(anyhow::Error::msg)?;
     let longest_ms = u64::try_from(longest_lease.as_millis()).unwrap_or(u64::MAX);
     if longest_ms > MAX_NODE_LEASE_MS {
@@ -145,8 +152,17 @@ pub fn restore(config: &Config, bytes: &[u8], longest_lease: Duration) -> anyhow
     }
     refuse_used(config)?;
     let since = (unix_s(), config.timing.initial(), longest_ms);
-    let Reborn { index, snapshot, records, segments, member } =
+    let Reborn { index, snapshot, records, segments, member, missing } =
         reborn(bytes, config.address(), since)?;
+    if let Some((first, last)) = missing.first().zip(missing.last()) {
+        warn(&format!(
+            "The backup lacks {} file(s) of billing records between {} and {}. Invoices and exports that need them fail \
+             until you copy the files from `blobs` in an old replica's data directory.",
+            missing.len(),
+            first.first,
+            last.last
+        ));
+    }
     let id = member.id;
     // The restored cluster gets an id of its own. Replicas of the old one that still run somewhere cannot join it.
     let identity = Identity { replica: id.0, ..Identity::founder(config)? };
@@ -166,7 +182,7 @@ pub(crate) async fn restore_on(
     (unix_s, longest_ms): (u64, u64),
 ) -> anyhow::Result<()> {
     let since = (unix_s, config.timing.initial(), longest_ms);
-    let Reborn { index, snapshot, records, segments, member } =
+    let Reborn { index, snapshot, records, segments, member, .. } =
         reborn(bytes, config.address(), since)?;
     raft.id = member.id;
     rowen_raft::seed_on(disk, raft, (index, &snapshot), records.into_iter(), &segments, member)
@@ -181,6 +197,8 @@ struct Reborn<'a> {
     records: Vec<ArchiveRecord>,
     segments: Vec<(u64, &'a [u8])>,
     member: Member,
+    /// The segments that the state lists but the backup lacks.
+    missing: Vec<rowen_state::Segment>,
 }
 
 fn reborn(
@@ -193,10 +211,13 @@ fn reborn(
     let written =
         written.into_iter().map(|record| ArchiveRecord { key: record.key, value: record.value });
     let records = backup.records.into_iter().chain(written).collect();
+    let present: std::collections::BTreeSet<u64> =
+        backup.segments.iter().map(|one| one.0).collect();
+    let missing = cluster.segments().filter(|one| !present.contains(&one.first)).copied().collect();
     let segments = backup.segments.into_iter().map(|(first, at)| (first, &bytes[at])).collect();
     let member = Member { id: ReplicaId(id.0), addr };
     let (index, snapshot) = (cluster.applied(), cluster.to_snapshot()?);
-    Ok(Reborn { index, snapshot, records, segments, member })
+    Ok(Reborn { index, snapshot, records, segments, member, missing })
 }
 
 /// Opens the folder's replica. The first replica of a new cluster begins the Raft group, unless it has done so already.

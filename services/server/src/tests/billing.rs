@@ -80,7 +80,8 @@ async fn lost_billing_records_are_reported_fetched_backed_up_and_restored() {
     fs::remove_file(&files[0]).unwrap();
     fs::write(&files[1], &intact[1..]).unwrap();
     assert_eq!(first_page(leader).await, Err(Code::Unavailable));
-    assert_eq!(take_backup(&servers[1]).1, backup::Coverage::WithGap);
+    let (partial, coverage) = take_backup(&servers[1]);
+    assert_eq!(coverage, backup::Coverage::WithGap);
     let failures = problems::replicas::describe(leader, true).problems.unwrap().failures;
     assert!(failures.iter().any(|one| one.contains("between 1 and 8192")), "{failures:?}");
     let refused = members::check_removal(leader, MemberId(3)).await.unwrap_err();
@@ -93,6 +94,12 @@ async fn lost_billing_records_are_reported_fetched_backed_up_and_restored() {
     let (bytes, coverage) = take_backup(leader);
     assert_eq!(coverage, backup::Coverage::Whole);
     let config = Config { data: dir.path().join("restored"), ..leader.config.clone() };
-    data_dir::restore(&config, &bytes, Duration::ZERO).unwrap();
+    data_dir::restore(&config, &bytes, Duration::ZERO, &mut |text| panic!("{text}")).unwrap();
     assert!(fs::read(config.data.join("blobs/00000000000000000001")).unwrap() == intact);
+
+    let (config, mut warning) =
+        (Config { data: dir.path().join("partial"), ..config }, String::new());
+    data_dir::restore(&config, &partial, Duration::ZERO, &mut |text| warning = text.into())
+        .unwrap();
+    assert!(warning.contains("billing records between 1 and 8192"), "{warning}");
 }

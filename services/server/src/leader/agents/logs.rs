@@ -14,11 +14,6 @@ use crate::lock;
 /// The number of chunks that may wait here for a slow reader if the log has its own connection.
 pub(super) const AHEAD: usize = 16;
 
-/// The IDs of reads start with the leader's number, so that a late agent cannot answer another leader's request.
-pub(super) fn first_read(fence: u64) -> u64 {
-    fence << 32
-}
-
 /// A log that is being read. When it is dropped, the agent stops sending the log.
 pub(crate) struct LogRead<'a> {
     sessions: &'a Sessions,

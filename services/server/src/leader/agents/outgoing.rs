@@ -11,57 +11,46 @@ use std::{
 };
 
 use futures::Stream;
-use rowen_api::v1::{HeartbeatAck, ServerMessage, server_message::Kind};
+use rowen_api::v1::{ServerMessage, server_message::Kind};
 use rowen_raft::task;
 use tokio::{sync::mpsc, time::sleep_until};
 use tonic::Status;
 
 use super::{
-    Connection, QUEUE,
+    Connection, Item, QUEUE,
     checks::SentChecks,
     desired::{Draft, SentData},
 };
 use crate::{convert, leader::leading::Leading, lock, server::Server};
 
-/// An entry in the queue of a stream.
-pub(crate) enum Item {
-    Message(Kind),
-    /// The agent is registered. This also sends its first desired state.
-    Registered(Box<Updater>),
-    /// The node's desired state may have changed.
-    Update,
-    /// The pacer permits the update that it has delayed.
-    Turn,
-    /// Also triggers an update, for the changes that have no effect in the log, such as a new health policy.
-    HeartbeatAck(HeartbeatAck),
-    /// It is sent after the next update, because the agent launches tasks as soon as it receives it.
-    CheckAck(u64),
-}
-
 /// The messages for an agent. The stream ends when all senders of its queue are dropped.
 pub(crate) struct Outgoing {
+    server: Arc<Server>,
     items: mpsc::Receiver<Item>,
     ready: VecDeque<Kind>,
-    updater: Option<Box<Updater>>,
+    updater: Option<Updater>,
 }
 
 impl Outgoing {
-    pub(crate) fn new() -> (mpsc::Sender<Item>, Outgoing) {
+    pub(crate) fn new(server: Arc<Server>) -> (mpsc::Sender<Item>, Outgoing) {
         let (sender, items) = mpsc::channel(QUEUE);
-        (sender, Outgoing { items, ready: VecDeque::new(), updater: None })
+        (sender, Outgoing { server, items, ready: VecDeque::new(), updater: None })
     }
 
     fn process(&mut self, item: Item) {
         match (item, &mut self.updater) {
             (Item::Message(kind), _) => return self.ready.push_back(kind),
             (Item::HeartbeatAck(ack), _) => self.ready.push_back(Kind::HeartbeatAck(ack)),
-            (Item::Registered(new), updater) => *updater = Some(new),
+            (Item::Registered(connection, fence), updater) => {
+                let leading = self.server.leading().filter(|leading| leading.fence == fence);
+                *updater = leading.map(|leading| Updater::new(leading, connection));
+            }
             (Item::CheckAck(seq), Some(updater)) => updater.check_acks.push(seq),
             (Item::Turn, Some(updater)) => updater.pace = Pace::Permitted,
             _ => {}
         }
         if let Some(updater) = &mut self.updater {
-            updater.update(&mut self.ready);
+            updater.update(&self.server, &mut self.ready);
         }
     }
 }
@@ -83,8 +72,7 @@ impl Stream for Outgoing {
 }
 
 /// Remembers what an agent was sent, and sends what has changed since.
-pub(crate) struct Updater {
-    server: Arc<Server>,
+struct Updater {
     leading: Arc<Leading>,
     /// A strong reference would keep the queue open forever.
     connection: Weak<Connection>,
@@ -103,24 +91,19 @@ enum Pace {
 }
 
 impl Updater {
-    pub(crate) fn new(
-        server: Arc<Server>,
-        leading: Arc<Leading>,
-        connection: &Arc<Connection>,
-    ) -> Box<Updater> {
-        Box::new(Updater {
-            server,
+    fn new(leading: Arc<Leading>, connection: Weak<Connection>) -> Updater {
+        Updater {
             leading,
-            connection: Arc::downgrade(connection),
+            connection,
             generation: None,
             checks: SentChecks::default(),
             data: SentData::default(),
             check_acks: Vec::new(),
             pace: Pace::Unreserved,
-        })
+        }
     }
 
-    fn update(&mut self, messages: &mut VecDeque<Kind>) {
+    fn update(&mut self, server: &Server, messages: &mut VecDeque<Kind>) {
         let Some(connection) = self.connection.upgrade().filter(|_| self.pace != Pace::Waiting)
         else {
             return;
@@ -128,7 +111,7 @@ impl Updater {
         let is_permitted = std::mem::replace(&mut self.pace, Pace::Unreserved) == Pace::Permitted;
         // The flag is cleared before the view is read, so that no later change is missed.
         connection.is_update_due.store(false, SeqCst);
-        let (view, node) = (self.server.view(), connection.node);
+        let (view, node) = (server.view(), connection.node);
         let row = view.nodes().get(node);
         if let Some(row) = row.filter(|_| connection.machine.runs_checks) {
             messages.extend(self.checks.update(&view, row).map(Kind::Checks));
@@ -137,7 +120,7 @@ impl Updater {
         let must_delete = lock(&connection.observed).private_files.take_reported()
             && convert::is_for_buyer(&view, node);
         if must_delete || self.generation != Some(row.map_or(0, |row| row.generation)) {
-            let draft = Draft::new(&self.server.config, &self.leading, &view, &connection);
+            let draft = Draft::new(&server.config, &self.leading, &view, &connection);
             if !is_permitted && let Some(at) = self.leading.pacer.reserve(draft.cost(&self.data)) {
                 self.pace = Pace::Waiting;
                 let connection = self.connection.clone();

@@ -3,12 +3,12 @@
 use futures::{FutureExt as _, StreamExt as _};
 use rowen_api::v1::{self, ReadLog, StopLog};
 
-use super::{logs::AHEAD, outgoing::Outgoing, *};
+use super::{logs::AHEAD, *};
 
 const NODE: NodeId = NodeId(1);
 
-fn stream(came: u64, number: u64, folder: &str) -> (Arc<Connection>, Outgoing) {
-    let (sender, outgoing) = Outgoing::new();
+fn stream(came: u64, number: u64, folder: &str) -> (Arc<Connection>, mpsc::Receiver<Item>) {
+    let (sender, outgoing) = mpsc::channel(QUEUE);
     let machine = Machine { folder: folder.into(), ..Machine::default() };
     let (view, timing) = (Cluster::default(), crate::config::Timing::default().initial());
     (Connection::new(&view, (NODE, number, came), timing, machine, sender), outgoing)

@@ -4,8 +4,9 @@
 //! would count as lost while they are running. The state rejects such a hello only if the newer one was logged, so this
 //! module prevents the other cases. See `docs/designs/0020-agent-streams.md`.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
+use futures::StreamExt as _;
 use rowen_api::{
     AGENT_PROTOCOL,
     v1::{self, agent_message, server_message},
@@ -15,27 +16,29 @@ use rowen_tls::Certificate;
 use tokio::sync::{mpsc, oneshot};
 use tonic::Code;
 
-use super::{
-    Incoming, next,
-    session::{Session, come_again, not_leading},
-};
+use super::session::{Incoming, Session, come_again, not_leading};
 use crate::{
     consensus::timing,
     convert,
     leader::{
         admission::Handshake,
-        agents::{
-            Connection, Machine,
-            outgoing::{Item, Updater},
-        },
+        agents::{Connection, Item, Machine},
         clock::boot_ms,
         heartbeats,
         leading::Leading,
-        reports::{self, Registration},
+        requests::{Registration, ToConfirm, ToLog},
     },
     lock,
     server::Server,
 };
+
+/// How long an agent may take to send its hello, and again to respond to the welcome.
+const HELLO_LIMIT: Duration = Duration::from_secs(10);
+
+/// The next message of an agent that is registering.
+pub(super) async fn next(incoming: &mut Incoming) -> Option<agent_message::Kind> {
+    tokio::time::timeout(HELLO_LIMIT, incoming.next()).await.ok()??.ok()?.kind
+}
 
 /// Returns the agent's session, and the first message after the hello if that had to be read.
 pub(super) async fn register(
@@ -52,7 +55,7 @@ pub(super) async fn register(
     let number = leading.sessions.number_hello(&report).ok_or_else(disconnected)?;
     let timing = timing::in_force(&server, &server.view());
     let (confirm, confirmed) = oneshot::channel();
-    leading.heartbeats.push(heartbeats::Request::Hello(confirm));
+    leading.heartbeats.push(ToConfirm::Hello(confirm));
     tokio::select! {
         confirmed = confirmed => confirmed.map_err(|_| not_leading(&server))?,
         () = outgoing.closed() => return Err(disconnected()),
@@ -90,7 +93,7 @@ pub(super) async fn register(
     if !leading.sessions.attach(&connection) {
         return Err(not_leading(&server));
     }
-    connection.push(Item::Registered(Updater::new(server.clone(), leading.clone(), &connection)));
+    connection.push(Item::Registered(Arc::downgrade(&connection), leading.fence));
     tracing::info!(node = hello.node, "agent attached");
     let session =
         Session::new(server, leading, connection, outgoing.clone(), hello.node, registers_later);
@@ -197,7 +200,7 @@ async fn log(server: &Server, leading: &Leading, report: NodeReport) -> Result<u
     let (logged, index) = oneshot::channel();
     let enqueue = |report| {
         let registration = Box::new(Registration { report, logged });
-        leading.reports.push(reports::Request::Registration(registration));
+        leading.reports.push(ToLog::Registration(registration));
     };
     leading.sessions.if_newest(report, enqueue).ok_or_else(disconnected)?;
     let index = index.await.map_err(|_| not_leading(server))?;

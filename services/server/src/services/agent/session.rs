@@ -8,23 +8,22 @@ use std::{
     time::Duration,
 };
 
-use futures::StreamExt as _;
-use rowen_api::v1::{self, agent_message::Kind};
+use futures::{StreamExt as _, stream::BoxStream};
+use rowen_api::v1::{self, AgentMessage, agent_message::Kind};
 use rowen_raft::task;
 use rowen_state::{Allocation, AllocationId, Command, Feature, NodeId, Owner};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tonic::Status;
 
-use super::Incoming;
 use crate::{
     auth::principal::Principal,
     convert,
     leader::{
-        agents::{Connection, outgoing::Item},
+        agents::{Connection, Item},
         clock::boot_ms,
-        heartbeats::{self, Heartbeat},
         leading::Leading,
         progress::Reporter,
-        reports::{self, Report},
+        requests::{Heartbeat, Report, ToConfirm, ToLog},
         testimony::Testimony,
     },
     lock,
@@ -36,6 +35,9 @@ use crate::{
 const BUSY: usize = 32;
 /// The minimum time between two log entries for a gang's checkpoints.
 const CHECKPOINT_MS: u64 = 10_000;
+
+/// The messages of an agent.
+pub(super) type Incoming = BoxStream<'static, Result<AgentMessage, Status>>;
 
 /// One agent's stream, after its hello was accepted.
 pub(super) struct Session {
@@ -148,7 +150,7 @@ impl Session {
         let testimony =
             heartbeat.testimony.map(|said| Testimony { came, received_ms: boot_ms(), said });
         let heartbeat = Heartbeat { connection, seq, testimony, _permit };
-        self.leading.heartbeats.push(heartbeats::Request::Heartbeat(heartbeat));
+        self.leading.heartbeats.push(ToConfirm::Heartbeat(heartbeat));
     }
 
     /// Queues a report for the log. Agents resend every report that is not acknowledged within a second. A slow log
@@ -164,7 +166,7 @@ impl Session {
         self.last_report = (hash, Arc::downgrade(&seq));
         let tasks = report.tasks.iter().map(|task| convert::task_report(node, task)).collect();
         let report = Report { node, seq, tasks, outgoing, _permit };
-        self.leading.reports.push(reports::Request::Report(report));
+        self.leading.reports.push(ToLog::Report(report));
     }
 
     fn step_exit(&self, exit: &v1::StepExit, permit: OwnedSemaphorePermit) {

@@ -43,6 +43,20 @@ impl JobApi {
     pub(super) async fn submit_all(
         &self,
         principal: &Principal,
+        mut requests: Vec<v1::SubmitJobRequest>,
+    ) -> Vec<Result<v1::SubmitJobResponse, Status>> {
+        let mut results = Vec::with_capacity(requests.len());
+        while !requests.is_empty() {
+            let later = requests.split_off(independent(&requests));
+            let now = std::mem::replace(&mut requests, later);
+            results.extend(self.submit_together(principal, now).await);
+        }
+        results
+    }
+
+    async fn submit_together(
+        &self,
+        principal: &Principal,
         requests: Vec<v1::SubmitJobRequest>,
     ) -> Vec<Result<v1::SubmitJobResponse, Status>> {
         // `settled` has `None` for each job in `new`.
@@ -148,6 +162,21 @@ impl JobApi {
         let job = lookup::get(self.0.replica.archive(), &seen, id, "of this request")?;
         Ok(v1::SubmitJobResponse { id: seen.number(&job), index: seen.index(index) })
     }
+}
+
+/// The number of leading requests in which no job names an earlier one as its parent. Names are resolved before the
+/// entry is written, so such a parent must be committed first.
+fn independent(requests: &[v1::SubmitJobRequest]) -> usize {
+    let mut names = Vec::new();
+    let is_independent = |request: &&v1::SubmitJobRequest| {
+        let Some(spec) = &request.spec else { return true };
+        // An array task is named by its array's name and a suffix.
+        let is_earlier = |parent: &str| names.iter().any(|name: &String| parent.starts_with(name));
+        let has_earlier_parent = spec.after.iter().any(|parent| is_earlier(&parent.job));
+        names.push(spec.name.clone());
+        !has_earlier_parent
+    };
+    requests.iter().take_while(is_independent).count()
 }
 
 /// Divides jobs into consecutive batches of at most `limit_bytes`. A larger job is a batch of its own.

@@ -1,0 +1,39 @@
+//! The results of considering jobs, before they become decisions.
+
+use std::collections::BTreeMap;
+
+use rowen_state::{Decision, JobId, NodeId, Start, Wait, Why};
+
+use crate::grant::Placement;
+
+/// The result for one job.
+pub(crate) enum Verdict {
+    /// The job starts, or receives a pending placement until its victims have stopped.
+    Placed(Placed),
+    Wait(Wait),
+}
+
+/// A job that receives resources.
+pub(crate) struct Placed {
+    pub(crate) placement: Placement,
+    pub(crate) spares: Vec<NodeId>,
+    /// Decisions that must precede this job's decision in the plan.
+    pub(crate) before: Vec<Decision>,
+}
+
+impl Verdict {
+    pub(super) fn wait(why: Why) -> Verdict {
+        Verdict::Wait(Wait { why, start: Start::Unknown })
+    }
+}
+
+/// The progress and results of the guarantee phase.
+#[derive(Default)]
+pub(super) struct GuaranteePhase {
+    /// The phase is running. The gangs that it places cannot be shifted by later gangs.
+    pub(super) is_active: bool,
+    pub(super) verdicts: BTreeMap<JobId, Verdict>,
+    /// The order of the verdicts. A later gang may use GPUs that a job yielded to an earlier one.
+    pub(super) order: Vec<JobId>,
+}
+

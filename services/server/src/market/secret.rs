@@ -1,0 +1,26 @@
+//! Creates the market's secret, from which `keys.rs` derives all keys.
+
+use rowen_state::{Command, Feature, Hosting, Trade};
+use tonic::Status;
+
+use crate::{auth::principal::Principal, server::Server};
+
+/// Gives the market its secret, unless it has one or the cluster version cannot store it.
+pub(crate) async fn ensure_secret(server: &Server) -> Result<(), Status> {
+    let view = server.view();
+    if view.market().secret.is_some() || !view.has(Feature::SaleRules) {
+        return Ok(());
+    }
+    let mut secret = [0; 32];
+    aws_lc_rs::rand::fill(&mut secret)
+        .map_err(|_| Status::internal("cannot generate random bytes"))?;
+    let command = Command::Trade(Box::new(Trade::SetSecret(secret)));
+    server.propose(&Principal::own("leader"), None, command).await.map(drop)
+}
+
+/// Ensures that engine keys and cache salts can be derived before the first served filler or API key exists.
+pub(crate) async fn prepare_hosting(server: &Server) -> Result<(), Status> {
+    server.require_version(Command::from(Hosting::Scale(Vec::new())).since()).await?;
+    ensure_secret(server).await
+}
+
