@@ -309,7 +309,10 @@ async fn the_jobs_of_a_request_share_entries_and_keep_their_own_results() {
     parent.spec.as_mut().unwrap().name = "prepare".into();
     let ids: Vec<u64> = submit(vec![parent, child]).await.iter().map(|one| one.id).collect();
     let view = servers[0].view();
-    assert_eq!(view.jobs().get(JobId(ids[1])).unwrap().spec.control.after[0].job, JobId(ids[0]));
+    assert_eq!(
+        view.jobs().get(JobId(ids[1])).unwrap().spec.control.after[0].parent.job,
+        JobId(ids[0])
+    );
 }
 
 /// The state keeps only the newest 10,000 jobs that have ended. Older ones are in the archive.

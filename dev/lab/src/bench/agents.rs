@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::Result;
+use futures::future::OptionFuture;
 use prost::Message as _;
 use rowen_agent::core::{Action, Core, Fence, Phase, Request, Saved, StaleTerm, Task, TaskKey};
 use rowen_agent::stream::{self, Link, RESEND_MS, leader::Leader};
@@ -16,13 +17,16 @@ use rowen_agent::{Simulate, clock, discover, wire};
 use rowen_api::v1::{self, agent_message, server_message};
 use rowen_local::Group;
 use rowen_tls::Connector;
-use tokio::sync::mpsc;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::{AbortHandle, JoinSet};
 
 /// The time between two turns of an agent that has no leader.
 const TICK_MS: u64 = 500;
 /// The time between the starts of two agents. Their connection attempts share the machine's cores with the replicas.
 const START_SPACING: Duration = Duration::from_micros(500);
+/// The number of agents that may look for a leader at once. Real agents each have their own CPU. Thousands of attempts in
+/// one process would delay each other beyond the connection timeout, and would never succeed.
+const CONNECTING: usize = 1_024;
 /// The exit code of a task that was told to stop.
 const TERMINATED: i32 = 143;
 /// The port of the filler instance on GPU 0. No simulated port is ever opened.
@@ -75,6 +79,7 @@ struct Machine {
     servers: Arc<[String]>,
     connector: Connector,
     observer: Arc<dyn Observer>,
+    connecting: Arc<Semaphore>,
     /// The inbox of each agent's current boot, by number.
     inboxes: Arc<Mutex<BTreeMap<usize, mpsc::Sender<Input>>>>,
 }
@@ -112,7 +117,7 @@ impl Agents {
         let connectors = nodes.iter().map(|node| group.agent_connector(&node.name));
         let connectors: Vec<Connector> = connectors.collect::<Result<_>>()?;
         let servers: Arc<[String]> = group.addrs().into();
-        let inboxes = Arc::default();
+        let (inboxes, connecting) = (Arc::default(), Arc::new(Semaphore::new(CONNECTING)));
         let mut agents = Agents { tasks: JoinSet::new(), machines: Vec::new() };
         for (number, (node, connector)) in nodes.iter().zip(connectors).enumerate() {
             let gpus = Simulate {
@@ -123,9 +128,18 @@ impl Agents {
             let (node, servers, observer) = (node.name.clone(), servers.clone(), observer.clone());
             // With one source address, the kernel's search for a free port would dominate large runs.
             let connector = connector.with_source([127, 0, 1, number as u8 | 1].into());
-            let inboxes = Arc::clone(&inboxes);
-            let machine =
-                Machine { number, node, gpus, boots: 0, servers, connector, observer, inboxes };
+            let (inboxes, connecting) = (Arc::clone(&inboxes), connecting.clone());
+            let machine = Machine {
+                number,
+                node,
+                gpus,
+                boots: 0,
+                servers,
+                connector,
+                observer,
+                connecting,
+                inboxes,
+            };
             let shell = Shell::new(machine.clone());
             let task = agents.tasks.spawn(async move {
                 tokio::time::sleep(START_SPACING * number as u32).await;
@@ -186,6 +200,8 @@ struct Shell {
     is_witnessed: bool,
     /// Whether every desired task has been launched or stopped, so that a heartbeat needs no reconciliation.
     is_settled: bool,
+    /// Held from the loss of a leader until the next welcome.
+    connecting: Option<OwnedSemaphorePermit>,
 }
 
 impl Shell {
@@ -202,6 +218,7 @@ impl Shell {
             renewed_term: 0,
             is_witnessed: false,
             is_settled: false,
+            connecting: None,
         }
     }
 
@@ -212,9 +229,18 @@ impl Shell {
         let (servers, connector) = (self.machine.servers.to_vec(), self.machine.connector.clone());
         let link = stream::run(servers, connector, links_in);
         tokio::pin!(link);
+        // The request is kept across turns, so that the agent keeps its place in the queue.
+        let mut request = None;
         loop {
+            let may_connect = self.leader.welcome().is_some() || self.connecting.is_some();
+            if !may_connect && request.is_none() {
+                request = Some(Box::pin(self.machine.connecting.clone().acquire_owned()));
+            }
             tokio::select! {
-                end = &mut link => {
+                Some(permit) = OptionFuture::from(request.as_mut()) => {
+                    (self.connecting, request) = (permit.ok(), None);
+                }
+                end = &mut link, if may_connect => {
                     let why = end.err().map(|error| format!("{error:#}")).unwrap_or_default();
                     return self.fault(format!("the agent exited: {why}"));
                 }
@@ -297,6 +323,7 @@ impl Shell {
                 self.core.welcome(welcome.term, welcome.node_lease_ms)?;
                 wire::welcome_witnesses(&mut self.core, &welcome);
                 self.leader.welcomed(welcome);
+                self.connecting = None;
             }
             Kind::HeartbeatAck(v1::HeartbeatAck { seq, term, leader_ms, cluster_ms, .. }) => {
                 if self.core.heartbeat_ack(seq, term)?.is_some() {

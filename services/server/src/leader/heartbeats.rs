@@ -17,8 +17,10 @@ use super::{
 };
 use crate::{consensus::timing, lock, server::Server};
 
-/// The maximum number of confirmations per heartbeat interval.
+/// The number of confirmations per heartbeat interval, if heartbeats keep arriving.
 const ROUNDS_PER_HEARTBEAT: u32 = 10;
+/// The longest pause between two confirmations. Agents wait only two seconds for the response to a hello.
+const MAX_PAUSE: Duration = Duration::from_millis(100);
 
 /// Runs until it is aborted at the end of the term.
 pub(super) async fn run(server: Arc<Server>, leading: Arc<Leading>) {
@@ -27,7 +29,8 @@ pub(super) async fn run(server: Arc<Server>, leading: Arc<Leading>) {
         leading.heartbeats.wait().await;
         sleep_until(next_round).await;
         let heartbeat_ms = timing::in_force(&server, &server.view()).heartbeat_ms;
-        next_round = Instant::now() + Duration::from_millis(heartbeat_ms) / ROUNDS_PER_HEARTBEAT;
+        next_round = Instant::now()
+            + MAX_PAUSE.min(Duration::from_millis(heartbeat_ms) / ROUNDS_PER_HEARTBEAT);
         let requests = leading.heartbeats.take();
         let is_confirmed =
             planted(Bug::RenewWithoutQuorum) || server.replica.confirm_leadership().await.is_ok();

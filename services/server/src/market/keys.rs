@@ -101,7 +101,7 @@ fn fields(all: &[&[u8]]) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
-    use rowen_state::Entry;
+    use rowen_state::{Command, Entry, Trade};
 
     use super::*;
 

@@ -36,7 +36,7 @@ impl Server {
             return Ok(work(view));
         }
         let view = view.clone();
-        self.ask(principal, Cost::Short, move || work(&view)).await
+        self.ask(principal, Cost::Summary, move || work(&view)).await
     }
 
     /// The input of a question to the planner about `view`. Call this only in the pool.

@@ -1,6 +1,6 @@
 //! Runs expensive questions on a few threads with a low priority, so that they delay neither commits nor heartbeats.
 //!
-//! Each caller has one lane for short questions and one for long questions. Only the first question of a lane waits
+//! Each caller has one lane for each [`Cost`]. Only the first question of a lane waits
 //! for a thread, and threads are assigned in order of arrival, so the callers take turns.
 
 use std::{
@@ -24,6 +24,9 @@ const MAX_IN_POOL: usize = 512;
 /// How long a question can take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Cost {
+    /// One pass over the state, which commands such as `rowen status` and `sbatch` need. It has its own lane, so that
+    /// many questions to the planner do not block these commands.
+    Summary,
     Short,
     /// The question can take seconds. Such questions never occupy all threads.
     Long,
@@ -88,7 +91,7 @@ impl Pool {
             let front = front.acquire_owned().await;
             let long = match cost {
                 Cost::Long => Some(self.long_threads.clone().acquire_owned().await),
-                Cost::Short => None,
+                Cost::Summary | Cost::Short => None,
             };
             let thread = self.threads.clone().acquire_owned().await;
             let is_simulated = Process::current().is_some();
@@ -187,6 +190,16 @@ mod tests {
     ) -> (mpsc::Sender<()>, Question<'a>) {
         let (release, released) = mpsc::channel();
         (release, queued(pool, caller, cost, move || assert!(released.recv().is_err())).await)
+    }
+
+    #[tokio::test]
+    async fn a_full_lane_of_short_questions_does_not_block_a_summary() {
+        let (pool, mut waiting) = (Pool::default(), Vec::new());
+        for _ in 0..MAX_IN_LANE {
+            waiting.push(stuck(&pool, "lab", Cost::Short).await);
+        }
+        assert!(pool.run("lab", Cost::Short, || ()).await.is_err());
+        pool.run("lab", Cost::Summary, || ()).await.unwrap();
     }
 
     #[tokio::test]

@@ -114,6 +114,12 @@ async fn repair(replica: &Replica, segments: Vec<Segment>) {
                 Err(_) => drop(peers.remove(next)),
             }
         }
+        if is_repaired {
+            tracing::warn!(
+                segment.first,
+                "restored a file of billing records that was missing or corrupt"
+            );
+        }
     }
 }
 

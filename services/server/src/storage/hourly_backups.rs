@@ -18,6 +18,8 @@ use crate::{leader::clock::unix_s, server::Server, storage::backup};
 const EVERY_S: u64 = 3_600;
 /// How many backups of this replica are kept.
 const KEPT: usize = 24;
+/// The end of the name of a backup that lacks part of the archive or the billing store.
+const PARTIAL: &str = ".partial.backup";
 /// After a failure, the next try comes after this time.
 const AGAIN: Duration = Duration::from_secs(60);
 
@@ -77,22 +79,30 @@ where
 fn write(folder: &Path, own: &str, view: &Cluster, replica: &Replica) -> anyhow::Result<()> {
     fs::create_dir_all(folder)?;
     let now = Timestamp::from_second(unix_s().cast_signed())?;
-    let name = format!("{own}{}.backup", now.strftime("%Y-%m-%dT%H-%M-%SZ"));
     // The name is fixed so that partial backups left by crashes do not accumulate.
     let unfinished = format!("{own}unfinished");
     let _ = fs::remove_file(folder.join(&unfinished));
     // A backup contains every job's `env` values, so it keeps tempfile's mode 0600.
     let mut file =
         tempfile::Builder::new().prefix(&unfinished).rand_bytes(0).tempfile_in(folder)?;
-    backup::write(view, replica, |chunk| Ok(file.write_all(&chunk)?))?;
+    let extension = match backup::write(view, replica, |chunk| Ok(file.write_all(&chunk)?))? {
+        backup::Coverage::Whole => ".backup",
+        backup::Coverage::WithGap => PARTIAL,
+    };
+    let name = format!("{own}{}{extension}", now.strftime("%Y-%m-%dT%H-%M-%SZ"));
     file.as_file().sync_all()?;
     file.persist(folder.join(name))?;
     File::open(folder)?.sync_all()?;
-    let files = list(folder, own)?;
-    for old in &files[..files.len().saturating_sub(KEPT)] {
+    for old in expired(&list(folder, own)?) {
         fs::remove_file(folder.join(old))?;
     }
     Ok(())
+}
+
+/// The backups to delete. The newest complete one is kept, because it may have the only copy of some billing records.
+fn expired(files: &[String]) -> impl Iterator<Item = &String> {
+    let complete = files.iter().rfind(|name| !name.ends_with(PARTIAL));
+    files[..files.len().saturating_sub(KEPT)].iter().filter(move |name| Some(*name) != complete)
 }
 
 /// The backups whose names begin with `own`, the oldest first.
@@ -146,6 +156,13 @@ mod tests {
         assert!(unix_s() - written_s(&newest).unwrap() < 60);
         assert!(write(&newest, "rowen-1-", &replica.view(), &replica.raft).is_err(), "no folder");
         replica.raft.shutdown().await;
+    }
+
+    #[test]
+    fn partial_backups_never_replace_the_last_complete_one() {
+        let name = |at: usize| format!("{at:02}{}", if at < 2 { ".backup" } else { PARTIAL });
+        let files: Vec<String> = (0..KEPT + 3).map(name).collect();
+        assert!(expired(&files).eq([&files[0], &files[2]]));
     }
 
     #[tokio::test]
