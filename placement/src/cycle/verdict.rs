@@ -36,4 +36,3 @@ pub(super) struct GuaranteePhase {
     /// The order of the verdicts. A later gang may use GPUs that a job yielded to an earlier one.
     pub(super) order: Vec<JobId>,
 }
-

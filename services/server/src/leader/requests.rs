@@ -48,4 +48,3 @@ pub(crate) struct Report {
     /// Limits the number of waiting reports of one agent.
     pub(crate) _permit: OwnedSemaphorePermit,
 }
-

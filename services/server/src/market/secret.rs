@@ -23,4 +23,3 @@ pub(crate) async fn prepare_hosting(server: &Server) -> Result<(), Status> {
     server.require_version(Command::from(Hosting::Scale(Vec::new())).since()).await?;
     ensure_secret(server).await
 }
-
