@@ -137,7 +137,9 @@ fn an_idle_backlog_is_planned_only_at_the_longest_idle_time() {
         leader.wait();
         assert_eq!(leader.planner.cycles(), before);
         leader.tick(1_000);
-        assert_eq!((leader.planner.cycles(), leader.searches), (before + 1, 0));
+        // Without time limits, the first gang's reservation has only free nodes, and such a search is always repeated.
+        let searches = usize::from(!has_limits);
+        assert_eq!((leader.planner.cycles(), leader.searches), (before + 1, searches));
     }
 }
 
