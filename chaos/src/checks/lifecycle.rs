@@ -183,7 +183,9 @@ impl Course<'_> {
         };
         let longer_ms =
             job.limit_ms().filter(|ms| old.limit_ms().is_some_and(|old_ms| old_ms < *ms));
+        // The new limit of a job that is already stopping applies only to its next attempt.
         let own = job.allocation.and_then(|own| self.after.allocations().get(own));
+        let own = own.filter(|own| own.stop.is_none());
         let is_reserved = longer_ms.zip(own).is_some_and(|(until_ms, own)| {
             let mut windows = own.tasks.iter().flat_map(|task| self.after.reserved(task.node));
             windows.any(|one| !one.is_open() && one.start_ms < until_ms)
