@@ -7,6 +7,7 @@
 mod accept;
 mod audit;
 mod auth;
+mod batches;
 mod config;
 mod consensus;
 mod console;

@@ -15,7 +15,7 @@ use super::{
     leading::Leading,
     requests::{Registration, Report, ToLog},
 };
-use crate::{auth::principal::Principal, server::Server};
+use crate::{auth::principal::Principal, batches, server::Server};
 
 /// The largest sum of reports in one entry. An entry may have 4 MiB.
 const ENTRY_BYTES: usize = 1 << 20;
@@ -40,9 +40,9 @@ pub(super) async fn run(server: Arc<Server>, leading: Arc<Leading>) {
             true => NODE_BYTES + 3 * report.ports.len() + bytes(&report.tasks),
             false => ENTRY_BYTES,
         };
-        let batches = entries(registrations, |one| size(one));
-        join_all(batches.into_iter().map(|batch| register(&server, batch))).await;
-        for batch in entries(reports, |report| bytes(&report.tasks)) {
+        let entries = batches::by_size(registrations, ENTRY_BYTES, |one| size(one));
+        join_all(entries.into_iter().map(|batch| register(&server, batch))).await;
+        for batch in batches::by_size(reports, ENTRY_BYTES, |report| bytes(&report.tasks)) {
             commit(&server, batch).await;
         }
     }
@@ -55,23 +55,6 @@ fn bytes(tasks: &[TaskReport]) -> usize {
     };
     let bytes = |task: &TaskReport| task.message.len() + task.instance.as_deref().map_or(0, more);
     tasks.iter().map(|task| TASK_BYTES + bytes(task)).sum()
-}
-
-/// Divides items into entries, in order. An item that exceeds the limit gets an entry of its own.
-fn entries<T>(items: Vec<T>, bytes: impl Fn(&T) -> usize) -> Vec<Vec<T>> {
-    let (mut entries, mut sum) = (Vec::<Vec<T>>::new(), 0);
-    for item in items {
-        let size = bytes(&item);
-        sum += size;
-        match entries.last_mut().filter(|_| sum <= ENTRY_BYTES) {
-            Some(last) => last.push(item),
-            None => {
-                entries.push(vec![item]);
-                sum = size;
-            }
-        }
-    }
-    entries
 }
 
 async fn register(server: &Server, batch: impl IntoIterator<Item = Box<Registration>>) {
@@ -145,7 +128,7 @@ mod tests {
 
     /// The nodes whose reports went into each entry.
     fn entries(reports: Vec<Report>) -> Vec<Vec<u32>> {
-        let entries = super::entries(reports, |report| bytes(&report.tasks));
+        let entries = batches::by_size(reports, ENTRY_BYTES, |report| bytes(&report.tasks));
         entries.iter().map(|entry| entry.iter().map(|report| report.node.0).collect()).collect()
     }
 

@@ -8,7 +8,7 @@ use tonic::Status;
 use super::{JobApi, checked, lookup, tenant::Seen};
 use crate::{
     auth::{principal::Principal, root_buyers},
-    convert, idempotency,
+    batches, convert, idempotency,
     server::{Done, refusal_status},
     services::shared::invalid,
 };
@@ -75,8 +75,9 @@ impl JobApi {
         let limit_bytes =
             if self.0.view().has(Feature::BatchedSubmissions) { BATCH_BYTES } else { 0 };
         // All entries are proposed at once, in their order, so that they share one write to the disk.
-        let entries =
-            batches(new, limit_bytes).into_iter().map(|jobs| self.commit(principal, jobs));
+        let entries = batches::by_size(new, limit_bytes, Submission::size_bytes)
+            .into_iter()
+            .map(|jobs| self.commit(principal, jobs));
         let mut committed = join_all(entries).await.into_iter().flatten();
         let mut results = Vec::with_capacity(settled.len());
         for done in settled {
@@ -177,23 +178,6 @@ fn independent(requests: &[v1::SubmitJobRequest]) -> usize {
         !has_earlier_parent
     };
     requests.iter().take_while(is_independent).count()
-}
-
-/// Divides jobs into consecutive batches of at most `limit_bytes`. A larger job is a batch of its own.
-fn batches(jobs: Vec<Submission>, limit_bytes: usize) -> Vec<Vec<Submission>> {
-    let (mut batches, mut batch_bytes) = (Vec::<Vec<_>>::new(), 0);
-    for job in jobs {
-        let bytes = job.size_bytes();
-        batch_bytes += bytes;
-        match batches.last_mut().filter(|_| batch_bytes <= limit_bytes) {
-            Some(batch) => batch.push(job),
-            None => {
-                batches.push(vec![job]);
-                batch_bytes = bytes;
-            }
-        }
-    }
-    batches
 }
 
 fn unexpected() -> Status {
