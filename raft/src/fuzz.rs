@@ -1,5 +1,7 @@
 //! Entry points used only by the fuzz targets in `fuzz/`. Arbitrary input must not cause a panic, and any decoded value
 //! must survive a round trip.
+//!
+//! The functions are `#[inline]`, so that only the programs that call them compile them.
 
 use std::{path::Path, sync::Arc};
 
@@ -15,6 +17,7 @@ use crate::{
 };
 
 /// The records of a segment as they lie in a file, damage and all.
+#[inline]
 pub fn wal_record(bytes: &[u8]) {
     let mut offset = 0;
     while let Parsed::Record(record) = record::parse(bytes, offset) {
@@ -28,6 +31,7 @@ pub fn wal_record(bytes: &[u8]) {
 
 /// A segment with whole records whose content is anything: their checksums do not protect the
 /// replay from it.
+#[inline]
 pub fn wal_segment(bytes: &[u8]) {
     let mut segment = recover::segment_head(1, 1);
     for (number, batch) in bytes.chunks(200).enumerate() {
@@ -53,6 +57,7 @@ pub fn wal_segment(bytes: &[u8]) {
 }
 
 /// A snapshot's file, and its head alone.
+#[inline]
 pub fn snapshot(bytes: &[u8]) {
     snapshots::parse(Path::new("fuzz"), bytes.to_vec()).ok();
     if let Ok(head) = codec::read_snapshot_head(codec::SCHEMA, bytes) {
@@ -63,6 +68,7 @@ pub fn snapshot(bytes: &[u8]) {
 }
 
 /// The body of each kind of record.
+#[inline]
 pub fn codec(bytes: &[u8]) {
     let schema = codec::SCHEMA;
     if let Ok(entry) = codec::read_entry(schema, bytes) {

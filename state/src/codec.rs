@@ -17,8 +17,7 @@ use xxhash_rust::xxh3::xxh3_128;
 pub use crate::format::feature::{READS_VERSION, RELEASED_VERSION};
 use crate::format::since::in_version;
 
-/// The size with which a buffer for hashing begins. It is enough for most rows, so that the buffer does not have to
-/// grow.
+/// The initial size of a buffer. It is enough for most rows and records, so that the buffer does not have to grow.
 pub(crate) const HASHED_BYTES: usize = 1_024;
 
 const MAGIC: u8 = 0x52; // 'R'
@@ -78,13 +77,15 @@ pub struct Body {
 impl Body {
     /// Returns the record with `shape` as its body.
     pub(crate) fn put<T: Serialize>(mut self, shape: &T) -> Result<Vec<u8>, CodecError> {
-        let written = in_version(self.version, || {
-            let length = options(self.limit_bytes).serialized_size(shape)?;
-            self.bytes.reserve_exact(length as usize);
-            unlimited().serialize_into(&mut self.bytes, shape)
-        });
-        match written {
-            (Ok(()), _) => Ok(self.bytes),
+        self.bytes.reserve(HASHED_BYTES);
+        match in_version(self.version, || unlimited().serialize_into(&mut self.bytes, shape)) {
+            (Ok(()), _) if self.bytes.len() - HEADER_BYTES > self.limit_bytes => {
+                Err(CodecError::Body(bincode::ErrorKind::SizeLimit.to_string()))
+            }
+            (Ok(()), _) => {
+                self.bytes.shrink_to_fit();
+                Ok(self.bytes)
+            }
             (Err(_), Some(needs)) => Err(CodecError::Older { version: self.version, needs }),
             (Err(error), None) => Err(CodecError::Body(error.to_string())),
         }
@@ -140,8 +141,8 @@ fn options(limit_bytes: usize) -> impl Options {
     bincode::DefaultOptions::new().with_fixint_encoding().with_limit(limit_bytes as u64)
 }
 
-/// These options are for values that are known to fit. With a limit, bincode walks through a value twice, the first
-/// time only for its size.
+/// The options for writing. With a limit, bincode would walk through a value twice, and the compiler would generate a
+/// second serializer for every type.
 fn unlimited() -> impl Options {
     bincode::DefaultOptions::new().with_fixint_encoding()
 }
@@ -196,8 +197,9 @@ pub(crate) fn canonical_in<T: Serialize + ?Sized>(version: u32, value: &T, into:
 
 /// The size of a value's encoding in the newest version.
 pub(crate) fn size_bytes<T: Serialize>(value: &T) -> usize {
-    let (size, _) = in_version(READS_VERSION, || unlimited().serialized_size(value));
-    size.expect("the newest version can express every value") as usize
+    let mut bytes = Vec::with_capacity(HASHED_BYTES);
+    canonical_in(READS_VERSION, value, &mut bytes);
+    bytes.len()
 }
 
 /// Adds the canonical bytes of a value that is the same in all versions, such as a key or a digest.
@@ -224,13 +226,15 @@ pub trait Row {
 mod tests {
     use super::*;
 
-    /// [`Body::put`] applies the limit when it measures the value, which needs no memory.
     #[test]
-    fn a_snapshot_may_exceed_four_gibibytes() {
-        let mebibyte = "x".repeat(1 << 20);
-        let large = vec![mebibyte.as_str(); 5 << 10];
-        let size = |kind: Kind| options(kind.limit_bytes()).serialized_size(&large).ok();
-        assert!(size(Kind::Snapshot) > Some(5 << 30));
-        assert_eq!(size(Kind::Entry), None);
+    fn only_a_snapshot_may_exceed_the_limit_of_an_entry() {
+        let large = "x".repeat(Kind::Entry.limit_bytes());
+        let put = |kind: Kind| {
+            let limit_bytes = kind.limit_bytes() - HEADER_BYTES;
+            Body { bytes: vec![0; HEADER_BYTES], version: READS_VERSION, limit_bytes }.put(&large)
+        };
+        assert_eq!(put(Kind::Snapshot).unwrap().len(), HEADER_BYTES + 8 + large.len());
+        assert!(matches!(put(Kind::Entry), Err(CodecError::Body(_))));
+        assert_eq!(Kind::Snapshot.limit_bytes(), usize::MAX);
     }
 }

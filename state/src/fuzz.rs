@@ -2,6 +2,8 @@
 //!
 //! Each function decodes arbitrary bytes. Decoding must not panic or use memory out of proportion to the input size,
 //! and a decoded value must be unchanged after it is encoded and decoded again.
+//!
+//! The functions are `#[inline]`, so that only the programs that call them compile them.
 
 use std::fmt::Debug;
 
@@ -17,6 +19,7 @@ pub const MOST_TIMES: usize = 64;
 pub const MOST_BYTES: usize = 4 << 20;
 
 /// Reads an entry of the log.
+#[inline]
 pub fn entry(bytes: &[u8]) {
     let Some(entry) = read::<Entry>(bytes) else { return };
     // In the input the keys of a map may be in any order, or occur twice. They are always written in one order.
@@ -28,12 +31,14 @@ pub fn entry(bytes: &[u8]) {
 }
 
 /// Reads an answer.
+#[inline]
 pub fn answer(bytes: &[u8]) {
     let Some(answer) = read::<Result<Reply, Refusal>>(bytes) else { return };
     write_again(bytes, &answer, true);
 }
 
 /// Reads a line of the archive: an event or a job.
+#[inline]
 pub fn archive(bytes: &[u8]) {
     if let Some(event) = read::<JobEvent>(bytes) {
         write_again(bytes, &event, true);
@@ -44,6 +49,7 @@ pub fn archive(bytes: &[u8]) {
 }
 
 /// Reads a snapshot. If it is accepted, its state must not change when it is written and read again.
+#[inline]
 pub fn snapshot(bytes: &[u8]) {
     let Ok(cluster) = Cluster::from_snapshot(bytes) else { return };
     let again = cluster.to_snapshot().expect("what was read can be written");

@@ -1,4 +1,6 @@
 //! Entry points for the fuzz targets in `fuzz/`. Each processes bytes as the server processes a request body.
+//!
+//! The functions are `#[inline]`, so that only the programs that call them compile them.
 
 use std::path::Path;
 
@@ -9,6 +11,7 @@ use crate::{FileError, FillerFile, Flags, Format, HealthFile, JobFile, SiteFiles
 const FORMATS: [Format; 3] = [Format::Yaml, Format::Toml, Format::Json];
 
 /// Parses the bytes as a job file in each format.
+#[inline]
 pub fn job(bytes: &[u8]) {
     for format in FORMATS {
         check(Source::from_bytes("job", bytes, format).and_then(|source| job_notes(&source)));
@@ -16,6 +19,7 @@ pub fn job(bytes: &[u8]) {
 }
 
 /// Parses the bytes as a filler file in each format.
+#[inline]
 pub fn filler(bytes: &[u8]) {
     for format in FORMATS {
         check(Source::from_bytes("filler", bytes, format).and_then(|source| {
@@ -25,6 +29,7 @@ pub fn filler(bytes: &[u8]) {
 }
 
 /// Parses the bytes as a health policy in each format. A valid policy must survive being written and read again.
+#[inline]
 pub fn health(bytes: &[u8]) {
     let read =
         |bytes: &[u8], format| HealthFile::policy(&Source::from_bytes("health", bytes, format)?);
@@ -39,6 +44,7 @@ pub fn health(bytes: &[u8]) {
 }
 
 /// Parses the bytes as a batch script.
+#[inline]
 pub fn script(bytes: &[u8]) {
     let source = Source::script_from_bytes("script", bytes, Flags::default());
     check(source.and_then(|source| job_notes(&source)));
@@ -53,6 +59,7 @@ pub fn script(bytes: &[u8]) {
 }
 
 /// Converts a Slurm site. Form feeds separate `slurm.conf`, the accounting dump and `topology.conf`.
+#[inline]
 pub fn slurm_site(bytes: &[u8]) {
     let names = ["slurm.conf", "dump", "topology.conf"].map(Path::new);
     let files: Vec<_> = names.into_iter().zip(bytes.split(|byte| *byte == b'\x0c')).collect();

@@ -18,7 +18,7 @@ pub(super) async fn play(demo: &mut Demo<'_>) -> Result<()> {
         demo.cluster.addr()
     ));
     demo.screen.step("one worker on the empty cluster");
-    let mut spec = demo.gang("hello", 1, "", &["--rounds", "10", "--pause-ms", "20"]);
+    let mut spec = demo.gang("hello", 1, "", &["--mib", "1", "--rounds", "10", "--pause-ms", "20"]);
     spec.resources = spec.resources.map(|r| rowen_api::v1::Resources { gpus: 1, ..r });
     let id = demo.rpc.submit(spec).await?;
     let job = demo.rpc.wait_job(id, Duration::from_secs(90), ended).await?;

@@ -48,7 +48,7 @@ pub(super) async fn play(demo: &mut Demo<'_>) -> Result<()> {
         .count();
     let id = demo
         .rpc
-        .submit(demo.gang("finetune", workers as u32, "", &["--mib", "1", "--rounds", "2"]))
+        .submit(demo.gang("finetune", workers as u32, "", &["--mib", "1", "--rounds", "1"]))
         .await?;
     let job = demo.rpc.wait_job(id, Duration::from_secs(90), |job: &Job| ended(job)).await?;
     let spot = service.get_lease(v1::GetLeaseRequest { id: spot }).await?.into_inner();

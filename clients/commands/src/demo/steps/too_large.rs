@@ -37,7 +37,7 @@ pub(super) async fn play(demo: &mut Demo<'_>) -> Result<Gangs> {
     let running = job.state() == JobState::Running;
     let detail = format!("job {long} is {} {}", job_state(job.state()), job.reason);
     demo.check("the second gang runs", running, detail);
-    let options = ["--rounds", "5", "--pause-ms", "50", "--mib", "1"];
+    let options = ["--rounds", "2", "--pause-ms", "50", "--mib", "1"];
     let nodes = demo.cluster.node_names().len() as u32;
     let wide = demo.rpc.submit(demo.gang("wide", nodes, "pod", &options)).await?;
     waits(demo, wide).await?;
