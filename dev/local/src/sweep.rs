@@ -47,10 +47,13 @@ pub(crate) fn find_under(dir: &Path) -> BTreeSet<i32> {
     let others = all_processes().into_iter().flatten().flatten().filter(|other| other.pid != me);
     let all: Vec<Seen> = others.filter_map(|process| Seen::read(&process, dir)).collect();
     let mut found: BTreeSet<i32> = all.iter().filter(|s| s.belongs).map(|s| s.pid).collect();
-    // Then what they started, even where it cleared its environment.
+    let live: BTreeSet<i32> = all.iter().filter(|s| s.live).map(|s| s.pid).chain([me]).collect();
+    // Add the processes that they started, which may have cleared their environment.
     loop {
-        let groups: BTreeSet<i32> =
+        let mut groups: BTreeSet<i32> =
             all.iter().filter(|s| found.contains(&s.pid)).map(|s| s.group).collect();
+        // A group whose leader is an outsider belongs to the program that started the cluster.
+        groups.retain(|group| found.contains(group) || !live.contains(group));
         let started =
             |s: &&Seen| s.live && (found.contains(&s.parent) || groups.contains(&s.group));
         let more: BTreeSet<i32> = all.iter().filter(started).map(|s| s.pid).collect();
@@ -71,8 +74,10 @@ struct Seen {
 
 impl Seen {
     fn read(process: &Process, dir: &Path) -> Option<Seen> {
+        // A new process is in its parent's group until just before `exec`, so the group must be read last.
+        let belongs = belongs(process, dir);
         let stat = process.stat().ok()?;
-        let (live, belongs) = (!matches!(stat.state, 'Z' | 'X'), belongs(process, dir));
+        let live = !matches!(stat.state, 'Z' | 'X');
         Some(Seen { pid: stat.pid, parent: stat.ppid, group: stat.pgrp, live, belongs })
     }
 }
@@ -112,6 +117,26 @@ mod tests {
         let mut command = Command::new("sh");
         std::os::unix::process::CommandExt::process_group(&mut command, 0);
         command.args(["-c", script]).env("ROWEN_TASK_DIR", task_dir).spawn().unwrap()
+    }
+
+    #[test]
+    fn the_group_of_an_outsider_is_spared() {
+        use std::os::unix::process::CommandExt as _;
+        let dir = tempfile::tempdir().unwrap();
+        let sleep = |group: u32, task_dir: &Path| {
+            let mut command = Command::new("sleep");
+            command.arg("60").env("ROWEN_TASK_DIR", task_dir).process_group(group.cast_signed());
+            command.spawn().unwrap()
+        };
+        let mut outsider = sleep(0, Path::new("/elsewhere"));
+        let mut member = sleep(outsider.id(), dir.path());
+        // The kernel sets up the environment shortly after `spawn` has returned.
+        while find_under(dir.path()).is_empty() {}
+        kill_all_under(dir.path()).unwrap();
+        assert!(!member.wait().unwrap().success());
+        assert!(outsider.try_wait().unwrap().is_none());
+        outsider.kill().unwrap();
+        outsider.wait().unwrap();
     }
 
     #[test]
