@@ -54,12 +54,13 @@ def is_billed(event: dict[str, Any], tenant: str, month: str) -> bool:
 def lease_micros(records: Iterable[dict[str, Any]], tenant: str, month: str) -> int:
     """The time of each lease is summed up by charge and price, and each sum is rounded towards zero.
 
-    The result includes corrections.
+    The result includes corrections and reserved throughput.
     """
     gpu_ms: Counter[Row] = Counter()
     gpus: dict[int, int] = {}
     billed_until: dict[Row, datetime] = {}
     corrected = 0
+    reserved_ms: Counter[tuple[str, int, int]] = Counter()
     for event in records:
         kind, data = event["type"].removeprefix("rowen.billing."), event["data"]
         if kind == "bought":
@@ -70,6 +71,8 @@ def lease_micros(records: Iterable[dict[str, Any]], tenant: str, month: str) -> 
             continue
         if kind == "correction":
             corrected += data["amount_micros"]
+        elif kind == "throughput":
+            reserved_ms[data["model"], data["tokens_per_minute"], data["hour_micros"]] += data["duration_ms"]
         elif kind in SIGNS:
             row = (data["lease"] or data["gpu_model"], kind, data["list_micros"], data["price_micros"])
             start, end = (datetime.fromisoformat(data[key]) for key in ("from", "to"))
@@ -78,7 +81,8 @@ def lease_micros(records: Iterable[dict[str, Any]], tenant: str, month: str) -> 
                 sys.exit(f"record {data['record']} bills time that is billed already, or that has not passed")
             billed_until[row] = end
             gpu_ms[row] += data["gpu_ms"]
-    return corrected + sum(SIGNS[kind] * (ms * price // HOUR_MS) for (_, kind, _, price), ms in gpu_ms.items())
+    fees = sum(ms * price // HOUR_MS for (_, _, price), ms in reserved_ms.items())
+    return corrected + fees + sum(SIGNS[kind] * (ms * price // HOUR_MS) for (_, kind, _, price), ms in gpu_ms.items())
 
 
 def token_rows(records: Iterable[dict[str, Any]], tenant: str, month: str) -> dict[TokenRow, tuple[int, int]]:

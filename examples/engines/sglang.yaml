@@ -17,6 +17,8 @@ warm_up: 2m
 # SGLang has no shutdown timeout. After SIGTERM, it finishes its requests until the grace period ends.
 notice: 45s
 withdraw: 5s
+# The worker processes would exit at once on SIGTERM. The main process stops them after the last request.
+sigterm: main
 # /health generates a token, and waits up to 20 s for it on a busy instance.
 readiness: {http: /health, period: 5s, timeout: 25s}
 # SGLang accepts its API key only as an argument, which other users of the node can see in the process list.

@@ -17,11 +17,27 @@ warm_up: 2m
 # The grace period covers the drain delay, the shutdown timeout, and the time that vLLM needs to exit.
 notice: 45s
 withdraw: 5s
+# The worker processes would exit at once on SIGTERM. The main process stops them after the last request.
+sigterm: main
 readiness: {http: /health}
-# vLLM reads its API key from VLLM_API_KEY, which Rowen sets. The key protects /v1 but not every other route, such as
-# /invocations, so allow only gateways to reach the instances' ports.
+# vLLM reads its API key from VLLM_API_KEY, which Rowen sets. It does not check the key on routes such as /invocations,
+# so a middleware requires it everywhere except on /health and /metrics.
 # Without --shutdown-timeout, SIGTERM aborts all requests.
 # Without --enable-prompt-tokens-details, cached tokens are billed as input tokens.
-command: >-
-  exec vllm serve "$ROWEN_CACHE/model" --served-model-name qwen3-8b --host 0.0.0.0 --port "$ROWEN_PORT"
-  --max-num-seqs 32 --shutdown-timeout 30 --enable-prompt-tokens-details
+command: |
+  cat >"$ROWEN_TASK_DIR/require_key.py" <<'END'
+  import hmac, os
+  from starlette.responses import Response
+
+  class RequireKey:
+      def __init__(self, app):
+          self.app, self.key = app, f"Bearer {os.environ['VLLM_API_KEY']}".encode()
+
+      async def __call__(self, scope, receive, send):
+          is_open = scope["type"] == "lifespan" or scope["path"] in ("/health", "/metrics")
+          is_allowed = is_open or hmac.compare_digest(dict(scope["headers"]).get(b"authorization", b""), self.key)
+          await (self.app if is_allowed else Response(status_code=401))(scope, receive, send)
+  END
+  export PYTHONPATH="$ROWEN_TASK_DIR${PYTHONPATH:+:$PYTHONPATH}"
+  exec vllm serve "$ROWEN_CACHE/model" --served-model-name qwen3-8b --host 0.0.0.0 --port "$ROWEN_PORT" \
+    --max-num-seqs 32 --shutdown-timeout 30 --enable-prompt-tokens-details --middleware require_key.RequireKey

@@ -31,7 +31,12 @@ impl<'a> Basis<'a> {
     }
 
     pub(crate) fn cycle(&self) -> Cycle<'_> {
-        Cycle::new(self.view, self.waiting.as_ref())
+        self.cycle_on(self.view)
+    }
+
+    /// A cycle for a modified copy of the view.
+    pub(crate) fn cycle_on<'c>(&'c self, view: &'c Cluster) -> Cycle<'c> {
+        Cycle::new(view, self.waiting.as_ref())
     }
 
     /// Plans `view`, which is this basis's view or a modified copy, and keeps the reservations for the next call.

@@ -300,7 +300,15 @@ impl Command {
             Command::Report(tasks) if has_late_end(tasks) => Feature::Witnesses,
             Command::Care(_) => Feature::NodeCare,
             Command::Joining(_) | Command::ExtendFabric(_) => Feature::JoinTokens,
-            Command::Hosting(_) => Feature::HostedModels,
+            Command::Hosting(command) => command.needs(),
+            Command::DeployFiller(spec) if *spec.serving.signals_main_only => {
+                Feature::MainProcessSignals
+            }
+            Command::ChangeFiller { edit: FillerEdit::Canary(spec), .. }
+                if *spec.serving.signals_main_only =>
+            {
+                Feature::MainProcessSignals
+            }
             Command::DeployFiller(spec) if spec.serving.is_hosted() => Feature::HostedModels,
             Command::ChangeFiller { edit: FillerEdit::Canary(spec), .. }
                 if spec.serving.is_hosted() =>

@@ -105,8 +105,8 @@ pub use market::{
     JobTime, LEASED_QUEUE, Labels, Lease, LeaseKind, LeasePhase, Ledger, Market, MarketRules,
     MissingRecords, Order, Payment, Price, Promise, QUOTE_MS, RateLimits, ReadSegment,
     SEGMENT_RECORDS, SaleRules, Segment, SegmentFile, Ssh, SshEnd, Step, Tariff, Tenure,
-    TenureStage, TokenCharge, TokenCounts, TokenPrice, TokenRates, TokenSum, TokenType, Trade,
-    Wish, micros, tier_name,
+    TenureStage, Throughput, ThroughputCharge, TokenCharge, TokenCounts, TokenLimits, TokenPrice,
+    TokenRates, TokenSum, TokenType, Trade, Wish, micros, tier_name,
 };
 pub use meta::{Ends, FailureCounts, Meta};
 pub use nodes::allocation::{

@@ -12,6 +12,7 @@ mod promises;
 mod sale_rules;
 mod segment;
 mod store;
+mod throughput;
 mod tokens;
 mod views;
 
@@ -31,14 +32,17 @@ pub use sale_rules::SaleRules;
 pub use segment::{MissingRecords, ReadSegment, Segment, SegmentFile};
 pub use store::SEGMENT_RECORDS;
 pub(crate) use store::StoredMonth;
+pub use throughput::{Throughput, ThroughputCharge};
 pub(crate) use tokens::PICOS_PER_MICRO;
 pub use tokens::{
-    RateLimits, TokenCharge, TokenCounts, TokenPrice, TokenRates, TokenSum, TokenType, tier_name,
+    RateLimits, TokenCharge, TokenCounts, TokenLimits, TokenPrice, TokenRates, TokenSum, TokenType,
+    tier_name,
 };
 
 use crate::{
     BuyerId, Cluster, Feature, FieldError, LeaseId, NodeId, Problem, Since, Table, codec,
-    jobs::spec::DAY_MS, rules,
+    jobs::spec::{DAY_MS, MAX_NOTICE_MS},
+    rules,
 };
 
 /// The queue of jobs that run on the nodes which their tenant has leased. No queue of an operator can have this name.
@@ -119,6 +123,7 @@ impl Trade {
             Trade::SetPrice(price) if *price.set_ms > 0 || *price.voids_quotes => {
                 Feature::AnnouncedPrices
             }
+            Trade::SetRules(rules) if rules.max_notice_ms.is_some() => Feature::PaidResources,
             Trade::SetRules(rules)
                 if *rules.sales != SaleRules::default()
                     || !rules.seller_address.is_empty()
@@ -162,6 +167,8 @@ pub struct MarketRules {
     pub seller_address: Since<4, String>,
     /// The time from the end of a month until its invoice is due. `None`: 30 days.
     pub payment_term_ms: Since<4, Option<u64>>,
+    /// The longest grace period of a job that is billed by the GPU-hour. `None`: 5 minutes.
+    pub max_notice_ms: Since<5, Option<u64>>,
 }
 
 impl Default for MarketRules {
@@ -179,6 +186,7 @@ impl Default for MarketRules {
             sales: Since::default(),
             seller_address: Since::default(),
             payment_term_ms: Since(None),
+            max_notice_ms: Since(None),
         }
     }
 }
@@ -189,7 +197,13 @@ impl MarketRules {
         self.payment_term_ms.unwrap_or(30 * DAY_MS)
     }
 
+    /// The longest grace period of a job that is billed by the GPU-hour.
+    pub fn longest_notice_ms(&self) -> u64 {
+        self.max_notice_ms.unwrap_or(300_000)
+    }
+
     pub(crate) fn validate(&self) -> Result<(), FieldError> {
+        rules::time("max_notice", self.longest_notice_ms(), 0, MAX_NOTICE_MS)?;
         line("seller", &self.seller, 128)?;
         rules::range("seller", self.seller.len() as u64, 1, 128)?;
         rules::time("hand_over", self.hand_over_ms, 1_000, DAY_MS)?;
@@ -231,6 +245,8 @@ pub struct Market {
     pub token_prices: Since<4, BTreeMap<String, Vec<TokenPrice>>>,
     /// The limits for each tenant's use of a hosted model, by model.
     pub rations: Since<4, BTreeMap<String, RateLimits>>,
+    /// The throughput that buyers have reserved.
+    pub throughput: Since<5, Vec<Throughput>>,
 }
 
 impl Market {
@@ -271,6 +287,8 @@ pub struct Buyer {
     pub is_low: Since<4, bool>,
     /// The cost of the tokens that are not in a billing record yet, in trillionths of a dollar.
     pub open_token_picos: Since<4, u128>,
+    /// The operator's limits on the use of hosted models.
+    pub token_limits: Since<5, TokenLimits>,
 }
 
 /// A payment, or a correction of what was billed.

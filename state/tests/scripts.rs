@@ -266,6 +266,15 @@ impl World {
                 let keys: Vec<_> = words.iter().map(|word| KeyId(number(word))).collect();
                 Hosting::ConfirmKeys(Some(keys).filter(|keys| !keys.is_empty()))
             }
+            "reserve" => Hosting::Reserve(rowen_state::Throughput {
+                tenant: words[0].into(),
+                filler: words[1].into(),
+                model: "m".into(),
+                instances: options.number("instances", 1) as u32,
+                tokens_per_minute: options.number("tpm", 0),
+                hour_micros: options.number("fee", 0),
+                billed_ms: 0,
+            }),
             "ration" => {
                 let limits = |rpm| RateLimits {
                     requests_per_minute: Some(number(rpm)),
@@ -284,7 +293,17 @@ impl World {
                     let parts: Vec<&str> = word.split('/').collect();
                     let (tenant, key, model) =
                         (parts[0].into(), KeyId(number(parts[1])), parts[2].into());
-                    TokenUse { key, tenant, model, is_flex: options.text("flex").is_some(), counts }
+                    TokenUse {
+                        priced_ms: options
+                            .text("admitted")
+                            .map_or(0, |ago| self.now_ms - number(ago) * 1000)
+                            .into(),
+                        key,
+                        tenant,
+                        model,
+                        is_flex: options.text("flex").is_some(),
+                        counts,
+                    }
                 };
                 Hosting::Report(TokenReport {
                     gateway: words[0].into(),
@@ -447,6 +466,14 @@ fn invoice(cluster: &Cluster, arguments: &str) -> Vec<String> {
     let mut lines =
         vec![format!("invoice: final {}, balance {}", invoice.is_final, invoice.balance_micros)];
     for row in &invoice.rows {
+        if let Some(fee) = &row.throughput {
+            let (hours, micros) = (fee.duration_ms / 3_600_000, row.amount_micros);
+            lines.push(format!(
+                "  {} tpm: {hours} h x {} = {micros}, records {:?}",
+                fee.tokens_per_minute, fee.hour_micros, row.records
+            ));
+            continue;
+        }
         let one = row.tokens.as_ref().expect("scripts buy no leases");
         let (tier, kind) = (tier_name(one.is_flex), one.token_type.as_str());
         lines.push(format!(
@@ -547,12 +574,21 @@ fn job_spec(name: &str, options: &Options<'_>) -> JobSpec {
 }
 
 fn filler_spec(name: &str, options: &Options<'_>) -> FillerSpec {
+    let serve = options.text("serve").map(|model| rowen_state::Serve {
+        model: model.into(),
+        engine: rowen_state::Engine::Vllm,
+        autoscale: None,
+        concurrency: 1,
+        tenant: None,
+    });
+    let readiness =
+        serve.is_some().then(|| rowen_state::Probe { period_ms: 1_000, ..Default::default() });
     FillerSpec {
         name: name.into(),
         tenant: "serving".into(),
         model: "m".into(),
         resources: resources(options),
-        min_instances: 0,
+        min_instances: options.number("min", 0) as u32,
         max_instances: options.number("max", 4) as u32,
         value_micros: 1,
         warm_up_ms: 0,
@@ -562,8 +598,8 @@ fn filler_spec(name: &str, options: &Options<'_>) -> FillerSpec {
         evictions_per_h: None,
         ranks: false,
         container: None,
-        serving: Box::default(),
-        readiness: None,
+        serving: Box::new(rowen_state::Serving { serve: serve.into(), ..Default::default() }),
+        readiness,
         command: vec![options.text("command").unwrap_or("serve").into()],
         env: BTreeMap::new(),
         working_dir: None,

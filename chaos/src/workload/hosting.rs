@@ -167,6 +167,7 @@ fn line(keys: &[KeyId], rng: &mut Rng) -> Option<TokenUse> {
         output_tokens: rng.between(1, 500),
     };
     Some(TokenUse {
+        priced_ms: Default::default(),
         key: rng.pick(keys)?,
         tenant: TENANT.into(),
         model: MODEL.into(),

@@ -141,6 +141,7 @@ calls! {
         list_models(ListModelsRequest) -> ListModelsResponse;
         set_token_price(SetTokenPriceRequest, request) -> Traded;
         ration_model(RationModelRequest, request) -> Traded;
+        reserve_throughput(ReserveThroughputRequest, request) -> Traded;
         create_key(CreateKeyRequest, request) -> CreatedKey;
         list_keys(ListKeysRequest) -> ListKeysResponse;
         get_key(GetKeyRequest) -> ApiKey;

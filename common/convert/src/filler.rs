@@ -34,6 +34,7 @@ pub fn filler_spec_from_proto(spec: v1::FillerSpec) -> Result<FillerSpec, FieldE
             serve: Since(spec.serve.map(serve_from_proto).transpose()?),
             working_dir_is_default: Since(spec.working_dir_is_default),
             restarted: Since(0),
+            signals_main_only: Since(spec.signals_main_only),
         }),
         name: spec.name,
         tenant: or_default(spec.tenant, "default"),

@@ -55,6 +55,9 @@ pub struct FillerFile {
     /// but still serves. Default: one sixth of `notice`.
     #[serde(default)]
     withdraw: Option<Millis>,
+    /// Which processes of an instance receive SIGTERM. SIGKILL always reaches all of them.
+    #[serde(default)]
+    sigterm: Sigterm,
     /// Queue whose guarantee covers the minimum number of instances. Gangs do not evict these instances.
     #[serde(default)]
     queue: Option<String>,
@@ -98,6 +101,17 @@ pub struct FillerFile {
     /// filler deploy`, which is also the default. A change of the default alone replaces no instances.
     #[serde(default)]
     working_dir: Option<String>,
+}
+
+/// The processes that receive SIGTERM.
+#[derive(Debug, Default, PartialEq, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+enum Sigterm {
+    /// Every process of the instance.
+    #[default]
+    All,
+    /// Only the process that `command` starts. Use this for an engine that stops its own workers.
+    Main,
 }
 
 /// The minimum and maximum number of instances of a filler.
@@ -221,6 +235,7 @@ impl FillerFile {
             serve: self.serve.map(ServeFile::message),
             container: self.container.unwrap_or_default(),
             ranks: self.ranks,
+            signals_main_only: self.sigterm == Sigterm::Main,
         })
     }
 }

@@ -6,7 +6,7 @@ use std::{cell::OnceCell, collections::BTreeSet};
 use rowen_state::{Cluster, GuaranteedShape, LeaseKind, NodeId, Promise, Wish};
 use rowen_topology::{Level, ModelId, NodePos};
 
-use crate::{basis::Basis, grant::NEVER, timeline::periods::UNKNOWN};
+use crate::{basis::Basis, cycle::Cycle, grant::NEVER, timeline::periods::UNKNOWN};
 
 /// The nodes of a cluster, and when waiting gangs need them.
 pub(super) struct Stock<'a> {
@@ -40,26 +40,35 @@ pub(super) fn single_nodes(count: u32) -> GuaranteedShape {
     GuaranteedShape { count, level: Level::Node, nodes: None }
 }
 
+/// Lowers each node's time to when a waiting gang needs it. Nodes that a gang receives in this cycle get `given_ms`.
+fn mark_needed(mut cycle: Cycle<'_>, given_ms: u64, runs_ms: &mut [u64]) {
+    cycle.ledger.is_for_sales = true;
+    cycle.gangs_before(|_, _| false);
+    let mut mark = |pos: NodePos, at_ms: u64| {
+        let run_ms = &mut runs_ms[pos.0 as usize];
+        *run_ms = at_ms.min(*run_ms);
+    };
+    for booking in cycle.trial.reuse.gang_bookings() {
+        // A gang without a known start time may need its nodes at any moment.
+        let start_ms = if booking.start_ms == UNKNOWN { 1 } else { booking.start_ms };
+        booking.on.iter().for_each(|grant| mark(grant.pos, start_ms));
+    }
+    let given = cycle.ledger.given.iter().flat_map(|given| given.reach(&cycle.trial.draft));
+    given.for_each(|pos| mark(pos, given_ms));
+}
+
 impl<'a> Stock<'a> {
     pub(super) fn new(basis: &Basis<'a>) -> Self {
         let view = basis.view();
         if view.queue_len() == 0 {
             return Stock { view, runs_ms: Vec::new(), rows: OnceCell::new() };
         }
-        let mut cycle = basis.cycle();
-        cycle.ledger.is_for_sales = true;
-        cycle.gangs_before(|_, _| false);
         let mut runs_ms = vec![NEVER; view.index().node_count() as usize];
-        for booking in cycle.trial.reuse.gang_bookings() {
-            // A gang without a known start time may need its nodes at any moment.
-            let start_ms = if booking.start_ms == UNKNOWN { 1 } else { booking.start_ms };
-            for grant in booking.on.iter() {
-                let run_ms = &mut runs_ms[grant.pos.0 as usize];
-                *run_ms = start_ms.min(*run_ms);
-            }
+        mark_needed(basis.cycle(), 0, &mut runs_ms);
+        // A gang that waits for a repair has no reservation, but may need its nodes at any moment.
+        if let Some(repaired) = view.after_repairs() {
+            mark_needed(basis.cycle_on(&repaired), 1, &mut runs_ms);
         }
-        let given = cycle.ledger.given.iter().flat_map(|given| given.reach(&cycle.trial.draft));
-        given.for_each(|pos| runs_ms[pos.0 as usize] = 0);
         Stock { view, runs_ms, rows: OnceCell::new() }
     }
 

@@ -7,6 +7,7 @@
 
 mod model;
 mod pools;
+mod repairs;
 mod rules;
 mod sales;
 mod settings;
@@ -33,6 +34,7 @@ fn random_workloads_follow_the_rules() {
         let mut checker = World::run(seed);
         sales::run(seed, &mut checker);
         pools::run(seed, &mut checker);
+        repairs::run(seed, rowen_state::Cluster::newest(), &mut checker);
         let report = checker.report;
         report
             .counts
@@ -58,6 +60,7 @@ fn random_workloads_follow_the_rules() {
             .into_iter()
             .chain(sales::RULES)
             .chain(pools::RULES)
+            .chain(repairs::RULES)
             .chain(flags)
             .filter(|name| !counts.contains_key(name))
             .collect();

@@ -122,6 +122,7 @@ impl Settings {
             seller: if rng.chance(15) { "Example GPUs" } else { "Rowen" }.into(),
             seller_address: String::from(if rng.chance(15) { "1 Main St" } else { "" }).into(),
             payment_term_ms: rng.chance(15).then_some(14 * DAY_MS).into(),
+            max_notice_ms: None.into(),
         };
         let kinds = LeaseKind::ALL.into_iter().filter(|_| rng.chance(90)).collect();
         Settings {

@@ -153,7 +153,9 @@ impl World {
     fn users(&mut self) {
         if self.workload.chance(self.workload.load) {
             let (spec, user) = self.workload.job();
-            self.try_apply(user, Command::SubmitJob(spec)).unwrap();
+            let is_unpaid =
+                spec.tenant == HOURLY_BUYER && spec.queue == "q0" && spec.resources.gpus == 0;
+            assert_eq!(self.try_apply(user, Command::SubmitJob(spec)).is_err(), is_unpaid);
         }
         if self.workload.has_calendar && self.workload.chance(2) {
             let spec = self.workload.reservation(self.now_ms);

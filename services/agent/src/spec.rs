@@ -152,6 +152,9 @@ pub struct Spec {
     /// Whether and when the shim starts the command.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub role: Role,
+    /// Whether only the main process receives SIGTERM.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub signals_main_only: bool,
 }
 
 /// The part that a task plays in its job.
@@ -213,6 +216,7 @@ impl Spec {
             log_max_bytes: 0,
             log_keep: 0,
             role: Role::Command,
+            signals_main_only: false,
         }
     }
 }
@@ -356,6 +360,7 @@ mod tests {
         let probe =
             ProbeSpec { path: "/health".into(), port: 0, period_ms: 1_000, ..ProbeSpec::default() };
         let first = Spec {
+            signals_main_only: false,
             boot_id: "boot".into(),
             allocation: 5,
             rank: 1,

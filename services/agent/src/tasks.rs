@@ -330,6 +330,7 @@ impl Tasks {
             incarnation: key.epoch.incarnation,
             index: key.epoch.index,
             owner,
+            signals_main_only: task.signals_main_only,
             tenant: task.tenant.clone(),
             person: task.user.clone(),
             gpus: task.gpus.clone(),

@@ -1,17 +1,17 @@
-//! Decides whether a request may run: its key, its tenant's credit, its budget and its rate limits.
+//! Decides whether a request may run: its key, and the rate limits that apply to it.
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use http::{HeaderMap, HeaderName, HeaderValue, header};
-use rowen_api::v1::{BucketId, CatalogKey, CatalogTenant, RateLimits};
+use rowen_api::v1::{BucketId, CatalogKey, CatalogTenant, RateLimits, TokenLimits};
 use sha2::{Digest as _, Sha256};
 
 use crate::{
-    catalog::Model,
+    catalog::{Catalog, Model},
     failure::Failure,
-    ledger::{period_start_ms, rates},
+    funds::{Funds, Room},
+    ledger::{Account, period_start_ms},
     limits::Reading,
-    request::Request,
     route::Route,
     shared::Shared,
     sync::lock,
@@ -38,6 +38,12 @@ pub(crate) struct Caller {
     pub(crate) tenant: Arc<CatalogTenant>,
 }
 
+impl Caller {
+    pub(crate) fn limits(&self) -> TokenLimits {
+        self.tenant.limits.unwrap_or_default()
+    }
+}
+
 /// Finds the key in either kind of header. An address that sends too many invalid keys gets 429 instead of 401.
 pub(crate) fn authenticate(
     shared: &Shared,
@@ -59,6 +65,9 @@ fn identify(shared: &Shared, headers: &HeaderMap) -> Result<Caller, Failure> {
         scheme.eq_ignore_ascii_case(b"bearer ").then_some(secret)
     });
     let secrets = [bearer, headers.get("x-api-key").map(HeaderValue::as_bytes)];
+    if let Some(failure) = shared.rejection() {
+        return Err(failure);
+    }
     let catalog = shared.catalog();
     if catalog.version.is_none() {
         let message = "the gateway has not reached its cluster yet; try again shortly";
@@ -88,53 +97,58 @@ fn identify(shared: &Shared, headers: &HeaderMap) -> Result<Caller, Failure> {
     Ok(Caller { key: key.clone(), tenant: tenant.clone() })
 }
 
-/// Rejects a request if its key's budget or its tenant's credit is used up. A free model needs neither.
-pub(crate) fn check_funds(shared: &Shared, caller: &Caller, model: &Model) -> Result<(), Failure> {
-    if model.row.price.as_ref().is_none_or(|price| rates(price, false) == [0; 3]) {
-        return Ok(());
-    }
-    // Without a leader, no gateway learns what the others spend.
-    let sharers = if shared.has_leader() { 1 } else { lock(&shared.limits).gateways.max(1) };
-    let is_spent = |left_micros: u64, picos: u128| {
-        picos * u128::from(sharers) >= u128::from(left_micros) * 1_000_000
-    };
+/// How much a request can reserve of its key's budget and its tenant's credit, and whether the budget is the lower one.
+pub(crate) fn room(
+    shared: &Shared,
+    catalog: &Catalog,
+    funds: &Funds,
+    caller: &Caller,
+    account: &Account,
+) -> (Room, bool) {
     // The amounts and the ledger change together, and the caller's copy is as old as the start of its upload.
-    let catalog = shared.catalog();
     let key = catalog.keys.get(&caller.key.sha256).unwrap_or(&caller.key);
     let tenant = catalog.tenants.get(&key.tenant).unwrap_or(&caller.tenant);
-    let (by_key, by_tenant) = lock(&shared.ledger).unapplied_picos(key.id, &key.tenant);
-    if let Some(budget) = &key.budget {
-        let is_current = period_start_ms(&budget.period, shared.unix_ms()) <= key.period_unix_ms;
-        let spent_micros = if is_current { key.spent_micros } else { 0 };
-        if is_spent(budget.amount_micros.saturating_sub(spent_micros), by_key) {
-            let message = format!(
-                "the API key has spent its budget for this {} (UTC); raise it with `rowen key set --budget`",
-                budget.period
-            );
-            return Err(Failure::new(429, "budget_exceeded", message));
-        }
-    }
-    if is_spent(tenant.credit_left_micros.try_into().unwrap_or(0), by_tenant) {
-        let message = "the account has reached its credit limit; pay the balance or ask the operator to raise the limit";
-        return Err(Failure::new(429, "insufficient_quota", message));
-    }
-    Ok(())
+    let ([by_key, by_tenant], has_leader) = (account.payers(), shared.has_leader());
+    let credit =
+        funds.room(&by_tenant, tenant.credit_left_micros.try_into().unwrap_or(0), has_leader);
+    let Some(budget) = &key.budget else { return (credit, false) };
+    let is_current = period_start_ms(&budget.period, shared.unix_ms()) <= key.period_unix_ms;
+    let spent_micros = if is_current { key.spent_micros } else { 0 };
+    let budget = funds.room(&by_key, budget.amount_micros.saturating_sub(spent_micros), has_leader);
+    let room =
+        Room { now: credit.now.min(budget.now), at_most: credit.at_most.min(budget.at_most) };
+    (room, budget.at_most <= credit.at_most)
 }
 
-/// Charges the request to the key's limits and the model's ration, and writes the rate limit headers. Returns the
-/// token buckets that were charged the estimate.
+/// The error for a request that the budget or the credit cannot cover.
+pub(crate) fn unaffordable(is_budget: bool) -> Failure {
+    let (code, message) = match is_budget {
+        true => (
+            "budget_exceeded",
+            "the API key's remaining budget does not cover the request; raise it with `rowen key set --budget`",
+        ),
+        false => (
+            "insufficient_quota",
+            "the account's remaining credit does not cover the request; pay the balance or ask the operator to raise the limit",
+        ),
+    };
+    Failure::new(429, code, message)
+}
+
+/// Charges a request and its estimated `tokens` to the limits of the key, the buyer and the model, and writes the rate
+/// limit headers. Returns the token buckets that were charged, with their limits.
 pub(crate) fn check_rates(
     shared: &Shared,
     caller: &Caller,
-    model: &Model,
-    request: &Request,
+    (model, route): (&Model, Route),
+    tokens: u64,
     headers: &mut HeaderMap,
-) -> Result<Vec<BucketId>, Failure> {
-    let buckets = buckets(caller, model, request.route);
+) -> Result<Vec<(BucketId, u64)>, Failure> {
+    let mut buckets = buckets(caller, model, route);
     if buckets.is_empty() {
-        return Ok(Vec::new());
+        return Ok(buckets);
     }
-    let amount = |id: &BucketId| if id.counts_tokens { request.estimated_tokens } else { 1 };
+    let amount = |id: &BucketId| if id.counts_tokens { tokens } else { 1 };
     let (now_ms, mut limits) = (shared.uptime_ms(), lock(&shared.limits));
     let waits =
         buckets.iter().map(|(id, limit)| (limits.ask(id, *limit, amount(id), now_ms), id, limit));
@@ -152,13 +166,18 @@ pub(crate) fn check_rates(
     }
     if let Some((wait_ms, id, limit)) = longest {
         let unit = if id.counts_tokens { "tokens" } else { "requests" };
-        let owner = if id.key == 0 { "the model is rationed" } else { "the API key is limited" };
+        let owner = match (id.key, id.model.is_empty()) {
+            (0, false) => "the model is rationed",
+            (0, true) => "the account is limited",
+            _ => "the API key is limited",
+        };
         let message =
             format!("{owner} to {limit} {unit} per minute; try again in {}", duration(wait_ms));
         let failure = Failure::new(429, "rate_limit_exceeded", message);
         return Err(failure.retry_after(Duration::from_millis(wait_ms)));
     }
-    Ok(buckets.into_iter().map(|bucket| bucket.0).filter(|id| id.counts_tokens).collect())
+    buckets.retain(|(id, _)| id.counts_tokens);
+    Ok(buckets)
 }
 
 /// The buckets that apply to a request, with their limits.
@@ -171,6 +190,11 @@ fn buckets(caller: &Caller, model: &Model, route: Route) -> Vec<(BucketId, u64)>
     };
     if let Some(limits) = &caller.key.limits {
         add(limits, BucketId { key: caller.key.id, ..BucketId::default() });
+    }
+    let TokenLimits { requests_per_minute, tokens_per_minute, .. } = caller.limits();
+    if requests_per_minute.or(tokens_per_minute).is_some() {
+        let id = BucketId { tenant: caller.key.tenant.clone(), ..BucketId::default() };
+        add(&RateLimits { requests_per_minute, tokens_per_minute }, id);
     }
     if let Some(limits) = &model.row.ration {
         let (tenant, model) = (caller.key.tenant.clone(), model.row.name.clone());

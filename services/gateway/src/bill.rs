@@ -1,87 +1,285 @@
-//! Charges one request to the ledger, the rate limits and the model's demand.
+//! Reserves the cost of one request, and charges it to the ledger, the rate limits and the model's demand.
 //!
 //! Tokens are charged as the client receives them. Dropping the bill settles it, so a request that ends in any way,
 //! including a disconnect, is billed exactly once.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
-use rowen_api::v1::{BucketId, CatalogKey, TokenCounts};
+use http::HeaderMap;
+use rowen_api::v1::{BucketId, TokenCounts};
+use tokio::time::{Instant, sleep};
 
 use crate::{
+    admission::{Caller, check_rates, room, unaffordable},
     catalog::{Demand, Model},
-    ledger::{Account, rates},
+    failure::Failure,
+    funds::{Payer, Vacancy},
+    ledger::{Account, cost, rates},
     request::Request,
+    route::{Engine, Route},
     shared::Shared,
     sync::lock,
     usage::Usage,
 };
 
-/// The open bill of an admitted request.
+/// A stream reserves this many output tokens for each choice at a time.
+const STEP_TOKENS: u64 = 1_024;
+/// The output tokens that rate limits assume for a request without an output limit.
+const USUAL_OUTPUT_TOKENS: u64 = 256;
+/// How often a request looks for funds that other requests have released.
+const POLL: Duration = Duration::from_millis(50);
+
+/// The open bill of a request.
 pub(crate) struct Bill {
     shared: Arc<Shared>,
-    model: Arc<Model>,
-    account: Account,
+    pub(crate) caller: Caller,
+    pub(crate) model: Arc<Model>,
+    pub(crate) account: Account,
     /// The row of the model's demand that the request counts in.
     demand: Arc<str>,
     rates: [u128; 3],
-    buckets: Vec<BucketId>,
-    /// The tokens that the buckets have been charged.
+    sequences: u64,
+    /// The amount that is reserved and not spent yet.
+    reserved: u128,
+    /// The token buckets with their limits, and the tokens that they have been charged.
+    buckets: Vec<(BucketId, u64)>,
     limited: u64,
-    /// The latest totals, or `None` while the client has received nothing.
-    usage: Option<Usage>,
+    /// The tokens that count toward the tenant's share of the model, once the request has had its turn.
+    served: Option<u64>,
+    /// The latest totals, or `None` while nothing is billable.
+    pub(crate) usage: Option<Usage>,
     billed: TokenCounts,
-    /// Whether the request ended without the client's doing, so that an unused estimate is returned.
-    is_over: bool,
+    /// What is billed at least if the bill is dropped now, because the engine's counts are missing.
+    pub(crate) fallback: Usage,
+    /// The output tokens of each choice that are reserved for an answer that is not streamed.
+    pub(crate) output_cap: Option<u64>,
+    /// Whether the request was admitted within its tenant's reserved throughput.
+    pub(crate) is_reserved: bool,
+    /// Whether the whole prompt is billed as cached, because an instance failed before it reported the cached part.
+    is_forgiven: bool,
+    /// Whether the request ended without the client's doing.
+    pub(crate) is_over: bool,
+    /// Whether the request counts against its tenant's concurrency limit.
+    has_entered: bool,
+    /// Whether the request counts in the model's demand.
+    is_active: bool,
 }
 
 impl Bill {
-    /// `buckets` have already been charged the request's estimate.
-    pub(crate) fn open(
+    /// Admits a request. `engine` and `context_tokens` describe the model's instances.
+    pub(crate) async fn open(
         shared: &Arc<Shared>,
-        key: &CatalogKey,
-        model: Arc<Model>,
+        (caller, model): (Caller, Arc<Model>),
+        (engine, context_tokens): (Engine, Option<u64>),
         request: &Request,
-        buckets: Vec<BucketId>,
-    ) -> Bill {
-        let (tenant, is_flex): (Arc<str>, _) = (key.tenant.as_str().into(), request.is_flex);
-        let has_own_filler = model.row.fillers.iter().any(|filler| filler.tenant == key.tenant);
-        let bill = Bill {
-            shared: shared.clone(),
-            demand: if has_own_filler { tenant.clone() } else { Arc::default() },
-            account: Account {
-                key: key.id,
-                tenant,
-                model: model.row.name.as_str().into(),
-                is_flex,
-            },
-            rates: model.row.price.as_ref().map_or([0; 3], |price| rates(price, is_flex)),
-            model,
-            buckets,
-            limited: request.estimated_tokens,
-            usage: None,
-            billed: TokenCounts::default(),
-            is_over: false,
-        };
+        headers: &mut HeaderMap,
+    ) -> Result<Bill, Failure> {
+        let (size, mut bill) = (request.size, Bill::new(shared, caller, model, request));
+        bill.enter().await?;
+        let output = size.limit_on(engine).unwrap_or(USUAL_OUTPUT_TOKENS);
+        let bound = size.output_bound(engine, context_tokens);
+        let step = bound.min(STEP_TOKENS);
+        let most = if request.is_stream { step } else { bound };
+        let estimate = size.prompt_estimate().min(32_768) + output.min(most) * bill.sequences;
+        bill.buckets =
+            check_rates(shared, &bill.caller, (&bill.model, request.route), estimate, headers)?;
+        bill.limited = estimate;
+        let is_billed = request.route != Route::CountTokens;
+        let prompt = if is_billed { size.prompt_bound(context_tokens) } else { 0 };
+        let prompt = u128::from(prompt) * bill.rates[0].max(bill.rates[1]);
+        let per_token = bill.rates[2] * u128::from(bill.sequences);
+        let enough = if request.is_stream { most.min(1) } else { step };
+        let amounts =
+            [most.min(1), enough, most].map(|tokens| prompt + u128::from(tokens) * per_token);
+        bill.reserve(amounts).await?;
+        if !request.is_stream && per_token > 0 {
+            let tokens = ((bill.reserved - prompt) / per_token) as u64;
+            bill.output_cap = Some(tokens);
+            if tokens < bound {
+                headers.insert("x-rowen-max-tokens", tokens.into());
+            }
+        }
+        bill.use_reserved_throughput();
+        bill.is_active = true;
         bill.with_demand(|demand| {
             demand.active += 1;
             demand.peak = demand.peak.max(demand.active);
         });
-        bill
+        Ok(bill)
+    }
+
+    fn new(shared: &Arc<Shared>, caller: Caller, model: Arc<Model>, request: &Request) -> Bill {
+        let (tenant, is_flex): (Arc<str>, _) = (caller.key.tenant.as_str().into(), request.is_flex);
+        let has_own_filler = model.row.fillers.iter().any(|filler| *filler.tenant == *tenant);
+        let price = model.row.price.as_ref();
+        Bill {
+            shared: shared.clone(),
+            demand: if has_own_filler { tenant.clone() } else { Arc::default() },
+            account: Account {
+                key: caller.key.id,
+                tenant,
+                model: model.row.name.as_str().into(),
+                is_flex,
+                priced_ms: price.map_or(0, |price| price.from_unix_ms),
+            },
+            rates: price.map_or([0; 3], |price| rates(price, is_flex)),
+            sequences: request.size.sequences(),
+            caller,
+            model,
+            reserved: 0,
+            buckets: Vec::new(),
+            limited: 0,
+            served: None,
+            usage: None,
+            billed: TokenCounts::default(),
+            fallback: Usage::default(),
+            output_cap: None,
+            is_reserved: false,
+            is_forgiven: false,
+            is_over: false,
+            has_entered: false,
+            is_active: false,
+        }
+    }
+
+    /// Counts the request as in progress, if its tenant's concurrency limit allows that.
+    async fn enter(&mut self) -> Result<(), Failure> {
+        let (payer, mut deadline) = (Payer::Tenant(self.account.tenant.clone()), None);
+        let limit = self.caller.limits().concurrency;
+        loop {
+            let vacancy = {
+                let funds = &mut lock(&self.shared.ledger).funds;
+                let vacancy = limit.map_or(Vacancy::Now, |limit| funds.vacancy(&payer, limit));
+                funds.held(&payer).requests += u64::from(vacancy == Vacancy::Now);
+                vacancy
+            };
+            match vacancy {
+                Vacancy::Now => break,
+                Vacancy::Soon if self.pause(&mut deadline).await => {}
+                _ => {
+                    let limit = limit.unwrap_or_default();
+                    let message = format!(
+                        "the account is limited to {limit} requests at once; wait for one to finish"
+                    );
+                    return Err(Failure::new(429, "rate_limit_exceeded", message)
+                        .retry_after(Duration::from_secs(1)));
+                }
+            }
+        }
+        self.has_entered = true;
+        Ok(())
+    }
+
+    /// Reserves `most` more. If that is not available, it reserves half of the room, which leaves some for other requests.
+    /// It accepts less than `enough` only if no more can become available, and never less than `least`.
+    async fn reserve(&mut self, [least, enough, most]: [u128; 3]) -> Result<(), Failure> {
+        let mut deadline = None;
+        while self.rates != [0; 3] {
+            {
+                let (catalog, mut ledger) = (self.shared.catalog(), lock(&self.shared.ledger));
+                let (room, is_budget) =
+                    room(&self.shared, &catalog, &ledger.funds, &self.caller, &self.account);
+                if room.at_most < least.max(1) {
+                    return Err(unaffordable(is_budget));
+                }
+                let needed = enough.min(room.at_most).max(least);
+                if room.now >= needed {
+                    let amount = if most <= room.now { most } else { needed.max(room.now / 2) };
+                    self.account
+                        .payers()
+                        .iter()
+                        .for_each(|payer| ledger.funds.held(payer).reserved += amount);
+                    self.reserved += amount;
+                    break;
+                }
+            }
+            if !self.pause(&mut deadline).await {
+                let message = "requests in progress have reserved the remaining credit or budget; \
+                               send fewer at once, or lower max_tokens";
+                return Err(Failure::new(429, "rate_limit_exceeded", message)
+                    .retry_after(Duration::from_secs(1)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits a moment. Returns false if the request has waited for as long as it may.
+    async fn pause(&self, deadline: &mut Option<Instant>) -> bool {
+        let deadline = *deadline.get_or_insert_with(|| Instant::now() + self.shared.config.hold);
+        Box::pin(sleep(POLL)).await;
+        Instant::now() < deadline
+    }
+
+    fn use_reserved_throughput(&mut self) {
+        let Account { tenant, model, is_flex, .. } = &self.account;
+        let Some(&limit) = self.model.row.reserved.get(&**tenant).filter(|_| !is_flex) else {
+            return;
+        };
+        let (tenant, model) = (tenant.to_string(), model.to_string());
+        let id = BucketId { key: 0, tenant, model, counts_tokens: true, is_reserved: true };
+        let (now_ms, mut limits) = (self.shared.uptime_ms(), lock(&self.shared.limits));
+        self.is_reserved = limits.ask(&id, limit, self.limited, now_ms) == 0;
+        if self.is_reserved {
+            limits.charge(&id, self.limited as i64, now_ms);
+            self.buckets.push((id, limit));
+        }
+    }
+
+    /// Whether the reservations cover `usage`, so that [`Self::cover`] has nothing to do.
+    pub(crate) fn covers(&self, usage: Usage) -> bool {
+        self.due(usage) <= self.reserved
+            && (self.buckets.is_empty() || usage.tokens() <= self.limited)
+    }
+
+    /// Reserves the next step of a stream that has reached `usage`. It waits while a rate limit is overdrawn.
+    pub(crate) async fn cover(&mut self, usage: Usage) -> Result<(), Failure> {
+        let step = STEP_TOKENS * self.sequences;
+        if usage.tokens() > self.limited {
+            while self.is_overdrawn() {
+                sleep(POLL).await;
+            }
+            self.limit(usage.tokens() + step);
+        }
+        let Some(lacking) = self.due(usage).checked_sub(self.reserved).filter(|it| *it > 0) else {
+            return Ok(());
+        };
+        self.reserve([lacking, lacking, lacking + u128::from(step) * self.rates[2]]).await
+    }
+
+    fn is_overdrawn(&self) -> bool {
+        let (now_ms, mut limits) = (self.shared.uptime_ms(), lock(&self.shared.limits));
+        self.buckets
+            .iter()
+            .any(|(id, limit)| !id.is_reserved && limits.ask(id, *limit, 1, now_ms) > 0)
     }
 
     /// Bills the part of `usage` that is new.
     pub(crate) fn deliver(&mut self, usage: Usage) {
         self.usage = Some(usage);
         // A report cannot be corrected, so the prompt waits while its cached part is unknown and would cost less.
-        self.charge(usage, usage.cached.is_some() || self.rates[1] >= self.rates[0]);
-        if usage.prompt + usage.output > self.limited {
-            self.limit(usage.prompt + usage.output);
+        let has_price =
+            usage.cached.is_some() || self.is_forgiven || self.rates[1] >= self.rates[0];
+        self.charge(if has_price { usage } else { Usage { prompt: 0, ..usage } });
+        if usage.tokens() > self.limited {
+            self.limit(usage.tokens());
         }
     }
 
-    /// Notes that the answer is complete, or that the gateway has given up.
-    pub(crate) fn close(&mut self) {
-        self.is_over = true;
+    /// Notes that an instance has failed the request. If it had not reported how much of the prompt was cached, the
+    /// buyer pays the lower price for all of it, because the next instance has another cache.
+    pub(crate) fn forgive(&mut self) {
+        self.is_forgiven |=
+            self.usage.is_none_or(|usage| usage.cached.is_none()) && self.rates[1] < self.rates[0];
+    }
+
+    /// Notes that the request was given an instance. The first time, returns the tokens to count as served.
+    pub(crate) fn take_turn(&mut self) -> Option<u64> {
+        let is_first = self.served.is_none();
+        is_first.then(|| *self.served.insert(self.limited))
+    }
+
+    pub(crate) fn has_had_turn(&self) -> bool {
+        self.served.is_some()
     }
 
     /// Notes that the request was rejected for lack of capacity, which autoscaling counts as demand.
@@ -95,41 +293,60 @@ impl Bill {
         lock(&self.model.traffic).times.record(ms);
     }
 
-    fn charge(&mut self, usage: Usage, with_prompt: bool) {
-        let billed = &mut self.billed;
-        let is_prompt_due = with_prompt && billed.input_tokens + billed.cached_tokens == 0;
-        let prompt = if is_prompt_due { usage.prompt } else { 0 };
-        let cached_tokens = usage.cached.unwrap_or(0).min(prompt);
-        let new = TokenCounts {
+    /// The tokens of `usage` that are not billed yet.
+    fn unbilled(&self, usage: Usage) -> TokenCounts {
+        let billed = &self.billed;
+        let prompt = usage.prompt.saturating_sub(billed.input_tokens + billed.cached_tokens);
+        let cached = if self.is_forgiven { usage.prompt } else { usage.cached.unwrap_or(0) };
+        let cached_tokens = cached.saturating_sub(billed.cached_tokens).min(prompt);
+        TokenCounts {
             requests: 1 - billed.requests,
             input_tokens: prompt - cached_tokens,
             cached_tokens,
             output_tokens: usage.output.saturating_sub(billed.output_tokens),
-        };
+        }
+    }
+
+    fn due(&self, usage: Usage) -> u128 {
+        cost(&self.unbilled(usage), self.rates)
+    }
+
+    fn charge(&mut self, usage: Usage) {
+        let new = self.unbilled(usage);
         if new == TokenCounts::default() {
             return;
         }
+        let billed = &mut self.billed;
         billed.requests = 1;
         billed.input_tokens += new.input_tokens;
         billed.cached_tokens += new.cached_tokens;
         billed.output_tokens += new.output_tokens;
+        let total = billed.input_tokens + billed.cached_tokens + billed.output_tokens;
+        let picos = cost(&new, self.rates);
+        let covered = picos.min(self.reserved);
+        self.reserved -= covered;
+        lock(&self.shared.ledger).add(&self.account, new, picos, covered);
         let tokens = [new.input_tokens, new.cached_tokens, new.output_tokens];
-        let picos: u128 =
-            tokens.iter().zip(self.rates).map(|(n, rate)| u128::from(*n) * rate).sum();
-        lock(&self.shared.ledger).add(&self.account, new, picos);
         for (counter, count) in self.model.tokens.iter().zip(tokens) {
             counter.inc_by(count);
         }
-        let earned = picos.try_into().unwrap_or(u64::MAX);
-        self.with_demand(|demand| {
-            demand.earned_picos = demand.earned_picos.saturating_add(earned);
-            demand.tokens = tokens.into_iter().fold(demand.tokens, u64::saturating_add);
-        });
+        let traffic = &mut *lock(&self.model.traffic);
+        if let Some(served) = self.served.as_mut().filter(|served| total > **served) {
+            traffic.turns.record(
+                &self.account.tenant,
+                0,
+                (total - std::mem::replace(served, total)) as i64,
+            );
+        }
+        let demand = traffic.demand.entry(self.demand.clone()).or_default();
+        demand.earned_picos =
+            demand.earned_picos.saturating_add(picos.try_into().unwrap_or(u64::MAX));
+        demand.tokens = tokens.into_iter().fold(demand.tokens, u64::saturating_add);
     }
 
     fn limit(&mut self, tokens: u64) {
         let more = tokens as i64 - std::mem::replace(&mut self.limited, tokens) as i64;
-        for id in &self.buckets {
+        for (id, _) in &self.buckets {
             lock(&self.shared.limits).charge(id, more, self.shared.uptime_ms());
         }
     }
@@ -141,15 +358,33 @@ impl Bill {
 
 impl Drop for Bill {
     fn drop(&mut self) {
-        let usage = self.usage.unwrap_or_default();
-        if self.usage.is_some() {
-            self.charge(usage, true);
-            self.shared.metrics.unmetered.inc_by(u64::from(usage.prompt == 0));
+        let mut usage = self.usage.unwrap_or_default();
+        let is_estimated = self.fallback != Usage::default();
+        usage.prompt = usage.prompt.max(self.fallback.prompt);
+        usage.output = usage.output.max(self.fallback.output);
+        if self.usage.is_some() || is_estimated {
+            self.charge(usage);
+            self.shared.metrics.unmetered.inc_by(u64::from(is_estimated));
         }
-        // A client that leaves before the prompt is counted keeps the estimate, or it could use engines without limit.
-        if self.is_over || usage.prompt > 0 {
-            self.limit(usage.prompt + usage.output);
+        self.limit(usage.tokens());
+        {
+            let funds = &mut lock(&self.shared.ledger).funds;
+            for payer in self.account.payers() {
+                let held = funds.held(&payer);
+                held.reserved -= self.reserved;
+                held.requests -= u64::from(self.has_entered && matches!(payer, Payer::Tenant(_)));
+            }
         }
-        self.with_demand(|demand| demand.active -= 1);
+        if let Some(served) = self.served {
+            let unused = served.saturating_sub(usage.tokens()) as i64;
+            lock(&self.model.traffic).turns.record(
+                &self.account.tenant,
+                -(self.sequences as i64),
+                -unused,
+            );
+        }
+        if self.is_active {
+            self.with_demand(|demand| demand.active -= 1);
+        }
     }
 }

@@ -12,7 +12,9 @@ use crate::{
     instance::Instance,
     listings::Listings,
     metrics::Metrics,
+    route::Engine,
     routing::{AnswerTimes, PrefixCache},
+    turns::Turns,
 };
 
 /// The last complete state that a replica sent.
@@ -44,6 +46,7 @@ pub(crate) struct Model {
 pub(crate) struct Traffic {
     pub(crate) prefixes: PrefixCache,
     pub(crate) times: AnswerTimes,
+    pub(crate) turns: Turns,
     /// The demand of each tenant that has its own filler, and under the empty name that of all other tenants.
     pub(crate) demand: HashMap<Arc<str>, Demand>,
     /// The response times since the last exchange with the leader. See `ModelDemand::latencies`.
@@ -69,6 +72,41 @@ impl Model {
 }
 
 impl Catalog {
+    /// The engine of a model, and its context length if an instance has reported it.
+    pub(crate) fn engine_of(&self, model: &str) -> (Engine, Option<u64>) {
+        let instances = || self.instances.of_model(model).map(|listing| &listing.instance);
+        let instance = instances().find(|it| it.model_names.get().is_some()).or(instances().next());
+        // Of the engines, llama.cpp has the highest default output limit.
+        instance
+            .map_or((Engine::LlamaCpp, None), |it| (it.engine, it.context_tokens.get().copied()))
+    }
+
+    pub(crate) fn has_budget(&self, key: u64) -> bool {
+        self.hashes
+            .get(&key)
+            .and_then(|hash| self.keys.get(hash))
+            .is_some_and(|key| key.budget.is_some())
+    }
+
+    /// An update that restores this catalog, at a version that precedes all others. `None` unless a replica sent it.
+    pub(crate) fn to_update(&self) -> Option<CatalogUpdate> {
+        self.version.filter(|version| *version != (0, 0))?;
+        let instances = self.instances.all().map(|it| ServedInstance {
+            model: it.model.clone(),
+            tenant: it.tenant.clone(),
+            instance: Some(it.row.clone()),
+        });
+        Some(CatalogUpdate {
+            is_reset: true,
+            separate_instances: true,
+            models: self.models.values().map(|model| model.row.clone()).collect(),
+            instances: instances.collect(),
+            keys: self.keys.values().map(|key| CatalogKey::clone(key)).collect(),
+            tenants: self.tenants.values().map(|tenant| CatalogTenant::clone(tenant)).collect(),
+            ..CatalogUpdate::default()
+        })
+    }
+
     /// Applies the parts of one update. Returns the new instances, which have to be probed.
     pub(crate) fn apply(
         &mut self,

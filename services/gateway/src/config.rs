@@ -1,6 +1,6 @@
 //! The settings of a gateway, and the errors that prevent it from starting.
 
-use std::{io, num::NonZeroUsize, path::PathBuf, time::Duration};
+use std::{io, num::NonZeroUsize, path::PathBuf, sync::Arc, time::Duration};
 
 /// The settings of a gateway.
 #[derive(Clone)]
@@ -23,14 +23,20 @@ pub struct Config {
     pub max_buffered_bytes: usize,
     /// The maximum number of client connections.
     pub max_connections: usize,
-    /// How long a request may wait for an instance to become ready.
+    /// How long a request may wait for an instance, for its turn, or for funds that other requests have reserved.
     pub hold: Duration,
-    /// How long an engine may send nothing.
+    /// How long an engine may send nothing during a stream.
     pub stall_timeout: Duration,
     /// How long a client may be idle, take to send a body, or leave a response unread.
     pub client_timeout: Duration,
     /// How long requests in progress may continue after the gateway is told to stop.
     pub shutdown_timeout: Duration,
+    /// The origins whose web pages may call the gateway. `*` matches all.
+    pub cors_origins: Vec<String>,
+    /// The hosts from which engines may fetch media. `*` matches all.
+    pub media_hosts: Arc<[String]>,
+    /// A stream that has been silent for between once and twice this time receives a comment.
+    pub keep_alive: Duration,
     /// The number of threads that serve clients.
     pub threads: usize,
 }
@@ -52,6 +58,9 @@ impl Config {
             stall_timeout: Duration::from_secs(300),
             client_timeout: Duration::from_secs(75),
             shutdown_timeout: Duration::from_secs(30),
+            cors_origins: Vec::new(),
+            media_hosts: Arc::default(),
+            keep_alive: Duration::from_secs(15),
             threads: std::thread::available_parallelism().map_or(1, NonZeroUsize::get).min(8),
         }
     }

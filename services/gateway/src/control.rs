@@ -3,19 +3,31 @@
 //! Requests never wait for the control plane. While it is unreachable, they use the last catalog and the last shares.
 
 use std::{
+    collections::HashMap,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
-use rowen_api::v1::{InstanceLoad, ModelDemand, SyncGatewayRequest, WatchCatalogRequest};
-use rowen_client::Client;
+use rowen_api::v1::{
+    CatalogUpdate, Holding, InstanceLoad, ModelDemand, SyncGatewayRequest, SyncGatewayResponse,
+    WatchCatalogRequest,
+};
+use rowen_client::{CallError, Client};
 use tokio::{
     sync::Semaphore,
     task::JoinSet,
     time::{Instant, sleep, timeout},
 };
+use tonic::Code;
 
-use crate::{instance::Instance, shared::Shared, sync::lock};
+use crate::{
+    instance::Instance,
+    outage,
+    reports::Reports,
+    shared::Shared,
+    sync::lock,
+    trouble::{Trouble, WARNING_INTERVAL},
+};
 
 /// A replica sends an update every 250 ms. One that is silent for longer may be hiding a revocation.
 const WATCH_SILENCE: Duration = Duration::from_millis(750);
@@ -24,32 +36,42 @@ const SYNC_INTERVAL: Duration = Duration::from_millis(200);
 const PAUSE: Duration = Duration::from_millis(50);
 /// The most probes at once. Each needs a socket, and a first catalog can have over 100,000 instances.
 const PROBES: usize = 1_024;
-const WARNING_INTERVAL: Duration = Duration::from_secs(10);
-
-/// Logs a problem that persists, but neither one that passes quickly nor every repetition.
-#[derive(Default)]
-pub(crate) struct Trouble(Option<Instant>);
-
-impl Trouble {
-    pub(crate) fn warn(&mut self, what: &str, why: impl std::fmt::Display) {
-        let due = *self.0.get_or_insert_with(|| Instant::now() + Duration::from_secs(3));
-        if Instant::now() >= due {
-            tracing::warn!("cannot {what}: {why}");
-            self.0 = Some(Instant::now() + WARNING_INTERVAL);
-        }
-    }
-
-    pub(crate) fn clear(&mut self) {
-        self.0 = None;
-    }
-}
+/// The leader rejects a gateway for 2 seconds after it has been restarted, so only a longer rejection counts.
+const REJECTION_DELAY: Duration = Duration::from_secs(3);
+/// How long a new gateway waits for the control plane before it uses its saved catalog.
+const SAVED_CATALOG_DELAY: Duration = Duration::from_secs(2);
 
 /// Keeps the catalog current, and never returns.
-pub(crate) async fn watch_catalog(shared: Arc<Shared>, gateway: String) {
+pub(crate) async fn watch_catalog(shared: Arc<Shared>, reports: Arc<Reports>) {
+    let turns = Arc::new(Semaphore::new(PROBES));
+    tokio::join!(
+        follow(shared.clone(), reports.id.clone(), turns.clone()),
+        restore(shared, reports.clone(), turns)
+    );
+}
+
+/// Applies the saved catalog if no replica has sent one in time.
+async fn restore(shared: Arc<Shared>, reports: Arc<Reports>, turns: Arc<Semaphore>) {
+    sleep(SAVED_CATALOG_DELAY).await;
+    let is_needed = shared.catalog().version.is_none();
+    let Some((catalog, gateways)) =
+        is_needed.then(|| outage::load(&shared.config.data_dir)).flatten()
+    else {
+        return;
+    };
+    tracing::warn!("the control plane is unreachable; serving from the saved catalog");
+    reports.count_backlog(&catalog);
+    (lock(&shared.ledger).funds.gateways, lock(&shared.limits).gateways) = (gateways, gateways);
+    let instances = shared.update(vec![CatalogUpdate { unix_ms: shared.unix_ms(), ..catalog }]);
+    let probes =
+        instances.into_iter().map(|instance| probe(shared.clone(), instance, turns.clone()));
+    probes.collect::<JoinSet<()>>().join_all().await;
+}
+
+async fn follow(shared: Arc<Shared>, gateway: String, turns: Arc<Semaphore>) {
     let mut client = Client::new(shared.config.cluster.clone());
     let (mut probes, mut trouble) = (JoinSet::new(), Trouble::default());
     let request = WatchCatalogRequest { gateway, separate_instances: true };
-    let turns = Arc::new(Semaphore::new(PROBES));
     loop {
         let why = match client.watch_catalog(request.clone()).await {
             Err(error) => error.to_string(),
@@ -96,6 +118,13 @@ async fn probe(shared: Arc<Shared>, instance: Arc<Instance>, turns: Arc<Semaphor
             Ok(is_protected) => {
                 instance.is_unprotected.store(!is_protected, Relaxed);
                 shared.instances_changed.notify_waiters();
+                if instance.is_exposed.load(Relaxed) {
+                    tracing::warn!(
+                        instance = instance.id,
+                        "anyone who reaches the instance can use /invocations without paying; \
+                         add the middleware of examples/engines/vllm.yaml"
+                    );
+                }
                 if is_protected {
                     return;
                 }
@@ -118,7 +147,7 @@ async fn probe(shared: Arc<Shared>, instance: Arc<Instance>, turns: Arc<Semaphor
 pub(crate) async fn sync_limits(shared: Arc<Shared>, gateway: String, url: String) {
     let (mut client, mut trouble) =
         (Client::new(shared.config.cluster.clone()), Trouble::default());
-    let mut other_loads = Vec::new();
+    let (mut other_loads, mut rejected_since) = (Vec::new(), None);
     loop {
         let buckets = lock(&shared.limits).uses(shared.uptime_ms());
         let (demand, loads) = (take_demand(&shared), shared.in_use.sweep());
@@ -130,15 +159,26 @@ pub(crate) async fn sync_limits(shared: Arc<Shared>, gateway: String, url: Strin
             demand,
             loads,
             url: url.clone(),
+            holdings: holdings(&shared),
         };
         let others = match client.sync_gateway(request).await {
             Ok(response) => {
                 lock(&shared.limits).synced(&buckets, &response, shared.uptime_ms());
+                set_other_holdings(&shared, &response);
                 shared.note_leader();
+                shared.set_rejected(false);
+                rejected_since = None;
                 trouble.clear();
                 response.other_loads
             }
             Err(error) => {
+                if !is_rejection(&error) {
+                    rejected_since = None;
+                } else if rejected_since.get_or_insert_with(Instant::now).elapsed()
+                    >= REJECTION_DELAY
+                {
+                    shared.set_rejected(true);
+                }
                 trouble.warn("exchange rate limits with the leader", error);
                 Vec::new()
             }
@@ -147,6 +187,49 @@ pub(crate) async fn sync_limits(shared: Arc<Shared>, gateway: String, url: Strin
         sleep(PAUSE).await;
         _ = timeout(SYNC_INTERVAL - PAUSE, shared.demand_changed.notified()).await;
     }
+}
+
+/// Whether the leader has answered and refuses this gateway. An outage is not a rejection.
+fn is_rejection(error: &CallError) -> bool {
+    use Code::{AlreadyExists, PermissionDenied, ResourceExhausted, Unauthenticated};
+    matches!(error, CallError::Refused { status }
+        if [AlreadyExists, PermissionDenied, ResourceExhausted, Unauthenticated].contains(&status.code()))
+}
+
+fn holdings(shared: &Shared) -> Vec<Holding> {
+    let catalog = shared.catalog();
+    let mut rows = lock(&shared.ledger).funds.holdings(|key| catalog.has_budget(key));
+    for (name, model) in &catalog.models {
+        rows.extend(lock(&model.traffic).turns.sweep(shared.uptime_ms()).map(|(tenant, slots)| {
+            Holding {
+                tenant: tenant.into(),
+                model: name.clone(),
+                requests: slots.try_into().unwrap_or(u32::MAX),
+                ..Holding::default()
+            }
+        }));
+    }
+    rows
+}
+
+fn set_other_holdings(shared: &Shared, response: &SyncGatewayResponse) {
+    let catalog = shared.catalog();
+    let mut by_model: HashMap<&str, HashMap<String, (u64, u64)>> = HashMap::new();
+    for row in response.other_holdings.iter().filter(|row| !row.model.is_empty()) {
+        let weight =
+            catalog.tenants.get(&row.tenant).and_then(|it| it.limits).map_or(1, |it| it.weight);
+        by_model
+            .entry(&row.model)
+            .or_default()
+            .insert(row.tenant.clone(), (row.requests.into(), weight.into()));
+    }
+    for (name, model) in &catalog.models {
+        lock(&model.traffic).turns.elsewhere = by_model.remove(name.as_str()).unwrap_or_default();
+    }
+    let funds = &mut lock(&shared.ledger).funds;
+    let before = funds.gateways;
+    funds.synced(response, shared.uptime_ms());
+    shared.is_unsaved.fetch_or(funds.gateways != before, Relaxed);
 }
 
 /// The demand since the last call. If the exchange fails, the next one still reports the requests that are waiting.

@@ -2,7 +2,7 @@
 
 use std::{
     io,
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::{Arc, Mutex, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
@@ -12,16 +12,17 @@ use prometheus_client::metrics::gauge::Gauge;
 use tokio::time::{Instant, timeout};
 
 use crate::{
-    admission::Caller,
     bill::Bill,
     buffers::Reservation,
+    catalog::Traffic,
     failure::Failure,
     instance::{Instance, Reply},
     listings::Listing,
     request::{Request, Target},
-    routing::{self, Candidate, Choice},
+    routing::{self, Candidate, Choice, QUEUE_FACTOR},
     shared::Shared,
     sync::lock,
+    turns::{Claim, Pass, Ticket},
 };
 
 /// How often a held request looks again, in addition to every change of the catalog.
@@ -30,12 +31,15 @@ const HOLD_POLL: Duration = Duration::from_millis(250);
 const CATALOG_DELAY: Duration = Duration::from_secs(2);
 /// How long other instances are preferred after a failed connection.
 const AVOID_MS: u64 = 1_000;
+/// How long an answer that is not streamed may take.
+pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(3_600);
+/// The number of instances that may accept and then fail a request in a row.
+pub(crate) const MAX_ATTEMPTS: usize = 4;
 const DEFAULT_RETRY_MS: u64 = 5_000;
 
 /// An admitted request.
 pub(crate) struct Call {
     pub(crate) shared: Arc<Shared>,
-    pub(crate) caller: Caller,
     pub(crate) request: Arc<Request>,
     /// The headers that engines receive.
     pub(crate) headers: HeaderMap,
@@ -45,6 +49,10 @@ pub(crate) struct Call {
     pub(crate) failed: Vec<u64>,
     /// The number of those instances that accepted the connection.
     pub(crate) attempts: usize,
+    /// The request's place in its tenant's line.
+    pub(crate) place: Option<Place>,
+    /// How many slots of an instance the request counts as.
+    pub(crate) slots: u32,
     /// Covers the request body, which is kept for retries.
     pub(crate) _memory: Reservation,
 }
@@ -52,6 +60,8 @@ pub(crate) struct Call {
 /// Why no instance was chosen.
 enum Lack {
     Saturated,
+    /// Tenants compete for the model, and the request waits for its turn.
+    Turn,
     /// An instance is expected after this time.
     Starting(u64),
     /// No instance is expected. The value is the time that one would take to start.
@@ -65,20 +75,24 @@ enum Lack {
 
 impl Call {
     /// Chooses an instance that has not failed this request. With `like`, it must have the same tokenizer.
-    pub(crate) async fn find(&self, like: Option<&Instance>) -> Result<Arc<Instance>, Failure> {
-        let (shared, mut held, mut starting_at) = (&*self.shared, None, Duration::ZERO);
+    pub(crate) async fn find(&mut self, like: Option<&Instance>) -> Result<Arc<Instance>, Failure> {
+        let (shared, mut held, mut starting_at) = (self.shared.clone(), None, Duration::ZERO);
         loop {
             let changed = shared.instances_changed.notified();
             let lack = match self.choose(like) {
                 Ok(instance) => return Ok(instance),
                 Err(lack) => lack,
             };
-            let Held { since, .. } = held.get_or_insert_with(|| Held::new(shared));
+            let Held { since, .. } = held.get_or_insert_with(|| Held::new(&shared));
             let left = shared.config.hold.saturating_sub(since.elapsed());
+            if !matches!(lack, Lack::Turn) {
+                self.place = None;
+            }
             if matches!(lack, Lack::Starting(_)) {
                 starting_at = since.elapsed();
             }
             let is_worth_waiting = match lack {
+                Lack::Turn => true,
                 // An answer that has begun cannot be rejected, so it waits for as long as it may.
                 Lack::Saturated | Lack::Starting(_) | Lack::Stopped(_) if like.is_some() => true,
                 // The estimate is compared with the whole time, because it does not fall until an instance starts.
@@ -90,12 +104,15 @@ impl Call {
             if !is_worth_waiting || left.is_zero() {
                 return Err(self.refusal(lack));
             }
-            _ = timeout(left.min(HOLD_POLL), changed).await;
+            match &self.place {
+                Some(place) => _ = timeout(left, place.ticket.notified()).await,
+                None => _ = timeout(left.min(HOLD_POLL), changed).await,
+            }
         }
     }
 
     /// An instance that has not failed this request and could take it now.
-    pub(crate) fn alternative(&self) -> Option<Arc<Instance>> {
+    pub(crate) fn alternative(&mut self) -> Option<Arc<Instance>> {
         self.choose(None).ok()
     }
 
@@ -112,7 +129,7 @@ impl Call {
         self.request.body_for(&Target {
             engine: instance.engine,
             model: instance.model_name(&self.request.model),
-            cache_salt: &self.caller.tenant.cache_salt,
+            cache_salt: &self.bill.caller.tenant.cache_salt,
             has_one_tenant: instance.has_one_tenant,
         })
     }
@@ -123,8 +140,11 @@ impl Call {
         path: &'static str,
         body: &[Bytes],
     ) -> io::Result<Reply> {
+        let stall = self.shared.config.stall_timeout;
+        // An engine sends nothing until an answer that is not streamed is complete.
+        let stall = if self.request.is_stream { stall } else { stall.max(ANSWER_TIMEOUT) };
         let reply = instance
-            .post(&self.shared.in_use, path, &self.headers, body, self.shared.config.stall_timeout)
+            .post((&self.shared.in_use, self.slots), path, &self.headers, body, stall)
             .await;
         // Only a refused connection counts against an instance. A slow answer or an error status may be the fault of
         // one request, and must not affect other clients.
@@ -149,8 +169,15 @@ impl Call {
         self.attempts = 0;
     }
 
-    fn choose(&self, like: Option<&Instance>) -> Result<Arc<Instance>, Lack> {
-        let (key, catalog) = (&self.caller.key, self.shared.catalog());
+    fn choose(&mut self, like: Option<&Instance>) -> Result<Arc<Instance>, Lack> {
+        let instance = self.route(like)?;
+        self.place = None;
+        Ok(instance)
+    }
+
+    /// The caller must drop the place in line, because that needs the lock that this function holds.
+    fn route(&mut self, like: Option<&Instance>) -> Result<Arc<Instance>, Lack> {
+        let (key, catalog) = (self.bill.caller.key.clone(), self.shared.catalog());
         let model = catalog.models.get(&self.request.model).ok_or(Lack::Withdrawn)?;
         let fillers = || {
             model.row.fillers.iter().filter(|it| it.tenant.is_empty() || it.tenant == key.tenant)
@@ -158,7 +185,7 @@ impl Call {
         let (now_ms, uptime_ms) = (self.shared.unix_ms(), self.shared.uptime_ms());
         let (mut candidates, mut avoided) = (Vec::new(), Vec::new());
         let (mut is_probing, mut is_elsewhere, mut is_here) = (false, false, false);
-        let mut is_unsalted = false;
+        let (mut is_unsalted, mut dedicated) = (false, Vec::new());
         for Listing { tenant, row, instance, .. } in catalog.instances.of_model(&self.request.model)
         {
             if !tenant.is_empty() && *tenant != key.tenant {
@@ -182,6 +209,7 @@ impl Call {
                 is_probing |= !row.is_leaving && !instance.is_unprotected.load(Relaxed);
                 continue;
             }
+            dedicated.extend(instance.has_one_tenant.then_some(row.id));
             let is_avoided = instance.avoided_until_ms.load(Relaxed) > uptime_ms;
             if is_avoided { &mut avoided } else { &mut candidates }.push(Candidate {
                 id: row.id,
@@ -194,7 +222,34 @@ impl Call {
                     .and_then(|it| it.sigterm_unix_ms.or(it.leaves_unix_ms)),
             });
         }
-        let mut traffic = lock(&model.traffic);
+        // The bill returns its slots to this value, even if the catalog has another one by then.
+        let shared_traffic = self.bill.model.traffic.clone();
+        let mut traffic = lock(&shared_traffic);
+        let (tenant, slots) = (self.bill.account.tenant.clone(), self.request.size.sequences());
+        let capacity =
+            candidates.iter().chain(&avoided).map(|it| u64::from(it.concurrency.max(1))).sum();
+        let claim = Claim {
+            tenant: &tenant,
+            weight: self.bill.caller.limits().weight.into(),
+            slots,
+            ticket: self.place.as_ref().map(|place| &place.ticket),
+            capacity,
+            has_reservations: !model.row.reserved.is_empty(),
+        };
+        let pass = match traffic.turns.pass(&claim, uptime_ms) {
+            Pass::Alone => Pass::Alone,
+            _ if self.request.is_flex && like.is_none() && traffic.turns.has_waiting() => {
+                Pass::Wait
+            }
+            _ if self.request.is_flex && like.is_none() => Pass::FreeSlot,
+            _ if self.bill.is_reserved || self.bill.has_had_turn() => Pass::Owed,
+            pass => pass,
+        };
+        for candidate in
+            candidates.iter_mut().chain(&mut avoided).filter(|it| !dedicated.contains(&it.id))
+        {
+            candidate.load = load_for(pass, candidate);
+        }
         let request = routing::Request {
             now_ms,
             expected_ms: traffic.times.p95_ms(),
@@ -213,6 +268,10 @@ impl Call {
         match choice {
             Choice::Instance(id) => {
                 traffic.prefixes.record(request.prefix, id);
+                if let Some(tokens) = self.bill.take_turn() {
+                    traffic.turns.record(&tenant, slots as i64, tokens as i64);
+                }
+                self.slots = if pass == Pass::Alone { 1 } else { slots.min(capacity) as u32 };
                 Ok(catalog
                     .instances
                     .get(id)
@@ -221,7 +280,20 @@ impl Call {
                     .clone())
             }
             _ if is_probing => Err(Lack::Starting(0)),
-            Choice::Saturated => Err(Lack::Saturated),
+            Choice::Saturated if pass == Pass::Alone || self.request.is_flex => {
+                Err(Lack::Saturated)
+            }
+            Choice::Saturated => {
+                if self.place.is_none() {
+                    let most = capacity * u64::from(QUEUE_FACTOR);
+                    let ticket = traffic
+                        .turns
+                        .join(&tenant, key.sites.is_empty(), most)
+                        .ok_or(Lack::Saturated)?;
+                    self.place = Some(Place { traffic: shared_traffic.clone(), tenant, ticket });
+                }
+                Err(Lack::Turn)
+            }
             Choice::Unavailable if is_unsalted && !is_here => Err(Lack::Unsalted),
             Choice::Unavailable if is_elsewhere && !is_here => Err(Lack::Elsewhere),
             Choice::Unavailable => Err(starts.min().map_or_else(
@@ -247,7 +319,7 @@ impl Call {
                 "is not running in a site that this API key allows",
                 DEFAULT_RETRY_MS,
             ),
-            Lack::Saturated => ("overloaded_error", "is overloaded", 1_000),
+            Lack::Saturated | Lack::Turn => ("overloaded_error", "is overloaded", 1_000),
             Lack::Starting(wait_ms) => ("model_starting", "is starting", wait_ms.max(1_000)),
             Lack::Stopped(wait_ms) => {
                 ("model_unavailable", "has no ready instance", wait_ms.max(DEFAULT_RETRY_MS))
@@ -263,10 +335,35 @@ impl Call {
                 );
                 Failure::new(429, "resource_unavailable", message)
             }
-            Lack::Saturated => Failure::overloaded(message),
+            Lack::Saturated | Lack::Turn => Failure::overloaded(message),
             _ => Failure::new(503, code, message),
         };
         failure.retry_after(Duration::from_millis(wait_ms))
+    }
+}
+
+/// The load that makes routing accept an instance exactly if `pass` allows it.
+fn load_for(pass: Pass, candidate: &Candidate) -> u32 {
+    let slots = candidate.concurrency.max(1);
+    match pass {
+        Pass::Wait => u32::MAX,
+        _ if candidate.load < slots => candidate.load,
+        Pass::Alone => candidate.load,
+        Pass::Owed => slots + (candidate.load - slots) / 2,
+        Pass::FreeSlot => u32::MAX,
+    }
+}
+
+/// Keeps a request in its tenant's line until it is dropped.
+pub(crate) struct Place {
+    traffic: Arc<Mutex<Traffic>>,
+    tenant: Arc<str>,
+    ticket: Ticket,
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        lock(&self.traffic).turns.leave(&self.tenant, &self.ticket);
     }
 }
 

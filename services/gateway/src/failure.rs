@@ -44,8 +44,13 @@ impl Failure {
     }
 
     /// Whether the request is rejected until somebody raises a spending limit or its period ends.
-    pub(crate) fn is_about_money(&self) -> bool {
+    fn is_about_money(&self) -> bool {
         matches!(self.code, "budget_exceeded" | "insufficient_quota")
+    }
+
+    /// Whether sending the same request again is futile. The official clients otherwise retry every 429 and 504.
+    pub(crate) fn is_final(&self) -> bool {
+        self.is_about_money() || self.code == "answer_timeout"
     }
 
     /// The JSON body of the response.

@@ -7,17 +7,20 @@ use std::{io, sync::Arc};
 
 use bytes::Bytes;
 use http::{HeaderValue, StatusCode};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use crate::{
     buffers::process,
-    dispatch::Call,
+    dispatch::{ANSWER_TIMEOUT, Call, MAX_ATTEMPTS},
     failure::Failure,
     instance::Instance,
     json::Object,
-    relay::{MAX_ATTEMPTS, Relay, Source},
-    request::Request,
+    keep_alive,
+    recount::{self, Missing},
+    relay::Relay,
+    request::{Request, with_limit},
     route::Route,
+    source::Source,
     transcript::{Transcript, is_aborted, label},
     usage::Usage,
 };
@@ -36,7 +39,23 @@ enum Attempt {
     Refused(Answer),
 }
 
-pub(crate) async fn forward(mut call: Call) -> Result<Answer, Failure> {
+/// Bills the prompt of a request whose client leaves before the answer begins.
+struct Unanswered(Option<Call>);
+
+impl Drop for Unanswered {
+    fn drop(&mut self) {
+        if let Some(call) = self.0.take_if(|call| !call.bill.is_over && call.bill.has_had_turn()) {
+            recount::settle(
+                call,
+                Missing { has_prompt: false, text: String::new(), output_bound: 0 },
+            );
+        }
+    }
+}
+
+pub(crate) async fn forward(call: Call) -> Result<Answer, Failure> {
+    let mut guard = Unanswered(Some(call));
+    let call = guard.0.as_mut().expect("it was just set");
     let failure = loop {
         let instance = match call.find(None).await {
             Ok(instance) => instance,
@@ -49,25 +68,29 @@ pub(crate) async fn forward(mut call: Call) -> Result<Answer, Failure> {
         };
         call.shared.metrics.retries.inc_by(u64::from(!call.failed.is_empty()));
         let started = Instant::now();
-        match attempt(&call, &instance).await {
+        match attempt(call, &instance).await {
             Ok(Attempt::Stream(stream)) => {
                 let (source, transcript, first) = *stream;
+                let call = guard.0.take().expect("only this line takes it");
                 let relay = Relay::new(call, source, transcript, first, started);
                 return Ok(Answer::Stream(Box::new(relay)));
             }
             Ok(Attempt::Whole(answer, usage)) => {
                 if let Some(usage) = usage {
+                    if usage.prompt == 0 {
+                        call.bill.fallback = upper_bound(&call.request, &instance, &answer, usage);
+                    }
                     call.bill.deliver(usage);
                     call.bill.record_duration(started.elapsed().as_millis() as u64);
                 }
-                call.bill.close();
+                call.bill.is_over = true;
                 return Ok(answer);
             }
             Ok(Attempt::Refused(answer)) => {
                 call.give_up_on(&instance, &io::Error::other("it returned a server error"));
                 let is_final = call.has_failed_on_an_endpoint() && call.alternative().is_none();
                 if call.attempts == MAX_ATTEMPTS || is_final {
-                    call.bill.close();
+                    call.bill.is_over = true;
                     return Ok(answer);
                 }
             }
@@ -76,14 +99,57 @@ pub(crate) async fn forward(mut call: Call) -> Result<Answer, Failure> {
                     "the response does not fit into the gateway's buffers; request less",
                 );
             }
-            Err(why) => call.give_up_on(&instance, &why),
+            Err(why) if why.kind() == io::ErrorKind::TimedOut && is_overdue(call, started) => {
+                break Failure::new(
+                    504,
+                    "answer_timeout",
+                    "the answer took too long; stream it, or lower max_tokens",
+                );
+            }
+            Err(why) => {
+                if why.kind() != io::ErrorKind::ConnectionRefused {
+                    call.bill.forgive();
+                }
+                call.give_up_on(&instance, &why);
+            }
         }
         if call.attempts == MAX_ATTEMPTS {
             break engine_failed();
         }
     };
-    call.bill.close();
+    call.bill.is_over = true;
     Err(failure)
+}
+
+/// Whether an answer that is not streamed has used up its time, so that another instance would do the same.
+fn is_overdue(call: &Call, started: Instant) -> bool {
+    !call.request.is_stream && started.elapsed() >= ANSWER_TIMEOUT
+}
+
+/// The most tokens of an answer that has no prompt count.
+fn upper_bound(request: &Request, instance: &Instance, answer: &Answer, reported: Usage) -> Usage {
+    let (size, context) = (request.size, instance.context_tokens.get().copied());
+    let bytes = if let Answer::Whole { body, .. } = answer { body.len() as u64 } else { 0 };
+    let output = bytes.min(size.output_bound(instance.engine, context) * size.sequences());
+    let output = if reported.output > 0 { reported.output } else { output };
+    Usage { prompt: size.prompt_bound(context), cached: None, output }
+}
+
+/// The client's request, with a lower output limit if the reserved funds do not cover its own.
+async fn affordable_body(call: &Call, instance: &Instance) -> io::Result<Vec<Bytes>> {
+    let (body, route, size) = (call.body_for(instance), call.request.route, call.request.size);
+    let context = instance.context_tokens.get().copied();
+    let Some(cap) =
+        call.bill.output_cap.filter(|cap| *cap < size.output_bound(instance.engine, context))
+    else {
+        return Ok(body);
+    };
+    // vLLM and SGLang reject a limit that does not fit into the context beside the prompt.
+    let room = |prompt: u64| context?.checked_sub(prompt / size.prompts).filter(|room| *room > 0);
+    let room = room(size.prompt_bound(None)).or(room(size.prompt_estimate() * 3 / 2));
+    let tokens = room.map_or(cap, |room| room.min(cap));
+    let bytes = body.iter().map(Bytes::len).sum();
+    Ok(vec![process(bytes, move || with_limit(&body, route, tokens, &[])).await?])
 }
 
 fn engine_failed() -> Failure {
@@ -95,8 +161,9 @@ fn engine_failed() -> Failure {
 }
 
 async fn attempt(call: &Call, instance: &Arc<Instance>) -> io::Result<Attempt> {
-    let mut reply =
-        call.post(instance, call.request.route.path(), &call.body_for(instance)).await?;
+    let mut reply = call
+        .post(instance, call.request.route.path(), &affordable_body(call, instance).await?)
+        .await?;
     let status = reply.status;
     if status == StatusCode::UNAUTHORIZED || status.is_redirection() {
         return Err(io::Error::other(format!("it returned {status}")));
@@ -104,7 +171,13 @@ async fn attempt(call: &Call, instance: &Arc<Instance>) -> io::Result<Attempt> {
     if status.is_success() && call.request.is_stream {
         let mut transcript = Transcript::new(call.request.clone(), instance.engine);
         let mut source = Source::new(call, instance.clone(), reply);
-        let first = source.read(&mut transcript).await?;
+        let first = match timeout(call.shared.config.keep_alive, source.receive()).await {
+            Ok(received) => {
+                received?;
+                source.read(&mut transcript).await?
+            }
+            Err(_) => keep_alive::COMMENT.into(),
+        };
         return Ok(Attempt::Stream(Box::new((source, transcript, first))));
     }
     let mut memory = call.shared.buffers.reserve();

@@ -79,7 +79,8 @@ impl Gateway {
                 stopping.subscribe(),
             ));
         }
-        tasks.spawn(watch_catalog(shared.clone(), id.clone()));
+        tasks.spawn(watch_catalog(shared.clone(), reports.clone()));
+        tasks.spawn(crate::outage::keep_saving(shared.clone()));
         tasks.spawn(sync_limits(shared.clone(), id, url.clone()));
         tasks.spawn(reports.clone().keep_writing());
         tasks.spawn(reports.clone().keep_sending());

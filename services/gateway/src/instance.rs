@@ -44,6 +44,10 @@ pub(crate) struct Instance {
     pub(crate) other_load: AtomicU32,
     pub(crate) is_gone: AtomicBool,
     pub(crate) is_unprotected: AtomicBool,
+    /// Whether the engine requires its key on the gateway's routes, but not on all others.
+    pub(crate) is_exposed: AtomicBool,
+    /// Whether the engine's Messages API has a field for a cache salt. SGLang has one from version 1.0.1 on.
+    salts_messages: AtomicBool,
     /// After a failed connection, other instances are preferred until this time.
     pub(crate) avoided_until_ms: AtomicU64,
     /// The engine's names for its models. Set when the instance has passed the probe.
@@ -74,6 +78,8 @@ impl Instance {
             other_load: AtomicU32::new(0),
             is_gone: AtomicBool::new(false),
             is_unprotected: AtomicBool::new(false),
+            is_exposed: AtomicBool::new(false),
+            salts_messages: AtomicBool::new(true),
             avoided_until_ms: AtomicU64::new(0),
             model_names: OnceLock::new(),
             context_tokens: OnceLock::new(),
@@ -92,9 +98,9 @@ impl Instance {
             && self.revision == other.revision
     }
 
-    /// Whether tenants have separate prompt caches on a route. SGLang's Messages API has no field for a salt.
+    /// Whether tenants have separate prompt caches on a route.
     pub(crate) fn separates_tenants_on(&self, route: Route) -> bool {
-        self.has_one_tenant || (self.engine, route) != (Engine::Sglang, Route::Messages)
+        self.has_one_tenant || route != Route::Messages || self.salts_messages.load(Relaxed)
     }
 
     /// The name under which the engine serves the model `public`.
@@ -103,16 +109,16 @@ impl Instance {
         names.and_then(|names| names.first()).map_or(public, String::as_str)
     }
 
-    /// Sends a request with the engine's key. It fails if the engine is silent for `stall`.
+    /// Sends a request with the engine's key, which counts as `slots` in its load. It fails if the engine is silent for `stall`.
     pub(crate) async fn post(
         self: &Arc<Self>,
-        in_use: &InUse,
+        (in_use, slots): (&InUse, u32),
         path: &'static str,
         headers: &HeaderMap,
         body: &[Bytes],
         stall: Duration,
     ) -> io::Result<Reply> {
-        let load = Load::new(self, in_use);
+        let load = Load::new(self, in_use, slots);
         let request = || {
             let mut request = self.request(Method::POST, path, headers.clone(), body.to_vec());
             request.headers_mut().insert(header::AUTHORIZATION, self.authorization.clone());
@@ -146,26 +152,30 @@ impl Instance {
     /// Checks that the engine requires its key, and reads its model list. Returns whether the key is required.
     pub(crate) async fn probe(&self) -> io::Result<bool> {
         let probe = async {
-            let empty = vec![Bytes::from_static(b"{}")];
-            let request = self.request(Method::POST, Route::Chat.path(), HeaderMap::new(), empty);
-            match Connection::open(&self.host, self.port).await?.send(request).await?.status() {
+            match self.status_without_key(Route::Chat.path()).await? {
                 StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {}
                 StatusCode::SERVICE_UNAVAILABLE => return Err(io::Error::other("still loading")),
                 _ => return Ok(false),
             }
-            let mut request = self.request(Method::GET, "/v1/models", HeaderMap::new(), Vec::new());
-            request.headers_mut().insert(header::AUTHORIZATION, self.authorization.clone());
-            let mut connection = Connection::open(&self.host, self.port).await?;
-            let (mut body, mut bytes) = (connection.send(request).await?.into_body(), Vec::new());
-            while bytes.len() < 1 << 20
-                && let Some(more) = connection.read(&mut body).await?
-            {
-                bytes.extend_from_slice(&more);
+            if self.engine == Engine::Vllm {
+                let status = self.status_without_key("/invocations").await?.as_u16();
+                self.is_exposed.store(!matches!(status, 401 | 403 | 404), Relaxed);
+            } else if self.engine == Engine::Sglang {
+                let info = self.get("/server_info").await?;
+                let version: String = Object::parse(&info)
+                    .ok()
+                    .and_then(|it| it.decode("version"))
+                    .unwrap_or_default();
+                let numbers = version.split('.').map_while(|part| part.parse::<u32>().ok());
+                self.salts_messages.store(numbers.ge([1, 0, 1]), Relaxed);
             }
-            let text = String::from_utf8_lossy(&bytes);
+            let text = self.get("/v1/models").await?;
             let list = Object::parse(&text).unwrap_or_default();
             let models = list.decode::<Vec<Object>>("data").unwrap_or_default();
-            if let Some(tokens) = models.iter().find_map(|it| it.decode("max_model_len")) {
+            let context = |it: &Object<'_>| {
+                it.decode("max_model_len").or_else(|| it.object("meta")?.decode("n_ctx"))
+            };
+            if let Some(tokens) = models.iter().find_map(context) {
                 self.context_tokens.get_or_init(|| tokens);
             }
             self.model_names
@@ -173,6 +183,25 @@ impl Instance {
             Ok(true)
         };
         timeout(PROBE_TIMEOUT, Box::pin(probe)).await?
+    }
+
+    async fn status_without_key(&self, path: &'static str) -> io::Result<StatusCode> {
+        let request =
+            self.request(Method::POST, path, HeaderMap::new(), vec![Bytes::from_static(b"{}")]);
+        Ok(Connection::open(&self.host, self.port).await?.send(request).await?.status())
+    }
+
+    async fn get(&self, path: &'static str) -> io::Result<String> {
+        let mut request = self.request(Method::GET, path, HeaderMap::new(), Vec::new());
+        request.headers_mut().insert(header::AUTHORIZATION, self.authorization.clone());
+        let mut connection = Connection::open(&self.host, self.port).await?;
+        let (mut body, mut bytes) = (connection.send(request).await?.into_body(), Vec::new());
+        while bytes.len() < 1 << 20
+            && let Some(more) = connection.read(&mut body).await?
+        {
+            bytes.extend_from_slice(&more);
+        }
+        Ok(String::from_utf8_lossy(&bytes).into_owned())
     }
 
     /// Closes the connections that have been idle for too long. Returns whether any idle connection remains.
@@ -273,20 +302,20 @@ impl InUse {
 }
 
 /// Counts one request in the load of an instance, however the request ends.
-struct Load(Arc<Instance>);
+struct Load(Arc<Instance>, u32);
 
 impl Load {
-    fn new(instance: &Arc<Instance>, in_use: &InUse) -> Load {
-        if instance.load.fetch_add(1, Relaxed) == 0 {
+    fn new(instance: &Arc<Instance>, in_use: &InUse, slots: u32) -> Load {
+        if instance.load.fetch_add(slots, Relaxed) == 0 {
             lock(&in_use.0).insert(Arc::as_ptr(instance).addr(), instance.clone());
         }
-        Load(instance.clone())
+        Load(instance.clone(), slots)
     }
 }
 
 impl Drop for Load {
     fn drop(&mut self) {
-        self.0.load.fetch_sub(1, Relaxed);
+        self.0.load.fetch_sub(self.1, Relaxed);
     }
 }
 
@@ -304,7 +333,7 @@ pub(crate) struct Reply {
 impl Reply {
     /// The next bytes of the body, or `None` at its end.
     pub(crate) async fn read(&mut self) -> io::Result<Option<Bytes>> {
-        let (Load(instance), Some(connection)) = (&self.load, &mut self.connection) else {
+        let (Load(instance, _), Some(connection)) = (&self.load, &mut self.connection) else {
             return Ok(None);
         };
         let bytes = self.silence.limit(instance, connection.read(&mut self.body)).await?;
@@ -338,7 +367,7 @@ mod tests {
         let row = CatalogInstance { id: 7, endpoint, engine: "vllm".into(), ..Default::default() };
         let (instance, in_use) = (Arc::new(Instance::new(&row, false).unwrap()), InUse::default());
         for _ in 0..2 {
-            let loads = [Load::new(&instance, &in_use), Load::new(&instance, &in_use)];
+            let loads = [Load::new(&instance, &in_use, 1), Load::new(&instance, &in_use, 1)];
             assert_eq!(in_use.sweep(), [InstanceLoad { instance: 7, requests: 2 }]);
             drop(loads);
             assert_eq!((in_use.sweep(), lock(&in_use.0).len()), (Vec::new(), 0));

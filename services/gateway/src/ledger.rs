@@ -10,6 +10,8 @@ use std::{
 use jiff::{Timestamp, tz::TimeZone};
 use rowen_api::v1::{TokenCounts, TokenPrice, TokenUse};
 
+use crate::funds::{Funds, Payer};
+
 /// A report has at most this many lines.
 pub(crate) const REPORT_LINES: usize = 10_000;
 const DAY_MS: u64 = 86_400_000;
@@ -21,6 +23,14 @@ pub(crate) struct Account {
     pub(crate) tenant: Arc<str>,
     pub(crate) model: Arc<str>,
     pub(crate) is_flex: bool,
+    /// The start of the price at which the requests were admitted.
+    pub(crate) priced_ms: u64,
+}
+
+impl Account {
+    pub(crate) fn payers(&self) -> [Payer; 2] {
+        [Payer::Key(self.key), Payer::Tenant(self.tenant.clone())]
+    }
 }
 
 /// Use that has not been applied. Amounts are in trillionths of a dollar.
@@ -29,25 +39,37 @@ pub(crate) struct Ledger {
     open: HashMap<Account, (TokenCounts, u128)>,
     /// The report number and the amount of each line that has been reported.
     reported: VecDeque<(u64, Account, u128)>,
-    by_key: HashMap<u64, u128>,
-    by_tenant: HashMap<Arc<str>, u128>,
+    pub(crate) funds: Funds,
 }
 
 impl Ledger {
-    pub(crate) fn add(&mut self, account: &Account, counts: TokenCounts, picos: u128) {
+    /// Adds tokens that cost `picos`, of which `reserved` were reserved.
+    pub(crate) fn add(
+        &mut self,
+        account: &Account,
+        counts: TokenCounts,
+        picos: u128,
+        reserved: u128,
+    ) {
         let (line, amount) = self.open.entry(account.clone()).or_default();
         line.requests += counts.requests;
         line.input_tokens += counts.input_tokens;
         line.cached_tokens += counts.cached_tokens;
         line.output_tokens += counts.output_tokens;
         *amount += picos;
-        *self.by_key.entry(account.key).or_default() += picos;
-        *self.by_tenant.entry(account.tenant.clone()).or_default() += picos;
+        for payer in account.payers() {
+            let held = self.funds.held(&payer);
+            (held.spent, held.reserved) = (held.spent + picos, held.reserved - reserved);
+        }
     }
 
-    /// The amounts that a key and its tenant have spent, in addition to those in the catalog.
-    pub(crate) fn unapplied_picos(&self, key: u64, tenant: &str) -> (u128, u128) {
-        (*self.by_key.get(&key).unwrap_or(&0), *self.by_tenant.get(tenant).unwrap_or(&0))
+    /// Counts a line of a report that an earlier process has left.
+    pub(crate) fn restore(&mut self, number: u64, account: Account, picos: u128) {
+        account.payers().iter().for_each(|payer| self.funds.held(payer).spent += picos);
+        self.reported.insert(
+            self.reported.partition_point(|line| line.0 <= number),
+            (number, account, picos),
+        );
     }
 
     /// Removes and returns the lines of the report with this number.
@@ -55,9 +77,9 @@ impl Ledger {
         let lines = self.open.extract_if(|_, _| true).take(REPORT_LINES);
         let lines = lines.map(|(account, (counts, picos))| {
             let (tenant, model) = (account.tenant.to_string(), account.model.to_string());
-            let (key, is_flex) = (account.key, account.is_flex);
+            let (key, is_flex, priced_unix_ms) = (account.key, account.is_flex, account.priced_ms);
             self.reported.push_back((number, account, picos));
-            TokenUse { key, tenant, model, is_flex, counts: Some(counts) }
+            TokenUse { key, tenant, model, is_flex, counts: Some(counts), priced_unix_ms }
         });
         lines.collect()
     }
@@ -66,14 +88,15 @@ impl Ledger {
     pub(crate) fn applied(&mut self, number: u64) {
         let count = self.reported.partition_point(|line| line.0 <= number);
         for (_, account, picos) in self.reported.drain(..count) {
-            self.by_key.entry(account.key).and_modify(|amount| *amount -= picos);
-            self.by_tenant.entry(account.tenant).and_modify(|amount| *amount -= picos);
-        }
-        if count > 0 {
-            self.by_key.retain(|_, amount| *amount > 0);
-            self.by_tenant.retain(|_, amount| *amount > 0);
+            account.payers().iter().for_each(|payer| self.funds.held(payer).spent -= picos);
         }
     }
+}
+
+/// The cost of tokens at these [`rates`].
+pub(crate) fn cost(counts: &TokenCounts, rates: [u128; 3]) -> u128 {
+    let tokens = [counts.input_tokens, counts.cached_tokens, counts.output_tokens];
+    tokens.into_iter().zip(rates).map(|(count, rate)| u128::from(count) * rate).sum()
 }
 
 /// The prices of one input, cached and output token, in trillionths of a dollar.
@@ -111,14 +134,15 @@ mod tests {
 
     #[test]
     fn use_counts_until_its_report_is_applied() {
-        let account = Account { key: 1, tenant: "t".into(), model: "m".into(), is_flex: false };
+        let account =
+            Account { key: 1, tenant: "t".into(), model: "m".into(), is_flex: false, priced_ms: 0 };
         let mut ledger = Ledger::default();
-        ledger.add(&account, TokenCounts::default(), 5);
+        ledger.add(&account, TokenCounts::default(), 5, 0);
         assert_eq!(ledger.cut(7).len(), 1);
-        ledger.add(&account, TokenCounts::default(), 2);
+        ledger.add(&account, TokenCounts::default(), 2, 0);
         ledger.applied(6);
-        assert_eq!(ledger.unapplied_picos(1, "t"), (7, 7));
+        assert_eq!(account.payers().map(|payer| ledger.funds.held(&payer).spent), [7, 7]);
         ledger.applied(7);
-        assert_eq!(ledger.unapplied_picos(1, "t"), (2, 2));
+        assert_eq!(account.payers().map(|payer| ledger.funds.held(&payer).spent), [2, 2]);
     }
 }

@@ -3,7 +3,7 @@
 //! A gateway holds nothing that another gateway needs. It forwards the bytes of requests and answers, and reads only
 //! the fields that it needs. It never logs a prompt or an answer, and it reaches the cluster only through the API.
 //!
-//! A request passes through `server`, `proxy`, `admission`, `dispatch` and `forward`. A streamed answer continues in
+//! A request passes through `server`, `proxy`, `admission`, `bill`, `dispatch` and `forward`. A streamed answer continues in
 //! `relay`. `control` and `reports` talk to the control plane in the background.
 
 pub mod json;
@@ -18,16 +18,22 @@ mod catalog;
 mod config;
 mod connection;
 mod control;
+mod cors;
 mod dispatch;
 mod failure;
 mod forward;
+mod funds;
 mod gateway;
 mod https;
 mod instance;
+mod keep_alive;
 mod ledger;
 mod limits;
 mod listings;
+mod media;
+mod meter;
 mod metrics;
+mod outage;
 mod pages;
 mod proxy;
 mod recount;
@@ -38,11 +44,15 @@ mod resume;
 mod route;
 mod server;
 mod shared;
+mod size;
+mod source;
 mod spool;
 mod strangers;
 mod sync;
 mod trace;
 mod transcript;
+mod trouble;
+mod turns;
 mod upload;
 mod usage;
 mod workers;

@@ -27,6 +27,7 @@ pub(crate) struct Metrics {
     pub(crate) held: Gauge,
     pub(crate) buffered_bytes: Gauge,
     pub(crate) unprotected_instances: Gauge,
+    pub(crate) exposed_instances: Gauge,
     pub(crate) spooled_reports: Gauge,
     pub(crate) has_leader: Gauge,
 }
@@ -53,7 +54,7 @@ impl Metrics {
             unmetered: add(
                 it,
                 "unmetered",
-                "Answers whose prompt tokens the engine did not report",
+                "Requests that were billed an upper bound, because no engine reported their tokens",
             ),
             refused_connections: add(it, "refused_connections", "Connections above the limit"),
             connections: add(it, "connections", "Open client connections"),
@@ -63,6 +64,11 @@ impl Metrics {
                 it,
                 "unprotected_instances",
                 "Instances that get no traffic because they accept requests without a key",
+            ),
+            exposed_instances: add(
+                it,
+                "exposed_instances",
+                "Instances that generate text on a route that needs no key",
             ),
             spooled_reports: add(it, "spooled_reports", "Usage reports that are not acknowledged"),
             has_leader: add(it, "has_leader", "Whether the gateway is in contact with the leader"),

@@ -14,13 +14,14 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
     activity::Activity,
-    admission::{Caller, authenticate, check_funds, check_rates},
+    admission::{Caller, authenticate},
     bill::Bill,
     buffers::process,
+    cors,
     dispatch::Call,
     failure::{Failure, excerpt},
     forward::{Answer, forward},
-    pages,
+    keep_alive, pages,
     relay::Relay,
     request::Request,
     route::Route,
@@ -73,7 +74,17 @@ pub(crate) async fn handle(
     let (headers, model) = (HeaderMap::with_capacity(4), String::new());
     let mut exchange =
         Exchange { shared: &shared, activity: &activity, head, body, number, id, headers, model };
+    let is_cors = paths.api
+        && cors::allow(&shared.config.cors_origins, &exchange.head.headers, &mut exchange.headers);
     let result = match route {
+        _ if is_cors && exchange.head.method == Method::OPTIONS => {
+            cors::preflight(&exchange.head.headers, &mut exchange.headers);
+            Ok(Answer::Whole {
+                status: StatusCode::NO_CONTENT,
+                content_type: None,
+                body: Bytes::new(),
+            })
+        }
         Some(route) => exchange.infer(route).await,
         None => exchange.page(paths),
     };
@@ -91,7 +102,11 @@ pub(crate) async fn handle(
             headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
             headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
             let events = HeaderValue::from_static("text/event-stream");
-            (StatusCode::OK, Some(events), Either::Right(stream(relay, activity.clone())))
+            (
+                StatusCode::OK,
+                Some(events),
+                Either::Right(stream(relay, activity.clone(), shared.config.keep_alive)),
+            )
         }
     };
     if let Some(route) = route {
@@ -127,14 +142,17 @@ impl Exchange<'_> {
         }
         let (body, memory) = upload::read(self.shared, &mut self.body).await?;
         let seed = xxh3_64(caller.tenant.cache_salt.as_bytes());
-        let request = process(body.len(), move || Request::read(route, &body, seed)).await?;
-        let bill = self.admit(&caller, &request)?;
+        let hosts = self.shared.config.media_hosts.clone();
+        let request =
+            process(body.len(), move || Request::read(route, &body, seed, &hosts)).await?;
+        let bill = self.admit(caller, &request).await?;
         let (shared, request) = (self.shared.clone(), Arc::new(request));
         let (headers, number) = (self.engine_headers(), self.number);
         let (failed, attempts) = (Vec::new(), 0);
         forward(Call {
             shared,
-            caller,
+            place: None,
+            slots: 1,
             request,
             headers,
             number,
@@ -146,14 +164,15 @@ impl Exchange<'_> {
         .await
     }
 
-    fn admit(&mut self, caller: &Caller, request: &Request) -> Result<Bill, Failure> {
-        let model = self.shared.catalog().models.get(&request.model).cloned();
+    async fn admit(&mut self, caller: Caller, request: &Request) -> Result<Bill, Failure> {
+        let (model, engine) = {
+            let catalog = self.shared.catalog();
+            (catalog.models.get(&request.model).cloned(), catalog.engine_of(&request.model))
+        };
         let model = model.filter(|model| model.is_offered_to(&caller.key));
         let model = model.ok_or_else(|| Failure::unknown_model(&request.model))?;
         self.model.clone_from(&request.model);
-        check_funds(self.shared, caller, &model)?;
-        let buckets = check_rates(self.shared, caller, &model, request, &mut self.headers)?;
-        Ok(Bill::open(self.shared, &caller.key, model, request, buckets))
+        Bill::open(self.shared, (caller, model), engine, request, &mut self.headers).await
     }
 
     /// Only listed headers pass, because engines also read credentials, priorities and ranks from headers.
@@ -217,8 +236,7 @@ fn reject(failure: &Failure, is_anthropic: bool, headers: &mut HeaderMap) -> Ans
         headers.insert(header::RETRY_AFTER, wait_ms.div_ceil(1_000).into());
         headers.insert("retry-after-ms", wait_ms.into());
     }
-    // The official clients otherwise retry every 429.
-    if failure.is_about_money() {
+    if failure.is_final() {
         headers.insert("x-should-retry", HeaderValue::from_static("false"));
     }
     if failure.status == 401 {
@@ -237,13 +255,18 @@ impl Drop for Ending {
     }
 }
 
-fn stream(relay: Box<Relay>, activity: Arc<Activity>) -> UnsyncBoxBody<Bytes, Infallible> {
+fn stream(
+    relay: Box<Relay>,
+    activity: Arc<Activity>,
+    interval: Duration,
+) -> UnsyncBoxBody<Bytes, Infallible> {
     let relay = Ending(Some(relay));
     let frames = futures::stream::unfold((relay, activity), |(mut relay, activity)| async move {
         let work = activity.work();
         let bytes = relay.0.as_mut()?.next().await?;
         drop(work);
-        Some((Ok(Frame::data(bytes)), (relay, activity)))
+        Some((bytes, (relay, activity)))
     });
-    StreamBody::new(frames).boxed_unsync()
+    let frames = keep_alive::with_comments(Box::pin(frames), interval);
+    StreamBody::new(futures::StreamExt::map(frames, |bytes| Ok(Frame::data(bytes)))).boxed_unsync()
 }

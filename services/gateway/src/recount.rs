@@ -1,58 +1,125 @@
-//! Bills the prompt of a Responses stream that ended early.
+//! Settles the bill of a request that ended before its engine reported all counts.
 //!
-//! Engines report the prompt's tokens only in the last event, so a client could otherwise disconnect just before it
-//! and pay for the output alone.
+//! The prompts are counted by sending the request again with an output limit of one token, which is exact on every route
+//! and engine. Output that has no running count is tokenized. If no engine answers, a client that left early pays an
+//! upper bound.
 
-use std::io;
+use std::{io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use serde_json::{Value, json};
+use serde::de::IgnoredAny;
+use tokio::{runtime::Handle, time::timeout};
 
-use crate::{buffers::process, dispatch::Call, json::Object, route::Route, usage::Usage};
+use crate::{
+    buffers::process,
+    dispatch::{Call, MAX_ATTEMPTS},
+    instance::Instance,
+    json::{Object, quote},
+    request::with_limit,
+    route::{Engine, Route},
+    source::Source,
+    transcript::Transcript,
+    usage::Usage,
+};
 
-/// The members of input items and tools whose strings are part of the prompt.
-const TEXT_MEMBERS: [&str; 5] = ["content", "text", "arguments", "output", "description"];
+/// The fields that only affect the output, and that multiply it or conflict with a limit of one token.
+const OUTPUT_FIELDS: [&str; 6] =
+    ["n", "n_cmpl", "best_of", "use_beam_search", "thinking", "thinking_token_budget"];
+const TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Asks an instance for the size of the prompt, and settles the bill.
-pub(crate) async fn bill_prompt(mut call: Call, usage: Usage) {
-    while let Some(instance) = call.alternative() {
-        let body = call.body_for(&instance);
-        let count = async {
-            let bytes = body.iter().map(Bytes::len).sum();
-            let body = process(bytes, move || count_request(&body.concat())).await?;
-            let mut reply = call.post(&instance, Route::CountTokens.path(), &[body]).await?;
-            let answer = reply.read_all(&mut call.shared.buffers.reserve()).await?;
-            io::Result::Ok(serde_json::from_slice::<Object>(&answer)?.decode::<u32>("input_tokens"))
+/// What the engine has not counted.
+pub(crate) struct Missing {
+    pub(crate) has_prompt: bool,
+    /// The delivered output without a count, as the inside of a JSON string.
+    pub(crate) text: String,
+    /// The most output tokens that were delivered.
+    pub(crate) output_bound: u64,
+}
+
+/// Obtains the missing counts in the background, and then drops the bill.
+pub(crate) fn settle(mut call: Call, missing: Missing) {
+    if call.request.route == Route::CountTokens || (missing.has_prompt && missing.text.is_empty()) {
+        return;
+    }
+    let mut bound = Usage::default();
+    if !call.bill.is_over {
+        let context = call.shared.catalog().engine_of(&call.request.model).1;
+        bound.prompt = if missing.has_prompt { 0 } else { call.request.size.prompt_bound(context) };
+        bound.output = if missing.text.is_empty() { 0 } else { missing.output_bound };
+    }
+    if let Ok(runtime) = Handle::try_current() {
+        runtime.spawn(async move {
+            _ = timeout(TIMEOUT, Box::pin(recount(&mut call, missing, &mut bound))).await;
+            // A gateway that stops does not get here, so the buyer does not pay for that.
+            call.bill.fallback = bound;
+            drop(call);
+        });
+    }
+}
+
+/// Bills each count that an engine provides, and removes it from `bound`.
+async fn recount(call: &mut Call, mut missing: Missing, bound: &mut Usage) {
+    while call.attempts < MAX_ATTEMPTS && !(missing.has_prompt && missing.text.is_empty()) {
+        let Ok(instance) = call.find(None).await else { return };
+        let usage = call.bill.usage.unwrap_or_default();
+        let result = match missing.has_prompt {
+            false => count_prompts(call, &instance).await.map(|prompt| {
+                (missing.has_prompt, bound.prompt) = (true, 0);
+                Usage { prompt: prompt.max(usage.prompt), ..usage }
+            }),
+            true => tokenize(call, &instance, &missing.text).await.map(|output| {
+                (missing.text, bound.output) = (String::new(), 0);
+                Usage { output: output.min(missing.output_bound).max(usage.output), ..usage }
+            }),
         };
-        match count.await {
-            Ok(tokens) => {
-                return call.bill.deliver(Usage { prompt: tokens.unwrap_or(0).into(), ..usage });
-            }
+        match result {
+            Ok(usage) if usage.tokens() > 0 => call.bill.deliver(usage),
+            Ok(_) => {}
             Err(why) => call.give_up_on(&instance, &why),
         }
     }
 }
 
-/// Joins the text of a request into one message. The count omits images and the markup between turns.
-fn count_request(body: &[u8]) -> serde_json::Result<Bytes> {
-    let (request, mut text) = (serde_json::from_slice::<Value>(body)?, String::new());
-    append_text(&request["input"], true, &mut text);
-    append_text(&request["tools"], false, &mut text);
-    let mut count =
-        json!({"model": request["model"], "messages": [{"role": "user", "content": text}]});
-    if request["instructions"].is_string() {
-        count["system"] = request["instructions"].clone();
-    }
-    Ok(count.to_string().into())
+/// Returns 0 if the engine rejects the request, and has not started to answer it before.
+async fn count_prompts(call: &Call, instance: &Arc<Instance>) -> io::Result<u64> {
+    let (body, route) = (call.body_for(instance), call.request.route);
+    let bytes = body.iter().map(Bytes::len).sum();
+    let body = process(bytes, move || with_limit(&body, route, 1, &OUTPUT_FIELDS)).await?;
+    let mut reply = call.post(instance, route.path(), &[body]).await?;
+    let usage = match reply.status.as_u16() {
+        400 | 422 if call.bill.usage.is_none() => return Ok(0),
+        200 if call.request.is_stream => {
+            let mut transcript = Transcript::new(call.request.clone(), instance.engine);
+            let mut source = Source::new(call, instance.clone(), reply);
+            while !source.is_done() {
+                source.read(&mut transcript).await?;
+            }
+            Some(transcript.usage)
+        }
+        200 => {
+            let answer = reply.read_all(&mut call.shared.buffers.reserve()).await?;
+            process(answer.len(), move || Usage::of(&serde_json::from_slice(&answer).ok()?, route))
+                .await
+        }
+        _ => None,
+    };
+    let prompt = usage.map(|usage| usage.prompt).filter(|prompt| *prompt > 0);
+    prompt.ok_or_else(|| io::Error::other("it did not count the prompt"))
 }
 
-fn append_text(value: &Value, is_text: bool, text: &mut String) {
-    match value {
-        Value::String(more) if is_text => text.push_str(more),
-        Value::Array(items) => items.iter().for_each(|item| append_text(item, is_text, text)),
-        Value::Object(members) => members
-            .iter()
-            .for_each(|(key, value)| append_text(value, TEXT_MEMBERS.contains(&&**key), text)),
-        _ => {}
-    }
+async fn tokenize(call: &Call, instance: &Arc<Instance>, text: &str) -> io::Result<u64> {
+    let model = quote(instance.model_name(&call.request.model));
+    let field = if instance.engine == Engine::LlamaCpp { "content" } else { "prompt" };
+    let body = format!(r#"{{"model":{model},"add_special_tokens":false,"{field}":"{text}"}}"#);
+    let mut reply = call.post(instance, "/tokenize", &[body.into()]).await?;
+    let answer = reply.read_all(&mut call.shared.buffers.reserve()).await?;
+    let count = move || {
+        let answer: Object<'_> = serde_json::from_slice(&answer).ok()?;
+        answer
+            .decode("count")
+            .or_else(|| Some(answer.decode::<Vec<IgnoredAny>>("tokens")?.len() as u64))
+    };
+    process(text.len(), count)
+        .await
+        .ok_or_else(|| io::Error::other("it did not tokenize the answer"))
 }

@@ -3,95 +3,37 @@
 //! The engine is read only as fast as the client reads. A stream ends with its API's last event or with an error
 //! event, and never with a part of an event.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{io, time::Duration};
 
 use bytes::Bytes;
-use tokio::{
-    runtime::Handle,
-    time::{Instant, timeout},
-};
+use tokio::time::{Instant, timeout};
 
 use crate::{
-    buffers::{LARGE_BYTES, Reservation, process},
-    dispatch::Call,
+    dispatch::{Call, MAX_ATTEMPTS},
     failure::Failure,
-    instance::{Instance, Reply},
-    recount::bill_prompt,
+    recount::{self, Missing},
     resume::resume,
-    route::Route,
-    sse::Splitter,
-    transcript::{Step, Transcript},
+    source::Source,
+    transcript::Transcript,
+    usage::Usage,
 };
 
-const MAX_EVENT_BYTES: usize = 16 << 20;
-/// The number of instances that may accept and then fail a request in a row.
-pub(crate) const MAX_ATTEMPTS: usize = 4;
 /// How long to wait for the end of a body after its last event, so that the connection can be used again.
 const END_OF_BODY: Duration = Duration::from_millis(100);
 
-/// The events of one instance.
-pub(crate) struct Source {
-    instance: Arc<Instance>,
-    reply: Reply,
-    splitter: Splitter,
-    memory: Reservation,
-    /// The result of the last event.
-    step: Step,
-}
-
-impl Source {
-    pub(crate) fn new(call: &Call, instance: Arc<Instance>, reply: Reply) -> Source {
-        let memory = call.shared.buffers.reserve();
-        Source { instance, reply, splitter: Splitter::default(), memory, step: Step::More }
-    }
-
-    /// Returns the client's version of the next events. It is empty only at the end of the answer.
-    pub(crate) async fn read(&mut self, transcript: &mut Transcript) -> io::Result<Vec<u8>> {
-        let mut out = Vec::new();
-        loop {
-            while self.step == Step::More
-                && let Some(event) = self.splitter.next_event()
-            {
-                out.reserve(event.len());
-                self.step = if event.len() <= LARGE_BYTES {
-                    transcript.relay(&event, &mut out)
-                } else {
-                    Box::pin(relay_large(transcript, event, &mut out)).await
-                };
-            }
-            if !out.is_empty() || self.step == Step::Done {
-                return Ok(out);
-            }
-            if self.step == Step::Broken {
-                return Err(io::Error::other("the engine abandoned the answer"));
-            }
-            let bytes = self.splitter.buffered_bytes();
-            if bytes > MAX_EVENT_BYTES || self.memory.resize(bytes).is_err() {
-                return Err(io::Error::other("an event is too large"));
-            }
-            let bytes = self.reply.read().await?;
-            self.splitter.push(bytes.ok_or_else(|| io::Error::other("the stream ended early"))?);
-        }
-    }
-}
-
-async fn relay_large(transcript: &mut Transcript, event: Bytes, out: &mut Vec<u8>) -> Step {
-    let (mut copy, mut events) = (transcript.clone(), std::mem::take(out));
-    let step;
-    (step, *transcript, *out) =
-        process(event.len(), move || (copy.relay(&event, &mut events), copy, events)).await;
-    step
-}
-
 /// A streamed answer that has begun.
 pub(crate) struct Relay {
-    call: Call,
-    /// `None` after the last event.
+    /// `None` after the last event. It is dropped before `call`, so that the next request finds its slot free.
     source: Option<Source>,
+    call: Call,
     transcript: Transcript,
     /// The first events, which were read before the response headers were sent.
     first: Option<Vec<u8>>,
     started: Instant,
+    /// The part of [`Transcript::uncounted`] that was delivered.
+    delivered_bytes: usize,
+    /// Whether the last events were withheld for lack of funds.
+    is_cut_off: bool,
 }
 
 impl Relay {
@@ -103,7 +45,15 @@ impl Relay {
         started: Instant,
     ) -> Relay {
         call.forget_failures();
-        Relay { call, source: Some(source), transcript, first: Some(first), started }
+        Relay {
+            call,
+            source: Some(source),
+            transcript,
+            first: Some(first),
+            started,
+            delivered_bytes: 0,
+            is_cut_off: false,
+        }
     }
 
     /// The next bytes for the client, which are billed as delivered.
@@ -119,7 +69,7 @@ impl Relay {
                 Ok(out) => break out,
                 Err(why) => {
                     if let Some(last) = Box::pin(self.recover(why)).await {
-                        self.call.bill.close();
+                        self.call.bill.is_over = true;
                         break last;
                     }
                 }
@@ -128,24 +78,46 @@ impl Relay {
         if self.transcript.usage.output > before {
             self.call.forget_failures();
         }
-        if let Some(mut source) = self.source.take_if(|source| source.step == Step::Done) {
-            self.call.bill.close();
+        let bound = self.transcript.upper_bound();
+        if !self.call.bill.is_over && !self.call.bill.covers(bound) {
+            self.is_cut_off = true;
+            if let Err(failure) = Box::pin(self.call.bill.cover(bound)).await {
+                self.source = None;
+                return Some(failure.event(self.call.request.route, self.transcript.events).into());
+            }
+            self.is_cut_off = false;
+        }
+        self.delivered_bytes = self.transcript.uncounted.len();
+        self.call.bill.deliver(self.transcript.usage);
+        if let Some(mut source) = self.source.take_if(|source| source.is_done()) {
+            self.call.bill.is_over = true;
             self.call.bill.record_duration(self.started.elapsed().as_millis() as u64);
             _ = Box::pin(timeout(END_OF_BODY, source.reply.read())).await;
         }
-        self.call.bill.deliver(self.transcript.usage);
         Some(out.into())
     }
 
     /// Closes the engine's connection and settles the bill.
     pub(crate) fn end(self) {
-        let usage = self.transcript.usage;
-        let lacks_prompt = usage.prompt == 0 && usage.output > 0;
-        if lacks_prompt
-            && self.call.request.route == Route::Responses
-            && let Ok(runtime) = Handle::try_current()
-        {
-            runtime.spawn(bill_prompt(self.call, usage));
+        let Relay { source, mut call, mut transcript, first, delivered_bytes, is_cut_off, .. } =
+            self;
+        drop(source);
+        let has_left = !call.bill.is_over;
+        if has_left && !is_cut_off {
+            // The engine's count also includes the tokens that it has withheld.
+            call.bill.deliver(transcript.produced());
+        } else if is_cut_off {
+            let output = call.bill.usage.unwrap_or_default().output;
+            call.bill.deliver(Usage { output, ..transcript.usage });
+        }
+        if first.is_none() {
+            transcript.uncounted.truncate(delivered_bytes);
+        }
+        let output_bound = transcript.upper_bound().output;
+        let missing =
+            Missing { has_prompt: transcript.has_prompt, text: transcript.uncounted, output_bound };
+        if has_left || transcript.usage.output > 0 {
+            recount::settle(call, missing);
         }
     }
 
@@ -153,6 +125,7 @@ impl Relay {
     async fn recover(&mut self, why: io::Error) -> Option<Vec<u8>> {
         let failed = self.source.take()?.instance;
         self.call.give_up_on(&failed, &why);
+        self.call.bill.forgive();
         let mut out = Vec::new();
         if self.transcript.complete(&mut out) {
             return Some(out);

@@ -9,7 +9,7 @@ use std::{
 };
 
 use prost::Message as _;
-use rowen_api::v1::ReportTokensRequest;
+use rowen_api::v1::{CatalogUpdate, ReportTokensRequest};
 use rowen_client::{CallError, Client};
 use tokio::{
     sync::Notify,
@@ -19,10 +19,11 @@ use tokio::{
 use tonic::Code;
 
 use crate::{
-    control::Trouble,
+    ledger::{Account, cost, rates},
     shared::Shared,
     spool::{Backlog, Spool},
     sync::lock,
+    trouble::Trouble,
 };
 
 /// While the spool is at either limit, use adds up in memory instead, where it takes one line for each key and model.
@@ -33,6 +34,9 @@ const MAX_BYTES: usize = 64 << 20;
 pub(crate) struct Reports {
     shared: Arc<Shared>,
     spool: Spool,
+    /// The ID of this process's reports. Copies of a data directory would otherwise use the same numbers, and the cluster
+    /// would apply only one report with each.
+    pub(crate) id: String,
     /// The last report number. It is locked while a report is written, which keeps the reports in order.
     number: Mutex<u64>,
     /// The reports and their total size.
@@ -45,7 +49,23 @@ impl Reports {
         let bytes = backlog.reports.iter().map(|report| report.encoded_len()).sum();
         shared.metrics.spooled_reports.set(backlog.reports.len() as i64);
         let (number, queue) = (Mutex::new(backlog.number), Mutex::new((backlog.reports, bytes)));
-        Arc::new(Reports { shared, spool, number, queue, added: Notify::new() })
+        let id = format!("{:.40}-{:016x}", spool.id, shared.process);
+        Arc::new(Reports { shared, spool, id, number, queue, added: Notify::new() })
+    }
+
+    /// Counts the reports of earlier processes against budgets and credit, because `catalog` does not include them.
+    pub(crate) fn count_backlog(&self, catalog: &CatalogUpdate) {
+        for report in lock(&self.queue).0.iter().filter(|report| report.gateway != self.id) {
+            for line in &report.lines {
+                let model = catalog.models.iter().find(|model| model.name == line.model);
+                let Some(price) = model.and_then(|model| model.price.as_ref()) else { continue };
+                let picos = cost(&line.counts.unwrap_or_default(), rates(price, line.is_flex));
+                let (tenant, model) = (line.tenant.as_str().into(), line.model.as_str().into());
+                let account =
+                    Account { key: line.key, tenant, model, is_flex: line.is_flex, priced_ms: 0 };
+                lock(&self.shared.ledger).restore(report.number, account, picos);
+            }
+        }
     }
 
     /// Writes a report every second, and never returns.
@@ -80,7 +100,7 @@ impl Reports {
         }
         *last = number;
         let is_full = lines.len() == crate::ledger::REPORT_LINES;
-        let (gateway, unix_ms) = (self.spool.id.clone(), self.shared.unix_ms());
+        let (gateway, unix_ms) = (self.id.clone(), self.shared.unix_ms());
         let report = ReportTokensRequest { gateway, number, unix_ms, lines };
         if let Err(error) = self.spool.write(&report) {
             tracing::error!(
@@ -111,6 +131,7 @@ impl Reports {
         loop {
             let Some(report) = lock(&self.queue).0.front().cloned() else { return };
             let (number, size) = (report.number, report.encoded_len());
+            let is_earlier = report.gateway != self.id;
             match client.report_tokens(report).await {
                 Ok(_) => trouble.clear(),
                 Err(CallError::Refused { status }) if status.code() == Code::InvalidArgument => {
@@ -130,6 +151,10 @@ impl Reports {
                 let (reports, bytes) = &mut *lock(&self.queue);
                 reports.pop_front();
                 *bytes -= size;
+            }
+            if is_earlier {
+                // The catalog shows only the applied reports of this process.
+                lock(&self.shared.ledger).applied(number);
             }
             self.shared.metrics.spooled_reports.dec();
             // If this fails, the report is sent again after a restart, which changes nothing.

@@ -6,8 +6,10 @@ use crate::{
     buffers::LARGE_BYTES,
     failure::{Failure, excerpt},
     json::{Object, Text, quote},
+    media,
     route::{Engine, Route},
     routing::prefix_hashes,
+    size::{OUTPUT_LIMITS, Size},
 };
 
 /// The fields that only the gateway may set. They select an engine's cache, slot, priority, adapter or peers, can
@@ -71,12 +73,6 @@ const NOT_PLAIN: &[&str] = &[
     "truncate_prompt_tokens",
 ];
 
-/// The names of the output limit, in order of precedence. Each engine ignores some of them.
-pub(crate) const OUTPUT_LIMITS: [&str; 4] =
-    ["n_predict", "max_completion_tokens", "max_tokens", "max_output_tokens"];
-/// The output limit of a completion that has none, in vLLM and SGLang.
-const DEFAULT_COMPLETION_TOKENS: i64 = 16;
-
 /// A valid request.
 #[derive(Debug)]
 pub(crate) struct Request {
@@ -91,10 +87,7 @@ pub(crate) struct Request {
     pub(crate) wants_running_usage: bool,
     pub(crate) wants_timings: bool,
     pub(crate) prefix: Vec<u64>,
-    /// The tokens that rate limits charge until the real number is known.
-    pub(crate) estimated_tokens: u64,
-    /// The values of [`OUTPUT_LIMITS`]. llama.cpp reads a negative value as no limit.
-    limits: [Option<i64>; 4],
+    pub(crate) size: Size,
     is_plain_text: bool,
     has_stop: bool,
     /// The client's other members, with their original values.
@@ -114,7 +107,12 @@ pub(crate) struct Target<'a> {
 
 impl Request {
     /// Validates a body. `seed` identifies the tenant in the prefix hashes.
-    pub(crate) fn read(route: Route, body: &Bytes, seed: u64) -> Result<Request, Failure> {
+    pub(crate) fn read(
+        route: Route,
+        body: &Bytes,
+        seed: u64,
+        media_hosts: &[String],
+    ) -> Result<Request, Failure> {
         let invalid = |why: String| Failure::new(400, "invalid_json", why);
         let text = str::from_utf8(body)
             .map_err(|error| invalid(format!("the request body is not UTF-8: {error}")))?;
@@ -136,30 +134,33 @@ impl Request {
         let is_flex = is_flex(&fields)?;
         let options = fields.object("stream_options").unwrap_or_default();
         let wants_usage = options.is_set("include_usage");
-        let limits = OUTPUT_LIMITS.map(|key| fields.decode::<i64>(key));
-        let max_tokens = limits.iter().find_map(|limit| u64::try_from((*limit)?).ok());
+        let size = Size::read(route, &fields, body.len())?;
         let has_one_choice =
-            ["n", "n_cmpl", "best_of"].iter().all(|key| fields.get(key).is_none_or(|n| n == "1"))
-                && fields.get("prompt").is_none_or(is_one_prompt);
-        let output = if route.generates() { max_tokens.unwrap_or(256).min(1_024) } else { 0 };
+            size.sequences() == 1 && fields.get("best_of").is_none_or(|n| n == "1");
         let mut request = Request {
             route,
             model,
             is_stream,
             is_flex,
             names_tier: fields.get("service_tier").is_some(),
-            limits,
+            size,
             has_one_choice,
             wants_usage,
             wants_running_usage: wants_usage && options.is_set("continuous_usage_stats"),
             wants_timings: fields.is_set("timings_per_token"),
             prefix: prefix(&fields, route, seed),
-            estimated_tokens: (body.len() as u64 / 4).min(32_768) + output,
             is_plain_text: is_stream && has_one_choice && is_plain_text(&fields, route),
             has_stop: fields.is_set("stop"),
             members: Vec::new(),
             stream_options: (is_stream && route.has_choices()).then(|| with_totals(options)),
         };
+        for field in media::FIELDS {
+            if let Some(changed) =
+                media::check(field, fields.get(field).unwrap_or(""), media_hosts)?
+            {
+                fields.set(field, changed);
+            }
+        }
         fields.remove(RESERVED);
         fields.remove(&["model"]);
         if request.stream_options.is_some() {
@@ -182,17 +183,6 @@ impl Request {
                 Engine::Vllm => !self.has_stop,
                 Engine::Sglang => !self.has_stop && self.route == Route::Completions,
             }
-    }
-
-    /// The output limit that `engine` applies to a chat or a completion, if there is one.
-    pub(crate) fn max_tokens_on(&self, engine: Engine) -> Option<u64> {
-        let [n_predict, max_completion_tokens, max_tokens, _] = self.limits;
-        let limit = match (engine, self.route) {
-            (Engine::LlamaCpp, _) => n_predict.or(max_completion_tokens).or(max_tokens),
-            (_, Route::Completions) => max_tokens.or(Some(DEFAULT_COMPLETION_TOKENS)),
-            _ => max_completion_tokens.or(max_tokens),
-        };
-        limit?.try_into().ok()
     }
 
     /// The body for an engine, in pieces. Large values are not copied.
@@ -229,6 +219,30 @@ impl Request {
         }
         std::iter::once(start.into()).chain(self.members.iter().cloned()).collect()
     }
+}
+
+/// Replaces the output limit in a body from [`Request::body_for`], and removes the fields `without`.
+pub(crate) fn with_limit(
+    body: &[Bytes],
+    route: Route,
+    tokens: u64,
+    without: &[&str],
+) -> serde_json::Result<Bytes> {
+    let body = body.concat();
+    let mut fields: Object<'_> = serde_json::from_slice(&body)?;
+    fields.remove(without);
+    if route.generates() {
+        fields.remove(&OUTPUT_LIMITS);
+        // Engines reject a minimum above the limit.
+        if fields.decode::<u64>("min_tokens") > Some(tokens) {
+            fields.set("min_tokens", tokens.to_string());
+        }
+        fields.set(
+            if route == Route::Responses { "max_output_tokens" } else { "max_tokens" },
+            tokens.to_string(),
+        );
+    }
+    Ok(fields.text().into())
 }
 
 /// The text of `fields` after the opening brace, or nothing if there are no fields. Large values refer to `body`.
@@ -283,11 +297,6 @@ fn with_totals(mut options: Object<'_>) -> String {
     options.set("include_usage", "true");
     options.set("continuous_usage_stats", "true");
     options.text()
-}
-
-/// Whether a prompt is one string or one list of token IDs, rather than a batch.
-fn is_one_prompt(prompt: &str) -> bool {
-    prompt.starts_with('"') || memchr::memchr2(b'"', b'[', &prompt.as_bytes()[1..]).is_none()
 }
 
 fn is_plain_text(fields: &Object<'_>, route: Route) -> bool {

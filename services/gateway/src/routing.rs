@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// An instance accepts this many times its concurrency before the gateway rejects requests.
-const QUEUE_FACTOR: u32 = 8;
+pub(crate) const QUEUE_FACTOR: u32 = 8;
 /// The score of a prefix that matches completely, where 1,000 is the load of a full instance. A cached prefix is worth
 /// half an instance, so a popular prefix spreads to other instances before its first instance queues requests.
 const MATCH_SCORE: i64 = 500;

@@ -15,6 +15,7 @@ use crate::{
     buffers::Buffers,
     catalog::Catalog,
     config::Config,
+    failure::Failure,
     instance::{InUse, Instance},
     ledger::Ledger,
     limits::Limits,
@@ -40,6 +41,10 @@ pub(crate) struct Shared {
     /// Starts an exchange with the leader early, to wake a model.
     pub(crate) demand_changed: Notify,
     pub(crate) is_stopping: AtomicBool,
+    /// Whether the catalog has changed since it was saved.
+    pub(crate) is_unsaved: AtomicBool,
+    /// Whether the leader rejects this gateway.
+    is_rejected: AtomicBool,
     /// A random number that identifies this process.
     pub(crate) process: u64,
     catalog: RwLock<Catalog>,
@@ -63,6 +68,8 @@ impl Shared {
             instances_changed: Notify::new(),
             demand_changed: Notify::new(),
             is_stopping: AtomicBool::new(false),
+            is_unsaved: AtomicBool::new(false),
+            is_rejected: AtomicBool::new(false),
             process: xxhash_rust::xxh3::xxh3_64(rowen_client::random_id().as_bytes()),
             catalog: RwLock::default(),
             requests: AtomicU64::new(0),
@@ -88,9 +95,13 @@ impl Shared {
                 + it.removed_instances.len()
                 > 0
         });
+        let has_accounts = parts.iter().any(|it| {
+            it.keys.len() + it.removed_keys.len() + it.tenants.len() + it.removed_tenants.len() > 0
+        });
         let mut catalog = self.catalog.write().unwrap_or_else(PoisonError::into_inner);
         let new = catalog.apply(parts, &self.metrics);
         lock(&self.ledger).applied(catalog.reported);
+        self.is_unsaved.fetch_or(has_models || has_accounts, Relaxed);
         if has_models {
             self.instances_changed.notify_waiters();
         }
@@ -109,6 +120,19 @@ impl Shared {
 
     pub(crate) fn next_request_number(&self) -> u64 {
         self.requests.fetch_add(1, Relaxed)
+    }
+
+    pub(crate) fn set_rejected(&self, is_rejected: bool) {
+        if self.is_rejected.swap(is_rejected, Relaxed) != is_rejected {
+            self.is_unsaved.store(true, Relaxed);
+        }
+    }
+
+    /// The error for every request while the leader rejects this gateway, whose use would escape the shared limits.
+    pub(crate) fn rejection(&self) -> Option<Failure> {
+        let message =
+            "the cluster rejects this gateway; the operator can find the reason in its log";
+        self.is_rejected.load(Relaxed).then(|| Failure::new(503, "not_ready", message))
     }
 
     pub(crate) fn note_leader(&self) {

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::{
     json::{Object, Text},
-    request::OUTPUT_LIMITS,
+    size::OUTPUT_LIMITS,
 };
 
 /// An answer with more tokens is not continued. It bounds the memory of a stream.

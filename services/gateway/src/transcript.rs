@@ -5,14 +5,20 @@
 
 use std::{borrow::Cow, sync::Arc};
 
+use serde::de::IgnoredAny;
+
 use crate::{
     json::{Object, Text, quote},
+    meter::Meter,
     request::Request,
     route::{Engine, Route},
     sse,
     trace::Trace,
     usage::Usage,
 };
+
+/// The most text that is kept for counting. Beyond it, each byte counts as a token.
+const MAX_UNCOUNTED_BYTES: usize = 4 << 20;
 
 /// The state of a stream after an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,6 +37,13 @@ pub(crate) struct Transcript {
     engine: Engine,
     /// The prompt, and the output that was delivered.
     pub(crate) usage: Usage,
+    /// Whether `usage` includes every prompt.
+    pub(crate) has_prompt: bool,
+    /// The delivered output, as the inside of a JSON string, while the engine has not counted it. Until then, `usage` has
+    /// one token for each delta, although a delta can contain several.
+    pub(crate) uncounted: String,
+    /// The counts of the current instance.
+    meter: Meter,
     /// `None` if the answer cannot be continued.
     pub(crate) trace: Option<Trace>,
     pub(crate) events: u64,
@@ -48,6 +61,9 @@ impl Transcript {
         Transcript {
             engine,
             usage: Usage::default(),
+            has_prompt: false,
+            uncounted: String::new(),
+            meter: Meter::new(request.size.prompts, request.size.choices_on(engine)),
             trace: request.is_traced_on(engine).then(Trace::default),
             events: 0,
             identity: None,
@@ -87,19 +103,35 @@ impl Transcript {
 
     /// Whether the client has received at most a role, so that the request can simply be sent again.
     pub(crate) fn is_blank(&self) -> bool {
-        self.request.route.has_choices() && !self.has_output
+        self.events == 0 || (self.request.route.has_choices() && !self.has_output)
     }
 
     /// Prepares for the chunks of another instance.
     pub(crate) fn moved(&mut self) {
         // If the client has received only comments, the answer starts again.
         self.moved_after = self.identity.is_some().then_some(self.usage.output);
+        self.meter.reset();
         self.trace.iter_mut().for_each(Trace::rewind);
+    }
+
+    /// The usage including the tokens that the engine has counted, but whose text it has withheld.
+    pub(crate) fn produced(&self) -> Usage {
+        let output = self.moved_after.unwrap_or(0) + self.meter.total().output;
+        Usage { output: output.max(self.usage.output), ..self.usage }
+    }
+
+    /// The most that the client pays if it leaves now, apart from prompts that are not counted yet.
+    pub(crate) fn upper_bound(&self) -> Usage {
+        let (usage, size) = (self.produced(), self.request.size);
+        let limit = size
+            .limit_on(self.engine)
+            .map_or(u64::MAX, |limit| limit.saturating_mul(size.sequences()));
+        Usage { output: usage.output.max(limit.min(self.uncounted.len() as u64)), ..usage }
     }
 
     /// The number of output tokens that the request still allows, if it has a limit.
     pub(crate) fn tokens_left(&self) -> Option<u64> {
-        self.request.max_tokens_on(self.engine).map(|limit| limit.saturating_sub(self.usage.output))
+        self.request.size.limit_on(self.engine).map(|limit| limit.saturating_sub(self.usage.output))
     }
 
     /// Ends a stream whose engine failed after the last token. Returns false if any of the answer may be missing.
@@ -206,23 +238,27 @@ impl Transcript {
         // Reasoning and tool calls come from a parser whose state a second engine does not have.
         let is_plain =
             delta.members().all(|(key, _)| matches!(key, "role" | "content") || !delta.is_set(key));
-        let has_output = !text.is_empty() || !is_plain || choices.len() > 1;
+        // Log probabilities and token IDs reveal tokens whose text the engine withholds.
+        let has_tokens = !self.request.is_traced_on(self.engine)
+            && (choice.is_set("logprobs") || choice.is_set("token_ids"));
+        let has_output = !text.is_empty() || !is_plain || has_tokens || choices.len() > 1;
         match reported {
             Some(reported) => {
+                let index = (choices.len() == 1).then(|| choice.decode("index").unwrap_or(0));
+                self.meter.record(index, reported);
                 // The prompt of a continuation includes the earlier output, which is not billed twice.
-                if self.moved_after.is_none() || (self.usage.prompt == 0 && before == 0) {
-                    self.note_prompt(reported);
+                if self.moved_after.is_none() || (!self.has_prompt && before == 0) {
+                    self.note_prompt();
                 }
                 if has_output || is_last || self.has_finish_reason {
-                    let total = self.moved_after.unwrap_or(0) + reported.output;
-                    // With several choices, each chunk has the total of its own choice.
-                    let at_least = before + u64::from(has_output && !self.request.has_one_choice);
-                    self.usage.output = total.max(at_least);
+                    self.usage.output = self.produced().output;
+                    self.uncounted.clear();
                 }
             }
             // llama.cpp can send several chunks for one token, and puts its totals into the last.
-            None if self.engine == Engine::LlamaCpp => {}
-            None => self.usage.output += u64::from(has_output),
+            None if self.engine == Engine::LlamaCpp || !has_output => {}
+            None if is_plain => self.add_uncounted(&quote(text), choice),
+            None => self.add_uncounted(&quote(&delta.text()), choice),
         }
         let tokens = self.usage.output - before;
         let is_usable = self.trace.as_mut().is_some_and(|trace| match self.engine {
@@ -235,13 +271,26 @@ impl Transcript {
         has_output
     }
 
-    fn note_prompt(&mut self, reported: Usage) {
-        self.usage.prompt = self.usage.prompt.max(reported.prompt);
-        self.usage.cached = reported.cached.or(self.usage.cached);
+    fn note_prompt(&mut self) {
+        let total = self.meter.total();
+        self.usage.prompt = self.usage.prompt.max(total.prompt);
+        self.usage.cached = total.cached.or(self.usage.cached);
+        self.has_prompt = self.meter.has_all_prompts();
     }
 
-    /// Handles an event of Responses or Messages. Neither has running totals, so each delta counts as one token until
-    /// the totals arrive.
+    /// Records a delta without a count. `json` is its text, and `owner` may have one log probability for each token.
+    fn add_uncounted(&mut self, json: &str, owner: &Object<'_>) {
+        let text = json.strip_prefix('"').and_then(|text| text.strip_suffix('"')).unwrap_or("");
+        let tokens = owner.decode::<Vec<IgnoredAny>>("logprobs").map_or(0, |all| all.len());
+        if self.uncounted.len() < MAX_UNCOUNTED_BYTES {
+            self.uncounted.push_str(text);
+            self.usage.output += tokens.max(1) as u64;
+        } else {
+            self.usage.output += tokens.max(text.len()) as u64;
+        }
+    }
+
+    /// Handles an event of Responses or Messages. Neither has running counts.
     fn typed_event(&mut self, original: Object<'_>, event: &str, out: &mut Vec<u8>) -> Step {
         let kind = original.get("type").unwrap_or_default().trim_matches('"');
         let key = if self.request.route == Route::Messages { "message" } else { "response" };
@@ -257,11 +306,23 @@ impl Transcript {
             return Step::Broken;
         }
         self.has_finish_reason |= kind == "message_delta";
-        self.usage.output += u64::from(kind == "content_block_delta" || kind.ends_with(".delta"));
+        if kind == "content_block_delta" {
+            let delta = original.object("delta").unwrap_or_default();
+            if delta.get("signature").is_none() {
+                let text =
+                    ["text", "thinking", "partial_json"].iter().find_map(|key| delta.get(key));
+                self.add_uncounted(text.unwrap_or(""), &delta);
+            }
+        } else if kind.ends_with(".delta") {
+            self.add_uncounted(original.get("delta").unwrap_or(""), &original);
+        }
         if let Some(reported) = Usage::of(inner.as_ref().unwrap_or(&original), self.request.route) {
-            self.note_prompt(reported);
-            if kind != "message_start" && reported.output > 0 {
-                self.usage.output = reported.output;
+            let output = if kind == "message_start" { 0 } else { reported.output };
+            self.meter.record(None, Usage { output, ..reported });
+            self.note_prompt();
+            if output > 0 {
+                self.usage.output = output;
+                self.uncounted.clear();
             }
         }
         if let Some(mut inner) = inner {

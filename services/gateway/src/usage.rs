@@ -9,7 +9,7 @@ use crate::{json::Object, route::Route};
 pub(crate) struct Usage {
     /// All input tokens, including the cached ones. 0 until it is known.
     pub(crate) prompt: u64,
-    /// The input tokens that came from a cache. vLLM reports them only at the end of a stream.
+    /// The input tokens that came from a cache. In a completion, vLLM reports them only at the end.
     pub(crate) cached: Option<u64>,
     pub(crate) output: u64,
 }
@@ -64,6 +64,10 @@ impl Usage {
             cached: cached.map(u64::from),
             output: count(usage.completion_tokens),
         })
+    }
+
+    pub(crate) fn tokens(self) -> u64 {
+        self.prompt + self.output
     }
 
     /// The usage object of chat completions and completions.

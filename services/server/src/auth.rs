@@ -160,6 +160,7 @@ const RULES: &[(&str, &str, Right)] = &[
     ("rowen.v1.ModelService", "ListKeys", ReadMarket),
     ("rowen.v1.ModelService", "ListModels", ReadMarket),
     ("rowen.v1.ModelService", "RationModel", Operate),
+    ("rowen.v1.ModelService", "ReserveThroughput", Operate),
     ("rowen.v1.ModelService", "RevokeKey", Buy),
     ("rowen.v1.ModelService", "SetKey", Buy),
     ("rowen.v1.ModelService", "SetTokenPrice", Operate),

@@ -51,8 +51,9 @@ pub(crate) use hosting::{
 };
 pub(crate) use job::job_to_proto;
 pub(crate) use market::{
-    buyer_to_proto, changed_rules, host_key, invoice_to_proto, lease_to_proto, leased_nodes, money,
-    price_from_proto, price_to_proto, rules_to_proto,
+    buyer_to_proto, changed_rules, changed_token_limits, host_key, invoice_to_proto,
+    lease_to_proto, leased_nodes, money, price_from_proto, price_to_proto, rules_to_proto,
+    token_limits_to_proto,
 };
 pub(crate) use node::{node_to_proto, occupancy};
 pub(crate) use plan::{dry_run_to_proto, explanation_to_proto, what_if_to_proto};

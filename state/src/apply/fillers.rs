@@ -291,7 +291,9 @@ impl Cluster {
         by: &Principal,
         outcome: &mut Outcome,
     ) -> Answer {
-        let filler = self.fillers.get_mut(id).ok_or(Absent::Filler(id))?;
+        let spec = &self.fillers.get(id).ok_or(Absent::Filler(id))?.spec;
+        self.check_throughput(&FillerSpec { min_instances: 0, ..FillerSpec::clone(spec) })?;
+        let filler = self.fillers.get_mut(id).expect("looked up above");
         if remove {
             filler.state = FillerState::Removing;
         } else if filler.state == FillerState::Active {

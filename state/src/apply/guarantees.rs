@@ -14,6 +14,7 @@ use crate::{
 impl Cluster {
     /// Checks that the queue of a filler guarantees the minimums of all its fillers.
     pub(super) fn check_guarantee(&self, spec: &FillerSpec) -> Result<(), FieldError> {
+        self.check_throughput(spec)?;
         let Some(name) = &spec.serving.queue else { return Ok(()) };
         self.check_queue(name, &spec.tenant)?;
         let others = self.fillers.values().map(|filler| &*filler.spec);

@@ -10,6 +10,7 @@ use super::Answer;
 use crate::{
     Absent, Autoscaled, Cluster, Counted, Filler, FillerId, Happened, Hosting, Outcome, Principal,
     RateLimits, Refusal, Replan, Reply, Scaling, TokenPrice,
+    cluster::clip,
     jobs::spec::{DAY_MS, MAX_VALUE_MICROS},
     rules,
 };
@@ -37,6 +38,16 @@ impl Cluster {
                 self.store_token_records(outcome);
                 Ok(Reply::Count(reported))
             }
+            Hosting::LimitBuyer { tenant, limits } => {
+                limits.validate()?;
+                let buyer =
+                    self.buyer_named(tenant).ok_or_else(|| Absent::Buyer(clip(tenant.clone())))?;
+                *self.buyers.get_mut(buyer.id).expect("looked up above").token_limits = *limits;
+                Ok(Reply::Done)
+            }
+            Hosting::Reserve(throughput) => {
+                self.reserve_throughput(throughput).map(|()| Reply::Done)
+            }
             Hosting::Scale(all) => {
                 all.iter().for_each(|scaling| self.autoscale(scaling, outcome));
                 Ok(Reply::Done)
@@ -44,8 +55,9 @@ impl Cluster {
         }
     }
 
-    /// Drops the revoked keys and the idle gateways that are no longer needed.
+    /// Bills the reserved throughput of past days, and drops the revoked keys and idle gateways that are no longer needed.
     pub(super) fn tick_hosting(&mut self) {
+        self.bill_throughput(self.meta.now_ms - self.meta.now_ms % DAY_MS, |_| true);
         self.forget_revoked_keys();
         self.forget_idle_gateways();
     }

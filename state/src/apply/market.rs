@@ -129,6 +129,7 @@ impl Cluster {
                 address: Since::default(),
                 is_low: Since(false),
                 open_token_picos: Since(0),
+                token_limits: Since::default(),
             },
         );
         self.derived.market.buyers.insert(spec.tenant.clone(), id);

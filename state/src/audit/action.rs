@@ -197,6 +197,11 @@ fn hosting(command: &Hosting) -> String {
         Hosting::Report(report) => {
             format!("report {} of gateway {}", report.number, report.gateway)
         }
+        Hosting::LimitBuyer { tenant, .. } => format!("set the token limits of buyer {tenant}"),
+        Hosting::Reserve(one) => format!(
+            "reserve {} tokens per minute of model {} for {} at {} micro-dollars per hour",
+            one.tokens_per_minute, one.model, one.tenant, one.hour_micros
+        ),
         Hosting::Scale(all) => format!("autoscale {} fillers", all.len()),
     }
 }

@@ -37,6 +37,8 @@ pub struct Serving {
     pub working_dir_is_default: Since<4, bool>,
     /// The log index of the restart that created this revision, or 0. Apply sets it, and ignores what is given here.
     pub restarted: Since<4, u64>,
+    /// Whether only the main process of an instance receives SIGTERM.
+    pub signals_main_only: Since<5, bool>,
 }
 
 /// How long a readiness probe may fail. What is `None` has its default.

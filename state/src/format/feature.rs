@@ -199,6 +199,16 @@ features! {
         NodeHistoryDigest,
         /// Closed token records move from the state to the billing store.
         BillingStore,
+        /// Tokens cost the price at which their request was admitted.
+        AdmissionPrices,
+        /// Buyers have weights, limits and reserved throughput for hosted models.
+        FairTokens,
+        /// A filler can have SIGTERM sent only to its main process.
+        MainProcessSignals,
+        /// A job that is billed by the GPU-hour keeps nothing from others that it does not pay for.
+        PaidResources,
+        /// Sales count only the GPUs that placement can use, and leave room for jobs that wait for a repair.
+        SalesDuringRepairs,
     }
 }
 

@@ -3,7 +3,9 @@
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::{BuyerId, Cluster, Fact, HOUR_MS, KeyId, TokenCounts, TokenSum, market::month_end_ms};
+use crate::{
+    BuyerId, Cluster, Fact, HOUR_MS, KeyId, Since, TokenCounts, TokenSum, market::month_end_ms,
+};
 
 /// The most lines in one report.
 pub const REPORT_LINES: usize = 10_000;
@@ -37,6 +39,8 @@ pub struct TokenUse {
     pub is_flex: bool,
     /// The requests and tokens.
     pub counts: TokenCounts,
+    /// The start of the price at which the requests were admitted. If 0, [`TokenReport::at_ms`] selects the price.
+    pub priced_ms: Since<5, u64>,
 }
 
 /// The last applied report of a gateway.

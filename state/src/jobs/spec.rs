@@ -468,6 +468,7 @@ impl FillerSpec {
             || self.serving.cache != other.serving.cache
             || self.serving.secrets != other.serving.secrets
             || self.serving.restarted != other.serving.restarted
+            || self.serving.signals_main_only != other.serving.signals_main_only
             || self.serving.serve.as_ref().map(Serve::identity)
                 != other.serving.serve.as_ref().map(Serve::identity)
             || self.serving.patience.failures != other.serving.patience.failures

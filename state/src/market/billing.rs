@@ -8,7 +8,9 @@ use rowen_planted::{Bug, planted};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::{Labels, LeaseKind, LeasePhase, PICOS_PER_MICRO, TokenSum, micros, tier_name};
+use super::{
+    Labels, LeaseKind, LeasePhase, PICOS_PER_MICRO, ThroughputCharge, TokenSum, micros, tier_name,
+};
 use crate::{BuyerId, Cluster, LeaseId, Since};
 
 /// What GPU time is billed as.
@@ -120,6 +122,8 @@ pub enum Fact {
     },
     /// An API key has used a hosted model.
     Tokens(Box<TokenSum>),
+    /// Throughput was reserved until the time of the record. All of the time lies in one day.
+    Throughput(Box<ThroughputCharge>),
 }
 
 impl Fact {
@@ -159,6 +163,7 @@ impl BillingRecord {
         match &self.fact {
             Fact::Time { from_ms, .. } | Fact::JobTime { from_ms, .. } => *from_ms,
             Fact::Tokens(sum) => sum.from_ms,
+            Fact::Throughput(charge) => self.at_ms.saturating_sub(charge.duration_ms),
             _ => self.at_ms,
         }
     }
@@ -210,6 +215,14 @@ impl BillingRecord {
                     "output_micros": price.output_micros,
                 });
                 ("tokens", data)
+            }
+            Fact::Throughput(charge) => {
+                let data = json!({
+                    "from": time(self.counts_ms()).to_string(), "to": time(self.at_ms).to_string(),
+                    "model": charge.model, "tokens_per_minute": charge.tokens_per_minute,
+                    "hour_micros": charge.hour_micros, "duration_ms": charge.duration_ms,
+                });
+                ("throughput", data)
             }
             Fact::Correction(micros, reason) => {
                 ("correction", json!({ "amount_micros": micros, "reason": reason }))

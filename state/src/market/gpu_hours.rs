@@ -4,10 +4,14 @@
 
 use std::collections::BTreeMap;
 
+use rowen_topology::Level;
 use serde::{Deserialize, Serialize};
 
 use super::{Billed, Buyer, DAY_MS, Fact, LeaseKind, PICOS_PER_MICRO, Tariff, micros};
-use crate::{Allocation, BuyerId, Cluster, JobSpec, NoSale, WHOLE_MILLI, Windows};
+use crate::{
+    Allocation, BuyerId, Cluster, Feature, FieldError, JobSpec, NoSale, Problem, Refusal,
+    WHOLE_MILLI, Windows,
+};
 
 /// The GPU time of a buyer's jobs that is in no billing record yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -88,7 +92,7 @@ impl Cluster {
     }
 
     /// Checks a job that is submitted, if it is billed by the GPU-hour.
-    pub(crate) fn check_hours(&self, spec: &JobSpec) -> Result<(), NoSale> {
+    pub(crate) fn check_hours(&self, spec: &JobSpec) -> Result<(), Refusal> {
         let Some(buyer) = self.pays_by_the_hour(spec) else { return Ok(()) };
         self.sale_rules().check_open()?;
         let index = self.index();
@@ -96,7 +100,51 @@ impl Cluster {
         let may_get = |model: &&str| {
             !model.is_empty() && spec.resources.gpu_model.as_ref().is_none_or(|own| own == model)
         };
-        self.may_use_hours(buyer, all.filter(may_get))
+        self.may_use_hours(buyer, all.filter(may_get))?;
+        if self.has(Feature::PaidResources) {
+            self.check_paid_resources(spec)?;
+        }
+        Ok(())
+    }
+
+    /// Only GPUs are billed, so a job may keep no more from others than its GPUs' share of any node that it could get.
+    fn check_paid_resources(&self, spec: &JobSpec) -> Result<(), FieldError> {
+        let (wants, exclusive) = (&spec.resources, spec.shape.nodes.exclusive);
+        let most_ms = self.market.rules.longest_notice_ms();
+        let reject = |field, problem| Err(FieldError::invalid(field, problem));
+        if spec.notice_ms > most_ms {
+            return reject("notice", Problem::NoticeAboveLimit { most_ms });
+        }
+        if wants.is_cpu_only() {
+            return reject("resources.gpus", Problem::HourlyWithoutGpus);
+        }
+        if spec.shape.spares > 0 {
+            return reject("nodes.spares", Problem::UnpaidGpus);
+        }
+        if exclusive.is_none() && wants.cpus == 0 && wants.memory_mib == 0 {
+            return Ok(());
+        }
+        let nodes = self.nodes.values().filter(|node| {
+            node.gpus.len() >= wants.place_gpus() as usize
+                && wants.gpu_model.as_ref().is_none_or(|model| *model == node.gpu_model)
+        });
+        let paid_milli = u128::from(wants.place_gpus() * wants.taken_milli());
+        for node in nodes {
+            let all_milli = node.gpus.len() as u128 * u128::from(WHOLE_MILLI);
+            if exclusive.is_some_and(|level| level != Level::Node || paid_milli < all_milli) {
+                return reject("nodes.exclusive", Problem::UnpaidGpus);
+            }
+            for (field, wanted, has, is_memory) in [
+                ("resources.cpus", wants.cpus.into(), node.cpus.map(u64::from), false),
+                ("resources.memory", wants.memory_mib, node.memory_mib, true),
+            ] {
+                let most = has.map(|has| (u128::from(has) * paid_milli / all_milli).max(1) as u64);
+                if let Some(most) = most.filter(|most| wanted > *most) {
+                    return reject(field, Problem::AboveGpuShare { most, is_memory });
+                }
+            }
+        }
+        Ok(())
     }
 
     /// A task of a buyer has got so many thousandths of GPUs, or has given them back if the number is negative.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{
     Billed, BillingRecord, Fact, Labels, LeaseKind, LeasePhase, MissingRecords, PICOS_PER_MICRO,
-    ReadSegment, TokenCharge, micros, month_end_ms,
+    ReadSegment, ThroughputCharge, TokenCharge, micros, month_end_ms,
 };
 use crate::{BuyerId, Cluster, LeaseId};
 
@@ -23,7 +23,7 @@ pub struct Invoice {
     pub to_ms: u64,
     /// Whether the month is over. Until then the invoice has the time of running leases up to now, and grows.
     pub is_final: bool,
-    /// The rows of leases, then those of tokens, and then the corrections.
+    /// The rows of leases, then those of tokens and reserved throughput, and then the corrections.
     pub rows: Vec<InvoiceRow>,
     /// The payments that were booked in the month.
     pub payments: Vec<Payment>,
@@ -53,7 +53,7 @@ impl Invoice {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct InvoiceRow {
     /// The lease, its kind, and what its time is billed as. The time of jobs has no lease. `None`: the row is for
-    /// tokens, or is a correction.
+    /// tokens or reserved throughput, or is a correction.
     pub of: Option<(Option<LeaseId>, LeaseKind, Billed)>,
     /// The GPU model.
     pub model: String,
@@ -75,6 +75,8 @@ pub struct InvoiceRow {
     pub records: Vec<u64>,
     /// The tokens that the row bills. The name of such a row is the name of the API key.
     pub tokens: Option<TokenCharge>,
+    /// The reserved throughput that the row bills.
+    pub throughput: Option<ThroughputCharge>,
 }
 
 impl InvoiceRow {
@@ -99,6 +101,21 @@ impl InvoiceRow {
         self.to_ms = self.to_ms.max(record.at_ms);
         self.records.push(record.number);
     }
+}
+
+/// Adds a record to the row that has the same model, throughput and price.
+fn add_throughput(rows: &mut Vec<InvoiceRow>, record: &BillingRecord, more: &ThroughputCharge) {
+    let terms = |charge: &ThroughputCharge| ThroughputCharge { duration_ms: 0, ..charge.clone() };
+    let known = rows.iter().position(|row| row.throughput.as_ref().map(terms) == Some(terms(more)));
+    let at = known.unwrap_or_else(|| {
+        rows.push(InvoiceRow { from_ms: record.counts_ms(), ..InvoiceRow::default() });
+        rows.len() - 1
+    });
+    let row = &mut rows[at];
+    let charge = row.throughput.get_or_insert_with(|| terms(more));
+    charge.duration_ms += more.duration_ms;
+    (row.amount_micros, row.to_ms) = (charge.micros(), record.at_ms);
+    row.records.push(record.number);
 }
 
 /// Adds a token record to the rows of its charges.
@@ -131,7 +148,9 @@ impl Cluster {
         billed.count_hours(buyer);
         billed.bill_hours(buyer);
         billed.bill_tokens(buyer);
-        let mut tokens = BTreeMap::new();
+        let tenant = self.buyers.get(buyer).map(|buyer| &buyer.spec.tenant);
+        billed.bill_throughput(self.meta.now_ms, |one| Some(&one.tenant) == tenant);
+        let (mut tokens, mut throughput) = (BTreeMap::new(), Vec::new());
         for segment in self.segments_of(buyer, from_ms) {
             let records = segment.records(Some(buyer), read)?;
             records.iter().for_each(|record| add_token_record(&mut tokens, record));
@@ -180,6 +199,7 @@ impl Cluster {
                         .add(record, *gpu_ms);
                 }
                 Fact::Tokens(_) => add_token_record(&mut tokens, record),
+                Fact::Throughput(charge) => add_throughput(&mut throughput, record, charge),
                 Fact::Payment(micros, reason) => {
                     let at_ms = record.at_ms;
                     payments.push(Payment { at_ms, micros: *micros, reason: reason.clone() });
@@ -195,8 +215,12 @@ impl Cluster {
                 _ => {}
             }
         }
-        let mut rows: Vec<InvoiceRow> =
-            rows.into_values().chain(tokens.into_values()).chain(corrections).collect();
+        let mut rows: Vec<InvoiceRow> = rows
+            .into_values()
+            .chain(tokens.into_values())
+            .chain(throughput)
+            .chain(corrections)
+            .collect();
         rows.iter_mut()
             .for_each(|row| row.records.retain(|number| *number <= self.meta.last_billing));
         let balance_micros = billed.balance_micros(buyer, to_ms);
@@ -232,6 +256,7 @@ impl Cluster {
             }
             Fact::Time { gpu_ms, price_micros, .. }
             | Fact::JobTime { gpu_ms, price_micros, .. } => cost(gpu_ms, price_micros),
+            Fact::Throughput(ref charge) => charge.micros(),
             Fact::Correction(micros, _) => micros.into(),
             Fact::Payment(micros, _) => -i128::from(micros),
             _ => 0,

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{DAY_MS, LeaseKind, MAX_MICROS, lease::MAX_TERM_MS};
 use crate::{
-    Cluster, Feature, FieldError, Forecast, HOUR_MS, LabelRule, NoSale, Node, NodeId, Queue,
-    Windows, rules,
+    Cluster, Duty, Feature, FieldError, Forecast, HOUR_MS, LabelRule, Liveness, NoSale, Node,
+    NodeId, Queue, Windows, rules,
 };
 
 /// Restrictions on sales. The default has none, and is what a cluster has after an upgrade.
@@ -154,9 +154,8 @@ impl Cluster {
         for (pool, needed) in pools {
             let gpus = |pos: NodePos| {
                 let labels = &self.fabric.nodes[index.node_record(pos)].labels;
-                let counts =
-                    pool.iter().all(|rule| rule.admits(labels)) && self.stays_available(pos, span);
-                if counts { u64::from(index.gpu_count(pos)) } else { 0 }
+                let is_in_pool = pool.iter().all(|rule| rule.admits(labels));
+                if is_in_pool { self.available_gpus(pos, span) } else { 0 }
             };
             let left_gpus =
                 (0..index.node_count()).map(NodePos).map(gpus).sum::<u64>().saturating_sub(needed);
@@ -184,13 +183,33 @@ impl Cluster {
         let peak = Forecast::peak_gpus(&self.load_milli(model), hours as usize)
             .filter(|gpus| *gpus > 0)?;
         let (index, id) = (self.index(), self.index().model_id(model)?);
-        let is_unsold = |pos: &NodePos| index.model(*pos) == id && self.stays_available(*pos, span);
-        let unsold = (0..index.node_count()).map(NodePos).filter(is_unsold);
-        Some(
-            unsold
-                .map(|pos| u64::from(index.gpu_count(pos)))
-                .sum::<u64>()
-                .saturating_sub(peak.into()),
-        )
+        let nodes = (0..index.node_count()).map(NodePos).filter(|pos| index.model(*pos) == id);
+        let unsold: u64 = nodes.map(|pos| self.available_gpus(pos, span)).sum();
+        Some(unsold.saturating_sub(peak.into()))
+    }
+
+    /// A copy of the state for planning only, in which every drain, repair, fault and probation is over. `None` if no
+    /// node has any.
+    pub fn after_repairs(&self) -> Option<Cluster> {
+        let is_out = |pos: &NodePos| {
+            let count = self.rooms().count(*pos);
+            count.sick > 0
+                || self.is_on_probation(self.rooms().node(*pos))
+                || !(count.schedulable || self.node_at(*pos).in_service())
+        };
+        let nodes = (0..self.index().node_count()).map(NodePos).filter(is_out);
+        let nodes = nodes.map(|pos| self.node_at(pos));
+        // A node whose agent has never connected is not coming back.
+        let mut nodes = nodes.filter(|node| node.liveness != Liveness::Unknown).peekable();
+        nodes.peek().filter(|_| self.has(Feature::SalesDuringRepairs))?;
+        let mut repaired = self.clone();
+        for id in nodes.map(|node| node.id) {
+            let node = repaired.nodes.get_mut(id).expect("the copy has the same nodes");
+            (node.liveness, node.duty, node.set_aside) = (Liveness::Up, Duty::InService, None);
+            node.gpus.iter_mut().for_each(|slot| slot.healthy = true);
+            repaired.care.remove(id);
+            repaired.refresh_index(id);
+        }
+        Some(repaired)
     }
 }

@@ -13,7 +13,7 @@ use crate::{
 pub(crate) const PICOS_PER_MICRO: u128 = 1_000_000;
 /// The highest price: $10,000 per million tokens.
 const MAX_RATE_MICROS: u64 = 10_000_000_000;
-const MAX_PER_MINUTE: u64 = 1_000_000_000_000;
+pub(super) const MAX_PER_MINUTE: u64 = 1_000_000_000_000;
 const WHOLE_BASIS_POINTS: u32 = 10_000;
 
 /// The price of a hosted model from a certain time.
@@ -113,6 +113,32 @@ pub struct RateLimits {
     pub requests_per_minute: Option<u64>,
     /// The number of input and output tokens per minute.
     pub tokens_per_minute: Option<u64>,
+}
+
+/// The operator's limits for all API keys of a buyer together.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TokenLimits {
+    /// The per-minute limits.
+    pub rates: RateLimits,
+    /// The number of requests in progress. `None` means that there is no limit.
+    pub concurrency: Option<u64>,
+    /// The buyer's share of an overloaded model, relative to other buyers.
+    pub weight: u32,
+}
+
+impl Default for TokenLimits {
+    fn default() -> Self {
+        TokenLimits { rates: RateLimits::default(), concurrency: None, weight: 1 }
+    }
+}
+
+impl TokenLimits {
+    /// Checks that all values are in range.
+    pub fn validate(&self) -> Result<(), FieldError> {
+        self.rates.validate()?;
+        rules::range("concurrency", self.concurrency.unwrap_or(1), 1, 1_000_000)?;
+        rules::range("weight", self.weight.into(), 1, 1_000)
+    }
 }
 
 /// The name of a service tier on invoices and in exports.

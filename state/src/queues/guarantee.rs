@@ -190,18 +190,35 @@ impl Cluster {
         let (index, id) = (self.index(), self.index().model_id(model));
         let (mut unsold, mut unsold_of_model) = (0u64, 0u64);
         for pos in (0..index.node_count()).map(NodePos) {
-            if self.stays_available(pos, span) {
-                let gpus = u64::from(index.gpu_count(pos));
-                unsold += gpus;
-                unsold_of_model += if Some(index.model(pos)) == id { gpus } else { 0 };
-            }
+            let gpus = self.available_gpus(pos, span);
+            unsold += gpus;
+            unsold_of_model += if Some(index.model(pos)) == id { gpus } else { 0 };
         }
         let own = guaranteed.get(model).copied().unwrap_or(0);
         Some(unsold.saturating_sub(all).min(unsold_of_model.saturating_sub(own)))
     }
 
+    /// The GPUs of a node on which any job could be placed throughout `span`.
+    pub(crate) fn available_gpus(&self, pos: NodePos, span: &Windows) -> u64 {
+        let (node, gpus) = (self.rooms().node(pos), u64::from(self.index().gpu_count(pos)));
+        match self.stays_available(pos, span) {
+            false => 0,
+            true if !self.has(Feature::SalesDuringRepairs) => gpus,
+            true if self.spare_of(node).is_some() => 0,
+            true if self
+                .care
+                .nodes
+                .get(node)
+                .is_some_and(|row| row.probation_until_ms > Some(span.first_ms)) =>
+            {
+                0
+            }
+            true => gpus.saturating_sub(self.rooms().count(pos).sick.into()),
+        }
+    }
+
     /// Whether a node is in service, and no maintenance window, on-demand lease or reserved lease takes it during `span`.
-    pub(crate) fn stays_available(&self, pos: NodePos, span: &Windows) -> bool {
+    fn stays_available(&self, pos: NodePos, span: &Windows) -> bool {
         let is_maintained = || {
             let mut windows = self.reserved(self.rooms().node(pos));
             windows.any(|one| one.spec.queue.is_none() && one.spec.windows().meets(span))

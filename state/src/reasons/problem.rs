@@ -145,4 +145,11 @@ pub enum Problem {
     TokenForPath,
     DuplicateCheck,
     NoTrigger,
+    DoesNotServeBuyer,
+    NoThroughputReserved,
+    ThroughputReserved { instances: u64 },
+    UnpaidGpus,
+    HourlyWithoutGpus,
+    AboveGpuShare { most: u64, is_memory: bool },
+    NoticeAboveLimit { most_ms: u64 },
 }

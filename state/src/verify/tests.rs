@@ -307,7 +307,14 @@ fn used_key(c: &mut Cluster) -> &mut crate::ApiKey {
         Hosting::CreateKey { tenant: tenant.clone(), name, sha256: [1; 32], hint, settings }.into(),
     );
     let counts = TokenCounts { output_tokens: 3, ..TokenCounts::default() };
-    let lines = vec![TokenUse { key, tenant, model, is_flex: false, counts }];
+    let lines = vec![TokenUse {
+        priced_ms: Default::default(),
+        key,
+        tenant,
+        model,
+        is_flex: false,
+        counts,
+    }];
     let report = TokenReport { gateway: "g".into(), number: 1, at_ms: c.now_ms(), lines };
     run(c, Hosting::Report(report).into());
     c.hosted.keys.get_mut(key).expect("it was just created")

@@ -92,6 +92,7 @@ fn draw(rng: &mut Rng, now_ms: u64, step: u64) -> Hosting {
             let lines = (0..rng.below(4)).map(|_| {
                 let [input_tokens, cached_tokens, output_tokens] = [(); 3].map(|()| rng.below(999));
                 TokenUse {
+                    priced_ms: Default::default(),
                     key: KeyId(rng.below(8)),
                     tenant: name(rng, &TENANTS),
                     model: name(rng, &MODELS),

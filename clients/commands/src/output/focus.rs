@@ -7,7 +7,7 @@
 //! prefix of custom names.
 
 use clap::ValueEnum;
-use rowen_api::v1::{Invoice, InvoiceRow, TokenCharge};
+use rowen_api::v1::{Invoice, InvoiceRow, ThroughputCharge, TokenCharge};
 use rowen_terminal::Printable;
 use rowen_views::some;
 use serde_json::{Map, json};
@@ -56,6 +56,10 @@ fn decimal(millionths: i128) -> String {
     format!("{sign}{}.{:06}", all / 1_000_000, all % 1_000_000)
 }
 
+fn hours(ms: u64) -> String {
+    format!("{}.{:012}", ms / 3_600_000, u128::from(ms % 3_600_000) * 1_000_000_000_000 / 3_600_000)
+}
+
 fn cells(
     invoice: &Invoice,
     row: &InvoiceRow,
@@ -78,11 +82,7 @@ fn cells(
     } else {
         amount
     };
-    let hours = format!(
-        "{}.{:012}",
-        row.gpu_ms / 3_600_000,
-        u128::from(row.gpu_ms % 3_600_000) * 1_000_000_000_000 / 3_600_000
-    );
+    let hours = hours(row.gpu_ms);
     let (lease, name, seller) = (
         some(row.lease).map_or("jobs".into(), |id| format!("lease-{id}")),
         harmless(row.name.clone()),
@@ -162,11 +162,37 @@ fn cells(
     cells.push(("x_Records", records.join(" ")));
     cells.push(("SkuPriceDetails", String::new()));
     cells.extend(credential_columns(version).map(|name| (name, String::new())));
-    for (name, text) in row.tokens.iter().flat_map(|one| token_cells(invoice, row, one, version)) {
+    let tokens = row.tokens.iter().flat_map(|one| token_cells(invoice, row, one, version));
+    for (name, text) in tokens.chain(row.throughput.iter().flat_map(|one| fee_cells(row, one))) {
         let cell = cells.iter_mut().find(|(column, _)| *column == name);
         cell.expect("every row has all columns").1 = text;
     }
     cells
+}
+
+/// The cells in which a row for reserved throughput differs from a row for GPU time.
+fn fee_cells(row: &InvoiceRow, fee: &ThroughputCharge) -> Vec<(&'static str, String)> {
+    let ThroughputCharge { model, tokens_per_minute, hour_micros, duration_ms } = fee;
+    let sku = harmless(format!("{model}/throughput/{tokens_per_minute}"));
+    vec![
+        ("ListCost", decimal(row.amount_micros.into())),
+        ("ChargeDescription", format!("{tokens_per_minute} reserved tokens per minute of {model}")),
+        ("PricingQuantity", hours(*duration_ms)),
+        ("PricingUnit", "Hours".into()),
+        ("ListUnitPrice", decimal((*hour_micros).into())),
+        ("ContractedUnitPrice", decimal((*hour_micros).into())),
+        ("ConsumedQuantity", hours(*duration_ms)),
+        ("ConsumedUnit", "Hours".into()),
+        ("ServiceCategory", "AI and Machine Learning".into()),
+        ("ServiceSubcategory", "Generative AI".into()),
+        ("ServiceName", "Hosted Models".into()),
+        ("SkuMeter", "Reserved Throughput".into()),
+        ("SkuPriceId", format!("{sku}/{hour_micros}")),
+        ("SkuId", sku),
+        ("ResourceId", format!("model-{model}")),
+        ("ResourceName", harmless(model.clone())),
+        ("ResourceType", "Model".into()),
+    ]
 }
 
 fn credential_columns(version: Version) -> [&'static str; 3] {

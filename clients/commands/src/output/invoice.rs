@@ -29,7 +29,7 @@ pub(crate) fn show(invoice: &Invoice, Style { wide, colour }: Style) -> Printabl
     let mut header =
         vec!["LEASE", "CHARGE", "KIND", "MODEL", "GPU-HOURS", "GPU-HOUR", "AMOUNT", "NAME"];
     header.extend(wide.then_some("RECORDS"));
-    let leases = invoice.rows.iter().filter(|row| row.tokens.is_none());
+    let leases = invoice.rows.iter().filter(|row| row.tokens.is_none() && row.throughput.is_none());
     let span =
         format!("{} to {}", words::utc(invoice.from_unix_ms), words::utc(invoice.to_unix_ms));
     let draft = if invoice.is_final { "" } else { " so far (the month has not ended)" };
@@ -38,6 +38,7 @@ pub(crate) fn show(invoice: &Invoice, Style { wide, colour }: Style) -> Printabl
             .into(),
         columns_if_any(&header, leases.map(row).collect(), colour),
         tokens(invoice, Style { wide, colour }),
+        throughput(invoice, Style { wide, colour }),
         format!("Total: {}{draft}", money(invoice.total_micros)).into(),
     ])
 }
@@ -61,6 +62,24 @@ fn tokens(invoice: &Invoice, Style { wide, colour }: Style) -> Printable {
     };
     let mut header =
         vec!["KEY", "MODEL", "TIER", "TYPE", "TOKENS", "PER MILLION", "AMOUNT", "NAME"];
+    header.extend(wide.then_some("RECORDS"));
+    columns_if_any(&header, invoice.rows.iter().filter_map(row).collect(), colour)
+}
+
+fn throughput(invoice: &Invoice, Style { wide, colour }: Style) -> Printable {
+    let row = |row: &InvoiceRow| {
+        let charge = row.throughput.as_ref()?;
+        let mut cells = vec![
+            word(&charge.model),
+            number(charge.tokens_per_minute),
+            number(format!("{:.3}", charge.duration_ms as f64 / 3.6e6)),
+            number(money(charge.hour_micros)),
+            number(money(row.amount_micros)),
+        ];
+        cells.extend(wide.then(|| records(row)));
+        Some(cells)
+    };
+    let mut header = vec!["MODEL", "RESERVED TPM", "HOURS", "PER HOUR", "AMOUNT"];
     header.extend(wide.then_some("RECORDS"));
     columns_if_any(&header, invoice.rows.iter().filter_map(row).collect(), colour)
 }

@@ -85,6 +85,16 @@ fn charge(one: &InvoiceRow) -> String {
     if let Some(tokens) = &one.tokens {
         return token_charge(one, tokens);
     }
+    if let Some(fee) = &one.throughput {
+        let cells = [
+            format!("{}: {} reserved tokens per minute", fee.model, grouped(fee.tokens_per_minute)),
+            period(one.from_unix_ms, one.to_unix_ms),
+            format!("{:.3} hours", fee.duration_ms as f64 / 3.6e6),
+            format!("${} per hour", words::dollars(fee.hour_micros)),
+            dollars(cents(one.amount_micros)),
+        ];
+        return row("", &cells);
+    }
     let lease = some(one.lease).map_or("Jobs".into(), |id| format!("Lease {id}"));
     let what = match one.charge.as_str() {
         "correction" => "Correction".into(),

@@ -1,12 +1,14 @@
 //! Formats prices, market rules and buyers.
 
-use rowen_api::v1::{Buyer, Discount, Limit, ListPricesResponse, MarketRules, Price, TokenPrice};
+use rowen_api::v1::{
+    Buyer, Discount, Limit, ListPricesResponse, MarketRules, Price, TokenLimits, TokenPrice,
+};
 use rowen_spec::duration_text;
 use rowen_terminal::Printable;
 use rowen_views::some;
 use serde::Serialize;
 
-use super::table::{columns, number, page, state, word};
+use super::table::{columns, columns_if_any, number, page, paragraphs, state, word};
 pub(crate) use rowen_views::words::money;
 
 use crate::moment;
@@ -104,6 +106,7 @@ pub(crate) fn rules(rules: &MarketRules, colour: bool) -> Printable {
         ("Max term", limit(rules.max_term_ms, duration_text)),
         ("Max start", limit(rules.max_start_ms, duration_text)),
         ("Approval above", limit(rules.approval_above_micros, money)),
+        ("Max notice", rules.max_notice_ms.map(duration_text).unwrap_or_default()),
         ("Forecast", rules.uses_forecast().to_string()),
         ("Nodes", rules.nodes.clone().unwrap_or("all".into())),
         ("Hand-over", duration_text(rules.hand_over_ms())),
@@ -136,9 +139,40 @@ pub(crate) fn buyers(buyers: &[Buyer], colour: bool) -> Printable {
             .chain([word(one.kinds.join(","))])
             .collect()
     };
-    columns(
-        &["TENANT", "CREDIT", "OWED", "LEFT", "BILLED", "KINDS"],
-        buyers.iter().map(row).collect(),
-        colour,
-    )
+    let limited = |one: &Buyer| {
+        let limits = one
+            .token_limits
+            .filter(|own| *own != TokenLimits { weight: 1, ..Default::default() })?;
+        let values = [limits.requests_per_minute, limits.tokens_per_minute, limits.concurrency];
+        let values =
+            values.map(|limit| number(limit.map_or("-".into(), |value| value.to_string())));
+        Some([word(&one.tenant), number(limits.weight)].into_iter().chain(values).collect())
+    };
+    let reserved = buyers.iter().flat_map(|buyer| {
+        buyer.reserved.iter().map(|one| {
+            let numbers = [
+                number(one.tokens_per_minute),
+                number(one.instances),
+                number(money(one.hour_micros)),
+            ];
+            [word(&buyer.tenant), word(&one.model)].into_iter().chain(numbers).collect()
+        })
+    });
+    paragraphs([
+        columns(
+            &["TENANT", "CREDIT", "OWED", "LEFT", "BILLED", "KINDS"],
+            buyers.iter().map(row).collect(),
+            colour,
+        ),
+        columns_if_any(
+            &["TENANT", "WEIGHT", "RPM", "TPM", "CONCURRENCY"],
+            buyers.iter().filter_map(limited).collect(),
+            colour,
+        ),
+        columns_if_any(
+            &["TENANT", "MODEL", "RESERVED TPM", "INSTANCES", "PER HOUR"],
+            reserved.collect(),
+            colour,
+        ),
+    ])
 }

@@ -1,10 +1,11 @@
 //! `buyer set`, `list`, `paid` and `correct`: manage buyers and their balances.
 
 use clap::{Args, Subcommand};
-use rowen_api::v1::{AdjustRequest, ListBuyersRequest, SetBuyerRequest};
+use rowen_api::v1::{AdjustRequest, Limit, ListBuyersRequest, SetBuyerRequest};
 use rowen_state::LeaseKind;
 use rowen_views::BuyerChangedView;
 
+use super::limits::{self, RateArgs};
 use super::session::Session;
 use crate::exit::Outcome;
 use crate::output::market as output;
@@ -14,7 +15,8 @@ use crate::output::market as output;
 pub(crate) enum BuyerVerb {
     /// Allow a tenant to buy leases, or change a buyer's settings.
     ///
-    /// Settings that you omit keep their current values.
+    /// Settings that you omit keep their current values. `--rpm`, `--tpm` and `--concurrency` apply to all of the
+    /// buyer's API keys together.
     #[command(after_help = "Example:\n  rowen buyer set acme --credit 50000")]
     Set {
         /// Name of the tenant.
@@ -34,6 +36,14 @@ pub(crate) enum BuyerVerb {
         /// A line of the buyer's address on invoices (repeat for each line).
         #[arg(long, value_name = "LINE")]
         address: Option<Vec<String>>,
+        #[command(flatten)]
+        rates: RateArgs,
+        /// Maximum number of inference requests in progress, or `none` [default: none]
+        #[arg(long, value_name = "N|none", value_parser = limits::per_minute)]
+        concurrency: Option<Limit>,
+        /// Share of an overloaded model, relative to other buyers [default: 1]
+        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000))]
+        weight: Option<u32>,
     },
     /// List buyers with their credit limits and the amounts that they owe.
     #[command(visible_alias = "ls", after_help = "Example:\n  rowen buyer list")]
@@ -63,7 +73,7 @@ pub(crate) struct AmountArgs {
 /// `buyer …`.
 pub(super) async fn run(session: &mut Session, verb: BuyerVerb) -> Outcome {
     match verb {
-        BuyerVerb::Set { tenant, credit, kinds, approve, address } => {
+        BuyerVerb::Set { tenant, credit, kinds, approve, address, rates, concurrency, weight } => {
             let kinds = kinds.into_iter().map(|kind| kind.as_str().to_owned()).collect();
             let request = SetBuyerRequest {
                 request: None,
@@ -72,6 +82,10 @@ pub(super) async fn run(session: &mut Session, verb: BuyerVerb) -> Outcome {
                 kinds,
                 approved_micros: approve,
                 address: address.map(|lines| lines.join("\n")),
+                requests_per_minute: rates.rpm,
+                tokens_per_minute: rates.tpm,
+                concurrency,
+                weight,
             };
             let index = session.client.set_buyer(request).await?.index;
             let limit = credit.map_or(String::new(), |micros| {

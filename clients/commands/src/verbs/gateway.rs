@@ -44,14 +44,14 @@ pub(crate) struct GatewayArgs {
     /// Maximum number of client connections.
     #[arg(long, value_name = "N", default_value_t = 20_000, value_parser = clap::value_parser!(u32).range(1..))]
     max_connections: u32,
-    /// How long a request may wait for a model to start.
+    /// How long a request may wait for a model to start, for its turn, or for credit that other requests have reserved.
     ///
     /// If the model is expected to take longer, the client gets status 503 with `Retry-After` at once.
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = rowen_spec::duration)]
     hold: Duration,
     /// How long an engine may send nothing before its request moves to another instance.
     ///
-    /// An engine sends nothing until a non-streamed answer is complete, so this also limits the time of those answers.
+    /// This applies to streams. An answer that is not streamed may take an hour, or this time if it is longer.
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = rowen_spec::duration)]
     stall_timeout: Duration,
     /// How long a client may be idle, take to send a body, or leave a response unread.
@@ -60,6 +60,12 @@ pub(crate) struct GatewayArgs {
     /// How long requests in progress may continue after SIGTERM.
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = rowen_spec::duration)]
     shutdown_timeout: Duration,
+    /// Origin whose web pages may call the gateway, such as `https://app.example.com`, or `*` (repeatable) [default: none]
+    #[arg(long, value_name = "ORIGIN")]
+    cors_origin: Vec<String>,
+    /// Host from which engines may fetch images, audio and video, or `*` (repeatable) [default: only `data:` URLs]
+    #[arg(long, value_name = "HOST")]
+    media_host: Vec<String>,
     /// Number of threads that serve clients [default: one for each core, up to 8]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=256))]
     threads: Option<u16>,
@@ -98,6 +104,8 @@ fn config(args: GatewayArgs, cluster: Options) -> anyhow::Result<Config> {
         max_body_bytes: args.max_body_size.try_into()?,
         max_buffered_bytes: args.max_buffered_size.try_into()?,
         max_connections: args.max_connections.try_into()?,
+        cors_origins: args.cors_origin,
+        media_hosts: args.media_host.into(),
         hold: args.hold,
         stall_timeout: args.stall_timeout,
         client_timeout: args.client_timeout,

@@ -13,9 +13,9 @@ pub(super) const NONE: &str = "none";
 /// The longest validity period that a cluster accepts for an access token or a join token.
 const MAX_TOKEN_VALIDITY: Duration = Duration::from_secs(366 * 86_400);
 
-/// The per-minute limits of a key or a ration.
+/// The per-minute limits of a key, a buyer or a ration.
 #[derive(Debug, Args)]
-pub(super) struct RateArgs {
+pub(crate) struct RateArgs {
     /// Maximum number of requests per minute, or `none` for no limit.
     #[arg(long, value_name = "N|none", value_parser = per_minute)]
     pub(super) rpm: Option<Limit>,
@@ -24,7 +24,7 @@ pub(super) struct RateArgs {
     pub(super) tpm: Option<Limit>,
 }
 
-fn per_minute(text: &str) -> Result<Limit, String> {
+pub(super) fn per_minute(text: &str) -> Result<Limit, String> {
     match count(text.trim()) {
         _ if text == NONE => Ok(Limit { value: None }),
         Some(0) => {

@@ -73,6 +73,9 @@ struct SetArgs {
     /// Pass an empty name to unset the queue.
     #[arg(long, value_name = "QUEUE")]
     queue: Option<String>,
+    /// Longest grace period of a buyer's job in that queue [default: 5m]
+    #[arg(long, value_name = "TIME", value_parser = rowen_spec::duration)]
+    max_notice: Option<Duration>,
     /// Minimum term of a lease [new clusters: 10m].
     #[arg(long, value_name = "TIME", value_parser = rowen_spec::duration)]
     min_term: Option<Duration>,
@@ -146,6 +149,7 @@ impl From<SetArgs> for SetRulesRequest {
             uses_forecast: args.forecast,
             seller_address: args.seller_address.map(|lines| lines.join("\n")),
             payment_term_ms: ms(args.payment_term),
+            max_notice_ms: ms(args.max_notice),
         };
         let no_max_gpus = args.max_gpus.is_some_and(|gpus| gpus.0.is_none());
         SetRulesRequest {

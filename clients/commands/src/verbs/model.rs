@@ -1,8 +1,9 @@
-//! `model list`, `price` and `ration`: manage the models that gateways serve.
+//! `model list`, `price`, `ration` and `reserve`: manage the models that gateways serve.
 
 use clap::{Args, Subcommand};
 use rowen_api::v1::{
-    Limit, ListModelsRequest, RateLimits, RationModelRequest, SetTokenPriceRequest, TokenPrice,
+    Limit, ListModelsRequest, RateLimits, RationModelRequest, ReserveThroughputRequest,
+    SetTokenPriceRequest, Throughput, TokenPrice,
 };
 use rowen_client::{Client, now_ms};
 use rowen_spec::Moment;
@@ -32,6 +33,40 @@ pub(crate) enum ModelVerb {
     /// model's previous ration, so a limit that you omit is removed.
     #[command(after_help = "Example:\n  rowen model ration smollm2 --tpm 50000")]
     Ration(RationArgs),
+    /// Sell reserved throughput of a model to a buyer.
+    ///
+    /// Gateways serve this many tokens per minute before other requests. The buyer pays the hourly fee whether or not it
+    /// uses them, and pays for the tokens that it uses. A new reservation replaces the buyer's previous one.
+    #[command(
+        after_help = "Example:\n  rowen model reserve smollm2 --tenant acme --tpm 100k --per-hour 4"
+    )]
+    Reserve(ReserveArgs),
+}
+
+/// `model reserve`.
+#[derive(Debug, Args)]
+pub(crate) struct ReserveArgs {
+    /// Name of the model.
+    #[arg(value_name = "MODEL")]
+    model: String,
+    /// Name of the buyer.
+    #[arg(long, value_name = "TENANT")]
+    tenant: String,
+    /// Number of input and output tokens per minute, such as 100k or 1M.
+    #[arg(long, value_name = "N", value_parser = limits::per_minute, required_unless_present = "off")]
+    tpm: Option<Limit>,
+    /// Fee for each hour.
+    #[arg(long, value_name = "DOLLARS", value_parser = rowen_spec::dollars, required_unless_present = "off")]
+    per_hour: Option<u64>,
+    /// How many of the filler's minimum instances the reservation needs.
+    #[arg(long, value_name = "N", default_value_t = 1)]
+    instances: u32,
+    /// Filler that keeps those instances [default: the only filler of the model]
+    #[arg(long, value_name = "FILLER")]
+    filler: Option<String>,
+    /// End the reservation.
+    #[arg(long, conflicts_with_all = ["tpm", "per_hour", "instances", "filler"])]
+    off: bool,
 }
 
 /// `model price`.
@@ -87,6 +122,7 @@ pub(super) async fn run(session: &mut Session, verb: ModelVerb) -> Outcome {
         }
         ModelVerb::Price(args) => price(session, args).await,
         ModelVerb::Ration(args) => ration(session, args).await,
+        ModelVerb::Reserve(args) => reserve(session, args).await,
     }
 }
 
@@ -122,6 +158,26 @@ async fn ration(session: &mut Session, RationArgs { model, rates, off }: RationA
     };
     let request = RationModelRequest { request: None, model: model.clone(), limits };
     let changed = session.client.ration_model(request).await?;
+    changed.warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
+    session.done(&ModelChangedView::new(model, changed.index), &text)
+}
+
+async fn reserve(session: &mut Session, args: ReserveArgs) -> Outcome {
+    let ReserveArgs { model, tenant, instances, .. } = args;
+    let (tokens_per_minute, hour_micros) =
+        (args.tpm.and_then(|tpm| tpm.value).unwrap_or(0), args.per_hour.unwrap_or(0));
+    let text = match tokens_per_minute {
+        0 => format!("Ended the reserved throughput of {model} for {tenant}."),
+        _ => format!(
+            "Reserved {tokens_per_minute} tokens per minute of {model} for {tenant}, at {} per hour.",
+            crate::output::market::money(hour_micros)
+        ),
+    };
+    let throughput =
+        Some(Throughput { model: model.clone(), tokens_per_minute, instances, hour_micros });
+    let filler = args.filler.unwrap_or_default();
+    let request = ReserveThroughputRequest { request: None, tenant, throughput, filler };
+    let changed = session.client.reserve_throughput(request).await?;
     changed.warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
     session.done(&ModelChangedView::new(model, changed.index), &text)
 }

@@ -94,7 +94,14 @@ impl Seller {
                 Hosting::CreateKey { tenant: tenant.clone(), name, sha256, hint, settings };
             self.apply(START_MS, create.into())?;
             let (key, model) = (KeyId(at + 1), "chat".into());
-            lines.push(TokenUse { key, tenant, model, is_flex: false, counts });
+            lines.push(TokenUse {
+                priced_ms: Default::default(),
+                key,
+                tenant,
+                model,
+                is_flex: false,
+                counts,
+            });
         }
         Ok(lines)
     }

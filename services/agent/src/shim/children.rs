@@ -103,6 +103,7 @@ pub(super) struct Children {
     is_holding: bool,
     /// The only launched process is the supervisor of the main session.
     is_attached: bool,
+    signals_main_only: bool,
 }
 
 /// SIGTERM went to these processes at this time, and to this process group.
@@ -124,6 +125,7 @@ impl Children {
         })?;
         self.cgroups = Some(Cgroups::enter(spec));
         self.contained = spec.container.is_some();
+        self.signals_main_only = spec.signals_main_only;
         (self.is_holding, self.is_attached) =
             (spec.role == Role::Holder, spec.role == Role::Attached);
         self.supervisors.open();
@@ -250,6 +252,14 @@ impl Children {
             return;
         };
         self.signalled = seq;
+        let (commands, children) = self.commands_and_children();
+        for pid in if to_children && !children.is_empty() { children } else { commands } {
+            let _ = kill(Pid::from_raw(pid), signal);
+        }
+    }
+
+    /// The processes that run the task's command, and the processes below them.
+    fn commands_and_children(&self) -> (Vec<i32>, Vec<i32>) {
         let mut all = if self.contained { inside(&below(), self.group) } else { below() };
         // Steps receive their signals through the agent, and other sessions receive none.
         all.retain(|pid| {
@@ -259,19 +269,23 @@ impl Children {
             true => process::parent(*pid).is_none_or(|parent| !all.contains(&parent)),
             false => self.mains.contains_key(pid),
         };
-        let (commands, children): (Vec<i32>, Vec<i32>) = all.iter().copied().partition(is_command);
-        for pid in if to_children && !children.is_empty() { children } else { commands } {
-            let _ = kill(Pid::from_raw(pid), signal);
-        }
+        all.iter().copied().partition(is_command)
     }
 
     /// Sends SIGTERM to all processes of the task, also to those that have left its group. Each gets it once, because
     /// many programs take a second one as an order to end at once. A stopped process is made to go on, so that it can
-    /// act on it.
+    /// act on it. With `signals_main_only`, the processes below a running command are spared.
     pub(super) fn terminate(&mut self, kill_at_ms: u64) {
         if std::mem::take(&mut self.is_holding) {
             self.supervisors.close();
             supervisors::wake();
+        }
+        if self.signals_main_only
+            && !self.mains.is_empty()
+            && let (commands, _) = self.commands_and_children()
+            && !commands.is_empty()
+        {
+            return commands.into_iter().for_each(end);
         }
         let at_ms = clock::boottime_ms();
         let has_time = kill_at_ms >= at_ms + 4 * SEARCH_AFTER_MS;

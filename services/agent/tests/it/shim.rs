@@ -212,6 +212,21 @@ fn kills_after_the_grace_what_ignores_sigterm() {
 }
 
 #[test]
+fn sigterm_can_be_limited_to_the_main_process() {
+    // After SIGTERM, the main process asks its child to exit with 5. A child that gets SIGTERM exits with 4 instead.
+    let child = "trap 'exit 4' TERM; echo up; until [ -e go ]; do sleep 0.02; done; exit 5";
+    let script = format!(
+        "trap 'sleep 0.2; touch go; wait $!; exit $?' TERM; sh -c \"{child}\" & while :; do sleep 0.02; done"
+    );
+    for (signals_main_only, exit_code) in [(false, 4), (true, 5)] {
+        let mut task = start(&script, LONG_MS, |spec| spec.signals_main_only = signals_main_only);
+        task.says("stdout.log", "up");
+        task.stop(0, LONG_MS);
+        assert_eq!(task.end().0.exit_code, exit_code);
+    }
+}
+
+#[test]
 fn the_notice_is_there_before_sigterm() {
     let script =
         "trap 'cat notice.json; date +%s%3N; exit 0' TERM; echo up; while :; do sleep 0.02; done";

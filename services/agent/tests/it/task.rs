@@ -41,6 +41,7 @@ pub(crate) fn start(script: &str, lease_ms: u64, change: impl FnOnce(&mut Spec))
         hosts: String::new(),
         addresses: String::new(),
         role: Default::default(),
+        signals_main_only: false,
         boot_id: String::new(),
         allocation: 1,
         rank: 0,

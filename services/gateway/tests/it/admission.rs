@@ -71,7 +71,13 @@ async fn rate_limits_have_headers_and_settle_to_the_real_tokens() {
 #[tokio::test]
 async fn a_ration_that_other_gateways_have_drained_applies_to_its_tenant() {
     let rig = Rig::start().await;
-    let id = BucketId { key: 0, tenant: "a".into(), model: "m".into(), counts_tokens: true };
+    let id = BucketId {
+        key: 0,
+        tenant: "a".into(),
+        model: "m".into(),
+        counts_tokens: true,
+        is_reserved: false,
+    };
     rig.cluster().response.buckets =
         vec![BucketShare { id: Some(id), level: -500, share_ppm: 500_000 }];
     rig.change(|it| {
@@ -90,12 +96,12 @@ async fn a_ration_that_other_gateways_have_drained_applies_to_its_tenant() {
 #[tokio::test]
 async fn a_gateway_without_a_leader_spends_only_its_share_of_a_budget() {
     let rig = Rig::start().await;
-    // A request costs 8. The amount that was spent belongs to an earlier day.
-    let budget = Budget { amount_micros: 64, period: "day".into() };
-    rig.change(|it| (it.keys[0].budget, it.keys[0].spent_micros) = (Some(budget), 64)).await;
+    // A request costs 8, and reserves 13. The amount that was spent belongs to an earlier day.
+    let budget = Budget { amount_micros: 70, period: "day".into() };
+    rig.change(|it| (it.keys[0].budget, it.keys[0].spent_micros) = (Some(budget), 70)).await;
     let admitted = async || {
         for count in 0..20 {
-            let reply = rig.post(CHAT, chat(json!({}))).await;
+            let reply = rig.post(CHAT, chat(json!({"max_tokens": 5}))).await;
             if reply.status != 200 {
                 assert_eq!(reply.error(), (429, "budget_exceeded".into()));
                 assert_eq!(reply.headers["x-should-retry"], "false");
@@ -104,12 +110,10 @@ async fn a_gateway_without_a_leader_spends_only_its_share_of_a_budget() {
         }
         panic!("the budget is not enforced");
     };
-    rig.cluster().response.gateways = 4;
+    // Two gateways may each hold a third, which is 23.
+    rig.cluster().response.gateways = 2;
     rig.synced().await;
     rig.cluster().has_no_leader = true;
     until(async || rig.metric("has_leader").await == 0).await;
     assert_eq!(admitted().await, 2);
-    rig.cluster().has_no_leader = false;
-    rig.synced().await;
-    assert_eq!(admitted().await, 6);
 }

@@ -81,5 +81,6 @@ async fn reports_survive_an_outage_and_a_kill_and_are_applied_once() {
     rig.post(CHAT, chat(json!({}))).await;
     assert_eq!(rig.billed().await, [3, 9, 0, 15]);
     let reports = &rig.cluster().reports;
-    assert!(reports.iter().all(|report| report.gateway == reports[0].gateway));
+    assert_eq!(reports[0].gateway, reports[1].gateway);
+    assert_ne!(reports[1].gateway, reports[2].gateway, "each process has its own ID");
 }

@@ -18,6 +18,7 @@ use tonic::{Request, Response, Status};
 pub(crate) struct State {
     pub(crate) catalog: CatalogUpdate,
     pub(crate) has_no_leader: bool,
+    pub(crate) rejects_gateway: bool,
     /// Whether reports are applied but answered with an error.
     pub(crate) loses_acknowledgements: bool,
     pub(crate) reports: Vec<ReportTokensRequest>,
@@ -76,6 +77,9 @@ impl GatewayService for Cluster {
         request: Request<SyncGatewayRequest>,
     ) -> Result<Response<SyncGatewayResponse>, Status> {
         let mut state = self.leader()?;
+        if state.rejects_gateway {
+            return Err(Status::already_exists("another process has this ID"));
+        }
         state.syncs.push(request.into_inner());
         Ok(Response::new(state.response.clone()))
     }

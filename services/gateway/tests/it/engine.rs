@@ -50,6 +50,7 @@ pub(crate) struct State {
     pub(crate) is_unprotected: bool,
     /// Whether the model list omits the context length.
     pub(crate) hides_context: bool,
+    pub(crate) version: &'static str,
     pub(crate) seen: Vec<Seen>,
     /// The connections that carried a request, and those that the gateway closed during a response.
     pub(crate) connections: usize,
@@ -107,6 +108,8 @@ impl Engine {
             socket.read_exact(&mut body).await.ok()?;
             let acts = if !head.contains("authorization: Bearer engine-key\r\n") {
                 vec![Act::Json(if self.state().is_unprotected { 400 } else { 401 }, "{}".into())]
+            } else if head.starts_with("GET /server_info") {
+                vec![Act::Json(200, json!({"version": self.state().version}).to_string())]
             } else if head.starts_with("GET /v1/models") {
                 let context = (!self.state().hides_context).then_some(CONTEXT_TOKENS);
                 let model = json!({"id": "weights", "max_model_len": context});

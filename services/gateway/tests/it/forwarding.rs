@@ -37,13 +37,17 @@ async fn clients_cannot_set_cache_slot_or_priority_fields() {
 }
 
 #[tokio::test]
-async fn sglang_serves_messages_only_for_one_tenant() {
-    let rig = Rig::with("sglang", |_| {}).await;
+async fn sglang_serves_messages_only_for_one_tenant_or_with_a_salt() {
+    let mut rig = Rig::with("sglang", |_| {}).await;
     assert_eq!(rig.post("/v1/messages", chat(json!({}))).await.status, 400);
     assert!(rig.engines.iter().all(|engine| engine.state().seen.is_empty()));
     rig.change(|catalog| crate::rig::filler(catalog).tenant = "b".into()).await;
     let reply = rig.send("POST", "/v1/messages", &[("x-api-key", "sk-b")], chat(json!({}))).await;
     assert_eq!(reply.status(), 200);
+    rig.change(|catalog| crate::rig::filler(catalog).tenant.clear()).await;
+    rig.engines.iter().for_each(|engine| engine.state().version = "1.0.1");
+    rig.restart().await;
+    assert_eq!(rig.post("/v1/messages", chat(json!({}))).await.status, 200);
 }
 
 #[tokio::test]
@@ -99,7 +103,7 @@ async fn parallel_tool_calls_survive_split_and_long_events() {
     rig.engines[0].then(
         [&pieces.map(|piece| Act::Send(piece.into()))[..], &[event(last.clone()), done()]].concat(),
     );
-    let reply = rig.post(CHAT, chat(json!({"stream": true, "tools": [{}]}))).await;
+    let reply = rig.post(CHAT, chat(json!({"stream": true, "tools": [{}], "max_tokens": 9}))).await;
     assert!(reply.text == format!("{first}data: {last}\n\ndata: [DONE]\n\n"));
 }
 
@@ -115,6 +119,19 @@ async fn invalid_requests_never_reach_an_engine() {
         (CHAT, r#"{"model":"m","service_tier":"priority"}"#, 400, "invalid_value"),
         ("/v1/responses", r#"{"model":"m","previous_response_id":"r"}"#, 400, "invalid_value"),
         ("/v1/responses", r#"{"model":"m","background":true}"#, 400, "invalid_value"),
+        (
+            "/v1/responses",
+            r#"{"model":"m","input":[{"type":"item_reference"}]}"#,
+            400,
+            "invalid_value",
+        ),
+        (
+            CHAT,
+            r#"{"model":"m","messages":[{"content":[{"image_url":"http://node1/"}]}]}"#,
+            400,
+            "invalid_value",
+        ),
+        (CHAT, r#"{"model":"m","max_tokens":"1_000"}"#, 400, "invalid_value"),
         (CHAT, r#"{"model":"n"}"#, 404, "model_not_found"),
         ("/tokenize", "{}", 404, "unknown_url"),
         ("/v1/models", "{}", 405, "method_not_allowed"),
@@ -147,4 +164,43 @@ async fn a_connection_that_the_engine_has_closed_causes_no_error() {
     request(true).await;
     assert_eq!(engine.state().connections, 3);
     assert!(rig.engines[1].state().seen.is_empty());
+}
+
+#[tokio::test]
+async fn only_listed_origins_pass_a_preflight() {
+    let rig =
+        Rig::with("vllm", |config| config.cors_origins = vec!["https://app.example".into()]).await;
+    for (origin, status) in [("https://app.example", 204), ("https://other.example", 405)] {
+        let headers = [("origin", origin), ("access-control-request-headers", "authorization")];
+        let reply = rig.send("OPTIONS", CHAT, &headers, "").await;
+        assert_eq!(reply.status(), status);
+        assert_eq!(reply.headers().contains_key("access-control-allow-origin"), status == 204);
+        assert_eq!(reply.headers().contains_key("access-control-allow-headers"), status == 204);
+    }
+}
+
+#[tokio::test]
+async fn the_model_list_has_the_context_length_and_prices() {
+    let rig = Rig::start().await;
+    rig.post(CHAT, chat(json!({}))).await;
+    let model =
+        collect(rig.send("GET", "/v1/models/m", &[("x-api-key", "sk-a")], "").await).await.json();
+    assert_eq!(
+        json!([model["context_length"], model["pricing"]["completion"]]),
+        json!([8, "0.000001"])
+    );
+}
+
+#[tokio::test]
+async fn a_silent_stream_receives_comments() {
+    use http_body_util::BodyExt as _;
+    let rig =
+        Rig::with("vllm", |config| config.keep_alive = std::time::Duration::from_millis(20)).await;
+    rig.engines[0].after(2, [Act::Hang]);
+    let request = chat(json!({"stream": true}));
+    let mut body = rig.send("POST", CHAT, &[("x-api-key", "sk-a")], request).await.into_body();
+    let mut text = String::new();
+    while !(text.contains("3 ") && text.ends_with("\n\n: keep-alive\n\n")) {
+        text += str::from_utf8(body.frame().await.unwrap().unwrap().data_ref().unwrap()).unwrap();
+    }
 }

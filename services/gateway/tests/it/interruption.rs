@@ -134,7 +134,8 @@ async fn other_streams_end_with_an_error_and_are_billed_for_what_arrived() {
         assert!(reply.events().iter().all(|it| it["choices"][0]["finish_reason"].is_null()));
     }
     assert!(rig.engines[1].state().seen.is_empty());
-    assert_eq!(rig.billed().await, [7, 21, 0, 14]);
+    // The last ending also delivers the ID of a token.
+    assert_eq!(rig.billed().await, [7, 21, 0, 15]);
 }
 
 #[tokio::test]
@@ -205,7 +206,9 @@ async fn responses_and_messages_end_with_their_own_error_events() {
     assert!(reply.text.contains("event: error\n") && !reply.text.contains("message_stop"));
     assert_eq!(reply.events()[2]["error"]["type"], "api_error");
     rig.engines[0].then([event(json!({"type": "response.output_text.delta"})), Act::Die]);
-    rig.engines[1].then([Act::Json(200, json!({"input_tokens": 30}).to_string())]);
+    rig.engines[1].then([event(
+        json!({"type": "response.incomplete", "response": {"usage": {"input_tokens": 30}}}),
+    )]);
     let last = rig.post("/v1/responses", chat(json!({"stream": true}))).await.events().remove(1);
     assert_eq!(
         [&last["type"], &last["code"], &last["error"]["code"]],
@@ -213,23 +216,6 @@ async fn responses_and_messages_end_with_their_own_error_events() {
     );
     until(async || rig.reported()[1] > 4).await;
     assert_eq!(rig.billed().await, [2, 34, 0, 2]);
-}
-
-#[tokio::test]
-async fn a_client_that_leaves_a_responses_stream_pays_for_its_prompt() {
-    let mut rig = Rig::start().await;
-    rig.engines[0].then([event(json!({"type": "response.output_text.delta"})), Act::Hang]);
-    rig.engines[0].then([Act::Json(200, json!({"input_tokens": 30}).to_string())]);
-    let input = json!([
-        {"role": "user", "content": [{"type": "input_text", "text": "a"}]},
-        {"type": "function_call_output", "call_id": "1", "output": "b"},
-    ]);
-    let request = json!({"model": "m", "stream": true, "instructions": "c", "input": input});
-    drop(rig.send("POST", "/v1/responses", &[KEY], request).await);
-    until(async || rig.reported()[1] > 0).await;
-    let count = rig.engines[0].state().seen.pop().unwrap().body;
-    assert_eq!([&count["messages"][0]["content"], &count["system"]], ["ab", "c"]);
-    assert_eq!(rig.billed().await, [1, 30, 0, 1]);
 }
 
 #[tokio::test]
@@ -306,8 +292,24 @@ async fn the_engine_is_told_when_a_client_leaves() {
             () = until(async || rig.engines[0].state().hanging == count) => {}
         }
         until(async || rig.engines[0].state().cancelled == count).await;
+        // A prompt that the engine has not reported is counted with another request.
+        until(async || rig.reported()[..2] == [count as u64, 3 * count as u64]).await;
     }
     rig.synced().await;
     assert!(rig.cluster().syncs.last().unwrap().loads.is_empty());
+    assert!(rig.engines[1].state().seen.is_empty());
+}
+
+#[tokio::test]
+async fn a_whole_answer_may_outlast_the_stall_timeout() {
+    let rig = Rig::with("vllm", |config| config.stall_timeout = Duration::from_millis(20)).await;
+    let finish = Arc::new(Notify::new());
+    rig.engines[0].then([Act::Await(finish.clone()), Act::Json(200, "{}".into())]);
+    let wait = async {
+        until(async || rig.engines[0].state().seen.len() == 1).await;
+        rig.synced().await;
+        finish.notify_one();
+    };
+    assert_eq!(tokio::join!(rig.post(CHAT, chat(json!({}))), wait).0.status, 200);
     assert!(rig.engines[1].state().seen.is_empty());
 }

@@ -10,7 +10,10 @@ mod rig;
 
 mod admission;
 mod billing;
+mod fairness;
 mod forwarding;
 mod interruption;
+mod limits;
+mod metering;
 mod resources;
 mod routing;

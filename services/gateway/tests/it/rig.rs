@@ -60,15 +60,20 @@ impl Rig {
         rig
     }
 
-    /// Kills the gateway, if there is one, and starts another with the same directory.
+    /// Like [`Self::kill_and_start`], and waits until the gateway has reached the cluster.
     pub(crate) async fn restart(&mut self) {
+        self.kill_and_start().await;
+        self.change(|_| {}).await;
+        self.synced().await;
+    }
+
+    /// Kills the gateway, if there is one, and starts another with the same directory.
+    pub(crate) async fn kill_and_start(&mut self) {
         self.gateway = None;
         let lock = std::fs::File::create(self.config.data_dir.join("lock")).unwrap();
         until(async || lock.try_lock().is_ok()).await;
         drop(lock);
         self.gateway = Some(Gateway::start(self.config.clone()).await.unwrap());
-        self.change(|_| {}).await;
-        self.synced().await;
     }
 
     pub(crate) fn cluster(&self) -> MutexGuard<'_, State> {
@@ -233,6 +238,7 @@ fn catalog(engine: &str, engines: &[Engine]) -> CatalogUpdate {
         name: name.into(),
         credit_left_micros: 1_000_000,
         cache_salt: format!("salt-{name}"),
+        limits: None,
     });
     CatalogUpdate {
         models: vec![model],

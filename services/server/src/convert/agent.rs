@@ -164,6 +164,7 @@ fn task(cluster: &Cluster, allocation: &Allocation, rank: usize, now_ms: u64) ->
         working_dir_is_default: program
             .serving
             .is_some_and(|serving| *serving.working_dir_is_default),
+        signals_main_only: program.serving.is_some_and(|serving| *serving.signals_main_only),
         workers: allocation.tasks.len() as u32,
         processes_per_worker: program.processes,
         rendezvous: None, // filled in by `desired_task`, for gangs

@@ -60,6 +60,7 @@ fn filler_spec_to_proto(spec: &FillerSpec) -> v1::FillerSpec {
         secrets: serving.secrets.names.clone(),
         serve: serving.serve.as_ref().map(serve_to_proto),
         working_dir_is_default: *serving.working_dir_is_default,
+        signals_main_only: *serving.signals_main_only,
         name: spec.name.clone(),
         tenant: spec.tenant.clone(),
         model: spec.model.clone(),

@@ -95,6 +95,7 @@ pub(crate) fn report_from_proto(report: v1::ReportTokensRequest) -> TokenReport 
             tenant: line.tenant,
             model: line.model,
             is_flex: line.is_flex,
+            priced_ms: line.priced_unix_ms.into(),
             counts: TokenCounts { requests, input_tokens, cached_tokens, output_tokens },
         }
     };

@@ -3,7 +3,8 @@
 use rowen_api::v1;
 use rowen_state::{
     Billed, Buyer, Cluster, Discount, FieldError, Invoice, InvoiceRow, LEASED_QUEUE, Lease,
-    LeasePhase, MarketRules, Node, Price, Reader, SaleRules, TenureStage, Words,
+    LeasePhase, MarketRules, Node, Price, RateLimits, Reader, SaleRules, TenureStage, TokenLimits,
+    Words,
 };
 
 use rowen_topology::hostlist;
@@ -60,6 +61,7 @@ pub(crate) fn changed_rules(
         sales: changed_sales(sales, &new)?.into(),
         seller_address: new.seller_address.map_or_else(|| old.seller_address.clone(), Into::into),
         payment_term_ms: new.payment_term_ms.or(*old.payment_term_ms).into(),
+        max_notice_ms: new.max_notice_ms.or(*old.max_notice_ms).into(),
         seller: new.seller.unwrap_or_else(|| old.seller.clone()),
         hand_over_ms: new.hand_over_ms.unwrap_or(old.hand_over_ms),
         hand_back_ms: new.hand_back_ms.unwrap_or(old.hand_back_ms),
@@ -111,6 +113,7 @@ pub(crate) fn rules_to_proto(rules: &MarketRules) -> v1::MarketRules {
         uses_forecast: Some(sales.uses_forecast),
         seller_address: Some(rules.seller_address.0.clone()),
         payment_term_ms: Some(rules.due_after_ms()),
+        max_notice_ms: Some(rules.longest_notice_ms()),
         seller: Some(rules.seller.clone()),
         hand_over_ms: Some(rules.hand_over_ms),
         hand_back_ms: Some(rules.hand_back_ms),
@@ -127,8 +130,39 @@ pub(crate) fn money(micros: i128) -> i64 {
     micros.clamp(i64::MIN.into(), i64::MAX.into()) as i64
 }
 
-pub(crate) fn buyer_to_proto(buyer: &Buyer) -> v1::Buyer {
+pub(crate) fn token_limits_to_proto(limits: TokenLimits) -> v1::TokenLimits {
+    v1::TokenLimits {
+        requests_per_minute: limits.rates.requests_per_minute,
+        tokens_per_minute: limits.rates.tokens_per_minute,
+        concurrency: limits.concurrency,
+        weight: limits.weight,
+    }
+}
+
+/// The limits with the changes that a request asks for.
+pub(crate) fn changed_token_limits(old: TokenLimits, new: &v1::SetBuyerRequest) -> TokenLimits {
+    let limit = |new: Option<v1::Limit>, old| new.map_or(old, |limit| limit.value);
+    TokenLimits {
+        rates: RateLimits {
+            requests_per_minute: limit(new.requests_per_minute, old.rates.requests_per_minute),
+            tokens_per_minute: limit(new.tokens_per_minute, old.rates.tokens_per_minute),
+        },
+        concurrency: limit(new.concurrency, old.concurrency),
+        weight: new.weight.unwrap_or(old.weight),
+    }
+}
+
+pub(crate) fn buyer_to_proto(view: &Cluster, buyer: &Buyer) -> v1::Buyer {
+    let reserved = view.market().throughput.iter().filter(|one| one.tenant == buyer.spec.tenant);
+    let reserved = reserved.map(|one| v1::Throughput {
+        model: one.model.clone(),
+        tokens_per_minute: one.tokens_per_minute,
+        instances: one.instances,
+        hour_micros: one.hour_micros,
+    });
     v1::Buyer {
+        token_limits: Some(token_limits_to_proto(*buyer.token_limits)),
+        reserved: reserved.collect(),
         tenant: buyer.spec.tenant.clone(),
         credit_micros: buyer.spec.credit_micros,
         kinds: buyer.spec.kinds.iter().map(|kind| kind.as_str().to_owned()).collect(),
@@ -237,7 +271,7 @@ pub(crate) fn invoice_to_proto(
     let row = |row: InvoiceRow| v1::InvoiceRow {
         charge: match row.of {
             Some((.., billed)) => billed.as_str(),
-            None if row.tokens.is_some() => Billed::Usage.as_str(),
+            None if row.tokens.is_some() || row.throughput.is_some() => Billed::Usage.as_str(),
             None => "correction",
         }
         .into(),
@@ -246,6 +280,7 @@ pub(crate) fn invoice_to_proto(
         kind: match row.of {
             Some((_, kind, _)) => kind.as_str(),
             None if row.tokens.is_some() => "tokens",
+            None if row.throughput.is_some() => "throughput",
             None => "",
         }
         .into(),
@@ -259,6 +294,12 @@ pub(crate) fn invoice_to_proto(
         records: row.records,
         tags: row.labels.tags,
         tokens: row.tokens.map(charge_to_proto),
+        throughput: row.throughput.map(|one| v1::ThroughputCharge {
+            model: one.model,
+            tokens_per_minute: one.tokens_per_minute,
+            hour_micros: one.hour_micros,
+            duration_ms: one.duration_ms,
+        }),
     };
     v1::Invoice {
         id: format!("{tenant}-{month}"),

@@ -21,7 +21,7 @@ const FORGET_MS: u64 = 10_000;
 const MAX_UNLISTED: usize = 1_000;
 
 /// The key, tenant, model and kind of a [`v1::BucketId`], in a form that can be ordered.
-type Id = (u64, String, String, bool);
+type Id = (u64, String, String, bool, bool);
 
 /// The buckets that gateways use. A bucket exists only for a limit in the cluster state, which bounds their number.
 #[derive(Debug, Default)]
@@ -139,9 +139,9 @@ impl Bucket {
         let own = self.demand.get(&member.session).copied().unwrap_or(0.0);
         let by_demand = if total > 0.01 { own / total } else { even };
         let share = EVEN_PART * even + (1.0 - EVEN_PART) * by_demand;
-        let (key, tenant, model, counts_tokens) = id.clone();
+        let (key, tenant, model, counts_tokens, is_reserved) = id.clone();
         v1::BucketShare {
-            id: Some(v1::BucketId { key, tenant, model, counts_tokens }),
+            id: Some(v1::BucketId { key, tenant, model, counts_tokens, is_reserved }),
             level: self.level_at(now_ms).div_euclid(MINUTE_MS) as i64,
             share_ppm: (share * 1e6).round() as u32,
         }
@@ -151,8 +151,8 @@ impl Bucket {
 /// The bucket of a key does not depend on the tenant or the model.
 fn ordered(id: v1::BucketId) -> Id {
     match id.key {
-        0 => (0, id.tenant, id.model, id.counts_tokens),
-        key => (key, String::new(), String::new(), id.counts_tokens),
+        0 => (0, id.tenant, id.model, id.counts_tokens, id.is_reserved),
+        key => (key, String::new(), String::new(), id.counts_tokens, false),
     }
 }
 

@@ -37,6 +37,7 @@ struct Session {
     process: u64,
     seen_ms: u64,
     loads: Vec<v1::InstanceLoad>,
+    holdings: Vec<v1::Holding>,
     url: String,
 }
 
@@ -48,7 +49,8 @@ impl Gateways {
         request: v1::SyncGatewayRequest,
         now_ms: u64,
     ) -> Result<v1::SyncGatewayResponse, Status> {
-        let v1::SyncGatewayRequest { gateway, process, buckets, demand, loads, url } = request;
+        let v1::SyncGatewayRequest { gateway, process, buckets, demand, loads, url, holdings } =
+            request;
         self.expire(now_ms);
         let known = self.live.get(&gateway);
         if known.is_some_and(|known| known.process != process) {
@@ -73,12 +75,14 @@ impl Gateways {
             demand.into_iter().map(demand_from_proto).collect(),
             now_ms,
         );
-        self.live.insert(gateway, Session { number, process, seen_ms: now_ms, loads, url });
+        self.live
+            .insert(gateway, Session { number, process, seen_ms: now_ms, loads, holdings, url });
         let live = self.live.values().map(|one| one.number).collect();
         let member = Member { session: number, is_new, live: &live };
         Ok(v1::SyncGatewayResponse {
             buckets: self.buckets.exchange(member, buckets, |id| limit_of(view, id), now_ms),
             other_loads: self.loads_except(number),
+            other_holdings: self.holdings_except(number),
             gateways: self.live.len() as u32,
         })
     }
@@ -111,6 +115,21 @@ impl Gateways {
         }
     }
 
+    fn holdings_except(&self, session: u64) -> Vec<v1::Holding> {
+        let mut sums = BTreeMap::new();
+        let others = self.live.values().filter(|one| one.number != session);
+        for row in others.flat_map(|one| &one.holdings) {
+            let add = |sum: &mut v1::Holding| {
+                sum.micros = sum.micros.saturating_add(row.micros);
+                sum.requests = sum.requests.saturating_add(row.requests);
+            };
+            sums.entry((row.key, &row.tenant, &row.model))
+                .and_modify(add)
+                .or_insert_with(|| row.clone());
+        }
+        sums.into_values().collect()
+    }
+
     fn loads_except(&self, session: u64) -> Vec<v1::InstanceLoad> {
         let mut sums: BTreeMap<u64, u32> = BTreeMap::new();
         let others = self.live.values().filter(|one| one.number != session);
@@ -126,6 +145,12 @@ impl Gateways {
 
 fn limit_of(view: &Cluster, id: &v1::BucketId) -> Option<u64> {
     let limits = match id.key {
+        0 if id.is_reserved => {
+            let mut all = view.market().throughput.iter();
+            let own = all.find(|one| one.tenant == id.tenant && one.model == id.model);
+            return own.map(|one| one.tokens_per_minute);
+        }
+        0 if id.model.is_empty() => view.buyer_named(&id.tenant)?.token_limits.rates,
         0 => *view.buyer_named(&id.tenant).and(view.market().rations.get(&id.model))?,
         key => view.keys().get(KeyId(key))?.limits,
     };

@@ -113,6 +113,9 @@ impl Models {
                 )),
                 ration: market.rations.get(&name).copied().map(convert::limits_to_proto),
                 created_unix_ms: market.token_prices.get(&name)?.first()?.from_ms,
+                reserved: (market.throughput.iter().filter(|one| one.model == name))
+                    .map(|one| (one.tenant.clone(), one.tokens_per_minute))
+                    .collect(),
                 name: name.clone(),
                 fillers,
             };

@@ -7,7 +7,7 @@ use std::{
 
 use rowen_api::v1;
 use rowen_raft::task;
-use rowen_state::{Hosting, REPORT_LINES, Reply};
+use rowen_state::{Feature, Hosting, REPORT_LINES, Reply};
 use tokio::{
     sync::mpsc,
     time::{Instant, sleep, timeout, timeout_at},
@@ -33,7 +33,7 @@ const CONTACT: Duration = Duration::from_secs(1);
 /// How long a gateway may take to accept one message.
 const SEND_LIMIT: Duration = Duration::from_secs(10);
 const MAX_ID_BYTES: usize = 64;
-/// The most buckets, and the most instance loads, in one exchange.
+/// The most buckets, instance loads or holdings in one exchange.
 const MAX_ROWS: usize = 100_000;
 const MAX_DEMANDS: usize = 16_384;
 
@@ -74,6 +74,7 @@ impl v1::gateway_service_server::GatewayService for GatewayApi {
         check_id(&request.gateway)?;
         check_count("buckets", request.buckets.len(), MAX_ROWS)?;
         check_count("loads", request.loads.len(), MAX_ROWS)?;
+        check_count("holdings", request.holdings.len(), MAX_ROWS)?;
         check_count("demand", request.demand.len(), MAX_DEMANDS)?;
         // A leader that was replaced must not grant shares in addition to those of the new leader.
         let view = self.0.read().await?;
@@ -87,9 +88,12 @@ impl v1::gateway_service_server::GatewayService for GatewayApi {
         &self,
         request: Request<v1::ReportTokensRequest>,
     ) -> Result<Response<v1::ReportTokensResponse>, Status> {
-        let (principal, request) = (principal(&request)?, request.into_inner());
+        let (principal, mut request) = (principal(&request)?, request.into_inner());
         check_id(&request.gateway)?;
         check_count("lines", request.lines.len(), REPORT_LINES)?;
+        if !self.0.view().has(Feature::AdmissionPrices) {
+            request.lines.iter_mut().for_each(|line| line.priced_unix_ms = 0);
+        }
         let command = Hosting::Report(convert::report_from_proto(request));
         let Reply::Count(reported) = self.0.propose(&principal, None, command.into()).await?.reply
         else {

@@ -215,14 +215,25 @@ impl v1::market_service_server::MarketService for MarketApi {
             credit_micros: credit_micros.ok_or_else(missing)?,
             kinds,
         };
+        let old = self.0.view().buyer_named(&request.tenant).map(|old| *old.token_limits);
+        let limits = convert::changed_token_limits(old.unwrap_or_default(), &request);
+        limits.validate().map_err(invalid)?;
+        let has_limits = limits != old.unwrap_or_default();
         let v1::SetBuyerRequest { request, tenant, approved_micros, address, .. } = request;
-        if approved_micros.is_none() && address.is_none() {
-            return self.trade(&principal, request, Trade::SetBuyer(spec)).await;
+        let has_account = approved_micros.is_some() || address.is_some();
+        // Only an approval cannot be repeated safely, so the last entry carries the request ID.
+        if has_account || has_limits {
+            self.trade(&principal, None, Trade::SetBuyer(spec.clone())).await?;
         }
-        // The first entry can be repeated safely, but an approval cannot.
-        self.trade(&principal, None, Trade::SetBuyer(spec)).await?;
-        self.trade(&principal, request, Trade::SetAccount { tenant, approved_micros, address })
-            .await
+        if has_limits {
+            let command = rowen_state::Hosting::LimitBuyer { tenant: tenant.clone(), limits };
+            self.0.propose(&principal, None, command.into()).await?;
+        }
+        let last = match has_account {
+            true => Trade::SetAccount { tenant, approved_micros, address },
+            false => Trade::SetBuyer(spec),
+        };
+        self.trade(&principal, request, last).await
     }
 
     async fn list_buyers(
@@ -234,8 +245,9 @@ impl v1::market_service_server::MarketService for MarketApi {
             .buyers()
             .values()
             .filter(|buyer| principal.tenant().is_none_or(|own| own == buyer.spec.tenant));
-        Ok(view
-            .answer(v1::ListBuyersResponse { buyers: seen.map(convert::buyer_to_proto).collect() }))
+        Ok(view.answer(v1::ListBuyersResponse {
+            buyers: seen.map(|buyer| convert::buyer_to_proto(&view, buyer)).collect(),
+        }))
     }
 
     async fn adjust(&self, request: Request<v1::AdjustRequest>) -> Answer<v1::Traded> {

@@ -154,6 +154,50 @@ impl v1::model_service_server::ModelService for ModelApi {
         self.trade(&principal, request, Hosting::Ration { model, limits }).await
     }
 
+    async fn reserve_throughput(
+        &self,
+        request: Request<v1::ReserveThroughputRequest>,
+    ) -> Answer<v1::Traded> {
+        let (principal, view) = (principal(&request)?, self.0.read().await?);
+        let v1::ReserveThroughputRequest { request, tenant, throughput, filler } =
+            request.into_inner();
+        let v1::Throughput { model, tokens_per_minute, instances, hour_micros } =
+            throughput.unwrap_or_default();
+        let mut new = rowen_state::Throughput {
+            tenant,
+            model,
+            filler,
+            instances,
+            tokens_per_minute,
+            hour_micros,
+            billed_ms: 0,
+        };
+        let mut warnings = Vec::new();
+        if tokens_per_minute > 0 {
+            let specs = view.fillers().values().map(|filler| filler.settings());
+            let is_named = |name: &str| new.filler.is_empty() || new.filler == name;
+            let specs: Vec<_> =
+                specs.filter(|spec| new.is_served_by(spec) && is_named(&spec.name)).collect();
+            if specs.len() > 1 {
+                return Err(Status::invalid_argument(
+                    "filler: several fillers serve this model; choose one with --filler",
+                ));
+            }
+            if let Some(spec) = specs.first() {
+                new.filler.clone_from(&spec.name);
+                warnings.extend(spec.serving.queue.is_none().then(|| {
+                    format!(
+                        "jobs can preempt the reserved instances; set `queue` in the spec of filler {}",
+                        spec.name
+                    )
+                }));
+            }
+        }
+        let mut traded = self.trade(&principal, request, Hosting::Reserve(new)).await?;
+        traded.get_mut().warnings = warnings;
+        Ok(traded)
+    }
+
     async fn create_key(&self, request: Request<v1::CreateKeyRequest>) -> Answer<v1::CreatedKey> {
         let principal = principal(&request)?;
         let v1::CreateKeyRequest { request, tenant, name, settings } = request.into_inner();

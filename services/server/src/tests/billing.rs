@@ -22,6 +22,7 @@ async fn fill_segment(servers: &[Arc<Server>]) -> Vec<PathBuf> {
     let (leader, by) = (&servers[0], Principal::own("leader"));
     let counts = TokenCounts { output_tokens: 1, ..TokenCounts::default() };
     let line = |key| TokenUse {
+        priced_ms: Default::default(),
         key: KeyId(key),
         tenant: "acme".into(),
         model: "m".into(),

@@ -97,8 +97,14 @@ async fn a_follower_streams_only_the_changes_until_it_loses_the_leader() {
 
     let id = all.keys[0].id;
     let counts = Some(v1::TokenCounts { output_tokens: 500, ..Default::default() });
-    let line =
-        v1::TokenUse { key: id, tenant: "acme".into(), model: "m".into(), is_flex: false, counts };
+    let line = v1::TokenUse {
+        priced_unix_ms: 0,
+        key: id,
+        tenant: "acme".into(),
+        model: "m".into(),
+        is_flex: false,
+        counts,
+    };
     let report = v1::ReportTokensRequest {
         gateway: "g".into(),
         number: 1,

@@ -52,7 +52,8 @@ impl Cluster {
         let highest = counts.by_type().into_iter().fold(counts.requests, u64::max);
         let buyer = self.buyer_named(&line.tenant).map(|buyer| buyer.id);
         let Some(buyer) = buyer.filter(|_| (1..=MAX_COUNT).contains(&highest)) else { return };
-        let Some((at, price)) = self.market.billed_price(&line.model, used_ms) else { return };
+        let priced_ms = if *line.priced_ms > 0 { *line.priced_ms } else { used_ms };
+        let Some((at, price)) = self.market.billed_price(&line.model, priced_ms) else { return };
         let key = self.hosted.keys.get(line.key).filter(|key| key.buyer == buyer);
         let id = SumId::of((buyer, line), at, billed_ms, self.meta.now_ms);
         if !self.hosted.sums.contains(id) {

@@ -51,6 +51,7 @@ impl World {
     /// Reports one line for each key, books a payment, and lets time pass.
     fn sell(&mut self, keys: u64, then_ms: u64) {
         let line = |key: u64| TokenUse {
+            priced_ms: Default::default(),
             key: KeyId(key),
             tenant: TENANTS[usize::from(key.is_multiple_of(10))].into(),
             model: "chat".into(),

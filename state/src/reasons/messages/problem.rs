@@ -430,6 +430,36 @@ pub(crate) fn describe(problem: &Problem, words: Option<&Words<'_>>) -> (String,
             "use hf://OWNER/NAME or hf://OWNER/NAME@REVISION, and select files with `include`",
         ),
         Problem::DuplicateCheck => pair("another check has this name", "give each check its own"),
+        Problem::DoesNotServeBuyer => pair(
+            "no active filler with this name serves the model to the buyer",
+            "see `rowen model list`",
+        ),
+        Problem::NoThroughputReserved => {
+            pair("the buyer has no reserved throughput for this model", "see `rowen buyer list`")
+        }
+        Problem::ThroughputReserved { instances } => pair(
+            format!("reserved throughput needs a minimum of {instances} for the filler's model"),
+            "raise the minimum, or change the reservation with `rowen model reserve`",
+        ),
+        Problem::UnpaidGpus => pair(
+            "a job that is billed by the GPU-hour cannot keep GPUs that it does not request",
+            "request all GPUs that the job needs, or lease whole nodes",
+        ),
+        Problem::HourlyWithoutGpus => pair(
+            "a job that is billed by the GPU-hour needs a GPU",
+            "request a GPU or a share of one",
+        ),
+        Problem::AboveGpuShare { most, is_memory } => pair(
+            format!(
+                "the GPUs of a worker that is billed by the GPU-hour include at most {most} {}",
+                if *is_memory { "MiB" } else { "cores" }
+            ),
+            "request less, more GPUs, or a specific GPU model",
+        ),
+        Problem::NoticeAboveLimit { most_ms } => pair(
+            format!("a job that is billed by the GPU-hour can have at most {} s", most_ms / 1_000),
+            "set a shorter grace period",
+        ),
         Problem::NoTrigger => pair("the check would never run", "list a trigger such as periodic"),
         Problem::RepositoriesOnly => pair("applies only to an hf:// repository", "remove it"),
         Problem::SingleFilesOnly => pair(

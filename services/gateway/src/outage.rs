@@ -1,0 +1,80 @@
+//! Keeps a copy of the catalog in the data directory, so that a gateway that restarts during an outage can serve.
+//!
+//! The copy is used only if the control plane does not answer, because it may contain keys that were revoked since.
+
+use std::{
+    fs,
+    io::{self, Write as _},
+    os::unix::fs::OpenOptionsExt as _,
+    path::Path,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use prost::Message as _;
+use rowen_api::v1::{CatalogUpdate, SyncGatewayResponse};
+use tokio::{
+    task::spawn_blocking,
+    time::{Instant, sleep},
+};
+
+use crate::{shared::Shared, sync::lock, trouble::Trouble};
+
+const FILE: &str = "catalog";
+const MAX_AGE: Duration = Duration::from_secs(24 * 3_600);
+const INTERVAL: Duration = Duration::from_secs(1);
+/// An unchanged catalog is written again after this time, so that the file's age shows the last contact.
+const REFRESH: Duration = Duration::from_secs(600);
+
+/// Saves the catalog whenever it has changed, and never returns.
+pub(crate) async fn keep_saving(shared: Arc<Shared>) {
+    let (mut trouble, mut saved, mut pause) = (Trouble::default(), Instant::now(), INTERVAL);
+    loop {
+        sleep(pause).await;
+        let is_due = saved.elapsed() > REFRESH && shared.has_leader();
+        if !shared.is_unsaved.swap(false, Relaxed) && !is_due {
+            continue;
+        }
+        saved = Instant::now();
+        let own = shared.clone();
+        match spawn_blocking(move || save(&own)).await {
+            Ok(Err(error)) => {
+                shared.is_unsaved.store(true, Relaxed);
+                trouble.warn("save the catalog", error);
+            }
+            _ => trouble.clear(),
+        }
+        // A large catalog is saved less often, so that saving takes a small part of the time.
+        pause = INTERVAL.max(saved.elapsed() * 20).min(REFRESH / 10);
+    }
+}
+
+/// The saved catalog and the number of gateways, unless they are missing or too old.
+pub(crate) fn load(dir: &Path) -> Option<(CatalogUpdate, u32)> {
+    let path = dir.join(FILE);
+    let age = fs::metadata(&path).ok()?.modified().ok()?.elapsed().unwrap_or_default();
+    let bytes = fs::read(path).ok().filter(|_| age < MAX_AGE)?;
+    let mut rest = &bytes[..];
+    let gateways = SyncGatewayResponse::decode_length_delimited(&mut rest).ok()?.gateways;
+    Some((CatalogUpdate::decode_length_delimited(rest).ok()?, gateways))
+}
+
+fn save(shared: &Shared) -> io::Result<()> {
+    let dir = &shared.config.data_dir;
+    if shared.rejection().is_some() {
+        _ = fs::remove_file(dir.join(FILE)); // It may not exist.
+        return Ok(());
+    }
+    let Some(catalog) = shared.catalog().to_update() else { return Ok(()) };
+    let gateways = lock(&shared.ledger).funds.gateways;
+    let mut bytes =
+        SyncGatewayResponse { gateways, ..Default::default() }.encode_length_delimited_to_vec();
+    bytes.extend(catalog.encode_length_delimited_to_vec());
+    let new = dir.join(FILE).with_extension("new");
+    // The catalog contains the keys of the engines.
+    let mut file =
+        fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(&new)?;
+    file.write_all(&bytes)?;
+    file.sync_data()?;
+    fs::rename(new, dir.join(FILE))
+}

@@ -1,0 +1,247 @@
+//! Decides whose request a model serves next while tenants compete for it. This module reads no clock.
+//!
+//! A tenant that is alone may queue requests in the engines. While tenants compete, requests wait at the gateway
+//! instead, and a free slot goes to the tenant that has been served the fewest tokens for its weight.
+
+use std::{
+    collections::{HashMap, VecDeque},
+    sync::Arc,
+};
+
+use tokio::sync::Notify;
+
+/// A tenant counts as a competitor for this long after its last request.
+const ACTIVE_MS: u64 = 10_000;
+/// The most tokens by which a tenant that was idle can lag behind the others.
+const MAX_LAG_TOKENS: f64 = 8_192.0;
+
+/// The instances that a request may use now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Pass {
+    /// Any instance whose queue has room, because no other tenant uses the model.
+    Alone,
+    /// Also an instance whose queue another tenant has filled, because this tenant has less than its share.
+    Owed,
+    /// Only an instance with a free slot.
+    FreeSlot,
+    /// None, because another request is ahead.
+    Wait,
+}
+
+/// A waiting request, which is notified when it may be next.
+pub(crate) type Ticket = Arc<Notify>;
+
+/// The tenants that use one model.
+#[derive(Debug, Default)]
+pub(crate) struct Turns {
+    tenants: HashMap<Arc<str>, Tenant>,
+    /// The slots and the weight of each tenant that is active at other gateways.
+    pub(crate) elsewhere: HashMap<String, (u64, u64)>,
+}
+
+#[derive(Debug, Default)]
+struct Tenant {
+    weight: u64,
+    /// Tokens divided by the weight.
+    served: f64,
+    slots: u64,
+    /// Each request, and whether it can use every instance.
+    waiting: VecDeque<(Ticket, bool)>,
+    seen_ms: u64,
+}
+
+impl Tenant {
+    fn is_busy(&self) -> bool {
+        self.slots > 0 || !self.waiting.is_empty()
+    }
+}
+
+/// A request that asks for its turn.
+pub(crate) struct Claim<'a> {
+    pub(crate) tenant: &'a Arc<str>,
+    pub(crate) weight: u64,
+    pub(crate) slots: u64,
+    pub(crate) ticket: Option<&'a Ticket>,
+    /// The slots of all instances.
+    pub(crate) capacity: u64,
+    /// Whether the engines' queues must stay short even for a tenant that is alone.
+    pub(crate) has_reservations: bool,
+}
+
+impl Turns {
+    pub(crate) fn pass(&mut self, claim: &Claim<'_>, now_ms: u64) -> Pass {
+        let least = self.rivals(claim.tenant).map(|rival| rival.served).reduce(f64::min);
+        let is_new = !self.tenants.contains_key(claim.tenant);
+        let own = self.tenants.entry(claim.tenant.clone()).or_default();
+        (own.weight, own.seen_ms) = (claim.weight.max(1), now_ms);
+        if let Some(least) = least.filter(|_| own.waiting.is_empty()) {
+            own.served = own.served.max(if is_new { least } else { least - MAX_LAG_TOKENS });
+        }
+        let own = &self.tenants[claim.tenant];
+        let is_own = |first: &Ticket| claim.ticket.is_some_and(|own| Arc::ptr_eq(own, first));
+        if own.waiting.front().is_some_and(|(first, _)| !is_own(first)) {
+            return Pass::Wait;
+        }
+        let remote = || self.elsewhere.iter().filter(|(name, _)| **name != **claim.tenant);
+        if self.tenants.len() == 1 && remote().next().is_none() && !claim.has_reservations {
+            return Pass::Alone;
+        }
+        let is_only_remote = |name: &str| !self.tenants.get(name).is_some_and(Tenant::is_busy);
+        let remote = remote().filter(|(name, (slots, _))| *slots > 0 && is_only_remote(name));
+        let weights = own.weight
+            + self.rivals(claim.tenant).map(|rival| rival.weight).sum::<u64>()
+            + remote.map(|(_, (_, weight))| weight).sum::<u64>();
+        let used = own.slots + self.elsewhere.get(&**claim.tenant).map_or(0, |(slots, _)| *slots);
+        let is_behind = least.is_none_or(|least| own.served <= least);
+        let precedes = |rival: &Tenant| {
+            rival.served < own.served && rival.waiting.front().is_some_and(|(_, is_free)| *is_free)
+        };
+        if (used == 0 && claim.slots == 1)
+            || (is_behind && used * weights < claim.capacity * own.weight)
+        {
+            Pass::Owed
+        } else if self.rivals(claim.tenant).any(precedes) {
+            Pass::Wait
+        } else {
+            Pass::FreeSlot
+        }
+    }
+
+    pub(crate) fn has_waiting(&self) -> bool {
+        self.tenants.values().any(|one| !one.waiting.is_empty())
+    }
+
+    /// Adds a request to its tenant's line, unless `most` are waiting there.
+    pub(crate) fn join(
+        &mut self,
+        tenant: &str,
+        uses_any_instance: bool,
+        most: u64,
+    ) -> Option<Ticket> {
+        let waiting = &mut self.tenants.get_mut(tenant)?.waiting;
+        let ticket = ((waiting.len() as u64) < most).then(Ticket::default)?;
+        waiting.push_back((ticket.clone(), uses_any_instance));
+        Some(ticket)
+    }
+
+    pub(crate) fn leave(&mut self, tenant: &str, ticket: &Ticket) {
+        if let Some(own) = self.tenants.get_mut(tenant)
+            && let Some(at) = own.waiting.iter().position(|(one, _)| Arc::ptr_eq(one, ticket))
+        {
+            own.waiting.remove(at);
+        }
+        self.wake();
+    }
+
+    /// Changes the slots that a tenant uses, and the tokens that it has been served.
+    pub(crate) fn record(&mut self, tenant: &str, slots: i64, tokens: i64) {
+        if let Some(own) = self.tenants.get_mut(tenant) {
+            own.slots = own.slots.saturating_add_signed(slots);
+            own.served += tokens as f64 / own.weight as f64;
+        }
+        if slots < 0 {
+            self.wake();
+        }
+    }
+
+    /// Forgets idle tenants, and returns the slots of the others.
+    pub(crate) fn sweep(&mut self, now_ms: u64) -> impl Iterator<Item = (&str, u64)> {
+        self.tenants.retain(|_, one| {
+            if one.is_busy() {
+                one.seen_ms = now_ms;
+            }
+            now_ms < one.seen_ms + ACTIVE_MS
+        });
+        self.wake();
+        self.tenants.iter().map(|(name, one)| (&**name, one.slots))
+    }
+
+    /// The other tenants that have a request in progress or waiting.
+    fn rivals(&self, tenant: &str) -> impl Iterator<Item = &Tenant> {
+        self.tenants
+            .iter()
+            .filter(move |(name, one)| ***name != *tenant && one.is_busy())
+            .map(|(_, one)| one)
+    }
+
+    fn wake(&self) {
+        self.tenants
+            .values()
+            .filter_map(|one| one.waiting.front())
+            .for_each(|(first, _)| first.notify_one());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CAPACITY: u64 = 8;
+
+    /// Each tenant has a weight, the tokens per request, and a backlog without end. Every request takes ten steps in a
+    /// slot. Returns the first tenant's percentage of the tokens.
+    fn share(tenants: [(u64, i64); 2]) -> i64 {
+        let names: [Arc<str>; 2] = ["a".into(), "b".into()];
+        let (mut turns, mut tickets) = (Turns::default(), [None, None]);
+        let (mut engine, mut served) = (VecDeque::<(usize, u64)>::new(), [0; 2]);
+        for now in 0..5_000 {
+            for at in [1, 0, 1, 0] {
+                let claim = Claim {
+                    tenant: &names[at],
+                    weight: tenants[at].0,
+                    slots: 1,
+                    ticket: tickets[at].as_ref(),
+                    capacity: CAPACITY,
+                    has_reservations: false,
+                };
+                let room = match turns.pass(&claim, now) {
+                    Pass::Alone => 8 * CAPACITY,
+                    Pass::Owed => 16 * CAPACITY,
+                    Pass::FreeSlot => CAPACITY,
+                    Pass::Wait => 0,
+                };
+                if (engine.len() as u64) < room {
+                    tickets[at].take().inspect(|ticket| turns.leave(&names[at], ticket));
+                    turns.record(&names[at], 1, tenants[at].1);
+                    engine.push_back((at, 10));
+                }
+                tickets[at] = tickets[at].take().or_else(|| turns.join(&names[at], true, 1));
+            }
+            engine.iter_mut().take(CAPACITY as usize).for_each(|(_, steps)| *steps -= 1);
+            while let Some(&(at, 0)) = engine.front() {
+                engine.pop_front();
+                turns.record(&names[at], -1, 0);
+                served[at] += tenants[at].1;
+            }
+        }
+        served[0] * 100 / (served[0] + served[1])
+    }
+
+    #[test]
+    fn tokens_are_shared_by_weight_whatever_the_size_of_the_requests() {
+        for (tenants, expected) in
+            [([(1, 100), (1, 100)], 50), ([(1, 100), (1, 400)], 50), ([(3, 100), (1, 100)], 75)]
+        {
+            assert!((share(tenants) - expected).abs() <= 2, "{tenants:?}: {}", share(tenants));
+        }
+    }
+
+    #[test]
+    fn a_tenant_at_another_gateway_is_a_competitor() {
+        let (mut turns, tenant) = (Turns::default(), "a".into());
+        let claim = Claim {
+            tenant: &tenant,
+            weight: 1,
+            slots: 1,
+            ticket: None,
+            capacity: CAPACITY,
+            has_reservations: false,
+        };
+        assert_eq!(turns.pass(&claim, 0), Pass::Alone);
+        turns.elsewhere.insert("b".into(), (1, 1));
+        turns.record("a", 3, 0);
+        assert_eq!(turns.pass(&claim, 0), Pass::Owed);
+        turns.record("a", 1, 0);
+        assert_eq!(turns.pass(&claim, 0), Pass::FreeSlot);
+    }
+}

@@ -1,0 +1,145 @@
+//! Reserved throughput: tokens per minute that gateways serve first, for an hourly fee that is billed once a day.
+//!
+//! A reservation does not start instances. It prevents changes that would lower its filler's minimum too far.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Billed, DAY_MS, Fact, micros, tokens::MAX_PER_MINUTE};
+use crate::{
+    Absent, Cluster, Counted, FieldError, FillerSpec, FillerState, Problem, Refusal,
+    cluster::clip,
+    jobs::spec::MAX_VALUE_MICROS,
+    rules::{self, Unit},
+};
+
+const MAX_RESERVATIONS: usize = 4_096;
+
+/// The throughput of one model that one buyer has reserved.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Throughput {
+    /// The buyer.
+    pub tenant: String,
+    /// The model.
+    pub model: String,
+    /// The name of the filler that keeps the instances.
+    pub filler: String,
+    /// How many of the filler's minimum instances the reservation needs.
+    pub instances: u32,
+    /// The number of input and output tokens per minute.
+    pub tokens_per_minute: u64,
+    /// The fee per hour.
+    pub hour_micros: u64,
+    /// The end of the time that billing records cover. Apply sets it, and ignores what a command contains.
+    pub billed_ms: u64,
+}
+
+/// The time for which throughput was reserved at one price.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ThroughputCharge {
+    /// The model.
+    pub model: String,
+    /// The number of tokens per minute.
+    pub tokens_per_minute: u64,
+    /// The fee per hour.
+    pub hour_micros: u64,
+    /// The billed time.
+    pub duration_ms: u64,
+}
+
+impl ThroughputCharge {
+    /// The fee, rounded down.
+    pub(super) fn micros(&self) -> i128 {
+        micros(u128::from(self.duration_ms) * u128::from(self.hour_micros)) as i128
+    }
+}
+
+impl Throughput {
+    /// Whether instances with this spec can serve the reservation.
+    pub fn is_served_by(&self, spec: &FillerSpec) -> bool {
+        spec.serving.serve.as_ref().is_some_and(|serve| {
+            serve.model == self.model && serve.tenant.as_ref().is_none_or(|own| *own == self.tenant)
+        })
+    }
+}
+
+impl Cluster {
+    pub(crate) fn reserve_throughput(&mut self, new: &Throughput) -> Result<(), Refusal> {
+        self.buyer_named(&new.tenant).ok_or_else(|| Absent::Buyer(clip(new.tenant.clone())))?;
+        let is_replaced = |old: &Throughput| old.tenant == new.tenant && old.model == new.model;
+        let others = || self.market.throughput.iter().filter(|old| !is_replaced(old));
+        if new.tokens_per_minute > 0 {
+            rules::range("tokens_per_minute", new.tokens_per_minute, 1, MAX_PER_MINUTE)?;
+            rules::range("instances", new.instances.into(), 1, u32::MAX.into())?;
+            rules::bounds("per_hour", Unit::MicroDollar, new.hour_micros, 0, MAX_VALUE_MICROS)?;
+            if others().count() >= MAX_RESERVATIONS {
+                return Err(Refusal::too_many(Counted::Prices, MAX_RESERVATIONS));
+            }
+            let filler = self.filler_named(&new.filler).filter(|filler| {
+                filler.state == FillerState::Active && new.is_served_by(filler.settings())
+            });
+            let filler = filler.ok_or(FieldError::invalid("filler", Problem::DoesNotServeBuyer))?;
+            // A revision on trial can replace the working one, or be rolled back to it.
+            check_minimum(filler.settings(), &mut others().chain([new]))?;
+            check_minimum(&filler.spec, &mut others().chain([new]))?;
+        } else if others().count() == self.market.throughput.len() {
+            return Err(FieldError::invalid("model", Problem::NoThroughputReserved).into());
+        }
+        let billed_ms = self.meta.now_ms;
+        self.bill_throughput(billed_ms, is_replaced);
+        let all = &mut Arc::make_mut(&mut self.market).throughput;
+        all.retain(|old| !is_replaced(old));
+        all.extend((new.tokens_per_minute > 0).then(|| Throughput { billed_ms, ..new.clone() }));
+        self.derived.market_hash = self.market.hash(self.meta.version);
+        Ok(())
+    }
+
+    /// Checks that a filler with this spec keeps the instances of its reservations.
+    pub(crate) fn check_throughput(&self, spec: &FillerSpec) -> Result<(), FieldError> {
+        check_minimum(spec, &mut self.market.throughput.iter())
+    }
+
+    /// Writes the records of the selected reservations up to `until_ms`. No record spans midnight.
+    pub(crate) fn bill_throughput(&mut self, until_ms: u64, selects: impl Fn(&Throughput) -> bool) {
+        let mut has_changed = false;
+        for at in 0..self.market.throughput.len() {
+            while let one = &self.market.throughput[at]
+                && one.billed_ms < until_ms
+                && selects(one)
+            {
+                let id = self.buyer_named(&one.tenant).expect("buyers are never removed").id;
+                let (from_ms, to_ms) =
+                    (one.billed_ms, until_ms.min((one.billed_ms / DAY_MS + 1) * DAY_MS));
+                let charge = ThroughputCharge {
+                    model: one.model.clone(),
+                    tokens_per_minute: one.tokens_per_minute,
+                    hour_micros: one.hour_micros,
+                    duration_ms: to_ms - from_ms,
+                };
+                let buyer = self.buyers.get_mut(id).expect("looked up above");
+                buyer.owed_micros += charge.micros();
+                buyer.ledger.priced_ms[Billed::Usage as usize] +=
+                    u128::from(charge.duration_ms) * u128::from(charge.hour_micros);
+                self.write_fact(id, None, to_ms, Fact::Throughput(Box::new(charge)));
+                Arc::make_mut(&mut self.market).throughput[at].billed_ms = to_ms;
+                has_changed = true;
+            }
+        }
+        if has_changed {
+            self.derived.market_hash = self.market.hash(self.meta.version);
+        }
+    }
+}
+
+fn check_minimum(
+    spec: &FillerSpec,
+    all: &mut dyn Iterator<Item = &Throughput>,
+) -> Result<(), FieldError> {
+    let own: Vec<&Throughput> = all.filter(|one| one.filler == spec.name).collect();
+    let instances = own.iter().map(|one| u64::from(one.instances)).sum();
+    if u64::from(spec.min_instances) >= instances && own.iter().all(|one| one.is_served_by(spec)) {
+        return Ok(());
+    }
+    Err(FieldError::invalid("instances.min", Problem::ThroughputReserved { instances }))
+}
