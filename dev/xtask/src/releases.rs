@@ -125,6 +125,19 @@ pub(crate) const RELEASES: [Release; 3] = [
                 "], READS_VERSION",
                 "].as_u64() >= Some(READS_VERSION.into()), true",
             ),
+            // The test expected a request to exceed a budget and a credit limit. Requests now reserve their cost.
+            ("cluster/hosting/limits.rs", r#""0.05/day""#, r#""0.40/day""#),
+            ("cluster/hosting/limits.rs", r#""0.05"]"#, r#""0.40"]"#),
+            (
+                "cluster/hosting/limits.rs",
+                r#"ask(&budgeted, "chat").error()"#,
+                r#"ask_until(&budgeted, "chat", 429).error()"#,
+            ),
+            (
+                "cluster/hosting/limits.rs",
+                r#"ask(&first, "chat").error()"#,
+                r#"ask_until(&first, "chat", 429).error()"#,
+            ),
         ],
         reworded: &[],
         // These tests have races, and sometimes fail with 0.3.0 itself. The current suite has corrected versions.

@@ -27,16 +27,18 @@ fn the_gateway_enforces_every_limit() {
         group.ok(&[&["key", "set", name, "--tenant", "acme"], flags].concat());
     };
 
-    // A request costs $0.026, so the second request exhausts $0.05.
-    let budgeted = client("acme", "budgeted", &["--budget", "0.05/day"]);
-    assert_eq!([(); 2].map(|()| ask(&budgeted, "chat").status), [200; 2]);
+    // A request costs $0.026, so $0.40 pays for 15. The gateway refuses sooner, because it reserves
+    // an upper bound on the cost of the prompt.
+    let served = |client| (0..16).take_while(|_| ask(client, "chat").status == 200).count();
+    let budgeted = client("acme", "budgeted", &["--budget", "0.40/day"]);
+    assert!((2..=15).contains(&served(&budgeted)));
     assert_eq!(ask(&budgeted, "chat").error(), "429 budget_exceeded");
     set("budgeted", &["--budget", "1/day"]);
     ask_until(&budgeted, "chat", 200);
 
-    group.ok(&["buyer", "set", "bolt", "--credit", "0.05"]);
+    group.ok(&["buyer", "set", "bolt", "--credit", "0.40"]);
     let (first, second) = (client("bolt", "first", &[]), client("bolt", "second", &[]));
-    assert_eq!([&first, &second].map(|key| ask(key, "chat").status), [200; 2]);
+    assert!((2..=15).contains(&served(&second)));
     assert_eq!(ask(&first, "chat").error(), "429 insufficient_quota");
     group.ok(&["buyer", "paid", "bolt", "10", "--reason", "wire transfer"]);
     ask_until(&first, "chat", 200);
