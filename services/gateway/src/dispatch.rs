@@ -14,15 +14,15 @@ use tokio::time::{Instant, timeout};
 use crate::{
     bill::Bill,
     buffers::Reservation,
-    catalog::Traffic,
+    catalog::{Model, Traffic},
     failure::Failure,
     instance::{Instance, Reply},
-    listings::Listing,
     request::{Request, Target},
-    routing::{self, Candidate, Choice, QUEUE_FACTOR},
+    routing::{self, Choice, Pass, QUEUE_FACTOR},
     shared::Shared,
+    survey::Survey,
     sync::lock,
-    turns::{Claim, Pass, Ticket},
+    turns::{Claim, Ticket},
 };
 
 /// How often a held request looks again, in addition to every change of the catalog.
@@ -54,7 +54,7 @@ pub(crate) struct Call {
     /// How many slots of an instance the request counts as.
     pub(crate) slots: u32,
     /// Covers the request body, which is kept for retries.
-    pub(crate) _memory: Reservation,
+    pub(crate) memory: Reservation,
 }
 
 /// Why no instance was chosen.
@@ -71,6 +71,24 @@ enum Lack {
     /// The model's instances would share a prompt cache between tenants on this route.
     Unsalted,
     Withdrawn,
+}
+
+impl Lack {
+    /// Why a tenant can use no instance of a model, however short the queues are.
+    fn of_instances(survey: &Survey, model: &Model, tenant: &str, now_ms: u64) -> Lack {
+        let fillers =
+            || model.row.fillers.iter().filter(|it| it.tenant.is_empty() || it.tenant == tenant);
+        let starts = fillers().filter_map(|filler| match filler.next_ready_unix_ms {
+            Some(ready_ms) => Some(ready_ms.saturating_sub(now_ms)),
+            None => filler.can_scale_up.then_some(filler.warm_up_ms),
+        });
+        match starts.min() {
+            _ if survey.has_unsalted && !survey.has_allowed => Lack::Unsalted,
+            _ if survey.has_elsewhere && !survey.has_allowed => Lack::Elsewhere,
+            Some(wait_ms) => Lack::Starting(wait_ms),
+            None => Lack::Stopped(fillers().map(|filler| filler.warm_up_ms).min().unwrap_or(0)),
+        }
+    }
 }
 
 impl Call {
@@ -179,55 +197,16 @@ impl Call {
     fn route(&mut self, like: Option<&Instance>) -> Result<Arc<Instance>, Lack> {
         let (key, catalog) = (self.bill.caller.key.clone(), self.shared.catalog());
         let model = catalog.models.get(&self.request.model).ok_or(Lack::Withdrawn)?;
-        let fillers = || {
-            model.row.fillers.iter().filter(|it| it.tenant.is_empty() || it.tenant == key.tenant)
-        };
         let (now_ms, uptime_ms) = (self.shared.unix_ms(), self.shared.uptime_ms());
-        let (mut candidates, mut avoided) = (Vec::new(), Vec::new());
-        let (mut is_probing, mut is_elsewhere, mut is_here) = (false, false, false);
-        let (mut is_unsalted, mut dedicated) = (false, Vec::new());
-        for Listing { tenant, row, instance, .. } in catalog.instances.of_model(&self.request.model)
-        {
-            if !tenant.is_empty() && *tenant != key.tenant {
-                continue;
-            }
-            if !key.sites.is_empty() && !key.sites.contains(&row.site) {
-                is_elsewhere = true;
-                continue;
-            }
-            if !instance.separates_tenants_on(self.request.route) {
-                is_unsalted = true;
-                continue;
-            }
-            is_here = true;
-            if self.failed.contains(&row.id)
-                || like.is_some_and(|it| it.revision != instance.revision)
-            {
-                continue;
-            }
-            if instance.model_names.get().is_none() {
-                is_probing |= !row.is_leaving && !instance.is_unprotected.load(Relaxed);
-                continue;
-            }
-            dedicated.extend(instance.has_one_tenant.then_some(row.id));
-            let is_avoided = instance.avoided_until_ms.load(Relaxed) > uptime_ms;
-            if is_avoided { &mut avoided } else { &mut candidates }.push(Candidate {
-                id: row.id,
-                load: instance.load.load(Relaxed).saturating_add(instance.other_load.load(Relaxed)),
-                concurrency: row.concurrency,
-                is_leaving: row.is_leaving,
-                sigterm_ms: row
-                    .endpoint
-                    .as_ref()
-                    .and_then(|it| it.sigterm_unix_ms.or(it.leaves_unix_ms)),
-            });
-        }
+        let survey = Survey::new(&catalog, &key, &self.request, uptime_ms, |instance| {
+            !self.failed.contains(&instance.id)
+                && like.is_none_or(|it| it.revision == instance.revision)
+        });
         // The bill returns its slots to this value, even if the catalog has another one by then.
         let shared_traffic = self.bill.model.traffic.clone();
         let mut traffic = lock(&shared_traffic);
         let (tenant, slots) = (self.bill.account.tenant.clone(), self.request.size.sequences());
-        let capacity =
-            candidates.iter().chain(&avoided).map(|it| u64::from(it.concurrency.max(1))).sum();
+        let (capacity, is_flex) = (survey.capacity(), self.request.is_flex && like.is_none());
         let claim = Claim {
             tenant: &tenant,
             weight: self.bill.caller.limits().weight.into(),
@@ -238,33 +217,23 @@ impl Call {
         };
         let pass = match traffic.turns.pass(&claim, uptime_ms) {
             Pass::Alone => Pass::Alone,
-            _ if self.request.is_flex && like.is_none() && traffic.turns.has_waiting() => {
-                Pass::Wait
-            }
-            _ if self.request.is_flex && like.is_none() => Pass::FreeSlot,
+            _ if is_flex && traffic.turns.has_waiting() => Pass::Wait,
+            _ if is_flex => Pass::FreeSlot,
             _ if self.bill.is_reserved || self.bill.has_had_turn() => Pass::Owed,
             pass => pass,
         };
-        for candidate in
-            candidates.iter_mut().chain(&mut avoided).filter(|it| !dedicated.contains(&it.id))
-        {
-            candidate.load = load_for(pass, candidate);
-        }
         let request = routing::Request {
             now_ms,
             expected_ms: traffic.times.p95_ms(),
-            is_flex: self.request.is_flex && like.is_none(),
+            is_flex,
+            pass,
             prefix: &self.request.prefix,
             tie_breaker: self.number ^ self.shared.process,
         };
-        let choice = match routing::choose(&candidates, &request, &traffic.prefixes) {
-            Choice::Unavailable => routing::choose(&avoided, &request, &traffic.prefixes),
+        let choice = match routing::choose(&survey.preferred, &request, &traffic.prefixes) {
+            Choice::Unavailable => routing::choose(&survey.avoided, &request, &traffic.prefixes),
             choice => choice,
         };
-        let starts = fillers().filter_map(|filler| match filler.next_ready_unix_ms {
-            Some(ready_ms) => Some(ready_ms.saturating_sub(now_ms)),
-            None => filler.can_scale_up.then_some(filler.warm_up_ms),
-        });
         match choice {
             Choice::Instance(id) => {
                 traffic.prefixes.record(request.prefix, id);
@@ -272,34 +241,23 @@ impl Call {
                     traffic.turns.record(&tenant, slots as i64, tokens as i64);
                 }
                 self.slots = if pass == Pass::Alone { 1 } else { slots.min(capacity) as u32 };
-                Ok(catalog
-                    .instances
-                    .get(id)
-                    .expect("candidates are in the catalog")
-                    .instance
-                    .clone())
+                let listing = catalog.instances.get(id).expect("candidates are in the catalog");
+                Ok(listing.instance.clone())
             }
-            _ if is_probing => Err(Lack::Starting(0)),
+            _ if survey.is_probing => Err(Lack::Starting(0)),
             Choice::Saturated if pass == Pass::Alone || self.request.is_flex => {
                 Err(Lack::Saturated)
             }
             Choice::Saturated => {
                 if self.place.is_none() {
                     let most = capacity * u64::from(QUEUE_FACTOR);
-                    let ticket = traffic
-                        .turns
-                        .join(&tenant, key.sites.is_empty(), most)
-                        .ok_or(Lack::Saturated)?;
+                    let ticket = traffic.turns.join(&tenant, key.sites.is_empty(), most);
+                    let ticket = ticket.ok_or(Lack::Saturated)?;
                     self.place = Some(Place { traffic: shared_traffic.clone(), tenant, ticket });
                 }
                 Err(Lack::Turn)
             }
-            Choice::Unavailable if is_unsalted && !is_here => Err(Lack::Unsalted),
-            Choice::Unavailable if is_elsewhere && !is_here => Err(Lack::Elsewhere),
-            Choice::Unavailable => Err(starts.min().map_or_else(
-                || Lack::Stopped(fillers().map(|filler| filler.warm_up_ms).min().unwrap_or(0)),
-                Lack::Starting,
-            )),
+            Choice::Unavailable => Err(Lack::of_instances(&survey, model, &tenant, now_ms)),
         }
     }
 
@@ -339,18 +297,6 @@ impl Call {
             _ => Failure::new(503, code, message),
         };
         failure.retry_after(Duration::from_millis(wait_ms))
-    }
-}
-
-/// The load that makes routing accept an instance exactly if `pass` allows it.
-fn load_for(pass: Pass, candidate: &Candidate) -> u32 {
-    let slots = candidate.concurrency.max(1);
-    match pass {
-        Pass::Wait => u32::MAX,
-        _ if candidate.load < slots => candidate.load,
-        Pass::Alone => candidate.load,
-        Pass::Owed => slots + (candidate.load - slots) / 2,
-        Pass::FreeSlot => u32::MAX,
     }
 }
 

@@ -180,7 +180,7 @@ async fn attempt(call: &Call, instance: &Arc<Instance>) -> io::Result<Attempt> {
         };
         return Ok(Attempt::Stream(Box::new((source, transcript, first))));
     }
-    let mut memory = call.shared.buffers.reserve();
+    let mut memory = call.memory.another();
     let (mut body, mut usage) = (reply.read_all(&mut memory).await?, None);
     if status.is_success() {
         let request = call.request.clone();

@@ -51,7 +51,7 @@ impl Gateway {
         Box::pin(Gateway::open(config))
     }
 
-    async fn open(config: Config) -> Result<Gateway, StartError> {
+    async fn open(mut config: Config) -> Result<Gateway, StartError> {
         let connector = Connector::open(config.cluster.tls.as_deref())
             .map_err(|error| StartError::Credentials(format!("{error:#}")))?;
         let https = config.https.clone().map(Https::open).transpose()?;
@@ -60,6 +60,7 @@ impl Gateway {
         let url = format!("{}://{address}", if https.is_some() { "https" } else { "http" });
         let paths = Paths { api: true, metrics: config.metrics_listen.is_none() };
         let max_connections = allowed_connections(config.max_connections);
+        config.max_connections = max_connections;
         let mut listeners = vec![Listener { socket, https, paths, max_connections }];
         if let Some(address) = &config.metrics_listen {
             let (socket, paths) = (listen(address).await?.0, Paths { api: false, metrics: true });

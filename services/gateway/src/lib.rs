@@ -48,6 +48,7 @@ mod size;
 mod source;
 mod spool;
 mod strangers;
+mod survey;
 mod sync;
 mod trace;
 mod transcript;

@@ -92,6 +92,10 @@ pub(crate) async fn handle(
     let answer = result.unwrap_or_else(|failure| {
         let is_known = activity.is_authenticated.load(Relaxed);
         upload::discard(body, Duration::from_secs(if is_known { 10 } else { 1 }));
+        // A client with a backlog would otherwise keep the connections that other clients need.
+        if matches!(failure.status, 429 | 503 | 529) && shared.is_crowded() {
+            headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
+        }
         reject(&failure, is_anthropic, &mut headers)
     });
     let (status, content_type, body) = match answer {
@@ -140,7 +144,7 @@ impl Exchange<'_> {
             let message = "compressed request bodies are not supported; remove Content-Encoding";
             return Err(Failure::new(415, "unsupported_encoding", message));
         }
-        let (body, memory) = upload::read(self.shared, &mut self.body).await?;
+        let (body, memory) = upload::read(self.shared, &caller.key.tenant, &mut self.body).await?;
         let seed = xxh3_64(caller.tenant.cache_salt.as_bytes());
         let hosts = self.shared.config.media_hosts.clone();
         let request =
@@ -159,7 +163,7 @@ impl Exchange<'_> {
             bill,
             failed,
             attempts,
-            _memory: memory,
+            memory,
         })
         .await
     }

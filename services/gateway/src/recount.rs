@@ -97,7 +97,7 @@ async fn count_prompts(call: &Call, instance: &Arc<Instance>) -> io::Result<u64>
             Some(transcript.usage)
         }
         200 => {
-            let answer = reply.read_all(&mut call.shared.buffers.reserve()).await?;
+            let answer = reply.read_all(&mut call.memory.another()).await?;
             process(answer.len(), move || Usage::of(&serde_json::from_slice(&answer).ok()?, route))
                 .await
         }
@@ -112,7 +112,7 @@ async fn tokenize(call: &Call, instance: &Arc<Instance>, text: &str) -> io::Resu
     let field = if instance.engine == Engine::LlamaCpp { "content" } else { "prompt" };
     let body = format!(r#"{{"model":{model},"add_special_tokens":false,"{field}":"{text}"}}"#);
     let mut reply = call.post(instance, "/tokenize", &[body.into()]).await?;
-    let answer = reply.read_all(&mut call.shared.buffers.reserve()).await?;
+    let answer = reply.read_all(&mut call.memory.another()).await?;
     let count = move || {
         let answer: Object<'_> = serde_json::from_slice(&answer).ok()?;
         answer

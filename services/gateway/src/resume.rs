@@ -67,7 +67,7 @@ async fn tokenize(
         if !reply.status.is_success() {
             return Err(io::Error::other(format!("{path} returned {}", reply.status)));
         }
-        let answer = reply.read_all(&mut call.shared.buffers.reserve()).await?;
+        let answer = reply.read_all(&mut call.memory.another()).await?;
         member(answer.into(), field).await
     };
     let prompt = match call.request.route {

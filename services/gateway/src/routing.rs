@@ -30,6 +30,22 @@ pub struct Candidate {
     pub is_leaving: bool,
     /// When the instance receives SIGTERM, if that is scheduled.
     pub sigterm_ms: Option<u64>,
+    /// Whether only the request's tenant uses the instance.
+    pub has_one_tenant: bool,
+}
+
+/// Which of the instances that tenants share a request may use now.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Pass {
+    /// Any instance whose queue has room, because no other tenant uses the model.
+    #[default]
+    Alone,
+    /// Also an instance whose queue another tenant has filled, because this tenant has less than its share.
+    Owed,
+    /// Only an instance with a free slot.
+    FreeSlot,
+    /// None, because another request is ahead.
+    Wait,
 }
 
 /// The properties of a request that affect routing.
@@ -41,6 +57,8 @@ pub struct Request<'a> {
     pub expected_ms: u64,
     /// Whether the request is in the flex tier, which never queues.
     pub is_flex: bool,
+    /// The result of fair queuing.
+    pub pass: Pass,
     /// The result of [`prefix_hashes`].
     pub prefix: &'a [u64],
     /// Decides between equal instances. It should differ between requests.
@@ -68,9 +86,15 @@ pub fn choose(candidates: &[Candidate], request: &Request<'_>, cache: &PrefixCac
     if usable.peek().is_none() {
         return Choice::Unavailable;
     }
-    let factor = if request.is_flex { 1 } else { QUEUE_FACTOR };
+    let factor = |it: &Candidate| match if it.has_one_tenant { Pass::Alone } else { request.pass } {
+        Pass::Wait => 0,
+        _ if request.is_flex => 1,
+        Pass::FreeSlot => 1,
+        Pass::Alone => QUEUE_FACTOR,
+        Pass::Owed => 2 * QUEUE_FACTOR,
+    };
     usable
-        .filter(|it| it.load < it.concurrency.max(1).saturating_mul(factor))
+        .filter(|it| it.load < it.concurrency.max(1).saturating_mul(factor(it)))
         .max_by_key(|it| {
             let load = i64::from(it.load) * 1_000 / i64::from(it.concurrency.max(1));
             let score = cache.score(request.prefix, it.id) - load;
@@ -181,6 +205,20 @@ mod tests {
         check(4, true, Choice::Saturated);
         check(31, false, Choice::Instance(1));
         check(32, false, Choice::Saturated);
+    }
+
+    #[test]
+    fn fair_queuing_applies_only_to_shared_instances() {
+        let first_refused = |pass, has_one_tenant| {
+            let request = Request { pass, ..Request::default() };
+            (0..).find(|load| {
+                let candidate = Candidate { has_one_tenant, ..instance(1, *load) };
+                choose(&[candidate], &request, &PrefixCache::default()) == Choice::Saturated
+            })
+        };
+        let passes = [Pass::Wait, Pass::FreeSlot, Pass::Alone, Pass::Owed];
+        assert_eq!(passes.map(|pass| first_refused(pass, false)), [0, 4, 32, 64].map(Some));
+        assert_eq!(passes.map(|pass| first_refused(pass, true)), [Some(32); 4]);
     }
 
     #[test]

@@ -31,7 +31,7 @@ const LEADER_TIMEOUT_MS: u64 = 1_000;
 pub(crate) struct Shared {
     pub(crate) config: Config,
     pub(crate) metrics: Metrics,
-    pub(crate) buffers: Arc<Buffers>,
+    pub(crate) buffers: Buffers,
     pub(crate) in_use: InUse,
     pub(crate) limits: Mutex<Limits>,
     pub(crate) ledger: Mutex<Ledger>,
@@ -106,6 +106,11 @@ impl Shared {
             self.instances_changed.notify_waiters();
         }
         new
+    }
+
+    /// Whether more than half of the allowed connections are open.
+    pub(crate) fn is_crowded(&self) -> bool {
+        self.metrics.connections.get() as usize > self.config.max_connections / 2
     }
 
     /// A clock that never jumps.

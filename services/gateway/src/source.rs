@@ -26,7 +26,7 @@ pub(crate) struct Source {
 
 impl Source {
     pub(crate) fn new(call: &Call, instance: Arc<Instance>, reply: Reply) -> Source {
-        let memory = call.shared.buffers.reserve();
+        let memory = call.memory.another();
         Source { instance, reply, splitter: Splitter::default(), memory, step: Step::More }
     }
 

@@ -10,23 +10,12 @@ use std::{
 
 use tokio::sync::Notify;
 
+use crate::routing::Pass;
+
 /// A tenant counts as a competitor for this long after its last request.
 const ACTIVE_MS: u64 = 10_000;
 /// The most tokens by which a tenant that was idle can lag behind the others.
 const MAX_LAG_TOKENS: f64 = 8_192.0;
-
-/// The instances that a request may use now.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Pass {
-    /// Any instance whose queue has room, because no other tenant uses the model.
-    Alone,
-    /// Also an instance whose queue another tenant has filled, because this tenant has less than its share.
-    Owed,
-    /// Only an instance with a free slot.
-    FreeSlot,
-    /// None, because another request is ahead.
-    Wait,
-}
 
 /// A waiting request, which is notified when it may be next.
 pub(crate) type Ticket = Arc<Notify>;

@@ -16,9 +16,10 @@ use crate::{
 /// Reads the whole body. The reservation covers it.
 pub(crate) async fn read(
     shared: &Shared,
+    tenant: &str,
     body: &mut Incoming,
 ) -> Result<(Bytes, Reservation), Failure> {
-    let (limit, mut memory) = (shared.config.max_body_bytes, shared.buffers.reserve());
+    let (limit, mut memory) = (shared.config.max_body_bytes, shared.buffers.reserve(tenant));
     let mut reserve = |bytes: usize| {
         if bytes > limit {
             let message = format!("the request body is larger than {limit} bytes; send less input");

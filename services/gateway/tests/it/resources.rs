@@ -79,6 +79,16 @@ async fn connections_above_the_limit_are_refused() {
 }
 
 #[tokio::test]
+async fn an_overloaded_client_loses_its_connection_while_connections_are_scarce() {
+    let rig = Rig::with("vllm", |it| (it.max_connections, it.max_buffered_bytes) = (4, 1)).await;
+    let (_first, _second, mut third) = tokio::join!(rig.connect(), rig.connect(), rig.connect());
+    third.write_all((head("content-length: 2") + "{}").as_bytes()).await.unwrap();
+    let mut response = String::new();
+    third.read_to_string(&mut response).await.unwrap();
+    assert!(response.starts_with("HTTP/1.1 529") && response.contains("connection: close"));
+}
+
+#[tokio::test]
 async fn shutdown_lets_streams_finish() {
     let mut rig = Rig::start().await;
     let response =

@@ -147,7 +147,14 @@ impl Traffic {
         for (id, sigterm_ms) in instances {
             let queue = earlier.remove(&id).unwrap_or_default();
             let (load, is_leaving) = (queue.len() as u32, sigterm_ms.is_some());
-            candidates.push(Candidate { id, load, concurrency: SLOTS, is_leaving, sigterm_ms });
+            candidates.push(Candidate {
+                id,
+                load,
+                concurrency: SLOTS,
+                is_leaving,
+                sigterm_ms,
+                has_one_tenant: false,
+            });
             self.by_instance.insert(id, queue);
         }
         // The gateway retries the requests of instances that have stopped.
