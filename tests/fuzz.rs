@@ -39,6 +39,7 @@ targets! {
     agent_links "../services/agent/fuzz/fuzz_targets/links.rs"
     gateway_events "../services/gateway/fuzz/fuzz_targets/events.rs"
     gateway_json "../services/gateway/fuzz/fuzz_targets/json.rs"
+    gateway_request "../services/gateway/fuzz/fuzz_targets/request.rs"
     lab_faults "../dev/lab/fuzz/fuzz_targets/faults.rs"
     lab_sacct "../dev/lab/fuzz/fuzz_targets/sacct.rs"
     raft_codec "../raft/fuzz/fuzz_targets/codec.rs"
