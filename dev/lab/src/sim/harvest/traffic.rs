@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use rowen_gateway::routing::{Candidate, Choice, PrefixCache, Request, choose};
+use rowen_gateway::routing::{Candidate, Choice, Pass, PrefixCache, Request, choose};
 use rowen_state::{Autoscale, Autoscaler, Engine, FillerSpec, Hosting, Probe, Resources, Serve};
 
 use super::demand::Demand;
@@ -184,6 +184,7 @@ impl Traffic {
                 now_ms: 0,
                 expected_ms: MINUTE_MS,
                 is_flex: false,
+                pass: Pass::Alone,
                 prefix: &[],
                 tie_breaker,
             };
