@@ -48,7 +48,7 @@ pub(crate) struct Traffic {
     pub(crate) times: AnswerTimes,
     pub(crate) turns: Turns,
     /// The demand of each tenant that has its own filler, and under the empty name that of all other tenants.
-    pub(crate) demand: HashMap<Arc<str>, Demand>,
+    pub(crate) demand: BTreeMap<Arc<str>, Demand>,
     /// The response times since the last exchange with the leader. See `ModelDemand::latencies`.
     pub(crate) latencies: [u32; rowen_api::LATENCY_BUCKETS],
 }

@@ -37,6 +37,8 @@ pub struct Config {
     pub media_hosts: Arc<[String]>,
     /// A stream that has been silent for between once and twice this time receives a comment.
     pub keep_alive: Duration,
+    /// How long the events of a fast stream may wait, so that they can be written together.
+    pub flush_interval: Duration,
     /// The number of threads that serve clients.
     pub threads: usize,
 }
@@ -61,6 +63,7 @@ impl Config {
             cors_origins: Vec::new(),
             media_hosts: Arc::default(),
             keep_alive: Duration::from_secs(15),
+            flush_interval: Duration::from_millis(20),
             threads: std::thread::available_parallelism().map_or(1, NonZeroUsize::get).min(8),
         }
     }

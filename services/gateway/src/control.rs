@@ -3,7 +3,7 @@
 //! Requests never wait for the control plane. While it is unreachable, they use the last catalog and the last shares.
 
 use std::{
-    collections::HashMap,
+    collections::BTreeMap,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
@@ -214,7 +214,7 @@ fn holdings(shared: &Shared) -> Vec<Holding> {
 
 fn set_other_holdings(shared: &Shared, response: &SyncGatewayResponse) {
     let catalog = shared.catalog();
-    let mut by_model: HashMap<&str, HashMap<String, (u64, u64)>> = HashMap::new();
+    let mut by_model: BTreeMap<&str, BTreeMap<String, (u64, u64)>> = BTreeMap::new();
     for row in response.other_holdings.iter().filter(|row| !row.model.is_empty()) {
         let weight =
             catalog.tenants.get(&row.tenant).and_then(|it| it.limits).map_or(1, |it| it.weight);

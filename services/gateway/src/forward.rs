@@ -14,7 +14,7 @@ use crate::{
     dispatch::{ANSWER_TIMEOUT, Call, MAX_ATTEMPTS},
     failure::Failure,
     instance::Instance,
-    json::Object,
+    json::{self, Object},
     keep_alive,
     recount::{self, Missing},
     relay::Relay,
@@ -77,7 +77,7 @@ pub(crate) async fn forward(call: Call) -> Result<Answer, Failure> {
             }
             Ok(Attempt::Whole(answer, usage)) => {
                 if let Some(usage) = usage {
-                    if usage.prompt == 0 {
+                    if usage.prompt == 0 || call.request.size.lacks_total_on(instance.engine) {
                         call.bill.fallback = upper_bound(&call.request, &instance, &answer, usage);
                     }
                     call.bill.deliver(usage);
@@ -126,13 +126,18 @@ fn is_overdue(call: &Call, started: Instant) -> bool {
     !call.request.is_stream && started.elapsed() >= ANSWER_TIMEOUT
 }
 
-/// The most tokens of an answer that has no prompt count.
+/// The most tokens of an answer that has no prompt count, or only the counts of its first choice.
 fn upper_bound(request: &Request, instance: &Instance, answer: &Answer, reported: Usage) -> Usage {
     let (size, context) = (request.size, instance.context_tokens.get().copied());
     let bytes = if let Answer::Whole { body, .. } = answer { body.len() as u64 } else { 0 };
     let output = bytes.min(size.output_bound(instance.engine, context) * size.sequences());
-    let output = if reported.output > 0 { reported.output } else { output };
-    Usage { prompt: size.prompt_bound(context), cached: None, output }
+    let has_output = reported.output > 0 && !size.lacks_total_on(instance.engine);
+    let has_prompt = reported.prompt > 0 && size.prompts == 1;
+    Usage {
+        prompt: if has_prompt { reported.prompt } else { size.prompt_bound(context) },
+        cached: None,
+        output: if has_output { reported.output } else { output },
+    }
 }
 
 /// The client's request, with a lower output limit if the reserved funds do not cover its own.
@@ -199,10 +204,10 @@ async fn attempt(call: &Call, instance: &Arc<Instance>) -> io::Result<Attempt> {
 
 /// Checks that an answer is complete. Returns the client's version of it, and the usage to bill.
 fn inspect(body: &[u8], request: &Request) -> io::Result<(Vec<u8>, Option<Usage>)> {
-    let text = String::from_utf8_lossy(body);
+    let text = json::decode_utf8(body);
     let mut answer =
         Object::parse(&text).map_err(|_| io::Error::other("the response is not JSON"))?;
-    if answer.decode::<Vec<Object>>("choices").is_some_and(|it| it.iter().any(is_aborted)) {
+    if answer.objects("choices").iter().any(is_aborted) {
         return Err(io::Error::other("the engine abandoned the answer"));
     }
     let is_billed = request.route != Route::CountTokens;

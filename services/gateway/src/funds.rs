@@ -4,7 +4,7 @@
 //! not hold. A gateway learns of the others' holdings within half a second, and its own share is renewed at most once in
 //! that time, by a usage report. Even then, the shares of all gateways add up to no more than the whole amount.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc};
 
 use rowen_api::v1::{Holding, SyncGatewayResponse};
 
@@ -13,7 +13,7 @@ const PICOS_PER_MICRO: u128 = 1_000_000;
 const FEWER_GATEWAYS_MS: u64 = 3_000;
 
 /// The owner of a budget or of a credit.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Payer {
     Key(u64),
     Tenant(Arc<str>),
@@ -22,9 +22,9 @@ pub(crate) enum Payer {
 /// The holdings of this gateway and of the others. Amounts are in trillionths of a dollar.
 #[derive(Debug, Default)]
 pub(crate) struct Funds {
-    own: HashMap<Payer, Held>,
+    own: BTreeMap<Payer, Held>,
     /// The amount and the requests that the other gateways hold.
-    others: HashMap<Payer, (u128, u64)>,
+    others: BTreeMap<Payer, (u128, u64)>,
     pub(crate) gateways: u32,
     fewer_since_ms: Option<u64>,
 }

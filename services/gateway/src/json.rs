@@ -58,6 +58,14 @@ impl<'a> Object<'a> {
         Object::parse(self.get(key)?).ok()
     }
 
+    /// The objects of a list that has not been replaced. Unlike a decoded value, they do not borrow this object.
+    pub(crate) fn objects(&self, key: &str) -> Vec<Object<'a>> {
+        match self.members.iter().find(|member| member.0 == key) {
+            Some((_, Cow::Borrowed(text))) => serde_json::from_str(text).unwrap_or_default(),
+            _ => Vec::new(),
+        }
+    }
+
     /// Replaces or appends a member. `value` must be JSON text.
     pub fn set(&mut self, key: &'a str, value: impl Into<Cow<'a, str>>) {
         match self.members.iter_mut().find(|member| member.0 == key) {
@@ -100,6 +108,22 @@ impl<'a> Object<'a> {
         self.write(|piece| text.push_str(piece));
         text
     }
+}
+
+/// The JSON text of a list of objects, which is at most `bytes` long in the usual case.
+pub(crate) fn list(objects: &[Object<'_>], bytes: usize) -> String {
+    let mut text = String::with_capacity(bytes);
+    text.push('[');
+    for (index, object) in objects.iter().enumerate() {
+        text.push_str(if index > 0 { "," } else { "" });
+        object.write(|piece| text.push_str(piece));
+    }
+    text + "]"
+}
+
+/// Replaces invalid UTF-8. The strict check is much faster than the lossy one, so it comes first.
+pub(crate) fn decode_utf8(bytes: &[u8]) -> Cow<'_, str> {
+    str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes), Cow::from)
 }
 
 /// Encodes a string as JSON.

@@ -1,6 +1,6 @@
 //! Adds comments to a silent stream, because load balancers commonly close a connection after 60 idle seconds.
 
-use std::{pin::Pin, task::Poll, time::Duration};
+use std::{task::Poll, time::Duration};
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _, stream::poll_fn};
@@ -11,7 +11,7 @@ pub(crate) const COMMENT: &str = ": keep-alive\n\n";
 
 /// Adds a comment for each `interval` in which `events` yields nothing. Each item must end with a whole event.
 pub(crate) fn with_comments(
-    mut events: Pin<Box<impl Stream<Item = Bytes>>>,
+    mut events: impl Stream<Item = Bytes> + Unpin,
     interval: Duration,
 ) -> impl Stream<Item = Bytes> {
     // The timer runs at a fixed rate, because setting it for every event is slow.

@@ -3,7 +3,7 @@
 //! Use enters the next report as it is delivered, and counts against budgets until the log has applied that report.
 
 use std::{
-    collections::{HashMap, VecDeque},
+    collections::{BTreeMap, VecDeque},
     sync::Arc,
 };
 
@@ -17,7 +17,7 @@ pub(crate) const REPORT_LINES: usize = 10_000;
 const DAY_MS: u64 = 86_400_000;
 
 /// Identifies a line of a report.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Account {
     pub(crate) key: u64,
     pub(crate) tenant: Arc<str>,
@@ -36,7 +36,7 @@ impl Account {
 /// Use that has not been applied. Amounts are in trillionths of a dollar.
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
-    open: HashMap<Account, (TokenCounts, u128)>,
+    open: BTreeMap<Account, (TokenCounts, u128)>,
     /// The report number and the amount of each line that has been reported.
     reported: VecDeque<(u64, Account, u128)>,
     pub(crate) funds: Funds,
@@ -74,7 +74,7 @@ impl Ledger {
 
     /// Removes and returns the lines of the report with this number.
     pub(crate) fn cut(&mut self, number: u64) -> Vec<TokenUse> {
-        let lines = self.open.extract_if(|_, _| true).take(REPORT_LINES);
+        let lines = std::iter::from_fn(|| self.open.pop_first()).take(REPORT_LINES);
         let lines = lines.map(|(account, (counts, picos))| {
             let (tenant, model) = (account.tenant.to_string(), account.model.to_string());
             let (key, is_flex, priced_unix_ms) = (account.key, account.is_flex, account.priced_ms);

@@ -7,6 +7,7 @@
 //! `relay`. `control` and `reports` talk to the control plane in the background.
 
 pub mod json;
+pub mod preview;
 pub mod routing;
 pub mod sse;
 
@@ -34,6 +35,7 @@ mod media;
 mod meter;
 mod metrics;
 mod outage;
+mod pace;
 mod pages;
 mod proxy;
 mod recount;

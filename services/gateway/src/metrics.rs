@@ -1,5 +1,7 @@
 //! The gateway's Prometheus metrics. No label contains a client's text: model names come from the catalog.
 
+use std::borrow::Cow;
+
 use prometheus_client::{
     encoding::text,
     metrics::{
@@ -11,11 +13,13 @@ use prometheus_client::{
     registry::{Metric, Registry},
 };
 
+type RequestLabels = ([(&'static str, Cow<'static, str>); 2], [(&'static str, u16); 1]);
+
 /// The metrics that are not specific to a model.
 #[derive(Debug)]
 pub(crate) struct Metrics {
     registry: Registry,
-    requests: Family<[(&'static str, String); 3], Counter>,
+    requests: Family<RequestLabels, Counter>,
     tokens: Family<[(&'static str, String); 2], Counter>,
     pub(crate) response_seconds: Histogram,
     pub(crate) retries: Counter,
@@ -76,9 +80,9 @@ impl Metrics {
         }
     }
 
-    pub(crate) fn count_request(&self, model: &str, route: &str, status: u16) {
+    pub(crate) fn count_request(&self, model: &str, route: &'static str, status: u16) {
         let labels =
-            [("model", escape(model)), ("route", route.into()), ("code", status.to_string())];
+            ([("model", escape(model).into()), ("route", route.into())], [("code", status)]);
         self.requests.get_or_create(&labels).inc();
     }
 

@@ -17,11 +17,12 @@ use crate::{
     admission::{Caller, authenticate},
     bill::Bill,
     buffers::process,
+    config::Config,
     cors,
     dispatch::Call,
     failure::{Failure, excerpt},
     forward::{Answer, forward},
-    keep_alive, pages,
+    keep_alive, pace, pages,
     relay::Relay,
     request::Request,
     route::Route,
@@ -109,7 +110,7 @@ pub(crate) async fn handle(
             (
                 StatusCode::OK,
                 Some(events),
-                Either::Right(stream(relay, activity.clone(), shared.config.keep_alive)),
+                Either::Right(stream(relay, activity.clone(), &shared.config)),
             )
         }
     };
@@ -262,15 +263,16 @@ impl Drop for Ending {
 fn stream(
     relay: Box<Relay>,
     activity: Arc<Activity>,
-    interval: Duration,
+    config: &Config,
 ) -> UnsyncBoxBody<Bytes, Infallible> {
     let relay = Ending(Some(relay));
     let frames = futures::stream::unfold((relay, activity), |(mut relay, activity)| async move {
         let work = activity.work();
         let bytes = relay.0.as_mut()?.next().await?;
         drop(work);
-        Some((bytes, (relay, activity)))
+        Some(((bytes, relay.0.as_ref()?.has_output()), (relay, activity)))
     });
-    let frames = keep_alive::with_comments(Box::pin(frames), interval);
+    let frames = pace::combined(Box::pin(frames), config.flush_interval);
+    let frames = keep_alive::with_comments(frames, config.keep_alive);
     StreamBody::new(futures::StreamExt::map(frames, |bytes| Ok(Frame::data(bytes)))).boxed_unsync()
 }

@@ -1,7 +1,7 @@
 //! Settles the bill of a request that ended before its engine reported all counts.
 //!
-//! The prompts are counted by sending the request again with an output limit of one token, which is exact on every route
-//! and engine. Output that has no running count is tokenized. If no engine answers, a client that left early pays an
+//! The prompts are counted by sending the request again with an output limit of one token, which is exact on every route.
+//! Output that has no running count is tokenized. If no engine answers, a client that left early pays an
 //! upper bound.
 
 use std::{io, sync::Arc, time::Duration};
@@ -37,16 +37,18 @@ pub(crate) struct Missing {
 }
 
 /// Obtains the missing counts in the background, and then drops the bill.
-pub(crate) fn settle(mut call: Call, missing: Missing) {
+pub(crate) fn settle(mut call: Call, mut missing: Missing) {
     if call.request.route == Route::CountTokens || (missing.has_prompt && missing.text.is_empty()) {
         return;
     }
     let mut bound = Usage::default();
+    let (engine, context) = call.shared.catalog().engine_of(&call.request.model);
     if !call.bill.is_over {
-        let context = call.shared.catalog().engine_of(&call.request.model).1;
         bound.prompt = if missing.has_prompt { 0 } else { call.request.size.prompt_bound(context) };
         bound.output = if missing.text.is_empty() { 0 } else { missing.output_bound };
     }
+    // The bound stands if another request would count only the first of several prompts.
+    missing.has_prompt |= call.request.size.prompts > 1 && call.request.size.lacks_total_on(engine);
     if let Ok(runtime) = Handle::try_current() {
         runtime.spawn(async move {
             _ = timeout(TIMEOUT, Box::pin(recount(&mut call, missing, &mut bound))).await;

@@ -97,6 +97,10 @@ impl Relay {
         Some(out.into())
     }
 
+    pub(crate) fn has_output(&self) -> bool {
+        self.transcript.usage.output > 0
+    }
+
     /// Closes the engine's connection and settles the bill.
     pub(crate) fn end(self) {
         let Relay { source, mut call, mut transcript, first, delivered_bytes, is_cut_off, .. } =
@@ -116,7 +120,7 @@ impl Relay {
         let output_bound = transcript.upper_bound().output;
         let missing =
             Missing { has_prompt: transcript.has_prompt, text: transcript.uncounted, output_bound };
-        if has_left || transcript.usage.output > 0 {
+        if has_left || transcript.usage.output > 0 || !missing.text.is_empty() {
             recount::settle(call, missing);
         }
     }

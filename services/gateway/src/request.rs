@@ -9,7 +9,7 @@ use crate::{
     media,
     route::{Engine, Route},
     routing::prefix_hashes,
-    size::{OUTPUT_LIMITS, Size},
+    size::{self, CHOICE_COUNTS, OUTPUT_LIMITS, Size},
 };
 
 /// The fields that only the gateway may set. They select an engine's cache, slot, priority, adapter or peers, can
@@ -132,6 +132,10 @@ impl Request {
             Some(_) => return Err(Failure::invalid("stream", "stream must be true or false")),
         };
         let is_flex = is_flex(&fields)?;
+        // These APIs have no choices, but llama.cpp would mix several answers into one response.
+        if !route.has_choices() {
+            fields.remove(&CHOICE_COUNTS);
+        }
         let options = fields.object("stream_options").unwrap_or_default();
         let wants_usage = options.is_set("include_usage");
         let size = Size::read(route, &fields, body.len())?;
@@ -161,6 +165,7 @@ impl Request {
                 fields.set(field, changed);
             }
         }
+        size.normalize(&mut fields);
         fields.remove(RESERVED);
         fields.remove(&["model"]);
         if request.stream_options.is_some() {
@@ -201,10 +206,10 @@ impl Request {
             if is_traced {
                 own.set("n_probs", "1");
             }
-        } else {
+        } else if target.engine == Engine::Vllm || self.route.generates() {
             let salt = quote(target.cache_salt);
-            // Earlier versions of SGLang separate caches only by this field.
-            if target.engine == Engine::Sglang {
+            // Earlier versions of SGLang separate caches only by this field, which its Messages API does not have.
+            if target.engine == Engine::Sglang && self.route != Route::Messages {
                 own.set("extra_key", salt.clone());
             }
             own.set("cache_salt", salt);
@@ -234,8 +239,9 @@ pub(crate) fn with_limit(
     if route.generates() {
         fields.remove(&OUTPUT_LIMITS);
         // Engines reject a minimum above the limit.
-        if fields.decode::<u64>("min_tokens") > Some(tokens) {
-            fields.set("min_tokens", tokens.to_string());
+        if let Some(json) = fields.get("min_tokens") {
+            let least = size::integer("min_tokens", json).unwrap_or(0).max(0) as u64;
+            fields.set("min_tokens", least.min(tokens).to_string());
         }
         fields.set(
             if route == Route::Responses { "max_output_tokens" } else { "max_tokens" },
@@ -319,4 +325,18 @@ fn prefix(fields: &Object<'_>, route: Route, seed: u64) -> Vec<u64> {
         }
     }
     hashes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_minimum_in_any_form_is_lowered_with_the_limit() {
+        for (minimum, expected) in [("9", 5), ("9.0", 5), ("\"9\"", 5), ("2", 2), ("\"1_0\"", 0)] {
+            let body = format!(r#"{{"min_tokens":{minimum}}}"#);
+            let lowered = with_limit(&[body.into()], Route::Chat, 5, &[]).unwrap();
+            assert_eq!(lowered, format!(r#"{{"min_tokens":{expected},"max_tokens":5}}"#));
+        }
+    }
 }

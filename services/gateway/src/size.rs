@@ -9,6 +9,8 @@ use crate::{
 /// The names of the output limit. Each engine ignores some of them.
 pub(crate) const OUTPUT_LIMITS: [&str; 4] =
     ["n_predict", "max_completion_tokens", "max_tokens", "max_output_tokens"];
+/// The names of the number of choices. Only llama.cpp knows the second.
+pub(crate) const CHOICE_COUNTS: [&str; 2] = ["n", "n_cmpl"];
 /// The output limit of a completion that has none, in vLLM and SGLang.
 const DEFAULT_COMPLETION_TOKENS: i64 = 16;
 /// The context length that is assumed if an engine reports none.
@@ -39,7 +41,7 @@ impl Size {
         body_bytes: usize,
     ) -> Result<Size, Failure> {
         let (mut n, mut limits) = ([None; 2], [None; 4]);
-        let keys = ["n", "n_cmpl"].into_iter().chain(OUTPUT_LIMITS);
+        let keys = CHOICE_COUNTS.into_iter().chain(OUTPUT_LIMITS);
         for (value, key) in n.iter_mut().chain(&mut limits).zip(keys) {
             *value = fields.get(key).map(|json| integer(key, json)).transpose()?;
         }
@@ -51,6 +53,24 @@ impl Size {
             fields.get(route.prompt_field()).filter(|_| is_batch).map_or(1, count_prompts);
         let embeds = fields.get("prompt_embeds").filter(|_| is_batch).map_or(0, count_prompts);
         Ok(Size { route, body_bytes: body_bytes as u64, prompts: prompts + embeds, n, limits })
+    }
+
+    /// Replaces numbers such as "50" with the integers that were read. llama.cpp ignores a limit that is a string.
+    pub(crate) fn normalize(&self, fields: &mut Object<'_>) {
+        let keys = CHOICE_COUNTS.into_iter().chain(OUTPUT_LIMITS);
+        for (value, key) in self.n.iter().chain(&self.limits).zip(keys) {
+            if let Some(value) = value.filter(|_| fields.decode::<i64>(key).is_none()) {
+                fields.set(key, value.to_string());
+            }
+        }
+    }
+
+    /// Whether `engine` reports no total for the answer. llama.cpp counts each choice, and reports only the first count
+    /// unless the answer is streamed.
+    pub(crate) fn lacks_total_on(&self, engine: Engine) -> bool {
+        engine == Engine::LlamaCpp
+            && self.route.has_choices()
+            && self.prompts * self.choices_on(engine) > 1
     }
 
     /// The number of choices that `engine` generates for each prompt.
@@ -105,7 +125,7 @@ impl Size {
 }
 
 /// Engines also accept numbers such as 50.0 and "50".
-fn integer(key: &'static str, json: &str) -> Result<i64, Failure> {
+pub(crate) fn integer(key: &'static str, json: &str) -> Result<i64, Failure> {
     let number = json.trim_matches('"').parse::<f64>().ok().filter(|number| number.is_finite());
     let number =
         number.ok_or_else(|| Failure::invalid(key, format!("{key} must be an integer")))?;
@@ -119,4 +139,49 @@ fn count_prompts(json: &str) -> u64 {
         return 1;
     }
     serde_json::from_str::<Vec<serde::de::IgnoredAny>>(json).map_or(1, |all| all.len() as u64)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::{prelude::*, test_runner::RngSeed};
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    /// A number in each form that engines accept.
+    fn number(range: std::ops::Range<u64>) -> impl Strategy<Value = (u64, Value)> {
+        (range, 0..3_usize).prop_map(|(n, form)| {
+            (n, [json!(n), json!(n as f64), json!(n.to_string())][form].take())
+        })
+    }
+
+    /// The number of prompts, the most tokens that they can have, and their JSON.
+    fn prompts() -> impl Strategy<Value = (usize, usize, Value)> {
+        let text = r#"[a"\\{\[\],é]{0,9}"#.prop_map(|text| (text.len(), json!(text)));
+        let ids = prop::collection::vec(any::<u16>(), 1..9).prop_map(|ids| (ids.len(), json!(ids)));
+        let one = prop_oneof![text, ids];
+        let batch = prop::collection::vec(one.clone(), 1..5).prop_map(|all| {
+            (all.len(), all.iter().map(|it| it.0).sum(), all.into_iter().map(|it| it.1).collect())
+        });
+        prop_oneof![one.prop_map(|(tokens, json)| (1, tokens, json)), batch]
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..Default::default() })]
+
+        #[test]
+        fn the_bounds_cover_every_prompt_and_choice(
+            (count, tokens, prompt) in prompts(),
+            (n, n_json) in number(1..9),
+            (limit, limit_json) in number(0..100_000),
+        ) {
+            let body = format!("{:#}", json!({"prompt": prompt, "n": n_json, "max_tokens": limit_json}));
+            let size = Size::read(Route::Completions, &Object::parse(&body).unwrap(), body.len()).unwrap();
+            prop_assert_eq!(size.sequences(), count as u64 * n);
+            prop_assert!(size.prompt_bound(None) >= tokens as u64);
+            for engine in [Engine::LlamaCpp, Engine::Vllm, Engine::Sglang] {
+                prop_assert_eq!(size.output_bound(engine, Some(4_096)), limit.min(4_096));
+            }
+        }
+    }
 }

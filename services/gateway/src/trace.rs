@@ -48,7 +48,11 @@ impl Trace {
                 chunk.decode("prompt_token_ids").or_else(|| choice.decode("prompt_token_ids"));
             self.prompt = ids.unwrap_or_default();
         }
-        self.pending.extend(choice.decode::<Vec<u32>>("token_ids").unwrap_or_default());
+        // Most chunks have one token, which needs no allocation.
+        match choice.get("token_ids").and_then(|ids| ids.trim_matches(['[', ']']).parse().ok()) {
+            Some(id) => self.pending.push(id),
+            None => self.pending.extend(choice.decode::<Vec<u32>>("token_ids").unwrap_or_default()),
+        }
         if !text.is_empty() {
             self.output.append(&mut self.pending);
         }

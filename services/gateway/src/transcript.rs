@@ -3,12 +3,12 @@
 //! This module does no I/O. It removes the fields that the gateway requested for itself, and makes the chunks of a
 //! continuation look like those of the original answer. Deltas are never decoded and rebuilt, except for plain text.
 
-use std::{borrow::Cow, sync::Arc};
+use std::sync::Arc;
 
 use serde::de::IgnoredAny;
 
 use crate::{
-    json::{Object, Text, quote},
+    json::{self, Object, Text, quote},
     meter::Meter,
     request::Request,
     route::{Engine, Route},
@@ -44,6 +44,8 @@ pub(crate) struct Transcript {
     pub(crate) uncounted: String,
     /// The counts of the current instance.
     meter: Meter,
+    /// The index of the latest choice.
+    last_index: u64,
     /// `None` if the answer cannot be continued.
     pub(crate) trace: Option<Trace>,
     pub(crate) events: u64,
@@ -64,6 +66,7 @@ impl Transcript {
             has_prompt: false,
             uncounted: String::new(),
             meter: Meter::new(request.size.prompts, request.size.choices_on(engine)),
+            last_index: 0,
             trace: request.is_traced_on(engine).then(Trace::default),
             events: 0,
             identity: None,
@@ -77,8 +80,7 @@ impl Transcript {
 
     /// Appends the client's version of `event` to `out`.
     pub(crate) fn relay(&mut self, event: &[u8], out: &mut Vec<u8>) -> Step {
-        // The strict check is much faster than the lossy one.
-        let text = str::from_utf8(event).map_or_else(|_| String::from_utf8_lossy(event), Cow::from);
+        let text = json::decode_utf8(event);
         let Some(data) = sse::data(&text) else {
             out.extend_from_slice(event);
             return Step::More;
@@ -160,16 +162,16 @@ impl Transcript {
     }
 
     /// Handles a chunk of chat completions or completions.
-    fn chunk(&mut self, original: Object<'_>, out: &mut Vec<u8>) -> Step {
-        let mut choices = original.decode::<Vec<Object>>("choices").unwrap_or_default();
+    fn chunk(&mut self, mut chunk: Object<'_>, out: &mut Vec<u8>) -> Step {
+        let (mut choices, has_usage) = (chunk.objects("choices"), chunk.is_set("usage"));
         if choices.iter().any(is_aborted) {
             return Step::Broken;
         }
-        let reported = Usage::of(&original, self.request.route);
+        let reported = Usage::of(&chunk, self.request.route);
         let is_last = choices.iter().any(|choice| choice.is_set("finish_reason"));
         self.has_finish_reason |= is_last;
-        self.has_totals |= self.has_finish_reason && original.is_set("usage") && choices.is_empty();
-        let has_output = self.count(&original, &choices, reported, is_last);
+        self.has_totals |= self.has_finish_reason && has_usage && choices.is_empty();
+        let has_output = self.count(&chunk, &choices, reported, is_last);
         self.has_output |= has_output || is_last;
         let is_moved = self.moved_after.is_some();
         if is_moved && !has_output && !self.has_finish_reason {
@@ -178,7 +180,7 @@ impl Transcript {
         if choices.is_empty() && reported.is_some() && !self.request.wants_usage {
             return Step::More;
         }
-        let (mut chunk, mut is_changed) = (original.clone(), false);
+        let mut is_changed = false;
         for choice in &mut choices {
             if self.request.is_traced_on(self.engine) {
                 is_changed |= choice.remove(&["token_ids", "prompt_token_ids"]);
@@ -193,8 +195,7 @@ impl Transcript {
             }
         }
         if is_changed {
-            let choices: Vec<String> = choices.iter().map(Object::text).collect();
-            chunk.set("choices", format!("[{}]", choices.join(",")));
+            chunk.set("choices", json::list(&choices, chunk.get("choices").map_or(0, str::len)));
         }
         if self.request.is_traced_on(self.engine) {
             chunk.remove(&["prompt_token_ids"]);
@@ -208,13 +209,13 @@ impl Transcript {
             chunk.remove(&["usage"]);
         } else if !(is_total || self.request.wants_running_usage) {
             chunk.set("usage", "null");
-        } else if reported.is_some() && (is_moved || !original.is_set("usage")) {
+        } else if reported.is_some() && (is_moved || !has_usage) {
             chunk.set("usage", self.usage.to_json());
         }
         if is_moved {
             self.identify(&mut chunk);
         } else if self.identity.is_none() {
-            let field = |key| original.get(key).unwrap_or("null").to_owned();
+            let field = |key| chunk.get(key).unwrap_or("null").to_owned();
             self.identity = Some((field("id"), field("created")));
         }
         label(&mut chunk, &self.request);
@@ -242,9 +243,14 @@ impl Transcript {
         let has_tokens = !self.request.is_traced_on(self.engine)
             && (choice.is_set("logprobs") || choice.is_set("token_ids"));
         let has_output = !text.is_empty() || !is_plain || has_tokens || choices.len() > 1;
+        if !choices.is_empty() {
+            self.last_index = choice.decode("index").unwrap_or(0);
+        }
         match reported {
             Some(reported) => {
-                let index = (choices.len() == 1).then(|| choice.decode("index").unwrap_or(0));
+                // llama.cpp sends the totals of each choice after its last chunk, and none for the whole answer.
+                let is_of_choice = choices.len() == 1 || self.engine == Engine::LlamaCpp;
+                let index = is_of_choice.then_some(self.last_index);
                 self.meter.record(index, reported);
                 // The prompt of a continuation includes the earlier output, which is not billed twice.
                 if self.moved_after.is_none() || (!self.has_prompt && before == 0) {
@@ -280,7 +286,7 @@ impl Transcript {
 
     /// Records a delta without a count. `json` is its text, and `owner` may have one log probability for each token.
     fn add_uncounted(&mut self, json: &str, owner: &Object<'_>) {
-        let text = json.strip_prefix('"').and_then(|text| text.strip_suffix('"')).unwrap_or("");
+        let text = unquoted(json);
         let tokens = owner.decode::<Vec<IgnoredAny>>("logprobs").map_or(0, |all| all.len());
         if self.uncounted.len() < MAX_UNCOUNTED_BYTES {
             self.uncounted.push_str(text);
@@ -315,6 +321,15 @@ impl Transcript {
             }
         } else if kind.ends_with(".delta") {
             self.add_uncounted(original.get("delta").unwrap_or(""), &original);
+        } else if matches!(kind, "content_block_start" | "response.output_item.added") {
+            // The model generates the name of a tool, but no delta contains it.
+            let part = original.object("content_block").or_else(|| original.object("item"));
+            let name = part.as_ref().and_then(|part| part.get("name")).map_or("", unquoted);
+            if self.uncounted.len() < MAX_UNCOUNTED_BYTES {
+                self.uncounted.push_str(name);
+            } else {
+                self.usage.output += name.len() as u64;
+            }
         }
         if let Some(reported) = Usage::of(inner.as_ref().unwrap_or(&original), self.request.route) {
             let output = if kind == "message_start" { 0 } else { reported.output };
@@ -355,6 +370,11 @@ impl Transcript {
         );
         chunk.set("model", quote(&self.request.model));
     }
+}
+
+/// The inside of a JSON string, or nothing for another value.
+fn unquoted(json: &str) -> &str {
+    json.strip_prefix('"').and_then(|text| text.strip_suffix('"')).unwrap_or("")
 }
 
 /// Puts the public name of the model, and the tier that served the request, into a response.

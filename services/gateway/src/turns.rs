@@ -4,7 +4,7 @@
 //! instead, and a free slot goes to the tenant that has been served the fewest tokens for its weight.
 
 use std::{
-    collections::{HashMap, VecDeque},
+    collections::{BTreeMap, VecDeque},
     sync::Arc,
 };
 
@@ -23,9 +23,9 @@ pub(crate) type Ticket = Arc<Notify>;
 /// The tenants that use one model.
 #[derive(Debug, Default)]
 pub(crate) struct Turns {
-    tenants: HashMap<Arc<str>, Tenant>,
+    tenants: BTreeMap<Arc<str>, Tenant>,
     /// The slots and the weight of each tenant that is active at other gateways.
-    pub(crate) elsewhere: HashMap<String, (u64, u64)>,
+    pub(crate) elsewhere: BTreeMap<String, (u64, u64)>,
 }
 
 #[derive(Debug, Default)]

@@ -54,6 +54,11 @@ pub(crate) struct GatewayArgs {
     /// This applies to streams. An answer that is not streamed may take an hour, or this time if it is longer.
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = rowen_spec::duration)]
     stall_timeout: Duration,
+    /// How long the events of a fast stream may wait, so that they can be written together.
+    ///
+    /// The first token never waits. With 0, every event is written at once, which uses more CPU time.
+    #[arg(long, value_name = "DURATION", default_value = "20ms", value_parser = rowen_spec::duration)]
+    flush_interval: Duration,
     /// How long a client may be idle, take to send a body, or leave a response unread.
     #[arg(long, value_name = "DURATION", default_value = "75s", value_parser = rowen_spec::duration)]
     client_timeout: Duration,
@@ -96,6 +101,7 @@ fn config(args: GatewayArgs, cluster: Options) -> anyhow::Result<Config> {
     );
     ensure!(!args.stall_timeout.is_zero(), "--stall-timeout must be longer than 0");
     ensure!(!args.client_timeout.is_zero(), "--client-timeout must be longer than 0");
+    ensure!(args.flush_interval <= Duration::from_secs(1), "--flush-interval must be at most 1s");
     let defaults = Config::new(args.listen, args.data_dir, cluster);
     Ok(Config {
         renew_certificate: args.renew_certificate,
@@ -108,6 +114,7 @@ fn config(args: GatewayArgs, cluster: Options) -> anyhow::Result<Config> {
         media_hosts: args.media_host.into(),
         hold: args.hold,
         stall_timeout: args.stall_timeout,
+        flush_interval: args.flush_interval,
         client_timeout: args.client_timeout,
         shutdown_timeout: args.shutdown_timeout,
         threads: args.threads.map_or(defaults.threads, usize::from),

@@ -14,6 +14,7 @@ mod fairness;
 mod forwarding;
 mod interruption;
 mod limits;
+mod llama_cpp;
 mod metering;
 mod resources;
 mod routing;

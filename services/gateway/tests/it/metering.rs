@@ -69,6 +69,22 @@ async fn deltas_without_a_count_are_tokenized_or_cost_their_bytes() {
 }
 
 #[tokio::test]
+async fn the_name_of_a_tool_is_output() {
+    let tokens = || Act::Json(200, json!({"count": 3}).to_string());
+    let (tool, usage) = (json!({"name": "get_weather"}), json!({"usage": {"input_tokens": 5}}));
+    let events = vec![
+        event(json!({"type": "message_start", "message": usage})),
+        event(json!({"type": "content_block_start", "content_block": tool})),
+    ];
+    check("/v1/messages", chat(json!({})), events, vec![tokens()], [5, 3]).await;
+    let events = vec![
+        event(json!({"type": "response.created", "response": usage})),
+        event(json!({"type": "response.output_item.added", "item": tool})),
+    ];
+    check("/v1/responses", json!({"input": "hi"}), events, vec![tokens()], [5, 3]).await;
+}
+
+#[tokio::test]
 async fn an_answer_without_usage_costs_an_upper_bound() {
     let mut rig = Rig::start().await;
     rig.engines[0].then([Act::Json(200, json!({"choices": []}).to_string())]);

@@ -15,7 +15,7 @@ use super::usage::Family;
 use crate::load::{Chat, Load, Tally};
 
 /// The gateway may use at most this many times the CPU time of nginx.
-const NGINX_BAR: f64 = 4.0;
+const NGINX_BAR: f64 = 1.5;
 const CLIENTS: usize = 16;
 const TOKENS: u64 = 50;
 const TOKEN_INTERVAL_MS: u32 = 10;
