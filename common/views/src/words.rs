@@ -34,6 +34,16 @@ pub fn gpu_time(gpu_ms: u64) -> String {
     }
 }
 
+/// Billed time as a number of hours with three decimals: `1.500`.
+pub fn hours(ms: u64) -> String {
+    format!("{:.3}", ms as f64 / 3.6e6)
+}
+
+/// What a reservation of throughput provides: `100,000 reserved tokens per minute`.
+pub fn reserved_tokens(per_minute: u64) -> String {
+    format!("{} reserved tokens per minute", grouped(per_minute))
+}
+
 /// How many GPUs, of thousandths: `8`, `0.25`.
 pub fn gpus(milli: u64) -> String {
     match milli % 1_000 {

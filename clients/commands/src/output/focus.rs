@@ -163,14 +163,29 @@ fn cells(
     cells.push(("SkuPriceDetails", String::new()));
     cells.extend(credential_columns(version).map(|name| (name, String::new())));
     let tokens = row.tokens.iter().flat_map(|one| token_cells(invoice, row, one, version));
-    for (name, text) in tokens.chain(row.throughput.iter().flat_map(|one| fee_cells(row, one))) {
+    let fee = row.throughput.iter().flat_map(|one| fee_cells(row, one));
+    let model =
+        row.tokens.iter().map(|one| &one.model).chain(row.throughput.iter().map(|one| &one.model));
+    for (name, text) in model.flat_map(|model| model_cells(model)).chain(tokens).chain(fee) {
         let cell = cells.iter_mut().find(|(column, _)| *column == name);
         cell.expect("every row has all columns").1 = text;
     }
     cells
 }
 
-/// The cells in which a row for reserved throughput differs from a row for GPU time.
+/// The cells that all rows for a hosted model share.
+fn model_cells(model: &str) -> [(&'static str, String); 6] {
+    [
+        ("ServiceCategory", "AI and Machine Learning".into()),
+        ("ServiceSubcategory", "Generative AI".into()),
+        ("ServiceName", "Hosted Models".into()),
+        ("ResourceId", format!("model-{model}")),
+        ("ResourceName", harmless(model.to_owned())),
+        ("ResourceType", "Model".into()),
+    ]
+}
+
+/// The other cells in which a row for reserved throughput differs from a row for GPU time.
 fn fee_cells(row: &InvoiceRow, fee: &ThroughputCharge) -> Vec<(&'static str, String)> {
     let ThroughputCharge { model, tokens_per_minute, hour_micros, duration_ms } = fee;
     let sku = harmless(format!("{model}/throughput/{tokens_per_minute}"));
@@ -183,15 +198,9 @@ fn fee_cells(row: &InvoiceRow, fee: &ThroughputCharge) -> Vec<(&'static str, Str
         ("ContractedUnitPrice", decimal((*hour_micros).into())),
         ("ConsumedQuantity", hours(*duration_ms)),
         ("ConsumedUnit", "Hours".into()),
-        ("ServiceCategory", "AI and Machine Learning".into()),
-        ("ServiceSubcategory", "Generative AI".into()),
-        ("ServiceName", "Hosted Models".into()),
         ("SkuMeter", "Reserved Throughput".into()),
         ("SkuPriceId", format!("{sku}/{hour_micros}")),
         ("SkuId", sku),
-        ("ResourceId", format!("model-{model}")),
-        ("ResourceName", harmless(model.clone())),
-        ("ResourceType", "Model".into()),
     ]
 }
 
@@ -202,8 +211,8 @@ fn credential_columns(version: Version) -> [&'static str; 3] {
     }
 }
 
-/// The cells in which a row for tokens differs from a row for GPU time. Prices are per million tokens, as in the price
-/// book, because six decimals cannot express every price per thousand.
+/// The other cells in which a row for tokens differs from a row for GPU time. Prices are per million tokens, as in the
+/// price book, because six decimals cannot express every price per thousand.
 fn token_cells(
     invoice: &Invoice,
     row: &InvoiceRow,
@@ -239,16 +248,10 @@ fn token_cells(
         ("ContractedUnitPrice", decimal((*million_micros).into())),
         ("ConsumedQuantity", format!("{count}.0")),
         ("ConsumedUnit", "Tokens".into()),
-        ("ServiceCategory", "AI and Machine Learning".into()),
-        ("ServiceSubcategory", "Generative AI".into()),
-        ("ServiceName", "Hosted Models".into()),
         ("SkuMeter", meter.into()),
         ("SkuPriceId", format!("{sku}/{list_million_micros}")),
         ("SkuId", sku),
         ("SkuPriceDetails", json!(details).to_string()),
-        ("ResourceId", format!("model-{model}")),
-        ("ResourceName", harmless(model.clone())),
-        ("ResourceType", "Model".into()),
         (principal_id, invoice.tenant.clone()),
         (credential_id, key),
         (credential_details, caller.to_string()),

@@ -2,7 +2,7 @@
 
 use rowen_api::v1::{Invoice, InvoiceRow};
 use rowen_terminal::Printable;
-use rowen_views::some;
+use rowen_views::{some, words::hours};
 
 use super::market::money;
 use super::style::Style;
@@ -18,7 +18,7 @@ pub(crate) fn show(invoice: &Invoice, Style { wide, colour }: Style) -> Printabl
             word(&row.charge),
             word(&row.kind),
             word(&row.gpu_model),
-            number(of_time(format!("{:.3}", row.gpu_ms as f64 / 3.6e6))),
+            number(of_time(hours(row.gpu_ms))),
             number(of_time(money(row.gpu_hour_micros))),
             number(money(row.amount_micros)),
             word(&row.name),
@@ -72,7 +72,7 @@ fn throughput(invoice: &Invoice, Style { wide, colour }: Style) -> Printable {
         let mut cells = vec![
             word(&charge.model),
             number(charge.tokens_per_minute),
-            number(format!("{:.3}", charge.duration_ms as f64 / 3.6e6)),
+            number(hours(charge.duration_ms)),
             number(money(charge.hour_micros)),
             number(money(row.amount_micros)),
         ];

@@ -4,7 +4,7 @@ use rowen_api::v1::{Invoice, InvoiceRow, TokenCharge};
 use rowen_experiment::escape;
 use rowen_views::some;
 
-use rowen_views::words::grouped;
+use rowen_views::words::{grouped, hours, reserved_tokens};
 
 use super::words;
 
@@ -87,9 +87,9 @@ fn charge(one: &InvoiceRow) -> String {
     }
     if let Some(fee) = &one.throughput {
         let cells = [
-            format!("{}: {} reserved tokens per minute", fee.model, grouped(fee.tokens_per_minute)),
+            format!("{}: {}", fee.model, reserved_tokens(fee.tokens_per_minute)),
             period(one.from_unix_ms, one.to_unix_ms),
-            format!("{:.3} hours", fee.duration_ms as f64 / 3.6e6),
+            format!("{} hours", hours(fee.duration_ms)),
             format!("${} per hour", words::dollars(fee.hour_micros)),
             dollars(cents(one.amount_micros)),
         ];
@@ -106,7 +106,7 @@ fn charge(one: &InvoiceRow) -> String {
     let cells = [
         format!("{what}\n{}", one.name).trim_end().to_owned(),
         period(one.from_unix_ms, one.to_unix_ms),
-        timed(format!("{:.3} GPU-hours", one.gpu_ms as f64 / 3.6e6)),
+        timed(format!("{} GPU-hours", hours(one.gpu_ms))),
         timed(format!("${} per GPU-hour", words::dollars(one.gpu_hour_micros))),
         dollars(cents(one.amount_micros)),
     ];

@@ -87,9 +87,9 @@ pub(super) async fn invoice(visit: &Visit) -> Result<Page> {
         td { (row.charge) }
         td.wrap { @if row.lease > 0 { "lease " (row.lease) " " } (words::shortened(&row.name, 128)) }
         @match (&row.tokens, &row.throughput) {
-            (_, Some(fee)) => { td { (fee.model) ", " (number(fee.tokens_per_minute)) " reserved tokens per minute" } td.number { (format!("{:.3}", fee.duration_ms as f64 / 3_600_000.0)) " hours at " (money(fee.hour_micros)) } }
+            (_, Some(fee)) => { td { (fee.model) ", " (words::reserved_tokens(fee.tokens_per_minute)) } td.number { (words::hours(fee.duration_ms)) " hours at " (money(fee.hour_micros)) } }
             (Some(tokens), _) => { td { (tokens.model) } td.number { (number(tokens.count)) " " (tokens.token_type) " tokens" } }
-            _ => { td { (row.gpu_model) " " (row.kind) } td.number { @if row.gpu_ms > 0 { (format!("{:.3}", row.gpu_ms as f64 / 3_600_000.0)) " GPU-hours at " (money(row.gpu_hour_micros)) } } }
+            _ => { td { (row.gpu_model) " " (row.kind) } td.number { @if row.gpu_ms > 0 { (words::hours(row.gpu_ms)) " GPU-hours at " (money(row.gpu_hour_micros)) } } }
         }
         td.number { (money(row.amount_micros)) }
     });
