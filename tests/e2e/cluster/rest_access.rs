@@ -31,7 +31,7 @@ const POLICY: &[(&str, &str)] = &[
     ("buyer", "get_quote buy_lease preview_lease extend_lease change_lease_keys end_lease"),
     ("auditor billing buyer", "list_models list_keys get_key"),
     ("buyer", "create_key set_key revoke_key"),
-    ("", "price_model withdraw_model ration_model confirm_key restart_filler"),
+    ("", "price_model withdraw_model ration_model reserve_throughput confirm_key restart_filler"),
     (
         "",
         "repair_node test_node trust_node \
@@ -55,6 +55,7 @@ fn body(operation: &str) -> Value {
         "get_quote" => json!({"gpus": 8, "duration": "1h"}),
         "buy_lease" | "preview_lease" => json!({"quote": "none"}),
         "extend_lease" => json!({"duration": "1h"}),
+        "reserve_throughput" => json!({"tenant": "acme", "tokens_per_minute": 1, "hour_micros": 1}),
         "create_key" => json!({"name": "k"}),
         "price_model" => json!({"input_micros": 1, "output_micros": 1}),
         _ => json!({}),

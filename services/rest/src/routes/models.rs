@@ -1,4 +1,4 @@
-//! Hosted models, their prices and rations, and the API keys that call them.
+//! Hosted models, their prices, rations and reserved throughput, and the API keys that call them.
 
 use rowen_api::v1::{
     self,
@@ -23,6 +23,11 @@ pub(super) fn add(api: &mut Api) {
     api.add("POST /v1/models/{model}/price", "Set a model's token prices", price_model);
     api.add("POST /v1/models/{model}/withdraw", "Stop selling a model", withdraw_model);
     api.add("POST /v1/models/{model}/ration", "Limit each tenant's use of a model", ration_model);
+    api.add(
+        "POST /v1/models/{model}/reserve",
+        "Sell reserved throughput of a model",
+        reserve_throughput,
+    );
     api.add("POST /v1/keys", "Create an API key, and return its secret", create_key);
     api.add("GET /v1/keys", "List API keys, oldest first", list_keys);
     api.add("GET /v1/keys/{key}", "Show an API key and its use", get_key);
@@ -101,6 +106,35 @@ async fn ration_model(call: Call, (): (), Json(body): Json<RationRequest>) -> Ch
     };
     let index = call.models().ration_model(request).await?.get_ref().index;
     Ok(Json(ModelChangedView::new(call.name, index)))
+}
+
+/// Reserved throughput. It replaces the buyer's previous reservation of the model.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct ThroughputRequest {
+    /// The name of the buyer.
+    tenant: String,
+    /// The number of input and output tokens per minute. 0 ends the reservation.
+    tokens_per_minute: u64,
+    /// The fee per hour, in millionths of a dollar.
+    hour_micros: u64,
+    /// How many of the filler's minimum instances the reservation needs. The default is 1.
+    instances: Option<u32>,
+    /// The filler that keeps those instances. The default is the only filler of the model.
+    filler: Option<String>,
+}
+
+async fn reserve_throughput(call: Call, (): (), Json(body): Json<ThroughputRequest>) -> Priced {
+    let ThroughputRequest { tenant, tokens_per_minute, hour_micros, instances, filler } = body;
+    let (model, instances) = (call.name.clone(), instances.unwrap_or(1));
+    let request = v1::ReserveThroughputRequest {
+        request: call.request.clone(),
+        tenant,
+        throughput: Some(v1::Throughput { model, tokens_per_minute, instances, hour_micros }),
+        filler: filler.unwrap_or_default(),
+    };
+    let done = call.models().reserve_throughput(request).await?.into_inner();
+    Ok(Warned(Json(ModelChangedView::new(call.name, done.index)), done.warnings))
 }
 
 /// A spending limit that resets at the start of each UTC day or month.
