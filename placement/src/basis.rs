@@ -1,5 +1,7 @@
 //! The input of a question: a view, and optionally the backfill reservations that the planner has already found.
 
+use std::sync::{Arc, OnceLock};
+
 use rowen_state::{Cluster, Plan};
 
 use crate::{cycle::Cycle, plan::plan_new, waiting::Waiting};
@@ -9,13 +11,32 @@ use crate::{cycle::Cycle, plan::plan_new, waiting::Waiting};
 pub struct Basis<'a> {
     view: &'a Cluster,
     waiting: Option<Waiting>,
+    pub(crate) needed: NeededNodes,
+}
+
+/// When waiting gangs need each node of one view. The first question about a sale computes these times, and all clones
+/// share them.
+#[derive(Clone, Debug, Default)]
+pub struct NeededNodes(pub(crate) Arc<OnceLock<Arc<[u64]>>>);
+
+impl NeededNodes {
+    /// Whether a question has computed the times.
+    pub fn is_known(&self) -> bool {
+        self.0.get().is_some()
+    }
 }
 
 impl<'a> Basis<'a> {
     /// A basis that reuses the reservations in `waiting`. They can come from any earlier or later view, because each
     /// one is checked against `view` before it is used.
     pub fn new(view: &'a Cluster, waiting: &Waiting) -> Self {
-        Basis { view, waiting: Some(waiting.for_all_jobs()) }
+        Basis { view, waiting: Some(waiting.for_all_jobs()), needed: NeededNodes::default() }
+    }
+
+    /// Shares `needed` with other questions. Unlike reservations, it is not checked, so they must have the same view.
+    #[must_use]
+    pub fn sharing(self, needed: NeededNodes) -> Self {
+        Basis { needed, ..self }
     }
 
     /// The state.
@@ -49,6 +70,6 @@ impl<'a> Basis<'a> {
 
 impl<'a> From<&'a Cluster> for Basis<'a> {
     fn from(view: &'a Cluster) -> Self {
-        Basis { view, waiting: None }
+        Basis { view, waiting: None, needed: NeededNodes::default() }
     }
 }

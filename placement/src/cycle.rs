@@ -322,6 +322,8 @@ impl<'a> Cycle<'a> {
         let (ledger, trial) = (&self.ledger, &mut self.trial);
         Some(match reclaim::reclaim(ledger, trial, &mut self.searches.reclaim, candidate)? {
             Found::Place(placement) => self.commit(candidate, placement.into()),
+            // Nothing is set aside for a buyer, who pays only while the job runs.
+            _ if self.ledger.view.yields_to_training(candidate.spec) => return None,
             Found::QueueWaits => {
                 self.ledger.queues.give(candidate.spec, candidate.ask.least_gpus());
                 self.kept_for.insert(candidate.id, Grants::default());

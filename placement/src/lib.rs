@@ -54,6 +54,8 @@
 //!   that the array's next tasks keep their position in the scheduling order.
 //! - Leased nodes run only their buyer's jobs, which are planned as if on a separate cluster. A gang that does not fit
 //!   reclaims spot leases before it preempts other gangs ([`recall`]).
+//! - A gang that is billed by the GPU-hour has no backfill reservation, and any other gang may preempt it
+//!   ([`passes::reclaim`]).
 //! - Jobs without GPUs are placed after all gangs, and evict nothing ([`passes::cpu`]).
 //! - Fillers are placed last, after gangs have received everything that they can use now, with or without evictions. A
 //!   gang therefore never waits for a filler longer than the filler's grace period, unless the filler's minimum counts
@@ -89,7 +91,7 @@ pub use answers::{
     leases::{LeaseChange, LeaseLoss},
     what_if::{Becomes, FillerChange, JobChange, WhatIf, what_if},
 };
-pub use basis::Basis;
+pub use basis::{Basis, NeededNodes};
 pub use deadline::MAX_IDLE_MS;
 pub use market::{
     offers::{NodeType, Offered, offers},

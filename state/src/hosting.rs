@@ -16,8 +16,7 @@ pub(crate) use usage::{Gateway, OpenSum, SumId, name_hash};
 pub use usage::{REPORT_LINES, TokenReport, TokenUse};
 
 use crate::{
-    BuyerId, Cluster, Feature, KeyId, RateLimits, SecretHash, Table, Throughput, TokenLimits,
-    TokenPrice,
+    BuyerId, Cluster, Feature, KeyId, RateLimits, SecretHash, Table, Throughput, TokenPrice,
 };
 
 /// A command about hosted models.
@@ -60,13 +59,6 @@ pub enum Hosting {
     Report(TokenReport),
     /// Records the decisions of the leader's [`Autoscaler`].
     Scale(Vec<Scaling>),
-    /// Replaces the limits of a buyer.
-    LimitBuyer {
-        /// The buyer.
-        tenant: String,
-        /// The limits.
-        limits: TokenLimits,
-    },
     /// Sells throughput. It replaces the tenant's reservation of the same model, and 0 tokens per minute end that.
     Reserve(Throughput),
 }
@@ -75,7 +67,7 @@ impl Hosting {
     /// The feature that a cluster needs to store this command.
     pub(crate) fn needs(&self) -> Feature {
         match self {
-            Hosting::LimitBuyer { .. } | Hosting::Reserve(_) => Feature::FairTokens,
+            Hosting::Reserve(_) => Feature::FairTokens,
             Hosting::Report(report) if report.lines.iter().any(|line| *line.priced_ms > 0) => {
                 Feature::AdmissionPrices
             }

@@ -101,9 +101,9 @@ pub use jobs::shape::{Group, LabelRule, LabelTest, NodeFilter, Packing, Shape, S
 pub use jobs::spec::{FillerSpec, JobSpec, Probe, Resources, RunOptions};
 pub use jobs::usage::Usage;
 pub use market::{
-    Adjustment, Billed, BillingRecord, Buyer, BuyerSpec, Discount, Fact, Invoice, InvoiceRow,
-    JobTime, LEASED_QUEUE, Labels, Lease, LeaseKind, LeasePhase, Ledger, Market, MarketRules,
-    MissingRecords, Order, Payment, Price, Promise, QUOTE_MS, RateLimits, ReadSegment,
+    Adjustment, Billed, BillingRecord, Buyer, BuyerChange, BuyerSpec, Discount, Fact, Invoice,
+    InvoiceRow, JobTime, LEASED_QUEUE, Labels, Lease, LeaseKind, LeasePhase, Ledger, Market,
+    MarketRules, MissingRecords, Order, Payment, Price, Promise, QUOTE_MS, RateLimits, ReadSegment,
     SEGMENT_RECORDS, SaleRules, Segment, SegmentFile, Ssh, SshEnd, Step, Tariff, Tenure,
     TenureStage, Throughput, ThroughputCharge, TokenCharge, TokenCounts, TokenLimits, TokenPrice,
     TokenRates, TokenSum, TokenType, Trade, Wish, micros, tier_name,

@@ -114,6 +114,8 @@ pub enum Trade {
     SetSecret([u8; 32]),
     /// The operator's hook has received the billing records up to this number.
     EventsDelivered(u64),
+    /// Adds or changes a buyer together with its account and limits, or changes nothing.
+    ChangeBuyer(BuyerChange),
 }
 
 impl Trade {
@@ -133,6 +135,7 @@ impl Trade {
             }
             Trade::Buy(order) if *order.shrinks => Feature::ShrinkingLeases,
             Trade::SetAccount { .. } | Trade::SetSecret(_) => Feature::SaleRules,
+            Trade::ChangeBuyer(_) => Feature::FairTokens,
             Trade::ChangeKeys { .. } => Feature::LeaseAccess,
             Trade::EventsDelivered(_) => Feature::LeaseEvents,
             _ => Feature::Market,
@@ -264,6 +267,35 @@ pub struct BuyerSpec {
     pub credit_micros: u64,
     /// The kinds of leases that the buyer may buy.
     pub kinds: Vec<LeaseKind>,
+}
+
+/// All settings of a buyer. A field that is `None` keeps its value.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BuyerChange {
+    /// The buyer.
+    pub spec: BuyerSpec,
+    /// See [`Buyer::approved_micros`].
+    pub approved_micros: Option<u64>,
+    /// See [`Buyer::address`].
+    pub address: Option<String>,
+    /// See [`Buyer::token_limits`].
+    pub limits: Option<TokenLimits>,
+}
+
+impl BuyerChange {
+    /// Checks the optional fields.
+    pub fn validate(&self) -> Result<(), FieldError> {
+        check_account(self.approved_micros, self.address.as_deref())?;
+        self.limits.as_ref().map_or(Ok(()), TokenLimits::validate)
+    }
+}
+
+pub(crate) fn check_account(
+    approved_micros: Option<u64>,
+    address: Option<&str>,
+) -> Result<(), FieldError> {
+    rules::range("approve", approved_micros.unwrap_or(0), 0, MAX_MICROS)?;
+    lines("address", address.unwrap_or_default())
 }
 
 /// A tenant that may buy leases.

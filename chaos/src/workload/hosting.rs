@@ -2,8 +2,9 @@
 //! fillers, and gateways send numbered usage reports. `checks/tokens.rs` checks the bills.
 
 use rowen_state::{
-    BuyerSpec, Cluster, Command, Feature, Hosting, KeyChange, KeyId, LeaseKind, RateLimits,
-    Scaling, TokenCounts, TokenPrice, TokenRates, TokenReport, TokenUse, Trade,
+    BuyerChange, BuyerSpec, Cluster, Command, Feature, Hosting, KeyChange, KeyId, LeaseKind,
+    RateLimits, Scaling, Throughput, TokenCounts, TokenLimits, TokenPrice, TokenRates, TokenReport,
+    TokenUse, Trade,
 };
 
 use crate::world::{World, rng::Rng};
@@ -132,6 +133,29 @@ fn operate(cluster: &Cluster, rng: &mut Rng) -> Option<Command> {
             wanted: rng.between(0, 5) as u32,
             value_micros: rng.chance(30).then(|| rng.between(1, 4) * 1_000_000),
         }]),
+        12 if cluster.has(Feature::FairTokens) => {
+            let weight = rng.between(0, 3) as u32; // 0 is invalid.
+            let change = BuyerChange {
+                spec: cluster.buyer_named(TENANT)?.spec.clone(),
+                approved_micros: limit,
+                address: None,
+                limits: Some(TokenLimits { concurrency: limit, weight, ..TokenLimits::default() }),
+            };
+            return Some(Command::Trade(Box::new(Trade::ChangeBuyer(change))));
+        }
+        // There is no fee, because the check of the bills requires that only reports change the balance.
+        13 if cluster.has(Feature::FairTokens) => {
+            let served = cluster.fillers().values().filter(|one| one.spec.serving.serve.is_some());
+            let served: Vec<_> = served.map(|filler| filler.spec.name.clone()).collect();
+            Hosting::Reserve(Throughput {
+                tenant: TENANT.into(),
+                model: MODEL.into(),
+                filler: rng.pick(&served)?,
+                instances: 1,
+                tokens_per_minute: rng.between(0, 1) * 1_000,
+                ..Throughput::default()
+            })
+        }
         _ => return None,
     };
     Some(command.into())

@@ -74,7 +74,7 @@ impl<'a> Cycle<'a> {
                 }
                 None => self.on_allowed_models(&candidate, Self::can_never_start),
             };
-            if !continues {
+            if !continues && !self.ledger.view.yields_to_training(&job.spec) {
                 blocked.insert(job.spec.queue.as_str());
                 order.skip_queue();
             }

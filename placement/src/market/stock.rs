@@ -1,7 +1,7 @@
 //! Finds nodes for a lease. A scan of the dense per-node rows eliminates most nodes, and the state's own check
 //! validates the few that are selected.
 
-use std::{cell::OnceCell, collections::BTreeSet};
+use std::{cell::OnceCell, collections::BTreeSet, sync::Arc};
 
 use rowen_state::{Cluster, GuaranteedShape, LeaseKind, NodeId, Promise, Wish};
 use rowen_topology::{Level, ModelId, NodePos};
@@ -12,7 +12,7 @@ use crate::{basis::Basis, cycle::Cycle, grant::NEVER, timeline::periods::UNKNOWN
 pub(super) struct Stock<'a> {
     pub(super) view: &'a Cluster,
     /// The start of each node's first backfill reservation, or 0 if the next plan assigns the node. Empty if no gang waits.
-    runs_ms: Vec<u64>,
+    runs_ms: Arc<[u64]>,
     /// A quote tries many starts, so these are read from the state only once.
     rows: OnceCell<Vec<Row<'a>>>,
 }
@@ -43,7 +43,14 @@ pub(super) fn single_nodes(count: u32) -> GuaranteedShape {
 /// Lowers each node's time to when a waiting gang needs it. Nodes that a gang receives in this cycle get `given_ms`.
 fn mark_needed(mut cycle: Cycle<'_>, given_ms: u64, runs_ms: &mut [u64]) {
     cycle.ledger.is_for_sales = true;
-    cycle.gangs_before(|_, _| false);
+    cycle.walk(|cycle, job| {
+        // A buyer's job keeps nodes from sale only if it starts now.
+        if given_ms == 0 || !cycle.ledger.view.yields_to_training(&job.spec) {
+            let candidate = cycle.trial.draft.candidate(job);
+            cycle.consider(&candidate);
+        }
+        true
+    });
     let mut mark = |pos: NodePos, at_ms: u64| {
         let run_ms = &mut runs_ms[pos.0 as usize];
         *run_ms = at_ms.min(*run_ms);
@@ -57,18 +64,25 @@ fn mark_needed(mut cycle: Cycle<'_>, given_ms: u64, runs_ms: &mut [u64]) {
     given.for_each(|pos| mark(pos, given_ms));
 }
 
+/// Plans the waiting gangs on the cluster as it is, and again without outages if it has any.
+fn find_needed(basis: &Basis<'_>) -> Arc<[u64]> {
+    let view = basis.view();
+    let mut runs_ms = vec![NEVER; view.index().node_count() as usize];
+    mark_needed(basis.cycle(), 0, &mut runs_ms);
+    // A gang that waits for a repair has no reservation, but may need its nodes at any moment.
+    if let Some(repaired) = view.after_repairs() {
+        mark_needed(basis.cycle_on(&repaired), 1, &mut runs_ms);
+    }
+    runs_ms.into()
+}
+
 impl<'a> Stock<'a> {
     pub(super) fn new(basis: &Basis<'a>) -> Self {
         let view = basis.view();
-        if view.queue_len() == 0 {
-            return Stock { view, runs_ms: Vec::new(), rows: OnceCell::new() };
-        }
-        let mut runs_ms = vec![NEVER; view.index().node_count() as usize];
-        mark_needed(basis.cycle(), 0, &mut runs_ms);
-        // A gang that waits for a repair has no reservation, but may need its nodes at any moment.
-        if let Some(repaired) = view.after_repairs() {
-            mark_needed(basis.cycle_on(&repaired), 1, &mut runs_ms);
-        }
+        let runs_ms = match view.queue_len() {
+            0 => Arc::default(),
+            _ => basis.needed.0.get_or_init(|| find_needed(basis)).clone(),
+        };
         Stock { view, runs_ms, rows: OnceCell::new() }
     }
 

@@ -87,8 +87,12 @@ pub(crate) struct Planned {
     pub(crate) booking: Option<(Booking, u64)>,
 }
 
-/// Whether a waiting gang is early enough in its queue to receive a backfill reservation.
+/// Whether a waiting gang is early enough in its queue to receive a backfill reservation. A buyer would not pay for the
+/// GPUs that a reservation keeps idle.
 pub(crate) fn may_reserve(ledger: &Ledger<'_>, candidate: &Candidate<'_>) -> bool {
+    if ledger.view.yields_to_training(candidate.spec) {
+        return false;
+    }
     let (queue, bookings) = (&candidate.spec.queue, &ledger.bookings);
     let planned = bookings.of_queue[kind(&candidate.ask)].get(queue).copied().unwrap_or(0);
     let room = planned < MAX_PER_QUEUE

@@ -37,7 +37,10 @@ pub(crate) fn consolidate<'a>(
     candidate: &Candidate<'_>,
 ) -> Option<Proposal<'a>> {
     let ask = &candidate.ask.with(candidate.ask.least);
-    if *searches >= SEARCHES || ask.claim.is_share() {
+    if *searches >= SEARCHES
+        || ask.claim.is_share()
+        || ledger.view.yields_to_training(candidate.spec)
+    {
         return None;
     }
     let may = movable(ledger, trial);

@@ -1,7 +1,8 @@
-//! The reclaim pass preempts running gangs for a waiting gang. It applies in two cases:
+//! The reclaim pass preempts running gangs for a waiting gang. It applies in three cases:
 //!
 //! - A guarantee covers the waiting gang, and the victims run in queues that have borrowed GPUs.
 //! - The gang and its victims are in the same queue, which allows higher-priority or shorter gangs to preempt others.
+//! - The victims are billed by the GPU-hour, and the waiting gang is not.
 //!
 //! Gangs are preempted only if the whole waiting gang then fits, and never unnecessarily. [`Cluster::check_takes`]
 //! defines which gangs are eligible victims, and apply repeats that check.
@@ -44,14 +45,17 @@ const MOST: usize = 128;
 /// The most searches in one cycle. Each search tries many drafts.
 const SEARCHES: u32 = 64;
 
+/// A waiting gang's queue, if the cluster has queues, and whether the gang is billed by the GPU-hour.
+type Rank = (Option<QueueId>, bool);
+
 /// The results of the cycle's earlier searches.
 #[derive(Default)]
 pub(crate) struct Searches<'a> {
     count: u32,
     /// Requests for which a queue has too few eligible victims. Its later gangs have no more.
-    failed: BTreeSet<(QueueId, Ask)>,
+    failed: BTreeSet<(Rank, Ask)>,
     /// Queues without any eligible victim, each with the guarantee that it claims.
-    no_victims: BTreeSet<(QueueId, Option<QueueId>)>,
+    no_victims: BTreeSet<(Rank, Option<QueueId>)>,
     /// Running gangs by queue, computed for the first search.
     running: Option<BTreeMap<&'a str, Vec<Gang<'a>>>>,
 }
@@ -74,8 +78,13 @@ pub(crate) fn reclaim<'a>(
     candidate: &Candidate<'_>,
 ) -> Option<Found> {
     let ask = candidate.ask.with(candidate.ask.least);
-    let queue = ledger.view.queue_named(&candidate.spec.queue)?;
-    let own = queue.id;
+    let (view, spec) = (ledger.view, candidate.spec);
+    let (queue, outranks_hourly) = (view.queue_named(&spec.queue), view.outranks_hourly_jobs(spec));
+    if queue.is_none() && !(outranks_hourly && view.queues().is_empty()) {
+        return None;
+    }
+    let own = (queue.map(|queue| queue.id), view.yields_to_training(spec));
+    let preempts = outranks_hourly || queue.is_some_and(|queue| queue.spec.preempts);
     let guarantees = ledger.queues.guarantees(candidate.spec, ask.gpus());
     let unclaimed = guarantees.iter().all(|(_, model)| model.is_some()).then_some((None, None));
     let claims = guarantees.into_iter().map(|(queue, model)| (Some(queue), model)).chain(unclaimed);
@@ -83,7 +92,7 @@ pub(crate) fn reclaim<'a>(
         let mut ask = ask;
         ask.claim.model = model.map_or(ask.claim.model, Model::Only);
         if searches.count >= SEARCHES
-            || (claimant.is_none() && !queue.spec.preempts)
+            || (claimant.is_none() && !preempts)
             || searches.failed.contains(&(own, ask))
             || searches.no_victims.contains(&(own, claimant))
         {

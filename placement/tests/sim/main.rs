@@ -60,7 +60,7 @@ fn random_workloads_follow_the_rules() {
             .into_iter()
             .chain(sales::RULES)
             .chain(pools::RULES)
-            .chain(repairs::RULES)
+            .chain(repairs::rules())
             .chain(flags)
             .filter(|name| !counts.contains_key(name))
             .collect();

@@ -151,11 +151,16 @@ impl Checker {
         if before.has_reservations() {
             return; // A reservation comes before all of the rules below.
         }
+        let only_buyers_leave =
+            !victims.is_empty() && !is_buyers(job) && victims.iter().all(|run| is_buyers(run.job));
         let mut gone = Vec::new();
         for victim in victims {
             let (theirs, one) =
                 (before.line(&victim.job.spec.queue)[0], victim.allocation.unwrap());
             let may = match victim.job.spec.queue == job.spec.queue {
+                _ if is_buyers(victim.job) != is_buyers(job) => {
+                    is_buyers(victim.job) && !before.is_protected(victim, job, &gone)
+                }
                 true => theirs.preempts && job.spec.priority > victim.job.spec.priority,
                 false => {
                     before
@@ -168,10 +173,10 @@ impl Checker {
             self.check(VICTIMS, may && before.now_ms >= one.bound_ms + theirs.min_run_ms, describe);
             gone.push(victim.job.id);
         }
-        if own.allocation.is_none() || !before.guarantees(job).is_empty() {
+        if (own.allocation.is_none() && !only_buyers_leave) || !before.guarantees(job).is_empty() {
             return;
         }
-        if before.not_lent(job) > 0 {
+        if before.not_lent(job) > 0 && !only_buyers_leave {
             self.check(LENDING, after.idle() >= before.not_lent(job), describe);
         }
         if let Some(first) =
@@ -179,7 +184,9 @@ impl Checker {
         {
             self.check(BACKFILL, !is_postponed(before, after, first), describe);
         }
-        self.fair_share(before, job, describe);
+        if !only_buyers_leave {
+            self.fair_share(before, job, describe);
+        }
     }
 
     /// Compares a job that starts with the first job of another top-level queue that could have had the same GPUs.
@@ -275,7 +282,7 @@ impl Checker {
         let guaranteed = model
             .queues()
             .filter_map(|queue| model.first_of(queue))
-            .filter(|job| can_reclaim(model, job));
+            .filter(|job| !is_buyers(job) && can_reclaim(model, job));
         let behind_spot = model.only_first().filter(|job| waits_only_for_spot(model, job));
         let entitled = guaranteed
             .map(|job| (GUARANTEES, job, longest_ms + GRACE_MS))

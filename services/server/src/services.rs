@@ -12,7 +12,7 @@ mod gateway;
 pub(crate) mod job;
 mod join;
 mod logs;
-mod market;
+pub(crate) mod market;
 mod model;
 mod node;
 mod queue;

@@ -10,7 +10,6 @@ use super::Answer;
 use crate::{
     Absent, Autoscaled, Cluster, Counted, Filler, FillerId, Happened, Hosting, Outcome, Principal,
     RateLimits, Refusal, Replan, Reply, Scaling, TokenPrice,
-    cluster::clip,
     jobs::spec::{DAY_MS, MAX_VALUE_MICROS},
     rules,
 };
@@ -37,13 +36,6 @@ impl Cluster {
                 let reported = self.report_tokens(report)?;
                 self.store_token_records(outcome);
                 Ok(Reply::Count(reported))
-            }
-            Hosting::LimitBuyer { tenant, limits } => {
-                limits.validate()?;
-                let buyer =
-                    self.buyer_named(tenant).ok_or_else(|| Absent::Buyer(clip(tenant.clone())))?;
-                *self.buyers.get_mut(buyer.id).expect("looked up above").token_limits = *limits;
-                Ok(Reply::Done)
             }
             Hosting::Reserve(throughput) => {
                 self.reserve_throughput(throughput).map(|()| Reply::Done)

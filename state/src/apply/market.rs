@@ -55,6 +55,7 @@ impl Cluster {
                 self.derived.market_hash = self.market.hash(self.meta.version);
             }
             Trade::SetBuyer(spec) => self.set_buyer(spec)?,
+            Trade::ChangeBuyer(change) => self.change_buyer(change)?,
             Trade::Adjust(adjustment) => self.adjust(adjustment)?,
             Trade::Buy(order) => return self.buy(order, by).map(Reply::Lease),
             Trade::Extend { lease, more_ms, max_micros } => {

@@ -4,8 +4,8 @@
 //! an existing command needs a [`crate::Feature`].
 
 use crate::{
-    Adjustment, Care, Command, FillerEdit, Hosting, JobChange, NewLimit, Settings, Step,
-    StepCommand, Trade, Vouching,
+    Adjustment, BuyerChange, Care, Command, FillerEdit, Hosting, JobChange, NewLimit, Settings,
+    Step, StepCommand, Trade, Vouching,
 };
 
 impl Command {
@@ -168,6 +168,18 @@ fn trade(trade: &Trade) -> String {
         Trade::ChangeKeys { lease, add, revoke } => {
             format!("add {} and revoke {} SSH keys of lease {lease}", add.len(), revoke.len())
         }
+        Trade::ChangeBuyer(BuyerChange { spec, approved_micros, address, limits }) => {
+            let approval = approved_micros
+                .map(|micros| format!(", approve a purchase of {micros} micro-dollars"));
+            format!(
+                "set buyer {} with {} micro-dollars of credit{}{}{}",
+                spec.tenant,
+                spec.credit_micros,
+                approval.unwrap_or_default(),
+                if address.is_some() { ", set its address" } else { "" },
+                if limits.is_some() { ", set its token limits" } else { "" },
+            )
+        }
         Trade::SetSecret(_) => "set the secret of the market".into(),
         Trade::EventsDelivered(number) => format!("lease events are delivered up to {number}"),
         Trade::Handed { lease, step, .. } => format!("{} of lease {lease}", step_name(*step)),
@@ -197,7 +209,6 @@ fn hosting(command: &Hosting) -> String {
         Hosting::Report(report) => {
             format!("report {} of gateway {}", report.number, report.gateway)
         }
-        Hosting::LimitBuyer { tenant, .. } => format!("set the token limits of buyer {tenant}"),
         Hosting::Reserve(one) => format!(
             "reserve {} tokens per minute of model {} for {} at {} micro-dollars per hour",
             one.tokens_per_minute, one.model, one.tenant, one.hour_micros

@@ -209,6 +209,8 @@ features! {
         PaidResources,
         /// Sales count only the GPUs that placement can use, and leave room for jobs that wait for a repair.
         SalesDuringRepairs,
+        /// A job that is billed by the GPU-hour yields to all other jobs, and has no backfill reservation.
+        HourlyJobsYield,
     }
 }
 

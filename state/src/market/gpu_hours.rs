@@ -66,6 +66,19 @@ impl Cluster {
         self.buyer_named(&spec.tenant)
     }
 
+    /// Whether a job is billed by the GPU-hour, and must therefore not delay jobs that are not.
+    pub fn yields_to_training(&self, spec: &JobSpec) -> bool {
+        self.pays_by_the_hour(spec).is_some() && self.has(Feature::HourlyJobsYield)
+    }
+
+    /// Whether a job outranks the gangs that are billed by the GPU-hour. False if there can be no such gang.
+    pub fn outranks_hourly_jobs(&self, spec: &JobSpec) -> bool {
+        !self.derived.market.metered.is_empty()
+            && self.has(Feature::HourlyJobsYield)
+            && self.pays_by_the_hour(spec).is_none()
+            && !spec.is_leased()
+    }
+
     /// Whether a buyer has credit left, and GPUs of these models have a price all day.
     pub(crate) fn may_use_hours<'m>(
         &self,

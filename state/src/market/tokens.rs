@@ -133,8 +133,7 @@ impl Default for TokenLimits {
 }
 
 impl TokenLimits {
-    /// Checks that all values are in range.
-    pub fn validate(&self) -> Result<(), FieldError> {
+    pub(crate) fn validate(&self) -> Result<(), FieldError> {
         self.rates.validate()?;
         rules::range("concurrency", self.concurrency.unwrap_or(1), 1, 1_000_000)?;
         rules::range("weight", self.weight.into(), 1, 1_000)

@@ -56,7 +56,9 @@ impl Cluster {
         gpus: &ModelGpus,
         gangs: &[AllocationId],
     ) -> Result<(), Misfit> {
-        self.queue_named(&spec.queue).ok_or(Misfit::QueueGone)?;
+        if !(self.queues.is_empty() && self.outranks_hourly_jobs(spec)) {
+            self.queue_named(&spec.queue).ok_or(Misfit::QueueGone)?;
+        }
         let (claimant, mut back) = (self.claimant(spec, gpus), self.given_back(&[]));
         let mut gangs = gangs.to_vec();
         // The last victim may take its queue below the guarantee, so this order accepts the most.
@@ -89,7 +91,8 @@ impl Cluster {
         gang.bound_ms + queue.map_or(0, |queue| queue.spec.min_run_ms)
     }
 
-    /// Whether a job goes before a running gang: by the rules of their common queue, or by the guarantee of `claimant`.
+    /// Whether a job goes before a running gang: because only the gang is billed by the GPU-hour, by the rules of their
+    /// common queue, or by the guarantee of `claimant`.
     pub fn outranks(
         &self,
         spec: &JobSpec,
@@ -99,6 +102,11 @@ impl Cluster {
     ) -> bool {
         if self.is_kept_from(spec, gang, &victim.queue) {
             return false;
+        }
+        match gang.service.billed_to {
+            Some(_) if self.outranks_hourly_jobs(spec) => return true,
+            None if self.yields_to_training(spec) => return false,
+            _ => {}
         }
         if victim.queue == spec.queue {
             return self

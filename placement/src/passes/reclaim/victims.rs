@@ -13,8 +13,9 @@ pub(super) const MOST: usize = 4_096;
 /// The gangs that could each be preempted for the job once they have had their minimum run time. `claimant` is the queue
 /// whose guarantee covers the job.
 ///
-/// They are ordered by priority, the lowest first, and then by the work that they lose. If the job's queue runs the
-/// shortest jobs first, borrowers come before the queue's own gangs, and the longest of these come first.
+/// Gangs that are billed by the GPU-hour come first. The next criteria are the lowest priority and the least lost work.
+/// If the job's queue runs the shortest jobs first, borrowers come before the queue's own gangs, and the longest of these
+/// come first.
 pub(super) fn outranked<'a>(
     ledger: &Ledger<'a>,
     running: &BTreeMap<&'a str, Vec<Gang<'a>>>,
@@ -23,7 +24,11 @@ pub(super) fn outranked<'a>(
 ) -> Vec<Gang<'a>> {
     let (view, spec, remaining) = (ledger.view, candidate.spec, &ledger.remaining);
     let preempts = view.queue_named(&spec.queue).is_some_and(|own| own.spec.preempts);
-    let lends = |name: &str| if name == spec.queue { preempts } else { claimant.is_some() };
+    let outranks_hourly = view.outranks_hourly_jobs(spec);
+    let yields = |gang: &Gang<'_>| outranks_hourly && gang.allocation.service.billed_to.is_some();
+    let lends = |name: &str| {
+        outranks_hourly || if name == spec.queue { preempts } else { claimant.is_some() }
+    };
     let gangs = running.iter().filter(|(name, _)| lends(name)).flat_map(|(_, gangs)| gangs);
     let own_rest = remaining.of(candidate.id, spec);
     let borrowers_rest = if remaining.count_in(&spec.queue) { u128::MAX } else { 0 };
@@ -34,7 +39,7 @@ pub(super) fn outranked<'a>(
     let goes_first = |gang: &Gang<'_>| {
         let Job { spec: theirs, .. } = gang.job;
         let equal = theirs.queue == spec.queue && theirs.priority == spec.priority;
-        equal && rest(gang) <= own_rest
+        equal && !yields(gang) && rest(gang) <= own_rest
     };
     let back = given_back(ledger);
     let may = |gang: &&Gang<'_>| {
@@ -47,7 +52,13 @@ pub(super) fn outranked<'a>(
     let mut gangs: Vec<Gang<'a>> = gangs.filter(may).copied().collect();
     gangs.sort_by_cached_key(|gang| {
         let lost = gang.lost_gpu_ms(view);
-        (gang.job.spec.priority, Reverse(rest(gang)), lost, Reverse(gang.allocation.id))
+        (
+            !yields(gang),
+            gang.job.spec.priority,
+            Reverse(rest(gang)),
+            lost,
+            Reverse(gang.allocation.id),
+        )
     });
     if view.has_cells() {
         for gang in &mut gangs {

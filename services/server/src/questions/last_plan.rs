@@ -6,7 +6,7 @@
 
 use std::sync::Mutex;
 
-use rowen_placement::{Basis, Waiting};
+use rowen_placement::{Basis, NeededNodes, Waiting};
 use rowen_state::Cluster;
 
 use crate::lock;
@@ -19,6 +19,8 @@ pub(crate) struct LastPlan {
     waiting: Mutex<Waiting>,
     /// Identifies the state of the last refresh. Locked during a refresh, so that concurrent questions share it.
     refreshed: Mutex<Option<(u128, u64)>>,
+    /// The log index and the digest of the last question's state, and the nodes that its waiting gangs need.
+    needed: Mutex<((u64, u128), NeededNodes)>,
 }
 
 impl LastPlan {
@@ -40,13 +42,22 @@ impl LastPlan {
     }
 
     pub(crate) fn basis<'a>(&self, view: &'a Cluster) -> Basis<'a> {
-        Basis::new(view, &lock(&self.waiting))
+        let needed = self.needed(view);
+        Basis::new(view, &lock(&self.waiting)).sharing(needed)
+    }
+
+    fn needed(&self, view: &Cluster) -> NeededNodes {
+        let (state, mut last) = ((view.applied(), view.planning_digest()), lock(&self.needed));
+        if last.0 != state {
+            *last = (state, NeededNodes::default());
+        }
+        last.1.clone()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use rowen_state::{Command, JobId};
+    use rowen_state::{Command, JobId, LeaseKind};
 
     use super::*;
     use crate::questions::job_index::tests::{apply, cluster};
@@ -60,5 +71,18 @@ mod tests {
         assert!(!last.refresh(&view));
         apply(&mut view, "operator/ann", Command::CancelJob(JobId(50)));
         assert!(last.refresh(&view));
+    }
+
+    #[test]
+    fn sales_plan_once_for_each_state_in_which_a_job_waits() {
+        let (mut view, last) = (cluster(), LastPlan::default());
+        let sell = |view: &Cluster| {
+            rowen_placement::delays_a_run(last.basis(view), LeaseKind::OnDemand, &[], 0);
+            last.needed(view).is_known()
+        };
+        assert!(!sell(&Cluster::newest()), "no job is waiting");
+        assert!(sell(&view));
+        apply(&mut view, "operator/ann", Command::CancelJob(JobId(50)));
+        assert!(!last.needed(&view).is_known());
     }
 }

@@ -5,8 +5,9 @@ use std::{collections::BTreeSet, sync::Arc};
 use jiff::{Timestamp, civil::Date, tz::TimeZone};
 use rowen_api::v1::{self, preview_lease_request::Change};
 use rowen_state::{
-    Absent, Adjustment, Buyer, BuyerSpec, Cluster, Command, Entry, FieldError, Lease, LeaseId,
-    LeaseKind, LeasePhase, NoSale, NodeId, Price, Reader, Refusal, Reply, Trade, Windows, Words,
+    Absent, Adjustment, Buyer, BuyerChange, BuyerSpec, Cluster, Command, Entry, Feature,
+    FieldError, Lease, LeaseId, LeaseKind, LeasePhase, NoSale, NodeId, Price, Reader, Refusal,
+    Reply, Trade, Windows, Words,
 };
 use tonic::{Request, Response, Status};
 
@@ -27,7 +28,7 @@ use crate::{
 /// Billing records in one answer.
 const PAGE: usize = 2_000;
 
-pub(super) struct MarketApi(pub(super) Arc<Server>);
+pub(crate) struct MarketApi(pub(crate) Arc<Server>);
 
 type Answer<T> = Result<Response<T>, Status>;
 
@@ -215,25 +216,25 @@ impl v1::market_service_server::MarketService for MarketApi {
             credit_micros: credit_micros.ok_or_else(missing)?,
             kinds,
         };
-        let old = self.0.view().buyer_named(&request.tenant).map(|old| *old.token_limits);
-        let limits = convert::changed_token_limits(old.unwrap_or_default(), &request);
-        limits.validate().map_err(invalid)?;
-        let has_limits = limits != old.unwrap_or_default();
+        let view = self.0.view();
+        let old =
+            view.buyer_named(&request.tenant).map(|old| *old.token_limits).unwrap_or_default();
+        let limits = Some(convert::changed_token_limits(old, &request)).filter(|new| *new != old);
         let v1::SetBuyerRequest { request, tenant, approved_micros, address, .. } = request;
         let has_account = approved_micros.is_some() || address.is_some();
-        // Only an approval cannot be repeated safely, so the last entry carries the request ID.
-        if has_account || has_limits {
-            self.trade(&principal, None, Trade::SetBuyer(spec.clone())).await?;
-        }
-        if has_limits {
-            let command = rowen_state::Hosting::LimitBuyer { tenant: tenant.clone(), limits };
-            self.0.propose(&principal, None, command.into()).await?;
-        }
-        let last = match has_account {
-            true => Trade::SetAccount { tenant, approved_micros, address },
-            false => Trade::SetBuyer(spec),
+        let change = BuyerChange { spec, approved_micros, address, limits };
+        change.validate().map_err(invalid)?;
+        let trade = match limits {
+            None if !has_account => Trade::SetBuyer(change.spec),
+            // This version needs two entries. The second is valid if the first is, and it carries the request ID
+            // because an approval cannot be repeated safely.
+            None if view.has(Feature::SaleRules) && !view.has(Feature::FairTokens) => {
+                self.trade(&principal, None, Trade::SetBuyer(change.spec)).await?;
+                Trade::SetAccount { tenant, approved_micros, address: change.address }
+            }
+            _ => Trade::ChangeBuyer(change),
         };
-        self.trade(&principal, request, last).await
+        self.trade(&principal, request, trade).await
     }
 
     async fn list_buyers(

@@ -1,14 +1,18 @@
 //! Tests API keys, the catalog stream and usage reports on a group of replicas.
 
 use rowen_api::v1::{
-    gateway_service_client::GatewayServiceClient, model_service_server::ModelService as _,
+    gateway_service_client::GatewayServiceClient, market_service_server::MarketService as _,
+    model_service_server::ModelService as _,
 };
 use rowen_state::{BuyerSpec, LeaseKind, Trade};
 use sha2::{Digest as _, Sha256};
 use tonic::{Code, Streaming, transport::Channel};
 
 use super::*;
-use crate::{lock, services::ModelApi};
+use crate::{
+    lock,
+    services::{ModelApi, market::MarketApi},
+};
 
 /// Three replicas with the buyers `acme` and `beta` and a price for the model `m`. The first replica leads.
 pub(super) async fn market(dir: &Path) -> (Vec<Arc<Server>>, ModelApi) {
@@ -38,6 +42,37 @@ async fn create(models: &ModelApi, tenant: &str, name: &str) -> Result<v1::Creat
     let request = v1::CreateKeyRequest { request, name: name.into(), ..Default::default() };
     let created = models.create_key(RunningReplica::authorized_for(tenant, request)).await;
     created.map(tonic::Response::into_inner).map_err(|status| status.code())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_buyer_is_changed_in_one_entry_or_not_at_all() {
+    let dir = tempfile::tempdir().unwrap();
+    let (servers, _) = market(dir.path()).await;
+    let (api, buyer) =
+        (MarketApi(servers[0].clone()), || servers[0].view().buyer_named("acme").cloned().unwrap());
+    let set = async |approved_micros, weight| {
+        let request = v1::SetBuyerRequest {
+            tenant: "acme".into(),
+            credit_micros: Some(5),
+            approved_micros: Some(approved_micros),
+            weight: Some(weight),
+            ..Default::default()
+        };
+        api.set_buyer(RunningReplica::authorized(request))
+            .await
+            .map(drop)
+            .map_err(|status| status.code())
+    };
+    let before = buyer();
+    assert_eq!(set(u64::MAX, 2).await, Err(Code::InvalidArgument));
+    assert_eq!(set(7, 0).await, Err(Code::InvalidArgument));
+    assert_eq!(buyer(), before);
+    set(7, 2).await.unwrap();
+    let after = buyer();
+    assert_eq!(
+        (after.spec.credit_micros, *after.approved_micros, after.token_limits.weight),
+        (5, 7, 2)
+    );
 }
 
 async fn connect(server: &Server) -> GatewayServiceClient {

@@ -1,24 +1,31 @@
 //! Manages buyer accounts: approvals of large purchases, the billing address, and the low-credit event.
 
 use crate::{
-    Absent, Buyer, Cluster, Fact, Feature, NoSale, Principal, Refusal, Standing,
-    cluster::clip,
-    market::{MAX_MICROS, lines},
-    rules,
+    Absent, Buyer, BuyerChange, Cluster, Fact, Feature, NoSale, Principal, Refusal, Standing,
+    cluster::clip, market::check_account,
 };
 
 /// Credit is low when less than this fraction of the limit is left.
 const LOW_DIVISOR: i128 = 10;
 
 impl Cluster {
+    pub(super) fn change_buyer(&mut self, change: &BuyerChange) -> Result<(), Refusal> {
+        let BuyerChange { spec, approved_micros, address, limits } = change;
+        change.validate()?;
+        self.set_buyer(spec)?;
+        let id = self.buyer_named(&spec.tenant).expect("set above").id;
+        let own = &mut *self.buyers.get_mut(id).expect("looked up above").token_limits;
+        *own = limits.unwrap_or(*own);
+        self.set_account(&spec.tenant, *approved_micros, address.as_deref())
+    }
+
     pub(super) fn set_account(
         &mut self,
         tenant: &str,
         approved_micros: Option<u64>,
         address: Option<&str>,
     ) -> Result<(), Refusal> {
-        rules::range("approve", approved_micros.unwrap_or(0), 0, MAX_MICROS)?;
-        lines("address", address.unwrap_or_default())?;
+        check_account(approved_micros, address)?;
         let id = self.buyer_named(tenant).ok_or_else(|| Absent::Buyer(clip(tenant.into())))?.id;
         let buyer = self.buyers.get_mut(id).expect("looked up above");
         *buyer.approved_micros = approved_micros.unwrap_or(*buyer.approved_micros);
