@@ -3,8 +3,12 @@
 //! Each output token is a function of all earlier tokens. A client can therefore compute the correct answer
 //! ([`expected_answer`]) and detect missing or repeated text. Unlike the other simulations, the engine runs in real
 //! time. This file owns the process and its connections.
+//!
+//! `tests/engines/conformance.py` compares the engine with vLLM. It differs on purpose in three ways: it accepts any
+//! model name, an answer with a limit ignores its natural end, and the last token of an answer has text.
 
 mod answer;
+mod choice;
 mod dialect;
 mod request;
 mod routes;

@@ -80,7 +80,9 @@ async fn every_api_generates_the_same_answer() {
         ("/v1/responses", false, "/output/0/content/0/text"),
         ("/v1/responses", true, "/delta"),
     ] {
-        let body = json!({"messages": messages, "input": "hello there", "max_tokens": 7, "stream": stream});
+        let body = json!({
+            "messages": messages, "input": "hello there", "max_tokens": 7, "max_output_tokens": 7, "stream": stream,
+        });
         let events = post(&mut client, path, body).await;
         assert_eq!(text(&events, pointer), expected_answer("hello there", 7), "{path} {stream}");
     }
@@ -122,6 +124,27 @@ async fn an_answer_continues_from_its_token_ids_to_the_same_end() {
     let start = post(&mut client, "/v1/completions", start).await;
     assert_eq!(start.last().unwrap()["usage"]["completion_tokens"], 16);
     assert_eq!(text(&start, "/choices/0/finish_reason"), "length");
+}
+
+#[tokio::test]
+async fn a_stream_has_the_text_and_counts_of_the_whole_answer() {
+    let (mut client, _stop) = ready().await;
+    let plain = post(&mut client, "/v1/completions", json!({"prompt": "a"})).await;
+    let plain = text(&plain, "/choices/0/text");
+    for (interval, stop) in [(1, "never"), (3, "never"), (1, &plain[20..31]), (4, &plain[..2])] {
+        let mut body =
+            json!({"prompt": ["a", "b c"], "n": 2, "stop": stop, "stream_interval": interval});
+        let whole = post(&mut client, "/v1/completions", body.clone()).await.remove(0);
+        assert_eq!(whole["choices"][1]["text"].as_str(), plain.split(stop).next());
+        (body["stream"], body["stream_options"]) = (true.into(), json!({"include_usage": true}));
+        let events = post(&mut client, "/v1/completions", body).await;
+        assert_eq!(events.last().unwrap()["usage"], whole["usage"]);
+        for index in 0..4 {
+            let mut own = events.clone();
+            own.retain(|event| event["choices"][0]["index"] == index);
+            assert_eq!(text(&own, "/choices/0/text"), whole["choices"][index]["text"]);
+        }
+    }
 }
 
 #[tokio::test]

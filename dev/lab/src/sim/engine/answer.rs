@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::dialect::Draft;
+use super::choice::{Choice, Ending, Part};
+use super::dialect::{Draft, Prompt};
 use super::request::{Api, Behavior, CONTEXT_TOKENS, Fault, Request};
 use super::state::Engine;
 use super::tokens::Model;
@@ -17,8 +18,9 @@ use super::tokens::Model;
 pub(super) struct Answer {
     engine: Arc<Engine>,
     draft: Draft,
-    model: Model,
-    limit: Option<usize>,
+    ending: Ending,
+    /// The number of tokens in each event.
+    stream_interval: usize,
     interval: Duration,
     behavior: Behavior,
     phase: Phase,
@@ -36,44 +38,51 @@ enum Phase {
 impl Answer {
     /// Fails with a message for the client if the request is invalid.
     pub(super) fn new(engine: Arc<Engine>, api: Api, request: &Request) -> Result<Answer, String> {
-        let (prompt, limit) = (request.prompt(api)?, request.limit(api));
-        if limit == Some(0) {
-            return Err("max_tokens: must be at least 1".into());
-        }
-        let total = prompt.len().saturating_add(limit.unwrap_or(1));
-        if total > CONTEXT_TOKENS {
+        let (prompts, mut ending) = (request.prompts(api)?, request.ending(api)?);
+        let n = request.choices(api, prompts.len())?;
+        let longest = prompts.iter().map(Vec::len).max().unwrap_or(0);
+        let total = longest.saturating_add(ending.limit.unwrap_or(1));
+        // As in vLLM, the prompt and the limit must each fit into the context, but their sum need not.
+        if longest >= CONTEXT_TOKENS || ending.limit > Some(CONTEXT_TOKENS) {
             return Err(format!(
                 "the request needs {total} tokens, but the maximum context length is {CONTEXT_TOKENS}; \
                  shorten the prompt or reduce max_tokens"
             ));
         }
         // A limit that fills the context is how a gateway asks a completion to run to its natural end.
-        let limit = limit.filter(|_| total < CONTEXT_TOKENS);
+        ending.limit = ending.limit.filter(|_| total < CONTEXT_TOKENS);
+        if request.ignore_eos == Some(true) {
+            ending.limit.get_or_insert(CONTEXT_TOKENS - longest);
+        }
         engine.running.fetch_add(1, Relaxed);
-        engine.prompt_tokens.fetch_add(prompt.len() as u64, Relaxed);
+        engine.prompt_tokens.fetch_add(prompts.iter().map(|ids| ids.len() as u64).sum(), Relaxed);
         let interval_ms =
             request.sim.token_interval_ms.unwrap_or(engine.token_interval_ms.load(Relaxed));
-        let model = Model::after(&prompt);
+        let mut choices = Vec::new();
+        for (index, model) in prompts.iter().map(|ids| Model::after(ids)).enumerate() {
+            choices.extend((0..n).map(|_| Choice::new(index, model, &ending)));
+        }
+        let salt = request.cache_salt.as_deref().unwrap_or("");
+        let prompt =
+            |ids: Vec<u32>| Prompt { cached_tokens: engine.cached_tokens(salt, &ids), ids };
         let draft = Draft {
             api,
             number: engine.requests.fetch_add(1, Relaxed),
             created_s: jiff::Timestamp::now().as_second(),
             model: request.model.as_deref().unwrap_or(&engine.model).into(),
-            cached_tokens: engine
-                .cached_tokens(request.cache_salt.as_deref().unwrap_or(""), &prompt),
-            prompt,
-            output: Vec::new(),
-            is_limited: limit.is_some(),
+            prompts: prompts.into_iter().map(prompt).collect(),
+            choices,
             options: request.stream_options.unwrap_or_default(),
             with_ids: request.return_token_ids == Some(true),
-            sequence: 0,
+            with_logprobs: request.wants_logprobs(),
+            sequence: 0.into(),
         };
         let interval = Duration::from_millis(interval_ms.into());
         Ok(Answer {
             engine,
             draft,
-            model,
-            limit,
+            ending,
+            stream_interval: request.stream_interval.unwrap_or(1),
             interval,
             behavior: request.sim,
             phase: Phase::Start,
@@ -95,26 +104,21 @@ impl Answer {
 
     /// Returns the next part of a stream, which can be empty, or `None` after the last part.
     pub(super) async fn next(&mut self) -> Option<String> {
-        let fault =
-            self.behavior.fault.filter(|_| self.draft.output.len() >= self.behavior.after_tokens);
+        let generated = self.draft.choices[0].output.len();
+        let fault = self.behavior.fault.filter(|_| generated >= self.behavior.after_tokens);
         let (part, phase) = match (self.phase, fault) {
             (Phase::Start, _) => (self.draft.start(), Phase::Tokens),
             (Phase::Over, _) | (_, Some(Fault::Cut)) => return None,
             (Phase::Hanging, _) | (_, Some(Fault::Hang)) => return pending().await,
-            (_, Some(Fault::HalfEvent)) => (first_half(self.draft.delta(false)), Phase::Hanging),
+            (_, Some(Fault::HalfEvent)) => {
+                (first_half(self.draft.delta(0, Part::default())), Phase::Hanging)
+            }
             (Phase::Tokens, None) => {
-                // A continued answer can be complete before its first token.
                 if !self.is_complete() {
                     self.generate().await;
                 }
-                let is_last = self.is_complete();
-                let mut event = self.draft.delta(is_last);
-                if self.behavior.padding_bytes > 0 {
-                    let padding = "x".repeat(self.behavior.padding_bytes.into());
-                    let json_end = event.len() - "}\n\n".len();
-                    event.insert_str(json_end, &format!(r#","padding":"{padding}""#));
-                }
-                (event, if is_last { Phase::End } else { Phase::Tokens })
+                let events = (0..self.draft.choices.len()).filter_map(|index| self.event(index));
+                (events.collect(), if self.is_complete() { Phase::End } else { Phase::Tokens })
             }
             (Phase::End, None) => (self.draft.end(), Phase::Over),
         };
@@ -122,17 +126,32 @@ impl Answer {
         Some(part)
     }
 
-    /// An answer with a limit ignores its natural end, so that clients control its length.
-    fn is_complete(&self) -> bool {
-        self.limit.map_or_else(|| self.model.is_done(), |limit| self.draft.output.len() >= limit)
+    /// Returns the next event of a choice, if one is due.
+    fn event(&mut self, index: usize) -> Option<String> {
+        let part = self.draft.choices[index].unsent(&self.ending, self.stream_interval)?;
+        let (mut event, bytes) = (self.draft.delta(index, part), part.text.len());
+        self.draft.choices[index].mark_sent(bytes);
+        if self.behavior.padding_bytes > 0 {
+            let padding = "x".repeat(self.behavior.padding_bytes.into());
+            let json_end = event.len() - "}\n\n".len();
+            event.insert_str(json_end, &format!(r#","padding":"{padding}""#));
+        }
+        Some(event)
     }
 
+    fn is_complete(&self) -> bool {
+        self.draft.choices.iter().all(|choice| choice.finish.is_some())
+    }
+
+    /// Adds a token to each unfinished choice.
     async fn generate(&mut self) {
         if !self.interval.is_zero() {
             sleep(self.interval).await;
         }
-        self.draft.output.push(self.model.generate());
-        self.engine.generated_tokens.fetch_add(1, Relaxed);
+        for choice in self.draft.choices.iter_mut().filter(|choice| choice.finish.is_none()) {
+            choice.generate(&self.ending);
+            self.engine.generated_tokens.fetch_add(1, Relaxed);
+        }
     }
 }
 

@@ -3,10 +3,13 @@
 use serde::Deserialize;
 use serde_json::Value;
 
+use super::choice::Ending;
 use super::tokens::{chat, tokenize};
 
 /// The longest sequence of input and output tokens.
 pub(super) const CONTEXT_TOKENS: usize = 131_072;
+/// The most choices of all prompts of a request.
+const MAX_CHOICES: usize = 16_384;
 
 /// An API that generates text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,6 +18,12 @@ pub(super) enum Api {
     Completions,
     Responses,
     Messages,
+}
+
+impl Api {
+    pub(super) fn has_choices(self) -> bool {
+        matches!(self, Api::Chat | Api::Completions)
+    }
 }
 
 /// The fields of all routes.
@@ -28,8 +37,13 @@ pub(super) struct Request {
     #[serde(alias = "instructions")]
     system: Value,
     max_tokens: Option<usize>,
-    #[serde(alias = "max_output_tokens")]
     max_completion_tokens: Option<usize>,
+    max_output_tokens: Option<usize>,
+    n: Option<usize>,
+    stop: Value,
+    pub(super) ignore_eos: Option<bool>,
+    logprobs: Value,
+    pub(super) stream_interval: Option<usize>,
     pub(super) stream: Option<bool>,
     pub(super) stream_options: Option<StreamOptions>,
     pub(super) return_token_ids: Option<bool>,
@@ -68,25 +82,45 @@ pub(super) enum Fault {
 }
 
 impl Request {
-    /// Returns the limit on output tokens, if there is one.
-    pub(super) fn limit(&self, api: Api) -> Option<usize> {
-        match api {
-            // As in vLLM, null also means the default, and the chat's name for the limit is ignored.
+    /// Returns the output limit and the stop strings. As in vLLM, each API ignores the others' names for the limit.
+    pub(super) fn ending(&self, api: Api) -> Result<Ending, String> {
+        let limit = match api {
+            // Null also means the default.
             Api::Completions => self.max_tokens.or(Some(16)),
-            _ => self.max_completion_tokens.or(self.max_tokens),
+            Api::Chat => self.max_completion_tokens.or(self.max_tokens),
+            Api::Responses => self.max_output_tokens,
+            Api::Messages => Some(self.max_tokens.ok_or("max_tokens: the field is required")?),
+        };
+        if limit == Some(0) {
+            return Err("max_tokens: must be at least 1".into());
+        }
+        let stop = match &self.stop {
+            Value::Null => &[],
+            Value::Array(all) => &all[..],
+            one => std::slice::from_ref(one),
+        };
+        let string = |stop: &Value| stop.as_str().filter(|it| !it.is_empty()).map(str::to_owned);
+        let stop = stop.iter().map(string).collect::<Option<_>>();
+        Ok(Ending { limit, stop: stop.ok_or("stop: expected strings that are not empty")? })
+    }
+
+    /// Returns the number of choices for each of `prompts` prompts.
+    pub(super) fn choices(&self, api: Api, prompts: usize) -> Result<usize, String> {
+        let n = self.n.filter(|_| api.has_choices()).unwrap_or(1);
+        match n.saturating_mul(prompts) {
+            1..=MAX_CHOICES => Ok(n),
+            _ => Err(format!("n: all prompts together must have 1 to {MAX_CHOICES} choices")),
         }
     }
 
-    pub(super) fn prompt(&self, api: Api) -> Result<Vec<u32>, String> {
+    pub(super) fn wants_logprobs(&self) -> bool {
+        self.logprobs == true || self.logprobs.is_u64()
+    }
+
+    /// Returns at least one prompt. Only a completion can have several.
+    pub(super) fn prompts(&self, api: Api) -> Result<Vec<Vec<u32>>, String> {
         let messages = match api {
-            Api::Completions => {
-                return match <[_; 1]>::try_from(sequences("prompt", &self.prompt)?) {
-                    Ok([prompt]) => Ok(prompt),
-                    Err(_) => {
-                        Err("prompt: the simulated engine accepts one prompt per request".into())
-                    }
-                };
-            }
+            Api::Completions => return sequences("prompt", &self.prompt),
             Api::Responses => &self.input,
             Api::Chat | Api::Messages => &self.messages,
         };
@@ -102,12 +136,14 @@ impl Request {
             _ if api == Api::Responses => return Err("input: expected a string or a list".into()),
             _ => return Err("messages: expected a list with at least one message".into()),
         }
-        Ok(chat(texts.iter().map(|(role, text)| (*role, text.as_str()))))
+        Ok(vec![chat(texts.iter().map(|(role, text)| (*role, text.as_str())))])
     }
 
     /// Returns the tokens that `/tokenize` is asked for.
     pub(super) fn tokens(&self) -> Result<Vec<u32>, String> {
-        self.prompt(if self.messages.is_null() { Api::Completions } else { Api::Chat })
+        let api = if self.messages.is_null() { Api::Completions } else { Api::Chat };
+        let prompts = <[_; 1]>::try_from(self.prompts(api)?);
+        prompts.map(|[prompt]| prompt).map_err(|_| "prompt: expected one prompt".into())
     }
 
     /// Returns the inputs of an embeddings request.

@@ -75,8 +75,8 @@ async fn generate(engine: Arc<Engine>, api: Api, body: Incoming) -> Result<Respo
 }
 
 async fn count_tokens(body: Incoming) -> Result<Response, String> {
-    let prompt = parse::<Request>(body).await?.prompt(Api::Messages)?;
-    Ok(json(&json!({"input_tokens": prompt.len()})))
+    let prompts = parse::<Request>(body).await?.prompts(Api::Messages)?;
+    Ok(json(&json!({"input_tokens": prompts[0].len()})))
 }
 
 async fn tokenize(body: Incoming) -> Result<Response, String> {
