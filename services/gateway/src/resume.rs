@@ -3,6 +3,7 @@
 use std::{io, sync::Arc};
 
 use bytes::Bytes;
+use http::StatusCode;
 use serde_json::{Value, json};
 
 use crate::{
@@ -37,6 +38,10 @@ pub(crate) async fn resume(
         Engine::Vllm | Engine::Sglang => trace.ids(transcript.usage.output),
     };
     let Some(ids) = ids else { return Ok(None) };
+    // If a prompt ends inside a character, vLLM repeats all of it as the text of the next token.
+    if trace.ends_with_several && ends_inside_a_character(call, instance, &ids).await? {
+        return Ok(None);
+    }
     let mut left = transcript.tokens_left();
     // A chat without a limit can fill the context, but a completion with no limit or a null limit ends after 16 tokens.
     // A very large limit is no solution, because vLLM rejects it. llama.cpp has the same default on both routes.
@@ -55,6 +60,23 @@ pub(crate) async fn resume(
     call.post(instance, Route::Completions.path(), &[body.into()]).await.map(Some)
 }
 
+async fn ends_inside_a_character(
+    call: &Call,
+    instance: &Arc<Instance>,
+    ids: &[u32],
+) -> io::Result<bool> {
+    // A character has at most four bytes, and a token has at least one.
+    let tokens = &ids[ids.len().saturating_sub(4)..];
+    let body = json!({"model": instance.model_name(&call.request.model), "tokens": tokens});
+    let field = if instance.engine == Engine::Vllm { "prompt" } else { "text" };
+    match ask(call, instance, "/detokenize", body.to_string().into(), field).await {
+        Ok(text) => Ok(text.as_str().is_none_or(|it| it.ends_with(char::REPLACEMENT_CHARACTER))),
+        // The simulated engine lacks the route, and its tokens are whole words.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
 /// Gets the tokens of the prompt and the answer from llama.cpp, and checks that they spell the delivered text.
 async fn tokenize(
     call: &Call,
@@ -62,14 +84,7 @@ async fn tokenize(
     body: &Bytes,
     trace: &Trace,
 ) -> io::Result<Option<Vec<u32>>> {
-    let ask = async |path, body: Bytes, field: &'static str| {
-        let mut reply = call.post(instance, path, &[body]).await?;
-        if !reply.status.is_success() {
-            return Err(io::Error::other(format!("{path} returned {}", reply.status)));
-        }
-        let answer = reply.read_all(&mut call.memory.another()).await?;
-        member(answer.into(), field).await
-    };
+    let ask = |path, body, field| ask(call, instance, path, body, field);
     let prompt = match call.request.route {
         Route::Chat => ask("/apply-template", body.clone(), "prompt").await?,
         _ => member(body.clone(), "prompt").await?,
@@ -78,6 +93,25 @@ async fn tokenize(
     let text = ask("/detokenize", json!({"tokens": tokens}).to_string().into(), "content").await?;
     let is_exact = text.as_str().is_some_and(|text| text.ends_with(&trace.text));
     Ok(serde_json::from_value(tokens).ok().filter(|_| is_exact))
+}
+
+/// Returns one member of an engine's response.
+async fn ask(
+    call: &Call,
+    instance: &Arc<Instance>,
+    path: &'static str,
+    body: Bytes,
+    field: &'static str,
+) -> io::Result<Value> {
+    let mut reply = call.post(instance, path, &[body]).await?;
+    if reply.status == StatusCode::NOT_FOUND {
+        return Err(io::Error::new(io::ErrorKind::NotFound, format!("it has no route {path}")));
+    }
+    if !reply.status.is_success() {
+        return Err(io::Error::other(format!("{path} returned {}", reply.status)));
+    }
+    let answer = reply.read_all(&mut call.memory.another()).await?;
+    member(answer.into(), field).await
 }
 
 async fn member(object: Bytes, key: &'static str) -> io::Result<Value> {

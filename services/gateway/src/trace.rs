@@ -21,6 +21,8 @@ pub(crate) struct Trace {
     output: Vec<u32>,
     /// The tokens that have produced no text yet, such as the first bytes of a character.
     pending: Vec<u32>,
+    /// Whether the last chunk with text had several tokens. The last of them may have produced no text yet.
+    pub(crate) ends_with_several: bool,
     /// The text for which llama.cpp reported no IDs, with the position in `output` where it belongs.
     gaps: Vec<(usize, String)>,
     /// With llama.cpp, all delivered text.
@@ -48,12 +50,14 @@ impl Trace {
                 chunk.decode("prompt_token_ids").or_else(|| choice.decode("prompt_token_ids"));
             self.prompt = ids.unwrap_or_default();
         }
+        let before = self.pending.len();
         // Most chunks have one token, which needs no allocation.
         match choice.get("token_ids").and_then(|ids| ids.trim_matches(['[', ']']).parse().ok()) {
             Some(id) => self.pending.push(id),
             None => self.pending.extend(choice.decode::<Vec<u32>>("token_ids").unwrap_or_default()),
         }
         if !text.is_empty() {
+            self.ends_with_several = self.pending.len() > before + 1;
             self.output.append(&mut self.pending);
         }
         self.output.len() + self.pending.len() <= MAX_TOKENS

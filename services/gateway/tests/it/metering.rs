@@ -105,6 +105,19 @@ async fn a_failed_instance_does_not_make_a_cached_prompt_cost_more() {
 }
 
 #[tokio::test]
+async fn a_stream_does_not_continue_inside_a_character() {
+    for (tail, is_continued) in [("a b", true), ("a \u{fffd}", false)] {
+        let rig = Rig::start().await;
+        let choice = json!({"text": "a", "prompt_token_ids": [1], "token_ids": [2, 3]});
+        rig.engines[0].then([chunk(choice, 1, 2), Act::Die]);
+        rig.engines[1].then([Act::Json(200, json!({"prompt": tail}).to_string())]);
+        let request = json!({"model": "m", "prompt": "hi", "stream": true, "max_tokens": 4});
+        let reply = rig.post(COMPLETIONS, request).await;
+        assert_eq!(reply.text.contains("stream_interrupted"), !is_continued, "{}", reply.text);
+    }
+}
+
+#[tokio::test]
 async fn a_stream_keeps_the_price_of_its_admission() {
     let mut rig = Rig::start().await;
     let set_price = |from_ms| {
