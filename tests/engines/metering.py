@@ -33,6 +33,8 @@ CLIENTS, PREEMPTIONS = 8, 2
 START_SECONDS = 600
 # The streams that run during a preemption. They are sent in this order, so each instance gets one of every route.
 PREEMPTED_ROUTES = [route for route in fields.MODELS for _ in range(GPUS)]
+# Each of them has this many tokens before the preemption. A stream that has delivered no text would simply start again.
+HEAD_TOKENS = 12
 MOST_REJECTED = 0.2
 
 
@@ -85,7 +87,7 @@ async def preempt(market, secrets, cases, records):
         while not streams[-1].done() and not read_record(records / case.name):
             await asyncio.sleep(0.05)
     for case, stream in zip(cases, streams):
-        while not stream.done() and not any(it.output() for it in read_record(records / case.name)):
+        while not stream.done() and sum(it.output() for it in read_record(records / case.name)) < HEAD_TOKENS:
             await asyncio.sleep(0.05)
     job = await asyncio.to_thread(market.rowen, "submit", "--parsable", "--gpus", "1", "--", "sleep", "3600")
     await asyncio.gather(*streams)
