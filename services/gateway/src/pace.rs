@@ -1,38 +1,70 @@
 //! Combines the events of a fast stream into fewer writes, which are most of the gateway's cost for each token.
 
-use std::{pin::Pin, task::Poll, time::Duration};
+use std::{
+    cell::RefCell,
+    pin::Pin,
+    task::{Context, Poll, Waker},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _, stream::poll_fn};
 use tokio::time::{Instant, sleep};
 
+thread_local! {
+    /// The streams of a thread share one timer, because a wakeup costs more than a write.
+    static TICKER: RefCell<Ticker> = RefCell::default();
+}
+
+#[derive(Default)]
+struct Ticker {
+    ticks: u64,
+    waiting: Vec<Waker>,
+}
+
 /// Delays events by up to `interval` while they arrive more often than that. The HTTP server writes all events that are
 /// ready at once. An event is paired with whether the output has begun, because the first token is never delayed.
+///
+/// The stream must stay on one thread.
 pub(crate) fn combined(
     mut events: Pin<Box<impl Stream<Item = (Bytes, bool)>>>,
     interval: Duration,
 ) -> impl Stream<Item = Bytes> {
-    let (mut pause, mut is_paused) = (Box::pin(sleep(interval)), false);
-    let (mut unwritten, mut last_write) = (0, None::<Instant>);
+    let (mut unwritten, mut last_write, mut paused_at) = (0, None::<Instant>, None);
     poll_fn(move |context| {
-        if is_paused && pause.as_mut().poll(context).is_pending() {
+        if paused_at.is_some_and(|tick| tick == TICKER.with_borrow(|ticker| ticker.ticks)) {
             return Poll::Pending;
         }
-        is_paused = false;
-        if let Poll::Ready(next) = events.poll_next_unpin(context) {
+        paused_at = None;
+        let now = (unwritten > 0 && !interval.is_zero()).then(Instant::now);
+        let is_fast =
+            now.zip(last_write).is_some_and(|(now, last)| unwritten > 1 || now < last + interval);
+        // The ticker wakes a fast stream, so its events do not have to.
+        let waker = if is_fast { Waker::noop() } else { context.waker() };
+        if let Poll::Ready(next) = events.poll_next_unpin(&mut Context::from_waker(waker)) {
             unwritten += usize::from(next.as_ref().is_some_and(|(_, has_output)| *has_output));
             return Poll::Ready(next.map(|(bytes, _)| bytes));
         }
-        if unwritten > 0 && !interval.is_zero() {
-            let now = Instant::now();
-            let is_recent = last_write.replace(now).is_some_and(|last| now < last + interval);
-            // A slow stream needs no timer. During a pause, its next event or the timer wakes the task.
-            is_paused = std::mem::take(&mut unwritten) > 1 || is_recent;
-            if is_paused {
-                pause.as_mut().reset(now + interval);
-            }
-        }
+        (unwritten, last_write) = (0, now.or(last_write));
+        paused_at = is_fast.then(|| wait_for_tick(context.waker(), interval));
         Poll::Pending
+    })
+}
+
+/// Wakes a task within `interval`. Returns the current tick.
+fn wait_for_tick(waker: &Waker, interval: Duration) -> u64 {
+    TICKER.with_borrow_mut(|ticker| {
+        if ticker.waiting.is_empty() {
+            tokio::spawn(async move {
+                sleep(interval).await;
+                TICKER.with_borrow_mut(|ticker| {
+                    ticker.ticks += 1;
+                    ticker.waiting.drain(..).for_each(Waker::wake);
+                });
+            });
+        }
+        ticker.waiting.push(waker.clone());
+        ticker.ticks
     })
 }
 
