@@ -28,6 +28,8 @@ const STEP_TOKENS: u64 = 1_024;
 const USUAL_OUTPUT_TOKENS: u64 = 256;
 /// How often a request looks for funds that other requests have released.
 const POLL: Duration = Duration::from_millis(50);
+/// How long a request that has ended at another gateway can still count here.
+const STALE: Duration = Duration::from_secs(1);
 
 /// The open bill of a request.
 pub(crate) struct Bill {
@@ -145,7 +147,7 @@ impl Bill {
     /// Counts the request as in progress, if its tenant's concurrency limit allows that.
     async fn enter(&mut self) -> Result<(), Failure> {
         let (payer, mut deadline) = (Payer::Tenant(self.account.tenant.clone()), None);
-        let limit = self.caller.limits().concurrency;
+        let (limit, started) = (self.caller.limits().concurrency, Instant::now());
         loop {
             let vacancy = {
                 let funds = &mut lock(&self.shared.ledger).funds;
@@ -156,6 +158,8 @@ impl Bill {
             match vacancy {
                 Vacancy::Now => break,
                 Vacancy::Soon if self.pause(&mut deadline).await => {}
+                Vacancy::Elsewhere
+                    if started.elapsed() < STALE && self.pause(&mut deadline).await => {}
                 _ => {
                     let limit = limit.unwrap_or_default();
                     let message = format!(
@@ -179,10 +183,12 @@ impl Bill {
                 let (catalog, mut ledger) = (self.shared.catalog(), lock(&self.shared.ledger));
                 let (room, is_budget) =
                     room(&self.shared, &catalog, &ledger.funds, &self.caller, &self.account);
-                if room.at_most < least.max(1) {
+                // Waiting does not release this request's own reservation.
+                let at_most = room.at_most.saturating_sub(self.reserved);
+                if at_most < least.max(1) {
                     return Err(unaffordable(is_budget));
                 }
-                let needed = enough.min(room.at_most).max(least);
+                let needed = enough.min(at_most).max(least);
                 if room.now >= needed {
                     let amount = if most <= room.now { most } else { needed.max(room.now / 2) };
                     self.account
@@ -225,14 +231,15 @@ impl Bill {
         }
     }
 
-    /// Whether the reservations cover `usage`, so that [`Self::cover`] has nothing to do.
-    pub(crate) fn covers(&self, usage: Usage) -> bool {
-        self.due(usage) <= self.reserved
+    /// Whether the reservations cover a stream, so that [`Self::cover`] has nothing to do.
+    pub(crate) fn covers(&self, usage: Usage, bound: Usage) -> bool {
+        self.due(bound) <= self.reserved
             && (self.buckets.is_empty() || usage.tokens() <= self.limited)
     }
 
-    /// Reserves the next step of a stream that has reached `usage`. It waits while a rate limit is overdrawn.
-    pub(crate) async fn cover(&mut self, usage: Usage) -> Result<(), Failure> {
+    /// Reserves the next step of a stream that has reached `usage` and can cost up to `bound`. It waits while a rate limit
+    /// is overdrawn.
+    pub(crate) async fn cover(&mut self, usage: Usage, bound: Usage) -> Result<(), Failure> {
         let step = STEP_TOKENS * self.sequences;
         if usage.tokens() > self.limited {
             while self.is_overdrawn() {
@@ -240,7 +247,7 @@ impl Bill {
             }
             self.limit(usage.tokens() + step);
         }
-        let Some(lacking) = self.due(usage).checked_sub(self.reserved).filter(|it| *it > 0) else {
+        let Some(lacking) = self.due(bound).checked_sub(self.reserved).filter(|it| *it > 0) else {
             return Ok(());
         };
         self.reserve([lacking, lacking, lacking + u128::from(step) * self.rates[2]]).await

@@ -47,7 +47,7 @@ impl Drop for Unanswered {
         if let Some(call) = self.0.take_if(|call| !call.bill.is_over && call.bill.has_had_turn()) {
             recount::settle(
                 call,
-                Missing { has_prompt: false, text: String::new(), output_bound: 0 },
+                Missing { has_prompt: false, text: String::new(), output_bound: 0, is_owed: true },
             );
         }
     }

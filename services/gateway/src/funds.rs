@@ -36,8 +36,8 @@ pub(crate) struct Held {
     pub(crate) spent: u128,
     pub(crate) reserved: u128,
     pub(crate) requests: u64,
-    /// The requests at the last exchange with the leader.
-    reported_requests: u64,
+    /// The requests at the last two exchanges with the leader. Another gateway may not know of the later number yet.
+    reported_requests: [u64; 2],
 }
 
 /// How much a request can reserve.
@@ -54,6 +54,8 @@ pub(crate) enum Vacancy {
     Now,
     /// After the next exchange, when the other gateways know of this gateway's requests.
     Soon,
+    /// Only if a request at another gateway has ended.
+    Elsewhere,
     None,
 }
 
@@ -80,10 +82,12 @@ impl Funds {
     pub(crate) fn vacancy(&self, payer: &Payer, limit: u64) -> Vacancy {
         let own = self.own.get(payer).copied().unwrap_or_default();
         let free = limit.saturating_sub(self.others.get(payer).map_or(0, |others| others.1));
-        let step = free.saturating_sub(own.reported_requests).div_ceil(self.gateways.max(1).into());
+        let known = own.reported_requests[0].min(own.reported_requests[1]);
+        let step = free.saturating_sub(known).div_ceil(self.gateways.max(1).into());
         match own.requests {
-            requests if requests >= free => Vacancy::None,
-            requests if requests >= own.reported_requests + step => Vacancy::Soon,
+            requests if requests >= limit => Vacancy::None,
+            requests if requests >= free => Vacancy::Elsewhere,
+            requests if requests >= known + step => Vacancy::Soon,
             _ => Vacancy::Now,
         }
     }
@@ -92,7 +96,7 @@ impl Funds {
     pub(crate) fn holdings(&mut self, has_budget: impl Fn(u64) -> bool) -> Vec<Holding> {
         self.own.retain(|_, held| held.spent + held.reserved > 0 || held.requests > 0);
         let row = |(payer, held): (&Payer, &mut Held)| {
-            held.reported_requests = held.requests;
+            held.reported_requests = [held.reported_requests[1], held.requests];
             let (key, tenant) = match payer {
                 Payer::Key(key) => (Some(*key).filter(|key| has_budget(*key))?, String::new()),
                 Payer::Tenant(name) => (0, name.to_string()),
@@ -166,6 +170,30 @@ mod tests {
                 }
             }
             prop_assert!(left < CREDIT_MICROS / 2);
+        }
+    }
+
+    #[test]
+    fn a_burst_exceeds_a_concurrency_limit_by_less_than_one_request_for_each_gateway() {
+        let payer = Payer::Tenant("a".into());
+        for limit in 1..40 {
+            let mut all = [0; 3].map(|_| Funds { gateways: 3, ..Funds::default() });
+            let mut listed = [0; 3];
+            for at in (0..3).cycle().take(90) {
+                for funds in &mut all {
+                    while funds.vacancy(&payer, limit) == Vacancy::Now {
+                        funds.held(&payer).requests += 1;
+                    }
+                }
+                listed[at] = all[at].holdings(|_| true).iter().map(|row| row.requests).sum();
+                let others = listed.iter().sum::<u32>() - listed[at];
+                all[at].others = [(payer.clone(), (0, others.into()))].into();
+            }
+            let total = u64::from(listed.iter().sum::<u32>());
+            assert!((limit..limit + 3).contains(&total), "{total} of {limit}");
+            all[0].held(&payer).requests = 0;
+            all[0].others = [(payer.clone(), (0, limit))].into();
+            assert_eq!(all[0].vacancy(&payer, limit), Vacancy::Elsewhere);
         }
     }
 

@@ -61,4 +61,5 @@ mod usage;
 mod workers;
 
 pub use config::{Config, StartError};
+pub use cors::parse_origin;
 pub use gateway::Gateway;

@@ -77,9 +77,15 @@ fn visit(json: &str, hosts: &[String], depth: usize) -> Result<Option<String>, S
     let mut new = part.clone();
     let mut is_changed = new.remove(&CACHE_KEYS);
     for (key, value) in part.members() {
-        let is_media = key.ends_with("_url") || matches!(key, "url" | "image" | "video" | "audio");
+        let is_media = ["url", "image", "video", "audio"].iter().any(|end| key.ends_with(end));
         if is_media {
             check_urls(key, value, hosts)?;
+            // llama.cpp also fetches a URL in place of Base64 data, which has no colon.
+            if let Ok(media) = Object::parse(value)
+                && media.decode::<Text>("data").is_some_and(|data| data.0.contains(':'))
+            {
+                check_urls(key, media.get("data").unwrap_or_default(), hosts)?;
+            }
         }
         if (is_media || NESTED.contains(&key))
             && let Some(value) = visit(value, hosts, depth + 1)?
@@ -145,6 +151,7 @@ mod tests {
                 json!({"type": "input_image", "image_url": url}),
                 json!({"type": "tool_result", "content": [{"source": {"url": url}}]}),
                 json!({"video": [url]}),
+                json!({"input_video": {"url": url}}),
             ] {
                 assert_eq!(
                     checked(&json!([{"content": [part]}]).to_string()).is_ok(),
@@ -152,6 +159,10 @@ mod tests {
                     "{part}"
                 );
             }
+        }
+        for (data, is_allowed) in [("AA/+", true), ("data:,AA", true), ("http://node1/", false)] {
+            let part = json!({"input_audio": {"data": data}});
+            assert_eq!(checked(&json!([{"content": [part]}]).to_string()).is_ok(), is_allowed);
         }
         assert!(checked(r#"[{"content":[{"image_ur\u006c":"http://node1/"}]}]"#).is_err());
         assert!(checked(r#"[{"content":[{"image_url":{"url":"data:","url":"/a"}}]}]"#).is_err());

@@ -1,8 +1,7 @@
 //! Settles the bill of a request that ended before its engine reported all counts.
 //!
 //! The prompts are counted by sending the request again with an output limit of one token, which is exact on every route.
-//! Output that has no running count is tokenized. If no engine answers, a client that left early pays an
-//! upper bound.
+//! Output that has no running count is tokenized. If no engine answers, the buyer may pay an upper bound.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -34,6 +33,8 @@ pub(crate) struct Missing {
     pub(crate) text: String,
     /// The most output tokens that were delivered.
     pub(crate) output_bound: u64,
+    /// Whether the buyer pays an upper bound for what no engine counts. It does not if an instance has failed it.
+    pub(crate) is_owed: bool,
 }
 
 /// Obtains the missing counts in the background, and then drops the bill.
@@ -43,7 +44,7 @@ pub(crate) fn settle(mut call: Call, mut missing: Missing) {
     }
     let mut bound = Usage::default();
     let (engine, context) = call.shared.catalog().engine_of(&call.request.model);
-    if !call.bill.is_over {
+    if missing.is_owed {
         bound.prompt = if missing.has_prompt { 0 } else { call.request.size.prompt_bound(context) };
         bound.output = if missing.text.is_empty() { 0 } else { missing.output_bound };
     }
@@ -109,7 +110,8 @@ async fn count_prompts(call: &Call, instance: &Arc<Instance>) -> io::Result<u64>
     prompt.ok_or_else(|| io::Error::other("it did not count the prompt"))
 }
 
-async fn tokenize(call: &Call, instance: &Arc<Instance>, text: &str) -> io::Result<u64> {
+/// Counts the tokens of the inside of a JSON string.
+pub(crate) async fn tokenize(call: &Call, instance: &Arc<Instance>, text: &str) -> io::Result<u64> {
     let model = quote(instance.model_name(&call.request.model));
     let field = if instance.engine == Engine::LlamaCpp { "content" } else { "prompt" };
     let body = format!(r#"{{"model":{model},"add_special_tokens":false,"{field}":"{text}"}}"#);

@@ -34,6 +34,8 @@ pub(crate) struct Relay {
     delivered_bytes: usize,
     /// Whether the last events were withheld for lack of funds.
     is_cut_off: bool,
+    /// Whether an engine has sent the whole answer.
+    is_complete: bool,
 }
 
 impl Relay {
@@ -53,6 +55,7 @@ impl Relay {
             started,
             delivered_bytes: 0,
             is_cut_off: false,
+            is_complete: false,
         }
     }
 
@@ -78,10 +81,10 @@ impl Relay {
         if self.transcript.usage.output > before {
             self.call.forget_failures();
         }
-        let bound = self.transcript.upper_bound();
-        if !self.call.bill.is_over && !self.call.bill.covers(bound) {
+        let (produced, bound) = (self.transcript.produced(), self.transcript.upper_bound());
+        if !self.call.bill.is_over && !self.call.bill.covers(produced, bound) {
             self.is_cut_off = true;
-            if let Err(failure) = Box::pin(self.call.bill.cover(bound)).await {
+            if let Err(failure) = Box::pin(self.cover()).await {
                 self.source = None;
                 return Some(failure.event(self.call.request.route, self.transcript.events).into());
             }
@@ -90,11 +93,28 @@ impl Relay {
         self.delivered_bytes = self.transcript.uncounted.len();
         self.call.bill.deliver(self.transcript.usage);
         if let Some(mut source) = self.source.take_if(|source| source.is_done()) {
-            self.call.bill.is_over = true;
+            (self.call.bill.is_over, self.is_complete) = (true, true);
             self.call.bill.record_duration(self.started.elapsed().as_millis() as u64);
             _ = Box::pin(timeout(END_OF_BODY, source.reply.read())).await;
         }
         Some(out.into())
+    }
+
+    /// Reserves the cost of the latest events.
+    async fn cover(&mut self) -> Result<(), Failure> {
+        let Relay { call, transcript, source, .. } = self;
+        let result = call.bill.cover(transcript.produced(), transcript.upper_bound()).await;
+        // Output without a count is reserved by its bytes, which are several times its tokens.
+        if result.is_err()
+            && !transcript.uncounted.is_empty()
+            && let Some(source) = source
+            && let Ok(tokens) =
+                recount::tokenize(call, &source.instance, &transcript.uncounted).await
+        {
+            transcript.tokenized = (transcript.uncounted.len(), tokens);
+            return call.bill.cover(transcript.produced(), transcript.upper_bound()).await;
+        }
+        result
     }
 
     pub(crate) fn has_output(&self) -> bool {
@@ -118,10 +138,10 @@ impl Relay {
             transcript.uncounted.truncate(delivered_bytes);
         }
         let output_bound = transcript.upper_bound().output;
-        let missing =
-            Missing { has_prompt: transcript.has_prompt, text: transcript.uncounted, output_bound };
-        if has_left || transcript.usage.output > 0 || !missing.text.is_empty() {
-            recount::settle(call, missing);
+        let (has_prompt, text) = (transcript.has_prompt, transcript.uncounted);
+        if has_left || transcript.usage.output > 0 || !text.is_empty() {
+            let is_owed = has_left || self.is_complete;
+            recount::settle(call, Missing { has_prompt, text, output_bound, is_owed });
         }
     }
 

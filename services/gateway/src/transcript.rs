@@ -42,6 +42,8 @@ pub(crate) struct Transcript {
     /// The delivered output, as the inside of a JSON string, while the engine has not counted it. Until then, `usage` has
     /// one token for each delta, although a delta can contain several.
     pub(crate) uncounted: String,
+    /// The length of a prefix of `uncounted` that was tokenized, and its tokens.
+    pub(crate) tokenized: (usize, u64),
     /// The counts of the current instance.
     meter: Meter,
     /// The index of the latest choice.
@@ -65,6 +67,7 @@ impl Transcript {
             usage: Usage::default(),
             has_prompt: false,
             uncounted: String::new(),
+            tokenized: (0, 0),
             meter: Meter::new(request.size.prompts, request.size.choices_on(engine)),
             last_index: 0,
             trace: request.is_traced_on(engine).then(Trace::default),
@@ -128,7 +131,9 @@ impl Transcript {
         let limit = size
             .limit_on(self.engine)
             .map_or(u64::MAX, |limit| limit.saturating_mul(size.sequences()));
-        Usage { output: usage.output.max(limit.min(self.uncounted.len() as u64)), ..usage }
+        let (bytes, tokens) = self.tokenized;
+        let uncounted = tokens + self.uncounted.len().saturating_sub(bytes) as u64;
+        Usage { output: usage.output.max(limit.min(uncounted)), ..usage }
     }
 
     /// The number of output tokens that the request still allows, if it has a limit.
@@ -258,10 +263,15 @@ impl Transcript {
                 }
                 if has_output || is_last || self.has_finish_reason {
                     self.usage.output = self.produced().output;
-                    self.uncounted.clear();
+                    (self.uncounted, self.tokenized) = Default::default();
                 }
             }
             // llama.cpp can send several chunks for one token, and puts its totals into the last.
+            None if self.engine == Engine::LlamaCpp && has_output && !self.has_prompt => {
+                let json = if is_plain { quote(text) } else { quote(&delta.text()) };
+                let room = self.uncounted.len() < MAX_UNCOUNTED_BYTES;
+                self.uncounted.push_str(if room { &json[1..json.len() - 1] } else { "" });
+            }
             None if self.engine == Engine::LlamaCpp || !has_output => {}
             None if is_plain => self.add_uncounted(&quote(text), choice),
             None => self.add_uncounted(&quote(&delta.text()), choice),
@@ -337,7 +347,7 @@ impl Transcript {
             self.note_prompt();
             if output > 0 {
                 self.usage.output = output;
-                self.uncounted.clear();
+                (self.uncounted, self.tokenized) = Default::default();
             }
         }
         if let Some(mut inner) = inner {

@@ -66,7 +66,7 @@ pub(crate) struct GatewayArgs {
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = rowen_spec::duration)]
     shutdown_timeout: Duration,
     /// Origin whose web pages may call the gateway, such as `https://app.example.com`, or `*` (repeatable) [default: none]
-    #[arg(long, value_name = "ORIGIN")]
+    #[arg(long, value_name = "ORIGIN", value_parser = rowen_gateway::parse_origin)]
     cors_origin: Vec<String>,
     /// Host from which engines may fetch images, audio and video, or `*` (repeatable) [default: only `data:` URLs]
     #[arg(long, value_name = "HOST")]

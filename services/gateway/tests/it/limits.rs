@@ -5,7 +5,7 @@ use rowen_api::v1::TokenLimits;
 use serde_json::json;
 
 use crate::{
-    engine::Act,
+    engine::{Act, event},
     rig::{CHAT, KEY, Rig, chat, collect, until},
 };
 
@@ -50,6 +50,24 @@ async fn a_stream_that_exhausts_the_credit_ends_with_an_error() {
     let [_, input, _, output] = rig.billed().await;
     assert_eq!(output as usize, story.split(' ').count() - 1);
     assert!(input + output <= 300);
+}
+
+#[tokio::test]
+async fn a_stream_without_running_counts_is_cut_off_by_its_tokens_and_not_its_bytes() {
+    for (tokens, ending) in [(100, "response.completed"), (400, "insufficient_quota")] {
+        let rig = with_credit(300).await;
+        let delta = json!({"type": "response.output_text.delta", "delta": "word".repeat(100)});
+        let usage = json!({"usage": {"input_tokens": 3, "output_tokens": 100}});
+        let last = json!({"type": "response.completed", "response": usage});
+        let resume = std::sync::Arc::new(tokio::sync::Notify::new());
+        rig.engines[0].then([event(delta), Act::Await(resume.clone()), event(last)]);
+        rig.engines[0].then([Act::Json(200, json!({"count": tokens}).to_string())]);
+        let request = json!({"model": "m", "input": "hi", "stream": true});
+        let response = rig.send("POST", "/v1/responses", &[KEY], request).await;
+        resume.notify_one();
+        let text = collect(response).await.text;
+        assert!(text.contains(ending), "{text}");
+    }
 }
 
 #[tokio::test]

@@ -93,6 +93,18 @@ async fn an_answer_without_usage_costs_an_upper_bound() {
 }
 
 #[tokio::test]
+async fn a_complete_stream_without_usage_costs_an_upper_bound() {
+    for name in ["vllm", "llama.cpp"] {
+        let rig = Rig::with(name, |_| ()).await;
+        let choice = json!({"delta": {"content": "one two"}, "finish_reason": "stop"});
+        rig.engines[0].then([event(json!({"choices": [choice]})), crate::engine::done()]);
+        rig.engines.iter().for_each(|engine| engine.then([Act::Json(404, "{}".into())]));
+        assert_eq!(rig.post(CHAT, chat(json!({"stream": true}))).await.story(), "one two[DONE]");
+        until(async || rig.reported() == [1, 8, 0, 7]).await;
+    }
+}
+
+#[tokio::test]
 async fn a_failed_instance_does_not_make_a_cached_prompt_cost_more() {
     let mut rig = Rig::start().await;
     rig.change(|it| it.models[0].price.as_mut().unwrap().cached_micros = 1).await;
