@@ -17,10 +17,10 @@
 //! end-step JOB STEP [exit=N]  signal-step JOB STEP SIGNAL
 //! thousand-steps JOB                     (starts and ends 1,000 steps)
 //! checkpoint ALLOCATION       goodput JOB     months     (submit … interval=S min=WORKERS array=0-1)
-//! hold-job|release-job JOB    preempting-queue NAME
+//! hold-job|release-job JOB    preempting-queue NAME     guarantee QUEUE GPUS
 //! hung|diagnosed ALLOCATION              (submit … hangs=RESTARTS [diagnostic=WORD] sets a progress deadline)
 //! rise VERSION
-//! restore                                (restores the cluster from a backup taken now)
+//! restore [after=SECONDS]                (restores the cluster from a backup taken now)
 //! settle                                 (all earlier node leases have expired)
 //! health gpu|nvlink n1 0 | health rail n1 LEAF | health uplink LEAF SPINE  [left=MILLI by=agent mended=1]
 //! buyer TENANT [credit=MICROS]           invoice TENANT [day=DAY]    (the month that contains that day of 1970)
@@ -193,13 +193,18 @@ impl World {
             "preempting-queue" => {
                 Command::SetQueue(QueueSpec { preempts: true, ..QueueSpec::named(words[0]) })
             }
+            "guarantee" => {
+                let mut spec = QueueSpec::named(words[0]);
+                spec.quota.guarantee_gpus = number(words[1]);
+                Command::SetQueue(spec)
+            }
             "drain-filler" => Command::DrainFiller(self.filler(words[0])),
             "remove-filler" => Command::RemoveFiller(self.filler(words[0])),
             "start" | "hold" | "instance" => self.plan(verb, &words),
             "report" => self.report(words[0], words.get(1).copied(), &options),
             "step" | "end-step" | "signal-step" => Command::Step(self.step(verb, &words, &options)),
             "restore" => {
-                self.restore();
+                self.restore(options.text("after").map_or(7, |s| self.now_ms / 1_000 + number(s)));
                 return vec![];
             }
             "settle" => {
@@ -351,11 +356,12 @@ impl World {
         size(self) - before
     }
 
-    fn restore(&mut self) {
+    fn restore(&mut self, unix_s: u64) {
         let configured =
             Timing { node_lease_ms: 10_000, heartbeat_ms: 1_000, kill_ms: 2_000, drift_ppm: 1_000 };
         let cluster = std::mem::take(&mut self.cluster);
-        let (cluster, ..) = cluster.reincarnate("r9:7077", 7, configured, configured.node_lease_ms);
+        let (cluster, ..) =
+            cluster.reincarnate("r9:7077", unix_s, configured, configured.node_lease_ms);
         self.cluster = cluster;
     }
 
@@ -598,7 +604,11 @@ fn filler_spec(name: &str, options: &Options<'_>) -> FillerSpec {
         evictions_per_h: None,
         ranks: false,
         container: None,
-        serving: Box::new(rowen_state::Serving { serve: serve.into(), ..Default::default() }),
+        serving: Box::new(rowen_state::Serving {
+            serve: serve.into(),
+            queue: options.text("queue").map(Into::into),
+            ..Default::default()
+        }),
         readiness,
         command: vec![options.text("command").unwrap_or("serve").into()],
         env: BTreeMap::new(),

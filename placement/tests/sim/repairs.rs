@@ -335,8 +335,10 @@ impl World {
         use Outage::*;
         let nodes = (1..=self.h100_nodes).map(NodeId).filter(|node| !except.contains(node));
         let all = [Drained, Lost, InRepair, OnProbation, FaultyGpu];
-        let out: Vec<_> =
-            nodes.filter_map(|node| rng.chance(percent).then(|| (node, rng.pick(&all)))).collect();
+        let mut out = Vec::new();
+        for node in nodes {
+            out.extend(rng.chance(percent).then(|| (node, rng.pick(&all))));
+        }
         for &(node, how) in &out {
             let (reason, came) = ("test".to_owned(), self.cluster.nodes().get(node).unwrap().came);
             self.apply(match how {

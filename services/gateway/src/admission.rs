@@ -197,8 +197,12 @@ fn buckets(caller: &Caller, model: &Model, route: Route) -> Vec<(BucketId, u64)>
         add(&RateLimits { requests_per_minute, tokens_per_minute }, id);
     }
     if let Some(limits) = &model.row.ration {
+        // A ration does not take away throughput that the buyer has reserved.
+        let reserved = model.row.reserved.get(&caller.key.tenant).copied().unwrap_or(0);
+        let tokens_per_minute = limits.tokens_per_minute.map(|limit| limit.max(reserved));
+        let limits = RateLimits { tokens_per_minute, ..*limits };
         let (tenant, model) = (caller.key.tenant.clone(), model.row.name.clone());
-        add(limits, BucketId { tenant, model, ..BucketId::default() });
+        add(&limits, BucketId { tenant, model, ..BucketId::default() });
     }
     buckets
 }

@@ -224,7 +224,9 @@ fn set_other_holdings(shared: &Shared, response: &SyncGatewayResponse) {
             .insert(row.tenant.clone(), (row.requests.into(), weight.into()));
     }
     for (name, model) in &catalog.models {
-        lock(&model.traffic).turns.elsewhere = by_model.remove(name.as_str()).unwrap_or_default();
+        let turns = &mut lock(&model.traffic).turns;
+        turns.gateways = response.gateways;
+        turns.elsewhere = by_model.remove(name.as_str()).unwrap_or_default();
     }
     let funds = &mut lock(&shared.ledger).funds;
     let before = funds.gateways;

@@ -13,13 +13,13 @@ use crate::{
     buffers::process,
     dispatch::{ANSWER_TIMEOUT, Call, MAX_ATTEMPTS},
     failure::Failure,
-    instance::Instance,
-    json::{self, Object},
+    instance::{Instance, Reply},
+    json::{self, Object, quote},
     keep_alive,
     recount::{self, Missing},
     relay::Relay,
     request::{Request, with_limit},
-    route::Route,
+    route::{Engine, Route},
     source::Source,
     transcript::{Transcript, is_aborted, label},
     usage::Usage,
@@ -33,10 +33,17 @@ pub(crate) enum Answer {
 
 /// The result of one attempt.
 enum Attempt {
-    Whole(Answer, Option<Usage>),
+    Whole(Answer, Option<Counts>),
     Stream(Box<(Source, Transcript, Vec<u8>)>),
     /// A server error, which the client gets if the instance is an endpoint and no other can take the request.
     Refused(Answer),
+}
+
+/// The counts in an answer that is not streamed.
+struct Counts {
+    usage: Usage,
+    /// The text of all choices as the inside of a JSON string, if `usage` covers only the first.
+    text: Option<String>,
 }
 
 /// Bills the prompt of a request whose client leaves before the answer begins.
@@ -71,19 +78,16 @@ pub(crate) async fn forward(call: Call) -> Result<Answer, Failure> {
         match attempt(call, &instance).await {
             Ok(Attempt::Stream(stream)) => {
                 let (source, transcript, first) = *stream;
-                let call = guard.0.take().expect("only this line takes it");
+                let call = guard.0.take().expect("it is taken once");
                 let relay = Relay::new(call, source, transcript, first, started);
                 return Ok(Answer::Stream(Box::new(relay)));
             }
-            Ok(Attempt::Whole(answer, usage)) => {
-                if let Some(usage) = usage {
-                    if usage.prompt == 0 || call.request.size.lacks_total_on(instance.engine) {
-                        call.bill.fallback = upper_bound(&call.request, &instance, &answer, usage);
-                    }
-                    call.bill.deliver(usage);
-                    call.bill.record_duration(started.elapsed().as_millis() as u64);
-                }
+            Ok(Attempt::Whole(answer, counts)) => {
                 call.bill.is_over = true;
+                if let Some(counts) = counts {
+                    call.bill.record_duration(started.elapsed().as_millis() as u64);
+                    charge(guard.0.take().expect("it is taken once"), &instance, &answer, counts);
+                }
                 return Ok(answer);
             }
             Ok(Attempt::Refused(answer)) => {
@@ -126,35 +130,44 @@ fn is_overdue(call: &Call, started: Instant) -> bool {
     !call.request.is_stream && started.elapsed() >= ANSWER_TIMEOUT
 }
 
-/// The most tokens of an answer that has no prompt count, or only the counts of its first choice.
-fn upper_bound(request: &Request, instance: &Instance, answer: &Answer, reported: Usage) -> Usage {
-    let (size, context) = (request.size, instance.context_tokens.get().copied());
-    let bytes = if let Answer::Whole { body, .. } = answer { body.len() as u64 } else { 0 };
-    let output = bytes.min(size.output_bound(instance.engine, context) * size.sequences());
-    let has_output = reported.output > 0 && !size.lacks_total_on(instance.engine);
-    let has_prompt = reported.prompt > 0 && size.prompts == 1;
-    Usage {
-        prompt: if has_prompt { reported.prompt } else { size.prompt_bound(context) },
-        cached: None,
-        output: if has_output { reported.output } else { output },
+/// Bills an answer that is not streamed. What the engine has not counted is tokenized, or costs an upper bound.
+fn charge(mut call: Call, instance: &Instance, answer: &Answer, Counts { usage, text }: Counts) {
+    let (size, context) = (call.request.size, instance.context_tokens.get().copied());
+    let limit = size.output_bound(instance.engine, context);
+    let limit = limit.min(call.bill.output_cap.unwrap_or(limit)) * size.sequences();
+    call.bill.deliver(usage);
+    if let Some(text) = text {
+        let has_prompt = usage.prompt > 0 && size.prompts == 1;
+        let output_bound = limit.min(text.len() as u64);
+        recount::settle(call, Missing { has_prompt, text, output_bound, is_owed: true });
+    } else if usage.prompt == 0 {
+        let bytes = if let Answer::Whole { body, .. } = answer { body.len() as u64 } else { 0 };
+        let output = if usage.output > 0 { usage.output } else { limit.min(bytes) };
+        call.bill.fallback = Usage { prompt: size.prompt_bound(context), cached: None, output };
     }
 }
 
-/// The client's request, with a lower output limit if the reserved funds do not cover its own.
-async fn affordable_body(call: &Call, instance: &Instance) -> io::Result<Vec<Bytes>> {
+/// Sends the client's request, with a lower output limit if the reserved funds do not cover its own.
+async fn post_affordable(call: &Call, instance: &Arc<Instance>) -> io::Result<Reply> {
     let (body, route, size) = (call.body_for(instance), call.request.route, call.request.size);
     let context = instance.context_tokens.get().copied();
-    let Some(cap) =
+    let Some(mut tokens) =
         call.bill.output_cap.filter(|cap| *cap < size.output_bound(instance.engine, context))
     else {
-        return Ok(body);
+        return call.post(instance, route.path(), &body).await;
     };
-    // vLLM and SGLang reject a limit that does not fit into the context beside the prompt.
-    let room = |prompt: u64| context?.checked_sub(prompt / size.prompts).filter(|room| *room > 0);
-    let room = room(size.prompt_bound(None)).or(room(size.prompt_estimate() * 3 / 2));
-    let tokens = room.map_or(cap, |room| room.min(cap));
-    let bytes = body.iter().map(Bytes::len).sum();
-    Ok(vec![process(bytes, move || with_limit(&body, route, tokens, &[])).await?])
+    // vLLM and SGLang reject a limit that does not fit into the context beside the prompt, whose length is unknown.
+    let prompts = [size.prompt_estimate() * 3 / 2, size.prompt_bound(None)];
+    let rooms = prompts.map(|prompt| context.unwrap_or(0).saturating_sub(prompt / size.prompts));
+    loop {
+        let (body, bytes) = (body.clone(), body.iter().map(Bytes::len).sum());
+        let body = process(bytes, move || with_limit(&body, route, tokens, &[])).await?;
+        let reply = call.post(instance, route.path(), &[body]).await?;
+        match rooms.into_iter().find(|room| (1..tokens).contains(room)) {
+            Some(room) if reply.status == StatusCode::BAD_REQUEST => tokens = room,
+            _ => return Ok(reply),
+        }
+    }
 }
 
 fn engine_failed() -> Failure {
@@ -166,9 +179,7 @@ fn engine_failed() -> Failure {
 }
 
 async fn attempt(call: &Call, instance: &Arc<Instance>) -> io::Result<Attempt> {
-    let mut reply = call
-        .post(instance, call.request.route.path(), &affordable_body(call, instance).await?)
-        .await?;
+    let mut reply = post_affordable(call, instance).await?;
     let status = reply.status;
     if status == StatusCode::UNAUTHORIZED || status.is_redirection() {
         return Err(io::Error::other(format!("it returned {status}")));
@@ -186,10 +197,10 @@ async fn attempt(call: &Call, instance: &Arc<Instance>) -> io::Result<Attempt> {
         return Ok(Attempt::Stream(Box::new((source, transcript, first))));
     }
     let mut memory = call.memory.another();
-    let (mut body, mut usage) = (reply.read_all(&mut memory).await?, None);
+    let (mut body, mut counts) = (reply.read_all(&mut memory).await?, None);
     if status.is_success() {
-        let request = call.request.clone();
-        (body, usage) = process(body.len(), move || inspect(&body, &request)).await?;
+        let (request, engine) = (call.request.clone(), instance.engine);
+        (body, counts) = process(body.len(), move || inspect(&body, &request, engine)).await?;
     }
     let answer = Answer::Whole {
         status,
@@ -199,19 +210,37 @@ async fn attempt(call: &Call, instance: &Arc<Instance>) -> io::Result<Attempt> {
     if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS {
         return Ok(Attempt::Refused(answer));
     }
-    Ok(Attempt::Whole(answer, usage))
+    Ok(Attempt::Whole(answer, counts))
 }
 
-/// Checks that an answer is complete. Returns the client's version of it, and the usage to bill.
-fn inspect(body: &[u8], request: &Request) -> io::Result<(Vec<u8>, Option<Usage>)> {
+/// Checks that an answer is complete. Returns the client's version of it, and the counts to bill.
+fn inspect(
+    body: &[u8],
+    request: &Request,
+    engine: Engine,
+) -> io::Result<(Vec<u8>, Option<Counts>)> {
     let text = json::decode_utf8(body);
     let mut answer =
         Object::parse(&text).map_err(|_| io::Error::other("the response is not JSON"))?;
-    if answer.objects("choices").iter().any(is_aborted) {
+    let choices = answer.objects("choices");
+    if choices.iter().any(is_aborted) {
         return Err(io::Error::other("the engine abandoned the answer"));
     }
-    let is_billed = request.route != Route::CountTokens;
-    let usage = is_billed.then(|| Usage::of(&answer, request.route).unwrap_or_default());
+    let counts = (request.route != Route::CountTokens).then(|| Counts {
+        usage: Usage::of(&answer, request.route).unwrap_or_default(),
+        text: request.size.lacks_total_on(engine).then(|| choices.iter().map(output).collect()),
+    });
     label(&mut answer, request);
-    Ok((answer.text().into(), usage))
+    Ok((answer.text().into(), counts))
+}
+
+/// The generated parts of a choice as the inside of a JSON string. A line feed stands for the token that ends each.
+fn output(choice: &Object<'_>) -> String {
+    let message = choice.object("message").unwrap_or_default();
+    let parts = message.members().filter(|(key, _)| *key != "role" && message.is_set(key));
+    let inside = |json: &str| {
+        let json = if json.starts_with('"') { json.to_owned() } else { quote(json) };
+        format!("{}\\n", &json[1..json.len() - 1])
+    };
+    parts.map(|(_, json)| json).chain(choice.get("text")).map(inside).collect()
 }

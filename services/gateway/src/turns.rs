@@ -14,6 +14,9 @@ use crate::routing::Pass;
 
 /// A tenant counts as a competitor for this long after its last request.
 const ACTIVE_MS: u64 = 10_000;
+/// Another gateway reuses its slots before this one learns that they are free, so a line that has stood still for this
+/// long takes one.
+const STARVED_MS: u64 = 2_000;
 /// The most tokens by which a tenant that was idle can lag behind the others.
 const MAX_LAG_TOKENS: f64 = 8_192.0;
 
@@ -26,6 +29,8 @@ pub(crate) struct Turns {
     tenants: BTreeMap<Arc<str>, Tenant>,
     /// The slots and the weight of each tenant that is active at other gateways.
     pub(crate) elsewhere: BTreeMap<String, (u64, u64)>,
+    /// The number of live gateways.
+    pub(crate) gateways: u32,
 }
 
 #[derive(Debug, Default)]
@@ -37,6 +42,8 @@ struct Tenant {
     /// Each request, and whether it can use every instance.
     waiting: VecDeque<(Ticket, bool)>,
     seen_ms: u64,
+    /// When the tenant last had a request in progress here, or none waiting.
+    moved_ms: u64,
 }
 
 impl Tenant {
@@ -63,6 +70,9 @@ impl Turns {
         let is_new = !self.tenants.contains_key(claim.tenant);
         let own = self.tenants.entry(claim.tenant.clone()).or_default();
         (own.weight, own.seen_ms) = (claim.weight.max(1), now_ms);
+        if own.waiting.is_empty() {
+            own.moved_ms = now_ms;
+        }
         if let Some(least) = least.filter(|_| own.waiting.is_empty()) {
             own.served = own.served.max(if is_new { least } else { least - MAX_LAG_TOKENS });
         }
@@ -85,9 +95,13 @@ impl Turns {
         let precedes = |rival: &Tenant| {
             rival.served < own.served && rival.waiting.front().is_some_and(|(_, is_free)| *is_free)
         };
-        if (used == 0 && claim.slots == 1)
-            || (is_behind && used * weights < claim.capacity * own.weight)
-        {
+        let is_only_request = used == 0 && claim.slots == 1 && own.waiting.is_empty();
+        let share = claim.capacity * own.weight;
+        // Each gateway may use its part of the tenant's share, whatever the others use.
+        let lacks_part = (own.slots + 1) * u64::from(self.gateways.max(1)) * weights <= share;
+        let is_starved =
+            own.slots == 0 && !self.elsewhere.is_empty() && now_ms >= own.moved_ms + STARVED_MS;
+        if is_only_request || (is_behind && (used * weights < share || lacks_part || is_starved)) {
             Pass::Owed
         } else if self.rivals(claim.tenant).any(precedes) {
             Pass::Wait
@@ -138,6 +152,9 @@ impl Turns {
         self.tenants.retain(|_, one| {
             if one.is_busy() {
                 one.seen_ms = now_ms;
+            }
+            if one.slots > 0 {
+                one.moved_ms = now_ms;
             }
             now_ms < one.seen_ms + ACTIVE_MS
         });
@@ -215,17 +232,42 @@ mod tests {
         }
     }
 
+    fn claim<'a>(tenant: &'a Arc<str>, ticket: Option<&'a Ticket>, capacity: u64) -> Claim<'a> {
+        Claim { tenant, weight: 1, slots: 1, ticket, capacity, has_reservations: false }
+    }
+
+    #[test]
+    fn a_gateway_gets_its_part_of_the_slots_that_another_gateway_holds() {
+        let (mut turns, tenant) = (Turns { gateways: 2, ..Turns::default() }, "a".into());
+        turns.elsewhere = [("a".into(), (4, 1)), ("b".into(), (4, 1))].into();
+        for expected in [Pass::Owed, Pass::Owed, Pass::FreeSlot] {
+            assert_eq!(turns.pass(&claim(&tenant, None, 8), 0), expected);
+            turns.record("a", 1, 0);
+        }
+        // With two slots, the part is less than one.
+        turns.record("a", -3, 0);
+        let ticket = turns.join("a", true, 1);
+        for (now_ms, expected) in [(STARVED_MS - 1, Pass::FreeSlot), (STARVED_MS, Pass::Owed)] {
+            assert_eq!(turns.pass(&claim(&tenant, ticket.as_ref(), 2), now_ms), expected);
+        }
+    }
+
+    #[test]
+    fn a_backlog_waits_for_its_turn_even_without_a_slot() {
+        let (mut turns, [a, b]) = (Turns::default(), ["a".into(), "b".into()]);
+        for tenant in [&a, &b] {
+            turns.pass(&claim(tenant, None, 1), 0);
+        }
+        let tickets = ["a", "b"].map(|name| turns.join(name, true, 1));
+        turns.record("a", 0, 100);
+        assert_eq!(turns.pass(&claim(&a, tickets[0].as_ref(), 1), 0), Pass::Wait);
+        assert_eq!(turns.pass(&claim(&b, tickets[1].as_ref(), 1), 0), Pass::Owed);
+    }
+
     #[test]
     fn a_tenant_at_another_gateway_is_a_competitor() {
         let (mut turns, tenant) = (Turns::default(), "a".into());
-        let claim = Claim {
-            tenant: &tenant,
-            weight: 1,
-            slots: 1,
-            ticket: None,
-            capacity: CAPACITY,
-            has_reservations: false,
-        };
+        let claim = claim(&tenant, None, CAPACITY);
         assert_eq!(turns.pass(&claim, 0), Pass::Alone);
         turns.elsewhere.insert("b".into(), (1, 1));
         turns.record("a", 3, 0);

@@ -8,7 +8,7 @@ use rowen_planted::{Bug, planted};
 use super::rollout::is_cross_checked;
 use crate::{
     Allocation, AllocationId, Cluster, FieldError, Filler, FillerId, FillerSpec, ModelGpus, NodeId,
-    Outcome, Place, Problem, QueueId, Replan, ReservationId, queues::queue::Charge,
+    Outcome, Place, Problem, QueueId, QueueSpec, Replan, ReservationId, queues::queue::Charge,
 };
 
 impl Cluster {
@@ -33,6 +33,26 @@ impl Cluster {
                 needed: needs,
             },
         ))
+    }
+
+    /// Checks that a queue's new guarantee covers its fillers' minimums, if reserved throughput depends on one of them.
+    pub(super) fn check_reserved_minimums(&self, queue: &QueueSpec) -> Result<(), FieldError> {
+        let fillers = || {
+            let specs = self.fillers.values().map(|filler| &*filler.spec);
+            specs.filter(|spec| spec.serving.queue.as_ref() == Some(&queue.name))
+        };
+        let is_reserved =
+            fillers().any(|spec| self.market.throughput.iter().any(|one| one.filler == spec.name));
+        let (needed, guaranteed) = (fillers().map(least_gpus).sum(), queue.quota.guarantee_gpus);
+        let is_lowered = self
+            .queue_named(&queue.name)
+            .is_some_and(|old| guaranteed < old.spec.quota.guarantee_gpus);
+        if is_reserved && is_lowered && guaranteed < needed {
+            let queue = queue.name.clone();
+            let problem = Problem::FillerMinimumsOverGuarantee { queue, guaranteed, needed };
+            return Err(FieldError::invalid("guarantee", problem));
+        }
+        Ok(())
     }
 
     /// Whether a node is promised to a queue, a reservation, a lease or a gang, which all go before any filler.

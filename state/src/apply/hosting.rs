@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use super::Answer;
 use crate::{
-    Absent, Autoscaled, Cluster, Counted, Filler, FillerId, Happened, Hosting, Outcome, Principal,
-    RateLimits, Refusal, Replan, Reply, Scaling, TokenPrice,
+    Absent, Autoscaled, Cluster, Counted, FieldError, Filler, FillerId, Happened, Hosting, Outcome,
+    Principal, Problem, RateLimits, Refusal, Replan, Reply, Scaling, TokenPrice,
     jobs::spec::{DAY_MS, MAX_VALUE_MICROS},
     rules,
 };
@@ -61,6 +61,9 @@ impl Cluster {
         let prices = &self.market.token_prices;
         if price.is_withdrawn && !prices.contains_key(&price.model) {
             return Err(Absent::PricedModel(price.model.clone()).into());
+        }
+        if price.is_withdrawn && self.market.throughput.iter().any(|one| one.model == price.model) {
+            return Err(FieldError::invalid("model", Problem::ModelReserved).into());
         }
         if prices.values().map(Vec::len).sum::<usize>() >= TOKEN_PRICES {
             return Err(Refusal::too_many(Counted::Prices, TOKEN_PRICES));

@@ -15,6 +15,7 @@ impl Cluster {
     pub(super) fn set_queue(&mut self, spec: &QueueSpec) -> Answer {
         spec.validate()?;
         self.check_parent(spec)?;
+        self.check_reserved_minimums(spec)?;
         let known = self.derived.queues_by_name.get(&spec.name).copied();
         if known.is_none() && self.queues.len() >= QUEUES {
             return Err(Refusal::too_many(Counted::Queues, QUEUES));

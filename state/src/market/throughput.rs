@@ -100,6 +100,14 @@ impl Cluster {
         check_minimum(spec, &mut self.market.throughput.iter())
     }
 
+    /// Bills the reservations until now, and waives their fees from now until `until_ms`.
+    pub(crate) fn skip_throughput_until(&mut self, until_ms: u64) {
+        self.bill_throughput(self.meta.now_ms, |_| true);
+        for one in Arc::make_mut(&mut self.market).throughput.iter_mut() {
+            one.billed_ms = one.billed_ms.max(until_ms);
+        }
+    }
+
     /// Writes the records of the selected reservations up to `until_ms`. No record spans midnight.
     pub(crate) fn bill_throughput(&mut self, until_ms: u64, selects: impl Fn(&Throughput) -> bool) {
         let mut has_changed = false;

@@ -148,6 +148,7 @@ pub enum Problem {
     DoesNotServeBuyer,
     NoThroughputReserved,
     ThroughputReserved { instances: u64 },
+    ModelReserved,
     UnpaidGpus,
     HourlyWithoutGpus,
     AboveGpuShare { most: u64, is_memory: bool },

@@ -1,7 +1,7 @@
 //! Reservations of credit under concurrent requests, and gateways that are rejected or restarted.
 
 use futures::future::join_all;
-use rowen_api::v1::TokenLimits;
+use rowen_api::v1::{RateLimits, TokenLimits};
 use serde_json::json;
 
 use crate::{
@@ -40,6 +40,40 @@ async fn a_limit_is_lowered_only_if_the_credit_cannot_cover_it() {
         assert_eq!(reply.headers.contains_key("x-rowen-max-tokens"), is_lowered);
         assert!(sent < 10_000);
     }
+}
+
+#[tokio::test]
+async fn an_upper_bound_stays_within_the_lowered_limit() {
+    let mut rig = with_credit(300).await;
+    rig.engines[0].then([Act::Json(200, json!({"choices": [], "x": "x".repeat(999)}).to_string())]);
+    assert_eq!(rig.post(CHAT, chat(json!({}))).await.status, 200);
+    let [_, input, _, output] = rig.billed().await;
+    assert_eq!(input + output, 300);
+}
+
+#[tokio::test]
+async fn a_limit_is_lowered_for_the_context_only_if_the_engine_rejects_it() {
+    let mut rig = Rig::start().await;
+    // The prompt reserves the context of 8 tokens, and its 13 bytes are estimated as 4 tokens.
+    rig.cluster().catalog.tenants[0].credit_left_micros = 8 + 7;
+    rig.restart().await;
+    rig.engines[0].then([Act::Json(400, "{}".into())]);
+    let reply = rig.post(CHAT, r#"{"model":"m"}"#).await;
+    let seen = rig.engines[0].state().seen.clone();
+    let limits = Vec::from_iter(seen.iter().map(|it| it.body["max_tokens"].as_u64().unwrap()));
+    assert_eq!((reply.status, limits), (200, vec![7, 4]));
+}
+
+#[tokio::test]
+async fn a_ration_does_not_lower_reserved_throughput() {
+    let rig = Rig::start().await;
+    rig.change(|it| {
+        let ration = RateLimits { tokens_per_minute: Some(100), requests_per_minute: None };
+        (it.models[0].ration, it.models[0].reserved) = (Some(ration), [("a".into(), 9_000)].into());
+    })
+    .await;
+    let reply = rig.post(CHAT, chat(json!({}))).await;
+    assert_eq!(reply.headers["x-ratelimit-limit-tokens"], "9000");
 }
 
 #[tokio::test]

@@ -25,6 +25,7 @@ impl Cluster {
         self.meta.last_billing += age_s * RECORDS_PER_S;
         Arc::make_mut(&mut self.market).rules.sales.is_closed = true;
         self.restore_keys(age_s);
+        self.skip_throughput_until(unix_s * 1_000);
 
         let nodes =
             self.nodes.values().filter(|node| self.may_have_lost_lease(node, unix_s * 1_000));

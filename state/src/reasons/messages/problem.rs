@@ -441,6 +441,10 @@ pub(crate) fn describe(problem: &Problem, words: Option<&Words<'_>>) -> (String,
             format!("reserved throughput needs a minimum of {instances} for the filler's model"),
             "raise the minimum, or change the reservation with `rowen model reserve`",
         ),
+        Problem::ModelReserved => pair(
+            "a buyer pays for reserved throughput of this model",
+            "end the reservation with `rowen model reserve --off` first",
+        ),
         Problem::UnpaidGpus => pair(
             "a job that is billed by the GPU-hour cannot keep GPUs that it does not request",
             "request all GPUs that the job needs, or lease whole nodes",
