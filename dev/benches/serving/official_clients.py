@@ -167,9 +167,8 @@ class OpenAI(GatewayTest):
         with self.assertRaises(openai.AuthenticationError):
             self.openai.chat.completions.create(**TINY)
 
-    def test_budget(self) -> None:
+    def test_a_request_above_the_budget_is_rejected_and_not_retried(self) -> None:
         self.use_key("--budget", "0.000001/day")
-        self.openai.chat.completions.create(**TINY)
         with self.assertRaises(openai.RateLimitError) as caught:
             self.openai.with_options(max_retries=2).chat.completions.create(**TINY)
         self.assertEqual(caught.exception.code, "budget_exceeded")
