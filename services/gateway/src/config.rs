@@ -39,6 +39,10 @@ pub struct Config {
     pub keep_alive: Duration,
     /// How long the events of a fast stream may wait, so that they can be written together.
     pub flush_interval: Duration,
+    /// How often shares of the limits are exchanged with the leader.
+    pub sync_interval: Duration,
+    /// How often use is written to a report.
+    pub report_interval: Duration,
     /// The number of threads that serve clients.
     pub threads: usize,
 }
@@ -64,6 +68,8 @@ impl Config {
             media_hosts: Arc::default(),
             keep_alive: Duration::from_secs(15),
             flush_interval: Duration::from_millis(20),
+            sync_interval: Duration::from_millis(200),
+            report_interval: Duration::from_secs(1),
             threads: std::thread::available_parallelism().map_or(1, NonZeroUsize::get).min(8),
         }
     }

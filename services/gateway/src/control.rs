@@ -31,7 +31,6 @@ use crate::{
 
 /// A replica sends an update every 250 ms. One that is silent for longer may be hiding a revocation.
 const WATCH_SILENCE: Duration = Duration::from_millis(750);
-const SYNC_INTERVAL: Duration = Duration::from_millis(200);
 /// The shortest time between two exchanges, or between two attempts to watch the catalog.
 const PAUSE: Duration = Duration::from_millis(50);
 /// The most probes at once. Each needs a socket, and a first catalog can have over 100,000 instances.
@@ -137,13 +136,13 @@ async fn probe(shared: Arc<Shared>, instance: Arc<Instance>, turns: Arc<Semaphor
             }
             Err(error) => {
                 trouble.warn(&format!("probe instance {}", instance.id), error);
-                sleep(SYNC_INTERVAL).await;
+                sleep(shared.config.sync_interval).await;
             }
         }
     }
 }
 
-/// Exchanges use for shares five times a second, and never returns.
+/// Exchanges use for shares in each interval, and never returns.
 pub(crate) async fn sync_limits(shared: Arc<Shared>, gateway: String, url: String) {
     let (mut client, mut trouble) =
         (Client::new(shared.config.cluster.clone()), Trouble::default());
@@ -185,7 +184,11 @@ pub(crate) async fn sync_limits(shared: Arc<Shared>, gateway: String, url: Strin
         };
         other_loads = set_other_loads(&shared, others, &other_loads);
         sleep(PAUSE).await;
-        _ = timeout(SYNC_INTERVAL - PAUSE, shared.demand_changed.notified()).await;
+        _ = timeout(
+            shared.config.sync_interval.saturating_sub(PAUSE),
+            shared.demand_changed.notified(),
+        )
+        .await;
     }
 }
 

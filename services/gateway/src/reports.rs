@@ -68,9 +68,9 @@ impl Reports {
         }
     }
 
-    /// Writes a report every second, and never returns.
+    /// Writes a report in each interval, and never returns.
     pub(crate) async fn keep_writing(self: Arc<Self>) {
-        let mut ticks = interval(Duration::from_secs(1));
+        let mut ticks = interval(self.shared.config.report_interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;

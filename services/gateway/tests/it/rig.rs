@@ -51,7 +51,8 @@ impl Rig {
         let options =
             rowen_client::Options { addrs: vec![cluster.serve().await], ..Default::default() };
         let mut config = Config::new("127.0.0.1:0".into(), dir.path().into(), options);
-        config.threads = 1;
+        (config.threads, config.report_interval) = (1, Duration::from_millis(100));
+        config.sync_interval = Duration::from_millis(50);
         configure(&mut config);
         let mut rig = Rig { engines, config, gateway: None, cluster, _dir: dir };
         rig.cluster().catalog = catalog(engine, &rig.engines);
