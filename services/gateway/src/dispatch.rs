@@ -13,11 +13,11 @@ use tokio::time::{Instant, timeout};
 
 use crate::{
     bill::Bill,
-    buffers::Reservation,
+    buffers::{Reservation, process},
     catalog::{Model, Traffic},
     failure::Failure,
     instance::{Instance, Reply},
-    request::{Request, Target},
+    request::{Request, Target, with_limit},
     routing::{self, Choice, Pass, QUEUE_FACTOR},
     shared::Shared,
     survey::Survey,
@@ -150,6 +150,19 @@ impl Call {
             cache_salt: &self.bill.caller.tenant.cache_salt,
             has_one_tenant: instance.has_one_tenant,
         })
+    }
+
+    /// Sends the client's request with another output limit, and without some fields.
+    pub(crate) async fn post_with_limit(
+        &self,
+        instance: &Arc<Instance>,
+        tokens: u64,
+        without: &'static [&str],
+    ) -> io::Result<Reply> {
+        let (body, route) = (self.body_for(instance), self.request.route);
+        let bytes = body.iter().map(Bytes::len).sum();
+        let body = process(bytes, move || with_limit(&body, route, tokens, without)).await?;
+        self.post(instance, route.path(), &[body]).await
     }
 
     pub(crate) async fn post(

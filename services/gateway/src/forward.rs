@@ -18,7 +18,7 @@ use crate::{
     keep_alive,
     recount::{self, Missing},
     relay::Relay,
-    request::{Request, with_limit},
+    request::Request,
     route::{Engine, Route},
     source::Source,
     transcript::{Transcript, is_aborted, label},
@@ -149,20 +149,18 @@ fn charge(mut call: Call, instance: &Instance, answer: &Answer, Counts { usage, 
 
 /// Sends the client's request, with a lower output limit if the reserved funds do not cover its own.
 async fn post_affordable(call: &Call, instance: &Arc<Instance>) -> io::Result<Reply> {
-    let (body, route, size) = (call.body_for(instance), call.request.route, call.request.size);
+    let (route, size) = (call.request.route, call.request.size);
     let context = instance.context_tokens.get().copied();
     let Some(mut tokens) =
         call.bill.output_cap.filter(|cap| *cap < size.output_bound(instance.engine, context))
     else {
-        return call.post(instance, route.path(), &body).await;
+        return call.post(instance, route.path(), &call.body_for(instance)).await;
     };
     // vLLM and SGLang reject a limit that does not fit into the context beside the prompt, whose length is unknown.
     let prompts = [size.prompt_estimate() * 3 / 2, size.prompt_bound(None)];
     let rooms = prompts.map(|prompt| context.unwrap_or(0).saturating_sub(prompt / size.prompts));
     loop {
-        let (body, bytes) = (body.clone(), body.iter().map(Bytes::len).sum());
-        let body = process(bytes, move || with_limit(&body, route, tokens, &[])).await?;
-        let reply = call.post(instance, route.path(), &[body]).await?;
+        let reply = call.post_with_limit(instance, tokens, &[]).await?;
         match rooms.into_iter().find(|room| (1..tokens).contains(room)) {
             Some(room) if reply.status == StatusCode::BAD_REQUEST => tokens = room,
             _ => return Ok(reply),

@@ -5,7 +5,6 @@
 
 use std::{io, sync::Arc, time::Duration};
 
-use bytes::Bytes;
 use serde::de::IgnoredAny;
 use tokio::{runtime::Handle, time::timeout};
 
@@ -14,7 +13,6 @@ use crate::{
     dispatch::{Call, MAX_ATTEMPTS},
     instance::Instance,
     json::{Object, quote},
-    request::with_limit,
     route::{Engine, Route},
     source::Source,
     transcript::Transcript,
@@ -85,10 +83,8 @@ async fn recount(call: &mut Call, mut missing: Missing, bound: &mut Usage) {
 
 /// Returns 0 if the engine rejects the request, and has not started to answer it before.
 async fn count_prompts(call: &Call, instance: &Arc<Instance>) -> io::Result<u64> {
-    let (body, route) = (call.body_for(instance), call.request.route);
-    let bytes = body.iter().map(Bytes::len).sum();
-    let body = process(bytes, move || with_limit(&body, route, 1, &OUTPUT_FIELDS)).await?;
-    let mut reply = call.post(instance, route.path(), &[body]).await?;
+    let route = call.request.route;
+    let mut reply = call.post_with_limit(instance, 1, &OUTPUT_FIELDS).await?;
     let usage = match reply.status.as_u16() {
         400 | 422 if call.bill.usage.is_none() => return Ok(0),
         200 if call.request.is_stream => {
