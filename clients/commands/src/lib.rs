@@ -25,6 +25,7 @@ mod dev;
 use std::io;
 use std::process::ExitCode;
 
+pub use crate::doctor::fuzz::fuzz_doctor;
 use crate::output::OutputFormat;
 use crate::verbs::report::report;
 

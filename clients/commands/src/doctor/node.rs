@@ -11,6 +11,7 @@ mod tests;
 use serde::Serialize;
 
 pub(crate) use self::machine::Machine;
+pub(super) use self::machine::assigned;
 use self::settings::Settings;
 use super::finding::{Finding, passed};
 
@@ -24,6 +25,7 @@ pub(crate) struct NodeReport {
 /// Runs all checks.
 pub(crate) fn check(machine: &Machine) -> NodeReport {
     let settings = Settings::read(machine);
+    let ports = network::compute_ports(machine, &settings);
     let findings = [
         gpus::driver(machine),
         vec![
@@ -32,9 +34,9 @@ pub(crate) fn check(machine: &Machine) -> NodeReport {
             gpus::persistence_mode(machine),
             gpus::clocks(machine),
         ],
-        network::ports(machine),
+        network::ports(machine, &ports),
         vec![
-            network::peer_memory(machine),
+            network::peer_memory(machine, &ports),
             system::memlock(machine),
             system::cgroups(machine, &settings),
             system::remove_ipc(machine, &settings),

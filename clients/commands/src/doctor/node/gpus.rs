@@ -1,5 +1,6 @@
 //! Checks the NVIDIA driver and the services that GPUs depend on.
 
+use rowen_agent::discover::Gpu;
 use rowen_views::words::count;
 
 use super::machine::Machine;
@@ -43,6 +44,11 @@ pub(super) fn driver(machine: &Machine) -> Vec<Finding> {
     let mut problems: Vec<Finding> = troubled
         .map(|gpu| check.failed(format!("GPU {}: {}", gpu.ordinal, gpu.trouble), fix))
         .collect();
+    // `fabric_manager` reports the GPUs that are cordoned for their fabric.
+    let cordoned = gpus.iter().filter(|gpu| !gpu.cordon.is_empty() && fabric_problem(gpu).is_none());
+    problems.extend(
+        cordoned.map(|gpu| check.failed(format!("GPU {}: {}", gpu.ordinal, gpu.cordon), fix)),
+    );
     if gpus.len() < on_bus {
         let message =
             format!("the driver lists {} of the {on_bus} GPUs on the PCI bus", gpus.len());
@@ -60,26 +66,44 @@ pub(super) fn fabric_manager(machine: &Machine) -> Finding {
             .list("sys/class/infiniband")
             .iter()
             .any(|name| manages_nvswitches(machine, name));
-    if !has_switches {
-        check.skipped("this machine has no NVSwitch")
-    } else if machine.is_running("nv-fabricmanager") {
-        check.ok("nv-fabricmanager is running")
-    } else {
+    let gpus = &machine.discovery.gpus;
+    if has_switches && !machine.is_running("nv-fabricmanager") {
         check.failed(
             "nv-fabricmanager is not running, so CUDA cannot start on this NVSwitch system",
             "Install the fabric manager of exactly the driver's version, and run `systemctl enable --now nvidia-fabricmanager`.",
         )
+    } else if let Some(problem) = gpus.iter().find_map(fabric_problem) {
+        let affected = gpus.iter().filter(|gpu| fabric_problem(gpu).is_some());
+        let ordinals: Vec<String> = affected.map(|gpu| gpu.ordinal.to_string()).collect();
+        check.failed(
+            format!("GPU {}: {problem}", ordinals.join(", ")),
+            "Read the log of the fabric manager, which runs on the switch trays of an NVL72 rack. `nvidia-smi -q` must show the fabric state Completed.",
+        )
+    } else if gpus.iter().any(|gpu| gpu.fabric.is_some()) {
+        check.ok("all GPUs are registered with the NVLink fabric")
+    } else if has_switches {
+        check.ok("nv-fabricmanager is running")
+    } else {
+        check.skipped("this machine has no NVSwitch")
     }
 }
 
-pub(super) fn manages_nvswitches(machine: &Machine, adapter: &str) -> bool {
+fn fabric_problem(gpu: &Gpu) -> Option<&str> {
+    gpu.fabric.as_ref()?.problem.as_deref()
+}
+
+fn manages_nvswitches(machine: &Machine, adapter: &str) -> bool {
     machine.read(&format!("sys/class/infiniband/{adapter}/device/vpd")).contains("SW_MNG")
 }
 
 pub(super) fn imex(machine: &Machine) -> Finding {
     let check = Check("imex");
-    let is_multi_node = |model: &str| MULTI_NODE_MODELS.iter().any(|name| model.contains(name));
-    if !machine.discovery.gpus.iter().any(|gpu| is_multi_node(&gpu.model)) {
+    // An unregistered GPU reports no domain.
+    let is_multi_node = |gpu: &Gpu| {
+        gpu.fabric.as_ref().is_some_and(|fabric| fabric.domain.is_some())
+            || MULTI_NODE_MODELS.iter().any(|name| gpu.model.contains(name))
+    };
+    if !machine.discovery.gpus.iter().any(is_multi_node) {
         return check.skipped("this machine has no multi-node NVLink");
     }
     let nodes = machine.read(IMEX_NODES);

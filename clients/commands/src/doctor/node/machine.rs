@@ -100,7 +100,7 @@ impl Machine {
 }
 
 /// The last value that a systemd file or an environment file assigns to `key`, without its quotes.
-pub(super) fn assigned(text: &str, key: &str) -> Option<String> {
+pub(crate) fn assigned(text: &str, key: &str) -> Option<String> {
     let lines = text.lines().filter(|line| !line.trim_start().starts_with(['#', ';']));
     let joined = lines.collect::<Vec<_>>().join("\n").replace("\\\n", " ");
     let mut pairs = joined.lines().filter_map(|line| line.split_once('='));

@@ -1,68 +1,61 @@
 //! Checks the InfiniBand and RoCE ports, and whether their adapters can reach GPU memory.
 
-use rowen_agent::links::rate_mbps;
+use rowen_agent::links::{PortInfo, Ports, survey};
 use rowen_views::words::count;
 
-use super::{gpus::manages_nvswitches, machine::Machine};
+use super::{machine::Machine, settings::Settings};
 use crate::doctor::finding::{Check, Finding};
 
-const CLASS: &str = "sys/class/infiniband";
 /// The first kernel whose RDMA drivers accept DMA-BUF memory.
 const DMA_BUF_KERNEL: (u32, u32) = (5, 12);
 
-struct Port {
-    name: String,
-    /// The link layer and the adapter model. Ports of one kind should have the same rate.
-    kind: (String, String),
-    /// For example `ACTIVE`, `INIT` or `DOWN`.
-    state: String,
-    rate_mbps: u32,
+/// The ports that the agent would monitor as compute ports.
+pub(super) fn compute_ports(machine: &Machine, settings: &Settings) -> Vec<PortInfo> {
+    let selected = settings.flag("--ib-ports").and_then(|list| list.parse().ok());
+    let mut ports = survey(&machine.path("sys"), &selected.unwrap_or(Ports::Auto));
+    ports.retain(|port| port.is_compute);
+    ports
 }
 
-pub(super) fn ports(machine: &Machine) -> Vec<Finding> {
+pub(super) fn ports(machine: &Machine, ports: &[PortInfo]) -> Vec<Finding> {
     let check = Check("ports");
-    let ports = read_ports(machine);
     if ports.is_empty() {
         return vec![check.warning(
             "this machine has no InfiniBand or RoCE port, so NCCL uses TCP between nodes",
             "If it has RDMA adapters, install their driver and run `modprobe mlx5_ib`.",
         )];
     }
-    let (active, inactive): (Vec<&Port>, Vec<&Port>) =
-        ports.iter().partition(|port| port.state.starts_with("ACTIVE"));
+    let active = ports.iter().filter(|port| port.outage.is_none()).count();
     // Spare ports are often left without a cable, so a port that is down is only a warning while others work.
-    let report = if active.is_empty() { Check::failed } else { Check::warning };
-    let mut problems = Vec::new();
-    for port in inactive {
-        let fix = match port.state.as_str() {
-            "INIT" | "ARMED" => {
+    let report = if active == 0 { Check::failed } else { Check::warning };
+    let best = ports.iter().filter_map(|port| port.rate_mbps).max().unwrap_or(0);
+    let problem = |port: &PortInfo| {
+        if let Some(outage) = &port.outage {
+            let fix = if ["is INIT", "is ARMED"].iter().any(|state| outage.starts_with(state)) {
                 "Start a subnet manager on the port's fabric, and check it with `sminfo`."
-            }
-            _ => "Unless the port is unused, check its cable and its switch port with `mlxlink`.",
-        };
-        problems.push(report(check, format!("{} is {}", port.name, port.state), fix));
-    }
-    for port in &active {
-        let peers = active.iter().filter(|peer| peer.kind == port.kind);
-        let best = peers.map(|peer| peer.rate_mbps).max().unwrap_or(0);
-        if port.rate_mbps < best {
-            let (rate, best) = (f64::from(port.rate_mbps) / 1e3, f64::from(best) / 1e3);
-            problems.push(check.warning(
-                format!("{} runs at {rate} Gb/s, and similar ports at {best} Gb/s", port.name),
-                "Unless the port is on a slower network, reseat or replace its cable.",
-            ));
+            } else {
+                "Unless the port is unused, check its cable and its switch port with `mlxlink`."
+            };
+            return Some(report(check, format!("{} {outage}", port.name), fix));
         }
-    }
+        let rate = port.rate_mbps.filter(|rate| *rate < best)?;
+        let [rate, best] = [rate, best].map(|mbps| f64::from(mbps) / 1e3);
+        Some(check.warning(
+            format!("{} runs at {rate} Gb/s, and other compute ports at {best} Gb/s", port.name),
+            "Unless the port is on a slower network, reseat or replace its cable.",
+        ))
+    };
+    let mut problems: Vec<Finding> = ports.iter().filter_map(problem).collect();
     if !machine.list("dev/infiniband").iter().any(|file| file.starts_with("uverbs")) {
         let message = "/dev/infiniband has no uverbs device, so tasks cannot use RDMA";
         problems.push(check.failed(message, "Install rdma-core, and run `modprobe ib_uverbs`."));
     }
-    check.or_ok(problems, format!("{} active", count(active.len() as u64, "port")))
+    check.or_ok(problems, format!("{} active", count(active as u64, "compute port")))
 }
 
-pub(super) fn peer_memory(machine: &Machine) -> Finding {
+pub(super) fn peer_memory(machine: &Machine, ports: &[PortInfo]) -> Finding {
     let check = Check("peer-memory");
-    if machine.discovery.gpus.is_empty() || read_ports(machine).is_empty() {
+    if machine.discovery.gpus.is_empty() || ports.is_empty() {
         return check.skipped("this machine lacks GPUs or RDMA adapters");
     }
     let modules = ["nvidia_peermem", "nv_peer_mem"];
@@ -81,31 +74,4 @@ pub(super) fn peer_memory(machine: &Machine) -> Finding {
         "GPUDirect RDMA is unavailable, so NCCL copies data through host memory",
         "Run `modprobe nvidia-peermem` and add it to /etc/modules-load.d, or use the open driver with Linux 5.12 or later.",
     )
-}
-
-/// The ports of the physical adapters that can carry the traffic of jobs.
-fn read_ports(machine: &Machine) -> Vec<Port> {
-    let mut ports = Vec::new();
-    for adapter in machine.list(CLASS) {
-        let dir = format!("{CLASS}/{adapter}");
-        let is_virtual =
-            ["physfn", "sfnum"].iter().any(|file| machine.exists(&format!("{dir}/device/{file}")));
-        if is_virtual || adapter.starts_with("smi") || manages_nvswitches(machine, &adapter) {
-            continue;
-        }
-        for number in machine.list(&format!("{dir}/ports")) {
-            let read = |file: &str| machine.read(&format!("{dir}/ports/{number}/{file}"));
-            ports.push(Port {
-                name: format!("{adapter}:{number}"),
-                kind: (read("link_layer"), machine.read(&format!("{dir}/hca_type"))),
-                // The file has the form `4: ACTIVE`.
-                state: read("state")
-                    .split_once(": ")
-                    .map_or("not readable", |(_, name)| name)
-                    .to_owned(),
-                rate_mbps: rate_mbps(&read("rate")).unwrap_or(0),
-            });
-        }
-    }
-    ports
 }

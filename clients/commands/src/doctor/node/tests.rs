@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use rowen_agent::discover::{Discovery, Gpu};
+use rowen_agent::discover::{Discovery, Fabric, Gpu};
 
 use super::{Machine, check};
 use crate::doctor::finding::Status::{self, Failed, Warning};
@@ -18,8 +18,10 @@ const FILES: &[(&str, &str)] = &[
     ("sys/bus/pci/devices/0000:1b:00.0/class", "0x030200\n"),
     ("sys/bus/pci/devices/0000:07:00.0/vendor", "0x10de\n"),
     ("sys/bus/pci/devices/0000:07:00.0/class", "0x068000\n"),
+    ("sys/class/infiniband/mlx5_0/ports/1/link_layer", "InfiniBand\n"),
     ("sys/class/infiniband/mlx5_0/ports/1/state", "4: ACTIVE\n"),
     ("sys/class/infiniband/mlx5_0/ports/1/rate", "400 Gb/sec (4X NDR)\n"),
+    ("sys/class/infiniband/mlx5_1/ports/1/link_layer", "InfiniBand\n"),
     ("sys/class/infiniband/mlx5_1/ports/1/state", "4: ACTIVE\n"),
     ("sys/class/infiniband/mlx5_1/ports/1/rate", "400 Gb/sec (4X NDR)\n"),
     ("sys/fs/cgroup/cgroup.controllers", "cpuset cpu io memory pids\n"),
@@ -132,6 +134,16 @@ fn only_nvswitch_systems_need_the_fabric_manager() {
 }
 
 #[test]
+fn a_gpu_that_the_agent_would_cordon_fails_one_check() {
+    let problem = Some("not registered".into());
+    healthy()
+        .changed(|machine| machine.discovery.gpus[0].cordon = "needs a reset".into())
+        .finds(&[("driver", Failed, "reset")])
+        .changed(|machine| machine.discovery.gpus[0].fabric = Some(Fabric { domain: None, problem }))
+        .finds(&[("fabric-manager", Failed, "Completed")]);
+}
+
+#[test]
 fn a_gb200_needs_imex() {
     healthy()
         .changed(|machine| machine.discovery.gpus[0].model = "NVIDIA GB200".into())
@@ -163,18 +175,24 @@ fn persistence_mode_and_clocks_come_from_commands() {
 }
 
 #[test]
-fn ports_are_compared_with_ports_of_their_kind() {
+fn only_compute_ports_are_checked() {
     healthy()
         .with("sys/class/infiniband/mlx5_1/ports/1/rate", "100 Gb/sec (1X NDR)")
         .finds(&[("ports", Warning, "reseat")])
         .with("sys/class/infiniband/mlx5_1/ports/1/link_layer", "Ethernet")
         .finds(&[])
         .with("sys/class/infiniband/mlx5_1/ports/1/state", "1: DOWN")
+        .finds(&[])
+        .with("sys/class/infiniband/mlx5_1/ports/1/link_layer", "InfiniBand")
         .finds(&[("ports", Warning, "cable")])
         .with("sys/class/infiniband/mlx5_0/ports/1/state", "2: INIT")
         .finds(&[("ports", Failed, "subnet manager"), ("ports", Failed, "cable")])
         .without("sys/class/infiniband")
         .finds(&[("ports", Warning, "mlx5_ib")]);
+    healthy()
+        .with("sys/class/infiniband/mlx5_1/ports/1/state", "1: DOWN")
+        .setting("ROWEN_AGENT_FLAGS=--container-runtime apptainer --ib-ports mlx5_0")
+        .finds(&[]);
     healthy().without("dev/infiniband").finds(&[("ports", Failed, "ib_uverbs")]);
 }
 
