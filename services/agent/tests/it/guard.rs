@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use nix::sys::signal::Signal;
+use nix::{libc, sys::signal::Signal};
 use rowen_agent::spec::{NOTICE_FILE, STATUS_FILE, ShimPhase, Status};
 
 use crate::task::{LONG_MS, PATIENCE, Task, alive, send, start};
@@ -121,8 +121,8 @@ fn blocked(pid: i32) -> bool {
     tasks.into_iter().any(|thread| {
         let waits = fs::read_to_string(thread.path().join("wchan")).unwrap_or_default();
         let call = fs::read_to_string(thread.path().join("syscall")).unwrap_or_default();
-        // These are write(2) and openat(2) on x86-64. The wait channel is the fallback.
-        call.starts_with("1 ") || call.starts_with("257 ") || waits.contains("pipe")
+        let number = call.split(' ').next().and_then(|number| number.parse().ok());
+        matches!(number, Some(libc::SYS_write | libc::SYS_openat)) || waits.contains("pipe")
     })
 }
 
