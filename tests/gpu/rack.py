@@ -93,6 +93,7 @@ def a_cordon_spares_the_job_until_the_fault_is_worse(cluster: Cluster, node: str
     set_driver(node, action=4)
     wait("the reason changes", lambda: "tasks have finished" in cluster.run("fabric health list"))
     assert "is down" not in cluster.run("job show 1")
+    assert "tasks have finished" in cluster.run(f"node show {node}").partition("HEALTH")[2]
     set_driver(node, action=1)
     wait("a worse fault stops the job", lambda: "is down" in cluster.run("job show 1"))
     cluster.run("cancel 1")

@@ -55,7 +55,7 @@ pub(crate) use market::{
     lease_to_proto, leased_nodes, money, price_from_proto, price_to_proto, rules_to_proto,
     token_limits_to_proto,
 };
-pub(crate) use node::{node_to_proto, occupancy};
+pub(crate) use node::{node_to_proto, occupancy, refresh_health};
 pub(crate) use plan::{dry_run_to_proto, explanation_to_proto, what_if_to_proto};
 pub(crate) use ports::Rails;
 pub(crate) use queue::queues_to_proto;

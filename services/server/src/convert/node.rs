@@ -1,7 +1,7 @@
 //! Converts nodes, with the owner of each GPU.
 
 use rowen_api::v1;
-use rowen_state::{Cluster, Duty, Liveness, Node, Reader, Words};
+use rowen_state::{Cluster, Duty, Liveness, Node, Part, Reader, Words};
 use rowen_topology::Level;
 
 use super::{holder_to_proto, on_wire, owner_to_proto};
@@ -53,6 +53,20 @@ pub(crate) fn node_to_proto(cluster: &Cluster, node: &Node) -> v1::Node {
             .filter_map(|id| cluster.allocations().get(*id))
             .map(|allocation| owner_to_proto(cluster, allocation))
             .collect(),
+    }
+}
+
+/// Replaces the health that the agent reported when it connected with the current health.
+pub(crate) fn refresh_health(cluster: &Cluster, node: &Node, hardware: &mut [v1::Gpu]) {
+    for gpu in hardware {
+        let Some(slot) = node.gpus.get(gpu.ordinal as usize) else { continue };
+        match cluster.health_of(&Part::Gpu { node: node.name.clone(), gpu: gpu.ordinal as u16 }) {
+            None if slot.healthy => (gpu.healthy, gpu.health) = (true, String::new()),
+            Some(fault) if gpu.healthy || !fault.reason.is_empty() => {
+                (gpu.healthy, gpu.health) = (false, fault.words().to_owned());
+            }
+            _ => gpu.healthy = false,
+        }
     }
 }
 

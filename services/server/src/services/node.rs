@@ -41,6 +41,7 @@ impl v1::node_service_server::NodeService for NodeApi {
         let sessions = leading.as_ref().map(|leading| &leading.sessions);
         (answer.hardware, answer.unlimited) =
             sessions.map(|all| all.machine(node.id)).unwrap_or_default();
+        convert::refresh_health(&view, node, &mut answer.hardware);
         let witnesses = node.witnessing.saved.witnesses.iter();
         answer.witnesses = witnesses.map(|one| convert::node_name(&view, one.node)).collect();
         answer.outlasts_outage = node.is_firm()
