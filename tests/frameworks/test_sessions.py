@@ -161,11 +161,15 @@ def batch_script():
         {torchrun if TORCH_PYTHON else ""}
         {mpi}
         {mpi} abort || echo aborted with $?
+        for rank in 1 5; do
+            rowen step --mpi --tasks 6 --gpus-per-task 1 -- sh -c "[ \\$RANK -ge $rank ] || {PYTHON} {PROGRAMS}/mpi_sum.py" ||
+                echo incomplete with $?
+        done
     """
     job = submit("--batch", "--workers", "4", "--gpus", "8", "--", "bash", "-ec", script)
     harness.wait_for_end(job, 300)
     expected = [os.uname().nodename] * 4 + ["torch 4: 10"] * (4 if TORCH_PYTHON else 0)
-    expected += ["mpi 6: 21"] * 6 + ["aborted with 7"]
+    expected += ["mpi 6: 21"] * 6 + ["aborted with 7"] + ["incomplete with 1"] * 2
     assert harness.logs(job, 0).splitlines() == expected, logs_of(job)
     return "with torchrun" if TORCH_PYTHON else "without torchrun"
 

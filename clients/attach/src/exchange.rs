@@ -4,13 +4,16 @@ mod barrier;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::{
+    collections::{BTreeSet, VecDeque},
+    ops::Range,
+};
 
 use rowen_api::v1::{
     Data, Exit, Frame, Launch, OpenSession, SessionOpened, SessionWorker, StepLayout,
     enter_request, enter_response, frame::Body,
 };
-use rowen_session::{Link, pmix};
+use rowen_session::{Link, pmi, pmix};
 use rowen_topology::hostlist;
 
 use self::barrier::Barrier;
@@ -190,8 +193,11 @@ impl Exchange {
                 }
             }
             Body::Fence(fence) => {
-                for fence in self.barrier.arrive(fence, self.workers.len()) {
+                for fence in self.barrier.arrive(at, fence, self.workers.len()) {
                     self.broadcast(&Body::Fence(fence));
+                }
+                if self.finished > 0 {
+                    self.abort_if_stuck(0..self.workers.len());
                 }
             }
             Body::Notice(text) => self.notify(text),
@@ -286,6 +292,19 @@ impl Exchange {
         if has_failed && !(self.request.keeps_going && self.is_launched) {
             self.stop(true);
         }
+        self.abort_if_stuck(at..at + 1);
+    }
+
+    /// Aborts the step if an MPI barrier waits for one of these workers, and all tasks of that worker have exited.
+    fn abort_if_stuck(&mut self, mut positions: Range<usize>) {
+        let is_missing = |at: &usize| self.workers[*at].is_finished && self.barrier.awaits(*at);
+        let Some(at) = positions.find(is_missing).filter(|_| !self.is_terminating) else { return };
+        let Worker { about, first_task, .. } = &self.workers[at];
+        self.notify(format!("{}: {}", about.node, pmi::describe_missing(first_task)));
+        self.code = self.code.max(1);
+        // The workers record this code, so that the step also fails in the job's history.
+        self.broadcast(&Body::TaskExit(Exit { code: self.code, abort: true, ..Exit::default() }));
+        self.stop(true);
     }
 
     /// Tells the user, unless another worker has just said the same.

@@ -13,6 +13,7 @@ mod tests;
 mod wire;
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::mem;
 
 use error::Error;
@@ -64,6 +65,12 @@ struct Client {
     fence: Option<Responder>,
     /// The node attributes that the threads of the process are waiting for.
     waits: Vec<(String, Responder)>,
+    exit_code: Option<i32>,
+}
+
+/// The reason for aborting a step in which MPI processes would wait forever for `rank`.
+pub fn describe_missing(rank: impl Display) -> String {
+    format!("rank {rank}: exited, but other ranks are waiting for it, for example in MPI_Init")
 }
 
 const MAX_WAITS: usize = 64;
@@ -92,15 +99,19 @@ impl Server {
             let code = if let Error::Aborted { code, .. } = error { code } else { 1 };
             actions.push(self.abort(code, &format!("rank {}: {error}", self.layout.rank(local))));
         }
+        actions.extend(self.abort_if_stuck());
         actions
     }
 
-    /// Handles the exit of a process. Returns an abort if the process has not finalized.
-    pub fn exited(&mut self, local: usize) -> Option<Action> {
-        let is_missed = !self.aborted && self.clients.get(local)?.initialized;
-        let message =
-            format!("rank {}: exited without calling MPI_Finalize", self.layout.rank(local));
-        is_missed.then(|| self.abort(1, &message))
+    /// Handles the exit of a process. Returns an abort if it has succeeded without finalizing, or if others wait for it.
+    pub fn exited(&mut self, local: usize, code: i32) -> Option<Action> {
+        let client = self.clients.get_mut(local).filter(|_| !self.aborted)?;
+        client.exit_code = Some(code);
+        if code != 0 || !client.initialized {
+            return self.abort_if_stuck();
+        }
+        let rank = self.layout.rank(local);
+        Some(self.abort(1, &format!("rank {rank}: exited without calling MPI_Finalize")))
     }
 
     /// Stores pairs from the fences of any nodes. If the pairs exceed a limit, the next `release` aborts.
@@ -274,6 +285,15 @@ impl Server {
         error::limit("waits for node attributes", client.waits.len() + 1, MAX_WAITS)?;
         client.waits.push((key, to));
         Ok(None)
+    }
+
+    /// Aborts if a process waits for a local process that has exited. The step's client detects a missing node.
+    fn abort_if_stuck(&mut self) -> Option<Action> {
+        let waits = |client: &Client| client.fence.is_some() || !client.waits.is_empty();
+        let mut absent = self.clients.iter().enumerate().filter(|(_, client)| !waits(client));
+        let (local, code) = absent.find_map(|(local, client)| Some((local, client.exit_code?)))?;
+        let is_stuck = !self.aborted && self.clients.iter().any(waits);
+        is_stuck.then(|| self.abort(code.max(1), &describe_missing(self.layout.rank(local))))
     }
 
     fn abort(&mut self, code: i32, message: &str) -> Action {

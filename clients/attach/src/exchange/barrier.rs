@@ -1,5 +1,7 @@
 //! Completes an MPI barrier: collects the keys and values of all workers, and returns them for every worker.
 
+use std::collections::BTreeSet;
+
 use rowen_api::v1::Fence;
 
 /// The size from which the pairs continue in another frame.
@@ -7,14 +9,20 @@ const FRAME_BYTES: usize = 512 << 10;
 
 #[derive(Default)]
 pub(super) struct Barrier {
-    arrived: usize,
+    /// The positions of the workers that have reached the barrier.
+    arrived: BTreeSet<usize>,
     frames: Vec<Fence>,
     last_frame_bytes: usize,
 }
 
 impl Barrier {
+    /// Whether other workers are waiting for the worker at this position.
+    pub(super) fn awaits(&self, at: usize) -> bool {
+        !self.arrived.is_empty() && !self.arrived.contains(&at)
+    }
+
     /// Adds the pairs of one worker. Returns the frames to send to all workers if this worker was the last.
-    pub(super) fn arrive(&mut self, fence: Fence, workers: usize) -> Vec<Fence> {
+    pub(super) fn arrive(&mut self, at: usize, fence: Fence, workers: usize) -> Vec<Fence> {
         let bytes: usize = fence.pairs.iter().map(|(key, value)| key.len() + value.len()).sum();
         self.last_frame_bytes += bytes;
         match self.frames.last_mut().filter(|_| self.last_frame_bytes <= FRAME_BYTES) {
@@ -24,8 +32,8 @@ impl Barrier {
                 self.last_frame_bytes = bytes;
             }
         }
-        self.arrived += 1;
-        if self.arrived < workers {
+        self.arrived.insert(at);
+        if self.arrived.len() < workers {
             return Vec::new();
         }
         let mut frames = std::mem::take(self).frames;
@@ -43,7 +51,7 @@ mod tests {
         let mut barrier = Barrier::default();
         let mut arrive = |key: usize| {
             let pairs = [(key.to_string(), "x".repeat(200 << 10))].into();
-            barrier.arrive(Fence { pairs, complete: false }, 5)
+            barrier.arrive(key, Fence { pairs, complete: false }, 5)
         };
         for _round in 0..2 {
             assert!((0..4).all(|key| arrive(key).is_empty()));

@@ -1,6 +1,6 @@
 //! Plays the workers of a step against an [`Exchange`].
 
-use rowen_api::v1::{Step, StepRequest};
+use rowen_api::v1::{Fence, Step, StepRequest};
 
 use super::*;
 
@@ -119,6 +119,24 @@ fn a_failed_task_stops_the_others_unless_the_step_keeps_going() {
     check(false, false, 2);
     check(true, false, 0);
     check(true, true, 2);
+}
+
+#[test]
+fn a_barrier_that_waits_for_a_finished_worker_aborts_the_step() {
+    let (fence, finish) = ((0, Body::Fence(Fence::default())), (1, Body::Exit(exit(0))));
+    for [first, second] in [[fence.clone(), finish.clone()], [finish, fence]] {
+        let mut scene = Scene::launched(true);
+        scene.say(first.0, first.1);
+        assert!(scene.heard().is_empty());
+        scene.say(second.0, second.1);
+        let abort = Body::TaskExit(Exit { abort: true, ..exit(1) });
+        assert_eq!(scene.heard(), [(0, abort), (0, Body::Terminate(true))]);
+        let notice = Event::Notice(format!("n5: {}", pmi::describe_missing(2)));
+        assert_eq!(scene.exchange.next_event(), Some(notice));
+        scene.say(0, Body::Exit(exit(0)));
+        scene.connect(2);
+        assert_eq!(scene.exchange.ending(), Some(Ending::Exited(1)));
+    }
 }
 
 #[test]

@@ -6,7 +6,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
-use super::{Action, Layout, Server};
+use super::{Action, Layout, Server, describe_missing};
 
 const INIT: &str = "cmd=init pmi_version=2 pmi_subversion=0\n";
 
@@ -54,8 +54,30 @@ fn check_abort(input: impl AsRef<[u8]>, exit_code: i32, cause: &str) {
 fn an_exit_before_finalize_aborts() {
     let mut server = start(&[2], 0);
     send(&mut server, 0, "cmd=finalize;");
-    assert_eq!(server.exited(0), None);
-    assert!(matches!(server.exited(1), Some(Action::Abort { code: 1, .. })));
+    assert_eq!(server.exited(0, 0), None);
+    assert!(matches!(server.exited(1, 0), Some(Action::Abort { code: 1, .. })));
+}
+
+#[test]
+fn an_early_exit_aborts_once_a_peer_waits() {
+    for wait in ["cmd=kvs-fence;", "cmd=info-getnodeattr;key=a;wait=TRUE;"] {
+        for (code, exits_first) in [(0, true), (0, false), (3, true), (3, false)] {
+            let layout = Layout { name: "7.0".into(), tasks_per_node: vec![1, 2], node: 1 };
+            let mut server = Server::new(layout);
+            send(&mut server, 0, INIT);
+            let actions = if exits_first {
+                assert_eq!(server.exited(1, code), None);
+                send(&mut server, 0, wait)
+            } else {
+                assert_eq!(send(&mut server, 0, wait), []);
+                Vec::from_iter(server.exited(1, code))
+            };
+            assert_eq!(
+                actions,
+                [Action::Abort { code: code.max(1), message: describe_missing(2) }]
+            );
+        }
+    }
 }
 
 #[test]

@@ -148,12 +148,12 @@ impl Group {
         }
     }
 
-    /// Aborts the step if a task has exited in the middle of an MPI program, because its peers would wait forever.
+    /// Aborts the step if a task has exited, and its MPI peers would wait for it forever.
     pub(super) fn check_finalized(&mut self, exit: &Exit, client: &mut Client) {
         let abort = match (&mut self.pmix, &mut self.pmi) {
             (Some(pmix), _) => pmix.exited(exit),
-            (None, Some(server)) if exit.code == 0 => server.exited(exit.task as usize),
-            _ => None,
+            (None, Some(server)) => server.exited(exit.task as usize, exit.code),
+            (None, None) => None,
         };
         self.act(abort.into_iter().collect(), client);
     }

@@ -1,8 +1,11 @@
 //! Tracks the ranks of a PMIx step on one worker, and decides when to abort the step. This module performs no I/O.
 
-use std::{collections::BTreeMap, ops::Range};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
 
-use rowen_session::pmi::Action;
+use rowen_session::pmi::{Action, describe_missing};
 
 use super::messages::{Report, ranks_by_node};
 
@@ -14,10 +17,14 @@ pub(super) struct Ranks {
     local: Range<u32>,
     /// A rank is absent until it calls `PMIx_Init`.
     phases: BTreeMap<u32, Phase>,
+    /// The ranks that wait in `MPI_Init` for a local rank. The library reports a fence only once all have entered it.
+    waiting: BTreeSet<u32>,
+    /// The first rank that has exited outside an MPI program, with its exit code.
+    first_exit: Option<(u32, i32)>,
     has_aborted: bool,
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
     Initialized,
     Finalized,
@@ -26,7 +33,13 @@ enum Phase {
 impl Ranks {
     pub(super) fn new(tasks_per_node: &[u32], node: usize) -> Ranks {
         let local = ranks_by_node(tasks_per_node).nth(node).unwrap_or_default();
-        Ranks { local, phases: BTreeMap::new(), has_aborted: false }
+        Ranks {
+            local,
+            phases: BTreeMap::new(),
+            waiting: BTreeSet::new(),
+            first_exit: None,
+            has_aborted: false,
+        }
     }
 
     pub(super) fn report(&mut self, report: Report) -> Option<Action> {
@@ -56,7 +69,10 @@ impl Ranks {
     pub(super) fn exited(&mut self, local: usize, code: i32) -> Option<Action> {
         let rank = self.local.clone().nth(local)?;
         let problem = match (self.phases.get(&rank), code) {
-            (Some(Phase::Finalized), _) | (None, 0) => return None,
+            (Some(Phase::Finalized), _) | (None, 0) => {
+                self.first_exit.get_or_insert((rank, code));
+                return self.abort_if_stuck();
+            }
             (None, _) => "failed before MPI_Init",
             (Some(Phase::Initialized), _) => "exited without calling MPI_Finalize",
         };
@@ -64,8 +80,24 @@ impl Ranks {
     }
 
     fn enter(&mut self, rank: u32, phase: Phase) -> Option<Action> {
-        self.phases.extend(self.local.contains(&rank).then_some((rank, phase)));
-        None
+        if !self.local.contains(&rank) {
+            return None;
+        }
+        self.phases.insert(rank, phase);
+        match phase {
+            Phase::Initialized => self.waiting.insert(rank),
+            Phase::Finalized => self.waiting.remove(&rank),
+        };
+        if self.local.clone().all(|rank| self.phases.get(&rank) == Some(&Phase::Initialized)) {
+            self.waiting.clear();
+        }
+        self.abort_if_stuck()
+    }
+
+    /// The step's client detects the other case, in which all ranks of this worker have exited.
+    fn abort_if_stuck(&mut self) -> Option<Action> {
+        let (rank, code) = self.first_exit.filter(|_| !self.waiting.is_empty())?;
+        self.abort(code.max(1), &describe_missing(rank))
     }
 
     /// Only the first cause is reported, because the other ranks usually fail as a result.
@@ -87,9 +119,16 @@ mod tests {
     /// Applies the reports on the worker with ranks 2 and 3. Then rank 3 exits with `code`.
     #[track_caller]
     fn check(reports: Vec<Report>, code: i32, expect: &str) {
+        check_with_later(reports, code, vec![], expect);
+    }
+
+    /// Also applies the `later` reports after the exit.
+    #[track_caller]
+    fn check_with_later(reports: Vec<Report>, code: i32, later: Vec<Report>, expect: &str) {
         let mut ranks = Ranks::new(&[2, 2, 1], 1);
         let mut actions: Vec<_> = reports.into_iter().filter_map(|one| ranks.report(one)).collect();
         actions.extend(ranks.exited(1, code));
+        actions.extend(later.into_iter().filter_map(|one| ranks.report(one)));
         let describe = |action: &Action| match action {
             Action::Abort { code, message } => format!("{code}, {message}"),
             other => format!("{other:?}"),
@@ -100,11 +139,23 @@ mod tests {
     #[test]
     fn an_exit_aborts_the_step_only_if_peers_would_wait() {
         let unfinalized = "rank 3: exited without calling MPI_Finalize";
-        check(vec![Initialized(2)], 0, "");
+        check(vec![], 0, "");
         check(vec![Initialized(3), Finalized(3)], 5, "");
         check(vec![], 5, "5, rank 3: failed before MPI_Init");
         check(vec![Initialized(3), Finalized(2)], 139, &format!("139, {unfinalized}"));
         check(vec![Initialized(3), Finalized(3), Initialized(3)], 0, &format!("1, {unfinalized}"));
+    }
+
+    #[test]
+    fn a_successful_exit_aborts_the_step_once_a_peer_starts_a_program() {
+        let missing = format!("1, {}", describe_missing(3));
+        check(vec![Initialized(2)], 0, &missing);
+        check_with_later(vec![], 0, vec![Initialized(2)], &missing);
+        // A script can run several programs, and rank 3 takes part in only the first.
+        let first = || vec![Initialized(2), Initialized(3), Finalized(3)];
+        check_with_later(first(), 0, vec![Finalized(2)], "");
+        check_with_later(first(), 0, vec![Finalized(2), Initialized(2)], &missing);
+        check(first().into_iter().chain([Finalized(2), Initialized(2)]).collect(), 0, &missing);
     }
 
     #[test]
