@@ -47,8 +47,8 @@ use crate::{
 const START_LIMIT_MS: u64 = 60_000;
 /// The server runs as the task's user, so the supervisor limits the memory that it can claim.
 const MAX_REPORT_BYTES: usize = 16 << 20;
-/// How much of the library's output an error message quotes.
-const QUOTED_BYTES: u64 = 400;
+/// How much of the library's output an error message quotes from its start, and from its end.
+const QUOTED_BYTES: u64 = 250;
 
 /// A running server. Dropping this value closes the socket, which makes the server exit.
 pub(super) struct Pmix {
@@ -76,6 +76,7 @@ impl Pmix {
     pub(super) fn start(spec: &mut Spec, layout: &StepLayout) -> Result<Pmix, String> {
         let first = spec.processes.first().ok_or("PMIx: the step has no tasks on this node")?;
         let variable = |name: &str| first.get(name).map_or("", String::as_str);
+        let settings = environment::describe_settings(first);
         let mut pmix = Pmix::spawn(spec, layout, environment::of_server(first))
             .map_err(|error| format!("PMIx: cannot start the server: {error}"))?;
         let setup = Setup {
@@ -86,7 +87,8 @@ impl Pmix {
             node: layout.node as usize,
         };
         pmix.send(&messages::encode(&setup));
-        let variables = pmix.wait_until_ready().map_err(|error| format!("PMIx: {error}"))?;
+        let variables =
+            pmix.wait_until_ready().map_err(|error| format!("PMIx: {error}{settings}"))?;
         for (env, variables) in spec.processes.iter_mut().zip(variables) {
             environment::add_to_task(env, variables, &setup.dir, spec.container.as_ref());
         }
@@ -119,7 +121,7 @@ impl Pmix {
             let _ = poll(&mut Vec::from_iter(self.interest()), 1_000_u16);
             match self.read().into_iter().next() {
                 Some(Report::Ready(variables)) => return Ok(variables),
-                Some(Report::Failed(message)) => return Err(message + &self.last_output()),
+                Some(Report::Failed(message)) => return Err(message + &quote(&self.log)),
                 _ if self.socket.is_none() => return Err(self.crash_message()),
                 _ => {}
             }
@@ -173,19 +175,29 @@ impl Pmix {
     }
 
     fn crash_message(&self) -> String {
-        format!("the server exited unexpectedly{}", self.last_output())
+        format!("the server exited unexpectedly{}", quote(&self.log))
     }
+}
 
-    /// The end of the library's output as a suffix for an error message, or nothing.
-    fn last_output(&self) -> String {
-        let length = self.log.metadata().map_or(0, |file| file.len());
-        let mut bytes = [0; QUOTED_BYTES as usize];
-        let read = self.log.read_at(&mut bytes, length.saturating_sub(QUOTED_BYTES)).unwrap_or(0);
-        match ranks::printable(&String::from_utf8_lossy(&bytes[..read])).trim() {
-            "" => String::new(),
-            output => format!(" (its last output: {output})"),
-        }
+/// The library's output as a suffix for an error message, or nothing. Long output is cut in the middle, between words,
+/// because the library begins with the cause of an error, but the cause of a crash comes last.
+fn quote(log: &File) -> String {
+    let words = |start: u64, length: u64| -> Vec<String> {
+        let mut bytes = vec![0; length as usize];
+        let read = log.read_at(&mut bytes, start).unwrap_or(0);
+        let text = ranks::printable(&String::from_utf8_lossy(&bytes[..read]));
+        text.split_whitespace().map(str::to_owned).collect()
+    };
+    let length = log.metadata().map_or(0, |file| file.len());
+    let mut quoted = words(0, if length > 2 * QUOTED_BYTES { QUOTED_BYTES } else { length });
+    if length > 2 * QUOTED_BYTES {
+        quoted.pop();
+        quoted.push("...".into());
+        quoted.extend(words(length - QUOTED_BYTES, QUOTED_BYTES).into_iter().skip(1));
     }
+    // The library draws a line above and below each message.
+    quoted.retain(|word| !word.starts_with("----"));
+    if quoted.is_empty() { String::new() } else { format!(" (its output: {})", quoted.join(" ")) }
 }
 
 impl Directory {

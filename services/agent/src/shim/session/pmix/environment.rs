@@ -39,6 +39,15 @@ pub(super) fn of_server(task: &Env) -> Env {
     env
 }
 
+/// Names the task's PMIx settings that differ from the defaults, as a suffix for an error message.
+pub(super) fn describe_settings(task: &Env) -> String {
+    let is_custom = |(name, value): &(&String, &String)| {
+        name.starts_with(SETTING_PREFIX) && !SETTINGS.contains(&(name.as_str(), value.as_str()))
+    };
+    let names: Vec<_> = task.iter().filter(is_custom).map(|(name, _)| name.as_str()).collect();
+    if names.is_empty() { String::new() } else { format!("; check or unset {}", names.join(", ")) }
+}
+
 /// Adds the `variables` that the library has generated for a task, and the defaults for Open MPI.
 pub(super) fn add_to_task(env: &mut Env, variables: Env, dir: &str, container: Option<&Container>) {
     for (name, value) in variables {
