@@ -46,6 +46,9 @@ const DEFAULTS: [(&str, &str); 14] = [
 
 pub(crate) async fn run(command: &mut Command) -> Outcome {
     let Some(mut components) = submission::parse(command, Program::Srun)? else { return Ok(0) };
+    if components[0].options.text("mpi") == Some("list") {
+        return crate::print(launch::MPI_TYPES);
+    }
     let is_test = components[0].options.has("test-only");
     // A component without a command runs the command of the next component.
     let mut next = Vec::new();

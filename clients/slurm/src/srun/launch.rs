@@ -19,6 +19,9 @@ const ALWAYS_EXPORTED: [&str; 9] =
     ["SLURM", "ROWEN_", "CUDA_", "PATH", "PWD", "HOME", "USER", "LOGNAME", "SHELL"];
 /// An image has its own values of these variables, unless `--container-env` names them.
 const OF_IMAGE: [&str; 3] = ["PATH", "LD_LIBRARY_PATH", "LANG"];
+/// The output of `--mpi=list`, in Slurm's format.
+pub(super) const MPI_TYPES: &str = "MPI plugin types are...\n\tnone\n\tpmi2\n\tpmix\n\
+    specific pmix plugin versions available: pmix_v3,pmix_v4,pmix_v5,pmix_v6\n";
 
 pub(super) fn of(job: &str, Group { options, command, .. }: &Group) -> anyhow::Result<Launch> {
     let mut launch = Launch {
