@@ -44,6 +44,7 @@ main() {
   PYTHON=$(python_of jax) python3 "$here/test_jax.py" || failed=1
   PYTHON=$(python_of submitit) python3 "$here/test_submitit.py" || failed=1
   PYTHON=python3 python3 "$here/test_pmix.py" || failed=1
+  "$here/pmix_isolated.sh" || failed=1
   if command -v micromamba >/dev/null; then
     # As in a container, these clients have other versions of PMIx than the server. The last run replaces the server.
     MPI_PREFIX=$(folder_of mpi4) PYTHON=python3 python3 "$here/test_pmix.py" all-reduce || failed=1
