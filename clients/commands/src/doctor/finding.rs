@@ -68,6 +68,16 @@ impl Check {
     }
 }
 
+/// Splits a message of the form "problem; advice" into the problem and a sentence with the advice, or else `default`.
+pub(crate) fn split_advice<'a>(message: &'a str, default: &str) -> (&'a str, String) {
+    let Some((problem, advice)) = message.rsplit_once("; ") else {
+        return (message, default.to_owned());
+    };
+    let mut letters = advice.chars();
+    let first: String = letters.next().into_iter().flat_map(char::to_uppercase).collect();
+    (problem, format!("{first}{}.", letters.as_str()))
+}
+
 /// Whether no check has failed. Warnings pass.
 pub(crate) fn passed(findings: &[Finding]) -> bool {
     findings.iter().all(|finding| finding.status != Status::Failed)

@@ -1,22 +1,22 @@
 //! Checks the NVIDIA driver and the services that GPUs depend on.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use rowen_agent::discover::Gpu;
 use rowen_views::words::count;
 
 use super::machine::Machine;
-use crate::doctor::finding::{Check, Finding};
+use crate::doctor::finding::{Check, Finding, split_advice};
 
 const NVIDIA: &str = "0x10de";
 /// The PCI classes of VGA controllers and 3D controllers.
 const GPU_CLASSES: [&str; 2] = ["0x0300", "0x0302"];
 /// NVSwitches up to the H200 generation appear as bridges of this PCI class.
 const NVSWITCH_CLASS: &str = "0x0680";
-/// The GPUs whose NVLink domain spans several nodes.
-const MULTI_NODE_MODELS: [&str; 2] = ["GB200", "GB300"];
 const IMEX_NODES: &str = "/etc/nvidia-imex/nodes_config.cfg";
 /// NVML's clock event reasons for hardware slowdown, two kinds of thermal slowdown, and the power brake.
 const SLOWDOWNS: u64 = 0x08 | 0x20 | 0x40 | 0x80;
-const NO_SMI: &str = "nvidia-smi reports nothing";
+const RESET: &str = "Look for NVRM and Xid messages in `dmesg`, and reset the GPU or reboot.";
 
 pub(super) fn driver(machine: &Machine) -> Vec<Finding> {
     let check = Check("driver");
@@ -39,23 +39,44 @@ pub(super) fn driver(machine: &Machine) -> Vec<Finding> {
             ),
         }];
     }
-    let fix = "Look for NVRM and Xid messages in `dmesg`, and reset the GPU or reboot.";
-    let troubled = gpus.iter().filter(|gpu| !gpu.trouble.is_empty());
-    let mut problems: Vec<Finding> = troubled
-        .map(|gpu| check.failed(format!("GPU {}: {}", gpu.ordinal, gpu.trouble), fix))
-        .collect();
-    // `fabric_manager` reports the GPUs that are cordoned for their fabric.
-    let cordoned = gpus.iter().filter(|gpu| !gpu.cordon.is_empty() && fabric_problem(gpu).is_none());
-    problems.extend(
-        cordoned.map(|gpu| check.failed(format!("GPU {}: {}", gpu.ordinal, gpu.cordon), fix)),
-    );
+    let mut problems = faults(check, gpus);
+    for note in machine.discovery.note.iter().flat_map(|note| note.split("; ")) {
+        if let Some(lost) = note.strip_prefix("skipping ") {
+            problems.push(check.failed(lost, RESET));
+        } else if !gpus.iter().any(|gpu| gpu.trouble.contains(note)) {
+            let fix = "Install the NVML and CUDA libraries of exactly the driver's version.";
+            problems.push(check.warning(note, fix));
+        }
+    }
     if gpus.len() < on_bus {
         let message =
             format!("the driver lists {} of the {on_bus} GPUs on the PCI bus", gpus.len());
-        problems.push(check.failed(message, fix));
+        problems.push(check.failed(message, RESET));
     }
     let version = version.map(|version| format!(", driver {version}")).unwrap_or_default();
     check.or_ok(problems, format!("{} x {}{version}", gpus.len(), gpus[0].model))
+}
+
+/// One finding for each distinct fault, which names all GPUs that have it.
+fn faults(check: Check, gpus: &[Gpu]) -> Vec<Finding> {
+    let mut affected = BTreeMap::<&str, Vec<String>>::new();
+    for gpu in gpus {
+        // `fabric_manager` reports the GPUs that are cordoned for their fabric.
+        let is_own = |fault: &&str| !fault.is_empty() && Some(*fault) != fabric_problem(gpu);
+        for fault in [gpu.trouble.as_str(), &gpu.cordon].into_iter().filter(is_own) {
+            affected.entry(fault).or_default().push(gpu.ordinal.to_string());
+        }
+    }
+    let finding = |(fault, ordinals): (&str, Vec<String>)| {
+        let default = if fault.contains("cuInit") {
+            "Run `modprobe nvidia-uvm`, check the fabric manager, and install the libcuda of exactly the driver's version."
+        } else {
+            RESET
+        };
+        let (problem, fix) = split_advice(fault, default);
+        check.failed(format!("GPU {}: {problem}", ordinals.join(", ")), fix)
+    };
+    affected.into_iter().map(finding).collect()
 }
 
 pub(super) fn fabric_manager(machine: &Machine) -> Finding {
@@ -67,6 +88,7 @@ pub(super) fn fabric_manager(machine: &Machine) -> Finding {
             .iter()
             .any(|name| manages_nvswitches(machine, name));
     let gpus = &machine.discovery.gpus;
+    let domains: BTreeSet<&str> = gpus.iter().filter_map(nvlink_domain).collect();
     if has_switches && !machine.is_running("nv-fabricmanager") {
         check.failed(
             "nv-fabricmanager is not running, so CUDA cannot start on this NVSwitch system",
@@ -78,6 +100,11 @@ pub(super) fn fabric_manager(machine: &Machine) -> Finding {
         check.failed(
             format!("GPU {}: {problem}", ordinals.join(", ")),
             "Read the log of the fabric manager, which runs on the switch trays of an NVL72 rack. `nvidia-smi -q` must show the fabric state Completed.",
+        )
+    } else if domains.len() > 1 {
+        check.failed(
+            format!("the GPUs are in different NVLink domains: {}", Vec::from_iter(domains).join(", ")),
+            "Put all GPUs of this node in one NVLink partition. `nvidia-smi -q` must show the same cluster UUID and clique for each.",
         )
     } else if gpus.iter().any(|gpu| gpu.fabric.is_some()) {
         check.ok("all GPUs are registered with the NVLink fabric")
@@ -92,19 +119,19 @@ fn fabric_problem(gpu: &Gpu) -> Option<&str> {
     gpu.fabric.as_ref()?.problem.as_deref()
 }
 
+fn nvlink_domain(gpu: &Gpu) -> Option<&str> {
+    gpu.fabric.as_ref()?.domain.as_deref()
+}
+
 fn manages_nvswitches(machine: &Machine, adapter: &str) -> bool {
     machine.read(&format!("sys/class/infiniband/{adapter}/device/vpd")).contains("SW_MNG")
 }
 
 pub(super) fn imex(machine: &Machine) -> Finding {
     let check = Check("imex");
-    // An unregistered GPU reports no domain.
-    let is_multi_node = |gpu: &Gpu| {
-        gpu.fabric.as_ref().is_some_and(|fabric| fabric.domain.is_some())
-            || MULTI_NODE_MODELS.iter().any(|name| gpu.model.contains(name))
-    };
-    if !machine.discovery.gpus.iter().any(is_multi_node) {
-        return check.skipped("this machine has no multi-node NVLink");
+    // The model is no evidence, because a DGX Station also has a GB300.
+    if machine.discovery.gpus.iter().find_map(nvlink_domain).is_none() {
+        return check.skipped("no GPU is registered in a multi-node NVLink domain");
     }
     let nodes = machine.read(IMEX_NODES);
     if !machine.read("proc/devices").contains("nvidia-caps-imex-channels") {
@@ -129,45 +156,42 @@ pub(super) fn imex(machine: &Machine) -> Finding {
 
 pub(super) fn persistence_mode(machine: &Machine) -> Finding {
     let check = Check("persistence-mode");
-    match select_gpus(machine, 1, |mode| ["Enabled", "Disabled"].contains(&mode).then_some(mode == "Disabled")) {
-        None => check.skipped(NO_SMI),
-        Some(off) if off.is_empty() => check.ok("enabled on all GPUs"),
-        Some(off) => check.warning(
+    let gpus = &machine.discovery.gpus;
+    let off = gpus.iter().filter(|gpu| gpu.persistence_mode == Some(false));
+    let off: Vec<String> = off.map(|gpu| gpu.ordinal.to_string()).collect();
+    if gpus.iter().all(|gpu| gpu.persistence_mode.is_none()) {
+        check.skipped("NVML does not report it")
+    } else if off.is_empty() {
+        check.ok("enabled on all GPUs")
+    } else {
+        check.warning(
             format!("disabled on GPU {}, so CUDA programs start slowly", off.join(", ")),
             "Run `systemctl enable --now nvidia-persistenced`, and remove --no-persistence-mode from its unit.",
-        ),
+        )
     }
 }
 
 pub(super) fn clocks(machine: &Machine) -> Finding {
     let check = Check("gpu-clocks");
-    let is_slowed =
-        |mask: &str| Some(u64::from_str_radix(mask.strip_prefix("0x")?, 16).ok()? & SLOWDOWNS != 0);
-    match select_gpus(machine, 2, is_slowed) {
-        None => check.skipped(NO_SMI),
-        Some(slowed) if slowed.is_empty() => check.ok("no GPU is throttled"),
-        Some(slowed) => check.failed(
+    let Some(smi) = &machine.smi else {
+        return check.skipped("nvidia-smi is not installed, or has failed");
+    };
+    let masks = smi.lines().filter_map(|line| {
+        let (index, mask) = line.split_once(", 0x")?;
+        Some((index, u64::from_str_radix(mask.trim(), 16).ok()?))
+    });
+    let slowed: Vec<&str> =
+        masks.clone().filter(|(_, mask)| mask & SLOWDOWNS != 0).map(|(index, _)| index).collect();
+    if masks.count() == 0 {
+        check.skipped("nvidia-smi does not report throttling")
+    } else if slowed.is_empty() {
+        check.ok("no GPU is throttled")
+    } else {
+        check.failed(
             format!("GPU {} is throttled to protect the hardware", slowed.join(", ")),
             "Run `nvidia-smi -q -d PERFORMANCE` for the cause, and check the cooling and the power supplies.",
-        ),
+        )
     }
-}
-
-/// The indexes of the GPUs whose value in a column of `nvidia-smi` matches. Returns `None` if no GPU has a value that
-/// `matches` understands.
-fn select_gpus(
-    machine: &Machine,
-    column: usize,
-    matches: impl Fn(&str) -> Option<bool>,
-) -> Option<Vec<&str>> {
-    let mut selected = None;
-    for line in machine.smi.as_deref()?.lines() {
-        let cells: Vec<&str> = line.split(',').map(str::trim).collect();
-        if let Some(is_match) = cells.get(column).and_then(|cell| matches(cell)) {
-            selected.get_or_insert_with(Vec::new).extend(is_match.then_some(cells[0]));
-        }
-    }
-    selected
 }
 
 fn driver_version(machine: &Machine) -> Option<String> {

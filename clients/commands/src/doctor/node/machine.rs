@@ -28,7 +28,7 @@ pub(crate) struct Machine {
     pub(super) root: PathBuf,
     /// The GPUs that the agent would find.
     pub(super) discovery: Discovery,
-    /// One line of `nvidia-smi` for each GPU: its index, persistence mode and clock event reasons.
+    /// One line of `nvidia-smi` for each GPU: its index and its clock event reasons.
     pub(super) smi: Option<String>,
     /// Whether the kernel regards the system clock as synchronized.
     pub(super) is_synchronized: Option<bool>,
@@ -39,7 +39,7 @@ impl Machine {
     pub(crate) async fn probe(root: PathBuf) -> io::Result<Machine> {
         let discovery = discover(&std::env::current_exe()?).await;
         // Recent drivers have renamed the last field, but only the old name works with all of them.
-        let query = "--query-gpu=index,persistence_mode,clocks_throttle_reasons.active";
+        let query = "--query-gpu=index,clocks_throttle_reasons.active";
         let smi = output("nvidia-smi", &[query, "--format=csv,noheader"]).await;
         let clock = output("timedatectl", &["show", "--property=NTPSynchronized", "--value"]).await;
         let is_synchronized = clock.map(|answer| answer.trim() == "yes");

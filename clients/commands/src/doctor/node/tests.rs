@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use rowen_agent::discover::{Discovery, Fabric, Gpu};
+use rowen_agent::discover::{Discovery, Gpu};
 
 use super::{Machine, check};
 use crate::doctor::finding::Status::{self, Failed, Warning};
@@ -47,7 +47,7 @@ fn healthy() -> Node {
     let machine = Machine {
         root: root.path().into(),
         discovery,
-        smi: Some("0, Enabled, 0x0000000000000001\n".into()),
+        smi: Some("0, 0x0000000000000001\n".into()),
         is_synchronized: Some(true),
     };
     let node = FILES
@@ -80,6 +80,13 @@ impl Node {
     fn changed(mut self, change: impl FnOnce(&mut Machine)) -> Node {
         change(&mut self.machine);
         self
+    }
+
+    /// Adds a GPU that is registered in an NVLink domain.
+    fn gpu_in(self, domain: &str) -> Node {
+        let mut gpu = Gpu::default();
+        gpu.fabric.get_or_insert_default().domain = Some(domain.into());
+        self.changed(|machine| machine.discovery.gpus.push(gpu))
     }
 
     /// Compares all warnings and failures with their check, their status and a part of their fix.
@@ -134,38 +141,75 @@ fn only_nvswitch_systems_need_the_fabric_manager() {
 }
 
 #[test]
+fn gpus_with_the_same_fault_share_a_finding_with_its_own_fix() {
+    let both = |trouble: &str, note: Option<&str>| {
+        let gpu = Gpu { trouble: trouble.into(), ..Gpu::default() };
+        healthy().changed(|machine| {
+            machine.discovery.gpus = vec![gpu; 2];
+            machine.discovery.note = note.map(str::to_owned);
+        })
+    };
+    both("not visible to CUDA: CUDA: cuInit: 999", Some("CUDA: cuInit: 999")).finds(&[(
+        "driver",
+        Failed,
+        "nvidia-uvm",
+    )]);
+    both("MIG mode is not supported; disable it", None).finds(&[("driver", Failed, "Disable it.")]);
+}
+
+#[test]
+fn the_notes_of_discovery_are_findings() {
+    let note = "skipping GPU 1: device fell off the bus; only NVML detects the GPUs: libcuda is not installed";
+    healthy()
+        .changed(|machine| machine.discovery.note = Some(note.into()))
+        .finds(&[("driver", Failed, "dmesg"), ("driver", Warning, "CUDA libraries")]);
+}
+
+#[test]
 fn a_gpu_that_the_agent_would_cordon_fails_one_check() {
-    let problem = Some("not registered".into());
     healthy()
         .changed(|machine| machine.discovery.gpus[0].cordon = "needs a reset".into())
         .finds(&[("driver", Failed, "reset")])
-        .changed(|machine| machine.discovery.gpus[0].fabric = Some(Fabric { domain: None, problem }))
+        .changed(|machine| {
+            let gpu = &mut machine.discovery.gpus[0];
+            gpu.cordon = "not registered".into();
+            gpu.fabric.get_or_insert_default().problem = Some(gpu.cordon.clone());
+        })
         .finds(&[("fabric-manager", Failed, "Completed")]);
 }
 
 #[test]
-fn a_gb200_needs_imex() {
+fn a_multi_node_domain_needs_imex_and_all_gpus() {
     healthy()
-        .changed(|machine| machine.discovery.gpus[0].model = "NVIDIA GB200".into())
+        .changed(|machine| machine.discovery.gpus[0].model = "NVIDIA GB300".into())
+        .finds(&[])
+        .gpu_in("a.1")
         .finds(&[("imex", Failed, "Install a driver")])
         .with("proc/devices", "195 nvidia\n234 nvidia-caps-imex-channels\n")
         .finds(&[("imex", Failed, "nodes_config.cfg")])
         .with("etc/nvidia-imex/nodes_config.cfg", "10.0.0.1\n10.0.0.2\n")
         .finds(&[("imex", Failed, "Run `systemctl")])
         .with("proc/701/comm", "nvidia-imex\n")
-        .finds(&[]);
+        .gpu_in("a.1")
+        .finds(&[])
+        .gpu_in("a.2")
+        .finds(&[("fabric-manager", Failed, "one NVLink partition")]);
 }
 
 #[test]
-fn persistence_mode_and_clocks_come_from_commands() {
+fn persistence_mode_needs_no_nvidia_smi() {
+    healthy()
+        .changed(|machine| machine.smi = None)
+        .changed(|machine| machine.discovery.gpus[0].persistence_mode = Some(false))
+        .finds(&[("persistence-mode", Warning, "persistenced")]);
+}
+
+#[test]
+fn the_state_of_the_clocks_comes_from_commands() {
     let smi = |text: &str| healthy().changed(|machine| machine.smi = Some(text.into()));
-    smi("0, Disabled, 0x0000000000000004").finds(&[("persistence-mode", Warning, "persistenced")]);
-    smi("0, Enabled, 0x0\n1, Enabled, 0x0000000000000048").finds(&[(
-        "gpu-clocks",
-        Failed,
-        "cooling",
-    )]);
-    let unknown = smi("0, [N/A], [N/A]\n\n,,").finds(&[]);
+    smi("0, 0x0000000000000004").finds(&[]);
+    smi("0, 0x0\n1, 0x0000000000000048").finds(&[("gpu-clocks", Failed, "cooling")]);
+    let unknown = smi("0, [N/A]\n\n,,").finds(&[]);
     assert_eq!(super::gpus::clocks(&unknown.machine).status, Status::Skipped);
     healthy().changed(|machine| machine.is_synchronized = Some(false)).finds(&[(
         "system-clock",
